@@ -267,6 +267,8 @@ func (b *branch) ageMs() int64 {
 // All runs functions with steps side by side, each with a context of its own, until each has returned. It returns
 // [ErrSuspended] while one retries a step or waits for a call, so that no compensation runs beside unfinished work.
 // Otherwise it returns their errors, and without any, ErrSuspended while one sleeps or waits for a signal.
+// A step in a goroutine that you start yourself is refused, because the worker could not tell when it is safe to
+// suspend the job.
 func All(ctx context.Context, functions ...func(context.Context) error) error {
 	parent, err := currentBranch(ctx, "All")
 	if err != nil {
@@ -309,6 +311,7 @@ type Branch[T any] struct {
 
 // First is a step that runs functions like [All], but waits only for the one that ends first. It returns that one's
 // label, with its value or its error, and until then [ErrSuspended]. Later runs of the job call only that function.
+// Act on the label afterwards. If two waits are over when the job wakes, both functions run to their end.
 func First[T any](ctx context.Context, name string, branches ...Branch[T]) (label string, value T, err error) {
 	if err := checkBranches(name, branches); err != nil {
 		return "", value, err

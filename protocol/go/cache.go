@@ -37,7 +37,7 @@ type WriteOpts struct {
 	// TTL is the time to live; by default for ever.
 	TTL time.Duration
 	// KeepTTL lets the new value of a [Cache.Put] end when the old one would have: it keeps the time to live, the lock
-	// grant of an ephemeral key, and the evictable mark. It excludes TTL and Evictable, and needs feature level 5.
+	// grant of an ephemeral key, and the evictable mark. It excludes TTL and Evictable.
 	KeepTTL bool
 	// IfUnchanged writes only if the key still has the version of this entry, or is still missing. Like the next two
 	// conditions, it fails with [ErrConditionFailed]. Set at most one of the three.
@@ -49,7 +49,7 @@ type WriteOpts struct {
 	IfAbsent bool
 	// If is a lock or a job that must still be the caller's.
 	If Guard
-	// Through waits for a majority. From feature level 5 that is the default, except under a write-back prefix.
+	// Through waits for a majority. That is the default, except under a write-back prefix.
 	Through bool
 	// WriteBack waits only for one node's disk, which is faster for a key that keeps changing. The key is unavailable
 	// while that node is down, and its latest writes are lost with that disk. It excludes Through.
@@ -133,6 +133,7 @@ func (c Cache) Delete(ctx context.Context, key string, opts *WriteOpts) error {
 
 // DeletePrefix deletes all keys that begin with a prefix, each by itself, and returns their number. The prefix is
 // literal, and * is no wildcard: pass "user:", not "user:*".
+// DeletePrefix logs a warning if a prefix that ends in * matches nothing.
 func (c Cache) DeletePrefix(ctx context.Context, prefix string) (int64, error) {
 	answer, err := c.write(ctx, "cache/delete-prefix", fields{"prefix": prefix}, nil)
 	if err == nil && answer.Deleted == 0 && strings.HasSuffix(prefix, "*") {
@@ -164,8 +165,8 @@ type UpdateOpts struct {
 // comes in between, Update pauses and starts over, until it succeeds or the context ends. So the function may run
 // several times, and should have no side effects. If it returns an error, nothing is written.
 //
-// After an error with the outcome [Unknown], the update may have happened, and is not repeated. Below feature level 5,
-// an update of an existing key fails unless it has a TTL.
+// After an error with the outcome [Unknown], the update may have happened, and is not repeated.
+// The pause after a conflict lasts up to a second. For a plain counter, [Cache.Add] is faster.
 func (c Cache) Update(ctx context.Context, key string, opts *UpdateOpts, change func(current Entry) ([]byte, error)) ([]byte, error) {
 	o := orZero(opts)
 	for conflicts := 0; ; conflicts++ {
@@ -213,6 +214,7 @@ type FillOpts struct {
 
 // GetOrFill reads a key. If the key is missing, one caller in the cluster computes the value, and the others wait.
 // If the key is written or deleted meanwhile, that caller gets its value, which is not stored.
+// If the function fails or panics, the next caller takes over.
 func (c Cache) GetOrFill(ctx context.Context, key string, opts *FillOpts, compute func(context.Context) ([]byte, error)) ([]byte, error) {
 	o := orZero(opts)
 	o.Lease = cmp.Or(o.Lease, 30*time.Second)
@@ -293,7 +295,7 @@ func (c Cache) Watch(ctx context.Context, key string) iter.Seq2[Entry, error] {
 
 // WatchKeys yields the keys that begin with a prefix, and again whenever one appears or goes, until an error such as the
 // end of the context. It may skip a state, but never the latest. The prefix is literal, and may have up to 1,000 keys.
-// After the first answer, the watch outlasts any outage. It needs nodes of version 0.4.0.
+// After the first answer, the watch outlasts any outage.
 func (c Cache) WatchKeys(ctx context.Context, prefix string) iter.Seq2[[]string, error] {
 	return func(yield func([]string, error) bool) {
 		answer, err := c.ask(ctx, call{route: "cache/watch-keys", request: fields{"prefix": prefix}})

@@ -115,6 +115,10 @@ var (
 	// ErrStopping means that the worker stops, and its grace period is over.
 	ErrStopping = errors.New("trine: the worker stops")
 	// ErrSuspended means that a step has to wait, or will be retried. Return the error: the handler runs again later.
+	//
+	// The job is suspended even if you ignore it: the context is cancelled, no further step starts, and the handler's
+	// return value has no effect. A loop that asks for the same step more than ten further times is ended by a panic,
+	// which the worker catches.
 	ErrSuspended = errors.New("trine: the job is suspended")
 	// ErrNoSignal means that the timeout of [Wait] has passed.
 	ErrNoSignal = errors.New("trine: no signal came in time")

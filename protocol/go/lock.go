@@ -186,6 +186,11 @@ func (c *Client) findGrant(ctx context.Context, lock *Lock) bool {
 func isHeld(err error) bool { return errors.Is(err, ErrLockHeld) || errors.Is(err, Code("Deadlock")) }
 
 // Context ends before the cluster can give the lock to somebody else, with [ErrLost] as its cause, or at the release.
+//
+// It ends about 2 seconds after a forced release. ctx.Err() and ctx.Done() read the clock, so a process that was frozen
+// learns of the loss at its first check. A derived context follows within 0.1 seconds. The client also checks the wall
+// clock, because Go's monotonic clock stops while the machine sleeps. As a result, setting the clock forward can cancel
+// the context early.
 func (l *Lock) Context() context.Context { return leaseContext{l.lease.ctx, l.lease} }
 
 // Release frees the lock, also if the context has ended. It returns [ErrLost] if the lock was lost before. After any

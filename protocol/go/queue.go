@@ -14,6 +14,10 @@ import (
 const failedPageSize = 100
 
 // A Queue counts, pauses and retries the jobs of one queue, in all its partitions.
+//
+// Its calls for dead jobs do not see those that have moved to a dead-letter queue, where they count as waiting. Find
+// those with `trine queue search`, and send them back with `trine queue move`. A retry does nothing if a new job holds
+// the unique key of the dead one.
 type Queue struct {
 	client *Client
 	name   string

@@ -28,6 +28,9 @@ const (
 
 // Result waits for the end of a job, through any outage. The error is a [JobError] if the job has no result.
 // Any number of waits share a few connections.
+//
+// The task needs a Keep. The first 16 waits of a client have a connection each, and all others share 16 more. A shared
+// wait learns of its job's end within about a second.
 func (t Task[A, R]) Result(ctx context.Context, c *Client, job Ref) (result R, err error) {
 	status, err := c.results.await(ctx, job.ref())
 	if err != nil {

@@ -27,6 +27,10 @@ type ScheduleOpts struct {
 
 // Schedule makes the cluster send the task at recurring times. It replaces the schedule of that name, so a program may
 // call it at each start.
+//
+// A schedule is stored in the cluster, and keeps firing until you call Unschedule. It records the task's name as its
+// source. So if you change the task's queue, the next call to Schedule moves the schedule instead of creating a second
+// one.
 func (t Task[A, R]) Schedule(ctx context.Context, c *Client, name string, args A, o ScheduleOpts) error {
 	if o.Zone != "" && o.Timezone != "" && o.Zone != o.Timezone {
 		return invalid("Zone is %q, and its other name Timezone is %q; set only one", o.Zone, o.Timezone)

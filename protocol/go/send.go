@@ -62,6 +62,7 @@ func (t Task[A, R]) partitionWith(guard Guard) int {
 // SendMany sends a job for each of the arguments, in batches unless the jobs are unique. Nothing is sent if an
 // argument has no form in JSON. After another error, the jobs whose ID is not 0 are stored, and others may be.
 // [SendOpts.DedupID] gets each job's position as a suffix, so that a repeated call stores only the missing jobs.
+// Jobs with [SendOpts.If] are sent one by one too.
 func (t Task[A, R]) SendMany(ctx context.Context, c *Client, args []A, opts *SendOpts) ([]Sent, error) {
 	o := orZero(opts)
 	messages := make([]fields, len(args))

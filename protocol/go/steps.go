@@ -24,6 +24,17 @@ type StepOpts struct {
 // returned from then on. Examine that with [errors.Is] and [errors.As], because a later run gets a copy.
 //
 // The function runs again if the worker dies before the result is stored, so give other systems [IdempotencyKey].
+//
+// Middleware and the log get each error of the function, and [Reject] makes an error the last one.
+//
+// The copy of an error keeps its text, within 4 KiB. [errors.Is] compares its type and message, and [errors.As] with a
+// concrete type restores exported fields of up to 400 bytes. These do not work on the copy: ==, type assertions and
+// switches, your own Is methods, errors.As with an interface, and unexported fields.
+//
+// Suppose that `err == ErrDeclined` begins a refund, and the worker restarts. The replay would skip the refund, so the
+// job becomes dead instead: change the test to errors.Is, and redrive it. For this check, the worker stores which step
+// comes directly after each of a job's first 50 failures, as trine:after:.... A deploy may put another step there only
+// if the handler has matched the error with errors.Is.
 func Step[T any](ctx context.Context, name string, fn func(context.Context) (T, error)) (T, error) {
 	return StepWith(ctx, name, nil, fn)
 }

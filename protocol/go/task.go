@@ -12,6 +12,20 @@ const queueDefault = "tasks"
 //
 // A struct is the arguments by name, an array is those by position, and any other type is one argument.
 // Use struct{} for no arguments or no result.
+//
+// A handler also accepts a struct as positional arguments in the order of its fields, or as one argument. It accepts a
+// map as named arguments, and any other single argument as exactly one named argument.
+//
+// Values are encoded with encoding/json. A field that is absent or null gets its zero value, and a number decoded into
+// an any is a json.Number. A float beyond 2^53 is written with an exponent, so that other languages do not read it as
+// an integer. A fixed-size array inside an argument silently drops extra elements, so prefer a slice.
+//
+// When the other side is Python, pass a timedelta as seconds in a float64, and a list as a slice that is not nil. A
+// datetime with a time zone decodes into a time.Time, which has its offset but not the zone's name. Read one without a
+// time zone as a string.
+//
+// When the other side is TypeScript, list the struct's fields in that task's params option. Without it, a struct whose
+// fields are all omitted from the JSON arrives as undefined.
 type Task[A, R any] struct {
 	// Name is how a worker in any language finds the handler.
 	Name string
@@ -28,6 +42,9 @@ type Task[A, R any] struct {
 	Unique func(A) string
 	// IgnoreUnknownFields runs a job although its arguments have a field that A lacks. By default the worker declines
 	// such a job, which then waits for a worker that knows the field, without using an attempt.
+	//
+	// That includes the fields of nested structs. No middleware runs for a declined job, and the worker logs at most one
+	// decline of each queue in 10 seconds.
 	IgnoreUnknownFields bool
 }
 

@@ -63,6 +63,19 @@ func NewWorker(client *Client, config WorkerConfig) *Worker {
 // An error or a panic fails the attempt; see also [Reject] and [Snooze]. The function has to return soon after its
 // context ends, which [context.Cause] explains: [ErrLost], [ErrTimeout], [ErrStopping] or [ErrSuspended].
 // The job is then not done, even without an error.
+//
+// Once the context has ended, the worker cannot tell whether the function finished or just gave up, so even work that
+// was complete runs again. Only Reject and Snooze still take effect.
+//
+// A handler's context has the values of the one that you gave to Run. It does not have that one's deadline, because
+// running jobs outlast it during the drain.
+//
+// Go cannot kill a goroutine. If a handler is still running 5 seconds after its context was cancelled, the worker
+// abandons it. The attempt ends, and the cluster refuses any write that has this job as its If condition. The abandoned
+// handler still occupies its slot. Once such handlers fill all the slots of a queue, Run returns an error.
+//
+// If a job died of a panic, its status includes the stack trace. A panic in another goroutine crashes the whole
+// process. A result that cannot be stored makes the job dead at once.
 func (t Task[A, R]) Handle(w *Worker, fn func(context.Context, *Job[A]) (R, error)) {
 	if w.handleErr == nil {
 		w.handleErr = t.checkFor(w)

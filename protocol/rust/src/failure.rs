@@ -13,6 +13,9 @@ type Place = Option<&'static Location<'static>>;
 /// The error of a handler. `?` makes one from any error or text, and the job is then retried after its back-off.
 ///
 /// Like `anyhow::Error`, this type does not implement `Error`, because that would rule the conversion out.
+///
+/// The job's reason is the error with its sources, and its traceback is the place of the `?`. A panic fails the attempt
+/// in the same way, with its message and place. With `panic = "abort"`, the process ends instead.
 #[derive(Debug)]
 pub struct Failure {
     kind: Kind,

@@ -87,6 +87,7 @@ impl Job {
     }
 
     /// The value of a header, such as `traceparent`.
+    /// A send from the handler continues the trace, unless it is in a task that you have spawned.
     pub fn header(&self, name: &str) -> Option<&str> {
         Header::find(&self.attempt.headers, name)
     }

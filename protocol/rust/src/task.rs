@@ -27,6 +27,14 @@ const JOBS_IN_FLIGHT_MAX: usize = 1_024;
 ///
 /// A struct as `Args` is the arguments by name, a tuple is those by position, `()` is none, and any other type is one
 /// argument.
+///
+/// A struct with `#[serde(flatten)]` is one argument too, and an array is like a tuple. A struct is also read from
+/// arguments by position, and from the single object that TypeScript sends. serde does not report unknown fields in a
+/// struct with `flatten`, or in an enum with `tag` or `untagged`. Add `#[serde(deny_unknown_fields)]` to such a type,
+/// or those fields are dropped.
+///
+/// JSON has no NaN or infinity, so a send, a signal or `save_progress` refuses them with `Error::Json`. In a result or
+/// in the value of a step, they make the job dead with that reason.
 #[must_use]
 pub struct Task<Args, Output = ()> {
     pub(crate) settings: Settings,
@@ -120,6 +128,7 @@ impl<Args, Output> Task<Args, Output> {
     }
 
     /// Fails an attempt that takes longer. By default there is no limit.
+    /// The time counts from the start of the handler.
     pub const fn timeout(mut self, timeout: Duration) -> Self {
         self.settings.timeout = Some(timeout);
         self
@@ -212,6 +221,7 @@ async fn send_in_batches(client: &Client, name: &str, jobs: &[Submit]) -> Vec<Re
 
 impl<Args, Output: DeserializeOwned> Task<Args, Output> {
     /// Waits for the end of a job, through any outage, and returns its result. The task has to [`keep`](Task::keep) it.
+    /// For a time limit, put `tokio::time::timeout` around the call.
     ///
     /// # Errors
     /// [`Error::NoResult`] if the job is dead, is cancelled, or has left no result; [`Error::Json`]; a refusal.

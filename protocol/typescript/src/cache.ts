@@ -17,7 +17,7 @@ const CONFLICT_PAUSE_MS_MAX = 1_000;
 const PASS_ON_MS = 1_000;
 
 export interface WriteMode {
-  /** Waits for a majority. From feature level 5 that is the default, except under a write-back prefix. */
+  /** Waits for a majority. That is the default, except under a write-back prefix. */
   through?: boolean;
   /**
    * Waits only for one node's disk, which is faster for a key that keeps changing. The key is unavailable while that node is down, and its
@@ -43,7 +43,7 @@ export interface Keeping {
 export interface SetOptions extends DeleteOptions, Keeping {
   /**
    * The new value ends when the old one would have: it keeps the time to live, the lock grant of an ephemeral key, and the evictable mark.
-   * Excludes `ttl` and `evictable`, and needs feature level 5.
+   * Excludes `ttl` and `evictable`.
    */
   keepTtl?: boolean;
 }
@@ -122,8 +122,8 @@ export class Cache {
    * comes in between, the call pauses and starts over, until it succeeds or its signal aborts. So the function may run several times, and
    * should have no side effects. If it throws, nothing is written.
    *
-   * After an error with the outcome `unknown`, the update may have happened, and is not repeated. Below feature level 5, an update of an
-   * existing key fails unless it has a `ttl`.
+   * After an error with the outcome `unknown`, the update may have happened, and is not repeated.
+   * The pause after a conflict lasts up to a second. If the function returns `undefined`, nothing is written and the call throws.
    */
   async update<T>(key: string, change: (current: T | undefined) => T | Promise<T>, options: UpdateOptions = {}): Promise<T> {
     checkOptions(options, "cache.update", [...GUARDS, "ttl", "evictable", "signal"]);
@@ -154,7 +154,10 @@ export class Cache {
     await this.nodes.call("cache/delete", { key, ...conditions(options) }, { once: true, signal: options.signal });
   }
 
-  /** Deletes all keys that begin with a prefix, each by itself, and returns their number. `*` is no wildcard: pass `user:`, not `user:*`. */
+  /**
+   * Deletes all keys that begin with a prefix, each by itself, and returns their number. `*` is no wildcard: pass `user:`, not `user:*`.
+   * If a prefix that ends in `*` matches nothing, `deletePrefix` emits the warning `TRINE_LITERAL_PREFIX`, once per process.
+   */
   async deletePrefix(prefix: string, options: Abortable = {}): Promise<number> {
     checkOptions(options, "cache.deletePrefix", ["signal"]);
     const { deleted } = await this.nodes.call("cache/delete-prefix", { prefix }, { once: true, signal: options.signal });
@@ -174,7 +177,10 @@ export class Cache {
     return typeof by === "bigint" ? BigInt(sum) : Number(sum);
   }
 
-  /** Returns the value of a key. If it is missing, one caller in the cluster computes it, and the others wait. */
+  /**
+   * Returns the value of a key. If it is missing, one caller in the cluster computes it, and the others wait.
+   * If the function throws, the next caller computes the value.
+   */
   async getOrFill<T>(key: string, compute: () => T | Promise<T>, options: FillOptions = {}): Promise<T> {
     checkOptions(options, "cache.getOrFill", ["ttl", "evictable", "lease", "signal"]);
     const { lease = 30_000, signal } = options;
@@ -201,7 +207,7 @@ export class Cache {
 
   /**
    * Yields the keys that begin with a prefix, and again whenever one appears or goes. It may skip a state, but never the latest. The prefix
-   * is literal, and may have up to 1,000 keys. After the first answer, the watch outlasts any outage. It needs nodes of version 0.4.0.
+   * is literal, and may have up to 1,000 keys. After the first answer, the watch outlasts any outage.
    */
   async *watchKeys(prefix: string, options: Abortable = {}): AsyncGenerator<string[], void, undefined> {
     checkOptions(options, "cache.watchKeys", ["signal"]);

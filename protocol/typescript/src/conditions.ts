@@ -4,7 +4,12 @@ import { warnOnce } from "./check.js";
 import { TrineError } from "./errors.js";
 
 export interface KeyConditions {
-  /** Only if the key has this version, or with `null`, only if it is missing: pass `entry?.version ?? null`. `undefined` is no condition. */
+  /**
+   * Only if the key has this version, or with `null`, only if it is missing: pass `entry?.version ?? null`. `undefined` is no condition.
+   *
+   * A process's first write with an explicit `undefined` emits the warning `TRINE_UNDEFINED_VERSION`. So does `if_version: undefined` in
+   * `trine.request`, where a missing key needs `if_exists: false`.
+   */
   ifVersion?: string | null;
   /** Only if the key exists, or only if it does not. */
   ifExists?: boolean;

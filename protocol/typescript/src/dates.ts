@@ -53,6 +53,7 @@ type ListWithDateTexts<T extends readonly unknown[]> = Pick<T, "reduce" | "reduc
  *
  * Ask for it, as in `trine.task<Stored<Meeting>>`. The package does not apply it by itself, because the compiler would then refuse a
  * correct program that converts its dates in another function.
+ * `Stored` works for results, steps and cache values too, as in `job.step<Stored<Date>>(...)` or `cache.get<Stored<Meeting>>(key)`.
  */
 export type Stored<T> = T | (WithDateTexts<T> extends infer Texts extends T ? Texts : never);
 

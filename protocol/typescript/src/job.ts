@@ -68,7 +68,19 @@ export class Job<Data = unknown> {
     return this.#begunSteps?.runner.isLastAttempt ?? this.attempt >= this.maxAttempts;
   }
 
-  /** Aborts if the job is cancelled or lost, at its timeout, and when the grace period of a stopping worker ends. */
+  /**
+   * Aborts if the job is cancelled or lost, at its timeout, and when the grace period of a stopping worker ends.
+   *
+   * A cancellation takes about 2 seconds to arrive. `signal.aborted` and `signal.throwIfAborted()` also work inside a busy loop. However,
+   * the worker does not notice SIGTERM while such a loop runs.
+   *
+   * If a handler is still running 5 seconds after its signal aborted, the worker abandons it. The worker ends the attempt and frees the
+   * slot, so that a hung handler cannot starve other jobs. The next attempt may then run at the same time as the abandoned handler, which
+   * no longer counts towards `concurrency`.
+   *
+   * The cluster refuses the steps, progress updates and guarded writes of an abandoned handler. If the handler is inside `withLock`, the
+   * lock's signal aborts too. The lock stays held until the function returns or the lease expires.
+   */
   get signal(): AbortSignal {
     return this.#lease.signal;
   }
@@ -84,6 +96,18 @@ export class Job<Data = unknown> {
   /**
    * Runs a function unless an earlier attempt has stored its result, and returns that result as JSON gives it back. If the function fails,
    * this throws a `SuspendedError` while the step has attempts left, and the function's last error from then on.
+   *
+   * The `cause` of a `SuspendedError` is the function's error, and `finally` can free what the handler holds. Catching the error changes
+   * nothing: no further step starts in that branch, and the attempt fails even if the handler returns. Put compensation in a step, because
+   * other code in a `catch` runs at each retry.
+   *
+   * Later runs of the job get a copy of the last error, with the same name, message, `cause` and plain properties such as `code`, within 4
+   * KiB.
+   *
+   * `instanceof` works on the copy, and gives it the methods of that class. For this, the worker defines `Error[Symbol.hasInstance]` when
+   * it first replays a class that it does not know. That does not reach a class made without `extends`, as by `util.inherits`, so list such
+   * a class, as in `job.step("charge", charge, { errors: [CardDeclined] })`. If you do not, and a replay skips the step that followed the
+   * failure, the job becomes dead with that advice.
    */
   async step<T>(name: string, run: (idempotencyKey: string) => T | Promise<T>, options: StepOptions = {}): Promise<T> {
     checkOptions(options, "step", ["attempts", "errors"]);
@@ -106,7 +130,19 @@ export class Job<Data = unknown> {
     return this.#waitingStep(name, (steps) => steps.first(name, functions)) as never;
   }
 
-  /** Sleeps without a worker. The handler then runs again from its start. */
+  /**
+   * Sleeps without a worker. The handler then runs again from its start.
+   *
+   * In the run that is suspended, the promise you awaited never settles, so neither `catch` nor `finally` runs. Instead, `job.signal`
+   * aborts, and an enclosing `withLock` releases its lock.
+   *
+   * Do not put `sleep`, `wait` or `call` inside `Promise.all`, `allSettled`, `any` or `race`: that fails the attempt. To limit how long
+   * `job.wait` waits, use its `timeout` option. `job.step` on its own does work in `Promise.all`.
+   *
+   * Await all other work before you suspend. The worker cannot detect a promise that you left running, or a `Promise.race` around a
+   * function that waits somewhere inside. If such work starts a step or returns from the handler after the job was suspended, the job
+   * becomes dead.
+   */
   sleep(name: string, time: number): Promise<void> {
     return this.#waitingStep(name, async (steps) => {
       await steps.take({ kind: "sleep", name }, { sleep_ms: ms(Math.max(time, 0)) });

@@ -99,7 +99,12 @@ export class Queue {
     return count > 0;
   }
 
-  /** Runs all jobs again that are dead by now, with fresh attempts. Returns their number. */
+  /**
+   * Runs all jobs again that are dead by now, with fresh attempts. Returns their number.
+   *
+   * A retry does nothing if a new job holds the unique key of the dead one. The calls for dead jobs do not see jobs that have moved to a
+   * dead-letter queue, where they count as waiting. Find those with `trine queue search`, and send them back with `trine queue move`.
+   */
   async retryFailed(options: FailedOptions = {}): Promise<number> {
     checkOptions(options, "queue.retryFailed", ["task", "signal"]);
     return this.#retryDead({ queue: this.name, task: options.task }, options.signal);

@@ -25,9 +25,15 @@ interface Follower {
 }
 
 export interface StepOptions {
-  /** How often the function is tried before the handler gets its error. By default as often as the job. */
+  /**
+   * How often the function is tried before the handler gets its error. By default as often as the job.
+   * An `UnrecoverableError` ends the step at once.
+   */
   attempts?: number;
-  /** The classes that the stored error gets at once in a later run. `instanceof` needs that for one that was made without `extends`. */
+  /**
+   * The classes that the stored error gets at once in a later run. `instanceof` needs that for one that was made without `extends`.
+   * They are found by name. Their constructors do not run, so private fields are missing.
+   */
   errors?: readonly ErrorClass[];
 }
 

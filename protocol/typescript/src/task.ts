@@ -120,12 +120,20 @@ export class Task<Data = void, Result = void> {
     return this;
   }
 
-  /** When this resolves, a majority of the nodes has the job on disk. */
+  /**
+   * When this resolves, a majority of the nodes has the job on disk.
+   * If your program defines `BigInt.prototype.toJSON`, that applies to your own data, but not to the client's ids and tokens.
+   */
   async send(data: Data, options: SendOptions = {}): Promise<Sent> {
     return this.#sender.send(this.#prepare(data, options, SEND_OPTIONS));
   }
 
-  /** Sends jobs in their order, in batches. Nothing is sent if one has no JSON; after an error of the cluster, some may be stored. */
+  /**
+   * Sends jobs in their order, in batches. Nothing is sent if one has no JSON; after an error of the cluster, some may be stored.
+   *
+   * To make it safe to retry, give it a `dedupId`. It appends each job's index to that id, so a second call stores only the jobs that are
+   * missing.
+   */
   async sendMany(items: Iterable<Data>, options: SendOptions | ((data: Data) => SendOptions) = {}): Promise<Sent[]> {
     return this.#sender.sendMany(this.#prepareMany(items, options, SEND_OPTIONS));
   }
@@ -149,7 +157,12 @@ export class Task<Data = void, Result = void> {
     await insertSignal(connection, this.queue, job?.unique, name, value);
   }
 
-  /** Waits for what the handler returns, by default for 30 s. Throws a `JobError` if the job ends otherwise. The task needs `keep`. */
+  /**
+   * Waits for what the handler returns, by default for 30 s. Throws a `JobError` if the job ends otherwise. The task needs `keep`.
+   *
+   * Waits for results do not take turns with other calls, and use at most 24 connections however many there are. The first 16 each have
+   * their own, and return at once. The others share the rest, and may return about a second after their job has ended.
+   */
   async result(job: JobRef, options: { timeout?: number; signal?: AbortSignal } = {}): Promise<Result> {
     checkOptions(options, "result", ["timeout", "signal"]);
     if (!this.options.keep) throw new TypeError(`the task '${this.name}' keeps no results: give it a time, as in { keep: 3_600_000 }`);
@@ -200,7 +213,10 @@ export class Task<Data = void, Result = void> {
     return { duplicate, late };
   }
 
-  /** Creates or replaces a schedule, by which the cluster sends this task. A program may do so at every start. */
+  /**
+   * Creates or replaces a schedule, by which the cluster sends this task. A program may do so at every start.
+   * The schedule is stored in the cluster, so it keeps firing until you delete it, even if you remove the call from your code.
+   */
   async schedule(name: string, options: ScheduleOptions, data: Data): Promise<void> {
     checkOptions(options, "schedule", [...MESSAGE_OPTIONS, ...SCHEDULE_OPTIONS, "signal"]);
     const window = { start_ms: unixMs("start", options.start), end_ms: unixMs("end", options.end), jitter_ms: ms(options.jitter) };

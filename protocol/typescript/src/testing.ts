@@ -38,7 +38,12 @@ export class TestNode {
     return new Trine({ ...options, urls: this.url, token: "", tls: "" });
   }
 
-  /** Moves the node's clock forward. Resolves when all delays, back-offs and schedules have happened that became due. */
+  /**
+   * Moves the node's clock forward. Resolves when all delays, back-offs and schedules have happened that became due.
+   *
+   * The package keeps to real time under fake timers, provided that you import it before you turn them on. A fake `Date` alone can be set
+   * at any time. Neither moves the node's clock.
+   */
   async advance(ms: number): Promise<void> {
     checkInteger("the time to advance by", ms ?? Number.NaN, 0);
     await this.#own.request("clock/advance", { by_ms: ms });

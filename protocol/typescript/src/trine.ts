@@ -39,7 +39,16 @@ export interface TrineOptions {
   token?: string;
   /** PEM texts, or the path of a file of `trine cert` or of a folder with `tls.crt`, `tls.key` and `ca.crt`; by default `TRINE_TLS_DIR`. */
   tls?: string | { ca?: string | Buffer; cert?: string | Buffer; key?: string | Buffer };
-  /** The time limit of a call, with all its tries; by default 30,000 ms. */
+  /**
+   * The time limit of a call, with all its tries; by default 30,000 ms.
+   *
+   * A client runs up to 128 calls at a time, and the others wait for a turn. That wait counts towards `deadline` only from the cluster's
+   * last answer, so a large `Promise.all` succeeds however long it takes, and fails within the deadline in an outage. For a fixed limit,
+   * pass `signal: AbortSignal.timeout(ms)`. A call that pauses before a retry gives up its turn meanwhile, and then goes ahead of most new
+   * calls. In `sendMany`, each batch has a deadline of its own. A worker ignores the deadline and retries for as long as the cluster is
+   * down, with an `error` event once it has failed for 4 seconds. `withLock` retries for its whole `wait`. If no node answers, `withLock`
+   * and `result` give up at most 3.5 seconds after their `wait` or `timeout`, or at the deadline if that option is 0.
+   */
   deadline?: number;
   tracing?: Tracing;
 }
@@ -138,12 +147,27 @@ export class Trine {
     return listTopics(this.#context.nodes, prefix, options?.signal);
   }
 
-  /** Starts a worker for the tasks that have a handler. */
+  /**
+   * Starts a worker for the tasks that have a handler.
+   *
+   * A job may run for longer than the visibility timeout. The client keeps extending the timeout from a background thread, even while the
+   * event loop is blocked. That thread copies the environment and the defaults of `node:tls` when it starts, so change them before you
+   * start a worker or take a lock.
+   *
+   * A job is dead at once if its result cannot be stored. One that dies of an error keeps its stack trace. An unhandled rejection crashes
+   * the process, which costs its jobs an attempt.
+   */
   worker(options: WorkerOptions = {}): Worker {
     return new Worker(this.#context, this.#tasks, options);
   }
 
-  /** Runs a function under a lock. Its signal aborts before the lease can end, and the call then throws a `LostError`. */
+  /**
+   * Runs a function under a lock. Its signal aborts before the lease can end, and the call then throws a `LostError`.
+   *
+   * Time during which the machine sleeps counts towards the lease, and so does a forward jump of the wall clock.
+   *
+   * Locks are not reentrant. Each call is a separate holder, so a nested call for the same lock blocks on the outer one.
+   */
   withLock<T>(name: string, holder: Holder<T>, options: LockOptions = {}): Promise<T> {
     return withLock(this.#context, name, holder, options);
   }

@@ -28,7 +28,10 @@ const EXIT_IF_BLOCKED_MS = 60_000;
 export interface WorkerOptions {
   /** Jobs at a time from each queue; by default 8. */
   concurrency?: number;
-  /** By default those of all tasks that have a handler. */
+  /**
+   * By default those of all tasks that have a handler.
+   * Any queue is allowed, such as a dead-letter queue.
+   */
   queues?: string[];
   /** How long running jobs may go on after `close`; by default 30,000 ms. */
   grace?: number;
@@ -39,6 +42,32 @@ export interface WorkerOptions {
   /**
    * The process exits if a job that was failed for its timeout blocks the event loop for so much longer. By default 60,000 ms, but
    * `Infinity` if `signals` is false or the program listens for SIGTERM or SIGINT.
+   *
+   * While a handler blocks the event loop, no other job can start or go on, and no timer can enforce a timeout. So the background thread
+   * steps in:
+   *
+   * - After about a second, it asks for no more jobs until the loop runs again. Jobs that have not started go back to the end of their
+   *   queues, without using an attempt. Running jobs stay.
+   * - When the blocking job is 7 seconds past its timeout, it fails that job, and keeps saying so on standard error.
+   * - If that job still blocks after `exitIfBlocked`, it gives the running jobs back, and ends the process.
+   * - When any one job, or code outside a job, has blocked for 15 minutes, it gives the other running jobs back. The blocking job and the
+   *   process stay. If that block ends after all, the next one may last twice as long as it did.
+   *
+   * While one job blocks the loop, the timeouts of the others stand still, apart from the first 50 ms of each block. A block by code
+   * outside any job counts against all timeouts.
+   *
+   * Each time that jobs go back unstarted, the next ones wait twice as long, until the loop has not been blocked for a minute. Otherwise a
+   * worker whose handlers all compute for seconds would return most of its jobs again and again. A crash during the wait costs the waiting
+   * jobs an attempt, so give such a worker `concurrency: 1`.
+   *
+   * The process exits with status 1, or by SIGKILL if it is stuck in native code, so that your service manager starts a new one. A program
+   * that listens for SIGTERM or SIGINT, or sets `signals: false`, is ended only if it sets `exitIfBlocked`. Do set it there, because a
+   * blocked loop runs no signal listener either. A process that is not ended still gives its running jobs back after the 60 seconds.
+   *
+   * A running job that goes back starts over, and normally loses no attempt. But a stream of handlers that never return must not restart a
+   * long job for ever. So the worker records each restart as a step of the job, such as `trine:restart:1`. The first restart is immediate,
+   * and the later ones wait for 1, 3, 7 and more seconds, up to an hour. After 20 of them, which takes at least nine hours, each further
+   * restart fails the attempt with `WorkerLost`.
    */
   exitIfBlocked?: number;
 }
@@ -62,7 +91,12 @@ function chooseQueues(tasks: ReadonlyMap<string, Task<unknown, unknown>>, option
 }
 
 export class Worker {
-  /** Resolves after a drain. Rejects if the cluster refuses the worker, as for a missing permission. */
+  /**
+   * Resolves after a drain. Rejects if the cluster refuses the worker, as for a missing permission.
+   *
+   * A drain takes up to 2 seconds for an idle worker, whose poll has to end, and at most 15 seconds more than the grace period. If the
+   * worker could not report a job's outcome to any node by then, it emits an `error` event for that job, which may run again.
+   */
   readonly closed: Promise<void>;
   #isClosing = false;
   readonly #events = new EventEmitter();
@@ -129,13 +163,24 @@ export class Worker {
     }
   }
 
-  /** Without a listener, `failed`, `declined` and `error` go to the standard error. */
+  /**
+   * Without a listener, `failed`, `declined` and `error` go to the standard error.
+   * Each reason for a decline is printed once a minute.
+   */
   on<E extends keyof WorkerEvents>(event: E, listener: (...values: WorkerEvents[E]) => void): this {
     this.#events.on(event, listener as (...values: unknown[]) => void);
     return this;
   }
 
-  /** Takes no more jobs, and lets the running ones finish. After the grace period, or with `force`, they are given back. */
+  /**
+   * Takes no more jobs, and lets the running ones finish. After the grace period, or with `force`, they are given back.
+   *
+   * A second signal, or `close({ force: true })`, ends the grace period at once. A handler that returns after that still counts as done if
+   * it has used neither `job.signal` nor a step, because nothing can have cut its work short.
+   *
+   * Your program may have its own listener for SIGTERM or SIGINT, and may call `worker.close()` from it. Ending the process is then up to
+   * you. Without such a listener, the package exits the process within 5 seconds of the end of the drain.
+   */
   close({ force = false } = {}): Promise<void> {
     const isClosed = !this.#thread.workers.has(this.#id);
     if (isClosed) return this.closed;

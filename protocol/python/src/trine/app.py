@@ -111,6 +111,25 @@ class Trine:
         key: A format with the parameters that the result depends on, such as `"user:{user}"`. A tag has double braces.
         ttl: Time to live; 0 for no expiry. A full cache may evict a result earlier.
         lease: Time for the function. After it, the next caller runs it too.
+
+        `@t.cached` works on async and synchronous functions, including under `@classmethod` or `@property`. It does not work on ordinary
+        methods. Have the method call a cached function with the fields that it needs.
+
+        Trine makes sure that different arguments give different keys:
+
+        - An ambiguous value is quoted. If `user` may be `7` or `"7"`, the key for the string is `user:%(str=7)`.
+        - A key longer than 1,024 bytes is shortened, and ends with a hash.
+        - If an object's `str()` omits some of its fields, the key gets a hash of the fields, or of a Django model's `pk`.
+        - An object without a string form of its own raises `TypeError`. Name one of its fields instead, as in `{user.id}`.
+
+        If different arguments should share one cached result, use a format specifier. For example, `{day:%Y}` gives all days of a year the
+        same key.
+
+        A stored value that no longer matches the return type, for example after a deploy, counts as a miss. Three things are never stored:
+
+        - An exception.
+        - A result whose computation began before an invalidation, since it may be stale.
+        - A result larger than 1 MiB. The caller still gets it, and the `trine.cache` logger warns.
         """
         if not isinstance(key, str):
             raise TypeError('`cached` needs a key, as in @t.cached("user:{user}")')
@@ -262,6 +281,19 @@ class Trine:
             Otherwise the worker leaves such a job to a newer worker.
         options: How it is sent. By default it is tried 10 times, after waits that double from a second to ten minutes. `unique` is a
             format with parameters, such as `"digest:{user}"`.
+
+        Annotations may be unions, generic or recursive, and may use `TypedDict`, `Literal`, `Annotated`, `NewType` and aliases. The module
+        must import the annotated class at run time: a name that is imported only under `TYPE_CHECKING` counts as `Any`.
+
+        A few values change on the way:
+
+        - A subclass of a built-in class arrives as the built-in class, unless the annotation names the subclass.
+        - If a task has no return annotation, objects of your own classes in its result come back as plain JSON values. For example, a
+          dataclass comes back as a `dict`.
+        - A `datetime` keeps its `ZoneInfo`. With another kind of time zone, or inside a model, it keeps only its UTC offset.
+
+        With or without OpenTelemetry, a job passes its `traceparent` and `tracestate` headers on to the messages that it sends, if they fit
+        within the limits on headers.
         """
         if keep is not None and ms(keep) > wire.TTL_MS_MAX:
             raise ValueError(f"keep is {keep}, up to {wire.TTL_MS_MAX // 1000} seconds are allowed")
@@ -326,12 +358,22 @@ class Trine:
         return decorate
 
     def on_worker_start(self, hook: Callable[[], R]) -> Callable[[], R]:
-        """Marks a function, async or not, that each worker process calls before its first job. An exception ends the worker."""
+        """Marks a function, async or not, that each worker process calls before its first job. An exception ends the worker.
+
+        An exception in a start hook stops all processes, unless a retired process may be its cause. So retry temporary failures inside the
+        hook.
+
+        A synchronous hook runs in its own thread. Use an `async def` hook to call `signal.signal`, which needs the main thread. Open a
+        `sqlite3` connection in the task, because it works only in the thread that created it.
+        """
         self.program.start_hooks.append(hook)
         return hook
 
     def on_worker_stop(self, hook: Callable[[], R]) -> Callable[[], R]:
-        """Marks a function, async or not, that each worker process calls after its last job, unless the process dies."""
+        """Marks a function, async or not, that each worker process calls after its last job, unless the process dies.
+
+        Stop hooks must finish within the grace period plus 15 seconds.
+        """
         self.program.stop_hooks.append(hook)
         return hook
 
@@ -340,6 +382,17 @@ class Trine:
 
         around: Gets the job and the name of the task, and has one `yield`. That raises the exception of the task, or returns its result or
             the `Snooze` that puts it off.
+
+        The `yield` also returns a `Snooze` if a step suspends the job. It raises if the arguments do not match, and a failed attempt stays
+        failed even if the middleware swallows the exception. At a timeout, a cancellation or a shutdown, it raises a `BaseException`, which
+        `except Exception` does not catch.
+
+        An exception that the middleware raises is treated as if the task had raised it. An unknown field inside an argument arrives as a
+        `TypeError`, and the job is declined unless the middleware raises another exception. Other declined jobs run no middleware.
+
+        Middleware counts towards the task's `timeout`. For an async task it runs in the event loop, so it must not block. If a synchronous
+        decorator wraps an async function, the middleware starts in the decorator's thread and ends in the event loop. Calling a task's
+        function directly runs no middleware.
         """
         _check_parameters(around, "a middleware", "job", "task")
         generator: Any = around
@@ -353,6 +406,29 @@ class Trine:
 
         hook: Gets the job, the name of the task, and the exception of the last attempt. Without an exception that is a `Dead`, whose `hint`
             is the reason.
+
+        The task's name is empty if the message is not a task. The error is a `Dead` after a timeout, a rejection, a crash or a lost worker.
+
+        Hooks run alongside the jobs without using their slots, with up to 8 concurrent calls for each hook. An exception in a hook is only
+        logged. An async hook runs in the event loop, which it must not block, and is cancelled after 60 seconds. A synchronous hook runs in
+        its own thread.
+
+        If the job ended with its process, the successor calls the hooks. The supervisor starts a process for this purpose if need be, even
+        during a shutdown.
+
+        A hook is called at most once each time a job dies. No hook is called when the cluster marks a job dead without a worker being
+        involved:
+
+        - The job expires.
+        - The job is a join, and one of its members has failed.
+        - The supervisor or machine is lost during the last attempt, and the attempt limit is set on the message or its queue. A worker that
+          was only frozen or disconnected does call the hooks when it returns, if the job is still dead.
+
+        The worker can also miss a call:
+
+        - The process dies between reporting the failure and calling the hook, or its replacement does not start.
+        - The process is exiting, and the call is still waiting 5 seconds after the last job ended.
+        - The hook already has a backlog of 128 MiB, where each job counts as 8 KiB plus its body. The log names each job that is skipped.
         """
         _check_parameters(hook, "a hook for dead jobs", "job", "task", "error")
         self.program.dead_hooks.append(hook)
@@ -422,6 +498,19 @@ def connect(
     cache_any: Lets cache requests leave a single endpoint that is down for the nodes that it has listed. With several, they always fail over.
     near_bytes: The most memory for the client-side cache; 0 turns it off.
     program: Tells the schedules of this program's `cron` from those of others; by default the top-level package of each task.
+
+    The files of `tls_dir` are read again for each new connection, so a renewed certificate needs no restart. An unusable file raises
+    `ValueError`, a certificate that is refused raises `Unauthenticated`, and a port without TLS raises `BadFrame`.
+
+    A new client's first `send` takes two round trips once its connection is established, and one commit. With a `session_timeout` other
+    than the default, it takes one more of each, and a connection to the leader.
+
+    In `trine.sync`, most calls pass through a background thread. In a process that sends often, `send` and `publish` use a socket in the
+    calling thread instead, which halves their CPU time. That takes up to four more connections to each leader, which close when they have
+    been idle for 10 to 15 seconds. Retries, order and failover are the same either way.
+
+    `trine.sync` also works under gevent and eventlet, where each greenlet holds its own locks and every call uses the background thread.
+    However, `trine-worker` refuses to run synchronous tasks in such a process.
     """
     if near_bytes < 0:
         raise ValueError(f"near_bytes is {near_bytes}, at least 0 is needed")

@@ -100,12 +100,12 @@ class Cache:
 
         ttl: Time to live; 0 for no expiry. Without one, a key that this client holds with `ephemeral` stays ephemeral.
         only_if: "Absent", "Present", or the version that the key has to have. Otherwise the error is `ConditionFailed`.
-        through: Demands that a majority has the value. That is the default, except for the nodes' write-back prefixes and below feature level 5.
+        through: Demands that a majority has the value. That is the default, except for the nodes' write-back prefixes.
         if_token: A lock that has to be held when the value is written.
         if_delivery: A job that has to be this worker's then. Otherwise the error is `StaleReceipt`. The key needs the job's `{tag}`.
         evictable: Lets a full cache evict the value. Implies `through`. Not with `if_delivery`.
         ends_with: A lock with the key's `{tag}`. The cluster deletes the value when that lock is released or lost.
-        keep_ttl: The value ends when the old one would have, and is evictable if that was. Needs feature level 5.
+        keep_ttl: The value ends when the old one would have, and is evictable if that was.
         write_back: Waits only for the disk of one node, which is faster for a key that keeps changing. The latest writes are lost with
             that disk, and the key is unavailable while that node is down. No effect on a value that expires, is evictable or is fenced.
         """
@@ -159,6 +159,8 @@ class Cache:
         function: Gets the bytes of the value, and returns a value as for `set`. It may run several times. If it raises, nothing is written.
         default: What `function` gets if the key does not exist.
         ttl: A new time to live; 0 for no expiry. None keeps the one that the key has.
+
+        The function may be async. Conflicts never end in an error: each is followed by a short random wait. For a counter, `add` is faster.
         """
         backoff, ttl_ms = Backoff(), 0 if ttl is None else ms(ttl)
         while True:
@@ -196,6 +198,12 @@ class Cache:
 
         lease: The key ends this long after its process has died.
         wait: Time to wait while another process has the key; None for no limit, 0 to raise `LockHeld` at once.
+
+        Once the lock is released, the client's writes are ordinary ones again. If the lock is lost, they are refused until the block has
+        ended. A `trine.Set` with another lock's `if_token` always detaches the key from its lock.
+
+        The holder's own `delete`, `expire` or `persist` of the key is not reported, but a `delete_prefix` is. To notice a loss, the client
+        watches the key from about a second after it wrote it, which needs the `cache:read` permission.
         """
         lock, data = key if placement_key("key", key) != key else f"{{{key}}}", to_bytes(value)
 
@@ -368,6 +376,8 @@ class Cache:
         """Deletes all keys that begin so, and ends their fills. Returns their number. Goes on while each request deletes some.
 
         prefix: Not a pattern: `*` stands for itself.
+
+        If a prefix that ends in `*` matches no key, the `trine.cache` logger warns.
         """
         deleted = await self._delete_prefix(prefix)
         if not deleted and prefix.endswith("*"):

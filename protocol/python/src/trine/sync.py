@@ -63,12 +63,12 @@ class Cache(Twin):
 
         ttl: Time to live; 0 for no expiry. Without one, a key that this client holds with `ephemeral` stays ephemeral.
         only_if: "Absent", "Present", or the version that the key has to have. Otherwise the error is `ConditionFailed`.
-        through: Demands that a majority has the value. That is the default, except for the nodes' write-back prefixes and below feature level 5.
+        through: Demands that a majority has the value. That is the default, except for the nodes' write-back prefixes.
         if_token: A lock that has to be held when the value is written.
         if_delivery: A job that has to be this worker's then. Otherwise the error is `StaleReceipt`. The key needs the job's `{tag}`.
         evictable: Lets a full cache evict the value. Implies `through`. Not with `if_delivery`.
         ends_with: A lock with the key's `{tag}`. The cluster deletes the value when that lock is released or lost.
-        keep_ttl: The value ends when the old one would have, and is evictable if that was. Needs feature level 5.
+        keep_ttl: The value ends when the old one would have, and is evictable if that was.
         write_back: Waits only for the disk of one node, which is faster for a key that keeps changing. The latest writes are lost with
             that disk, and the key is unavailable while that node is down. No effect on a value that expires, is evictable or is fenced.
         """
@@ -84,6 +84,8 @@ class Cache(Twin):
         function: Gets the bytes of the value, and returns a value as for `set`. It may run several times. If it raises, nothing is written.
         default: What `function` gets if the key does not exist.
         ttl: A new time to live; 0 for no expiry. None keeps the one that the key has.
+
+        The function may be async. Conflicts never end in an error: each is followed by a short random wait. For a counter, `add` is faster.
         """
         answer: bytes = self._wait(self._it.update(key, in_thread(function), default=default, ttl=ttl, if_token=bare(if_token), if_delivery=bare(if_delivery)))
         return answer
@@ -96,6 +98,12 @@ class Cache(Twin):
 
         lease: The key ends this long after its process has died.
         wait: Time to wait while another process has the key; None for no limit, 0 to raise `LockHeld` at once.
+
+        Once the lock is released, the client's writes are ordinary ones again. If the lock is lost, they are refused until the block has
+        ended. A `trine.Set` with another lock's `if_token` always detaches the key from its lock.
+
+        The holder's own `delete`, `expire` or `persist` of the key is not reported, but a `delete_prefix` is. To notice a loss, the client
+        watches the key from about a second after it wrote it, which needs the `cache:read` permission.
         """
         answer: Lock = self._wrap(self._it.ephemeral(key, value, lease=lease, wait=wait))
         return answer
@@ -175,6 +183,8 @@ class Cache(Twin):
         """Deletes all keys that begin so, and ends their fills. Returns their number. Goes on while each request deletes some.
 
         prefix: Not a pattern: `*` stands for itself.
+
+        If a prefix that ends in `*` matches no key, the `trine.cache` logger warns.
         """
         answer: int = self._wait(self._it.delete_prefix(prefix))
         return answer
@@ -196,7 +206,11 @@ class Cache(Twin):
 
 
 class Near(Twin):
-    """Reads the cache from copies in this process. A read sees every write that was answered before it began."""
+    """Reads the cache from copies in this process. A read sees every write that was answered before it began.
+
+    `t.near` and `@t.cached` keep working when a node dies. Both need the `cache:copy` permission to keep values in the process; without it,
+    every read goes to a node.
+    """
 
     def get(self, key: str) -> bytes | None:
         """The value, or None. The absence of a key is kept like a value."""
@@ -461,6 +475,36 @@ class Job(Twin):
         reads it. A parameter named `idempotency_key` gets a text that is the same in every attempt.
 
         A function that fails is retried in later runs of the job. The task gets only its last exception, and gets that in each replay too.
+
+        Every keyword argument goes to the function, so pass a `Step` in place of the name to set options. An idempotency key that you pass
+        yourself, as a keyword or through `functools.partial`, is left alone.
+
+        A replay rebuilds the exception of a failed step from at most 4 KiB of JSON. It has the same class, text, `args` and plain
+        attributes, but no traceback. An attribute that is an object keeps only its public numbers and texts, so
+        `error.response.status_code` works and `error.response.json()` does not. If the class is not imported, you get its nearest base
+        class, or `trine.StepFailed`.
+
+        To fail a step without retries, raise `trine.Reject` in its function. If that leaves the task, the job is dead at once, with or
+        without steps.
+
+        To wait for a rate limit, raise `Snooze` inside the step's function. A snooze from the `except` block works too, but the task gets
+        there only after the step's last attempt. If that block has already taken a step, the failure is final, and the snooze makes the job
+        dead.
+
+        - A step that your code cancels, for example with `asyncio.wait_for`, has failed and is retried. After its last attempt, it raises
+          `asyncio.TimeoutError`.
+        - A replay returns concurrent steps in the order in which they were stored, so `asyncio.as_completed` keeps its order.
+        - So does `concurrent.futures.as_completed`, if the function that submits the steps to the pool also calls it. If keeping that order
+          holds the threads up for two seconds, for example because they do slow work outside steps, the worker logs a warning and goes on
+          without it.
+
+        A job that waits, or retries a step, leaves its function, and that rolls back an open transaction. If a stored step has written in
+        that transaction, the job dies with `StepNotStored` rather than continue without those writes. Commit inside the step.
+
+        The check covers `sqlite3`, and psycopg 2, psycopg 3 and asyncpg with Postgres 14 or later, also behind Django and SQLAlchemy. It
+        covers MySQL with any driver behind those two, and PyMySQL and aiomysql on their own if the step has opened the transaction or ends
+        with a write. It finds Django's connections in a synchronous task, and a connection or session that the step's function gets as an
+        argument or names as a variable. With asyncpg, it skips steps that run in parallel.
         """
         answer: Any = self._it._steps.run_here(self, self._portal.wait, name, function, args, kwargs)  # noqa: SLF001
         return answer
@@ -829,7 +873,13 @@ class Task(Twin, Generic[C, P, R]):
         return answer
 
     def after(self, members: Iterable[Prepared], *, on_dead: OnDead='fail', on_cancelled: OnCancelled='fail') -> Sender[P]:
-        """The same task as a follow-up: its `send` also sends the members, and it runs once they have finished. See `Queue.join`."""
+        """The same task as a follow-up: its `send` also sends the members, and it runs once they have finished. See `Queue.join`.
+
+        A member has a result only if its task has `keep`. So that it outlasts slower members, the result is kept for 30 days, or for `keep`
+        if that is longer. It is deleted earlier once a join has read it and finished.
+
+        A member cannot have a unique key. If its task sets one, clear it with `page.options(unique="").prepare(number)`.
+        """
         answer: Sender[P] = self._wrap(self._it.after(members, on_dead=on_dead, on_cancelled=on_cancelled))
         return answer
 
@@ -847,7 +897,13 @@ class Task(Twin, Generic[C, P, R]):
         ...
 
     def result(self, sent: Which, *, timeout: Duration | None=30.0) -> Any:
-        """Waits for what the function returns in a worker, like `Queue.result`. The task needs `keep`."""
+        """Waits for what the function returns in a worker, like `Queue.result`. The task needs `keep`.
+
+        A string is always read as a unique key, so convert an id from a URL with `int()` first.
+
+        `NoResult` is a subclass of `TimeoutError`, so catch it first. If the client lacks the permission to read a job's state, `result`
+        polls for the stored result instead, and recognizes only jobs that are done or dead.
+        """
         answer: Any = self._wait(self._it.result(sent, timeout=timeout))
         return answer
 
@@ -875,7 +931,11 @@ class Task(Twin, Generic[C, P, R]):
         return answer
 
     def cancel(self, sent: Which) -> bool:
-        """Removes a job, like `Queue.cancel`. A worker that runs it cancels an async function; `job.check()` tells a synchronous one."""
+        """Removes a job, like `Queue.cancel`. A worker that runs it cancels an async function; `job.check()` tells a synchronous one.
+
+        The worker notices within about a second. A synchronous function keeps running until it calls `job.check()` or writes to Trine,
+        which then raises `Lost`.
+        """
         answer: bool = self._wait(self._it.cancel(sent))
         return answer
 
@@ -1142,6 +1202,25 @@ class Trine(Twin):
         key: A format with the parameters that the result depends on, such as `"user:{user}"`. A tag has double braces.
         ttl: Time to live; 0 for no expiry. A full cache may evict a result earlier.
         lease: Time for the function. After it, the next caller runs it too.
+
+        `@t.cached` works on async and synchronous functions, including under `@classmethod` or `@property`. It does not work on ordinary
+        methods. Have the method call a cached function with the fields that it needs.
+
+        Trine makes sure that different arguments give different keys:
+
+        - An ambiguous value is quoted. If `user` may be `7` or `"7"`, the key for the string is `user:%(str=7)`.
+        - A key longer than 1,024 bytes is shortened, and ends with a hash.
+        - If an object's `str()` omits some of its fields, the key gets a hash of the fields, or of a Django model's `pk`.
+        - An object without a string form of its own raises `TypeError`. Name one of its fields instead, as in `{user.id}`.
+
+        If different arguments should share one cached result, use a format specifier. For example, `{day:%Y}` gives all days of a year the
+        same key.
+
+        A stored value that no longer matches the return type, for example after a deploy, counts as a miss. Three things are never stored:
+
+        - An exception.
+        - A result whose computation began before an invalidation, since it may be stale.
+        - A result larger than 1 MiB. The caller still gets it, and the `trine.cache` logger warns.
         """
         answer: Callable[[Callable[P, R]], Cached[P, R]] = self._wrap(self._it.cached(key, ttl=ttl, lease=lease))
         return answer
@@ -1237,6 +1316,19 @@ class Trine(Twin):
             Otherwise the worker leaves such a job to a newer worker.
         options: How it is sent. By default it is tried 10 times, after waits that double from a second to ten minutes. `unique` is a
             format with parameters, such as `"digest:{user}"`.
+
+        Annotations may be unions, generic or recursive, and may use `TypedDict`, `Literal`, `Annotated`, `NewType` and aliases. The module
+        must import the annotated class at run time: a name that is imported only under `TYPE_CHECKING` counts as `Any`.
+
+        A few values change on the way:
+
+        - A subclass of a built-in class arrives as the built-in class, unless the annotation names the subclass.
+        - If a task has no return annotation, objects of your own classes in its result come back as plain JSON values. For example, a
+          dataclass comes back as a `dict`.
+        - A `datetime` keeps its `ZoneInfo`. With another kind of time zone, or inside a model, it keeps only its UTC offset.
+
+        With or without OpenTelemetry, a job passes its `traceparent` and `tracestate` headers on to the messages that it sends, if they fit
+        within the limits on headers.
         """
         answer: Decorator = self._wrap(self._it.task(queue=queue, name=name, timeout=timeout, keep=keep, ignore_unknown_fields=ignore_unknown_fields, **options))
         return answer
@@ -1261,12 +1353,22 @@ class Trine(Twin):
         return answer
 
     def on_worker_start(self, hook: Callable[[], R]) -> Callable[[], R]:
-        """Marks a function, async or not, that each worker process calls before its first job. An exception ends the worker."""
+        """Marks a function, async or not, that each worker process calls before its first job. An exception ends the worker.
+
+        An exception in a start hook stops all processes, unless a retired process may be its cause. So retry temporary failures inside the
+        hook.
+
+        A synchronous hook runs in its own thread. Use an `async def` hook to call `signal.signal`, which needs the main thread. Open a
+        `sqlite3` connection in the task, because it works only in the thread that created it.
+        """
         answer: Callable[[], R] = self._it.on_worker_start(hook)
         return answer
 
     def on_worker_stop(self, hook: Callable[[], R]) -> Callable[[], R]:
-        """Marks a function, async or not, that each worker process calls after its last job, unless the process dies."""
+        """Marks a function, async or not, that each worker process calls after its last job, unless the process dies.
+
+        Stop hooks must finish within the grace period plus 15 seconds.
+        """
         answer: Callable[[], R] = self._it.on_worker_stop(hook)
         return answer
 
@@ -1275,6 +1377,17 @@ class Trine(Twin):
 
         around: Gets the job and the name of the task, and has one `yield`. That raises the exception of the task, or returns its result or
             the `Snooze` that puts it off.
+
+        The `yield` also returns a `Snooze` if a step suspends the job. It raises if the arguments do not match, and a failed attempt stays
+        failed even if the middleware swallows the exception. At a timeout, a cancellation or a shutdown, it raises a `BaseException`, which
+        `except Exception` does not catch.
+
+        An exception that the middleware raises is treated as if the task had raised it. An unknown field inside an argument arrives as a
+        `TypeError`, and the job is declined unless the middleware raises another exception. Other declined jobs run no middleware.
+
+        Middleware counts towards the task's `timeout`. For an async task it runs in the event loop, so it must not block. If a synchronous
+        decorator wraps an async function, the middleware starts in the decorator's thread and ends in the event loop. Calling a task's
+        function directly runs no middleware.
         """
         answer: Callable[[Any, str], R] = self._it.middleware(around)
         return answer
@@ -1284,6 +1397,29 @@ class Trine(Twin):
 
         hook: Gets the job, the name of the task, and the exception of the last attempt. Without an exception that is a `Dead`, whose `hint`
             is the reason.
+
+        The task's name is empty if the message is not a task. The error is a `Dead` after a timeout, a rejection, a crash or a lost worker.
+
+        Hooks run alongside the jobs without using their slots, with up to 8 concurrent calls for each hook. An exception in a hook is only
+        logged. An async hook runs in the event loop, which it must not block, and is cancelled after 60 seconds. A synchronous hook runs in
+        its own thread.
+
+        If the job ended with its process, the successor calls the hooks. The supervisor starts a process for this purpose if need be, even
+        during a shutdown.
+
+        A hook is called at most once each time a job dies. No hook is called when the cluster marks a job dead without a worker being
+        involved:
+
+        - The job expires.
+        - The job is a join, and one of its members has failed.
+        - The supervisor or machine is lost during the last attempt, and the attempt limit is set on the message or its queue. A worker that
+          was only frozen or disconnected does call the hooks when it returns, if the job is still dead.
+
+        The worker can also miss a call:
+
+        - The process dies between reporting the failure and calling the hook, or its replacement does not start.
+        - The process is exiting, and the call is still waiting 5 seconds after the last job ended.
+        - The hook already has a backlog of 128 MiB, where each job counts as 8 KiB plus its body. The log names each job that is skipped.
         """
         answer: Callable[[Any, str, BaseException], R] = self._it.on_dead(hook)
         return answer
@@ -1328,6 +1464,19 @@ def connect(
     cache_any: Lets cache requests leave a single endpoint that is down for the nodes that it has listed. With several, they always fail over.
     near_bytes: The most memory for the client-side cache; 0 turns it off.
     program: Tells the schedules of this program's `cron` from those of others; by default the top-level package of each task.
+
+    The files of `tls_dir` are read again for each new connection, so a renewed certificate needs no restart. An unusable file raises
+    `ValueError`, a certificate that is refused raises `Unauthenticated`, and a port without TLS raises `BadFrame`.
+
+    A new client's first `send` takes two round trips once its connection is established, and one commit. With a `session_timeout` other
+    than the default, it takes one more of each, and a connection to the leader.
+
+    In `trine.sync`, most calls pass through a background thread. In a process that sends often, `send` and `publish` use a socket in the
+    calling thread instead, which halves their CPU time. That takes up to four more connections to each leader, which close when they have
+    been idle for 10 to 15 seconds. Retries, order and failover are the same either way.
+
+    `trine.sync` also works under gevent and eventlet, where each greenlet holds its own locks and every call uses the background thread.
+    However, `trine-worker` refuses to run synchronous tasks in such a process.
     """
     return Trine(app.connect(endpoints, credentials=credentials, credentials_file=credentials_file, tls_dir=tls_dir, name=name, deadline=deadline, session_timeout=session_timeout, cache_any=cache_any, near_bytes=near_bytes, program=program))
 

@@ -71,6 +71,12 @@ class TrineBroker(AsyncBroker):
     t: The cluster. `shutdown` closes its connections.
     queue: The queue that workers take from, and that tasks without the label `queue_name` go to.
     visibility: Another worker gets a message this long after its worker has died; by default the visibility timeout of the queue.
+
+    The labels `priority`, `delay`, `trine_key`, `trine_tenant` and `trine_ttl` become options of the Trine message. Since Trine handles the
+    delay, `SmartRetryMiddleware` needs no scheduler. The label `queue_name` sends to another queue, which needs its own broker and workers.
+
+    A message stays hidden from other workers for as long as its task runs. A worker that stops returns its messages without using an
+    attempt.
     """
 
     def __init__(self, t: Trine, queue: str = "taskiq", *, visibility: Duration | None = None) -> None:
@@ -150,7 +156,7 @@ class TrineResultBackend(AsyncResultBackend[R]):
     """Keeps the results and the progress of tasks in the cache, on a majority of the nodes.
 
     t: The cluster. `shutdown` closes its connections.
-    keep: They expire after this time; 0 for no limit.
+    keep: They expire after this time, by default a day; 0 for no limit.
     prefix: The begin of their keys.
     serializer: One of taskiq's; by default JSON.
     """

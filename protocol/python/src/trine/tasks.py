@@ -190,7 +190,13 @@ class Task(Generic[C, P, R]):
         return self.options().prepare(*args, **kwargs)
 
     def after(self, members: Iterable[Prepared], *, on_dead: OnDead = "fail", on_cancelled: OnCancelled = "fail") -> Sender[P]:
-        """The same task as a follow-up: its `send` also sends the members, and it runs once they have finished. See `Queue.join`."""
+        """The same task as a follow-up: its `send` also sends the members, and it runs once they have finished. See `Queue.join`.
+
+        A member has a result only if its task has `keep`. So that it outlasts slower members, the result is kept for 30 days, or for `keep`
+        if that is longer. It is deleted earlier once a join has read it and finished.
+
+        A member cannot have a unique key. If its task sets one, clear it with `page.options(unique="").prepare(number)`.
+        """
         return self.options().after(members, on_dead=on_dead, on_cancelled=on_cancelled)
 
     def unique_key(self, *args: P.args, **kwargs: P.kwargs) -> str:
@@ -204,7 +210,13 @@ class Task(Generic[C, P, R]):
     async def result(self, sent: Which, *, timeout: Duration | None = 30.0) -> R: ...
 
     async def result(self, sent: Which, *, timeout: Duration | None = 30.0) -> Any:
-        """Waits for what the function returns in a worker, like `Queue.result`. The task needs `keep`."""
+        """Waits for what the function returns in a worker, like `Queue.result`. The task needs `keep`.
+
+        A string is always read as a unique key, so convert an id from a URL with `int()` first.
+
+        `NoResult` is a subclass of `TimeoutError`, so catch it first. If the client lacks the permission to read a job's state, `result`
+        polls for the stored result instead, and recognizes only jobs that are done or dead.
+        """
         self._check_keeps()
         return read(await self._queue.result(sent, timeout=timeout), self.definition.calls.result)
 
@@ -228,7 +240,11 @@ class Task(Generic[C, P, R]):
         return await self._queue.state(sent)
 
     async def cancel(self, sent: Which) -> bool:
-        """Removes a job, like `Queue.cancel`. A worker that runs it cancels an async function; `job.check()` tells a synchronous one."""
+        """Removes a job, like `Queue.cancel`. A worker that runs it cancels an async function; `job.check()` tells a synchronous one.
+
+        The worker notices within about a second. A synchronous function keeps running until it calls `job.check()` or writes to Trine,
+        which then raises `Lost`.
+        """
         return await self._queue.cancel(sent)
 
     async def run_now(self, sent: Which) -> bool:

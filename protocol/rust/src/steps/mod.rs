@@ -163,6 +163,17 @@ impl Job {
     /// The function runs again if the worker dies before the result is stored. So it gets an idempotency key for other
     /// systems, which is the same in every attempt.
     ///
+    /// The handler is also dropped at an interruption or a refused request. Calls of `step` may run side by side,
+    /// whereas `sleep`, `wait` and `call` borrow the job mutably, and so run one after the other.
+    ///
+    /// - The error has its text and `is_rejection()`, and is the same in every replay. To tell more cases apart, return
+    ///   them as the step's value, such as an enum.
+    /// - In `try_join!`, an error returns only after the steps beside it have ended. Of several errors, the one whose
+    ///   step has the lowest name comes first.
+    /// - Put a timeout inside its step. If the handler drops a running step and takes another one, the dropped function
+    ///   has failed. A replay then gets an error from the step, and not from the timeout around it.
+    /// - A panic is no failure of the step. It uses one of the job's own attempts, and starts no compensation.
+    ///
     /// # Errors
     /// The last failure of the function, which is stored too. Also if this is inside a step.
     pub async fn step<T, F>(&self, name: &str, function: impl FnOnce(String) -> F) -> Result<T, Failure>

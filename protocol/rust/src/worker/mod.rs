@@ -54,6 +54,21 @@ const CONCURRENCY_MAX: usize = 1_000_000;
 const GRACE_DEFAULT: Duration = Duration::from_secs(30);
 
 /// Runs the jobs of its tasks' queues. The handlers run as tasks of the Tokio runtime on which it is awaited.
+///
+/// Leases are renewed on a thread of the worker's own, so a handler that blocks keeps its job. Other jobs may have to
+/// wait for a thread meanwhile. Their timeouts have not begun, and a drain gives them back at once, without using an
+/// attempt.
+///
+/// A handler that blocks cannot be dropped. If handlers that were stopped block all slots of a queue, or all threads of
+/// the runtime, the worker drains. Whenever such a handler is left after a drain, the worker logs an error and returns
+/// `Error::Stuck`. The job may be running elsewhere by then, so end the process with `std::process::exit`. Returning
+/// from `main` would hang, because tokio's shutdown waits for those threads. On a `current_thread` runtime, the handler
+/// also keeps `run` from returning, so prefer the default runtime.
+///
+/// Move blocking work to `spawn_blocking`, and give it a time limit of its own, because the worker cannot see or stop
+/// that thread. If it hangs, the handler is dropped as usual and its slot is free, but the work goes on beside the next
+/// attempt. The worker does not return `Error::Stuck` for it, and tokio's shutdown waits for it too. So call
+/// `std::process::exit` after `Ok` as well.
 #[must_use = "a worker does nothing until it is run"]
 pub struct Worker {
     client: Client,

@@ -159,6 +159,36 @@ class Job:
         reads it. A parameter named `idempotency_key` gets a text that is the same in every attempt.
 
         A function that fails is retried in later runs of the job. The task gets only its last exception, and gets that in each replay too.
+
+        Every keyword argument goes to the function, so pass a `Step` in place of the name to set options. An idempotency key that you pass
+        yourself, as a keyword or through `functools.partial`, is left alone.
+
+        A replay rebuilds the exception of a failed step from at most 4 KiB of JSON. It has the same class, text, `args` and plain
+        attributes, but no traceback. An attribute that is an object keeps only its public numbers and texts, so
+        `error.response.status_code` works and `error.response.json()` does not. If the class is not imported, you get its nearest base
+        class, or `trine.StepFailed`.
+
+        To fail a step without retries, raise `trine.Reject` in its function. If that leaves the task, the job is dead at once, with or
+        without steps.
+
+        To wait for a rate limit, raise `Snooze` inside the step's function. A snooze from the `except` block works too, but the task gets
+        there only after the step's last attempt. If that block has already taken a step, the failure is final, and the snooze makes the job
+        dead.
+
+        - A step that your code cancels, for example with `asyncio.wait_for`, has failed and is retried. After its last attempt, it raises
+          `asyncio.TimeoutError`.
+        - A replay returns concurrent steps in the order in which they were stored, so `asyncio.as_completed` keeps its order.
+        - So does `concurrent.futures.as_completed`, if the function that submits the steps to the pool also calls it. If keeping that order
+          holds the threads up for two seconds, for example because they do slow work outside steps, the worker logs a warning and goes on
+          without it.
+
+        A job that waits, or retries a step, leaves its function, and that rolls back an open transaction. If a stored step has written in
+        that transaction, the job dies with `StepNotStored` rather than continue without those writes. Commit inside the step.
+
+        The check covers `sqlite3`, and psycopg 2, psycopg 3 and asyncpg with Postgres 14 or later, also behind Django and SQLAlchemy. It
+        covers MySQL with any driver behind those two, and PyMySQL and aiomysql on their own if the step has opened the transaction or ends
+        with a write. It finds Django's connections in a synchronous task, and a connection or session that the step's function gets as an
+        argument or names as a variable. With asyncpg, it skips steps that run in parallel.
         """
         return await self._steps.run(name, function, args, kwargs)
 

@@ -69,7 +69,11 @@ class Reader:
 
 
 class Near:
-    """Reads the cache from copies in this process. A read sees every write that was answered before it began."""
+    """Reads the cache from copies in this process. A read sees every write that was answered before it began.
+
+    `t.near` and `@t.cached` keep working when a node dies. Both need the `cache:copy` permission to keep values in the process; without it,
+    every read goes to a node.
+    """
 
     def __init__(self, caller: Caller) -> None:
         self.reader = Reader(caller)

@@ -40,6 +40,10 @@ class Worker:
     """Runs the tasks of a program until `stop`, or until it has run `max_jobs` jobs or its process has `max_memory` MiB.
 
     weights: By queue, its share of the slots while several queues have jobs; 1 for one that is not named.
+
+    To run a worker inside your own event loop, call `await trine.worker.Worker(t).run()`. Nothing can replace the process in this setup. A
+    synchronous function never runs in the main thread. One that has timed out keeps its job and its slot until it returns, and a crash
+    costs every running job an attempt. A job that has to run alone waits up to 10 seconds for the others to end, and then runs anyway.
     """
 
     def __init__(
