@@ -34,7 +34,7 @@ func matches(pattern, text string) (found []string) {
 }
 
 func blocksOf(page, language string) []string {
-	return matches("(?s)```"+language+"\n(.*?)```", string(must(os.ReadFile("../../docs/clients/"+page))))
+	return matches("(?s)```"+language+"\n(.*?)```", string(must(os.ReadFile("../../docs/"+page))))
 }
 
 func TestTheExamplesOfThePagesRunInAnotherModule(t *testing.T) {
@@ -57,11 +57,11 @@ func TestTheExamplesOfThePagesRunInAnotherModule(t *testing.T) {
 		b.ok(os.MkdirAll(filepath.Dir(path), 0o700))
 		b.ok(os.WriteFile(path, []byte(source), 0o600))
 	}
-	shell("go mod init shop && " + blocksOf("go.md", "sh")[0])
+	shell("go mod init shop && " + blocksOf("clients/go.md", "sh")[0])
 
 	var programs []string
 	statements := around
-	for _, example := range append(blocksOf("go.md", "go"), blocksOf("go-worker.md", "go")...) {
+	for _, example := range append(blocksOf("clients/go.md", "go"), blocksOf("examples/go.md", "go")...) {
 		switch {
 		case strings.HasPrefix(example, "package main"):
 			programs = append(programs, example)
@@ -77,6 +77,6 @@ func TestTheExamplesOfThePagesRunInAnotherModule(t *testing.T) {
 		b.equal(shell("go build -race && timeout 120 ./shop"), strings.Join(matches(`// prints (.*\n)`, source), ""))
 	}
 	b.has(shell("go test -race -v ./tested"), "--- PASS")
-	write("outbox/outbox.go", beforeOutbox+blocksOf("outbox.md", "go")[0])
+	write("outbox/outbox.go", beforeOutbox+blocksOf("reference/outbox.md", "go")[0])
 	shell("go build -race ./outbox")
 }

@@ -197,7 +197,7 @@ def choose_runs(scenarios: list[Scenario], asked: argparse.Namespace) -> list[tu
 
 async def main(asked: argparse.Namespace, folder: Path) -> bool:
     written = read(Path(__file__).with_name("scenarios.txt"))
-    check_contract(ROOT / "docs/clients/workers.md", written)
+    check_contract(ROOT / "docs/reference/workers.md", written)
     runs = choose_runs([variant for scenario in written for variant in scenario.variants()], asked)
     # Each request to a node takes a thread, and that of one scenario may wait for seconds.
     asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(2 * asked.jobs))

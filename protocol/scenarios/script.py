@@ -56,14 +56,14 @@ def read(file: Path) -> list[Scenario]:
 
 
 def check_contract(page: Path, scenarios: list[Scenario]) -> None:
-    """Each item of a list on the page is a rule, which has to name scenarios that exist, as in `(*one name*; *another*)`."""
+    """Each item of a list on the page is a rule, which has to name scenarios that exist, as in `<!-- one name; another -->`."""
     known = {scenario.name for scenario in scenarios}
     rules = [line for line in page.read_text(encoding="utf-8").splitlines() if line.startswith("- ")]
     assert rules, f"{page} has no rules"
     for rule in rules:
-        cited = re.search(r"\(\*(.+)\*\)$", rule)
+        cited = re.search(r"<!-- (.+) -->$", rule)
         assert cited, f"{page} names no scenario for this rule: {rule}"
-        unknown = set(cited[1].split("*; *")) - known
+        unknown = set(cited[1].split("; ")) - known
         assert not unknown, f"{page} names scenarios that do not exist: {unknown}"
 
 

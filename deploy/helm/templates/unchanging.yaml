@@ -51,7 +51,7 @@ data: {{- toYaml $fixed | nindent 2 }}
 {{- end }}
 
 {{- $reinstall := "If the installed value is wrong, uninstall the release, which keeps the volumes, and install it again" }}
-{{- $hints := dict "founders" "Scale with replicas" "storage.size" "To grow the volumes, see docs/operate/kubernetes.md" }}
+{{- $hints := dict "founders" "Scale with replicas" "storage.size" "To grow the volumes, see docs/reference/helm-chart.md" }}
 {{- if $made }}{{ $_ := set $hints "clusterId" "Take recover out when you set the new id" }}{{ end }}
 {{- range $key, $value := $before }}
 {{- if ne $value (get $fixed $key) }}

@@ -1,5 +1,5 @@
 //! Two of three disks are lost under load, and the cluster is recovered from the third, as
-//! `docs/operate/disasters.md` describes it step by step.
+//! `docs/reference/disasters.md` describes it step by step.
 
 use serde_json::Value;
 use trine_testkit::cluster::NODES;

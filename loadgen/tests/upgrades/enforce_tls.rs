@@ -1,5 +1,5 @@
 //! A cluster starts to enforce TLS under load, and one that enforces it gets new certificates and a new CA. The
-//! commands are those of docs/operate/tls.md.
+//! commands are those of docs/reference/tls.md.
 
 use std::fs;
 use std::time::Duration;

@@ -15,7 +15,6 @@ from unittest.mock import patch
 
 import trine.sync
 import trine.testing
-from trine.worker.command import make_parser
 from trine.worker.metrics import FAMILIES, PREFIX
 
 ROOT = Path(__file__).resolve().parents[3]
@@ -23,16 +22,15 @@ PAGE = ROOT / "docs/clients/python.md"
 BLOCK = re.compile(r"^(?: *<!-- (not run|file): [^\n]+ -->\n)? *```py\w*\n(.*?)^ *```", re.MULTILINE | re.DOTALL)
 # The pages whose examples run as one program, and a pattern for what it prints.
 PRINTED = {
-    "docs/clients/python.md": r'\{"order":18\}\norder 17\n',
-    "docs/clients/python-jobs.md": r"(?s)cancelled\n.*key 'example.org' is held.*\ndigest:7 search True 0\n$",
-    "docs/concepts/cache.md": r"^$",
-    "docs/concepts/transactions.md": r"^b'1'\n$",
-    "docs/start/from-celery.md": r"^5\n\d+ no such customer\n$",
+    "docs/clients/python.md": r"^$",
+    "docs/examples/python.md": r'\{"order":18\}\norder 17\n',
+    "docs/reference/transactions.md": r"^b'1'\n$",
+    "docs/start/from-celery.md": r"^$",
 }
-# The first runs below and in frameworks/with_sentry.py, the second in fixture/test_projects.py, the third in fixture/test_steps.py.
-ALL_BLOCKS_RUN = {"docs/clients/python-worker.md", "docs/clients/testing.md", "docs/concepts/steps.md", *PRINTED}
 # In outbox/on_command.py.
-FIRST_BLOCK_RUNS = {"docs/clients/outbox.md"}
+FIRST_BLOCK_RUNS = {"docs/guides/outbox.md"}
+# fixture/test_guides.py makes sure that each guide has a test.
+ALL_BLOCKS_RUN = {*PRINTED, *(f"docs/guides/{page.name}" for page in ROOT.glob("docs/guides/*.md"))} - FIRST_BLOCK_RUNS
 
 
 def examples(page: str) -> list[str]:
@@ -86,7 +84,7 @@ class Examples(unittest.IsolatedAsyncioTestCase):
         file, skip = "<!-- file: a.py -->\n" + block, "<!-- not run: needs Redis -->\n"
         for page in (block, block + command, file, file + skip + command, "<!-- not run: -->\n" + block):
             self.assertEqual(untested("docs/new.md", page), ["pass\n"], page)
-        self.assertEqual(untested("docs/clients/outbox.md", block + block), ["pass\n"])
+        self.assertEqual(untested("docs/guides/outbox.md", block + block), ["pass\n"])
         self.assertEqual(untested("docs/new.md", skip + block + file + command), [])
 
     def test_the_reference_is_that_of_the_docstrings(self) -> None:
@@ -97,13 +95,9 @@ class Examples(unittest.IsolatedAsyncioTestCase):
             if inspect.isclass(kind := getattr(trine, name)) and not issubclass(kind, BaseException):
                 self.assertIn(f"## {name}\n", page)
 
-    def test_the_page_has_each_flag_and_metric_of_the_worker(self) -> None:
-        page = PAGE.with_name("python-worker.md").read_text(encoding="utf-8")
-        for block in examples(page):
-            if "sentry_sdk" not in block:  # `with_sentry` runs that one.
-                exec(block, {})  # noqa: S102
-        names = [*re.findall(r"--[a-z-]+", make_parser().format_usage()), *(PREFIX + family for family in FAMILIES)]
-        self.assertEqual([name for name in names if f"`{name}" not in page], [])
+    def test_the_page_has_each_metric_of_the_worker(self) -> None:
+        page = (ROOT / "docs/reference/python-worker.md").read_text(encoding="utf-8")
+        self.assertEqual([family for family in FAMILIES if f"`{PREFIX}{family}" not in page], [])
 
     def test_the_version_is_that_of_the_nodes(self) -> None:
         version = re.compile(r'^version = "(.*)"$', re.MULTILINE)

@@ -175,11 +175,12 @@ trine.task("quick", { queue }, () => {});
 trine.worker({ concurrency: 2, visibility: 4000 });
 `;
 
-const PAGES = ["typescript", "typescript-worker"];
+/** The folders of the manual that have a page on TypeScript. */
+const PAGES = ["clients", "examples"];
 
 /** The examples of a page, as one program. */
 function examples(page) {
-  const text = readFileSync(join(source, `../../docs/clients/${page}.md`), "utf8");
+  const text = readFileSync(join(source, `../../docs/${page}/typescript.md`), "utf8");
   const blocks = [...text.matchAll(/(?<!-->\n)^```ts\n(.*?)^```$/gms)].map(([, code]) => code);
   assert(blocks.length >= 4);
   const lines = blocks.join("").split("\n");

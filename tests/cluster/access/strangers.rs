@@ -42,7 +42,7 @@ const OPENING_WITHIN: Duration = Duration::from_secs(150);
 /// The longest that a crowd lasts whose test has been killed.
 const LASTS: Duration = Duration::from_secs(240);
 
-/// The memory that docs/operate/security.md allows strangers: for requests and answers, and for each connection.
+/// The memory that docs/reference/security.md allows strangers: for requests and answers, and for each connection.
 const STATED: (u64, u64) = (256 * 1024 * 1024, 32 * 1024);
 /// Calls of a client, of which the slowest in a hundred is compared, and how many clients make them.
 const CALLS: usize = 250;

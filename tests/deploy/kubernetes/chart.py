@@ -28,7 +28,7 @@ from control_plane import (
 
 ALL: Object = yaml.safe_load(Path(__file__).with_name("all-options.yaml").read_text())
 RELEASED_COMMIT = "1ea15b4"
-MANUAL = "".join((ROOT / "docs" / page).read_text() for page in ["operate/kubernetes.md", "reference/versions.md"])
+MANUAL = "".join((ROOT / "docs" / page).read_text() for page in ["operate/kubernetes.md", "reference/helm-chart.md", "reference/versions.md"])
 BACKUP: Object = {"backup": {"enabled": True}}
 RESTORE: Object = {"restore": {"claim": "trine-backup", "file": "last"}}
 RECOVER: Object = {"recover": {"claim": "data-trine-0"}}

@@ -23,7 +23,7 @@ impl Severity {
     }
 }
 
-/// The subject of a finding. docs/operate/doctor.md has the rule of each.
+/// The subject of a finding. docs/reference/doctor.md has the rule of each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ValueEnum)]
 #[serde(rename_all = "kebab-case")]
 pub enum Check {

@@ -1,4 +1,4 @@
-//! The bound on being passed over, as `docs/concepts/queues.md` states it, under seeded traffic.
+//! The bound on being passed over, as `docs/reference/queues.md` states it, under seeded traffic.
 //!
 //! Tenants appear once, have weights, are held and stand in two priorities. Consumers fail, snooze and time out, and at
 //! some messages always. Each run begins under the old rules, and one of its two replicas restarts again and again.

@@ -59,8 +59,13 @@ fn the_readme_leads_to_every_page_through_an_index() {
         let links = Page::read(&format!("{folder}README.md")).links();
         listed.extend(links.iter().map(|link| format!("{folder}{link}")));
     }
+    let for_contributors = Page::read("CONTRIBUTING.md").links();
     for page in Page::all().iter().filter(|page| page.name.starts_with("docs/")) {
-        assert!(listed.contains(&page.name), "no README.md lists {}", page.name);
+        if page.name.starts_with("docs/internals/") {
+            assert!(for_contributors.contains(&page.name), "CONTRIBUTING.md does not list {}", page.name);
+        } else {
+            assert!(listed.contains(&page.name), "no README.md lists {}", page.name);
+        }
     }
 }
 

@@ -14,7 +14,7 @@ from typing import Any
 from unittest import mock
 
 from ..cluster import ADDRESSES, needs_nodes, until
-from ..test_docs import PAGE
+from ..test_docs import ROOT
 from ..test_processes import WithWorkers
 
 # By default, `init` imports every installed framework that Sentry knows. Here those are a thousand modules without cached bytecode, and
@@ -75,7 +75,7 @@ class Sentry(WithWorkers):
         return f"http://key@127.0.0.1:{server.server_port}/1", events
 
     async def test_each_exception_has_the_scope_of_its_job_and_each_death_an_event(self) -> None:
-        blocks = re.findall(r"^```python\n(.*?)^```", PAGE.with_name("python-worker.md").read_text(encoding="utf-8"), re.MULTILINE | re.DOTALL)
+        blocks = re.findall(r"^```python\n(.*?)^```", (ROOT / "docs/guides/observe.md").read_text(encoding="utf-8"), re.MULTILINE | re.DOTALL)
         (example,) = (block for block in blocks if "sentry_sdk" in block)
         folder, (dsn, events) = tempfile.TemporaryDirectory(), self.ingest()
         self.addCleanup(folder.cleanup)

@@ -17,7 +17,7 @@ from trine.worker.metrics import FAMILIES, PREFIX
 
 from .base import PATIENCE_S, WithDatabase, postgres, until
 
-PAGE = Path(__file__).resolve().parents[4] / "docs/clients/outbox.md"
+PAGE = Path(__file__).resolve().parents[4] / "docs/reference/outbox.md"
 
 
 class Command(WithDatabase):
@@ -83,7 +83,8 @@ class Command(WithDatabase):
         schema, insert, grant, release = re.findall(r"^```sql\n(.*?)^```", page, re.MULTILINE | re.DOTALL)
         self.assertEqual(schema, trine.outbox.SCHEMA)
         self.db.execute("CREATE TABLE orders (id serial, item text); CREATE ROLE relay LOGIN")
-        example = re.findall(r"^```python\n(.*?)^```", page, re.MULTILINE | re.DOTALL)[0]
+        guide = (PAGE.parents[1] / "guides/outbox.md").read_text(encoding="utf-8")
+        example = re.findall(r"^```python\n(.*?)^```", guide, re.MULTILINE | re.DOTALL)[0]
         await asyncio.to_thread(exec, example.replace("postgresql:///shop", self.url), {"__name__": "shop"})
         for sql in (insert, grant, release):
             self.db.execute(sql)

@@ -1,4 +1,4 @@
-//! The examples of `docs/clients/rust-worker.md`. A test of the manual checks that the page has this very code.
+//! The examples of the manual's pages on Rust. A test of the manual checks that they have this very code.
 
 use std::io;
 use std::time::Duration;

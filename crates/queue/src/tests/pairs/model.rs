@@ -1,4 +1,4 @@
-//! The promises of `docs/concepts/queues.md` and `jobs.md`. The model predicts nothing: it hears what clients did and
+//! The promises of `docs/reference/queues.md` and `jobs.md`. The model predicts nothing: it hears what clients did and
 //! what the queue shows, and asks for a reason for each delivery, each wait, each death and each loss.
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -3,8 +3,8 @@
 This package is frozen. It keeps working for the tests that use it, but it gets no new features and does not follow changes in the server's
 rules. Do not add to it: a new command or field has to raise `UnknownCommand` here, as `known` arranges.
 
-It is a second implementation, and already differs from a node in ways that a test does not notice. docs/clients/testing.md lists them, and
-shows how to move to `trine_node`. Creating a cluster gives a `DeprecationWarning`; importing the package does not.
+It is a second implementation, and already differs from a node in ways that a test does not notice. docs/reference/versions.md lists them,
+and shows how to move to `trine_node`. Creating a cluster gives a `DeprecationWarning`; importing the package does not.
 """
 
 from __future__ import annotations
