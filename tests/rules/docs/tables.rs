@@ -152,7 +152,7 @@ fn metrics_are_those_of_the_code() {
 }
 
 /// The output of `trine COMMAND --help`.
-fn help(command: &[&str]) -> String {
+pub(super) fn help(command: &[&str]) -> String {
     let output =
         trine_testkit::process::command(crate::TRINE).args(command).arg("--help").output().expect("the binary runs");
     String::from_utf8(output.stdout).expect("UTF-8")

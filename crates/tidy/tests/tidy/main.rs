@@ -5,6 +5,7 @@
 mod bounds;
 mod layout;
 mod links;
+mod manual;
 mod rules;
 mod source;
 
