@@ -109,6 +109,7 @@ func tooLarge(format string, values ...any) error {
 // The first four are causes for which a context ends: see [context.Cause].
 var (
 	// ErrLost means that a lock or a job may be somebody else's now, or that the job is cancelled.
+	// A job is also lost if its visibility timeout could not be extended in time, which fails the attempt.
 	ErrLost = errors.New("trine: the lease is lost")
 	// ErrTimeout means that a job has run for longer than [Task.Timeout].
 	ErrTimeout = errors.New("trine: the task took too long")

@@ -49,6 +49,7 @@ func (exec execFunc[Tag]) ExecContext(ctx context.Context, query string, args ..
 // it exactly once; after a rollback there is no job. The job has no ID yet, so give it a unique key to find it later.
 //
 // No node is asked. The client only supplies [Config.InjectTrace]. [SendOpts.If] is not supported.
+// A [*sql.DB] is refused, because it would write the row outside the transaction. For pgx, see [TxOf].
 func (t Task[A, R]) SendTx(ctx context.Context, c *Client, tx Tx, args A, opts *SendOpts) error {
 	row, err := t.outboxRow(args, c.withTrace(ctx, orZero(opts)))
 	if err != nil {

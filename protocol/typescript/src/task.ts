@@ -138,7 +138,12 @@ export class Task<Data = void, Result = void> {
     return this.#sender.sendMany(this.#prepareMany(items, options, SEND_OPTIONS));
   }
 
-  /** Writes the job to the outbox, in the SQL transaction of the connection. After the commit, a relay sends it. */
+  /**
+   * Writes the job to the outbox, in the SQL transaction of the connection. After the commit, a relay sends it.
+   *
+   * The connection is any object with a method `query(text, values)`. Do not pass a pool, which would write the row outside the
+   * transaction; that of `pg` is refused. The options are those of `send`, except for `ifToken`, `ifDelivery` and `signal`.
+   */
   async sendTx(connection: SqlConnection, data: Data, options: OutboxOptions = {}): Promise<void> {
     await insertJobs(connection, this.queue, [this.#prepare(data, options, OUTBOX_OPTIONS)], this.options.keep);
   }

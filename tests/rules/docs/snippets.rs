@@ -14,20 +14,6 @@ use trine_tidy::Page;
 
 type Done = Result<(), Box<dyn Error>>;
 
-async fn readme() -> Done {
-    let client = Client::connect(ClientConfig::new(["127.0.0.1:4101"])).await?;
-    client.enqueue("orders", "second order").await?;
-
-    let lock = client.lock("nightly-report").holder("worker-7").acquire().await?;
-    println!("write to your storage with token {}", lock.token());
-    lock.release().await?;
-
-    let copies = client.near_cache(64 * 1024 * 1024);
-    copies.get("report/status").await?;
-    copies.get("report/status").await?;
-    Ok(())
-}
-
 async fn queues() -> Done {
     let client = Client::connect(ClientConfig::new(["127.0.0.1:4101", "127.0.0.1:4102"])).await?;
     client.enqueue("orders", "order 17").await?;
@@ -67,14 +53,6 @@ async fn transact(client: Client, delivery: Delivery) -> Done {
         ..Transact::enqueue(next, delivery.headers().to_vec())
     };
     client.transact(steps).await?;
-    Ok(())
-}
-
-async fn give_back(client: Client, delivery: Delivery) -> Done {
-    client.nack("jobs", &delivery, Some(500), "disk full").await?;
-    client.nack("jobs", &delivery, None, "").await?;
-    client.reject("jobs", &delivery, "no such customer").await?;
-    client.extend("jobs", &delivery, 60_000).await?;
     Ok(())
 }
 

@@ -61,12 +61,14 @@ class TrineChannelLayer(BaseChannelLayer):  # type: ignore[misc]
     """The arguments are the layer's `CONFIG`.
 
     hosts: The endpoints, as for `trine.connect`, or as pairs of a host and a port.
-    prefix: Keeps sites apart. The layer's topic is `channels.PREFIX`.
-    expiry: Seconds after which an unread message is dropped.
-    group_expiry: Seconds after which a channel leaves a group, unless it belongs to a consumer that still receives.
-    capacity: The unread messages that a channel holds.
-    channel_capacity: Other capacities, by patterns of channel names.
+    prefix: Keeps sites apart. The layer's topic is `channels.PREFIX`; by default `channels.asgi`.
+    expiry: Seconds that an unread message waits in the cluster, and again in the process that has fetched it; by default 60.
+    group_expiry: Seconds after which a channel leaves a group, unless it belongs to a consumer that still receives; by default 86,400.
+    capacity: The unread messages that a channel holds; by default 100.
+    channel_capacity: Other capacities, by patterns of channel names, such as `{"thumbnails*": 1000}`.
     options: The other arguments of `trine.connect`.
+
+    A consumer that has received in the last second has room for 1,024 messages beyond its capacity, because messages arrive in batches.
     """
 
     extensions = ("groups", "flush")

@@ -128,6 +128,17 @@ class TrineCache(BaseCache):  # type: ignore[misc]
 
     prefix: Begins all keys, in place of that number.
     IGNORE_EXCEPTIONS: While the cluster is unavailable, a read is a miss and a write is dropped, with a warning in the log.
+
+    The default prefix is `django:`. `node1,node2,node3/2` has the prefix `django-2:`, and `/0` has the default. `clear` deletes every key
+    with the prefix, regardless of `KEY_PREFIX`, so give each site and each cache its own. The `trine.cache` logger warns if one cache of a
+    project would clear another by accident.
+
+    `IGNORE_EXCEPTIONS` turns a `NotDone` or `Unknown` error into a warning of that logger. A `Refused` error, such as a wrong token, is
+    still raised. The global setting `DJANGO_REDIS_IGNORE_EXCEPTIONS` does not apply.
+
+    After an ignored error, `get`, `get_many`, `has_key` and `get_or_set` see a miss. `set`, `add`, `touch`, `expire`, `persist` and
+    `delete` return False. `ttl`, `delete_many` and `delete_pattern` return 0, and `incr` and `decr` return None. `keys` returns those found
+    before the error, and `set_many` reports all its keys as failed.
     """
 
     def __init__(self, location: str | Sequence[str], params: Mapping[str, Any]) -> None:
@@ -213,7 +224,10 @@ class TrineCache(BaseCache):  # type: ignore[misc]
         return False
 
     def incr(self, key: str, delta: Any = 1, version: int | None = None, *, ignore_key_check: bool = False) -> Any:
-        """With `ignore_key_check`, a missing key counts as 0 and gets no expiry."""
+        """With `ignore_key_check`, a missing key counts as 0 and gets no expiry.
+
+        An existing key keeps its expiry: exactly for an integer no larger than 2^59, and to within a round trip for any other number.
+        """
         name = self._name(key, version)
         with self._tolerating("incr"):
             for got in self._attempts(name):
@@ -304,7 +318,11 @@ class TrineCache(BaseCache):  # type: ignore[misc]
         return list(self.iter_keys(search, version=version))
 
     def iter_keys(self, search: str, itersize: int | None = None, *, version: int | None = None) -> Iterator[str]:
-        """The keys that match a pattern. It reads the names of all keys that begin with the text before the first wildcard."""
+        """The keys that match a pattern. It reads the names of all keys that begin with the text before the first wildcard.
+
+        Patterns are those of Redis, and need the permission `cache:look`. One that starts with `*` scans the whole cache. A key longer than
+        1 KiB is stored under its hash, so `keys` omits it, and every `delete_pattern` deletes it.
+        """
         pattern = self._pattern(search, version)
         with self._tolerating("keys"):
             yield from (key for name in self._names(pattern.start) if (key := pattern.key_of(name)) is not None)
@@ -330,7 +348,15 @@ class TrineCache(BaseCache):  # type: ignore[misc]
         *,
         thread_local: bool = True,
     ) -> CacheLock:
-        """A lock that ends at its release or after `timeout` seconds. It raises errors even with `IGNORE_EXCEPTIONS`."""
+        """A lock that ends at its release or after `timeout` seconds. It raises errors even with `IGNORE_EXCEPTIONS`.
+
+        It has the methods of redis-py's lock. As with Redis, it ends at its `timeout` even if its holder still works, and without a
+        `timeout` it outlives a killed holder. In new code, prefer `t.lock`, which renews itself while its holder lives.
+
+        If `acquire()` or the end of a `with` fails in an outage, the process frees the lock when the cluster is back. `delete` and `clear`
+        remove it, but a full cache does not. It raises `LockError` and `LockNotOwnedError` of `trine.django.lock`, which are subclasses of
+        redis-py's if that is installed.
+        """
         from .lock import CacheLock  # It imports redis-py if that is installed, which is slow.
 
         return CacheLock(self._t, self._wait, self._name(key, version), timeout, blocking, blocking_timeout, thread_local)
