@@ -19,7 +19,7 @@ use trine_testkit::{http, wait};
 
 use crate::PATIENCE;
 use crate::generator::{Generator, UNTIL_ENDED};
-use release::{FIRST, FOURTH, LEVEL, Release, SECOND, THIRD};
+use release::{FIFTH, FIRST, FOURTH, LEVEL, Release, SECOND, THIRD};
 
 /// Three nodes that may run different versions.
 pub(crate) struct Nodes {
@@ -92,6 +92,10 @@ fn go_forth_and_back_under_load(release: &Release) {
 
     nodes.processes[0].kill();
     nodes.processes[0] = Nodes::serve(&nodes.sandbox, &old, 1, &[]);
+    if release.level == LEVEL {
+        // There is no newer level that would lock this release out.
+        return nodes.wait_until_ready();
+    }
     assert!(!nodes.processes[0].exit_within(PATIENCE).success());
     let printed = nodes.processes[0].printed();
     let why = if release.level == FIRST.level { "this program reads format 1" } else { "install Trine 0.4.0 or later" };
@@ -120,6 +124,12 @@ fn nodes_of_the_third_release_go_to_the_new_version_and_back_under_load_and_the_
 #[ignore = "upgrades: needs the released binaries"]
 fn nodes_of_the_fourth_release_go_to_the_new_version_and_back_under_load_and_the_level_rises_at_the_end() {
     go_forth_and_back_under_load(&FOURTH);
+}
+
+#[test]
+#[ignore = "upgrades: needs the released binaries"]
+fn nodes_of_the_fifth_release_go_to_the_new_version_and_back_under_load() {
+    go_forth_and_back_under_load(&FIFTH);
 }
 
 #[test]

@@ -17,6 +17,8 @@ pub(crate) const SECOND: Release = Release { commit: "a4a4de4", level: 2 };
 pub(crate) const THIRD: Release = Release { commit: "1ea15b4", level: 3 };
 /// Trine 0.3.0.
 pub(crate) const FOURTH: Release = Release { commit: "df4bc02", level: 4 };
+/// Trine 0.4.0.
+pub(crate) const FIFTH: Release = Release { commit: "c481691", level: 5 };
 /// The highest feature level that this version reads.
 pub(crate) const LEVEL: u32 = trine_core::level::HIGHEST;
 
