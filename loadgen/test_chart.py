@@ -30,7 +30,8 @@ class Chart(unittest.TestCase):
         self.assertTrue(quoted)
         rates = {pair["work"]: pair.get("ours") for pair in RUN}
         for figure, work in quoted:
-            self.assertEqual(figure, f"{rates[work]:,.0f}", work)
+            two_digits = float(f"{rates[work]:.2g}")
+            self.assertEqual(figure, f"{two_digits:,.0f}", work)
 
     def test_latencies_are_drawn_where_compare_compares_them(self) -> None:
         rows = (ROOT / "loadgen/src/compare/rows.rs").read_text()

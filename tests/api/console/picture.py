@@ -1,6 +1,6 @@
 """Takes the README's picture of the console, on a cluster that it starts itself.
 
-    target/python/bin/python3 tests/api/console/picture.py target/debug/trine [--all FOLDER]
+    target/python/bin/python3 tests/api/console/picture.py target/release/trine [--all FOLDER]
 
 With --all, it writes every view into the folder instead: light and dark, for a desktop and a phone.
 The picture has the fonts Inter and JetBrains Mono if the machine does.
