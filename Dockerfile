@@ -11,13 +11,15 @@ FROM rust:1-bookworm AS build
 # 0 gives a slow program soon, for tests of the containers themselves.
 ARG OPT_LEVEL=3
 ENV CARGO_PROFILE_RELEASE_OPT_LEVEL=$OPT_LEVEL
+# The image also makes backups, so its command line is optimised too.
+ARG CLI_LEVEL=profile.release.package.trine-cli.opt-level=$OPT_LEVEL
 WORKDIR /src
 COPY --from=manifests /src .
 RUN cargo build --release --locked --package trine --package trine-loadgen
 COPY . .
 # Cargo compares times, and the sources may be older than the empty files that they replace.
 RUN find . -path ./target -prune -o -name '*.rs' -exec touch {} + \
- && cargo build --release --locked --package trine --package trine-loadgen
+ && cargo build --release --config "$CLI_LEVEL" --locked --package trine --package trine-loadgen
 # In one folder, because older engines lose a layer between two copies from here. The certificates are for a Redis behind rediss://.
 RUN mkdir -p /image/etc/ssl/certs /image/usr/local/bin \
  && install -Dm644 -t /image/usr/share/doc/trine NOTICE \

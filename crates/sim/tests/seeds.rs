@@ -200,7 +200,7 @@ fn tell(line: &str) {
 /// A seed finds each bug, and passes in the same world without it. The short form tries every thirtieth bug.
 #[test]
 fn every_bug_of_the_bank_is_found() {
-    for case in BANK.iter().step_by(short_or_full(30, 1)) {
+    let check = |case: &Case| {
         let name = case.name;
         let seed = find(case).unwrap_or_else(|| panic!("none of {SEARCHED_SEEDS_MAX} seeds finds {name}"));
         if seed != case.seed {
@@ -208,7 +208,14 @@ fn every_bug_of_the_bank_is_found() {
         }
         let without_bug = trine_sim::run(seed, &case.options());
         assert_eq!(without_bug.violation, None, "replay: trine-sim --world-of {name} --seed {seed} --trace");
-    }
+    };
+    let cases = Mutex::new(BANK.iter().step_by(short_or_full(30, 1)));
+    let next_case = || cases.lock().expect("no panic holds it").next();
+    std::thread::scope(|scope| {
+        for _ in 0..std::thread::available_parallelism().map_or(1, usize::from) {
+            scope.spawn(|| std::iter::from_fn(next_case).for_each(check));
+        }
+    });
 }
 
 #[test]

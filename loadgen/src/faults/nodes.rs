@@ -115,8 +115,8 @@ impl<'a, S: Subject> Nodes<'a, S> {
 
     pub(super) fn start(&mut self, node: u16) -> Result<(), Failure> {
         let mut command = self.subject.command(self.layout, node)?;
-        // The servers read settings from the environment, and are to run with their defaults.
-        command.env_clear().envs(std::env::var_os("PATH").map(|path| ("PATH", path)));
+        // The servers read settings from the environment, and are to run with their defaults. Only the threads may be chosen.
+        command.env_clear().envs(std::env::vars_os().filter(|(name, _)| name == "PATH" || name == "TRINE_THREADS"));
         command.stdin(Stdio::null()).stdout(Stdio::null()).kill_on_drop(true);
         let log = File::options().create(true).append(true).open(self.layout.log(node));
         let child = log.and_then(|log| command.stderr(log).spawn()).map_err(|error| {

@@ -114,3 +114,15 @@ async fn a_cluster_that_was_killed_can_be_started_again_at_once() {
     let client = sandbox.patient_client(&[2]).await;
     assert_eq!(bodies(&drain(&client, "orders").await), ["kept"]);
 }
+
+/// All other tests rely on this to cover the scheduler that they are meant for.
+#[tokio::test]
+async fn the_nodes_of_up_have_the_threads_that_the_environment_asks_for() {
+    let sandbox = Sandbox::new(TRINE);
+    let up = sandbox.up(&["--nodes", "1"]);
+    sandbox.ready(&[1]).await;
+    let node = up.children()[0].as_raw_nonzero();
+    let arguments = std::fs::read_to_string(format!("/proc/{node}/cmdline")).expect("the node runs");
+    let mut after_flag = arguments.split(['\0', '=']).skip_while(|word| *word != "--threads").skip(1);
+    assert_eq!(after_flag.next(), Some(process::node_threads().to_string().as_str()));
+}

@@ -17,10 +17,10 @@ pub(crate) mod variables;
 use trine_protocol::error::Outcome;
 use trine_protocol::{Error, ErrorCode};
 
-pub use output::{
-    has_lost_output, has_reader, no_reader, print, print_answer, print_data, print_error, print_json, print_prose,
-    shown, shown_body,
+pub(crate) use output::{
+    has_lost_output, has_reader, no_reader, print, print_answer, print_json, print_prose, shown, shown_body,
 };
+pub use output::{print_data, print_error};
 
 /// The meaning of each exit code. `--help` prints this text, and scripts rely on it.
 pub(crate) const EXIT_CODES: &str = "Exit codes:

@@ -66,28 +66,28 @@ pub(crate) fn print_aside(text: String) {
 }
 
 /// Writes sentences to standard output, wrapped if that is a terminal.
-pub fn print_prose(text: &str) -> Result<(), Failure> {
+pub(crate) fn print_prose(text: &str) -> Result<(), Failure> {
     print(wrapped_for(std::io::stdout(), harmless(text).into_owned()).as_bytes())
 }
 
 /// Writes one JSON value and a line break.
-pub fn print_json(value: &Value) -> Result<(), Failure> {
+pub(crate) fn print_json(value: &Value) -> Result<(), Failure> {
     print(format!("{value}\n").as_bytes())
 }
 
 /// Writes the answer of a command: its object with `--json`, and otherwise its sentences.
-pub fn print_answer(is_json: bool, text: &str, object: &Value) -> Result<Exit, Failure> {
+pub(crate) fn print_answer(is_json: bool, text: &str, object: &Value) -> Result<Exit, Failure> {
     let printed = if is_json { print_json(object) } else { print_prose(&format!("{text}\n")) };
     printed.map(|()| Exit::Done)
 }
 
 /// An untrusted name as a part of data: exact for a program that reads it, and on one line on a terminal.
-pub fn shown(name: &str) -> Cow<'_, str> {
+pub(crate) fn shown(name: &str) -> Cow<'_, str> {
     if is_for_people() { escaped(name) } else { Cow::Borrowed(name) }
 }
 
 /// The same for a body.
-pub fn shown_body(body: &[u8]) -> Cow<'_, [u8]> {
+pub(crate) fn shown_body(body: &[u8]) -> Cow<'_, [u8]> {
     if !is_for_people() {
         return Cow::Borrowed(body);
     }
@@ -96,7 +96,7 @@ pub fn shown_body(body: &[u8]) -> Cow<'_, [u8]> {
 
 /// Writes text, or one JSON value, to standard output. A reader that stops early (`trine status | head -1`) is not a
 /// failure.
-pub fn print(text: &[u8]) -> Result<(), Failure> {
+pub(crate) fn print(text: &[u8]) -> Result<(), Failure> {
     print_text(text).map(drop)
 }
 
@@ -139,12 +139,12 @@ pub(crate) fn print_usage(error: &clap::Error) {
 }
 
 /// Whether standard output has a reader. A file always has one.
-pub fn has_reader() -> bool {
+pub(crate) fn has_reader() -> bool {
     !conditions_of(std::io::stdout()).intersects(PollFlags::ERR | PollFlags::HUP)
 }
 
 /// Whether the peer of a socket has closed it without reading everything.
-pub fn has_lost_output(stream: impl AsFd) -> bool {
+pub(crate) fn has_lost_output(stream: impl AsFd) -> bool {
     conditions_of(stream).contains(PollFlags::ERR)
 }
 
@@ -155,7 +155,7 @@ fn conditions_of(stream: impl AsFd) -> PollFlags {
 }
 
 /// Returns when standard output has lost its reader.
-pub async fn no_reader() {
+pub(crate) async fn no_reader() {
     while has_reader() {
         tokio::time::sleep(std::time::Duration::from_millis(500)).await;
     }

@@ -293,7 +293,12 @@ fn layers_across_crates(path: &str, text: &str) -> Vec<Complaint> {
         return Vec::new();
     }
     let code = without_tests(&blank(text));
-    let found = names.iter().flat_map(|name| code.match_indices(name));
+    let mut used = Vec::from_iter(words(&code, "trine_cli").map(|at| (at, "trine_cli".to_owned())));
+    for (at, prefix) in code.match_indices("trine_common::") {
+        let modules = names_after(&code[at + prefix.len()..]);
+        used.extend(modules.iter().map(|module| (at, format!("{prefix}{module}"))));
+    }
+    let found = used.into_iter().filter(|(_, name)| names.contains(&name.as_str()));
     found.map(|(at, name)| format!("{path}:{}: may not use `{name}`", line_of(&code, at))).collect()
 }
 
@@ -495,9 +500,10 @@ mod tests {
     }
 
     #[test]
-    fn the_server_does_not_use_the_command_line() {
+    fn a_wrong_import_from_another_crate_is_found() {
         let found = |path| layers_across_crates(path, "use trine_cli::terminal;").len();
         assert_eq!(["src/server/run.rs", "src/admin/serve.rs"].map(found), [1, 0]);
+        assert_eq!(layers_across_crates("crates/http/src/a.rs", "use trine_common::{clock, access};").len(), 1);
     }
 
     #[test]

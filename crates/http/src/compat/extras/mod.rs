@@ -4,7 +4,7 @@
 //! names ignored.
 //!
 //! Caveat: a condition that is sent to one of them is ignored too, and only listed in the answer.
-//! New routes belong in `api/v1`, which refuses a name that it does not know.
+//! New routes belong in `v1`, which refuses a name that it does not know.
 
 pub(crate) mod locks;
 pub(crate) mod queues;
