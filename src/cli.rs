@@ -10,7 +10,7 @@ use trine_common::config::{ServeArgs, ServeConfig, default_threads};
 use trine_common::runtime;
 
 use crate::admin::{ephemeral, serve};
-use crate::server;
+use crate::server::{self, single_thread};
 
 /// Runs the command that the arguments of this process name.
 pub fn main() -> ExitCode {
@@ -22,7 +22,13 @@ struct Server;
 impl trine_cli::Server for Server {
     fn serve(&self, args: ServeArgs) -> Result<Exit, Failure> {
         let threads = args.threads.map_or_else(|| default_threads(1), usize::from);
-        runtime::block_on(threads, serve::run(args).boxed_local()).map_err(Failure::no_runtime)?
+        let node = serve::run(args);
+        let outcome = if threads == 1 {
+            single_thread::run(node.boxed())
+        } else {
+            runtime::block_on(threads, node.boxed_local())
+        };
+        outcome.map_err(Failure::no_runtime)?
     }
 
     fn serve_ephemeral(&self, args: EphemeralArgs) -> Result<Exit, Failure> {

@@ -24,6 +24,7 @@ use super::examiner::time_sync;
 use super::hangs::{self, Work, watch, watch_bulk};
 use super::inbox::Inbox;
 use super::replica_task::Disk;
+use super::single_thread;
 
 /// The storage threads.
 #[derive(Debug)]
@@ -79,7 +80,15 @@ impl Writers {
             Arc::clone(stats),
             clock::mono_us,
         )?;
-        let log = LogWriter::spawn(Measured(log), state.handle(), log_done, fatal, Arc::clone(stats), clock::mono_us)?;
+        let log = LogWriter::spawn(
+            Measured(log),
+            state.handle(),
+            log_done,
+            fatal,
+            Arc::clone(stats),
+            clock::mono_us,
+            single_thread::loans(),
+        )?;
         Ok(Self { log, state, backups })
     }
 

@@ -46,6 +46,7 @@ mod reply_table;
 mod roster_task;
 mod run;
 mod security;
+pub(crate) mod single_thread;
 mod standing;
 mod start;
 mod systemd;

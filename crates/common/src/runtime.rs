@@ -7,7 +7,7 @@ use tokio::runtime::Builder;
 
 /// How long a process that is done waits for its threads. One may wait for a disk that hangs, or for a reader that has
 /// stopped.
-const SHUTDOWN_MAX: Duration = Duration::from_secs(1);
+pub const SHUTDOWN_MAX: Duration = Duration::from_secs(1);
 
 /// Runs a future to its end, with so many threads for the tasks that it spawns.
 ///

@@ -93,7 +93,7 @@ async fn an_idle_node_notices_that_its_disk_hangs() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_sync_that_hangs_on_a_node_with_one_thread_stops_no_request_and_no_shutdown() {
+async fn a_sync_that_hangs_between_the_tasks_stops_no_request_and_no_shutdown() {
     let sandbox = Sandbox::new(TRINE);
     let folder = sandbox.folder();
     let mut alone = command(TRINE);
@@ -104,8 +104,8 @@ async fn a_sync_that_hangs_on_a_node_with_one_thread_stops_no_request_and_no_shu
     let client = sandbox.patient_client(&[1]).await;
     let sender = tokio::spawn(async move { while client.enqueue("q", "m").await.is_ok() {} });
     let hang = async || {
-        fs::write(folder.join("stall-next"), "/log/").expect("a file");
-        wait::until("a sync that hangs", PATIENCE, async || folder.join("stall").exists().then_some(())).await;
+        fs::write(folder.join("stall-tasks"), "/log/").expect("a file");
+        wait::until("a sync between the tasks", PATIENCE, async || folder.join("stall").exists().then_some(())).await;
         sandbox.status(1).await.expect("the node answers");
     };
     hang().await;

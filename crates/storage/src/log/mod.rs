@@ -34,7 +34,8 @@
 //!
 //! # Caveats
 //! - If a bit of the very last round flips and power fails before that round's mark is on disk, the damage looks like a
-//!   torn write and is truncated.
+//!   torn write and is truncated. After a round of a [borrower](crate::writer::Loans), the mark is written up to 20 ms
+//!   later, so a crash of the process in that time has the same effect.
 //! - Startup reads the whole log, at about one second per GiB, and holds one segment in memory at a time.
 //! - Carrying and rotation run on the writer's thread, so a round that comes at the same time takes a few milliseconds
 //!   longer.

@@ -49,7 +49,7 @@ async fn writes_until_it_is_killed(path: &Path) {
     };
     let state = StateWriter::spawn(state, None, checkpointed, fatal, Arc::clone(&stats), || 0).unwrap();
     let written = |_, sequence| say("written", sequence);
-    let log = LogWriter::spawn(log, state.handle(), written, fatal, stats, || 0).unwrap();
+    let log = LogWriter::spawn(log, state.handle(), written, fatal, stats, || 0, None).unwrap();
     loop {
         index += 1;
         let mut write = entries(G, index, index, 1);

@@ -78,6 +78,11 @@ impl<T: Default> Inbox<T> {
         inspect(&self.lock().queue)
     }
 
+    /// Takes work out without waiting.
+    pub(super) fn take_now<R>(&self, take: impl FnOnce(&mut T) -> R) -> R {
+        take(&mut self.lock().queue)
+    }
+
     /// Whether nothing more will be put in.
     pub(super) fn is_stopping(&self) -> bool {
         self.lock().stopping

@@ -1,7 +1,7 @@
 //! The thread that writes the log.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 
 use crate::stats::{add, set};
@@ -11,6 +11,7 @@ use trine_core::ids::GroupId;
 use trine_core::node::effect::Write;
 
 use super::inbox::{EndOnDrop, Inbox, Stopped};
+use super::loan::{Loans, Round, SharedLog};
 use super::state::StateHandle;
 use super::{Fatal, LOG_WAITING_MAX, ROUND_BULK_BYTES_MAX, ROUND_BYTES_MAX, SPACE_RETRY, SharedFatal, spawn_thread};
 
@@ -27,6 +28,7 @@ pub struct LogHandle {
     inbox: Arc<Inbox<LogQueue>>,
     state: StateHandle,
     stats: Arc<StorageStats>,
+    loans: Option<Arc<Loans>>,
 }
 
 /// The work queued for the thread.
@@ -62,7 +64,11 @@ impl LogHandle {
                     self.state.install(group, snapshot, Box::new(|| install.finish()));
                 }
             })
-            .await
+            .await?;
+        if let Some(loans) = &self.loans {
+            loans.note_submitted();
+        }
+        Ok(())
     }
 }
 
@@ -94,30 +100,28 @@ impl<L: LogStore + Send + 'static> LogWriter<L> {
     /// Starts the thread.
     ///
     /// After each round, `completed` is called with the highest durable sequence of each group in it. Neither
-    /// `completed` nor `fatal` may block. `micros` reads a monotonic clock. Snapshots go to `state` first.
+    /// `completed` nor `fatal` may block. `micros` reads a monotonic clock. Snapshots go to `state` first. With
+    /// `loans`, their borrower writes some of the rounds.
     ///
     /// # Errors
     /// If the operating system cannot start a thread.
     pub fn spawn(
         log: L,
         state: StateHandle,
-        completed: impl Fn(GroupId, u64) + Send + 'static,
+        completed: impl Fn(GroupId, u64) + Send + Sync + 'static,
         fatal: impl FnOnce(StorageError) + Send + 'static,
         stats: Arc<StorageStats>,
         micros: fn() -> u64,
+        loans: Option<Arc<Loans>>,
     ) -> Result<Self, StorageError> {
         let inbox = Inbox::new(LOG_WAITING_MAX);
-        let handle = LogHandle { inbox: Arc::clone(&inbox), state, stats: Arc::clone(&stats) };
+        let handle = LogHandle { inbox: Arc::clone(&inbox), state, stats: Arc::clone(&stats), loans: loans.clone() };
         let thread = spawn_thread("trine-log", move || {
-            let mut fatal = Fatal { what: "log", fatal: SharedFatal::new(fatal) };
-            let mut worker = Worker { log, inbox: EndOnDrop(inbox), stats, micros };
-            match worker.run(completed) {
-                Ok(()) => Some(worker.log),
-                Err(error) => {
-                    fatal.call(error);
-                    None
-                }
-            }
+            let fatal = SharedFatal::new(fatal);
+            let _on_panic = Fatal { what: "log", fatal: fatal.clone() };
+            let _ends = EndOnDrop(Arc::clone(&inbox));
+            let log = Mutex::new(Some(log));
+            Arc::new(Worker { log, inbox, completed: Box::new(completed), fatal, stats, micros }).run(loans.as_deref())
         })?;
         Ok(Self { handle, thread })
     }
@@ -135,69 +139,112 @@ impl<L: LogStore + Send + 'static> LogWriter<L> {
 }
 
 struct Worker<L> {
-    log: L,
-    inbox: EndOnDrop<LogQueue>,
+    /// None after an error.
+    log: Mutex<Option<L>>,
+    inbox: Arc<Inbox<LogQueue>>,
+    completed: Box<dyn Fn(GroupId, u64) + Send + Sync>,
+    fatal: SharedFatal,
     stats: Arc<StorageStats>,
     micros: fn() -> u64,
 }
 
-impl<L: LogStore> Worker<L> {
-    fn run(&mut self, completed: impl Fn(GroupId, u64)) -> Result<(), StorageError> {
-        while let Some(round) = self.next_round() {
-            let round = round?;
-            self.inbox.0.free(round.len());
-            for (group, sequence) in self.write_round(&round)? {
-                completed(group, sequence);
-            }
-            self.log.idle((self.micros)())?;
-            set(&self.stats.log_disk_bytes, self.log.bytes_on_disk());
-        }
-        self.log.sync()
+impl<L: LogStore + Send + 'static> SharedLog for Worker<L> {
+    fn write_next(&self) -> Option<Round> {
+        let _on_panic = Fatal { what: "log", fatal: self.fatal.clone() };
+        let writes = self.inbox.take_now(|queue| self.take_round(queue))?;
+        self.attempt(|log| self.write_round(log, &writes?))
     }
 
-    /// Waits for writes. Returns None once the thread is stopped and nothing is queued.
-    fn next_round(&self) -> Option<Result<Vec<Write>, StorageError>> {
-        let take = |queue: &mut LogQueue| {
-            if queue.install_lost {
-                let what = "the state store ended before a snapshot was installed".to_owned();
-                return Some(Err(StorageError::Corrupt { what }));
+    fn report(&self, round: &Round) {
+        for (group, sequence) in &round.highest {
+            (self.completed)(*group, *sequence);
+        }
+    }
+}
+
+impl<L: LogStore + Send + 'static> Worker<L> {
+    /// Writes rounds until the thread is stopped and nothing is queued. Returns the log unless it has failed.
+    fn run(self: Arc<Self>, loans: Option<&Loans>) -> Option<L> {
+        while let Some(writes) = self.inbox.take(|queue| self.take_round(queue), |queue| queue.writes.is_empty()) {
+            let round = self.attempt(|log| self.write_round(log, &writes?))?;
+            self.report(&round);
+            self.tidy()?;
+            if let Some(loans) = loans
+                && loans.is_due_after(&round)
+            {
+                loans.lend(self.clone());
+                self.tidy()?;
             }
-            let round = queue.take_round();
-            set(&self.stats.log_waiting, queue.writes.len() as u64);
-            (!round.is_empty()).then_some(Ok(round))
-        };
-        self.inbox.0.take(take, |queue| queue.writes.is_empty())
+        }
+        self.attempt(L::sync)?;
+        self.log.lock().ok()?.take()
+    }
+
+    /// Runs a step unless an earlier one has failed, and reports its error.
+    fn attempt<T>(&self, step: impl FnOnce(&mut L) -> Result<T, StorageError>) -> Option<T> {
+        let mut log = self.log.lock().ok()?;
+        match step(log.as_mut()?) {
+            Ok(done) => Some(done),
+            Err(error) => {
+                Fatal { what: "log", fatal: self.fatal.clone() }.call(error);
+                *log = None;
+                None
+            }
+        }
+    }
+
+    fn tidy(&self) -> Option<()> {
+        self.attempt(|log| {
+            log.idle((self.micros)())?;
+            set(&self.stats.log_disk_bytes, log.bytes_on_disk());
+            Ok(())
+        })
+    }
+
+    /// The writes of the next round. None if none is ready.
+    fn take_round(&self, queue: &mut LogQueue) -> Option<Result<Vec<Write>, StorageError>> {
+        if queue.install_lost {
+            let what = "the state store ended before a snapshot was installed".to_owned();
+            return Some(Err(StorageError::Corrupt { what }));
+        }
+        let round = queue.take_round();
+        set(&self.stats.log_waiting, queue.writes.len() as u64);
+        (!round.is_empty()).then_some(Ok(round))
     }
 
     /// Appends a write, and waits for free space on the disk if that is necessary.
-    fn append(&mut self, write: &Write) -> Result<(), StorageError> {
+    fn append(&self, log: &mut L, write: &Write) -> Result<(), StorageError> {
         loop {
-            match self.log.append(write) {
-                Err(error) if error.is_retryable() && !self.inbox.0.is_stopping() => {
+            match log.append(write) {
+                Err(error) if error.is_retryable() && !self.inbox.is_stopping() => {
                     std::thread::sleep(SPACE_RETRY);
                     // It removes the segments that are no longer needed.
-                    self.log.idle((self.micros)())?;
+                    log.idle((self.micros)())?;
                 }
                 appended => return appended,
             }
         }
     }
 
-    /// Writes a round and returns the highest sequence of each group in it.
-    fn write_round(&mut self, round: &[Write]) -> Result<BTreeMap<GroupId, u64>, StorageError> {
+    fn write_round(&self, log: &mut L, round: &[Write]) -> Result<Round, StorageError> {
+        self.inbox.free(round.len());
         let mut highest = BTreeMap::new();
+        let mut records = 0;
         let mut bytes = 0;
         for write in round {
-            self.append(write)?;
+            self.append(log, write)?;
             highest.insert(write.group, write.sequence);
             bytes += data_bytes(write);
+            records += write.raft.as_ref().map_or(0, |raft| raft.entries.len()) + write.journal.len();
         }
         let before_us = (self.micros)();
-        self.log.sync()?;
-        self.stats.log_sync.record((self.micros)().saturating_sub(before_us));
+        log.sync()?;
+        let ended_us = (self.micros)();
+        self.stats.log_sync.record(ended_us.saturating_sub(before_us));
         add(&self.stats.log_writes, round.len() as u64);
         add(&self.stats.log_bytes, bytes as u64);
-        Ok(highest)
+        let has_more = self.inbox.inspect(|queue| !queue.writes.is_empty());
+        Ok(Round { highest, records, bytes, began_us: before_us, ended_us, has_more })
     }
 }
 

@@ -12,7 +12,7 @@
 //! **A round of the log** takes the queued writes, appends them and syncs once; writes that arrive meanwhile go into
 //! the next round. So the slower the disk, the more writes share a sync. Writes of one group stay in order. A round
 //! takes at most 1 MiB of cache journal and 4 MiB of consensus data, so that votes and entries do not wait behind bulk
-//! data and no sync takes too long.
+//! data and no sync takes too long. On a fast disk, the thread that submits the writes may run the rounds ([`Loans`]).
 //!
 //! **A snapshot inside a write** goes to the state store first. The write, and later writes of its group, wait until
 //! the snapshot is durable there; other groups go on. If a crash comes in between, the next start finishes the work
@@ -44,6 +44,7 @@
 //! - The queue limits count writes, not bytes. The limit on a replica's uncommitted entries bounds the bytes.
 
 mod inbox;
+mod loan;
 mod log;
 mod reads;
 mod state;
@@ -55,6 +56,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 pub use inbox::Stopped;
+pub use loan::{Borrower, Loans, Written};
 pub use log::{LogHandle, LogWriter};
 pub use state::{StateHandle, StateWriter};
 
@@ -72,6 +74,9 @@ pub const ROUND_BYTES_MAX: usize = 4 * 1024 * 1024;
 pub const ROUND_BULK_BYTES_MAX: usize = 1024 * 1024;
 /// Maximum number of checkpoints, installs and fetches in a round of the state store.
 pub const STATE_ROUND_MAX: usize = 64;
+
+/// The stack of a thread that may run a node's tasks: as large as that of a main thread.
+pub const STACK_BYTES: usize = 8 * 1024 * 1024;
 
 /// Time between two attempts of a step for which the disk has no free space.
 const SPACE_RETRY: Duration = Duration::from_millis(100);
@@ -121,5 +126,9 @@ fn spawn_thread<T: Send + 'static>(
     run: impl FnOnce() -> T + Send + 'static,
 ) -> Result<JoinHandle<T>, StorageError> {
     let what = format!("start the thread {name}");
-    std::thread::Builder::new().name(name.to_owned()).spawn(run).map_err(|source| StorageError::Io { what, source })
+    std::thread::Builder::new()
+        .name(name.to_owned())
+        .stack_size(STACK_BYTES)
+        .spawn(run)
+        .map_err(|source| StorageError::Io { what, source })
 }

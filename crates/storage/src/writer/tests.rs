@@ -166,8 +166,8 @@ impl Rig {
             StateWriter::spawn(state, None, told(&journal), fatal(&journal), Arc::clone(&stats), micros).unwrap();
         let note = journal.clone();
         let completed = move |group, sequence| note.note(Event::Completed(group, sequence));
-        let log =
-            LogWriter::spawn(log, state.handle(), completed, fatal(&journal), Arc::clone(&stats), micros).unwrap();
+        let log = LogWriter::spawn(log, state.handle(), completed, fatal(&journal), Arc::clone(&stats), micros, None)
+            .unwrap();
         Self { journal, heard, stats, allow_log, allow_state, full, endless, log, state }
     }
 
@@ -473,7 +473,8 @@ async fn both_threads_work_on_real_storage() {
     let state = StateWriter::spawn(state, None, told(&journal), fatal(&journal), Arc::clone(&stats), micros).unwrap();
     let note = journal.clone();
     let completed = move |group, sequence| note.note(Event::Completed(group, sequence));
-    let log = LogWriter::spawn(log, state.handle(), completed, fatal(&journal), Arc::clone(&stats), micros).unwrap();
+    let log =
+        LogWriter::spawn(log, state.handle(), completed, fatal(&journal), Arc::clone(&stats), micros, None).unwrap();
     for index in 1..=200 {
         let mut write = entries(G, index, index, 1);
         write.sequence = index;

@@ -29,7 +29,6 @@ pub(in super::super) struct TrineSubject<'a>(pub(in super::super) &'a Path);
 
 impl Subject for TrineSubject<'_> {
     const READY_PATH: &'static str = "/readyz";
-    // Version 0.4.0 also syncs on the first of these.
     const SYNCING_THREADS: &'static [&'static str] = &["trine-node", "trine-log", "trine-state"];
     type Backlog = Client;
 

@@ -353,7 +353,7 @@ impl PeerSender {
         let mut heard_us = clock::mono_us();
         let mut dequeued: Vec<Queued> = Vec::with_capacity(TAKE_MAX);
         let mut recent = 0;
-        // On one thread, the tasks that were ready have run already, so there is nobody to yield to.
+        // On one thread, the tasks that were ready have run already. A yield would put the messages behind a sync.
         let has_other_threads = Handle::current().runtime_flavor() == RuntimeFlavor::MultiThread;
         let mut round_trips = RoundTrips::new();
         let mut closing = pin!(close.cancelled());
