@@ -131,6 +131,12 @@ pub struct Recent<const N: usize> {
     count: usize,
 }
 
+impl<const N: usize> Default for Recent<N> {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
 impl<const N: usize> Recent<N> {
     /// Fewer samples than these say nothing.
     const SAMPLES_MIN: usize = 5;
