@@ -37,7 +37,7 @@ pub(crate) const EXIT_CODES: &str = "Exit codes:
   6  unknown: it may have been done
   7  done in part: a warning says what is missing";
 
-/// The outcome of a subcommand. The number is the exit code; [`EXIT_CODES`] explains each.
+/// The outcome of a subcommand. The number is the exit code; `EXIT_CODES` explains each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Exit {
     Done = 0,

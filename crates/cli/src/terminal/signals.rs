@@ -3,7 +3,7 @@
 //! A parent can make a program ignore a signal: `nohup` does so with SIGHUP, and a script with SIGINT and SIGQUIT for
 //! its background jobs. Setting a handler would undo this, so [`is_ignored`] comes first.
 //!
-//! [`Senders`] reports the sender of a signal. The terminal signals every process of its foreground group, so its
+//! `Senders` reports the sender of a signal. The terminal signals every process of its foreground group, so its
 //! signals need no forwarding.
 
 use std::io;

@@ -1,7 +1,7 @@
 //! Judges a cluster by the answers of its nodes, for `trine status`, `trine doctor` and `/v1/cluster/show`.
 //!
 //! A node knows only its own view of each group, so a finding takes the answers of all nodes. [`judge`] applies every
-//! rule to the [`Evidence`]: [`cluster`] has the rules on statuses, [`links`] and [`machines`] those on vitals, and
+//! rule to the [`Evidence`]: `cluster` has the rules on statuses, `links` and [`machines`] those on vitals, and
 //! [`queues`] those on messages, [`owners`] that on cache keys. [`majority`] has the remedy for a group without a majority, [`limits`] the tables that
 //! are nearly full, and [`security`] the state of TLS and of the access files. [`placement`] judges where the
 //! replicas are.

@@ -9,7 +9,7 @@ use crate::text::printable::escaped;
 use super::Severity::Warning;
 use super::{Check, Finding};
 
-/// The state of TLS and of the access files, and the [`findings`].
+/// The state of TLS and of the access files, and the `findings`.
 pub fn lines(nodes: &[(&str, &Security)]) -> Vec<String> {
     let facts = plain_peers(nodes).into_iter().chain(access_files(nodes));
     let mistakes = different_files(nodes).into_iter().chain(notices(nodes).map(|notice| format!("warning: {notice}")));

@@ -11,7 +11,7 @@
 //! # Invariants
 //! * A request gets 422 if and only if it breaks its schema. What the cluster refuses is 409: see `error`.
 //! * Nothing in a request is ignored. Unknown, repeated and null members are refused, and so is a query.
-//! * An answer that brings messages, locks or a fill lease says so ([`Caller::note`]), so that they go back if it
+//! * An answer that brings messages, locks or a fill lease says so (`Caller::note`), so that they go back if it
 //!   cannot be sent.
 //! * Nothing here is generic over the gateway, so it is compiled once.
 //!
