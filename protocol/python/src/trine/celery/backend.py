@@ -21,6 +21,7 @@ from ..errors import ConditionFailed, InvalidArgument, NotDone, TrineError, Unkn
 from ..portal import PORTAL
 from .channel import SEND_IDS
 from .chords import Chord, Complete
+from .failures import as_operational
 from .postponed import Postponed, Write
 from .process import LOG, RETRY_S, WORKER, caller_of, lacks_room, run_unless_full
 from .send_ids import KEEP_SHARED_S, SendId, borrow
@@ -70,7 +71,12 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
         return isinstance(exc, (NotDone, Unknown))
 
     def _run(self, work: Callable[..., Awaitable[A]], *args: Any, **kwargs: Any) -> A:
-        return run_unless_full(self._store.caller, partial(work, *args, **kwargs))
+        try:
+            return run_unless_full(self._store.caller, partial(work, *args, **kwargs))
+        except (NotDone, Unknown) as error:
+            if lacks_room(error):
+                raise
+            raise as_operational(error) from error
 
     @property
     def _ttl_s(self) -> float:
@@ -169,7 +175,7 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
                 values = PORTAL.wait(self._store.get_many(list(keys.values())))
             except (NotDone, Unknown) as error:
                 if max_iterations:
-                    raise
+                    raise as_operational(error) from error
                 outage = error
             for task_id, value in zip(list(keys), values):
                 if value is None or value == seen.get(task_id):

@@ -101,7 +101,7 @@ class Channel(base.StdChannel):  # type: ignore[misc]
             if kind == "topic":
                 filters.add(routing_key)
         elif exchange:
-            with transport.kombu_errors():
+            with transport.retries.attempt((exchange, routing_key, queue)):
                 transport.sender.bind(exchange, Binding(kind, routing_key, queue))
 
     def queue_unbind(self, queue: str, exchange: str = "", routing_key: str = "", **_: object) -> None:
@@ -153,7 +153,7 @@ class Channel(base.StdChannel):  # type: ignore[misc]
             self._events.send(message.routing_key, body)
             return
         # kombu repeats a control command without limit, so its caller would hang.
-        with self.connection.kombu_errors(may_retry=not message.is_control):
+        with self.connection.retries.attempt(send_id, may_retry=not message.is_control):
             self.connection.sender.send(Send(message, body, send_id, Doubt(send_id.since) if send_id.keep_s else Doubt()))
 
     # Receiving.

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
+from functools import partial
 
 from .. import wire
 from ..errors import TrineError
 from ..jobs.batches import in_parts
 from ..portal import PORTAL
 from .broker import Broker
-from .process import LOG, client_loop
+from .process import LOG, client_loop, through_outage
 
 # Beyond this, the oldest events are dropped.
 WAITING_MAX = 10_000
@@ -46,6 +47,6 @@ class EventSender:
             self._waiting.clear()
             try:
                 for part in in_parts(events, lambda event: len(event[1]), wire.BATCH_MAX, wire.VALUE_BYTES_MAX):
-                    await self._broker.publish_events(self._exchange, part)
+                    await through_outage(partial(self._broker.publish_events, self._exchange, part))
             except TrineError as error:
                 LOG.warning("up to %d events were not sent: %s", len(events), error)

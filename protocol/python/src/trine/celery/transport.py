@@ -6,8 +6,8 @@ import itertools
 import os
 import socket
 import time
-from collections.abc import Awaitable, Callable, Iterator, Mapping
-from contextlib import contextmanager, suppress
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
 from operator import itemgetter
 from typing import Any, TypeVar
 from urllib.parse import quote
@@ -21,7 +21,8 @@ from ..errors import NotDone, Unknown
 from ..portal import PORTAL
 from .broker import Broker
 from .channel import EXCHANGE_KINDS, Channel
-from .process import WORKER, lacks_room, run
+from .failures import NotConnected, Repeatable, Retries
+from .process import WORKER, run
 from .sender import Sender
 from .url import Url, parse, with_token, wrong_url
 
@@ -69,7 +70,9 @@ class Transport(base.Transport):  # type: ignore[misc]
     driver_type = driver_name = "trine"
     can_parse_url = True
     implements = base.Transport.implements.extend(asynchronous=True, exchange_type=EXCHANGE_KINDS)
-    connection_errors = recoverable_connection_errors = (exceptions.ConnectionError,)
+    connection_errors = (exceptions.ConnectionError,)
+    recoverable_connection_errors = (NotConnected,)
+    recoverable_channel_errors = (Repeatable,)
 
     def __init__(self, client: Any, **options: object) -> None:
         super().__init__(client, **options)
@@ -78,6 +81,7 @@ class Transport(base.Transport):  # type: ignore[misc]
         client.hostname, client.password = with_token(client.hostname, ""), url.credentials or None
         self.broker = Broker(url)
         self.sender = Sender(self.broker)
+        self.retries = Retries(client.transport_options)
         self.visibility_s = _visibility_s(client.transport_options)
         self.channels: list[Channel] = []
         self.exchange_kinds: dict[str, str] = {}
@@ -101,20 +105,8 @@ class Transport(base.Transport):  # type: ignore[misc]
         return with_token(uri, mask if token and not include_password else token)
 
     def run(self, work: Callable[[], Awaitable[A]]) -> A:
-        with self.kombu_errors():
+        with self.retries.attempt("request"):
             return run(self.broker.caller, work)
-
-    @contextmanager
-    def kombu_errors(self, *, may_retry: bool = True) -> Iterator[None]:
-        """kombu retries after a `ConnectionError`. A refusal keeps its own class, since a retry would not help."""
-        try:
-            yield
-        except (NotDone, Unknown) as error:
-            if may_retry:
-                raise exceptions.ConnectionError(str(error)) from error
-            if lacks_room(error):
-                raise
-            raise exceptions.OperationalError(str(error)) from error
 
     def establish_connection(self) -> Transport:
         caller, url = self.broker.caller, self.broker.url
@@ -124,10 +116,10 @@ class Transport(base.Transport):  # type: ignore[misc]
             try:
                 status = PORTAL.wait(caller.unless_down(lambda: caller.call(wire.Status())))
             except (NotDone, Unknown) as error:
-                raise exceptions.ConnectionError(str(error)) from error
+                raise NotConnected(str(error)) from error
             # No worker could run what a producer sends. A new cluster raises its level by itself, so this is worth a retry.
             if status.level < LEVEL_MIN and url not in REACHED:
-                raise exceptions.ConnectionError(f"trine.celery needs feature level {LEVEL_MIN}, and the cluster has {status.level}: upgrade it")
+                raise NotConnected(f"trine.celery needs feature level {LEVEL_MIN}, and the cluster has {status.level}: upgrade it")
             REACHED.add(url)
         return self
 
