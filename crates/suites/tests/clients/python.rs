@@ -207,6 +207,20 @@ fn each_order_of_the_recipe_is_shipped_or_refunded() {
     with_postgres(&["tests.trial_compensation", "--orders", "1000"]);
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: cuts and shutdowns of a worker in each of Celery's five pools"]
+async fn a_celery_task_starts_only_while_its_worker_owns_it() {
+    let python = python::with(&["msgpack", "celery", "eventlet", "gevent"]);
+    let cluster = Cluster::start_in(Sandbox::busy(trine()), &[]).await;
+    test_package(&python, &cluster.sandbox.endpoints(&[1, 2, 3]), None, &["tests.frameworks.celery_pools"]);
+}
+
+#[test]
+#[ignore = "long: five faults of 25 s against Celery with beat, on Trine and on redis-server"]
+fn celery_stops_loses_and_doubles_no_more_than_on_redis() {
+    with_own_nodes(&python::with(&["msgpack", "celery", "redis"]), &["tests.trial_celery"]);
+}
+
 #[test]
 #[ignore = "upgrades: needs the released binaries"]
 fn steps_that_the_released_package_has_begun_finish_after_an_upgrade() {

@@ -13,6 +13,7 @@ from typing import Any
 from celery import Celery, exceptions  # type: ignore[import-untyped]
 
 import trine.celery  # noqa: F401
+from tests.frameworks.network import connect_through
 
 
 def note(task: Any, label: str) -> str:
@@ -27,6 +28,22 @@ def gated(task: Any, label: str) -> str:
         time.sleep(0.02)
     note(task, f"{label} ended")
     return label
+
+
+def gated_acked_early(task: Any, label: str) -> str:
+    return gated(task, label)
+
+
+def tick(task: Any) -> None:
+    note(task, f"tick {task.request.id}")
+
+
+def exit_process(task: Any) -> None:
+    os._exit(0)
+
+
+def run_out_of_memory(task: Any) -> None:
+    raise MemoryError
 
 
 def hold_gil(task: Any, label: str) -> str:
@@ -82,8 +99,9 @@ def die_once(task: Any) -> str:
 def make(settings: dict[str, Any]) -> Any:
     made = Celery(set_as_current=False)
     made.conf.update(settings)
-    for function in (note, gated, hold_gil, echo, noise, fail, reject, retry, retry_acked_early, grow_chord, fan_out, die_once):
-        acks_late = function not in (note, echo, retry_acked_early)
+    early = (note, echo, retry_acked_early, gated_acked_early, tick, exit_process, run_out_of_memory)
+    for function in (*early, gated, hold_gil, noise, fail, reject, retry, grow_chord, fan_out, die_once):
+        acks_late = function not in early
         made.task(function, name=function.__name__, bind=True, shared=False, acks_late=acks_late, reject_on_worker_lost=True)
     return made
 
@@ -91,3 +109,5 @@ def make(settings: dict[str, Any]) -> Any:
 if "SETTINGS_OF_TEST" in os.environ:
     app = make(json.loads(os.environ["SETTINGS_OF_TEST"]))
     app.set_default()
+    if "network" in app.conf:
+        connect_through(app.conf.network)

@@ -56,13 +56,14 @@ class Project(ExitStack):
     def send(self, name: str, *args: object, **options: object) -> Any:
         return self.call(name, *args).apply_async(**options)
 
-    def start(self, *options: str, mingles: bool = False) -> subprocess.Popen[bytes]:
-        command = [sys.executable, "-m", "celery", f"--app={celery_app.__name__}", "worker", "--concurrency=2", *options]
-        if not mingles:
-            command.append("--without-mingle")
+    def start(self, *options: str, mingles: bool = False, **settings: object) -> subprocess.Popen[bytes]:
+        return self.celery("worker", "--concurrency=2", *options, *([] if mingles else ["--without-mingle"]), **settings)
+
+    def celery(self, *arguments: str, **settings: object) -> subprocess.Popen[bytes]:
+        command = [sys.executable, "-m", "celery", f"--app={celery_app.__name__}", *arguments]
         # As in a container, the next worker finds none of its files.
         temporary = tempfile.mkdtemp(dir=self.folder)
-        variables = {**os.environ, "SETTINGS_OF_TEST": json.dumps(self._settings), "C_FORCE_ROOT": "1", "TMPDIR": temporary}
+        variables = {**os.environ, "SETTINGS_OF_TEST": json.dumps(self._settings | settings), "C_FORCE_ROOT": "1", "TMPDIR": temporary}
         with (self.folder / "log").open("a") as log:
             worker = self.enter_context(subprocess.Popen(command, env=variables, stdout=log, stderr=log, start_new_session=True))
         self.callback(kill, worker)

@@ -10,6 +10,7 @@ import secrets
 import sys
 from collections.abc import Callable, Iterator
 from contextvars import ContextVar
+from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -37,6 +38,9 @@ SEND_IDS: ContextVar[Iterator[SendId] | None] = ContextVar("trine_send_ids", def
 
 
 class Message(kombu.Message):  # type: ignore[misc]
+    envelope: Envelope
+    held: Held | None = None
+    """None for a broadcast, and for a message that needs no acknowledgement."""
     _decode_error: Exception | None = None
 
     def decode(self) -> Any:
@@ -156,6 +160,12 @@ class Channel(base.StdChannel):  # type: ignore[misc]
         with self.connection.retries.attempt(send_id, may_retry=not message.is_control):
             self.connection.sender.send(Send(message, body, send_id, Doubt(send_id.since) if send_id.keep_s else Doubt()))
 
+    def send_again(self, message: Message, *, may_be_second: bool) -> None:
+        """Sends a copy of a received message to the queue that it came from."""
+        assert message.held
+        queue = message.held.queue.removeprefix(self._broker.url.prefix).partition("#")[0]
+        self.basic_publish(replace(message.envelope, may_be_second=may_be_second), routing_key=queue)
+
     # Receiving.
 
     def basic_qos(self, prefetch_size: int = 0, prefetch_count: int = 0, apply_global: bool = False) -> None:
@@ -176,6 +186,10 @@ class Channel(base.StdChannel):  # type: ignore[misc]
         consumer = self._consumers.pop(consumer_tag, None)
         if consumer and self.intake:
             self.intake.cancel(consumer)
+
+    def cancel_consumers(self) -> None:
+        for tag in list(self._consumers):
+            self.basic_cancel(tag)
 
     def basic_get(self, queue: str, no_ack: bool = False, **_: object) -> Message | None:
         while held := self.connection.run(partial(self._open_intake().get, queue)):
@@ -215,7 +229,9 @@ class Channel(base.StdChannel):  # type: ignore[misc]
         is_redelivered = envelope.may_be_second or bool(held and held.is_redelivered)
         route = {"exchange": envelope.exchange, "routing_key": envelope.routing_key, "redelivered": is_redelivered}
         content = (envelope.content_type, envelope.content_encoding)
-        return Message(envelope.payload, tag, *content, route, envelope.properties, envelope.headers, channel=self)
+        message = Message(envelope.payload, tag, *content, route, envelope.properties, envelope.headers, channel=self)
+        message.envelope, message.held = envelope, None if no_ack else held
+        return message
 
     def _refuse(self, held: Held | None, reason: str) -> None:
         LOG.error("a message is rejected: %s", reason)
@@ -229,6 +245,10 @@ class Channel(base.StdChannel):  # type: ignore[misc]
 
     def basic_reject(self, delivery_tag: int, requeue: bool = False) -> None:
         self._settle(delivery_tag, "requeue" if requeue else "reject")
+
+    def give_back(self, delivery_tag: int) -> None:
+        """Returns a message to its place in the queue, without using an attempt."""
+        self._settle(delivery_tag, "give back")
 
     def note_failure(self, delivery_tag: int, error: BaseException) -> None:
         """It becomes the reason if the message is rejected."""
@@ -247,8 +267,7 @@ class Channel(base.StdChannel):  # type: ignore[misc]
             return
         self.closed = True
         self.connection.channels.remove(self)
-        for tag in list(self._consumers):
-            self.basic_cancel(tag)
+        self.cancel_consumers()
         self._unacked.clear()
         if self.intake:
             self.intake.close()

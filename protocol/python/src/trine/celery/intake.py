@@ -34,16 +34,13 @@ from ..listener import Gap
 from ..portal import PORTAL
 from ..topics import Topic
 from .broker import Broker
-from .keeper import CHECK_S, Keeper
+from .keeper import CHECK_S, Keeper, by_queue
 from .leases import Held, Leases, Outcome
 from .process import LOG, RETRY_S, WORKER, client_loop, lacks_room
 
 AHEAD_S = 0.2
 # A worker that finishes fewer messages in that time takes none ahead.
 AHEAD_MIN = 10
-# How long such a quick worker gathers acknowledgements.
-GATHER_S = 0.05
-WAKE_S_MIN = 0.002
 REFUSED_RETRY_S = 5.0
 
 
@@ -68,7 +65,6 @@ class Intake:
         self._with_celery: set[Held] = set()
         self._ended: deque[Held] = deque()
         self._end_times: deque[float] = deque(maxlen=wire.BATCH_MAX)
-        self._last_handed = 0.0
         self._is_report_due = self._waits_for_room = self._has_taken_tasks = False
         self._has_room = asyncio.Event()
         self._turn = asyncio.Lock()
@@ -126,20 +122,27 @@ class Intake:
                     self.settle(held, "give back")
                     continue
                 self._with_celery.add(held)
-                self._last_handed = time.monotonic()
                 if not self._prefetch:
                     self._note_room()
                 return consumer, held.body, held
         return None
 
+    def ack_early(self, messages: Sequence[Held]) -> None:
+        """Wakes kombu's thread when they have their `early_ack`. They count towards the prefetch until Celery settles them."""
+        for held in messages:
+            held.outcome, held.early_ack = "ack", None
+        for part in by_queue(messages):
+            self._loop.call_soon_threadsafe(self._start, self._ack_early(part))
+
     def settle(self, held: Held, outcome: Outcome, reason: str = "") -> None:
-        held.outcome, held.reason = outcome, reason
         self._with_celery.discard(held)
-        self._ended.append(held)
         self._end_times.append(time.monotonic())
-        if not self._is_report_due:
-            self._is_report_due = True
-            self._loop.call_soon_threadsafe(lambda: self._start(self._report()))
+        if not held.is_reported:
+            held.outcome, held.reason = outcome, reason
+            self._ended.append(held)
+            if not self._is_report_due:
+                self._is_report_due = True
+                self._loop.call_soon_threadsafe(self._start, self._report())
         self._note_room()
 
     def close(self) -> None:
@@ -254,27 +257,24 @@ class Intake:
 
     async def _keep_up(self) -> None:
         renewing: asyncio.Task[None] | None = None
-        checked = time.monotonic()
         while self._leases.held:
-            # The longer the tasks have run, the less a late wake-up matters.
-            pause_s = max(time.monotonic() - self._last_handed, WAKE_S_MIN) if WORKER.runs_tasks_itself else CHECK_S
-            await asyncio.sleep(min(pause_s, CHECK_S))
-            if self.awaits_pool:
-                self._wake()
-            if time.monotonic() < checked + CHECK_S:
-                continue
-            checked = time.monotonic()
+            await asyncio.sleep(CHECK_S)
+            if self._with_celery:
+                self._wake()  # A task may be waiting for a renewal, or for the pool to grow.
             if not renewing or renewing.done():
                 renewing = self._start(self._leases.renew_due())
             if not self._ahead():
                 self._give_back([held for _, held in self._take_from_inbox(-self._free())])
             self._note_room()
 
+    async def _ack_early(self, part: Sequence[Held]) -> None:
+        await self._leases.ack_early(part)
+        self._wake()
+
     async def _report(self) -> None:
-        if self._ahead():
-            await asyncio.sleep(GATHER_S)
         self._is_report_due = False
         await self._leases.report([self._ended.popleft() for _ in range(len(self._ended))])
+        self._wake()
 
     async def _listen(self, consumer: Consumer, exchange: str, filters: Sequence[str], subscribed: asyncio.Future[None]) -> None:
         topic = self._broker.topic(exchange)
@@ -291,7 +291,7 @@ class Intake:
                         self._broadcasts.append((consumer, message.body))
                         self._wake()
                         while len(self._broadcasts) > wire.BATCH_MAX:
-                            await asyncio.sleep(GATHER_S)
+                            await asyncio.sleep(CHECK_S)
             except TrineError as error:
                 if not subscribed.done() and lacks_room(error):
                     subscribed.set_result(None)  # The worker has to start, so that it can make the room.

@@ -15,6 +15,7 @@ from ..errors import NotInFlight, StaleReceipt, TrineError
 from ..jobs import Job
 from ..jobs.batches import errors_of
 from ..jobs.reasons import cut
+from .early_acks import Answer, acknowledge
 from .keeper import Keeper, Lease, by_queue, renew
 from .process import LOG, through_outage
 
@@ -30,6 +31,9 @@ class Held(Lease):
     outcome: Outcome | None = None
     reason: str = ""
     is_redriven: bool = False
+    early_ack: Answer | None = None
+    """The answer to the acknowledgement that precedes the start of its task."""
+    is_reported: bool = False
 
 
 def _is_redriven(job: Job) -> bool:
@@ -91,7 +95,18 @@ class Leases:
             await through_outage(partial(self._send, part))
         except TrineError as error:
             LOG.error("%d messages of '%s' will be delivered again: %s", len(part), part[0].queue, error)
+        self._forget(part)
+
+    async def ack_early(self, part: Sequence[Held]) -> None:
+        """Sets `early_ack` of these deliveries of one queue."""
+        answers = await acknowledge(self._caller, part)
+        self._forget([held for held, answer in zip(part, answers) if answer == "committed"])
+        for held, answer in zip(part, answers):
+            held.early_ack = answer
+
+    def _forget(self, part: Sequence[Held]) -> None:
         for held in part:
+            held.is_reported = True
             if self.held.get(held.key) is held:
                 del self.held[held.key]
         if self.keeper:

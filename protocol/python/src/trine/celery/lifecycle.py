@@ -1,4 +1,4 @@
-"""Hooks into a worker's main process, which repeats postponed writes and gives dead messages their reasons."""
+"""Hooks into a worker's main process, which decides when tasks start, repeats postponed writes and gives dead messages their reasons."""
 
 from __future__ import annotations
 
@@ -45,6 +45,13 @@ def _claim(sender: Any, **_: object) -> None:
         _OWN.append(backend.postponed)
 
 
+def _add_gate(sender: Any, **_: object) -> None:
+    if isinstance(sender.app.connection_for_read().transport, Transport):
+        from .gate import Gate  # Only a worker needs the modules that this imports.
+
+        sender.app.steps["consumer"].add(Gate)
+
+
 def _start(**_: object) -> None:
     for postponed in _OWN:
         postponed.start()
@@ -57,5 +64,6 @@ def _stop(**_: object) -> None:
 
 def connect_signals() -> None:
     signals.worker_init.connect(_claim)
+    signals.worker_init.connect(_add_gate)
     signals.worker_ready.connect(_start)
     signals.worker_shutdown.connect(_stop)

@@ -90,6 +90,8 @@ class Transport(base.Transport):  # type: ignore[misc]
         self.filters: dict[str, dict[str, set[str]]] = {}
         """Those of each listener, by its queue and exchange."""
         self.reply_queues: dict[str, str] = {}
+        self.start_tasks: Callable[[], None] = lambda: None
+        """Set on the connection from which a worker takes its tasks."""
         self._channel_ids = itertools.count(1)
         self._waker: Waker | None = None
         self._hub: Any = None
@@ -145,12 +147,14 @@ class Transport(base.Transport):  # type: ignore[misc]
         until = None if timeout is None else time.monotonic() + timeout
         has_waited = False
         while not self._deliver():
+            self.start_tasks()
             left_s = None if until is None else until - time.monotonic()
             awaits_pool = any(channel.intake and channel.intake.awaits_pool for channel in self.channels)
             if (left_s is not None and left_s <= 0) or (has_waited and awaits_pool):
                 raise TimeoutError("no message has arrived")
             self.waker.wait(left_s)
             has_waited = True
+        self.start_tasks()
         self.wake_if_ready()
 
     def register_with_event_loop(self, connection: Transport, loop: Any) -> None:
@@ -169,11 +173,12 @@ class Transport(base.Transport):  # type: ignore[misc]
 
     def _on_wake(self) -> None:
         self.waker.wait(0)
-        # The solo pool runs a task during its delivery. The event loop has to acknowledge it, and notice a shutdown, before the next one.
-        for _ in range(1 if WORKER.runs_tasks_itself else wire.BATCH_MAX):
+        for _ in range(wire.BATCH_MAX):
             if not self._deliver():
-                return
-        self.wake_if_ready()
+                break
+        else:
+            self.wake_if_ready()
+        self.start_tasks()
 
     def _deliver(self) -> bool:
         ready = [(intake.has_broadcast, channel) for channel in self.channels if (intake := channel.intake) and intake.has_next]

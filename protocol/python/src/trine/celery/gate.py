@@ -1,0 +1,175 @@
+"""Stands between a worker's consumer and its pool, and starts a task only while the worker owns its message.
+
+    received --> ETA, rate limit --> waiting --free slot--+-- acknowledgement committed --+--> pool
+                                        |                 '-- `acks_late`: valid lease ---'
+                                        '--> given back, if the message is lost or the worker stops
+
+By itself, Celery acknowledges after the start, and never learns of a refusal. Waiting tasks are reserved in Celery's sense, so `inspect`,
+`revoke` and the autoscaler see them.
+
+A slot is taken from before an early acknowledgement, and until a late one is committed. So a worker that is killed or cut off loses or
+repeats at most one task for each slot.
+"""
+
+from __future__ import annotations
+
+import time
+from collections import deque
+from contextlib import suppress
+from typing import Any
+
+from celery import bootsteps, signals  # type: ignore[import-untyped]
+from celery.exceptions import WorkerShutdown  # type: ignore[import-untyped]
+from celery.worker import state  # type: ignore[import-untyped]
+
+from ..clock import lease_time
+from .keeper import CHECK_S
+from .leases import Held
+from .process import LOG
+from .slots import Slots
+
+# How long a warm shutdown waits for the pool to accept a task, beyond the time in which a new process has to come up.
+ACCEPT_S = 10.0
+
+
+class Gate(bootsteps.Step):  # type: ignore[misc]
+    """A step of the consumer. It runs in the consumer's thread, and has no locks because a signal handler stops it."""
+
+    def __init__(self, consumer: Any, **options: object) -> None:
+        super().__init__(consumer, **options)
+        self._consumer = consumer
+        self._channel: Any = None
+        self._slots = Slots(consumer.pool)
+        self._waiting: deque[Any] = deque()
+        self._acking_early: list[Any] = []
+        self._acking_late: list[Held] = []
+        self._is_stopping = False
+        self._loop, consumer.loop = consumer.loop, self._consume
+        consumer.on_task_request = self._add
+
+    def _consume(self, *args: object) -> None:
+        self._channel, self._is_stopping = self._consumer.task_consumer.channel, False
+        transport = self._channel.connection
+        transport.start_tasks, self._slots.wake = self._advance, transport.waker.wake
+        # The solo pool does not return to the loop before its task has ended.
+        signals.worker_shutting_down.connect(self._stop_taking)
+        try:
+            self._loop(*args)
+        except WorkerShutdown:
+            self._stop_taking()
+            self._finish_starts()
+            raise
+        finally:
+            signals.worker_shutting_down.disconnect(self._stop_taking)
+            self._stop_taking()
+            self._restore_unstarted()
+
+    def _add(self, request: Any) -> None:
+        """A timer may call this from its own thread."""
+        self._waiting.append(request)
+        if self._is_stopping:
+            self._give_back_waiting()
+        elif self._slots.free > len(self._acking_early):
+            self._slots.wake()
+
+    def _advance(self) -> None:
+        for request in [request for request in self._acking_early if request.message.held.early_ack]:
+            self._act_on_answer(request)
+        ended = [request.message.held for request in self._slots.take_ended() if request.acknowledged and request.message.channel is self._channel]
+        self._acking_late = [held for held in (*self._acking_late, *ended) if held and not held.is_reported]
+        if self._is_stopping:
+            self._give_back_waiting()
+        else:
+            self._fill_slots()
+
+    def _fill_slots(self) -> None:
+        early: list[Any] = []
+        while self._slots.free > len(early) + len(self._acking_early) + len(self._acking_late) and (request := self._next_waiting()):
+            held = request.message.held
+            if not held:  # Each worker has its own copy of a broadcast.
+                self._slots.start(request)
+            elif held.is_lost:
+                _give_back(request)
+            elif not request.task.acks_late:
+                early.append(request)
+            elif held.is_due(lease_time(), 2 / 3):
+                self._waiting.appendleft(request)  # Its renewal is overdue.
+                break
+            else:
+                self._slots.start(request)
+        if early:
+            self._acking_early += early
+            self._channel.intake.ack_early([request.message.held for request in early])
+
+    def _act_on_answer(self, request: Any) -> None:
+        self._acking_early.remove(request)
+        answer = request.message.held.early_ack
+        if answer == "committed" and self._consumer.pool.active:
+            self._slots.start(request)
+        elif answer == "not sent":
+            self._waiting.appendleft(request)
+        else:
+            _give_back(request)
+
+    def _next_waiting(self) -> Any:
+        try:
+            return self._waiting.popleft()
+        except IndexError:
+            return None
+
+    # Stopping.
+
+    def _stop_taking(self, **_: object) -> None:
+        self._is_stopping = True
+        self._channel.cancel_consumers()
+        self._give_back_waiting()
+
+    def _give_back_waiting(self) -> None:
+        for bucket in filter(None, list(self._consumer.task_buckets.values())):
+            with suppress(IndexError):
+                while True:
+                    self._waiting.append(bucket.pop()[0])
+        while request := self._next_waiting():
+            _give_back(request)
+
+    def _unaccepted(self) -> list[Any]:
+        return [request for request in self._slots.running if not (request.time_start or request.acknowledged)]
+
+    def _finish_starts(self) -> None:
+        """Runs the event loop until each task that has a slot has started. Celery would discard those that the pool has not accepted."""
+        consumer = self._consumer
+        turns = consumer.hub and consumer.hub.create_loop()
+        patience_s, last_start = ACCEPT_S + consumer.app.conf.worker_proc_alive_timeout, time.monotonic()
+        self._slots.wake()
+        while consumer.pool.active and (self._acking_early or (self._unaccepted() and time.monotonic() < last_start + patience_s)):
+            if self._acking_early:
+                last_start = time.monotonic()
+            with suppress(TimeoutError):
+                next(turns) if turns else consumer.connection.drain_events(timeout=CHECK_S)
+
+    def _restore_unstarted(self) -> None:
+        """After a cold shutdown or an error, an acknowledged task may not have reached the pool."""
+        until = time.monotonic() + self._channel.connection.broker.caller.deadline_s
+        while self._acking_early:
+            request = self._acking_early.pop(0)
+            while not request.message.held.early_ack and time.monotonic() < until:
+                time.sleep(CHECK_S)
+            if request.message.held.early_ack:
+                _give_back(request)
+            else:
+                LOG.error("task %s has not started, and is lost if the cluster has received its acknowledgement", request.humaninfo())
+        for request in self._unaccepted():
+            self._slots.running.remove(request)
+            if request.message.held and request.message.held.early_ack:
+                _give_back(request, may_start=self._consumer.pool.active)
+        self._acking_late.clear()
+
+
+def _give_back(request: Any, *, may_start: bool = False) -> None:
+    """A message that the cluster no longer has is sent again. If its task may run twice that way, the copy becomes a dead message."""
+    message = request.message
+    answer = message.held and message.held.early_ack
+    if answer in ("committed", "unknown"):
+        message.channel.send_again(message, may_be_second=may_start or answer == "unknown")
+    message.channel.give_back(message.delivery_tag)
+    state.task_ready(request)

@@ -1,0 +1,96 @@
+"""Counts the free slots of a Celery pool.
+
+No pool tells. That of threads queues without limit, and prefork's semaphore counts a slot twice when a process is replaced.
+"""
+
+from __future__ import annotations
+
+import time
+from collections import deque
+from collections.abc import Callable
+from typing import Any
+
+from celery.concurrency import thread  # type: ignore[import-untyped]
+from celery.exceptions import TaskRevokedError  # type: ignore[import-untyped]
+
+from .process import WORKER
+
+# How often to look for tasks whose process is gone.
+SWEEP_S = 1.0
+
+
+class Slots:
+    """Belongs to the consumer's thread. The pool's callbacks, which run in any thread, only append to a deque."""
+
+    def __init__(self, pool: Any) -> None:
+        self.wake: Callable[[], None] = lambda: None
+        self.running: set[Any] = set()
+        """The requests that the pool has."""
+        self._pool = pool
+        self._ended: deque[Any] = deque()
+        self._starting: Any = None
+        self._sweep_at = 0.0
+        self._apply, pool.apply_async = pool.apply_async, self._apply_and_watch
+
+    @property
+    def free(self) -> int:
+        pool = self._pool
+        if not pool.active:
+            return 0
+        # Before Celery 5.7, gevent's `num_processes` counts the busy greenlets.
+        size: int = pool._pool.size if pool.is_green else pool.num_processes  # noqa: SLF001
+        return size - len(self.running)
+
+    def start(self, request: Any) -> None:
+        self.running.add(request)
+        self._starting = request
+        try:
+            request.execute_using_pool(self._pool)
+        except TaskRevokedError:
+            self._end(request)
+        finally:
+            self._starting = None
+
+    def take_ended(self) -> set[Any]:
+        ended = {self._ended.popleft() for _ in range(len(self._ended))} & self.running
+        # prefork may not report a task whose process dies just as it accepts it.
+        if not WORKER.runs_tasks_itself and time.monotonic() > self._sweep_at and self._pool.active:
+            self._sweep_at = time.monotonic() + SWEEP_S
+            alive = {None, *self._pool.info["processes"]}
+            ended.update(request for request in self.running if request.worker_pid not in alive)
+        self.running -= ended
+        return ended
+
+    def _end(self, request: Any) -> None:
+        self._ended.append(request)
+        self.wake()
+
+    def _apply_and_watch(self, target: Any, *args: Any, **options: Any) -> Any:
+        request, self._starting = self._starting, None
+        if request is None:  # A task with a strategy of its own uses the pool directly.
+            return self._apply(target, *args, **options)
+
+        def watched(function: Any, then: Callable[[Any], None] | None) -> Any:
+            def call(*args: Any, **kwargs: Any) -> Any:
+                try:
+                    result = function(*args, **kwargs)
+                except BaseException:
+                    self._end(request)
+                    raise
+                if then:
+                    then(request)
+                return result
+
+            return call
+
+        def on_timeout(soft: bool, timeout: float) -> None:
+            watched(request.on_timeout, None if soft else self._end)(soft, timeout)
+
+        options["timeout_callback"] = on_timeout
+        for name in ("callback", "error_callback"):
+            options[name] = watched(options[name], self._end)
+        if self._pool.is_green or isinstance(self._pool, thread.TaskPool):
+            # These pools make no callback after an exception. And before Celery 5.7, an acknowledgement does not wake the consumer.
+            target = watched(target, None)
+            options["accept_callback"] = watched(options["accept_callback"], lambda _: self.wake())
+        return self._apply(target, *args, **options)
