@@ -13,6 +13,8 @@
              +-- SessionExpired                                                      |
                     first attempt --------------- new session, new number -----------+
                     an earlier attempt has an unknown outcome -----> SessionExpired
+
+No command begins in an overdue session, and no attempt on a stale connection. A read or a wait that a freeze of the process has cut off starts over.
 """
 
 from __future__ import annotations
@@ -29,6 +31,7 @@ from .connection import GRACE_S, Connection, Failure, Request
 from .errors import (
     BusLeaseLapsed,
     DeadlineExceeded,
+    Deadlock,
     Forbidden,
     InvalidArgument,
     LockTimeout,
@@ -74,6 +77,8 @@ WAIT_S_MAX = 5.0
 STORED = "stored"
 # A write that was refused for now is not repeated in this last part of its time. A late answer would turn a sure error into an unknown outcome.
 RESERVE_SHARE, RESERVE_S_MAX = 0.25, 2.0
+# Every wait has a timer. So a call that fails this long after its deadline was not running.
+FROZEN_S = GRACE_S + 1.0
 
 Verdict = Literal["give up", "again", "in a new session"]
 
@@ -123,12 +128,13 @@ class Call:
 
     def __init__(self, client: Client, request: Request[Any], late: Callable[[Any], None] | None = None, at: Endpoint | None = None) -> None:
         self.client, self.request, self.late = client, request, late
+        # A client is not dropped in the middle of a call.
+        self.owner = client.owner and client.owner()
         self.chosen = at or client.cache
         self.repeat = wire.COMMANDS[type(request)].repeat
         self.cache = self.chosen if type(request) in FOR_CHOSEN_NODE else None
         if type(request) is wire.Transact and request.write:
             self.repeat, self.cache = "Never", self.chosen
-        self.roams = client.roams and type(request) not in ABOUT_ONE_NODE
         self.waits = type(request) is wire.Acquire and request.wait_ms > 0
         # A dequeue that waits has no session. It may be repeated: messages in a lost answer return by themselves.
         self.is_poll = (wait_ms_of(request) > 0 and type(request) not in (wire.ShowJob, wire.WatchKey)) or type(request) is wire.GetOrFill
@@ -136,7 +142,7 @@ class Call:
             self.repeat = "Freely"
         self.group: int | None = None
         self.until = self.within_s = 0.0
-        self.was_refused = False
+        self.was_refused = self.has_started_over = False
         self.session: Session | None = None
         self.sequence = self.hops = 0
         self.maybe_done = False
@@ -144,6 +150,10 @@ class Call:
         self.ticket: Ticket | None = None
         self.failed: tuple[Endpoint, Failure] | None = None
         """An attempt that `trine.direct` has made with `session` and `sequence`, after which `run` goes on."""
+
+    @property
+    def roams(self) -> bool:
+        return self.client.roams and type(self.request) not in ABOUT_ONE_NODE
 
     async def run(self, within_s: float, anywhere: bool) -> Any:
         self.until, self.within_s = time.monotonic() + within_s, within_s
@@ -177,7 +187,13 @@ class Call:
                 try:
                     return await self.attempt(target)
                 except Failure as failure:
-                    await self.recover(target, failure)
+                    if not self.may_start_over(failure):
+                        await self.recover(target, failure)
+                    elif type(request) is wire.Dequeue:
+                        # The caller asks again. It would count a delivery's time from before the freeze.
+                        return wire.Dequeued(())
+                    else:
+                        self.until, self.has_started_over = time.monotonic() + within_s, True
         except TrineError as error:
             if ticket:
                 ticket.may_be_in = isinstance(error, Unknown)
@@ -190,6 +206,11 @@ class Call:
                 for write in writes_of(request) if type(request) is wire.WriteKeys else (request,):
                     if type(write) is wire.Put and write.fill:
                         self.client.routes.end_fill(write.key, write.fill)
+
+    def may_start_over(self, failure: Failure) -> bool:
+        """Whether a freeze has used up the time of a read or a poll. A write gets no more time: its caller may rely on the deadline."""
+        is_harmless = self.is_poll or (self.repeat == "Freely" and not SPECS[type(self.request)].writes)
+        return is_harmless and failure.how != "answered" and not self.has_started_over and time.monotonic() > self.until + FROZEN_S
 
     async def recover(self, target: Endpoint, failure: Failure) -> None:
         verdict = judge(self.repeat, self.session is not None, self.maybe_done, failure)
@@ -248,7 +269,9 @@ class Call:
         elif type(self.request) is wire.WatchKey:
             endpoint = self.client.routes.for_waits(target, "keys")
         connection = endpoint.latest
-        if connection is None or connection.lost:
+        if self.repeat == "Never" and connection and connection.is_quiet:
+            await connection.catch_up()
+        if connection is None or not connection.is_usable:
             try:
                 connection = await endpoint.connection(min(slice_s, self.client.routes.share(target, self.remaining_s())))
             except TrineError as error:
@@ -257,10 +280,12 @@ class Call:
                 raise Failure("not sent", error) from error
         if self.repeat == "InSession" and self.group is not None and self.session is None:
             session = self.client.sessions.get((self.group, self.waits))
-            if session and session.has_room():
+            if session and session.has_room() and not session.is_overdue:
                 self.sequence, self.session = session.take(), session
             else:
                 await self.begin(connection)
+            if type(self.request) is wire.Acquire and self.request.through_session and self.session:
+                self.session.lock_owner = self.owner or self.client
         remaining_ms = min(int(min(slice_s, self.remaining_s()) * 1000), wire.DEADLINE_MS_MAX) or 1
         session, sent = self.session, lease_time()
         header = session.header(self.sequence, remaining_ms) if session else (remaining_ms, 0, 0, 0)
@@ -389,6 +414,12 @@ class Call:
                         self.free()
                         after, self.maybe_done = lease_time(), False
                         verdict: Verdict = "again"
+                    elif isinstance(failure.error, SessionExpired) and self.waits and self.maybe_done:
+                        # The wait has ended with its session. If it was granted before, nobody has the token, and the lease runs out.
+                        after, self.has_started_over, verdict = lease_time(), True, "in a new session"
+                    elif isinstance(failure.error, Deadlock) and self.has_started_over:
+                        self.free()
+                        raise SessionExpired(f"the lock may have been granted before the session expired: {failure.error}") from None
                     else:
                         verdict = self.judge_slice(failure)
                     if isinstance(failure.error, Refused) and verdict == "give up":

@@ -3,20 +3,26 @@
 from __future__ import annotations
 
 import asyncio
+import os
+import sys
 import time
 import weakref
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
+from contextvars import Context
+from functools import partial
 from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple, TypeVar
 
 from . import direct, wire
+from .background import detached
 from .call import WAIT_S_MAX, Call, Waited
 from .clock import lease_time
 from .connection import Connection, Failure, Request, hello_of
 from .errors import Refused, SessionExpired, TrineError, Unknown, Unreachable
 from .guards import before_write, unguarded
 from .handover import Handover
+from .names import Names
 from .near.link import Link, Linker
 from .order import Line
 from .outage import Outage
@@ -119,23 +125,27 @@ class Caller(ABC):
 
 
 class Client(Caller):
-    """A client of a cluster, for one event loop."""
+    """A client of a cluster, for one event loop. Its tasks and connections keep it alive, so it refers to the program's object only weakly."""
 
-    def __init__(self, settings: Settings) -> None:
+    def __init__(self, settings: Settings, owner: PerLoop | None = None) -> None:
         super().__init__(settings.name, settings.deadline_s)
+        self.owner, self.process = weakref.ref(owner) if owner else None, os.getpid()
+        self._is_dropped = False
+        self._names = Names(settings.endpoints)
+        self._connections: weakref.WeakSet[Connection] = weakref.WeakSet()
         self.settings, self.has_several_endpoints = settings, len(settings.endpoints) > 1
         self.ring: Ring | None = None
         self.cluster_id = self._groups = 0
         self.routes = Routes(settings.endpoints, self._open)
         self.cache = self.routes.configured[0]
-        self.roams = settings.cache_any or self.has_several_endpoints
-        """Whether cache requests fail over."""
         self.substitutes = Substitutes()
         self._outage = Outage(self.routes)
         self._linker = Linker(self.routes, settings.deadline_s, settings.near_bytes)
         self._following: asyncio.TimerHandle | None = None
         self._starting = asyncio.Lock()
         self.sessions: dict[tuple[int, bool], Session] = {}
+        # Also has those that take no new commands.
+        self._kept: weakref.WeakSet[Session] = weakref.WeakSet()
         self.lines: dict[str, Line] = {}
         self.handovers: dict[int | None, Handover] = {}
         self._opening: dict[tuple[int, bool], Permits] = {}
@@ -145,13 +155,23 @@ class Client(Caller):
         # Unlike the work of `spawn`, these do not hold up `close`.
         self._connecting: list[asyncio.Task[None]] = []
 
+    @property
+    def roams(self) -> bool:
+        """Whether cache requests fail over."""
+        return self.settings.cache_any or len(self.routes.configured) > 1
+
     # Connections.
 
     async def _open(self, address: str, within_s: float) -> Connection:
         # After the first welcome, the hello names the cluster: an address may have passed to a node of another one.
         within_s = min(within_s, wire.HANDSHAKE_MS_MAX / 1000)
         settings = self.settings
-        connection = await Connection.open(address, self.name, self.cluster_id, settings.credentials, within_s, settings.tls)
+        opening = partial(Connection.open, address, hello_of(self.name, self.cluster_id, settings.credentials), settings.tls)
+        connection = await self._names.connect(address, opening, within_s)
+        self._connections.add(connection)
+        if self._is_dropped:  # A probe was still connecting.
+            connection.close()
+        self.routes.expand_names(self._names.others)
         welcome = connection.welcome.result()
         if not self._groups:
             self.cluster_id, self._groups = welcome.cluster_id, welcome.groups
@@ -234,7 +254,7 @@ class Client(Caller):
     def _follow_later(self) -> None:
         # The timer must not keep a client alive that the program has dropped.
         follow = weakref.WeakMethod(self._follow)
-        self._following = asyncio.get_running_loop().call_later(FOLLOW_S, lambda: (alive := follow()) and alive())
+        self._following = asyncio.get_running_loop().call_later(FOLLOW_S, lambda: (alive := follow()) and alive(), context=Context())
 
     def _follow(self) -> None:
         self.refresh_members()
@@ -296,7 +316,7 @@ class Client(Caller):
         leader, connected = routes.leader(group), routes.preferred
         if leader and not leader.latest and connected.latest and self._offer(group, connected.latest) and group not in routes.successors:
             routes.leaders[group], routes.successors[group] = connected, leader
-            self._connecting.append(asyncio.create_task(self._connect_to_leader(group, leader)))
+            self._connecting.append(detached(self._connect_to_leader(group, leader)))
 
     async def _connect_to_leader(self, group: int, leader: Endpoint) -> None:
         try:
@@ -318,7 +338,7 @@ class Client(Caller):
             raise Failure("not sent", Unreachable(f"no session could be opened in group {group} in time"))
         try:
             session = self.sessions.get((group, waits))
-            if session is None:
+            if session is None or session.is_overdue:
                 if not waits and (offer := self._offer(group, connection)):
                     session = Session(offer.session, lease_time(), OFFERED_TIMEOUT_MS, offer.opens)
                 else:
@@ -326,7 +346,8 @@ class Client(Caller):
                 if not waits:
                     self._had_session.add(group)
                 self.sessions[group, waits] = session
-                session.keeping = asyncio.get_running_loop().create_task(self._keep_alive(session, group, waits))
+                self._kept.add(session)
+                session.keeping = detached(self._keep_alive(session, group, waits))
             return session
         finally:
             opening.release()
@@ -351,9 +372,9 @@ class Client(Caller):
             session.end()
 
     async def _keep_alive(self, session: Session, group: int, waits: bool) -> None:
-        """Sends a sign of life three times per timeout, if there is nothing else to send."""
+        """Sends a sign of life three times per timeout, if there is nothing else to send. A session that was replaced lapses after its last use."""
         pause = session.timeout_ms / 3000
-        while not session.ended:
+        while not session.ended and (session.is_needed or self.sessions.get((group, waits)) is session):
             wait = session.alive + pause - lease_time()
             if wait > 0:
                 await asyncio.sleep(wait)
@@ -397,23 +418,43 @@ class Client(Caller):
     async def close(self) -> None:
         """Gives back what has arrived unasked, and ends all connections."""
         await self.settle()
-        self._outage.end()
-        if self._following:
-            self._following.cancel()
-            self._following = None
-        for task in (*self._background, *self._connecting):
-            task.cancel()
-        for session in self.sessions.values():
-            session.end()
-        self.sessions.clear()
+        self._stop_tasks()
         await asyncio.gather(*self._connecting, return_exceptions=True)
         await self._linker.close()
         for endpoint in self.routes.endpoints():
             await endpoint.close(0)
 
+    def drop(self) -> None:
+        """As `close`, for a client that the program can no longer reach. It starts no task, because the event loop may be about to end."""
+        self._stop_following()
+        if busy := next((task for task in self._background if not task.done()), None):
+            busy.add_done_callback(lambda _: self.drop())
+            return
+        self._is_dropped = True
+        self._stop_tasks()
+        for connection in list(self._connections):
+            connection.close()
+
+    def _stop_following(self) -> None:
+        if self._following:
+            self._following.cancel()
+            self._following = None
+
+    def _stop_tasks(self) -> None:
+        self._outage.end()
+        self._stop_following()
+        for task in (*self._background, *self._connecting):
+            task.cancel()
+        for session in list(self._kept):
+            session.end()
+        self.sessions.clear()
+
 
 class PerLoop(Caller):
-    """A client for each event loop, which connects when it is first used. So programs can make objects before there is a loop."""
+    """A client for each event loop, which connects when it is first used. So programs can make objects before there is a loop.
+
+    Every queue, job and lock refers to this object, and so does each call and each renewal. When it is collected, its clients close.
+    """
 
     can_block = True
     detour: ClassVar[Callable[[PerLoop], Client] | None] = None
@@ -424,6 +465,15 @@ class PerLoop(Caller):
         self.settings, self.has_several_endpoints = settings, len(settings.endpoints) > 1
         self._clients: dict[asyncio.AbstractEventLoop, Client] = {}
 
+    def __del__(self, is_finalizing: Callable[[], bool] = sys.is_finalizing) -> None:
+        # At the exit, the names of this module may be gone. And an interruption may have cut `__init__` short.
+        if is_finalizing() or not hasattr(self, "_clients"):
+            return
+        for loop, client in self._clients.items():
+            if client.process == os.getpid():  # A forked child leaves its parent's connections alone.
+                with suppress(RuntimeError):  # The loop has ended, and its sockets are collected with it.
+                    loop.call_soon_threadsafe(client.drop)
+
     def _current(self) -> Client:
         if PerLoop.detour:
             return PerLoop.detour(self)
@@ -433,7 +483,7 @@ class PerLoop(Caller):
             for other in list(self._clients):
                 if other.is_closed():
                     self._clients.pop(other, None)
-            client = self._clients[loop] = Client(self.settings)
+            client = self._clients[loop] = Client(self.settings, self)
         return client
 
     def _send(self, request: Request[A], wait_s: float, late: Callable[[A], None] | None, anywhere: bool) -> Coroutine[Any, Any, A]:

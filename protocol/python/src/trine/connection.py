@@ -2,18 +2,23 @@
 
 Any number of requests are in flight at once, up to the node's limit. Frames that are made in one turn of the event loop are written together,
 but a request that is alone is written at once. One timer serves the deadlines of all requests.
+
+An idle connection pings its node. So a long silence means that the process was frozen or the path is broken. A gateway may then have forgotten
+the connection, and a request on it would end with an unknown outcome. Such a connection is stale, and gets no new requests.
 """
 
 from __future__ import annotations
 
 import asyncio
 import math
+import socket
 import ssl
 import time
 import weakref
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
-from contextvars import ContextVar
+from contextvars import Context, ContextVar
+from copy import copy
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple, Protocol, TypeVar, cast
 
@@ -48,6 +53,10 @@ A_co = TypeVar("A_co", covariant=True)
 # With an answer due, this much silence is followed by a ping, and three times as much ends the connection.
 SILENCE_S = 0.4
 SILENCES_MAX = 3
+# Without an answer due, the silence that is followed by a ping, and the silence that makes a connection stale.
+PING_S, STALE_S = 5.0, 10.0
+# After this much silence, the end of the connection may be waiting in the socket. asyncio needs so many turns to report it.
+QUIET_S, TURNS_TO_READ = 0.1, 4
 # How much longer than the request's deadline to wait for its answer.
 GRACE_S = 0.5
 # Longest wait for a node that is to end its side of TLS, too.
@@ -81,6 +90,17 @@ class Request(Protocol[A_co]):
     """A message of `trine.wire` that is a command."""
 
     def answer(self, raw: object) -> A_co: ...
+
+
+class SocketAddress(NamedTuple):
+    """An address that needs no lookup, as `socket.connect` takes it."""
+
+    family: int
+    address: tuple[Any, ...]
+
+    def __str__(self) -> str:
+        host, port = self.address[:2]
+        return f"[{host}]:{port}" if self.family == socket.AF_INET6 else f"{host}:{port}"
 
 
 class Failure(Exception):
@@ -170,21 +190,28 @@ class Connection(asyncio.BufferedProtocol):
         self._room = Permits()
         self._watch: asyncio.TimerHandle | None = None
         self._silences = 0
+        self._heard_at = lease_time()
+        self._pinging: asyncio.TimerHandle | None = None
         self._is_half_closed = False
         self._closed = asyncio.Event()
 
     @classmethod
-    async def open(cls, address: str, name: str, cluster_id: int, credentials: bytes, within_s: float, tls: Tls | None = None) -> Connection:
+    async def open(cls, address: str, hello: wire.Hello, tls: Tls | None, at: SocketAddress, within_s: float) -> Connection:
         """Says hello. Raises `Unreachable`, or the error of a node that rejects the client or that the client rejects."""
-        hello = hello_of(name, cluster_id, credentials)
         connection, until = cls(address), time.monotonic() + within_s
         try:
-            await within(connection._connect(tls), within_s)
+            await within(connection._connect(at, tls), within_s)
             connection._write(pack(wire.HELLO, 0, 0, hello))
             welcome = await within(connection.welcome, until - time.monotonic())
         except (OSError, ValueError, asyncio.TimeoutError) as error:
             connection.close()
             raise Unreachable(f"no connection to {address}: {str(error) or 'no answer'}") from error
+        except BadFrame as error:
+            connection.close()
+            # A node up to version 0.4.0 answers a late hello so. In place of a TLS handshake, its words cannot be read.
+            if "no handshake within" in error.message or time.monotonic() >= until:
+                raise Unreachable(f"no connection to {address}: the handshake took too long") from error
+            raise
         except Unauthenticated as error:
             connection.close()
             if tls or "TLS" not in error.message:
@@ -195,16 +222,26 @@ class Connection(asyncio.BufferedProtocol):
             raise
         connection._frame_bytes_max = welcome.limits.frame_bytes_max
         connection._room = Permits(welcome.limits.in_flight_max)
+        connection._ping_if_idle()
         return connection
 
-    async def _connect(self, tls: Tls | None) -> None:
-        host, port = host_and_port(self.address)
+    async def _dial(self, at: SocketAddress) -> socket.socket:
+        opened = socket.socket(at.family, socket.SOCK_STREAM, socket.IPPROTO_TCP)
+        try:
+            opened.setblocking(False)
+            await self._loop.sock_connect(opened, at.address)
+        except BaseException:
+            opened.close()
+            raise
+        return opened
+
+    async def _connect(self, at: SocketAddress, tls: Tls | None) -> None:
         if tls is None:
-            await self._loop.create_connection(lambda: self, host, port)
+            await self._loop.create_connection(lambda: self, sock=await self._dial(at))
             return
         _, context, own = tls.latest()
         try:
-            transport, _ = await self._loop.create_connection(lambda: self, host, port, ssl=context, server_hostname=DOMAIN)
+            transport, _ = await self._loop.create_connection(lambda: self, sock=await self._dial(at), ssl=context, server_hostname=DOMAIN)
             judge(transport.get_extra_info("peercert"), own)
         except ssl.SSLCertVerificationError as error:
             raise Unauthenticated(f"{self.address}: {tls.explain(error)}") from error
@@ -218,6 +255,20 @@ class Connection(asyncio.BufferedProtocol):
     def offer(self, group: int) -> Offer | None:
         """The session that the welcome has offered in a group, unless that is too long ago."""
         return self._offers.get(group) if not self.lost and lease_time() < self._offers_until else None
+
+    @property
+    def is_usable(self) -> bool:
+        """Whether it is neither lost nor stale."""
+        return not self.lost and lease_time() < self._heard_at + STALE_S
+
+    @property
+    def is_quiet(self) -> bool:
+        return lease_time() > self._heard_at + QUIET_S
+
+    async def catch_up(self) -> None:
+        """Lets the event loop read what has arrived while it was blocked or not running."""
+        for _ in range(TURNS_TO_READ):
+            await asyncio.sleep(0)
 
     async def request(self, header: tuple[int, ...], request: Request[A], within_s: float, late: Callable[[A], None] | None = None) -> A:
         """Sends a request and returns its answer. `late` gets the answer if the caller is cancelled meanwhile. Raises `Failure`."""
@@ -238,7 +289,7 @@ class Connection(asyncio.BufferedProtocol):
                 self._send(frame)
             answer: asyncio.Future[A] = self._loop.create_future()
             self._pending[identity] = _Pending(request, answer, late, until)
-            self._watch = self._watch or self._loop.call_later(SILENCE_S, self._check_silence)
+            self._watch = self._watch or self._loop.call_later(SILENCE_S, self._check_silence, context=Context())
             if until < self._timer_at:
                 self._set_timer(until)
             try:
@@ -265,7 +316,7 @@ class Connection(asyncio.BufferedProtocol):
         if self._timer:
             self._timer.cancel()
         self._timer_at = at
-        self._timer = None if at == math.inf else self._loop.call_later(at - time.monotonic(), self._time_out)
+        self._timer = None if at == math.inf else self._loop.call_later(at - time.monotonic(), self._time_out, context=Context())
 
     def _time_out(self) -> None:
         now = time.monotonic()
@@ -288,6 +339,14 @@ class Connection(asyncio.BufferedProtocol):
         if self._transport and not self._transport.is_closing() and not self._is_half_closed:
             self._transport.write(frames)
 
+    def _ping_if_idle(self) -> None:
+        if not self.is_usable:
+            return
+        due_s = self._heard_at + PING_S - lease_time()
+        if due_s <= 0:
+            self._write(pack(wire.PING, 0))
+        self._pinging = self._loop.call_later(due_s if due_s > 0 else PING_S, self._ping_if_idle)
+
     def _check_silence(self) -> None:
         """Counts turns and not time, as the program may have blocked the event loop meanwhile."""
         self._watch = None
@@ -303,10 +362,11 @@ class Connection(asyncio.BufferedProtocol):
         self._watch = self._loop.call_later(SILENCE_S, self._check_silence)
 
     def fall_silent(self) -> None:
-        if not self.lost:
-            self._end("the node is silent")
-            if self.on_silence:
-                self.on_silence(Unreachable(f"{self.address} is silent"))
+        # The silence of a stale connection says nothing about its node.
+        blames_node = self.is_usable
+        self._end("the node is silent")
+        if blames_node and self.on_silence:
+            self.on_silence(Unreachable(f"{self.address} is silent"))
 
     # The callbacks of asyncio.
 
@@ -334,6 +394,9 @@ class Connection(asyncio.BufferedProtocol):
 
     def data_received(self, data: bytes) -> None:
         self._silences = 0
+        # A stale connection stays so: these bytes may have waited in the socket since the start of a freeze.
+        if (now := lease_time()) < self._heard_at + STALE_S:
+            self._heard_at = now
         if self._read:
             self._read += data
             if len(self._read) < self._read_bytes_due:
@@ -404,7 +467,7 @@ class Connection(asyncio.BufferedProtocol):
         for pending in self._pending.values():
             if not pending.answer.done():
                 # It was sent: nobody knows what became of it.
-                pending.answer.set_exception(Failure("cut off", self.lost))
+                pending.answer.set_exception(Failure("cut off", copy(self.lost)))
         self._pending = {key: pending for key, pending in self._pending.items() if not pending.answer.cancelled()}
         self._room.resume()
         self.ended.set()
@@ -413,8 +476,8 @@ class Connection(asyncio.BufferedProtocol):
         self._set_timer(math.inf)
         if self.on_end:
             self.on_end()
-        if self._watch:
-            self._watch.cancel()
+        for timer in filter(None, (self._watch, self._pinging)):
+            timer.cancel()
         if self._transport:
             self._transport.close()
 

@@ -54,7 +54,7 @@ def way_of(client: Client, request: Request[Any]) -> Way:
         raise Unavailable
     endpoint = routes.leaders.get(group) or routes.preferred
     connection = endpoint.latest
-    if connection is None or connection.sockets is None:
+    if connection is None or connection.sockets is None or not connection.is_usable:
         raise Unavailable
     return Way(group, endpoint, connection, connection.sockets)
 
@@ -66,7 +66,7 @@ def send(client: Client, request: Request[Any]) -> Any:
         raise Unavailable
     way = way_of(client, request)
     session = client.sessions.get((way.group, False))
-    if session is None or not session.has_room():
+    if session is None or session.is_overdue or not session.has_room():
         raise Unavailable
     is_freed = False
     try:

@@ -11,6 +11,8 @@ a forwarded port, `127.0.0.1:4101` is a node of the client's own. So the node th
 to show the incarnation that the status lists. While none of the program's endpoints answers, another node stands in, and a cache request follows
 its node to a new address.
 
+An endpoint with a host name stays at one of its addresses for as long as that answers. The name's other addresses are further endpoints.
+
 A node that takes no part in the cluster, as after the loss of its disk, counts as down once the client has met a node that does.
 """
 
@@ -21,8 +23,10 @@ import random
 import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from copy import copy
 
 from . import wire
+from .background import detached
 from .connection import Connection, Failure, host_and_port
 from .errors import Refused, TrineError, Unreachable, WrongCluster
 from .permits import Permits
@@ -100,24 +104,27 @@ class Endpoint:
 
     async def connection(self, within_s: float) -> Connection:
         """The connection, opened if necessary. After a failure its error is repeated for a moment, so that callers go on elsewhere."""
-        if self.latest and not self.latest.lost:
+        if self.latest and self.latest.is_usable:
             return self.latest
         until = time.monotonic() + within_s
         if not await self._connecting.acquire(within_s):
             raise Unreachable(f"no connection to {self.address}: no answer")
         try:
-            return self.latest if self.latest and not self.latest.lost else await self._connect(until - time.monotonic())
+            return self.latest if self.latest and self.latest.is_usable else await self._connect(until - time.monotonic())
         finally:
             self._connecting.release()
 
     async def _connect(self, within_s: float) -> Connection:
+        if self.latest and not self.latest.lost:
+            self.retire(at_once=True)
+        # The error is copied, because a traceback would keep the caller's frames alive, and with them the client.
         if self._failed and time.monotonic() < self._failed[1]:
-            raise self._failed[2].with_traceback(None)
+            raise copy(self._failed[2])
         try:
             self.latest = await self._open(self.address, within_s)
         except TrineError as error:
             now = time.monotonic()
-            self._failed = (now, now + self._backoff.next_in_outage(), error)
+            self._failed = (now, now + self._backoff.next_in_outage(), copy(error))
             self.avoid()
             raise
         self._failed, self._backoff, self._opened = None, Backoff(), time.monotonic()
@@ -126,7 +133,7 @@ class Endpoint:
     def fell_silent(self, error: TrineError) -> None:
         """The next request would wait as long on another connection to the node."""
         now = time.monotonic()
-        self._failed = (now, now, error)
+        self._failed = (now, now, copy(error))
         self.avoid()
         self.retire(at_once=True)
 
@@ -134,12 +141,12 @@ class Endpoint:
         """Finds out in the background whether a node that is avoided is ready again."""
         if self.is_avoided and time.monotonic() >= self._probed_at + RETURN_S and (self._returning is None or self._returning.done()):
             self._probed_at = time.monotonic()
-            self._returning = asyncio.get_running_loop().create_task(self._probe())
+            self._returning = detached(self._probe())
 
     def doubt(self) -> asyncio.Task[None]:
         """Keeps cache requests away until the node has answered, or is found gone."""
         if self._returning is None or self._returning.done():
-            self._returning = asyncio.get_running_loop().create_task(self._probe())
+            self._returning = detached(self._probe())
         self.is_in_doubt = True
         self._returning.add_done_callback(self._end_doubt)
         return self._returning
@@ -207,6 +214,8 @@ class Routes:
     def __init__(self, addresses: list[str], opening: Callable[[str, float], Awaitable[Connection]]) -> None:
         self._opening = opening
         self.configured = [Endpoint(address, self.open) for address in addresses]
+        """The program's endpoints, followed by the other addresses of their names."""
+        self._named = tuple(self.configured)
         self._given = frozenset(addresses)
         self._all = {endpoint.address: endpoint for endpoint in self.configured}
         self._waits: dict[tuple[str, str], Endpoint] = {}
@@ -250,7 +259,8 @@ class Routes:
         if expected and expected.incarnation not in (0, welcome.incarnation):
             connection.close()
             raise Unreachable(f"from this machine, {address} does not lead to {expected.node} of this cluster")
-        if is_given and self._listed and (address in self._had_outsider or self._listed.isdisjoint((0, welcome.incarnation))):
+        is_configured = self._all.get(address) in self.configured
+        if is_configured and self._listed and (address in self._had_outsider or self._listed.isdisjoint((0, welcome.incarnation))):
             try:
                 await _refuse_outsider(connection, address, until - time.monotonic())
             except BaseException:
@@ -259,6 +269,11 @@ class Routes:
         self._nodes[address] = welcome.node
         connection.on_silence = lambda error: self.fell_silent(self.endpoint(address), error)
         return connection
+
+    def expand_names(self, others: Callable[[str], list[str]]) -> None:
+        """Replaces the endpoints that earlier lookups have brought. The list changes in place, for `Client.start` is going through it."""
+        found = dict.fromkeys(other for named in self._named for other in others(named.address) if other not in self._given)
+        self.configured[len(self._named) :] = map(self.endpoint, found)
 
     def share(self, endpoint: Endpoint, within_s: float) -> float:
         """The time for connecting to an endpoint. It may swallow packets, and has to leave time for the others."""

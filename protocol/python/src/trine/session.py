@@ -17,6 +17,7 @@ import asyncio
 import itertools
 from typing import NamedTuple
 
+from .clock import lease_time
 from .wire import SESSION_WINDOW_MAX
 
 # An offer may be taken for this long after its welcome.
@@ -45,6 +46,8 @@ class Session:
         # When the last answered command was sent. The session lives for at least its timeout from then on.
         self.alive = sent
         self.ended = False
+        self.lock_owner: object = None
+        """Set once a lock is tied to the session. It keeps the session and the program's client alive."""
         self.keeping: asyncio.Task[None] | None = None
         self._next = self.acked_below = 1
         self._sequences = itertools.count(1)
@@ -58,6 +61,16 @@ class Session:
         """Notes that a command sent then was executed, which restarted the timeout."""
         self.alive = max(self.alive, sent)
         self._opens = ()
+
+    @property
+    def is_overdue(self) -> bool:
+        """Whether it has missed a sign of life, and so may expire before a new command is settled."""
+        return lease_time() > self.alive + self.timeout_ms / 1500
+
+    @property
+    def is_needed(self) -> bool:
+        """Whether a command or a lock relies on it."""
+        return bool(self._in_use or self.lock_owner)
 
     def has_room(self) -> bool:
         return self._next - self.acked_below < SESSION_WINDOW_MAX

@@ -8,6 +8,7 @@ import time
 from contextlib import suppress
 
 from .. import wire
+from ..background import detached
 from ..call import is_of_endpoint, may_be_of_another_node
 from ..clock import lease_time
 from ..codec import unpack
@@ -33,7 +34,7 @@ class Link:
         self._identity = secrets.randbits(64) | 1
         self._forbidden: set[str] = set()
         self._reports_at = 0.0
-        self._keeping = asyncio.get_running_loop().create_task(self._keep())
+        self._keeping = detached(self._keep())
         connection.on_push, connection.on_end = self._pushed, self._ended
 
     async def fetch(self, key: str, within_s: float) -> wire.Got | None:
@@ -115,13 +116,14 @@ class Linker:
 
     async def link(self) -> Link | None:
         # A move costs all copies, so the link leaves only a node that has failed, and only for one that has not.
-        if self._link and self._link.endpoint.is_avoided and not self._best().is_avoided:
+        if self._link:
+            must_move = self._link.endpoint.is_avoided and not self._best().is_avoided
+            if self._link.connection.is_usable and not must_move:
+                return self._link
             self._link.connection.close()
-        if self._link and not self._link.connection.lost:
-            return self._link
         self._link = None
         if self._bytes_max and (self._opening is None or self._opening.done()) and time.monotonic() >= self._retry_at:
-            self._opening = asyncio.get_running_loop().create_task(self._attempt())
+            self._opening = detached(self._attempt())
         if self._opening and not self._retry_at:
             await asyncio.wait([self._opening])
         return self._link
