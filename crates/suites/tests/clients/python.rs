@@ -196,6 +196,13 @@ fn orders_resume_at_their_steps_while_workers_and_leaders_fail() {
 }
 
 #[test]
+#[ignore = "long: the freeze outlasts a session, and only that stage installs the web servers"]
+fn django_works_in_each_web_server_after_a_recycle_a_freeze_and_an_outage() {
+    let python = python::with(&["msgpack", "django", "gevent", "gunicorn", "uvicorn"]);
+    with_own_nodes(&python, &["unittest", "tests.servers.trial"]);
+}
+
+#[test]
 #[ignore = "long: 2,000 orders, and each fault twenty times"]
 fn two_thousand_orders_end_and_no_stored_step_runs_again() {
     with_own_nodes(&python::with(&["msgpack"]), &["tests.trial_steps", "--orders", "2000"]);

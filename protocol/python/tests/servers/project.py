@@ -1,0 +1,69 @@
+"""A Django site that uses the cache, a lock and a queue, and does so at its import too, before a server forks."""
+
+from __future__ import annotations
+
+import os
+import time
+from contextlib import suppress
+from typing import Any
+
+from django.conf import settings  # type: ignore[import-untyped]
+from django.core.asgi import get_asgi_application  # type: ignore[import-untyped]
+from django.core.cache import cache  # type: ignore[import-untyped]
+from django.core.wsgi import get_wsgi_application  # type: ignore[import-untyped]
+from django.http import HttpResponse  # type: ignore[import-untyped]
+from django.urls import path  # type: ignore[import-untyped]
+
+import trine
+import trine.sync
+
+ENDPOINTS, SITE, DEADLINE_S = os.environ["TRINE_ENDPOINTS"], os.environ["SITE"], 15
+
+settings.configure(
+    ROOT_URLCONF=__name__,
+    ALLOWED_HOSTS=["*"],
+    CACHES={"default": {"BACKEND": "trine.django.TrineCache", "LOCATION": ENDPOINTS, "OPTIONS": {"deadline": DEADLINE_S}}},
+    LOGGING={"version": 1, "handlers": {"all": {"class": "logging.StreamHandler"}}, "root": {"handlers": ["all"]}},
+)
+t, async_t = trine.sync.connect(deadline=DEADLINE_S), trine.connect(deadline=DEADLINE_S)
+
+
+def order(_: object) -> Any:
+    """`incr` is never repeated, so it shows a write that was sent on a dead connection."""
+    try:
+        number = cache.incr(SITE)
+        with t.lock(SITE, lease=60):
+            t.queue(SITE).send(str(number))
+        return HttpResponse(str(cache.get(SITE)))
+    except trine.TrineError as error:
+        return HttpResponse(type(error).__name__)
+
+
+async def async_order(_: object) -> Any:
+    try:
+        number = await cache.aincr(SITE)
+        async with async_t.lock(SITE, lease=60):
+            await async_t.queue(SITE).send(str(number))
+        return HttpResponse(str(await cache.aget(SITE)))
+    except trine.TrineError as error:
+        return HttpResponse(type(error).__name__)
+
+
+def await_cache(_: object) -> Any:
+    """After an outage, the cache fails at once until a probe has reached a node."""
+    while True:
+        with suppress(trine.errors.Unreachable):
+            return HttpResponse(str(cache.get(SITE)))
+        time.sleep(0.1)
+
+
+urlpatterns = [
+    path("order", order),
+    path("async-order", async_order),
+    path("await-cache", await_cache),
+    path("pid", lambda _: HttpResponse(str(os.getpid()))),
+]
+wsgi, asgi = get_wsgi_application(), get_asgi_application()
+
+cache.get_or_set(SITE, 0, None)
+t.queue("starts").send(SITE)
