@@ -1,10 +1,8 @@
-"""Trine as Celery's broker and result backend. Importing this module registers the scheme `trine://` for both.
-
-    import trine.celery
+"""Trine as Celery's broker and result backend.
 
     app = Celery(broker="trine://node1/node2/node3", backend="trine://node1/node2/node3")
 
-kombu has no entry points for transports, and from version 5.7 it refuses the path of a class as a scheme. So the import is needed.
+Installing the package registers the scheme: see `celery_trine`. So does importing this module, for a program without the package's metadata.
 """
 
 try:
