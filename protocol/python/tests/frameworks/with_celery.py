@@ -122,10 +122,10 @@ class WithOneWorker(unittest.TestCase):
 
     def test_large_messages_and_results(self) -> None:
         project = self.project
-        for value in (os.urandom(MIB - 8192), bytes(3 * MIB)):
+        for value in (os.urandom(MIB - 8192), bytes(3 * MIB), os.urandom(2 * MIB)):
             self.assertTrue(project.send("echo", value, serializer="pickle").get(WAIT_S) == value)
         with self.assertRaisesRegex(TooLarge, "send its address"):
-            project.send("echo", os.urandom(MIB), serializer="pickle")
+            project.send("echo", os.urandom(MIB) * 65, serializer="pickle")
         result = project.send("noise", 2 * MIB)
         self.assertEqual(len(result.get(WAIT_S)), 2 * MIB)
         result.forget()

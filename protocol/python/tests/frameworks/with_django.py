@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import pickle
 import subprocess
 import sys
@@ -107,7 +108,7 @@ class Django(OnNodes):
 
     async def test_a_failed_write_leaves_no_old_value(self) -> None:
         self.cache.set_many(dict.fromkeys("abcdef", "old"))
-        large = bytes(wire.VALUE_BYTES_MAX)
+        large = os.urandom(wire.VALUE_BYTES_MAX) * 65
         with self.assertLogs("trine.cache", "WARNING"):
             self.cache.set("a", large)
             self.assertEqual((self.cache.set_many({"b": large, "c": "new"}), self.cache.get_or_set("a", large) is large), (["b"], True))

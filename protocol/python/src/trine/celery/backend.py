@@ -59,7 +59,8 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
         self._unwritten: dict[str, list[Write]] = {}
         """For each chord, the postponed changes that this thread's next change must not overtake."""
         # A callback needs the routes of its application. Those that share a prefix differ in their default queue.
-        self.postponed = Postponed(self._url, f"results.{app.conf.task_default_queue}", lambda write, *_: self._apply(write))
+        name = f"results.{app.conf.task_default_queue}"
+        self.postponed = Postponed(self._url, name, lambda write, *_: self._apply(write), needs_history=False)
 
     def __reduce__(self) -> Any:
         return super().__reduce__((), {"url": self.url, "expires": self.expires})
@@ -136,12 +137,12 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
     async def _replace_unless_successful(self, key: str, value: bytes) -> None:
         while True:
             got = await self._store.cache.read(key)
-            earlier = await self._store.whole(got.value)
+            earlier = await self._store.parts.whole(got.value)
             if earlier and self.decode(earlier)["status"] == states.SUCCESS:
                 return
             with suppress(ConditionFailed):
                 await self._store.put(key, value, self._ttl_s, "Absent" if got.value is None else got.version)
-                await self._store.delete_parts(got.value)
+                await self._store.parts.delete(got.value)
                 return
 
     # Waiting.
@@ -203,7 +204,7 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
 
     async def _await_change(self, key: str, seen: bytes | None, wait_s: float) -> None:
         got = await self._store.cache.read(key)
-        if await self._store.whole(got.value) in (seen, None):
+        if await self._store.parts.whole(got.value) in (seen, None):
             await self._store.cache.changed(key, got, wait=wait_s)
 
     # Chords.

@@ -7,6 +7,7 @@
 | a temporary queue for broadcasts | a listener of the topic `celery-exchange.EXCHANGE` |
 | the replies to a control command | the queue `celery-reply.ID`, whose messages expire |
 | a task with an ETA | a delayed job, and the key `celery-eta:TASK_ID:UNIQUE_KEY:QUEUE` |
+| a message above the size limit | a small one in its place, and the keys `celery-parts:*` |
 
 Tasks do not go through topics, because a topic's copy has no unique key by which `revoke` could find it.
 """
@@ -33,6 +34,7 @@ from ..listener import ROUTING_KEY_HEADER
 from ..topics import Topic
 from .doubt import Doubt
 from .envelope import Envelope
+from .large import LargeMessages, Owner, is_large
 from .process import LOG, WORKER, caller_of, lacks_room
 from .send_ids import SendId
 from .shortcut import shortcut_of
@@ -53,6 +55,14 @@ class Send(NamedTuple):
     body: bytes
     id: SendId
     doubt: Doubt
+
+    @property
+    def unique(self) -> str:
+        """The task's id cannot be the unique key: a retry has the same id, and is sent while the first message still exists."""
+        return self.id.text.replace(":", "-")
+
+    def with_message(self, message: Envelope) -> Send:
+        return self._replace(message=message, body=message.encode())
 
     def job(self, queue: str, options: JobOptions) -> wire.Submit:
         """For the next attempt. If that is too late to be sure, the copy is marked, and its receiver makes it a dead message."""
@@ -96,6 +106,7 @@ class Broker:
         self.url = url
         self.caller = caller_of(url)
         self._cache = Cache(self.caller)
+        self.large = LargeMessages(self.caller, url.prefix)
         self._partitions: dict[str, Partitions] = {}
 
     def _partitions_of(self, queue: str) -> Partitions:
@@ -130,6 +141,8 @@ class Broker:
         message = send.message
         if message.exchange or message.headers.get("eta") or not message.task or send.doubt or time.time() > send.doubt.valid_until:
             return False
+        if is_large(send.body):
+            return False
         options = wire.EnqueueOptions(self._priority(message), dedup_id=send.id.text)
         enqueue = wire.Enqueue(self.url.prefix + message.routing_key, send.body, None, options)
         return shortcut_of(self.url).attempt(send.id.request(wire.Submit(enqueue)) if send.id.keep_s else enqueue, send.doubt)
@@ -152,17 +165,26 @@ class Broker:
         return targets
 
     async def publish(self, target: str, send: Send) -> None:
-        message = send.message
+        message, name = send.message, self.url.prefix + target
+        is_broadcast = target == _topic_of(message.exchange)
         if is_for_replies(message.exchange):
-            await self.queue(target).send(send.body, ttl=TRANSIENT_S)
-        elif target != _topic_of(message.exchange):
-            await self._send(target, send)
-        elif message.task:
-            headers = [wire.Header(ROUTING_KEY_HEADER, message.routing_key)] if message.routing_key else []
-            await send.id.send(self._partitions_of(target), send.job(self.url.prefix + target, {})._replace(headers=headers), send.doubt)
-        else:
+            await self.queue(target).send(await self.large.expiring(send.body, TRANSIENT_S), ttl=TRANSIENT_S)
+        elif is_broadcast and not message.task:
+            body = await self.large.expiring(send.body, TRANSIENT_S)
             with suppress(NoSuchQueue):
-                await self.topic(message.exchange).publish(send.body, routing_key=message.routing_key, dedup_id=send.id.text, ttl=TRANSIENT_S)
+                await self.topic(message.exchange).publish(body, routing_key=message.routing_key, dedup_id=send.id.text, ttl=TRANSIENT_S)
+        else:
+            submit = self._broadcast if is_broadcast else self._send
+            if is_large(send.body):
+                owner = Owner(name, send.unique, is_broadcast)
+                await self.large.send(owner, send.body, lambda stub: submit(target, send.with_message(stub), owner.options))
+            else:
+                await submit(target, send, {})
+
+    async def _broadcast(self, topic: str, send: Send, options: JobOptions) -> None:
+        routing_key = send.message.routing_key
+        headers = [wire.Header(ROUTING_KEY_HEADER, routing_key)] if routing_key else []
+        await send.id.send(self._partitions_of(topic), send.job(self.url.prefix + topic, options)._replace(headers=headers), send.doubt)
 
     async def await_hand_over(self, exchange: str) -> None:
         """Waits a moment until the listeners have what was published. That takes a further commit, in which a task could overtake it."""
@@ -180,6 +202,7 @@ class Broker:
     async def publish_events(self, exchange: str, events: Sequence[tuple[str, bytes]]) -> None:
         """Publishes routing keys with their bodies in one commit."""
         bindings = await self._bindings(exchange)
+        events = [(routing_key, await self.large.expiring(body, TRANSIENT_S)) for routing_key, body in events]
         for routing_key, body in events:
             for queue in {binding.queue for binding in bindings if binding.matches(routing_key)}:
                 await self.queue(queue).send(body, ttl=TRANSIENT_S)
@@ -187,15 +210,14 @@ class Broker:
         with suppress(NoSuchQueue):
             await topic.publish_many([topic.prepare(body, routing_key=routing_key) for routing_key, body in events], ttl=TRANSIENT_S)
 
-    async def _send(self, queue: str, send: Send) -> None:
+    async def _send(self, queue: str, send: Send, options: JobOptions) -> None:
         message = send.message
-        options: JobOptions = {"priority": self._priority(message)}
+        options = {**options, "priority": self._priority(message)}
         if message.is_result:
             options["ttl"] = WORKER.rpc_ttl_s
         if (eta := message.eta) and not message.is_revoked:
-            # The task's id cannot be the unique key: a retry has the same id, and is sent while the first message still exists.
             # The key chooses the partition, so a repeat needs it even if the task is due by now.
-            options["unique"] = send.id.text.replace(":", "-")
+            options["unique"] = send.unique
             if (wait_s := eta.timestamp() - time.time()) > 0:
                 options["at"] = eta
                 await self._note_eta(queue, message.headers.get("id"), options["unique"], wait_s)
@@ -234,7 +256,9 @@ class Broker:
                     # A replacement needs no room in its queue, and so pushes out no other task.
                     await queue.send(notice.encode(), priority=self._priority(notice), unique=send_id, replace=True)
                 except (QueueFull, QueueDraining):
-                    await postpone(name, Send(notice, notice.encode(), SendId(f"revoked-{send_id}"), Doubt()))
+                    # The parts of a large task end with the job that is cancelled here.
+                    body = await self.large.whole(notice.encode())
+                    await postpone(name, Send(notice, body, SendId(f"revoked-{send_id}"), Doubt()))
                     await queue.cancel(send_id)
 
     async def _waiting(self, queue: str, unique: str) -> wire.PeekedMessage | None:

@@ -24,6 +24,7 @@ from .doubt import Doubt
 from .envelope import Envelope
 from .events import EventSender
 from .intake import Consumer, Intake
+from .large import CONTENT_TYPE, NO_PARTS
 from .leases import Held, Outcome
 from .process import LOG, WORKER
 from .send_ids import SendId
@@ -117,7 +118,9 @@ class Channel(base.StdChannel):  # type: ignore[misc]
 
         async def purge() -> int:
             purged = self._broker.queue(queue)
-            return await purged.purge("Delayed") + await purged.purge("Ready")
+            count = await purged.purge("Delayed") + await purged.purge("Ready")
+            await self._broker.large.sweep()
+            return count
 
         return self.connection.run(purge)
 
@@ -213,6 +216,9 @@ class Channel(base.StdChannel):  # type: ignore[misc]
             envelope = Envelope.decode(body)
         except ValueError as error:
             self._refuse(held, str(error))
+            return None
+        if envelope.content_type == CONTENT_TYPE:
+            self._refuse(held, NO_PARTS)
             return None
         if envelope.may_be_second and not (held and held.is_redriven):
             remedy = f"run `trine queue redrive {held.queue} --id {held.id}`" if held else "send it again"

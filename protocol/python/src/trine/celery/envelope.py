@@ -13,7 +13,7 @@ from typing import Any
 from kombu.utils import json
 
 from .. import wire
-from ..errors import TooLarge
+from ..parts import check_size, compress
 
 
 @dataclass
@@ -53,13 +53,13 @@ class Envelope:
         return eta if eta.tzinfo else None
 
     def encode(self) -> bytes:
-        body = self._line(is_deflated=False) + self.payload
-        if len(body) > wire.VALUE_BYTES_MAX:
-            body = self._line(is_deflated=True) + zlib.compress(self.payload)
-        if len(body) > wire.VALUE_BYTES_MAX:
-            sizes = f"{len(body)} bytes after compression, {wire.VALUE_BYTES_MAX} are allowed"
-            raise TooLarge(f"the message for '{self.task or self.exchange}' has {sizes}: store the data elsewhere, and send its address")
-        return body
+        """The body may still be above the cluster's limit: see `large`."""
+        line = self._line(is_deflated=False)
+        if len(line) + len(self.payload) <= wire.VALUE_BYTES_MAX:
+            return line + self.payload
+        what = f"the message for '{self.task or self.exchange}'"
+        check_size(line, f"the header of {what}")
+        return self._line(is_deflated=True) + compress(self.payload, what)
 
     def _line(self, *, is_deflated: bool) -> bytes:
         fields = {

@@ -22,6 +22,7 @@ from collections import deque
 from collections.abc import Callable, Coroutine, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any
 
 from .. import wire
@@ -35,8 +36,9 @@ from ..portal import PORTAL
 from ..topics import Topic
 from .broker import Broker
 from .keeper import CHECK_S, Keeper, by_queue
+from .large import reference_in
 from .leases import Held, Leases, Outcome
-from .process import LOG, RETRY_S, WORKER, client_loop, lacks_room
+from .process import LOG, RETRY_S, WORKER, client_loop, lacks_room, through_outage
 
 AHEAD_S = 0.2
 # A worker that finishes fewer messages in that time takes none ahead.
@@ -253,6 +255,21 @@ class Intake:
         if any(held.is_due(now, 2 / 3) for held in taken):
             self._give_back(taken)
             return []
+        return await self._with_parts(taken)
+
+    async def _with_parts(self, taken: list[Held]) -> list[Held]:
+        """Reads the parts of large messages. None of those is taken ahead, because a batch of them could exhaust the memory."""
+        try:
+            for count, held in enumerate(taken):
+                if reference := reference_in(held.body):
+                    if count and count >= self._free():
+                        self._give_back(taken[count:])
+                        return taken[:count]
+                    held.body = await self._broker.large.whole(held.body)
+                    held.after_ack = partial(self._broker.large.release, reference)
+        except (TrineError, asyncio.CancelledError):
+            self._give_back(taken)
+            raise
         return taken
 
     async def _keep_up(self) -> None:
@@ -288,7 +305,7 @@ class Intake:
                         if isinstance(message, Gap):
                             LOG.warning("broadcasts of '%s' may have been missed", exchange)
                             continue
-                        self._broadcasts.append((consumer, message.body))
+                        self._broadcasts.append((consumer, await through_outage(partial(self._broker.large.whole, message.body))))
                         self._wake()
                         while len(self._broadcasts) > wire.BATCH_MAX:
                             await asyncio.sleep(CHECK_S)

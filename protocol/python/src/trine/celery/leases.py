@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Coroutine, Iterable, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import Literal
+from typing import Any, Literal
 
 from .. import wire
 from ..client import Caller
@@ -34,6 +34,8 @@ class Held(Lease):
     early_ack: Answer | None = None
     """The answer to the acknowledgement that precedes the start of its task."""
     is_reported: bool = False
+    after_ack: Callable[[], Coroutine[Any, Any, None]] | None = None
+    """Runs only if the cluster has accepted the acknowledgement."""
 
 
 def _is_redriven(job: Job) -> bool:
@@ -100,7 +102,9 @@ class Leases:
     async def ack_early(self, part: Sequence[Held]) -> None:
         """Sets `early_ack` of these deliveries of one queue."""
         answers = await acknowledge(self._caller, part)
-        self._forget([held for held, answer in zip(part, answers) if answer == "committed"])
+        committed = [held for held, answer in zip(part, answers) if answer == "committed"]
+        self._forget(committed)
+        self._note_acked(committed)
         for held, answer in zip(part, answers):
             held.early_ack = answer
 
@@ -111,6 +115,11 @@ class Leases:
                 del self.held[held.key]
         if self.keeper:
             self.keeper.remove(part)
+
+    def _note_acked(self, acked: Iterable[Held]) -> None:
+        for held in acked:
+            if held.after_ack:
+                self._caller.spawn(held.after_ack())
 
     def _note_too_late(self, finished: Sequence[Held]) -> None:
         """Their next delivery may be on its way to this very channel."""
@@ -126,8 +135,9 @@ class Leases:
             sent: list[wire.Receipt] = []
             # `add` may replace a receipt while the request is on its way.
             while (receipts := [held.receipt for held in part]) != sent:
-                acked = await self._caller.call(wire.AckBatch(queue, receipts))
-                self._note_too_late([part[index] for index, error in errors_of(acked.refused).items() if isinstance(error, StaleReceipt)])
+                refused = errors_of((await self._caller.call(wire.AckBatch(queue, receipts))).refused)
+                self._note_acked(held for index, held in enumerate(part) if index not in refused)
+                self._note_too_late([part[index] for index, error in refused.items() if isinstance(error, StaleReceipt)])
                 sent = receipts
         else:
             for held in part:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import functools
 from contextlib import suppress
 from typing import Any
@@ -11,9 +12,11 @@ from celery import signals  # type: ignore[import-untyped]
 from .backend import Backend
 from .channel import Channel
 from .postponed import Postponed
+from .process import client_loop
 from .transport import Transport
 
 _OWN: list[Postponed] = []
+_SWEEPS: list[asyncio.Task[None]] = []
 
 
 @functools.cache
@@ -57,7 +60,14 @@ def _start(**_: object) -> None:
         postponed.start()
 
 
+def _start_sweeping(sender: Any, **_: object) -> None:
+    if isinstance(transport := sender.app.connection_for_read().transport, Transport):
+        client_loop().call_soon_threadsafe(lambda: _SWEEPS.append(asyncio.create_task(transport.broker.large.keep_sweeping())))
+
+
 def _stop(**_: object) -> None:
+    while _SWEEPS:
+        client_loop().call_soon_threadsafe(_SWEEPS.pop().cancel)
     while _OWN:
         _OWN.pop().stop()
 
@@ -66,4 +76,5 @@ def connect_signals() -> None:
     signals.worker_init.connect(_claim)
     signals.worker_init.connect(_add_gate)
     signals.worker_ready.connect(_start)
+    signals.worker_ready.connect(_start_sweeping)
     signals.worker_shutdown.connect(_stop)

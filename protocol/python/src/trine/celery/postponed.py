@@ -123,11 +123,12 @@ class Postponed:
     _repeated: ClassVar[set[tuple[Url, str]]] = set()
     """Those that this process or its parent looks after."""
 
-    def __init__(self, url: Url, name: str, apply: Callable[[Write, Job | None, Doubt], None]) -> None:
+    def __init__(self, url: Url, name: str, apply: Callable[[Write, Job | None, Doubt], None], *, needs_history: bool = True) -> None:
         """apply: Makes a write. It has to be safe to repeat, also in two processes at once. It gets the write's job if every attempt
         since `add` is made for that same job.
+        needs_history: `apply` has to know of earlier attempts. Only a failed delivery leaves a note, so waiting then counts as failing.
         """
-        self._identity, self._apply = (url, name), apply
+        self._identity, self._apply, self._needs_history = (url, name), apply, needs_history
         self._caller = caller_of(url)
         self._store = Store(self._caller)
         self._queue = Queue(self._caller, f"{url.prefix}celery-postponed.{name}")
@@ -139,7 +140,8 @@ class Postponed:
     def add(self, target: str, write: Write, why: Exception, since: float = NEVER) -> None:
         """since: The earliest time at which an attempt may have made the write."""
         record = _record_of(write, since)
-        if len(record) > WRITE_BYTES_MAX:
+        # A message has a limit of its own, and refusing it here would lose a retry or the rest of a chain.
+        if len(record) > WRITE_BYTES_MAX and "body" not in write:
             sizes = f"{len(record)} bytes are too many to postpone, {WRITE_BYTES_MAX} are allowed"
             raise TooLarge(f"{sizes}: store the data elsewhere, or make room ({why})") from why
         _warn("writes are postponed until there is room", why)
@@ -270,7 +272,10 @@ class Postponed:
                     LOG.warning("the parts of message %d of '%s' are gone: it was done already, or they were purged", job.id, job.queue)
                 elif reason := self._finish_or_move(job, head, json.loads(record)):
                     delay_ms = round((RETRY_S + POLL_S * len(parts)) * 1000)
-                    run(self._caller, partial(self._caller.call, wire.Nack(job.queue, receipt, delay_ms, cut(reason))))
+                    if self._needs_history:
+                        run(self._caller, partial(self._caller.call, wire.Nack(job.queue, receipt, delay_ms, cut(reason))))
+                    else:
+                        run(self._caller, partial(self._caller.call, wire.Snooze(job.queue, receipt, delay_ms)))
                     return False
                 run(self._caller, partial(self._remove, parts))
                 return True

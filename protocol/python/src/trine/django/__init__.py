@@ -9,7 +9,7 @@ Code that uses Django's cache knows nothing of jobs and locks, so their loss sto
 
 Values are pickled, except for integers, which the cluster adds to. Its addition makes a missing key, without expiry, where Django requires
 an error. So an integer is stored with `BIAS` on top: a number without it is an orphan, made by an `incr` whose key had just gone, and counts
-as absent.
+as absent. `large` has the forms of a value above the cluster's size limit.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ from __future__ import annotations
 import hashlib
 import pickle
 import time
+import zlib
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from datetime import datetime, timedelta
@@ -41,9 +42,11 @@ from ..errors import ConditionFailed, DeadlineExceeded, NotANumber, NotDone, Tri
 from ..guards import unguarded
 from ..hold import ms
 from ..jobs.offers import unless_too_old
+from ..parts import IN_PARTS
 from ..portal import PORTAL
 from ..routes import Backoff
 from ..writes import condition
+from .large import LargeValues, NotStored, is_large, shrink
 from .patterns import KeyPattern
 from .settings import endpoints_and_prefix, warn_of_overlaps
 
@@ -57,6 +60,7 @@ BIAS = 2**62
 COUNTER_MAX = 2**59
 # Django makes a backend for each thread, and under ASGI for each request. Those with the same settings share connections and copies.
 _CLIENTS: dict[str, Trine] = {}
+_LARGE: dict[tuple[Trine, str], LargeValues] = {}
 
 
 def _is_counter(value: object) -> bool:
@@ -64,7 +68,7 @@ def _is_counter(value: object) -> bool:
 
 
 def _dump(value: Any) -> bytes:
-    return b"%d" % (value + BIAS) if _is_counter(value) else pickle.dumps(value, pickle.HIGHEST_PROTOCOL)
+    return b"%d" % (value + BIAS) if _is_counter(value) else shrink(pickle.dumps(value, pickle.HIGHEST_PROTOCOL))
 
 
 def _try_dump(value: Any) -> bytes | Exception:
@@ -78,21 +82,15 @@ def _load(stored: bytes | None) -> Any:
     """`MISS` also for a value whose class this release no longer has."""
     try:
         return MISS if stored is None else pickle.loads(stored) if stored.startswith(pickle.PROTO) else int(stored) - BIAS
-    except (AttributeError, ImportError, TypeError, ValueError, LookupError, EOFError, pickle.UnpicklingError):
+    except (AttributeError, ImportError, TypeError, ValueError, LookupError, EOFError, pickle.UnpicklingError, zlib.error):
         return MISS
 
 
 def _live(stored: bytes | None) -> bytes | None:
     """The stored value, unless it is an orphan or another program's."""
-    return stored if stored and (stored.startswith(pickle.PROTO) or (stored.isdigit() and len(stored) < 20 and int(stored) > BIAS // 2)) else None
-
-
-def _fits(stored: bytes) -> bool:
-    """A value that is too large is no error, as with Memcached: Django's sessions would fail on each read."""
-    if len(stored) > wire.VALUE_BYTES_MAX:
-        # The key is left out, because that of a session is a secret.
-        LOG.warning("a value of %d bytes is not stored: %d are allowed", len(stored), wire.VALUE_BYTES_MAX)
-    return len(stored) <= wire.VALUE_BYTES_MAX
+    if not stored or stored.startswith((pickle.PROTO, IN_PARTS)):
+        return stored or None
+    return stored if stored.isdigit() and len(stored) < 20 and int(stored) > BIAS // 2 else None
 
 
 def _seconds(timeout: Any, unit_s: float) -> Any:
@@ -107,7 +105,10 @@ def _seconds_until(when: datetime | float, unit_s: float) -> float:
 
 
 class _Tolerance:
-    """Surrounds an operation. With `IGNORE_EXCEPTIONS`, it logs and swallows the errors that pass by themselves, but no refusal."""
+    """Surrounds an operation. With `IGNORE_EXCEPTIONS`, it logs and swallows the errors that pass by themselves, but no refusal.
+
+    It always does so for `NotStored`.
+    """
 
     def __init__(self, operation: str, ignores: bool) -> None:
         self._operation, self._ignores = operation, ignores
@@ -116,6 +117,9 @@ class _Tolerance:
         pass
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> bool:
+        if isinstance(error, NotStored):
+            error.warn()
+            return True
         if not (self._ignores and isinstance(error, (NotDone, Unknown))):
             return False
         LOG.warning("an error of %s is ignored: %s", self._operation, error)
@@ -154,19 +158,28 @@ class TrineCache(BaseCache):  # type: ignore[misc]
             self._t = _CLIENTS.get(settings) or _CLIENTS.setdefault(settings, connect(endpoints, **options))
         except (TypeError, ValueError) as error:
             raise ImproperlyConfigured(f"the OPTIONS of a TrineCache are `prefix`, `IGNORE_EXCEPTIONS` and the arguments of `trine.connect`: {error}") from error
+        place = (self._t, self._prefix)
+        self._large = _LARGE.get(place) or _LARGE.setdefault(place, LargeValues(self._t.caller, self._prefix))
 
     def get(self, key: str, default: Any = None, version: int | None = None) -> Any:
-        value = _load(self._near(self._name(key, version)))
+        name = self._name(key, version)
+        stored = self._near(name)
+        if stored and stored.startswith(IN_PARTS):
+            with self._tolerating("get"):
+                stored = self._whole(name, stored)
+        value = _load(stored)
         return default if value is MISS else value
 
     def has_key(self, key: str, version: int | None = None) -> bool:
-        return self._near(self._name(key, version)) is not None
+        with self._tolerating("has_key"):
+            return self._exists(self._name(key, version))
+        return False
 
     def get_many(self, keys: Iterable[str], version: int | None = None) -> dict[str, Any]:
         names, found = {self._name(key, version): key for key in keys}, {}
         with self._tolerating("get_many"):
-            found = self._wait(lambda: self._t.cache.get_many(names))
-        return {names[name]: value for name, stored in found.items() if (value := _load(_live(stored))) is not MISS}
+            found = {name: self._whole(name, stored) for name, stored in self._wait(lambda: self._t.cache.get_many(names)).items()}
+        return {names[name]: value for name, stored in found.items() if (value := _load(stored)) is not MISS}
 
     def set(
         self, key: str, value: Any, timeout: float | None = DEFAULT_TIMEOUT, version: int | None = None, *, nx: bool = False, xx: bool = False
@@ -179,9 +192,11 @@ class TrineCache(BaseCache):  # type: ignore[misc]
         name = self._name(key, version)
         with self._tolerating("set"):
             if xx:
-                stored = _dump(value)
-                fits = _fits(stored)
-                return self._write_if("Present", name, stored if fits else None, timeout) and fits
+                try:
+                    return self._write_if("Present", name, _dump(value), timeout)
+                except NotStored:
+                    self._write_if("Present", name, None)
+                    raise
             entries = {name: _try_dump(value)}
             return not self._wait(lambda: self._replace(entries, timeout))
         return False
@@ -194,12 +209,11 @@ class TrineCache(BaseCache):  # type: ignore[misc]
         return list(data)
 
     def add(self, key: str, value: Any, timeout: float | None = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
-        name, stored = self._name(key, version), _dump(value)
-        if not _fits(stored):
-            return False
+        name = self._name(key, version)
         with self._tolerating("add"):
+            stored = _dump(value)
             for got in self._attempts(name):
-                if _load(_live(got.value)) is not MISS:
+                if _load(self._whole(name, got.value)) is not MISS:
                     break
                 if self._write_if("Absent" if got.value is None else got.version, name, stored, timeout):
                     return True
@@ -214,6 +228,10 @@ class TrineCache(BaseCache):  # type: ignore[misc]
                 write = self._request(name, stored, timeout)
                 if isinstance(write, wire.Delete):
                     return self._write_if("Present", name, None)
+                if stored.startswith(IN_PARTS):
+                    with suppress(ConditionFailed):
+                        return self._wait(partial(self._large.touch, name, stored, got.version, write.ttl_ms))
+                    continue
                 if stored.isdigit():
                     # An addition removes the mark as evictable, which a new time to live would keep.
                     self._add(name, 0)
@@ -231,7 +249,7 @@ class TrineCache(BaseCache):  # type: ignore[misc]
         name = self._name(key, version)
         with self._tolerating("incr"):
             for got in self._attempts(name):
-                stored = _live(got.value)
+                stored = self._whole(name, got.value)
                 if stored is None or (value := _load(stored)) is MISS:
                     if not ignore_key_check:
                         raise ValueError(f"Key '{key}' not found")
@@ -396,7 +414,7 @@ class TrineCache(BaseCache):  # type: ignore[misc]
             after, more = "", True
             while more:
                 names, more = self._wait(partial(self._t.call, wire.ListKeys(group, start, after)))
-                yield from names
+                yield from (name for name in names if not name.startswith(self._large.prefix))
                 after = names[-1] if names else after
 
     def _delete_matches(self, pattern: KeyPattern) -> int:
@@ -406,6 +424,7 @@ class TrineCache(BaseCache):  # type: ignore[misc]
         caller, deleted = self._t.caller, 0
         while batch := list(islice(names, wire.MULTI_MAX)):
             deleted += self._wait(partial(repeated, partial(delete_present, caller, batch), caller.deadline_s))
+            self._wait(partial(self._large.tidy, batch))
         return deleted
 
     def _tolerating(self, operation: str) -> _Tolerance:
@@ -425,19 +444,39 @@ class TrineCache(BaseCache):  # type: ignore[misc]
         """Returns the names whose values are too large. After any failure the old value goes: Django's sessions log an error, and would go
         on reading it.
         """
-        fitting = {name: stored for name, stored in entries.items() if isinstance(stored, bytes) and _fits(stored)}
+        values = {name: stored for name, stored in entries.items() if isinstance(stored, bytes)}
+        errors = {name: error for name, error in entries.items() if isinstance(error, Exception)}
         try:
-            await self._send([self._request(name, fitting.get(name), timeout) for name in entries])
+            for name in [name for name, stored in values.items() if is_large(stored)]:
+                try:
+                    await self._send_one(self._request(name, values[name], timeout))
+                except NotStored as refusal:
+                    errors[name] = refusal
+            writes = [self._request(name, stored, timeout) for name, stored in values.items() if not is_large(stored)]
+            await self._send([*writes, *(self._request(name, None) for name in errors)])
         except Unreachable:
             raise
         except Exception:
             with suppress(TrineError):
                 await self._send([self._request(name, None) for name in entries])
             raise
-        for stored in entries.values():
-            if isinstance(stored, Exception):
-                raise stored
-        return [name for name in entries if name not in fitting]
+        await self._large.tidy(entries)
+        for error in errors.values():
+            if not isinstance(error, NotStored):
+                raise error
+            error.warn()
+        return list(errors)
+
+    def _whole(self, name: str, stored: bytes | None) -> bytes | None:
+        return _live(self._wait(partial(self._large.whole, name, stored)) if stored and stored.startswith(IN_PARTS) else stored)
+
+    def _exists(self, name: str) -> bool:
+        stored, incomplete = self._near(name), None
+        while stored and stored != incomplete:
+            if not stored.startswith(IN_PARTS) or self._wait(partial(self._large.parts.exist, stored)):
+                return True
+            stored, incomplete = self._near(name), stored
+        return False
 
     def _near(self, name: str) -> bytes | None:
         reader = self._t.near.reader
@@ -498,10 +537,21 @@ class TrineCache(BaseCache):  # type: ignore[misc]
         is_harmless = all(write.only_if in ("Anything", "Present") for write in writes)
         await repeated(lambda: write_each(caller, writes, evictable=evictable), caller.deadline_s if is_harmless else 0)
 
+    async def _send_one(self, write: KeyWrite, evictable: bool = True) -> None:
+        if isinstance(write, wire.Put) and is_large(write.value):
+            await self._large.put(write, lambda reference: self._send([reference]))
+        else:
+            await self._send([write], evictable)
+
     def _write_if(self, only_if: wire.Version | wire.OnlyIf, name: str, stored: bytes | None, timeout: float | None = None, evictable: bool = True) -> bool:
         """Returns whether the condition held."""
+
+        async def write() -> None:
+            await self._send_one(self._request(name, stored, timeout, only_if), evictable)
+            await self._large.tidy([name])
+
         try:
-            self._wait(lambda: self._send([self._request(name, stored, timeout, only_if)], evictable))
+            self._wait(write)
         except ConditionFailed:
             return False
         return True
