@@ -32,7 +32,7 @@ REQUESTS_MAX = 30
 PROJECT = "tests.servers.project"
 GUNICORN = f"gunicorn {PROJECT}:wsgi --bind fd://FD --max-requests {REQUESTS_MAX} --timeout 3600 --graceful-timeout 3600"
 UWSGI = f"uwsgi --module {PROJECT}:wsgi --http-socket fd://FD --max-requests {REQUESTS_MAX} --worker-reload-mercy 3600"
-UWSGI += " --master --enable-threads --need-app"
+UWSGI += " --master --enable-threads --need-app --min-worker-lifetime 0"
 UVICORN = f"uvicorn {PROJECT}:asgi --fd FD --limit-max-requests {REQUESTS_MAX} --lifespan off"
 
 
