@@ -89,7 +89,7 @@ class LargeMessages(unittest.TestCase):
         results = [self.project.send("echo", LARGE, countdown=400 * 86_400) for _ in range(2)]
         results[0].revoke()
         self.assertEqual(self.left_by_sweep(), 2)
-        with patch("celery.worker.state.revoked", set()) as revoked:
+        with patch("celery.worker.state.revoked", set[str]()) as revoked:
             self.take().ack()
         self.assertEqual(revoked, {results[0].id})
         self.assertEqual(self.project.app.control.purge(), 1)
