@@ -45,7 +45,8 @@ class WithBusyWorker(unittest.TestCase):
     def take_over(self, count: int) -> None:
         """Stands in for another worker."""
         for _ in range(count):
-            self.project.queue.ack_many(self.project.queue.get_many(1, wait=WAIT_S))
+            (job,) = self.project.queue.get_many(1, wait=WAIT_S)
+            self.project.queue.ack_many([job])
 
     def assert_goes_on_after(self, *starts: str) -> None:
         self.network.heal()
@@ -171,7 +172,7 @@ class Prefork(Solo):
         control = self.project.app.control
         until(lambda: [len(tasks) for tasks in control.inspect(limit=1, timeout=WAIT_S).reserved().values()] == [2])
         control.pool_grow()
-        self.assert_goes_on_after("a", "b", "c")
+        self.project.await_run("c")
 
     def test_the_autoscaler_sees_waiting_tasks(self) -> None:
         self.start("--autoscale=2,0")

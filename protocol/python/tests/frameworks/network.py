@@ -2,20 +2,26 @@
 
 from __future__ import annotations
 
+import os
 import socket
+import tempfile
 import threading
 from contextlib import ExitStack, suppress
+from pathlib import Path
 from typing import Any
 
 
 def connect_through(ports: dict[str, int]) -> None:
-    """Puts this process behind a `Network`. Another URL would not do, because the nodes tell a client their own addresses."""
+    """Puts this process and its children behind a `Network`. Another URL would not do, because the nodes tell a client their own addresses."""
     connect = socket.socket.connect
 
     def redirected(opened: socket.socket, address: Any) -> None:
         connect(opened, (address[0], ports[str(address[1])]) if str(address[1]) in ports else address)
 
     socket.socket.connect = redirected  # type: ignore[assignment,method-assign]
+    folder = tempfile.mkdtemp()
+    Path(folder, "sitecustomize.py").write_text(f"import {__name__} as network; network.connect_through({ports})")
+    os.environ["PYTHONPATH"] = os.pathsep.join([folder, str(Path.cwd()), os.environ.get("PYTHONPATH", "")])
 
 
 class Network(ExitStack):
