@@ -75,11 +75,11 @@ def send(app: Any, row: str, tasks: int) -> float:
 
 
 class System:
-    def __init__(self, stack: ExitStack, name: str, url: str, servers: list[int], folder: Path, concurrency: int) -> None:
+    def __init__(self, stack: ExitStack, name: str, url: str, servers: list[int], folder: Path, concurrency: int, **variables: str) -> None:
         self.name, self._app, self._counter = name, make_app(url, url), folder / f"{name}.count"
         self._counter.touch()
         command = [sys.executable, "-m", "celery", "--app=bench_celery", "worker", f"--concurrency={concurrency}", "--loglevel=ERROR"]
-        self._processes = [*servers, start(stack, command, BENCH_URL=url, BENCH_COUNTER=str(self._counter))]
+        self._processes = [*servers, start(stack, command, BENCH_URL=url, BENCH_COUNTER=str(self._counter), **variables)]
         send(self._app, "ignored", 1)
         self._await_count(1)
 
@@ -115,6 +115,9 @@ def measure(asked: argparse.Namespace) -> dict[tuple[str, str, str], list[float]
         urls = {"Trine": f"trine://{nodes.endpoints.replace(',', '/')}", "Redis": f"redis://127.0.0.1:{REDIS_PORT}"}
         servers = {"Trine": [node.pid for node in nodes._processes.values()], "Redis": [redis]}
         systems = [System(stack, name, url, servers[name], folder, asked.concurrency) for name, url in urls.items()]
+        if asked.baseline:
+            url = f"{urls['Trine']}?prefix=baseline."
+            systems.append(System(stack, "baseline", url, servers["Trine"], folder, asked.concurrency, PYTHONPATH=str(asked.baseline.resolve())))
         confirms = {"RabbitMQ": False, "RabbitMQ with confirm_publish": True} if asked.rabbitmq else {}
         rabbits = {name: make_app(asked.rabbitmq, None, confirm_publish=confirm) for name, confirm in confirms.items()}
         for tasks in [asked.tasks // 4, *[asked.tasks] * asked.rounds]:
@@ -142,9 +145,12 @@ def report(turns: dict[tuple[str, str, str], list[float]]) -> bool:
         ratios.append(statistics.median(ours) / statistics.median(theirs))
         cpu = " | ".join(cell(turns["cpu", row, name]) for name in ("Trine", "Redis"))
         print(f"| {label} | {cell(ours)} | {cell(theirs)} | {ratios[-1]:.2f} | {cpu} |")
+    for row, label in ROWS.items():
+        if rates := turns.get(("rate", row, "baseline")):
+            print(f"\nThe baseline's worker, {label}: {cell(rates)} a second, {cell(turns['cpu', row, 'baseline'])} µs of CPU per task")
     print("\n| broker | task | one `delay()`, ms |\n| --- | --- | --- |")
     for (figure, row, name), values in turns.items():
-        if figure == "delay":
+        if figure == "delay" and name != "baseline":
             print(f"| {name} | {ROWS[row]} | {cell(values, '.2f')} |")
     return min(ratios) >= 1
 
@@ -155,6 +161,7 @@ if __name__ == "__main__":
     parser.add_argument("--rounds", type=int, default=5, metavar="N", help="turns of each system in each row [default: 5]")
     parser.add_argument("--concurrency", type=int, default=2, metavar="N", help="processes in the worker's pool [default: 2]")
     parser.add_argument("--rabbitmq", metavar="URL", help="a RabbitMQ, in which it fills and purges the queue trine-bench")
+    parser.add_argument("--baseline", type=Path, metavar="SRC", help="the folder src of another version, whose worker takes turns too")
     arguments = parser.parse_args()
     print(f"Python {sys.version.split()[0]}, Celery {version('celery')}; median (least to most) of {arguments.rounds} turns\n")
     sys.exit(0 if report(measure(arguments)) else 1)

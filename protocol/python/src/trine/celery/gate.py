@@ -46,13 +46,13 @@ class Gate(bootsteps.Step):  # type: ignore[misc]
         self._is_stopping = False
         self._loop, consumer.loop = consumer.loop, self._consume
         consumer.on_task_request = self._add
+        # The solo pool does not return to the loop before its task has ended.
+        signals.worker_shutting_down.connect(self._stop_taking)
 
     def _consume(self, *args: object) -> None:
         self._channel, self._is_stopping = self._consumer.task_consumer.channel, False
         transport = self._channel.connection
         transport.start_tasks, self._slots.wake = self._advance, transport.waker.wake
-        # The solo pool does not return to the loop before its task has ended.
-        signals.worker_shutting_down.connect(self._stop_taking)
         try:
             self._loop(*args)
         except WorkerShutdown:
@@ -60,7 +60,6 @@ class Gate(bootsteps.Step):  # type: ignore[misc]
             self._finish_starts()
             raise
         finally:
-            signals.worker_shutting_down.disconnect(self._stop_taking)
             self._stop_taking()
             self._restore_unstarted()
 
@@ -121,7 +120,8 @@ class Gate(bootsteps.Step):  # type: ignore[misc]
 
     def _stop_taking(self, **_: object) -> None:
         self._is_stopping = True
-        self._channel.cancel_consumers()
+        if self._channel:
+            self._channel.cancel_consumers()
         self._give_back_waiting()
 
     def _give_back_waiting(self) -> None:

@@ -13,8 +13,6 @@ from typing import Any
 from celery.concurrency import thread  # type: ignore[import-untyped]
 from celery.exceptions import TaskRevokedError  # type: ignore[import-untyped]
 
-from .process import WORKER
-
 # How often to look for tasks whose process is gone.
 SWEEP_S = 1.0
 
@@ -54,7 +52,7 @@ class Slots:
     def take_ended(self) -> set[Any]:
         ended = {self._ended.popleft() for _ in range(len(self._ended))} & self.running
         # prefork may not report a task whose process dies just as it accepts it.
-        if not WORKER.runs_tasks_itself and time.monotonic() > self._sweep_at and self._pool.active:
+        if self._pool.uses_semaphore and time.monotonic() > self._sweep_at and self._pool.active:
             self._sweep_at = time.monotonic() + SWEEP_S
             alive = {None, *self._pool.info["processes"]}
             ended.update(request for request in self.running if request.worker_pid not in alive)
