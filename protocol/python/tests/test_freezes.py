@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import socket
+import sys
 import time
 from types import SimpleNamespace
 from typing import Any
@@ -149,6 +150,21 @@ class Freezes(WithNodes):
         self.only._refuse, client.deadline_s = None, 20
         self.freeze()
         self.assertEqual(await client.unless_down(lambda: client.call(DELETE)), WRITTEN)
+
+    async def test_a_client_in_the_master_of_uwsgi_comes_to_rest_and_still_works(self) -> None:
+        master = SimpleNamespace(worker_id=lambda: 0, mule_id=lambda: 0)
+        with patch.dict(sys.modules, uwsgi=master), patch("trine.client.OFFERED_TIMEOUT_MS", 30):
+            self.only.makes_offers = True
+            client = Client(Settings([self.only.address], "test", deadline_s=20, session_timeout_s=0.03, near_bytes=4096))
+            self.addAsyncCleanup(client.close)
+            self.assertIsNone(await client.link())
+            await client.call(ENQUEUE)
+            await until(lambda: not client.sessions)
+            self.only.send(pack(wire.PING, 7))
+            await until(self.only._writers[0].is_closing)
+            timers = vars(asyncio.get_running_loop())["_scheduled"]
+            self.assertEqual([timer for timer in timers if not timer.cancelled()], [])
+            self.assertEqual((await client.call(ENQUEUE)).id, 41)
 
     async def test_a_late_hello_is_repeated_and_a_bad_one_is_not(self) -> None:
         client = Client(Settings([self.only.address], "test", deadline_s=20))

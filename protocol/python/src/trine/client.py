@@ -15,7 +15,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple, TypeVar
 
 from . import direct, wire
-from .background import detached
+from .background import detached, may_work_when_idle
 from .call import WAIT_S_MAX, Call, Waited
 from .clock import lease_time
 from .connection import Connection, Failure, Request, hello_of
@@ -219,7 +219,7 @@ class Client(Caller):
     async def link(self) -> Link | None:
         """The connection for the client-side cache, unless it cannot be opened now."""
         await self.start()
-        return await self._linker.link()
+        return await self._linker.link() if may_work_when_idle() else None
 
     async def _meet(self, endpoint: Endpoint, until: float) -> wire.NodeStatus | None:
         """Asks at an endpoint for the status. If its node takes no part and has another address, a load balancer may have a better node."""
@@ -247,7 +247,7 @@ class Client(Caller):
             self.routes.leave_outsider(endpoint)
         else:
             self.routes.learn_all(status, endpoint)
-        if self._following is None:
+        if self._following is None and may_work_when_idle():
             self._follow_later()
         return status
 
@@ -374,11 +374,14 @@ class Client(Caller):
     async def _keep_alive(self, session: Session, group: int, waits: bool) -> None:
         """Sends a sign of life three times per timeout, if there is nothing else to send. A session that was replaced lapses after its last use."""
         pause = session.timeout_ms / 3000
-        while not session.ended and (session.is_needed or self.sessions.get((group, waits)) is session):
+        while not session.ended:
             wait = session.alive + pause - lease_time()
             if wait > 0:
                 await asyncio.sleep(wait)
                 continue
+            if not (session.is_needed or (self.sessions.get((group, waits)) is session and may_work_when_idle())):
+                self.leave(group, waits, session, ended=True)
+                return
             endpoint, sequence, sent = self.routes.leader_or_preferred(group), session.take(), lease_time()
             try:
                 connection = await endpoint.connection(pause)

@@ -23,6 +23,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple, Protocol, TypeVar, cast
 
 from . import wire
+from .background import may_work_when_idle
 from .clock import lease_time
 from .codec import HEAD, HEAD_BYTES, Malformed, integer, listed, optional, pack, packer, struct, unpack
 from .errors import (
@@ -222,7 +223,8 @@ class Connection(asyncio.BufferedProtocol):
             raise
         connection._frame_bytes_max = welcome.limits.frame_bytes_max
         connection._room = Permits(welcome.limits.in_flight_max)
-        connection._ping_if_idle()
+        if may_work_when_idle():
+            connection._ping_if_idle()
         return connection
 
     async def _dial(self, at: SocketAddress) -> socket.socket:
@@ -428,6 +430,8 @@ class Connection(asyncio.BufferedProtocol):
             self.on_push(code, body)
         elif kind == wire.PING:
             self._write(pack(wire.PONG, identity))
+            if not (may_work_when_idle() or self._pending or self.holds_fill):
+                self.close()
         elif kind == wire.WELCOME and not self.welcome.done():
             self._welcomed(unpack(body))
         elif kind == wire.GOODBYE:
