@@ -387,7 +387,6 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
 from datetime import datetime
 from pathlib import Path
-from types import TracebackType
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Protocol, TypeVar, overload
 
 from . import app, cache, cached, commit, jobs, listener, locks, near, schedules, tasks, topics, wire
@@ -400,7 +399,9 @@ from .jobs.steps import Parallel, Step
 from .listener import Gap, TopicMessage
 from .locks import Leader
 from .near import NearStats
-from .portal import TWINS, Twin, bare, in_thread
+from .portal import bare
+from .scope import scope_of
+from .twin import TWINS, ScopedTwin, Twin, encoded, listed
 from .writes import Write
 
 if TYPE_CHECKING:
@@ -437,6 +438,16 @@ DIRECT = {
     "Job.step": "self._it._steps.run_here(self, self._portal.wait, name, function, args, kwargs)  # noqa: SLF001",
     "Job.gather": "Parallel(self._it._steps).gather_here(self._portal.wait, branches, return_exceptions)  # noqa: SLF001",
     "Job.first": "Parallel(self._it._steps, name).first_here(self._portal.wait, branches)  # noqa: SLF001",
+    # So may the properties and serializers of an argument.
+    "Cached.invalidate": "self._wait(self._it._delete(self._it.key(*args, **kwargs), 'Anything'))  # noqa: SLF001",
+    "Task.send": "self._send(self._it._sender._sending(args, kwargs))  # noqa: SLF001",
+    "Task.send_many": "self._wait(self._it._sender._sending_many(calls))  # noqa: SLF001",
+    "Task.call": "self._wait(bare(job).call(name, self._it.prepare(*args, **kwargs)))",
+    "Sender.send": "self._send(self._it._sending(args, kwargs))  # noqa: SLF001",
+    "Sender.send_many": "self._wait(self._it._sending_many(calls))  # noqa: SLF001",
+    # A lock that does not reach its caller is released.
+    "Lock.acquire": "self._acquire()",
+    "TryLock.acquire": "self._acquire()",
     # A hook comes back as it is.
     "Trine.on_worker_start": "self._it.on_worker_start(hook)",
     "Trine.on_worker_stop": "self._it.on_worker_stop(hook)",
@@ -444,10 +455,19 @@ DIRECT = {
     "Trine.middleware": "self._it.middleware(around)",
 }
 # These await nothing but calls, so they can run in the caller's thread.
-SENDS = {"Queue.send", "Task.send", "Sender.send", "Topic.publish"}
-# The types of functions that the event loop calls, and that may block in `trine.sync`.
-CALLBACKS = {"Fill", "Change"}
-SPECIAL = {"__aenter__": "__enter__", "__aexit__": "__exit__", "__aiter__": "__iter__", "__call__": "__call__"}
+SENDS = {"Queue.send", "Topic.publish"}
+# These call the program's functions. Each has a variant `_NAME_here`, which does so in the caller's thread.
+HERE_VARIANTS = {"Cache.get_or_fill", "Cache.update", "Task.result", "Task.results"}
+# These give something up, so an interruption does not cancel them.
+ENDINGS = {"Held.release", "Listener.close", "Trine.close"}
+# The caller's thread converts these arguments, because that may run the program's code. By name, or by method and name.
+CONVERTED = {
+    "body": "encoded(body)",
+    "bodies": "listed(bodies, encoded)",
+    "set.value": "encoded(value)",
+    "set_many.values": "{key: encoded(value) for key, value in values.items()}",
+}
+SPECIAL = {"__aenter__": "__enter__", "__aiter__": "__iter__", "__call__": "__call__"}
 
 
 def sync() -> str:
@@ -478,7 +498,9 @@ def text(node: ast.ClassDef | ast.FunctionDef | ast.AsyncFunctionDef, indent: st
 
 def twin(node: ast.ClassDef | ast.FunctionDef) -> list[str]:
     assert isinstance(node, ast.ClassDef)
-    lines = [f"class {node.name}({', '.join(['Twin', *map(ast.unparse, node.bases)])}):", *text(node, "    ")]
+    bases = [ast.unparse(base) for base in node.bases]
+    bases = ["ScopedTwin"] if any(base.startswith("Scoped[") for base in bases) else ["Twin", *bases]
+    lines = [f"class {node.name}({', '.join(bases)}):", *text(node, "    ")]
     for method in node.body:
         if not isinstance(method, (ast.FunctionDef, ast.AsyncFunctionDef)):
             continue
@@ -490,12 +512,7 @@ def twin(node: ast.ClassDef | ast.FunctionDef) -> list[str]:
             lines += ["", "    @overload", *("    " + line for line in signature(method, name)), "        ..."]
             continue
         is_property = "property" in marks
-        yields = any(isinstance(part, ast.Yield) for part in ast.walk(method))
-        call = f"self._it.{method.name}" + ("" if is_property else f"({passed(method)})")
-        wait = "_iterate" if yields else "_wait" if isinstance(method, ast.AsyncFunctionDef) else "_wrap"
-        wait = "_scope" if name in ("__enter__", "__exit__") else wait
-        wait = "_send" if f"{node.name}.{name}" in SENDS else wait
-        call = DIRECT.get(f"{node.name}.{name}", f"self.{wait}({call})")
+        call = twin_call(f"{node.name}.{name}", method, is_property)
         lines += ["", *(["    @property"] if is_property else []), *("    " + line for line in signature(method, name)), *text(method, "        ")]
         answer = ast.unparse(method.returns) if method.returns else "None"
         if answer in ("None", "Self"):
@@ -503,6 +520,24 @@ def twin(node: ast.ClassDef | ast.FunctionDef) -> list[str]:
         else:
             lines += [f"        answer: {answer} = {call}", "        return answer"]
     return lines
+
+
+def twin_call(name: str, method: ast.FunctionDef | ast.AsyncFunctionDef, is_property: bool) -> str:
+    """The expression by which a method of `trine.sync` does its work."""
+    if name in DIRECT:
+        return DIRECT[name]
+    if method.name == "__aenter__":
+        return "self._enter(scope_of(self))"
+    if name in HERE_VARIANTS:
+        return f"self._it._{method.name}_here(self._portal.wait, {passed(method)})  # noqa: SLF001"
+    call = f"self._it.{method.name}" + ("" if is_property else f"({passed(method)})")
+    if name in ENDINGS:
+        return f"self._portal.finish(lambda: {call})"
+    if name in SENDS:
+        return f"self._send({call})"
+    if any(isinstance(part, ast.Yield) for part in ast.walk(method)):
+        return f"self._iterate({call})"
+    return f"self._wait({call})" if isinstance(method, ast.AsyncFunctionDef) else f"self._wrap({call})"
 
 
 def signature(method: ast.FunctionDef | ast.AsyncFunctionDef, name: str) -> list[str]:
@@ -518,7 +553,10 @@ def passed(method: ast.FunctionDef | ast.AsyncFunctionDef) -> str:
     asked, parts = method.args, []
     for argument in [*asked.posonlyargs, *asked.args, *asked.kwonlyargs]:
         kind = ast.unparse(argument.annotation) if argument.annotation else ""
-        value = f"bare({argument.arg})" if "Held" in kind or "Job" in kind else f"in_thread({argument.arg})" if kind in CALLBACKS else argument.arg
+        value = f"bare({argument.arg})" if "Held" in kind or "Job" in kind else argument.arg
+        if isinstance(method, ast.AsyncFunctionDef):
+            value = f"listed({value})" if kind.startswith("Iterable[") else value
+            value = CONVERTED.get(f"{method.name}.{argument.arg}") or CONVERTED.get(argument.arg, value)
         if argument.arg != "self":
             parts.append(f"{argument.arg}={value}" if argument in asked.kwonlyargs else value)
     if asked.vararg:

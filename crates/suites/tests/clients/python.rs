@@ -129,6 +129,14 @@ async fn the_python_package_works_in_its_frameworks() {
     test_package(&python, &cluster.sandbox.endpoints(&[1, 2, 3]), None, &tests);
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: interrupts each kind of scope at every bytecode"]
+async fn no_interruption_of_python_leaves_anything_held() {
+    let python = python::with(&["msgpack", "django", "gevent"]);
+    let cluster = Cluster::start_in(Sandbox::busy(trine()), &[]).await;
+    test_package(&python, &cluster.sandbox.endpoints(&[1, 2, 3]), None, &["tests.every_bytecode"]);
+}
+
 #[test]
 #[ignore = "needs Postgres, and the frameworks that .ci/python installs"]
 fn the_pytest_fixture_passes_its_tests_and_those_of_the_example() {

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+import functools
 import inspect
 import os
 import re
@@ -9,7 +11,6 @@ import socket
 from collections.abc import Callable, Generator, Iterable, Sequence
 from datetime import datetime
 from pathlib import Path
-from types import TracebackType
 from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Protocol, TypeVar, overload
 
 from . import wire
@@ -26,6 +27,7 @@ from .near import Near
 from .requests import wait_ms_of
 from .saved import secret
 from .schedules import Defined, Schedules, define, window_of, zone_of
+from .scope import Scope, Scoped, scope_of
 from .tasks import Settings as TaskSettings
 from .tasks import Task, name_of
 from .tls import Tls
@@ -80,7 +82,7 @@ class Program:
         return name and f"python:{name}"
 
 
-class Trine:
+class Trine(Scoped[None]):
     """A cluster. Made by `trine.connect`."""
 
     def __init__(self, caller: Caller, program: str = "") -> None:
@@ -448,10 +450,14 @@ class Trine:
 
     async def __aenter__(self) -> Self:
         """Calls `close` at the end of the body."""
+        await self._enter(scope_of(self))
         return self
 
-    async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
-        await self.close()
+    async def _begin(self, scope: Scope) -> None:
+        # `close` has a task of its own, because a cancellation half-way would leave sessions that nothing ends.
+        close = functools.cache(lambda: asyncio.create_task(self.close()))
+        scope.own(close)
+        scope.leave = lambda _: asyncio.shield(close())
 
 
 def _check_parameters(function: Callable[..., object], what: str, *names: str) -> None:

@@ -25,11 +25,11 @@ from .errors import (
     OutcomeUnknown,
     Overloaded,
     Refused,
-    StaleFill,
     TooLarge,
     TrineError,
     Unknown,
 )
+from .fill import FillLease
 from .hold import Duration, ms
 from .jobs.offers import unless_too_old
 from .locks import Held, Lock, if_token_of
@@ -51,6 +51,7 @@ LOG = logging.getLogger("trine.cache")
 # These may return an awaitable, too.
 Fill: TypeAlias = Callable[[], object]
 Change: TypeAlias = Callable[[Any], object]
+Wait: TypeAlias = Callable[[Awaitable[Any]], Any]
 
 
 class Cache:
@@ -162,17 +163,36 @@ class Cache:
 
         The function may be async. Conflicts never end in an error: each is followed by a short random wait. For a counter, `add` is faster.
         """
-        backoff, ttl_ms = Backoff(), 0 if ttl is None else ms(ttl)
+        backoff, ttl_ms = Backoff(), None if ttl is None else ms(ttl)
         while True:
             got = await self.read(key)
             made = function(default if got.value is None else got.value)
             value = to_bytes(await made if inspect.isawaitable(made) else made)
-            only_if = "Absent" if got.value is None else condition(got.version)
-            put = wire.Put(key, value, only_if, ttl_ms, content_type=got.content_type, if_token=if_token_of(if_token))
-            with suppress(ConditionFailed):
-                await self._replace(put, if_delivery, keep_ttl=ttl is None and got.value is not None)
+            if await self._try_update(key, got, value, ttl_ms, if_token, if_delivery):
                 return value
             await asyncio.sleep(backoff.next())
+
+    def _update_here(
+        self, wait: Wait, key: str, function: Change, *, default: object, ttl: Duration | None, if_token: Held | None, if_delivery: Job | None
+    ) -> bytes:
+        """`update` for a thread, whose function may depend on that thread's database transaction."""
+        backoff, ttl_ms = Backoff(), None if ttl is None else ms(ttl)
+        while True:
+            got = wait(self.read(key))
+            made = function(default if got.value is None else got.value)
+            value = to_bytes(wait(made) if inspect.isawaitable(made) else made)
+            if wait(self._try_update(key, got, value, ttl_ms, if_token, if_delivery)):
+                return value
+            wait(asyncio.sleep(backoff.next()))
+
+    async def _try_update(self, key: str, got: wire.Got, value: bytes, ttl_ms: int | None, if_token: Held | None, job: Job | None) -> bool:
+        """False if the key has changed since it was read."""
+        only_if = "Absent" if got.value is None else condition(got.version)
+        put = wire.Put(key, value, only_if, ttl_ms or 0, content_type=got.content_type, if_token=if_token_of(if_token))
+        with suppress(ConditionFailed):
+            await self._replace(put, job, keep_ttl=ttl_ms is None and got.value is not None)
+            return True
+        return False
 
     async def _replace(self, put: wire.Put, if_delivery: Job | None, *, keep_ttl: bool) -> None:
         """The conditional write of an update."""
@@ -414,65 +434,31 @@ class Cache:
             large is returned and not stored.
         evictable: Lets a full cache evict the value.
         """
-        found, token = await claim_fill(self._caller, key, ms(lease))
-        if found and found.value is not None:
-            return found.value
-        try:
+        with FillLease(self._caller, key, ms(lease)) as filling:
+            found = await filling.claim()
+            if found and found.value is not None:
+                return found.value
             made = fill()
             value = to_bytes(await made if inspect.isawaitable(made) else made)
-        except BaseException:
-            abandon_fill(self._caller, key)
-            raise
-        with suppress(TooLarge):
-            await finish_fill(self._caller, wire.Put(key, value, ttl_ms=ms(ttl), fill=token), evictable)
-        return value
+            with suppress(TooLarge):
+                await filling.store(wire.Put(key, value, ttl_ms=ms(ttl)), evictable)
+            return value
+
+    def _get_or_fill_here(self, wait: Wait, key: str, fill: Fill, *, ttl: Duration, lease: Duration, evictable: bool) -> bytes:
+        """`get_or_fill` for a thread, whose function may depend on that thread's database transaction."""
+        with FillLease(self._caller, key, ms(lease)) as filling:
+            found: wire.Got | None = wait(filling.claim())
+            if found and found.value is not None:
+                return found.value
+            made = fill()
+            value = to_bytes(wait(made) if inspect.isawaitable(made) else made)
+            with suppress(TooLarge):
+                wait(filling.store(wire.Put(key, value, ttl_ms=ms(ttl)), evictable))
+            return value
 
 
 def _write_key(write: wire.Put | wire.Add | wire.Delete, job: Job | None, *, write_back: bool = False, keep_ttl: bool = False) -> wire.WriteKey:
     return wire.WriteKey({type(write).__name__: write}, write_back, keep_ttl, job.claim.named if job else None)
-
-
-async def claim_fill(caller: Caller, key: str, lease_ms: int, anywhere: bool = False) -> wire.Filling:
-    """The value, or the token of a fill lease for the key."""
-    until = time.monotonic() + lease_ms / 1000 + caller.deadline_s
-
-    def late(filling: wire.Filling) -> None:
-        if filling.token:
-            abandon_fill(caller, key, anywhere)
-
-    while True:
-        try:
-            return await caller.call(wire.GetOrFill(key, lease_ms), lease_ms / 1000, late, anywhere)
-        except DeadlineExceeded:
-            # A single request waits for a minute at most.
-            if time.monotonic() >= until:
-                raise
-
-
-async def finish_fill(caller: Caller, put: wire.Put, evictable: bool, anywhere: bool = False) -> None:
-    """Uses the fill lease, or passes it on and raises the error."""
-    try:
-        if len(put.value) > wire.VALUE_BYTES_MAX:
-            raise TooLarge(f"the value has {len(put.value)} bytes, {wire.VALUE_BYTES_MAX} are allowed")
-        if evictable:
-            await write_each(caller, [put], evictable=True, anywhere=anywhere)
-        else:
-            await caller.call(put, anywhere=anywhere)
-    except StaleFill:
-        pass  # Somebody has written the key, or `fill` took too long. Its value is as good as it was.
-    except BaseException:
-        abandon_fill(caller, put.key, anywhere)
-        raise
-
-
-def abandon_fill(caller: Caller, key: str, anywhere: bool = False) -> None:
-    """Passes the fill lease on. Any write ends that lease, and this one changes nothing."""
-
-    async def write() -> None:
-        with suppress(TrineError):
-            await caller.call(wire.Delete(key, "Absent", through=True), anywhere=anywhere)
-
-    caller.spawn(write())
 
 
 async def repeated(write: Callable[[], Awaitable[A]], within_s: float, errors: tuple[type[TrineError], ...] = (OutcomeUnknown,)) -> A:

@@ -21,9 +21,10 @@ from contextlib import suppress
 from typing import Any, Generic, ParamSpec, TypeVar, cast
 
 from . import wire
-from .cache import abandon_fill, claim_fill, finish_fill, repeated
+from .cache import repeated
 from .client import Caller
 from .errors import ConditionFailed, Lost, TrineError
+from .fill import FillLease
 from .guards import unguarded
 from .hold import Duration, ms
 from .keys import Keys
@@ -86,14 +87,10 @@ class Cached(Generic[P, R]):
         got = await self._near.read(key)
         if (value := self._load(got)) is not MISS:
             return value
-        found, token = await self._claim(key, got)
-        if (value := self._load(found)) is not MISS:
-            return value
-        stored = None
-        try:
-            value, stored = self._dump(await run())
-        finally:
-            await self._store(key, stored, token)
+        with FillLease(self._caller, key, self._lease_ms, anywhere=True) as filling:
+            if (value := self._load(await self._claim(filling, key, got))) is MISS:
+                value, stored = self._dump(await run())
+                await self._store(filling, key, stored)
         return value
 
     def _in_thread(self, key: str, run: Callable[[], object]) -> Any:
@@ -101,14 +98,10 @@ class Cached(Generic[P, R]):
         got = self._near.reader.read_in_thread(key)
         if (value := self._load(got)) is not MISS:
             return value
-        found, token = PORTAL.wait(self._claim(key, got))
-        if (value := self._load(found)) is not MISS:
-            return value
-        stored = None
-        try:
-            value, stored = self._dump(run())
-        finally:
-            PORTAL.wait(self._store(key, stored, token))
+        with FillLease(self._caller, key, self._lease_ms, anywhere=True) as filling:
+            if (value := self._load(PORTAL.wait(self._claim(filling, key, got)))) is MISS:
+                value, stored = self._dump(run())
+                PORTAL.wait(self._store(filling, key, stored))
         return value
 
     @functools.cached_property
@@ -133,19 +126,17 @@ class Cached(Generic[P, R]):
             return result, None
         return read(json.loads(stored), self._calls.result), stored
 
-    async def _claim(self, key: str, unfit: wire.Got) -> wire.Filling:
+    async def _claim(self, filling: FillLease, key: str, unfit: wire.Got) -> wire.Got | None:
         if unfit.value is not None:
             await self._delete(key, {"Version": unfit.version})
-        return await claim_fill(self._caller, key, self._lease_ms, anywhere=True)
+        return await filling.claim()
 
-    async def _store(self, key: str, stored: bytes | None, token: int) -> None:
-        """Uses the fill lease, or passes it on. The caller has its result in either case."""
-        if token and stored is None:
-            abandon_fill(self._caller, key, anywhere=True)
-        elif token and stored is not None:
-            put = wire.Put(key, stored, ttl_ms=self._ttl_ms, through=True, content_type=self._content_type, fill=token)
+    async def _store(self, filling: FillLease, key: str, stored: bytes | None) -> None:
+        """The caller has its result even if this fails."""
+        if filling.token and stored is not None:
+            put = wire.Put(key, stored, ttl_ms=self._ttl_ms, through=True, content_type=self._content_type)
             try:
-                await finish_fill(self._caller, put, evictable=True, anywhere=True)
+                await filling.store(put, evictable=True)
             except Lost:
                 raise
             except TrineError as error:

@@ -13,10 +13,11 @@ from __future__ import annotations
 import asyncio
 import atexit
 import importlib
+import io
 import os
 import selectors
 import sys
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable
 from functools import partial
 from typing import Any, NamedTuple
 
@@ -73,31 +74,26 @@ class Green(NamedTuple):
             ready.append((keys[descriptor], events & keys[descriptor].events))
         return ready
 
-    def wait(self, coroutine: Coroutine[Any, Any, Any], loop: asyncio.AbstractEventLoop) -> Any:
-        """Runs a coroutine in the loop, while other greenlets go on. An interrupted wait is cancelled."""
-        write, close, tasks = self.original("os", "write"), self.original("os", "close"), list[asyncio.Task[Any]]()
-        ours, theirs = os.pipe()
+    def wait(self, start: Callable[[Callable[[], object]], None]) -> None:
+        """Waits until another thread calls the function that `start` gets, while other greenlets go on."""
+        # Unlike a bare descriptor, a file closes itself if an interruption drops it.
+        ours, theirs = map(io.FileIO, os.pipe(), "rw")
+        users = [True, False]
 
-        def begin() -> None:
-            tasks.append(loop.create_task(coroutine))
-            tasks[0].add_done_callback(end)
+        def leave() -> None:
+            if users.pop():  # The last one closes both ends, so that the write cannot raise SIGPIPE.
+                ours.close()
+                theirs.close()
 
-        def end(_: object) -> None:
-            write(theirs, b".")  # A forked child may have a copy of this end, so closing it is no signal.
-            close(theirs)
+        def wake() -> None:
+            theirs.write(b".")  # A forked child may have a copy of this end, so closing it is no signal.
+            leave()
 
-        def give_up() -> None:
-            tasks[0].cancel()
-            tasks[0].add_done_callback(lambda _: close(ours))
-
-        loop.call_soon_threadsafe(begin)
         try:
-            self.wait_to_read(ours)
-        except BaseException:
-            loop.call_soon_threadsafe(give_up)
-            raise
-        os.close(ours)
-        return tasks[0].result()
+            start(wake)
+            self.wait_to_read(ours.fileno())
+        finally:
+            leave()
 
 
 class _Loop(asyncio.SelectorEventLoop):

@@ -121,7 +121,8 @@ class Hold:
         self._renewal = asyncio.get_running_loop().call_later(min(due_s, within_s), self._begin)
 
     def _begin(self) -> None:
-        self._renewal = asyncio.get_running_loop().create_task(self._keep())
+        if self._renewal:  # An interrupted `start` may leave a timer that `stop` does not know.
+            self._renewal = asyncio.get_running_loop().create_task(self._keep())
 
     async def _keep(self) -> None:
         watching = asyncio.create_task(self.watch()) if self.watch else None
@@ -164,13 +165,13 @@ class Hold:
             self._renewal.cancel()
             self._renewal = None
 
-    def leave(self, kind: type[BaseException] | None, error: BaseException | None) -> None:
+    def leave(self, error: BaseException | None) -> None:
         """Ends the body: raises `Lost` if that is why it was cancelled, or if it did not notice."""
         self.stop()
         cancelled, self._has_cancelled = self._has_cancelled, False
         if cancelled and self._body and _uncancel(self._body) > self._cancelling:
             return  # somebody else has cancelled it, too
-        if (cancelled and kind is asyncio.CancelledError) or (kind is None and self.why_lost):
+        if (cancelled and type(error) is asyncio.CancelledError) or (error is None and self.why_lost):
             raise self.lost() from error
 
 

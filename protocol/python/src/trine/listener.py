@@ -12,17 +12,17 @@ import secrets
 from collections import deque
 from collections.abc import AsyncIterator, Sequence
 from contextlib import suppress
-from types import TracebackType
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
 from . import wire
 from .client import Caller
 from .clock import certain_until, lease_time
 from .connection import Request
-from .errors import NotDone, Unknown
+from .errors import NotDone, TrineError, Unknown
 from .guards import unguarded
 from .hold import ms
 from .routes import Backoff
+from .scope import Scope, Scoped, scope_of
 from .within import within
 
 if TYPE_CHECKING:
@@ -63,7 +63,7 @@ class Gap(NamedTuple):
     topic: str
 
 
-class Listener:
+class Listener(Scoped[None]):
     """Receives the messages of a topic in this process. Made by `Topic.listen`."""
 
     def __init__(self, caller: Caller, topic: str, filters: Sequence[str]) -> None:
@@ -82,19 +82,32 @@ class Listener:
 
     async def __aenter__(self) -> Self:
         """Subscribes, and calls `close` at the end of the body. If the process dies, the subscription ends within 30 seconds."""
+        await self._enter(scope_of(self))
+        return self
+
+    async def _begin(self, scope: Scope) -> None:
         if self._tasks or self._closed.is_set():
             raise RuntimeError("a listener is used once: call `listen` again")
         asked = lease_time()
         await self._caller.call(self._subscribe)
+        scope.own(self._abandon)
         with unguarded():
             self._tasks = [asyncio.create_task(self._renew(asked)), asyncio.create_task(self._receive())]
         for task in self._tasks:
             task.add_done_callback(lambda _: self._changed.set())
-        return self
+        scope.leave = self._leave
 
-    async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
+    async def _leave(self, _: BaseException | None) -> None:
         with suppress(NotDone, Unknown):  # The lease ends the subscription too.
             await self.close()
+
+    def _abandon(self) -> None:
+        async def unsubscribe() -> None:
+            with suppress(TrineError):
+                await self._unsubscribe()
+
+        self._closed.set()
+        self._caller.spawn(unsubscribe())
 
     async def __aiter__(self) -> AsyncIterator[TopicMessage | Gap]:
         """Yields messages and gaps until `close`, through any outage. Raises a refusal, such as `NoSuchQueue` for a deleted topic."""
@@ -115,12 +128,14 @@ class Listener:
         """Ends the subscription, and any loop over the listener."""
         was_open = self._tasks and not self._closed.is_set()
         self._closed.set()
-        if not was_open:
-            return
-        renewing, receiving = self._tasks
-        receiving.cancel()
+        if was_open:
+            await self._unsubscribe()
+
+    async def _unsubscribe(self) -> None:
+        for receiving in self._tasks[1:]:
+            receiving.cancel()
         # A renewal that is under way has to end first, or it could subscribe the queue again.
-        await asyncio.gather(renewing, receiving, return_exceptions=True)
+        await asyncio.gather(*self._tasks, return_exceptions=True)
         with unguarded():
             await self._caller.call(wire.UnsubscribeQueue(self._topic, self.queue))
 

@@ -11,8 +11,7 @@ import math
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import suppress
-from types import TracebackType
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from . import wire
 from .bodies import to_bytes
@@ -22,15 +21,16 @@ from .errors import LockHeld, LockHeldByOther, LockNotHeld, Lost, NotDone, Refus
 from .guards import Guard
 from .hold import Duration, Hold, ms, owner
 from .routes import FAILOVER_WAIT_S_MAX
+from .scope import Scope, Scoped, scope_of
 from .within import within
-
-A = TypeVar("A")
 
 # How long one request for the next leader waits.
 OBSERVE_S = 10.0
 SEEN_NOTHING = 2**64 - 1
 # A client remembers its grants of this many locks, because the holder of a lost one may never come back for it.
 UNRELEASED_MAX = 4096
+# How often an acquire checks whether its holder's earlier release has ended.
+RELEASING_S = 0.002
 
 
 def _keys(acquire: wire.Acquire) -> list[tuple[str, str]]:
@@ -40,8 +40,8 @@ def _keys(acquire: wire.Acquire) -> list[tuple[str, str]]:
 class Grant:
     """The state of a lock that this program holds, which its `Held` shares with the rest of the package."""
 
-    def __init__(self, caller: Caller, acquire: wire.Acquire, granted: wire.Granted, hold: Hold) -> None:
-        self.acquire, self.granted, self.hold = acquire, granted, hold
+    def __init__(self, caller: Caller, acquire: wire.Acquire, granted: wire.Granted, hold: Hold, scope: Scope) -> None:
+        self.acquire, self.granted, self.hold, self.scope = acquire, granted, hold, scope
         self.guard: Guard | None = None
         self.key: EphemeralKey | None = None
         self.is_over = self.is_releasing = self.is_released = False
@@ -60,6 +60,8 @@ class Grant:
 
     def note_release(self) -> None:
         self.is_released = True
+        if not self.guard:  # There is no block whose exit would close it.
+            self.scope.close()
         self.forget()
 
     def release(self, left: bytes = b"") -> wire.Release:
@@ -152,8 +154,10 @@ class Held:
         if self.grant.is_released:
             return True
         self.grant.stop()
-        self.grant.is_releasing = True
+        # The release of a thread that was interrupted goes on.
+        self._may_be_released = self._may_be_released or self.grant.is_releasing
         try:
+            self.grant.is_releasing = True
             release = self.grant.release(to_bytes(left))
             was_held = (await self._caller.call(release)).was_held
         except (LockNotHeld, LockHeldByOther, StaleToken):
@@ -173,6 +177,30 @@ class Held:
         self.grant.note_release()
         # If the lock is gone, an earlier attempt has released it.
         return was_held or self._may_be_released
+
+    async def _leave(self, error: BaseException | None) -> None:
+        """The end of a block."""
+        if not self.grant.is_over:
+            self.grant.end_body()
+            self.grant.hold.leave(error)
+        try:
+            was_held = await self.release()
+        except Refused:
+            was_held = False
+        except TrineError:
+            return  # The body is done, and the lock is free when its lease is over at the latest.
+        if error is None and not was_held:
+            raise Lost(f"lock '{self.name}', token {self.token}, was lost before it was released")
+
+    def _abandon(self) -> None:
+        """A lost lock is left to its expiry, which warns the next holder."""
+        grant = self.grant
+        grant.end_body()
+        grant.hold.stop()
+        grant.is_releasing = False
+        if not (grant.is_released or grant.hold.why_lost):
+            grant.stop()
+            self._caller.spawn(self._settle(grant.release()))
 
     async def _settle(self, release: wire.Release) -> None:
         """Repeats a release for one lease, so that others need not wait for the expiry. Its token keeps it from ending a later grant."""
@@ -198,22 +226,16 @@ def if_token_of(held: Held | None) -> wire.IfToken | None:
     return wire.IfToken(held.name, held.token) if held else None
 
 
-def _pop_own(entered: list[tuple[str, A]]) -> A:
-    """Takes the newest entry of this task, or else the newest of all: an exit stack may be closed by another task."""
-    indexes = [index for index, (name, _) in enumerate(entered) if name == owner()]
-    return entered.pop(indexes[-1] if indexes else -1)[1]
-
-
-class Lock:
+class Lock(Scoped[Held]):
     """A lock to acquire, and how. Several tasks may use one object."""
 
     def __init__(self, caller: Caller, acquire: wire.Acquire, prepare: Callable[[Held], Awaitable[object]] | None = None) -> None:
         self._caller, self._acquire, self._prepare = caller, acquire, prepare
-        self._held: list[tuple[str, Held]] = []
 
     async def acquire(self) -> Held:
         """Acquires the lock, and renews it until it is released or lost. Nothing is cancelled when it is lost: ask `is_lost` or `check`."""
-        return await self._take(None)
+        scope = Scope()
+        return await scope.run(self._take(scope))
 
     async def _release_lost(self, acquire: wire.Acquire, until: float) -> None:
         """Leases stand still during an outage, so the cluster may still have a grant that this holder has lost or could not release. The
@@ -221,12 +243,16 @@ class Lock:
         """
         grants = dict.fromkeys(grant for key in _keys(acquire) for grant in self._caller.unreleased.get(key, ()))
         for grant in grants:
+            if grant.scope.is_abandoned:
+                grant.scope.abandon()
+            while grant.is_releasing and time.monotonic() < until:
+                await asyncio.sleep(RELEASING_S)
             if (grant.is_over or grant.hold.why_lost) and not (grant.is_releasing or grant.is_released):
                 with suppress(Refused):  # It has expired after all.
                     await _repeat(self._caller, grant.release(), until)
                 grant.forget()
 
-    async def _take(self, body: asyncio.Task[Any] | None) -> Held:
+    async def _take(self, scope: Scope, body: asyncio.Task[Any] | None = None) -> Held:
         acquire = self._acquire
         if not acquire.client:
             acquire = acquire._replace(client=f"{self._caller.name}/{owner()}")
@@ -242,7 +268,8 @@ class Lock:
             await self._caller.call(wire.Renew(acquire.lock, acquire.client, granted.token, acquire.lease_ms, acquire.also))
 
         hold = Hold(f"lock '{acquire.lock}', token {granted.token},", renew, waited.after, granted.lease_ms)
-        held = Held(self._caller, Grant(self._caller, acquire, granted, hold))
+        held = Held(self._caller, Grant(self._caller, acquire, granted, hold, scope))
+        scope.own(held._abandon, lease_s)  # noqa: SLF001
         if self._prepare:
             hold.start(None)
             try:
@@ -256,53 +283,40 @@ class Lock:
 
     async def __aenter__(self) -> Held:
         """Holds the lock while the body runs. If it is lost, the body's next write and its end raise `Lost`."""
-        held = await self._take(asyncio.current_task())
-        held.grant.guard = Guard(held.check)
-        self._held.append((owner(), held))
+        return await self._enter(scope_of(self))
+
+    async def _begin(self, scope: Scope) -> Held:
+        held = await self._take(scope, asyncio.current_task())
+        held.grant.guard = scope.guard(held.check)
+        scope.leave = held._leave  # noqa: SLF001
         return held
 
-    async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
-        held = _pop_own(self._held)
-        grant = held.grant
-        if not grant.is_over:
-            grant.end_body()
-            grant.hold.leave(kind, error)
-        try:
-            was_held = await held.release()
-        except Refused:
-            was_held = False
-        except TrineError:
-            return  # The body is done, and the lock is free when its lease is over at the latest.
-        if kind is None and not was_held:
-            raise Lost(f"lock '{held.name}', token {held.token}, was lost before it was released")
 
-
-class TryLock:
+class TryLock(Scoped[Held | None]):
     """A lock that is taken only if it is free. Several tasks may use one object."""
 
     def __init__(self, lock: Lock) -> None:
         self._lock = lock
-        self._entered: list[tuple[str, Held | None]] = []
 
     async def acquire(self) -> Held | None:
         """As `Lock.acquire`, but None if the lock is not free."""
-        try:
-            return await self._lock.acquire()
-        except LockHeld:
-            return None
+        scope = Scope()
+        return await scope.run(self._take(scope))
+
+    async def _take(self, scope: Scope) -> Held | None:
+        with suppress(LockHeld):
+            return await self._lock._take(scope)  # noqa: SLF001
+        return None
 
     async def __aenter__(self) -> Held | None:
         """Holds the lock while the body runs. If the lock is not free, the body gets None, and has to skip its work."""
-        try:
-            held = await self._lock.__aenter__()
-        except LockHeld:
-            held = None
-        self._entered.append((owner(), held))
-        return held
+        return await self._enter(scope_of(self))
 
-    async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
-        if _pop_own(self._entered):
-            await self._lock.__aexit__(kind, error, trace)
+    async def _begin(self, scope: Scope) -> Held | None:
+        with suppress(LockHeld):
+            return await self._lock._begin(scope)  # noqa: SLF001
+        scope.own(lambda: None)  # An abandoned block would otherwise stay in the list of this object.
+        return None
 
 
 class Leader(NamedTuple):

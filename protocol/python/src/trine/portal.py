@@ -13,9 +13,9 @@ import os
 import sys
 import threading
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator
+from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
-from types import FunctionType
+from types import CoroutineType
 from typing import Any
 
 from .green import Green, greenlet_id, patched
@@ -47,31 +47,41 @@ class Portal:
         with self.starting:
             # The thread is not there in a process that was forked.
             if self._loop is None or self._process != os.getpid():
-                self._loop, self._process = green.start_loop() if green else asyncio.new_event_loop(), os.getpid()
+                loop = green.start_loop() if green else asyncio.new_event_loop()
                 if not green:
-                    threading.Thread(target=self._loop.run_forever, name="trine", daemon=True).start()
+                    threading.Thread(target=loop.run_forever, name="trine", daemon=True).start()
+                # An interruption must not leave a loop here that no thread runs.
+                self._loop, self._process = loop, os.getpid()
             return self._loop
 
-    def wait(self, awaitable: Awaitable[Any]) -> Any:
-        """The result of something that has to be awaited. An interrupted wait is cancelled."""
+    def wait(self, awaitable: Awaitable[Any], *, cancels: bool = True) -> Any:
+        """The result of something that has to be awaited. By default, an interrupted wait cancels it."""
         green = patched()
-        holder = f"greenlet-{greenlet_id():x}" if green else f"thread-{threading.get_native_id()}"
-        handling = sys.exc_info()[1]
-
-        async def run() -> Any:
-            THREAD.set(holder)  # in the task's own context, so that tasks which the caller starts later do not inherit it
-            if handling is not None:
-                HANDLING.set(handling)
-            return await awaitable
-
         loop = self._running(green)
         if asyncio._get_running_loop() is loop:
             why = f", as is every thread that {green.name} has patched" if green else ""
             raise RuntimeError(f"this is the thread of the event loop{why}: use the names of `trine`, with `await`")
+        errand = _Errand(loop, awaitable, green)
         try:
-            return green.wait(run(), loop) if green else _run_in(self, loop, run())
-        except Exiting as exiting:
-            raise exiting.args[0] from None
+            (green.wait if green else _wait)(errand.start)
+        except BaseException:
+            self.interrupted_at = time.monotonic()
+            if cancels:
+                with suppress(RuntimeError):  # The loop has ended.
+                    loop.call_soon_threadsafe(errand.cancel)
+            raise
+        return errand.result()
+
+    def finish(self, work: Callable[[], Awaitable[Any]]) -> Any:
+        """As `wait`, for work that gives something up. It runs once and to its end, even if the wait is interrupted before it has begun."""
+        left = [work]
+        try:
+            return self.wait(_once(left), cancels=False)
+        except BaseException:
+            if left:
+                with suppress(RuntimeError):  # The loop has ended.
+                    _Errand(self._running(patched()), _once(left), patched()).start(lambda: None)
+            raise
 
     async def run(self, work: Callable[[], Coroutine[Any, Any, Any]]) -> Any:
         """As `wait`, for a caller in another event loop. The work gets an empty context, because the tasks that it starts may outlive the call."""
@@ -97,33 +107,62 @@ class Portal:
         return tasks[0].result()
 
 
-def _run_in(portal: Portal, loop: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, Any]) -> Any:
-    """Every synchronous call comes here, and one lock costs much less than the future of `run_coroutine_threadsafe`."""
-    task: asyncio.Task[Any] | None = None
+class _Errand:
+    """The task that works for a waiting thread. Every synchronous call has one, and `run_coroutine_threadsafe` costs much more."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop, awaitable: Awaitable[Any], green: Green | None) -> None:
+        self._loop, self._awaitable = loop, awaitable
+        self._holder = f"greenlet-{greenlet_id():x}" if green else f"thread-{threading.get_native_id()}"
+        self._handling = sys.exc_info()[1]
+        self._task: asyncio.Task[Any] | None = None
+        self._value: object = None
+        self._error: BaseException | None = None
+
+    def start(self, wake: Callable[[], object]) -> None:
+        self._loop.call_soon_threadsafe(self._begin, wake)
+
+    def _begin(self, wake: Callable[[], object]) -> None:
+        def end(task: asyncio.Task[Any]) -> None:
+            self._error = concurrent.futures.CancelledError() if task.cancelled() else task.exception()
+            if self._error is None:
+                self._value = task.result()
+            # Freeing a task runs a callback of asyncio. In the caller's thread, that could swallow the exception of a signal.
+            self._task = None
+            wake()
+
+        # This is a copy of the caller's context, so tasks that the caller starts later do not inherit these.
+        THREAD.set(self._holder)
+        if self._handling is not None:
+            HANDLING.set(self._handling)
+        work = self._awaitable
+        self._task = self._loop.create_task(work if isinstance(work, CoroutineType) else _awaited(work))
+        self._task.add_done_callback(end)
+
+    def cancel(self) -> None:
+        if self._task:
+            self._task.cancel()
+
+    def result(self) -> Any:
+        if isinstance(self._error, Exiting):
+            raise self._error.args[0] from None
+        if self._error is not None:
+            raise self._error
+        return self._value
+
+
+def _wait(start: Callable[[Callable[[], object]], None]) -> None:
     running = threading.Lock()
     running.acquire()
+    start(running.release)
+    running.acquire()
 
-    def start() -> None:
-        nonlocal task
-        task = loop.create_task(work)
-        task.add_done_callback(lambda _: running.release())
 
-    def cancel() -> None:
-        if task:
-            task.cancel()
+async def _once(left: list[Callable[[], Awaitable[Any]]]) -> Any:
+    return await left.pop()() if left else None
 
-    try:
-        loop.call_soon_threadsafe(start)
-        running.acquire()
-    except BaseException:
-        portal.interrupted_at = time.monotonic()
-        with suppress(RuntimeError):  # The loop has ended.
-            loop.call_soon_threadsafe(cancel)
-        raise
-    assert task
-    if task.cancelled():
-        raise concurrent.futures.CancelledError
-    return task.result()
+
+async def _awaited(awaitable: Awaitable[Any]) -> Any:
+    return await awaitable
 
 
 def can_block() -> bool:
@@ -140,66 +179,6 @@ if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=_after_fork)
 
 PORTAL = Portal()
-TWINS: dict[type, Callable[[Any, Portal], Any]] = {}
-"""For each class of `trine` the one of `trine.sync`."""
-
-
-class Twin:
-    """An object of `trine`, without `await`."""
-
-    def __init__(self, it: Any, portal: Portal = PORTAL) -> None:
-        self._it, self._portal = it, portal
-
-    def _wrap(self, value: Any) -> Any:
-        if isinstance(value, list):
-            return [self._wrap(part) for part in value]
-        if type(value) in TWINS:
-            return TWINS[type(value)](value, self._portal)
-        if isinstance(value, FunctionType):  # a decorator
-            decorate: Callable[[Any], Any] = value
-            return lambda function: self._wrap(decorate(function))
-        return value
-
-    def _wait(self, awaitable: Awaitable[Any]) -> Any:
-        return self._wrap(self._portal.wait(awaitable))
-
-    def _send(self, work: Coroutine[Any, Any, Any]) -> Any:
-        """Runs a send in this thread if it can: `trine.direct` then answers each of its calls without suspending it."""
-        if not (self._it._can_block and self._portal is PORTAL and can_block()):  # noqa: SLF001
-            return self._wait(work)
-        try:
-            work.send(None)
-        except StopIteration as end:
-            return end.value
-        raise RuntimeError("a send has awaited something other than a call")
-
-    def _scope(self, awaitable: Awaitable[Any]) -> Any:
-        """Waits for the begin or end of a `with`. What that sets in its context, such as a guard or a span, counts for this thread."""
-        contexts: list[contextvars.Context] = []
-
-        async def run() -> Any:
-            try:
-                return await awaitable
-            finally:
-                contexts.append(contextvars.copy_context())
-
-        try:
-            return self._wait(run())
-        finally:
-            for variable, value in contexts[0].items() if contexts else ():
-                if variable not in (THREAD, HANDLING):
-                    variable.set(value)
-
-    def _iterate(self, iterator: AsyncIterator[Any]) -> Iterator[Any]:
-        try:
-            while True:
-                try:
-                    value = self._wait(iterator.__anext__())
-                except StopAsyncIteration:
-                    return
-                yield value
-        finally:
-            self._wait(iterator.aclose())  # type: ignore[attr-defined]
 
 
 def bare(value: Any) -> Any:
@@ -207,12 +186,3 @@ def bare(value: Any) -> Any:
     if isinstance(value, (list, tuple)):
         return [bare(part) for part in value]
     return getattr(value, "_it", value)
-
-
-def in_thread(function: Callable[..., object]) -> Callable[..., Awaitable[object]]:
-    """The function as one to await, so that the event loop goes on while it runs."""
-
-    async def run(*args: object) -> object:
-        return await asyncio.to_thread(function, *args)
-
-    return run

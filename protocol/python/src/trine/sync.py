@@ -13,7 +13,6 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
 from datetime import datetime
 from pathlib import Path
-from types import TracebackType
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Protocol, TypeVar, overload
 
 from . import app, cache, cached, commit, jobs, listener, locks, near, schedules, tasks, topics, wire
@@ -26,7 +25,9 @@ from .jobs.steps import Parallel, Step
 from .listener import Gap, TopicMessage
 from .locks import Leader
 from .near import NearStats
-from .portal import TWINS, Twin, bare, in_thread
+from .portal import bare
+from .scope import scope_of
+from .twin import TWINS, ScopedTwin, Twin, encoded, listed
 from .writes import Write
 
 if TYPE_CHECKING:
@@ -53,7 +54,7 @@ class Cache(Twin):
 
     def get_many(self, keys: Iterable[str]) -> dict[str, bytes]:
         """The values of the keys that exist."""
-        answer: dict[str, bytes] = self._wait(self._it.get_many(keys))
+        answer: dict[str, bytes] = self._wait(self._it.get_many(listed(keys)))
         return answer
 
     def set(
@@ -72,7 +73,7 @@ class Cache(Twin):
         write_back: Waits only for the disk of one node, which is faster for a key that keeps changing. The latest writes are lost with
             that disk, and the key is unavailable while that node is down. No effect on a value that expires, is evictable or is fenced.
         """
-        answer: wire.Version = self._wait(self._it.set(key, value, ttl=ttl, only_if=only_if, through=through, content_type=content_type, if_token=bare(if_token), if_delivery=bare(if_delivery), evictable=evictable, ends_with=bare(ends_with), keep_ttl=keep_ttl, write_back=write_back))
+        answer: wire.Version = self._wait(self._it.set(key, encoded(value), ttl=ttl, only_if=only_if, through=through, content_type=content_type, if_token=bare(if_token), if_delivery=bare(if_delivery), evictable=evictable, ends_with=bare(ends_with), keep_ttl=keep_ttl, write_back=write_back))
         return answer
 
     def update(
@@ -87,7 +88,7 @@ class Cache(Twin):
 
         The function may be async. Conflicts never end in an error: each is followed by a short random wait. For a counter, `add` is faster.
         """
-        answer: bytes = self._wait(self._it.update(key, in_thread(function), default=default, ttl=ttl, if_token=bare(if_token), if_delivery=bare(if_delivery)))
+        answer: bytes = self._it._update_here(self._portal.wait, key, function, default=default, ttl=ttl, if_token=bare(if_token), if_delivery=bare(if_delivery))  # noqa: SLF001
         return answer
 
     def ephemeral(self, key: str, value: object, *, lease: Duration=10.0, wait: Duration | None=None) -> Lock:
@@ -153,7 +154,7 @@ class Cache(Twin):
         atomic: Writes all or none. The keys, at most 256, need a common `{tag}`.
         evictable: Lets a full cache evict the values.
         """
-        self._wait(self._it.set_many(values, ttl=ttl, atomic=atomic, evictable=evictable))
+        self._wait(self._it.set_many({key: encoded(value) for key, value in values.items()}, ttl=ttl, atomic=atomic, evictable=evictable))
 
     def add(
         self, key: str, by: int=1, *, ttl: Duration=0, if_token: Held | None=None, if_delivery: Job | None=None, write_back: bool=False
@@ -177,7 +178,7 @@ class Cache(Twin):
 
         atomic: Deletes all or none. The keys, at most 256, need a common `{tag}`.
         """
-        self._wait(self._it.delete_many(keys, atomic=atomic))
+        self._wait(self._it.delete_many(listed(keys), atomic=atomic))
 
     def delete_prefix(self, prefix: str) -> int:
         """Deletes all keys that begin so, and ends their fills. Returns their number. Goes on while each request deletes some.
@@ -201,7 +202,7 @@ class Cache(Twin):
             large is returned and not stored.
         evictable: Lets a full cache evict the value.
         """
-        answer: bytes = self._wait(self._it.get_or_fill(key, in_thread(fill), ttl=ttl, lease=lease, evictable=evictable))
+        answer: bytes = self._it._get_or_fill_here(self._portal.wait, key, fill, ttl=ttl, lease=lease, evictable=evictable)  # noqa: SLF001
         return answer
 
 
@@ -244,7 +245,7 @@ class Cached(Twin, Generic[P, R]):
 
     def invalidate(self, *args: P.args, **kwargs: P.kwargs) -> None:
         """Deletes the result for these arguments. No call that begins afterwards gets the old one, in any process."""
-        self._wait(self._it.invalidate(*args, **kwargs))
+        self._wait(self._it._delete(self._it.key(*args, **kwargs), 'Anything'))  # noqa: SLF001
 
 
 class Held(Twin):
@@ -303,42 +304,36 @@ class Held(Twin):
         """Releases the lock, and leaves data for the next holder. Returns whether it was held until now. After an error or a cancellation, it
         may be called again.
         """
-        answer: bool = self._wait(self._it.release(left))
+        answer: bool = self._portal.finish(lambda: self._it.release(left))
         return answer
 
 
-class Lock(Twin):
+class Lock(ScopedTwin):
     """A lock to acquire, and how. Several tasks may use one object."""
 
     def acquire(self) -> Held:
         """Acquires the lock, and renews it until it is released or lost. Nothing is cancelled when it is lost: ask `is_lost` or `check`."""
-        answer: Held = self._wait(self._it.acquire())
+        answer: Held = self._acquire()
         return answer
 
     def __enter__(self) -> Held:
         """Holds the lock while the body runs. If it is lost, the body's next write and its end raise `Lost`."""
-        answer: Held = self._scope(self._it.__aenter__())
+        answer: Held = self._enter(scope_of(self))
         return answer
 
-    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
-        self._scope(self._it.__aexit__(kind, error, trace))
 
-
-class TryLock(Twin):
+class TryLock(ScopedTwin):
     """A lock that is taken only if it is free. Several tasks may use one object."""
 
     def acquire(self) -> Held | None:
         """As `Lock.acquire`, but None if the lock is not free."""
-        answer: Held | None = self._wait(self._it.acquire())
+        answer: Held | None = self._acquire()
         return answer
 
     def __enter__(self) -> Held | None:
         """Holds the lock while the body runs. If the lock is not free, the body gets None, and has to skip its work."""
-        answer: Held | None = self._scope(self._it.__aenter__())
+        answer: Held | None = self._enter(scope_of(self))
         return answer
-
-    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
-        self._scope(self._it.__aexit__(kind, error, trace))
 
 
 class Election(Twin):
@@ -360,7 +355,7 @@ class Election(Twin):
         return answer
 
 
-class Job(Twin):
+class Job(ScopedTwin):
     """A message that was delivered to this program, and is hidden from others for a while."""
 
     @property
@@ -589,19 +584,15 @@ class Job(Twin):
 
         All names need a common `{tag}`, such as `{order}paid` and `{order}ship`. The arguments are those of `ack` and `Queue.send`.
         """
-        answer: wire.Enqueued = self._wait(self._it.hand_off(queue, body, if_token=bare(if_token), if_delivery=bare(if_delivery), release=bare(release), write=write, **options))
+        answer: wire.Enqueued = self._wait(self._it.hand_off(queue, encoded(body), if_token=bare(if_token), if_delivery=bare(if_delivery), release=bare(release), write=write, **options))
         return answer
 
     def __enter__(self) -> Self:
         """Hides the message while the body runs, and acknowledges it at the end. An exception returns it to the queue, with the reason.
         A `Snooze` puts it off, and goes no further.
         """
-        self._scope(self._it.__aenter__())
+        self._enter(scope_of(self))
         return self
-
-    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> bool | None:
-        answer: bool | None = self._scope(self._it.__aexit__(kind, error, trace))
-        return answer
 
 
 class Queue(Twin):
@@ -622,7 +613,7 @@ class Queue(Twin):
         if_delivery: A job that has to be this worker's at that time. Otherwise the error is `StaleReceipt`.
         keep: `state` tells for this time how the job has ended; 0 for as long as the cluster allows.
         """
-        answer: Sent = self._send(self._it.send(body, if_token=bare(if_token), if_delivery=bare(if_delivery), keep=keep, **options))
+        answer: Sent = self._send(self._it.send(encoded(body), if_token=bare(if_token), if_delivery=bare(if_delivery), keep=keep, **options))
         return answer
 
     def send_many(
@@ -634,7 +625,7 @@ class Queue(Twin):
 
         atomic: Stores all messages or none: 256 at most, with 1 MiB in all, and without `unique`.
         """
-        answer: list[Sent] = self._wait(self._it.send_many(bodies, if_token=bare(if_token), if_delivery=bare(if_delivery), keep=keep, atomic=atomic, **options))
+        answer: list[Sent] = self._wait(self._it.send_many(listed(bodies, encoded), if_token=bare(if_token), if_delivery=bare(if_delivery), keep=keep, atomic=atomic, **options))
         return answer
 
     def prepare(self, body: object, *, keep: Duration | None=None, **options: Unpack[JobOptions]) -> Prepared:
@@ -652,7 +643,7 @@ class Queue(Twin):
         on_dead: A dead member makes the follow-up dead (`"fail"`), counts as finished (`"count"`), or is waited for until a redrive (`"wait"`).
         on_cancelled: The same for a member that is cancelled, purged or dropped, without `"wait"`.
         """
-        answer: Sent = self._wait(self._it.join(body, members, on_dead=on_dead, on_cancelled=on_cancelled, if_token=bare(if_token), if_delivery=bare(if_delivery), keep=keep, **options))
+        answer: Sent = self._wait(self._it.join(encoded(body), listed(members), on_dead=on_dead, on_cancelled=on_cancelled, if_token=bare(if_token), if_delivery=bare(if_delivery), keep=keep, **options))
         return answer
 
     def result(self, sent: Which, *, timeout: Duration | None=30.0) -> Any:
@@ -777,7 +768,7 @@ class Queue(Twin):
         count: Up to so many, 10,000 at most.
         per_second: So many become ready in a second, in each partition; 0 for all at once.
         """
-        answer: wire.Redriven = self._wait(self._it.redrive(ids=ids, reason=reason, key=key, tenant=tenant, count=count, per_second=per_second))
+        answer: wire.Redriven = self._wait(self._it.redrive(ids=listed(ids), reason=reason, key=key, tenant=tenant, count=count, per_second=per_second))
         return answer
 
     def purge(self, state: wire.MessageState | None=None) -> int:
@@ -833,7 +824,7 @@ class Task(Twin, Generic[C, P, R]):
 
     def send(self, *args: P.args, **kwargs: P.kwargs) -> Sent:
         """Sends the task to its queue. When this returns, a majority has it on disk."""
-        answer: Sent = self._send(self._it.send(*args, **kwargs))
+        answer: Sent = self._send(self._it._sender._sending(args, kwargs))  # noqa: SLF001
         return answer
 
     def send_many(self, calls: Iterable[tuple[Any, ...] | Mapping[str, Any]]) -> list[Sent]:
@@ -841,7 +832,7 @@ class Task(Twin, Generic[C, P, R]):
 
         Nothing is sent if a call is wrong. After an error of the cluster, some of the calls may be stored.
         """
-        answer: list[Sent] = self._wait(self._it.send_many(calls))
+        answer: list[Sent] = self._wait(self._it._sender._sending_many(calls))  # noqa: SLF001
         return answer
 
     @overload
@@ -904,7 +895,7 @@ class Task(Twin, Generic[C, P, R]):
         `NoResult` is a subclass of `TimeoutError`, so catch it first. If the client lacks the permission to read a job's state, `result`
         polls for the stored result instead, and recognizes only jobs that are done or dead.
         """
-        answer: Any = self._wait(self._it.result(sent, timeout=timeout))
+        answer: Any = self._it._result_here(self._portal.wait, sent, timeout=timeout)  # noqa: SLF001
         return answer
 
     @overload
@@ -917,7 +908,7 @@ class Task(Twin, Generic[C, P, R]):
 
     def results(self, follow_up: Job) -> list[Any]:
         """`Job.results` with the return type of this task, for a join whose members are all calls of it. The task needs `keep`."""
-        answer: list[Any] = self._wait(self._it.results(bare(follow_up)))
+        answer: list[Any] = self._it._results_here(self._portal.wait, bare(follow_up))  # noqa: SLF001
         return answer
 
     def progress(self, sent: Which) -> Any:
@@ -959,7 +950,7 @@ class Task(Twin, Generic[C, P, R]):
 
     def call(self, job: Job, name: str, /, *args: Any, **kwargs: Any) -> Any:
         """Runs this task as the step `name` of another job, and returns its result, like `Job.call`."""
-        answer: Any = self._wait(self._it.call(bare(job), name, *args, **kwargs))
+        answer: Any = self._wait(bare(job).call(name, self._it.prepare(*args, **kwargs)))
         return answer
 
 
@@ -968,12 +959,12 @@ class Sender(Twin, Generic[P]):
 
     def send(self, *args: P.args, **kwargs: P.kwargs) -> Sent:
         """Sends the task to its queue. When this returns, a majority has it on disk."""
-        answer: Sent = self._send(self._it.send(*args, **kwargs))
+        answer: Sent = self._send(self._it._sending(args, kwargs))  # noqa: SLF001
         return answer
 
     def send_many(self, calls: Iterable[tuple[Any, ...] | Mapping[str, Any]]) -> list[Sent]:
         """Sends the task once for each call, like `Task.send_many`."""
-        answer: list[Sent] = self._wait(self._it.send_many(calls))
+        answer: list[Sent] = self._wait(self._it._sending_many(calls))  # noqa: SLF001
         return answer
 
     def prepare(self, *args: P.args, **kwargs: P.kwargs) -> Prepared:
@@ -1061,7 +1052,7 @@ class Schedules(Twin):
         return answer
 
 
-class Listener(Twin):
+class Listener(ScopedTwin):
     """Receives the messages of a topic in this process. Made by `Topic.listen`."""
 
     @property
@@ -1072,11 +1063,8 @@ class Listener(Twin):
 
     def __enter__(self) -> Self:
         """Subscribes, and calls `close` at the end of the body. If the process dies, the subscription ends within 30 seconds."""
-        self._scope(self._it.__aenter__())
+        self._enter(scope_of(self))
         return self
-
-    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
-        self._scope(self._it.__aexit__(kind, error, trace))
 
     def __iter__(self) -> Iterator[TopicMessage | Gap]:
         """Yields messages and gaps until `close`, through any outage. Raises a refusal, such as `NoSuchQueue` for a deleted topic."""
@@ -1085,7 +1073,7 @@ class Listener(Twin):
 
     def close(self) -> None:
         """Ends the subscription, and any loop over the listener."""
-        self._wait(self._it.close())
+        self._portal.finish(lambda: self._it.close())
 
 
 class Topic(Twin):
@@ -1110,7 +1098,7 @@ class Topic(Twin):
         body: As for `Queue.send`, or the call of a task from `Task.prepare`.
         routing_key: Words between dots, which the filters of subscriptions match.
         """
-        answer: Sent = self._send(self._it.publish(body, routing_key=routing_key, if_token=bare(if_token), if_delivery=bare(if_delivery), **options))
+        answer: Sent = self._send(self._it.publish(encoded(body), routing_key=routing_key, if_token=bare(if_token), if_delivery=bare(if_delivery), **options))
         return answer
 
     def publish_many(
@@ -1119,7 +1107,7 @@ class Topic(Twin):
         """Publishes all messages or none: 256 at most, with 1 MiB in all. The arguments are those of `publish`, and apply to each message.
         A `dedup_id` gets each message's index as a suffix.
         """
-        answer: list[Sent] = self._wait(self._it.publish_many(bodies, routing_key=routing_key, if_token=bare(if_token), if_delivery=bare(if_delivery), **options))
+        answer: list[Sent] = self._wait(self._it.publish_many(listed(bodies, encoded), routing_key=routing_key, if_token=bare(if_token), if_delivery=bare(if_delivery), **options))
         return answer
 
     def prepare(self, body: object, *, routing_key: str='', **options: Unpack[Options]) -> Prepared:
@@ -1175,7 +1163,7 @@ class Decorator(Protocol):
         ...
 
 
-class Trine(Twin):
+class Trine(ScopedTwin):
     """A cluster. Made by `trine.connect`."""
 
     @property
@@ -1436,15 +1424,12 @@ class Trine(Twin):
 
     def close(self) -> None:
         """Ends the connections. The next call connects again."""
-        self._wait(self._it.close())
+        self._portal.finish(lambda: self._it.close())
 
     def __enter__(self) -> Self:
         """Calls `close` at the end of the body."""
-        self._scope(self._it.__aenter__())
+        self._enter(scope_of(self))
         return self
-
-    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
-        self._scope(self._it.__aexit__(kind, error, trace))
 
 
 def connect(

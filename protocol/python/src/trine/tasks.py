@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import functools
 import inspect
-from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple, ParamSpec, TypeVar, overload
 
 from . import wire
@@ -265,6 +265,15 @@ class Task(Generic[C, P, R]):
         """Runs this task as the step `name` of another job, and returns its result, like `Job.call`."""
         return await job.call(name, self.prepare(*args, **kwargs))
 
+    def _result_here(self, wait: Callable[[Awaitable[Any]], Any], sent: Which, *, timeout: Duration | None) -> Any:
+        """`result` for a thread, in which the constructors and validators of the return type run."""
+        self._check_keeps()
+        return read(wait(self._queue.result(sent, timeout=timeout)), self.definition.calls.result)
+
+    def _results_here(self, wait: Callable[[Awaitable[Any]], Any], follow_up: Job) -> list[Any]:
+        self._check_keeps()
+        return [read(value, self.definition.calls.result) for value in wait(follow_up.results())]
+
     def _check_keeps(self) -> None:
         if self.settings.keep is None:
             raise ValueError(f"task {self.name} keeps no results: give it a time, as in @t.task(keep=3600)")
@@ -297,14 +306,21 @@ class Sender(Generic[P]):
 
     async def send(self, *args: P.args, **kwargs: P.kwargs) -> Sent:
         """Sends the task to its queue. When this returns, a majority has it on disk."""
+        return await self._sending(args, kwargs)
+
+    def _sending(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Awaitable[Sent]:
+        """Converts the arguments at once, because their properties and serializers belong in the caller's thread."""
         body, options = self._message(args, kwargs)
         job, partitions = self._submission(body, options), self._task.partitions
-        return await (send_join(partitions, job, options, self._join) if self._join else send(partitions, job, options))
+        return send_join(partitions, job, options, self._join) if self._join else send(partitions, job, options)
 
     async def send_many(self, calls: Iterable[tuple[Any, ...] | Mapping[str, Any]]) -> list[Sent]:
         """Sends the task once for each call, like `Task.send_many`."""
+        return await self._sending_many(calls)
+
+    def _sending_many(self, calls: Iterable[tuple[Any, ...] | Mapping[str, Any]]) -> Awaitable[list[Sent]]:
         self._check_no_join()
-        return await send_many(self._task.partitions, [self._outgoing(*arguments_of(call)) for call in calls])
+        return send_many(self._task.partitions, [self._outgoing(*arguments_of(call)) for call in calls])
 
     def prepare(self, *args: P.args, **kwargs: P.kwargs) -> Prepared:
         """A call with these options that is not sent yet, like `Task.prepare`."""

@@ -7,6 +7,7 @@ It is a key with its owner's token, and not one of Trine's locks. Programs rely 
 from __future__ import annotations
 
 import asyncio
+import copy
 import importlib
 import math
 import pickle
@@ -23,9 +24,10 @@ from .. import wire
 from ..app import Trine
 from ..batches import KeyWrite, write_each
 from ..cache import repeated
-from ..errors import ConditionFailed, NotDone, OutcomeUnknown, Refused, Unknown
+from ..errors import ConditionFailed, NotDone, OutcomeUnknown, Refused, TrineError, Unknown
 from ..hold import ms
 from ..portal import PORTAL
+from ..scope import Scope, scope_of, watched
 from ..within import within
 from ..writes import condition
 
@@ -75,20 +77,23 @@ class CacheLock:
         self.name, self.timeout, self.blocking, self.blocking_timeout = name, timeout, blocking, blocking_timeout
         self.local: Any = threading.local() if thread_local else SimpleNamespace()
         self.local.token = None
+        # By the stored token.
+        self._scopes: dict[bytes, Scope] = {}
 
     def __enter__(self) -> Self:
-        if not self.acquire():
+        if not self._acquire(scope_of(self), self.blocking, self.blocking_timeout, None):
             raise LockError(f"the lock '{self.name}' did not become free in time")
         return self
 
-    def __exit__(self, *_: object) -> None:
+    @watched
+    def __exit__(self, *_: object, _scope: Scope | None = None) -> None:
         token = self._token()
         try:
             self.release()
         except LockError:
             raise
         except BaseException:
-            PORTAL.wait(self._abandon(_stored(token)))  # No caller is left that would try again.
+            PORTAL.finish(partial(self._abandon, _stored(token)))  # No caller is left that would try again.
             raise
 
     def acquire(
@@ -97,20 +102,28 @@ class CacheLock:
         """Returns whether it has got the lock. `sleep` has no effect, because a waiter is told of a release."""
         blocks = self.blocking if blocking is None else blocking
         wait_s = self.blocking_timeout if blocking_timeout is None else blocking_timeout
+        return self._acquire(None, blocks, wait_s, token)
+
+    def _acquire(self, scope: Scope | None, blocks: bool, wait_s: float | None, token: str | bytes | None) -> bool:
         until = math.inf if wait_s is None else time.monotonic() + wait_s
-        while not self._try_acquire(token):
+        while not self._try_acquire(scope, token):
             if not (blocks and self._wait(partial(self._becomes_free, until))):
                 return False
         return True
 
-    def _try_acquire(self, given: str | bytes | None) -> bool:
+    def _try_acquire(self, scope: Scope | None, given: str | bytes | None) -> bool:
         token = given or secrets.token_hex(16).encode()
         stored, may_be_stored = _stored(token), False
 
         async def take() -> bool:
             nonlocal may_be_stored
             may_be_stored = True
-            return await self._take(stored)
+            is_taken = await self._take(stored)
+            if is_taken and scope:
+                self._scopes[stored] = scope
+                # The scope of an `ExitStack` ends with this object, so it must not keep it alive.
+                scope.own(partial(CacheLock._start_clean_up, copy.copy(self), stored))
+            return is_taken
 
         try:
             is_taken: bool = self._wait(take)
@@ -118,8 +131,9 @@ class CacheLock:
                 self.local.token = token
         except BaseException as error:
             # A caller with a token of its own can release the lock, and may hold it from another attempt.
-            if may_be_stored and not given and not isinstance(error, Refused):
-                PORTAL.wait(self._abandon(stored))
+            # After an interruption, `take` may be about to begin.
+            if (may_be_stored or not isinstance(error, TrineError)) and not given and not isinstance(error, Refused):
+                PORTAL.finish(partial(self._abandon, stored))
             raise
         return is_taken
 
@@ -138,7 +152,7 @@ class CacheLock:
 
     def do_release(self, expected_token: str | bytes) -> None:
         """Releases a lock that was acquired with this token, in any process."""
-        self._wait(partial(self._change, _stored(expected_token), None))
+        self._wait(partial(self._release, _stored(expected_token)))
 
     def extend(self, additional_time: float, replace_ttl: bool = False) -> bool:
         """Adds seconds to the time that is left, or replaces it."""
@@ -194,10 +208,26 @@ class CacheLock:
 
     async def _abandon(self, stored: bytes) -> None:
         """Deletes the key in the background if it has this token. Without a timeout, it would block all others for good."""
+        with suppress(asyncio.TimeoutError):  # The process may be about to end.
+            await within(self._start_clean_up(stored).wait(), WATCH_S)
+
+    def _start_clean_up(self, stored: bytes) -> asyncio.Event:
         has_checked = asyncio.Event()
         self._t.caller.spawn(self._clean_up(stored, has_checked))
-        with suppress(asyncio.TimeoutError):  # The process may be about to end.
-            await within(has_checked.wait(), WATCH_S)
+        self._close_scope(stored)
+        return has_checked
+
+    def _close_scope(self, stored: bytes) -> None:
+        if scope := self._scopes.pop(stored, None):
+            scope.close()
+
+    async def _release(self, stored: bytes) -> None:
+        try:
+            await self._change(stored, None)
+        except LockNotOwnedError:
+            self._close_scope(stored)
+            raise
+        self._close_scope(stored)
 
     async def _clean_up(self, stored: bytes, has_checked: asyncio.Event) -> None:
         # An interrupted write may still arrive, until its deadline.

@@ -2,38 +2,36 @@
 
 from __future__ import annotations
 
-import asyncio
 import json
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
-from contextlib import nullcontext, suppress
+from contextlib import nullcontext
 from datetime import datetime, timezone
 from functools import cached_property, partial
-from types import TracebackType
 from typing import TYPE_CHECKING, Any, TypeVar, overload
 
 from .. import wire
 from ..bodies import to_bytes
 from ..client import Caller
 from ..ephemeral import on_purpose, own_grant, under_own_grant
-from ..errors import Lost, NotInFlight, OutcomeUnknown, Refused, StaleReceipt, TrineError
-from ..guards import Guard, unguarded
+from ..errors import OutcomeUnknown, StaleReceipt, TrineError
+from ..guards import unguarded
 from ..hold import Duration, ms
 from ..locks import Held, if_token_of
 from ..placement import tag_of
-from ..tracing import Processing
+from ..scope import Scope, Scoped, scope_of
 from ..values import Kind, read
 from ..values.untagged import dump
 from ..writes import Set, Write, write_to_wire
+from .block import Block
 from .claim import Claim, give_back
-from .endings import Reject, Snooze
 from .joins import CALLER_HEADER, Member, Prepared, keep_of_result, members_of
 from .options import Options, options_to_wire, with_headers
 from .partitions import Partitions, sent_to
-from .reasons import cut, reason_of
+from .reasons import cut
 from .record import BOOKMARK, RESULT, Record, previous_ids
 from .sending import partition_key, together
 from .state import NoResult
-from .steps import Parallel, Step, StepNotStored, Steps
+from .steps import Parallel, Step, Steps
 from .steps.control import handled_exception
 
 if TYPE_CHECKING:
@@ -44,12 +42,11 @@ A = TypeVar("A")
 SCHEDULE_HEADER, FIRE_TIME_HEADER = "trine-schedule", "trine-scheduled-ms"
 
 
-class Job:
+class Job(Scoped[None]):
     """A message that was delivered to this program, and is hidden from others for a while."""
 
     def __init__(self, caller: Caller, queue: str, delivery: wire.Delivery, taken: float, visibility_ms: int) -> None:
         self.claim = Claim(caller, queue, delivery, taken, visibility_ms)
-        self._bodies: tuple[tuple[Guard, Processing], ...] = ()
 
     @property
     def queue(self) -> str:
@@ -380,57 +377,11 @@ class Job:
         """Hides the message while the body runs, and acknowledges it at the end. An exception returns it to the queue, with the reason.
         A `Snooze` puts it off, and goes no further.
         """
-        self.claim.hold.start(asyncio.current_task())
-        self.claim.task = self.claim.task or asyncio.current_task()
-        self._bodies += ((Guard(self.claim.check_unless_settled), Processing(self.queue, self.id, self.attempt, self.headers)),)
+        await self._enter(scope_of(self))
         return self
 
-    async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> bool | None:
-        (guard, processing), self._bodies = self._bodies[-1], self._bodies[:-1]
-        if self.claim.steps:
-            await self.claim.steps.finish(error)
-        guard.end()
-        of_body, error = error, self.claim.ending(error)
-        kind = type(error) if error else None
-        try:
-            await self._leave(kind, error)
-        except BaseException as raised:
-            processing.end(raised, _failure(raised))
-            raise
-        is_snooze = isinstance(error, Snooze)
-        processing.end(*(None, "") if is_snooze else (error, _failure(error)))
-        if isinstance(error, Exception) and not is_snooze and error is not of_body:
-            raise error  # The body has only seen the suspension of the step that has failed.
-        return is_snooze
-
-    async def _leave(self, kind: type[BaseException] | None, error: BaseException | None) -> None:
-        if self.claim.outcome:
-            return
-        try:
-            self.claim.hold.leave(kind, error)
-        except Lost:
-            if self.is_cancelled:  # Until then, it counts towards the limits of its queue.
-                await give_back_all([self])
-            raise
-        if isinstance(error, Snooze):
-            try:
-                await self.snooze(error.delay, hold=error.hold)
-            except (NotInFlight, StaleReceipt) as refused:
-                self.claim.note(refused)
-                raise Lost(f"job {self.id} of '{self.queue}' was lost before it was put off: {refused}") from refused
-        elif kind is None:
-            try:
-                await self.ack()
-            except Refused as refused:
-                self.claim.note(refused)
-                raise Lost(f"job {self.id} of '{self.queue}' was lost before it was acknowledged: {refused}") from refused
-        elif isinstance(error, (Reject, StepNotStored)):
-            await self.reject(_failure(error))
-        else:
-            failure = _failure(error)
-            with suppress(TrineError):  # It returns after its visibility timeout.
-                # A job that was interrupted is not to blame.
-                await self.nack(failure or "the worker stops", delay=None if failure else 0)
+    async def _begin(self, scope: Scope) -> None:
+        Block(self).begin(scope)
 
 
 async def give_back_all(jobs: Iterable[Job]) -> None:
@@ -440,7 +391,3 @@ async def give_back_all(jobs: Iterable[Job]) -> None:
         queues.setdefault(job.queue, []).append(job.claim)
     for queue, claims in queues.items():
         await give_back(claims[0].caller, queue, [claim.delivery for claim in claims])
-
-
-def _failure(error: BaseException | None) -> str:
-    return reason_of(error) if isinstance(error, Exception) else ""

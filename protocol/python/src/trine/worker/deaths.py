@@ -8,12 +8,10 @@ from __future__ import annotations
 
 import asyncio
 import base64
-import contextvars
 import inspect
 import logging
-import threading
 from collections import Counter, defaultdict
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable
 from contextlib import suppress
 from functools import partial
 from typing import Any, NamedTuple
@@ -30,6 +28,7 @@ from ..jobs.reasons import describe
 from ..jobs.state import show
 from ..portal import Portal
 from ..sync import Job as SyncJob
+from ..threads import in_own_thread
 from ..within import within
 from .databases import close_connections
 from .logs import log_event
@@ -142,7 +141,7 @@ async def _run(hook: DeadHook, job: Job, task: str, error: BaseException) -> Bas
             pending = hook(job, task, error)
             return await within(_in_loop(pending), HOOK_S)
         sync_job = SyncJob(job, Portal(asyncio.get_running_loop()))
-        value, failure = await _in_thread(partial(hook, sync_job, task, error))
+        value, failure = await in_own_thread(partial(_outcome, hook, sync_job, task, error), "trine-hook")
         if inspect.isawaitable(value):
             return await within(_in_loop(value), HOOK_S)
         return failure
@@ -160,30 +159,11 @@ async def _in_loop(pending: Awaitable[object]) -> BaseException | None:
     return None
 
 
-async def _in_thread(call: Callable[[], object]) -> tuple[object, BaseException | None]:
-    """Returns the value and the exception of a call.
-
-    It has a thread of its own. One of `asyncio.to_thread` that hangs would be missing for the tasks, and would hold up the exit.
-    """
-    loop = asyncio.get_running_loop()
-    ended: asyncio.Future[tuple[object, BaseException | None]] = loop.create_future()
-
-    def finish(value: object, failure: BaseException | None) -> None:
-        if not ended.done():  # The wait may have been cancelled.
-            ended.set_result((value, failure))
-
-    def run() -> None:
-        value = None
-        failure = None
-        try:
-            value = call()
-        except BaseException as raised:  # noqa: BLE001 - whatever a program raises
-            failure = raised
+def _outcome(hook: DeadHook, job: SyncJob, task: str, error: BaseException) -> tuple[object, BaseException | None]:
+    """Returns the value and the exception of a synchronous hook."""
+    try:
+        return hook(job, task, error), None
+    except BaseException as raised:  # noqa: BLE001 - whatever a program raises
+        return None, raised
+    finally:
         close_connections()
-        with suppress(RuntimeError):  # The loop has ended.
-            loop.call_soon_threadsafe(finish, value, failure)
-
-    context = contextvars.copy_context()
-    thread = threading.Thread(target=context.run, args=[run], name="trine-hook", daemon=True)
-    thread.start()
-    return await ended

@@ -5,12 +5,15 @@ from __future__ import annotations
 import asyncio
 import functools
 import math
+import socket
 from collections import defaultdict
 from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import asynccontextmanager
+from functools import partial
 from typing import NamedTuple
 
 from ..connection import host_and_port
+from ..threads import in_own_thread
 from ..within import within
 from .logs import log_event
 
@@ -138,7 +141,10 @@ async def serving(address: str, samples: Callable[[], Mapping[str, float]]) -> A
 
     host, port = host_and_port(address)
     try:
-        server = await asyncio.start_server(accept, host, port, limit=REQUEST_BYTES_MAX)
+        # asyncio would look a name up in its default pool.
+        look_up = partial(socket.getaddrinfo, host or None, 0, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
+        hosts = [str(found[0]) for *_, found in await in_own_thread(look_up, "trine-lookup")]
+        server = await asyncio.start_server(accept, hosts, port, limit=REQUEST_BYTES_MAX)
     except (OSError, OverflowError) as error:
         raise ValueError(f"cannot serve metrics at {address}: {error}") from error
     bound_port = server.sockets[0].getsockname()[1]  # The address may ask for port 0.

@@ -20,6 +20,7 @@ from ..jobs.reasons import describe
 from ..jobs.state import show
 from ..portal import Portal
 from ..routes import Backoff
+from ..threads import in_own_thread
 from ..within import within
 from .attempt import CLEAN_UP_S, Attempt
 from .crons import Crons
@@ -312,6 +313,6 @@ async def _call_hook(hook: Callable[[], object]) -> None:
         value = hook()
     else:
         # A synchronous function runs beside the event loop, as a task does.
-        value = await asyncio.to_thread(hook)
+        value = await in_own_thread(hook, "trine-hook")
     if inspect.isawaitable(value):
         await value

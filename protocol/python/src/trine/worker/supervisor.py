@@ -21,6 +21,7 @@ from contextlib import suppress
 from typing import Any
 
 from ..client import PerLoop, Settings
+from ..threads import in_own_thread
 from ..tls import Tls
 from ..within import within
 from .child import JOURNAL_POLL_S, Child
@@ -121,7 +122,7 @@ class Supervisor:
     async def _watch(self, previous: dict[str, tuple[int, int]]) -> None:
         while True:
             await asyncio.sleep(WATCH_S)
-            current = await asyncio.to_thread(sources, ".")
+            current = await in_own_thread(lambda: sources("."), "trine-reload")
             if current != previous and not self._stops:
                 changes = current.items() ^ previous.items()
                 first_path, _ = min(changes)

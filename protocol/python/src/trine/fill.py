@@ -1,0 +1,75 @@
+"""The fill lease: the right of one caller in the cluster to compute a missing value, while the others wait."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Awaitable
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+from . import wire
+from .batches import write_each
+from .client import Caller
+from .errors import DeadlineExceeded, StaleFill, TooLarge, TrineError
+from .scope import Scope
+
+if TYPE_CHECKING:
+    from typing_extensions import Self
+
+
+class FillLease:
+    """Its `with` passes the lease on, unless `store` has used it. Nothing renews the lease, so that exit need not be watched."""
+
+    def __init__(self, caller: Caller, key: str, lease_ms: int, *, anywhere: bool = False) -> None:
+        self._caller, self._key, self._lease_ms, self._anywhere = caller, key, lease_ms, anywhere
+        self._scope = Scope()
+        self.token = 0
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._scope.abandon()
+
+    def claim(self) -> Awaitable[wire.Got | None]:
+        """Gets the value, or else the lease."""
+        return self._scope.run(self._claim())
+
+    async def _claim(self) -> wire.Got | None:
+        request, lease_s = wire.GetOrFill(self._key, self._lease_ms), self._lease_ms / 1000
+        until = time.monotonic() + lease_s + self._caller.deadline_s
+        while True:
+            try:
+                found, self.token = await self._caller.call(request, lease_s, self._late, self._anywhere)
+            except DeadlineExceeded:
+                # A single request waits for a minute at most.
+                if time.monotonic() >= until:
+                    raise
+            else:
+                if self.token:
+                    self._scope.own(self._pass_on)
+                return found
+
+    async def store(self, put: wire.Put, evictable: bool) -> None:
+        if len(put.value) > wire.VALUE_BYTES_MAX:
+            raise TooLarge(f"the value has {len(put.value)} bytes, {wire.VALUE_BYTES_MAX} are allowed")
+        put = put._replace(fill=self.token)
+        with suppress(StaleFill):  # Somebody has written the key, or the function took too long. Its value is as good as it was.
+            if evictable:
+                await write_each(self._caller, [put], evictable=True, anywhere=self._anywhere)
+            else:
+                await self._caller.call(put, anywhere=self._anywhere)
+        self._scope.close()
+
+    def _late(self, filling: wire.Filling) -> None:
+        if filling.token:
+            self._pass_on()
+
+    def _pass_on(self) -> None:
+        """Any write ends the lease, and this one changes nothing."""
+
+        async def write() -> None:
+            with suppress(TrineError):
+                await self._caller.call(wire.Delete(self._key, "Absent", through=True), anywhere=self._anywhere)
+
+        self._caller.spawn(write())

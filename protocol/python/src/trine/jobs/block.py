@@ -1,0 +1,101 @@
+"""The `with` block of a job: renews the delivery, and reports how the body has ended."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from functools import partial
+from typing import TYPE_CHECKING
+
+from ..errors import Lost, NotInFlight, Refused, StaleReceipt, TrineError
+from ..guards import Guard
+from ..scope import Scope
+from ..tracing import Processing
+from .claim import give_back
+from .endings import Reject, Snooze
+from .reasons import reason_of
+from .steps import StepNotStored
+
+if TYPE_CHECKING:
+    from .job import Job
+
+
+class Block:
+    def __init__(self, job: Job) -> None:
+        self._job, self._claim = job, job.claim
+        self._processing: Processing | None = None
+        self._may_be_reported = False
+
+    def begin(self, scope: Scope) -> None:
+        job, claim = self._job, self._claim
+        scope.own(self._abandon, claim.visibility_ms / 1000)
+        claim.hold.start(asyncio.current_task())
+        claim.task = claim.task or asyncio.current_task()
+        self._processing = Processing(job.queue, job.id, job.attempt, job.headers)
+        scope.leave = partial(self._leave, scope.guard(claim.check_unless_settled))
+
+    def _abandon(self) -> None:
+        self._claim.hold.stop()
+        self._end_span(None)
+        # A second report could overtake an acknowledgement.
+        if not (self._claim.outcome or self._may_be_reported):
+            self._claim.caller.spawn(self._return(""))
+
+    async def _leave(self, guard: Guard, of_body: BaseException | None) -> bool:
+        if self._claim.steps:
+            await self._claim.steps.finish(of_body)
+        guard.end()
+        error = self._claim.ending(of_body)
+        try:
+            await self._report(error)
+        except BaseException as raised:
+            self._end_span(raised)
+            raise
+        is_snooze = isinstance(error, Snooze)
+        self._end_span(None if is_snooze else error)
+        if isinstance(error, Exception) and not is_snooze and error is not of_body:
+            raise error  # The body has only seen the suspension of the step that has failed.
+        return is_snooze
+
+    def _end_span(self, error: BaseException | None) -> None:
+        processing, self._processing = self._processing, None
+        if processing:
+            processing.end(error, _failure(error))
+
+    async def _report(self, error: BaseException | None) -> None:
+        job, claim = self._job, self._claim
+        if claim.outcome:
+            claim.hold.stop()  # The job may have been settled before its block.
+            return
+        self._may_be_reported = True
+        try:
+            claim.hold.leave(error)
+        except Lost:
+            if claim.is_cancelled:  # Until then, it counts towards the limits of its queue.
+                await give_back(claim.caller, claim.queue, [claim.delivery])
+            raise
+        if isinstance(error, Snooze):
+            try:
+                await job.snooze(error.delay, hold=error.hold)
+            except (NotInFlight, StaleReceipt) as refused:
+                claim.note(refused)
+                raise Lost(f"job {job.id} of '{job.queue}' was lost before it was put off: {refused}") from refused
+        elif error is None:
+            try:
+                await job.ack()
+            except Refused as refused:
+                claim.note(refused)
+                raise Lost(f"job {job.id} of '{job.queue}' was lost before it was acknowledged: {refused}") from refused
+        elif isinstance(error, (Reject, StepNotStored)):
+            await job.reject(_failure(error))
+        else:
+            await self._return(_failure(error))
+
+    async def _return(self, failure: str) -> None:
+        with suppress(TrineError):  # It returns after its visibility timeout.
+            # A job that was interrupted is not to blame.
+            await self._job.nack(failure or "the worker stops", delay=None if failure else 0)
+
+
+def _failure(error: BaseException | None) -> str:
+    return reason_of(error) if isinstance(error, Exception) else ""

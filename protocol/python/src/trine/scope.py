@@ -1,0 +1,222 @@
+"""Ends what the background renews when the code that took it has ended, wherever an exception arrives.
+
+A signal handler may raise between any two bytecodes: after `__enter__` has its lock, or before the first line of `__exit__`. No `finally`
+covers those. But a `with` statement looks up `__exit__` before it enters, keeps it on the interpreter's stack, and drops it however it
+ends. A traceback does not keep that stack. So each statement gets an `__exit__` of its own, and the event loop watches a weak reference to it:
+
+    entry --> `own` --> body --> exit returns --> closed
+      '--------'---------'--------'-- fails, or the statement is gone --> abandoned: the event loop undoes what is left
+
+The loop polls, because the callback of a weak reference would run in the program's thread, where the next signal could interrupt it.
+
+`acquire()` and a plain call of `__enter__` are undone only if they raise. Nothing tells whether the program still relies on their lock.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import math
+import opcode
+import sys
+import threading
+import weakref
+from collections.abc import Awaitable, Callable, Coroutine
+from contextlib import ExitStack, suppress
+from functools import partial
+from types import FrameType, TracebackType
+from typing import Any, Generic, TypeVar, cast
+
+from .guards import Guard
+from .hold import owner
+
+A = TypeVar("A")
+F = TypeVar("F", bound=Callable[..., object])
+
+# The longest time for which an abandoned scope goes unnoticed. A short lease is checked more often.
+CHECK_S = 1.0
+# The instructions with which the versions of Python begin a `with`.
+_WITH = {opcode.opmap.get(name) for name in ("SETUP_WITH", "BEFORE_WITH", "BEFORE_ASYNC_WITH", "LOAD_SPECIAL")}
+_ENTER_CONTEXT = ExitStack.enter_context.__code__
+# Passes a scope from the lookup of `__exit__` to `__enter__`. No other task or greenlet runs between the two.
+_next = threading.local()
+
+
+class Scope:
+    """The time in which the program relies on something. Only the event loop calls its methods, except for `abandon`."""
+
+    holder = ""
+    """The task or thread that has entered it."""
+    leave: Callable[[BaseException | None], Awaitable[bool | None]] | None = None
+    """The ordinary end of a block. It gets the exception of the body, and returns whether to swallow it."""
+    is_closed = _has_failed = False
+    _work: Any = None
+    _guard: Guard | None = None
+    _undo: Callable[[], object] | None = None
+    _loop: asyncio.AbstractEventLoop | None = None
+    _timer: asyncio.TimerHandle | None = None
+    _anchor: weakref.ref[Any] | None = None
+
+    def ends_with(self, anchor: object) -> None:
+        """The scope is abandoned once this object is gone."""
+        self._anchor = weakref.ref(anchor)
+
+    @property
+    def is_abandoned(self) -> bool:
+        """Whether no code is left that would close it. An entry or exit that is under way ends first."""
+        is_gone = self._has_failed or (self._anchor is not None and self._anchor() is None)
+        return is_gone and (self._work is None or inspect.getcoroutinestate(self._work) in (inspect.CORO_CREATED, inspect.CORO_CLOSED))
+
+    async def run(self, work: Coroutine[Any, Any, A]) -> A:
+        """Awaits an entry or an exit, and abandons the scope if that fails."""
+        self._work = work
+        try:
+            return await work
+        except BaseException:
+            self._has_failed = True
+            raise
+        finally:
+            if self._has_failed:
+                self.abandon()
+
+    def own(self, undo: Callable[[], object], lease_s: float = math.inf) -> None:
+        """Call this inside `run`, before any renewal starts. `undo` may meet an entry or exit that has stopped anywhere."""
+        self._loop, self._undo = asyncio.get_running_loop(), undo
+        if self._anchor:
+            self._check_later(min(CHECK_S, lease_s / 3))
+
+    def guard(self, check: Callable[[], None]) -> Guard:
+        """A guard that does not outlast the scope, even if nobody ends it."""
+        self._guard = Guard(lambda: None if self.is_abandoned else check())
+        return self._guard
+
+    def close(self) -> None:
+        """Nothing is left to undo."""
+        self.is_closed = True
+        self._undo = self.leave = self._anchor = None
+        if self._guard:
+            self._guard.end()
+        if self._timer:
+            self._timer.cancel()
+
+    def abandon(self) -> None:
+        """Undoes it, unless it is closed. Any thread may call this."""
+        self._has_failed = True
+        if self._loop is None or self.is_closed:
+            return
+        if asyncio._get_running_loop() is self._loop:
+            self._check()
+        else:
+            with suppress(RuntimeError):  # The loop has ended.
+                self._loop.call_soon_threadsafe(self._check)
+
+    def _check_later(self, every_s: float) -> None:
+        if self._loop and not self.is_closed:
+            self._timer = self._loop.call_later(every_s, self._poll, every_s)
+
+    def _poll(self, every_s: float) -> None:
+        self._check_later(every_s)
+        self._check()
+
+    def _check(self) -> None:
+        if self._undo and self.is_abandoned:
+            self._has_failed = True
+            self._undo()
+            self.close()
+
+
+class _WatchedExit:
+    def __init__(self, method: Any) -> None:
+        self._method = method
+
+    def __get__(self, manager: object, kind: type | None = None) -> Any:
+        if manager is None or not _begins_with(_caller(1)):
+            return self._method.__get__(manager, kind)
+        scope = Scope()
+        # Unlike a function of Python, a `partial` has no frame through which a traceback could keep it alive.
+        end = partial(self._method, manager, _scope=scope)
+        scope.ends_with(end)
+        _next.entry = (id(manager), scope)
+        return end
+
+
+def watched(method: F) -> F:
+    """Marks an `__exit__` or `__aexit__`. A `with` statement passes it the `_scope` that its entry has got from `scope_of`."""
+    return cast("F", _WatchedExit(method))
+
+
+def scope_of(manager: object) -> Scope:
+    """The scope for an `__enter__` or `__aenter__`, which has to call this itself."""
+    identity, statement = vars(_next).pop("entry", (0, None))
+    if identity == id(manager) and not statement.is_abandoned:
+        return cast("Scope", statement)
+    scope, caller = Scope(), _caller(2)
+    # An interrupted `ExitStack` loses exits. But after a `pop_all`, whoever has the manager may still call one.
+    if caller and caller.f_code is _ENTER_CONTEXT:
+        scope.ends_with(manager)
+    return scope
+
+
+def _caller(depth: int) -> FrameType | None:
+    try:
+        return sys._getframe(depth + 1)  # noqa: SLF001
+    except ValueError:  # It is code in C.
+        return None
+
+
+def _begins_with(frame: FrameType | None) -> bool:
+    """Other code may look up `__exit__`, drop it, and look it up again later."""
+    if frame is None:
+        return False
+    code, index = frame.f_code.co_code, frame.f_lasti
+    while code[index] == opcode.EXTENDED_ARG:  # Python 3.10 points at the prefix of an instruction.
+        index += 2
+    return code[index] in _WITH
+
+
+class Scoped(Generic[A]):
+    """The base of all that has an `async with`. Several tasks may be inside one object."""
+
+    async def _begin(self, scope: Scope) -> A:
+        """Takes what the body needs, calls `scope.own`, and sets `scope.leave`."""
+        raise NotImplementedError
+
+    @property
+    def _scopes(self) -> list[Scope]:
+        """Those that are entered. The list is made late, because most jobs have no block."""
+        scopes: list[Scope] = vars(self).setdefault("_entered", [])
+        return scopes
+
+    async def _enter(self, scope: Scope) -> A:
+        value = await scope.run(self._begin(scope))
+        scope.holder, scopes = owner(), self._scopes
+        for undone in [other for other in scopes if other.is_closed]:
+            with suppress(ValueError):  # The event loop of another thread has removed it.
+                scopes.remove(undone)
+        scopes.append(scope)
+        return value
+
+    async def _exit(self, scope: Scope | None, error: BaseException | None) -> bool | None:
+        if scope and scope.is_closed and scope.is_abandoned:  # The exit of an interrupted thread may come after the check.
+            return None
+        scopes = self._scopes
+        if scope is None or scope not in scopes:
+            # The newest one of this task, or else the newest of all: an exit stack may be closed by another task.
+            entered = [other for other in scopes if not other.is_abandoned]
+            if not entered:
+                return None
+            scope = ([other for other in entered if other.holder == owner()] or entered)[-1]
+        scopes.remove(scope)
+        return await scope.run(_leave(scope, error))
+
+    @watched
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None, _scope: Scope | None = None
+    ) -> bool | None:
+        return await self._exit(_scope, error)
+
+
+async def _leave(scope: Scope, error: BaseException | None) -> bool | None:
+    swallows = await scope.leave(error) if scope.leave else None
+    scope.close()
+    return swallows

@@ -1,0 +1,116 @@
+"""The bases of the classes in `trine.sync`."""
+
+from __future__ import annotations
+
+import contextvars
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable, Iterator, Mapping
+from types import FunctionType, TracebackType
+from typing import Any
+
+from .bodies import to_bytes
+from .hold import HANDLING, THREAD
+from .jobs import Prepared
+from .portal import PORTAL, Portal, can_block
+from .scope import Scope, watched
+
+TWINS: dict[type, Callable[[Any, Portal], Any]] = {}
+"""For each class of `trine` the one of `trine.sync`."""
+
+
+class Twin:
+    """An object of `trine`, without `await`."""
+
+    def __init__(self, it: Any, portal: Portal = PORTAL) -> None:
+        self._it, self._portal = it, portal
+
+    def _wrap(self, value: Any) -> Any:
+        if isinstance(value, list):
+            return [self._wrap(part) for part in value]
+        if type(value) in TWINS:
+            return TWINS[type(value)](value, self._portal)
+        if isinstance(value, FunctionType):  # a decorator
+            decorate: Callable[[Any], Any] = value
+            return lambda function: self._wrap(decorate(function))
+        return value
+
+    def _wait(self, awaitable: Awaitable[Any]) -> Any:
+        return self._wrap(self._portal.wait(awaitable))
+
+    def _send(self, work: Coroutine[Any, Any, Any]) -> Any:
+        """Runs a send in this thread if it can: `trine.direct` then answers each of its calls without suspending it."""
+        if not (self._it._can_block and self._portal is PORTAL and can_block()):  # noqa: SLF001
+            return self._wait(work)
+        try:
+            work.send(None)
+        except StopIteration as end:
+            return end.value
+        raise RuntimeError("a send has awaited something other than a call")
+
+    def _iterate(self, iterator: AsyncIterator[Any]) -> Iterator[Any]:
+        """The event loop closes the iterator once it is dropped. Closing it here would fail while a cancelled step is still running."""
+        while True:
+            try:
+                value = self._wait(iterator.__anext__())
+            except StopAsyncIteration:
+                return
+            yield value
+
+
+class ScopedTwin(Twin):
+    """One that has a `with`. What its begin and end set in their context, such as a guard or a span, counts for the caller's thread."""
+
+    def _acquire(self) -> Any:
+        scope = Scope()
+        try:
+            return self._wait(scope.run(self._it._take(scope)))  # noqa: SLF001
+        except BaseException:
+            scope.abandon()
+            raise
+
+    def _enter(self, scope: Scope) -> Any:
+        contexts: list[contextvars.Context] = []
+        try:
+            value = self._wait(_noting(contexts, self._it._enter, scope))  # noqa: SLF001
+            _adopt(contexts)
+            if value is not None:
+                value._manager = self  # noqa: SLF001 - The scope of an `ExitStack` lasts while the program can still release the lock.
+            return value
+        except BaseException:
+            scope.abandon()
+            raise
+
+    @watched
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None, _scope: Scope | None = None
+    ) -> bool | None:
+        contexts: list[contextvars.Context] = []
+        try:
+            swallows: bool | None = self._portal.finish(lambda: _noting(contexts, self._it._exit, _scope, error))  # noqa: SLF001
+            return swallows
+        finally:
+            _adopt(contexts)
+
+
+async def _noting(contexts: list[contextvars.Context], work: Callable[..., Awaitable[Any]], *args: object) -> Any:
+    try:
+        return await work(*args)
+    finally:
+        contexts.append(contextvars.copy_context())
+
+
+def _adopt(contexts: list[contextvars.Context]) -> None:
+    for variable, value in contexts[0].items() if contexts else ():
+        if variable not in (THREAD, HANDLING):
+            variable.set(value)
+
+
+def encoded(body: object) -> object:
+    """Runs the serializers of a value in the caller's thread."""
+    return body if isinstance(body, Prepared) else to_bytes(body)
+
+
+def listed(values: Iterable[Any] | None, convert: Callable[[Any], object] | None = None) -> Any:
+    """Runs a generator or a lazy query in the caller's thread. What the method refuses in place of a list stays as it is."""
+    if values is None or isinstance(values, (str, bytes, bytearray, memoryview, Mapping)):
+        return values
+    return list(map(convert, values) if convert else values)

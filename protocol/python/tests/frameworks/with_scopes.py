@@ -1,0 +1,45 @@
+"""Interruptions of Django's `cache.lock`, and of greenlets."""
+
+from __future__ import annotations
+
+import importlib
+import subprocess
+import sys
+from types import FrameType
+from unittest.mock import patch
+
+from trine.django import TrineCache
+from trine.green import greenlet_id, patched
+
+from ..cluster import ADDRESSES, needs_nodes
+from ..interruptions import Interrupting, block, managers
+
+UNDER_GEVENT = "import gevent.monkey; gevent.monkey.patch_all(); import unittest; unittest.main(None)"
+
+
+@needs_nodes
+class Django(Interrupting):
+    def test_a_lock_without_a_timeout_is_free_after_an_interruption(self) -> None:
+        cache = TrineCache(ADDRESSES, {"OPTIONS": {"prefix": f"{self.tag}key"}})
+        with patch("trine.scope.CHECK_S", 0.05):
+            self.interrupt_each("django", cache.lock, block)
+        self.assert_ends(self.held)
+
+
+@needs_nodes
+class Greenlets(Interrupting):
+    def is_traced(self, frame: FrameType) -> bool:
+        return greenlet_id() == self.greenlet and frame.f_globals.get("__name__", "").startswith(("trine", "tests"))
+
+    def test_nothing_is_held_after_an_interruption_or_a_timeout(self) -> None:
+        if not patched():
+            ended = subprocess.run([sys.executable, "-B", "-c", UNDER_GEVENT, self.id()], stderr=subprocess.PIPE, text=True, check=False)
+            self.assertEqual(ended.returncode, 0, ended.stderr)
+            return
+        gevent, lock = importlib.import_module("gevent"), managers(self.t, self.tag)["lock"]
+        self.greenlet = greenlet_id()
+        self.interrupt_each("greenlet", lock, block)
+        for number in range(30):
+            with gevent.Timeout(number / 5000, False):
+                block(self.t.lock(f"{self.tag}timeout-{number}"))
+        self.assert_ends(self.held)

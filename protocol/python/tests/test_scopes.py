@@ -1,0 +1,194 @@
+"""What the background renews ends with its scope, and no earlier."""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import sys
+from collections.abc import Awaitable, Callable, Generator
+from contextlib import ExitStack
+from functools import partial
+from pathlib import Path
+from types import FrameType
+from typing import Any
+from unittest.mock import patch
+
+import trine
+import trine.sync
+from trine.portal import PORTAL
+
+from .cluster import ADDRESSES, needs_nodes, taken
+from .interruptions import LEASE_S, Interrupting, Interruption, block, failing_block, interrupt, managers, stacked, wrapped
+
+HOUR = 3600
+# The instruction that begins a long block has a prefix in Python 3.10.
+LONG_BLOCK = compile("with manager:\n    if not manager:\n" + "        print()\n" * 200, "long", "exec")
+
+
+@needs_nodes
+class Threads(Interrupting):
+    def test_nothing_is_held_after_an_interruption(self) -> None:
+        kinds = {**managers(self.t, self.tag), "job": self.job}
+        # These two lose an exit themselves, and the traceback keeps them alive.
+        self.interrupt_each("stacked", kinds["lock"], stacked)
+        self.interrupt_each("wrapped", lambda name: wrapped(kinds["lock"](name)), block)
+        self.errors.clear()
+        gc.collect()
+        for kind, make in kinds.items():
+            self.interrupt_each(kind, make, block)
+        self.interrupt_each("failing", kinds["lock"], failing_block)
+        self.interrupt_each("long", kinds["lock"], lambda manager: exec(LONG_BLOCK, {"manager": manager}))  # noqa: S102
+        self.assert_ends(self.held)
+        self.assertEqual(self.t.cache.add(self.tag), 1, "no guard is left that would raise Lost")
+
+    def test_the_thread_gets_the_same_lock_again_at_once(self) -> None:
+        lock = self.t.lock(self.tag, lease=HOUR, wait=20)
+
+        def again(_: str) -> trine.sync.Lock:
+            block(lock)
+            return lock
+
+        self.interrupt_each("again", again, block)
+        again("")
+        self.assertEqual(self.held(), [])
+
+    def test_a_client_is_closed(self) -> None:
+        sessions: list[Any] = []
+        clients: list[trine.sync.Trine] = []
+
+        def connected(_: str) -> trine.sync.Trine:
+            clients.append(t := trine.sync.connect(ADDRESSES))
+            self.addCleanup(t.close)
+            return t
+
+        def send(t: trine.sync.Trine) -> None:
+            t.queue(self.tag).send("x")
+            sessions.extend(t._it.caller.of_portal().sessions.values())
+
+        def use(t: trine.sync.Trine) -> None:
+            with t:
+                send(t)
+
+        def is_outside_send(frame: FrameType | None) -> bool:
+            return frame is None or (frame.f_code is not send.__code__ and is_outside_send(frame.f_back))
+
+        with patch.object(self, "is_traced", is_outside_send), patch("trine.scope.CHECK_S", 0.05):
+            self.interrupt_each("client", connected, use)
+        self.assertTrue(sessions)
+        self.assert_ends(lambda: [session for session in sessions if not session.ended])
+
+    def test_a_fill_is_passed_on(self) -> None:
+        keys: list[str] = []
+
+        def key(name: str) -> str:
+            keys.append(name)
+            return name
+
+        @self.t.cached("{name}", lease=LEASE_S)
+        def cached(name: str) -> int:
+            return 1
+
+        self.interrupt_each("fill", key, lambda name: self.t.cache.get_or_fill(name, lambda: 1, lease=LEASE_S))
+        self.interrupt_each("cached", key, cached)
+        self.assertEqual({self.observer.cache.get_or_fill(name, lambda: 1) for name in keys}, {b"1"})
+
+    def test_an_acquire_that_does_not_reach_its_caller_is_undone(self) -> None:
+        wait = PORTAL.wait
+
+        def interrupted(awaitable: Awaitable[object]) -> None:
+            wait(awaitable)
+            interrupt()
+
+        with patch.object(PORTAL, "wait", interrupted):
+            self.assertRaises(Interruption, self.t.lock(f"{self.tag}a", lease=HOUR).acquire)
+            self.assertRaises(Interruption, self.t.try_lock(f"{self.tag}b", lease=HOUR).acquire)
+            self.assertRaises(Interruption, self.t.lock(f"{self.tag}c", lease=HOUR).__enter__)
+        self.assert_ends(self.held)
+
+    def test_a_release_that_has_not_begun_still_happens(self) -> None:
+        held = self.t.lock(self.tag, lease=HOUR).acquire()
+        with patch.object(PORTAL, "wait", side_effect=Interruption):
+            self.assertRaises(Interruption, held.release)
+        self.assert_ends(self.held)
+        self.assertTrue(held.release())
+
+    def test_a_lock_stays_while_the_program_may_rely_on_it(self) -> None:
+        self.stack.enter_context(patch("trine.scope.CHECK_S", 0.001))
+
+        def lock(name: str) -> trine.sync.Lock:
+            return self.t.lock(self.tag + name, lease=HOUR)
+
+        lock("acquired").acquire()
+        lock("entered").__enter__()
+        looked_up = lock("looked-up")
+        end = looked_up.__exit__
+        looked_up.__enter__()
+        del end, looked_up
+        self.stack.enter_context(lock("stacked"))
+        with ExitStack() as stack:
+            popped = stack.enter_context(lock("popped"))
+            stack.pop_all()
+        with lock("block"):
+            gc.collect()
+            ExitStack().enter_context(lock("dropped"))
+            self.assert_ends(lambda: [name for name in self.held() if name == f"{self.tag}dropped"])
+            self.assertEqual(self.held(), [self.tag + name for name in ("acquired", "block", "entered", "looked-up", "popped", "stacked")])
+        self.assertTrue(popped.release())
+
+    def test_a_block_ends_its_own_grant_in_any_thread(self) -> None:
+        permits = self.t.lock(self.tag, permits=(1, 2))
+
+        def holding() -> Generator[trine.sync.Held, None, None]:
+            with permits as held:
+                yield held
+
+        first, second = holding(), holding()
+        of_first, of_second = asyncio.run(asyncio.to_thread(first.__next__)), next(second)
+        first.close()
+        self.assertEqual([of_first.is_lost, of_second.is_lost], [True, False])
+        second.close()
+
+
+@needs_nodes
+class Tasks(Interrupting):
+    """An exception inside asyncio or a connection would break the event loop for all runs, so these count as one bytecode."""
+
+    TRACED = ("test_scopes", "scope", "locks", "hold", "guards", "listener", "ephemeral", "cache", "fill", "job", "block", "claim")
+    task: asyncio.Task[None]
+
+    def is_traced(self, frame: FrameType) -> bool:
+        return asyncio.current_task() is self.task and Path(frame.f_code.co_filename).stem in self.TRACED
+
+    def test_nothing_is_held_after_an_interruption_or_a_cancellation(self) -> None:
+        asyncio.run(self.interrupt_all())
+
+    async def interrupt_all(self) -> None:
+        async with trine.connect(ADDRESSES, deadline=30) as t:
+            queue = t.queue(f"{self.tag}jobs")
+
+            async def job(name: str) -> trine.Job:
+                await queue.send(name)
+                return await taken(queue, LEASE_S)
+
+            for kind, make in {**managers(t, self.tag), "job": job}.items():
+                await self.interrupt_tasks(f"{kind}-raised", make, interrupt)
+                await self.interrupt_tasks(f"{kind}-cancelled", make, lambda: self.task.cancel())
+            await asyncio.to_thread(partial(self.assert_ends, self.held))
+
+    async def interrupt_tasks(self, kind: str, make: Callable[[str], Any], act: Callable[[], object]) -> None:
+        async def use(manager: Any) -> None:
+            async with manager:
+                await asyncio.sleep(0)
+
+        for name, tracer in self.rounds(kind, act):
+            made = make(name)
+            self.task = asyncio.create_task(use(await made if asyncio.iscoroutine(made) else made))
+            try:
+                tracer.start()
+                await self.task
+            except (Interruption, asyncio.CancelledError) as error:
+                self.errors.append(error)
+            except trine.Lost:
+                pass  # The machine has stalled for a lease.
+            finally:
+                sys.settrace(None)
