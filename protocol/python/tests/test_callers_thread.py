@@ -6,7 +6,7 @@ import re
 import threading
 import unittest
 import uuid
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
@@ -64,7 +64,7 @@ class CallersThread(unittest.TestCase):
 
         sent = greet.send(user)
         (t.queue(f"{tag}tasks").get(wait=30) or self.fail("no job")).ack(result={"number": 1})
-        calls = {
+        calls: dict[str, Callable[[], object]] = {
             "get_or_fill": lambda: t.cache.get_or_fill(tag, lambda: noted(1)),
             "update": lambda: t.cache.update(tag, noted),
             "get_many": lambda: t.cache.get_many(lazily(tag)),

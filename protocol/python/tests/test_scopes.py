@@ -162,6 +162,18 @@ class Tasks(Interrupting):
     def test_nothing_is_held_after_an_interruption_or_a_cancellation(self) -> None:
         asyncio.run(self.interrupt_all())
 
+    def test_a_task_gets_a_lock_right_after_its_cancelled_attempt(self) -> None:
+        async def attempts() -> None:
+            async with trine.connect(ADDRESSES) as t:
+                lock = t.lock(self.tag, holder="ann", lease=HOUR)
+                await (await lock.acquire()).release()
+                asyncio.get_running_loop().call_soon((asyncio.current_task() or self.fail("no task")).cancel)
+                with self.assertRaises(asyncio.CancelledError):
+                    await lock.acquire()
+                self.assertTrue(await (await lock.acquire()).release())
+
+        asyncio.run(attempts())
+
     async def interrupt_all(self) -> None:
         async with trine.connect(ADDRESSES, deadline=30) as t:
             queue = t.queue(f"{self.tag}jobs")

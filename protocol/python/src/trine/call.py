@@ -389,6 +389,9 @@ class Call:
         self.group = group_of(ring, self.request)
         if self.group in self.client.routes.successors:
             self.client.follow_successor(self.group)
+        if isinstance(self.request, wire.Acquire) and (cancel := self.client.cancels.get((self.group, self.request.client))):
+            # A holder that tries again after a timeout would wait for itself, which the cluster refuses as a deadlock.
+            await asyncio.wait([cancel], timeout=total_s / 2)
         after = lease_time()
         try:
             while True:
@@ -444,11 +447,12 @@ class Call:
         if session is None:
             return
         if isinstance(self.request, wire.Acquire):
-            self.client.spawn(self._cancel(self.request, session))
+            ended = self.client.cancels[self.group, self.request.client] = asyncio.get_running_loop().create_future()
+            self.client.spawn(self._cancel(self.request, session, ended))
         else:
             session.free(self.sequence)
 
-    async def _cancel(self, acquire: wire.Acquire, session: Session) -> None:
+    async def _cancel(self, acquire: wire.Acquire, session: Session, ended: asyncio.Future[None]) -> None:
         cancel = wire.Cancel(acquire.lock, self.sequence, acquire.client, True, acquire.also)
         sequence, until = session.take(), time.monotonic() + CANCEL_S
         try:
@@ -470,3 +474,6 @@ class Call:
             # Its sequence stays in use until here, so that the cluster still remembers the wait.
             session.free(sequence)
             session.free(self.sequence)
+            ended.set_result(None)
+            if self.client.cancels.get((self.group, acquire.client)) is ended:
+                del self.client.cancels[self.group, acquire.client]

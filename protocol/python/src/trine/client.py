@@ -148,6 +148,8 @@ class Client(Caller):
         self._kept: weakref.WeakSet[Session] = weakref.WeakSet()
         self.lines: dict[str, Line] = {}
         self.handovers: dict[int | None, Handover] = {}
+        self.cancels: dict[tuple[int | None, str], asyncio.Future[None]] = {}
+        """The newest acquire that is being taken back, by group and holder."""
         self._opening: dict[tuple[int, bool], Permits] = {}
         # The groups that have had a command for their ordinary session, and those that have had such a session.
         self._had_command: set[int] = set()

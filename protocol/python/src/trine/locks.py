@@ -274,7 +274,7 @@ class Lock(Scoped[Held]):
             hold.start(None)
             try:
                 await self._prepare(held)
-            except BaseException:
+            except (Exception, asyncio.CancelledError):
                 with suppress(TrineError):
                     await held.release()
                 raise

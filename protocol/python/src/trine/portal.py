@@ -15,7 +15,6 @@ import threading
 import time
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
-from types import CoroutineType
 from typing import Any
 
 from .green import Green, greenlet_id, patched
@@ -115,39 +114,48 @@ class _Errand:
         self._holder = f"greenlet-{greenlet_id():x}" if green else f"thread-{threading.get_native_id()}"
         self._handling = sys.exc_info()[1]
         self._task: asyncio.Task[Any] | None = None
-        self._value: object = None
-        self._error: BaseException | None = None
+        self._outcome: tuple[object, BaseException | None] | None = None
 
     def start(self, wake: Callable[[], object]) -> None:
         self._loop.call_soon_threadsafe(self._begin, wake)
 
     def _begin(self, wake: Callable[[], object]) -> None:
-        def end(task: asyncio.Task[Any]) -> None:
-            self._error = concurrent.futures.CancelledError() if task.cancelled() else task.exception()
-            if self._error is None:
-                self._value = task.result()
-            # Freeing a task runs a callback of asyncio. In the caller's thread, that could swallow the exception of a signal.
-            self._task = None
-            wake()
+        self._wake = wake
+        self._task = self._loop.create_task(self._run())
+        self._task.add_done_callback(self._end)  # It may be cancelled before its first step.
 
-        # This is a copy of the caller's context, so tasks that the caller starts later do not inherit these.
-        THREAD.set(self._holder)
+    async def _run(self) -> None:
+        THREAD.set(self._holder)  # in the task's own context, so that tasks which the caller starts later do not inherit it
         if self._handling is not None:
             HANDLING.set(self._handling)
-        work = self._awaitable
-        self._task = self._loop.create_task(work if isinstance(work, CoroutineType) else _awaited(work))
-        self._task.add_done_callback(end)
+        try:
+            self._outcome = await self._awaitable, None
+        except (asyncio.CancelledError, GeneratorExit):
+            raise
+        except BaseException as error:  # noqa: BLE001 - the caller gets it
+            self._outcome = None, error
+        assert self._task
+        self._task.remove_done_callback(self._end)  # That saves a turn of the event loop.
+        self._end()
+
+    def _end(self, *_: object) -> None:
+        # Freeing a task runs a callback of asyncio. In the caller's thread, that could swallow the exception of a signal.
+        self._task = None
+        self._wake()
 
     def cancel(self) -> None:
         if self._task:
             self._task.cancel()
 
     def result(self) -> Any:
-        if isinstance(self._error, Exiting):
-            raise self._error.args[0] from None
-        if self._error is not None:
-            raise self._error
-        return self._value
+        if self._outcome is None:
+            raise concurrent.futures.CancelledError
+        value, error = self._outcome
+        if isinstance(error, Exiting):
+            raise error.args[0] from None
+        if error is not None:
+            raise error
+        return value
 
 
 def _wait(start: Callable[[Callable[[], object]], None]) -> None:
@@ -159,10 +167,6 @@ def _wait(start: Callable[[Callable[[], object]], None]) -> None:
 
 async def _once(left: list[Callable[[], Awaitable[Any]]]) -> Any:
     return await left.pop()() if left else None
-
-
-async def _awaited(awaitable: Awaitable[Any]) -> Any:
-    return await awaitable
 
 
 def can_block() -> bool:

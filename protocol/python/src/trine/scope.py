@@ -23,6 +23,7 @@ import threading
 import weakref
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import ExitStack, suppress
+from contextvars import Context
 from functools import partial
 from types import FrameType, TracebackType
 from typing import Any, Generic, TypeVar, cast
@@ -54,7 +55,7 @@ class Scope:
     _guard: Guard | None = None
     _undo: Callable[[], object] | None = None
     _loop: asyncio.AbstractEventLoop | None = None
-    _timer: asyncio.TimerHandle | None = None
+    _watch: _Watch | None = None
     _anchor: weakref.ref[Any] | None = None
 
     def ends_with(self, anchor: object) -> None:
@@ -74,6 +75,7 @@ class Scope:
             return await work
         except BaseException:
             self._has_failed = True
+            work.close()  # The exception may be from this frame, and not from the work.
             raise
         finally:
             if self._has_failed:
@@ -83,7 +85,9 @@ class Scope:
         """Call this inside `run`, before any renewal starts. `undo` may meet an entry or exit that has stopped anywhere."""
         self._loop, self._undo = asyncio.get_running_loop(), undo
         if self._anchor:
-            self._check_later(min(CHECK_S, lease_s / 3))
+            key = (self._loop, min(CHECK_S, lease_s / 3))
+            self._watch = _WATCHES.get(key) or _Watch(*key)
+            self._watch.scopes.add(self)
 
     def guard(self, check: Callable[[], None]) -> Guard:
         """A guard that does not outlast the scope, even if nobody ends it."""
@@ -96,8 +100,9 @@ class Scope:
         self._undo = self.leave = self._anchor = None
         if self._guard:
             self._guard.end()
-        if self._timer:
-            self._timer.cancel()
+        if self._watch:
+            self._watch.scopes.discard(self)
+            self._watch = None
 
     def abandon(self) -> None:
         """Undoes it, unless it is closed. Any thread may call this."""
@@ -110,19 +115,34 @@ class Scope:
             with suppress(RuntimeError):  # The loop has ended.
                 self._loop.call_soon_threadsafe(self._check)
 
-    def _check_later(self, every_s: float) -> None:
-        if self._loop and not self.is_closed:
-            self._timer = self._loop.call_later(every_s, self._poll, every_s)
-
-    def _poll(self, every_s: float) -> None:
-        self._check_later(every_s)
-        self._check()
-
     def _check(self) -> None:
         if self._undo and self.is_abandoned:
             self._has_failed = True
             self._undo()
             self.close()
+
+
+class _Watch:
+    """Checks the open scopes of an event loop while there are any. A timer for each would slow short blocks down."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop, every_s: float) -> None:
+        self._loop, self._every_s = loop, every_s
+        self.scopes: set[Scope] = set()
+        loop.call_later(every_s, self._poll, context=Context())
+        _WATCHES[loop, every_s] = self
+
+    def _poll(self) -> None:
+        if not self.scopes:
+            _WATCHES.pop((self._loop, self._every_s), None)
+            return
+        self._loop.call_later(self._every_s, self._poll)
+        for scope in list(self.scopes):
+            if scope.is_abandoned:
+                scope.abandon()
+
+
+# A watch lives by its timer, so it ends with a loop that is closed.
+_WATCHES: weakref.WeakValueDictionary[tuple[asyncio.AbstractEventLoop, float], _Watch] = weakref.WeakValueDictionary()
 
 
 class _WatchedExit:
@@ -190,9 +210,10 @@ class Scoped(Generic[A]):
     async def _enter(self, scope: Scope) -> A:
         value = await scope.run(self._begin(scope))
         scope.holder, scopes = owner(), self._scopes
-        for undone in [other for other in scopes if other.is_closed]:
-            with suppress(ValueError):  # The event loop of another thread has removed it.
-                scopes.remove(undone)
+        for other in scopes[:]:
+            if other.is_closed:
+                with suppress(ValueError):  # The event loop of another thread has removed it.
+                    scopes.remove(other)
         scopes.append(scope)
         return value
 
