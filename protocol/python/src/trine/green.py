@@ -35,11 +35,10 @@ class Green(NamedTuple):
     def start_loop(self) -> asyncio.AbstractEventLoop:
         """A running event loop. Its sockets belong to the thread that makes them, so that thread makes the loop too."""
         start, made, loops = self.original("_thread", "start_new_thread"), self.original("_thread", "allocate_lock")(), list[_Loop]()
-        getaddrinfo = self.original("socket", "getaddrinfo")
 
         def run() -> None:
             try:
-                loops.append(_Loop(start, getaddrinfo))
+                loops.append(_Loop(start))
             finally:
                 made.release()
             loops[0].run_forever()
@@ -97,16 +96,12 @@ class Green(NamedTuple):
 
 
 class _Loop(asyncio.SelectorEventLoop):
-    """Runs what blocks, such as a look-up of a name, in real threads."""
+    """Gives real threads to the program's own coroutines, such as the async function of a step."""
 
-    def __init__(self, start: Callable[..., object], getaddrinfo: Callable[..., Any]) -> None:
+    def __init__(self, start: Callable[..., object]) -> None:
         self.selector = selectors.DefaultSelector()
         super().__init__(self.selector)
-        self._start, self._getaddrinfo = start, getaddrinfo
-
-    async def getaddrinfo(self, host: Any, port: Any, **options: int) -> Any:
-        """That of gevent would start a hub and a pool of threads for each look-up."""
-        return await self.run_in_executor(None, partial(self._getaddrinfo, host, port, **options))
+        self._start = start
 
     def run_in_executor(self, executor: Any, func: Callable[..., Any], *args: Any) -> asyncio.Future[Any]:  # type: ignore[override]
         future = self.create_future()
