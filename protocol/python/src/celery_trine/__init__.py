@@ -20,7 +20,7 @@ NO_SERIALIZER = (None, None, "application/x-trine-none")
 
 
 def _import_if_used(sender: Any, instance: Any = None, **_: object) -> None:
-    """`trine.celery` has to see a worker or its pool's process start, and Celery would import a backend only afterwards."""
+    """`trine.celery` has to see beat, a worker or its pool's process start, and Celery would import a backend only afterwards."""
     app = instance.app if instance else sender
     settings = (app.backend_cls, app.conf.result_backend, app.conf.broker_read_url, app.conf.broker_write_url)
     if any(str(setting).startswith("trine") for setting in settings):
@@ -28,13 +28,13 @@ def _import_if_used(sender: Any, instance: Any = None, **_: object) -> None:
 
 
 class _WorkerWatch:
-    """A finder that finds nothing. It connects the signals when a worker's modules are imported.
+    """A finder that finds nothing. It connects the signals when the modules of a worker or of beat are imported.
 
     This module cannot do that at once, because `celery.signals` may be in the middle of importing it.
     """
 
     def find_spec(self, fullname: str, path: object = None, target: object = None) -> None:
-        if fullname == "celery.worker.state":
+        if fullname in ("celery.worker.state", "celery.apps.beat"):
             from celery import signals  # type: ignore[import-untyped]
 
             signals.import_modules.connect(_import_if_used)

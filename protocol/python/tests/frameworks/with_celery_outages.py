@@ -6,15 +6,16 @@ import pickle
 import unittest
 import uuid
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from typing import Any
 from unittest.mock import patch
 
-from celery import beat, chord, group  # type: ignore[import-untyped]
+from celery import beat, chord, group, signals  # type: ignore[import-untyped]
 from kombu.exceptions import OperationalError
 
 from tests.cluster import needs_nodes
-from tests.frameworks.celery_project import WAIT_S, Project
+from tests.frameworks.celery_project import WAIT_S, Project, until
 from trine import wire
 from trine.celery.process import caller_of
 from trine.celery.shortcut import Shortcut
@@ -85,6 +86,17 @@ class Senders(unittest.TestCase):
                         self.assertRaises(OperationalError, send)
                         self.assertRaises(OperationalError, send)
                     send()
+
+    def test_beat_waits_with_a_task_that_falls_due(self) -> None:
+        def tick() -> None:
+            signals.beat_init.send(sender=None)
+            self.senders()["beat"]()
+
+        with ThreadPoolExecutor(1) as thread, patch("trine.celery.process.RETRY_S", 0.01), self.outage(OutcomeUnknown) as failed:
+            sending = thread.submit(tick)
+            until(lambda: sending.done() or len(failed) > 10)
+        sending.result()
+        self.assertEqual(self.project.line().ready, 1)
 
     def test_a_failed_send_spares_the_consumers_of_its_connection(self) -> None:
         with self.connection.SimpleQueue("celery") as queue:

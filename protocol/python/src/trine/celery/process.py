@@ -28,6 +28,7 @@ RETRY_S = 0.5
 # A node that has no room asks for a pause of at least this time. So with this deadline, the client reports the first refusal.
 SHORT_DEADLINE_S = 0.5
 HAS_SHORT_DEADLINE = ContextVar("trine_has_short_deadline", default=False)
+IS_BEAT = ContextVar("trine_is_beat", default=False)
 
 
 @dataclass
@@ -66,6 +67,17 @@ def _note_pool_process(**_: object) -> None:
     WORKER.pid = WORKER.pid or os.getppid()
 
 
+def _note_beat(**_: object) -> None:
+    """Only for this thread, since beat may be embedded in a web application."""
+    IS_BEAT.set(True)
+
+
+def waits_for_cluster() -> bool:
+    """An error would make a worker lose a retry, a result or the rest of a chain, and beat skip a run. Any other caller can handle it."""
+    return bool(WORKER.pid) or IS_BEAT.get()
+
+
+signals.beat_init.connect(_note_beat)
 signals.worker_init.connect(_note_worker)
 signals.worker_process_init.connect(_note_pool_process)
 
@@ -102,10 +114,8 @@ def is_at_reserve(error: TrineError) -> bool:
 
 
 def run(caller: Caller, work: Callable[[], Awaitable[A]]) -> A:
-    """Runs work that is safe to repeat. A worker waits for the end of an outage, since it would lose a retry, a result or the rest of a
-    chain. Any other process has a caller that can handle the error.
-    """
-    answer: A = PORTAL.wait(through_outage(work) if WORKER.pid else caller.unless_down(work))
+    """Runs work that is safe to repeat."""
+    answer: A = PORTAL.wait(through_outage(work) if waits_for_cluster() else caller.unless_down(work))
     return answer
 
 

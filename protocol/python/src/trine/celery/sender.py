@@ -19,7 +19,7 @@ from .broker import Binding, Broker, Send, is_for_replies
 from .doubt import Doubt
 from .envelope import Envelope
 from .postponed import Postponed, Write
-from .process import LOG, WORKER, lacks_room, run_unless_full
+from .process import LOG, WORKER, lacks_room, run_unless_full, waits_for_cluster
 from .send_ids import KEEP_S, SendId, borrow, is_overtaken, leave_open
 
 
@@ -42,7 +42,7 @@ class Sender:
 
     def send(self, send: Send) -> None:
         message = send.message
-        if not WORKER.pid or send.id.keep_s or message.is_control or message.is_result or message.exchange == WORKER.event_exchange:
+        if not waits_for_cluster() or send.id.keep_s or message.is_control or message.is_result or message.exchange == WORKER.event_exchange:
             self._send_or_postpone(send, owns_id=False)
             # A task that fails a chord revokes the callbacks, and has to store their failure before a worker stores `REVOKED`.
             if message.is_control and not is_for_replies(message.exchange) and not current_task:

@@ -22,7 +22,7 @@ from ..portal import PORTAL
 from .broker import Broker
 from .channel import EXCHANGE_KINDS, Channel
 from .failures import NotConnected, Repeatable, Retries
-from .process import WORKER, run
+from .process import WORKER, run, waits_for_cluster
 from .sender import Sender
 from .url import Url, parse, with_token, wrong_url
 
@@ -113,8 +113,8 @@ class Transport(base.Transport):  # type: ignore[misc]
     def establish_connection(self) -> Transport:
         caller, url = self.broker.caller, self.broker.url
         # A task that needs a new connection during an outage has to get as far as its send, which waits.
-        is_starting = WORKER.pid == os.getpid() and url not in REACHED
-        if is_starting or not WORKER.pid:
+        is_starting = WORKER.pid in (0, os.getpid()) and url not in REACHED
+        if is_starting or not waits_for_cluster():
             try:
                 status = PORTAL.wait(caller.unless_down(lambda: caller.call(wire.Status())))
             except (NotDone, Unknown) as error:
