@@ -269,9 +269,9 @@ class Call:
         elif type(self.request) is wire.WatchKey:
             endpoint = self.client.routes.for_waits(target, "keys")
         connection = endpoint.latest
-        if self.repeat == "Never" and connection and connection.is_quiet:
-            await connection.catch_up()
-        if connection is None or not connection.is_usable:
+        if connection is None or connection.lost or connection.is_quiet:
+            if connection and self.repeat == "Never":
+                await connection.catch_up()
             try:
                 connection = await endpoint.connection(min(slice_s, self.client.routes.share(target, self.remaining_s())))
             except TrineError as error:
@@ -286,8 +286,10 @@ class Call:
                 await self.begin(connection)
             if type(self.request) is wire.Acquire and self.request.through_session and self.session:
                 self.session.lock_owner = self.owner or self.client
-        remaining_ms = min(int(min(slice_s, self.remaining_s()) * 1000), wire.DEADLINE_MS_MAX) or 1
-        session, sent = self.session, lease_time()
+        left_s = min(slice_s, self.until - time.monotonic(), wire.DEADLINE_MS_MAX / 1000)
+        remaining_ms = int(left_s * 1000) if left_s > 0.001 else 1
+        session = self.session
+        sent = lease_time() if session else 0.0
         header = session.header(self.sequence, remaining_ms) if session else (remaining_ms, 0, 0, 0)
         try:
             answer = await connection.request(header, self.request, remaining_ms / 1000 + grace_s, self.late)

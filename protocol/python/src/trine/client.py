@@ -494,7 +494,7 @@ class PerLoop(Caller):
     def _send(self, request: Request[A], wait_s: float, late: Callable[[A], None] | None, anywhere: bool) -> Coroutine[Any, Any, A]:
         if asyncio._get_running_loop() is None:
             return self._send_blocking(request, wait_s, late, anywhere)
-        return self._current().call(request, wait_s, late, anywhere)
+        return self._current()._send(request, wait_s, late, anywhere)  # noqa: SLF001 - `call` has checked the guards
 
     async def _send_blocking(self, request: Request[Any], wait_s: float, late: Callable[[Any], None] | None, anywhere: bool) -> Any:
         try:

@@ -201,9 +201,7 @@ class Connection(asyncio.BufferedProtocol):
         """Says hello. Raises `Unreachable`, or the error of a node that rejects the client or that the client rejects."""
         connection, until = cls(address), time.monotonic() + within_s
         try:
-            await within(connection._connect(at, tls), within_s)
-            connection._write(pack(wire.HELLO, 0, 0, hello))
-            welcome = await within(connection.welcome, until - time.monotonic())
+            welcome = await within(connection._greet(at, tls, hello), within_s)
         except (OSError, ValueError, asyncio.TimeoutError) as error:
             connection.close()
             raise Unreachable(f"no connection to {address}: {str(error) or 'no answer'}") from error
@@ -226,6 +224,11 @@ class Connection(asyncio.BufferedProtocol):
         if may_work_when_idle():
             connection._ping_if_idle()
         return connection
+
+    async def _greet(self, at: SocketAddress, tls: Tls | None, hello: wire.Hello) -> wire.Welcome:
+        await self._connect(at, tls)
+        self._send(pack(wire.HELLO, 0, 0, hello))
+        return await self.welcome
 
     async def _dial(self, at: SocketAddress) -> socket.socket:
         opened = socket.socket(at.family, socket.SOCK_STREAM, socket.IPPROTO_TCP)
@@ -275,7 +278,7 @@ class Connection(asyncio.BufferedProtocol):
     async def request(self, header: tuple[int, ...], request: Request[A], within_s: float, late: Callable[[A], None] | None = None) -> A:
         """Sends a request and returns its answer. `late` gets the answer if the caller is cancelled meanwhile. Raises `Failure`."""
         until = time.monotonic() + within_s
-        if not await self._room.acquire(within_s):
+        if not (self._room.try_acquire() or await self._room.acquire(within_s)):
             raise Failure("not sent", TooManyInFlight(f"the connection to {self.address} had no room for the request in time"))
         try:
             if self.lost:

@@ -52,9 +52,10 @@ def way_of(client: Client, request: Request[Any]) -> Way:
     # The request of an interrupted call may still be on its way.
     if time.monotonic() < PORTAL.interrupted_at + client.deadline_s:
         raise Unavailable
+    # The connection may be stale: a socket has its own limit on silence.
     endpoint = routes.leaders.get(group) or routes.preferred
     connection = endpoint.latest
-    if connection is None or connection.sockets is None or not connection.is_usable:
+    if connection is None or connection.sockets is None:
         raise Unavailable
     return Way(group, endpoint, connection, connection.sockets)
 

@@ -20,10 +20,16 @@ class Permits:
         # Counts a waiter until it runs again, so that a newcomer lines up behind one that has just got its permit.
         self._waiting = 0
 
-    async def acquire(self, within_s: float) -> bool:
-        """Returns whether it has got a permit in time."""
+    def try_acquire(self) -> bool:
+        """Takes a permit if that needs no wait. It spares a frequent caller the coroutine of `acquire`."""
         if self._free and not self._waiting and not self._is_paused:
             self._free -= 1
+            return True
+        return False
+
+    async def acquire(self, within_s: float) -> bool:
+        """Returns whether it has got a permit in time."""
+        if self.try_acquire():
             return True
         loop = asyncio.get_running_loop()
         waiter: asyncio.Future[bool] = loop.create_future()

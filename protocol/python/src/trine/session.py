@@ -95,7 +95,8 @@ class Session:
     def free(self, sequence: int) -> None:
         """The answer to this sequence has arrived, or nobody needs it any more."""
         self.finish(sequence)
-        self.wake()
+        if self.waiters:
+            self.wake()
 
     def finish(self, sequence: int) -> None:
         """The part of `free` that any thread may call. A second call for a sequence does nothing."""
