@@ -29,7 +29,7 @@ from types import FrameType, TracebackType
 from typing import Any, Generic, TypeVar, cast
 
 from .guards import Guard
-from .hold import owner
+from .hold import THREAD
 
 A = TypeVar("A")
 F = TypeVar("F", bound=Callable[..., object])
@@ -46,7 +46,7 @@ _next = threading.local()
 class Scope:
     """The time in which the program relies on something. Only the event loop calls its methods, except for `abandon`."""
 
-    holder = ""
+    holder: object = None
     """The task or thread that has entered it."""
     leave: Callable[[BaseException | None], Awaitable[bool | None]] | None = None
     """The ordinary end of a block. It gets the exception of the body, and returns whether to swallow it."""
@@ -209,7 +209,7 @@ class Scoped(Generic[A]):
 
     async def _enter(self, scope: Scope) -> A:
         value = await scope.run(self._begin(scope))
-        scope.holder, scopes = owner(), self._scopes
+        scope.holder, scopes = _holder(), self._scopes
         for other in scopes[:]:
             if other.is_closed:
                 with suppress(ValueError):  # The event loop of another thread has removed it.
@@ -226,7 +226,7 @@ class Scoped(Generic[A]):
             entered = [other for other in scopes if not other.is_abandoned]
             if not entered:
                 return None
-            scope = ([other for other in entered if other.holder == owner()] or entered)[-1]
+            scope = ([other for other in entered if other.holder == _holder()] or entered)[-1]
         scopes.remove(scope)
         return await scope.run(_leave(scope, error))
 
@@ -235,6 +235,10 @@ class Scoped(Generic[A]):
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None, _scope: Scope | None = None
     ) -> bool | None:
         return await self._exit(_scope, error)
+
+
+def _holder() -> object:
+    return THREAD.get() or id(asyncio.current_task())
 
 
 async def _leave(scope: Scope, error: BaseException | None) -> bool | None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import importlib
 import subprocess
 import sys
@@ -10,9 +11,10 @@ from unittest.mock import patch
 
 from trine.django import TrineCache
 from trine.green import greenlet_id, patched
+from trine.portal import PORTAL
 
 from ..cluster import ADDRESSES, needs_nodes
-from ..interruptions import Interrupting, block, managers
+from ..interruptions import Interrupting, Interruption, block, managers
 
 UNDER_GEVENT = "import gevent.monkey; gevent.monkey.patch_all(); import unittest; unittest.main(None)"
 
@@ -23,6 +25,18 @@ class Django(Interrupting):
         cache = TrineCache(ADDRESSES, {"OPTIONS": {"prefix": f"{self.tag}key"}})
         with patch("trine.scope.CHECK_S", 0.05):
             self.interrupt_each("django", cache.lock, block)
+        self.assert_ends(self.held)
+
+    def test_a_second_interruption_does_not_prevent_the_clean_up(self) -> None:
+        lock = TrineCache(ADDRESSES, {"OPTIONS": {"prefix": f"{self.tag}key"}}).lock("twice")
+        take = lock._take
+
+        async def cancelled(stored: bytes) -> bool:
+            await take(stored)
+            raise asyncio.CancelledError
+
+        with patch.object(lock, "_take", cancelled), patch.object(PORTAL, "finish", side_effect=Interruption):
+            self.assertRaises(Interruption, block, lock)
         self.assert_ends(self.held)
 
 

@@ -118,7 +118,12 @@ class CacheLock:
         async def take() -> bool:
             nonlocal may_be_stored
             may_be_stored = True
-            is_taken = await self._take(stored)
+            try:
+                is_taken = await self._take(stored)
+            except (asyncio.CancelledError, NotDone, Unknown):
+                if not given:  # The caller's thread may be interrupted again before it asks for this.
+                    self._start_clean_up(stored)
+                raise
             if is_taken and scope:
                 self._scopes[stored] = scope
                 # The scope of an `ExitStack` ends with this object, so it must not keep it alive.
