@@ -183,6 +183,12 @@ class Prefork(Solo):
     def test_a_warm_shutdown_returns_tasks_that_wait_for_their_rate_limit(self) -> None:
         self.check_warm_shutdown(task_annotations={EARLY: {"rate_limit": "1/h"}})
 
+    def test_a_remote_shutdown_returns_prefetched_tasks_at_once(self) -> None:
+        self.start()
+        self.occupy(EARLY, EARLY)
+        self.project.app.control.shutdown()
+        self.await_line(ready=2, in_flight=0)
+
     def test_a_warm_shutdown_needs_no_cluster_if_nothing_is_in_doubt(self) -> None:
         worker = self.start()
         self.occupy(EARLY, EARLY)

@@ -15,7 +15,8 @@ from __future__ import annotations
 
 import time
 from collections import deque
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from typing import Any
 
 from celery import bootsteps, signals  # type: ignore[import-untyped]
@@ -53,15 +54,16 @@ class Gate(bootsteps.Step):  # type: ignore[misc]
         self._channel, self._is_stopping = self._consumer.task_consumer.channel, False
         transport = self._channel.connection
         transport.start_tasks, self._slots.wake = self._advance, transport.waker.wake
-        try:
-            self._loop(*args)
-        except WorkerShutdown:
-            self._stop_taking()
-            self._finish_starts()
-            raise
-        finally:
-            self._stop_taking()
-            self._restore_unstarted()
+        with _deferring_reset(self._consumer.hub):
+            try:
+                self._loop(*args)
+            except WorkerShutdown:
+                self._stop_taking()
+                self._finish_starts()
+                raise
+            finally:
+                self._stop_taking()
+                self._restore_unstarted()
 
     def _add(self, request: Any) -> None:
         """A timer may call this from its own thread."""
@@ -163,6 +165,22 @@ class Gate(bootsteps.Step):  # type: ignore[misc]
             if request.message.held and request.message.held.early_ack:
                 _give_back(request, may_start=self._consumer.pool.active)
         self._acking_late.clear()
+
+
+@contextmanager
+def _deferring_reset(hub: Any) -> Iterator[None]:
+    """Celery 5.5 resets the event loop as soon as a shutdown begins, after which no task could reach the pool."""
+    if not hub:
+        yield
+        return
+    reset, calls = hub.reset, list[None]()
+    hub.reset = lambda: calls.append(None)
+    try:
+        yield
+    finally:
+        hub.reset = reset
+        if calls:
+            reset()
 
 
 def _give_back(request: Any, *, may_start: bool = False) -> None:
