@@ -31,11 +31,11 @@ class Freezes(WithNodes):
         self.frozen_s, self.forgotten = 0.0, 0
         self.answers: list[Answer] = []
         self.only = await self.node("node1", 1, self.answer)
-        modules = ("call", "client", "connection", "direct", "outage", "session", "sockets")
+        modules = ("call", "client", "connection", "direct", "outage", "sockets")
         clocks: dict[str, Any] = {f"trine.{module}.lease_time": lambda: lease_time() + self.frozen_s for module in modules}
         clocks["trine.call.time"] = SimpleNamespace(monotonic=lambda: time.monotonic() + self.frozen_s)
         for name, clock in clocks.items():
-            patcher = patch(name, clock, create=True)
+            patcher = patch(name, clock)
             patcher.start()
             self.addCleanup(patcher.stop)
 

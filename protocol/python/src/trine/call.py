@@ -278,9 +278,10 @@ class Call:
                 if endpoint is not target and isinstance(error, Unreachable):
                     self.client.routes.fell_silent(target, error)
                 raise Failure("not sent", error) from error
+        sent = lease_time() if self.repeat == "InSession" else 0.0
         if self.repeat == "InSession" and self.group is not None and self.session is None:
             session = self.client.sessions.get((self.group, self.waits))
-            if session and session.has_room() and not session.is_overdue:
+            if session and session.has_room() and not session.is_overdue(sent):
                 self.sequence, self.session = session.take(), session
             else:
                 await self.begin(connection)
@@ -289,7 +290,6 @@ class Call:
         left_s = min(slice_s, self.until - time.monotonic(), wire.DEADLINE_MS_MAX / 1000)
         remaining_ms = int(left_s * 1000) if left_s > 0.001 else 1
         session = self.session
-        sent = lease_time() if session else 0.0
         header = session.header(self.sequence, remaining_ms) if session else (remaining_ms, 0, 0, 0)
         try:
             answer = await connection.request(header, self.request, remaining_ms / 1000 + grace_s, self.late)

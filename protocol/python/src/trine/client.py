@@ -340,7 +340,7 @@ class Client(Caller):
             raise Failure("not sent", Unreachable(f"no session could be opened in group {group} in time"))
         try:
             session = self.sessions.get((group, waits))
-            if session is None or session.is_overdue:
+            if session is None or session.is_overdue(lease_time()):
                 if not waits and (offer := self._offer(group, connection)):
                     session = Session(offer.session, lease_time(), OFFERED_TIMEOUT_MS, offer.opens)
                 else:

@@ -8,7 +8,8 @@ repeating a command and for choosing its node are in one place, and the command 
 from __future__ import annotations
 
 import time
-from typing import TYPE_CHECKING, Any, NamedTuple
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any
 
 from . import wire
 from .call import Call
@@ -24,7 +25,8 @@ if TYPE_CHECKING:
     from .client import Client
 
 
-class Way(NamedTuple):
+@dataclass(slots=True)
+class Way:
     """The way of a request to its group."""
 
     group: int
@@ -66,14 +68,14 @@ def send(client: Client, request: Request[Any]) -> Any:
     if not is_send:
         raise Unavailable
     way = way_of(client, request)
-    session = client.sessions.get((way.group, False))
-    if session is None or session.is_overdue or not session.has_room():
+    session, now = client.sessions.get((way.group, False)), lease_time()
+    if session is None or session.is_overdue(now) or not session.has_room():
         raise Unavailable
     is_freed = False
     try:
         sequence = session.take()
         try:
-            return _attempt(client, way, session, sequence, request)
+            return _attempt(client, way, session, sequence, request, now)
         finally:
             session.finish(sequence)
             if session.waiters:
@@ -85,8 +87,7 @@ def send(client: Client, request: Request[Any]) -> Any:
             PORTAL.soon(lambda: client.leave(way.group, False, session, ended=True))
 
 
-def _attempt(client: Client, way: Way, session: Session, sequence: int, request: Request[Any]) -> Any:
-    sent = lease_time()
+def _attempt(client: Client, way: Way, session: Session, sequence: int, request: Request[Any], sent: float) -> Any:
     try:
         answer = way.request(session.header(sequence, round(client.deadline_s * 1000)), request)
     except Failure as failure:

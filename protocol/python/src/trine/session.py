@@ -17,7 +17,6 @@ import asyncio
 import itertools
 from typing import NamedTuple
 
-from .clock import lease_time
 from .wire import SESSION_WINDOW_MAX
 
 # An offer may be taken for this long after its welcome.
@@ -59,13 +58,13 @@ class Session:
 
     def renew(self, sent: float) -> None:
         """Notes that a command sent then was executed, which restarted the timeout."""
-        self.alive = max(self.alive, sent)
+        if sent > self.alive:  # noqa: PLR1730 - every command comes here, and `max` is slower
+            self.alive = sent
         self._opens = ()
 
-    @property
-    def is_overdue(self) -> bool:
+    def is_overdue(self, now: float) -> bool:
         """Whether it has missed a sign of life, and so may expire before a new command is settled."""
-        return lease_time() > self.alive + self.timeout_ms / 1500
+        return now > self.alive + self.timeout_ms / 1500
 
     @property
     def is_needed(self) -> bool:
