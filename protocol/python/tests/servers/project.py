@@ -28,8 +28,13 @@ settings.configure(
 t, async_t = trine.sync.connect(deadline=DEADLINE_S), trine.connect(deadline=DEADLINE_S)
 
 
+def write(_: object) -> Any:
+    """This call is never repeated, so it fails if it is sent on a dead connection."""
+    t.cache.set(SITE, "written")
+    return HttpResponse("written")
+
+
 def order(_: object) -> Any:
-    """`incr` is never repeated, so it shows a write that was sent on a dead connection."""
     try:
         number = cache.incr(SITE)
         with t.lock(SITE, lease=60):
@@ -58,6 +63,7 @@ def await_cache(_: object) -> Any:
 
 
 urlpatterns = [
+    path("write", write),
     path("order", order),
     path("async-order", async_order),
     path("await-cache", await_cache),

@@ -118,12 +118,14 @@ class WebServers(unittest.IsolatedAsyncioTestCase):
         await self.each("start", self.order)
         await self.each("recycle", self.recycle)
 
+        await self.each("before the freeze", self.write)
         for site in self.sites:
             site.signal(signal.SIGSTOP)
         for gateway in self.gateways:
             gateway.forget()
         await asyncio.sleep(FREEZE_S)
-        await self.each("freeze", self.order)
+        await self.each("thaw", self.write)
+        await self.each("after the freeze", self.order)
 
         self.nodes.kill()
         await self.each("outage", self.fail_to_order)
@@ -139,6 +141,9 @@ class WebServers(unittest.IsolatedAsyncioTestCase):
                 if error:
                     self.sites.remove(site)
                     raise AssertionError(f"{error!r}\n{site.log.read_text()[-3000:]}") from error
+
+    async def write(self, site: Site) -> None:
+        self.assertEqual(await site.get("write"), "written")
 
     async def order(self, site: Site) -> None:
         site.orders += 1
