@@ -26,7 +26,7 @@ from trine.celery.broker import Broker
 from trine.celery.chords import Chord
 from trine.celery.leases import Leases
 from trine.celery.postponed import Postponed
-from trine.celery.process import WORKER, caller_of
+from trine.celery.process import WORKER, caller_of, run
 from trine.celery.send_ids import KEEP_SHARED_S, SendId
 from trine.celery.shortcut import shortcut_of
 from trine.celery.url import parse
@@ -862,8 +862,9 @@ class Lifetimes(OwnProject):
             project.t.cache.set(f"{project.prefix}{number}", bytes(MIB // 8), evictable=True)
         self.assertEqual(backend.get_state("kept"), "SUCCESS", "a full cache evicts no result")
 
-        # The next send finds the shortcut's socket to a dead leader.
-        until(lambda: shortcut_of(parse(project.url)).attempt(ShowQueue(project.queue.name)))
+        # The next send finds the shortcut's socket to a dead leader. Only an ordinary call follows a leader that has moved meanwhile.
+        shortcut, show = shortcut_of(parse(project.url)), ShowQueue(project.queue.name)
+        until(lambda: run(shortcut.caller, lambda: shortcut.caller.call(show)) and shortcut.attempt(show))
         groups = project.t.status().groups
         nodes.kill(groups[Ring(len(groups)).group("queue", project.queue.name)].leader or "node1")
         project.send("note", "failover").get(WAIT_S)
