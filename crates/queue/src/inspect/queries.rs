@@ -1,5 +1,6 @@
 //! Totals for metrics, lists of queues, and pages of messages.
 
+use trine_base::ids::Index;
 use trine_protocol::Error;
 use trine_protocol::limits::QUEUES_LISTED_MAX;
 use trine_protocol::queue::{
@@ -12,6 +13,7 @@ use crate::monitor::health;
 use crate::store::Store;
 use crate::store::counts::Counts;
 use crate::store::queues::Queue;
+use crate::store::temporary::is_temporary;
 use crate::time::Instants;
 
 /// Summary of one queue.
@@ -68,10 +70,19 @@ pub(crate) fn totals(engine: &Engine) -> Totals {
         dead: store.gauges.dead,
         dedup_ids: store.dedup.len() as u64,
         bytes: store.gauges.bytes,
-        oldest_ready_ms: store.gauges.ready.first().map(|id| store.messages[id].enqueued_ms),
+        oldest_ready_ms: oldest_ready(store).map(|id| store.messages[id].enqueued_ms),
         jobs: engine.jobs.totals(),
         counts: store.counts,
     }
+}
+
+/// The oldest ready message that is not in a temporary queue.
+fn oldest_ready(store: &Store) -> Option<Index> {
+    let oldest = store.gauges.ready.first()?;
+    if !is_temporary(&store.queue_of(oldest).name) {
+        return Some(oldest);
+    }
+    store.queues.each().filter(|queue| !is_temporary(&queue.name)).filter_map(|queue| queue.ready.first()).min()
 }
 
 pub(crate) fn stats(store: &Store) -> impl Iterator<Item = Stats<'_>> {

@@ -13,6 +13,7 @@ use trine_protocol::queue::{QueueLine, QueueNames, QueueRanking, QueueTraffic, R
 use super::queries::figures;
 use crate::store::Store;
 use crate::store::queues::Queue;
+use crate::store::temporary::is_temporary;
 use crate::time::Instants;
 
 /// Added to an age to make a rank. Ages count from when the first page was asked for, so a later message has a negative
@@ -146,7 +147,7 @@ pub(crate) fn busiest(
 
     let mut by_payer = BTreeMap::new();
     let mut total: usize = 0;
-    for row in queues.chain(idle).filter(|row| is_wanted(row.name)) {
+    for row in queues.chain(idle).filter(|row| is_wanted(row.name) && !is_temporary(row.name)) {
         let payer = match row.queue {
             Some(_) => store.queue_payer(row.name),
             None => store.queues.idle.payer(row.name),

@@ -13,6 +13,7 @@ use trine_protocol::{Error, ErrorCode};
 use super::Store;
 use super::side_table::Row;
 use super::table::Slot;
+use super::temporary::is_temporary;
 use crate::time::Instants;
 
 /// Rows of one group. One more evicts the oldest of the identity that has the most.
@@ -159,10 +160,10 @@ impl Store {
         }
     }
 
-    /// The current runs of the queues from this name on.
+    /// The current runs of the queues from this name on, apart from temporary queues.
     pub(crate) fn losses_from(&self, now: Instants, queue: &str) -> impl Iterator<Item = Loss> + use<'_> {
         let following = self.losses.range((queue.to_owned(), LossKind::default())..);
-        let current = following.filter(move |(_, run)| !run.is_over(now.elapsed_ms));
+        let current = following.filter(move |((queue, _), run)| !run.is_over(now.elapsed_ms) && !is_temporary(queue));
         current.map(move |((queue, kind), run)| run.show(now, queue, *kind))
     }
 }

@@ -45,6 +45,7 @@ mod records;
 pub(crate) mod side_table;
 pub(crate) mod stored;
 pub(crate) mod table;
+pub(crate) mod temporary;
 #[cfg(test)]
 pub(crate) mod tests;
 pub(crate) mod tracked;

@@ -21,6 +21,7 @@ use super::bitmap::{bit_of, bucket_of, ids_of};
 use super::side_table::Row;
 use super::stored::BucketPayers;
 use super::table::Slot;
+use super::temporary::is_temporary;
 use super::tracked::Tracked;
 
 /// The identities of the messages and queues that have one.
@@ -191,10 +192,12 @@ impl Store {
         if !queue.is_unused() {
             return;
         }
-        let payer = self.queue_payer(&queue.name).cloned().unwrap_or_default();
-        let name = Arc::clone(&queue.name);
-        let traffic = queue.traffic;
-        self.queues.idle.insert(name, payer, traffic, self.time.now.log_ms);
+        if !is_temporary(&queue.name) {
+            let payer = self.queue_payer(&queue.name).cloned().unwrap_or_default();
+            let name = Arc::clone(&queue.name);
+            let traffic = queue.traffic;
+            self.queues.idle.insert(name, payer, traffic, self.time.now.log_ms);
+        }
         self.close_queue_if_unused(slot);
     }
 }

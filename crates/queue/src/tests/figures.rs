@@ -4,8 +4,8 @@ use trine_base::ids::At;
 use trine_base::ledger::Payer;
 use trine_protocol::limits::{MESSAGES_EXAMINED_MAX, QUEUES_RANKED_MAX};
 use trine_protocol::queue::{
-    Ack, AckWhich, DECLINES_FREE_MS, Decline, DeleteQueue, Dequeue, Enqueue, FindDead, MessageState, Nack, QueueLine,
-    QueueNames, QueueRanking, QueueTraffic, RankBy, RankPlace, RankQueues, Receipt,
+    Ack, AckWhich, DECLINES_FREE_MS, Decline, DeleteQueue, Dequeue, Enqueue, EnqueueOptions, FindDead, ListLosses,
+    MessageState, Nack, QueueLine, QueueNames, QueueRanking, QueueTraffic, RankBy, RankPlace, RankQueues, Receipt,
 };
 
 use crate::{Answer, Command, Instants, State};
@@ -194,4 +194,29 @@ fn a_message_that_every_worker_declines_dies_after_a_day_and_ten_attempts() {
     }
     assert_eq!(counted_at_ms.len(), 10);
     assert!((DECLINES_FREE_MS..DECLINES_FREE_MS + 60_000).contains(&counted_at_ms[0]), "{counted_at_ms:?}");
+}
+
+#[test]
+fn an_unread_reply_has_no_metrics_and_is_neither_old_nor_lost() {
+    let mut bench = Bench::default();
+    for (queue, oldest_ready_ms) in
+        [("shop/celery-reply.0b9c2f3e-7a41-3d55-9c1e-52f0a6d4b7c8", None), ("mail", Some(20))]
+    {
+        bench.now.log_ms += 10;
+        let options = EnqueueOptions { ttl_ms: 1_000, ..EnqueueOptions::default() };
+        bench.apply(Command::Enqueue(Enqueue { queue: queue.into(), options: Some(Box::new(options)), ..Enqueue::default() }));
+        assert_eq!(bench.state.totals().oldest_ready_ms, oldest_ready_ms);
+    }
+    let assert_only_mail_has_metrics = |bench: &Bench| {
+        let (lines, left_out) = bench.state.busiest(bench.now, &|_| true, 10);
+        assert_eq!((Vec::from_iter(lines.iter().map(|line| line.queue.as_str())), left_out), (vec!["mail"], 0));
+    };
+    assert_only_mail_has_metrics(&bench);
+
+    bench.now = Instants { log_ms: 2_000, elapsed_ms: 2_000 };
+    bench.pass("mail");
+    assert!(bench.state.is_empty());
+    assert_only_mail_has_metrics(&bench);
+    let losses = bench.state.list_losses(bench.now, &ListLosses::new(0, "")).losses;
+    assert_eq!(Vec::from_iter(losses.iter().map(|loss| loss.queue.as_str())), ["mail"]);
 }
