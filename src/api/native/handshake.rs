@@ -122,9 +122,9 @@ where
     None
 }
 
-/// The error for a handshake that times out.
+/// The error for a handshake that times out. The client may only have stalled, so its code invites a retry.
 pub(super) fn too_late() -> Error {
-    Error::new(ErrorCode::BadFrame, format!("no handshake within {HANDSHAKE_MS_MAX} ms"))
+    Error::new(ErrorCode::NotReady, format!("no handshake within {HANDSHAKE_MS_MAX} ms"))
 }
 
 /// Logs that the other side has rejected this node's certificate.

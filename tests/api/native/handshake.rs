@@ -121,7 +121,7 @@ async fn who_is_slow_with_its_hello_is_not_waited_for() {
         (error, started.elapsed())
     };
     let (dripped, (error, took)) = tokio::join!(drip, be_silent);
-    assert_eq!((error.code, dripped.code), (ErrorCode::BadFrame, ErrorCode::BadFrame));
+    assert_eq!((error.code, dripped.code), (ErrorCode::NotReady, ErrorCode::NotReady));
     assert!(error.message.contains("2000 ms") && dripped.message.contains("2000 ms"), "{error}; {dripped}");
     let limit = Duration::from_millis(HANDSHAKE_MS_MAX);
     assert!(took >= limit, "{took:?}");
