@@ -3,6 +3,7 @@
 //! After a failed attempt, the endpoint is not tried again for a while, which grows with each failure. Callers get the error
 //! of the last attempt at once in the meantime, and can go on to another endpoint.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,10 +16,10 @@ use crate::error::{Error, ErrorCode};
 use crate::handshake::Hello;
 
 use super::backoff::Backoff;
-use super::connection::{Connection, OnPush};
+use super::connection::{Connection, Dial, OnPush};
 use super::health::Health;
 use super::mutex::Mutex;
-use super::{Tls, clock};
+use super::{ENDPOINTS_MAX, Tls, clock};
 
 /// The address of a node and the connection to it.
 pub(super) struct Endpoint {
@@ -46,6 +47,8 @@ struct Behind {
     listed: Vec<NodeAddresses>,
     /// Whether a node that takes no part has ever answered here.
     had_outsider: bool,
+    /// [`Dial::avoided`].
+    avoided: Vec<SocketAddr>,
 }
 
 /// The failures since the last connection.
@@ -99,7 +102,24 @@ impl Endpoint {
     /// Lets go of the connection, because its node takes no part. Requests in flight keep the connection.
     pub(super) fn leave_outsider(&self) {
         self.behind.lock().had_outsider = true;
-        self.connection.lock().take();
+        self.leave_address();
+    }
+
+    /// Lets go of the connection. If the host has several addresses, the next connection goes to another one.
+    fn leave_address(&self) {
+        let left = self.connection.lock().take();
+        if let Some(connection) = left {
+            self.avoid(connection.address());
+        }
+    }
+
+    fn avoid(&self, address: SocketAddr) {
+        let avoided = &mut self.behind.lock().avoided;
+        avoided.retain(|other| *other != address);
+        if avoided.len() == ENDPOINTS_MAX {
+            avoided.remove(0);
+        }
+        avoided.push(address);
     }
 
     /// Whether the node with this incarnation has to say first that it takes part.
@@ -117,6 +137,7 @@ impl Endpoint {
         let answer = connection.call(RequestHeader::default(), &Status {}.into(), until).await;
         match answer {
             Ok(Response::Status(status)) if !status.outside.is_empty() => {
+                self.avoid(connection.address());
                 Err(Error::new(ErrorCode::Unreachable, format!("{}: {}", self.address, status.outside)))
             }
             _ => Ok(connection),
@@ -126,7 +147,7 @@ impl Endpoint {
     /// Lets the next request open a new connection, which a load balancer may give to another node. Requests in flight keep the old one.
     pub(super) fn retire_connection(&self) {
         if self.behind.lock().opened_at.is_some_and(|opened_at| clock::now() >= opened_at + CONNECTION_AGE_MIN) {
-            self.connection.lock().take();
+            self.leave_address();
         }
     }
 
@@ -153,7 +174,9 @@ impl Endpoint {
         until: Instant,
         on_push: Option<OnPush>,
     ) -> Result<Connection, Error> {
-        let opened = Connection::open(&self.address, hello, tls, until, on_push).await;
+        let avoided = self.behind.lock().avoided.clone();
+        let dial = Dial { endpoint: &self.address, avoided: &avoided, hello, tls, until };
+        let opened = Connection::open(dial, on_push).await;
         let opened = match opened {
             Ok(connection) => self.unless_outside(connection, until).await,
             Err(error) => Err(error),
@@ -189,10 +212,15 @@ impl Endpoint {
         self.health.is_gone()
     }
 
-    /// The connection, if there is one.
+    /// The connection, if there is one that new requests should use.
     pub(super) fn open_connection(&self) -> Option<Arc<Connection>> {
         let connection = self.connection.lock();
-        connection.as_ref().filter(|connection| connection.is_open()).cloned()
+        connection.as_ref().filter(|connection| connection.is_usable()).cloned()
+    }
+
+    /// The end of the certificate of the node that is connected, in seconds since 1970.
+    pub(super) fn certificate_ends(&self) -> Option<u64> {
+        self.connection.lock().as_ref().filter(|connection| connection.is_open())?.certificate_ends()
     }
 
     /// Returns the connection, and opens one if necessary. Only one of several concurrent callers connects.

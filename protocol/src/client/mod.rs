@@ -429,7 +429,7 @@ impl Client {
     /// The end of the certificate with which that node has last proven who it is, in seconds since 1970. None without TLS, and
     /// while there is no connection to it.
     pub fn certificate_ends(&self) -> Option<u64> {
-        self.cache.endpoint.open_connection()?.certificate_ends()
+        self.cache.endpoint.certificate_ends()
     }
 
     /// The mapping from names to the groups of this cluster.

@@ -615,3 +615,36 @@ async fn a_later_enqueue_waits_for_one_that_is_repeated() {
     });
     assert_eq!((first.unwrap().id, second), (1, Ok(2)));
 }
+
+#[tokio::test]
+async fn the_first_write_after_a_freeze_takes_a_new_connection() {
+    let mut server = Server::start(Manner::default()).await;
+    let client = Client::connect(config(&[&server])).await.unwrap();
+    for (frozen, connection) in [(Duration::ZERO, 0), (Duration::from_secs(3), 1), (Duration::ZERO, 1)] {
+        // The runtime has one thread, so this stops all tasks of the client.
+        std::thread::sleep(frozen);
+        let (_, ()) = tokio::join!(client.put("k", "v"), async {
+            let incoming = server.next().await;
+            assert_eq!(incoming.connection, connection);
+            incoming.fail(ErrorCode::InvalidArgument);
+        });
+    }
+}
+
+#[tokio::test]
+async fn an_enqueue_after_a_freeze_does_not_overtake_one_in_flight() {
+    let mut server = Server::start(Manner::default()).await;
+    let patient = ClientConfig { deadline: Duration::from_secs(30), ..config(&[&server]) };
+    let client = Client::connect(patient).await.unwrap();
+    let (first, (second, ())) = tokio::join!(enqueue(&client), async {
+        let first = server.next().await;
+        std::thread::sleep(Duration::from_secs(3));
+        tokio::join!(enqueue(&client), async {
+            let second = server.next().await;
+            assert_eq!(second.connection, first.connection);
+            first.answer(enqueued(1));
+            second.answer(enqueued(2));
+        })
+    });
+    assert_eq!((first.unwrap(), second.unwrap()), (1, 2));
+}

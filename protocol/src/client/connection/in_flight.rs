@@ -24,6 +24,7 @@ use crate::handshake::offers::FullHeader;
 use crate::queue::Pushed;
 use crate::small_code::SharedSort;
 
+use super::pause::PauseDetector;
 use super::{Failure, Pushes};
 
 /// Pings and pongs in one batch. Further ones are dropped.
@@ -41,6 +42,7 @@ pub(super) struct InFlight {
     pub(super) subscribers: Mutex<HashMap<u64, Pushes>>,
     /// Learns of the node's silence before any caller does.
     pub(super) health: OnceLock<Arc<Health>>,
+    pub(super) pauses: Mutex<PauseDetector>,
     timer_moved: Notify,
     pub(super) closed: CancellationToken,
     /// The same as `closed`, for every request to read without a lock.
@@ -68,7 +70,7 @@ pub(super) struct Waiting {
     reply: Option<oneshot::Sender<Outcome>>,
     until: Instant,
     batch: u64,
-    _permits: Permits,
+    permits: Permits,
 }
 
 impl Waiting {
@@ -114,8 +116,7 @@ impl InFlight {
         }
         Frame::append_full_request(&mut requests.unsent, id, header, request)
             .map_err(|error| Failure::Node(error.to_error()))?;
-        let waiting =
-            Waiting { command: request.command(), reply: Some(reply), until, batch: requests.batch, _permits: permits };
+        let waiting = Waiting { command: request.command(), reply: Some(reply), until, batch: requests.batch, permits };
         requests.waiting.insert(id, waiting);
         if requests.timer.is_none_or(|timer| until < timer) {
             requests.timer = Some(until);
@@ -158,6 +159,14 @@ impl InFlight {
 
     pub(super) fn is_empty(&self) -> bool {
         self.requests.lock().waiting.is_empty()
+    }
+
+    /// Whether a queue command has no answer yet, apart from those that wait for an event.
+    pub(super) fn has_queue_commands(&self) -> bool {
+        self.requests.lock().waiting.values().any(|waiting| {
+            let (_, long_permit) = &waiting.permits;
+            waiting.command.module() == "queue" && long_permit.is_none()
+        })
     }
 
     pub(super) fn is_open(&self) -> bool {

@@ -12,33 +12,35 @@
 //! # Caveats
 //! - If a caller gives up, its request stays in flight until the answer arrives, because the node still counts it.
 
+mod dial;
 mod in_flight;
+mod pause;
 mod tasks;
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use tokio::io::AsyncWriteExt;
-use tokio::net::TcpStream;
 use tokio::sync::{Mutex as AsyncMutex, OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::{Instant, timeout_at};
 
 use crate::cluster::{NodeStatus, Status};
 use crate::command::{Request, RequestHeader, Response};
 use crate::error::{Error, ErrorCode};
-use crate::frame::FrameError;
+use crate::handshake::Welcome;
 use crate::handshake::offers::{FullHeader, Greeting, OFFERED_SESSION_MS, SessionOffer};
-use crate::handshake::{Hello, Welcome};
-use crate::limits::{DEADLINE_MS_MAX, HANDSHAKE_MS_MAX, IN_FLIGHT_MAX};
+use crate::limits::{DEADLINE_MS_MAX, IN_FLIGHT_MAX};
 use crate::push::Push;
 use crate::queue::{Delivery, Subscribe};
 
+use super::clock;
 use super::health::Health;
 use super::mutex::Mutex;
-use super::{Tls, clock};
+use dial::Greeted;
 use in_flight::InFlight;
-use tasks::{Read, Reader, Write};
+
+pub(super) use dial::Dial;
 
 /// How long after the deadline to wait for the node's own answer, which may settle that nothing was done.
 const GRACE: Duration = Duration::from_millis(100);
@@ -65,6 +67,7 @@ pub(super) enum Failure {
 
 /// A connection to a node, open until it is dropped or lost.
 pub(super) struct Connection {
+    address: SocketAddr,
     welcome: Welcome,
     /// The parts of the greeting that were not used yet.
     greeting: Mutex<Greeting>,
@@ -86,82 +89,25 @@ pub(super) struct Connection {
 pub(super) type Pushes = mpsc::UnboundedSender<Result<Vec<Delivery>, Error>>;
 
 impl Connection {
-    /// Connects and performs the handshake, until `until` at the latest. Calls `on_push` for each push, in order and before any later
+    /// Connects and performs the handshake. Calls `on_push` for each push, in order and before any later
     /// frame is handled.
     ///
     /// # Errors
     /// The node's own error if it rejects the hello; `Unreachable` if nothing answers; `BadFrame` if the answer is not Trine's.
-    pub(super) async fn open(
-        address: &str,
-        hello: &Hello,
-        tls: Option<&Tls>,
-        until: Instant,
-        on_push: Option<OnPush>,
-    ) -> Result<Self, Error> {
-        let until = until.min(clock::now() + Duration::from_millis(HANDSHAKE_MS_MAX));
-        match timeout_at(until, Self::shake_hands(address, hello, tls, on_push)).await {
-            Ok(result) => result,
-            Err(_) => Err(Error::new(ErrorCode::Unreachable, format!("{address} did not answer in time"))),
-        }
-    }
-
-    async fn shake_hands(
-        address: &str,
-        hello: &Hello,
-        tls: Option<&Tls>,
-        on_push: Option<OnPush>,
-    ) -> Result<Self, Error> {
-        let unreachable = |error: std::io::Error| Error::new(ErrorCode::Unreachable, format!("{address}: {error}"));
-        let stream = TcpStream::connect(address).await.map_err(unreachable)?;
-        stream.set_nodelay(true).map_err(unreachable)?;
-        let Some(tls) = tls else {
-            let (read, write) = stream.into_split();
-            return Self::greet(address, hello, Box::new(read), Box::new(write), on_push).await;
-        };
-        let secured = tls.connect(stream).await;
-        let (stream, certificate_ends) =
-            secured.map_err(|error| Error { message: format!("{address}: {}", error.message), ..error })?;
-        let (read, write) = tokio::io::split(stream);
-        let mut connection = Self::greet(address, hello, Box::new(read), Box::new(write), on_push).await?;
-        connection.certificate_ends = certificate_ends;
-        Ok(connection)
-    }
-
-    async fn greet(
-        address: &str,
-        hello: &Hello,
-        read: Read,
-        mut write: Write,
-        on_push: Option<OnPush>,
-    ) -> Result<Self, Error> {
-        let unreachable = |error: std::io::Error| Error::new(ErrorCode::Unreachable, format!("{address}: {error}"));
-        let bytes = hello.to_frame().to_bytes().map_err(|error| error.to_error())?;
-        write.write_all(&bytes).await.map_err(unreachable)?;
-        write.flush().await.map_err(unreachable)?;
-        let mut reader = Reader::new(read);
-        let frame = match reader.next().await {
-            Ok(Some(frame)) => frame,
-            Ok(None) => return Err(Error::new(ErrorCode::Unreachable, format!("{address} closed the connection"))),
-            Err(FrameError::Io(error)) => return Err(unreachable(error)),
-            Err(error) => return Err(Error::new(ErrorCode::BadFrame, format!("{address}: {error}"))),
-        };
-        let connection = Self::start(Welcome::from_frame(&frame)?, reader, write, on_push);
-        *connection.greeting.lock() = Greeting::from_frame(&frame);
-        Ok(connection)
-    }
-
-    fn start(welcome: Welcome, reader: Reader, write: Write, on_push: Option<OnPush>) -> Self {
+    pub(super) async fn open(dial: Dial<'_>, on_push: Option<OnPush>) -> Result<Self, Error> {
+        let Greeted { address, reader, write, welcome, greeting, certificate_ends } = dial.run().await?;
         let in_flight_max = (welcome.limits.in_flight_max as usize).clamp(1, IN_FLIGHT_MAX);
         let in_flight = Arc::default();
         tasks::start(reader, write, &in_flight, on_push);
         let permits = Arc::new(Semaphore::new(in_flight_max));
         let long_permits = Arc::new(Semaphore::new(in_flight_max - in_flight_max / 4));
         let watch_permits = Arc::new(Semaphore::new(in_flight_max.div_ceil(2)));
-        Self {
+        Ok(Self {
+            address,
             welcome,
-            greeting: Mutex::default(),
+            greeting: Mutex::new(greeting),
             opened_at: clock::now(),
-            certificate_ends: None,
+            certificate_ends,
             ids: 1.into(),
             permits,
             long_permits,
@@ -169,7 +115,11 @@ impl Connection {
             in_flight_max,
             in_flight,
             status: AsyncMutex::default(),
-        }
+        })
+    }
+
+    pub(super) fn address(&self) -> SocketAddr {
+        self.address
     }
 
     pub(super) fn report_silence_to(&self, health: &Arc<Health>) {
@@ -218,6 +168,13 @@ impl Connection {
     /// Whether the connection is open. Once lost, it never recovers.
     pub(super) fn is_open(&self) -> bool {
         self.in_flight.is_open()
+    }
+
+    /// Whether new requests should use this connection. After a pause of the process they should not, unless they could
+    /// overtake queue commands that are still in flight.
+    pub(super) fn is_usable(&self) -> bool {
+        let has_paused = self.in_flight.pauses.lock().has_paused();
+        self.is_open() && (!has_paused || self.in_flight.has_queue_commands())
     }
 
     /// Sends a request and waits for its answer, until slightly after `until`.

@@ -161,6 +161,7 @@ async fn read_all(mut reader: Reader, closes: CloseOnDrop, on_push: Option<OnPus
     let (mut silences, mut quiets) = (0, 0);
     let mut silence = pin!(sleep(SILENCE));
     let reason = loop {
+        in_flight.pauses.lock().note_running();
         if let Err(reason) = reader.deliver(in_flight, on_push.as_ref()) {
             break reason;
         }
