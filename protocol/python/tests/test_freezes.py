@@ -60,6 +60,25 @@ class Freezes(WithNodes):
         await until(lambda: self.only.pongs)
         self.assertEqual(await client.call(DELETE), WRITTEN)
 
+    async def test_a_write_works_after_a_short_freeze(self) -> None:
+        client = await self.client(self.only)
+        for has_ping_waited in (False, True):
+            connection = await client.cache.connection(20)
+            self.freeze(4)
+            if has_ping_waited:
+                connection.data_received(pack(wire.PING, 7))
+            with patch.object(connection, "_send"), patch("trine.connection.PONG_S", 0.01):
+                self.assertEqual(await client.call(DELETE), WRITTEN)
+
+    async def test_a_late_pong_lets_no_request_overtake_those_in_flight(self) -> None:
+        client, self.answers = await self.client(self.only), [fails(Hang())]
+        self.addCleanup(asyncio.create_task(client.call(ENQUEUE)).cancel)
+        await until(lambda: self.only.of(wire.Enqueue))
+        self.frozen_s += 2
+        with patch("trine.connection.PONG_S", 0):
+            await client.call(DELETE)
+        self.assertEqual(len(self.only.hellos), 1)
+
     async def test_an_idle_connection_is_kept_by_its_pings(self) -> None:
         with patch("trine.connection.PING_S", 0.005):
             client = await self.client(self.only)
@@ -67,7 +86,8 @@ class Freezes(WithNodes):
             for _ in range(8):
                 self.frozen_s += 2
                 await until(lambda: not connection.is_quiet)
-        await client.call(DELETE)
+        with patch("trine.connection.PONG_S", 20):
+            await asyncio.gather(client.call(DELETE), client.call(DELETE))
         self.assertEqual(len(self.only.hellos), 1)
 
     async def test_a_write_notices_that_the_node_has_closed_the_connection_meanwhile(self) -> None:

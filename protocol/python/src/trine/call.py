@@ -269,9 +269,9 @@ class Call:
         elif type(self.request) is wire.WatchKey:
             endpoint = self.client.routes.for_waits(target, "keys")
         connection = endpoint.latest
-        if connection is None or connection.lost or connection.is_quiet:
+        if connection is None or connection.lost or connection.is_quiet or (connection.is_in_doubt and self.repeat == "Never"):
             if connection and self.repeat == "Never":
-                await connection.catch_up()
+                await connection.confirm(self.remaining_s() / 2)
             try:
                 connection = await endpoint.connection(min(slice_s, self.client.routes.share(target, self.remaining_s())))
             except TrineError as error:

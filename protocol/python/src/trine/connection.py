@@ -5,6 +5,8 @@ but a request that is alone is written at once. One timer serves the deadlines o
 
 An idle connection pings its node. So a long silence means that the process was frozen or the path is broken. A gateway may then have forgotten
 the connection, and a request on it would end with an unknown outcome. Such a connection is stale, and gets no new requests.
+
+A node drops the connection of a frozen host sooner than that. So after a shorter silence, a write that cannot be repeated waits for a ping.
 """
 
 from __future__ import annotations
@@ -56,6 +58,10 @@ SILENCE_S = 0.4
 SILENCES_MAX = 3
 # Without an answer due, the silence that is followed by a ping, and the silence that makes a connection stale.
 PING_S, STALE_S = 5.0, 10.0
+# The silence after which the node begins its TCP keepalive, and how long a write then waits for a pong before it takes a new connection.
+DOUBT_S, PONG_S = 2.0, SILENCE_S
+# The id of that ping. The pong of another one may be from before the silence.
+CONFIRMING = 1
 # After this much silence, the end of the connection may be waiting in the socket. asyncio needs so many turns to report it.
 QUIET_S, TURNS_TO_READ = 0.1, 4
 # How much longer than the request's deadline to wait for its answer.
@@ -192,6 +198,10 @@ class Connection(asyncio.BufferedProtocol):
         self._watch: asyncio.TimerHandle | None = None
         self._silences = 0
         self._heard_at = lease_time()
+        self.is_in_doubt = False
+        """Whether there has been a long silence since the last `confirm`."""
+        # Writes share one ping, because a node takes several in a row as a sign that it was silent.
+        self._pong: asyncio.Future[None] | None = None
         self._pinging: asyncio.TimerHandle | None = None
         self._is_half_closed = False
         self._closed = asyncio.Event()
@@ -270,10 +280,31 @@ class Connection(asyncio.BufferedProtocol):
     def is_quiet(self) -> bool:
         return lease_time() > self._heard_at + QUIET_S
 
-    async def catch_up(self) -> None:
-        """Lets the event loop read what has arrived while it was blocked or not running."""
-        for _ in range(TURNS_TO_READ):
-            await asyncio.sleep(0)
+    async def confirm(self, within_s: float) -> None:
+        """Finds out whether the node still has this connection. If not, it is no longer usable."""
+        if not self.is_usable:
+            return
+        if not (self.is_in_doubt or lease_time() >= self._heard_at + DOUBT_S):
+            for _ in range(TURNS_TO_READ):
+                await asyncio.sleep(0)
+            return
+        if self._pong is None:
+            self._pong = self._loop.create_future()
+            self._write(pack(wire.PING, CONFIRMING))
+        pong = self._pong
+        await asyncio.wait([pong], timeout=min(PONG_S, within_s))
+        # On a new connection, enqueues could overtake those in flight. With these, `_check_silence` decides.
+        if self._pending and not pong.done():
+            await asyncio.wait([pong], timeout=within_s - PONG_S)
+        if pong.done():
+            self.is_in_doubt = False
+        elif not self._pending:
+            self._heard_at = -math.inf
+
+    def _end_confirming(self) -> None:
+        if self._pong:
+            self._pong.set_result(None)
+            self._pong = None
 
     async def request(self, header: tuple[int, ...], request: Request[A], within_s: float, late: Callable[[A], None] | None = None) -> A:
         """Sends a request and returns its answer. `late` gets the answer if the caller is cancelled meanwhile. Raises `Failure`."""
@@ -399,9 +430,11 @@ class Connection(asyncio.BufferedProtocol):
 
     def data_received(self, data: bytes) -> None:
         self._silences = 0
-        # A stale connection stays so: these bytes may have waited in the socket since the start of a freeze.
-        if (now := lease_time()) < self._heard_at + STALE_S:
+        # These bytes make up for no long silence: they may have waited in the socket since the start of a freeze.
+        if (now := lease_time()) < self._heard_at + DOUBT_S:
             self._heard_at = now
+        elif now < self._heard_at + STALE_S:
+            self._heard_at, self.is_in_doubt = now, True
         if self._read:
             self._read += data
             if len(self._read) < self._read_bytes_due:
@@ -435,6 +468,8 @@ class Connection(asyncio.BufferedProtocol):
             self._write(pack(wire.PONG, identity))
             if not (may_work_when_idle() or self._pending or self.holds_fill):
                 self.close()
+        elif kind == wire.PONG and identity == CONFIRMING:
+            self._end_confirming()
         elif kind == wire.WELCOME and not self.welcome.done():
             self._welcomed(unpack(body))
         elif kind == wire.GOODBYE:
@@ -476,6 +511,7 @@ class Connection(asyncio.BufferedProtocol):
                 # It was sent: nobody knows what became of it.
                 pending.answer.set_exception(Failure("cut off", copy(self.lost)))
         self._pending = {key: pending for key, pending in self._pending.items() if not pending.answer.cancelled()}
+        self._end_confirming()
         self._room.resume()
         self.ended.set()
         if self.sockets:
