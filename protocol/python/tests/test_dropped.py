@@ -80,6 +80,23 @@ class Dropped(WithNodes):
         may_end.set()
         await until(self.is_collected)
 
+    async def test_a_finalizer_can_use_the_client_that_is_collected_with_it(self) -> None:
+        finalized: list[trine.Trine] = []
+
+        class Buffer:
+            def __init__(self, t: trine.Trine) -> None:
+                self.t, self.cycle = t, self
+
+            def __del__(self) -> None:
+                finalized.append(self.t)
+
+        buffer = Buffer(self.connect())
+        await buffer.t.status()
+        del buffer
+        await until(self.is_collected)
+        async with finalized[0] as t:
+            self.assertEqual((await t.call(ENQUEUE)).id, 41)
+
     async def test_a_lock_without_a_scope_keeps_its_client(self) -> None:
         leased, tied = self.connect(), self.connect()
         await leased.lock("l", lease=60).acquire()

@@ -474,7 +474,9 @@ class PerLoop(Caller):
         # At the exit, the names of this module may be gone. And an interruption may have cut `__init__` short.
         if is_finalizing() or not hasattr(self, "_clients"):
             return
-        for loop, client in self._clients.items():
+        # The finalizer of an object that is collected together with this one may still make a call, which then gets a new client.
+        clients, self._clients = self._clients, {}
+        for loop, client in clients.items():
             if client.process == os.getpid():  # A forked child leaves its parent's connections alone.
                 with suppress(RuntimeError):  # The loop has ended, and its sockets are collected with it.
                     loop.call_soon_threadsafe(client.drop)
