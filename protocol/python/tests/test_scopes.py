@@ -7,7 +7,7 @@ import gc
 import sys
 from collections.abc import Awaitable, Callable, Generator
 from contextlib import ExitStack
-from functools import partial
+from functools import cache, partial
 from pathlib import Path
 from types import FrameType
 from typing import Any
@@ -29,9 +29,11 @@ LONG_BLOCK = compile("with manager:\n    if not manager:\n" + "        print()\n
 class Threads(Interrupting):
     def test_nothing_is_held_after_an_interruption(self) -> None:
         kinds = {**managers(self.t, self.tag), "job": self.job}
-        # These two lose an exit themselves, and the traceback keeps them alive.
+        # These lose an exit themselves, and the traceback keeps them alive.
         self.interrupt_each("stacked", kinds["lock"], stacked)
         self.interrupt_each("wrapped", lambda name: wrapped(kinds["lock"](name)), block)
+        kept = cache(kinds["lock"])
+        self.interrupt_each("kept", kept, stacked)
         self.errors.clear()
         gc.collect()
         for kind, make in kinds.items():
@@ -127,12 +129,17 @@ class Threads(Interrupting):
         self.stack.enter_context(lock("stacked"))
         with ExitStack() as stack:
             popped = stack.enter_context(lock("popped"))
+            stack.enter_context(lock("popped-for-good"))
             stack.pop_all()
+        del stack
         with lock("block"):
-            gc.collect()
             ExitStack().enter_context(lock("dropped"))
-            self.assert_ends(lambda: [name for name in self.held() if name == f"{self.tag}dropped"])
-            self.assertEqual(self.held(), [self.tag + name for name in ("acquired", "block", "entered", "looked-up", "popped", "stacked")])
+            with patch.object(ExitStack, "__exit__", lambda *_: None):
+                stacked(lock("lost-exit"))
+            gc.collect()
+            self.assert_ends(lambda: [name for name in self.held() if name == f"{self.tag}lost-exit"])
+            names = ("acquired", "block", "dropped", "entered", "looked-up", "popped", "popped-for-good", "stacked")
+            self.assertEqual(self.held(), [self.tag + name for name in names])
         self.assertTrue(popped.release())
 
     def test_a_block_ends_its_own_grant_in_any_thread(self) -> None:
@@ -173,6 +180,30 @@ class Tasks(Interrupting):
                 self.assertTrue(await (await lock.acquire()).release())
 
         asyncio.run(attempts())
+
+    def test_a_block_ends_its_own_grant_if_a_wrapper_waits_before_the_entry(self) -> None:
+        enter = trine.Lock.__aenter__
+
+        async def enter_later(lock: trine.Lock) -> trine.Held:
+            await asyncio.sleep(0)
+            return await enter(lock)
+
+        async def blocks() -> None:
+            async with trine.connect(ADDRESSES) as t:
+                permits, is_inside = t.lock(self.tag, permits=(1, 2)), asyncio.Event()
+
+                async def short() -> None:
+                    async with permits:
+                        await is_inside.wait()
+
+                other = asyncio.create_task(short())
+                async with permits as held:
+                    is_inside.set()
+                    await other
+                    self.assertFalse(held.is_lost)
+
+        with patch.object(trine.Lock, "__aenter__", enter_later):
+            asyncio.run(blocks())
 
     async def interrupt_all(self) -> None:
         async with trine.connect(ADDRESSES, deadline=30) as t:

@@ -17,29 +17,26 @@ from __future__ import annotations
 import asyncio
 import inspect
 import math
-import opcode
 import sys
 import threading
 import weakref
 from collections.abc import Awaitable, Callable, Coroutine
-from contextlib import ExitStack, suppress
+from contextlib import suppress
 from contextvars import Context
 from functools import partial
-from types import FrameType, TracebackType
+from types import TracebackType
 from typing import Any, Generic, TypeVar, cast
 
 from .guards import Guard
 from .hold import THREAD
+from .statements import ENTER_CONTEXT, begins_with, lifetime_of_stack
 
 A = TypeVar("A")
 F = TypeVar("F", bound=Callable[..., object])
 
 # The longest time for which an abandoned scope goes unnoticed. A short lease is checked more often.
 CHECK_S = 1.0
-# The instructions with which the versions of Python begin a `with`.
-_WITH = {opcode.opmap.get(name) for name in ("SETUP_WITH", "BEFORE_WITH", "BEFORE_ASYNC_WITH", "LOAD_SPECIAL")}
-_ENTER_CONTEXT = ExitStack.enter_context.__code__
-# Passes a scope from the lookup of `__exit__` to `__enter__`. No other task or greenlet runs between the two.
+# Passes a scope from the lookup of `__exit__` to `__enter__`.
 _next = threading.local()
 
 
@@ -50,22 +47,19 @@ class Scope:
     """The task or thread that has entered it."""
     leave: Callable[[BaseException | None], Awaitable[bool | None]] | None = None
     """The ordinary end of a block. It gets the exception of the body, and returns whether to swallow it."""
+    lasts: Callable[[], object] | None = None
+    """Returns something false once the statement is gone."""
     is_closed = _has_failed = False
     _work: Any = None
     _guard: Guard | None = None
     _undo: Callable[[], object] | None = None
     _loop: asyncio.AbstractEventLoop | None = None
     _watch: _Watch | None = None
-    _anchor: weakref.ref[Any] | None = None
-
-    def ends_with(self, anchor: object) -> None:
-        """The scope is abandoned once this object is gone."""
-        self._anchor = weakref.ref(anchor)
 
     @property
     def is_abandoned(self) -> bool:
         """Whether no code is left that would close it. An entry or exit that is under way ends first."""
-        is_gone = self._has_failed or (self._anchor is not None and self._anchor() is None)
+        is_gone = self._has_failed or ((lasts := self.lasts) is not None and not lasts())
         return is_gone and (self._work is None or inspect.getcoroutinestate(self._work) in (inspect.CORO_CREATED, inspect.CORO_CLOSED))
 
     async def run(self, work: Coroutine[Any, Any, A]) -> A:
@@ -84,7 +78,7 @@ class Scope:
     def own(self, undo: Callable[[], object], lease_s: float = math.inf) -> None:
         """Call this inside `run`, before any renewal starts. `undo` may meet an entry or exit that has stopped anywhere."""
         self._loop, self._undo = asyncio.get_running_loop(), undo
-        if self._anchor:
+        if self.lasts:
             key = (self._loop, min(CHECK_S, lease_s / 3))
             self._watch = _WATCHES.get(key) or _Watch(*key)
             self._watch.scopes.add(self)
@@ -97,7 +91,7 @@ class Scope:
     def close(self) -> None:
         """Nothing is left to undo."""
         self.is_closed = True
-        self._undo = self.leave = self._anchor = None
+        self._undo = self.leave = self.lasts = None
         if self._guard:
             self._guard.end()
         if self._watch:
@@ -150,13 +144,19 @@ class _WatchedExit:
         self._method = method
 
     def __get__(self, manager: object, kind: type | None = None) -> Any:
-        if manager is None or not _begins_with(_caller(1)):
-            return self._method.__get__(manager, kind)
+        # Code in C may be the first in its thread.
+        frame = sys._getframe().f_back  # noqa: SLF001
         scope = Scope()
-        # Unlike a function of Python, a `partial` has no frame through which a traceback could keep it alive.
-        end = partial(self._method, manager, _scope=scope)
-        scope.ends_with(end)
-        _next.entry = (id(manager), scope)
+        if frame and manager is not None and begins_with(frame):
+            # Unlike a function of Python, a `partial` has no frame through which a traceback could keep it alive.
+            end = partial(self._method, manager, _scope=scope)
+            scope.lasts = weakref.ref(end)
+        elif frame and manager is None and frame.f_code is ENTER_CONTEXT:
+            end, manager = partial(self._method, _scope=scope), frame.f_locals["cm"]
+            scope.lasts = lifetime_of_stack(frame.f_locals["self"], frame)
+        else:
+            return self._method.__get__(manager, kind)
+        _next.entry = ((id(manager), id(frame), frame.f_code), scope)
         return end
 
 
@@ -166,32 +166,14 @@ def watched(method: F) -> F:
 
 
 def scope_of(manager: object) -> Scope:
-    """The scope for an `__enter__` or `__aenter__`, which has to call this itself."""
-    identity, statement = vars(_next).pop("entry", (0, None))
-    if identity == id(manager) and not statement.is_abandoned:
-        return cast("Scope", statement)
-    scope, caller = Scope(), _caller(2)
-    # An interrupted `ExitStack` loses exits. But after a `pop_all`, whoever has the manager may still call one.
-    if caller and caller.f_code is _ENTER_CONTEXT:
-        scope.ends_with(manager)
-    return scope
-
-
-def _caller(depth: int) -> FrameType | None:
-    try:
-        return sys._getframe(depth + 1)  # noqa: SLF001
-    except ValueError:  # It is code in C.
-        return None
-
-
-def _begins_with(frame: FrameType | None) -> bool:
-    """Other code may look up `__exit__`, drop it, and look it up again later."""
-    if frame is None:
-        return False
-    code, index = frame.f_code.co_code, frame.f_lasti
-    while code[index] == opcode.EXTENDED_ARG:  # Python 3.10 points at the prefix of an instruction.
-        index += 2
-    return code[index] in _WITH
+    """The scope for an `__enter__` or `__aenter__`. If a wrapper around that has waited, the last lookup may be another task's."""
+    entry: tuple[object, Scope] | None = vars(_next).pop("entry", None)
+    frame = sys._getframe(1).f_back  # noqa: SLF001
+    while entry and frame:
+        if entry[0] == (id(manager), id(frame), frame.f_code) and not entry[1].is_abandoned:
+            return entry[1]
+        frame = frame.f_back
+    return Scope()
 
 
 class Scoped(Generic[A]):

@@ -72,8 +72,6 @@ class ScopedTwin(Twin):
         try:
             value = self._wait(_noting(contexts, self._it._enter, scope))  # noqa: SLF001
             _adopt(contexts)
-            if value is not None:
-                value._manager = self  # noqa: SLF001 - The scope of an `ExitStack` lasts while the program can still release the lock.
             return value
         except BaseException:
             scope.abandon()

@@ -10,6 +10,7 @@ from types import FrameType
 from unittest.mock import patch
 
 from trine.django import TrineCache
+from trine.django.lock import CacheLock, LockError
 from trine.green import greenlet_id, patched
 from trine.portal import PORTAL
 
@@ -38,6 +39,17 @@ class Django(Interrupting):
         with patch.object(lock, "_take", cancelled), patch.object(PORTAL, "finish", side_effect=Interruption):
             self.assertRaises(Interruption, block, lock)
         self.assert_ends(self.held)
+
+    def test_a_block_obeys_an_acquire_or_release_that_the_program_has_replaced(self) -> None:
+        cache = TrineCache(ADDRESSES, {"OPTIONS": {"prefix": f"{self.tag}key"}})
+        kept, interrupted = cache.lock("kept"), cache.lock("interrupted")
+        with self.subTest("acquire"), patch.object(CacheLock, "acquire", return_value=False):
+            self.assertRaises(LockError, block, kept)
+        with patch("trine.scope.CHECK_S", 0.001), patch.object(kept, "release"), patch.object(interrupted, "_token", side_effect=Interruption):
+            block(kept)
+            self.assertRaises(Interruption, block, interrupted)
+        self.assertTrue(cache.lock("interrupted").acquire(blocking_timeout=20))
+        self.assertTrue(kept.owned())
 
 
 @needs_nodes

@@ -7,7 +7,6 @@ It is a key with its owner's token, and not one of Trine's locks. Programs rely 
 from __future__ import annotations
 
 import asyncio
-import copy
 import importlib
 import math
 import pickle
@@ -81,7 +80,8 @@ class CacheLock:
         self._scopes: dict[bytes, Scope] = {}
 
     def __enter__(self) -> Self:
-        if not self._acquire(scope_of(self), self.blocking, self.blocking_timeout, None):
+        scope, is_overridden = scope_of(self), getattr(self.acquire, "__func__", None) is not CacheLock._own_acquire
+        if not (self.acquire() if is_overridden else self._acquire(scope, self.blocking, self.blocking_timeout, None)):
             raise LockError(f"the lock '{self.name}' did not become free in time")
         return self
 
@@ -95,6 +95,7 @@ class CacheLock:
         except BaseException:
             PORTAL.finish(partial(self._abandon, _stored(token)))  # No caller is left that would try again.
             raise
+        self._close_scope(_stored(token))  # The `release` of a subclass may leave the key to its timeout.
 
     def acquire(
         self, sleep: float | None = None, blocking: bool | None = None, blocking_timeout: float | None = None, token: str | bytes | None = None
@@ -103,6 +104,8 @@ class CacheLock:
         blocks = self.blocking if blocking is None else blocking
         wait_s = self.blocking_timeout if blocking_timeout is None else blocking_timeout
         return self._acquire(None, blocks, wait_s, token)
+
+    _own_acquire = acquire
 
     def _acquire(self, scope: Scope | None, blocks: bool, wait_s: float | None, token: str | bytes | None) -> bool:
         until = math.inf if wait_s is None else time.monotonic() + wait_s
@@ -126,8 +129,7 @@ class CacheLock:
                 raise
             if is_taken and scope:
                 self._scopes[stored] = scope
-                # The scope of an `ExitStack` ends with this object, so it must not keep it alive.
-                scope.own(partial(CacheLock._start_clean_up, copy.copy(self), stored))
+                scope.own(partial(self._start_clean_up, stored))
             return is_taken
 
         try:

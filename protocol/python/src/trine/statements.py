@@ -1,0 +1,52 @@
+"""Recognizes `with` statements in the program's frames, for `trine.scope`.
+
+Whatever is not recognized counts as a plain call, whose lock stays held. That may keep a lock too long, but never takes one from its holder.
+"""
+
+from __future__ import annotations
+
+import dis
+import weakref
+from collections.abc import Callable
+from contextlib import ExitStack
+from functools import lru_cache
+from types import CodeType, FrameType
+
+# The instructions with which the versions of Python begin a `with`.
+_WITH = {dis.opmap.get(name) for name in ("SETUP_WITH", "BEFORE_WITH", "BEFORE_ASYNC_WITH", "LOAD_SPECIAL")}
+ENTER_CONTEXT = ExitStack.enter_context.__code__
+
+
+def begins_with(frame: FrameType) -> bool:
+    """Other code may look up `__exit__`, drop it, and look it up again later."""
+    code, index = frame.f_code.co_code, frame.f_lasti
+    while code[index] == dis.EXTENDED_ARG:  # Python 3.10 points at the prefix of an instruction.
+        index += 2
+    return code[index] in _WITH
+
+
+def lifetime_of_stack(stack: object, frame: FrameType | None) -> Callable[[], bool] | None:
+    """For the stack of a `with ExitStack() as name`, a function that tells whether the program may still rely on what it has entered.
+
+    Such a stack has lost an exit if it is gone without having called it. Any other stack, such as that of `pop_all`, may be dropped on purpose.
+    """
+    while frame and not ("ExitStack" in frame.f_code.co_names and any(frame.f_locals.get(name) is stack for name in _targets(frame.f_code))):
+        frame = frame.f_back
+    state = vars(stack)  # It outlives the stack, and `pop_all` replaces its callbacks.
+    if frame is None or "_exit_callbacks" not in state:
+        return None
+    alive, callbacks = weakref.ref(stack), weakref.ref(state["_exit_callbacks"])
+    return lambda: alive() is not None or state["_exit_callbacks"] is not callbacks()
+
+
+@lru_cache(maxsize=256)
+def _targets(code: CodeType) -> set[str]:
+    """The variables to which only `with ... as` assigns."""
+    of_with, of_others, follows_with = set[str](), set[str](), False
+    for step in dis.get_instructions(code):
+        if step.opname.startswith("STORE_"):
+            # Python 3.13 merges a store with the next instruction.
+            (of_with if follows_with else of_others).add(step.argval[0] if isinstance(step.argval, tuple) else step.argval)
+        if step.opname not in ("EXTENDED_ARG", "CALL"):  # Python 3.14 calls `__enter__` with an instruction of its own.
+            follows_with = step.opcode in _WITH
+    return of_with - of_others
