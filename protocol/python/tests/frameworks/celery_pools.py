@@ -183,6 +183,21 @@ class Prefork(Solo):
     def test_a_warm_shutdown_returns_tasks_that_wait_for_their_rate_limit(self) -> None:
         self.check_warm_shutdown(task_annotations={EARLY: {"rate_limit": "1/h"}})
 
+    def test_a_task_that_a_timer_keeps_through_a_restart_of_the_consumer_starts_once(self) -> None:
+        self.start("--include=tests.frameworks.celery_restart", task_annotations={LATE: {"rate_limit": "12/m"}})
+        for label in "ab":
+            self.project.open_gate(label)
+            self.project.send(LATE, label)
+        self.project.await_run("a ended")
+        until(lambda: not self.project.line().ready)
+        # Celery forgets the old limit's list of tasks, and does not cancel its timer.
+        self.project.app.control.rate_limit(LATE, 0)
+        self.project.app.control.broadcast("restart_consumer")
+        self.project.await_run("b")
+        self.project.send("note", "after the timer", countdown=6)
+        self.project.await_run("after the timer")
+        self.assert_goes_on_after("a", "b", "after the timer")
+
     def test_a_remote_shutdown_returns_prefetched_tasks_at_once(self) -> None:
         self.start()
         self.occupy(EARLY, EARLY)

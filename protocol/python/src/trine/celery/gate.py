@@ -89,7 +89,7 @@ class Gate(bootsteps.Step):  # type: ignore[misc]
             held = request.message.held
             if not held:  # Each worker has its own copy of a broadcast.
                 self._slots.start(request)
-            elif held.is_lost:
+            elif held.is_lost or request.message.channel.closed:  # A timer may have kept it through a restart of the consumer.
                 _give_back(request)
             elif not request.task.acks_late:
                 early.append(request)
