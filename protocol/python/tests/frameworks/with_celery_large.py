@@ -19,7 +19,7 @@ from trine.celery.postponed import Postponed
 from trine.celery.process import WORKER
 from trine.celery.send_ids import SendId
 from trine.celery.store import Store
-from trine.errors import OutcomeUnknown, TooLarge
+from trine.errors import Forbidden, OutcomeUnknown, TooLarge
 from trine.parts import Parts
 from trine.portal import PORTAL
 
@@ -142,6 +142,10 @@ class LargeMessages(unittest.TestCase):
                 self.project.send("echo", LARGE, retry=False)
         self.assertEqual([self.left_by_sweep(after_s=0), self.left_by_sweep()], [2, 1])
         self.take()
+
+    def test_a_message_is_too_large_if_the_permissions_do_not_cover_its_parts(self) -> None:
+        with patch.object(Parts, "_put", side_effect=Forbidden("needs cache:write")):
+            self.assertRaisesRegex(TooLarge, "cache:write", self.project.send, "echo", LARGE)
 
     def test_a_message_without_its_parts_is_dead(self) -> None:
         self.project.send("echo", LARGE)

@@ -16,7 +16,7 @@ from tests.cluster import ADDRESSES, needs_nodes
 from tests.frameworks.celery_project import until
 from trine.django import TrineCache
 from trine.django.large import LargeValues
-from trine.errors import TooLarge
+from trine.errors import Forbidden, TooLarge
 from trine.parts import BYTES_MAX, Parts
 from trine.portal import PORTAL
 from trine.wire import VALUE_BYTES_MAX
@@ -115,6 +115,12 @@ class LargeValuesOfDjango(unittest.TestCase):
             self.new_process().set("other", 1)
             until(lambda: len(self.parts()) == KEYS_OF_ONE)
         self.assertTrue(self.cache.get("kept") == LARGE)
+
+    def test_a_value_is_skipped_if_the_permissions_do_not_cover_its_parts(self) -> None:
+        self.cache.set("a", "old")
+        with patch.object(Parts, "_put", side_effect=Forbidden("needs cache:write")), self.assertLogs("trine.cache") as logs:
+            self.assertEqual([self.cache.set("a", LARGE), self.cache.get("a"), self.cache.add("a", LARGE)], [False, None, False])
+        self.assertIn("cache:write", logs.output[0])
 
     def test_a_value_that_is_too_large_or_finds_no_room_leaves_nothing(self) -> None:
         put = Parts._put

@@ -20,7 +20,7 @@ from typing import Any, NamedTuple
 
 from .. import wire
 from ..client import Caller
-from ..errors import Forbidden, NoSuchQueue, Overloaded, QueueFull, QueuePartitioned, Refused, TrineError
+from ..errors import Forbidden, NoSuchQueue, Overloaded, QueueFull, QueuePartitioned, Refused, TooLarge, TrineError
 from ..hold import ms
 from ..jobs import JobOptions
 from ..jobs.partitions import Partitions, count_of
@@ -81,10 +81,12 @@ def _with_fields(body: bytes, **fields: object) -> bytes:
 
 
 @contextmanager
-def _as_full_queue() -> Iterator[None]:
+def _as_errors_of_send() -> Iterator[None]:
     """A sender treats a full cache like a full queue: a worker postpones the message, and others retry."""
     try:
         yield
+    except Forbidden as error:
+        raise TooLarge(f"a message above {wire.VALUE_BYTES_MAX} bytes needs the permissions to store its parts: {error.message}") from error
     except TrineError as error:
         if lacks_room(error):
             raise QueueFull(f"no room for the parts of a large message: {error.message}") from error
@@ -99,7 +101,7 @@ class LargeMessages:
     async def send(self, owner: Owner, body: bytes, send_stub: Callable[[Envelope], Awaitable[None]]) -> None:
         """Each attempt has parts of its own. Those of a duplicate are swept when the first message has gone."""
         began = time.time()
-        with _as_full_queue():
+        with _as_errors_of_send():
             # With Redis as main memory, only a key with a time to live stays in the log, where it is as durable as a message.
             reference = await self._parts.begin(await self._label(owner), owner, body, wire.TTL_MS_MAX)
         try:
@@ -126,7 +128,7 @@ class LargeMessages:
         if not is_large(body):
             return body
         reference = new_reference(self._parts.prefix + SHARED, body)
-        with _as_full_queue():
+        with _as_errors_of_send():
             await self._parts.write(reference, body, ms(2 * ttl_s))
         return _stub(body, reference).encode()
 

@@ -90,7 +90,7 @@ class LargeValues:
             await send(put._replace(value=reference))
         except TrineError as error:
             await self.parts.undo(reference, error)
-            if isinstance(error, TooLarge) or is_too_old(error):
+            if isinstance(error, (TooLarge, Forbidden)) or is_too_old(error):
                 raise NotStored(error.message) from error
             raise
         await self.parts.finish(reference, put.key, put.ttl_ms)
