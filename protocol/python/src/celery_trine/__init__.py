@@ -17,24 +17,48 @@ from kombu.transport import TRANSPORT_ALIASES
 SCHEMES = ("trine", "trines")
 # The value of the entry point. Without an encoder and a decoder, it adds no serializer.
 NO_SERIALIZER = (None, None, "application/x-trine-none")
+REPLY_PREFIX = "celery-reply."
+
+
+def _is_trine(setting: object) -> bool:
+    """Celery takes a URL, a list of URLs, or the name of a class."""
+    return any(map(_is_trine, setting)) if isinstance(setting, (list, tuple)) else str(setting).startswith("trine")
+
+
+def name_reply_queues() -> None:
+    """Gives the queues of the backend `rpc://` the names by which the nodes know a temporary queue.
+
+    Celery uses a thread's id as that name. The transport cannot translate it, because a chain has it in its body too, for any worker to use.
+    A thread that has its id already keeps it, so no result goes to a queue that nobody reads.
+    """
+    from celery.app import base  # type: ignore[import-untyped]
+    from kombu.common import oid_from
+
+    def id_of(app: Any, threads: bool = True) -> str:
+        names_queue = threads and _is_trine(app.conf.broker_write_url) and str(app.backend_cls or app.conf.result_backend).startswith("rpc")
+        return f"{REPLY_PREFIX if names_queue else ''}{oid_from(app, threads)}"
+
+    base.oid_from = id_of
 
 
 def _import_if_used(sender: Any, instance: Any = None, **_: object) -> None:
     """`trine.celery` has to see beat, a worker or its pool's process start, and Celery would import a backend only afterwards."""
     app = instance.app if instance else sender
     settings = (app.backend_cls, app.conf.result_backend, app.conf.broker_read_url, app.conf.broker_write_url)
-    if any(str(setting).startswith("trine") for setting in settings):
+    if _is_trine(settings):
         importlib.import_module("trine.celery")
 
 
-class _WorkerWatch:
-    """A finder that finds nothing. It connects the signals when the modules of a worker or of beat are imported.
+class _ImportWatch:
+    """A finder that finds nothing. It hooks into Celery when the modules of an application, a worker or beat are imported.
 
     This module cannot do that at once, because `celery.signals` may be in the middle of importing it.
     """
 
     def find_spec(self, fullname: str, path: object = None, target: object = None) -> None:
-        if fullname in ("celery.worker.state", "celery.apps.beat"):
+        if fullname == "celery.fixups":  # The first `Celery()` imports this.
+            name_reply_queues()
+        elif fullname in ("celery.worker.state", "celery.apps.beat"):
             from celery import signals  # type: ignore[import-untyped]
 
             signals.import_modules.connect(_import_if_used)
@@ -43,4 +67,4 @@ class _WorkerWatch:
 
 
 TRANSPORT_ALIASES.update(dict.fromkeys(SCHEMES, "trine.celery:Transport"))
-sys.meta_path.insert(0, _WorkerWatch())
+sys.meta_path.insert(0, _ImportWatch())

@@ -762,6 +762,14 @@ class WithoutRoom(OwnProject):
         project.await_empty()
         self.assertCountEqual(project.runs(), ["sent", *map(str, range(20))])
 
+    def test_the_rpc_backend_gets_the_results_of_a_chain_in_a_temporary_queue(self) -> None:
+        project = self.project(result_backend="rpc://")
+        result = (project.call("echo", 7) | project.call("echo")).delay()
+        self.addCleanup(project.app.backend.result_consumer.stop)
+        self.assertRegex(project.app.backend.binding.name, r"^celery-reply\.[-0-9a-f]{36}$")
+        project.start("--concurrency=1")
+        self.assertEqual([result.get(WAIT_S), result.parent.get(WAIT_S)], [7, 7])
+
     def test_an_unread_result_of_the_rpc_backend_expires(self) -> None:
         project = self.project(result_backend="rpc://", result_expires=0.05)
         project.send("gated", "unread", reply_to="reader")

@@ -36,6 +36,25 @@ class Installed(unittest.TestCase):
         program = "import celery; print(celery.Celery(broker='memory://', backend='trine://127.0.0.1').backend.__module__)"
         self.assertEqual(self.printed_by(program), ["trine.celery.backend"])
 
+    def test_only_rpc_on_trine_has_temporary_queues_for_results(self) -> None:
+        program = """if True:
+            import celery
+            for broker, backend in ("trine://127.0.0.1", "rpc://"), ("memory://", "rpc://"), ("trine://127.0.0.1", "cache+memory://"):
+                app = celery.Celery(broker=broker, backend=backend)
+                task = app.signature("add")
+                task.freeze()
+                print(task.options["reply_to"][:-36] or "bare")
+        """
+        self.assertEqual(self.printed_by(program), ["celery-reply.", "bare", "bare"])
+
+    def test_beat_finds_a_url_in_a_list(self) -> None:
+        program = """if True:
+            import sys, celery
+            celery.Celery(broker=["trine://127.0.0.1"]).Beat().init_loader()
+            print("trine.celery" in sys.modules)
+        """
+        self.assertEqual(self.printed_by(program), ["True"])
+
     def test_the_backend_knows_of_a_worker_on_another_broker(self) -> None:
         program = """if True:
             import celery.worker

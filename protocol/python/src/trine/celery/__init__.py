@@ -7,9 +7,10 @@ Installing the package registers the scheme: see `celery_trine`. So does importi
 
 try:
     from celery.app.backends import BACKEND_ALIASES  # type: ignore[import-untyped]
-    from kombu.transport import TRANSPORT_ALIASES
 except ModuleNotFoundError as missing:
     raise ModuleNotFoundError(f"trine.celery needs Celery: pip install 'trine[celery]' ({missing})", name=missing.name) from missing
+
+from celery_trine import SCHEMES, name_reply_queues
 
 from .backend import Backend
 from .lifecycle import connect_signals
@@ -18,8 +19,5 @@ from .transport import Transport
 __all__ = ["Backend", "Transport"]
 
 connect_signals()
-
-# Whoever guesses `trines://` from `rediss://` gets an error that shows how to ask for TLS.
-for _scheme in ("trine", "trines"):
-    TRANSPORT_ALIASES[_scheme] = "trine.celery:Transport"
-    BACKEND_ALIASES[_scheme] = "trine.celery:Backend"
+name_reply_queues()
+BACKEND_ALIASES.update(dict.fromkeys(SCHEMES, "trine.celery:Backend"))

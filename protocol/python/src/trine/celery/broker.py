@@ -5,7 +5,7 @@
 | a queue | the queue of that name |
 | the bindings of an exchange | the key `celery-bindings:EXCHANGE`, by which the producer chooses the queues |
 | a temporary queue for broadcasts | a listener of the topic `celery-exchange.EXCHANGE` |
-| the replies to a control command | the queue `celery-reply.ID`, whose messages expire |
+| the replies to a control command, or the results of `rpc://` | the queue `celery-reply.ID`, whose messages expire |
 | a task with an ETA | a delayed job, and the key `celery-eta:TASK_ID:UNIQUE_KEY:QUEUE` |
 | a message above the size limit | a small one in its place, and the keys `celery-parts:*` |
 
@@ -22,6 +22,8 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import NamedTuple
 from urllib.parse import quote
+
+from celery_trine import REPLY_PREFIX
 
 from .. import wire
 from ..cache import Cache
@@ -94,7 +96,7 @@ def is_for_replies(exchange: str) -> bool:
 
 
 def reply_queue(routing_key: str) -> str:
-    return f"celery-reply.{routing_key}"
+    return REPLY_PREFIX + routing_key
 
 
 def _topic_of(exchange: str) -> str:
