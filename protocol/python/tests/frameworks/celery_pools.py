@@ -183,6 +183,15 @@ class Prefork(Solo):
     def test_a_warm_shutdown_returns_tasks_that_wait_for_their_rate_limit(self) -> None:
         self.check_warm_shutdown(task_annotations={EARLY: {"rate_limit": "1/h"}})
 
+    def test_a_task_that_runs_through_a_restart_of_the_consumer_frees_its_slot(self) -> None:
+        self.start("--include=tests.frameworks.celery_restart", "--loglevel=INFO")
+        self.occupy(EARLY, EARLY)
+        until(lambda: any(self.project.app.control.inspect(limit=1, timeout=WAIT_S).active().values()))
+        self.project.app.control.broadcast("restart_consumer")
+        until(lambda: self.project.log().count("Connected to") == 2)
+        self.project.open_gate("a")
+        self.assert_goes_on_after("a", "b", "c")
+
     def test_a_task_that_a_timer_keeps_through_a_restart_of_the_consumer_starts_once(self) -> None:
         self.start("--include=tests.frameworks.celery_restart", task_annotations={LATE: {"rate_limit": "12/m"}})
         for label in "ab":

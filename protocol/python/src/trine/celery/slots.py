@@ -13,7 +13,7 @@ from typing import Any
 from celery.concurrency import thread  # type: ignore[import-untyped]
 from celery.exceptions import TaskRevokedError  # type: ignore[import-untyped]
 
-# How often to look for tasks whose process is gone.
+# How often to look for tasks whose end the pool will not report.
 SWEEP_S = 1.0
 
 
@@ -51,11 +51,12 @@ class Slots:
 
     def take_ended(self) -> set[Any]:
         ended = {self._ended.popleft() for _ in range(len(self._ended))} & self.running
-        # prefork may not report a task whose process dies just as it accepts it.
+        # prefork may not report a task whose process dies just as it accepts it. In Celery 5.5, it forgets all when the consumer restarts.
         if self._pool.uses_semaphore and time.monotonic() > self._sweep_at and self._pool.active:
             self._sweep_at = time.monotonic() + SWEEP_S
             alive = {None, *self._pool.info["processes"]}
-            ended.update(request for request in self.running if request.worker_pid not in alive)
+            known = {job.correlation_id for job in list(self._pool._pool._cache.values())}  # noqa: SLF001
+            ended.update(request for request in self.running if request.worker_pid not in alive or request.id not in known)
         self.running -= ended
         return ended
 
