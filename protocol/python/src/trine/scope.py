@@ -143,6 +143,10 @@ class _WatchedExit:
     def __init__(self, method: Any) -> None:
         self._method = method
 
+    def __call__(self, *args: object) -> Any:
+        """Mocks and instrumentation take a method from the dictionary of its class."""
+        return self._method(*args)
+
     def __get__(self, manager: object, kind: type | None = None) -> Any:
         # Code in C may be the first in its thread.
         frame = sys._getframe().f_back  # noqa: SLF001

@@ -50,6 +50,9 @@ class Django(Interrupting):
             self.assertRaises(Interruption, block, interrupted)
         self.assertTrue(cache.lock("interrupted").acquire(blocking_timeout=20))
         self.assertTrue(kept.owned())
+        with patch.object(CacheLock, "__enter__", autospec=True), patch.object(CacheLock, "__exit__", autospec=True) as end:
+            block(kept)
+        end.assert_called_once()
 
 
 @needs_nodes
