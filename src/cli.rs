@@ -4,6 +4,7 @@ use std::error::Error;
 use std::process::ExitCode;
 
 use futures_util::FutureExt;
+use rustix::process::{Resource, getrlimit};
 use trine_cli::admin::ephemeral::EphemeralArgs;
 use trine_cli::terminal::{Exit, Failure};
 use trine_common::config::{ServeArgs, ServeConfig, default_threads};
@@ -12,9 +13,17 @@ use trine_common::runtime;
 use crate::admin::{ephemeral, serve};
 use crate::server::{self, single_thread};
 
+/// Without optimisation, the parser of the arguments alone takes over 1 MiB of stack.
+const STACK_BYTES_MIN: usize = 4 << 20;
+
 /// Runs the command that the arguments of this process name.
 pub fn main() -> ExitCode {
-    trine_cli::main(&Server)
+    let run = || trine_cli::main(&Server);
+    let has_small_stack = getrlimit(Resource::Stack).current.is_some_and(|bytes| bytes < STACK_BYTES_MIN as u64);
+    if has_small_stack && let Ok(thread) = std::thread::Builder::new().stack_size(STACK_BYTES_MIN).spawn(run) {
+        return thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+    }
+    run()
 }
 
 struct Server;

@@ -49,3 +49,10 @@ async fn every_command_has_a_man_page() {
     assert!(pages > 40, "{pages}");
     assert_eq!(std::fs::read_dir(temp.path()).unwrap().count(), pages);
 }
+
+#[test]
+fn the_command_line_runs_under_a_small_stack_limit() {
+    let arguments = ["-c", r#"ulimit -s 256 && exec "$0" --help"#, env!("CARGO_BIN_EXE_trine")];
+    let output = std::process::Command::new("sh").args(arguments).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+}
