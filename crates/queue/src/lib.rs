@@ -128,5 +128,6 @@ pub use store::counts::Counts;
 pub use store::dedup::DEDUP_IDS_MAX;
 pub use store::profiles::{PROFILE_BYTES_MAX, can_move};
 pub use store::stored::{ID_MAX, ID_OFFSET_KEY, TRANSITION_PREFIX, is_dedup};
+pub use store::temporary::is_temporary;
 pub use store::{BATCH_BYTES_MAX, MESSAGES_MAX, QUEUES_MAX};
 pub use time::Instants;

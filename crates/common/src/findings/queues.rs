@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use trine_core::queue::is_temporary;
 use trine_protocol::operations::Call;
 use trine_protocol::queue::{Flow, ListLosses, ListQueues, Loss, QueueLine};
 use trine_protocol::small_code::SharedSort;
@@ -152,7 +153,7 @@ impl Survey {
         if letters > 0 {
             let letters_text = counted(letters, "dead letter", "dead letters");
             add(ProblemKind::DeadLetters, letters, None, format!("it has {letters_text}"), letters_text);
-        } else if line.oldest_ready_ms > age_ms {
+        } else if line.oldest_ready_ms > age_ms && !is_temporary(&line.queue) {
             let age = span(line.oldest_ready_ms);
             let sentence = format!("{} ready, the oldest for {age}", messages_are(line.ready));
             add(ProblemKind::Old, line.ready, Some(line.oldest_ready_ms), sentence, age);
@@ -240,4 +241,19 @@ async fn each_in_groups<L: Listing>(
         paging::each(node, listing(group), visit).await?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_unread_reply_is_not_an_old_message() {
+        let mut survey = Survey::default();
+        for queue in ["celery-reply.0b9c2f3e-7a41-3d55-9c1e-52f0a6d4b7c8", "mail"] {
+            survey
+                .add_queue(&QueueLine { queue: queue.into(), ready: 1, oldest_ready_ms: 2, ..QueueLine::default() }, 1);
+        }
+        assert_eq!(Vec::from_iter(survey.problems().iter().map(|problem| problem.queue.as_str())), ["mail"]);
+    }
 }

@@ -7,7 +7,8 @@
 const REPLY_MARKER: &str = "celery-reply.";
 const UUID_BYTES: usize = 36;
 
-pub(crate) fn is_temporary(queue: &str) -> bool {
+/// Whether a queue is a temporary one for replies.
+pub fn is_temporary(queue: &str) -> bool {
     let Some((start, id)) = queue.split_at_checked(queue.len().saturating_sub(UUID_BYTES)) else { return false };
     start.ends_with(REPLY_MARKER) && id.bytes().all(|byte| byte.is_ascii_hexdigit() || byte == b'-')
 }

@@ -204,7 +204,11 @@ fn an_unread_reply_has_no_metrics_and_is_neither_old_nor_lost() {
     {
         bench.now.log_ms += 10;
         let options = EnqueueOptions { ttl_ms: 1_000, ..EnqueueOptions::default() };
-        bench.apply(Command::Enqueue(Enqueue { queue: queue.into(), options: Some(Box::new(options)), ..Enqueue::default() }));
+        bench.apply(Command::Enqueue(Enqueue {
+            queue: queue.into(),
+            options: Some(Box::new(options)),
+            ..Enqueue::default()
+        }));
         assert_eq!(bench.state.totals().oldest_ready_ms, oldest_ready_ms);
     }
     let assert_only_mail_has_metrics = |bench: &Bench| {
