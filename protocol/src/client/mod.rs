@@ -37,6 +37,8 @@
 //! - [`Client::acquire`] returns a bare grant, whose lease the caller has to count from before the call. [`Client::lock`]
 //!   returns a guard that does so itself.
 
+#[doc(hidden)]
+pub mod addresses;
 mod backoff;
 mod batching;
 mod call;

@@ -3,6 +3,7 @@
 use std::io;
 
 use tokio::net::TcpStream;
+use trine_protocol::client::addresses;
 use trine_protocol::tls::{Name, Side};
 
 use crate::config::TlsMode;
@@ -55,7 +56,7 @@ impl Dialer {
 }
 
 async fn dial(address: &str) -> io::Result<TcpStream> {
-    let stream = TcpStream::connect(address).await?;
+    let stream = addresses::connect(address).await?;
     stream.set_nodelay(true)?;
     Ok(stream)
 }

@@ -1,17 +1,13 @@
 //! From `host:port` to a stream on which a node has answered the hello.
-//!
-//! A host name may have several addresses, and any of them may drop packets. Each address gets a short head start over
-//! the next one, and the first that completes the handshake is used.
 
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use futures_util::StreamExt;
-use futures_util::stream::FuturesUnordered;
 use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpStream, lookup_host};
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, timeout_at};
 
+use crate::client::addresses::first_success;
 use crate::client::{Tls, clock};
 use crate::error::{Error, ErrorCode};
 use crate::frame::FrameError;
@@ -20,9 +16,6 @@ use crate::handshake::{Hello, Welcome};
 use crate::limits::HANDSHAKE_MS_MAX;
 
 use super::tasks::{Read, Reader, Write};
-
-/// How long an address is tried alone. RFC 8305 recommends this value.
-const HEAD_START: Duration = Duration::from_millis(250);
 
 /// One attempt to reach an endpoint.
 pub(in crate::client) struct Dial<'a> {
@@ -55,23 +48,11 @@ impl Dial<'_> {
 
     async fn race(&self, mut addresses: Vec<SocketAddr>) -> Result<Greeted, Error> {
         addresses.sort_by_key(|address| self.avoided.iter().position(|avoided| avoided == address));
-        let mut untried = addresses.into_iter();
-        let mut attempts = FuturesUnordered::new();
-        let mut failure = self.unreachable("the name has no address");
-        loop {
-            attempts.extend(untried.next().map(|address| self.attempt(address)));
-            tokio::select! {
-                biased;
-                ended = attempts.next() => match ended {
-                    Some(Ok(greeted)) => return Ok(greeted),
-                    // A node's own refusal says more than a closed port.
-                    Some(Err(error)) if failure.code == ErrorCode::Unreachable => failure = error,
-                    Some(Err(_)) => {}
-                    None => return Err(failure),
-                },
-                () = sleep(HEAD_START), if untried.len() > 0 => {}
-            }
-        }
+        first_success(addresses, |address| self.attempt(address)).await.map_err(|errors| {
+            // A node's own refusal says more than a closed port.
+            let clearest = errors.into_iter().max_by_key(|error| error.code != ErrorCode::Unreachable);
+            clearest.unwrap_or_else(|| self.unreachable("the name has no address"))
+        })
     }
 
     async fn attempt(&self, address: SocketAddr) -> Result<Greeted, Error> {

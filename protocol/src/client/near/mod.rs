@@ -182,6 +182,7 @@ impl Inner {
     async fn fetch(self: &Arc<Self>, key: &str, until: Instant) -> Option<Got> {
         // A move costs all copies, so the link leaves only a node that has failed, and only for one that has not.
         self.current.lock().take_if(|link| link.endpoint.health.is_avoided() && !self.best().health.is_avoided());
+        self.current.lock().take_if(|link| !link.connection.is_usable());
         let link = self.link(until).await?;
         let reading = Reading { store: &link.store, ticket: link.store.lock().ask(key) };
         let sent_us = self.now_us();

@@ -20,12 +20,12 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use rcgen::{CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, KeyPair, KeyUsagePurpose};
 use tokio::io::AsyncWriteExt;
-use tokio::net::TcpStream;
 use tokio_rustls::rustls::pki_types::CertificateDer;
 use trine_common::access::Rules;
 use trine_common::clock;
 use trine_common::tls::{Lists, Owner, key_digest};
 use trine_core::ids::NodeId;
+use trine_protocol::client::addresses;
 use trine_protocol::tls::{Certificate, Certificates, DOMAIN, Files, Name, Side, Tls, date};
 
 use crate::terminal::{Exit, Failure, print_prose};
@@ -274,7 +274,7 @@ async fn show(what: &str, judging: Option<&Path>, lists: &Lists) -> Result<Strin
         return Err(Failure::usage(line));
     };
     let unreachable = |why: &dyn Display| Failure::new(Exit::NotDone, format!("{what}: {why}"));
-    let asked = async { judge.handshake(TcpStream::connect(what).await?).await };
+    let asked = async { judge.handshake(addresses::connect(what).await?).await };
     let stream = tokio::time::timeout(ANSWER_MAX, asked).await.map_err(|_| unreachable(&"no answer in time"))?;
     let mut stream = stream.map_err(|error| unreachable(&error))?;
     // Otherwise the node warns of a broken connection.
