@@ -16,6 +16,7 @@ from django.urls import path  # type: ignore[import-untyped]
 
 import trine
 import trine.sync
+from trine.portal import PORTAL
 
 ENDPOINTS, SITE, DEADLINE_S = os.environ["TRINE_ENDPOINTS"], os.environ["SITE"], 15
 
@@ -73,3 +74,13 @@ wsgi, asgi = get_wsgi_application(), get_asgi_application()
 
 cache.get_or_set(SITE, 0, None)
 t.queue("starts").send(SITE)
+
+
+def hold_the_gil() -> None:
+    """Keeps the client's thread busy in the master, so that it runs when a worker is forked."""
+    sum(range(1_000_000))
+    PORTAL.soon(hold_the_gil)
+
+
+if SITE == "uwsgi-busy-master":
+    PORTAL.soon(hold_the_gil)

@@ -51,6 +51,7 @@ TABLE = (
     Row("gunicorn-async-view", GUNICORN, "async-order"),
     Row("uwsgi", UWSGI),
     Row("uwsgi-threads", f"{UWSGI} --threads 4"),
+    Row("uwsgi-busy-master", UWSGI),
     Row("uwsgi-lazy", f"{UWSGI} --lazy-apps"),
     Row("uvicorn", UVICORN),
     Row("uvicorn-async-view", UVICORN, "async-order"),
