@@ -21,7 +21,6 @@ from .client import Caller, PerLoop, Settings
 from .connection import Request
 from .hold import Duration, ms
 from .jobs import Job, JobOptions, Options, Queue, checked
-from .jobs.limits import DEFAULTS
 from .locks import Election, Lock, TryLock
 from .near import Near
 from .requests import wait_ms_of
@@ -281,8 +280,8 @@ class Trine(Scoped[None]):
         keep: Stores what the function returns for this time, in one step with the acknowledgement; 0 for no limit.
         ignore_unknown_fields: Drops the keyword arguments that the function does not take, and the fields that a dataclass lacks.
             Otherwise the worker leaves such a job to a newer worker.
-        options: How it is sent. By default it is tried 10 times, after waits that double from a second to ten minutes. `unique` is a
-            format with parameters, such as `"digest:{user}"`.
+        options: How it is sent. Unless they or its queue say otherwise, it is tried 10 times, after waits that double from a second to ten
+            minutes. `unique` is a format with parameters, such as `"digest:{user}"`.
 
         Annotations may be unions, generic or recursive, and may use `TypedDict`, `Literal`, `Annotated`, `NewType` and aliases. The module
         must import the annotated class at run time: a name that is imported only under `TYPE_CHECKING` counts as `Any`.
@@ -301,7 +300,7 @@ class Trine(Scoped[None]):
             raise ValueError(f"keep is {keep}, up to {wire.TTL_MS_MAX // 1000} seconds are allowed")
 
         def decorate(function: Callable[..., Any]) -> Task[Any, Any, Any]:
-            send_options: JobOptions = {**DEFAULTS, **checked(options, JobOptions)}
+            send_options = checked(options, JobOptions)
             settings = TaskSettings(queue, name or name_of(function), timeout, send_options, keep, ignore_unknown_fields)
             if settings.name in self.tasks:
                 raise ValueError(f"there are two tasks with the name {settings.name}")

@@ -1302,8 +1302,8 @@ class Trine(ScopedTwin):
         keep: Stores what the function returns for this time, in one step with the acknowledgement; 0 for no limit.
         ignore_unknown_fields: Drops the keyword arguments that the function does not take, and the fields that a dataclass lacks.
             Otherwise the worker leaves such a job to a newer worker.
-        options: How it is sent. By default it is tried 10 times, after waits that double from a second to ten minutes. `unique` is a
-            format with parameters, such as `"digest:{user}"`.
+        options: How it is sent. Unless they or its queue say otherwise, it is tried 10 times, after waits that double from a second to ten
+            minutes. `unique` is a format with parameters, such as `"digest:{user}"`.
 
         Annotations may be unions, generic or recursive, and may use `TypedDict`, `Literal`, `Annotated`, `NewType` and aliases. The module
         must import the annotated class at run time: a name that is imported only under `TYPE_CHECKING` counts as `Any`.

@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 
 from .. import wire
 from ..errors import InvalidArgument, NotInFlight, QueueDraining, QueueFull, QueuePartitioned, StaleReceipt, TrineError
+from ..jobs.limits import DEFAULTS, LACKS_DEFAULT, Limits
 from ..jobs.partitions import partition_names
 from ..jobs.reasons import cut
 from ..jobs.state import CANCELLED
@@ -169,6 +170,10 @@ class Queues:
 
     def _fail(self, line: Line, message: Message, delay_ms: int | None, note: str) -> None:
         policy = line.policy or wire.Policy()
+        if delay_ms is None and message.body.endswith(LACKS_DEFAULT):
+            defaults = Limits.of(DEFAULTS)
+            back_off = defaults.back_off if policy.back_off == "None" else policy.back_off
+            policy = policy._replace(max_deliveries=policy.max_deliveries or defaults.deliveries_max, back_off=back_off)
         message.hidden_until, message.note = None, note
         failures = message.deliveries - message.forgiven
         if 0 < (message.options.max_deliveries or policy.max_deliveries) <= failures:
@@ -239,7 +244,11 @@ class Queues:
                 message.token, message.deliveries, message.is_snoozed = self._clock.index(), message.deliveries + 1, False
                 message.hidden_until, message.consumer, message.has_timed_out = now + visibility_ms, request.consumer, False
                 attributes = wire.Attributes(message.options.priority, key, message.options.tenant, message.headers)
-                taken.append(wire.Delivery(message.id, message.token, message.deliveries, message.body, attributes if any(attributes) else None))
+                delivery = wire.Delivery(message.id, message.token, message.deliveries, message.body, attributes if any(attributes) else None)
+                # For `is_last_attempt`. A worker reads the message's own limit from its body.
+                if line.policy and line.policy.max_deliveries and not message.options.max_deliveries:
+                    delivery = delivery._replace(terms=wire.DeliveryTerms(0, line.policy.max_deliveries, None, message.forgiven))
+                taken.append(delivery)
         if not taken and request.wait_ms:
             raise Wait(lambda: wire.Dequeued(()))
         return wire.Dequeued(taken)
@@ -322,7 +331,10 @@ class Queues:
         self._fail(self._lines[request.queue], message, request.delay_ms, cut(request.reason))
         message.record({"GivenBack": message.note}, self._clock.now())
         if request.reject:
-            message.die("Rejected", self._clock.now())
+            has_limit = message.options.max_deliveries or (self._lines[request.queue].policy or wire.Policy()).max_deliveries
+            has_default_limit = not has_limit and message.body.endswith(LACKS_DEFAULT)
+            is_used_up = has_default_limit and message.deliveries - message.forgiven >= DEFAULTS["max_deliveries"]
+            message.die("MaxDeliveries" if is_used_up else "Rejected", self._clock.now())
         return wire.Nacked(message.state(self._clock.now()))
 
     def GiveBack(self, request: wire.GiveBack) -> wire.GivenBack:

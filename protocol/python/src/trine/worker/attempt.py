@@ -21,7 +21,7 @@ from ..jobs.joins import CALLER_HEADER, MEMBER_KEEP_S
 from ..jobs.limits import DEFAULTS, Limits
 from ..jobs.reasons import cut, describe, with_frames
 from ..sync import Job as SyncJob
-from ..tasks import LIMIT, Task
+from ..tasks import Task
 from ..values import UnknownField
 from .deaths import why_dead
 from .execution import END_POLL_S, Execution, PackResult
@@ -119,11 +119,7 @@ class Attempt:
         self._task = self._pool.t.tasks.get(name)
 
         limits = self._task.definition.limits if self._task else DEFAULT_LIMITS
-        # The sender says with which `max_deliveries` it has sent the message. The comparison of types leaves out booleans.
-        claimed = self._message.get(LIMIT)
-        if type(claimed) is int and 0 < claimed < 2**32:
-            limits = Limits(*limits[:3], claimed)
-        self.job.claim.limits = limits
+        self.job.claim.limits = limits.with_claims(self._message)
 
         if self._task is None:
             self.verdict = Verdict(State.DECLINED, _unknown_task_reason(name))
