@@ -104,19 +104,13 @@ class LargeMessages(unittest.TestCase):
         self.take("b").ack()
         until(lambda: not self.parts())
 
-    def test_a_broadcast_keeps_its_parts_until_every_queue_is_done(self) -> None:
-        received: list[Any] = []
-        with self.connection.Consumer([Broadcast("all")], on_message=received.append):
-            for name in ("celery", "slow"):
-                self.t.topic(f"{self.project.prefix}celery-exchange.all").subscribe(self.project.prefix + name)
+    def test_a_broadcast_is_refused_before_any_queue_has_it(self) -> None:
+        kombu.Queue("bound", kombu.Exchange("all", "fanout"))(self.connection).declare()
+        with self.connection.Consumer([Broadcast("all")], on_message=self.fail), self.assertRaisesRegex(TooLarge, "broadcast"):
             self.project.send("echo", LARGE, queue=Broadcast("all"))
-            self.connection.drain_events(timeout=WAIT_S)
-        self.assertTrue(LARGE in received[0].body)
-        self.take().ack()
-        self.project.await_empty()
-        self.assertEqual(self.left_by_sweep(), 1)
-        self.take("slow").ack()
-        until(lambda: not self.left_by_sweep())
+        with self.assertRaisesRegex(TooLarge, "broadcast"):
+            self.project.app.control.broadcast("ping", {"data": LARGE.hex()})
+        self.assertFalse(self.parts())
 
     def test_the_parts_of_a_reply_expire(self) -> None:
         received: list[Any] = []

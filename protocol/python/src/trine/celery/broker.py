@@ -27,7 +27,7 @@ from celery_trine import REPLY_PREFIX
 
 from .. import wire
 from ..cache import Cache
-from ..errors import NoSuchQueue, QueueDraining, QueueFull, TrineError
+from ..errors import NoSuchQueue, QueueDraining, QueueFull, TooLarge, TrineError
 from ..jobs import JobOptions, Queue
 from ..jobs.partitions import Partitions
 from ..jobs.sending import submission
@@ -149,8 +149,9 @@ class Broker:
         enqueue = wire.Enqueue(self.url.prefix + message.routing_key, send.body, None, options)
         return shortcut_of(self.url).attempt(send.id.request(wire.Submit(enqueue)) if send.id.keep_s else enqueue, send.doubt)
 
-    async def targets(self, message: Envelope) -> list[str]:
-        """The queues and the topic to which its exchange routes a message."""
+    async def targets(self, send: Send) -> list[str]:
+        """The queues and the topic to which its exchange routes a message. A large broadcast is refused here, before any queue has it."""
+        message = send.message
         exchange, routing_key = message.exchange, message.routing_key
         if is_for_replies(exchange):
             return [reply_queue(routing_key)]
@@ -160,6 +161,9 @@ class Broker:
             with suppress(NoSuchQueue):  # The first listener declares the topic.
                 if message.task:
                     await self.topic(exchange).show()
+                if is_large(send.body):
+                    sizes = f"{len(send.body)} bytes after compression, {wire.VALUE_BYTES_MAX} are allowed"
+                    raise TooLarge(f"the broadcast for '{message.task or exchange}' has {sizes}: store the data elsewhere, and send its address")
                 targets.append(_topic_of(exchange))
         if not targets:
             route = f"the exchange '{exchange}' with the routing key '{routing_key}'"
@@ -168,25 +172,24 @@ class Broker:
 
     async def publish(self, target: str, send: Send) -> None:
         message, name = send.message, self.url.prefix + target
-        is_broadcast = target == _topic_of(message.exchange)
         if is_for_replies(message.exchange):
             await self.queue(target).send(await self.large.expiring(send.body, TRANSIENT_S), ttl=TRANSIENT_S)
-        elif is_broadcast and not message.task:
-            body = await self.large.expiring(send.body, TRANSIENT_S)
-            with suppress(NoSuchQueue):
-                await self.topic(message.exchange).publish(body, routing_key=message.routing_key, dedup_id=send.id.text, ttl=TRANSIENT_S)
+        elif target == _topic_of(message.exchange):
+            await self._broadcast(target, send)
+        elif is_large(send.body):
+            options: JobOptions = {"unique": send.unique}
+            await self.large.send(Owner(name, send.unique), send.body, lambda stub: self._send(target, send.with_message(stub), options))
         else:
-            submit = self._broadcast if is_broadcast else self._send
-            if is_large(send.body):
-                owner = Owner(name, send.unique, is_broadcast)
-                await self.large.send(owner, send.body, lambda stub: submit(target, send.with_message(stub), owner.options))
-            else:
-                await submit(target, send, {})
+            await self._send(target, send, {})
 
-    async def _broadcast(self, topic: str, send: Send, options: JobOptions) -> None:
-        routing_key = send.message.routing_key
-        headers = [wire.Header(ROUTING_KEY_HEADER, routing_key)] if routing_key else []
-        await send.id.send(self._partitions_of(topic), send.job(self.url.prefix + topic, options)._replace(headers=headers), send.doubt)
+    async def _broadcast(self, topic: str, send: Send) -> None:
+        message = send.message
+        if message.task:
+            headers = [wire.Header(ROUTING_KEY_HEADER, message.routing_key)] if message.routing_key else []
+            await send.id.send(self._partitions_of(topic), send.job(self.url.prefix + topic, {})._replace(headers=headers), send.doubt)
+        else:
+            with suppress(NoSuchQueue):
+                await self.topic(message.exchange).publish(send.body, routing_key=message.routing_key, dedup_id=send.id.text, ttl=TRANSIENT_S)
 
     async def await_hand_over(self, exchange: str) -> None:
         """Waits a moment until the listeners have what was published. That takes a further commit, in which a task could overtake it."""

@@ -5,7 +5,7 @@ They are never evicted, and the worker that has acknowledged the stub deletes th
 the workers sweep: the stub has a unique key, by which the cluster finds it in any state, also after a move.
 
 A stub is a valid message with a content type of its own. So a client of 0.4.0 can revoke it, and a worker of 0.4.0 makes it a dead message,
-which the sweep sends back.
+which the sweep sends back. That worker would skip the stub of a broadcast, so broadcasts have none.
 """
 
 from __future__ import annotations
@@ -20,10 +20,9 @@ from typing import Any, NamedTuple
 
 from .. import wire
 from ..client import Caller
-from ..errors import Forbidden, NoSuchQueue, Overloaded, QueueFull, QueuePartitioned, Refused, TooLarge, TrineError
+from ..errors import Forbidden, Overloaded, QueueFull, QueuePartitioned, Refused, TooLarge, TrineError
 from ..hold import ms
-from ..jobs import JobOptions
-from ..jobs.partitions import Partitions, count_of
+from ..jobs.partitions import Partitions
 from ..jobs.state import UNFINISHED, One, show
 from ..parts import WRITE_S_MAX, IndexedParts, keys_of, new_reference
 from ..placement import tag_of
@@ -40,15 +39,10 @@ STUB_FIELDS = ("task", "id", "eta", "priority", "correlation_id", "reply_to")
 
 
 class Owner(NamedTuple):
-    """Where a stub is sent, and the key by which it is found. A topic refuses unique keys, but its copies keep an ordering key."""
+    """Where a stub is sent, and the unique key by which it is found."""
 
     queue: str
     key: str
-    is_topic: bool
-
-    @property
-    def options(self) -> JobOptions:
-        return {"key": self.key} if self.is_topic else {"unique": self.key}
 
 
 def is_large(body: bytes) -> bool:
@@ -112,19 +106,15 @@ class LargeMessages:
         except TrineError as error:
             await self._parts.undo(reference, error)
             raise
-        # A listener acknowledges a stub before it reads the parts, so those of a broadcast stay for `WRITE_S_MAX` at least.
-        if not owner.is_topic:
-            await self._parts.finish(reference, owner)
+        await self._parts.finish(reference, owner)
 
     async def _label(self, owner: Owner) -> str:
         """Puts the parts into the stub's group, because a backup copies each group at another moment."""
-        if owner.is_topic:
-            return SHARED
         partitions = Partitions(self._caller, owner.queue)
         return tag_of(partitions.address(owner.key, await partitions.read()), await self._caller.groups())
 
     async def expiring(self, body: bytes, ttl_s: float) -> bytes:
-        """The body to send for a message of any size that expires."""
+        """The body to send for a reply or an event of any size."""
         if not is_large(body):
             return body
         reference = new_reference(self._parts.prefix + SHARED, body)
@@ -161,8 +151,6 @@ class LargeMessages:
 
     async def _is_in_use(self, owner: Owner) -> bool:
         try:
-            if owner.is_topic:
-                return await self._has_copy(owner)
             # A queue that is deleted or repartitioned forgets where its jobs have moved. And a job may come back during the search.
             return await self._has_job(owner) or await self._is_elsewhere(owner) or await self._has_job(owner)
         except Forbidden:  # The workers of that queue can tell.
@@ -180,23 +168,6 @@ class LargeMessages:
         for line in await self._queues_with_messages():
             with suppress(Forbidden, QueuePartitioned):
                 if await self._finds(line.queue, wire.MessageFilter(unique=owner.key)):
-                    return True
-        return False
-
-    async def _has_copy(self, owner: Owner) -> bool:
-        """Looks where a broadcast can be, in the order in which it gets there."""
-        wanted = wire.MessageFilter(key=owner.key)
-        if await self._finds(owner.queue, wanted):
-            return True
-        try:
-            subscribed = [line.queue for line in (await self._caller.call(wire.ShowTopic(owner.queue))).subscriptions]
-        except NoSuchQueue:
-            return False
-        for queue in subscribed:
-            shown = await self._caller.call(wire.ShowQueue(queue))
-            letters = [shown.profile.dead_to] if shown.profile and shown.profile.dead_to else []
-            for name in [*Partitions(self._caller, queue).names(count_of(shown)), *letters]:
-                if await self._finds(name, wanted):
                     return True
         return False
 

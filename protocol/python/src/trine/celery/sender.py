@@ -54,7 +54,7 @@ class Sender:
     def _send_or_postpone(self, send: Send, *, owns_id: bool) -> None:
         """owns_id: No other process makes the same send."""
         try:
-            targets = self._targets(send.message)
+            targets = self._targets(send)
         except NoSuchQueue as error:
             if send.message.exchange not in self._postponed_exchanges:
                 raise
@@ -81,8 +81,8 @@ class Sender:
             leave_open(send.id)
         self.postponed.add(target or message.exchange, _write_of(target, send, is_untried=is_untried), why, send.doubt.since)
 
-    def _targets(self, message: Envelope) -> list[str]:
-        return self._run(partial(self._broker.targets, message)) if message.exchange else [message.routing_key]
+    def _targets(self, send: Send) -> list[str]:
+        return self._run(partial(self._broker.targets, send)) if send.message.exchange else [send.message.routing_key]
 
     def _send(self, target: str, send: Send) -> bool:
         """Returns False if the stream of its id has gone on, as it does when another process has made the send."""
@@ -109,7 +109,7 @@ class Sender:
             self._run(partial(self._broker.set_binding, write["exchange"], Binding(*write["binding"]), is_bound=True))
             return
         send = Send(Envelope.decode(write["body"]), write["body"], SendId(*write["id"]), doubt)
-        for target in [write["target"]] if write["target"] else self._targets(send.message):
+        for target in [write["target"]] if write["target"] else self._targets(send):
             began = min(doubt.since, time.time())
             self._repeat(target, send, job if write["untried"] else None)
             doubt.note_unknown(began)  # If the next target refuses, this one gets the message again.
