@@ -5,13 +5,13 @@ from __future__ import annotations
 import asyncio
 import gc
 import sys
-from collections.abc import Awaitable, Callable, Generator
-from contextlib import ExitStack
+from collections.abc import Awaitable, Callable, Coroutine, Generator
+from contextlib import AsyncExitStack, ExitStack
 from functools import cache, partial
 from pathlib import Path
 from types import FrameType
 from typing import Any
-from unittest.mock import patch
+from unittest.mock import AsyncMock, patch
 
 import trine
 import trine.sync
@@ -156,11 +156,21 @@ class Threads(Interrupting):
         second.close()
 
 
+async def async_block(manager: Any) -> None:
+    async with manager:
+        await asyncio.sleep(0)
+
+
+async def async_stacked(manager: Any) -> None:
+    async with AsyncExitStack() as stack:
+        await stack.enter_async_context(manager)
+
+
 @needs_nodes
 class Tasks(Interrupting):
     """An exception inside asyncio or a connection would break the event loop for all runs, so these count as one bytecode."""
 
-    TRACED = ("test_scopes", "scope", "locks", "hold", "guards", "listener", "ephemeral", "cache", "fill", "job", "block", "claim")
+    TRACED = ("test_scopes", "scope", "locks", "hold", "guards", "listener", "ephemeral", "cache", "fill", "job", "block", "claim", "contextlib")
     task: asyncio.Task[None]
 
     def is_traced(self, frame: FrameType) -> bool:
@@ -205,6 +215,29 @@ class Tasks(Interrupting):
         with patch.object(trine.Lock, "__aenter__", enter_later):
             asyncio.run(blocks())
 
+    def test_a_stack_keeps_its_locks_unless_it_has_lost_its_exit(self) -> None:
+        async def lose_exit(t: trine.Trine) -> None:
+            with patch.object(AsyncExitStack, "__aexit__", AsyncMock(return_value=False)):
+                async with AsyncExitStack() as stack:
+                    await stack.enter_async_context(t.lock(f"{self.tag}lost", lease=HOUR))
+                    stack.enter_context(self.t.lock(f"{self.tag}lost-sync", lease=HOUR))
+
+        async def stacks() -> None:
+            async with trine.connect(ADDRESSES) as t, AsyncExitStack() as outer:
+                await outer.enter_async_context(t.lock(f"{self.tag}open", lease=HOUR))
+                await AsyncExitStack().enter_async_context(t.lock(f"{self.tag}dropped", lease=HOUR))
+                async with AsyncExitStack() as stack:
+                    await stack.enter_async_context(t.lock(f"{self.tag}popped", lease=HOUR))
+                    stack.pop_all()
+                del stack
+                await lose_exit(t)
+                gc.collect()
+                await asyncio.to_thread(self.assert_ends, lambda: [name for name in self.held() if "lost" in str(name)])
+                self.assertEqual(self.held(), [self.tag + name for name in ("dropped", "open", "popped")])
+
+        with patch("trine.scope.CHECK_S", 0.001):
+            asyncio.run(stacks())
+
     async def interrupt_all(self) -> None:
         async with trine.connect(ADDRESSES, deadline=30) as t:
             queue = t.queue(f"{self.tag}jobs")
@@ -213,16 +246,23 @@ class Tasks(Interrupting):
                 await queue.send(name)
                 return await taken(queue, LEASE_S)
 
-            for kind, make in {**managers(t, self.tag), "job": job}.items():
+            kinds = {**managers(t, self.tag), "job": job}
+            # A stack loses an exit itself, and the traceback keeps it alive.
+            for kind in ("lock", "job"):
+                await self.interrupt_tasks(f"{kind}-stacked", kinds[kind], interrupt, async_stacked)
+            self.errors.clear()
+            for kind, make in kinds.items():
                 await self.interrupt_tasks(f"{kind}-raised", make, interrupt)
                 await self.interrupt_tasks(f"{kind}-cancelled", make, lambda: self.task.cancel())
-            await asyncio.to_thread(partial(self.assert_ends, self.held))
+            await asyncio.to_thread(partial(self.assert_ends, self.held_without_garbage))
 
-    async def interrupt_tasks(self, kind: str, make: Callable[[str], Any], act: Callable[[], object]) -> None:
-        async def use(manager: Any) -> None:
-            async with manager:
-                await asyncio.sleep(0)
+    def held_without_garbage(self) -> list[object]:
+        gc.collect()
+        return self.held()
 
+    async def interrupt_tasks(
+        self, kind: str, make: Callable[[str], Any], act: Callable[[], object], use: Callable[[Any], Coroutine[Any, Any, None]] = async_block
+    ) -> None:
         for name, tracer in self.rounds(kind, act):
             made = make(name)
             self.task = asyncio.create_task(use(await made if asyncio.iscoroutine(made) else made))

@@ -50,6 +50,8 @@ class Hold:
         self._why: str | None = None
         self._renewal: asyncio.Task[None] | asyncio.TimerHandle | None = None
         self._body: asyncio.Task[Any] | None = None
+        self.has_body = False
+        """Whether a `with` block relies on it."""
         self._cancelling = 0
         self._has_cancelled = self.is_ending = False
         self.on_lost: Callable[[], None] | None = None
@@ -58,11 +60,6 @@ class Hold:
         """Called at a loss, whether or not there is a body."""
         self.watch: Callable[[], Coroutine[Any, Any, None]] | None = None
         """Runs beside the renewals, and may call `lose` at its end."""
-
-    @property
-    def has_body(self) -> bool:
-        """Whether a `with` block relies on it."""
-        return self._body is not None
 
     @property
     def remaining_s(self) -> float:
@@ -114,7 +111,7 @@ class Hold:
     def start(self, body: asyncio.Task[Any] | None, *, within_s: float = 1.0) -> None:
         """Renews it from now on. `body` is cancelled when it is lost."""
         self.stop()
-        self._body = body
+        self._body, self.has_body = body, body is not None
         self._cancelling = _cancelling(body)
         # Most bodies end before the first renewal, and a timer costs less than a task.
         due_s = self.remaining_s - self._lease_ms / 1500
@@ -145,6 +142,9 @@ class Hold:
         lease_s = self._lease_ms / 1000
         tried = 0.0
         while self.why_lost is None:
+            if self._body and self._body.done():
+                # Its traceback would keep a stack or generator alive that has lost its exit, and `trine.scope` waits for that to go.
+                self._body = None
             # A third of the lease after its last renewal; soon again if that failed.
             due = max(self._until - lease_s * 2 / 3, tried + lease_s / 20)
             wait = min(due, self._until) - lease_time()

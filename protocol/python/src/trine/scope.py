@@ -29,7 +29,7 @@ from typing import Any, Generic, TypeVar, cast
 
 from .guards import Guard
 from .hold import THREAD
-from .statements import ENTER_CONTEXT, begins_with, lifetime_of_stack
+from .statements import STACK_ENTRIES, begins_with, lifetime_of_stack
 
 A = TypeVar("A")
 F = TypeVar("F", bound=Callable[..., object])
@@ -155,7 +155,7 @@ class _WatchedExit:
             # Unlike a function of Python, a `partial` has no frame through which a traceback could keep it alive.
             end = partial(self._method, manager, _scope=scope)
             scope.lasts = weakref.ref(end)
-        elif frame and manager is None and frame.f_code is ENTER_CONTEXT:
+        elif frame and manager is None and frame.f_code in STACK_ENTRIES:
             end, manager = partial(self._method, _scope=scope), frame.f_locals["cm"]
             scope.lasts = lifetime_of_stack(frame.f_locals["self"], frame)
         else:

@@ -8,13 +8,28 @@ from __future__ import annotations
 import dis
 import weakref
 from collections.abc import Callable
-from contextlib import ExitStack
+from contextlib import AsyncExitStack, ExitStack
 from functools import lru_cache
 from types import CodeType, FrameType
 
 # The instructions with which the versions of Python begin a `with`.
 _WITH = {dis.opmap.get(name) for name in ("SETUP_WITH", "BEFORE_WITH", "BEFORE_ASYNC_WITH", "LOAD_SPECIAL")}
-ENTER_CONTEXT = ExitStack.enter_context.__code__
+# What may come between those and the store of `as`: the await of `__aenter__`, and in Python 3.14 the call of the entry.
+_ENTERING = {
+    "EXTENDED_ARG",
+    "CALL",
+    "GET_AWAITABLE",
+    "LOAD_CONST",
+    "YIELD_FROM",
+    "SETUP_ASYNC_WITH",
+    "SEND",
+    "YIELD_VALUE",
+    "RESUME",
+    "JUMP_BACKWARD_NO_INTERRUPT",
+    "END_SEND",
+}
+_STACK_NAMES = {ExitStack.__name__, AsyncExitStack.__name__}
+STACK_ENTRIES = (ExitStack.enter_context.__code__, AsyncExitStack.enter_async_context.__code__)
 
 
 def begins_with(frame: FrameType) -> bool:
@@ -26,17 +41,22 @@ def begins_with(frame: FrameType) -> bool:
 
 
 def lifetime_of_stack(stack: object, frame: FrameType | None) -> Callable[[], bool] | None:
-    """For the stack of a `with ExitStack() as name`, a function that tells whether the program may still rely on what it has entered.
+    """For the stack of a `with ExitStack() as name` or its async form, a function that tells whether the program may still rely on what it has entered.
 
     Such a stack has lost an exit if it is gone without having called it. Any other stack, such as that of `pop_all`, may be dropped on purpose.
     """
-    while frame and not ("ExitStack" in frame.f_code.co_names and any(frame.f_locals.get(name) is stack for name in _targets(frame.f_code))):
+    while frame and not _has_block_of(stack, frame):
         frame = frame.f_back
     state = vars(stack)  # It outlives the stack, and `pop_all` replaces its callbacks.
     if frame is None or "_exit_callbacks" not in state:
         return None
     alive, callbacks = weakref.ref(stack), weakref.ref(state["_exit_callbacks"])
     return lambda: alive() is not None or state["_exit_callbacks"] is not callbacks()
+
+
+def _has_block_of(stack: object, frame: FrameType) -> bool:
+    makes_stacks = not _STACK_NAMES.isdisjoint(frame.f_code.co_names)
+    return makes_stacks and any(frame.f_locals.get(name) is stack for name in _targets(frame.f_code))
 
 
 @lru_cache(maxsize=256)
@@ -47,6 +67,6 @@ def _targets(code: CodeType) -> set[str]:
         if step.opname.startswith("STORE_"):
             # Python 3.13 merges a store with the next instruction.
             (of_with if follows_with else of_others).add(step.argval[0] if isinstance(step.argval, tuple) else step.argval)
-        if step.opname not in ("EXTENDED_ARG", "CALL"):  # Python 3.14 calls `__enter__` with an instruction of its own.
+        if step.opname not in _ENTERING:
             follows_with = step.opcode in _WITH
     return of_with - of_others

@@ -49,8 +49,7 @@ class Claim:
         self.is_cancelled = False
         # The worker has stopped the function, for its timeout, its loss or a shutdown.
         self.is_interrupted = False
-        # The task of asyncio that works on the job.
-        self.task: asyncio.Task[Any] | None = None
+        self._task: weakref.ref[asyncio.Task[Any]] | None = None
         # Set by the first step. The job owns them: a cycle of references would keep its body until the garbage collector runs.
         self._steps: weakref.ref[Steps] | None = None
         # A new step is stored, so the cluster counts this delivery as the first attempt.
@@ -82,6 +81,15 @@ class Claim:
     @property
     def named(self) -> wire.QueueReceipt:
         return wire.QueueReceipt(self.queue, self.receipt)
+
+    @property
+    def task(self) -> asyncio.Task[Any] | None:
+        """The task of asyncio that works on the job. A strong reference would keep its traceback alive, and with it an abandoned block."""
+        return self._task() if self._task else None
+
+    @task.setter
+    def task(self, task: asyncio.Task[Any] | None) -> None:
+        self._task = weakref.ref(task) if task else None
 
     @property
     def steps(self) -> Steps | None:
