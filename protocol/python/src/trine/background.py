@@ -9,7 +9,12 @@ from contextlib import suppress
 from contextvars import Context
 from typing import Any, TypeVar
 
+from .green import Green
+
 A = TypeVar("A")
+
+# The hosts whose names a thread is looking up.
+LOOKUPS: set[object] = set()
 
 
 def detached(work: Coroutine[Any, Any, A]) -> asyncio.Task[A]:
@@ -22,18 +27,17 @@ def _is_uwsgi_master() -> bool:
     return hasattr(uwsgi, "worker_id") and not (uwsgi.worker_id() or uwsgi.mule_id())
 
 
-def prepare_for_thread() -> None:
-    """Makes uWSGI fork as `os.fork` does. By default it forks without the GIL, and the worker hangs if our thread holds that just then."""
+def prepare_for_forks(loop: asyncio.AbstractEventLoop, green: Green | None) -> None:
+    """For an event loop that has a thread of its own."""
     if _is_uwsgi_master():
-        # Only its C interface can set an option, and a uWSGI that is loaded as a library may hide that.
-        with suppress(ImportError, OSError, AttributeError):
-            import ctypes
+        with suppress(ImportError, OSError, AttributeError):  # This Python cannot call C.
+            from .uwsgi_forks import make_safe
 
-            ctypes.PyDLL(None).uwsgi_manage_opt(b"py-call-uwsgi-fork-hooks", None)
+            make_safe(loop, green)
 
 
 def may_work_when_idle() -> bool:
-    """False in the process from which uWSGI forks its workers, because an old uWSGI lacks the option of `prepare_for_thread`.
+    """False in the process from which uWSGI forks its workers, because an old uWSGI forks without Python's hooks.
 
     A new worker would then read inherited copies that no write invalidates. So a client there keeps no copies, and lets its connections
     and sessions lapse. A later call replaces them, as after a freeze.

@@ -16,7 +16,7 @@ from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from typing import Any
 
-from .background import detached
+from .background import LOOKUPS, detached
 from .connection import Connection, SocketAddress, host_and_port
 from .errors import Refused, TrineError, Unreachable
 from .green import patched
@@ -45,6 +45,7 @@ class Host:
             start = green.original("_thread", "start_new_thread") if green else _thread.start_new_thread
             getaddrinfo = green.original("socket", "getaddrinfo") if green else socket.getaddrinfo
             self._lookup = loop.create_future()
+            LOOKUPS.add(self)
             try:
                 start(self._resolve, (loop, getaddrinfo))
             except RuntimeError:  # In an exit handler, Python 3.12 starts no thread.
@@ -58,6 +59,7 @@ class Host:
             found = list(dict.fromkeys(SocketAddress(family, address) for family, *_, address in records))
         except Exception as error:  # noqa: BLE001 - the caller gets its text
             found = error
+        LOOKUPS.discard(self)
         with suppress(RuntimeError):  # The loop has ended.
             loop.call_soon_threadsafe(self._note, found)
 

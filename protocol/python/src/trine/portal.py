@@ -17,7 +17,7 @@ from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
 from typing import Any
 
-from .background import prepare_for_thread
+from .background import prepare_for_forks
 from .green import Green, greenlet_id, patched
 from .hold import HANDLING, THREAD, Exiting
 
@@ -47,10 +47,10 @@ class Portal:
         with self.starting:
             # The thread is not there in a process that was forked.
             if self._loop is None or self._process != os.getpid():
-                prepare_for_thread()
                 loop = green.start_loop() if green else asyncio.new_event_loop()
                 if not green:
                     threading.Thread(target=loop.run_forever, name="trine", daemon=True).start()
+                prepare_for_forks(loop, green)
                 # An interruption must not leave a loop here that no thread runs.
                 self._loop, self._process = loop, os.getpid()
             return self._loop

@@ -6,6 +6,7 @@ import os
 import time
 from contextlib import suppress
 from typing import Any
+from unittest.mock import patch
 
 from django.conf import settings  # type: ignore[import-untyped]
 from django.core.asgi import get_asgi_application  # type: ignore[import-untyped]
@@ -19,6 +20,10 @@ import trine.sync
 from trine.portal import PORTAL
 
 ENDPOINTS, SITE, DEADLINE_S = os.environ["TRINE_ENDPOINTS"], os.environ["SITE"], 15
+
+# A uWSGI that lacks the option does not build with Python 3.11. Without the option, a new one forks in the same way.
+if SITE.startswith("uwsgi-old"):
+    patch("trine.uwsgi_forks._set_option", return_value=False).start()
 
 settings.configure(
     ROOT_URLCONF=__name__,
@@ -82,5 +87,5 @@ def hold_the_gil() -> None:
     PORTAL.soon(hold_the_gil)
 
 
-if SITE == "uwsgi-busy-master":
+if SITE.endswith("busy-master"):
     PORTAL.soon(hold_the_gil)

@@ -52,6 +52,7 @@ TABLE = (
     Row("uwsgi", UWSGI),
     Row("uwsgi-threads", f"{UWSGI} --threads 4"),
     Row("uwsgi-busy-master", UWSGI),
+    Row("uwsgi-old-busy-master", UWSGI),
     Row("uwsgi-lazy", f"{UWSGI} --lazy-apps"),
     Row("uvicorn", UVICORN),
     Row("uvicorn-async-view", UVICORN, "async-order"),
