@@ -29,10 +29,10 @@ type attempt struct {
 	interrupt context.CancelCauseFunc
 	// abandoned is set if the attempt has ended without its handler. It gets the outcome if the handler ever returns.
 	abandoned <-chan outcome
-	// isSuspected is set if the job is among the suspects of the process.
-	isSuspected bool
-	// declinedFor is the suspect that has kept this last attempt from starting.
-	declinedFor *heldJob
+	// timedOut is set if the job's previous delivery has timed out.
+	timedOut *timedOutJob
+	// heldBackBy is the round of suspects that has kept this last attempt from starting.
+	heldBackBy *round
 }
 
 // An outcome is what a handler has returned.
@@ -46,11 +46,8 @@ func (in *intake) work(d delivery, asked instant) {
 	growStack()
 	a := in.newAttempt(d, asked)
 	ended := a.run()
-	if a.isSuspected {
-		// The report lets the node deliver the next suspect, which must not find this one still held. But it has
-		// to wait for the report, which a crash would lose.
-		in.suspects.addLastAttempt(a)
-		in.suspects.release(a)
+	if a.timedOut != nil {
+		in.suspects.beginReport(a)
 	}
 	keep := max(a.handler.keep, fromMs(d.KeepMs))
 	if ended.err == nil && keep == 0 {
@@ -71,9 +68,9 @@ func (in *intake) work(d delivery, asked instant) {
 	if a.abandoned != nil {
 		in.awaitAbandoned(a.abandoned)
 	}
-	if a.declinedFor != nil {
+	if a.heldBackBy != nil {
 		// A free slot would fetch and decline one job after another, and a crash would kill those in flight.
-		a.declinedFor.restSlot(in.taking)
+		in.suspects.restSlot(in.taking, a.heldBackBy)
 	}
 	in.releaseSlots(1)
 }
@@ -120,8 +117,8 @@ func partitionOf(receipt string) *int {
 // end follows the report. Until then the job is extended, so a report that a silent node holds up is not too late.
 func (a *attempt) end() {
 	a.lease.end(nil)
-	if a.isSuspected || a.job.beganAsLastAttempt() {
-		a.in.suspects.removeLastAttempt(a)
+	if a.job.beganAsLastAttempt() {
+		a.in.suspects.endReport(a)
 	}
 	a.in.busy.Done()
 }

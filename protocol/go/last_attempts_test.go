@@ -34,6 +34,7 @@ func TestADeclinedLastAttemptKeepsItsSlotUntil(t *testing.T) {
 		t.Run(event, func(t *testing.T) {
 			b := setUp(t)
 			process, gate := newSuspects(), make(chan struct{})
+			process.askInterval = checkInterval
 			var isCleared atomic.Bool
 			client := b.through(func(w http.ResponseWriter, r *http.Request, node http.Handler) {
 				if r.URL.Path != "/v1/queue/suspicion" {
@@ -52,11 +53,12 @@ func TestADeclinedLastAttemptKeepsItsSlotUntil(t *testing.T) {
 			job := b.sendPlain(b.name)
 			stop := b.oneSlotWorker(process, 1)
 
-			// The declined job is ready again after a second, and a free slot would take it at once.
+			// A free slot would take this job at once.
+			b.sendPlain(b.name)
 			var shown struct{ Delivered, Ready int }
 			b.until("the declined job is ready", func() bool {
 				b.ok(b.Do(b.ctx, "queue/show", fields{"queue": b.name}, &shown))
-				return shown.Delivered > 0 && shown.Ready == 1
+				return shown.Delivered > 0 && shown.Ready == 2
 			})
 			b.equal(shown.Delivered, 1)
 
@@ -96,7 +98,7 @@ func TestASuspectWaitsForALastAttemptUntil(t *testing.T) {
 			b.until("the suspect waits", func() bool {
 				process.mutex.Lock()
 				defer process.mutex.Unlock()
-				return process.lastAttemptsEnded != nil
+				return process.round != nil
 			})
 
 			switch event {
@@ -124,5 +126,9 @@ func TestALongLastAttemptHoldsUpOnlyOneSuspectAndNotForEver(t *testing.T) {
 	b.oneSlotWorker(process, 2)
 	b.reach(job, StateDone)
 	// The suspect itself is waited for until the answer to its report has arrived.
-	b.until("no job is waited for", func() bool { return process.watchLastAttempts() == nil })
+	b.until("no job is waited for", func() bool {
+		process.mutex.Lock()
+		defer process.mutex.Unlock()
+		return len(process.lastAttempts) == 0
+	})
 }

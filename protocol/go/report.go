@@ -81,7 +81,15 @@ func (a *attempt) retryDefaults() fields {
 // decline gives the job back without using an attempt. It returns false if the node refuses that, as an older one does.
 func (a *attempt) decline(reason declined) bool {
 	request := fields{"reason": string(reason)}.with(fields{"waits_for_suspect": reason == errWaitsForSuspect})
-	if refusal := a.report("queue/decline", request); refusal != nil {
+	var answer struct {
+		DelayMs int64 `json:"delay_ms"`
+	}
+	refusal := a.reportWithAnswer("queue/decline", request, &answer)
+	if reason == errWaitsForSuspect {
+		// An older node does not tell the delay.
+		a.in.suspects.expectBack(a, max(fromMs(answer.DelayMs), suspectSnooze))
+	}
+	if refusal != nil {
 		return false
 	}
 	if a.in.declineWarning.isDue(declineWarningTime) {
@@ -130,13 +138,17 @@ func (a *attempt) traceback(err error) string {
 // report repeats a request about the delivery through any outage. It returns an error only if the node refuses the
 // content, or lacks the route.
 func (a *attempt) report(route string, request fields) error {
+	return a.reportWithAnswer(route, request, nil)
+}
+
+func (a *attempt) reportWithAnswer(route string, request fields, answer any) error {
 	report := call{
 		route:        route,
 		request:      request.with(a.job.delivery()),
 		retryForever: true,
 		overlapAfter: a.lease.renewal.overlapAfter,
 	}
-	err := a.in.client.do(a.in.reporting, report, nil)
+	err := a.in.client.do(a.in.reporting, report, answer)
 	if err == nil {
 		return nil
 	}

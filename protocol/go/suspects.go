@@ -3,27 +3,38 @@ package trine
 // A job that crashes its process takes the jobs beside it along. All of them time out, and nothing tells which one was
 // at fault. So a node hands such jobs out apart from each other, until only the culprit keeps timing out.
 //
-// A node sees one queue or partition at a time. This file applies its rule across all those of a process.
-//
-// It also keeps a suspect away from the jobs in their last attempt, which a crash would leave dead. A node cannot do
-// that, because it often does not know the limit of a task.
+// This file adds what a node cannot see: the other queues and partitions of the process, and the limits of its tasks.
+// Suspects run in rounds, during which no last attempt starts. The jobs that a round has held back get a turn before
+// the next one. protocol/scenarios/README.md has the rules, which are the same in TypeScript and Rust.
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"os"
+	"strings"
 	"sync"
 	"time"
 )
 
-// suspectPause lets the declines of a job's neighbours reach the cluster before that job can crash the process.
-const suspectPause = 250 * time.Millisecond
-
-// lastAttemptsWait bounds a suspect's wait for the last attempts, one of which may run for hours.
-const lastAttemptsWait = 30 * time.Second
-
-// slotRest is the longest that the slot of a declined last attempt stays empty. A long suspect must not stop a whole queue.
-const slotRest = 10 * time.Second
+const (
+	// suspectPause lets the declines of a job's neighbours reach the cluster before that job can crash the process.
+	suspectPause = 250 * time.Millisecond
+	// lastAttemptsWait bounds a suspect's wait for the last attempts, one of which may run for hours.
+	lastAttemptsWait = 30 * time.Second
+	// lastAttemptsWaitAfterTurn is longer, because the worker has started those jobs although it knew of the suspect.
+	lastAttemptsWaitAfterTurn = 5 * time.Minute
+	// slotRest is the longest that the slot of a declined last attempt stays empty, so that its queue goes on.
+	slotRest = 10 * time.Second
+	// turnMax bounds the time that last attempts get in return for their wait.
+	turnMax = 30 * time.Second
+	// fetchTime is what a turn allows for the delivery of a job that has returned.
+	fetchTime = time.Second
+	// askInterval is how often a running suspect asks whether its node has cleared it.
+	askInterval = 5 * time.Second
+	// checkInterval is how often a job that waits looks again. Such waits follow only a crash, so polling will do.
+	checkInterval = 50 * time.Millisecond
+)
 
 // errWaitsForSuspect is the decline that a node does not count as a failure.
 const errWaitsForSuspect = declined("waiting for another job that may have crashed a worker")
@@ -54,202 +65,242 @@ var processSuspects = newSuspects()
 
 // suspects has the jobs of a process that may have crashed an earlier one, and those that would not survive a crash.
 type suspects struct {
-	mutex sync.Mutex
-	held  map[*attempt]*heldJob
-	// lastAttempts has the jobs that are in their last attempt and are not held. Each stays until the node has
-	// its report, even if that is a decline, because a crash before then would still kill it. A held job joins them
-	// for the time of its report.
+	mutex    sync.Mutex
+	admitted map[*timedOutJob]struct{}
+	// lastAttempts has the jobs in their last attempt, except those in admitted. Each stays until the node has its
+	// report, even if that is a decline, because a crash before then would still kill it.
 	lastAttempts map[*attempt]struct{}
-	// lastAttemptsEnded is set once a suspect waits, and closes when no last attempt is left.
-	lastAttemptsEnded chan struct{}
-	lastAttemptsWait  time.Duration
+	// round is nil while no suspect is admitted.
+	round *round
+	// turnEnd is the time until which the next suspects wait for the jobs that were held back.
+	turnEnd time.Time
+	// hasSurvivedSuspect makes it likely that the crashes came from outside.
+	hasSurvivedSuspect bool
+	// Tests shorten these.
+	lastAttemptsWait, askInterval time.Duration
 }
 
-// A heldJob is a job under suspicion that the process has admitted.
-type heldJob struct {
-	attempt *attempt
-	level   suspicion
-	// released closes when the job has ended or is cleared.
-	released chan struct{}
+// A round lasts for as long as the process has admitted any suspect.
+type round struct {
+	suspects         int
+	lastAttemptsWait time.Duration
+	hasStarted       bool
+	// heldBackSince is when the round first held back a last attempt.
+	heldBackSince time.Time
+}
+
+// A timedOutJob is a job whose previous delivery has timed out.
+type timedOutJob struct {
+	// source is its queue or partition.
+	source string
+	isLast bool
+	// isSuspect ends when the node clears the job.
+	isSuspect       bool
+	hasRunAsSuspect bool
 }
 
 func newSuspects() *suspects {
 	return &suspects{
-		held:             map[*attempt]*heldJob{},
+		admitted:         map[*timedOutJob]struct{}{},
 		lastAttempts:     map[*attempt]struct{}{},
 		lastAttemptsWait: lastAttemptsWait,
+		askInterval:      askInterval,
 	}
 }
 
-// hold notes a job, or else returns those that it must not run beside. That is one step, so of two conflicting jobs
-// that arrive together, exactly one is held.
-func (s *suspects) hold(a *attempt, level suspicion) (conflicts []*attempt) {
-	s.mutex.Lock()
-	defer s.mutex.Unlock()
-	for _, other := range s.held {
-		if level == suspect || other.level == suspect {
-			conflicts = append(conflicts, other.attempt)
-		}
-	}
-	if len(conflicts) == 0 {
-		s.held[a] = &heldJob{attempt: a, level: level, released: make(chan struct{})}
-	}
-	return conflicts
-}
-
-func (s *suspects) release(a *attempt) {
-	s.mutex.Lock()
-	defer s.mutex.Unlock()
-	if job, isHeld := s.held[a]; isHeld {
-		close(job.released)
-		delete(s.held, a)
-	}
-}
-
-// restSlot waits until this job has ended or is cleared, or the context ends, but at most for slotRest.
-func (job *heldJob) restSlot(ctx context.Context) {
-	select {
-	case <-job.released:
-	case <-ctx.Done():
-	case <-time.After(slotRest):
-	}
-}
-
-func (s *suspects) addLastAttempt(a *attempt) {
-	s.mutex.Lock()
-	defer s.mutex.Unlock()
-	s.lastAttempts[a] = struct{}{}
-}
-
-// findSuspect returns the suspect of the process, of which there is at most one. A job calls addLastAttempt first, so
-// either it sees the suspect, or the suspect waits for it.
-func (s *suspects) findSuspect() *heldJob {
-	s.mutex.Lock()
-	defer s.mutex.Unlock()
-	for _, other := range s.held {
-		if other.level == suspect {
-			return other
-		}
-	}
-	return nil
-}
-
-func (s *suspects) removeLastAttempt(a *attempt) {
-	s.mutex.Lock()
-	defer s.mutex.Unlock()
-	delete(s.lastAttempts, a)
-	if len(s.lastAttempts) == 0 && s.lastAttemptsEnded != nil {
-		close(s.lastAttemptsEnded)
-		s.lastAttemptsEnded = nil
-	}
-}
-
-// watchLastAttempts returns a channel that closes when no last attempt is left, or nil if there is none now.
-func (s *suspects) watchLastAttempts() <-chan struct{} {
-	s.mutex.Lock()
-	defer s.mutex.Unlock()
-	if len(s.lastAttempts) == 0 {
-		return nil
-	}
-	if s.lastAttemptsEnded == nil {
-		s.lastAttemptsEnded = make(chan struct{})
-	}
-	return s.lastAttemptsEnded
-}
-
-func (s *suspects) forgetLastAttempts() {
-	s.mutex.Lock()
-	defer s.mutex.Unlock()
-	clear(s.lastAttempts)
-}
-
-// releaseCleared forgets the jobs that their nodes no longer suspect. Otherwise one that hangs would keep the others
-// waiting for ever. A job stays held if its node does not answer.
-func (s *suspects) releaseCleared(ctx context.Context, jobs ...*attempt) {
-	var questions sync.WaitGroup
-	for _, job := range jobs {
-		questions.Add(1)
-		go func() {
-			defer questions.Done()
-			if job.askSuspicion(ctx) == cleared {
-				s.release(job)
-			}
-		}()
-	}
-	questions.Wait()
-}
-
-// isolate declines a job that must not run beside those that the process holds.
+// isolate returns when a job may start, or else declines it. The caller checks whether a stop has cut its wait short.
 func (a *attempt) isolate() error {
-	if a.job.IsLastAttempt() {
+	process, isLast := a.in.suspects, a.job.IsLastAttempt()
+	if isLast {
 		// Before any request, because a crash during one would kill the job too.
-		a.in.suspects.addLastAttempt(a)
+		process.locked(func() { process.lastAttempts[a] = struct{}{} })
 	}
 	if a.Attempt > 1 {
 		if level := a.askSuspicion(a.in.taking); level == timedOut || level == suspect {
-			return a.admitSuspected(level)
+			_, partition, _ := strings.Cut(a.Receipt, "#")
+			source := a.in.queue + "#" + partition
+			a.timedOut = &timedOutJob{source: source, isLast: isLast, isSuspect: isLast || level == suspect}
+			return process.admitTimedOut(a)
 		}
 	}
-	if a.job.IsLastAttempt() {
-		return a.admitLastAttempt()
+	if isLast {
+		return process.admitLastAttempt(a)
 	}
 	return nil
 }
 
-// admitLastAttempt declines a job that would run beside a suspect. Without a suspect, it costs no request.
-func (a *attempt) admitLastAttempt() error {
-	process := a.in.suspects
-	conflict := process.findSuspect()
-	if conflict != nil {
-		process.releaseCleared(a.in.taking, conflict.attempt)
-		conflict = process.findSuspect()
+func (s *suspects) admitLastAttempt(a *attempt) error {
+	s.mutex.Lock()
+	defer s.mutex.Unlock()
+	if s.round == nil {
+		return nil
 	}
-	if conflict != nil {
-		a.declinedFor = conflict
-		return errWaitsForSuspect
+	if s.round.heldBackSince.IsZero() {
+		s.round.heldBackSince = time.Now()
 	}
-	return nil
+	a.heldBackBy = s.round
+	return errWaitsForSuspect
 }
 
-// admitSuspected declines a job that may have crashed a worker, if it would run beside another such job.
-func (a *attempt) admitSuspected(level suspicion) error {
-	ctx, process := a.in.taking, a.in.suspects
-	if a.job.IsLastAttempt() {
-		// The node may not know the task's limit.
-		level = suspect
-	}
-	conflicts := process.hold(a, level)
-	if len(conflicts) > 0 {
-		process.releaseCleared(ctx, conflicts...)
-		conflicts = process.hold(a, level)
-	}
-	if len(conflicts) > 0 {
+func (s *suspects) admitTimedOut(a *attempt) error {
+	ctx, cancel := context.WithCancel(a.lease.ctx)
+	defer cancel()
+	stopWatching := context.AfterFunc(a.in.taking, cancel)
+	defer stopWatching()
+
+	job, arrived, waitMax := a.timedOut, time.Now(), s.lastAttemptsWait
+	hasConflict := false
+	// The check and the entry are one step, so of two conflicting jobs that arrive together, exactly one passes.
+	s.await(ctx, func() bool {
+		if hasConflict = s.hasConflict(job); hasConflict {
+			return true
+		}
+		if job.isSuspect && s.mustLeaveTurn(job) {
+			waitMax = lastAttemptsWaitAfterTurn
+			return false
+		}
+		s.enter(a, waitMax)
+		return true
+	})
+	if hasConflict {
 		return errWaitsForSuspect
 	}
-	a.isSuspected = true
-	// Otherwise the job would wait for itself.
-	process.removeLastAttempt(a)
 	sleep(ctx, suspectPause)
-	if level == suspect {
-		a.awaitLastAttempts()
+	if job.isSuspect && ctx.Err() == nil && s.awaitLastAttempts(ctx, job) {
+		go s.watchSuspect(a, time.Since(arrived))
 	}
 	return nil
 }
 
-// awaitLastAttempts lets the jobs end that a crash would kill. No new one starts, because this suspect is held.
-func (a *attempt) awaitLastAttempts() {
-	process := a.in.suspects
-	ended := process.watchLastAttempts()
-	if ended == nil {
+// awaitLastAttempts lets the jobs end that a crash would kill, and returns whether the suspect starts.
+func (s *suspects) awaitLastAttempts(ctx context.Context, job *timedOutJob) bool {
+	began := time.Now()
+	return s.await(ctx, func() bool {
+		if len(s.lastAttempts) > 0 && time.Since(began) < s.round.lastAttemptsWait {
+			return false
+		}
+		// Otherwise one long job would hold up every later suspect too.
+		clear(s.lastAttempts)
+		s.round.hasStarted, job.hasRunAsSuspect = true, true
+		return true
+	})
+}
+
+// watchSuspect takes a job out of its round once the node has cleared it, or one that hangs would never end the round.
+func (s *suspects) watchSuspect(a *attempt, waited time.Duration) {
+	ctx := a.lease.ctx
+	for isCleared := false; !isCleared; isCleared = a.askSuspicion(ctx) == cleared {
+		if sleep(ctx, s.askInterval); ctx.Err() != nil {
+			return
+		}
+	}
+	// The node has counted the wait before the start as running time.
+	if sleep(ctx, waited); ctx.Err() == nil {
+		s.locked(func() { s.leaveRound(a.timedOut) })
+	}
+}
+
+// beginReport comes before the report, which lets the node deliver the next suspect. That must not find this job.
+func (s *suspects) beginReport(a *attempt) {
+	s.mutex.Lock()
+	defer s.mutex.Unlock()
+	job := a.timedOut
+	s.leaveRound(job)
+	delete(s.admitted, job)
+	s.hasSurvivedSuspect = s.hasSurvivedSuspect || job.hasRunAsSuspect
+	if job.isLast {
+		s.lastAttempts[a] = struct{}{}
+	}
+}
+
+func (s *suspects) endReport(a *attempt) {
+	s.locked(func() { delete(s.lastAttempts, a) })
+}
+
+// expectBack makes the next suspects wait for a declined job. Timed-out last attempts get no turn: they run one by
+// one in any order, and the process would stand idle between them.
+func (s *suspects) expectBack(a *attempt, delay time.Duration) {
+	if a.timedOut == nil || !a.timedOut.isLast {
+		s.locked(func() { s.extendTurn(delay) })
+	}
+}
+
+// restSlot waits for the end of a round, but at most for slotRest.
+func (s *suspects) restSlot(ctx context.Context, during *round) {
+	began := time.Now()
+	s.await(ctx, func() bool { return s.round != during || time.Since(began) >= slotRest })
+}
+
+// await calls try under the mutex until it returns true, or the context ends.
+func (s *suspects) await(ctx context.Context, try func() bool) (isDone bool) {
+	for ; ctx.Err() == nil; sleep(ctx, checkInterval) {
+		if s.locked(func() { isDone = try() }); isDone {
+			break
+		}
+	}
+	return isDone
+}
+
+func (s *suspects) locked(do func()) {
+	s.mutex.Lock()
+	defer s.mutex.Unlock()
+	do()
+}
+
+// The remaining methods of suspects need the mutex.
+
+func (s *suspects) hasConflict(job *timedOutJob) bool {
+	for other := range s.admitted {
+		areSuspectsOfTwoSources := job.isSuspect && other.isSuspect && job.source != other.source
+		if job.isLast || other.isLast || (areSuspectsOfTwoSources && !s.hasSurvivedSuspect) {
+			return true
+		}
+	}
+	return false
+}
+
+// mustLeaveTurn reports whether a suspect has to wait for jobs that were held back.
+func (s *suspects) mustLeaveTurn(job *timedOutJob) bool {
+	switch {
+	case s.round != nil:
+		return s.round.hasStarted && !s.round.heldBackSince.IsZero()
+	case job.isLast:
+		// Other suspects go first, because this one would hold them back again.
+		return time.Now().Before(s.turnEnd.Add(suspectPause))
+	default:
+		return time.Now().Before(s.turnEnd)
+	}
+}
+
+func (s *suspects) enter(a *attempt, lastAttemptsWait time.Duration) {
+	s.admitted[a.timedOut] = struct{}{}
+	// Otherwise the job would wait for itself.
+	delete(s.lastAttempts, a)
+	if a.timedOut.isSuspect {
+		s.round = cmp.Or(s.round, &round{lastAttemptsWait: lastAttemptsWait})
+		s.round.suspects++
+	}
+}
+
+func (s *suspects) leaveRound(job *timedOutJob) {
+	if _, isAdmitted := s.admitted[job]; !isAdmitted || !job.isSuspect {
 		return
 	}
-	select {
-	case <-ended:
-	case <-a.in.taking.Done():
-	case <-a.lease.ctx.Done():
-	case <-time.After(process.lastAttemptsWait):
-		// Otherwise one long job would hold up every later suspect too.
-		process.forgetLastAttempts()
+	job.isSuspect = false
+	s.round.suspects--
+	if s.round.suspects > 0 {
+		return
+	}
+	if since := s.round.heldBackSince; !since.IsZero() {
+		// A backlog may have grown behind the declined jobs, so they get as much time as they have lost.
+		s.extendTurn(min(time.Since(since), turnMax))
+	}
+	s.round = nil
+}
+
+func (s *suspects) extendTurn(length time.Duration) {
+	if end := time.Now().Add(length + fetchTime); end.After(s.turnEnd) {
+		s.turnEnd = end
 	}
 }
 

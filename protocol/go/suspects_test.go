@@ -136,9 +136,10 @@ func TestLastAttemptsOfOneQueueRunOneAfterTheOther(t *testing.T) {
 	b.equal(string(b.reach(other, StateDone).Result), "2")
 }
 
-func TestASuspectThatTheNodeHasClearedKeepsNoJobWaiting(t *testing.T) {
+func TestAClearedLastAttemptKeepsOnlyTimedOutJobsWaiting(t *testing.T) {
 	b := setUp(t)
 	process := newSuspects()
+	process.askInterval = checkInterval
 	// The tests share the node's clock, so a stand-in gives the answer that is due after a minute.
 	var isCleared atomic.Bool
 	client := b.through(func(w http.ResponseWriter, r *http.Request, node http.Handler) {
@@ -150,12 +151,14 @@ func TestASuspectThatTheNodeHasClearedKeepsNoJobWaiting(t *testing.T) {
 		node.ServeHTTP(w, r)
 	})
 	b.sendSuspect(b.name + "a")
-	second := b.sendSuspect(b.name + "b")
+	second := b.sendPlain(b.name + "b")
 	next(b, b.gatedWorker(client, process, b.name+"a", 2, nil))
-	began := b.gatedWorker(b.Client, process, b.name+"b", 2, nil)
+	began := b.gatedWorker(b.Client, process, b.name+"b", 1, nil)
 	b.equal(b.isDeclined(second, began), true)
 	isCleared.Store(true)
 	next(b, began)
+	third := b.sendTimedOut(b.name+"c", 3)
+	b.equal(b.isDeclined(third, b.gatedWorker(b.Client, process, b.name+"c", 3, nil)), true)
 }
 
 func TestTheReportOfASuspectMakesTheNextOneWaitButNotDecline(t *testing.T) {
@@ -166,7 +169,7 @@ func TestTheReportOfASuspectMakesTheNextOneWaitButNotDecline(t *testing.T) {
 	client := b.through(func(w http.ResponseWriter, r *http.Request, node http.Handler) {
 		if r.URL.Path == "/v1/queue/ack" {
 			process.mutex.Lock()
-			atReport <- counts{len(process.held), len(process.lastAttempts)}
+			atReport <- counts{len(process.admitted), len(process.lastAttempts)}
 			process.mutex.Unlock()
 		}
 		node.ServeHTTP(w, r)

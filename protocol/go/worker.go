@@ -13,13 +13,20 @@ import (
 // stopTime is how long a worker waits for handlers whose context has ended, and then for the last reports.
 const stopTime = 5 * time.Second
 
+const (
+	graceDefault = 20 * time.Second
+	// drainDefault bounds the whole drain unless Grace is set. Many platforms send SIGKILL 30 s after SIGTERM.
+	drainDefault = 28 * time.Second
+)
+
 // WorkerConfig has the settings of a [Worker]. All are optional.
 type WorkerConfig struct {
 	// Concurrency is the most jobs at a time of each queue, by default 100.
 	Concurrency int
 	// Queues has the only queues to work on, each with its concurrency or 0. The default is those of the handlers.
 	Queues map[string]int
-	// Grace is the time for running jobs to finish when the worker stops, by default 30 s.
+	// Grace is the time for running jobs to finish when the worker stops. The drain may take 10 s more.
+	// By default it is 20 s, and the whole drain takes at most 28 s.
 	Grace time.Duration
 	// Visibility is how long a job outlasts a worker that has died. The default is that of the queue.
 	Visibility time.Duration
@@ -165,11 +172,14 @@ func (w *Worker) Run(ctx context.Context) error {
 		stopErr = context.Cause(run.taking)
 	}
 
-	grace := cmp.Or(w.config.Grace, 30*time.Second)
+	grace, drainMax := graceDefault, drainDefault
+	if w.config.Grace != 0 {
+		// After the grace period, handlers get stopTime to return, and their reports get it again.
+		grace, drainMax = w.config.Grace, w.config.Grace+2*stopTime
+	}
 	graceTimer := time.AfterFunc(grace, func() { interruptHandlers(ErrStopping) })
 	defer graceTimer.Stop()
-	// After the grace period, handlers get stopTime to return, and their reports get it again.
-	drainErr := run.awaitIdle(grace + 2*stopTime)
+	drainErr := run.awaitIdle(drainMax)
 	return cmp.Or(stopErr, drainErr)
 }
 

@@ -6,7 +6,6 @@ import { type Context, type Scope, scope } from "./context.js";
 import { LostError, Snooze, TimeoutError, UnrecoverableError } from "./errors.js";
 import { Job } from "./job.js";
 import { decode, encode } from "./json.js";
-import { lastAttempts } from "./last-attempts.js";
 import { Lease } from "./lease.js";
 import { ACK, type EventOf, GIVE_BACK, type Report, type ThreadEvent, WAITS_FOR_SUSPECT } from "./messages.js";
 import { attemptsOf, retries } from "./options.js";
@@ -15,7 +14,7 @@ import { claim, type StartCells } from "./starts.js";
 import { StepHistory } from "./step-history.js";
 import { StepRunner } from "./step-runner.js";
 import { Steps } from "./steps.js";
-import { admit, admitAtOnce, beginReport, type Candidate, dismiss, findSuspect, restSlot } from "./suspects.js";
+import { admit, admitAtOnce, beginReport, endReport, expectBack, type HeldBack, noteDeclined, restSlot } from "./suspects.js";
 import type { Task } from "./task.js";
 import { clearTimeout, setTimeout } from "./timers.js";
 import type { Delivery } from "./wire.js";
@@ -35,8 +34,7 @@ export interface Verdict {
   report: Report;
   result?: unknown;
   error?: unknown;
-  /** The slot stays taken for this suspect. A free one would fetch and decline one job after another, and a crash would kill those in flight. */
-  keepsSlotFor?: Candidate;
+  heldBack?: HeldBack;
 }
 
 const GIVEN_BACK: Verdict = { report: GIVE_BACK };
@@ -110,11 +108,9 @@ export class Attempt {
   async #startWhenAdmitted(): Promise<void> {
     this.#admission = new AbortController();
     const { signal } = this.#admission;
-    const conflict = await admit(this.context.nodes, this.job, signal);
-    // The attempt may have ended during the wait.
-    if (this.verdict) return dismiss(this.job);
+    const heldBack = await admit(this.context.nodes, this.job, signal);
     if (signal.aborted) return this.#end(GIVEN_BACK);
-    if (conflict) return this.#end({ report: WAITS_FOR_SUSPECT, keepsSlotFor: conflict.keepsSlotFor });
+    if (heldBack) return this.#end({ report: WAITS_FOR_SUSPECT, heldBack });
     this.#start();
   }
 
@@ -127,8 +123,7 @@ export class Attempt {
   /** Takes the place of `run` for a job that the background thread has declined. */
   endAsDeclined(): void {
     this.#prepare();
-    lastAttempts.add(this.job);
-    this.#end({ report: WAITS_FOR_SUSPECT, keepsSlotFor: findSuspect() });
+    this.#end({ report: WAITS_FOR_SUSPECT, heldBack: noteDeclined(this.context.nodes, this.job) });
   }
 
   onEvent(event: ThreadEvent): void {
@@ -136,13 +131,16 @@ export class Attempt {
     if (event.type === "lost") this.interrupt(this.lease.reason as Error);
   }
 
-  /** The report is over, or the worker has given up on it. */
-  onReported(): void {
+  /** The report is over, or the worker has given up on it. A declined job returns after `delayMs`. */
+  onReported(delayMs?: number): void {
     this.#isReported = true;
     this.stopWaiting();
-    lastAttempts.delete(this.job);
-    const suspect = this.verdict?.keepsSlotFor;
-    if (suspect) restSlot(suspect, () => this.thread.outbox.add({ type: "freeSlot", id: this.#scope.id }));
+    endReport(this.job);
+    const heldBack = this.verdict?.heldBack;
+    if (!heldBack) return;
+    void expectBack(heldBack, delayMs);
+    const freeSlot = () => this.thread.outbox.add({ type: "freeSlot", id: this.#scope.id });
+    if (heldBack.restsDuring) void restSlot(heldBack.restsDuring).then(freeSlot);
   }
 
   /** Gives the job back if it still waits for its start. */
@@ -364,9 +362,9 @@ export class Attempt {
     this.#timeout?.stop();
     clearTimeout(this.#abandonTimer);
     this.lease.end();
-    if (this.#isReported) dismiss(this.job);
-    else beginReport(this.job);
-    const keepsSlot = verdict.keepsSlotFor !== undefined;
+    beginReport(this.job);
+    if (this.#isReported) endReport(this.job);
+    const keepsSlot = verdict.heldBack?.restsDuring !== undefined;
     this.thread.outbox.add({ type: "report", id: this.#scope.id, report: verdict.report, keepsSlot });
     this.#onEnd?.(verdict);
   }

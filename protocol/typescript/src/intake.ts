@@ -44,6 +44,8 @@ export interface HeldJob {
   isWithdrawn?: boolean;
   /** The cluster has refused a decline. */
   hasFallenBack?: boolean;
+  /** When the job returns, if the answer to its report has told that. */
+  delayMs?: number;
 }
 
 /** Sends a request that asks for jobs, and returns them. */
@@ -366,7 +368,8 @@ export class Intake {
     const { route, fallback: _, ...fields } = { fallback: undefined, ...report };
     const request = { queue: this.config.queue, receipt: job.delivery.receipt, ...fields };
     try {
-      await this.nodes.call(`queue/${route}`, request, { deadline: Infinity });
+      const answer = await this.nodes.call(`queue/${route}`, request, { deadline: Infinity });
+      job.delayMs = (answer as { delay_ms?: number }).delay_ms;
       this.#settle(job);
     } catch (error) {
       this.#onReportRefused(job, report, error as TrineError, mayBeDone);
@@ -403,9 +406,9 @@ export class Intake {
   }
 
   /** The report of a job is over. Until now its lease was renewed, so that a report that a silent node holds up is not too late. */
-  #settle({ id, renewal, isHandedOver, overruled, hasFallenBack, isWithdrawn }: HeldJob, refusal?: string): void {
+  #settle({ id, renewal, isHandedOver, overruled, hasFallenBack, isWithdrawn, delayMs }: HeldJob, refusal?: string): void {
     renewal.stop();
-    if (isHandedOver) this.emit({ type: "reported", id, refusal: overruled ?? refusal, hasFallenBack, isWithdrawn });
+    if (isHandedOver) this.emit({ type: "reported", id, refusal: overruled ?? refusal, hasFallenBack, isWithdrawn, delayMs });
   }
 
   /** Copies the fields of the error, because a message between threads would lose them. */

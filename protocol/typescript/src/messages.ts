@@ -74,9 +74,9 @@ export type ThreadEvent =
   | { type: "lost"; id: number; why: string }
   /**
    * `refusal` is present if the report has certainly had no effect. `hasFallenBack`: the fallback of a decline was sent. `isWithdrawn`: the
-   * background thread has given the job back before its start.
+   * background thread has given the job back before its start. `delayMs`: when a declined job returns.
    */
-  | { type: "reported"; id: number; refusal?: string; hasFallenBack?: boolean; isWithdrawn?: boolean }
+  | { type: "reported"; id: number; refusal?: string; hasFallenBack?: boolean; isWithdrawn?: boolean; delayMs?: number }
   | { type: "error"; worker: number; error: { code: string; detail: string }; isFatal: boolean }
   /** One queue of the worker has no request and no job left. */
   | { type: "stopped"; worker: number };

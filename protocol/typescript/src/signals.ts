@@ -1,5 +1,6 @@
 // Closes the workers at SIGTERM and SIGINT, beside any listeners of the program.
 
+import { now } from "./clock.js";
 import { setTimeout } from "./timers.js";
 
 /** After a drain on a signal, the time for the program to end by itself. */
@@ -10,13 +11,14 @@ interface Closable {
   close(options: { force: boolean }): Promise<void>;
 }
 
-/** The workers that a signal closes, and whether each has had one. They share one listener for each signal. */
-const workers = new Map<Closable, boolean>();
+/** The workers that a signal closes. They share one listener for each signal. */
+const workers = new Map<Closable, { hadSignal: boolean; exitWithinMs: number }>();
 /** Outlasts a `once` listener, which is gone by the second signal. */
 let programHasListened = false;
 
-export function closeOnSignals(worker: Closable): void {
-  workers.set(worker, false);
+/** The time for the program to end by itself is cut short `exitWithinMs` after the signal. */
+export function closeOnSignals(worker: Closable, exitWithinMs: number): void {
+  workers.set(worker, { hadSignal: false, exitWithinMs });
   if (workers.size > 1) return;
   // Node.js removes a `once` listener before it calls it, so only a listener that runs first can count the program's own.
   for (const signal of SIGNALS) process.prependListener(signal, onSignal);
@@ -39,14 +41,19 @@ export function programHandlesSignals(): boolean {
 
 function onSignal(signal: NodeJS.Signals): void {
   const closing: Promise<void>[] = [];
-  for (const [worker, hadSignal] of workers) {
-    workers.set(worker, true);
+  let exitBy = now();
+  for (const [worker, { hadSignal, exitWithinMs }] of workers) {
+    workers.set(worker, { hadSignal: true, exitWithinMs });
+    exitBy = Math.max(exitBy, now() + exitWithinMs);
     // A second signal skips the rest of the grace period.
     closing.push(worker.close({ force: hadSignal }));
   }
   // A listener keeps Node.js from ending at the signal. If the program has one of its own, the end is left to it.
   if (programListens(signal)) programHasListened = true;
-  void Promise.allSettled(closing).then(() => setTimeout(exitUnlessProgramListens, EXIT_MS, signal).unref());
+  void Promise.allSettled(closing).then(() => {
+    const leftMs = Math.max(exitBy - now(), 0);
+    setTimeout(exitUnlessProgramListens, Math.min(EXIT_MS, leftMs), signal).unref();
+  });
 }
 
 function exitUnlessProgramListens(signal: NodeJS.Signals): void {

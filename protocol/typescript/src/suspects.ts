@@ -1,16 +1,14 @@
 // Keeps jobs apart that may have crashed a worker, so that the next crash shows which of them is to blame.
 //
-// A node does that within each queue or partition, for each consumer name. A crash ends all workers of all clients, so this file applies
-// the same rule to all jobs of the process.
-//
-// It also keeps a suspect away from the jobs in their last attempt. A node cannot do that, because it often does not know a task's limit.
+// A node does that within each queue or partition. This file adds what a node cannot see: the other queues and partitions of the process,
+// and the limits of its tasks. Suspects run in rounds, during which no last attempt starts. The jobs that a round has held back get a turn
+// before the next one. protocol/scenarios/README.md has the rules, which are the same in Go and Rust.
 
 import { randomBytes } from "node:crypto";
 import { hostname } from "node:os";
 import { now } from "./clock.js";
 import { hasCode } from "./errors.js";
 import type { Nodes } from "./http.js";
-import { lastAttempts } from "./last-attempts.js";
 import { sleep } from "./timers.js";
 import type { QueueReceipt } from "./wire.js";
 
@@ -22,6 +20,24 @@ const ASK_MS = 5_000;
 const REFUSED_MS = 60_000;
 /** The longest that the slot of a declined last attempt stays empty. A long suspect must not stop a whole queue. */
 const SLOT_REST_MS = 10_000;
+/** Bounds the time that last attempts get in return for their wait. */
+const TURN_MS_MAX = 30_000;
+/** What a turn allows for the delivery of a job that has returned. */
+const FETCH_MS = 1_000;
+/** The delay of a first decline, for an older node that does not tell it. */
+const DECLINE_MS = 1_000;
+/** How often a job that waits looks again. Such waits follow only a crash, so polling will do. */
+const CHECK_MS = 50;
+
+/** Tests shorten these. */
+export const timing = {
+  /** Bounds a suspect's wait for the last attempts, one of which may run for hours. */
+  lastAttemptsWaitMs: 30_000,
+  /** Is longer, because the worker has started those jobs although it knew of the suspect. */
+  lastAttemptsWaitAfterTurnMs: 300_000,
+  /** How often a running suspect asks whether its node has cleared it. */
+  askIntervalMs: 5_000,
+};
 
 /** Containers can share both a host name and a process id, so the name has a random part. */
 const random = randomBytes(4).toString("hex");
@@ -36,129 +52,192 @@ export interface Candidate extends QueueReceipt {
   isLastAttempt: boolean;
 }
 
-/** A job whose last delivery has timed out. */
-interface Held {
-  nodes: Nodes;
-  delivery: QueueReceipt;
+/** A job whose previous delivery has timed out. */
+interface TimedOutJob {
+  /** Its queue or partition. */
+  source: string;
+  isLast: boolean;
+  /** Ends when the node clears the job. */
   isSuspect: boolean;
-  /** Are called when the job has ended or is cleared. */
-  waiters: Set<() => void>;
+  hasRunAsSuspect?: boolean;
 }
 
-/** Why a job has to be declined. */
-interface Conflict {
-  /** The suspect for which the slot of a last attempt stays taken. */
-  keepsSlotFor?: Candidate;
+/** Lasts for as long as the process has admitted any suspect. */
+interface Round {
+  suspects: number;
+  lastAttemptsWaitMs: number;
+  hasStarted?: boolean;
+  /** When the round first held back a last attempt. */
+  heldBackSince?: number;
 }
 
-const held = new Map<Candidate, Held>();
-/** Tells the background threads whether the process holds a suspect: 1 or 0. */
+/** What follows the decline of a job that has to wait for a suspect. */
+export interface HeldBack {
+  /** Timed-out last attempts get no turn: they run one by one in any order, and the process would stand idle between them. */
+  getsTurn: boolean | Promise<boolean>;
+  /** The slot stays taken meanwhile. A free one would fetch and decline one job after another, and a crash would kill those in flight. */
+  restsDuring?: Round;
+}
+
+const admitted = new Map<Candidate, TimedOutJob>();
+/**
+ * The jobs in their last attempt, except those in `admitted`. Each stays until the node has its report, even if that is a decline, because
+ * a crash before then would still kill it.
+ */
+export const lastAttempts = new Set<Candidate>();
+let round: Round | undefined;
+/** Until then, the next suspects wait for the jobs that were held back. */
+let turnEnd = -Infinity;
+/** Makes it likely that the crashes came from outside. */
+let hasSurvivedSuspect = false;
+/** Tells the background threads whether there is a round: 1 or 0. */
 export const suspectFlag: Int32Array = new Int32Array(new SharedArrayBuffer(4));
 /** When a node of each client has last lacked the route. */
 const refusedAt = new WeakMap<Nodes, number>();
 
 /** Admits a job that needs no question to a node, as most do. After `false`, call `admit`. */
 export function admitAtOnce(job: Candidate): boolean {
-  if (job.attempt > 1) return false;
-  if (!job.isLastAttempt) return true;
-  lastAttempts.add(job);
-  return findSuspect() === undefined;
-}
-
-/**
- * Resolves when a job may start, or else to its conflict. If it is under suspicion, it counts as held until `dismiss`. The signal ends the
- * wait, and the job must then not start.
- */
-export async function admit(nodes: Nodes, job: Candidate, signal: AbortSignal): Promise<Conflict | undefined> {
   // Before any request, because a crash during one would kill the job too.
   if (job.isLastAttempt) lastAttempts.add(job);
-  const delivery = { queue: job.queue, receipt: job.receipt };
-  const suspicion = job.attempt > 1 ? await askSuspicion(nodes, delivery) : "none";
+  return job.attempt <= 1 && !(job.isLastAttempt && round);
+}
+
+/** Resolves to nothing when a job may start. The signal ends the wait, and the job must then not start. */
+export async function admit(nodes: Nodes, candidate: Candidate, signal: AbortSignal): Promise<HeldBack | undefined> {
+  const job = await askIfTimedOut(nodes, candidate);
+  if (job) return admitTimedOut(nodes, candidate, job, signal);
+  if (!candidate.isLastAttempt || !round) return undefined;
+  round.heldBackSince ??= now();
+  return { getsTurn: true, restsDuring: round };
+}
+
+/** Takes the place of `admit` for a last attempt that the background thread has declined, which asks no question. */
+export function noteDeclined(nodes: Nodes, candidate: Candidate): HeldBack {
+  lastAttempts.add(candidate);
+  const getsTurn = askIfTimedOut(nodes, candidate).then((job) => {
+    if (!job && round) round.heldBackSince ??= now();
+    return !job;
+  });
+  return { getsTurn, restsDuring: round };
+}
+
+async function admitTimedOut(nodes: Nodes, candidate: Candidate, job: TimedOutJob, signal: AbortSignal): Promise<HeldBack | undefined> {
+  const arrived = now();
+  let { lastAttemptsWaitMs } = timing;
+  while (!signal.aborted && !hasConflict(job) && job.isSuspect && mustLeaveTurn(job)) {
+    lastAttemptsWaitMs = timing.lastAttemptsWaitAfterTurnMs;
+    await sleep(CHECK_MS);
+  }
   if (signal.aborted) return undefined;
-  if (suspicion !== "suspect" && suspicion !== "timed_out") {
-    return job.isLastAttempt ? admitLastAttempt() : undefined;
-  }
-  // The node may not know the task's limit.
-  const isSuspect = suspicion === "suspect" || job.isLastAttempt;
-  const conflicts = () => [...held].filter(([, other]) => isSuspect || other.isSuspect);
-
-  await Promise.all(conflicts().map(([otherJob]) => dismissIfCleared(otherJob)));
-  // Nothing is awaited between the check and the entry, so of two conflicting jobs that arrive together, exactly one is held.
-  if (conflicts().length > 0) return {};
-  held.set(job, { nodes, delivery, isSuspect, waiters: new Set() });
-  if (isSuspect) Atomics.store(suspectFlag, 0, 1);
-  // Otherwise the job would wait for itself.
-  lastAttempts.delete(job);
+  // Nothing is awaited between the check and the entry, so of two conflicting jobs that arrive together, exactly one passes.
+  if (hasConflict(job)) return { getsTurn: !job.isLast };
+  const joined = enter(candidate, job, lastAttemptsWaitMs);
   await sleep(PAUSE_MS);
-  // No new last attempt starts meanwhile, because the suspect is held.
-  if (isSuspect) await lastAttempts.ended(signal);
+  if (!joined) return undefined;
+
+  const deadline = now() + joined.lastAttemptsWaitMs;
+  while (!signal.aborted && lastAttempts.size > 0 && now() < deadline) await sleep(CHECK_MS);
+  if (signal.aborted) return undefined;
+  // Otherwise one long job would hold up every later suspect too.
+  lastAttempts.clear();
+  joined.hasStarted = true;
+  job.hasRunAsSuspect = true;
+  void watchSuspect(nodes, candidate, job, now() - arrived);
   return undefined;
 }
 
-async function admitLastAttempt(): Promise<Conflict | undefined> {
-  const suspect = findSuspect();
-  if (!suspect) return undefined;
-  await dismissIfCleared(suspect);
-  const keepsSlotFor = findSuspect();
-  return keepsSlotFor ? { keepsSlotFor } : undefined;
+/** Takes a job out of its round once the node has cleared it, or one that hangs would never end the round. */
+async function watchSuspect(nodes: Nodes, candidate: Candidate, job: TimedOutJob, waitedMs: number): Promise<void> {
+  do {
+    await sleep(timing.askIntervalMs, { ref: false });
+    if (!job.isSuspect) return;
+  } while ((await askSuspicion(nodes, candidate)) !== "none");
+  // The node has counted the wait before the start as running time.
+  await sleep(waitedMs, { ref: false });
+  leaveRound(job);
 }
 
-/** The one suspect that the process may hold. A job enters `lastAttempts` first, so either it sees a suspect, or that waits for it. */
-export function findSuspect(): Candidate | undefined {
-  for (const [other, { isSuspect }] of held) {
-    if (isSuspect) return other;
+/** Comes before the report, which lets the node deliver the next suspect. That must not find this job. */
+export function beginReport(candidate: Candidate): void {
+  const job = admitted.get(candidate);
+  if (!job) return;
+  leaveRound(job);
+  admitted.delete(candidate);
+  if (job.hasRunAsSuspect) hasSurvivedSuspect = true;
+  if (job.isLast) lastAttempts.add(candidate);
+}
+
+export function endReport(candidate: Candidate): void {
+  lastAttempts.delete(candidate);
+}
+
+/** Makes the next suspects wait for a declined job. */
+export async function expectBack({ getsTurn }: HeldBack, delayMs = DECLINE_MS): Promise<void> {
+  if (await getsTurn) extendTurn(delayMs);
+}
+
+/** Resolves at the end of a round, or else after `SLOT_REST_MS`. */
+export async function restSlot(during: Round): Promise<void> {
+  const deadline = now() + SLOT_REST_MS;
+  while (round === during && now() < deadline) await sleep(CHECK_MS, { ref: false });
+}
+
+function hasConflict(job: TimedOutJob): boolean {
+  for (const other of admitted.values()) {
+    const areSuspectsOfTwoSources = job.isSuspect && other.isSuspect && job.source !== other.source;
+    if (job.isLast || other.isLast || (areSuspectsOfTwoSources && !hasSurvivedSuspect)) return true;
   }
-  return undefined;
+  return false;
 }
 
-/**
- * A job's report lets the node deliver the next suspect, which must not find this one still held. But it has to wait for the report, which a
- * crash would lose.
- */
-export function beginReport(job: Candidate): void {
-  if (!held.has(job)) return;
-  lastAttempts.add(job);
-  dismiss(job);
+/** Whether a suspect has to wait for jobs that were held back. */
+function mustLeaveTurn(job: TimedOutJob): boolean {
+  if (round) return round.hasStarted === true && round.heldBackSince !== undefined;
+  // Other suspects go first, because a last attempt would hold them back again.
+  return now() < turnEnd + (job.isLast ? PAUSE_MS : 0);
 }
 
-export function dismiss(job: Candidate): void {
-  const entry = held.get(job);
-  if (!entry) return;
-  held.delete(job);
-  if (entry.isSuspect) Atomics.store(suspectFlag, 0, 0);
-  for (const wake of entry.waiters) wake();
+/** Returns the round of a suspect. */
+function enter(candidate: Candidate, job: TimedOutJob, lastAttemptsWaitMs: number): Round | undefined {
+  admitted.set(candidate, job);
+  // Otherwise the job would wait for itself.
+  lastAttempts.delete(candidate);
+  if (!job.isSuspect) return undefined;
+  round ??= { suspects: 0, lastAttemptsWaitMs };
+  round.suspects++;
+  Atomics.store(suspectFlag, 0, 1);
+  return round;
 }
 
-/** Calls `freeSlot` when a suspect has ended or is cleared, or else after `SLOT_REST_MS`. */
-export function restSlot(suspect: Candidate, freeSlot: () => void): void {
-  const waiters = held.get(suspect)?.waiters;
-  if (!waiters) {
-    freeSlot();
-    return;
-  }
-  const wake = () => {
-    if (waiters.delete(wake)) freeSlot();
-  };
-  waiters.add(wake);
-  void sleep(SLOT_REST_MS, { ref: false }).then(wake);
-  // The background thread declines without this question.
-  void dismissIfCleared(suspect);
+function leaveRound(job: TimedOutJob): void {
+  if (!job.isSuspect || !round) return;
+  job.isSuspect = false;
+  round.suspects--;
+  if (round.suspects > 0) return;
+  // A backlog may have grown behind the declined jobs, so they get as much time as they have lost.
+  if (round.heldBackSince !== undefined) extendTurn(Math.min(now() - round.heldBackSince, TURN_MS_MAX));
+  round = undefined;
+  Atomics.store(suspectFlag, 0, 0);
 }
 
-/** Without this, a job that hangs would keep the others waiting for ever. A job stays held if its node does not answer. */
-async function dismissIfCleared(job: Candidate): Promise<void> {
-  const entry = held.get(job);
-  if (!entry) return;
-  const suspicion = await askSuspicion(entry.nodes, entry.delivery);
-  if (suspicion === "none") dismiss(job);
+function extendTurn(lengthMs: number): void {
+  turnEnd = Math.max(turnEnd, now() + lengthMs + FETCH_MS);
+}
+
+async function askIfTimedOut(nodes: Nodes, candidate: Candidate): Promise<TimedOutJob | undefined> {
+  const { queue, receipt, attempt, isLastAttempt: isLast } = candidate;
+  const suspicion = attempt > 1 ? await askSuspicion(nodes, candidate) : "none";
+  if (suspicion !== "suspect" && suspicion !== "timed_out") return undefined;
+  const [, partition = ""] = receipt.split("#");
+  return { source: `${queue}#${partition}`, isLast, isSuspect: isLast || suspicion === "suspect" };
 }
 
 /** Resolves to `undefined` after any error, such as that of an older node. */
-async function askSuspicion(nodes: Nodes, delivery: QueueReceipt): Promise<string | undefined> {
+async function askSuspicion(nodes: Nodes, { queue, receipt }: QueueReceipt): Promise<string | undefined> {
   const sinceRefusalMs = now() - (refusedAt.get(nodes) ?? -Infinity);
   if (sinceRefusalMs < REFUSED_MS) return undefined;
   try {
-    const answer = await nodes.call("queue/suspicion", delivery, { deadline: ASK_MS });
+    const answer = await nodes.call("queue/suspicion", { queue, receipt }, { deadline: ASK_MS });
     return answer.suspicion;
   } catch (error) {
     if (hasCode(error, "UnknownCommand")) refusedAt.set(nodes, now());

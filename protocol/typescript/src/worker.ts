@@ -15,6 +15,9 @@ import { consumerName } from "./suspects.js";
 import type { Task } from "./task.js";
 import { clearTimeout, queueMicrotask, setTimeout } from "./timers.js";
 
+const GRACE_MS_DEFAULT = 20_000;
+/** Bounds the whole drain unless `grace` is set. Many platforms send SIGKILL 30 s after SIGTERM. */
+const DRAIN_MS_DEFAULT = 28_000;
 /** After the grace period, the time for a cluster that does not answer to take the last reports. */
 const REPORTS_MS = 10_000;
 /** For so long, the standard error gets no second error with the same code. */
@@ -33,7 +36,7 @@ export interface WorkerOptions {
    * Any queue is allowed, such as a dead-letter queue.
    */
   queues?: string[];
-  /** How long running jobs may go on after `close`; by default 30,000 ms. */
+  /** How long running jobs may go on after `close`. By default 20,000 ms, and the whole drain then takes at most 28 seconds. */
   grace?: number;
   /** How soon the jobs of a dead worker return; by default the queue's setting, or 30,000 ms. */
   visibility?: number;
@@ -109,7 +112,7 @@ export class Worker {
   readonly #timers: NodeJS.Timeout[] = [];
   readonly #thread: BackgroundThread;
   readonly #id: number;
-  readonly #grace: number;
+  readonly #grace?: number;
   /** The program may add its listeners for signals after the worker has started. */
   readonly #exitIfBlocked: () => number;
   /** Counts the queues whose intake has not stopped. */
@@ -129,7 +132,7 @@ export class Worker {
     options: WorkerOptions,
   ) {
     checkOptions(options, "worker", ["concurrency", "queues", "grace", "visibility", "signals", "exitIfBlocked"]);
-    const { concurrency = 8, grace = 30_000, visibility, signals = true, exitIfBlocked } = options;
+    const { concurrency = 8, grace, visibility, signals = true, exitIfBlocked } = options;
     checkInteger("concurrency", concurrency, 1, 100_000);
     checkInteger("grace", grace, 0, TIMER_MS_MAX);
     checkInteger("visibility", visibility, 100, 43_200_000);
@@ -150,7 +153,7 @@ export class Worker {
       releaseThread();
       if (this.#refusal) throw this.#refusal;
     });
-    if (signals) closeOnSignals(this);
+    if (signals) closeOnSignals(this, grace === undefined ? DRAIN_MS_DEFAULT : Infinity);
 
     this.#thread.workers.set(this.#id, (event) => this.#onEvent(event));
     const consumer = consumerName();
@@ -188,8 +191,9 @@ export class Worker {
       this.#thread.sendNow({ type: "stopWorker", worker: this.#id });
       this.#isClosing = true;
       for (const attempt of this.#attempts.values()) attempt.stopWaiting();
+      if (this.#grace === undefined) this.#timers.push(setTimeout(this.#finish, DRAIN_MS_DEFAULT));
     }
-    const graceMs = force ? 0 : this.#grace;
+    const graceMs = force ? 0 : (this.#grace ?? GRACE_MS_DEFAULT);
     this.#timers.push(setTimeout(() => this.#endGracePeriod(), graceMs));
     return this.closed;
   }
@@ -249,7 +253,7 @@ export class Worker {
       }
       this.#thread.leases.delete(id);
       this.#attempts.delete(id);
-      attempt.onReported();
+      attempt.onReported(event.delayMs);
       if (!event.isWithdrawn) this.#announce(attempt, event);
     });
     if (delivered.isDeclined) {

@@ -9,7 +9,8 @@ import { ephemeral, fixture, OLD_NODE, PATIENCE_MS, project, recorder, start, un
 
 const HOUR_MS = 3_600_000;
 // No option sets the wait of a suspect, so the tests reach into the package.
-const { lastAttempts } = createRequire(import.meta.url)(join(project, "node_modules/trine/dist/cjs/last-attempts.js"));
+const { lastAttempts, suspectFlag, timing } = createRequire(import.meta.url)(join(project, "node_modules/trine/dist/cjs/suspects.js"));
+timing.askIntervalMs = 100;
 
 const BLOCKED_BY_SUSPECT = `const trine = new (require("trine").Trine)();
 const queue = process.argv[1];
@@ -146,10 +147,10 @@ describe("a worker with suspects", { timeout: 3 * PATIENCE_MS }, () => {
     }
   });
 
-  test("lets a hanging suspect keep another queue's suspect waiting only until the node clears it", async (t) => {
+  test("lets a hanging last attempt that the node has cleared keep only timed-out jobs waiting", async (t) => {
     const { trine, task, work } = fixture(t, { urls: (await ephemeral()).url });
     await sendTimedOut(trine, "hanging", 1, 2);
-    await sendTimedOut(trine, "other", 1, 2);
+    await trine.request("queue/send", { queue: "other", body: { json: { task: "risky" } }, max_deliveries: 1 });
     let hanging;
     task("risky", async (job) => {
       if (job.queue !== "hanging") return;
@@ -167,6 +168,10 @@ describe("a worker with suspects", { timeout: 3 * PATIENCE_MS }, () => {
     await trine.request("queue/extend", { queue: "hanging", receipt: hanging.receipt, visibility_ms: 600_000 });
     await trine.queue("other").resume();
     await until(() => completed.length > 0);
+    await sendTimedOut(trine, "third", 1, 3);
+    const third = work({ queues: ["third"] });
+    await until(() => third.declined.length > 0 || third.completed.length > 0);
+    assert.deepEqual(third.completed, []);
     assert.deepEqual([completed.length, hanging.signal.aborted], [1, false]);
   });
 
@@ -193,7 +198,7 @@ describe("a worker with suspects", { timeout: 3 * PATIENCE_MS }, () => {
       const single = task("single", (job) => job.attempt, { attempts: 1 });
       const [job] = await single.sendMany([1, 2]);
       const { worker, declined } = work({ concurrency: 1, grace: HOUR_MS });
-      // The declined job is ready again after a second. A free slot would have taken the other one by then.
+      // A free slot would take the other job at once.
       await until(async () => declined.length > 0 && (await trine.queue(queue).counts()).waiting === 2);
       assert.deepEqual([declined.length, proxy.to("queue/decline")[0].body.waits_for_suspect], [1, true]);
 
@@ -234,29 +239,27 @@ describe("a worker with suspects", { timeout: 3 * PATIENCE_MS }, () => {
     });
     const bad = fixture(t, { urls: proxy.url });
     await sendTimedOut(bad.trine, bad.queue, 1, 2);
-    const { finish } = await runGated(bad, "risky", 2);
+    const { job, finish } = await runGated(bad, "risky", 2);
     finish();
     await until(() => passReport);
-    const ended = lastAttempts.ended(t.signal);
-    const first = await Promise.race([ended, new Promise((resolve) => setImmediate(resolve, "waits"))]);
+    const isWaitedFor = lastAttempts.has(job);
     passReport();
-    await ended;
-    assert.equal(first, "waits");
+    await until(() => !lastAttempts.has(job));
+    assert.ok(isWaitedFor);
   });
 
   /** Starts a last attempt, and then a worker with one slot, which gets a suspect. Resolves when that has begun to wait. */
   async function suspectBehindLastAttempt(t, waitMs) {
-    const usualMs = lastAttempts.waitMs;
-    t.after(() => (lastAttempts.waitMs = usualMs));
-    lastAttempts.waitMs = waitMs;
-    const waits = t.mock.method(lastAttempts, "ended").mock;
+    const usual = { ...timing };
+    t.after(() => Object.assign(timing, usual));
+    Object.assign(timing, { lastAttemptsWaitMs: waitMs, lastAttemptsWaitAfterTurnMs: waitMs });
     const [sound, bad] = [fixture(t), fixture(t)];
     await sound.trine.request("queue/send", { queue: sound.queue, body: { json: { task: "single" } } });
     const { finish } = await runGated(sound, "single", 1);
     await sendTimedOut(bad.trine, bad.queue, 1, 2);
     const risky = bad.task("risky", () => {});
     const working = bad.work({ concurrency: 1, grace: HOUR_MS });
-    await until(() => waits.callCount() > 0);
+    await until(() => suspectFlag[0] === 1 || working.completed.length > 0);
     return { ...bad, ...working, risky, finish };
   }
 
@@ -269,8 +272,7 @@ describe("a worker with suspects", { timeout: 3 * PATIENCE_MS }, () => {
   test("lets a long last attempt hold up only one suspect, and not for ever", async (t) => {
     const { completed } = await suspectBehindLastAttempt(t, 1);
     await until(() => completed.length === 1);
-    lastAttempts.waitMs = HOUR_MS;
-    await lastAttempts.ended(t.signal);
+    assert.equal(lastAttempts.size, 0);
   });
 
   test("gives a waiting suspect back when it stops", async (t) => {

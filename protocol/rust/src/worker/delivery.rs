@@ -9,7 +9,7 @@ use tokio::time::{Instant, timeout};
 use tracing::Instrument;
 use trine_protocol::limits::VISIBILITY_MS_DEFAULT;
 use trine_protocol::operations::{self, Retries, result_wanted_ms};
-use trine_protocol::queue::{Delivery, DeliveryTerms, QueueReceipt, Suspicion};
+use trine_protocol::queue::{Delivery, DeliveryTerms, QueueReceipt};
 
 use super::handler::Handler;
 use super::intake::{Intake, Slots};
@@ -17,7 +17,7 @@ use super::lease::Lease;
 use super::panics;
 use super::report::Report;
 use super::start::Start;
-use super::suspects::{self, Admitted, Conflicts, SuspectedJob};
+use super::suspects::{self, Admission};
 use crate::arguments::Body;
 use crate::clock::{self, ms};
 use crate::failure::{Fault, Outcome};
@@ -45,10 +45,7 @@ struct Work<'a> {
     terms: DeliveryTerms,
     /// Known once the body is read, if the worker has the task.
     handler: Option<&'a Arc<Handler>>,
-    /// Set while the job keeps others from starting in this process: see [`suspects`].
-    admitted: Option<Admitted>,
-    /// The suspects that have kept this job from starting its last attempt.
-    kept_away_by: Option<Conflicts>,
+    admission: Admission,
     /// A handler that still blocks its thread after the attempt has ended.
     stuck: Option<JoinHandle<Outcome>>,
 }
@@ -60,16 +57,8 @@ pub(super) async fn work(intake: Arc<Intake>, queue: String, delivery: Delivery,
     let terms = delivery.terms.as_deref().copied().unwrap_or_default();
     let visibility_ms = if terms.visibility_ms == 0 { VISIBILITY_MS_DEFAULT } else { terms.visibility_ms };
     let mut lease = Lease { client, delivery: receipt, visibility_ms, since: asked };
-    let mut work = Work {
-        intake: &intake,
-        receipt,
-        delivery,
-        terms,
-        handler: None,
-        admitted: None,
-        kept_away_by: None,
-        stuck: None,
-    };
+    let mut work =
+        Work { intake: &intake, receipt, delivery, terms, handler: None, admission: Admission::default(), stuck: None };
 
     let confirmed = lease.confirm().await;
     // The renewals go on until the report has arrived, so that an outage does not make it too late.
@@ -85,11 +74,7 @@ pub(super) async fn work(intake: Arc<Intake>, queue: String, delivery: Delivery,
         });
         work.run(loss).await
     };
-    // The report lets the node deliver the next suspect, which must not be declined because of this job. But it has to
-    // wait for the report, which a crash would lose.
-    if work.admitted.is_some() {
-        work.admitted = Some(Admitted::waited_for());
-    }
+    work.admission.begin_report();
     intake.note_ended();
 
     let mut slot = Some(slot);
@@ -98,12 +83,12 @@ pub(super) async fn work(intake: Arc<Intake>, queue: String, delivery: Delivery,
     {
         tokio::spawn(intake.clone().keep_slot_of_stuck(handler, slot));
     }
-    if let Some(suspects) = work.kept_away_by.take()
+    if let Some(round_over) = work.admission.held_back_until.take()
         && let Some(slot) = slot.take()
     {
         // A free slot would fetch and decline one job of a backlog after another, and a crash would catch one of them.
         tokio::spawn(intake.service.stopping.clone().run_until_cancelled_owned(async move {
-            suspects.rest_slot().await;
+            suspects::rest_slot(round_over).await;
             drop(slot);
         }));
     }
@@ -155,9 +140,10 @@ impl Work<'_> {
             return Outcome::Rejected(Fault::new("WorkerLost: the worker of the last attempt has never reported"));
         }
         let stopping = &self.intake.service.stopping;
+        let (attempt, is_last) = (self.attempt_number(), self.is_last_attempt());
         let may_start = tokio::select! {
             biased;
-            may_start = self.keep_suspects_apart() => may_start,
+            may_start = self.admission.admit(&self.intake.service.client, self.receipt, attempt, is_last) => may_start,
             _ = &mut loss => return Outcome::GIVEN_BACK,
             () = stopping.cancelled() => return Outcome::GIVEN_BACK,
         };
@@ -168,31 +154,6 @@ impl Work<'_> {
             return Outcome::GIVEN_BACK;
         }
         self.run_handler(handler, body, loss).await
-    }
-
-    /// Returns whether the job may start beside the others of this process.
-    async fn keep_suspects_apart(&mut self) -> bool {
-        // Before any request, because a crash during one would kill the job too.
-        self.admitted = self.is_last_attempt().then(Admitted::waited_for);
-        let client = &self.intake.service.client;
-        let suspicion = match self.attempt_number() {
-            ..2 => Suspicion::None,
-            // An older node does not know the question.
-            2.. => operations::suspicion(client, self.receipt).await.unwrap_or(Suspicion::None),
-        };
-        let suspicion = match (suspicion, self.is_last_attempt()) {
-            (Suspicion::None, false) => return true,
-            (Suspicion::None, true) => {
-                self.kept_away_by = suspects::check_last_attempt().await.err();
-                return self.kept_away_by.is_none();
-            }
-            // The node may not know the limit of the task.
-            (_, true) => Suspicion::Suspect,
-            (suspicion, false) => suspicion,
-        };
-        let job = SuspectedJob::new(client.clone(), self.receipt.clone(), suspicion);
-        // Boxed, because every job would otherwise carry the room for its requests.
-        Box::pin(suspects::admit(job, &mut self.admitted)).await
     }
 
     async fn run_handler(&mut self, handler: &Arc<Handler>, body: Body, mut loss: Loss<'_>) -> Outcome {
@@ -289,6 +250,7 @@ impl Work<'_> {
             retries: self.retries(),
             keep_ms: self.keep_ms(),
             is_called: operations::is_called(&self.delivery),
+            admission: &self.admission,
         };
         Box::pin(report.send(outcome)).await;
     }

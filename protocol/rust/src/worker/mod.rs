@@ -51,7 +51,6 @@ use signals::Registration;
 const CONCURRENCY_DEFAULT: usize = 100;
 /// A job is a task of Tokio, of which a process can have millions. A larger number is a mistake.
 const CONCURRENCY_MAX: usize = 1_000_000;
-const GRACE_DEFAULT: Duration = Duration::from_secs(30);
 
 /// Runs the jobs of its tasks' queues. The handlers run as tasks of the Tokio runtime on which it is awaited.
 ///
@@ -75,7 +74,7 @@ pub struct Worker {
     handlers: Vec<Arc<Handler>>,
     concurrency: usize,
     queue_concurrency: BTreeMap<String, usize>,
-    grace: Duration,
+    grace: Option<Duration>,
 }
 
 impl Worker {
@@ -86,7 +85,7 @@ impl Worker {
             handlers: Vec::new(),
             concurrency: CONCURRENCY_DEFAULT,
             queue_concurrency: BTreeMap::new(),
-            grace: GRACE_DEFAULT,
+            grace: None,
         }
     }
 
@@ -113,9 +112,10 @@ impl Worker {
         self
     }
 
-    /// Sets the time for running jobs to finish when the worker stops. The default is 30 s.
+    /// Sets the time for running jobs to finish when the worker stops. The drain may take 16 s more. By default it is
+    /// 20 s, and the whole drain takes at most 28 s.
     pub fn grace(mut self, grace: Duration) -> Self {
-        self.grace = grace;
+        self.grace = Some(grace);
         self
     }
 

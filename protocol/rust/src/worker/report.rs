@@ -8,6 +8,7 @@ use trine_protocol::operations::{self, Retries};
 use trine_protocol::queue::{AckWhich, Decline, Nack, QueueReceipt};
 use trine_protocol::{Error, ErrorCode};
 
+use super::suspects::Admission;
 use crate::clock::ms;
 use crate::failure::{Fault, Outcome};
 use crate::retry::until_answered;
@@ -22,6 +23,7 @@ pub(super) struct Report<'a> {
     pub(super) keep_ms: u64,
     /// A step of another job waits for its result.
     pub(super) is_called: bool,
+    pub(super) admission: &'a Admission,
 }
 
 impl Report<'_> {
@@ -42,10 +44,7 @@ impl Report<'_> {
             }
             Outcome::Snoozed(delay) => self.snooze(delay).await,
             Outcome::Declined(reason) => self.decline(Decline::new(queue, *receipt, reason)).await,
-            Outcome::WaitsForSuspect => {
-                let reason = "waiting for another job that may have crashed a worker";
-                self.decline(Decline::new(queue, *receipt, reason).waits_for_suspect(true)).await
-            }
+            Outcome::WaitsForSuspect => self.wait_for_suspect().await,
         };
         match reported {
             Ok(()) => {}
@@ -74,6 +73,17 @@ impl Report<'_> {
 
     async fn decline(&self, decline: Decline) -> Result<(), Error> {
         until_answered(|| operations::decline(self.client, self.client.ring(), &decline)).await.map(drop)
+    }
+
+    async fn wait_for_suspect(&self) -> Result<(), Error> {
+        let reason = "waiting for another job that may have crashed a worker";
+        let decline = Decline::new(&self.delivery.queue, self.delivery.receipt, reason).waits_for_suspect(true);
+        let Ok(declined) = until_answered(|| operations::ask(self.client, decline.clone())).await else {
+            // This has a fallback for older nodes, but does not tell the delay.
+            return self.decline(decline).await;
+        };
+        self.admission.expect_back(Duration::from_millis(declined.delay_ms.into()));
+        Ok(())
     }
 
     async fn snooze(&self, delay: Duration) -> Result<(), Error> {

@@ -19,6 +19,9 @@ use super::intake::{Handlers, Intake};
 use crate::error::Error;
 use crate::retry::until_answered;
 
+const GRACE_DEFAULT: Duration = Duration::from_secs(20);
+/// Bounds the whole drain unless a grace period is set. Many platforms send SIGKILL 30 s after SIGTERM.
+const DRAIN_DEFAULT: Duration = Duration::from_secs(28);
 /// How long a drain waits for the last reports. In a longer outage, the jobs return by their visibility timeout.
 const LAST_REPORTS_TIME: Duration = Duration::from_secs(10);
 
@@ -55,15 +58,24 @@ impl Service {
         self.stopping.cancel();
     }
 
-    async fn drain(&self, grace: Duration) {
+    async fn drain(&self, grace: Option<Duration>) {
         self.work.close();
-        if timeout(grace, self.work.wait()).await.is_err() {
-            self.grace_over.cancel();
-            if timeout(CLEAN_UP_TIME + LAST_REPORTS_TIME, self.work.wait()).await.is_err() {
-                tracing::warn!("the worker ends although the cluster has not answered its last requests");
+        let draining = async {
+            let mut drained = timeout(grace.unwrap_or(GRACE_DEFAULT), self.work.wait()).await;
+            if drained.is_err() {
+                self.grace_over.cancel();
+                drained = timeout(CLEAN_UP_TIME + LAST_REPORTS_TIME, self.work.wait()).await;
             }
+            self.client.settle().await;
+            drained
+        };
+        let drained = match grace {
+            Some(_) => draining.await,
+            None => timeout(DRAIN_DEFAULT, draining).await.unwrap_or_else(Err),
+        };
+        if drained.is_err() {
+            tracing::warn!("the worker ends although the cluster has not answered its last requests");
         }
-        self.client.settle().await;
     }
 
     /// How the drained worker ends. A stuck handler counts before any other error, because its job has gone back and

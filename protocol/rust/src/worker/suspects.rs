@@ -1,174 +1,295 @@
-//! Keeps a job that may have crashed a worker apart from the jobs that another crash would harm most: those that have
-//! timed out too, and those in their last attempt.
+//! Keeps a job that may have crashed a worker apart from the jobs that another crash would harm most.
 //!
-//! The cluster sees only one queue or partition at a time, and may not know a task's limit on attempts. A crash ends
-//! the whole process, so all its workers share one list of such jobs.
+//! A node does that within each queue or partition. This module adds what a node cannot see: the other queues and
+//! partitions of the process, and the limits of its tasks. Suspects run in rounds, during which no last attempt starts.
+//! The jobs that a round has held back get a turn before the next one. `protocol/scenarios/README.md` has the rules,
+//! which are the same in Go and TypeScript.
 
-use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
+use std::collections::BTreeMap;
+use std::sync::{LazyLock, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::task_tracker::{TaskTracker, TaskTrackerToken};
 use trine_protocol::client::Client;
 use trine_protocol::operations;
 use trine_protocol::queue::{QueueReceipt, Suspicion};
 
+use crate::clock;
+
 /// A job that may crash the process waits this long, so that the declines of its neighbours reach the cluster first.
 const PAUSE: Duration = Duration::from_millis(250);
-/// How long a suspect waits for the last attempts that are running. No other last attempt can start meanwhile, so one
-/// that never ends must not be waited for.
+/// Bounds a suspect's wait for the last attempts, one of which may run for hours.
 const LAST_ATTEMPTS_WAIT: Duration = Duration::from_secs(30);
+/// Longer, because the worker has started those jobs although it knew of the suspect.
+const LAST_ATTEMPTS_WAIT_AFTER_TURN: Duration = Duration::from_secs(300);
 /// The longest that the slot of a declined last attempt stays empty. A long suspect must not stop a whole queue.
 const SLOT_REST: Duration = Duration::from_secs(10);
+/// Bounds the time that last attempts get in return for their wait.
+const TURN_MAX: Duration = Duration::from_secs(30);
+/// What a turn allows for the delivery of a job that has returned.
+const FETCH_TIME: Duration = Duration::from_secs(1);
+/// How often a running suspect asks whether its node has cleared it.
+const ASK_INTERVAL: Duration = Duration::from_secs(5);
+/// How often a suspect that waits for a turn looks again. Such waits follow only a crash, so polling will do.
+const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
+/// Shared by all workers, because a crash ends them all.
 static PROCESS: LazyLock<Mutex<Process>> = LazyLock::new(Mutex::default);
-
-/// One lock covers a check and the entry after it, so that exactly one passes of two jobs that arrive together.
-#[derive(Default)]
-struct Process {
-    suspected: Vec<Arc<SuspectedJob>>,
-    /// Has a token for each last attempt that is not in `suspected`, and for the report of each job that was.
-    last_attempts: TaskTracker,
-}
 
 fn process() -> MutexGuard<'static, Process> {
     PROCESS.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-impl Process {
-    fn check_apart(&self, suspicion: Suspicion) -> Result<(), Conflicts> {
-        let conflicting = self.suspected.iter().filter(|other| other.suspicion.conflicts_with(suspicion));
-        let conflicting: Vec<_> = conflicting.cloned().collect();
-        if conflicting.is_empty() { Ok(()) } else { Err(Conflicts(conflicting)) }
-    }
+#[derive(Default)]
+struct Process {
+    admitted: BTreeMap<u64, TimedOutJob>,
+    last_key: u64,
+    /// Has a token for each last attempt, except those in `admitted`. Each stays until the node has its report, even
+    /// if that is a decline, because a crash before then would still kill it.
+    last_attempts: TaskTracker,
+    round: Option<Round>,
+    /// Until then, the next suspects wait for the jobs that were held back.
+    turn_end: Option<Instant>,
+    /// Makes it likely that the crashes came from outside.
+    has_survived_suspect: bool,
 }
 
-pub(super) struct SuspectedJob {
-    /// That of the job's own worker, because another worker may serve another cluster.
-    client: Client,
-    delivery: QueueReceipt,
-    suspicion: Suspicion,
-    /// Cancelled when the job has ended, or the node has cleared it.
+/// Lasts for as long as the process has admitted any suspect.
+#[derive(Default)]
+struct Round {
+    suspects: usize,
+    last_attempts_wait: Duration,
+    has_started: bool,
+    /// When the round first held back a last attempt.
+    held_back_since: Option<Instant>,
     over: CancellationToken,
 }
 
-impl SuspectedJob {
-    pub(super) fn new(client: Client, delivery: QueueReceipt, suspicion: Suspicion) -> Self {
-        Self { client, delivery, suspicion, over: CancellationToken::new() }
-    }
-
-    /// The node clears a job that has run long enough or is over. Without an answer, the job stays suspected.
-    async fn forget_if_cleared(self: &Arc<Self>) {
-        if matches!(operations::suspicion(&self.client, &self.delivery).await, Ok(Suspicion::None)) {
-            self.forget();
-        }
-    }
-
-    fn forget(self: &Arc<Self>) {
-        process().suspected.retain(|other| !Arc::ptr_eq(other, self));
-        self.over.cancel();
-    }
+/// A job whose previous delivery has timed out.
+struct TimedOutJob {
+    /// Its queue or partition.
+    source: String,
+    is_last: bool,
+    /// Ends when the node clears the job.
+    is_suspect: bool,
 }
 
-/// The jobs of this process that keep another one from starting.
-pub(super) struct Conflicts(Vec<Arc<SuspectedJob>>);
+/// What one delivery has entered in the state of the process. Drop it once the node has the report.
+#[derive(Default)]
+pub(super) struct Admission {
+    last_attempt: Option<TaskTrackerToken>,
+    /// Its key in [`Process::admitted`].
+    key: Option<u64>,
+    /// Set while it runs as a suspect, and ends [`watch_suspect`].
+    watch: Option<CancellationToken>,
+    /// Timed-out last attempts get no turn: they run one by one in any order, and the process would stand idle between
+    /// them.
+    gets_turn: bool,
+    /// The end of the round that has kept this last attempt from starting.
+    pub(super) held_back_until: Option<CancellationToken>,
+}
 
-impl Conflicts {
-    /// Completes when each has ended or is cleared, or else after [`SLOT_REST`].
-    pub(super) async fn rest_slot(self) {
-        let all_over = async {
-            for job in self.0 {
-                job.over.cancelled().await;
-            }
+impl Admission {
+    /// Returns true when the job may start, or false if it has to be declined.
+    pub(super) async fn admit(
+        &mut self,
+        client: &Client,
+        delivery: &QueueReceipt,
+        attempt: u32,
+        is_last: bool,
+    ) -> bool {
+        // Before any request, because a crash during one would kill the job too.
+        self.last_attempt = is_last.then(|| process().last_attempts.token());
+        let suspicion = match attempt {
+            ..2 => Suspicion::None,
+            // An older node does not know the question.
+            2.. => operations::suspicion(client, delivery).await.unwrap_or(Suspicion::None),
         };
-        let _ = timeout(SLOT_REST, all_over).await;
+        if suspicion == Suspicion::None {
+            return !is_last || self.admit_last_attempt();
+        }
+        let is_suspect = is_last || suspicion == Suspicion::Suspect;
+        let job = TimedOutJob { source: delivery.queue.clone(), is_last, is_suspect };
+        // Boxed, because every job would otherwise carry the room for its timers.
+        Box::pin(self.admit_timed_out(client, delivery, job)).await
+    }
+
+    fn admit_last_attempt(&mut self) -> bool {
+        let mut process = process();
+        let Some(round) = &mut process.round else { return true };
+        round.held_back_since.get_or_insert_with(clock::now);
+        self.held_back_until = Some(round.over.clone());
+        self.gets_turn = true;
+        false
+    }
+
+    async fn admit_timed_out(&mut self, client: &Client, delivery: &QueueReceipt, job: TimedOutJob) -> bool {
+        let (arrived, is_suspect) = (clock::now(), job.is_suspect);
+        let mut last_attempts_wait = LAST_ATTEMPTS_WAIT;
+        let key = loop {
+            {
+                // One lock covers the check and the entry, so exactly one passes of two jobs that arrive together.
+                let mut process = process();
+                if process.has_conflict(&job) {
+                    self.gets_turn = !job.is_last;
+                    return false;
+                }
+                if !is_suspect || !process.must_leave_turn(&job) {
+                    break process.enter(job, last_attempts_wait);
+                }
+            }
+            last_attempts_wait = LAST_ATTEMPTS_WAIT_AFTER_TURN;
+            sleep(CHECK_INTERVAL).await;
+        };
+        self.key = Some(key);
+        // Otherwise the job would wait for itself.
+        self.last_attempt = None;
+        sleep(PAUSE).await;
+        if is_suspect {
+            await_last_attempts().await;
+            let watching = watch_suspect(client.clone(), delivery.clone(), key, clock::now() - arrived);
+            tokio::spawn(self.watch.insert(CancellationToken::new()).clone().run_until_cancelled_owned(watching));
+        }
+        true
+    }
+
+    /// Comes before the report, which lets the node deliver the next suspect. That must not find this job.
+    pub(super) fn begin_report(&mut self) {
+        let Some(key) = self.key.take() else { return };
+        let mut process = process();
+        process.leave_round(key);
+        if process.admitted.remove(&key).is_some_and(|job| job.is_last) {
+            self.last_attempt = Some(process.last_attempts.token());
+        }
+        if let Some(watch) = self.watch.take() {
+            watch.cancel();
+            process.has_survived_suspect = true;
+        }
+    }
+
+    /// Makes the next suspects wait for this job, which is declined.
+    pub(super) fn expect_back(&self, delay: Duration) {
+        if self.gets_turn {
+            process().extend_turn(delay);
+        }
     }
 }
 
-/// Counts a job as running in this process until it is dropped.
-pub(super) enum Admitted {
-    Suspected(Arc<SuspectedJob>),
-    WaitedFor { _token: TaskTrackerToken },
-}
-
-impl Admitted {
-    /// Makes a suspect wait for this job, and keeps no job from being admitted.
-    pub(super) fn waited_for() -> Self {
-        Self::WaitedFor { _token: process().last_attempts.token() }
-    }
-}
-
-impl Drop for Admitted {
+impl Drop for Admission {
+    /// A worker that gives up its drain drops its jobs, while other workers of the process go on.
     fn drop(&mut self) {
-        if let Self::Suspected(job) = self {
-            job.forget();
-        }
+        self.begin_report();
     }
 }
 
-/// Calls `enter`, unless a job with this suspicion conflicts with one that its node still suspects.
-async fn enter_if_apart<T>(suspicion: Suspicion, enter: impl FnOnce(&mut Process) -> T) -> Result<T, Conflicts> {
-    let first_check = process().check_apart(suspicion);
-    if let Err(Conflicts(jobs)) = first_check {
-        for job in jobs {
-            // Boxed, because every job would otherwise carry the room for the request.
-            Box::pin(job.forget_if_cleared()).await;
-        }
-    }
-    let mut process = process();
-    process.check_apart(suspicion)?;
-    Ok(enter(&mut process))
-}
-
-/// Checks that the process holds no suspect. The caller must be [`Admitted::waited_for`] already, so that either it sees
-/// a suspect, or that waits for it.
-pub(super) async fn check_last_attempt() -> Result<(), Conflicts> {
-    // It has to avoid the same jobs as one that has timed out.
-    enter_if_apart(Suspicion::TimedOut, |_| ()).await
-}
-
-/// Admits a job under suspicion, and returns true when it may start. Returns false if it conflicts with another one.
-///
-/// It replaces `admitted` before it waits, or a last attempt would wait for itself.
-pub(super) async fn admit(job: SuspectedJob, admitted: &mut Option<Admitted>) -> bool {
-    let suspicion = job.suspicion;
-    let enter = |process: &mut Process| {
-        let job = Arc::new(job);
-        process.suspected.push(job.clone());
-        Admitted::Suspected(job)
-    };
-    let Ok(entered) = enter_if_apart(suspicion, enter).await else { return false };
-    *admitted = Some(entered);
-    sleep(PAUSE).await;
-    if suspicion == Suspicion::Suspect {
-        wait_for_last_attempts().await;
-    }
-    true
-}
-
-async fn wait_for_last_attempts() {
+/// Lets the jobs end that a crash would kill.
+async fn await_last_attempts() {
     let running = process().last_attempts.clone();
+    let limit = process().round.as_ref().map_or(LAST_ATTEMPTS_WAIT, |round| round.last_attempts_wait);
     // Only a closed tracker reports that it is empty. It still hands out tokens.
     running.close();
-    if timeout(LAST_ATTEMPTS_WAIT, running.wait()).await.is_err() {
-        // Later suspects do not wait for the same jobs again.
+    if timeout(limit, running.wait()).await.is_err() {
+        // Otherwise one long job would hold up every later suspect too.
         process().last_attempts = TaskTracker::new();
+    }
+    if let Some(round) = &mut process().round {
+        round.has_started = true;
+    }
+}
+
+/// Takes a job out of its round once the node has cleared it, or one that hangs would never end the round.
+async fn watch_suspect(client: Client, delivery: QueueReceipt, key: u64, waited: Duration) {
+    sleep(ASK_INTERVAL).await;
+    while !matches!(operations::suspicion(&client, &delivery).await, Ok(Suspicion::None)) {
+        sleep(ASK_INTERVAL).await;
+    }
+    // The node has counted the wait before the start as running time.
+    sleep(waited).await;
+    process().leave_round(key);
+}
+
+/// Completes at the end of a round, or else after [`SLOT_REST`].
+pub(super) async fn rest_slot(round_over: CancellationToken) {
+    let _ = timeout(SLOT_REST, round_over.cancelled()).await;
+}
+
+impl Process {
+    fn has_conflict(&self, job: &TimedOutJob) -> bool {
+        self.admitted.values().any(|other| {
+            let are_suspects_of_two_sources = job.is_suspect && other.is_suspect && job.source != other.source;
+            job.is_last || other.is_last || (are_suspects_of_two_sources && !self.has_survived_suspect)
+        })
+    }
+
+    /// Whether a suspect has to wait for jobs that were held back.
+    fn must_leave_turn(&self, job: &TimedOutJob) -> bool {
+        if let Some(round) = &self.round {
+            return round.has_started && round.held_back_since.is_some();
+        }
+        // Other suspects go first, because a last attempt would hold them back again.
+        let extra = if job.is_last { PAUSE } else { Duration::ZERO };
+        self.turn_end.is_some_and(|end| clock::now() < end + extra)
+    }
+
+    fn enter(&mut self, job: TimedOutJob, last_attempts_wait: Duration) -> u64 {
+        if job.is_suspect {
+            self.round.get_or_insert_with(|| Round { last_attempts_wait, ..Round::default() }).suspects += 1;
+        }
+        self.last_key += 1;
+        self.admitted.insert(self.last_key, job);
+        self.last_key
+    }
+
+    fn leave_round(&mut self, key: u64) {
+        let suspect = self.admitted.get_mut(&key).filter(|job| job.is_suspect);
+        let (Some(job), Some(round)) = (suspect, &mut self.round) else { return };
+        job.is_suspect = false;
+        round.suspects -= 1;
+        if round.suspects > 0 {
+            return;
+        }
+        round.over.cancel();
+        if let Some(since) = round.held_back_since {
+            // A backlog may have grown behind the declined jobs, so they get as much time as they have lost.
+            self.extend_turn(TURN_MAX.min(clock::now() - since));
+        }
+        self.round = None;
+    }
+
+    fn extend_turn(&mut self, length: Duration) {
+        self.turn_end = self.turn_end.max(Some(clock::now() + length + FETCH_TIME));
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::clock;
 
     #[tokio::test(start_paused = true)]
     async fn a_last_attempt_that_never_ends_is_waited_for_only_once() {
-        let _endless = Admitted::waited_for();
+        let _endless = process().last_attempts.token();
         let began = clock::now();
         for _suspect in 0..3 {
-            wait_for_last_attempts().await;
+            await_last_attempts().await;
             assert_eq!(clock::now() - began, LAST_ATTEMPTS_WAIT);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_turn_is_as_long_as_the_wait_before_it_up_to_a_limit() {
+        let suspect = || TimedOutJob { source: "exports".into(), is_last: false, is_suspect: true };
+        for (waited, turn) in [(TURN_MAX / 3, TURN_MAX / 3), (TURN_MAX * 3, TURN_MAX)] {
+            let mut process = Process::default();
+            let key = process.enter(suspect(), LAST_ATTEMPTS_WAIT);
+            process.round.as_mut().unwrap().held_back_since = Some(clock::now());
+            sleep(waited).await;
+            process.leave_round(key);
+            sleep(turn).await;
+            assert!(process.must_leave_turn(&suspect()));
+            sleep(FETCH_TIME).await;
+            assert!(!process.must_leave_turn(&suspect()));
         }
     }
 }

@@ -3,6 +3,7 @@
 use std::future::pending;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::sync::{Barrier, Semaphore, mpsc, oneshot};
 use trine_protocol::operations::{Call, ask, decline};
@@ -143,19 +144,19 @@ fn suspects_of_two_workers_in_one_process_run_apart() {
 }
 
 #[test]
-fn a_held_job_that_the_node_no_longer_suspects_keeps_no_other_away() {
+fn a_held_job_that_the_node_no_longer_suspects_keeps_no_last_attempt_away() {
     in_own_process(async {
         let node = Node::start().await;
-        let (first, second) = (TWICE.queue("a"), TWICE.queue("b"));
+        let (first, second) = (TWICE.queue("a"), UNLIMITED.queue("b").max_attempts(1));
+        // The worker learns of the cancel below only by asking for the suspicion, and not by a renewal.
+        node.client.declare("a", Policy { visibility_ms: 600_000, ..Policy::default() }).await.unwrap();
         let held = first.send(&node.client, &()).await.unwrap();
         time_out(&node, &held, take(&node, &held).await).await;
-        let next = second.send(&node.client, &()).await.unwrap();
-        let receipt_of_next = take(&node, &next).await;
 
         let (tell_start, mut starts) = mpsc::unbounded_channel();
         let places = Arc::new(Semaphore::new(1));
         let places_of_first = places.clone();
-        let worker = node.worker().handle(&first, move |(), _| {
+        let worker = node.worker().grace(Duration::ZERO).handle(&first, move |(), _| {
             let place = places_of_first.clone().try_acquire_owned().unwrap();
             tell_start.send(()).unwrap();
             async move {
@@ -169,7 +170,7 @@ fn a_held_job_that_the_node_no_longer_suspects_keeps_no_other_away() {
         }));
         soon(starts.recv()).await;
         first.cancel(&node.client, &held).await.unwrap();
-        time_out(&node, &next, receipt_of_next).await;
+        let next = second.send(&node.client, &()).await.unwrap();
         assert_eq!(node.result(&second, &next).await, 1, "it has waited until the first handler was dropped");
         running.drain().await;
     });
@@ -193,8 +194,8 @@ fn a_last_attempt_waits_for_a_suspect_and_its_slot_rests_for_a_while() {
 
         let first = ONCE.send(&node.client, &()).await.unwrap();
         let second = ONCE.send(&node.client, &()).await.unwrap();
-        // The first job is ready again a second after its decline. A free slot would have fetched both by then.
-        let delivered = wait::until("the end of the decline's delay", PATIENCE, async || {
+        // A free slot would fetch the second job at once.
+        let delivered = wait::until("the decline", PATIENCE, async || {
             let queue = ask(&node.client, ShowQueue { queue: "others".into() }).await.unwrap().line;
             queue.traffic.map(|traffic| traffic.delivered).filter(|delivered| queue.ready == 2 && *delivered > 0)
         });
