@@ -7,15 +7,15 @@ With `--against`, the workers of another checkout take turns too, on the same no
 from __future__ import annotations
 
 import argparse
-import shutil
 import signal
 import statistics
 import time
 from functools import partial
 from pathlib import Path
 
-from drivers import BUILDS, ROOT, Drivers, build, builds_of, drivers, in_a_folder
+from drivers import BUILDS, Drivers, build, drivers, in_a_folder
 from nodes import Cluster, body_of, cluster, until
+from releases import before, build_from
 
 BATCH = 250
 EMPTY = {"body": body_of("empty", None)}
@@ -41,26 +41,6 @@ async def turn(nodes: Cluster, cast: Drivers, program: str, queue: str, asked: a
     worker.signal(signal.SIGTERM)
     assert await worker.exit_code() == 0, f"{worker.log} has failed"
     return float(asked.jobs / seconds)
-
-
-def before(language: str) -> str:
-    """The name of a language's program from the other checkout."""
-    return f"{language}-before"
-
-
-async def build_from(checkout: Path, languages: list[str], folder: Path) -> dict[str, Path]:
-    """The programs of those languages that have a driver in the checkout."""
-    # The builds look for their compilers in `target`. A copy can share ours, and leaves the checkout as it is.
-    copy = folder / "checkout"
-    shutil.copytree(checkout / "protocol", copy / "protocol")
-    (copy / "target").symlink_to(ROOT / "target")
-    for entry in checkout.absolute().iterdir():
-        if entry.name not in ("protocol", "target"):
-            (copy / entry.name).symlink_to(entry)
-    builds = builds_of(copy)
-    assert builds, f"{checkout} has no drivers"
-    programs = await build([language for language in languages if language in builds], folder, "fast", builds=builds)
-    return {before(language): program for language, program in programs.items()}
 
 
 def report(languages: list[str], rates: dict[str, list[float]]) -> None:

@@ -56,13 +56,13 @@ def plain_environment() -> dict[str, str]:
 
 
 class Cluster:
-    def __init__(self, folder: Path, size: int, groups: int, is_proxied: bool) -> None:
+    def __init__(self, folder: Path, size: int, groups: int, is_proxied: bool, program: Path | None) -> None:
         self.folder, self.hosts = folder, list(itertools.islice(_HOSTS, size))
         self.names = {host: f"node{number}" for number, host in enumerate(self.hosts, 1)}
         self.first = self.hosts[0]
         """The node that drivers ask first, and that faults hit."""
         self._shift = PROXIED if is_proxied else 0
-        self._program = Path(shutil.which(os.environ.get("TRINE_BIN", "trine")) or "trine").absolute()
+        self._program = Path(program or shutil.which(os.environ.get("TRINE_BIN", "trine")) or "trine").absolute()
         self._tls: ssl.SSLContext | None = None
         self._headers: dict[str, str] = {}
         self._processes: dict[str, subprocess.Popen[bytes]] = {}
@@ -186,10 +186,18 @@ class Cluster:
 
 @asynccontextmanager
 async def cluster(
-    folder: Path, *, size: int = 3, groups: int = 1, is_proxied: bool = False, is_fragile: bool = False, access: bool = False, tls: bool = False
+    folder: Path,
+    *,
+    size: int = 3,
+    groups: int = 1,
+    is_proxied: bool = False,
+    is_fragile: bool = False,
+    access: bool = False,
+    tls: bool = False,
+    program: Path | None = None,
 ) -> AsyncIterator[Cluster]:
     folder.mkdir()
-    nodes = Cluster(folder, size, groups, is_proxied)
+    nodes = Cluster(folder, size, groups, is_proxied, program)
     try:
         if is_fragile:
             await nodes.make_fragile()

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::{Barrier, Semaphore, mpsc, oneshot};
-use trine_protocol::operations::{Call, ask, decline};
+use trine_protocol::operations::{Call, ask, declare, decline};
 use trine_protocol::queue::{Decline, Dequeue, Policy, Receipt, ShowQueue};
 use trine_protocol::{Error, ErrorCode, Request, Response};
 use trine_testkit::wait::{self, PATIENCE};
@@ -149,7 +149,7 @@ fn a_held_job_that_the_node_no_longer_suspects_keeps_no_last_attempt_away() {
         let node = Node::start().await;
         let (first, second) = (TWICE.queue("a"), UNLIMITED.queue("b").max_attempts(1));
         // The worker learns of the cancel below only by asking for the suspicion, and not by a renewal.
-        node.client.declare("a", Policy { visibility_ms: 600_000, ..Policy::default() }).await.unwrap();
+        declare(&node.client, "a", &Policy { visibility_ms: 600_000, ..Policy::default() }).await.unwrap();
         let held = first.send(&node.client, &()).await.unwrap();
         time_out(&node, &held, take(&node, &held).await).await;
 
