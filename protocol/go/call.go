@@ -41,6 +41,8 @@ type call struct {
 	once bool
 	// retryForever goes on trying until the context ends, and not only for Config.Timeout.
 	retryForever bool
+	// endsAtDraining returns the error of a queue that is draining, in place of trying again.
+	endsAtDraining bool
 	// overlapAfter shortens overlapTimeMax.
 	overlapAfter time.Duration
 	// onRetry learns the outcome of each try that is repeated.
@@ -134,7 +136,8 @@ func (f *flight) run(caller context.Context, answer any) error {
 			}
 			f.lastErr = failure
 			isUnsafeToRepeat := f.mayBeDone && f.once
-			if failure.isFinal() || isUnsafeToRepeat {
+			isDraining := f.endsAtDraining && failure.Code == "QueueDraining"
+			if failure.isFinal() || isUnsafeToRepeat || isDraining {
 				// The refusal of one try says nothing about the others.
 				othersMayBeDone := f.mayBeDone || f.underWay > 0
 				if othersMayBeDone && !f.retryForever {

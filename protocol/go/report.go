@@ -1,6 +1,7 @@
 package trine
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"strings"
@@ -52,6 +53,11 @@ func (a *attempt) fail(err error) {
 	if retry, ok := err.(stepRetry); ok {
 		a.nack(retry.cause, fields{"delay_ms": ms(retry.delay)})
 		return
+	}
+	if lost := context.Cause(a.lease.ctx); errors.Is(lost, ErrLost) && errors.Is(err, lost) && !isRejection(err) {
+		// The worker has stopped the handler, so the job is not at fault. After an outage, its receipt is still valid.
+		a.log("trine: a job is lost, and goes back unless it is cancelled or another worker has it", err)
+		err = Snooze(0)
 	}
 	var reason declined
 	if errors.As(err, &reason) && a.decline(reason) {

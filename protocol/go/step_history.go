@@ -91,13 +91,14 @@ func loadHistory(ctx context.Context, job *JobInfo, lease *lease) (*history, err
 
 // ask repeats a request, and never the work, for as long as the job is this worker's, even if the context has ended.
 func (h *history) ask(ctx context.Context, route string, request fields, answer any) error {
-	storing, cancel := context.WithCancel(context.WithoutCancel(ctx))
-	defer cancel()
-	stopWatchingLease := context.AfterFunc(h.lease.ctx, cancel)
+	storing, cancel := context.WithCancelCause(context.WithoutCancel(ctx))
+	defer cancel(nil)
+	stopWatchingLease := context.AfterFunc(h.lease.ctx, func() { cancel(context.Cause(h.lease.ctx)) })
 	defer stopWatchingLease()
 	// A call does not outlast a queue that is draining, since that queue may be waiting for the caller.
 	_, sendsJob := request["call"]
-	return h.job.client.do(storing, call{route: route, request: request.with(h.job.delivery()), retryForever: !sendsJob}, answer)
+	asking := call{route: route, request: request.with(h.job.delivery()), retryForever: true, endsAtDraining: sendsJob}
+	return h.job.client.do(storing, asking, answer)
 }
 
 func (h *history) find(id stepID) step {

@@ -196,6 +196,9 @@ impl Work<'_> {
         if start.prevent() {
             return Outcome::GIVEN_BACK;
         }
+        if let Interruption::Lost(reason) = &interruption {
+            tracing::warn!(task, queue, job = id, reason, "the worker stops a handler");
+        }
         attempt.stop.request(interruption.reason());
         let mut cleaning_up = pin!(self.await_or_drop(running));
         // Polling for a loss is what renews the lease meanwhile.
@@ -291,7 +294,8 @@ impl Interruption {
             ) => decided,
             // A lost job can still be acknowledged, until another worker has it.
             (Self::GraceOver | Self::Lost(_), Some(done @ Outcome::Done(_))) => done,
-            (Self::GraceOver, _) => Outcome::GIVEN_BACK,
+            // The job is not at fault. After an outage, the receipt of a lost one is still valid.
+            (Self::GraceOver | Self::Lost(_), _) => Outcome::GIVEN_BACK,
             (_, Some(Outcome::Failed(fault))) if fault.reason.contains(&reason) => Outcome::Failed(fault),
             (_, Some(Outcome::Failed(fault))) => {
                 Outcome::Failed(Fault { reason: format!("{reason}: {}", fault.reason), ..fault })
