@@ -16,30 +16,10 @@ import (
 
 var _ Tx = (*sql.Tx)(nil)
 
-// database starts Postgres and the real relay, and executes the statement in each line of its input. Go has no driver
-// for Postgres, and the module has no dependencies. A raw cursor passes the statement and its parameters on unchanged.
-const database = `
-import json, subprocess, sys, psycopg, trine.outbox
-from contextlib import closing
-from tests.outbox.postgres import Postgres
-
-with closing(Postgres("fsync=off")) as server:
-    url = server.url(server.new_database(trine.outbox.SCHEMA))
-    worker = [sys.executable, "-B", "-c", "import trine.worker; trine.worker.main()", "--outbox", url]
-    with subprocess.Popen(worker, stdin=subprocess.DEVNULL, stdout=sys.stderr) as relay:
-        try:
-            with psycopg.connect(url, autocommit=True, cursor_factory=psycopg.RawCursor) as connection:
-                for line in sys.stdin:
-                    statement, parameters = json.loads(line)
-                    print(connection.execute(statement, parameters).rowcount, flush=True)
-        finally:
-            relay.terminate()
-`
-
-// withRelay returns a function that executes a statement, and has the number of its rows.
+// withRelay starts Postgres and the real relay. Its function executes a statement, and has the number of its rows.
 func (b *bench) withRelay() func(context.Context, string, ...any) (string, error) {
 	python := cmp.Or(os.Getenv("TRINE_TEST_PYTHON"), "../../target/python/bin/python3")
-	command := exec.Command(python, "-B", "-c", database)
+	command := exec.Command(python, "-B", "-m", "tests.outbox.statements")
 	command.Dir, command.Stderr = "../python", os.Stderr
 	// Postgres may run as another user, who can enter only the default folder for temporary files.
 	command.Env = append(os.Environ(), "PYTHONPATH=src", "TRINE_ENDPOINTS="+nodeEndpoint, "TMPDIR=")

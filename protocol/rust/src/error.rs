@@ -45,6 +45,9 @@ pub enum Error {
     /// The worker cannot start its thread, or listen for signals.
     #[error("the worker cannot run: {0}")]
     Io(#[from] std::io::Error),
+    /// The database has not written to the outbox. This is the error of your driver, to which you can downcast it.
+    #[error("cannot write to the outbox: {0}")]
+    Outbox(#[source] Box<dyn std::error::Error + Send + Sync>),
 }
 
 impl Error {

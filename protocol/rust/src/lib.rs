@@ -24,7 +24,7 @@
 //!
 //! | type | role |
 //! | --- | --- |
-//! | [`Task`] | describes a kind of job, sends it, and reads its result |
+//! | [`Task`] | describes a kind of job, sends or schedules it, and reads its result |
 //! | [`Worker`] | takes jobs from their queues, and runs their handlers |
 //! | [`Job`] | one attempt, as its handler sees it, with the durable steps |
 //! | [`Failure`] | what a handler returns to retry, reject or snooze its job |
@@ -36,7 +36,9 @@ mod failure;
 mod finite;
 mod job;
 mod options;
+mod outbox;
 mod retry;
+mod schedule;
 mod steps;
 mod task;
 mod worker;
@@ -45,9 +47,10 @@ pub use error::Error;
 pub use failure::Failure;
 pub use job::Job;
 pub use options::SendOptions;
+pub use schedule::ScheduleOptions;
 pub use steps::Branch;
 pub use task::{JobRef, Sent, Status, Task};
 pub use trine_protocol as protocol;
 pub use trine_protocol::client::{Client, ClientConfig};
-pub use trine_protocol::queue::{BackOff, JobState};
+pub use trine_protocol::queue::{BackOff, CatchUp, JobState};
 pub use worker::Worker;

@@ -5,7 +5,8 @@ use std::time::{Duration, SystemTime};
 use trine_protocol::lock::IfToken;
 use trine_protocol::queue::{BackOff, EnqueueOptions, Header, QueueReceipt, Submit, Unique};
 
-use crate::clock::ms;
+use crate::clock::{ms, unix_ms};
+use crate::error::Error;
 
 /// The options of a job, for [`Task::send_with`](crate::Task::send_with).
 #[derive(Clone, Debug, Default)]
@@ -28,6 +29,14 @@ impl SendOptions {
         self.job.enqueue.options.get_or_insert_default()
     }
 
+    /// For a `sender` that sends the job later, when the caller's lock or delivery says nothing any more.
+    pub(crate) fn refuse_guards(&self, sender: &str) -> Result<(), Error> {
+        if self.job.if_delivery.is_some() || self.job.enqueue.if_token.is_some() {
+            return Err(Error::invalid(format!("{sender} sends its jobs later: leave out if_token and if_delivery")));
+        }
+        Ok(())
+    }
+
     /// Puts the first attempt off for this time.
     pub fn delay(mut self, delay: Duration) -> Self {
         self.message().delay_ms = ms(delay);
@@ -36,7 +45,7 @@ impl SendOptions {
 
     /// Puts the first attempt off until this time.
     pub fn at(mut self, time: SystemTime) -> Self {
-        self.message().at_ms = ms(time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default());
+        self.message().at_ms = unix_ms(time);
         self
     }
 

@@ -33,6 +33,9 @@ const JOBS_IN_FLIGHT_MAX: usize = 1_024;
 /// struct with `flatten`, or in an enum with `tag` or `untagged`. Add `#[serde(deny_unknown_fields)]` to such a type,
 /// or those fields are dropped.
 ///
+/// A job with an unknown field, an extra argument or an unknown variant of an enum waits for a newer worker. An
+/// `untagged` enum has no names for its variants, so a value that fits none fails the attempt.
+///
 /// JSON has no NaN or infinity, so a send, a signal or `save_progress` refuses them with `Error::Json`. In a result or
 /// in the value of a step, they make the job dead with that reason.
 #[must_use]
@@ -175,6 +178,15 @@ impl<Args: Serialize + DeserializeOwned, Output> Task<Args, Output> {
         all_args: impl IntoIterator<Item = impl Borrow<Args>>,
         options: &SendOptions,
     ) -> Result<Vec<Result<Sent, Error>>, Error> {
+        let jobs = self.checked_jobs(all_args, options)?;
+        Ok(send_in_batches(client, &self.settings.queue, &jobs).await)
+    }
+
+    pub(crate) fn checked_jobs(
+        &self,
+        all_args: impl IntoIterator<Item = impl Borrow<Args>>,
+        options: &SendOptions,
+    ) -> Result<Vec<Submit>, Error> {
         if options.job.unique.is_some() {
             return Err(Error::invalid("many jobs cannot share a unique key: send each with its own key"));
         }
@@ -186,8 +198,7 @@ impl<Args: Serialize + DeserializeOwned, Output> Task<Args, Output> {
             Request::from(job.clone()).check()?;
             Ok(job)
         });
-        let jobs = jobs.collect::<Result<Vec<Submit>, Error>>()?;
-        Ok(send_in_batches(client, &self.settings.queue, &jobs).await)
+        jobs.collect()
     }
 
     pub(crate) fn job(&self, args: &Args, options: &SendOptions) -> Result<Submit, Error> {
@@ -275,6 +286,40 @@ impl<Args, Output: DeserializeOwned> Task<Args, Output> {
         let signal = Signal::new(queue, WhichJob::Id(*id), name, to_json("the signal", value)?);
         Ok(client.signal(&signal).await?.answer)
     }
+
+    /// Returns the job of the task's queue that has this [unique key](SendOptions::unique), for [`Task::state`] or
+    /// [`Task::result`]. A job that has left its queue is not found.
+    ///
+    /// # Errors
+    /// [`Error::Request`].
+    pub async fn find_unique(&self, client: &Client, unique_key: &str) -> Result<Option<JobRef>, Error> {
+        let found = client.job(&self.settings.queue, unique_key).await?;
+        Ok((found.shown.id != 0).then(|| JobRef::new(found.queue, found.shown.id)))
+    }
+
+    /// Like [`Task::cancel`], for the job of the task's queue that has this unique key.
+    ///
+    /// # Errors
+    /// `NoSuchJob` if no job has the key.
+    pub async fn cancel_unique(&self, client: &Client, unique_key: &str) -> Result<(), Error> {
+        client.cancel_job(&self.settings.queue, unique_key).await?;
+        Ok(())
+    }
+
+    /// Like [`Task::signal`], for the job of the task's queue that has this unique key.
+    ///
+    /// # Errors
+    /// `NoSuchJob` if no job has the key; [`Error::Json`].
+    pub async fn signal_unique(
+        &self,
+        client: &Client,
+        unique_key: &str,
+        name: &str,
+        value: &(impl Serialize + ?Sized),
+    ) -> Result<Signalled, Error> {
+        let signal = Signal::new(&*self.settings.queue, unique_key.into(), name, to_json("the signal", value)?);
+        Ok(client.signal(&signal).await?.answer)
+    }
 }
 
 fn reason_of(shown: JobShown) -> String {
@@ -284,7 +329,7 @@ fn reason_of(shown: JobShown) -> String {
 
 impl Settings {
     /// A job gets only the settings that the user has named, which leaves the others to its queue.
-    fn job(&self, body: Bytes, options: &SendOptions) -> Result<Submit, Error> {
+    pub(crate) fn job(&self, body: Bytes, options: &SendOptions) -> Result<Submit, Error> {
         if self.name.is_empty() {
             return Err(Error::invalid("the name of a task is empty: give it one that its workers know"));
         }

@@ -3,7 +3,10 @@
 mod blocking;
 mod compensation;
 mod endings;
+mod json;
+mod outbox;
 mod page;
+mod schedules;
 mod sending;
 mod steps;
 mod stopping;
@@ -24,6 +27,7 @@ const HOUR: Duration = Duration::from_secs(3_600);
 /// An ephemeral node, and a client with the defaults.
 struct Node {
     client: Client,
+    address: String,
     _process: Process,
     _sandbox: Sandbox,
 }
@@ -39,8 +43,9 @@ impl Node {
             process.printed().lines().find_map(|line| serde_json::from_str(line).ok())
         })
         .await;
-        let client = Client::connect(ClientConfig::new(addresses["client"].as_str())).await.unwrap();
-        Self { client, _process: process, _sandbox: sandbox }
+        let address = addresses["client"].as_str().unwrap().to_owned();
+        let client = Client::connect(ClientConfig::new([address.as_str()])).await.unwrap();
+        Self { client, address, _process: process, _sandbox: sandbox }
     }
 
     fn worker(&self) -> Worker {

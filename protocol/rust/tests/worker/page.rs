@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot};
-use trine_worker::{Branch, Client, Error, Failure, Job, SendOptions, Task, Worker};
+use trine_worker::{Branch, Client, Error, Failure, Job, ScheduleOptions, SendOptions, Task, Worker};
 
 use crate::{HOUR, Node, Running, soon};
 
@@ -139,6 +139,28 @@ async fn work(client: &Client, database: Database, shutdown: impl Future) -> Res
     Ok(())
 }
 
+/// Stands in for that of tokio-postgres.
+struct Transaction<'a>(&'a Database);
+
+impl Transaction<'_> {
+    async fn execute(&self, _sql: &str, parameters: &[&(dyn ToString + Sync)]) -> io::Result<()> {
+        self.0.send(parameters[0].to_string()).map_err(io::Error::other)
+    }
+}
+
+const RECEIPT: Task<i64> = Task::new("shop:receipt").queue("mail");
+
+async fn mail_receipt(tx: &Transaction<'_>, order: i64) -> Result<(), Error> {
+    RECEIPT.send_tx(&order, &SendOptions::new(), async |sql, rows| tx.execute(sql, &[&rows]).await).await
+}
+
+#[tokio::test]
+async fn a_spawned_task_can_write_to_the_outbox() {
+    let (database, mut rows) = mpsc::unbounded_channel();
+    tokio::spawn(async move { mail_receipt(&Transaction(&database), 7).await }).await.unwrap().unwrap();
+    assert!(rows.recv().await.unwrap().contains("shop:receipt"));
+}
+
 #[tokio::test]
 async fn a_delivery_ends_as_its_first_signal_says() {
     let node = Node::start().await;
@@ -173,4 +195,19 @@ async fn the_examples_do_what_the_page_says() {
         Ok(())
     };
     soon(async { tokio::try_join!(work(client, database, shutdown), using) }).await.unwrap();
+}
+
+#[tokio::test]
+async fn an_order_is_cancelled_and_an_audit_is_scheduled() -> Result<(), Error> {
+    let node = Node::start().await;
+    let client = &node.client;
+    ORDER.send_with(client, &Order { month: 3 }, &SendOptions::new().unique("order:7")).await?;
+    ORDER.signal_unique(client, "order:7", "approved", "Ann").await?;
+    ORDER.cancel_unique(client, "order:7").await?;
+    assert_eq!(ORDER.find_unique(client, "order:7").await?, None);
+
+    let options = ScheduleOptions::cron("0 3 * * *").timezone("Europe/Berlin").skip_if_unfinished();
+    AUDIT.schedule(client, "nightly", &"all accounts".into(), &options).await?;
+    assert_eq!(client.show_schedule("nightly", None).await?.line.queue, "tasks");
+    Ok(())
 }

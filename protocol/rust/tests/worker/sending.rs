@@ -81,6 +81,25 @@ async fn a_unique_job_is_replaced_and_cancelled() {
 }
 
 #[tokio::test]
+async fn a_unique_key_names_its_job_in_any_partition() {
+    let node = Node::start().await;
+    let client = &node.client;
+    client.declare_partitioned("tasks", Policy { partitions: 3, ..Policy::default() }).await.unwrap();
+    for key in ["a", "b", "c"] {
+        // The key for the order chooses the partition.
+        let sent = DOUBLE.send_with(client, &1, &SendOptions::new().unique("report").key(key)).await.unwrap();
+        assert_eq!(DOUBLE.find_unique(client, "report").await.unwrap().as_ref(), Some(&sent.job));
+        assert!(!DOUBLE.signal_unique(client, "report", "go", &1).await.unwrap().duplicate);
+        assert!(DOUBLE.signal(client, &sent, "go", &2).await.unwrap().duplicate);
+        DOUBLE.cancel_unique(client, "report").await.unwrap();
+        assert_eq!(DOUBLE.state(client, &sent).await.unwrap().state, JobState::Cancelled);
+    }
+    assert_eq!(DOUBLE.find_unique(client, "report").await.unwrap(), None);
+    assert_eq!(DOUBLE.cancel_unique(client, "report").await.unwrap_err().code(), Some(ErrorCode::NoSuchJob));
+    assert_eq!(DOUBLE.signal_unique(client, "report", "go", &1).await.unwrap_err().code(), Some(ErrorCode::NoSuchJob));
+}
+
+#[tokio::test]
 async fn a_wrong_send_is_refused_and_stores_nothing() {
     let node = Node::start().await;
     let client = &node.client;
