@@ -69,6 +69,14 @@ func (name unknownField) Error() string {
 	return fmt.Sprintf("unknown field '%s'", truncate(string(name), nameShownBytesMax))
 }
 
+// An extraArgument is the first position for which the task has no parameter. It is never ignored, because nothing
+// says which of the arguments the task lacks.
+type extraArgument int
+
+func (position extraArgument) Error() string {
+	return fmt.Sprintf("unknown field 'args[%d]'", int(position))
+}
+
 // asUnknownField recognizes the error of encoding/json for an unknown field, which has no type of its own.
 func asUnknownField(err error) (unknownField, bool) {
 	quoted, isUnknown := strings.CutPrefix(err.Error(), "json: unknown field ")
@@ -84,10 +92,11 @@ func unpack[A any](body envelope, rule fieldRule) (args A, err error) {
 	named := len(body.Kwargs)
 	t, kind := shapeOf(reflect.TypeFor[A]())
 	// Any type but a struct can be complete with its arguments by position. Those by name are then unknown.
-	isComplete := kind != reflect.Struct && positional == 1
+	parameters := 1
 	if kind == reflect.Array {
-		isComplete = positional == t.Len()
+		parameters = t.Len()
 	}
+	isComplete := kind != reflect.Struct && positional == parameters
 	if isComplete && named > 0 {
 		if rule == refuseUnknownFields {
 			return args, unknownField(slices.Min(slices.Collect(maps.Keys(body.Kwargs))))
@@ -112,6 +121,8 @@ func unpack[A any](body envelope, rule fieldRule) (args A, err error) {
 		for _, only := range body.Kwargs {
 			plain = only
 		}
+	case positional+named > parameters:
+		return args, extraArgument(parameters)
 	default:
 		return args, fmt.Errorf("trine: %d arguments by position and %d by name do not fit %v", positional, named, t)
 	}
@@ -122,6 +133,10 @@ func unpack[A any](body envelope, rule fieldRule) (args A, err error) {
 	if err := decodeInto(text, &args, rule); err != nil {
 		if name, isUnknown := asUnknownField(err); isUnknown && rule == refuseUnknownFields {
 			return args, name
+		}
+		if kind == reflect.Struct && positional > 0 && positional+named > 1 && fitsAsWhole[A](body.Args[0], t) {
+			// The struct is the first argument, so it has no place for the others.
+			return args, extraArgument(1)
 		}
 		return args, fmt.Errorf("trine: an argument does not fit %T: %w", args, err)
 	}
@@ -135,7 +150,7 @@ func byName(body envelope, t reflect.Type) (any, error) {
 		return body.Args[0], nil
 	}
 	if len(body.Args) > len(members) {
-		return nil, fmt.Errorf("trine: %d arguments by position do not fit the %d fields of %v", len(body.Args), len(members), t)
+		return nil, extraArgument(len(members))
 	}
 	named := map[string]json.RawMessage{}
 	maps.Copy(named, body.Kwargs)
@@ -159,6 +174,10 @@ func isWhole(argument json.RawMessage, members []member) bool {
 		return true
 	}
 	return slices.ContainsFunc(members, func(m member) bool { return m.isIn(object) })
+}
+
+func fitsAsWhole[A any](argument json.RawMessage, t reflect.Type) bool {
+	return isWhole(argument, fieldsOf(t)) && decodeInto(argument, new(A), refuseUnknownFields) == nil
 }
 
 // A member is a field of a struct in JSON.

@@ -58,9 +58,8 @@ func TestArgumentsOfOtherLanguagesFit(t *testing.T) {
 	b.equal(must(read[map[string]int](`"kwargs":{"page":7}`)), map[string]int{"page": 7})
 	b.equal(must(read[any](`"args":[]`)), nil)
 	b.equal(must(read[int](`"kwargs":{"page":7}`)), 7)
-	b.has(errorOf(read[greeting](`"args":["Ann",2,3]`)).Error(), "do not fit the 2 fields")
 	b.has(errorOf(read[greeting](`"args":["Ann"],"kwargs":{"name":"Bo"}`)).Error(), "by position and by name")
-	b.has(errorOf(read[[2]int](`"args":[1,2,3]`)).Error(), "do not fit")
+	b.has(errorOf(read[[3]int](`"args":[1,2]`)).Error(), "do not fit")
 	b.has(errorOf(read[int](`"args":[]`)).Error(), "do not fit")
 }
 
@@ -86,4 +85,15 @@ func TestNoArgumentGoesMissing(t *testing.T) {
 	b.has(fmt.Sprint(errorOf(read[open](`"args":[{},"a"],"kwargs":{"path":"b"}`))), "by position and by name")
 	b.equal(must(read[open](`"args":[{"p":"a"}]`)), open{Meta: map[string]any{"p": "a"}})
 	b.is(errorOf(pack("t", struct{ path string }{"a"})), ErrInvalidArgument)
+}
+
+func TestAnExtraArgumentIsNamedByItsPosition(t *testing.T) {
+	b := setUp(t)
+	b.is(errorOf(read[greeting](`"args":["Ann",2,3,4]`)), extraArgument(2))
+	b.is(errorOf(read[greeting](`"args":[{"name":"Ann"},2]`)), extraArgument(1))
+	b.is(errorOf(read[struct{}](`"args":[1]`)), extraArgument(0))
+	b.is(errorOf(read[[2]int](`"args":[1,2,3]`)), extraArgument(2))
+	b.is(errorOf(read[int](`"args":[1,2]`)), extraArgument(1))
+	b.is(errorOf(read[int](`"kwargs":{"page":1,"dry_run":true}`)), extraArgument(1))
+	b.has(errorOf(read[greeting](`"args":[7,2]`)).Error(), "does not fit")
 }

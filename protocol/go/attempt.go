@@ -205,9 +205,11 @@ func (a *attempt) awaitHandler(ctx context.Context, body envelope) outcome {
 // callHandler runs the handler as the root branch, inside the middleware.
 func (a *attempt) callHandler(ctx context.Context, body envelope) outcome {
 	run, bindErr := a.bind(body)
-	if name, isUnknown := bindErr.(unknownField); isUnknown {
-		advice := "start a worker whose task has it, or set IgnoreUnknownFields"
-		return outcome{err: declined(fmt.Sprintf("%v in a job of '%s': %s", name, a.job.Task, advice))}
+	switch bindErr.(type) {
+	case unknownField:
+		return a.declineArguments(bindErr, "set IgnoreUnknownFields")
+	case extraArgument:
+		return a.declineArguments(bindErr, "cancel the job")
 	}
 	// The middleware passes on only an error, so the result goes around it.
 	var result any
@@ -229,6 +231,11 @@ func (a *attempt) callHandler(ctx context.Context, body envelope) outcome {
 		return err
 	})
 	return outcome{result: result, err: err}
+}
+
+func (a *attempt) declineArguments(unknown error, alternative string) outcome {
+	reason := fmt.Sprintf("%v in a job of task '%s': start a worker whose task has it, or %s", unknown, a.job.Task, alternative)
+	return outcome{err: declined(reason)}
 }
 
 // bind decodes the arguments, whose own UnmarshalJSON may panic.

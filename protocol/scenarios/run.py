@@ -80,8 +80,8 @@ class Play:
     async def _route(self, route: str, request: dict[str, Any]) -> Any:
         if route.startswith("queue/"):
             request.setdefault("queue", self._queue)
-        if "kwargs" in request:
-            request["body"] = {"json": {"task": request.pop("task"), "args": [], "kwargs": request.pop("kwargs")}}
+        if "args" in request or "kwargs" in request:
+            request["body"] = {"json": {"task": request.pop("task"), "args": request.pop("args", []), "kwargs": request.pop("kwargs", {})}}
         elif "task" in request:
             request["body"] = body_of(request.pop("task"), request.pop("arg"))
         if job := request.get("job"):
@@ -137,6 +137,9 @@ class Play:
                 self._balanced["TRINE_URLS"] = await self._stack.enter_async_context(balancer(what, self._nodes))
             case "kill" | "freeze" | "terminate" | "isolate" | "stall", "node":
                 getattr(self._nodes, verb)(self._nodes.first)
+            case "kill" | "start", "cluster":
+                for host in self._nodes.hosts:
+                    getattr(self._nodes, verb)(host)
             case "lose", _:
                 self._proxy.to_lose.append((what, self._queue))
             case "keep", "requests":

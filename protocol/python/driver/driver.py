@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import enum
 import functools
 import json
 import os
@@ -50,6 +51,14 @@ async def labelled(job: trine.Job, label: str) -> str:
     return label
 
 
+class Colour(enum.Enum):
+    RED = "red"
+
+
+async def paint(colour: Colour) -> None:
+    pass
+
+
 def announce(job: trine.Job, label: str) -> Callable[..., None]:
     """Writes the event `started`, and returns the function that writes further events of the job."""
     tell = functools.partial(say, label=label, attempt=job.attempt, token=str(job.token))
@@ -68,6 +77,7 @@ def tasks(queue: str) -> dict[str, trine.Task[Any, Any, Any]]:
     program.task(queue=queue, name="timed", keep=HOUR, timeout=1, max_attempts=2, back_off=0.1)(play)
     program.task(queue=queue, name="strict", keep=HOUR, max_attempts=1)(labelled)
     program.task(queue=queue, name="lenient", keep=HOUR, max_attempts=1, ignore_unknown_fields=True)(labelled)
+    program.task(queue=queue, name="paint")(paint)
     if os.environ.get("DRIVER_RELEASE") == "2":
         program.task(queue=queue, name="added", keep=HOUR, max_attempts=1)(echo)
     return program.tasks

@@ -103,7 +103,8 @@ class WithoutDeclines(WithWorker):
         self.start()
         await self.outcomes(5)
         heads = [reason.partition(":")[0] for reason in await self.dead()]
-        self.assertEqual(heads, ["unknown task 'added'", "unknown field 'dry_run'", "unknown field 'tax'", "unknown field 'args[1]'", "TypeError"])
+        fields = [f"unknown field '{name}' in a job of task 'bill'" for name in ("dry_run", "tax", "args[1]")]
+        self.assertEqual(heads, ["unknown task 'added'", *fields, "TypeError"])
 
     async def test_a_task_that_ignores_unknown_fields_keeps_its_positions_and_is_not_told_to_ignore_them(self) -> None:
         @self.t.task(name="bill", ignore_unknown_fields=True)
@@ -112,7 +113,7 @@ class WithoutDeclines(WithWorker):
         await self.t.queue("tasks").send(message("bill", 1, 2), max_attempts=1)
         self.start()
         await self.outcomes(1)
-        self.assertEqual(await self.dead(), ["unknown field 'args[1]': deploy a worker whose task takes it, or cancel the job"])
+        self.assertEqual(await self.dead(), ["unknown field 'args[1]' in a job of task 'bill': deploy a worker whose task takes it, or cancel the job"])
 
     async def test_a_task_can_ignore_unknown_fields(self) -> None:
         @self.t.task(name="bill", ignore_unknown_fields=True)

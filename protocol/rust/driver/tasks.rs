@@ -29,6 +29,13 @@ const BRIEF: Plain = Task::new("brief").max_attempts(2).back_off(SOON);
 const TIMED: Plain = Task::new("timed").keep(HOUR).max_attempts(2).back_off(SOON).timeout(Duration::from_secs(1));
 const STRICT: Task<Named, String> = Task::new("strict").keep(HOUR).max_attempts(1);
 const LENIENT: Task<Named, String> = Task::new("lenient").keep(HOUR).max_attempts(1).ignore_unknown_fields();
+const PAINT: Task<Colour> = Task::new("paint");
+
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum Colour {
+    Red,
+}
 
 #[derive(Serialize, Deserialize)]
 struct Named {
@@ -80,6 +87,7 @@ pub(crate) fn serve(worker: Worker, queue: &str) -> Worker {
         .handle(&PLAY.in_queue(queue), play)
         .handle(&BRIEF.in_queue(queue), play)
         .handle(&TIMED.in_queue(queue), play)
+        .handle(&PAINT.in_queue(queue), async |_, _| Ok(()))
         .handle(&STRICT.in_queue(queue), label)
         .handle(&LENIENT.in_queue(queue), label);
     let is_newer = env::var("DRIVER_RELEASE").is_ok_and(|release| release == "2");

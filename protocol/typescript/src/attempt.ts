@@ -75,7 +75,6 @@ export class Attempt {
   #admission?: AbortController;
   /** Is set by an interruption, and replaces the handler's own verdict. */
   #interruptVerdict?: Verdict;
-  #drainReason?: Error;
   /** The background thread may report a job before its attempt ends. */
   #isReported = false;
   #onEnd?: (verdict: Verdict) => void;
@@ -159,8 +158,7 @@ export class Attempt {
 
   /** Tells the handler that its worker stops. */
   interruptForDrain(): void {
-    this.#drainReason ??= new LostError("the worker stops");
-    this.interrupt(this.#drainReason);
+    this.interrupt(new LostError("the worker stops"));
   }
 
   /** Finds the task, and sets the name and the data of the job. Returns a verdict if the job cannot run. */
@@ -189,12 +187,9 @@ export class Attempt {
       return this.#decline(reason, lost ?? this.#failure(new ReferenceError(reason)));
     }
     if (lost) return lost;
-    try {
-      this.job.data = task.unpack(envelope.args, envelope.kwargs);
-    } catch (error) {
-      // This is no rejection, because a newer worker may take the arguments.
-      return this.#failure(error);
-    }
+    const unpacked = task.unpack(envelope.args, envelope.kwargs);
+    if ("extra" in unpacked) return this.#declineField(unpacked.extra, "list all arguments in the task's option params");
+    this.job.data = unpacked.data;
     return this.#checkFields(task);
   }
 
@@ -206,7 +201,11 @@ export class Attempt {
       for (const name of unknown) Reflect.deleteProperty(this.job.data as object, name);
       return undefined;
     }
-    const reason = `unknown field '${unknown[0].slice(0, NAME_CHARS_MAX)}': add it to the task's option fields, or set ignoreUnknownFields`;
+    return this.#declineField(unknown[0], "add it to the task's option fields, or set ignoreUnknownFields");
+  }
+
+  #declineField(name: string, advice: string): Verdict {
+    const reason = `unknown field '${name.slice(0, NAME_CHARS_MAX)}' in a job of task '${this.job.name}': ${advice}`;
     return this.#decline(reason, this.#failure(new TypeError(reason)));
   }
 
@@ -269,8 +268,9 @@ export class Attempt {
 
   #onHandlerEnd(ownVerdict: Verdict, { hasReturned }: { hasReturned: boolean }): void {
     // A handler that returns at its signal has not done its work. One that knows nothing of the signal has, and must not run again.
-    const hasFinishedInDrain = hasReturned && this.lease.reason === this.#drainReason && !this.lease.hasSignal && !this.#steps;
-    const isInterrupted = this.lease.reason !== undefined && !hasFinishedInDrain;
+    // That holds in a drain, and after an outage that has left the receipt valid.
+    const hasFinished = hasReturned && this.lease.reason instanceof LostError && !this.lease.hasSignal && !this.#steps;
+    const isInterrupted = this.lease.reason !== undefined && !hasFinished;
     const verdict = isInterrupted ? (this.#interruptVerdict ?? GIVEN_BACK) : ownVerdict;
     const hasSnoozed = !isInterrupted && verdict.report.route === "snooze";
     if (this.#steps) void this.#steps.close({ hasReturned, hasSnoozed }).then(() => this.#end(verdict));

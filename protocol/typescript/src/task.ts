@@ -252,19 +252,17 @@ export class Task<Data = void, Result = void> {
     return this.#knownFields ? unknownFields(data, this.#knownFields) : [];
   }
 
-  /** @internal */
-  unpack(args: unknown[], kwargs: object): Data {
+  /** @internal Returns the data, or the name of an argument that has no place in it. */
+  unpack(args: unknown[], kwargs: object): { data: unknown } | { extra: string } {
     const { params } = this.options;
-    const named = Object.keys(kwargs);
     if (params && args.length <= params.length) {
       const positional = Object.fromEntries(args.map((arg, index) => [params[index], arg]));
-      return { ...positional, ...kwargs } as Data;
+      return { data: { ...positional, ...kwargs } };
     }
-    if (args.length <= 1 && !named.length) return args[0] as Data;
-    if (!args.length) return kwargs as Data;
-    throw new TypeError(
-      `'${this.name}' got ${args.length} arguments by position and ${named.length} by name: list them in its option 'params'`,
-    );
+    if (args.length > 1) return { extra: `args[${params?.length ?? 1}]` };
+    const [firstNamed] = Object.keys(kwargs);
+    if (firstNamed === undefined) return { data: args[0] };
+    return args.length ? { extra: firstNamed } : { data: kwargs };
   }
 
   #encode(data: Data): string {

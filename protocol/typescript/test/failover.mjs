@@ -208,6 +208,28 @@ describe("a client in an outage", { concurrency: true, timeout: 3 * PATIENCE_MS 
     await run(process.execPath, ["-e", PAUSER], { env: { TRINE_URLS: urls } });
   });
 
+  test("acknowledges a job that finishes although it could not be extended", async (t) => {
+    // A refusal stands in for an outage, so that the receipt stays valid however slow the test is.
+    const refusal = { code: "Forbidden", outcome: "refused", detail: "no" };
+    let isRefused = false;
+    const urls = await standIn((path) => {
+      if (path !== "/v1/queue/extend") return undefined;
+      isRefused = true;
+      return refusal;
+    });
+    const { task, work } = fixture(t, { urls });
+    let runs = 0;
+    const unaware = task("unaware", async (job) => {
+      runs++;
+      // The handler must not ask for `job.signal`, so a commit gives the refusal time to arrive.
+      await until(() => isRefused);
+      await job.updateProgress(1);
+      return runs;
+    });
+    work({ visibility: 3_600_000 });
+    assert.equal(await unaware.result(await unaware.send(), WAIT), 1);
+  });
+
   test("releases a grant that an outage has left before it acquires again", async (t) => {
     let isCutOff = false;
     const passed = [];

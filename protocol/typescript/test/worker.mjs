@@ -310,14 +310,16 @@ describe("a worker", { concurrency: true, timeout: 3 * PATIENCE_MS }, () => {
     await named.send({ name: "Ann" });
     const { messages } = await trine.request("queue/receive", { queue, encoding: "json", visibility_ms: 600_000 });
     assert.deepEqual(messages[0].body.json, { task: "named", args: [], kwargs: { name: "Ann" } });
-    work();
+    const { declined } = work();
     const send = async (task, args = ["Ann"]) => {
       const body = { json: { task, args, kwargs: { times: 2 } } };
       return `${(await trine.request("queue/send", { queue, body, max_deliveries: 1 })).id}`;
     };
     assert.deepEqual(await named.result(await send("named"), WAIT), { name: "Ann", times: 2 });
     assert.deepEqual(await plain.result(await send("plain", []), WAIT), { times: 2 });
-    await assert.rejects(plain.result(await send("plain"), WAIT), /list them in its option 'params'/);
+    await send("plain");
+    const [, reason] = await until(() => declined[0]);
+    assert.match(reason, /^unknown field 'times' in a job of task 'plain': .* params/);
   });
 
   test("runs a schedule, and runs each attempt inside the tracer's span", async (t) => {

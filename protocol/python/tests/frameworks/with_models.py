@@ -2,17 +2,18 @@
 
 from __future__ import annotations
 
+import enum
 import importlib
 import itertools
 from datetime import date
 from decimal import Decimal
-from typing import Any, Generic, TypeVar
+from typing import Any, Generic, Literal, TypeVar
 
 import attrs
 import pydantic
 from pydantic import BaseModel, Field, SecretStr
 
-from trine.values import Calls, Kind, UnknownField, write_anyhow
+from trine.values import Calls, Kind, UnknownField, UnknownMember, write_anyhow
 
 from ..cluster import OnMemory
 from ..test_values import DAY, PRICE, arrived, sent
@@ -100,3 +101,24 @@ class Models(OnMemory):
             with self.subTest(cls), self.assertRaisesRegex(UnknownField, "^unknown field 'tax'$") as raised:
                 Calls(function).read([{"cents": 1, "tax": 2}], {})
             self.assertEqual(raised.exception.can_be_ignored, attrs.has(cls))
+
+    def test_a_new_member_is_unknown_and_a_value_of_another_type_is_wrong(self) -> None:
+        colour = enum.Enum("colour", {"RED": "red"})
+        defstruct = importlib.import_module("msgspec").defstruct
+        kinds = [
+            dict[str, colour | None],
+            *(pydantic.create_model("Paint", colour=(choice, ...)) for choice in (colour, Literal["red"])),
+            *(defstruct("Paint", [("colour", choice)]) for choice in (colour, Literal["red"])),
+        ]
+        for kind in kinds:
+
+            def function(value: object) -> None: ...
+
+            function.__annotations__["value"] = kind
+            with self.subTest(kind):
+                with self.assertRaises(UnknownMember) as unknown:
+                    Calls(function).read([{"colour": "teal"}], {})
+                self.assertEqual(unknown.exception.value, "teal")
+                with self.assertRaises(Exception) as wrong:
+                    Calls(function).read([{"colour": 7}], {})
+                self.assertNotIsInstance(wrong.exception, UnknownMember)

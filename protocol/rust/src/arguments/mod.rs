@@ -31,11 +31,14 @@ pub(crate) struct Body {
     kwargs: BTreeMap<String, Box<RawValue>>,
 }
 
-/// Why the arguments do not fit their type.
+/// Why the arguments do not fit their type. A newer worker may understand all but invalid ones.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Misfit {
-    /// With the path of the field. A newer worker may know it.
+    /// With the name alone. Its path has indexes and keys of maps, which differ from job to job.
     UnknownField(String),
+    UnknownVariant(String),
+    /// With a position that the type lacks. It is never ignored, because nothing says which argument is the new one.
+    ExtraArgument(usize),
     Invalid(String),
 }
 
@@ -46,7 +49,7 @@ pub(crate) fn pack<A: Serialize + DeserializeOwned>(task: &str, arguments: &A) -
     let body = match Shape::of::<A>() {
         Shape::Unit => format!(r#"{{"task":{task},"args":[],"kwargs":{{}}}}"#),
         Shape::Struct(_) if json.starts_with('{') => format!(r#"{{"task":{task},"args":[],"kwargs":{json}}}"#),
-        Shape::Tuple if json.starts_with('[') => format!(r#"{{"task":{task},"args":{json},"kwargs":{{}}}}"#),
+        Shape::Tuple(_) if json.starts_with('[') => format!(r#"{{"task":{task},"args":{json},"kwargs":{{}}}}"#),
         _ => format!(r#"{{"task":{task},"args":[{json}],"kwargs":{{}}}}"#),
     };
     Ok(body.into())
@@ -68,44 +71,61 @@ impl Body {
             (Shape::Struct(fields), ..) => self.unpack_struct(fields, read),
             (Shape::Unit, [], Some((name, _))) if !ignore_unknown_fields => Err(Misfit::UnknownField(name.clone())),
             (Shape::Unit, [], _) => read("null"),
+            (Shape::Unit, [first, ..], _) if first.get() != "null" => Err(Misfit::ExtraArgument(0)),
             // TypeScript sends a tuple as one argument.
-            (Shape::Tuple, [only], None) => read(&json_of(&self.args)).or_else(|_| read(only.get())),
-            (Shape::Tuple, _, None) => read(&json_of(&self.args)),
+            (Shape::Tuple(_), [only], None) => either(read(&json_of(&self.args)), || read(only.get())),
+            (Shape::Tuple(length), args, _) if args.len() > length => Err(Misfit::ExtraArgument(length)),
+            (Shape::Tuple(_), _, None) => read(&json_of(&self.args)),
             (Shape::Map, [], _) => read(&json_of(&self.kwargs)),
             (_, [], None) => read("null"),
             (_, [], Some((_, only))) if self.kwargs.len() == 1 => read(only.get()),
             (_, [only], None) => read(only.get()),
             (_, [only], Some(_)) if ignore_unknown_fields => read(only.get()),
-            (Shape::Tuple, ..) if ignore_unknown_fields => read(&json_of(&self.args)),
-            (_, [_, ..], Some((name, _))) => Err(Misfit::UnknownField(name.clone())),
-            _ => {
-                let (positional, named) = (self.args.len(), self.kwargs.len());
-                Err(Misfit::Invalid(format!("one argument is due, not {positional} by position and {named} by name")))
+            (Shape::Tuple(_), ..) if ignore_unknown_fields => read(&json_of(&self.args)),
+            (Shape::Tuple(_), _, Some((name, _))) | (_, [_], Some((name, _))) => {
+                Err(Misfit::UnknownField(name.clone()))
             }
+            _ => Err(Misfit::ExtraArgument(1)),
         }
     }
 
     fn unpack_struct<A>(&self, fields: &[&str], read: impl Fn(&str) -> Result<A, Misfit>) -> Result<A, Misfit> {
         let by_name = || read(&self.named_after(fields)?);
-        if self.args.is_empty() || !self.kwargs.is_empty() {
-            return by_name();
+        let Some(first) = self.args.first() else { return by_name() };
+        let is_sole = self.args.len() + self.kwargs.len() == 1;
+        // An object is the struct itself, as TypeScript sends it, or the value of the first field, as Python does.
+        let object = serde_json::from_str::<BTreeMap<String, IgnoredAny>>(first.get()).ok();
+        let has_a_field = object.as_ref().is_some_and(|object| fields.iter().any(|field| object.contains_key(*field)));
+        if is_sole && has_a_field {
+            return read(first.get());
         }
-        // A sole object is the struct itself, as TypeScript sends it, or the value of the first field, as Python does.
-        if let [only] = &self.args[..]
-            && let Ok(object) = serde_json::from_str::<BTreeMap<String, IgnoredAny>>(only.get())
-        {
-            let has_a_field = fields.iter().any(|field| object.contains_key(*field));
-            return if has_a_field { read(only.get()) } else { or_if_invalid(by_name(), || read(only.get())) };
+        if is_sole && object.is_some() {
+            return match by_name() {
+                unknown @ Err(Misfit::UnknownField(_)) => unknown,
+                as_first_field => either(as_first_field, || read(first.get())),
+            };
         }
         // Aliases shift the names against the positions. serde reads an array by position, if it has all fields.
-        by_name().or_else(|misfit| read(&json_of(&self.args)).map_err(|_| misfit))
+        let unpacked = if self.kwargs.is_empty() { either(by_name(), || self.by_position(&read)) } else { by_name() };
+        match unpacked {
+            // The struct is the first argument, so it has no place for the others.
+            Err(Misfit::Invalid(_)) if has_a_field && read(first.get()).is_ok() => Err(Misfit::ExtraArgument(1)),
+            unpacked => unpacked,
+        }
+    }
+
+    fn by_position<A>(&self, read: impl Fn(&str) -> Result<A, Misfit>) -> Result<A, Misfit> {
+        read(&json_of(&self.args)).map_err(|misfit| {
+            let is_too_long = matches!(&misfit, Misfit::Invalid(why) if why.starts_with("trailing characters"));
+            let fits = |count: &usize| is_too_long && read(&json_of(&&self.args[..*count])).is_ok();
+            (0..self.args.len()).rfind(fits).map_or(misfit, Misfit::ExtraArgument)
+        })
     }
 
     /// All arguments as one object, in which those by position have the names of the first fields.
     fn named_after(&self, fields: &[&str]) -> Result<String, Misfit> {
         if self.args.len() > fields.len() {
-            let why = format!("{} arguments by position do not fit {} fields", self.args.len(), fields.len());
-            return Err(Misfit::Invalid(why));
+            return Err(Misfit::ExtraArgument(fields.len()));
         }
         let mut named: BTreeMap<&str, &RawValue> = BTreeMap::new();
         let positional = fields.iter().copied().zip(&self.args);
@@ -118,8 +138,15 @@ impl Body {
     }
 }
 
-fn or_if_invalid<A>(first: Result<A, Misfit>, second: impl FnOnce() -> Result<A, Misfit>) -> Result<A, Misfit> {
-    if matches!(first, Err(Misfit::Invalid(_))) { second() } else { first }
+/// The first of two readings that works. If neither does, one that a newer worker may understand counts.
+fn either<A>(first: Result<A, Misfit>, second: impl FnOnce() -> Result<A, Misfit>) -> Result<A, Misfit> {
+    first.or_else(|first| {
+        second().map_err(|second| match (&first, &second) {
+            (_, Misfit::Invalid(_)) => first,
+            (Misfit::Invalid(_), _) => second,
+            _ => first,
+        })
+    })
 }
 
 fn json_of(raw_values: &impl Serialize) -> String {
@@ -129,19 +156,25 @@ fn json_of(raw_values: &impl Serialize) -> String {
 fn read<A: DeserializeOwned>(json: &str, ignore_unknown_fields: bool) -> Result<A, Misfit> {
     let mut unknown = None;
     let value = serde_ignored::deserialize(&mut serde_json::Deserializer::from_str(json), |path| {
-        // serde_ignored writes `?` for the inside of an option or a newtype.
-        unknown.get_or_insert_with(|| path.to_string().replace("?.", ""));
+        unknown.get_or_insert_with(|| name_of(&path));
     });
     // An unknown field counts before any other error, because a renamed field also leaves one missing.
-    if let Some(path) = unknown.filter(|_| !ignore_unknown_fields) {
-        return Err(Misfit::UnknownField(path));
+    if let Some(name) = unknown.filter(|_| !ignore_unknown_fields) {
+        return Err(Misfit::UnknownField(name));
     }
     value.map_err(|error| {
         let why = error.to_string();
-        // This is how a type with `deny_unknown_fields` says it.
-        match why.strip_prefix("unknown field `").and_then(|rest| rest.split_once('`')) {
-            Some((name, _)) => Misfit::UnknownField(name.to_owned()),
-            None => Misfit::Invalid(why),
-        }
+        let name_after = |start| Some(why.strip_prefix(start)?.split_once('`')?.0.to_owned());
+        // serde's errors have no kinds. The first text comes from a type with `deny_unknown_fields`.
+        let field = name_after("unknown field `").map(Misfit::UnknownField);
+        let variant = name_after("unknown variant `").map(Misfit::UnknownVariant);
+        field.or(variant).unwrap_or(Misfit::Invalid(why))
     })
+}
+
+fn name_of(field: &serde_ignored::Path) -> String {
+    match field {
+        serde_ignored::Path::Map { key, .. } => key.clone(),
+        other => other.to_string(),
+    }
 }

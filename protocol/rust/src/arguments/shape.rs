@@ -12,8 +12,8 @@ pub(super) enum Shape {
     Struct(&'static [&'static str]),
     /// `()`, or a struct without braces.
     Unit,
-    /// Also an array.
-    Tuple,
+    /// With its length. Also an array.
+    Tuple(usize),
     /// Also a struct with a flattened field.
     Map,
     Other,
@@ -65,12 +65,17 @@ impl<'de> Deserializer<'de> for Probe<'_> {
         self.found(Shape::Unit)
     }
 
-    fn deserialize_tuple<V: Visitor<'de>>(self, _: usize, _: V) -> Result<V::Value, Error> {
-        self.found(Shape::Tuple)
+    fn deserialize_tuple<V: Visitor<'de>>(self, length: usize, _: V) -> Result<V::Value, Error> {
+        self.found(Shape::Tuple(length))
     }
 
-    fn deserialize_tuple_struct<V: Visitor<'de>>(self, _: &'static str, _: usize, _: V) -> Result<V::Value, Error> {
-        self.found(Shape::Tuple)
+    fn deserialize_tuple_struct<V: Visitor<'de>>(
+        self,
+        _: &'static str,
+        length: usize,
+        _: V,
+    ) -> Result<V::Value, Error> {
+        self.found(Shape::Tuple(length))
     }
 
     fn deserialize_map<V: Visitor<'de>>(self, _: V) -> Result<V::Value, Error> {

@@ -27,8 +27,8 @@ fn unpack<A: DeserializeOwned>(args: Value, kwargs: Value) -> Result<A, Misfit> 
     body(args, kwargs).unpack(false)
 }
 
-fn unknown<A>(path: &str) -> Result<A, Misfit> {
-    Err(Misfit::UnknownField(path.into()))
+fn unknown<A>(name: &str) -> Result<A, Misfit> {
+    Err(Misfit::UnknownField(name.into()))
 }
 
 #[track_caller]
@@ -74,6 +74,7 @@ fn an_alias_does_not_shift_the_positions() {
         second: u8,
     }
     assert_eq!(unpack(json!([1, 2]), json!({})), Ok(Renamed { first: 1, second: 2 }));
+    assert_eq!(unpack::<Renamed>(json!([1, 2, 3]), json!({})), Err(Misfit::ExtraArgument(2)));
 }
 
 #[test]
@@ -86,7 +87,8 @@ fn an_unknown_field_is_found_at_any_depth_unless_it_is_to_be_ignored() {
     assert_eq!(unpack::<Greeting>(json!([]), newer.clone()), unknown("loud"));
     assert_eq!(unpack::<Greeting>(json!([newer]), json!({})), unknown("loud"));
     assert_eq!(unpack::<Greeting>(json!([]), json!({"renamed": "Ann"})), unknown("renamed"));
-    assert_eq!(unpack::<Letter>(json!([]), json!({"greeting": newer})), unknown("greeting.loud"));
+    assert_eq!(unpack::<Letter>(json!([]), json!({"greeting": newer})), unknown("loud"));
+    assert_eq!(unpack::<Vec<Greeting>>(json!([[newer]]), json!({})), unknown("loud"));
     assert_eq!(unpack::<Closed>(json!([]), json!({"loud": true})), unknown("loud"));
     assert_eq!(unpack::<()>(json!([]), json!({"loud": true})), unknown("loud"));
     assert_eq!(unpack::<u8>(json!([1]), json!({"loud": true})), unknown("loud"));
@@ -116,18 +118,57 @@ fn a_type_that_serde_buffers_can_deny_unknown_fields() {
 }
 
 #[test]
+fn an_extra_argument_is_named_by_its_position_and_never_ignored() {
+    use Misfit::ExtraArgument;
+    assert_eq!(body(json!(["Ann", 2, 3, 4]), json!({})).unpack::<Greeting>(true), Err(ExtraArgument(2)));
+    assert_eq!(unpack::<Greeting>(json!([{"name": "Ann"}, 2]), json!({})), Err(ExtraArgument(1)));
+    assert_eq!(unpack::<(u8, u8)>(json!([1, 2, 3]), json!({})), Err(ExtraArgument(2)));
+    assert_eq!(unpack::<()>(json!([1]), json!({})), Err(ExtraArgument(0)));
+    assert_eq!(unpack::<u8>(json!([1, 2]), json!({})), Err(ExtraArgument(1)));
+    assert_eq!(unpack::<u8>(json!([]), json!({"n": 1, "loud": true})), Err(ExtraArgument(1)));
+}
+
+#[test]
+fn an_unknown_variant_is_found_in_every_form() {
+    #[derive(Debug, PartialEq, Deserialize)]
+    enum Colour {
+        Red,
+    }
+    #[derive(Debug, PartialEq, Deserialize)]
+    #[serde(tag = "kind")]
+    enum Tagged {
+        Red,
+    }
+    #[derive(Debug, PartialEq, Deserialize)]
+    struct Paint {
+        colour: Colour,
+    }
+    let misfits = [
+        unpack::<Colour>(json!(["Teal"]), json!({})).err(),
+        unpack::<Tagged>(json!([{"kind": "Teal"}]), json!({})).err(),
+        unpack::<(Colour,)>(json!(["Teal"]), json!({})).err(),
+        unpack::<(u8, Colour)>(json!([[1, "Teal"]]), json!({})).err(),
+        unpack::<Paint>(json!([{"Teal": 1}]), json!({})).err(),
+        body(json!([]), json!({"colour": "Teal"})).unpack::<Paint>(true).err(),
+    ];
+    for (form, misfit) in misfits.into_iter().enumerate() {
+        assert_eq!(misfit, Some(Misfit::UnknownVariant("Teal".into())), "form {form}");
+    }
+}
+
+#[test]
 fn arguments_that_are_wrong_in_another_way_are_invalid() {
     let wrong = [
         (json!([]), json!({})),
         (json!([7]), json!({})),
-        (json!(["Ann", 2, 3]), json!({})),
+        (json!(["Ann", "twice"]), json!({})),
         (json!(["Ann"]), json!({"name": "Bob"})),
     ];
     for (args, kwargs) in wrong {
         let unpacked = unpack::<Greeting>(args.clone(), kwargs);
         assert!(matches!(unpacked, Err(Misfit::Invalid(_))), "{args}: {unpacked:?}");
     }
-    assert!(matches!(unpack::<u8>(json!([1, 2]), json!({})), Err(Misfit::Invalid(_))));
+    assert!(matches!(unpack::<(u8, u8, u8)>(json!([1, 2]), json!({})), Err(Misfit::Invalid(_))));
 }
 
 #[test]

@@ -57,11 +57,14 @@ impl Handler {
 }
 
 fn outcome_of_misfit(task: &str, misfit: Misfit) -> Outcome {
+    let decline = |what: String, alternative| {
+        let advice = format!("deploy a worker that knows it, or {alternative}");
+        Outcome::Declined(format!("unknown {what} in a job of task '{task}': {advice}"))
+    };
     match misfit {
-        Misfit::UnknownField(field) => Outcome::Declined(format!(
-            "unknown field '{field:.100}' in the arguments of task '{task}': deploy a worker that knows it, or let the \
-             task ignore unknown fields"
-        )),
+        Misfit::UnknownField(name) => decline(format!("field '{name:.100}'"), "let the task ignore unknown fields"),
+        Misfit::UnknownVariant(name) => decline(format!("field value '{name:.100}'"), "cancel the job"),
+        Misfit::ExtraArgument(position) => decline(format!("field 'args[{position}]'"), "cancel the job"),
         Misfit::Invalid(why) => Outcome::Failed(Fault::new(format!("the arguments do not fit task '{task}': {why}"))),
     }
 }

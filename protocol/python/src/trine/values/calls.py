@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 
 from .hints import ANY, Kind, Scope, signature_of
 from .read import read
-from .unknown import UnknownField, ignoring_unknown, refused_field
+from .unknown import UnknownField, UnknownMember, ignoring_unknown, refused_field, refused_member
 from .write import write
 
 # A function with `**kwargs` can be called in any number of ways, and only so many are remembered.
@@ -77,10 +77,11 @@ class Calls:
         except (AttributeError, LookupError, ArithmeticError, RecursionError) as error:
             raise ValueError(f"an argument does not fit its annotation: {error!r}") from error
         except Exception as error:
-            name = refused_field(error)
-            if name is None:
-                raise
-            raise UnknownField(name, can_be_ignored=False) from error
+            if (name := refused_field(error)) is not None:
+                raise UnknownField(name, can_be_ignored=False) from error
+            if (member := refused_member(error)) is not None:
+                raise UnknownMember(str(error), member) from error
+            raise
 
     def read_known(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> tuple[list[Any], dict[str, Any]]:
         """`read`, without the keywords that the function does not take and the fields that a record lacks."""

@@ -10,7 +10,7 @@ from typing import Any
 
 from .classes import COLLECTIONS, FORMS, OF_JSON, base_of, library_of, record_of
 from .hints import ANY, ANYTHING, Kind, Option
-from .unknown import ignoring_unknown, without_unknown
+from .unknown import ignoring_unknown, member_of, without_unknown
 
 TAG = "$trine"
 _STRINGS = frozenset({str})
@@ -114,7 +114,7 @@ def _made(plain: Any, cls: Any, option: Option, strict: bool) -> Any:
     if base is dict:
         return _dictionary(plain, cls, option, strict) if type(plain) is dict else NotImplemented
     if issubclass(cls, enum.Enum):
-        return cls(read(plain, ANY))
+        return member_of(cls, read(plain, ANY))
     if base in FORMS:
         return FORMS[base].read(cls, plain)
     if library := library_of(cls):

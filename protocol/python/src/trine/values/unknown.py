@@ -1,7 +1,8 @@
-"""The fields of JSON that a class lacks, as when a newer program has sent the value."""
+"""The fields and enum members in JSON that a class lacks, as when a newer program has sent the value."""
 
 from __future__ import annotations
 
+import enum
 import re
 from collections.abc import Collection, Iterator
 from contextlib import contextmanager
@@ -23,6 +24,14 @@ class UnknownField(TypeError):
 
     def __str__(self) -> str:
         return f"unknown field {self.name!r:.100}"
+
+
+class UnknownMember(ValueError):
+    """A value that an enum lacks, although it has the type of the others."""
+
+    def __init__(self, message: str, value: str = "") -> None:
+        super().__init__(message)
+        self.value = value
 
 
 @contextmanager
@@ -64,4 +73,36 @@ def refused_field(error: Any) -> str | None:
         return str(extra[0][-1]) if extra else None
     if library == "msgspec" and (found := re.match("Object contains unknown field `(.*?)`", str(error))):
         return found[1]
+    return None
+
+
+def member_of(cls: type[enum.Enum], value: object) -> enum.Enum:
+    try:
+        return cls(value)
+    except ValueError as error:
+        if any(type(member.value) is type(value) for member in cls):
+            raise UnknownMember(str(error), str(value)) from error
+        raise
+
+
+def refused_member(error: Any) -> str | None:
+    """The value for which a model of pydantic or msgspec has raised the error, if an enum, a `Literal` or a tagged union lacks it."""
+    library = type(error).__module__.partition(".")[0]
+    if library == "pydantic_core" and hasattr(error, "errors"):
+        # A value that is wrong for its own class in a union also misses the literals of the other classes.
+        members = [_member_in(found) for found in error.errors()]
+        return members[0] if members and None not in members else None
+    if library == "msgspec" and (found := re.fullmatch("Invalid (?:enum )?value '?(.*?)'?(?: - at `.*`)?", str(error))):
+        return found[1]
+    return None
+
+
+def _member_in(pydantic_error: dict[str, Any]) -> str | None:
+    match pydantic_error:
+        case {"type": "union_tag_invalid", "ctx": {"tag": str(tag)}}:
+            return tag
+        case {"type": "enum" | "literal_error", "input": value, "ctx": {"expected": str(members)}}:
+            # pydantic shows the members only as text, such as "'red' or 'blue'".
+            member_type = str if "'" in members else int
+            return str(value) if type(value) is member_type else None
     return None

@@ -22,7 +22,7 @@ from ..jobs.limits import DEFAULTS, Limits
 from ..jobs.reasons import cut, describe, with_frames
 from ..sync import Job as SyncJob
 from ..tasks import Task
-from ..values import UnknownField
+from ..values import UnknownField, UnknownMember
 from .deaths import why_dead
 from .execution import END_POLL_S, Execution, PackResult
 from .history import TIMED_OUT, earlier_outcomes, must_run_alone
@@ -52,9 +52,13 @@ def _unknown_task_reason(name: str) -> str:
     return f"unknown task {name!r:.120}: deploy a worker that has it, or cancel the job"
 
 
-def _unknown_field_reason(name: str, *, can_be_ignored: bool) -> str:
+def _unknown_field_reason(task: str, name: str, *, can_be_ignored: bool) -> str:
     alternative = "give the task ignore_unknown_fields=True" if can_be_ignored else "cancel the job"
-    return f"unknown field {name!r:.100}: deploy a worker whose task takes it, or {alternative}"
+    return f"unknown field {name!r:.100} in a job of task {task!r}: deploy a worker whose task takes it, or {alternative}"
+
+
+def _unknown_member_reason(task: str, value: str) -> str:
+    return f"unknown field value {value!r:.100} in a job of task {task!r}: deploy a worker whose task takes it, or cancel the job"
 
 
 class Renewal(enum.Enum):
@@ -127,11 +131,11 @@ class Attempt:
         calls = self._task.definition.calls
         if len(args) > calls.positional_max:
             # It is never ignored, because nothing says which of the arguments the function lacks.
-            self.verdict = Verdict(State.DECLINED, _unknown_field_reason(f"args[{calls.positional_max}]", can_be_ignored=False))
+            self.verdict = Verdict(State.DECLINED, _unknown_field_reason(name, f"args[{calls.positional_max}]", can_be_ignored=False))
         elif kwargs and not self._task.settings.ignore_unknown_fields:
             unknown = calls.unknown_keywords(kwargs)
             if unknown:
-                self.verdict = Verdict(State.DECLINED, _unknown_field_reason(unknown[0], can_be_ignored=True))
+                self.verdict = Verdict(State.DECLINED, _unknown_field_reason(name, unknown[0], can_be_ignored=True))
 
     @property
     def is_running(self) -> bool:
@@ -341,7 +345,9 @@ class Attempt:
         try:
             bound = task.definition.unpack(self._message["args"], self._message["kwargs"])
         except UnknownField as unknown:
-            raise Declined(_unknown_field_reason(unknown.name, can_be_ignored=unknown.can_be_ignored)) from unknown
+            raise Declined(_unknown_field_reason(task.settings.name, unknown.name, can_be_ignored=unknown.can_be_ignored)) from unknown
+        except UnknownMember as unknown:
+            raise Declined(_unknown_member_reason(task.settings.name, unknown.value)) from unknown
         if not task.takes_job:
             return task.function(*bound.args, **bound.kwargs)
         return task.function(self._job_for(task), *bound.args, **bound.kwargs)
