@@ -29,7 +29,7 @@ from .jobs.partitions import Partitions
 from .jobs.sending import send, submission
 from .keys import Keys
 from .locks import Held
-from .values import Arguments, Calls, encode, module_of, read, signature_of, write_anyhow
+from .values import Arguments, Calls, encode, module_of, read_stored, signature_of, write_anyhow
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
@@ -216,7 +216,7 @@ class Task(Generic[C, P, R]):
         polls for the stored result instead, and recognizes only jobs that are done or dead.
         """
         self._check_keeps()
-        return read(await self._queue.result(sent, timeout=timeout), self.definition.calls.result)
+        return read_stored(await self._queue.result(sent, timeout=timeout), self.definition.calls.result)
 
     @overload
     async def results(self: Task[C, P, Coroutine[Any, Any, A]], follow_up: Job) -> list[A]: ...
@@ -227,7 +227,7 @@ class Task(Generic[C, P, R]):
     async def results(self, follow_up: Job) -> list[Any]:
         """`Job.results` with the return type of this task, for a join whose members are all calls of it. The task needs `keep`."""
         self._check_keeps()
-        return [read(value, self.definition.calls.result) for value in await follow_up.results()]
+        return [read_stored(value, self.definition.calls.result) for value in await follow_up.results()]
 
     async def progress(self, sent: Which) -> Any:
         """The bookmark of a job; None before the first `save`, and when the job is done."""
@@ -266,11 +266,11 @@ class Task(Generic[C, P, R]):
     def _result_here(self, wait: Callable[[Awaitable[Any]], Any], sent: Which, *, timeout: Duration | None) -> Any:
         """`result` for a thread, in which the constructors and validators of the return type run."""
         self._check_keeps()
-        return read(wait(self._queue.result(sent, timeout=timeout)), self.definition.calls.result)
+        return read_stored(wait(self._queue.result(sent, timeout=timeout)), self.definition.calls.result)
 
     def _results_here(self, wait: Callable[[Awaitable[Any]], Any], follow_up: Job) -> list[Any]:
         self._check_keeps()
-        return [read(value, self.definition.calls.result) for value in wait(follow_up.results())]
+        return [read_stored(value, self.definition.calls.result) for value in wait(follow_up.results())]
 
     def _check_keeps(self) -> None:
         if self.settings.keep is None:

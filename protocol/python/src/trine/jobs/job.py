@@ -19,7 +19,7 @@ from ..hold import Duration, ms
 from ..locks import Held, if_token_of
 from ..placement import tag_of
 from ..scope import Scope, Scoped, scope_of
-from ..values import Kind, read
+from ..values import Kind, read_stored
 from ..values.untagged import dump
 from ..writes import Set, Write, write_to_wire
 from .block import Block
@@ -32,7 +32,6 @@ from .record import BOOKMARK, RESULT, Record, previous_ids
 from .sending import partition_key, together
 from .state import NoResult
 from .steps import Parallel, Step, Steps
-from .steps.control import handled_exception
 
 if TYPE_CHECKING:
     from typing_extensions import Self, Unpack
@@ -129,7 +128,7 @@ class Job(Scoped[None]):
             # If another worker has finished the job, this one must not begin it again.
             self.check()
             saved = await self.claim.record.inherit(previous_ids(self.headers))
-        return default if saved is None else read(json.loads(saved), Kind(type(default)))
+        return default if saved is None else read_stored(json.loads(saved), Kind(type(default)))
 
     async def save(self, bookmark: object, *, keep: Duration = 604_800) -> None:
         """Stores how far the work has come, on a majority of the nodes. Raises `Lost` if the job is another's by now.
@@ -302,7 +301,7 @@ class Job(Scoped[None]):
             of its tenant in a fair queue, else all.
         """
         if self.claim.steps:
-            await self.claim.steps.prepare_snooze(self.claim.steps.control.branch, handled_exception())
+            await self.claim.steps.prepare_snooze(self.claim.steps.control.branch)
         await self.claim.caller.call(wire.Snooze(self.queue, self.claim.receipt, ms(delay), hold))
         self.claim.end("snoozed")
 

@@ -16,8 +16,11 @@ runs without them.
 
 from .calls import Arguments, Calls
 from .hints import Kind, module_of, signature_of
-from .read import read
+from .read import read, read_stored
 from .unknown import UnknownField, UnknownMember
 from .write import encode, write, write_anyhow
 
-__all__ = ["Arguments", "Calls", "Kind", "UnknownField", "UnknownMember", "encode", "module_of", "read", "signature_of", "write", "write_anyhow"]
+__all__ = [
+    "Arguments", "Calls", "Kind", "UnknownField", "UnknownMember",
+    "encode", "module_of", "read", "read_stored", "signature_of", "write", "write_anyhow",
+]

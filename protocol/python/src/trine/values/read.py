@@ -10,7 +10,7 @@ from typing import Any
 
 from .classes import COLLECTIONS, FORMS, OF_JSON, base_of, library_of, record_of
 from .hints import ANY, ANYTHING, Kind, Option
-from .unknown import ignoring_unknown, member_of, without_unknown
+from .unknown import DROPPED, dropping_unknown, ignoring_unknown, member_of, without_unknown
 
 TAG = "$trine"
 _STRINGS = frozenset({str})
@@ -32,12 +32,52 @@ def read(plain: Any, kind: Kind, strict: bool = False) -> Any:
         return value
     if strict:
         raise TypeError(f"{plain!r:.100} is no {kind}")
+    if cls in (list, dict) and (dropped := DROPPED.get()) is not None:
+        return _closest_member(plain, kind, dropped)
     for option in kind.options:
         # Only their fields tell the members of a union apart, so none is ignored.
         with suppress(Exception), ignoring_unknown(False):
             if option.made not in OF_JSON and (value := read_as(plain, option, False)) is not plain:
                 return value
     return read_as(plain, ANYTHING, False)
+
+
+def read_stored(plain: Any, kind: Kind) -> Any:
+    """`read` for the outcome of work that is done. Its classes may have lost fields since, which are ignored."""
+    if type(plain) in kind.as_is:
+        return plain
+    with dropping_unknown():
+        return read(plain, kind)
+
+
+def _closest_member(plain: Any, kind: Kind, dropped: list[str]) -> Any:
+    """A stored value as the member of a union that lacks the fewest of its fields. A guess could make a refund of a charge, so a tie fails."""
+    fits: list[tuple[list[str], Any]] = []
+    refusal: Exception | None = None
+    for option in kind.options:
+        try:
+            if type(plain) is dict and _has_other_literal(plain, option):
+                raise ValueError(f"{plain!r:.100} is no {kind}")
+            with dropping_unknown() as unknown:
+                value = _made(plain, option.made, option, False)
+        except Exception as error:  # noqa: BLE001 - whatever a constructor raises
+            refusal = refusal or error
+            continue
+        if value is not NotImplemented:
+            extra_keys = list(plain.keys() - option.fields.keys()) if option.is_typed_dict else []
+            fits.append((unknown + extra_keys, value))
+    # Nothing enforces the keys of a `TypedDict`, so any object is one.
+    may_stay_plain = type(plain) is dict and any(option.is_typed_dict for option in kind.options)
+    if not fits:
+        if refusal and not may_stay_plain:
+            raise refusal
+        return read_as(plain, ANYTHING, False)
+    (fewest, closest), *others = sorted(fits, key=lambda fit: len(fit[0]))
+    is_tied = any(len(unknown) == len(fewest) and value != closest for unknown, value in others)
+    if fewest and is_tied and not may_stay_plain:
+        raise TypeError(f"without the field {fewest[0]!r:.100}, the value fits several members of {kind}")
+    dropped += fewest
+    return closest
 
 
 def is_plain(value: Any, kind: Kind) -> bool:

@@ -14,6 +14,8 @@ from .classes import by_class
 from .hints import signature_of
 
 _IS_IGNORING: ContextVar[bool] = ContextVar("trine_ignores_unknown_fields", default=False)
+# The fields that were left out so far. None unless a stored value is being read.
+DROPPED: ContextVar[list[str] | None] = ContextVar("trine_dropped_fields", default=None)
 
 
 class UnknownField(TypeError):
@@ -43,6 +45,17 @@ def ignoring_unknown(is_ignoring: bool) -> Iterator[None]:
         _IS_IGNORING.reset(before)
 
 
+@contextmanager
+def dropping_unknown() -> Iterator[list[str]]:
+    """Ignores unknown fields, also in the members of a union, and lists them."""
+    dropped: list[str] = []
+    before = DROPPED.set(dropped)
+    try:
+        yield dropped
+    finally:
+        DROPPED.reset(before)
+
+
 @by_class
 def _keywords_of(cls: type) -> frozenset[str] | None:
     """What a constructor takes, which may be more than the fields. None if it takes any keyword."""
@@ -60,6 +73,8 @@ def without_unknown(plain: dict[str, Any], cls: type, fields: Collection[str]) -
     for name, part in plain.items():
         if name in fields or name in keywords:
             known[name] = part
+        elif (dropped := DROPPED.get()) is not None:
+            dropped.append(name)
         elif not _IS_IGNORING.get():
             raise UnknownField(name)
     return known

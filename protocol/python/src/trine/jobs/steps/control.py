@@ -86,16 +86,12 @@ class Branch:
 
 
 class Raised(NamedTuple):
-    """The stored failure of a function, which the task has got."""
+    """The stored failure of a function or a call, which the task has got."""
 
     error: BaseException
     key: Key
     has_limit: bool
     steps_before: int
-
-
-def futile_snooze(failed: Key) -> str:
-    return f"no snooze runs step '{failed[1]}' again, since a step has followed its failure: raise Snooze inside a step"
 
 
 def flow() -> object:
@@ -141,6 +137,8 @@ class Control:
         self.steps_taken = 0
         # Below feature level 5: the failures that the task has got in its last attempt.
         self.unstored: dict[str, BaseException] = {}
+        # Describes a replayed value that is not of its annotated class. The task gets it all the same, because annotations may be wrong.
+        self.misfit = ""
         self._has_ending = False
         self._is_hopeless = False
 
@@ -192,6 +190,9 @@ class Control:
         elif isinstance(error, (KeyboardInterrupt, SystemExit)):
             self.interruption = self.interruption or error
             raise Exiting(error) if THREAD.get() else error
+        elif self.misfit and isinstance(error, (AttributeError, TypeError)):
+            # The task has probably tripped over that value, which is no reason to undo its work.
+            raise TypeError(self.misfit) from error
 
     def check_not_halted(self, branch: Branch) -> None:
         """The other tasks of a branch that only waits may go on, because the wait may depend on them."""
@@ -200,32 +201,26 @@ class Control:
         if branch.halts and (not branch.only_waits or branch.suspended_by == flow() or UNWINDING.get() is branch):
             self.suspend(branch)
 
-    def is_final(self, error: BaseException | None) -> bool:
-        """Whether this exception comes of a stored failure, so that each replay would end with it too."""
+    def _failures_behind(self, error: BaseException | None) -> Iterator[tuple[Raised, bool]]:
+        """The failures that every replay will get, and that this exception wraps (True) or directly follows (False)."""
         for inner, is_wrapped in _chain(error, set()):
             raised = self.raised.get(id(inner))
             follows = raised and (is_wrapped or raised.steps_before == self.steps_taken)
             if raised and follows and (raised.has_limit or self._history.is_handled(raised.key)):
-                return True
-        return False
+                yield raised, is_wrapped
 
-    def refusal_of_snooze(self, error: BaseException | None) -> Exception | None:
-        """A snooze in the `except` block of a final failure would meet that failure again, for ever."""
-        for inner, _ in _chain(error, set()):
-            raised = self.raised.get(id(inner))
-            if raised and self._history.is_handled(raised.key):
-                refusal = RuntimeError(futile_snooze(raised.key))
-                refusal.__cause__ = inner
-                return refusal
-        return None
+    def is_final(self, error: BaseException | None) -> bool:
+        """Whether each replay would end with this exception too. After a handled failure, an earlier run has got further, so a retry may."""
+        return any(is_wrapped or not self._history.is_handled(raised.key) for raised, is_wrapped in self._failures_behind(error))
 
     def next_attempt(self) -> tuple[bool, int | None] | None:
         """If the steps decide it: whether a failure of this attempt is the last, and the wait until the next one."""
         waits = [halt.left_ms for halt in self.root.halts if halt.why is Why.RETRY]
         if waits:
             return False, min(waits)
-        is_hopeless = self._is_hopeless or (not self.root.halts and self.is_final(handled_exception()))
-        return (True, None) if is_hopeless else None
+        # An `except` block gets the same answer in every run, because it may compensate only in the last attempt.
+        is_handling_failure = not self._has_ending and not self.root.halts and any(self._failures_behind(handled_exception()))
+        return (True, None) if self._is_hopeless or is_handling_failure else None
 
     def ending(self, error: BaseException | None, *, may_commit: bool = False) -> BaseException | None:
         """What the attempt ends with, if the function or its middleware has ended with `error`.
@@ -240,8 +235,6 @@ class Control:
         if not is_of_middleware:
             error = self._ending_of_halts(error, may_commit)
         self._has_ending = error is not None
-        if isinstance(error, Snooze) and not self.root.halts:
-            error = self.refusal_of_snooze(error) or error
         self._is_hopeless = self.is_final(error)
         return error
 

@@ -168,7 +168,7 @@ class Parallel:
         for end in self._ends:
             if snooze := end.snooze:
                 with self._halting(()):
-                    await self._steps.prepare_snooze(end.branch, snooze)
+                    await self._steps.prepare_snooze(end.branch)
                 self._control.halt_for(end.branch, self._key, snooze)
 
     async def _join(self, return_exceptions: bool) -> list[Any]:

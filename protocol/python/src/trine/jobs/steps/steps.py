@@ -12,18 +12,18 @@ import inspect
 import json
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import Any
+from typing import Any, NoReturn
 
 from ... import wire
 from ...errors import Lost, TrineError
-from ...values import Kind, encode, read, write_anyhow
+from ...values import Kind, encode, read_stored, write_anyhow
 from ...values.hints import ANY
 from ..claim import Claim
 from ..endings import Reject, Snooze
 from ..joins import Prepared
 from ..limits import DEFAULTS
 from .calls import error_of_call, take_call
-from .control import Branch, Control, Halt, Raised, Suspended, Why, futile_snooze, is_suspension
+from .control import Branch, Control, Halt, Raised, Suspended, Why, is_suspension
 from .failures import StepFailed, parse_failure, read_failure, write_failure
 from .functions import Step, signature_of_step
 from .history import History, Key, StepNotStored
@@ -147,9 +147,8 @@ class Steps:
     async def call(self, name: str, called: Prepared, kind: Kind) -> Any:
         line, value = await self._await(("Call", name), kind, lambda: take_call(self.history, name, called))
         if line.state == "Failed":
-            self.control.branch.failures.append(("Call", name))
-            self._last_failed = ("Call", name)
-            raise error_of_call(line.value)
+            # Its failure has no limit: until it is final, the next attempt may find the called job redriven.
+            self._raise_failure(self.control.branch, ("Call", name), error_of_call(line.value), has_limit=False)
         return value
 
     @property
@@ -170,7 +169,7 @@ class Steps:
         if self._claim.is_interrupted or not (has_gone_on or isinstance(error, Exception)):
             return
         await self.wait_for_steps(lambda _: True)
-        if isinstance(error, Snooze) and not self.control.root.halts and not self.control.refusal_of_snooze(error):
+        if isinstance(error, Snooze) and not self.control.root.halts:
             with suppress(TrineError):  # The report finds out if the job is lost.
                 self.control.interruption = self.control.interruption or await self._count_snooze()
         for halt in self.control.root.halts:
@@ -178,19 +177,17 @@ class Steps:
                 with suppress(TrineError, StepNotStored):  # The attempt fails in any case.
                     await self._fail_cancelled(halt, has_gone_on)
 
-    async def prepare_snooze(self, branch: Branch, error: BaseException | None) -> None:
+    async def prepare_snooze(self, branch: Branch) -> None:
         """Lets the functions run again whose failures a branch answers with a snooze. The snooze of a step is no such answer."""
         if branch.halts or INSIDE.get():
             return
-        if refusal := self.control.refusal_of_snooze(error):
-            raise refusal
         for key in list(branch.failures):
             await self.history.reopen(key)
         if not self._has_ended and (refusal := await self._count_snooze()):
             raise refusal
 
     async def _count_snooze(self) -> Reject | None:
-        """Outside its `except` block, a snooze after a final failure may poll for something else, or wait in vain for that step to run again.
+        """A snooze after a final failure may poll for something else, or wait in vain for that step to run again.
 
         Only their number tells them apart. The cluster counts them as the failures of a step, which a redrive resets.
         """
@@ -198,7 +195,7 @@ class Steps:
         if not failed or not history.stores_failures or not history.is_handled(failed) or self._claim.has_advanced:
             return None
         done = sum(line.state == "Done" for line in history.lines.values())
-        why = futile_snooze(failed)
+        why = f"no snooze runs step '{failed[1]}' again, since a step has followed its failure: raise Snooze inside a step"
         try:
             counter = await history.fail(f"trine:snoozes:{done}", why, SNOOZES_MAX)
         except StepNotStored:
@@ -294,7 +291,9 @@ class Steps:
                 await self.order.idle()
                 control.halt(branch, Halt(Why.CALL if key[0] == "Call" else Why.WAIT, key, line.left_ms))
                 control.suspend(branch)
-            return line, _value(line, kind) if line.state == "Done" else None
+            if line.state == "Failed" and key in self.repeats:
+                await self._retry_for_loop(branch, key, line)
+            return line, self._value(line, kind) if line.state == "Done" else None
         except BaseException as error:
             control.halt_for(branch, key, error)
             raise
@@ -324,7 +323,7 @@ class Steps:
             if branch.is_other_task():
                 await self.order.turn(self.history.ranks.get(run.key, wire.STEPS_MAX))
             if line.state == "Failed" and run.key in self.repeats:
-                await self._retry_for_loop(run, line)
+                await self._retry_for_loop(branch, run.key, line)
             return line
         if branch.failures or branch.abandoned:
             await self.settle(branch, run)
@@ -337,18 +336,19 @@ class Steps:
         run.has_begun = True
         return None
 
-    async def _retry_for_loop(self, run: Run, failed: wire.StepLine) -> None:
+    async def _retry_for_loop(self, branch: Branch, key: Key, failed: wire.StepLine) -> None:
         """The task's own loop gets the failure once for each attempt so far. A further round is a further attempt."""
-        extra_rounds = self.repeats[run.key] - self.history.entries[run.key].failures
+        entry = self.history.entries.get(key)
+        extra_rounds = self.repeats[key] - (entry.failures if entry else 0)
         if extra_rounds < 0:
             return
         error = read_failure(parse_failure(failed.value))
-        if reopened := await self.history.reopen(run.key):
+        if reopened := await self.history.reopen(key):
             reported = StepFailed(str(error)) if isinstance(error, Reject) else error
-            self.control.halt(run.branch, Halt(Why.RETRY, run.key, reopened.left_ms, reported))
-            self.control.suspend(run.branch)
+            self.control.halt(branch, Halt(Why.RETRY, key, reopened.left_ms, reported))
+            self.control.suspend(branch)
         if extra_rounds >= REPEATS_MAX:
-            raise Reject(f"step '{run.name}' has no attempt left, but a loop keeps taking it") from error
+            raise Reject(f"step '{key[1]}' has no attempt left, but a loop keeps taking it") from error
 
     def _with_key(self, run: Run, kwargs: dict[str, Any]) -> dict[str, Any]:
         return {run.key_as: f"{self.history.key}:{run.name}", **kwargs} if run.key_as else kwargs
@@ -357,7 +357,7 @@ class Steps:
         try:
             text = encode(write_anyhow(value, run.kind, "its result")).decode()
             if type(value) not in run.kind.as_is:
-                read(json.loads(text), run.kind)  # An outcome is final, so one that cannot be read would fail every attempt.
+                read_stored(json.loads(text), run.kind)  # An outcome is final, so one that cannot be read would fail every attempt.
         except (TypeError, ValueError, RecursionError) as error:
             raise await self._refuse_result(run, f"step '{run.name}' has run, but {error}") from error
         try:
@@ -411,17 +411,31 @@ class Steps:
 
     def _result(self, run: Run, line: wire.StepLine) -> Any:
         if line.state == "Done":
-            return _value(line, run.kind)
+            return self._value(line, run.kind)
         stored = parse_failure(line.value)
         if stored.get("fatal"):
             raise StepNotStored(stored["message"])
         error = read_failure(stored) if run.error is None else run.error
         has_limit = self.history.stores_failures and bool(run.attempts or self._claim.attempts_max or stored.get("reject"))
-        self.control.raised[id(error)] = Raised(error, run.key, has_limit, self.control.steps_taken)
-        run.branch.failures.append(run.key)
-        self._last_failed = run.key
-        self.used.discard(run.key)  # The task may try the step again.
-        self.repeats[run.key] = self.repeats.get(run.key, 0) + 1
+        self._raise_failure(run.branch, run.key, error, has_limit=has_limit)
+
+    def _value(self, line: wire.StepLine, kind: Kind) -> Any:
+        """An error here is no outcome of the step, so it halts the branch."""
+        try:
+            value = read_stored(json.loads(line.value), kind) if line.value else None
+        except Exception as error:
+            raise TypeError(f"the value of step '{line.name}' does not fit {kind}: {error}") from error
+        if (line.kind, line.name) in self.history.ranks and not any(isinstance(value, option.cls) for option in kind.options):
+            self.control.misfit = f"the value of step '{line.name}' does not fit {kind}: it is of type {type(value).__name__}"
+        return value
+
+    def _raise_failure(self, branch: Branch, key: Key, error: Exception, *, has_limit: bool) -> NoReturn:
+        """Gives the task the failure of a function or a call."""
+        self.control.raised[id(error)] = Raised(error, key, has_limit, self.control.steps_taken)
+        branch.failures.append(key)
+        self._last_failed = key
+        self.used.discard(key)  # The task may try the step again.
+        self.repeats[key] = self.repeats.get(key, 0) + 1
         raise error
 
     def _note_exception(self, run: Run, error: BaseException) -> None:
@@ -454,7 +468,3 @@ class Steps:
             halt.error = None
         elif line.state == "Failed":
             self.control.raised[id(halt.error)] = Raised(halt.error, halt.key, attempts > 0, self.control.steps_taken)
-
-
-def _value(line: wire.StepLine, kind: Kind) -> Any:
-    return read(json.loads(line.value), kind) if line.value else None
