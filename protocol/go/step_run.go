@@ -56,8 +56,8 @@ func doStep[T any](ctx context.Context, id stepID, act action) (value T, err err
 		return value, err
 	}
 	value, err = decode[T](text, fmt.Sprintf("the value of step %q", id.name))
-	if err != nil && id.kind != "wait" {
-		// The work is done, so the handler must not compensate for it.
+	if err != nil {
+		// The step has not failed, so the handler must not compensate for it.
 		return value, b.failAttempt(err)
 	}
 	return value, err
@@ -89,18 +89,19 @@ func (b *branch) take(ctx context.Context, id stepID, act action) (_ []byte, err
 	}
 }
 
-// failureOf returns the error of a failed step, and notes that this branch has seen it.
+// failureOf returns the error of a failed function or call, and notes that this branch has seen it.
 func (b *branch) failureOf(ctx context.Context, id stepID, reason string) error {
 	b.failures = addAll(b.failures, map[stepID]bool{id: true})
 	b.attempt.steps.locked(func() { b.attempt.steps.lastFailed = id })
-	if id.kind == "call" {
-		return &JobError{Status{State: StateDead, Reason: reason}}
+	var stored error = &JobError{Status{State: StateDead, Reason: reason}}
+	if id.kind == "run" {
+		copied := decodeError(reason)
+		if copied.Fatal {
+			return b.failAttempt(Reject(copied))
+		}
+		stored = copied
+		b.unanswered = addAll(b.unanswered, map[stepID]bool{id: true})
 	}
-	stored := decodeError(reason)
-	if stored.Fatal {
-		return b.failAttempt(Reject(stored))
-	}
-	b.unanswered = addAll(b.unanswered, map[stepID]bool{id: true})
 	// The handler may have a retry loop of its own.
 	b.attempt.steps.release(id)
 	returned := b.attempt.steps.noteReturn(id, stored)

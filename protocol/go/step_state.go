@@ -25,7 +25,7 @@ type steps struct {
 	mutex sync.Mutex
 	// used has the steps that have begun and not failed.
 	used map[stepID]bool
-	// returned has the errors of functions that the handler has got.
+	// returned has the errors of functions and calls that the handler has got.
 	returned map[stepID]returnedError
 	// lastFailed is the last function or call whose failure the handler has got.
 	lastFailed stepID
@@ -94,7 +94,7 @@ func (s *steps) abandon(id stepID) abandonment {
 	return abandonment{id, s.abandoned[id]}
 }
 
-// noteReturn counts that the handler gets the failure of a function. One of this run takes the place of the stored one.
+// noteReturn counts that the handler gets the failure of a step. One of this run takes the place of the stored one.
 func (s *steps) noteReturn(id stepID, stored error) returnedError {
 	s.mutex.Lock()
 	defer s.mutex.Unlock()
@@ -107,7 +107,7 @@ func (s *steps) noteReturn(id stepID, stored error) returnedError {
 	return returned
 }
 
-// returnedIDs returns the functions whose errors the handler has got.
+// returnedIDs returns the steps whose errors the handler has got.
 func (s *steps) returnedIDs() []stepID {
 	s.mutex.Lock()
 	defer s.mutex.Unlock()
@@ -152,8 +152,11 @@ func (s *steps) rejectIfFinal(err error) error {
 	defer s.mutex.Unlock()
 	for id, returned := range s.returned {
 		isSame := errors.Is(err, returned.err) || fmt.Sprint(err) == fmt.Sprint(returned.err)
-		isQuoted := !s.history.find(id).Handled && quotes(err, returned.err)
-		if s.history.storesFailures && (isSame || isQuoted) {
+		isHandled := s.history.find(id).Handled
+		isQuoted := !isHandled && quotes(err, returned.err)
+		// Until the failure of a call is handled, the next attempt may find its job redriven.
+		comesAgain := s.history.storesFailures && (id.kind == "run" || isHandled)
+		if comesAgain && (isSame || isQuoted) {
 			return Reject(err)
 		}
 	}
@@ -173,7 +176,7 @@ func (s *steps) checkWait() error {
 	s.mutex.Lock()
 	defer s.mutex.Unlock()
 	for id, returned := range s.returned {
-		if !s.history.storesFailures {
+		if id.kind == "run" && !s.history.storesFailures {
 			return invalid("step %q has failed, and would run again after the wait: handle its error inside the step: %v", id.name, returned.err)
 		}
 	}

@@ -4,7 +4,7 @@ import { checkInteger, checkOptions, ms } from "./check.js";
 import { type Context, traced } from "./context.js";
 import { JobError, TimeoutError } from "./errors.js";
 import type { Abortable } from "./http.js";
-import { decode, encode } from "./json.js";
+import { encode } from "./json.js";
 import type { Lease } from "./lease.js";
 import { type JobOptions, MESSAGE_OPTIONS } from "./options.js";
 import type { StepOptions } from "./step-runner.js";
@@ -115,7 +115,7 @@ export class Job<Data = unknown> {
     checkInteger("attempts", attempts, 1, 2 ** 32 - 1);
     if (!Array.isArray(errors) || errors.some((item) => !item?.prototype)) throw new TypeError("errors is a list of classes");
     const step = await this.#steps().take({ kind: "run", name }, { run, attempts, errors });
-    return decode(step.value);
+    return step.value as T;
   }
 
   /** Runs functions with steps side by side, each until it ends or waits. Then it throws the first error, waits, or returns their values. */
@@ -154,8 +154,8 @@ export class Job<Data = unknown> {
     return this.#waitingStep(name, async (steps) => {
       checkOptions(options, "wait", ["timeout"]);
       const step = await steps.take({ kind: "wait", name }, { wait: { timeout_ms: ms(options.timeout) } });
-      if (step.state === "timed_out") throw new TimeoutError(`the signal '${name}' has not come in time`);
-      return decode<T>(step.value);
+      if (step.hasTimedOut) throw new TimeoutError(`the signal '${name}' has not come in time`);
+      return step.value as T;
     });
   }
 
@@ -166,9 +166,9 @@ export class Job<Data = unknown> {
       const message = task.pack(data, options);
       const headers = traced(this.#context, options.headers);
       const call = { queue: task.queue, ...message, headers };
-      const step = await steps.take({ kind: "call", name }, { call });
-      if (step.state === "failed") throw new JobError("failed", `the job of '${task.name}' has failed: ${step.reason}`);
-      return decode<R>(step.value);
+      const errorOf = (reason: string) => new JobError("failed", `the job of '${task.name}' has failed: ${reason}`);
+      const step = await steps.take({ kind: "call", name }, { call, errorOf });
+      return step.value as R;
     });
   }
 

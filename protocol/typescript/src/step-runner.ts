@@ -38,10 +38,13 @@ export interface StepOptions {
 }
 
 type StepFunction = StepOptions & { run: (idempotencyKey: string) => unknown };
+type Call = Pick<StepFields, "call"> & { errorOf: (reason: string) => Error };
 /** What a step does unless it has an outcome. */
-export type Action = StepFunction | StepFields;
+export type Action = StepFunction | Call | StepFields;
+/** What a step gives the handler unless it has failed. */
+export type StepOutcome = { value: unknown; hasTimedOut: boolean };
 /** An outcome, an error for the handler, or a halt. */
-export type Taken = { stored: StoredStep } | { error: unknown } | { halt: Halt };
+export type Taken = { outcome: StepOutcome } | { error: unknown } | { halt: Halt };
 
 /** What applies to a job when its delivery begins. */
 export interface JobLimits {
@@ -51,11 +54,20 @@ export interface JobLimits {
   defaults: RetryDefaults;
 }
 
+/** The runner reads a value, so that an error here halts the attempt, and the handler cannot take it for a failure of the step. */
+function readValue({ name, value }: StoredStep): unknown {
+  try {
+    return decode(value);
+  } catch (cause) {
+    throw new TypeError(`the value of the step '${name}' is not JSON`, { cause });
+  }
+}
+
 export class StepRunner {
   /** Halts all branches, and ends the attempt whatever the handler does. */
   fault?: { error: unknown; reject: boolean };
-  /** The errors of functions that the handler has got, by the names of their steps. */
-  readonly #thrown = new Map<string, { error: unknown; times: number }>();
+  /** The errors of functions and calls that the handler has got, by the ids of their steps. */
+  readonly #thrown = new Map<string, { step: StepName; error: unknown; times: number }>();
   /** How often this run has gone on without a wait, by its id. */
   readonly #abandoned = new Map<string, number>();
   /** The functions that have begun the last of the job's attempts, and have not worked. */
@@ -83,8 +95,10 @@ export class StepRunner {
   /** Whether an error of the handler comes from a stored failure, so that another attempt would only repeat it. */
   isFinal(error: unknown): boolean {
     if (!this.history.storesFailures) return false;
-    return [...this.#thrown].some(([name, thrown]) => {
-      const isHandled = this.history.find({ kind: "run", name })?.handled;
+    return [...this.#thrown.values()].some((thrown) => {
+      const isHandled = this.history.find(thrown.step)?.handled;
+      // The next attempt may find the called job redriven.
+      if (thrown.step.kind === "call" && !isHandled) return false;
       return wraps(error, thrown.error) || (!isHandled && quotes(error, thrown.error));
     });
   }
@@ -134,10 +148,10 @@ export class StepRunner {
 
   /** Below feature level 5, the next run might take another way after a failure that the handler has caught. */
   refusalOfWait(): Error | undefined {
-    const [caught] = this.#thrown;
+    const caught = [...this.#thrown.values()].find(({ step }) => step.kind === "run");
     if (!caught || this.history.storesFailures) return undefined;
-    const [name, { error: cause }] = caught;
-    return new TypeError(`the step '${name}' would run again after the wait: catch its error inside the step`, { cause });
+    const { step, error: cause } = caught;
+    return new TypeError(`the step '${step.name}' would run again after the wait: catch its error inside the step`, { cause });
   }
 
   /** Notes that a branch goes on without a wait. That is stored before its next step begins. */
@@ -173,7 +187,7 @@ export class StepRunner {
     const isAbandoned = branch.parent && this.history.hasAbandoned({ step, count: this.#nextAbandonment(step) });
     if (isAbandoned) return { halt: { why: "abandoned", step } };
     const stored = this.history.find(step);
-    const retry = stored?.state === "failed" && step.kind === "run" && this.#thrown.has(step.name) && (await this.#retryForLoop(step));
+    const retry = stored?.state === "failed" && this.#thrown.has(stepId(step)) && (await this.#retryForLoop(step));
     if (retry) return { halt: retry };
     if (stored && stored.state !== "waiting") return this.#read(step, stored, action);
 
@@ -189,12 +203,13 @@ export class StepRunner {
     if (!this.#mayBegin(branch)) return undefined;
     this.history.reserve(step);
     if ("run" in action) return this.#runFunction(step, action);
-    return this.#read(step, stored?.awaited ? stored : await this.history.store(step, action), action);
+    const fields = "errorOf" in action ? { call: action.call } : action;
+    return this.#read(step, stored?.awaited ? stored : await this.history.store(step, fields), action);
   }
 
   /** The handler's own loop gets the failure once for each attempt so far. A further round is a further attempt. */
   async #retryForLoop(step: StepName): Promise<Halt | undefined> {
-    const { error, times = 0 } = this.#thrown.get(step.name) ?? {};
+    const { error, times = 0 } = this.#thrown.get(stepId(step)) ?? {};
     const extraRounds = times - (this.history.find(step)?.failures ?? 0);
     const waitMs = extraRounds < 0 ? undefined : await this.history.reopen(step);
     if (waitMs !== undefined) return { why: "retry", step, error, waitMs };
@@ -224,16 +239,23 @@ export class StepRunner {
 
   #read(step: StepName, stored: StoredStep, action: Action): Taken {
     if (stored.state === "waiting") return { halt: { why: step.kind === "call" ? "busy" : "idle", step, waitMs: stored.left_ms ?? 0 } };
-    if (stored.state !== "failed" || !("run" in action)) return { stored };
+    if (stored.state !== "failed") return { outcome: { value: readValue(stored), hasTimedOut: stored.state === "timed_out" } };
 
-    const failure = decodeError(stored.reason ?? "");
-    if (failure.fatal) throw new UnrecoverableError(failure.message);
-    const follower = decode<Follower | undefined>(this.history.find(this.history.followerMarker(step))?.value);
-    if (follower && !action.errors?.some(({ name }) => name === follower.className)) this.#followers.set(stepId(step), follower);
-    const thrown = this.#thrown.get(step.name) ?? { error: restoreError(failure, action.errors ?? []), times: 0 };
-    this.#thrown.set(step.name, thrown);
+    const thrown = this.#thrown.get(stepId(step)) ?? { step, error: this.#errorOf(step, stored.reason ?? "", action), times: 0 };
+    this.#thrown.set(stepId(step), thrown);
     thrown.times++;
     return { error: thrown.error };
+  }
+
+  /** Makes the error of a stored failure. */
+  #errorOf(step: StepName, reason: string, action: Action): unknown {
+    if ("errorOf" in action) return action.errorOf(reason);
+    const failure = decodeError(reason);
+    if (failure.fatal) throw new UnrecoverableError(failure.message);
+    const classes = ("errors" in action && action.errors) || [];
+    const follower = decode<Follower | undefined>(this.history.find(this.history.followerMarker(step))?.value);
+    if (follower && !classes.some(({ name }) => name === follower.className)) this.#followers.set(stepId(step), follower);
+    return restoreError(failure, classes);
   }
 
   async #runFunction(step: StepName, action: StepFunction): Promise<Taken> {
@@ -246,7 +268,7 @@ export class StepRunner {
       return this.#fail(step, action, error);
     }
     this.#inLastAttempt.delete(step.name);
-    this.#thrown.delete(step.name);
+    this.#thrown.delete(stepId(step));
 
     let result: StepFields["result"];
     try {
@@ -279,7 +301,7 @@ export class StepRunner {
     } else if (!reject && !this.limits.isLastAttempt) {
       return { halt: { why: "retry", step, error } };
     }
-    this.#thrown.set(step.name, { error: thrown, times: 1 });
+    this.#thrown.set(stepId(step), { step, error: thrown, times: 1 });
     return { error: thrown };
   }
 

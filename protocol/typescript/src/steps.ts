@@ -15,9 +15,9 @@ import { LostError, SuspendedError } from "./errors.js";
 import { decode, encode } from "./json.js";
 import type { Lease } from "./lease.js";
 import { stepId } from "./step-history.js";
-import type { Action, StepRunner, Taken } from "./step-runner.js";
+import type { Action, StepOutcome, StepRunner, Taken } from "./step-runner.js";
 import { setImmediate } from "./timers.js";
-import type { Step, StepName } from "./wire.js";
+import type { StepName } from "./wire.js";
 
 /** A halted flow that asks for more steps than this is taken for a loop. */
 const REFUSALS_MAX = 1_000;
@@ -84,7 +84,7 @@ export class Steps {
   ) {}
 
   /** Returns the outcome of a step, or never settles if it has to wait. */
-  async take(step: StepName, action: Action): Promise<Step> {
+  async take(step: StepName, action: Action): Promise<StepOutcome> {
     const what = `the step '${step.name}'`;
     const caller = this.#callerScope(what);
     const branch = caller.branch ?? this.#main;
@@ -98,7 +98,7 @@ export class Steps {
     const taken = await running;
     this.#running.delete(running);
     branch.running.delete(running);
-    if (taken && "stored" in taken) return taken.stored;
+    if (taken && "outcome" in taken) return taken.outcome;
     if (taken && "error" in taken) throw taken.error;
     if (this.#isHalted(branch)) return this.#unwind(caller, step);
 
@@ -232,9 +232,11 @@ export class Steps {
       return taken;
     }
     branch.noteOutcome(this.runner.history.find(step)?.age_ms ?? 0);
-    if ("error" in taken || taken.stored.state === "failed") branch.failures.set(stepId(step), step);
-    // The handler may have a retry loop of its own.
-    if ("error" in taken) this.#used.delete(stepId(step));
+    if ("error" in taken) {
+      branch.failures.set(stepId(step), step);
+      // The handler may have a retry loop of its own.
+      this.#used.delete(stepId(step));
+    }
     return taken;
   }
 
