@@ -1,4 +1,4 @@
-//! One line of a handler's steps: the handler itself, or a branch of [`Job::first`](crate::Job::first).
+//! One line of a handler's steps: the handler itself, or a [`Branch`](crate::Branch) that it has started.
 //!
 //! A branch *halts* if a step cannot have its outcome in this attempt. That step never returns, and no other one begins.
 //! Once those that run beside it have ended, the branch is dropped. So no handler can mistake a wait for an error.
@@ -10,6 +10,7 @@ use std::sync::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use trine_protocol::queue::{StepKind, StepName};
 
+use super::all::Abandonment;
 use super::lock;
 use crate::failure::Fault;
 
@@ -20,6 +21,8 @@ pub(super) enum Halt {
         step: StepName,
         left_ms: u64,
     },
+    /// An earlier run has gone on without the branch that waited here.
+    Abandoned(StepName),
     /// A function has failed, and has attempts left.
     Retries {
         fault: Fault,
@@ -33,6 +36,8 @@ pub(super) enum Halt {
 pub(crate) struct BranchState {
     facts: Mutex<Facts>,
     changed: Notify,
+    /// False for the handler itself.
+    pub(super) is_child: bool,
 }
 
 #[derive(Default)]
@@ -42,16 +47,36 @@ pub(super) struct Facts {
     pub(super) running: usize,
     /// The failures that the branch has got. They become final before it begins another step.
     pub(super) unhandled: Vec<StepName>,
+    /// The waits that it has left behind. The cluster has to know them by then too.
+    pub(super) abandonments: Vec<Abandonment>,
     /// The functions that the handler has dropped half-way, as a timeout around a step does.
     pub(super) dropped: Vec<Function>,
     /// The steps that have returned a value, and so keep their names.
     pub(super) finished: Vec<StepName>,
     /// How long ago its last step has got its outcome.
     pub(super) last_age_ms: u64,
-    /// Its last step was a function that has failed for good.
-    pub(super) has_just_failed: bool,
+    /// Its last step, if that was a function that has used up its attempts.
+    pub(super) just_failed: Option<StepName>,
     /// The names of the failed steps that have yet to return their errors.
     failing: BTreeSet<String>,
+}
+
+impl Facts {
+    /// Whether the cluster knows all that has led the branch here.
+    pub(super) fn is_settled(&self) -> bool {
+        self.unhandled.is_empty() && self.abandonments.is_empty()
+    }
+
+    /// Takes over what a branch has done that this one has started.
+    pub(super) fn join(&mut self, mut child: Self) {
+        // It has begun with copies of these two.
+        child.unhandled.retain(|step| !self.unhandled.contains(step));
+        child.abandonments.retain(|abandonment| !self.abandonments.contains(abandonment));
+        self.unhandled.extend(child.unhandled);
+        self.abandonments.extend(child.abandonments);
+        self.dropped.extend(child.dropped);
+        self.finished.extend(child.finished);
+    }
 }
 
 /// A step of the kind `Run`.
@@ -78,6 +103,14 @@ impl<F: FnMut(&mut Facts)> Drop for OnDrop<'_, F> {
 }
 
 impl BranchState {
+    /// A branch that this one starts. Its first step follows what this one has left open.
+    pub(super) fn child(&self) -> Self {
+        let own = self.facts();
+        let facts =
+            Facts { unhandled: own.unhandled.clone(), abandonments: own.abandonments.clone(), ..Facts::default() };
+        Self { facts: Mutex::new(facts), changed: Notify::new(), is_child: true }
+    }
+
     pub(super) fn facts(&self) -> MutexGuard<'_, Facts> {
         lock(&self.facts)
     }
@@ -141,7 +174,7 @@ impl BranchState {
             facts.failing.remove(&step.name);
             // Also if it is dropped for another's error, because the handler then compensates both.
             facts.unhandled.push(step.clone());
-            facts.has_just_failed = step.kind == StepKind::Run;
+            facts.just_failed = (step.kind == StepKind::Run).then(|| step.clone());
         });
         // In a replay, the steps beside it may not have been polled yet.
         tokio::task::yield_now().await;

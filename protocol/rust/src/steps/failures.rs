@@ -5,7 +5,7 @@ use trine_protocol::limits::STEP_ERROR_BYTES_MAX;
 use trine_protocol::queue::{StepChange, StepFailure, StepKind, StepLine, StepName, StepState};
 
 use super::branch::{Function, Halt};
-use super::lock;
+use super::{key_of, lock};
 use crate::failure::{Failure, Fault, Outcome};
 use crate::job::{Attempt, Job};
 
@@ -123,7 +123,7 @@ impl Attempt {
         let failures = self.history().await?.get(step).failures.max(1);
         let extra_rounds = {
             let mut state = lock(&self.steps.state);
-            let rounds = state.raised.entry(step.name.clone()).or_default();
+            let rounds = state.raised.entry(key_of(step)).or_default();
             *rounds += 1;
             rounds.saturating_sub(failures)
         };

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::time::Duration;
 
-use trine_protocol::limits::STEPS_MAX;
+use trine_protocol::limits::{LIST_MAX, STEPS_MAX};
 use trine_protocol::operations::{self, ask};
 use trine_protocol::queue::{
     StepAction, StepChange, StepEntry, StepHistory, StepLine, StepName, StepState, TakeStep, UpdateSteps,
@@ -51,6 +51,10 @@ impl History {
         lock(&self.entries).values().map(|entry| &entry.step).filter(|step| step.state == state).map(measure).sum()
     }
 
+    pub(super) fn any(&self, holds: impl Fn(&StepEntry) -> bool) -> bool {
+        lock(&self.entries).values().any(holds)
+    }
+
     pub(super) fn edit(&self, step: &StepName, change: impl FnOnce(&mut StepEntry)) {
         change(lock(&self.entries).entry(key_of(step)).or_default());
     }
@@ -83,7 +87,7 @@ impl Attempt {
         }
     }
 
-    pub(super) async fn update(&self, change: StepChange) -> Result<StepHistory, Error> {
+    async fn update(&self, change: StepChange) -> Result<StepHistory, Error> {
         let update = UpdateSteps::new(&self.delivery.queue, self.delivery.receipt, change);
         until_answered(|| ask(&self.client, update.clone())).await
     }
@@ -94,6 +98,22 @@ impl Attempt {
         let entry = answer.steps.pop().ok_or_else(|| self.steps.fail("the node answered with no step"))?;
         self.history().await?.edit(step, |known| known.clone_from(&entry));
         Ok(entry)
+    }
+
+    /// Lets these steps no longer wake the job.
+    pub(super) async fn stop_waiting(
+        &self,
+        waits: &[StepName],
+        change: fn(Vec<StepName>) -> StepChange,
+    ) -> Result<(), Halt> {
+        let history = self.history().await?;
+        if history.stores_failures {
+            waits.iter().for_each(|step| history.edit(step, |entry| entry.awaited = false));
+            for batch in waits.chunks(LIST_MAX) {
+                self.update(change(batch.to_vec())).await.map_err(|error| self.steps.fail(error))?;
+            }
+        }
+        Ok(())
     }
 
     /// Repeats the request, and never the work, until the cluster has the step.

@@ -1,15 +1,14 @@
 //! The durable steps of a job, by which a later attempt goes on where an earlier one has stopped.
 //!
 //! A step returns only what the cluster has stored, so every replay takes the same way. Anything else halts its
-//! `branch`. Steps that may wait borrow the job mutably, so only `first` runs them side by side.
-//!
-//! # Caveats
-//! - There is no wait for all of several branches, so no step is marked as abandoned, and that mark is not read.
+//! `branch`. Steps that may wait borrow the job mutably, so only `all` and `first` run them side by side.
 
+mod all;
 mod branch;
 mod failures;
 mod first;
 mod history;
+mod parallel;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -21,7 +20,7 @@ use serde::de::DeserializeOwned;
 use tokio::sync::OnceCell;
 use trine_protocol::limits::{STEPS_MAX, TTL_MS_MAX};
 use trine_protocol::operations;
-use trine_protocol::queue::{JobState, StepAction, StepKind, StepLine, StepName, StepState, TakeStep};
+use trine_protocol::queue::{JobState, StepAction, StepEntry, StepKind, StepLine, StepName, StepState, TakeStep};
 use trine_protocol::{ErrorCode, Request};
 
 use crate::clock::ms;
@@ -34,8 +33,8 @@ use crate::task::Task;
 pub(crate) use branch::BranchState;
 use branch::{Function, Halt, OnDrop};
 use failures::StoredFailure;
-pub use first::Branch;
 use history::{History, unless_full};
+pub use parallel::Branch;
 
 const VALUE: &str = "the value of a step";
 
@@ -66,8 +65,10 @@ pub(crate) struct Steps {
 struct State {
     /// The steps that are under way or have returned a value.
     names: BTreeSet<StepKey>,
-    /// How often the handler has got the failure of each function.
-    raised: BTreeMap<String, u32>,
+    /// How often the handler has got the failure of each function or call.
+    raised: BTreeMap<StepKey, u32>,
+    /// How often this run has gone on without each wait.
+    abandoned: BTreeMap<StepKey, u32>,
     /// The last step whose failure the handler has got, be it a function or a call.
     last_failed: Option<StepName>,
     /// The size of the job's failures, with those that are on their way. None until this attempt has one.
@@ -92,8 +93,9 @@ impl Attempt {
         }
         let facts = branch.facts();
         match returned {
-            // A replay would get the stored failure, and end in the same way.
-            Some(Outcome::Failed(fault)) if facts.has_just_failed => Outcome::Rejected(fault),
+            Some(Outcome::Failed(fault)) if self.steps.is_final(&fault, facts.just_failed.as_ref()) => {
+                Outcome::Rejected(fault)
+            }
             Some(outcome) => outcome,
             None => outcome_of_halts(&facts.halts),
         }
@@ -101,6 +103,19 @@ impl Attempt {
 }
 
 impl Steps {
+    /// Whether an error of the handler comes of a stored failure, so that every replay would end with it too.
+    fn is_final(&self, fault: &Fault, just_failed: Option<&StepName>) -> bool {
+        let Some(history) = self.history.get() else { return false };
+        // After a handled failure, an earlier run has got further, so a retry may.
+        let follows_failure = just_failed.is_some_and(|step| !history.get(step).handled);
+        // The `Failure` of a function says by itself that it is final. A call returns an `Error`, which the handler may
+        // wrap in any type, and which a redrive of its job can undo until it is handled.
+        let wraps_call = history.any(|StepEntry { step, handled, .. }| {
+            step.kind == StepKind::Call && *handled && fault.reason.ends_with(&error_of_call(step).to_string())
+        });
+        follows_failure || wraps_call
+    }
+
     fn end(&self, outcome: Outcome) -> Halt {
         lock(&self.state).ending.get_or_insert(outcome);
         Halt::Ended
@@ -118,14 +133,24 @@ impl Steps {
     }
 }
 
+fn error_of_call(failed: &StepLine) -> Error {
+    Error::NoResult { state: JobState::Dead, reason: failed.value.clone() }
+}
+
 /// A retry outranks a wait.
 fn outcome_of_halts(halts: &[Halt]) -> Outcome {
-    let halts = halts.iter().filter_map(|halt| match halt {
+    let due = halts.iter().filter_map(|halt| match halt {
         Halt::Waits { left_ms, .. } => Some((None, *left_ms)),
         Halt::Retries { fault, left_ms } => Some((Some(fault), *left_ms)),
-        Halt::Ended => None,
+        Halt::Abandoned(_) | Halt::Ended => None,
     });
-    let (fault, left_ms) = halts.min_by_key(|(fault, left_ms)| (fault.is_none(), *left_ms)).unwrap_or_default();
+    let next = due.min_by_key(|(fault, left_ms)| (fault.is_none(), *left_ms));
+    if let (None, Some(Halt::Abandoned(step))) = (next, halts.first()) {
+        // Nothing would wake the job.
+        let why = "for an error that has not come again: return it from a step";
+        return Outcome::Failed(Fault::new(format!("an earlier run has left step '{}' {why}", step.name)));
+    }
+    let (fault, left_ms) = next.unwrap_or_default();
     let delay = Duration::from_millis(left_ms);
     fault.map_or(Outcome::Snoozed(delay), |fault| Outcome::RetriesStep(fault.clone(), delay))
 }
@@ -152,7 +177,9 @@ impl Job {
     pub fn is_last_attempt(&self) -> bool {
         let Attempt { steps, is_last, attempts_max, .. } = &*self.attempt;
         let of_job = if lock(&steps.state).has_renewed_attempts { *attempts_max == 1 } else { *is_last };
-        INSIDE_A_STEP.try_with(|of_step| *of_step).unwrap_or_else(|_| of_job || self.branch.facts().has_just_failed)
+        INSIDE_A_STEP
+            .try_with(|of_step| *of_step)
+            .unwrap_or_else(|_| of_job || self.branch.facts().just_failed.is_some())
     }
 
     /// Runs a function, and stores its result with the job. Later attempts get that result, and skip the function.
@@ -164,7 +191,7 @@ impl Job {
     /// systems, which is the same in every attempt.
     ///
     /// The handler is also dropped at an interruption or a refused request. Calls of `step` may run side by side,
-    /// whereas `sleep`, `wait` and `call` borrow the job mutably, and so run one after the other.
+    /// whereas `sleep`, `wait` and `call` borrow the job mutably, and so need [`Job::all`] for that.
     ///
     /// - The error has its text and `is_rejection()`, and is the same in every replay. To tell more cases apart, return
     ///   them as the step's value, such as an enum.
@@ -220,8 +247,10 @@ impl Job {
 
     /// A step that waits, as [`Job::sleep`] does, for the value of [`Task::signal`]. Returns None after the timeout.
     ///
+    /// A value that does not fit `T` fails the attempt. To check a signal yourself, wait for a `serde_json::Value`.
+    ///
     /// # Errors
-    /// Those of [`Job::sleep`]; [`Error::Json`] if the value does not fit `T`.
+    /// Those of [`Job::sleep`].
     pub async fn wait<T: DeserializeOwned>(
         &mut self,
         name: &str,
@@ -229,7 +258,10 @@ impl Job {
     ) -> Result<Option<T>, Error> {
         let action = StepAction::Wait(timeout.into().map_or(TTL_MS_MAX, ms));
         let line = self.take_wait(StepKind::Wait, name, action).await?;
-        (line.state != StepState::TimedOut).then(|| from_json("the signal", line.value.as_bytes())).transpose()
+        if line.state == StepState::TimedOut {
+            return Ok(None);
+        }
+        Ok(Some(self.decode("the signal", &line).await))
     }
 
     /// A step that sends a task once, and waits for its result as [`Job::sleep`] does.
@@ -271,7 +303,7 @@ impl Job {
         };
         let line = self.take(&StepName { kind: StepKind::Call, name: name.to_owned() }, send).await?;
         match line.state {
-            StepState::Failed => Err(Error::NoResult { state: JobState::Dead, reason: line.value }),
+            StepState::Failed => Err(error_of_call(&line)),
             _ => Ok(self.decode("the result", &line).await),
         }
     }
@@ -335,9 +367,11 @@ impl Job {
         // To take a dropped function again is not to go on without it.
         self.branch.facts().dropped.retain(|function| function.step() != *step);
         let history = self.prepare().await;
-        let entry = history.get(step);
-        let mut line = entry.step;
-        if line.state == StepState::Waiting && !entry.awaited {
+        if self.branch.is_child && steps.next_abandonment(step).is_stored(history) {
+            return self.branch.or_halt(Err(Halt::Abandoned(step.clone()))).await;
+        }
+        let mut line = history.get(step).step;
+        if line.state == StepState::Waiting {
             line = self.begin(history, step, work).await;
         }
         self.branch.facts().last_age_ms = line.age_ms;
@@ -350,7 +384,7 @@ impl Job {
                     self.branch.or_halt(Err(steps.end(Outcome::Rejected(Fault::new(message))))).await
                 }
                 StoredFailure { message, .. } => {
-                    if step.kind == StepKind::Run && history.stores_failures {
+                    if history.stores_failures {
                         self.branch.work(Box::pin(self.attempt.retry_for_loop(step, message))).await;
                     }
                     lock(&steps.state).last_failed = Some(step.clone());
@@ -359,7 +393,7 @@ impl Job {
             },
             StepState::Done | StepState::TimedOut => {
                 claim.has_value = true;
-                self.branch.facts().has_just_failed = false;
+                self.branch.facts().just_failed = None;
             }
         }
         Ok(line)
@@ -404,12 +438,14 @@ impl Job {
                 let why = format!("step '{}' is beyond the {STEPS_MAX} steps of a job: go on in a new job", step.name);
                 return Err(steps.end(Outcome::Rejected(Fault::new(why))));
             }
-            if !branch.facts().unhandled.is_empty() {
+            if !branch.facts().is_settled() {
                 check_not_ended()?;
                 Box::pin(self.handle_failures(step.kind)).await?;
+                Box::pin(self.store_abandonments(history)).await?;
             }
             check_not_ended()?;
-            work.await
+            let known = history.get(step);
+            if known.awaited { Ok(known.step) } else { work.await }
         };
         // Boxed, because each await above would otherwise have its own room for the function.
         let line = StepLine { age_ms: 0, ..branch.work(Box::pin(checked_work)).await };
