@@ -22,6 +22,7 @@ from drivers import BUILDS, ROOT, Driver, Drivers, build, drivers, in_a_folder
 from nodes import Cluster, body_of, cluster, until
 from proxy import Proxy, proxy
 from script import Line, Scenario, check_contract, matches, read
+from vectors import all_pass
 
 SIGNALS = {"kill": signal.SIGKILL, "freeze": signal.SIGSTOP, "thaw": signal.SIGCONT, "terminate": signal.SIGTERM}
 QUEUE_VERBS = ("send", "result", "cancel", "signal")
@@ -192,7 +193,7 @@ def choose_runs(scenarios: list[Scenario], asked: argparse.Namespace) -> list[tu
             else:
                 partners = [next(turns)]
             is_asked = asked.words in scenario.name and scenario.is_long == asked.long
-            if is_asked and not scenario.mentions(f"except {language}"):
+            if is_asked and scenario.applies_to(language):
                 runs += [(scenario, language, partner) for partner in partners]
     # The file has the slow scenarios first, so that no run is left waiting alone at the end.
     return sorted(runs, key=lambda run: scenarios.index(run[0]))
@@ -215,6 +216,9 @@ async def main(asked: argparse.Namespace, folder: Path) -> bool:
     async with cluster(folder / "nodes", groups=3, is_proxied=True) as nodes, proxy(nodes) as faults:
         passed = await asyncio.gather(*(run(number, *each) for number, each in enumerate(runs)))
     print(f"{sum(passed)} of {len(passed)} passed")
+    # A full run includes the vectors of steps, which then need no builds of their own.
+    if not asked.words and not asked.long:
+        passed.append(await all_pass({language: programs[language] for language in asked.language or BUILDS}, folder))
     return bool(passed) and all(passed)
 
 

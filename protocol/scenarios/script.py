@@ -23,6 +23,9 @@ class Scenario:
     def mentions(self, text: str) -> bool:
         return any(text in line for _, line in self.lines)
 
+    def applies_to(self, language: str) -> bool:
+        return not any(line.split()[:2] == ["except", language] for _, line in self.lines)
+
     @property
     def is_long(self) -> bool:
         return any(line == "stage long" for _, line in self.lines)

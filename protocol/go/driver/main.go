@@ -24,9 +24,9 @@ type order struct {
 	Traceparent, Lock, Gate, Text, Label string
 	Arg, Value                           json.RawMessage
 	Job                                  trine.JobRef
-	Acts                                 []order
-	Ms, Until                            int
-	Cut                                  bool
+	Acts, Catch, Branches                []order
+	Ms, Until, Attempts                  int
+	Cut, Typed, Rethrow                  bool
 	DelayMs                              int           `json:"delay_ms"`
 	LeaseMs                              int           `json:"lease_ms"`
 	TimeoutMs                            int           `json:"timeout_ms"`

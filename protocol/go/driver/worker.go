@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"math"
 	"os"
 	"os/signal"
 	"strconv"
@@ -21,6 +22,17 @@ type script = [1]order
 // labelled has the arguments by name of the tasks strict and lenient.
 type labelled struct {
 	Label string `json:"label"`
+}
+
+// A payment is the value of the steps that have a type.
+type payment struct {
+	ID    int64   `json:"id"`
+	Rate  float64 `json:"rate"`
+	Cards []card  `json:"cards"`
+}
+
+type card struct {
+	Brand string `json:"brand"`
 }
 
 func work(queues, concurrency, graceMs string) error {
@@ -128,24 +140,85 @@ func (p player) act(ctx context.Context, o order) (_ any, err error) {
 		}
 	case "send":
 		_, err = task[any](o.Queue, o.Task).Send(ctx, client, o.Arg, nil)
+	case "snooze":
+		err = trine.Snooze(millis(o.Ms))
+	default:
+		return p.takeSteps(ctx, o)
+	}
+	return nil, err
+}
+
+// takeSteps performs the acts of workflows.
+func (p player) takeSteps(ctx context.Context, o order) (_ any, err error) {
+	switch o.Do {
 	case "step":
-		return trine.Step(ctx, o.Name, func(ctx context.Context) (string, error) {
+		return trine.StepWith(ctx, o.Name, &trine.StepOpts{MaxAttempts: o.Attempts}, func(ctx context.Context) (any, error) {
 			p.say("step", object{"name": o.Name, "key": trine.IdempotencyKey(ctx)})
 			_, err := p.perform(ctx, o.Acts)
 			return os.Getenv("DRIVER_NAME"), err
 		})
+	case "charge":
+		return trine.Step(ctx, o.Name, func(context.Context) (payment, error) {
+			return payment{ID: math.MaxInt64, Rate: 0.9856906946328695, Cards: []card{}}, nil
+		})
 	case "sleep":
 		err = trine.Sleep(ctx, o.Name, millis(o.Ms))
 	case "wait":
+		if o.Typed {
+			return trine.Wait[payment](ctx, o.Name, 0)
+		}
 		value, err := trine.Wait[any](ctx, o.Name, millis(o.TimeoutMs))
 		if errors.Is(err, trine.ErrNoSignal) {
 			return "timed out", nil
 		}
 		return value, err
 	case "call":
+		if o.Typed {
+			return trine.Task[any, payment]{Name: o.Task, Queue: o.Queue}.Call(ctx, o.Name, o.Arg, nil)
+		}
 		return task[any](o.Queue, o.Task).Call(ctx, o.Name, o.Arg, nil)
+	case "try":
+		return p.try(ctx, o)
+	case "all":
+		return p.all(ctx, o.Branches)
+	case "first":
+		return p.first(ctx, o.Name, o.Branches)
 	default:
 		err = fmt.Errorf("no act %q", o.Do)
 	}
 	return nil, err
+}
+
+func (p player) try(ctx context.Context, o order) ([]any, error) {
+	values, failure := p.perform(ctx, o.Acts)
+	if failure == nil {
+		return values, nil
+	}
+	values, err := p.perform(ctx, o.Catch)
+	if err == nil && o.Rethrow {
+		return nil, failure
+	}
+	return values, err
+}
+
+func (p player) all(ctx context.Context, orders []order) ([]any, error) {
+	values := make([]any, len(orders))
+	var functions []func(context.Context) error
+	for i, o := range orders {
+		functions = append(functions, func(ctx context.Context) (err error) {
+			values[i], err = p.perform(ctx, o.Acts)
+			return err
+		})
+	}
+	return values, trine.All(ctx, functions...)
+}
+
+func (p player) first(ctx context.Context, name string, orders []order) ([]any, error) {
+	var branches []trine.Branch[[]any]
+	for _, o := range orders {
+		run := func(ctx context.Context) ([]any, error) { return p.perform(ctx, o.Acts) }
+		branches = append(branches, trine.Branch[[]any]{Label: o.Label, Run: run})
+	}
+	label, values, err := trine.First(ctx, name, branches...)
+	return []any{label, values}, err
 }

@@ -11,6 +11,7 @@ import signal
 import sys
 from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import asdict, dataclass
 from typing import Any
 
 import trine
@@ -22,6 +23,22 @@ HOUR = 3600
 Fields = dict[str, Any]
 
 t = trine.connect(credentials=os.environ.get("TRINE_TOKEN", ""), deadline=60)
+
+
+@dataclass
+class Card:
+    brand: str
+
+
+@dataclass
+class Payment:
+    id: int
+    rate: float
+    cards: list[Card]
+
+
+async def charge(arg: Any = None) -> Payment:
+    return Payment(2**63 - 1, 0.9856906946328695, [])
 
 
 def say(**fields: object) -> None:
@@ -43,7 +60,7 @@ async def echo(arg: Any) -> Any:
 
 async def play(job: trine.Job, arg: Fields) -> list[Any]:
     tell = announce(job, arg["label"])
-    return [await perform(job, act, tell) for act in arg["acts"]]
+    return await perform_all(job, arg["acts"], tell)
 
 
 async def labelled(job: trine.Job, label: str) -> str:
@@ -83,13 +100,11 @@ def tasks(queue: str) -> dict[str, trine.Task[Any, Any, Any]]:
     return program.tasks
 
 
-async def perform(job: trine.Job, act: Fields, tell: Callable[..., None]) -> Any:
-    async def step(idempotency_key: str) -> str:
-        tell(event="step", name=act["name"], key=idempotency_key)
-        for inner in act["acts"]:
-            await perform(job, inner, tell)
-        return os.environ["DRIVER_NAME"]
+async def perform_all(job: trine.Job, acts: list[Fields], tell: Callable[..., None]) -> list[Any]:
+    return [await perform(job, act, tell) for act in acts]
 
+
+async def perform(job: trine.Job, act: Fields, tell: Callable[..., None]) -> Any:
     match act["do"]:
         case "pause":
             await asyncio.sleep(act["ms"] / 1000)
@@ -111,13 +126,31 @@ async def perform(job: trine.Job, act: Fields, tell: Callable[..., None]) -> Any
         case "fail" if job.attempt < act.get("until", sys.maxsize):
             raise RuntimeError(act["text"] + ("\ud83d" if act.get("cut") else ""))
         case "reject":
-            await job.reject(act["text"])
+            raise trine.Reject(act["text"])
         case "add":
             tell(event="added", sum=await t.cache.add(act["key"], if_delivery=job))
         case "send":
             await tasks(act["queue"])[act["task"]].send(act["arg"])
+        case "snooze":
+            raise trine.Snooze(act["ms"] / 1000)
+        case _:
+            return await take_steps(job, act, tell)
+
+
+async def take_steps(job: trine.Job, act: Fields, tell: Callable[..., None]) -> Any:
+    """Performs the acts of workflows."""
+
+    async def step(idempotency_key: str) -> Any:
+        tell(event="step", name=act["name"], key=idempotency_key)
+        await perform_all(job, act.get("acts", []), tell)
+        return os.environ["DRIVER_NAME"]
+
+    branches = {branch["label"]: functools.partial(perform_all, job, branch["acts"], tell) for branch in act.get("branches", [])}
+    match act["do"]:
         case "step":
-            return await job.step(act["name"], step)
+            return await job.step(trine.Step(act["name"], attempts=act.get("attempts")), step)
+        case "charge":
+            return asdict(await job.step(act["name"], charge))
         case "sleep":
             await job.sleep(act["name"], act["ms"] / 1000)
         case "wait":
@@ -125,8 +158,23 @@ async def perform(job: trine.Job, act: Fields, tell: Callable[..., None]) -> Any
                 return await job.wait(act["name"], timeout=act["timeout_ms"] / 1000 if "timeout_ms" in act else None)
             except TimeoutError:
                 return "timed out"
+        case "call" if act.get("typed"):
+            typed = trine.Trine(t.caller).task(queue=act["queue"], name=act["task"])(charge)
+            return asdict(await job.call(act["name"], typed.prepare(act["arg"])))
         case "call":
             return await job.call(act["name"], tasks(act["queue"])[act["task"]].prepare(act["arg"]))
+        case "try":
+            try:
+                return await perform_all(job, act["acts"], tell)
+            except Exception:
+                values = await perform_all(job, act["catch"], tell)
+                if act.get("rethrow"):
+                    raise
+                return values
+        case "all":
+            return await job.gather(*branches.values())
+        case "first":
+            return list(await job.first(act["name"], branches))
 
 
 class Client:

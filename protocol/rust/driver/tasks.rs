@@ -1,7 +1,7 @@
 //! The tasks of the driver, and the acts that they perform.
 
 use std::env;
-use std::future::pending;
+use std::future::{pending, ready};
 use std::path::PathBuf;
 use std::pin::Pin;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use trine_protocol::cache::Add;
 use trine_protocol::queue::{CacheWrite, Transact};
-use trine_worker::{BackOff, Failure, Job, Task, Worker};
+use trine_worker::{BackOff, Branch, Failure, Job, Task, Worker};
 
 use crate::{opened, say};
 
@@ -42,6 +42,18 @@ struct Named {
     label: String,
 }
 
+#[derive(Serialize, Deserialize)]
+struct Payment {
+    id: i64,
+    rate: f64,
+    cards: Vec<Card>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Card {
+    brand: String,
+}
+
 #[derive(Deserialize)]
 struct Play {
     label: String,
@@ -60,10 +72,15 @@ enum Act {
     Reject { text: String },
     Add { key: String },
     Send { queue: String, task: String, arg: Value },
-    Step { name: String, acts: Vec<Act> },
+    Snooze { ms: u64 },
+    Step { name: String, acts: Option<Vec<Act>>, attempts: Option<u32> },
+    Charge { name: String },
     Sleep { name: String, ms: u64 },
-    Wait { name: String, timeout_ms: Option<u64> },
-    Call { name: String, queue: String, task: String, arg: Value },
+    Wait { name: String, timeout_ms: Option<u64>, typed: Option<bool> },
+    Call { name: String, queue: String, task: String, arg: Value, typed: Option<bool> },
+    Try { acts: Vec<Act>, catch: Vec<Act>, rethrow: Option<bool> },
+    All { branches: Vec<Play> },
+    First { name: String, branches: Vec<Play> },
 }
 
 /// The task of this name, for a sender.
@@ -118,21 +135,55 @@ fn tell_start(job: &Job, label: &str) {
 async fn play(arg: Value, mut job: Job) -> Result<Value, Failure> {
     let Play { label, acts } = serde_json::from_value(arg)?;
     tell_start(&job, &label);
-    let mut values = Vec::new();
-    for act in acts {
-        values.push(match act {
-            Act::Sleep { name, ms } => job.sleep(&name, Duration::from_millis(ms)).await?.into(),
-            Act::Wait { name, timeout_ms } => {
-                job.wait(&name, timeout_ms.map(Duration::from_millis)).await?.unwrap_or_else(|| json!("timed out"))
-            }
-            Act::Call { name, queue, task, arg } => job.call(&name, &named(&task, &queue), &arg).await?,
-            other => perform(&job, &label, other).await?,
-        });
-    }
-    Ok(values.into())
+    perform_all(&mut job, &label, acts).await
 }
 
 type Performing<'a> = Pin<Box<dyn Future<Output = Result<Value, Failure>> + Send + 'a>>;
+
+/// Performs acts outside any step.
+fn perform_all<'a>(job: &'a mut Job, label: &'a str, acts: Vec<Act>) -> Performing<'a> {
+    Box::pin(async move {
+        let mut values = Vec::new();
+        for act in acts {
+            values.push(match act {
+                Act::Sleep { name, ms } => job.sleep(&name, Duration::from_millis(ms)).await?.into(),
+                Act::Wait { name, typed: Some(true), .. } => json!(job.wait::<Payment>(&name, None).await?),
+                Act::Wait { name, timeout_ms, .. } => {
+                    job.wait(&name, timeout_ms.map(Duration::from_millis)).await?.unwrap_or_else(|| json!("timed out"))
+                }
+                Act::Call { name, queue, task, arg, typed: Some(true) } => {
+                    let task = Task::<Value, Payment>::new(task.leak()).in_queue(&queue);
+                    json!(job.call(&name, &task, &arg).await?)
+                }
+                Act::Call { name, queue, task, arg, .. } => job.call(&name, &named(&task, &queue), &arg).await?,
+                Act::Try { acts, catch, rethrow } => match perform_all(job, label, acts).await {
+                    Ok(tried) => tried,
+                    Err(failure) => {
+                        let caught = perform_all(job, label, catch).await?;
+                        if rethrow == Some(true) {
+                            return Err(failure);
+                        }
+                        caught
+                    }
+                },
+                Act::All { branches } => {
+                    let ended = job.all(to_branches(label, branches)).await?;
+                    ended.into_iter().map(|(_, value)| value).collect()
+                }
+                Act::First { name, branches } => json!(job.first(&name, to_branches(label, branches)).await?),
+                other => perform(job, label, other).await?,
+            });
+        }
+        Ok(values.into())
+    })
+}
+
+fn to_branches(label: &str, plays: Vec<Play>) -> Vec<Branch<'_, Value>> {
+    let to_branch = |play: Play| {
+        Branch::new(play.label, move |mut job| async move { perform_all(&mut job, label, play.acts).await })
+    };
+    plays.into_iter().map(to_branch).collect()
+}
 
 /// Performs an act that may be inside a step.
 fn perform<'a>(job: &'a Job, label: &'a str, act: Act) -> Performing<'a> {
@@ -161,18 +212,28 @@ fn perform<'a>(job: &'a Job, label: &'a str, act: Act) -> Performing<'a> {
                 tell(job, label, json!({"event": "added", "sum": done.sum}));
             }
             Act::Send { queue, task, arg } => drop(named(&task, &queue).send(job.client(), &arg).await?),
-            Act::Step { name, acts } => {
+            Act::Snooze { ms } => return Err(Failure::snooze(Duration::from_millis(ms))),
+            Act::Charge { name } => {
+                let payment = Payment { id: i64::MAX, rate: 0.985_690_694_632_869_5, cards: Vec::new() };
+                return Ok(json!(job.step(&name, |_| ready(Ok(payment))).await?));
+            }
+            Act::Step { name, acts, attempts } => {
                 let name = &name;
-                let step = job.step(name, move |key| async move {
+                let step = job.step_with_attempts(name, attempts.unwrap_or(0), move |key| async move {
                     tell(job, label, json!({"event": "step", "name": name, "key": key}));
-                    for act in acts {
+                    for act in acts.unwrap_or_default() {
                         perform(job, label, act).await?;
                     }
                     Ok(Value::from(env::var("DRIVER_NAME")?))
                 });
                 return step.await;
             }
-            Act::Sleep { .. } | Act::Wait { .. } | Act::Call { .. } => {
+            Act::Sleep { .. }
+            | Act::Wait { .. }
+            | Act::Call { .. }
+            | Act::Try { .. }
+            | Act::All { .. }
+            | Act::First { .. } => {
                 return Err("a step that waits cannot be inside a step: the compiler refuses that".into());
             }
         }

@@ -3,7 +3,7 @@
 import { existsSync } from "node:fs";
 import { createInterface } from "node:readline";
 import { setTimeout as sleep } from "node:timers/promises";
-import { JobError, TimeoutError, Trine, UnrecoverableError } from "trine";
+import { JobError, Snooze, TimeoutError, Trine, UnrecoverableError } from "trine";
 
 const HOUR_MS = 3_600_000;
 const DEADLINE_MS = 60_000;
@@ -115,17 +115,38 @@ const ACTS = {
   async send(_, { queue, task, arg }) {
     await sender(queue, task).send(arg);
   },
-  step: (job, { name, acts }, tell) =>
-    job.step(name, async (key) => {
+  snooze(_, { ms }) {
+    throw new Snooze(ms);
+  },
+  step(job, { name, acts = [], attempts }, tell) {
+    const run = async (key) => {
       tell("step", { name, key });
       await perform(job, acts, tell);
       return process.env.DRIVER_NAME;
-    }),
+    };
+    return job.step(name, run, { attempts });
+  },
+  charge: (job, { name }) => job.step(name, () => ({ id: 2n ** 63n - 1n, rate: 0.9856906946328695, cards: [] })),
   sleep: (job, { name, ms }) => job.sleep(name, ms),
   wait: (job, { name, timeout_ms }) =>
     job.wait(name, { timeout: timeout_ms }).catch((error) => (error instanceof TimeoutError ? "timed out" : Promise.reject(error))),
   call: (job, { name, queue, task, arg }) => job.call(name, sender(queue, task), arg),
+  async try(job, act, tell) {
+    try {
+      return await perform(job, act.acts, tell);
+    } catch (error) {
+      const values = await perform(job, act.catch, tell);
+      if (act.rethrow) throw error;
+      return values;
+    }
+  },
+  all: (job, { branches }, tell) => job.all(Object.values(functionsOf(job, branches, tell))),
+  first: (job, { name, branches }, tell) => job.first(name, functionsOf(job, branches, tell)),
 };
+
+function functionsOf(job, branches, tell) {
+  return Object.fromEntries(branches.map(({ label, acts }) => [label, () => perform(job, acts, tell)]));
+}
 
 async function perform(job, acts, tell) {
   const values = [];

@@ -1,0 +1,120 @@
+"""Gives a job a history of steps on a real node, and reads what a worker has made of it."""
+
+from __future__ import annotations
+
+import json
+from functools import partial
+from typing import Any
+
+from nodes import Cluster, body_of, until
+
+HOUR_MS = 3_600_000
+# A step counts as changed if one of these has.
+COMPARED = ("state", "value", "job", "handled", "abandoned", "ignored")
+
+Fields = dict[str, Any]
+# By kind and name.
+Steps = dict[tuple[str, str], Fields]
+
+
+class Job:
+    """Its queue must have no worker and no other ready job during `prepare` and `changed_steps`, which receive it."""
+
+    def __init__(self, nodes: Cluster, queue: str) -> None:
+        self._nodes, self._queue = nodes, queue
+        self._id, self._receipt = 0, ""
+        self._given: Steps = {}
+
+    async def prepare(self, arg: Fields, history: Steps) -> None:
+        """Sends the job, and stores its history. It stays in flight until `give_back`."""
+        sent = await self._nodes.do("queue/send", queue=self._queue, body=body_of("play", arg))
+        self._id, self._receipt = sent["id"], await self._receive(self._queue)
+        if not history:
+            return
+        await self._as_worker("resume-steps")
+        for (kind, name), step in history.items():
+            await self._store(kind, name, step)
+            if step["handled"]:
+                await until(partial(self._as_worker, "handle-step", kind=kind, name=name), {"handled": True})
+            if step["abandoned"]:
+                await self._as_worker("ignore-steps", steps=[{"kind": kind, "name": name}], abandon=True)
+        self._given = await self._with_marks(await self._about_job("state"))
+
+    async def give_back(self) -> None:
+        await self._as_worker("snooze", delay_ms=0)
+
+    async def report(self) -> Fields:
+        """How its last delivery has ended. The field `report` is None while it is ready or running."""
+        job = await self._about_job("state")
+        match job["state"], job.get("message"):
+            case "done", _:
+                return {"report": "ack", "result": json.loads(job["result"]["text"])}
+            case "dead", message:
+                return {"report": "dead", "reason": message["dead"]["note"]}
+            case "delayed", {"history": [*_, failure]}:
+                return {"report": "nack", "reason": failure["reason"]}
+            case "delayed", message:
+                return {"report": "snooze", "delay_ms": message["due_in_ms"]}
+        return {"report": None}
+
+    async def changed_steps(self) -> Steps:
+        """The steps that differ from its history. Only a delivery sees their marks, so this wakes the job, and has to come last."""
+        shown = await self._about_job("state")
+        await self._about_job("run")
+        self._receipt = await self._receive(self._queue)
+        changed = {}
+        for key, step in (await self._with_marks(shown)).items():
+            if any(step.get(name) != self._given.get(key, {}).get(name) for name in COMPARED):
+                changed[key] = step | ({"value": json.loads(step["value"]["text"])} if "value" in step else {})
+        return changed
+
+    async def _with_marks(self, shown: Fields) -> Steps:
+        """The steps of a job as it was shown, with the marks that they have now."""
+        entries = {(entry["kind"], entry["name"]): entry for entry in (await self._as_worker("resume-steps"))["steps"]}
+        steps = {}
+        for step in shown.get("steps", []):
+            key = step["kind"], step["name"]
+            entry = entries[key]
+            is_ignored = entry["kind"] == "wait" and entry["state"] == "waiting" and not entry["awaited"]
+            steps[key] = step | {name: entry[name] for name in ("handled", "abandoned", "failures")} | {"ignored": is_ignored}
+        return steps
+
+    async def _store(self, kind: str, name: str, step: Fields) -> None:
+        value = {"text": step.get("text") or json.dumps(step.get("value"))}
+        time_ms = HOUR_MS if step["state"] == "waiting" else 0
+        match kind, step["state"]:
+            case "run", "done":
+                await self._as_worker("step", name=name, result=value)
+            case "run", "failed":
+                reason = step.get("text") or json.dumps({"type": "Error", "message": step["reason"]})
+                await self._as_worker("fail-step", name=name, reason=reason, attempts=1)
+            case "sleep", "waiting" | "done":
+                await self._as_worker("step", name=name, sleep_ms=time_ms)
+            case "wait", "waiting" | "timed_out":
+                await self._as_worker("step", name=name, wait={"timeout_ms": time_ms})
+            case "wait", "done":
+                await self._about_job("signal", name=name, value=value)
+            case "call", "waiting":
+                await self._call(name)
+            case "call", "done":
+                await self._nodes.do("queue/ack", **await self._call(name), result={"value": value, "keep_ms": HOUR_MS})
+            case "call", "failed":
+                await self._nodes.do("queue/nack", **await self._call(name), reject=True, reason=step["reason"])
+            case _:
+                raise ValueError(f"no history has a {kind} that is {step['state']}")
+
+    async def _call(self, name: str) -> Fields:
+        """Returns a delivery of the called job."""
+        queue = f"{self._queue}-called"
+        await self._as_worker("step", name=name, call={"queue": queue, "body": body_of("echo", 0)})
+        return {"queue": queue, "receipt": await self._receive(queue)}
+
+    async def _receive(self, queue: str) -> str:
+        received = await self._nodes.do("queue/receive", queue=queue, visibility_ms=HOUR_MS, wait_ms=20_000)
+        return str(received["messages"][0]["receipt"])
+
+    async def _as_worker(self, route: str, **request: Any) -> Any:
+        return await self._nodes.do(f"queue/{route}", queue=self._queue, receipt=self._receipt, **request)
+
+    async def _about_job(self, route: str, **request: Any) -> Any:
+        return await self._nodes.do(f"queue/{route}", queue=self._queue, job={"id": self._id}, **request)

@@ -1,0 +1,138 @@
+"""Runs the vectors of `steps.txt` with the driver of each language, on a node of the program that TRINE_BIN names.
+
+The runner plays the earlier worker of each job, and stores its history. Then the driver gets all jobs, and what they have become shows its
+requests. That works for both protocols, and needs no model of the node.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import json
+import signal
+import time
+from dataclasses import dataclass, field
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+from drivers import BUILDS, DEFAULT, build, drivers, in_a_folder
+from histories import HOUR_MS, Fields, Job, Steps
+from nodes import Cluster, cluster, until
+from script import Line, Scenario, matches, read
+
+PAYMENT = {"id": 2**53 + 1, "rate": 0.9856906946328695, "cards": [{"brand": "visa"}]}
+OLDER = {**PAYMENT, "debug": "removed", "cards": [{"brand": "visa", "expires": 2030}]}
+VARIABLES = {"hour": HOUR_MS, "payment": PAYMENT, "older": OLDER}
+POLICY = {"max_deliveries": 3, "back_off": {"fixed_ms": HOUR_MS}, "visibility_ms": HOUR_MS}
+NO_MARKS = {"handled": False, "abandoned": False, "ignored": False}
+# Some workers store these steps to check their own replays.
+PRIVATE_PREFIX = "trine:after:"
+
+
+@dataclass
+class Vector:
+    name: str
+    acts: list[Fields] = field(default_factory=list)
+    given: Steps = field(default_factory=dict)
+    runs: list[str] = field(default_factory=list)
+    stores: Steps = field(default_factory=dict)
+    report: Fields = field(default_factory=dict)
+
+
+def parse(written: Scenario) -> Vector:
+    vector = Vector(written.name)
+    for number, text in written.lines:
+        line = Line(text, VARIABLES)
+        match verb := line.word():
+            case "task":
+                while line.words:
+                    vector.acts.append(complete(line.value()))
+            case "given" | "stores":
+                kind, name, state = line.word(), line.word(), line.word()
+                steps = vector.given if verb == "given" else vector.stores
+                steps[kind, name] = {"state": state, **NO_MARKS, **line.fields()}
+            case "runs":
+                vector.runs, line.words = sorted(line.words), []
+            case "reports":
+                vector.report = {"report": line.word(), **line.fields()}
+            case "except":
+                continue
+        assert not line.words, f"steps.txt:{number}: the line goes on with {line.words}"
+    assert vector.acts and vector.report, f"'{vector.name}' needs a task and a report"
+    return vector
+
+
+def complete(part: Any) -> Any:
+    """Turns the short forms in an act into what the drivers take."""
+    if isinstance(part, list):
+        return [complete(item) for item in part]
+    if not isinstance(part, dict):
+        return part
+    additions: dict[str, Fields] = {"run": {"do": "step"}, "call": {"queue": "unserved", "task": "echo", "arg": 0}}
+    return {name: complete(inner) for name, inner in part.items()} | additions.get(part.get("do", ""), {})
+
+
+async def has_reported(vector: Vector, job: Job) -> bool:
+    report = (await job.report())["report"]
+    # A job snoozes for a moment while the cluster gives up a job that it has called.
+    gives_up_a_call = any(kind == "call" and step["handled"] for (kind, _), step in vector.stores.items())
+    return report is not None and not (report == "snooze" and gives_up_a_call)
+
+
+async def differences(vector: Vector, job: Job, events: list[Fields]) -> list[str]:
+    report = await job.report()
+    runs = sorted(event["name"] for event in events if matches({"event": "step", "label": vector.name}, event))
+    stored = {} if report["report"] == "ack" else await job.changed_steps()
+    compared: list[tuple[str, object, object]] = [("runs", vector.runs, runs), ("reports", vector.report, report)]
+    for kind, name in sorted({*vector.stores, *stored}):
+        if not name.startswith(PRIVATE_PREFIX):
+            compared.append((f"stores {kind} {name}", vector.stores.get((kind, name)), stored.get((kind, name))))
+    return [f"{what}: {due} is due, but there is {json.dumps(seen)}" for what, due, seen in compared if not matches(due, seen)]
+
+
+async def passes(language: str, program: Path, written: list[Scenario], nodes: Cluster) -> bool:
+    began, queue = time.monotonic(), f"steps-{language}"
+    vectors = [parse(vector) for vector in written if vector.applies_to(language)]
+    await nodes.do("queue/declare", queue=queue, policy=POLICY)
+    jobs = [Job(nodes, queue) for _ in vectors]
+    for vector, job in zip(vectors, jobs):
+        await job.prepare({"label": vector.name, "acts": vector.acts}, vector.given)
+    for job in jobs:
+        await job.give_back()
+
+    async with drivers({language: program}, program.parent) as cast:
+        worker = await cast.start(language, "new", nodes.environment(), "worker", queue, DEFAULT, DEFAULT)
+        for vector, job in zip(vectors, jobs):
+            await worker.says({"event": "started", "label": vector.name})
+            await until(partial(has_reported, vector, job), True)
+        worker.signal(signal.SIGTERM)
+        assert await worker.exit_code() == 0, f"{worker.log} tells why the worker has failed"
+
+    passed = 0
+    for vector, job in zip(vectors, jobs):
+        if found := await differences(vector, job, worker.events):
+            print(f"FAILED {language}: {vector.name}", *found, sep="\n  ")
+        else:
+            passed += 1
+    print(f"{language}: {passed} of {len(vectors)} vectors passed ({time.monotonic() - began:.1f} s)", flush=True)
+    return passed == len(vectors)
+
+
+async def all_pass(programs: dict[str, Path], folder: Path, words: str = "") -> bool:
+    variants = [variant for vector in read(Path(__file__).with_name("steps.txt")) for variant in vector.variants()]
+    chosen = [variant for variant in variants if words in variant.name]
+    assert chosen, f"no vector has '{words}' in its name"
+    async with cluster(folder / "node-of-vectors", size=1) as nodes:
+        return all(await asyncio.gather(*(passes(language, program, chosen, nodes) for language, program in programs.items())))
+
+
+async def main(asked: argparse.Namespace, folder: Path) -> bool:
+    return await all_pass(await build(asked.language or BUILDS, folder), folder, asked.words)
+
+
+if __name__ == "__main__":
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("words", nargs="?", default="", help="only the vectors with this text in their name")
+    parser.add_argument("--language", action="append", choices=BUILDS, help="only this language; may be repeated")
+    in_a_folder(partial(main, parser.parse_args()))
