@@ -39,8 +39,10 @@ class Play:
 
     async def perform(self, text: str) -> None:
         line = Line(text, self._variables)
-        if line.takes("unless") and line.word() == self._variables["language"]:
-            return
+        if line.takes("except") or line.takes("unless"):
+            language, _reason = line.word(), line.word()
+            if language == self._variables["language"] or not line.words:
+                return
         is_repeated = line.takes("until")
         words = list(line.words)
         doing = self._begin(line)
@@ -116,7 +118,7 @@ class Play:
 
     async def _direct(self, verb: str, what: Any) -> Any:
         match verb, what:
-            case "let" | "except" | "stage" | "partners", _:
+            case "let" | "stage" | "partners", _:
                 return what
             case "now", _:
                 return time.monotonic()

@@ -12,6 +12,7 @@ from typing import Any
 
 VARIABLE = r"\$\w+(?:\.\w+)*"
 WORD = re.compile(r'"(?:[^"\\]|\\.)*"|(?<!\S)[=-]>(?!\S)|[\w/-]+\(|[][{})=~>!&]|[^][\s{})="]+')
+EXEMPTION = re.compile(r'(except|unless) \w+ "[^"]+"')
 
 
 @dataclass
@@ -48,6 +49,8 @@ def read(file: Path) -> list[Scenario]:
     for number, line in enumerate(file.read_text(encoding="utf-8").splitlines(), 1):
         if not line.strip() or line.lstrip().startswith("#"):
             continue
+        if line.split()[0] in ("except", "unless"):
+            assert EXEMPTION.match(line.strip()), f"{file.name}:{number}: after the language, say in quotes why it is exempt"
         if line.startswith("    "):
             first, text = scenarios[-1].lines.pop()
             scenarios[-1].lines.append((first, f"{text} {line.strip()}"))
