@@ -105,10 +105,11 @@ class Models(OnMemory):
     def test_a_new_member_is_unknown_and_a_value_of_another_type_is_wrong(self) -> None:
         colour = enum.Enum("colour", {"RED": "red"})
         defstruct = importlib.import_module("msgspec").defstruct
+        choices: list[Any] = [colour, Literal["red"]]
         kinds = [
             dict[str, colour | None],
-            *(pydantic.create_model("Paint", colour=(choice, ...)) for choice in (colour, Literal["red"])),
-            *(defstruct("Paint", [("colour", choice)]) for choice in (colour, Literal["red"])),
+            *(pydantic.create_model("Paint", colour=(choice, ...)) for choice in choices),
+            *(defstruct("Paint", [("colour", choice)]) for choice in choices),
         ]
         for kind in kinds:
 
