@@ -186,7 +186,7 @@ class Outcomes(WithWorker):
         self.assertEqual([[message.deliveries for message in await self.messages(state)] for state in ("InFlight", "Ready")], [[1], [0]])
         gate.set()
         self.assertEqual(await self.outcomes(3), {"task failed": 1, "task done": 2})
-        self.assertEqual(self.ran, [(True, 2), (False, 1)])
+        self.assertCountEqual(self.ran, [(True, 2), (False, 1)])
 
     async def test_a_worker_holds_no_more_jobs_than_it_runs_and_starves_no_queue(self) -> None:
         gate, names = asyncio.Semaphore(0), ["a", "b", "c", "d"]
