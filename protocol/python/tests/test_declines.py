@@ -70,6 +70,12 @@ class Declines(OnNodes):
         await (await taken(self.queue)).claim.decline("unknown task 'added'")
         self.assertEqual(await earlier_outcomes(await taken(self.queue)), ["ProcessDied: SIGSEGV"])
 
+    async def test_a_decline_does_not_hide_the_timeouts_of_a_message_without_limits(self) -> None:
+        await self.queue.send(message("added"))
+        await taken(self.queue, visibility=0.001)
+        await (await taken(self.queue)).claim.decline("unknown task 'added'")
+        self.assertEqual(await earlier_outcomes(await taken(self.queue)), ["TimedOut"])
+
     async def test_a_job_knows_its_last_attempt_also_after_a_redrive(self) -> None:
         @self.t.task(queue=self.tag, name="task", max_attempts=2, back_off=0)
         async def task(job: trine.Job) -> None:

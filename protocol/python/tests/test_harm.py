@@ -11,11 +11,12 @@ from unittest import mock
 
 import trine
 from trine import wire
+from trine.worker.supervisor import Supervisor
 
 from . import trial
-from .cluster import needs_nodes, until
+from .cluster import needs_nodes, taken, until
 from .harmful import HARM, task_for
-from .test_processes import WithWorkers
+from .test_processes import PACKAGE, WithWorkers
 
 
 def is_alive(pid: str) -> bool:
@@ -118,6 +119,21 @@ class Harm(WithHarm):
         await self.t.call(wire.SetFlow(self.queue, "Open"))
         self.assertEqual([job.attempt for job in await self.t.queue(self.queue).get_many(9)], [1, 1, 1])
         self.assertFalse(is_alive(self.notes("child")[0][0]))
+
+    async def test_the_default_drain_kills_a_process_in_time_to_give_its_job_back(self) -> None:
+        await self.call("neighbour", 0)
+        supervisor = Supervisor(["tests.harmful:t", "--concurrency", "1", "--log-level", "error"], 1, 1, None, reload=False)
+        import_path = f"{PACKAGE / 'src'}{os.pathsep}{PACKAGE}"
+        environment = mock.patch.dict(os.environ, TEST_NOTES=str(self.file), TEST_QUEUE=self.queue, PYTHONPATH=import_path)
+        with environment, mock.patch("trine.worker.deadlines.KILL_S", 0), self.assertLogs("trine.worker", "ERROR") as logged:
+            running = asyncio.create_task(supervisor.run())
+            try:
+                await until(lambda: self.notes("waits"))
+            finally:
+                supervisor.stop()
+                await running
+        self.assertIn("killing", logged.output[0])
+        self.assertEqual((await taken(self.t.queue(self.queue))).attempt, 1)
 
     async def test_a_process_is_recycled_between_its_hooks(self) -> None:
         for number in range(3):

@@ -19,7 +19,6 @@ import trine.testing
 from trine import errors, wire
 from trine.jobs.reasons import TRACEBACK_BYTES_MAX, reason_of
 from trine.worker import Lines, Worker
-from trine.worker.history import TIMED_OUT, must_run_alone
 
 from .cluster import until
 from .kinds import Charge, Colour, Refund
@@ -355,16 +354,6 @@ class Outcomes(WithWorker):
             with self.assertRaises(TypeError):
                 await task.send_many([(1,), wrong])  # type: ignore[list-item]
         self.assertEqual(await self.t.queue("tasks").size(), 0)
-
-    def test_a_job_runs_alone_once_its_history_points_at_it(self) -> None:
-        for ends, is_last, expected in (
-            (["ValueError: no"], True, False),
-            (["ProcessDied: SIGSEGV"], False, True),
-            ([TIMED_OUT], False, False),
-            ([TIMED_OUT], True, True),
-            ([TIMED_OUT, TIMED_OUT], False, True),
-        ):
-            self.assertEqual(must_run_alone(ends, is_last), expected, ends)
 
     def test_a_reason_keeps_the_exception_and_the_end_of_its_traceback(self) -> None:
         for text in ("short", "é" * 999, os.fsdecode(b"caf\xe9") * 99):

@@ -23,6 +23,15 @@ class Replacement(WithHarm):
         await self.call("neighbour", number)
         await until(lambda: any(words[0] == str(number) for words in self.notes("waits")))
 
+    async def kill_and_run_a_new_job(self) -> None:
+        os.kill(int(self.notes("waits")[-1][1]), 9)
+        number = str(len(self.notes("waits")))
+        await self.call("good", int(number))
+        await until(lambda: any(words[0] == number for words in self.notes("good")))
+
+    def count_processes(self) -> int:
+        return sum(is_alive(pid) for (pid,) in self.notes("start"))
+
     async def count_ready(self) -> int:
         return (await self.t.call(wire.ShowQueue(self.queue))).line.ready
 
@@ -147,17 +156,29 @@ class Replacement(WithHarm):
         self.open_gate()
         self.assertEqual((await self.dead(), len(self.notes("waits"))), ([], 10))
 
-    async def test_many_suspects_share_a_few_processes(self) -> None:
-        await self.work("--concurrency", "15")
-        for number in range(15):
+    async def test_long_jobs_run_side_by_side_in_one_process_after_a_kill_and_in_two_after_another(self) -> None:
+        await self.work()
+        for number in range(6):
             await self.start_neighbour(number)
-        os.kill(int(self.notes("waits")[0][1]), 9)
-        await until(lambda: len(self.notes("waits")) > 15)
-        await until(lambda: len(self.notes("waits")) >= 15 + 3)
-        processes = [pid for _, pid in self.notes("waits")[15:]]
-        self.assertLess(len(set(processes)), len(processes))
+        await self.kill_and_run_a_new_job()
+        self.assertEqual((len(self.notes("waits")), self.count_processes()), (12, 1))
+        await self.kill_and_run_a_new_job()
+        self.assertEqual((len(self.notes("waits")), self.count_processes()), (18, 2))
         self.open_gate()
-        self.assertEqual((await self.dead(), len(self.notes("waits"))), ([], 30))
+        self.assertEqual((await self.dead(), len(self.notes("waits"))), ([], 18))
+
+    async def test_timeouts_beside_long_jobs_add_no_third_process_and_stop_no_new_job(self) -> None:
+        process = await self.work()
+        await self.start_neighbour(0)
+        await self.call("overrun", "hang")
+        await self.log(process, "retiring")
+        await self.start_neighbour(1)
+        await self.call("overrun", "hang")
+        await self.log(process, "retiring later, because an earlier process still runs")
+        await self.start_neighbour(2)
+        self.assertEqual(len(self.notes("start")), 2)
+        self.open_gate()
+        await self.log(process, "retiring")
 
     async def test_a_suspect_outlasts_a_failover_but_holds_up_no_queue_through_an_outage(self) -> None:
         await self.call("neighbour", 0)
@@ -210,17 +231,6 @@ class Replacement(WithHarm):
         await until(lambda: self.notes("dead"))
         self.open_gate()
         self.assertEqual((len(await self.dead()), len(self.notes("waits"))), (1, 1))
-
-    async def test_a_long_suspect_holds_up_no_other_job(self) -> None:
-        await self.work()
-        await self.start_neighbour(0)
-        await self.start_neighbour(1)
-        os.kill(int(self.notes("waits")[0][1]), 9)
-        await self.call("good", 2)
-        await until(lambda: self.notes("good"))
-        self.open_gate()
-        self.assertEqual(await self.dead(), [])
-        self.assertEqual(Counter(number for number, _ in self.notes("waits")), {"0": 2, "1": 2})
 
     async def test_only_a_crash_and_a_hang_die_among_a_thousand_jobs_in_a_rolling_deploy(self) -> None:
         queue = self.t.queue(self.queue)

@@ -2,9 +2,11 @@
 
     supervisor --> child, keeper      start and replace the processes, and report on the jobs of one that has ended
         |      --> retired            the old processes that still finish their jobs
+        |      --> replays            in which groups the jobs of a process that has died run again
         | journal                     the jobs of a process, in shared memory
     process --> runner --> intake     takes as many jobs as can start
                        --> crons      keeps the program's schedules in the cluster
+                       --> suspects   keeps last attempts away from jobs that may crash the machine
                        --> pool --> attempt --> execution, threads    run the function to a verdict
                                             --> reports               acknowledges the job, or returns it with the reason
 

@@ -25,7 +25,7 @@ from ..tasks import Task
 from ..values import UnknownField, UnknownMember
 from .deaths import why_dead
 from .execution import END_POLL_S, Execution, PackResult
-from .history import TIMED_OUT, earlier_outcomes, must_run_alone
+from .history import earlier_outcomes, has_ended_process, timeouts_in_a_row
 from .journal import TASK_BYTES_MAX, Entry, State
 from .logs import JOB_FIELDS, log_event
 from .middleware import Layers
@@ -78,7 +78,7 @@ class Report(enum.Enum):
 
 
 class Attempt:
-    def __init__(self, pool: Pool, job: Job, journal_slot: int) -> None:
+    def __init__(self, pool: Pool, job: Job, journal_slot: int, replays: int) -> None:
         self._pool = pool
         self.job = job
         self.journal_slot = journal_slot
@@ -104,6 +104,8 @@ class Attempt:
         self.entry = Entry(
             claim.queue, delivery.id, delivery.token, delivery.deliveries, claim.taken, claim.visibility_ms, self._label, self._timeout_s, claim.limits
         )
+        if replays:
+            self.entry = self.entry._replace(replays=replays)
         # The supervisor renews the delivery while this process is blocked.
         claim.renewed_elsewhere = functools.partial(pool.journal.renewed, journal_slot, self.entry)
 
@@ -168,13 +170,10 @@ class Attempt:
     async def run(self) -> Report:
         job = self.job
         JOB_FIELDS.set(self._log_fields)
-        if job.attempt > 1 and not self.verdict:
-            can_run_here = await self._prepare_retry()
-            if not can_run_here:
-                if self._pool.pass_on(self):
-                    return Report.BY_THE_SUCCESSOR
-                await give_back_all([job])
-                return Report.NOW
+        if (job.attempt > 1 or self._pool.suspects.guarded) and not self.verdict:
+            report = await self._prepare()
+            if report:
+                return report
         # The job may have waited for the cluster or for its turn to run alone, and may be running elsewhere by now.
         if self._renewal is Renewal.RUNNING and job.is_lost:
             self.verdict = Verdict(State.UNFINISHED, str(job.claim.hold.lost()))
@@ -223,18 +222,27 @@ class Attempt:
             task_name = self._task.name if self._task else self._log_fields.get("task", "")
             deaths.announce(self.job, task_name, reason, self.verdict.error)
 
-    async def _prepare_retry(self) -> bool:
-        """Checks how the earlier attempts have ended. Returns False if the job has to go to another process."""
+    async def _prepare(self) -> Report | None:
+        """Keeps the job apart from others, as far as earlier crashes call for that. Returns None unless it has left this process."""
         job = self.job
-        outcomes = await earlier_outcomes(job)
-        previous_timed_out = outcomes[-1:] == [TIMED_OUT]
+        pool = self._pool
+        outcomes = await earlier_outcomes(job) if job.attempt > 1 else []
+        timeouts = timeouts_in_a_row(outcomes)
         # A worker that never reports cannot reject its job either, so the next one does that.
-        if job.claim.limits and previous_timed_out and await job.claim.has_used_up(job.attempt - 1):
+        if timeouts and await job.claim.has_used_up(job.attempt - 1):
             self.verdict = Verdict(State.REJECTED, "WorkerLost: the worker of the last attempt has never reported")
-            return True
-        if must_run_alone(outcomes, job.claim.is_last_attempt):
-            return await self._pool.isolate(self)
-        return True
+            return None
+        if not await pool.suspects.admit(self, timeouts):
+            return Report.NOW
+
+        # The supervisor has planned beside which jobs a replay runs.
+        must_run_alone = outcomes and has_ended_process(outcomes[-1]) and not self.entry.replays
+        if not must_run_alone or await pool.isolate(self):
+            return None
+        if pool.pass_on(self):
+            return Report.BY_THE_SUCCESSOR
+        await give_back_all([job])
+        return Report.NOW
 
     async def _execute(self, task: Task[Any, Any, Any]) -> Report:
         """Runs the function until it has a verdict."""
@@ -294,7 +302,7 @@ class Attempt:
             self._retire_process("a task cannot be stopped")
         if pool.is_replaceable:
             # The end of the process also ends the children of a thread. That is not worth a wait for other jobs.
-            ends_process_now = execution.is_in_thread and pool.is_only_job(self)
+            ends_process_now = execution.is_in_thread and pool.is_only_job(self) and pool.stopping.is_set()
             if ends_process_now:
                 return Report.AFTER_THE_WORKER
             if execution.is_running:
@@ -323,8 +331,14 @@ class Attempt:
         log_event("cannot stop a task", logging.ERROR, error=verdict.reason)
         pool.release(self)
         would_be_retried = not self.job.claim.is_last_attempt
-        report_at = time.monotonic() + (RETRY_WAIT_S if would_be_retried else 0)
-        while pool.has_running_jobs and not pool.is_ending:
+        wait_s = RETRY_WAIT_S if would_be_retried else 0
+        report_at = time.monotonic() + wait_s
+        takes_jobs = not pool.stopping.is_set()
+        while (pool.has_running_jobs or takes_jobs) and not pool.is_ending:
+            if takes_jobs and pool.stopping.is_set():
+                # The process could not retire at once. The jobs that it has taken meanwhile get the whole time too.
+                takes_jobs = False
+                report_at = time.monotonic() + wait_s
             if time.monotonic() >= report_at:
                 if would_be_retried and verdict.state is State.OVERDUE:
                     self.verdict = Verdict(State.REJECTED, f"not retried, because it is still running: {verdict.reason}")
@@ -337,7 +351,7 @@ class Attempt:
 
     def _retire_process(self, why: str) -> None:
         if self._pool.is_replaceable:
-            self._pool.retire(why, logging.WARNING)
+            self._pool.retire_when_possible(why)
 
     def _call(self) -> object:
         task = self._task

@@ -4,7 +4,7 @@
                -- a line for each `Death` of an earlier process -->
                -- `busy N` when the number of slots changes that the jobs of retired processes occupy -->
                <-- lines of JSON: `ready` with the settings for the cluster, `started` after the start hooks, `samples` of the metrics,
-                   `retiring` if it wants a successor, `ends_within` after the last job, and finally `ended` or `unfit`
+                   `retiring` and `recycled` if it wants a successor, `ends_within` after the last job, and finally `ended` or `unfit`
 
 The exit code does not say whether the process has ended in order, because a task can choose any.
 """
@@ -84,6 +84,11 @@ class Child:
         return "retiring" in self.status
 
     @property
+    def is_recycled(self) -> bool:
+        """Whether it retires because of `--max-jobs` or `--max-memory`."""
+        return bool(self.status.get("recycled"))
+
+    @property
     def has_started(self) -> bool:
         """Whether the process has run its start hooks."""
         return "started" in self.status
@@ -149,6 +154,11 @@ class Child:
         allowed_s = grace if stops == 1 else 0
         self._deadline = min(self._deadline, time.monotonic() + allowed_s)
 
+    def kill(self) -> None:
+        log_event("killing", logging.ERROR, process=self._process.pid)
+        self._is_killed = True
+        self._kill_group()
+
     async def wait(self) -> int:
         """Waits for the end of the process, kills its children, and returns its exit code."""
         code = await self._process.wait()
@@ -169,7 +179,8 @@ class Child:
             if self.keeper:
                 if self.was_ready and not self.has_ended_in_order:
                     self.keeper.caller.spawn(self._return_unseen(self.keeper))
-                settling = self.keeper.settle(death, has_successor=has_successor and self.was_ready)
+                may_be_from_outside = code == -signal.SIGKILL and not self._is_killed
+                settling = self.keeper.settle(death, has_successor=has_successor and self.was_ready, may_be_from_outside=may_be_from_outside)
                 return await within(settling, END_S)
         except asyncio.TimeoutError:
             log_event("cannot report the jobs of a process", logging.ERROR, process=self._process.pid)
@@ -238,10 +249,8 @@ class Child:
         ignores_stop = is_blocked and has_running_job and late_s > NOTICE_S
 
         if late_s > END_S or ignores_stop or has_overdue_job:
-            log_event("killing", logging.ERROR, process=self._process.pid)
-            self._is_killed = True
             self._is_killed_for_timeout = has_overdue_job
-            self._kill_group()
+            self.kill()
         elif late_s > 0 and not self.was_ready:  # It reads no request to stop while it imports the program.
             with suppress(ProcessLookupError):
                 os.kill(self._process.pid, signal.SIGTERM)

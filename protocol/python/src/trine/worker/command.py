@@ -23,7 +23,7 @@ from ..tls import Tls
 from .logs import Lines, log, log_event
 from .main_thread import MainThread
 from .metrics import serving
-from .process import Link, adopt, exit_now, limit_exit_time, on_signals, run
+from .process import Link, adopt, draining_on_signals, exit_now, limit_exit_time, on_signals, run
 from .relaying import Relaying
 from .runner import Worker
 from .supervisor import UNFIT, Supervisor
@@ -66,16 +66,15 @@ async def work(
     _refuse_green_threads(t)
     worker = Worker(t, **settings)
     adopt(worker, supervisor, main_thread)
-    async with t:
-        if supervisor is None:
-            on_signals(worker.stop)
-            async with Relaying(outbox, t) as relaying, serving(metrics, lambda: worker.metrics.samples | relaying.samples):
+    if supervisor is None:
+        with draining_on_signals(worker.stop, settings.get("grace")):
+            async with t, Relaying(outbox, t) as relaying, serving(metrics, lambda: worker.metrics.samples | relaying.samples):
                 await worker.run()
-        else:
+    else:
+        async with t:
             # A service manager sends its signal to the supervisor and to each worker. That is one request, not two.
             on_signals(worker.drain)
             await supervisor.serve(worker)
-    if supervisor:
         supervisor.send(samples=worker.metrics.samples, ended=worker.why_retired)
     return worker.is_busy
 
@@ -94,22 +93,22 @@ def _refuse_green_threads(t: Trine) -> None:
 
 async def _supervise(arguments: Sequence[str], options: argparse.Namespace) -> int:
     supervisor = Supervisor(arguments, options.processes, options.concurrency, options.grace, reload=options.reload)
-    on_signals(supervisor.stop)
-    # The relay runs in the supervisor, where no task can hold it up, and so a host has only one.
-    async with (
-        Relaying(options.outbox, supervisor.cluster) as relaying,
-        serving(options.metrics, lambda: supervisor.samples() | relaying.samples),
-    ):
-        return await supervisor.run()
+    with draining_on_signals(supervisor.stop, options.grace):
+        # The relay runs in the supervisor, where no task can hold it up, and so a host has only one.
+        async with (
+            Relaying(options.outbox, supervisor.cluster) as relaying,
+            serving(options.metrics, lambda: supervisor.samples() | relaying.samples),
+        ):
+            return await supervisor.run()
 
 
 async def _only_relay(options: argparse.Namespace) -> int:
     t = connect()
     stopping = asyncio.Event()
     configure(t, options.endpoints, options.credentials_file, options.tls_dir)
-    on_signals(stopping.set)
-    async with Relaying(options.outbox, t) as relaying, serving(options.metrics, lambda: relaying.samples):
-        await stopping.wait()
+    with draining_on_signals(stopping.set, options.grace):
+        async with Relaying(options.outbox, t) as relaying, serving(options.metrics, lambda: relaying.samples):
+            await stopping.wait()
     return 0
 
 
@@ -133,7 +132,7 @@ def make_parser() -> argparse.ArgumentParser:
     parser.add_argument("--outbox", metavar="DSN", help="relay the outbox of this Postgres database, also without a program [default: $TRINE_OUTBOX]")
     parser.add_argument("--reload", action="store_true", help="start again when a Python file below the current directory changes")
     parser.add_argument("--metrics", default="", metavar="HOST:PORT", help="serve /metrics for Prometheus, summed over the processes")
-    parser.add_argument("--grace", type=float, default=30.0, metavar="SECONDS", help="time to finish after SIGTERM [default: 30]")
+    parser.add_argument("--grace", type=float, metavar="SECONDS", help="time to finish after SIGTERM [default: 20, and the worker exits within 30]")
     parser.add_argument("--endpoints", default="", metavar="ADDRESSES", help="HOST:PORT of the nodes, with commas [default: those of the program]")
     parser.add_argument("--credentials-file", default="", metavar="FILE", help="file with a token or the secret of the cluster")
     parser.add_argument("--tls-dir", default="", metavar="PATH", help="file or directory with the worker's certificate and the cluster's CA")
@@ -187,7 +186,7 @@ def _parse(parser: argparse.ArgumentParser, arguments: Sequence[str]) -> argpars
     minimums = {"processes": 1, "concurrency": 1, "grace": 0, "max_jobs": 0, "max_memory": 0}
     for name, minimum in minimums.items():
         value = getattr(options, name)
-        if not value >= minimum:  # Unlike `<`, this also refuses NaN.
+        if value is not None and not value >= minimum:  # Unlike `<`, this also refuses NaN.
             flag = name.replace("_", "-")
             parser.error(f"--{flag} is {value}, at least {minimum} is needed")
     return options

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from contextlib import suppress
+from itertools import takewhile
 
 from .. import wire
 from ..client import Caller
@@ -41,9 +42,6 @@ async def earlier_outcomes(job: Job) -> list[str]:
     message = await in_flight(job.claim.caller, job.queue, job.id, job.token)
     if message is None:
         return []
-    if not message.history:
-        # A message without limits has a history only from its first reason on, and a worker always gives a reason.
-        return [TIMED_OUT] * min(job.attempt - 1, wire.HISTORY_MAX)
     outcomes = []
     for attempt in message.history:
         # On the wire, a case with a value is a map with one entry, and a case without one is its name.
@@ -51,7 +49,9 @@ async def earlier_outcomes(job: Job) -> list[str]:
             outcomes.append(str(*attempt.end.values()))
         else:
             outcomes.append(attempt.end)
-    return [outcome for outcome in outcomes if not outcome.startswith(DECLINES)]
+    attempts = [outcome for outcome in outcomes if not outcome.startswith(DECLINES)]
+    # A message without limits has a history only from its first reason on, and a worker always gives a reason.
+    return attempts or [TIMED_OUT] * min(job.attempt - 1, wire.HISTORY_MAX)
 
 
 def with_replaced(reason: str) -> str:
@@ -60,16 +60,10 @@ def with_replaced(reason: str) -> str:
     return head + REPLACED + bracket + frames
 
 
-def must_run_alone(outcomes: list[str], is_last: bool) -> bool:
-    """Whether a job may crash its process, and so must not run beside others.
+def timeouts_in_a_row(outcomes: list[str]) -> int:
+    latest = takewhile(lambda outcome: outcome == TIMED_OUT, reversed(outcomes))
+    return len(list(latest))
 
-    A delivery times out if a worker dies with its supervisor, and then nobody knows which job is to blame. One timeout usually means that
-    a machine has failed, whose jobs should not slow all other workers down. So it takes two in a row, unless this is the last attempt.
-    """
-    if not outcomes:
-        return False
-    previous = outcomes[-1]
-    if previous == TIMED_OUT:
-        timed_out_twice = len(outcomes) >= 2 and outcomes[-2] == TIMED_OUT
-        return is_last or timed_out_twice
-    return previous.startswith(DIED) or REPLACED in previous
+
+def has_ended_process(outcome: str) -> bool:
+    return outcome.startswith(DIED) or REPLACED in outcome

@@ -37,6 +37,7 @@ from ..jobs import POLL_S, Job
 from ..jobs.job import give_back_all
 from ..jobs.partitions import Partitions
 from ..jobs.queue import ROUND_S, Taker
+from ..placement import partition
 from ..routes import Backoff
 from ..within import within
 from .logs import log_event
@@ -60,6 +61,8 @@ class Source:
 
     def __init__(self, partitions: Partitions, weight: int) -> None:
         self.name = partitions.queue
+        # It differs from the name if the worker serves a single partition.
+        self.queue, _ = partition(self.name)
         self.partitions = partitions
         self.taker = Taker(partitions)
         self.weight = weight
@@ -125,6 +128,8 @@ class Intake:
         """Distributes the free slots among the busy queues, and starts the pending jobs that get one."""
         pool = self._pool
         busy = [source for source in self._sources if source.is_busy]
+        if pool.suspects.paused:
+            busy = self._without_paused(busy)
         if not busy:
             return
         total_weight = sum(source.weight for source in busy)
@@ -156,6 +161,14 @@ class Intake:
             self._start_pending(source)
             if source.slots:
                 source.wake.set()
+
+    def _without_paused(self, sources: list[Source]) -> list[Source]:
+        """Takes the slots and the pending jobs from the queues that wait for a suspect, and returns the other queues."""
+        paused = [source for source in sources if source.queue in self._pool.suspects.paused]
+        for source in paused:
+            source.slots = 0
+            self._give_back(source, source.pending)
+        return [source for source in sources if source not in paused]
 
     def _start_pending(self, source: Source) -> None:
         """Starts pending jobs in those slots of the queue that are not needed for a request in flight."""
@@ -294,6 +307,7 @@ class Intake:
             self._assign_slots()
             return
 
+        self._pool.suspects.catching_up.discard(source.queue)
         # Idle queues may reserve at most half of the slots.
         reserved = sum(other.slots for other in self._sources if not other.is_busy)
         may_reserve = wants_reservation and reserved < self._pool.concurrency // 2

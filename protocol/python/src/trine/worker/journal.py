@@ -6,7 +6,7 @@ process died, and which are overdue while it is blocked.
     FREE --> TAKEN --> RUNNING --> DONE, FAILED, REJECTED, UNFINISHED or DECLINED --> FREE, once the cluster has the outcome
                ^          |------> OVERDUE: past its timeout, and perhaps still running --> ABANDONED
                |          '------> BYSTANDER: if the process ends now, it has to run again through no fault of its own
-    SUSPECT ---'     it has to run apart from new jobs: an earlier process has ended with it, or has left it to its successor
+    SUSPECT ---'     it runs before new jobs: an earlier process has ended with it, or has left it to its successor
 
 Each job has one fixed-size slot of the journal. The process writes all fields of a slot but the renewal, which belongs to the supervisor.
 There is no lock: the state is written last, so a reader that sees it also finds the fields that belong to it.
@@ -72,6 +72,10 @@ class Entry(NamedTuple):
     limits: tuple[int, int, int, int, bool] | None
     joins_previous: bool = False
     """Whether this suspect runs together with the one before it in the journal."""
+    replays: int = 0
+    """How many earlier processes have had this delivery."""
+    head_start_s: float = 0
+    """How long no other job starts beside its group."""
 
 
 class Record(NamedTuple):

@@ -5,7 +5,7 @@
 | done, failed, rejected, declined, overdue | reported as that |
 | abandoned | nothing: the process has reported it |
 | running, as the only job | the culprit: a failure, with the cause of death as its reason |
-| running beside others | a suspect: a new process runs it apart from new jobs, in the same delivery |
+| running beside others | a suspect: a new process runs it in the same delivery, as `replays` describes |
 | taken, bystander, suspect | the same, unless the process has died while no function ran |
 | any other | given back without using an attempt. So are the suspects, if the supervisor stops |
 
@@ -15,7 +15,6 @@ A suspect stays one after the culprit is found. From its queue, it could get bes
 from __future__ import annotations
 
 import asyncio
-import math
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any
@@ -34,14 +33,13 @@ from .history import in_flight, with_replaced
 from .intake import FRESH_FRACTION
 from .journal import Entry, Journal, Record, State
 from .metrics import Metrics
+from .replays import HEAD_START_S, Interrupted, plan
 from .reports import Reporter, Verdict
 
 # A process that has not noticed a timeout after this time is blocked.
 NOTICE_S = 2.0
 # The process renews a job after a third of its visibility timeout. The supervisor does not learn of that, and renews a little later.
 RENEW_FRACTION = 0.4
-# The suspects of one death run in at most this many groups. Each may need a process, and a lack of memory may have caused the death.
-GROUPS_MAX = 8
 # The states in which the process may have sent its report just before it ended, each with the outcome of that report.
 _OUTCOMES = {State.DONE: "done", State.FAILED: "failed", State.REJECTED: "rejected", State.DECLINED: "declined"}
 _VERDICTS = {*_OUTCOMES, State.OVERDUE, State.UNFINISHED}
@@ -64,17 +62,6 @@ def occupies_slot(record: Record, now: float) -> bool:
     if record.state is State.OVERDUE:
         return _seconds_overdue(record, now) < CLEAN_UP_S
     return record.state in (State.TAKEN, State.RUNNING, State.BYSTANDER)
-
-
-def _in_groups(suspects: list[Entry]) -> list[Entry]:
-    """Leaves the first suspect alone, and divides the others evenly. A group that kills its process is divided again."""
-    grouped = suspects[:1]
-    others = suspects[1:]
-    group_size = math.ceil(len(others) / (GROUPS_MAX - 1))
-    for index, entry in enumerate(others):
-        begins_group = index % group_size == 0
-        grouped.append(entry._replace(joins_previous=not begins_group))
-    return grouped
 
 
 def _delivery_key(entry: Entry) -> DeliveryKey:
@@ -160,13 +147,13 @@ class Keeper:
         for record in suspects:
             self._passed_on.add(_delivery_key(record.entry))
             self._journal.mark(record.slot, State.FREE)
-        return self._entries_for_successor(suspects)
+        return [self._entry_for_successor(record) for record in suspects]
 
-    def _entries_for_successor(self, suspects: list[Record]) -> list[Entry]:
-        """The next journal does not have the renewals of this one, so the entries carry them."""
-        return [record.entry._replace(taken=self._journal.renewed(record.slot, record.entry)) for record in suspects]
+    def _entry_for_successor(self, record: Record) -> Entry:
+        """The next journal does not have the renewals of this one, so the entry carries them."""
+        return record.entry._replace(taken=self._journal.renewed(record.slot, record.entry))
 
-    async def settle(self, death: str | None, *, has_successor: bool) -> list[Entry]:
+    async def settle(self, death: str | None, *, has_successor: bool, may_be_from_outside: bool) -> list[Entry]:
         """Reports on the jobs of a process that has ended, and returns the suspects.
 
         death: The reason for the culprit. Empty if the process was killed because it was blocked, None if no job is to blame.
@@ -207,8 +194,17 @@ class Keeper:
                 verdict = verdicts.get(record.slot, Verdict(State.UNFINISHED))
                 reports.append(self._report(record, verdict))
         await asyncio.gather(*reports)
-        grouped = _in_groups(self._entries_for_successor(suspects))
-        return grouped + self._entries_for_successor(earlier_suspects)
+
+        interrupted = []
+        for record in suspects:
+            ran_s = now - record.begun if record.state is State.RUNNING else 0
+            interrupted.append(Interrupted(self._entry_for_successor(record), ran_s))
+        entries = plan(interrupted, may_be_from_outside=may_be_from_outside)
+        entries += map(self._entry_for_successor, earlier_suspects)
+        if is_culprit_known:
+            entries = [entry._replace(head_start_s=min(entry.head_start_s, HEAD_START_S)) for entry in entries]
+        # The groups without a head start come last, or else they would be running during that of the others.
+        return sorted(entries, key=lambda entry: not entry.head_start_s)
 
     async def _report(self, record: Record, verdict: Verdict) -> None:
         entry = record.entry

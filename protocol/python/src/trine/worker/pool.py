@@ -25,13 +25,14 @@ from .journal import Journal, State
 from .logs import log_event
 from .memory import resident_mb
 from .metrics import Metrics
+from .replays import HEAD_START_S
 from .reports import Reporter
+from .suspects import Suspects
 from .threads import Threads
 
-# A job that has crashed a process waits this long for the other jobs to end. A longer wait would leave all other slots empty.
-ALONE_WAIT_S = 10.0
-# With a supervisor, the other slots stay empty only for about as long as a new process takes to start. Then the process retires.
-EMPTY_SLOTS_S = 2.0
+# If no other process can take over, a job that has crashed one waits this long for the other jobs to end, and has a head start as long.
+# The other slots are empty meanwhile.
+ALONE_S = 10.0
 # Jobs that were taken together and end within this time are acknowledged and replaced together.
 LINGER_S = 0.002
 
@@ -60,6 +61,7 @@ class Pool:
 
         self.reporter = Reporter(t.caller, self.metrics)
         self.threads = Threads()
+        self.suspects = Suspects(self)
         self.deaths = Deaths(t.caller, t.program.dead_hooks)
 
         self.free_journal_slots: list[int] = []
@@ -73,11 +75,16 @@ class Pool:
         self._batch: set[Attempt] = set()
         # While this attempt runs, no other one starts.
         self._alone: Attempt | None = None
+        # The task that ends its head start.
+        self._head_start: asyncio.Task[None] | None = None
+        # The task that waits until the process can retire, and whether it keeps jobs from starting.
+        self._retirement: asyncio.Task[None] | None = None
+        self._is_emptying = False
         self._started = 0
         # The scheduled call of `_refill`.
         self._refill_handle: asyncio.Handle | None = None
         self.renewal_timer: asyncio.TimerHandle | None = None
-        self._job_ended = asyncio.Event()
+        self._changed = asyncio.Event()
         # Called when there may be more free slots.
         self.on_free_slot: Callable[[], None] = lambda: None
 
@@ -91,20 +98,31 @@ class Pool:
     @property
     def free_slots(self) -> int:
         """How many jobs may start now."""
-        if self._alone or self.stopping.is_set():
+        if self._alone or self._is_emptying or self.stopping.is_set():
             return 0
         free = min(self.concurrency - self.busy_elsewhere - len(self._running), len(self.free_journal_slots))
         if self._max_jobs:
             free = min(free, self._max_jobs - self._started)
         return max(free, 0)
 
-    def start(self, jobs: list[Job], queue: str) -> None:
+    @property
+    def has_slot_for_replay(self) -> bool:
+        # A process that takes no new jobs is told that all slots are busy. The supervisor has reserved those of its replays.
+        slots = self.concurrency - self.busy_elsewhere
+        return len(self._running) < (slots if slots > 0 else self.concurrency)
+
+    def set_busy_elsewhere(self, slots: int) -> None:
+        self.busy_elsewhere = slots
+        self._changed.set()
+        self.on_free_slot()
+
+    def start(self, jobs: list[Job], queue: str, replays: int = 0) -> None:
         loop = asyncio.get_running_loop()
         self.reporter.send_results()
         self._batch = set()
         for job in jobs:
             journal_slot = self.free_journal_slots.pop()
-            attempt = Attempt(self, job, journal_slot)
+            attempt = Attempt(self, job, journal_slot, replays)
             self.journal.enter(journal_slot, attempt.entry)
             self._running[attempt] = queue
             self._batch.add(attempt)
@@ -117,7 +135,7 @@ class Pool:
             delay_s = jobs[0].claim.visibility_ms / 20_000
             self._start_renewals_within(min(delay_s, 1.0))
         if 0 < self._max_jobs <= self._started:
-            self.retire(f"it has taken {self._started} jobs")
+            self._retire(f"it has taken {self._started} jobs", is_recycled=True)
 
     def _start_renewals_within(self, seconds: float) -> None:
         """Most jobs end before their first renewal, so they share one timer until then."""
@@ -140,13 +158,34 @@ class Pool:
         if self._alone:
             return False
         self._alone = attempt
-        wait_s = EMPTY_SLOTS_S if self.is_supervised() else ALONE_WAIT_S
-        with suppress(asyncio.TimeoutError):
-            await within(self.until(lambda: self.is_only_job(attempt)), wait_s)
-        if self.is_supervised() and not self.is_only_job(attempt):
+        await self._until_or_room(lambda: self.is_only_job(attempt), ALONE_S)
+        if self._has_room_for_successor and not self.is_only_job(attempt):
             return False
-        self.retire_if_alone_for_long()
+        if self.is_supervised():
+            self._head_start = asyncio.create_task(self._end_isolation(attempt))
         return True
+
+    async def _end_isolation(self, attempt: Attempt) -> None:
+        await self.give_head_start({attempt}, ALONE_S)
+        if self._alone is attempt:
+            self._alone = None
+            self.on_free_slot()
+
+    async def give_head_start(self, group: set[Attempt], seconds: float) -> None:
+        """Waits for jobs that may crash the process. If they take long, a new process gets the other slots, if there is room for one."""
+        await self._until_or_room(lambda: group.isdisjoint(self.held), seconds)
+        if self._has_room_for_successor and self.concurrency > 1 and not group.isdisjoint(self._running):
+            self._retire("a job that may crash it runs apart")
+
+    async def _until_or_room(self, condition: Callable[[], bool], seconds: float) -> None:
+        """Waits up to that long for a condition, but only briefly if a new process could take over."""
+        await self._wait_up_to(HEAD_START_S, condition)
+        await self._wait_up_to(seconds - HEAD_START_S, lambda: condition() or self._has_room_for_successor)
+
+    @property
+    def _has_room_for_successor(self) -> bool:
+        """A predecessor occupies at least one slot until it has ended."""
+        return self.is_supervised() and not self.busy_elsewhere
 
     @property
     def has_running_jobs(self) -> bool:
@@ -159,20 +198,9 @@ class Pool:
         """Leaves the job that waits to run alone to a new process, which runs it first. Returns False if none will take it."""
         if self._alone is not attempt or self.stopping.is_set():
             return False
-        self.journal.mark(attempt.journal_slot, State.SUSPECT)
-        self.retire("a job that may crash it has to run alone")
+        self.journal.enter(attempt.journal_slot, attempt.entry._replace(replays=1, head_start_s=ALONE_S), State.SUSPECT)
+        self._retire("a job that may crash it has to run alone")
         return True
-
-    def retire_if_alone_for_long(self) -> None:
-        """Has a new process use the other slots, unless the job or the group of suspects that runs alone ends soon."""
-        alone = set(self._running)
-
-        def check() -> None:
-            if self.is_supervised() and not alone.isdisjoint(self._running):
-                self.retire("a job that may crash it runs alone")
-
-        if self.concurrency > 1:
-            asyncio.get_running_loop().call_later(EMPTY_SLOTS_S, check)
 
     # The end of a job.
 
@@ -192,7 +220,7 @@ class Pool:
             self.forget(attempt)  # Otherwise its delivery would be renewed for ever, and nobody else would get it.
         finally:
             del self.held[attempt]
-            self._job_ended.set()
+            self._changed.set()
 
     def release(self, attempt: Attempt) -> None:
         """Frees the slot of an attempt whose function has ended, or is left to the end of the process. Further calls do nothing."""
@@ -204,7 +232,8 @@ class Pool:
         self.metrics.samples["jobs_running"] = len(self._running)
         if self._alone is attempt:
             self._alone = None
-        self._job_ended.set()
+        self.suspects.release(attempt)
+        self._changed.set()
 
         # The refill lingers for the rest of the batch, so that one request acknowledges and replaces all of it.
         is_lingering = isinstance(self._refill_handle, asyncio.TimerHandle)
@@ -232,7 +261,7 @@ class Pool:
         if self._max_memory:
             used_mb = resident_mb()
             if used_mb >= self._max_memory:
-                self.retire(f"it has {used_mb:.0f} MiB")
+                self._retire(f"it has {used_mb:.0f} MiB", is_recycled=True)
         self.on_free_slot()
         self.reporter.flush()
 
@@ -249,17 +278,49 @@ class Pool:
 
     # The end of the worker.
 
-    def retire(self, why: str, level: int = logging.INFO) -> None:
+    def retire_when_possible(self, why: str) -> None:
+        """Retires as soon as the successor would not have to wait for long jobs."""
+        if self._can_retire():
+            self._retire(why, logging.WARNING)
+        elif not self._retirement:
+            log_event("retiring later, because an earlier process still runs", logging.WARNING, why=why)
+            self._retirement = asyncio.create_task(self._retire_later(why))
+
+    def _can_retire(self) -> bool:
+        return self.stopping.is_set() or not self.busy_elsewhere or all(attempt.verdict for attempt in self._running)
+
+    async def _retire_later(self, why: str) -> None:
+        """Lets the process run empty. If some jobs take too long for that, it works on until they have ended, and then waits longer."""
+        long_jobs: set[Attempt] = set()
+        wait_s = HEAD_START_S
+        while True:
+            self._is_emptying = True
+            await self._wait_up_to(wait_s, self._can_retire)
+            if self._can_retire():
+                break
+            self._is_emptying = False
+            long_jobs.clear()
+            long_jobs.update(self._running)
+            self.on_free_slot()
+            await self.until(lambda: self._can_retire() or long_jobs.isdisjoint(self._running))
+            wait_s *= 2
+        self._retire(why, logging.WARNING)
+
+    def _retire(self, why: str, level: int = logging.INFO, *, is_recycled: bool = False) -> None:
         """Stops taking jobs, so that a new process can replace this one. The running jobs have as long as they need."""
         if self.stopping.is_set():
             return
         log_event("retiring", level, why=why)
         self.why_retired = why
         self.stopping.set()
-        self.tell_supervisor(retiring=True)
+        self.tell_supervisor(retiring=True, recycled=is_recycled)
+
+    async def _wait_up_to(self, seconds: float, condition: Callable[[], bool]) -> None:
+        with suppress(asyncio.TimeoutError):
+            await within(self.until(condition), seconds)
 
     async def until(self, condition: Callable[[], bool]) -> None:
-        """Waits for a condition, which is checked whenever a job ends."""
+        """Waits for a condition, which is checked whenever a job ends, here or in a predecessor."""
         while not condition():
-            self._job_ended.clear()
-            await self._job_ended.wait()
+            self._changed.clear()
+            await self._changed.wait()

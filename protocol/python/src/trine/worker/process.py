@@ -12,12 +12,13 @@ import socket
 import sys
 import threading
 import time
-from collections.abc import Callable, Coroutine
-from contextlib import suppress
+from collections.abc import Callable, Coroutine, Iterator
+from contextlib import contextmanager, suppress
 from typing import Any, NoReturn, TypeVar
 
 from ..client import PerLoop
 from ..jobs.reasons import describe
+from . import deadlines
 from .child import END_S, REPORT_S
 from .deaths import Death
 from .execution import Helpers
@@ -36,7 +37,7 @@ EXIT_S = 5.0
 class Link:
     """The worker's end of what `trine.worker.child` describes."""
 
-    def __init__(self, argument: str, grace: float) -> None:
+    def __init__(self, argument: str, grace: float | None) -> None:
         """argument: The value of `--supervisor`."""
         socket_descriptor, self.journal_descriptor, import_path, self._busy_elsewhere = json.loads(argument)
         sys.path += [folder for folder in import_path if folder not in sys.path]
@@ -108,23 +109,22 @@ class Link:
                         if stops > 1:
                             worker.stop()
                     elif line.startswith(b"busy "):
-                        worker.pool.busy_elsewhere = int(line.removeprefix(b"busy "))
-                        worker.pool.on_free_slot()
+                        worker.pool.set_busy_elsewhere(int(line.removeprefix(b"busy ")))
                     else:
                         worker.pool.deaths.inherit(Death.of(line))
         # The supervisor is gone.
         worker.drain()
 
-    def _end_as_orphan(self, grace: float, sleep: Callable[[float], None]) -> None:
+    def _end_as_orphan(self, grace: float | None, sleep: Callable[[float], None]) -> None:
         """Without a supervisor, nobody else ends a process whose event loop is blocked.
 
         sleep: The one from before the import of the program. That of gevent could crash the exit, see `trine.green`.
         """
         while self.is_up:
             sleep(1)
+        allowed_s = deadlines.GIVE_UP_S if grace is None else grace + END_S
         # The grace period may be infinite, which `sleep` refuses.
-        grace = min(grace, threading.TIMEOUT_MAX - END_S)
-        sleep(grace + END_S)
+        sleep(min(allowed_s, threading.TIMEOUT_MAX))
         os.killpg(0, signal.SIGKILL)
 
 
@@ -165,6 +165,30 @@ def on_signals(stop: Callable[[], None]) -> None:
             loop.add_signal_handler(number, stop)
         except NotImplementedError:  # Windows
             signal.signal(number, lambda *_: loop.call_soon_threadsafe(stop))
+
+
+@contextmanager
+def draining_on_signals(stop: Callable[[], None], grace: float | None) -> Iterator[None]:
+    """Calls `stop` at each signal. Without an explicit grace period, the process exits if the block then takes too long."""
+
+    def give_up() -> None:
+        log_event("exiting before the drain has ended", logging.ERROR)
+        exit_now(1, None)
+
+    # A thread also works while a task blocks the event loop.
+    timer = threading.Timer(deadlines.EXIT_S, give_up)
+    timer.daemon = True
+
+    def on_signal() -> None:
+        stop()
+        if grace is None and timer.ident is None:
+            timer.start()
+
+    on_signals(on_signal)
+    try:
+        yield
+    finally:
+        timer.cancel()
 
 
 def run(work: Coroutine[Any, Any, A], main_thread: MainThread | None, exit_if_stuck: Callable[[], NoReturn]) -> A:

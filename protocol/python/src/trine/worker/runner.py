@@ -6,8 +6,8 @@ import asyncio
 import inspect
 import logging
 import sys
-from collections.abc import Callable, Iterable, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from typing import Any
 
 from .. import wire
@@ -18,10 +18,12 @@ from ..jobs import Job, give_back
 from ..jobs.job import give_back_all
 from ..jobs.reasons import describe
 from ..jobs.state import show
+from ..placement import partition
 from ..portal import Portal
 from ..routes import Backoff
 from ..threads import in_own_thread
 from ..within import within
+from . import deadlines
 from .attempt import CLEAN_UP_S, Attempt
 from .crons import Crons
 from .history import peek_delivery
@@ -34,6 +36,8 @@ from .pool import Pool
 RESUME_S = 10.0
 # The time for the last reports of a worker that ends.
 REPORTS_S = 5.0
+# How long the default drain waits for the cluster before it interrupts the jobs.
+SETTLE_S = 0.5
 WEIGHT_MAX = 1_000_000
 
 
@@ -41,10 +45,11 @@ class Worker:
     """Runs the tasks of a program until `stop`, or until it has run `max_jobs` jobs or its process has `max_memory` MiB.
 
     weights: By queue, its share of the slots while several queues have jobs; 1 for one that is not named.
+    grace: The seconds that jobs have to finish after `stop`. By default they have 20, and `run` returns within 28.
 
     To run a worker inside your own event loop, call `await trine.worker.Worker(t).run()`. Nothing can replace the process in this setup. A
     synchronous function never runs in the main thread. One that has timed out keeps its job and its slot until it returns, and a crash
-    costs every running job an attempt. A job that has to run alone waits up to 10 seconds for the others to end, and then runs anyway.
+    costs every running job an attempt.
     """
 
     def __init__(
@@ -54,7 +59,7 @@ class Worker:
         queues: Sequence[str] = (),
         weights: Mapping[str, int] | None = None,
         concurrency: int = 8,
-        grace: float = 30.0,
+        grace: float | None = None,
         max_jobs: int = 0,
         max_memory: float = 0,
         prune_schedules: bool = False,
@@ -68,11 +73,12 @@ class Worker:
             raise ValueError("there is no task, so there is no queue to work on")
         self._weights = _checked_weights(self.queues, weights or {})
         self._t = t
-        self._grace = grace
+        self._grace = deadlines.grace_s(grace)
+        self._has_deadline = grace is None
         self._crons = Crons(t, self.queues, prune=prune_schedules)
         self.pool = Pool(t, concurrency, max_jobs, max_memory)
         self.metrics = self.pool.metrics
-        self._is_asked_to_stop = False
+        self._asked_to_stop = asyncio.Event()
 
     @property
     def why_retired(self) -> str:
@@ -81,17 +87,17 @@ class Worker:
 
     def stop(self) -> None:
         """Takes no new jobs. Called again, it gives back those that run."""
-        if self._is_asked_to_stop:
+        if self._asked_to_stop.is_set():
             self.pool.hurrying.set()
         self.drain()
 
     def drain(self) -> None:
         """Takes no new jobs, however often it is called."""
-        is_retiring = self.pool.stopping.is_set() and not self._is_asked_to_stop
+        is_retiring = self.pool.stopping.is_set() and not self._asked_to_stop.is_set()
         if is_retiring:
             # `_finish` may be waiting without a timeout, so the grace period has to begin here.
             asyncio.get_running_loop().call_later(self._grace, self.pool.hurrying.set)
-        self._is_asked_to_stop = True
+        self._asked_to_stop.set()
         self.pool.stopping.set()
 
     @property
@@ -101,6 +107,23 @@ class Worker:
 
     async def run(self) -> None:
         """Works until `stop`. Raises the error of a queue that cannot be worked on, of a wrong schedule, or of a hook for the start."""
+        try:
+            with _interrupted_after(self._default_drain):
+                await self._run()
+        finally:
+            self._stop_renewals()
+
+    async def _default_drain(self) -> None:
+        """Returns when the time for the whole drain is over. An explicit grace period sets no such limit."""
+        if not self._has_deadline:
+            await asyncio.Event().wait()
+        await self._asked_to_stop.wait()
+        await asyncio.sleep(deadlines.GRACE_S)
+        self.pool.hurrying.set()
+        await asyncio.sleep(deadlines.GIVE_UP_S - deadlines.GRACE_S)
+        log_event("stopping before its reports and hooks have ended", logging.ERROR)
+
+    async def _run(self) -> None:
         self.pool.portal = Portal(asyncio.get_running_loop())
         is_prepared = await self._prepare()
         if not is_prepared:
@@ -138,34 +161,24 @@ class Worker:
     async def _prepare(self) -> bool:
         """Calls the start hooks, which a stop interrupts as it does a job. Returns whether they have all ended."""
         # The hooks run in this task, so that the jobs inherit the context variables that they set.
-        preparing = asyncio.current_task()
-        assert preparing
-
-        async def interrupt() -> None:
-            await self.pool.stopping.wait()
-            with suppress(asyncio.TimeoutError):
-                await within(self.pool.hurrying.wait(), self._grace)
-            preparing.cancel()
-
-        interrupting = asyncio.create_task(interrupt())
-        try:
+        with _interrupted_after(self._grace_period):
             for hook in self._t.program.start_hooks:
                 await _call_hook(hook)
-        except asyncio.CancelledError:
-            if not interrupting.done():  # Somebody else has cancelled the worker.
-                raise
-            if sys.version_info >= (3, 11):
-                preparing.uncancel()
-            return False
-        finally:
-            interrupting.cancel()
-        return True
+            return True
+        return False
+
+    async def _grace_period(self) -> None:
+        await self.pool.stopping.wait()
+        with suppress(asyncio.TimeoutError):
+            await within(self.pool.hurrying.wait(), self._grace)
 
     async def _take(self) -> None:
-        """Runs the suspects that the supervisor has entered in the journal, and then takes jobs until it is cancelled."""
-        for group in _groups(self.pool.journal.records()):
-            await self._run_suspects(group)
-        self.pool.free_journal_slots = list(range(self.pool.journal.slots))
+        """Starts the suspects that the supervisor has entered in the journal, and then takes jobs until it is cancelled."""
+        suspects = list(self.pool.journal.records())
+        used_slots = {record.slot for record in suspects}
+        self.pool.free_journal_slots = [slot for slot in range(self.pool.journal.slots) if slot not in used_slots]
+        for group in _groups(suspects):
+            await self._replay(group)
         intake = Intake(self.pool, self._weights)
         tasks = intake.start()
         tasks.append(asyncio.create_task(self._crons.run()))
@@ -176,25 +189,25 @@ class Worker:
                 task.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)
 
-    async def _run_suspects(self, group: list[Record]) -> None:
-        """Runs jobs of an earlier process, and no others beside them."""
+    async def _replay(self, group: list[Record]) -> None:
+        """Starts jobs of an earlier process, and returns after their head start."""
         pool = self.pool
         resumed = await asyncio.gather(*(self._resume(record.entry) for record in group))
-        if pool.stopping.is_set():  # The jobs stay in the journal, for the supervisor to give back or pass on.
-            return
-        # The first start may retire the process, and the supervisor then passes on whatever is still marked as a suspect.
-        for record in group:
-            pool.journal.mark(record.slot, State.TAKEN)
+        earlier = set(pool.held)
         for record, job in zip(group, resumed, strict=True):
-            if job is None:
-                pool.journal.mark(record.slot, State.FREE)
-                continue
+            await pool.until(lambda: pool.has_slot_for_replay)
+            if pool.stopping.is_set():  # The jobs stay in the journal, for the supervisor to give back or pass on.
+                return
             # The pool takes the slot that was added last, so the job keeps the one that it has.
             pool.free_journal_slots.append(record.slot)
-            pool.start([job], job.queue)
-        if pool.held:
-            pool.retire_if_alone_for_long()
-            await asyncio.wait(pool.held.values())
+            if job:
+                queue, _ = partition(job.queue)
+                pool.start([job], queue, record.entry.replays)
+            else:
+                pool.journal.mark(record.slot, State.FREE)
+        head_start_s = group[0].entry.head_start_s
+        if head_start_s:
+            await pool.give_head_start(set(pool.held) - earlier, head_start_s)
 
     async def _resume(self, entry: Entry) -> Job | None:
         """Continues a delivery, so that the attempt stays the same. Returns None if it is over, or cannot be continued."""
@@ -239,13 +252,18 @@ class Worker:
         pool.is_ending = True
         if pool.held or pool.interrupted:
             # The node has to know that we take no more. Otherwise a job that is given back could come to us again.
-            await self._t.caller.settle()
+            with suppress(asyncio.TimeoutError):
+                await within(self._t.caller.settle(), SETTLE_S if self._has_deadline else None)
         if pool.held:
             await self._interrupt_jobs()
         # A supervisor reports these once the process has ended, and with it all their threads and children.
         if not pool.is_supervised():
             reports = [self._report_last(attempt) for attempt in pool.interrupted]
             await asyncio.gather(*reports)
+        self._stop_renewals()
+
+    def _stop_renewals(self) -> None:
+        pool = self.pool
         for attempt in pool.interrupted:
             attempt.job.claim.hold.stop()
         if pool.renewal_timer:
@@ -255,7 +273,7 @@ class Worker:
         """Returns when no job is left, the grace period is over, or the worker has to hurry."""
         pool = self.pool
         # The jobs of a process that retires have no time limit.
-        is_retiring = self.why_retired and not self._is_asked_to_stop
+        is_retiring = self.why_retired and not self._asked_to_stop.is_set()
         grace = None if is_retiring else self._grace
         log_event("finishing", jobs=len(pool.held), grace_s=grace)
         hurrying = asyncio.create_task(pool.hurrying.wait())
@@ -283,6 +301,28 @@ class Worker:
         except asyncio.TimeoutError:
             log_event("cannot report", logging.ERROR, queue=attempt.job.queue, job=attempt.job.id)
             self._t.caller.spawn(give_back_all([attempt.job]))
+
+
+@contextmanager
+def _interrupted_after(wait: Callable[[], Awaitable[None]]) -> Iterator[None]:
+    """Leaves the block, without an error, once `wait` has returned."""
+    task = asyncio.current_task()
+    assert task
+
+    async def interrupt() -> None:
+        await wait()
+        task.cancel()
+
+    interrupting = asyncio.create_task(interrupt())
+    try:
+        yield
+    except asyncio.CancelledError:
+        if not interrupting.done() or interrupting.cancelled():  # Somebody else has cancelled the worker.
+            raise
+        if sys.version_info >= (3, 11):
+            task.uncancel()
+    finally:
+        interrupting.cancel()
 
 
 def _groups(suspects: Iterable[Record]) -> list[list[Record]]:

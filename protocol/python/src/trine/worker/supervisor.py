@@ -24,6 +24,7 @@ from ..client import PerLoop, Settings
 from ..threads import in_own_thread
 from ..tls import Tls
 from ..within import within
+from . import deadlines
 from .child import JOURNAL_POLL_S, Child
 from .deaths import Death
 from .journal import Entry
@@ -65,7 +66,7 @@ def _is_ignored(folder: str) -> bool:
 
 
 class Supervisor:
-    def __init__(self, arguments: Sequence[str], processes: int, concurrency: int, grace: float, *, reload: bool) -> None:
+    def __init__(self, arguments: Sequence[str], processes: int, concurrency: int, grace: float | None, *, reload: bool) -> None:
         self._arguments = arguments
         self._processes = processes
         self._concurrency = concurrency
@@ -85,8 +86,14 @@ class Supervisor:
         self._version_over = asyncio.Event()
 
     def stop(self) -> None:
+        if self._grace is None and not self._stops:
+            asyncio.get_running_loop().call_later(deadlines.KILL_S, self._kill_children)
         self._stops += 1
         self._stop_children()
+
+    def _kill_children(self) -> None:
+        for child in self._children:
+            child.kill()
 
     def _stop_children(self) -> None:
         self._version_over.set()
@@ -95,7 +102,7 @@ class Supervisor:
 
     def _stop_child(self, child: Child) -> None:
         # For the child, a reload is a first request to stop.
-        child.stop(max(self._stops, 1), self._grace)
+        child.stop(max(self._stops, 1), deadlines.grace_s(self._grace))
 
     def samples(self) -> dict[str, float]:
         total = self._metrics.samples.copy()
@@ -203,7 +210,7 @@ class Supervisor:
         while not ending.done():
             child.set_busy_elsewhere(retired.busy_slots)
             wants_successor = child.is_retiring and not version_over.is_set()
-            if wants_successor and retired.leaves_a_slot(child):
+            if wants_successor and retired.has_room_for(child):
                 return
             await asyncio.wait([ending], timeout=JOURNAL_POLL_S)
 
@@ -227,23 +234,17 @@ class Supervisor:
         if retired.successor and not retired.successor.is_ending:
             retired.successor.send_deaths(deaths)
             deaths = []
-        await self._run_apart(suspects, deaths, ready, retired, version_over)
+        if not suspects and not deaths:
+            return
 
-    async def _run_apart(
-        self, suspects: list[Entry], deaths: list[Death], ready: dict[str, Any], retired: Retired, version_over: asyncio.Event
-    ) -> None:
-        """Starts a process that takes no new jobs. If it retires with a long suspect, the other suspects get the next such process."""
-        while suspects or deaths:
-            child = Child(self._concurrency, suspects, self._connect, self._metrics)
-            retired.children.add(child)
-            ending = await self._start(child, ready, self._concurrency, version_over, deaths)
-            while not ending.done() and not child.is_retiring:
-                if child.is_idle:
-                    self._stop_child(child)
-                await asyncio.wait([ending], timeout=JOURNAL_POLL_S)
-            suspects = child.pass_on_suspects() if child.is_retiring else []
-            deaths = []
-            retired.spawn(self._see_out(child, ending, ready, retired, version_over))
+        child = Child(self._concurrency, suspects, self._connect, self._metrics)
+        retired.children.add(child)
+        ending = await self._start(child, ready, self._concurrency, version_over, deaths)
+        while not ending.done():
+            if child.is_idle:
+                self._stop_child(child)
+            await asyncio.wait([ending], timeout=JOURNAL_POLL_S)
+        retired.spawn(self._see_out(child, ending, ready, retired, version_over))
 
     def _note_exit(self, child: Child, code: int) -> None:
         """A process that fails during a stop gives the supervisor its exit code."""

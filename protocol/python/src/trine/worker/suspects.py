@@ -1,0 +1,146 @@
+"""Keeps jobs in their last attempt away from jobs that may crash the whole machine.
+
+If a process dies with its supervisor, all its deliveries time out, and those in their last attempt are dead. The node limits how many
+timed-out jobs a process gets, but it sees only one queue or partition, and not the limit of a task. So the worker adds two rules:
+
+- A timed-out last attempt never runs beside another timed-out job. Whichever comes second goes back to the cluster for a while.
+- No other last attempt runs while a suspect starts. It goes back too, because a crash would also kill a job that only waits here. Its
+  queue is *paused*, or else the next delivery would always be on its way. That queue then has a turn before the next suspect.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+import weakref
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+from .. import wire
+from ..errors import TrineError
+from ..jobs import Job
+from ..jobs.job import give_back_all
+from ..jobs.offers import unless_too_old
+from ..placement import partition
+
+if TYPE_CHECKING:
+    from .attempt import Attempt
+    from .pool import Pool
+
+# The workers of all languages give this reason.
+WAITING = "waiting for another job that may have crashed a worker"
+# A supervisor outlives most crashes, so with one, a suspect keeps last attempts away for only this long. It is also the longest turn.
+GUARD_S = 5.0
+# A suspect waits this long for the last attempts that are running.
+LAST_ATTEMPTS_WAIT_S = 10.0
+# The time for the deliveries that are on their way to arrive and go back.
+QUIET_S = 0.25
+SNOOZE_S = 1.0
+
+
+class Suspects:
+    def __init__(self, pool: Pool) -> None:
+        self._pool = pool
+        # The timed-out jobs that may run, each with whether it is in its last attempt.
+        self._timed_out: dict[Attempt, bool] = {}
+        # The suspects that keep last attempts away, each with whether it has started.
+        self.guarded: dict[Attempt, bool] = {}
+        # The last attempts that a suspect has waited for in vain. They hold up no further one.
+        self._long: weakref.WeakSet[Attempt] = weakref.WeakSet()
+        # The queues that get no slots, and since when there are any.
+        self.paused: set[str] = set()
+        self._paused_at = 0.0
+        # The queues that were paused. Their turn ends when they are empty, or has lasted as long as the pause.
+        self.catching_up: set[str] = set()
+        self._turn_ends = 0.0
+
+    async def admit(self, attempt: Attempt, timeouts: int) -> bool:
+        """Waits until a job may start. Returns False if it has gone back to the cluster instead.
+
+        timeouts: How many of its latest deliveries have timed out in a row.
+        """
+        job = attempt.job
+        is_last = job.claim.is_last_attempt
+        if not timeouts:
+            if is_last and self.guarded:
+                self._pause(job)
+                await give_back_all([job])
+                return False
+            return True
+
+        conflicts = [other.job for other, is_other_last in self._timed_out.items() if is_last or is_other_last]
+        if conflicts:
+            if is_last and any(self.guarded.values()):
+                self._pause(job)
+            await _put_off(job, conflicts)
+            return False
+        self._timed_out[attempt] = is_last
+        is_suspect = is_last or timeouts > 1
+        if is_suspect:
+            await self._guard(attempt)
+        return True
+
+    def release(self, attempt: Attempt) -> None:
+        """The function has ended. This comes before the report, which may bring the next suspect."""
+        if attempt in self._timed_out:
+            del self._timed_out[attempt]
+            self._end_guard(attempt)
+
+    async def _guard(self, attempt: Attempt) -> None:
+        """Waits until a crash would kill no other job. A worker that ends cuts that short by giving the attempt a verdict."""
+        while self._has_held_back_jobs and not attempt.verdict:
+            await asyncio.sleep(QUIET_S)
+        self.guarded[attempt] = False
+        give_up_at = time.monotonic() + LAST_ATTEMPTS_WAIT_S
+        while not attempt.verdict:
+            was_quiet = not self._last_attempts_beside(attempt)
+            await asyncio.sleep(QUIET_S)
+            last_attempts = self._last_attempts_beside(attempt)
+            if was_quiet and not last_attempts:
+                break
+            if time.monotonic() >= give_up_at:
+                self._long.update(last_attempts)
+                break
+        self.guarded[attempt] = True
+        if self._pool.is_supervised():
+            asyncio.get_running_loop().call_later(GUARD_S, self._end_guard, attempt)
+
+    @property
+    def _has_held_back_jobs(self) -> bool:
+        is_their_turn = bool(self.catching_up) and time.monotonic() < self._turn_ends
+        return bool(self.paused) or is_their_turn
+
+    def _last_attempts_beside(self, suspect: Attempt) -> list[Attempt]:
+        others = (other for other in self._pool.held if other is not suspect and other not in self._long)
+        return [other for other in others if other.job.claim.is_last_attempt]
+
+    def _pause(self, job: Job) -> None:
+        if not self.paused:
+            self._paused_at = time.monotonic()
+        queue, _ = partition(job.queue)
+        self.paused.add(queue)
+        self._pool.on_free_slot()
+
+    def _end_guard(self, attempt: Attempt) -> None:
+        self.guarded.pop(attempt, None)
+        if self.guarded or not self.paused:
+            return
+        now = time.monotonic()
+        self._turn_ends = now + min(now - self._paused_at, GUARD_S)
+        self.catching_up = self.paused
+        self.paused = set()
+        self._pool.on_free_slot()
+
+
+async def _put_off(job: Job, conflicts: list[Job]) -> None:
+    """Returns a job for a while, without using an attempt."""
+    caller = job.claim.caller
+    # A node that has delivered both jobs from one queue will do so again. Only one would run after each of the growing delays of a decline.
+    would_return_together = any(other.queue == job.queue for other in conflicts)
+    decline = wire.Decline(job.queue, job.claim.receipt, WAITING, waits_for_suspect=True)
+    with suppress(TrineError):
+        if would_return_together or await unless_too_old(caller, "decline", lambda: caller.call(decline)) is None:
+            await job.snooze(SNOOZE_S)
+        return
+    await give_back_all([job])
+    await asyncio.sleep(SNOOZE_S)  # The slot would fetch the same job again at once.

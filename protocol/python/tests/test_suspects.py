@@ -1,0 +1,92 @@
+"""Jobs whose deliveries have timed out, and the end of the default drain: a worker on the cluster in memory."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import defaultdict
+from unittest import mock
+
+from trine import wire
+from trine.worker import Worker
+
+from .cluster import taken, until
+from .test_outcomes import WithWorker
+
+
+class WithGates(WithWorker):
+    def setUp(self) -> None:
+        super().setUp()
+        self.gates: defaultdict[str, asyncio.Event] = defaultdict(asyncio.Event)
+        quick = mock.patch.multiple("trine.worker.suspects", QUIET_S=0.01, SNOOZE_S=0.01)
+        quick.start()
+        self.addCleanup(quick.stop)
+
+        @self.t.task(name="wait")
+        async def wait(label: str) -> None:
+            self.ran.append(label)
+            await self.gates[label].wait()
+
+    async def send(self, queue: str, label: str, *, attempts: int = 10) -> None:
+        body = {"task": "wait", "args": [label], "sent_with_max_deliveries": attempts}
+        await self.t.queue(queue).send(body, max_deliveries=attempts)
+
+    async def time_out(self, queue: str, *, jobs: int = 1, times: int = 1) -> None:
+        for _ in range(times):
+            for job in [await taken(self.t.queue(queue)) for _ in range(jobs)]:
+                await self.t.call(wire.Extend(queue, job.claim.receipt, 1))
+
+
+class Suspects(WithGates):
+    async def test_suspects_run_beside_each_other_and_beside_ordinary_jobs(self) -> None:
+        for label in "abc":
+            await self.send("exports", label)
+        await self.time_out("exports", jobs=3, times=2)
+        self.start(queues=["exports", "mail"])
+        await until(lambda: len(self.ran) == 3)
+        await self.send("mail", "mail")
+        await until(lambda: len(self.ran) == 4)
+        self.assertCountEqual(self.ran, ["a", "b", "c", "mail"])
+
+    async def test_a_timed_out_last_attempt_runs_beside_no_timed_out_job_of_another_queue(self) -> None:
+        for queue, attempts in (("last", 2), ("other", 10)):
+            await self.send(queue, queue, attempts=attempts)
+            await self.time_out(queue)
+        queues = self.t.memory.queues
+        with mock.patch.object(queues, "Snooze", wraps=queues.Snooze) as snoozed:
+            self.start(queues=["last", "other"])
+            await until(lambda: self.ran and snoozed.called)
+        self.assertEqual(len(self.ran), 1)
+        self.gates["last"].set()
+        self.gates["other"].set()
+        self.assertEqual(await self.outcomes(2), {"wait done": 2})
+
+    async def test_an_only_attempt_waits_in_its_queue_and_starts_before_the_next_suspect(self) -> None:
+        for queue in ("first", "second"):
+            await self.send(queue, queue)
+            await self.time_out(queue, times=2)
+        second = await taken(self.t.queue("second"))
+        self.start(queues=["first", "second", "mail"])
+        pool = self.worker.pool
+        await until(lambda: self.ran)
+        await self.send("mail", "mail", attempts=1)
+        await until(lambda: pool.suspects.paused and len(pool.held) == 1)
+        self.assertEqual(len(await self.messages("Ready", "mail")), 1)
+        await self.t.call(wire.Extend("second", second.claim.receipt, 1))
+        await until(lambda: len(pool.held) == 2)
+        self.gates["mail"].set()
+        self.gates["first"].set()
+        await until(lambda: len(self.ran) == 3)
+        self.assertEqual(self.ran, ["first", "mail", "second"])
+
+
+class DefaultDrain(WithGates):
+    async def test_it_gives_the_job_back_and_ends_although_a_stop_hook_hangs(self) -> None:
+        self.t.on_worker_stop(asyncio.Event().wait)
+        await self.send("tasks", "long", attempts=1)
+        with mock.patch.multiple("trine.worker.deadlines", GRACE_S=0, GIVE_UP_S=1):
+            worker = Worker(self.t)
+            running = asyncio.create_task(worker.run())
+            await until(lambda: self.ran)
+            worker.stop()
+            await asyncio.wait_for(running, 20)
+        self.assertEqual([message.deliveries for message in await self.messages("Ready")], [0])
