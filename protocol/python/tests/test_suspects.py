@@ -61,17 +61,17 @@ class Suspects(WithGates):
         self.assertEqual(await self.outcomes(2), {"wait done": 2})
 
     async def test_an_only_attempt_waits_in_its_queue_and_starts_before_the_next_suspect(self) -> None:
-        for queue in ("first", "second"):
-            await self.send(queue, queue)
-            await self.time_out(queue, times=2)
-        second = await taken(self.t.queue("second"))
-        self.start(queues=["first", "second", "mail"])
+        for label in ("second", "first"):
+            await self.send("exports", label)
+        await self.time_out("exports", jobs=2, times=2)
+        second = await taken(self.t.queue("exports"))
+        self.start(queues=["exports", "mail"])
         pool = self.worker.pool
         await until(lambda: self.ran)
         await self.send("mail", "mail", attempts=1)
         await until(lambda: pool.suspects.paused and len(pool.held) == 1)
         self.assertEqual(len(await self.messages("Ready", "mail")), 1)
-        await self.t.call(wire.Extend("second", second.claim.receipt, 1))
+        await self.t.call(wire.Extend("exports", second.claim.receipt, 1))
         await until(lambda: len(pool.held) == 2)
         self.gates["mail"].set()
         self.gates["first"].set()

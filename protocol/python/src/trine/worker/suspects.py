@@ -1,9 +1,10 @@
 """Keeps jobs in their last attempt away from jobs that may crash the whole machine.
 
 If a process dies with its supervisor, all its deliveries time out, and those in their last attempt are dead. The node limits how many
-timed-out jobs a process gets, but it sees only one queue or partition, and not the limit of a task. So the worker adds two rules:
+timed-out jobs a process gets, but it sees only one queue or partition, and not the limit of a task. So the worker adds three rules:
 
 - A timed-out last attempt never runs beside another timed-out job. Whichever comes second goes back to the cluster for a while.
+- Nor do the suspects of different queues or partitions run together, until the process has outlived a suspect.
 - No other last attempt runs while a suspect starts. It goes back too, because a crash would also kill a job that only waits here. Its
   queue is *paused*, or else the next delivery would always be on its way. That queue then has a turn before the next suspect.
 """
@@ -36,6 +37,8 @@ LAST_ATTEMPTS_WAIT_S = 10.0
 # The time for the deliveries that are on their way to arrive and go back.
 QUIET_S = 0.25
 SNOOZE_S = 1.0
+# After this time, a suspect does not keep those of other queues waiting any more.
+LONG_S = 60.0
 
 
 class Suspects:
@@ -43,6 +46,9 @@ class Suspects:
         self._pool = pool
         # The timed-out jobs that may run, each with whether it is in its last attempt.
         self._timed_out: dict[Attempt, bool] = {}
+        # The suspects among them.
+        self._suspects: set[Attempt] = set()
+        self._has_outlived_suspect = False
         # The suspects that keep last attempts away, each with whether it has started.
         self.guarded: dict[Attempt, bool] = {}
         # The last attempts that a suspect has waited for in vain. They hold up no further one.
@@ -69,15 +75,19 @@ class Suspects:
             return True
 
         conflicts = [other.job for other, is_other_last in self._timed_out.items() if is_last or is_other_last]
+        is_suspect = is_last or timeouts > 1
+        if is_suspect and not self._has_outlived_suspect:
+            conflicts += [other.job for other in self._suspects if other.job.queue != job.queue]
         if conflicts:
             if is_last and any(self.guarded.values()):
                 self._pause(job)
             await _put_off(job, conflicts)
             return False
         self._timed_out[attempt] = is_last
-        is_suspect = is_last or timeouts > 1
         if is_suspect:
+            self._suspects.add(attempt)
             await self._guard(attempt)
+            asyncio.get_running_loop().call_later(LONG_S, self._suspects.discard, attempt)
         return True
 
     def release(self, attempt: Attempt) -> None:
@@ -85,6 +95,9 @@ class Suspects:
         if attempt in self._timed_out:
             del self._timed_out[attempt]
             self._end_guard(attempt)
+        if attempt in self._suspects:
+            self._suspects.remove(attempt)
+            self._has_outlived_suspect = True
 
     async def _guard(self, attempt: Attempt) -> None:
         """Waits until a crash would kill no other job. A worker that ends cuts that short by giving the attempt a verdict."""
