@@ -13,6 +13,7 @@ import signal
 import statistics
 import time
 from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack
 from dataclasses import dataclass
 from functools import partial
@@ -193,6 +194,8 @@ async def main(asked: argparse.Namespace, folder: Path) -> bool:
     programs = await build(set(languages) - {"rust"}, folder, "fast") | await build(set(languages) & {"rust"}, folder)
     if asked.against:
         programs |= await build_from(asked.against[0], counterparts, folder / "before")
+    # Each request takes a thread, and a slow node must not hold up the fleets of the other one.
+    asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(2 * len(programs)))
     async with AsyncExitStack() as stack, drivers(programs, folder) as cast:
         nodes = await stack.enter_async_context(cluster(folder / "nodes", size=1))
         fleets = {language: Fleet(nodes, cast, language, SLOTS[language]) for language in languages}
