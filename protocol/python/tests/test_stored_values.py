@@ -31,6 +31,18 @@ class Bank:
     debug: str
 
 
+@dataclass
+class Dispute:
+    cents: int
+    court: str
+    added: str
+
+
+@dataclass
+class Pending:
+    pass
+
+
 CHARGE = {"cents": 5, "debug": "removed"}
 REFUND = {**CHARGE, "reason": "late"}
 
@@ -53,8 +65,18 @@ class StoredValues(unittest.TestCase):
         with self.assertRaises(UnknownField):
             read(CHARGE, Kind(Charge))
 
-    def test_an_object_that_fits_no_member_of_a_union_or_several_is_an_error(self) -> None:
-        with self.assertRaisesRegex(TypeError, "cents"):
-            read_stored({"euros": 5}, Kind(Charge | Refund))
-        with self.assertRaisesRegex(TypeError, "fits several"):
-            read_stored(CHARGE, Kind(Charge | Refund))
+    def test_an_object_that_is_not_clearly_one_member_of_a_union_stays_a_dictionary(self) -> None:
+        dispute = {"cents": 5, "court": "Bern"}
+        cases: list[tuple[Any, object]] = [
+            (Charge | Refund, {"euros": 5}),
+            (Charge | Refund, CHARGE),
+            (Charge | Pending, {"euros": 5}),
+            (Charge | Dispute, dispute),
+            (list[Charge] | list[Dispute], [dispute]),
+        ]
+        for hint, stored in cases:
+            with self.subTest(hint):
+                self.assertEqual(read_stored(stored, Kind(hint)), stored)
+
+    def test_a_literal_that_no_member_has_is_passed_on(self) -> None:
+        self.assertEqual(read_stored({"kind": "debit"}, Kind(Card | Bank)).kind, "debit")

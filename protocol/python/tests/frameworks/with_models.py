@@ -13,7 +13,7 @@ import attrs
 import pydantic
 from pydantic import BaseModel, Field, SecretStr
 
-from trine.values import Calls, Kind, UnknownField, UnknownMember, write_anyhow
+from trine.values import Calls, Kind, UnknownField, UnknownMember, read_stored, write_anyhow
 
 from ..cluster import OnMemory
 from ..test_values import DAY, PRICE, arrived, sent
@@ -46,6 +46,18 @@ class Box(BaseModel, Generic[T]):
 
 class Login(BaseModel):
     password: SecretStr
+
+
+class Charge(BaseModel, extra="forbid"):
+    cents: int = Field(0, alias="Cents")
+
+
+class Refund(Charge):
+    reason: str
+
+
+class Labels(BaseModel, extra="allow"):
+    charge: Charge
 
 
 @attrs.frozen
@@ -101,6 +113,24 @@ class Models(OnMemory):
             with self.subTest(cls), self.assertRaisesRegex(UnknownField, "^unknown field 'tax'$") as raised:
                 Calls(function).read([{"cents": 1, "tax": 2}], {})
             self.assertEqual(raised.exception.can_be_ignored, attrs.has(cls))
+
+    def test_a_stored_model_that_forbids_extra_fields_outlasts_the_removal_of_one(self) -> None:
+        charge, refund = Charge(Cents=5), Refund(Cents=5, reason="late")
+        old_charge = {"Cents": 5, "debug": "removed"}
+        old_refund = {**old_charge, "reason": "late"}
+        cases: list[tuple[Any, object, object]] = [
+            (Charge, old_charge, charge),
+            (Charge, {"cents": 5, "debug": "removed"}, charge),
+            (Charge | Refund, {"Cents": 5, "reason": "late"}, refund),
+            (Charge | Refund, old_refund, refund),
+            (Box[list[Charge | Refund]], {"it": [old_charge, old_refund]}, Box(it=[charge, refund])),
+        ]
+        for hint, stored, value in cases:
+            with self.subTest(hint):
+                self.assertEqual(read_stored(stored, Kind(hint)), value)
+        self.assertEqual(read_stored({"charge": old_charge, "shop": "Bern"}, Kind(Labels)).shop, "Bern")
+        with self.assertRaisesRegex(ValueError, "reason"):
+            read_stored(old_charge, Kind(Refund))
 
     def test_a_new_member_is_unknown_and_a_value_of_another_type_is_wrong(self) -> None:
         colour = enum.Enum("colour", {"RED": "red"})

@@ -8,6 +8,7 @@ import functools
 import importlib
 import json
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from typing import Any, NamedTuple, TypeVar
@@ -94,7 +95,8 @@ def state_of(value: Any) -> dict[str, Any] | None:
 
 class Pydantic:
     def __init__(self, cls: Any) -> None:
-        self._adapter = importlib.import_module("pydantic").TypeAdapter(cls)
+        pydantic = importlib.import_module("pydantic")
+        self._adapter, self._refusal = pydantic.TypeAdapter(cls), pydantic.ValidationError
 
     def whole(self, value: object) -> Any:
         return json.loads(self._adapter.dump_json(value, by_alias=True))
@@ -115,6 +117,29 @@ class Pydantic:
                 return self._adapter.validate_json(text, by_alias=False, by_name=True)
             except (TypeError, ValueError):  # pydantic has these options from 2.11 on
                 raise error from None
+
+    def read_stored(self, plain: object, dropped: list[str]) -> Any:
+        """Overrides `extra="forbid"`, and adds the fields that it has forbidden to `dropped`."""
+        try:
+            return self.read(plain)
+        except self._refusal as error:
+            text = json.dumps(plain)
+            # The override applies to each model within, and one that allows extra fields must not lose them.
+            keeps_extra = "behavior': 'allow'" in repr(self._adapter.core_schema)
+            with suppress(TypeError):  # pydantic has the option `extra` from 2.12 on
+                # Under the wrong names, a field would count as extra, and get its default.
+                namings = [(self._forbidden(text, naming), naming) for naming in ({}, {"by_alias": False, "by_name": True})]
+                forbidden, naming = min(namings, key=lambda pair: len(pair[0]))
+                dropped += forbidden
+                return self._adapter.validate_json(text, extra="allow" if keeps_extra else "ignore", **naming)
+            raise error from None
+
+    def _forbidden(self, text: str, naming: dict[str, bool]) -> list[str]:
+        try:
+            self._adapter.validate_json(text, **naming)
+        except self._refusal as error:
+            return [str(found["loc"][-1]) for found in error.errors() if found["type"] in ("extra_forbidden", "unexpected_keyword_argument")]
+        return []
 
 
 def _has_made_default(value: Any) -> bool:

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any
 
-from .classes import COLLECTIONS, FORMS, OF_JSON, base_of, library_of, record_of
+from .classes import COLLECTIONS, FORMS, OF_JSON, Pydantic, base_of, library_of, record_of
 from .hints import ANY, ANYTHING, Kind, Option
 from .unknown import DROPPED, dropping_unknown, ignoring_unknown, member_of, without_unknown
 
@@ -33,7 +33,9 @@ def read(plain: Any, kind: Kind, strict: bool = False) -> Any:
     if strict:
         raise TypeError(f"{plain!r:.100} is no {kind}")
     if cls in (list, dict) and (dropped := DROPPED.get()) is not None:
-        return _closest_member(plain, kind, dropped)
+        closest = _closest_member(plain, kind, dropped)
+        if closest is not NotImplemented:
+            return closest
     for option in kind.options:
         # Only their fields tell the members of a union apart, so none is ignored.
         with suppress(Exception), ignoring_unknown(False):
@@ -51,31 +53,31 @@ def read_stored(plain: Any, kind: Kind) -> Any:
 
 
 def _closest_member(plain: Any, kind: Kind, dropped: list[str]) -> Any:
-    """A stored value as the member of a union that lacks the fewest of its fields. A guess could make a refund of a charge, so a tie fails."""
-    fits: list[tuple[list[str], Any]] = []
-    refusal: Exception | None = None
+    """A stored value as the member of a union that lacks the fewest of its fields.
+
+    A guess could make a charge of a refund. So this is `NotImplemented` if another member is as close, even one that refuses the value.
+    """
+    members: list[tuple[list[str], Any]] = []
     for option in kind.options:
+        unknown: list[str] = []
         try:
             if type(plain) is dict and _has_other_literal(plain, option):
-                raise ValueError(f"{plain!r:.100} is no {kind}")
+                continue
             with dropping_unknown() as unknown:
                 value = _made(plain, option.made, option, False)
-        except Exception as error:  # noqa: BLE001 - whatever a constructor raises
-            refusal = refusal or error
-            continue
-        if value is not NotImplemented:
-            extra_keys = list(plain.keys() - option.fields.keys()) if option.is_typed_dict else []
-            fits.append((unknown + extra_keys, value))
-    # Nothing enforces the keys of a `TypedDict`, so any object is one.
-    may_stay_plain = type(plain) is dict and any(option.is_typed_dict for option in kind.options)
-    if not fits:
-        if refusal and not may_stay_plain:
-            raise refusal
-        return read_as(plain, ANYTHING, False)
-    (fewest, closest), *others = sorted(fits, key=lambda fit: len(fit[0]))
-    is_tied = any(len(unknown) == len(fewest) and value != closest for unknown, value in others)
-    if fewest and is_tied and not may_stay_plain:
-        raise TypeError(f"without the field {fewest[0]!r:.100}, the value fits several members of {kind}")
+            if value is NotImplemented:
+                continue
+        except Exception:  # noqa: BLE001 - whatever a constructor raises
+            value = NotImplemented
+        if type(plain) is dict and (option.is_typed_dict or value is NotImplemented):
+            unknown += plain.keys() - option.fields.keys() - set(unknown)
+        members.append((unknown, value))
+    if not members:
+        return NotImplemented
+    fewest, closest = min(members, key=lambda member: (len(member[0]), member[1] is NotImplemented))
+    has_rival = any(len(unknown) == len(fewest) and value is not closest and value != closest for unknown, value in members)
+    if closest is NotImplemented or (fewest and has_rival):
+        return NotImplemented
     dropped += fewest
     return closest
 
@@ -158,7 +160,8 @@ def _made(plain: Any, cls: Any, option: Option, strict: bool) -> Any:
     if base in FORMS:
         return FORMS[base].read(cls, plain)
     if library := library_of(cls):
-        value = library.read(plain)
+        dropped = None if strict else DROPPED.get()
+        value = library.read_stored(plain, dropped) if dropped is not None and isinstance(library, Pydantic) else library.read(plain)
         return NotImplemented if strict and not getattr(value, "model_fields_set", set()) >= set(getattr(cls, "model_fields", ())) else value
     if base is type(plain):
         return cls(plain)

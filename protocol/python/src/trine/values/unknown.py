@@ -39,9 +39,11 @@ class UnknownMember(ValueError):
 @contextmanager
 def ignoring_unknown(is_ignoring: bool) -> Iterator[None]:
     before = _IS_IGNORING.set(is_ignoring)
+    dropped_before = DROPPED.set(None)
     try:
         yield
     finally:
+        DROPPED.reset(dropped_before)
         _IS_IGNORING.reset(before)
 
 
