@@ -55,12 +55,22 @@ func doStep[T any](ctx context.Context, id stepID, act action) (value T, err err
 	if err != nil {
 		return value, err
 	}
-	value, err = decode[T](text, fmt.Sprintf("the value of step %q", id.name))
-	if err != nil {
+	what := fmt.Sprintf("the value of step %q", id.name)
+	if id.kind == "wait" {
+		// A signal comes from outside, so the handler decides what a bad one means.
+		return decode[T](text, what)
+	}
+	if value, err = decodeOrRecover[T](text, what); err != nil {
 		// The step has not failed, so the handler must not compensate for it.
 		return value, b.failAttempt(err)
 	}
 	return value, err
+}
+
+// decodeOrRecover also returns an error if the type's own UnmarshalJSON panics.
+func decodeOrRecover[T any](text []byte, what string) (value T, err error) {
+	defer catch(&err)
+	return decode[T](text, what)
 }
 
 // take returns the JSON of an outcome, or the error for the handler.

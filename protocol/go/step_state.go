@@ -33,6 +33,8 @@ type steps struct {
 	abandoned map[stepID]int
 	// inLastAttempt has the functions that have begun the last of the job's attempts, and have not worked.
 	inLastAttempt map[stepID]bool
+	// expectsRetry is set once the handler has been told, after a failure, that this is not the last attempt.
+	expectsRetry bool
 	// renewedAttempts is the job's limit once this delivery has stored a new step, which makes it the first attempt.
 	renewedAttempts int
 	// verdict halts all branches and ends the attempt, whatever the handler returns.
@@ -155,8 +157,8 @@ func (s *steps) rejectIfFinal(err error) error {
 		isHandled := s.history.find(id).Handled
 		isQuoted := !isHandled && quotes(err, returned.err)
 		// Until the failure of a call is handled, the next attempt may find its job redriven.
-		comesAgain := s.history.storesFailures && (id.kind == "run" || isHandled)
-		if comesAgain && (isSame || isQuoted) {
+		isFinal := id.kind == "run" || (isHandled && !s.expectsRetry)
+		if s.history.storesFailures && isFinal && (isSame || isQuoted) {
 			return Reject(err)
 		}
 	}
@@ -168,7 +170,9 @@ func (s *steps) isLastAttempt(wasLast bool) bool {
 	s.mutex.Lock()
 	defer s.mutex.Unlock()
 	isStillLast := wasLast && s.renewedAttempts <= 1
-	return isStillLast || len(s.inLastAttempt) > 0
+	isLast := isStillLast || len(s.inLastAttempt) > 0
+	s.expectsRetry = !isLast && len(s.returned) > 0
+	return isLast
 }
 
 // checkWait refuses a wait after a failure that is not stored. The next run might take another way from there.

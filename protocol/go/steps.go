@@ -82,8 +82,7 @@ func Sleep(ctx context.Context, name string, d time.Duration) error {
 }
 
 // Wait is a step that returns the value of [Client.Signal], or [ErrNoSignal] after a timeout that is not 0.
-// Until then, it returns [ErrSuspended]. A value that does not fit T fails the attempt, whatever the handler does. To
-// check a signal yourself, wait for a json.RawMessage.
+// Until then, it returns [ErrSuspended]. A value that does not fit T is an error that the handler may handle.
 func Wait[T any](ctx context.Context, name string, timeout time.Duration) (T, error) {
 	if timeout < 0 {
 		// The time is over already, and 0 would mean no limit.

@@ -39,8 +39,6 @@ func encode(value any) ([]byte, error) {
 
 // decode reads the JSON of a result, a step or a signal. No data is the zero value.
 func decode[T any](text []byte, what string) (value T, err error) {
-	// The type's own UnmarshalJSON may panic.
-	defer catch(&err)
 	if len(text) == 0 {
 		return value, nil
 	}

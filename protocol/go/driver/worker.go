@@ -177,6 +177,8 @@ func (p player) takeSteps(ctx context.Context, o order) (_ any, err error) {
 			return trine.Task[any, payment]{Name: o.Task, Queue: o.Queue}.Call(ctx, o.Name, o.Arg, nil)
 		}
 		return task[any](o.Queue, o.Task).Call(ctx, o.Name, o.Arg, nil)
+	case "is_last":
+		return p.IsLastAttempt(), nil
 	case "try":
 		return p.try(ctx, o)
 	case "all":

@@ -163,6 +163,8 @@ async def take_steps(job: trine.Job, act: Fields, tell: Callable[..., None]) -> 
             return asdict(await job.call(act["name"], typed.prepare(act["arg"])))
         case "call":
             return await job.call(act["name"], tasks(act["queue"])[act["task"]].prepare(act["arg"]))
+        case "is_last":
+            return job.is_last_attempt
         case "try":
             try:
                 return await perform_all(job, act["acts"], tell)

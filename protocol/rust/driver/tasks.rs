@@ -61,7 +61,7 @@ struct Play {
 }
 
 #[derive(Deserialize)]
-#[serde(tag = "do", rename_all = "lowercase")]
+#[serde(tag = "do", rename_all = "snake_case")]
 enum Act {
     Pause { ms: u64 },
     Gate { gate: PathBuf },
@@ -74,6 +74,7 @@ enum Act {
     Send { queue: String, task: String, arg: Value },
     Snooze { ms: u64 },
     Step { name: String, acts: Option<Vec<Act>>, attempts: Option<u32> },
+    IsLast,
     Charge { name: String },
     Sleep { name: String, ms: u64 },
     Wait { name: String, timeout_ms: Option<u64>, typed: Option<bool> },
@@ -213,6 +214,7 @@ fn perform<'a>(job: &'a Job, label: &'a str, act: Act) -> Performing<'a> {
             }
             Act::Send { queue, task, arg } => drop(named(&task, &queue).send(job.client(), &arg).await?),
             Act::Snooze { ms } => return Err(Failure::snooze(Duration::from_millis(ms))),
+            Act::IsLast => return Ok(job.is_last_attempt().into()),
             Act::Charge { name } => {
                 let payment = Payment { id: i64::MAX, rate: 0.985_690_694_632_869_5, cards: Vec::new() };
                 return Ok(json!(job.step(&name, |_| ready(Ok(payment))).await?));

@@ -6,6 +6,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use crate::error::Error;
+
 type Cause = Box<dyn std::error::Error + Send + Sync>;
 /// None for the failure of a step in an earlier attempt.
 type Place = Option<&'static Location<'static>>;
@@ -104,11 +106,13 @@ pub(crate) struct Fault {
     pub(crate) reason: String,
     /// Where in the source it happened, if that is known.
     pub(crate) place: Option<String>,
+    /// The reason of the [`Error::NoResult`] among its sources. That of a call has the id of the called job.
+    pub(crate) failed_job: Option<String>,
 }
 
 impl Fault {
     pub(crate) fn new(reason: impl Into<String>) -> Self {
-        Self { reason: reason.into(), place: None }
+        Self { reason: reason.into(), place: None, failed_job: None }
     }
 
     pub(crate) fn traceback(&self) -> String {
@@ -123,11 +127,18 @@ impl Outcome {
 
 impl From<Failure> for Outcome {
     fn from(failure: Failure) -> Self {
-        let fault = Fault { reason: failure.to_string(), place: failure.place.map(Location::to_string) };
+        let fault = Fault { place: failure.place.map(Location::to_string), ..Fault::new(failure.to_string()) };
         match failure.kind {
-            Kind::Retry(_) => Self::Failed(fault),
+            Kind::Retry(cause) => Self::Failed(Fault { failed_job: failed_job(&*cause), ..fault }),
             Kind::Reject(_) | Kind::Exhausted(_) => Self::Rejected(fault),
             Kind::Snooze(delay) => Self::Snoozed(delay),
         }
+    }
+}
+
+fn failed_job(error: &(dyn std::error::Error + 'static)) -> Option<String> {
+    match error.downcast_ref() {
+        Some(Error::NoResult { reason, .. }) => Some(reason.clone()),
+        _ => failed_job(error.source()?),
     }
 }

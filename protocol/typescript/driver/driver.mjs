@@ -131,6 +131,7 @@ const ACTS = {
   wait: (job, { name, timeout_ms }) =>
     job.wait(name, { timeout: timeout_ms }).catch((error) => (error instanceof TimeoutError ? "timed out" : Promise.reject(error))),
   call: (job, { name, queue, task, arg }) => job.call(name, sender(queue, task), arg),
+  is_last: (job) => job.isLastAttempt,
   async try(job, act, tell) {
     try {
       return await perform(job, act.acts, tell);

@@ -4,7 +4,7 @@ import { checkInteger, checkOptions, ms } from "./check.js";
 import { type Context, traced } from "./context.js";
 import { JobError, TimeoutError } from "./errors.js";
 import type { Abortable } from "./http.js";
-import { encode } from "./json.js";
+import { decode, encode } from "./json.js";
 import type { Lease } from "./lease.js";
 import { type JobOptions, MESSAGE_OPTIONS } from "./options.js";
 import type { StepOptions } from "./step-runner.js";
@@ -153,9 +153,9 @@ export class Job<Data = unknown> {
   wait<T = unknown>(name: string, options: { timeout?: number } = {}): Promise<T> {
     return this.#waitingStep(name, async (steps) => {
       checkOptions(options, "wait", ["timeout"]);
-      const step = await steps.take({ kind: "wait", name }, { wait: { timeout_ms: ms(options.timeout) } });
-      if (step.hasTimedOut) throw new TimeoutError(`the signal '${name}' has not come in time`);
-      return step.value as T;
+      const { stored } = await steps.take({ kind: "wait", name }, { wait: { timeout_ms: ms(options.timeout) } });
+      if (stored.state === "timed_out") throw new TimeoutError(`the signal '${name}' has not come in time`);
+      return decode<T>(stored.value);
     });
   }
 

@@ -41,8 +41,8 @@ type StepFunction = StepOptions & { run: (idempotencyKey: string) => unknown };
 type Call = Pick<StepFields, "call"> & { errorOf: (reason: string) => Error };
 /** What a step does unless it has an outcome. */
 export type Action = StepFunction | Call | StepFields;
-/** What a step gives the handler unless it has failed. */
-export type StepOutcome = { value: unknown; hasTimedOut: boolean };
+/** What a step gives the handler unless it has failed. A wait reads its own value, so that the handler can catch a bad signal. */
+export type StepOutcome = { stored: StoredStep; value: unknown };
 /** An outcome, an error for the handler, or a halt. */
 export type Taken = { outcome: StepOutcome } | { error: unknown } | { halt: Halt };
 
@@ -80,6 +80,8 @@ export class StepRunner {
   readonly #asked = new Set<string>();
   /** The size of the job's failures, with those that are on their way. */
   #failureBytes?: number;
+  /** The handler has been told, after a failure, that this is not the last attempt. */
+  #expectsRetry = false;
 
   constructor(
     readonly history: StepHistory,
@@ -88,8 +90,10 @@ export class StepRunner {
   ) {}
 
   get isLastAttempt(): boolean {
-    if (this.#inLastAttempt.size > 0) return true;
-    return this.history.hasRenewedAttempts ? this.limits.attempts === 1 : this.limits.isLastAttempt;
+    const isLastOfJob = this.history.hasRenewedAttempts ? this.limits.attempts === 1 : this.limits.isLastAttempt;
+    const isLast = isLastOfJob || this.#inLastAttempt.size > 0;
+    this.#expectsRetry = !isLast && this.#thrown.size > 0;
+    return isLast;
   }
 
   /** Whether an error of the handler comes from a stored failure, so that another attempt would only repeat it. */
@@ -97,8 +101,8 @@ export class StepRunner {
     if (!this.history.storesFailures) return false;
     return [...this.#thrown.values()].some((thrown) => {
       const isHandled = this.history.find(thrown.step)?.handled;
-      // The next attempt may find the called job redriven.
-      if (thrown.step.kind === "call" && !isHandled) return false;
+      // The next attempt may find the called job redriven, or the handler may keep its clean-up for the last one.
+      if (thrown.step.kind === "call" && (!isHandled || this.#expectsRetry)) return false;
       return wraps(error, thrown.error) || (!isHandled && quotes(error, thrown.error));
     });
   }
@@ -239,7 +243,7 @@ export class StepRunner {
 
   #read(step: StepName, stored: StoredStep, action: Action): Taken {
     if (stored.state === "waiting") return { halt: { why: step.kind === "call" ? "busy" : "idle", step, waitMs: stored.left_ms ?? 0 } };
-    if (stored.state !== "failed") return { outcome: { value: readValue(stored), hasTimedOut: stored.state === "timed_out" } };
+    if (stored.state !== "failed") return { outcome: { stored, value: step.kind === "wait" ? undefined : readValue(stored) } };
 
     const thrown = this.#thrown.get(stepId(step)) ?? { step, error: this.#errorOf(step, stored.reason ?? "", action), times: 0 };
     this.#thrown.set(stepId(step), thrown);

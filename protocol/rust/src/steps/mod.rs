@@ -71,6 +71,8 @@ struct State {
     abandoned: BTreeMap<StepKey, u32>,
     /// The last step whose failure the handler has got, be it a function or a call.
     last_failed: Option<StepName>,
+    /// The handler has been told, after a failure, that this is not the last attempt.
+    expects_retry: bool,
     /// The size of the job's failures, with those that are on their way. None until this attempt has one.
     failure_bytes: Option<usize>,
     /// How a step has ended the attempt, whatever the handler does.
@@ -111,9 +113,9 @@ impl Steps {
         // The `Failure` of a function says by itself that it is final. A call returns an `Error`, which the handler may
         // wrap in any type, and which a redrive of its job can undo until it is handled.
         let wraps_call = history.any(|StepEntry { step, handled, .. }| {
-            step.kind == StepKind::Call && *handled && fault.reason.ends_with(&error_of_call(step).to_string())
+            step.kind == StepKind::Call && *handled && fault.failed_job.as_ref() == Some(&step.value)
         });
-        follows_failure || wraps_call
+        follows_failure || (wraps_call && !lock(&self.state).expects_retry)
     }
 
     fn end(&self, outcome: Outcome) -> Halt {
@@ -131,10 +133,6 @@ impl Steps {
         // A retry would only repeat that.
         self.end(if error.code == ErrorCode::TooLarge { Outcome::Rejected(fault) } else { Outcome::Failed(fault) })
     }
-}
-
-fn error_of_call(failed: &StepLine) -> Error {
-    Error::NoResult { state: JobState::Dead, reason: failed.value.clone() }
 }
 
 /// A retry outranks a wait.
@@ -176,10 +174,15 @@ impl Job {
     /// Whether a failure would be final now: inside a step that of its function, and otherwise that of the job.
     pub fn is_last_attempt(&self) -> bool {
         let Attempt { steps, is_last, attempts_max, .. } = &*self.attempt;
-        let of_job = if lock(&steps.state).has_renewed_attempts { *attempts_max == 1 } else { *is_last };
-        INSIDE_A_STEP
-            .try_with(|of_step| *of_step)
-            .unwrap_or_else(|_| of_job || self.branch.facts().just_failed.is_some())
+        if let Ok(of_step) = INSIDE_A_STEP.try_with(|of_step| *of_step) {
+            return of_step;
+        }
+        let has_just_failed = self.branch.facts().just_failed.is_some();
+        let mut state = lock(&steps.state);
+        let of_job = if state.has_renewed_attempts { *attempts_max == 1 } else { *is_last };
+        let is_last = of_job || has_just_failed;
+        state.expects_retry = !is_last && state.last_failed.is_some();
+        is_last
     }
 
     /// Runs a function, and stores its result with the job. Later attempts get that result, and skip the function.
@@ -247,10 +250,8 @@ impl Job {
 
     /// A step that waits, as [`Job::sleep`] does, for the value of [`Task::signal`]. Returns None after the timeout.
     ///
-    /// A value that does not fit `T` fails the attempt. To check a signal yourself, wait for a `serde_json::Value`.
-    ///
     /// # Errors
-    /// Those of [`Job::sleep`].
+    /// Those of [`Job::sleep`]; [`Error::Json`] if the value does not fit `T`.
     pub async fn wait<T: DeserializeOwned>(
         &mut self,
         name: &str,
@@ -258,10 +259,7 @@ impl Job {
     ) -> Result<Option<T>, Error> {
         let action = StepAction::Wait(timeout.into().map_or(TTL_MS_MAX, ms));
         let line = self.take_wait(StepKind::Wait, name, action).await?;
-        if line.state == StepState::TimedOut {
-            return Ok(None);
-        }
-        Ok(Some(self.decode("the signal", &line).await))
+        (line.state != StepState::TimedOut).then(|| from_json("the signal", line.value.as_bytes())).transpose()
     }
 
     /// A step that sends a task once, and waits for its result as [`Job::sleep`] does.
@@ -303,7 +301,7 @@ impl Job {
         };
         let line = self.take(&StepName { kind: StepKind::Call, name: name.to_owned() }, send).await?;
         match line.state {
-            StepState::Failed => Err(error_of_call(&line)),
+            StepState::Failed => Err(Error::NoResult { state: JobState::Dead, reason: line.value }),
             _ => Ok(self.decode("the result", &line).await),
         }
     }

@@ -33,5 +33,5 @@ fn place_of(info: &PanicHookInfo<'_>) -> Option<String> {
 pub(super) fn fault_of(payload: &(dyn Any + Send), attempt: &Attempt) -> Fault {
     let message = payload.downcast_ref::<String>().map(String::as_str).or(payload.downcast_ref::<&str>().copied());
     let place = attempt.panic_place.lock().unwrap_or_else(PoisonError::into_inner).take();
-    Fault { reason: format!("panic: {}", message.unwrap_or("a value that is no text")), place }
+    Fault { place, ..Fault::new(format!("panic: {}", message.unwrap_or("a value that is no text"))) }
 }

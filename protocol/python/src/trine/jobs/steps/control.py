@@ -137,8 +137,10 @@ class Control:
         self.steps_taken = 0
         # Below feature level 5: the failures that the task has got in its last attempt.
         self.unstored: dict[str, BaseException] = {}
-        # Describes a replayed value that is not of its annotated class. The task gets it all the same, because annotations may be wrong.
-        self.misfit = ""
+        # Describes the replayed values that are not of their annotated class, by the names of their types. The task gets them all the same.
+        self.misfits: dict[str, str] = {}
+        # The task has been told, after a failure, that this is not the last attempt.
+        self.expects_retry = False
         self._has_ending = False
         self._is_hopeless = False
 
@@ -190,9 +192,11 @@ class Control:
         elif isinstance(error, (KeyboardInterrupt, SystemExit)):
             self.interruption = self.interruption or error
             raise Exiting(error) if THREAD.get() else error
-        elif self.misfit and isinstance(error, (AttributeError, TypeError)):
-            # The task has probably tripped over that value, which is no reason to undo its work.
-            raise TypeError(self.misfit) from error
+        elif isinstance(error, (AttributeError, TypeError)):
+            for type_name, misfit in self.misfits.items():
+                # The task has tripped over that value, which is no reason to undo its work.
+                if f"'{type_name}'" in str(error):
+                    raise TypeError(misfit) from error
 
     def check_not_halted(self, branch: Branch) -> None:
         """The other tasks of a branch that only waits may go on, because the wait may depend on them."""
@@ -205,6 +209,9 @@ class Control:
         """The failures that every replay will get, and that this exception wraps (True) or directly follows (False)."""
         for inner, is_wrapped in _chain(error, set()):
             raised = self.raised.get(id(inner))
+            # The failure of a call is not final in its first `except` block, and a replay of that block must see the same.
+            if raised and raised.key[0] == "Call" and (self.expects_retry or not self._has_ending):
+                continue
             follows = raised and (is_wrapped or raised.steps_before == self.steps_taken)
             if raised and follows and (raised.has_limit or self._history.is_handled(raised.key)):
                 yield raised, is_wrapped

@@ -160,7 +160,9 @@ class Steps:
             attempt = entry.failures + 1 if entry else 1
             return 0 < (run.attempts or self._claim.attempts_max) <= attempt
         decided = self.control.next_attempt()
-        return decided[0] if decided else self._claim.is_last_attempt
+        is_last = decided[0] if decided else self._claim.is_last_attempt
+        self.control.expects_retry = not is_last and self._last_failed is not None
+        return is_last
 
     async def finish(self, error: BaseException | None) -> None:
         """Call this after the function. It waits for the steps that go on, because the report would void their results."""
@@ -425,8 +427,11 @@ class Steps:
             value = read_stored(json.loads(line.value), kind) if line.value else None
         except Exception as error:
             raise TypeError(f"the value of step '{line.name}' does not fit {kind}: {error}") from error
-        if (line.kind, line.name) in self.history.ranks and not any(isinstance(value, option.cls) for option in kind.options):
-            self.control.misfit = f"the value of step '{line.name}' does not fit {kind}: it is of type {type(value).__name__}"
+        is_replayed = (line.kind, line.name) in self.history.ranks
+        # Annotations often leave None out.
+        if is_replayed and value is not None and not kind.admitting(type(value)):
+            type_name = type(value).__name__
+            self.control.misfits[type_name] = f"the value of step '{line.name}' does not fit {kind}: it is of type {type_name}"
         return value
 
     def _raise_failure(self, branch: Branch, key: Key, error: Exception, *, has_limit: bool) -> NoReturn:
