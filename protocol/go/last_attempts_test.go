@@ -132,3 +132,19 @@ func TestALongLastAttemptHoldsUpOnlyOneSuspectAndNotForEver(t *testing.T) {
 		return len(process.lastAttempts) == 0
 	})
 }
+
+func TestASuspectNeverStartsBesideALastAttemptOfATurn(t *testing.T) {
+	b := setUp(t)
+	process, gate := newSuspects(), make(chan struct{})
+	process.lastAttemptsWait = time.Millisecond
+	process.extendTurn(time.Hour)
+	b.sendPlain(b.name + "last")
+	next(b, b.gatedWorker(b.Client, process, b.name+"last", 1, gate))
+	process.locked(func() { process.turnEnd = time.Time{} })
+
+	job := b.sendSuspect(b.name)
+	began := b.gatedWorker(b.Client, process, b.name, 2, gate)
+	b.equal(b.isDeclined(job, began), true)
+	close(gate)
+	b.equal(string(b.reach(job, StateDone).Result), "2")
+}

@@ -22,8 +22,6 @@ const (
 	suspectPause = 250 * time.Millisecond
 	// lastAttemptsWait bounds a suspect's wait for the last attempts, one of which may run for hours.
 	lastAttemptsWait = 30 * time.Second
-	// lastAttemptsWaitAfterTurn is longer, because the worker has started those jobs although it knew of the suspect.
-	lastAttemptsWaitAfterTurn = 5 * time.Minute
 	// slotRest is the longest that the slot of a declined last attempt stays empty, so that its queue goes on.
 	slotRest = 10 * time.Second
 	// turnMax bounds the time that last attempts get in return for their wait.
@@ -70,6 +68,10 @@ type suspects struct {
 	// lastAttempts has the jobs in their last attempt, except those in admitted. Each stays until the node has its
 	// report, even if that is a decline, because a crash before then would still kill it.
 	lastAttempts map[*attempt]struct{}
+	// startedInTurn has those of them beside which no suspect starts.
+	startedInTurn map[*attempt]struct{}
+	// longerWait doubles with each wait that ends in a decline, or a stream of long jobs would starve the suspects.
+	longerWait time.Duration
 	// round is nil while no suspect is admitted.
 	round *round
 	// turnEnd is the time until which the next suspects wait for the jobs that were held back.
@@ -82,9 +84,9 @@ type suspects struct {
 
 // A round lasts for as long as the process has admitted any suspect.
 type round struct {
-	suspects         int
-	lastAttemptsWait time.Duration
-	hasStarted       bool
+	suspects int
+	// hasWaited is set once one of them has ended its wait for the last attempts.
+	hasWaited bool
 	// heldBackSince is when the round first held back a last attempt.
 	heldBackSince time.Time
 }
@@ -97,12 +99,14 @@ type timedOutJob struct {
 	// isSuspect ends when the node clears the job.
 	isSuspect       bool
 	hasRunAsSuspect bool
+	hasConflict     bool
 }
 
 func newSuspects() *suspects {
 	return &suspects{
 		admitted:         map[*timedOutJob]struct{}{},
 		lastAttempts:     map[*attempt]struct{}{},
+		startedInTurn:    map[*attempt]struct{}{},
 		lastAttemptsWait: lastAttemptsWait,
 		askInterval:      askInterval,
 	}
@@ -133,6 +137,9 @@ func (s *suspects) admitLastAttempt(a *attempt) error {
 	s.mutex.Lock()
 	defer s.mutex.Unlock()
 	if s.round == nil {
+		if s.isTurn(fetchTime) {
+			s.startedInTurn[a] = struct{}{}
+		}
 		return nil
 	}
 	if s.round.heldBackSince.IsZero() {
@@ -148,40 +155,49 @@ func (s *suspects) admitTimedOut(a *attempt) error {
 	stopWatching := context.AfterFunc(a.in.taking, cancel)
 	defer stopWatching()
 
-	job, arrived, waitMax := a.timedOut, time.Now(), s.lastAttemptsWait
-	hasConflict := false
+	job, arrived := a.timedOut, time.Now()
 	// The check and the entry are one step, so of two conflicting jobs that arrive together, exactly one passes.
 	s.await(ctx, func() bool {
-		if hasConflict = s.hasConflict(job); hasConflict {
+		if job.hasConflict = s.hasConflict(job); job.hasConflict {
 			return true
 		}
 		if job.isSuspect && s.mustLeaveTurn(job) {
-			waitMax = lastAttemptsWaitAfterTurn
 			return false
 		}
-		s.enter(a, waitMax)
+		s.enter(a)
 		return true
 	})
-	if hasConflict {
+	if job.hasConflict {
 		return errWaitsForSuspect
 	}
 	sleep(ctx, suspectPause)
-	if job.isSuspect && ctx.Err() == nil && s.awaitLastAttempts(ctx, job) {
-		go s.watchSuspect(a, time.Since(arrived))
+	if !job.isSuspect || !s.awaitLastAttempts(ctx, job) {
+		return nil
 	}
+	if !job.hasRunAsSuspect {
+		return errWaitsForSuspect
+	}
+	go s.watchSuspect(a, time.Since(arrived))
 	return nil
 }
 
-// awaitLastAttempts lets the jobs end that a crash would kill, and returns whether the suspect starts.
+// awaitLastAttempts lets the jobs end that a crash would kill, and sets hasRunAsSuspect if the suspect may start.
+// It returns false if the context ends first.
 func (s *suspects) awaitLastAttempts(ctx context.Context, job *timedOutJob) bool {
-	began := time.Now()
+	began, limit := time.Now(), s.lastAttemptsWait
+	s.locked(func() { limit = max(limit, s.longerWait) })
 	return s.await(ctx, func() bool {
-		if len(s.lastAttempts) > 0 && time.Since(began) < s.round.lastAttemptsWait {
+		if len(s.lastAttempts) > 0 && time.Since(began) < limit {
 			return false
+		}
+		s.round.hasWaited = true
+		if len(s.startedInTurn) > 0 {
+			s.longerWait = 2 * limit
+			return true
 		}
 		// Otherwise one long job would hold up every later suspect too.
 		clear(s.lastAttempts)
-		s.round.hasStarted, job.hasRunAsSuspect = true, true
+		s.longerWait, job.hasRunAsSuspect = 0, true
 		return true
 	})
 }
@@ -214,13 +230,16 @@ func (s *suspects) beginReport(a *attempt) {
 }
 
 func (s *suspects) endReport(a *attempt) {
-	s.locked(func() { delete(s.lastAttempts, a) })
+	s.mutex.Lock()
+	defer s.mutex.Unlock()
+	delete(s.lastAttempts, a)
+	delete(s.startedInTurn, a)
 }
 
-// expectBack makes the next suspects wait for a declined job. Timed-out last attempts get no turn: they run one by
-// one in any order, and the process would stand idle between them.
+// expectBack makes the next suspects wait for a declined job. Timed-out last attempts get no turn after a conflict:
+// they run one by one in any order, and the process would stand idle between them.
 func (s *suspects) expectBack(a *attempt, delay time.Duration) {
-	if a.timedOut == nil || !a.timedOut.isLast {
+	if a.timedOut == nil || !a.timedOut.isLast || !a.timedOut.hasConflict {
 		s.locked(func() { s.extendTurn(delay) })
 	}
 }
@@ -263,21 +282,23 @@ func (s *suspects) hasConflict(job *timedOutJob) bool {
 func (s *suspects) mustLeaveTurn(job *timedOutJob) bool {
 	switch {
 	case s.round != nil:
-		return s.round.hasStarted && !s.round.heldBackSince.IsZero()
+		return s.round.hasWaited && !s.round.heldBackSince.IsZero()
 	case job.isLast:
 		// Other suspects go first, because this one would hold them back again.
-		return time.Now().Before(s.turnEnd.Add(suspectPause))
+		return s.isTurn(suspectPause)
 	default:
-		return time.Now().Before(s.turnEnd)
+		return s.isTurn(0)
 	}
 }
 
-func (s *suspects) enter(a *attempt, lastAttemptsWait time.Duration) {
+func (s *suspects) isTurn(margin time.Duration) bool { return time.Now().Before(s.turnEnd.Add(margin)) }
+
+func (s *suspects) enter(a *attempt) {
 	s.admitted[a.timedOut] = struct{}{}
 	// Otherwise the job would wait for itself.
 	delete(s.lastAttempts, a)
 	if a.timedOut.isSuspect {
-		s.round = cmp.Or(s.round, &round{lastAttemptsWait: lastAttemptsWait})
+		s.round = cmp.Or(s.round, &round{})
 		s.round.suspects++
 	}
 }

@@ -287,3 +287,9 @@ func TestAScheduleMovesOnlyWithItsOwnTask(t *testing.T) {
 	b.is(show("b"), Code("NoSuchSchedule"))
 	b.ok(show("c"))
 }
+
+func TestTheDefaultDrainGivesJobsBackWithin30Seconds(t *testing.T) {
+	if givenBack := graceDefault + stopTime; givenBack >= drainDefault || drainDefault >= 30*time.Second {
+		t.Fatalf("jobs go back after %v, and the drain ends after %v", givenBack, drainDefault)
+	}
+}

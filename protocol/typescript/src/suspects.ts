@@ -33,8 +33,6 @@ const CHECK_MS = 50;
 export const timing = {
   /** Bounds a suspect's wait for the last attempts, one of which may run for hours. */
   lastAttemptsWaitMs: 30_000,
-  /** Is longer, because the worker has started those jobs although it knew of the suspect. */
-  lastAttemptsWaitAfterTurnMs: 300_000,
   /** How often a running suspect asks whether its node has cleared it. */
   askIntervalMs: 5_000,
 };
@@ -65,15 +63,15 @@ interface TimedOutJob {
 /** Lasts for as long as the process has admitted any suspect. */
 interface Round {
   suspects: number;
-  lastAttemptsWaitMs: number;
-  hasStarted?: boolean;
+  /** Whether one of them has ended its wait for the last attempts. */
+  hasWaited?: boolean;
   /** When the round first held back a last attempt. */
   heldBackSince?: number;
 }
 
 /** What follows the decline of a job that has to wait for a suspect. */
 export interface HeldBack {
-  /** Timed-out last attempts get no turn: they run one by one in any order, and the process would stand idle between them. */
+  /** Timed-out last attempts get no turn after a conflict: they run one by one anyway, and the process would stand idle between them. */
   getsTurn: boolean | Promise<boolean>;
   /** The slot stays taken meanwhile. A free one would fetch and decline one job after another, and a crash would kill those in flight. */
   restsDuring?: Round;
@@ -85,6 +83,10 @@ const admitted = new Map<Candidate, TimedOutJob>();
  * a crash before then would still kill it.
  */
 export const lastAttempts = new Set<Candidate>();
+/** Those of them beside which no suspect starts. */
+export const startedInTurn = new Set<Candidate>();
+/** Doubles with each wait that ends in a decline, or a stream of long jobs would starve the suspects. */
+let longerWaitMs = 0;
 let round: Round | undefined;
 /** Until then, the next suspects wait for the jobs that were held back. */
 let turnEnd = -Infinity;
@@ -99,15 +101,21 @@ const refusedAt = new WeakMap<Nodes, number>();
 export function admitAtOnce(job: Candidate): boolean {
   // Before any request, because a crash during one would kill the job too.
   if (job.isLastAttempt) lastAttempts.add(job);
-  return job.attempt <= 1 && !(job.isLastAttempt && round);
+  return job.attempt <= 1 && (!job.isLastAttempt || admitLastAttempt(job));
+}
+
+function admitLastAttempt(job: Candidate): boolean {
+  if (round) return false;
+  if (now() < turnEnd + FETCH_MS) startedInTurn.add(job);
+  return true;
 }
 
 /** Resolves to nothing when a job may start. The signal ends the wait, and the job must then not start. */
 export async function admit(nodes: Nodes, candidate: Candidate, signal: AbortSignal): Promise<HeldBack | undefined> {
   const job = await askIfTimedOut(nodes, candidate);
   if (job) return admitTimedOut(nodes, candidate, job, signal);
-  if (!candidate.isLastAttempt || !round) return undefined;
-  round.heldBackSince ??= now();
+  if (signal.aborted || !candidate.isLastAttempt || admitLastAttempt(candidate)) return undefined;
+  if (round) round.heldBackSince ??= now();
   return { getsTurn: true, restsDuring: round };
 }
 
@@ -123,24 +131,26 @@ export function noteDeclined(nodes: Nodes, candidate: Candidate): HeldBack {
 
 async function admitTimedOut(nodes: Nodes, candidate: Candidate, job: TimedOutJob, signal: AbortSignal): Promise<HeldBack | undefined> {
   const arrived = now();
-  let { lastAttemptsWaitMs } = timing;
-  while (!signal.aborted && !hasConflict(job) && job.isSuspect && mustLeaveTurn(job)) {
-    lastAttemptsWaitMs = timing.lastAttemptsWaitAfterTurnMs;
-    await sleep(CHECK_MS);
-  }
+  while (!signal.aborted && !hasConflict(job) && job.isSuspect && mustLeaveTurn(job)) await sleep(CHECK_MS);
   if (signal.aborted) return undefined;
   // Nothing is awaited between the check and the entry, so of two conflicting jobs that arrive together, exactly one passes.
   if (hasConflict(job)) return { getsTurn: !job.isLast };
-  const joined = enter(candidate, job, lastAttemptsWaitMs);
+  const joined = enter(candidate, job);
   await sleep(PAUSE_MS);
   if (!joined) return undefined;
 
-  const deadline = now() + joined.lastAttemptsWaitMs;
+  const limitMs = Math.max(timing.lastAttemptsWaitMs, longerWaitMs);
+  const deadline = now() + limitMs;
   while (!signal.aborted && lastAttempts.size > 0 && now() < deadline) await sleep(CHECK_MS);
   if (signal.aborted) return undefined;
+  joined.hasWaited = true;
+  if (startedInTurn.size > 0) {
+    longerWaitMs = 2 * limitMs;
+    return { getsTurn: true };
+  }
   // Otherwise one long job would hold up every later suspect too.
   lastAttempts.clear();
-  joined.hasStarted = true;
+  longerWaitMs = 0;
   job.hasRunAsSuspect = true;
   void watchSuspect(nodes, candidate, job, now() - arrived);
   return undefined;
@@ -169,6 +179,7 @@ export function beginReport(candidate: Candidate): void {
 
 export function endReport(candidate: Candidate): void {
   lastAttempts.delete(candidate);
+  startedInTurn.delete(candidate);
 }
 
 /** Makes the next suspects wait for a declined job. */
@@ -192,18 +203,18 @@ function hasConflict(job: TimedOutJob): boolean {
 
 /** Whether a suspect has to wait for jobs that were held back. */
 function mustLeaveTurn(job: TimedOutJob): boolean {
-  if (round) return round.hasStarted === true && round.heldBackSince !== undefined;
+  if (round) return round.hasWaited === true && round.heldBackSince !== undefined;
   // Other suspects go first, because a last attempt would hold them back again.
   return now() < turnEnd + (job.isLast ? PAUSE_MS : 0);
 }
 
 /** Returns the round of a suspect. */
-function enter(candidate: Candidate, job: TimedOutJob, lastAttemptsWaitMs: number): Round | undefined {
+function enter(candidate: Candidate, job: TimedOutJob): Round | undefined {
   admitted.set(candidate, job);
   // Otherwise the job would wait for itself.
   lastAttempts.delete(candidate);
   if (!job.isSuspect) return undefined;
-  round ??= { suspects: 0, lastAttemptsWaitMs };
+  round ??= { suspects: 0 };
   round.suspects++;
   Atomics.store(suspectFlag, 0, 1);
   return round;

@@ -15,9 +15,9 @@ import { consumerName } from "./suspects.js";
 import type { Task } from "./task.js";
 import { clearTimeout, queueMicrotask, setTimeout } from "./timers.js";
 
-const GRACE_MS_DEFAULT = 20_000;
+export const GRACE_MS_DEFAULT = 20_000;
 /** Bounds the whole drain unless `grace` is set. Many platforms send SIGKILL 30 s after SIGTERM. */
-const DRAIN_MS_DEFAULT = 28_000;
+export const DRAIN_MS_DEFAULT = 28_000;
 /** After the grace period, the time for a cluster that does not answer to take the last reports. */
 const REPORTS_MS = 10_000;
 /** For so long, the standard error gets no second error with the same code. */

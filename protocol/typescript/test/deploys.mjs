@@ -9,7 +9,8 @@ import { ephemeral, fixture, OLD_NODE, PATIENCE_MS, project, recorder, start, un
 
 const HOUR_MS = 3_600_000;
 // No option sets the wait of a suspect, so the tests reach into the package.
-const { lastAttempts, suspectFlag, timing } = createRequire(import.meta.url)(join(project, "node_modules/trine/dist/cjs/suspects.js"));
+const suspects = createRequire(import.meta.url)(join(project, "node_modules/trine/dist/cjs/suspects.js"));
+const { lastAttempts, suspectFlag, timing } = suspects;
 timing.askIntervalMs = 100;
 
 const BLOCKED_BY_SUSPECT = `const trine = new (require("trine").Trine)();
@@ -252,10 +253,12 @@ describe("a worker with suspects", { timeout: 3 * PATIENCE_MS }, () => {
   async function suspectBehindLastAttempt(t, waitMs) {
     const usual = { ...timing };
     t.after(() => Object.assign(timing, usual));
-    Object.assign(timing, { lastAttemptsWaitMs: waitMs, lastAttemptsWaitAfterTurnMs: waitMs });
+    timing.lastAttemptsWaitMs = waitMs;
     const [sound, bad] = [fixture(t), fixture(t)];
     await sound.trine.request("queue/send", { queue: sound.queue, body: { json: { task: "single" } } });
-    const { finish } = await runGated(sound, "single", 1);
+    const { job, finish } = await runGated(sound, "single", 1);
+    // The turn of an earlier test may still last.
+    suspects.startedInTurn.delete(job);
     await sendTimedOut(bad.trine, bad.queue, 1, 2);
     const risky = bad.task("risky", () => {});
     const working = bad.work({ concurrency: 1, grace: HOUR_MS });
@@ -273,6 +276,18 @@ describe("a worker with suspects", { timeout: 3 * PATIENCE_MS }, () => {
     const { completed } = await suspectBehindLastAttempt(t, 1);
     await until(() => completed.length === 1);
     assert.equal(lastAttempts.size, 0);
+  });
+
+  test("never starts a suspect beside a last attempt of a turn", async (t) => {
+    const job = { attempt: 1, isLastAttempt: true };
+    t.after(() => suspects.endReport(job));
+    await suspects.expectBack({ getsTurn: true }, 0);
+    assert.ok(suspects.admitAtOnce(job));
+    const { completed, declined } = await suspectBehindLastAttempt(t, 1);
+    await until(() => completed.length + declined.length > 0);
+    assert.equal(completed.length, 0);
+    suspects.endReport(job);
+    await until(() => completed.length === 1);
   });
 
   test("gives a waiting suspect back when it stops", async (t) => {

@@ -337,3 +337,9 @@ describe("a worker", { concurrency: true, timeout: 3 * PATIENCE_MS }, () => {
     assert.deepEqual(ends, ["root/parent/child"]);
   });
 });
+
+test("the default drain gives jobs back within 30 seconds", () => {
+  const { GRACE_MS_DEFAULT, DRAIN_MS_DEFAULT } = internal("worker");
+  assert.ok(GRACE_MS_DEFAULT + internal("attempt").NOTICE_MS < DRAIN_MS_DEFAULT);
+  assert.ok(DRAIN_MS_DEFAULT < 30_000);
+});

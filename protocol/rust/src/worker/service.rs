@@ -126,3 +126,14 @@ pub(super) async fn serve(
     service.drain(worker.grace).await;
     service.result()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_default_drain_gives_jobs_back_within_30_seconds() {
+        assert!(GRACE_DEFAULT + CLEAN_UP_TIME < DRAIN_DEFAULT);
+        assert!(DRAIN_DEFAULT < Duration::from_secs(30));
+    }
+}

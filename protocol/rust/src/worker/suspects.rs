@@ -22,8 +22,6 @@ use crate::clock;
 const PAUSE: Duration = Duration::from_millis(250);
 /// Bounds a suspect's wait for the last attempts, one of which may run for hours.
 const LAST_ATTEMPTS_WAIT: Duration = Duration::from_secs(30);
-/// Longer, because the worker has started those jobs although it knew of the suspect.
-const LAST_ATTEMPTS_WAIT_AFTER_TURN: Duration = Duration::from_secs(300);
 /// The longest that the slot of a declined last attempt stays empty. A long suspect must not stop a whole queue.
 const SLOT_REST: Duration = Duration::from_secs(10);
 /// Bounds the time that last attempts get in return for their wait.
@@ -49,6 +47,10 @@ struct Process {
     /// Has a token for each last attempt, except those in `admitted`. Each stays until the node has its report, even
     /// if that is a decline, because a crash before then would still kill it.
     last_attempts: TaskTracker,
+    /// Has a token for each of them that has started in a turn. No suspect starts beside those.
+    started_in_turn: TaskTracker,
+    /// Doubles with each wait that ends in a decline, or a stream of long jobs would starve the suspects.
+    longer_wait: Duration,
     round: Option<Round>,
     /// Until then, the next suspects wait for the jobs that were held back.
     turn_end: Option<Instant>,
@@ -60,8 +62,8 @@ struct Process {
 #[derive(Default)]
 struct Round {
     suspects: usize,
-    last_attempts_wait: Duration,
-    has_started: bool,
+    /// Whether one of them has ended its wait for the last attempts.
+    has_waited: bool,
     /// When the round first held back a last attempt.
     held_back_since: Option<Instant>,
     over: CancellationToken,
@@ -80,12 +82,13 @@ struct TimedOutJob {
 #[derive(Default)]
 pub(super) struct Admission {
     last_attempt: Option<TaskTrackerToken>,
+    started_in_turn: Option<TaskTrackerToken>,
     /// Its key in [`Process::admitted`].
     key: Option<u64>,
     /// Set while it runs as a suspect, and ends [`watch_suspect`].
     watch: Option<CancellationToken>,
-    /// Timed-out last attempts get no turn: they run one by one in any order, and the process would stand idle between
-    /// them.
+    /// Timed-out last attempts get no turn after a conflict: they run one by one in any order, and the process would
+    /// stand idle between them.
     gets_turn: bool,
     /// The end of the round that has kept this last attempt from starting.
     pub(super) held_back_until: Option<CancellationToken>,
@@ -118,7 +121,10 @@ impl Admission {
 
     fn admit_last_attempt(&mut self) -> bool {
         let mut process = process();
-        let Some(round) = &mut process.round else { return true };
+        let Some(round) = &mut process.round else {
+            self.started_in_turn = process.is_turn(FETCH_TIME).then(|| process.started_in_turn.token());
+            return true;
+        };
         round.held_back_since.get_or_insert_with(clock::now);
         self.held_back_until = Some(round.over.clone());
         self.gets_turn = true;
@@ -127,7 +133,6 @@ impl Admission {
 
     async fn admit_timed_out(&mut self, client: &Client, delivery: &QueueReceipt, job: TimedOutJob) -> bool {
         let (arrived, is_suspect) = (clock::now(), job.is_suspect);
-        let mut last_attempts_wait = LAST_ATTEMPTS_WAIT;
         let key = loop {
             {
                 // One lock covers the check and the entry, so exactly one passes of two jobs that arrive together.
@@ -137,10 +142,9 @@ impl Admission {
                     return false;
                 }
                 if !is_suspect || !process.must_leave_turn(&job) {
-                    break process.enter(job, last_attempts_wait);
+                    break process.enter(job);
                 }
             }
-            last_attempts_wait = LAST_ATTEMPTS_WAIT_AFTER_TURN;
             sleep(CHECK_INTERVAL).await;
         };
         self.key = Some(key);
@@ -148,7 +152,10 @@ impl Admission {
         self.last_attempt = None;
         sleep(PAUSE).await;
         if is_suspect {
-            await_last_attempts().await;
+            if !await_last_attempts().await {
+                self.gets_turn = true;
+                return false;
+            }
             let watching = watch_suspect(client.clone(), delivery.clone(), key, clock::now() - arrived);
             tokio::spawn(self.watch.insert(CancellationToken::new()).clone().run_until_cancelled_owned(watching));
         }
@@ -184,19 +191,27 @@ impl Drop for Admission {
     }
 }
 
-/// Lets the jobs end that a crash would kill.
-async fn await_last_attempts() {
+/// Lets the jobs end that a crash would kill, and returns whether the suspect starts.
+async fn await_last_attempts() -> bool {
     let running = process().last_attempts.clone();
-    let limit = process().round.as_ref().map_or(LAST_ATTEMPTS_WAIT, |round| round.last_attempts_wait);
+    let limit = process().longer_wait.max(LAST_ATTEMPTS_WAIT);
     // Only a closed tracker reports that it is empty. It still hands out tokens.
     running.close();
-    if timeout(limit, running.wait()).await.is_err() {
+    let have_ended = timeout(limit, running.wait()).await.is_ok();
+    let mut process = process();
+    if let Some(round) = &mut process.round {
+        round.has_waited = true;
+    }
+    if !have_ended {
+        if !process.started_in_turn.is_empty() {
+            process.longer_wait = limit * 2;
+            return false;
+        }
         // Otherwise one long job would hold up every later suspect too.
-        process().last_attempts = TaskTracker::new();
+        process.last_attempts = TaskTracker::new();
     }
-    if let Some(round) = &mut process().round {
-        round.has_started = true;
-    }
+    process.longer_wait = Duration::ZERO;
+    true
 }
 
 /// Takes a job out of its round once the node has cleared it, or one that hangs would never end the round.
@@ -226,16 +241,19 @@ impl Process {
     /// Whether a suspect has to wait for jobs that were held back.
     fn must_leave_turn(&self, job: &TimedOutJob) -> bool {
         if let Some(round) = &self.round {
-            return round.has_started && round.held_back_since.is_some();
+            return round.has_waited && round.held_back_since.is_some();
         }
         // Other suspects go first, because a last attempt would hold them back again.
-        let extra = if job.is_last { PAUSE } else { Duration::ZERO };
-        self.turn_end.is_some_and(|end| clock::now() < end + extra)
+        self.is_turn(if job.is_last { PAUSE } else { Duration::ZERO })
     }
 
-    fn enter(&mut self, job: TimedOutJob, last_attempts_wait: Duration) -> u64 {
+    fn is_turn(&self, margin: Duration) -> bool {
+        self.turn_end.is_some_and(|end| clock::now() < end + margin)
+    }
+
+    fn enter(&mut self, job: TimedOutJob) -> u64 {
         if job.is_suspect {
-            self.round.get_or_insert_with(|| Round { last_attempts_wait, ..Round::default() }).suspects += 1;
+            self.round.get_or_insert_default().suspects += 1;
         }
         self.last_key += 1;
         self.admitted.insert(self.last_key, job);
@@ -267,12 +285,29 @@ impl Process {
 mod tests {
     use super::*;
 
+    fn start_last_attempt() -> Admission {
+        let mut admission = Admission::default();
+        admission.last_attempt = Some(process().last_attempts.token());
+        assert!(admission.admit_last_attempt());
+        admission
+    }
+
     #[tokio::test(start_paused = true)]
-    async fn a_last_attempt_that_never_ends_is_waited_for_only_once() {
-        let _endless = process().last_attempts.token();
+    async fn a_long_last_attempt_holds_up_only_one_suspect_unless_it_has_started_in_a_turn() {
+        process().extend_turn(Duration::ZERO);
+        let in_turn = start_last_attempt();
+        for factor in [1, 2, 4] {
+            let began = clock::now();
+            assert!(!await_last_attempts().await);
+            assert_eq!(clock::now() - began, LAST_ATTEMPTS_WAIT * factor);
+        }
+        drop(in_turn);
+        assert!(await_last_attempts().await);
+
+        let _endless = start_last_attempt();
         let began = clock::now();
         for _suspect in 0..3 {
-            await_last_attempts().await;
+            assert!(await_last_attempts().await);
             assert_eq!(clock::now() - began, LAST_ATTEMPTS_WAIT);
         }
     }
@@ -282,7 +317,7 @@ mod tests {
         let suspect = || TimedOutJob { source: "exports".into(), is_last: false, is_suspect: true };
         for (waited, turn) in [(TURN_MAX / 3, TURN_MAX / 3), (TURN_MAX * 3, TURN_MAX)] {
             let mut process = Process::default();
-            let key = process.enter(suspect(), LAST_ATTEMPTS_WAIT);
+            let key = process.enter(suspect());
             process.round.as_mut().unwrap().held_back_since = Some(clock::now());
             sleep(waited).await;
             process.leave_round(key);
