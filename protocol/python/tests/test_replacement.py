@@ -167,18 +167,16 @@ class Replacement(WithHarm):
         self.open_gate()
         self.assertEqual((await self.dead(), len(self.notes("waits"))), ([], 18))
 
-    async def test_timeouts_beside_long_jobs_add_no_third_process_and_stop_no_new_job(self) -> None:
+    async def test_no_new_job_joins_a_hung_one_even_while_an_earlier_process_lives(self) -> None:
+        """It could meet a lock that the hung job holds, or delay the retry until that job is dead."""
         process = await self.work()
-        await self.start_neighbour(0)
-        await self.call("overrun", "hang")
-        await self.log(process, "retiring")
-        await self.start_neighbour(1)
-        await self.call("overrun", "hang")
-        await self.log(process, "retiring later, because an earlier process still runs")
+        for number in range(2):
+            await self.start_neighbour(number)
+            await self.call("overrun", "hang")
+            await asyncio.wait_for(self.log(process, "retiring"), 30)
         await self.start_neighbour(2)
-        self.assertEqual(len(self.notes("start")), 2)
+        self.assertEqual(len({words[1] for words in self.notes("waits")}), 3)
         self.open_gate()
-        await self.log(process, "retiring")
 
     async def test_a_suspect_outlasts_a_failover_but_holds_up_no_queue_through_an_outage(self) -> None:
         await self.call("neighbour", 0)

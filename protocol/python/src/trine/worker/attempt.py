@@ -302,7 +302,7 @@ class Attempt:
             self._retire_process("a task cannot be stopped")
         if pool.is_replaceable:
             # The end of the process also ends the children of a thread. That is not worth a wait for other jobs.
-            ends_process_now = execution.is_in_thread and pool.is_only_job(self) and pool.stopping.is_set()
+            ends_process_now = execution.is_in_thread and pool.is_only_job(self)
             if ends_process_now:
                 return Report.AFTER_THE_WORKER
             if execution.is_running:
@@ -331,14 +331,8 @@ class Attempt:
         log_event("cannot stop a task", logging.ERROR, error=verdict.reason)
         pool.release(self)
         would_be_retried = not self.job.claim.is_last_attempt
-        wait_s = RETRY_WAIT_S if would_be_retried else 0
-        report_at = time.monotonic() + wait_s
-        takes_jobs = not pool.stopping.is_set()
-        while (pool.has_running_jobs or takes_jobs) and not pool.is_ending:
-            if takes_jobs and pool.stopping.is_set():
-                # The process could not retire at once. The jobs that it has taken meanwhile get the whole time too.
-                takes_jobs = False
-                report_at = time.monotonic() + wait_s
+        report_at = time.monotonic() + (RETRY_WAIT_S if would_be_retried else 0)
+        while pool.has_running_jobs and not pool.is_ending:
             if time.monotonic() >= report_at:
                 if would_be_retried and verdict.state is State.OVERDUE:
                     self.verdict = Verdict(State.REJECTED, f"not retried, because it is still running: {verdict.reason}")
@@ -351,7 +345,7 @@ class Attempt:
 
     def _retire_process(self, why: str) -> None:
         if self._pool.is_replaceable:
-            self._pool.retire_when_possible(why)
+            self._pool.retire(why, logging.WARNING)
 
     def _call(self) -> object:
         task = self._task

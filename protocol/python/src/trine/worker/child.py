@@ -4,7 +4,7 @@
                -- a line for each `Death` of an earlier process -->
                -- `busy N` when the number of slots changes that the jobs of retired processes occupy -->
                <-- lines of JSON: `ready` with the settings for the cluster, `started` after the start hooks, `samples` of the metrics,
-                   `retiring` and `recycled` if it wants a successor, `ends_within` after the last job, and finally `ended` or `unfit`
+                   `retiring` if it wants a successor, `ends_within` after the last job, and finally `ended` or `unfit`
 
 The exit code does not say whether the process has ended in order, because a task can choose any.
 """
@@ -82,11 +82,6 @@ class Child:
     @property
     def is_retiring(self) -> bool:
         return "retiring" in self.status
-
-    @property
-    def is_recycled(self) -> bool:
-        """Whether it retires because of `--max-jobs` or `--max-memory`."""
-        return bool(self.status.get("recycled"))
 
     @property
     def has_started(self) -> bool:

@@ -77,9 +77,6 @@ class Pool:
         self._alone: Attempt | None = None
         # The task that ends its head start.
         self._head_start: asyncio.Task[None] | None = None
-        # The task that waits until the process can retire, and whether it keeps jobs from starting.
-        self._retirement: asyncio.Task[None] | None = None
-        self._is_emptying = False
         self._started = 0
         # The scheduled call of `_refill`.
         self._refill_handle: asyncio.Handle | None = None
@@ -98,7 +95,7 @@ class Pool:
     @property
     def free_slots(self) -> int:
         """How many jobs may start now."""
-        if self._alone or self._is_emptying or self.stopping.is_set():
+        if self._alone or self.stopping.is_set():
             return 0
         free = min(self.concurrency - self.busy_elsewhere - len(self._running), len(self.free_journal_slots))
         if self._max_jobs:
@@ -135,7 +132,7 @@ class Pool:
             delay_s = jobs[0].claim.visibility_ms / 20_000
             self._start_renewals_within(min(delay_s, 1.0))
         if 0 < self._max_jobs <= self._started:
-            self._retire(f"it has taken {self._started} jobs", is_recycled=True)
+            self.retire(f"it has taken {self._started} jobs")
 
     def _start_renewals_within(self, seconds: float) -> None:
         """Most jobs end before their first renewal, so they share one timer until then."""
@@ -175,7 +172,7 @@ class Pool:
         """Waits for jobs that may crash the process. If they take long, a new process gets the other slots, if there is room for one."""
         await self._until_or_room(lambda: group.isdisjoint(self.held), seconds)
         if self._has_room_for_successor and self.concurrency > 1 and not group.isdisjoint(self._running):
-            self._retire("a job that may crash it runs apart")
+            self.retire("a job that may crash it runs apart")
 
     async def _until_or_room(self, condition: Callable[[], bool], seconds: float) -> None:
         """Waits up to that long for a condition, but only briefly if a new process could take over."""
@@ -199,7 +196,7 @@ class Pool:
         if self._alone is not attempt or self.stopping.is_set():
             return False
         self.journal.enter(attempt.journal_slot, attempt.entry._replace(replays=1, head_start_s=ALONE_S), State.SUSPECT)
-        self._retire("a job that may crash it has to run alone")
+        self.retire("a job that may crash it has to run alone")
         return True
 
     # The end of a job.
@@ -261,7 +258,7 @@ class Pool:
         if self._max_memory:
             used_mb = resident_mb()
             if used_mb >= self._max_memory:
-                self._retire(f"it has {used_mb:.0f} MiB", is_recycled=True)
+                self.retire(f"it has {used_mb:.0f} MiB")
         self.on_free_slot()
         self.reporter.flush()
 
@@ -278,42 +275,14 @@ class Pool:
 
     # The end of the worker.
 
-    def retire_when_possible(self, why: str) -> None:
-        """Retires as soon as the successor would not have to wait for long jobs."""
-        if self._can_retire():
-            self._retire(why, logging.WARNING)
-        elif not self._retirement:
-            log_event("retiring later, because an earlier process still runs", logging.WARNING, why=why)
-            self._retirement = asyncio.create_task(self._retire_later(why))
-
-    def _can_retire(self) -> bool:
-        return self.stopping.is_set() or not self.busy_elsewhere or all(attempt.verdict for attempt in self._running)
-
-    async def _retire_later(self, why: str) -> None:
-        """Lets the process run empty. If some jobs take too long for that, it works on until they have ended, and then waits longer."""
-        long_jobs: set[Attempt] = set()
-        wait_s = HEAD_START_S
-        while True:
-            self._is_emptying = True
-            await self._wait_up_to(wait_s, self._can_retire)
-            if self._can_retire():
-                break
-            self._is_emptying = False
-            long_jobs.clear()
-            long_jobs.update(self._running)
-            self.on_free_slot()
-            await self.until(lambda: self._can_retire() or long_jobs.isdisjoint(self._running))
-            wait_s *= 2
-        self._retire(why, logging.WARNING)
-
-    def _retire(self, why: str, level: int = logging.INFO, *, is_recycled: bool = False) -> None:
+    def retire(self, why: str, level: int = logging.INFO) -> None:
         """Stops taking jobs, so that a new process can replace this one. The running jobs have as long as they need."""
         if self.stopping.is_set():
             return
         log_event("retiring", level, why=why)
         self.why_retired = why
         self.stopping.set()
-        self.tell_supervisor(retiring=True, recycled=is_recycled)
+        self.tell_supervisor(retiring=True)
 
     async def _wait_up_to(self, seconds: float, condition: Callable[[], bool]) -> None:
         with suppress(asyncio.TimeoutError):

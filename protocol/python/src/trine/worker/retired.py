@@ -1,10 +1,8 @@
 """The predecessors of a process that still finish their jobs.
 
 Their jobs keep their slots, so a process and its predecessors together never run more than `concurrency` jobs. No job is interrupted to
-make room: while all slots are taken, the successor waits. A predecessor without a job counts as one slot.
-
-A lack of memory may be what the worker recovers from, so a death or a timeout never adds a second predecessor. Only the recycling that the
-user has asked for does: with `--max-jobs 1`, each running job needs a process.
+make room: while all slots are taken, the successor waits. A predecessor without a job counts as one slot, so the slots also bound the
+number of processes.
 """
 
 from __future__ import annotations
@@ -38,8 +36,6 @@ class Retired:
         while pending := [task for task in self._tasks if not task.done()]:
             await asyncio.gather(*pending)
 
-    def has_room_for(self, child: Child) -> bool:
-        """Whether the successor of a process that retires may start before it has ended."""
-        if self.children and not child.is_recycled:
-            return False
+    def leaves_a_slot(self, child: Child) -> bool:
+        """Whether the successor of a process would have a slot."""
         return self.busy_slots + child.busy_slots < self._concurrency

@@ -210,7 +210,7 @@ class Supervisor:
         while not ending.done():
             child.set_busy_elsewhere(retired.busy_slots)
             wants_successor = child.is_retiring and not version_over.is_set()
-            if wants_successor and retired.has_room_for(child):
+            if wants_successor and retired.leaves_a_slot(child):
                 return
             await asyncio.wait([ending], timeout=JOURNAL_POLL_S)
 
@@ -234,17 +234,23 @@ class Supervisor:
         if retired.successor and not retired.successor.is_ending:
             retired.successor.send_deaths(deaths)
             deaths = []
-        if not suspects and not deaths:
-            return
+        await self._run_apart(suspects, deaths, ready, retired, version_over)
 
-        child = Child(self._concurrency, suspects, self._connect, self._metrics)
-        retired.children.add(child)
-        ending = await self._start(child, ready, self._concurrency, version_over, deaths)
-        while not ending.done():
-            if child.is_idle:
-                self._stop_child(child)
-            await asyncio.wait([ending], timeout=JOURNAL_POLL_S)
-        retired.spawn(self._see_out(child, ending, ready, retired, version_over))
+    async def _run_apart(
+        self, suspects: list[Entry], deaths: list[Death], ready: dict[str, Any], retired: Retired, version_over: asyncio.Event
+    ) -> None:
+        """Starts a process that takes no new jobs. If a timeout retires it, the suspects that it has not started get the next such process."""
+        while suspects or deaths:
+            child = Child(self._concurrency, suspects, self._connect, self._metrics)
+            retired.children.add(child)
+            ending = await self._start(child, ready, self._concurrency, version_over, deaths)
+            while not ending.done() and not child.is_retiring:
+                if child.is_idle:
+                    self._stop_child(child)
+                await asyncio.wait([ending], timeout=JOURNAL_POLL_S)
+            suspects = child.pass_on_suspects() if child.is_retiring else []
+            deaths = []
+            retired.spawn(self._see_out(child, ending, ready, retired, version_over))
 
     def _note_exit(self, child: Child, code: int) -> None:
         """A process that fails during a stop gives the supervisor its exit code."""
