@@ -238,6 +238,27 @@ class Tasks(Interrupting):
         with patch("trine.scope.CHECK_S", 0.001):
             asyncio.run(stacks())
 
+    def test_the_steps_of_a_job_do_not_keep_a_stack_alive_that_has_lost_its_exit(self) -> None:
+        async def lose_exit(job: trine.Job, step: Callable[[trine.Job], Awaitable[object]]) -> None:
+            with patch.object(AsyncExitStack, "__aexit__", AsyncMock(return_value=False)):
+                async with AsyncExitStack() as stack:
+                    await stack.enter_async_context(job)
+                    await step(job)
+                    interrupt()
+
+        async def jobs() -> None:
+            async with trine.connect(ADDRESSES) as t:
+                queue = t.queue(f"{self.tag}jobs")
+                await queue.send_many(["done", "failed", "asleep"])
+                done, failed, asleep = [await taken(queue, 2) for _ in range(3)]
+                await asyncio.gather(lose_exit(done, lambda job: job.step("a", int)), return_exceptions=True)
+                await asyncio.gather(lose_exit(failed, lambda job: job.step("a", lambda: 1 / 0)), return_exceptions=True)
+                await asyncio.gather(lose_exit(asleep, lambda job: job.sleep("a", HOUR)), return_exceptions=True)
+                await asyncio.to_thread(self.assert_ends, self.held_without_garbage)
+                self.assertEqual(len(await queue.peek("Ready")), 3)
+
+        asyncio.run(jobs())
+
     async def interrupt_all(self) -> None:
         async with trine.connect(ADDRESSES, deadline=30) as t:
             queue = t.queue(f"{self.tag}jobs")

@@ -10,6 +10,7 @@ import asyncio
 import contextvars
 import enum
 import sys
+import weakref
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple, NoReturn
@@ -65,7 +66,7 @@ class Halt:
 class Branch:
     """One flow of a job's function. Only `gather` and `first` make further ones."""
 
-    task: asyncio.Task[Any] | None
+    owner: weakref.ref[asyncio.Task[Any]] | None
     """The only task that may wait; None for any."""
     failures: list[Key] = field(default_factory=list)
     """The failures that it has got, which have to be final before its next step begins."""
@@ -78,11 +79,15 @@ class Branch:
     """How long before this run its last step has got its outcome."""
 
     @property
+    def task(self) -> asyncio.Task[Any] | None:
+        return self.owner() if self.owner else None
+
+    @property
     def only_waits(self) -> bool:
         return all(halt.why in WAITS for halt in self.halts)
 
     def is_other_task(self) -> bool:
-        return self.task is not None and self.task is not asyncio.current_task() and not THREAD.get()
+        return self.owner is not None and self.task is not asyncio.current_task() and not THREAD.get()
 
 
 class Raised(NamedTuple):
@@ -96,7 +101,12 @@ class Raised(NamedTuple):
 
 def flow() -> object:
     """The task or thread that takes a step."""
-    return THREAD.get() or asyncio.current_task()
+    return THREAD.get() or weakly(asyncio.current_task())
+
+
+def weakly(task: asyncio.Task[Any] | None) -> weakref.ref[asyncio.Task[Any]] | None:
+    """The traceback of a task would keep a stack alive that has lost its exit, and so the job would stay held."""
+    return weakref.ref(task) if task else None
 
 
 def handled_exception() -> BaseException | None:
@@ -129,7 +139,7 @@ class Control:
     def __init__(self, history: History) -> None:
         self._history = history
         self._claim = history.claim
-        self.root = Branch(self._claim.task)
+        self.root = Branch(weakly(self._claim.task))
         self.uncommitted = Uncommitted()
         self.interruption: BaseException | None = None
         # By the id of the exception.
@@ -176,7 +186,7 @@ class Control:
             UNWINDING.set(branch)
         self._history.is_suspended = bool(self.root.halts) and self.root.only_waits
         # Without a worker or a `with` block, the program reports a failure itself.
-        is_reported_by_program = not self._claim.limits and not self.root.task
+        is_reported_by_program = not self._claim.limits and not self.root.owner
         error = self.interruption or next((halt.error for halt in branch.halts if halt.error), None)
         raise error if isinstance(error, Exception) and is_reported_by_program else Suspended
 

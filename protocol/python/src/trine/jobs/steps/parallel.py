@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from typing import Any, NoReturn
 
 from ..endings import Snooze
-from .control import BRANCH, Branch, Why, is_suspension
+from .control import BRANCH, Branch, Why, is_suspension, weakly
 from .history import Key
 from .steps import Steps, Wait
 
@@ -108,7 +108,7 @@ class Parallel:
     @contextmanager
     def _branch(self, task: asyncio.Task[Any] | None) -> Iterator[End]:
         outer = self._outer
-        end = End(Branch(task, list(outer.failures), list(outer.abandoned)))
+        end = End(Branch(weakly(task), list(outer.failures), list(outer.abandoned)))
         self._ends.append(end)
         before = BRANCH.set((self._control, end.branch))
         try:
