@@ -11,6 +11,7 @@ from unittest import mock
 from trine import wire
 from trine.errors import NotDone
 from trine.worker import Worker
+from trine.worker.history import is_cleared
 from trine.worker.journal import Entry
 
 from .cluster import needs_nodes, taken, until
@@ -173,10 +174,20 @@ class Replacement(WithHarm):
         for number in range(2):
             await self.start_neighbour(number)
             await self.call("overrun", "hang")
-            await asyncio.wait_for(self.log(process, "retiring"), 30)
+            await self.log(process, "retiring")
         await self.start_neighbour(2)
         self.assertEqual(len({words[1] for words in self.notes("waits")}), 3)
         self.open_gate()
+
+    async def test_the_node_tells_whether_a_running_job_is_a_suspect(self) -> None:
+        queue = self.t.queue(self.queue)
+        await queue.send("x")
+        (job,) = await queue.get_many(1, wait=30, consumer="lost")
+        self.assertIs(await is_cleared(job), True)
+        for _ in range(2):
+            await self.t.call(wire.Extend(self.queue, job.claim.receipt, 1))
+            (job,) = await queue.get_many(1, wait=30, consumer="lost")
+        self.assertIs(await is_cleared(job), False)
 
     async def test_a_suspect_outlasts_a_failover_but_holds_up_no_queue_through_an_outage(self) -> None:
         await self.call("neighbour", 0)

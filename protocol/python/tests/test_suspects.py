@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from collections import defaultdict
 from unittest import mock
 
 from trine import wire
+from trine.jobs.job import give_back_all
 from trine.worker import Worker
 
 from .cluster import taken, until
@@ -77,6 +79,41 @@ class Suspects(WithGates):
         self.gates["first"].set()
         await until(lambda: len(self.ran) == 3)
         self.assertEqual(self.ran, ["first", "mail", "second"])
+
+    async def hold_back_mail(self) -> None:
+        await self.send("exports", "suspect")
+        await self.time_out("exports", times=2)
+        await self.send("mail", "mail", attempts=1)
+        mail = await taken(self.t.queue("mail"))
+        self.start(queues=["exports", "mail"])
+        await until(lambda: self.ran)
+        await give_back_all([mail])
+        await until(lambda: self.worker.pool.suspects.paused or "mail" in self.ran)
+
+    async def test_a_hanging_suspect_pauses_a_queue_until_the_node_clears_it(self) -> None:
+        is_cleared = mock.AsyncMock(return_value=False)
+        with mock.patch.multiple("trine.worker.suspects", LONG_S=0, ASK_S=0.01, is_cleared=is_cleared):
+            await self.hold_back_mail()
+            await until(lambda: is_cleared.call_count > 1)
+            self.assertEqual(self.ran, ["suspect"])
+            is_cleared.return_value = True
+            await until(lambda: "mail" in self.ran)
+
+    async def test_the_pause_ends_even_if_the_node_does_not_tell(self) -> None:
+        with mock.patch.multiple("trine.worker.suspects", LONG_S=0, UNANSWERED_S=0):
+            await self.hold_back_mail()
+            await until(lambda: "mail" in self.ran)
+        self.assertEqual(self.ran, ["suspect", "mail"])
+
+    async def test_under_a_supervisor_the_pause_includes_the_time_for_the_start_of_the_program(self) -> None:
+        @self.t.on_worker_start
+        async def start_slowly() -> None:
+            self.worker.pool.is_supervised = lambda: True
+            self.worker.pool.began_at = time.monotonic() - 600
+
+        with mock.patch("trine.worker.suspects.GUARD_S", 0):
+            await self.hold_back_mail()
+        self.assertEqual(self.ran, ["suspect"])
 
 
 class DefaultDrain(WithGates):

@@ -373,7 +373,7 @@ class Trine(Scoped[None]):
     def on_worker_stop(self, hook: Callable[[], R]) -> Callable[[], R]:
         """Marks a function, async or not, that each worker process calls after its last job, unless the process dies.
 
-        Stop hooks must finish within 26 seconds of the signal, or within an explicit grace period plus 15 seconds.
+        Stop hooks must finish within 25 seconds of the signal, or within an explicit grace period plus 15 seconds.
         """
         self.program.stop_hooks.append(hook)
         return hook

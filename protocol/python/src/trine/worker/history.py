@@ -10,6 +10,7 @@ from .. import wire
 from ..client import Caller
 from ..errors import TrineError
 from ..jobs import Job
+from ..jobs.offers import if_offered
 
 # By these words in a reason, any worker of the cluster recognises a job that has ended a process.
 DIED = "ProcessDied"
@@ -52,6 +53,16 @@ async def earlier_outcomes(job: Job) -> list[str]:
     attempts = [outcome for outcome in outcomes if not outcome.startswith(DECLINES)]
     # A message without limits has a history only from its first reason on, and a worker always gives a reason.
     return attempts or [TIMED_OUT] * min(job.attempt - 1, wire.HISTORY_MAX)
+
+
+async def is_cleared(job: Job) -> bool | None:
+    """Whether a suspect has run for much longer than its lost deliveries, or has ended. None if the cluster does not tell."""
+    caller = job.claim.caller
+    request = wire.ShowJobs(job.queue, [job.id], as_consumer=True)
+    with suppress(TrineError):
+        shown = await if_offered(caller, (job.queue, "suspicion"), lambda: caller.call(request))
+        return shown.jobs[0].state != "Running" or shown.jobs[0].suspicion == "None"
+    return None
 
 
 def with_replaced(reason: str) -> str:

@@ -307,7 +307,6 @@ class Intake:
             self._assign_slots()
             return
 
-        self._pool.suspects.catching_up.discard(source.queue)
         # Idle queues may reserve at most half of the slots.
         reserved = sum(other.slots for other in self._sources if not other.is_busy)
         may_reserve = wants_reservation and reserved < self._pool.concurrency // 2
@@ -317,6 +316,7 @@ class Intake:
         reserved_until = lease_time() + source.reserve_s
 
         while not source.is_busy:
+            self._pool.suspects.catching_up.discard(source.queue)
             reserved_s = reserved_until - lease_time()
             if reserved_s <= 0:
                 source.slots = 0

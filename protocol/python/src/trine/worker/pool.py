@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import secrets
+import time
 from collections import Counter
 from collections.abc import Callable
 from contextlib import suppress
@@ -58,6 +59,9 @@ class Pool:
         self.tell_supervisor: Callable[..., None] = lambda **_: None
         # The slots that the jobs of retired processes occupy.
         self.busy_elsewhere = 0
+        # When the process began to load its program, and how long that and the start hooks took.
+        self.began_at = time.monotonic()
+        self.start_up_s = 0.0
 
         self.reporter = Reporter(t.caller, self.metrics)
         self.threads = Threads()

@@ -43,6 +43,7 @@ class Link:
         sys.path += [folder for folder in import_path if folder not in sys.path]
         self.socket = socket.socket(fileno=socket_descriptor)
         self._supervisor_pid = os.getppid()
+        self._began_at = time.monotonic()
         # The rest of a line that did not fit into the socket's buffer.
         self._unsent = b""
         for descriptor in (socket_descriptor, self.journal_descriptor):
@@ -72,6 +73,7 @@ class Link:
         if isinstance(caller, PerLoop):
             cluster = _cluster_settings(caller)
             pool.is_supervised = lambda: self.is_up
+        pool.began_at = self._began_at
         pool.tell_supervisor = self.send
         pool.busy_elsewhere = self._busy_elsewhere
         self.send(ready={"cluster": cluster, "queues": worker.queues, "consumer": pool.consumer, "on_dead": bool(pool.deaths.hooks)})

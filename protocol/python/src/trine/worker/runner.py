@@ -6,6 +6,7 @@ import asyncio
 import inspect
 import logging
 import sys
+import time
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from typing import Any
@@ -129,6 +130,7 @@ class Worker:
         if not is_prepared:
             log_event("stopped before its start hooks had ended", logging.WARNING)
             return
+        self.pool.start_up_s = time.monotonic() - self.pool.began_at
         self.pool.deaths.may_begin.set()
         self.pool.tell_supervisor(started=True)
         log_event("started", queues=self.queues, concurrency=self.pool.concurrency, tasks=sorted(self._t.tasks))

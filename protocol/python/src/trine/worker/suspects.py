@@ -23,6 +23,7 @@ from ..jobs import Job
 from ..jobs.job import give_back_all
 from ..jobs.offers import unless_too_old
 from ..placement import partition
+from .history import is_cleared
 
 if TYPE_CHECKING:
     from .attempt import Attempt
@@ -30,14 +31,18 @@ if TYPE_CHECKING:
 
 # The workers of all languages give this reason.
 WAITING = "waiting for another job that may have crashed a worker"
-# A supervisor outlives most crashes, so with one, a suspect keeps last attempts away for only this long. It is also the longest turn.
+# A supervisor outlives most crashes, so with one, a suspect keeps last attempts away for only this long, plus the program's start-up time.
 GUARD_S = 5.0
-# A suspect waits this long for the last attempts that are running.
+# Without one, it does so until the node clears it. The worker asks this often, and waits this long if the node is too old to tell.
+ASK_S = 5.0
+UNANSWERED_S = 3_600.0
+TURN_S_MAX = 30.0
+# A suspect waits this long, plus the start-up time, for the last attempts that are running.
 LAST_ATTEMPTS_WAIT_S = 10.0
 # The time for the deliveries that are on their way to arrive and go back.
 QUIET_S = 0.25
 SNOOZE_S = 1.0
-# After this time, a suspect does not keep those of other queues waiting any more.
+# After this time, a suspect does not keep those of other queues waiting any more. No node clears one sooner.
 LONG_S = 60.0
 
 
@@ -51,6 +56,8 @@ class Suspects:
         self._has_outlived_suspect = False
         # The suspects that keep last attempts away, each with whether it has started.
         self.guarded: dict[Attempt, bool] = {}
+        # For each suspect that has started, the task that ends its guard.
+        self._guard_ends: dict[Attempt, asyncio.Task[None]] = {}
         # The last attempts that a suspect has waited for in vain. They hold up no further one.
         self._long: weakref.WeakSet[Attempt] = weakref.WeakSet()
         # The queues that get no slots, and since when there are any.
@@ -94,6 +101,8 @@ class Suspects:
         """The function has ended. This comes before the report, which may bring the next suspect."""
         if attempt in self._timed_out:
             del self._timed_out[attempt]
+            if guard_end := self._guard_ends.pop(attempt, None):
+                guard_end.cancel()
             self._end_guard(attempt)
         if attempt in self._suspects:
             self._suspects.remove(attempt)
@@ -101,10 +110,11 @@ class Suspects:
 
     async def _guard(self, attempt: Attempt) -> None:
         """Waits until a crash would kill no other job. A worker that ends cuts that short by giving the attempt a verdict."""
+        arrived_at = time.monotonic()
         while self._has_held_back_jobs and not attempt.verdict:
             await asyncio.sleep(QUIET_S)
         self.guarded[attempt] = False
-        give_up_at = time.monotonic() + LAST_ATTEMPTS_WAIT_S
+        give_up_at = time.monotonic() + LAST_ATTEMPTS_WAIT_S + self._pool.start_up_s
         while not attempt.verdict:
             was_quiet = not self._last_attempts_beside(attempt)
             await asyncio.sleep(QUIET_S)
@@ -115,8 +125,16 @@ class Suspects:
                 self._long.update(last_attempts)
                 break
         self.guarded[attempt] = True
+        waited_s = time.monotonic() - arrived_at
+        self._guard_ends[attempt] = asyncio.create_task(self._end_guard_later(attempt, waited_s))
+
+    async def _end_guard_later(self, attempt: Attempt, waited_s: float) -> None:
         if self._pool.is_supervised():
-            asyncio.get_running_loop().call_later(GUARD_S, self._end_guard, attempt)
+            await asyncio.sleep(GUARD_S + self._pool.start_up_s)
+        else:
+            await _until_cleared(attempt.job)
+            await asyncio.sleep(waited_s)  # The node has counted the wait before the start as running time.
+        self._end_guard(attempt)
 
     @property
     def _has_held_back_jobs(self) -> bool:
@@ -139,10 +157,21 @@ class Suspects:
         if self.guarded or not self.paused:
             return
         now = time.monotonic()
-        self._turn_ends = now + min(now - self._paused_at, GUARD_S)
+        self._turn_ends = now + min(now - self._paused_at, TURN_S_MAX)
         self.catching_up = self.paused
         self.paused = set()
         self._pool.on_free_slot()
+
+
+async def _until_cleared(job: Job) -> None:
+    answered_at = time.monotonic()
+    await asyncio.sleep(LONG_S)
+    while not (answer := await is_cleared(job)):
+        if answer is not None:
+            answered_at = time.monotonic()
+        elif time.monotonic() - answered_at >= UNANSWERED_S:
+            return
+        await asyncio.sleep(ASK_S)
 
 
 async def _put_off(job: Job, conflicts: list[Job]) -> None:
