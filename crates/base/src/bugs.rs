@@ -174,6 +174,12 @@ bugs! {
         GiveBackCostsRate,
         /// A job that moves loses its maximum of deliveries and its back-off.
         MoveDropsLimits,
+        /// A consumer gets one suspect at a time, however many it has finished.
+        WindowNeverGrows,
+        /// Once its window has grown, a consumer gets a timed-out last attempt beside other timed-out jobs.
+        LastAttemptShares,
+        /// A declined job is hidden from the consumers that could run it too.
+        DeclineHidesFromAll,
     }
 
     /// Bugs of locks.

@@ -110,11 +110,13 @@ pub const ELAPSED_LEAST_TIMES: u32 = 5;
 pub const REPAIRS: u32 = 5;
 /// From here on, nodes offer sessions, which their first command opens.
 pub const OFFERED_SESSIONS: u32 = 5;
+/// From here on, a consumer may hold several suspects, and a declined message stays ready for other consumers.
+pub const QUEUE_RULES_V6: u32 = 6;
 /// The level after the highest. Tests and the simulator rehearse an upgrade to it.
 pub const REHEARSAL: u32 = HIGHEST + 1;
 
 /// The first version that reads each level, from [`FIRST`].
-const VERSIONS: [&str; HIGHEST as usize] = ["0.1.0", "0.1.1", "0.2.0", "0.3.0", "0.4.0"];
+const VERSIONS: [&str; HIGHEST as usize] = ["0.1.0", "0.1.1", "0.2.0", "0.3.0", "0.4.0", "0.5.0"];
 
 /// This build. With `rehearses` it is the next one, which reads [`REHEARSAL`] too.
 pub fn this_build(rehearses: bool) -> Build {

@@ -37,8 +37,16 @@ pub struct Rules {
     pub(crate) acks_any_delivery: bool,
     /// A job that is cancelled while it runs counts in the limits until its worker has stopped.
     pub(crate) cancelled_jobs_hold_slots: bool,
-    /// A timeout puts a message under suspicion, and a consumer gets one suspect at a time: see `scheduling::suspects`.
+    /// A timeout puts a message under suspicion: see `scheduling::suspects`.
     pub(crate) isolates_suspects: bool,
+    /// A consumer may hold several suspects that have attempts to spare. Otherwise each runs alone.
+    pub(crate) suspects_share_window: bool,
+    /// A declined message stays ready for other consumers: see `scheduling::declines`. Otherwise it backs off.
+    pub(crate) declined_stay_ready: bool,
+    /// If a key may have several messages in flight, one that is set aside does not hold the others up.
+    pub(crate) aside_frees_key: bool,
+    /// See `store::task_defaults`.
+    pub(crate) applies_task_defaults: bool,
 
     // Rates and quotas.
     /// The ids that a client makes up for its retries are forgotten early: see `store::dedup_stream`.
@@ -89,6 +97,8 @@ pub struct Rules {
     pub(crate) buries_aged_retries: bool,
     /// A queue records what it refuses and loses: see `store::losses`.
     pub(crate) records_losses: bool,
+    /// A temporary queue records none, which could push out those of other queues.
+    pub(crate) ignores_temporary_losses: bool,
 
     // Settings.
     /// A declaration records when its queue was paused.
@@ -102,6 +112,7 @@ impl Rules {
     pub const fn at(feature_level: u32) -> Self {
         let from_level_4 = feature_level >= level::QUEUE_RULES_V4;
         let from_level_5 = feature_level >= level::QUEUE_RULES_V5;
+        let from_level_6 = feature_level >= level::QUEUE_RULES_V6;
         Self {
             budgeted: feature_level >= level::GRADUAL,
             tenant_turns: from_level_4,
@@ -114,6 +125,10 @@ impl Rules {
             acks_any_delivery: from_level_4,
             cancelled_jobs_hold_slots: from_level_4,
             isolates_suspects: from_level_5,
+            suspects_share_window: from_level_6,
+            declined_stay_ready: from_level_6,
+            aside_frees_key: from_level_6,
+            applies_task_defaults: from_level_6,
             forgets_ended_sends: from_level_5,
             refunds_rate: from_level_4,
             limiters_keep_to_quota: from_level_4,
@@ -135,6 +150,7 @@ impl Rules {
             keys_find_dead_jobs: from_level_5,
             buries_aged_retries: from_level_5,
             records_losses: from_level_5,
+            ignores_temporary_losses: from_level_6,
             records_pause_time: from_level_4,
             refuses_contradictions: from_level_4,
         }

@@ -92,13 +92,9 @@ fn go_forth_and_back_under_load(release: &Release) {
 
     nodes.processes[0].kill();
     nodes.processes[0] = Nodes::serve(&nodes.sandbox, &old, 1, &[]);
-    if release.level == LEVEL {
-        // There is no newer level that would lock this release out.
-        return nodes.wait_until_ready();
-    }
     assert!(!nodes.processes[0].exit_within(PATIENCE).success());
     let printed = nodes.processes[0].printed();
-    let why = if release.level == FIRST.level { "this program reads format 1" } else { "install Trine 0.4.0 or later" };
+    let why = if release.level == FIRST.level { "this program reads format 1" } else { "install Trine 0.5.0 or later" };
     assert!(printed.contains(why), "{printed}");
 }
 

@@ -55,8 +55,8 @@ const POLL_EVERY: Duration = Duration::from_millis(400);
 /// How a subscription behaves.
 #[derive(Clone, Debug)]
 pub struct SubscriptionConfig {
-    /// Name of the consumer, for `explain` and `peek`. Give each process its own: a name gets only one
-    /// [suspect](crate::queue::Suspicion) at a time.
+    /// Name of the consumer, for `explain` and `peek`. Give each process its own: a name gets only a few
+    /// [suspects](crate::queue::Suspicion) at a time.
     pub consumer: String,
     /// Maximum number of deliveries that the consumer has at a time, 1 to [`CREDIT_MAX`].
     pub credit: u32,

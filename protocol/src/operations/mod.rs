@@ -70,7 +70,9 @@ pub use schedules::{
 };
 pub use search::{Changed, Cursor, History, Searched, bury, change, history, search};
 pub use topics::{delete_topic, publish, topics, unsubscribe_queue};
-pub use workers::{Retries, call, decline, fail, finish_call, is_called, result_wanted_ms, signal, step, suspicion};
+pub use workers::{
+    Retries, call, decline, decline_with_delay, fail, finish_call, is_called, result_wanted_ms, signal, step, suspicion,
+};
 
 /// Deliveries, and the name of the queue or partition that they are from.
 pub type Taken = (String, Vec<Delivery>);

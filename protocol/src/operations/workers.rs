@@ -5,9 +5,9 @@ use crate::cache::{Delete, KeyWrite, Put, WriteKeys};
 use crate::error::{Error, ErrorCode};
 use crate::placement::{Ring, partition};
 use crate::queue::{
-    ATTEMPTS_DEFAULT, BackOff, Decline, Delivery, Header, JobPlace, JobState, MessageState, Nack, Nacked, QueueReceipt,
-    ShowJob, ShowJobs, Signal, Signalled, Snooze, StepAction, StepChange, StepLine, StepState, Submit, Suspicion,
-    TakeStep, Unique, UpdateSteps, WhichJob,
+    ATTEMPTS_DEFAULT, BACK_OFF_DEFAULT, BackOff, Decline, Declined, Delivery, Header, JobPlace, JobState, MessageState,
+    Nack, Nacked, QueueReceipt, ShowJob, ShowJobs, Signal, Signalled, Snooze, StepAction, StepChange, StepLine,
+    StepState, Submit, Suspicion, TakeStep, Unique, UpdateSteps, WhichJob,
 };
 use crate::validate;
 
@@ -38,8 +38,7 @@ pub struct Retries {
 
 impl Default for Retries {
     fn default() -> Self {
-        let back_off = BackOff::Exponential { first_ms: 1_000, max_ms: 600_000, jitter_percent: 20 };
-        Self { max_deliveries: ATTEMPTS_DEFAULT, back_off }
+        Self { max_deliveries: ATTEMPTS_DEFAULT, back_off: BACK_OFF_DEFAULT }
     }
 }
 
@@ -157,18 +156,27 @@ pub async fn signal(node: &dyn Call, signal: &Signal) -> Result<Found<Signalled>
 /// # Errors
 /// Those of `Decline`.
 pub async fn decline(node: &dyn Call, ring: &Ring, decline: &Decline) -> Result<MessageState, Error> {
+    Ok(decline_with_delay(node, ring, decline).await?.state)
+}
+
+/// [`decline`], which also tells when the consumer may get the job again. The delay is 0 if that is unknown.
+///
+/// # Errors
+/// Those of `Decline`.
+pub async fn decline_with_delay(node: &dyn Call, ring: &Ring, decline: &Decline) -> Result<Declined, Error> {
     match ask(node, decline.clone()).await {
         // An older node does not know the command, and a cluster at a lower level refuses it as invalid.
         Err(Error { code: ErrorCode::UnknownCommand | ErrorCode::InvalidArgument, .. }) => {
             let Decline { queue, receipt, reason, waits_for_suspect } = decline.clone();
             if waits_for_suspect {
                 ask(node, Snooze { queue, receipt, delay_ms: SUSPECT_SNOOZE_MS, hold: false }).await?;
-                return Ok(MessageState::Delayed);
+                return Ok(Declined::new(MessageState::Delayed, SUSPECT_SNOOZE_MS as u32, false));
             }
             let nack = Nack { queue, receipt, reason, ..Nack::default() };
-            Ok(fail(node, ring, nack, Some(Retries::default()), "").await?.state)
+            let nacked = fail(node, ring, nack, Some(Retries::default()), "").await?;
+            Ok(Declined::new(nacked.state, 0, true))
         }
-        declined => Ok(declined?.state),
+        declined => declined,
     }
 }
 
@@ -204,8 +212,9 @@ pub async fn fail(
             .map_or(0, |message| message.deliveries)
             .saturating_sub(terms.forgiven.saturating_add(terms.excused));
         nack.reject = terms.max_deliveries == 0 && (1..=attempt).contains(&max_deliveries);
-        let own_ms = terms.back_off_ms.is_none().then(|| back_off.wait_ms(id, token, attempt));
-        nack.delay_ms = nack.delay_ms.or(own_ms);
+        // The delay also tells the queue that the task's limit was applied, so that it need not apply the default.
+        let back_off_ms = terms.back_off_ms.unwrap_or_else(|| back_off.wait_ms(id, token, attempt));
+        nack.delay_ms = nack.delay_ms.or(Some(back_off_ms));
     }
     let key = traceback_key(ring, &nack.queue, id);
     let nacked = ask(node, nack).await?;

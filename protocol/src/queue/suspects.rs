@@ -2,11 +2,14 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{JobState, MessageState, Receipt};
+use super::{BackOff, JobState, MessageState, Receipt};
 use crate::spec::specs;
 
 /// The attempts of a task if neither the task, nor its message, nor its queue has a limit.
 pub const ATTEMPTS_DEFAULT: u32 = 10;
+
+/// The back-off of a task if neither the task, nor its message, nor its queue has one.
+pub const BACK_OFF_DEFAULT: BackOff = BackOff::Exponential { first_ms: 1_000, max_ms: 600_000, jitter_percent: 20 };
 
 /// For how long declines in a row can delay a message without using attempts: 24 hours. That outlasts a deploy that is
 /// rolled back in the evening and repeated the next morning.
@@ -30,14 +33,16 @@ pub enum Suspicion {
 }
 
 impl Suspicion {
-    /// Whether one consumer must not hold two such messages at the same time.
+    /// Whether both messages have timed out, and one is a suspect. A consumer must not hold both if one of them is in its
+    /// last attempt.
     pub fn conflicts_with(self, other: Self) -> bool {
         self.max(other) == Self::Suspect && self.min(other) != Self::None
     }
 }
 
 /// Returns a delivery for which no handler has begun, for example because the worker does not know its task. The
-/// message comes again after 1 second to 1 minute, behind the ready ones, and holds its key meanwhile. The delivery
+/// message moves behind the ready ones. For 1 second to 1 minute, it is hidden from the consumers that have declined a
+/// message for the same reason; from all if this one has no name, or below feature level 6. The delivery
 /// does not count as an attempt, unless declines in a row have delayed it for 24 hours. Then it is dead after its
 /// maximum of deliveries, or after 10 if it has none. Needs feature level 5.
 ///
@@ -49,7 +54,8 @@ pub struct Decline {
     pub queue: String,
     /// The delivery.
     pub receipt: Receipt,
-    /// Why no handler has begun. The node cuts it to [`crate::limits::REASON_BYTES_MAX`] bytes.
+    /// Why no handler has begun, in the same words for all jobs with that cause. The node cuts it to
+    /// [`crate::limits::REASON_BYTES_MAX`] bytes.
     pub reason: String,
     /// The worker could run the job, but must keep it apart from another one: see [`Suspicion`]. Such a decline is no
     /// failure, and never counts as an attempt.
@@ -74,9 +80,9 @@ impl Decline {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Declined {
-    /// The state of the message now: delayed or dead. Also dead if its time to live is over and it was dropped.
+    /// The state of the message now: ready, delayed or dead. Also dead if its time to live is over and it was dropped.
     pub state: MessageState,
-    /// Milliseconds until a delayed message is ready.
+    /// Milliseconds until this consumer may get the message again.
     pub delay_ms: u32,
     /// Whether the delivery has counted as an attempt.
     pub counted: bool,

@@ -64,6 +64,21 @@ fn a_declined_job_keeps_its_only_attempt() {
 }
 
 #[test]
+fn a_declined_job_is_backlog_and_passes_its_decliner_for_another_consumer() {
+    let api = Api::start(1);
+    let sent = api.send("q", "payout", json!({}));
+    let decline = || {
+        let receipt = api.ok("queue/receive", receive_as("old"))["messages"][0]["receipt"].take();
+        api.ok("queue/decline", json!({ "queue": "q", "receipt": receipt, "reason": "unknown task 'payout'" }))
+    };
+    assert_eq!(decline(), json!({ "state": "ready", "delay_ms": 1_000 }));
+    assert_eq!(api.ok("queue/show", json!({ "queue": "q" }))["ready"], 1);
+    // The end of the delay wakes the decliner's next receive.
+    decline();
+    assert_eq!(ids(&api.ok("queue/receive", with(&receive_as("new"), json!({ "wait_ms": 0 })))), json!([sent["id"]]));
+}
+
+#[test]
 fn one_request_waits_for_the_end_of_several_jobs() {
     let api = Api::start(3);
     api.ok("queue/declare", json!({ "queue": "q", "policy": { "partitions": 2 } }));

@@ -9,8 +9,8 @@ use trine_protocol::limits::{
 use trine_protocol::lock::IfToken;
 use trine_protocol::operations::{self, Acks, Each, Queue, RESULT_MS_DEFAULT, Received, Retries};
 use trine_protocol::queue::{
-    Ack, AckWhich, Attributes, CacheWrite, Decline, Delivery, DeliveryTerms, Dequeue, Extend, Extended, MessageState,
-    Nack, Nacked, QueueReceipt, Receipt, Suspicion,
+    Ack, AckWhich, Attributes, CacheWrite, Decline, Declined, Delivery, DeliveryTerms, Dequeue, Extend, Extended, Nack,
+    Nacked, QueueReceipt, Receipt, Suspicion,
 };
 
 use crate::http::reply::Effect;
@@ -193,10 +193,13 @@ routes! {
             *reason: PROSE, "For `explain` and the message's history. The node cuts a long one.";
             *waits_for_suspect?: FLAG, "The job only has to run apart from another one, which is no failure.";
         },
-        answer: Declined(state: MessageState) { *state: STATES, "The state of the message now." },
+        answer: Declined(declined: Declined) {
+            state: STATES, "The state of the message now.";
+            delay_ms: NUMBER, "When this consumer may get it again.";
+        },
         execute: |caller| {
             let decline = Decline::new(delivery.queue, delivery.receipt, reason).waits_for_suspect(waits_for_suspect);
-            operations::decline(caller.node, &caller.ring()?, &decline).await?
+            operations::decline_with_delay(caller.node, &caller.ring()?, &decline).await?
         },
     }
 
@@ -205,7 +208,7 @@ routes! {
         example: r#"{"queue": "jobs", "receipt": "a-c"}"#,
         request: SuspicionRequest(delivery: QueueReceipt) { ..DELIVERY },
         answer: SuspicionShown(suspicion: Suspicion) {
-            *suspicion: SUSPICION, "A `suspect` must not run beside another job that is not `none`.";
+            *suspicion: SUSPICION, "A `suspect` has timed out twice in a row, or has one attempt left.";
         },
         execute: |caller| operations::suspicion(caller.node, &delivery).await?,
     }

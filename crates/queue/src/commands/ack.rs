@@ -118,6 +118,8 @@ pub(crate) fn finish(engine: &mut Engine, ack: Acknowledgement) -> Index {
         // Another worker may have the newest delivery.
         engine.revoke(id, JobState::Done);
     } else {
+        let slot = engine.store.slot_of(id);
+        engine.order().note_survived(slot, id);
         engine.remove_message(id, JobState::Done);
     }
     engine.store.counts.acknowledged += 1;

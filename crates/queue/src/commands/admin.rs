@@ -214,7 +214,7 @@ impl Handle for ChangeMessages {
                 let was_retried = retry(engine, at, slot, pick.id, wait_ms, chosen);
                 changed += u32::from(was_retried);
             } else if self.bury {
-                if engine.store.queues[slot].retrying.contains(&pick.id) {
+                if engine.store.queues[slot].is_retrying(pick.id) {
                     // If the note is empty, the job keeps the cause of its last failure.
                     engine.reject(pick.id, String::new(), at.elapsed_ms);
                     changed += 1;
@@ -239,6 +239,10 @@ fn find_pick(store: &Store, queue: &str, pick: &Pick) -> Option<Slot> {
 /// Makes a dead or retrying message ready after a wait. Returns false for any other, and for one that stays dead.
 fn retry(engine: &mut Engine, at: At, slot: Slot, id: Index, wait_ms: u64, is_named: bool) -> bool {
     let queue = &engine.store.queues[slot];
+    if queue.declined.contains(&id) {
+        engine.order().unhide(id);
+        return true;
+    }
     if queue.retrying.contains(&id) {
         match queue.deliveries[id].deadline_ms {
             // A retry never makes a back-off longer.

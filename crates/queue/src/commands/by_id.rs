@@ -31,6 +31,7 @@ impl Handle for RunJob {
         self.check()?;
         let (id, was) = engine.find_live_job(&self.queue, &self.job)?;
         if matches!(was, JobState::Waiting | JobState::Running) {
+            engine.order().unhide(id);
             return Ok(JobReadied { id, was });
         }
         if let Some(holder) = engine.jobs.unique_keys.holder_of_same_key(&engine.store, id)
@@ -45,6 +46,7 @@ impl Handle for RunJob {
             engine.revive(at, slot, id, 0);
         }
         engine.emit(JobRef { id, slot }, JobEvent::RunNow { was_delayed: was == JobState::Delayed });
+        engine.order().unhide(id);
         engine.end_delay(id);
         Ok(JobReadied { id, was })
     }

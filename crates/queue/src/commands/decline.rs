@@ -5,7 +5,9 @@
 
 use trine_base::ids::{At, Index};
 use trine_protocol::Error;
-use trine_protocol::queue::{ATTEMPTS_DEFAULT, DECLINES_FREE_MS, DeadReason, Decline, Declined, MessageState};
+use trine_protocol::queue::{
+    ATTEMPTS_DEFAULT, DECLINES_FREE_MS, DeadReason, Decline, Declined, MessageState, Suspicion,
+};
 
 use super::Handle;
 use super::nack::{end_with_reason, record_failure};
@@ -13,10 +15,12 @@ use crate::jobs::event::{JobEvent, JobRef};
 use crate::lifecycle::Engine;
 use crate::request::Progress;
 use crate::store::Store;
+use crate::store::consumers::REMEMBERED_MS;
 
 /// The bounds of the wait after a decline. Replicas must agree on them: other numbers need a new feature level.
 const DELAY_MS_MIN: u64 = 1_000;
 const DELAY_MS_MAX: u64 = 60_000;
+const _: () = assert!(DELAY_MS_MAX <= REMEMBERED_MS, "a consumer that is forgotten gets its declined messages again");
 
 /// The wait grows with the time for which the message has been declined, so a deploy delays it by at most a quarter.
 fn delay_ms(declined_for_ms: u64) -> u64 {
@@ -39,9 +43,19 @@ impl Handle for Decline {
         let slot = engine.find_in_flight(&self.queue, self.receipt)?;
         // Only the delays count. A pause of the queue, or a weekend without workers, says nothing about the task.
         let declined_for_ms = engine.store.queues[slot].deliveries[id].marks().declined_ms;
-        let delay_ms = delay_ms(declined_for_ms);
+        // A further consumer that declines the message within its delay joins that delay. Otherwise ten old workers
+        // would use up the free declines ten times as fast.
+        let delay_ends_ms = engine.store.hidden.get(&id).map(|hidden| hidden.until_ms);
+        let delay_ends_ms = delay_ends_ms.filter(|until_ms| declined_for_ms > 0 && *until_ms > at.log_ms);
+        let begins_delay = delay_ends_ms.is_none();
+        let until_ms = delay_ends_ms.unwrap_or_else(|| at.log_ms.saturating_add(delay_ms(declined_for_ms)));
+        let delay_ms = until_ms - at.log_ms;
         let is_failure = !self.waits_for_suspect;
-        let counted = is_failure && declined_for_ms >= DECLINES_FREE_MS;
+        let counted = is_failure && begins_delay && declined_for_ms >= DECLINES_FREE_MS;
+        if self.waits_for_suspect && engine.store.queues[slot].marks_of(id).suspicion == Suspicion::Suspect {
+            // The worker has no room for another suspect, and would decline all that its window allows.
+            engine.order().reset_window(slot, id);
+        }
 
         engine.emit(JobRef { id, slot }, JobEvent::DeliveryUnused { token: self.receipt.token });
         // A run of declines has one entry in the history, or it would push out the real failures.
@@ -57,7 +71,9 @@ impl Handle for Decline {
             end_with_reason(engine, at, slot, id, reason);
         }
         let delivery = engine.store.queues[slot].deliveries.get_mut(id).expect("it was delivered");
-        delivery.marks_mut().declined_ms = declined_for_ms.saturating_add(delay_ms);
+        if begins_delay {
+            delivery.marks_mut().declined_ms = declined_for_ms.saturating_add(delay_ms);
+        }
         delivery.details.get_or_insert_default().snoozed = !is_failure;
         if !counted {
             delivery.count -= 1;
@@ -72,7 +88,11 @@ impl Handle for Decline {
             engine.requeue(id, at.into());
             return Ok(Declined::new(MessageState::Dead, 0, counted));
         }
-        engine.back_off(slot, id, at.log_ms.saturating_add(delay_ms));
+        if engine.store.rules.declined_stay_ready && engine.order().hide(slot, id, reason, until_ms) {
+            engine.requeue_retry(id, at.into());
+            return Ok(Declined::new(MessageState::Ready, delay_ms as u32, counted));
+        }
+        engine.back_off(slot, id, until_ms);
         Ok(Declined::new(MessageState::Delayed, delay_ms as u32, counted))
     }
 }

@@ -57,7 +57,7 @@ pub(super) fn take_ready(engine: &mut Engine, at: At, dequeue: &Dequeue, mode: M
     let is_unlimited = engine.jobs.allowance(queue) == u64::MAX;
 
     let mut delivered: Vec<DeliveredMessage> = Vec::with_capacity(count_max.min(queue.deliverable() as usize));
-    // The rule for suspects knows a consumer by its name. SQS gives all its clients the same one.
+    // The rules for suspects and declines know a consumer by its name. SQS gives all its clients the same one.
     let consumer = if mode.is_receive { "" } else { dequeue.consumer.as_str() };
     engine.order().bring_back(slot, consumer, count_max);
     let mut bytes = 0;

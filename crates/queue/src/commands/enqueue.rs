@@ -71,6 +71,7 @@ pub(crate) fn store_message(
     let store = &mut engine.store;
     store.mark_dirty(id);
     store.messages.insert(id, Message { digest: Digest::of(message.body), enqueued_ms: at.log_ms, bytes, slot });
+    store.note_task_defaults(id, message.body);
     store.charge_message(id, store.ledger.identity());
     store.queues[slot].bytes += u64::from(bytes);
     store.gauges.bytes += u64::from(bytes);

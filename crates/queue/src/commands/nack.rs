@@ -50,10 +50,14 @@ impl Handle for Nack {
         let id = self.receipt.id;
         let slot = engine.find_in_flight(&self.queue, self.receipt)?;
         let back_off_ms = || engine.store.delivery_terms(&engine.store.queues[slot], id).back_off_ms;
-        let delay_ms = self.delay_ms.or_else(back_off_ms).unwrap_or(0);
+        let delay_ms = self.delay_ms.or_else(back_off_ms).unwrap_or_else(|| engine.store.default_back_off_ms(id));
+        let may_have_crashed = self.reason == CONNECTION_ENDED;
+        if !may_have_crashed {
+            engine.order().note_survived(slot, id);
+        }
         record_failure(engine, at, slot, id, &self.reason);
         let marks = engine.store.queues[slot].deliveries.get_mut(id).expect("it was delivered").marks_mut();
-        if self.reason == CONNECTION_ENDED {
+        if may_have_crashed {
             marks.declined_ms = 0;
             engine.order().raise_suspicion(slot, id, at.log_ms);
         } else {
@@ -64,12 +68,14 @@ impl Handle for Nack {
         if engine.jobs.steps.retries_step(self.receipt) {
             engine.store.excuse(id, 1);
         }
-        let state = if self.reject || engine.store.deliveries_exhausted(id) {
+        // A worker that names a delay has applied the limit of its own task, which may be higher than the default.
+        let is_at_default = (self.reject || self.delay_ms.is_none()) && engine.store.default_attempts_exhausted(id);
+        let state = if self.reject || is_at_default || engine.store.deliveries_exhausted(id) {
             // A worker rejects a job whose step has used up its attempts, because a replay would only fail again.
-            let max = engine.store.max_deliveries(&engine.store.queues[slot], id);
+            let max = engine.store.max_deliveries_or_default(id);
             let is_exhausted_step = max > 0 && engine.jobs.steps.has_used_attempts(id, max);
-            let reason =
-                if self.reject && !is_exhausted_step { DeadReason::Rejected } else { DeadReason::MaxDeliveries };
+            let is_rejected = self.reject && !is_exhausted_step && !is_at_default;
+            let reason = if is_rejected { DeadReason::Rejected } else { DeadReason::MaxDeliveries };
             engine.bury(id, reason, self.reason.clone(), at.elapsed_ms);
             MessageState::Dead
         } else if engine.store.is_expired(id, at.into()) {
@@ -121,6 +127,9 @@ impl Handle for Snooze {
         let mut due_ms = at.log_ms.saturating_add(self.delay_ms);
         if let Some(step_due_ms) = suspend_steps(engine, slot, self.receipt) {
             due_ms = due_ms.min(step_due_ms);
+        }
+        if self.delay_ms > 0 {
+            engine.order().note_survived(slot, id);
         }
         let details = engine.undo_delivery(slot, id);
         details.snoozed = true;

@@ -11,7 +11,7 @@ use crate::store::Store;
 use crate::store::attributes::Attributes;
 use crate::store::blocked::BlockedJobs;
 use crate::store::delivery::Delivery;
-use crate::store::isolation::{Isolation, Place};
+use crate::store::isolation::{Isolation, Place, Restriction};
 use crate::store::keys::KeyMessages;
 use crate::store::queues::{Features, Queue};
 use crate::store::table::Slot;
@@ -79,6 +79,7 @@ fn check_message_state(store: &Store, queue: &Queue, id: Index) {
     assert!(!(scheduled && backs_off), "message {id} waits for two times");
     let is_retrying = delivery.is_some_and(Delivery::is_retrying);
     assert_eq!(queue.retrying.contains(&id), is_retrying, "whether message {id} is retrying");
+    assert_eq!(queue.declined.contains(&id), ready && store.is_declined(id), "whether message {id} is declined");
     if let Some(delivery) = delivery {
         // Only a delivery that was given back or snoozed does not count.
         let is_counted = delivery.count > 0 || delivery.is_void();
@@ -96,6 +97,12 @@ fn check_side_tables(store: &Store) {
     }
     for (id, _) in store.job_options.iter() {
         assert!(store.is_live(*id), "options of job {id}, which is gone");
+    }
+    for (id, _) in store.task_defaults.iter() {
+        assert!(store.is_live(*id), "defaults of task {id}, which is gone");
+    }
+    for (id, _) in store.hidden.iter() {
+        assert!(store.is_live(*id) && store.queue_of(*id).features.is_some(), "decline of message {id}");
     }
     for queue in store.profiles.queues() {
         assert!(store.declarations.contains_key(queue), "a profile without a declaration");
@@ -170,6 +177,7 @@ fn check_queue(store: &Store, slot: Slot, queue: &Queue, recount: QueueSums) {
     assert_eq!(queue.ready.iter().count() as u64, queue.ready.len(), "ready messages of queue {name}");
     assert_eq!(queue.deaths.len(), queue.dead.len(), "deaths of queue {name}");
     assert!(queue.retrying.is_subset(&queue.delayed), "retrying messages of queue {name}");
+    assert!(queue.declined.iter().all(|id| queue.ready.contains(*id)), "declined messages of queue {name}");
     assert_eq!(queue.limits(), store.limits_of(name).unwrap_or_default(), "limits of {name}");
     let waiting = queue.delayed.iter().chain(&queue.dead).copied().chain(queue.ready.iter());
     for id in waiting.chain(queue.deliveries.ids(0, Index::MAX)) {
@@ -199,7 +207,7 @@ fn check_order(engine: &Engine, queue: &Queue, features: &Features) {
     let mut keys: BTreeMap<String, KeyMessages> = BTreeMap::new();
     let mut deliverable = Vec::new();
     for id in queue.ready.iter() {
-        match store.key_of(id) {
+        match store.key_of(id).filter(|_| !queue.marks_of(id).frees_key) {
             Some(key) => keys.entry(key.to_owned()).or_default().ready.insert(store.position_of(id)),
             None => deliverable.push(id),
         }
@@ -240,11 +248,11 @@ fn check_isolation(store: &Store, queue: &Queue, features: &Features, set_aside:
     assert_eq!(marked, set_aside.len(), "messages of queue {name} that are marked as set aside");
     let mut isolation = Isolation::default();
     for id in set_aside {
-        isolation.set_aside(queue.suspicion_of(*id), Place::of(store, *id));
+        isolation.set_aside(Restriction::of(store, *id), Place::of(store, *id));
     }
     for delivery in queue.deliveries.values().filter(|delivery| delivery.is_in_flight()) {
-        if delivery.held_suspicion() != Suspicion::None {
-            isolation.add_holder(delivery.consumer(), delivery.held_suspicion());
+        if let Some(sharing) = delivery.held_sharing() {
+            isolation.add_holder(delivery.consumer(), sharing);
         }
     }
     assert_eq!(features.isolation, isolation, "suspects of queue {name}");

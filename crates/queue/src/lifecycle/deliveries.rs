@@ -64,6 +64,7 @@ impl Engine {
     pub(crate) fn put_in_flight(&mut self, slot: Slot, id: Index, mut delivery: Delivery) {
         if let Some(details) = &mut delivery.details {
             details.marks.set_aside = false;
+            details.marks.frees_key = false;
             details.marks.has_outlasted = false;
         }
         self.store.mark_dirty(id);
@@ -159,7 +160,8 @@ impl Engine {
 
         // A late acknowledgement could not follow a message to a dead-letter queue. So where there is one, the message
         // dies as late as it can: when a consumer reaches it.
-        if self.store.deliveries_exhausted(id) && !self.store.has_dead_letter_queue(slot) {
+        let dies_now = self.store.deliveries_exhausted(id) && !self.store.has_dead_letter_queue(slot);
+        if dies_now || self.store.default_attempts_exhausted(id) {
             self.bury(id, DeadReason::MaxDeliveries, String::new(), now.elapsed_ms);
         } else if keeps_position {
             self.requeue(id, now);

@@ -25,6 +25,9 @@ impl Engine {
         }
         queue.ready.insert(id);
         self.store.gauges.ready.insert(id);
+        if !self.store.hidden.is_empty() && self.store.is_declined(id) {
+            self.store.queues[slot].declined.insert(id);
+        }
         self.monitor.changes.note(id);
         let mut order = self.order();
         order.add_ready(slot, id, Origin::Entry);
@@ -120,6 +123,9 @@ impl Engine {
         self.order().remove_ready(slot, id);
         let was_ready = self.store.queues[slot].ready.remove(id) && self.store.gauges.ready.remove(id);
         assert!(was_ready, "message {id} is not ready");
+        if !self.store.hidden.is_empty() {
+            self.store.queues[slot].declined.remove(&id);
+        }
         self.order().update_age_timer(slot);
     }
 
@@ -211,6 +217,7 @@ impl Engine {
                 .update(&id, |options| (options.flags.cannot_move, options.flags.given_up) = (false, false));
         }
         self.store.excused.remove(&id);
+        self.store.hidden.remove(&id);
         self.leave_state(slot, id);
         self.store.counts.redriven += 1;
 
@@ -301,6 +308,8 @@ impl Engine {
         store.job_options.remove(&id);
         store.positions.remove(&id);
         store.excused.remove(&id);
+        store.task_defaults.remove(&id);
+        store.hidden.remove(&id);
         if let Some(expiry) = store.attributes.remove(&id).and_then(|attributes| attributes.expiry()) {
             store.timers.expiries.remove(expiry, id);
         }

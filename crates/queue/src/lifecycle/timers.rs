@@ -31,6 +31,9 @@ impl Engine {
             self.end_times_to_live(clock, now);
         }
         self.expire_too_old(now);
+        if !self.store.hidden.is_empty() || !self.store.consumers.is_empty() {
+            self.order().expire_declines(now.log_ms);
+        }
         self.store.dedup.expire(&mut self.store.ledger, &self.store.time, DUE_MAX);
         // An earlier entry may have left some of this: dropping what is over a queue's limits, and reordering a queue
         // whose policy has changed.
@@ -52,6 +55,8 @@ impl Engine {
             timers.scheduled.next_ms(Clock::Log),
             timers.expiries.next_ms(Clock::Log),
             self.store.dedup.next_due_ms(Clock::Log),
+            self.store.hidden.next_due_ms(),
+            self.store.consumers.next_due_ms(),
             self.jobs.next_due_ms(),
         ];
         due_ms.into_iter().flatten().min()

@@ -20,7 +20,8 @@ fn mostly_fail(failed: u32, attempts: u32) -> bool {
 
 /// The deliveries of a message since its last redrive, if it is alive and can never run out of them. Otherwise 0.
 fn unbounded_attempts(store: &Store, queue: &Queue, id: Index) -> u32 {
-    let is_unbounded = store.max_deliveries(queue, id) == 0 && !queue.dead.contains(&id);
+    let is_unbounded =
+        store.max_deliveries(queue, id) == 0 && !store.task_defaults.contains(&id) && !queue.dead.contains(&id);
     if is_unbounded { store.counted_deliveries(queue, id) } else { 0 }
 }
 

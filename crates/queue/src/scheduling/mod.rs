@@ -8,6 +8,8 @@
 //! | `order` | puts ready messages into the lanes, or lets them wait behind their key |
 //! | `turns` | the turns of tenants in a fair queue |
 //! | `suspects` | keeps messages apart that may crash their consumer |
+//! | `declines` | hides messages from the consumers that cannot run them |
+//! | `aside` | takes the messages of those two out of the lanes until a consumer may get them |
 //! | `rebuild` | builds the order of a queue from scratch, after a restart |
 //! | `transition` | changes the order of a deep queue, a part in each entry |
 //! | `choice` | reads the order: what is next, and how much can be delivered |
@@ -15,10 +17,12 @@
 //! # Invariants
 //! - Nothing here changes the state of a message, or the tables of a part in `jobs`.
 
+pub(crate) mod aside;
 pub(crate) mod choice;
+mod declines;
 pub(crate) mod order;
 pub(crate) mod rebuild;
-pub(crate) mod suspects;
+mod suspects;
 mod transition;
 mod turns;
 

@@ -24,7 +24,7 @@
 //! A key with an order still offers its messages by their ids, so its later ones wait for the one that has moved back.
 //!
 //! # Invariants
-//! - Every ready message without a key is in the lanes. Here and below, that includes one that `suspects` has set aside.
+//! - Every ready message without a key is in the lanes. Here and below, that includes one that `aside` has taken out.
 //! - Of the ready messages with the same key, only the first may be in the lanes, and it is there if and only if the
 //!   key is free.
 
@@ -72,6 +72,9 @@ impl Order<'_> {
             return;
         }
         let Some(key) = ordering_key(self.store, id) else { return self.add_to_lane(slot, id, origin) };
+        if origin == Origin::Restore && self.store.queues[slot].marks_of(id).frees_key {
+            return self.list_aside(slot, id);
+        }
         let position = self.store.position_of(id);
         self.features(slot).keys.entry(key.clone()).or_default().ready.insert(position);
         self.update_candidate(slot, &key, origin);
@@ -83,6 +86,11 @@ impl Order<'_> {
             return;
         }
         let Some(key) = ordering_key(self.store, id) else { return self.remove_from_lane(slot, id) };
+        let queue = &self.store.queues[slot];
+        if queue.has_aside() && queue.marks_of(id).frees_key {
+            self.end_aside(slot, id);
+            return;
+        }
         let of_key = self.features(slot).keys.get_mut(&key).expect("a ready message is known to its key");
         of_key.ready.remove(id);
         self.update_candidate(slot, &key, Origin::Entry);
@@ -226,8 +234,8 @@ impl Order<'_> {
     }
 
     pub(super) fn add_to_lane(&mut self, slot: Slot, id: Index, origin: Origin) {
-        if origin == Origin::Restore && self.restore_aside(slot, id) {
-            return;
+        if origin == Origin::Restore && self.store.queues[slot].is_set_aside(id) {
+            return self.list_aside(slot, id);
         }
         let priority = self.store.priority_of(id);
         let position = self.store.position_of(id);

@@ -1,149 +1,110 @@
 //! Keeps a message that crashes its consumer from killing the messages beside it.
 //!
 //! When a process crashes, all its deliveries time out together. If the next consumer got them together again, they
-//! would all use up their attempts. So a timeout raises the [`Suspicion`] of a message, and a consumer never holds two
-//! messages whose suspicions [conflict](Suspicion::conflicts_with). Then only the culprit keeps timing out.
+//! would all use up their attempts. So a timeout raises the [`Suspicion`] of a message, and two rules apply:
 //!
-//! ```text
-//!            a dequeue reaches it, but its consumer may not get it
-//!   lanes ----------------------------------------------------------> set aside
-//!         <----------------------------------------------------------
-//!            a dequeue begins whose consumer may get it
-//! ```
+//! - A consumer holds only as many suspects as its *window* allows. The window begins at 1, and doubles with each suspect
+//!   that does not crash the consumer, much like TCP's slow start. Usually no message was at fault, and then 50 suspects
+//!   take four rounds. A timeout sets the window back to 1.
+//! - A timed-out message in its last attempt is never held beside another timed-out one, because one more crash would
+//!   leave it dead.
 //!
-//! A message that is set aside is still ready, and still the next one of its key. It is only out of the lanes, so that
-//! the messages behind it go on. It is always delivered from the lanes, so priorities, turns and limits apply as usual.
-//!
-//! A suspect that merely runs long, or hangs, must not hold the others up for ever. A crash tends to come at the same
-//! point of a job each time. So a delivery stops counting once it has run twice as long as the ones that timed out.
+//! A suspect that merely runs long must not hold the others up. A crash tends to come at the same point of a job each
+//! time. So a delivery leaves the window, as a success, once it has run twice as long as the ones that timed out.
 //!
 //! # Invariants
-//! - A message is set aside only while it would otherwise be in a lane. Its delivery stores that.
-//! - The suspicion of a message changes only while it is neither ready nor in flight.
-//! - A queue with a message under suspicion has features.
+//! - The suspicion of a message changes only while it is neither set aside nor in flight.
 //!
 //! # Caveats
 //! - A consumer is known by its name. One without a name, and every `Receive`, gets any message and raises no suspicion.
-//! - Each queue and each partition is judged alone. A worker that serves several asks with `ShowJobs`, and applies the
-//!   same rule among them.
+//! - Each queue and each partition is judged alone. A worker that serves several asks with `ShowJobs`.
 
+use trine_base::bugs::{self, Bug};
 use trine_base::ids::Index;
-use trine_protocol::queue::{ATTEMPTS_DEFAULT, Flow, Suspicion};
+use trine_protocol::queue::{ATTEMPTS_DEFAULT, Suspicion};
 
-use super::{Order, Origin};
-use crate::jobs::Jobs;
+use super::Order;
 use crate::store::Store;
-use crate::store::isolation::{Isolation, Place};
 use crate::store::table::Slot;
 
 /// A delivery under suspicion counts for at least so long. Replicas must agree on it: another number needs a new feature
 /// level.
 const APART_MS_MIN: u64 = 60_000;
 
-/// The messages of a queue that are set aside, if there are any and the queue may deliver now.
-pub(crate) fn waiting_aside<'a>(store: &'a Store, jobs: &Jobs, name: &str) -> Option<&'a Isolation> {
-    let queue = store.queues.get(name)?;
-    let isolation = &queue.features.as_deref()?.isolation;
-    let is_waiting = isolation.count_aside() > 0 && queue.flow() != Flow::Paused && jobs.allowance(queue) > 0;
-    is_waiting.then_some(isolation)
+/// Whether a message that is not in flight has only one attempt left.
+fn is_next_attempt_last(store: &Store, id: Index) -> bool {
+    let queue = store.queue_of(id);
+    // Without a limit here, a worker applies that of its task, which is usually the default.
+    let attempts_max = match store.max_deliveries(queue, id) {
+        0 => ATTEMPTS_DEFAULT,
+        max => max,
+    };
+    store.counted_deliveries(queue, id).saturating_add(1) >= attempts_max
 }
 
 impl Order<'_> {
     /// Raises the suspicion of a message whose delivery has just ended without a word from its consumer.
     pub(crate) fn raise_suspicion(&mut self, slot: Slot, id: Index, log_ms: u64) {
-        let queue = &self.store.queues[slot];
-        let delivery = &queue.deliveries[id];
+        let delivery = &self.store.queues[slot].deliveries[id];
         if !self.store.rules.isolates_suspects || delivery.consumer().is_empty() || delivery.reception().is_some() {
             return;
         }
-        // Without a limit here, a worker applies that of its task, which is usually the default.
-        let attempts_max = match self.store.max_deliveries(queue, id) {
-            0 => ATTEMPTS_DEFAULT,
-            max => max,
-        };
-        let is_next_the_last = self.store.counted_deliveries(queue, id).saturating_add(1) >= attempts_max;
-        let is_suspect = is_next_the_last || delivery.suspicion() != Suspicion::None;
+        let is_suspect = is_next_attempt_last(self.store, id) || delivery.suspicion() != Suspicion::None;
         let suspicion = if is_suspect { Suspicion::Suspect } else { Suspicion::TimedOut };
         let crash_after_ms = delivery.held_for_ms(log_ms).max(delivery.marks().crash_after_ms);
 
-        let queue = &mut self.store.queues[slot];
-        queue.enable_features();
-        let marks = queue.deliveries.get_mut(id).expect("it was delivered").marks_mut();
+        self.store.queues[slot].enable_features();
+        let marks = self.marks_mut(slot, id);
         (marks.suspicion, marks.crash_after_ms) = (suspicion, crash_after_ms);
+        self.reset_window(slot, id);
     }
 
-    /// Sets a message in a lane aside unless this consumer may get it. Returns whether it did.
+    /// Notes whether a timed-out message in a lane is at its last attempt. Its queue may have got another limit since the
+    /// timeout.
+    pub(super) fn note_attempts_left(&mut self, slot: Slot, id: Index) {
+        if !self.store.rules.suspects_share_window || self.store.queues[slot].marks_of(id).suspicion == Suspicion::None
+        {
+            return;
+        }
+        let is_last = is_next_attempt_last(self.store, id);
+        let marks = self.marks_mut(slot, id);
+        marks.is_last_attempt = Some(is_last);
+        if is_last {
+            marks.suspicion = Suspicion::Suspect;
+        }
+    }
+
+    /// Notes that a delivery has not crashed its consumer. Call this before its flight ends.
     #[inline]
-    pub(crate) fn set_aside_unless_allowed(&mut self, slot: Slot, id: Index, consumer: &str) -> bool {
+    pub(crate) fn note_survived(&mut self, slot: Slot, id: Index) {
+        if self.store.queues[slot].features.as_ref().is_some_and(|features| features.isolation.has_holders()) {
+            self.widen_window(slot, id);
+        }
+    }
+
+    fn widen_window(&mut self, slot: Slot, id: Index) {
+        let delivery = &self.store.queues[slot].deliveries[id];
+        let is_held_suspect = delivery.is_in_flight() && delivery.held_suspicion() == Suspicion::Suspect;
+        if !is_held_suspect || !self.store.rules.suspects_share_window || bugs::has(Bug::WindowNeverGrows) {
+            return;
+        }
+        let name = delivery.consumer().to_owned();
+        // While long jobs run, the queue forgets their consumer. What it holds then tells how far its window had come.
+        let held = self.features(slot).isolation.held_by(&name).in_window;
+        self.store
+            .update_consumer(slot, &name, |consumer| consumer.window = consumer.window.max(held).saturating_mul(2));
+    }
+
+    /// Sets the window of a delivery's consumer back to 1.
+    pub(crate) fn reset_window(&mut self, slot: Slot, id: Index) {
         let queue = &self.store.queues[slot];
-        let Some(features) = queue.features.as_deref().filter(|features| features.isolation.has_holders()) else {
-            return false;
-        };
-        let suspicion = queue.suspicion_of(id);
-        let place = Place::of(self.store, id);
-        if features.isolation.allows(consumer, suspicion, place) {
-            return false;
+        let name = queue.deliveries[id].consumer().to_owned();
+        if self.store.consumer(&queue.name, &name).window > 1 {
+            self.store.update_consumer(slot, &name, |consumer| consumer.window = 1);
         }
-        self.remove_from_lane(slot, id);
-        self.features(slot).isolation.set_aside(suspicion, place);
-        self.store_whether_aside(slot, id, true);
-        // Another consumer may be waiting that can take it.
-        self.tables.wake(slot);
-        true
     }
 
-    /// Puts up to so many messages back into the lanes that this consumer may get. Returns how many.
-    #[inline]
-    pub(crate) fn bring_back(&mut self, slot: Slot, consumer: &str, count_max: usize) -> usize {
-        for count in 0..count_max {
-            let features = self.store.queues[slot].features.as_deref();
-            let Some(first) = features.and_then(|features| features.isolation.first_for(consumer)) else {
-                return count;
-            };
-            self.end_aside(slot, first.id());
-            self.add_to_lane(slot, first.id(), Origin::Entry);
-            if self.store.queues[slot].suspicion_of(first.id()) == Suspicion::Suspect {
-                // Whatever followed a suspect would only be set aside again.
-                return count + 1;
-            }
-        }
-        count_max
-    }
-
-    /// Returns whether the message was set aside. It is then in no lane either.
-    #[inline]
-    pub(super) fn end_aside(&mut self, slot: Slot, id: Index) -> bool {
-        if self.features(slot).isolation.count_aside() == 0 {
-            return false;
-        }
-        let place = Place::of(self.store, id);
-        let was_aside = self.features(slot).isolation.remove(place);
-        if was_aside {
-            self.store_whether_aside(slot, id, false);
-            // The timed-out messages behind a suspect have waited for it.
-            self.tables.wake(slot);
-        }
-        was_aside
-    }
-
-    /// Sets a restored message aside if it was so before. Returns whether it did.
-    pub(super) fn restore_aside(&mut self, slot: Slot, id: Index) -> bool {
-        let Some(marks) = self.store.queues[slot].deliveries.get(id).map(|delivery| delivery.marks()) else {
-            return false;
-        };
-        if marks.set_aside {
-            let place = Place::of(self.store, id);
-            self.features(slot).isolation.set_aside(marks.suspicion, place);
-        }
-        marks.set_aside
-    }
-
-    fn store_whether_aside(&mut self, slot: Slot, id: Index, is_aside: bool) {
-        self.store.mark_dirty(id);
-        self.store.queues[slot].deliveries.get_mut(id).expect("it has timed out").marks_mut().set_aside = is_aside;
-    }
-
-    /// A consumer has extended a delivery. If that has outlasted its earlier crashes, it keeps no message away any more.
+    /// A consumer has extended a delivery, which may now have outlasted its earlier crashes.
     #[inline]
     pub(crate) fn note_still_running(&mut self, slot: Slot, id: Index, log_ms: u64) {
         let delivery = &self.store.queues[slot].deliveries[id];
@@ -152,9 +113,11 @@ impl Order<'_> {
         }
         let apart_ms = delivery.marks().crash_after_ms.saturating_mul(2).max(APART_MS_MIN);
         if delivery.held_for_ms(log_ms) >= apart_ms {
+            self.note_survived(slot, id);
             self.uncount_holder(slot, id);
-            self.store.mark_dirty(id);
-            self.store.queues[slot].deliveries.get_mut(id).expect("it is in flight").marks_mut().has_outlasted = true;
+            self.marks_mut(slot, id).has_outlasted = true;
+            // Only a last attempt still counts.
+            self.count_holder(slot, id);
         }
     }
 
@@ -163,10 +126,10 @@ impl Order<'_> {
     pub(super) fn count_holder(&mut self, slot: Slot, id: Index) {
         let queue = &mut self.store.queues[slot];
         let delivery = &queue.deliveries[id];
-        if delivery.held_suspicion() != Suspicion::None
+        if let Some(sharing) = delivery.held_sharing()
             && let Some(features) = queue.features.as_deref_mut()
         {
-            features.isolation.add_holder(delivery.consumer(), delivery.held_suspicion());
+            features.isolation.add_holder(delivery.consumer(), sharing);
         }
     }
 
@@ -178,8 +141,8 @@ impl Order<'_> {
             return;
         };
         let delivery = &queue.deliveries[id];
-        if delivery.held_suspicion() != Suspicion::None {
-            features.isolation.remove_holder(delivery.consumer(), delivery.held_suspicion());
+        if let Some(sharing) = delivery.held_sharing() {
+            features.isolation.remove_holder(delivery.consumer(), sharing);
             self.tables.wake(slot);
         }
     }

@@ -24,7 +24,7 @@ use crate::jobs::moves::DueMoves;
 use crate::jobs::schedules::{Firing, Permissions, ScheduleKey};
 use crate::request::NewMessage;
 use crate::request::transfer::Work;
-use crate::scheduling::{choice, suspects};
+use crate::scheduling::{aside, choice};
 use crate::time::Instants;
 
 /// What the replica needs to know.
@@ -86,11 +86,13 @@ impl State {
         self.engine.store.queues.get(queue).is_some_and(|found| found.ready.len() > 0) && self.deliverable(queue) == 0
     }
 
-    /// How many ready messages of a queue are set aside as suspects, and which consumers may take one now.
+    /// How many ready messages of a queue are set aside, and which consumers may take one now.
     /// [`State::deliverable`] does not count them.
     pub fn set_aside(&self, queue: &str) -> (u64, impl Fn(&str) -> bool) {
-        let isolation = suspects::waiting_aside(&self.engine.store, &self.engine.jobs, queue);
-        let may_take = move |consumer: &str| isolation.is_some_and(|it| it.first_for(consumer).is_some());
+        let store = &self.engine.store;
+        let isolation = aside::waiting_aside(store, &self.engine.jobs, queue);
+        let may_take =
+            move |name: &str| isolation.is_some_and(|it| it.first_for(name, store.consumer(queue, name)).is_some());
         (isolation.map_or(0, |it| it.count_aside()), may_take)
     }
 

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize, Serializer};
 use trine_base::ids::Index;
 use trine_protocol::queue::Suspicion;
 
+use super::isolation::Sharing;
 use super::table::{Digest, Message, Slot};
 
 /// The newest delivery of a message. Records store the fields in this order, without their names.
@@ -52,17 +53,50 @@ pub(crate) struct DeliveryDetails {
 }
 
 /// What passes from one delivery of a message to the next, until a handler reports on it.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 pub(crate) struct Marks {
-    /// See `scheduling::suspects`, also for the next three.
+    /// See `scheduling::suspects`.
     pub suspicion: Suspicion,
+    /// See `scheduling::aside`.
     pub set_aside: bool,
     /// The longest time from the start of a delivery to its timeout, among those under this suspicion.
     pub crash_after_ms: u64,
-    /// The delivery in flight has run so much longer than that, that it keeps no other message away.
+    /// The delivery in flight has run so much longer than that, that it is unlikely to be the cause.
     pub has_outlasted: bool,
     /// The sum of the delays of the declines in a row; 0 if the last delivery was not declined.
     pub declined_ms: u64,
+    /// Whether a timed-out message has only one attempt left. Set when a dequeue reaches it, from feature level 6.
+    #[serde(default)]
+    pub is_last_attempt: Option<bool>,
+    /// It is set aside, and the other messages of its key go on meanwhile. From feature level 6.
+    #[serde(default)]
+    pub frees_key: bool,
+}
+
+/// Leaves out the fields of feature level 6 while they have their defaults.
+impl Serialize for Marks {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let Self { suspicion, set_aside, crash_after_ms, has_outlasted, declined_ms, is_last_attempt, frees_key } =
+            *self;
+        if is_last_attempt.is_none() && !frees_key {
+            return (suspicion, set_aside, crash_after_ms, has_outlasted, declined_ms).serialize(serializer);
+        }
+        (suspicion, set_aside, crash_after_ms, has_outlasted, declined_ms, is_last_attempt, frees_key)
+            .serialize(serializer)
+    }
+}
+
+impl Marks {
+    /// None unless the message has timed out.
+    pub(crate) fn sharing(self) -> Option<Sharing> {
+        match (self.suspicion, self.is_last_attempt) {
+            (Suspicion::None, _) => None,
+            (Suspicion::TimedOut, _) => Some(Sharing::Free),
+            (Suspicion::Suspect, Some(false)) => Some(Sharing::InWindow),
+            // At feature level 5, every suspect runs alone.
+            (Suspicion::Suspect, Some(true) | None) => Some(Sharing::Alone),
+        }
+    }
 }
 
 /// Leaves out the last fields while they have their defaults.
@@ -163,10 +197,17 @@ impl Delivery {
         self.marks().suspicion
     }
 
-    /// The suspicion with which a delivery in flight counts for its consumer.
+    /// The suspicion of a delivery in flight, as its consumer is told.
     pub(crate) fn held_suspicion(&self) -> Suspicion {
         let marks = self.marks();
         if marks.has_outlasted { Suspicion::None } else { marks.suspicion }
+    }
+
+    /// How a delivery in flight counts for its consumer. A last attempt counts however long it runs, because the next
+    /// timed-out message may be the one that crashes.
+    pub(crate) fn held_sharing(&self) -> Option<Sharing> {
+        let marks = self.marks();
+        marks.sharing().filter(|_| !marks.has_outlasted || marks.is_last_attempt == Some(true))
     }
 
     /// Milliseconds since it began. Only for a consumer with a name.

@@ -1,13 +1,14 @@
-//! The messages of one queue whose deliveries have timed out: which consumers hold any, and which are set aside.
-//! `scheduling::suspects` explains the rule. All of this is derived from the deliveries.
+//! The messages of one queue that not every consumer may get: which are set aside, and who holds timed-out ones.
+//! `scheduling::aside` explains how that works. All of this is derived from the deliveries and the declines.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
+use trine_base::bugs::{self, Bug};
 use trine_base::ids::Index;
-use trine_protocol::queue::Suspicion;
 
 use super::Store;
+use super::consumers::{Consumer, Decliners};
 use super::positions::Position;
 
 /// The order of the messages that are set aside: higher priorities first, and then as in a lane.
@@ -24,37 +25,70 @@ impl Place {
     }
 }
 
-/// What one consumer has in flight.
+/// What a timed-out message may run beside.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Sharing {
+    /// It has timed out once, and runs beside any number of others.
+    Free,
+    /// It is a suspect, and counts in its consumer's window.
+    InWindow,
+    /// It runs beside no other timed-out message.
+    Alone,
+}
+
+/// What decides whether a consumer may get a message.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Restriction {
+    /// None unless it has timed out.
+    pub(crate) sharing: Option<Sharing>,
+    /// None unless it was declined.
+    pub(crate) hidden_from: Option<Decliners>,
+}
+
+impl Restriction {
+    /// That of a ready message which has been delivered before.
+    pub(crate) fn of(store: &Store, id: Index) -> Self {
+        let sharing = store.queue_of(id).deliveries[id].marks().sharing();
+        Self { sharing, hidden_from: store.hidden.get(&id).map(|hidden| hidden.from.clone()) }
+    }
+}
+
+/// The timed-out messages that one consumer has in flight.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Held {
-    timed_out: u32,
-    suspects: u32,
+pub(crate) struct Held {
+    free: u32,
+    pub(crate) in_window: u32,
+    alone: u32,
 }
 
 impl Held {
-    fn count_of(&mut self, suspicion: Suspicion) -> &mut u32 {
-        if suspicion == Suspicion::Suspect { &mut self.suspects } else { &mut self.timed_out }
+    fn count_of(&mut self, sharing: Sharing) -> &mut u32 {
+        match sharing {
+            Sharing::Free => &mut self.free,
+            Sharing::InWindow => &mut self.in_window,
+            Sharing::Alone => &mut self.alone,
+        }
     }
 }
 
 /// Empty for nearly all queues.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Isolation {
-    /// By the consumer's name. It has an entry only while it holds such a message.
+    /// By the consumer's name. It has an entry only while it holds a timed-out message.
     holders: BTreeMap<String, Held>,
-    /// The messages that are set aside, by their suspicion.
-    timed_out: BTreeSet<Place>,
-    suspects: BTreeSet<Place>,
+    /// The messages that are set aside. No set is empty. A dequeue looks only at the first message of each, so its cost
+    /// does not grow with the backlog.
+    aside: BTreeMap<Restriction, BTreeSet<Place>>,
 }
 
 impl Isolation {
-    pub(crate) fn add_holder(&mut self, consumer: &str, suspicion: Suspicion) {
-        *self.holders.entry(consumer.to_owned()).or_default().count_of(suspicion) += 1;
+    pub(crate) fn add_holder(&mut self, consumer: &str, sharing: Sharing) {
+        *self.holders.entry(consumer.to_owned()).or_default().count_of(sharing) += 1;
     }
 
-    pub(crate) fn remove_holder(&mut self, consumer: &str, suspicion: Suspicion) {
+    pub(crate) fn remove_holder(&mut self, consumer: &str, sharing: Sharing) {
         let held = self.holders.get_mut(consumer).expect("the holder of a timed-out message is counted");
-        *held.count_of(suspicion) -= 1;
+        *held.count_of(sharing) -= 1;
         if *held == Held::default() {
             self.holders.remove(consumer);
         }
@@ -64,46 +98,64 @@ impl Isolation {
         !self.holders.is_empty()
     }
 
-    /// The highest suspicion among the messages that a consumer holds.
-    fn held_by(&self, consumer: &str) -> Suspicion {
-        match self.holders.get(consumer) {
-            None => Suspicion::None,
-            Some(held) if held.suspects > 0 => Suspicion::Suspect,
-            Some(_) => Suspicion::TimedOut,
+    pub(crate) fn held_by(&self, consumer: &str) -> Held {
+        self.holders.get(consumer).copied().unwrap_or_default()
+    }
+
+    /// Whether the consumer with this name may get a message now.
+    pub(crate) fn allows(&self, name: &str, consumer: &Consumer, restriction: &Restriction, place: Place) -> bool {
+        let is_hidden = |from: &Decliners| from.include(consumer) || bugs::has(Bug::DeclineHidesFromAll);
+        if restriction.hidden_from.as_ref().is_some_and(is_hidden) {
+            return false;
         }
-    }
-
-    /// Whether a consumer may get a message now.
-    pub(crate) fn allows(&self, consumer: &str, suspicion: Suspicion, place: Place) -> bool {
-        let held = self.held_by(consumer);
-        if held == Suspicion::None || suspicion == Suspicion::None {
-            return true;
-        }
-        // Otherwise a steady flow of timed-out messages could keep a suspect from ever finding a free consumer.
-        let overtakes_suspect = self.suspects.first().is_some_and(|suspect| *suspect < place);
-        !held.conflicts_with(suspicion) && !overtakes_suspect
-    }
-
-    pub(crate) fn set_aside(&mut self, suspicion: Suspicion, place: Place) {
-        let set = if suspicion == Suspicion::Suspect { &mut self.suspects } else { &mut self.timed_out };
-        set.insert(place);
-    }
-
-    /// Returns whether the message was set aside.
-    pub(crate) fn remove(&mut self, place: Place) -> bool {
-        self.suspects.remove(&place) || self.timed_out.remove(&place)
-    }
-
-    pub(crate) fn count_aside(&self) -> u64 {
-        (self.timed_out.len() + self.suspects.len()) as u64
+        let (Some(sharing), Some(held)) = (restriction.sharing, self.holders.get(name)) else { return true };
+        let fits = match sharing {
+            Sharing::Free => true,
+            Sharing::InWindow => held.in_window < consumer.window,
+            Sharing::Alone => bugs::has(Bug::LastAttemptShares) && consumer.window > 1,
+        };
+        // Otherwise a steady flow of timed-out messages could keep a last attempt from ever finding a free consumer.
+        let waiting_alone = self.aside.get(&Restriction { sharing: Some(Sharing::Alone), hidden_from: None });
+        let overtakes = waiting_alone.and_then(BTreeSet::first).is_some_and(|first| *first < place);
+        fits && held.alone == 0 && !overtakes
     }
 
     /// The first message that is set aside, and that this consumer may get.
-    pub(crate) fn first_for(&self, consumer: &str) -> Option<Place> {
-        let firsts = [(Suspicion::TimedOut, self.timed_out.first()), (Suspicion::Suspect, self.suspects.first())];
-        let allowed = firsts
-            .into_iter()
-            .filter_map(|(suspicion, first)| first.copied().filter(|place| self.allows(consumer, suspicion, *place)));
+    pub(crate) fn first_for(&self, name: &str, consumer: &Consumer) -> Option<Place> {
+        let allowed = self.aside.iter().filter_map(|(restriction, places)| {
+            places.first().copied().filter(|place| self.allows(name, consumer, restriction, *place))
+        });
         allowed.min()
+    }
+
+    /// Whether a message with this restriction would add one more set to so many.
+    pub(crate) fn would_exceed(&self, restriction: &Restriction, sets_max: usize) -> bool {
+        self.aside.len() >= sets_max && !self.aside.contains_key(restriction)
+    }
+
+    pub(crate) fn set_aside(&mut self, restriction: Restriction, place: Place) {
+        self.aside.entry(restriction).or_default().insert(place);
+    }
+
+    pub(crate) fn remove(&mut self, restriction: &Restriction, place: Place) {
+        let places = self.aside.get_mut(restriction).expect("a message keeps its restriction while it is set aside");
+        places.remove(&place);
+        if places.is_empty() {
+            self.aside.remove(restriction);
+        }
+    }
+
+    pub(crate) fn has_aside(&self) -> bool {
+        !self.aside.is_empty()
+    }
+
+    pub(crate) fn count_aside(&self) -> u64 {
+        self.aside.values().map(|places| places.len() as u64).sum()
+    }
+
+    /// The sets of declined messages: one message of each, and how many it has.
+    pub(crate) fn hidden_aside(&self) -> impl Iterator<Item = (Index, u64)> {
+        let hidden = self.aside.iter().filter(|(restriction, _)| restriction.hidden_from.is_some());
+        hidden.filter_map(|(_, places)| Some((places.first()?.id(), places.len() as u64)))
     }
 }

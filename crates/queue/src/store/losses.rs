@@ -102,7 +102,8 @@ impl LossRun {
 impl Store {
     #[cold]
     pub(crate) fn record_loss(&mut self, queue: &str, kind: LossKind, count: u64, reason: &str) {
-        if count == 0 || !self.rules.records_losses {
+        let is_no_loss = self.rules.ignores_temporary_losses && is_temporary(queue);
+        if count == 0 || !self.rules.records_losses || is_no_loss {
             return;
         }
         let now_ms = self.time.now.elapsed_ms;

@@ -158,7 +158,7 @@ impl Store {
     /// Adds a delivery to the history of a message. To save memory, this is skipped if the message has no attributes
     /// yet, its queue has no maximum of deliveries, and the consumer gave no reason.
     pub(crate) fn record_attempt(&mut self, id: Index, attempt: Attempt) {
-        let may_die = self.queue_of(id).policy().max_deliveries > 0;
+        let may_die = self.max_deliveries_or_default(id) > 0;
         let has_attributes = self.attributes.contains_key(&id);
         let has_reason = matches!(&attempt.end, AttemptEnd::GivenBack(reason) if !reason.is_empty());
         if may_die || has_attributes || has_reason {

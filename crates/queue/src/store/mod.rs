@@ -6,7 +6,8 @@
 //! | module | holds |
 //! | --- | --- |
 //! | `table`, `messages`, `bitmap` | the messages, facts about one of them, and sets of them |
-//! | `attributes`, `job_options`, `delivery` | what only some messages have |
+//! | `attributes`, `job_options`, `delivery`, `task_defaults` | what only some messages have |
+//! | `consumers`, `isolation` | which consumers may get a message that has timed out or was declined |
 //! | `peek` | a message as clients see it |
 //! | `queues`, `declarations`, `profiles`, `partitions` | the queues and their settings |
 //! | `validate` | refuses settings and options that contradict each other |
@@ -22,6 +23,7 @@ pub(crate) mod attempts;
 pub(crate) mod attributes;
 pub(crate) mod bitmap;
 pub(crate) mod blocked;
+pub(crate) mod consumers;
 pub(crate) mod counts;
 pub(crate) mod declarations;
 pub(crate) mod dedup;
@@ -45,6 +47,7 @@ mod records;
 pub(crate) mod side_table;
 pub(crate) mod stored;
 pub(crate) mod table;
+mod task_defaults;
 pub(crate) mod temporary;
 #[cfg(test)]
 pub(crate) mod tests;
@@ -120,6 +123,8 @@ pub(crate) struct Store {
     /// By identity and group.
     pub(crate) excess: SideTable<(Identity, u32), KnownExcess>,
     pub(crate) excused: SideTable<Index, job_options::Excused>,
+    pub(crate) task_defaults: SideTable<Index, task_defaults::TaskDefaults>,
+    pub(crate) hidden: SideTable<Index, consumers::Hidden>,
 
     // The queues and their settings, by name.
     pub(crate) queues: Queues,
@@ -128,6 +133,8 @@ pub(crate) struct Store {
     pub(crate) profiles: Profiles,
     pub(crate) marks: Marks,
     pub(crate) topics: SideTable<String, IsTopic>,
+    /// By queue and name.
+    pub(crate) consumers: SideTable<(String, String), consumers::Consumer>,
     losses: SideTable<(String, LossKind), LossRun>,
 
     // Derived indexes, kept up to date so that nothing has to be searched.

@@ -9,13 +9,11 @@ use std::sync::{Arc, LazyLock};
 
 use trine_base::ids;
 use trine_protocol::limits::VISIBILITY_MS_DEFAULT;
-use trine_protocol::queue::{
-    Flow, LimitBy, MessageState, Overflow, Policy, QueueLimits, QueueTraffic, SearchState, Suspicion,
-};
+use trine_protocol::queue::{Flow, LimitBy, MessageState, Overflow, Policy, QueueLimits, QueueTraffic, SearchState};
 
 use super::attempts::RecentAttempts;
 use super::bitmap::Bitmap;
-use super::delivery::Delivery;
+use super::delivery::{Delivery, Marks};
 use super::idle::IdleQueues;
 use super::isolation::Isolation;
 use super::keys::KeyMessages;
@@ -43,6 +41,8 @@ pub(crate) struct Queue {
     pub(crate) delayed: BTreeSet<ids::Index>,
     /// Those of them that back off after a nack.
     pub(crate) retrying: BTreeSet<ids::Index>,
+    /// Ready messages that are hidden from consumers which cannot run them.
+    pub(crate) declined: BTreeSet<ids::Index>,
     /// Dead messages: no longer delivered, kept until they are redriven or purged.
     pub(crate) dead: BTreeSet<ids::Index>,
     /// The same by the elapsed time of their death.
@@ -170,7 +170,7 @@ impl Queue {
             SearchState::Ready => state == MessageState::Ready,
             SearchState::Delayed => state == MessageState::Delayed,
             SearchState::Scheduled => state == MessageState::Delayed && !self.retrying.contains(&id),
-            SearchState::Retrying => self.retrying.contains(&id),
+            SearchState::Retrying => self.is_retrying(id),
             SearchState::InFlight => state == MessageState::InFlight,
             SearchState::Dead => state == MessageState::Dead,
         })
@@ -182,7 +182,7 @@ impl Queue {
             SearchState::Ready => self.ready.len(),
             SearchState::Delayed => self.delayed.len() as u64,
             SearchState::Scheduled => (self.delayed.len() - self.retrying.len()) as u64,
-            SearchState::Retrying => self.retrying.len() as u64,
+            SearchState::Retrying => (self.retrying.len() + self.declined.len()) as u64,
             SearchState::InFlight => self.in_flight,
             SearchState::Dead => self.dead.len() as u64,
         })
@@ -209,18 +209,26 @@ impl Queue {
         self.features.as_ref().map_or(self.ready.len(), |features| features.lanes.len())
     }
 
-    /// Number of ready messages that wait for a consumer without a suspect.
+    /// Whether any ready message waits for a consumer that may get it.
+    pub(crate) fn has_aside(&self) -> bool {
+        self.features.as_ref().is_some_and(|features| features.isolation.has_aside())
+    }
+
     pub(crate) fn count_aside(&self) -> u64 {
         self.features.as_ref().map_or(0, |features| features.isolation.count_aside())
     }
 
-    pub(crate) fn suspicion_of(&self, id: ids::Index) -> Suspicion {
-        self.deliveries.get(id).map_or(Suspicion::None, Delivery::suspicion)
+    pub(crate) fn is_set_aside(&self, id: ids::Index) -> bool {
+        self.marks_of(id).set_aside
     }
 
-    /// Whether a ready message waits for a consumer without a suspect.
-    pub(crate) fn is_set_aside(&self, id: ids::Index) -> bool {
-        self.deliveries.get(id).is_some_and(|delivery| delivery.marks().set_aside)
+    pub(crate) fn marks_of(&self, id: ids::Index) -> Marks {
+        self.deliveries.get(id).map(Delivery::marks).unwrap_or_default()
+    }
+
+    /// Whether a search finds a message as retrying.
+    pub(crate) fn is_retrying(&self, id: ids::Index) -> bool {
+        self.retrying.contains(&id) || self.declined.contains(&id)
     }
 
     /// The first ready message of a key, unless it has to wait for the key's holders.

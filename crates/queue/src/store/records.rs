@@ -110,7 +110,7 @@ impl Store {
         records
     }
 
-    pub(crate) fn side_tables(&self) -> [&dyn Records; 9] {
+    pub(crate) fn side_tables(&self) -> [&dyn Records; 12] {
         [
             &self.job_options,
             &self.large_headers,
@@ -121,10 +121,13 @@ impl Store {
             &self.excused,
             &self.topics,
             &self.losses,
+            &self.task_defaults,
+            &self.hidden,
+            &self.consumers,
         ]
     }
 
-    pub(crate) fn side_tables_mut(&mut self) -> [&mut dyn Records; 9] {
+    pub(crate) fn side_tables_mut(&mut self) -> [&mut dyn Records; 12] {
         [
             &mut self.job_options,
             &mut self.large_headers,
@@ -135,6 +138,9 @@ impl Store {
             &mut self.excused,
             &mut self.topics,
             &mut self.losses,
+            &mut self.task_defaults,
+            &mut self.hidden,
+            &mut self.consumers,
         ]
     }
 
@@ -325,6 +331,14 @@ impl Store {
             with_features.push(self.messages.get(*id).ok_or_else(bad)?.slot);
         }
         self.apply_restored_transit()?;
+        for (&id, _) in self.hidden.iter() {
+            let bad = || BadRecord::new(&stored::message_key(Kind::Job, id), "the decline of no message");
+            let slot = self.messages.get(id).ok_or_else(bad)?.slot;
+            if self.queues[slot].ready.contains(id) && self.is_declined(id) {
+                self.queues[slot].declined.insert(id);
+            }
+            with_features.push(slot);
+        }
         self.profiles.rebuild();
         self.charge_restored_headers();
         Ok(with_features)

@@ -19,6 +19,7 @@ mod steps;
 mod totals;
 mod transfers;
 mod twins;
+mod workers;
 
 use trine_base::level;
 

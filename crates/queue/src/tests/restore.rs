@@ -267,6 +267,8 @@ fn the_largest_record_stays_below_64_kib() {
             crash_after_ms: u64::MAX,
             has_outlasted: true,
             declined_ms: u64::MAX,
+            is_last_attempt: Some(true),
+            frees_key: true,
         },
     };
     let known = || Some(Box::new(details.clone()));

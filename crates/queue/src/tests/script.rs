@@ -21,7 +21,7 @@ use super::profile_steps::{self, condition};
 use super::steps::{self, Step, expand, parse_state, parse_token};
 use crate::store::Store;
 use crate::store::stored::{self, Kind, StoredMessage};
-use crate::{Answer, Command, Firing, Instants, State, Waiters};
+use crate::{Answer, Command, Firing, Instants, Rules, State, Waiters};
 
 /// The state that a script drives. `steps` lists the commands. A name or body such as `x@600` stands for 600 times `x`,
 /// and a token of another generation is written as `GENERATION:INDEX`.
@@ -539,6 +539,7 @@ impl Runner {
                 self.state.set_rules(rules);
                 self.state.engine.store.time.wall_offset_ms = time.wall_offset_ms;
             }
+            Step::Level(level) => self.state.set_rules(Rules::at(*level)),
             Step::OldRules(old_rules) => self.state.set_old_rules(*old_rules),
             Step::Records => {
                 let all: String = self.state.records().iter().map(|(key, value)| record("", key, value)).collect();

@@ -369,3 +369,29 @@ fn the_history_has_the_last_jobs_and_each_task_and_is_in_no_record() {
     bench.restart();
     assert_eq!(history(&bench, true).finished, []);
 }
+
+#[test]
+fn a_declined_message_is_found_as_ready_and_as_retrying() {
+    let mut bench = Bench::default();
+    let ids = [bench.send("a", 0), bench.send("b", 0)];
+    let dequeue = Command::Dequeue(Dequeue { queue: QUEUE.into(), consumer: "old".into(), ..Dequeue::default() });
+    for id in ids {
+        bench.apply(dequeue.clone());
+        bench.apply(Command::Decline(Decline::new(QUEUE, Receipt { id, token: bench.index }, "unknown task")));
+    }
+    bench.restart();
+    let retrying = || MessageFilter::of(Some(SearchState::Retrying));
+    assert_eq!(bench.list(MessageFilter::of(Some(SearchState::Ready)), 9).len(), 2);
+    let causes = bench.step(&SearchMessages::new(QUEUE, retrying(), Wanted::Causes)).unwrap().causes;
+    assert_eq!(Vec::from_iter(causes.iter().map(|group| group.cause.as_str())), ["unknown task"]);
+    assert_eq!(bench.health().retrying, 0, "clients subtract this number from that of the delayed messages");
+
+    let mut picks = bench.picks(retrying(), None);
+    let mut bury = ChangeMessages::new(QUEUE, picks.split_off(1), None);
+    bury.bury = true;
+    bench.apply(Command::ChangeMessages(bury));
+    assert_eq!(bench.change(picks, Some(RetryPace::default())), 1);
+    bench.apply(dequeue);
+    let states = Vec::from_iter(bench.looks().into_values().map(|(state, _)| state));
+    assert_eq!(states, [SearchState::InFlight, SearchState::Dead]);
+}

@@ -277,6 +277,8 @@ pub(super) enum Step {
     Restart,
     /// `old_rules true|false`: whether the group is below feature level 4.
     OldRules(bool),
+    /// `level NUMBER`: the feature level of the group.
+    Level(u32),
     /// `records`: shows all records.
     Records,
     /// `stats`: summarises each queue.

@@ -7,8 +7,8 @@ use proptest::prelude::*;
 use trine_base::ids::At;
 use trine_base::testing::short_or_full;
 use trine_protocol::queue::{
-    AckMany, BackOff, Declare, Dequeue, Enqueue, EnqueueOptions, Expired, Extend, Flow, GiveBack, MessageState, Nack,
-    Overflow, Policy, Purge, Receipt, Redrive, RedriveFilter, SetFlow, TenantWeight, Undeclare,
+    AckMany, BackOff, Declare, Decline, Dequeue, Enqueue, EnqueueOptions, Expired, Extend, Flow, GiveBack,
+    MessageState, Nack, Overflow, Policy, Purge, Receipt, Redrive, RedriveFilter, SetFlow, TenantWeight, Undeclare,
 };
 
 use super::SwitchRules;
@@ -37,6 +37,7 @@ enum What {
     Extend(u32),
     Nack { delay_ms: Option<u32>, reject: bool },
     GiveBack,
+    Decline { reason: &'static str },
 }
 
 fn queue() -> impl Strategy<Value = String> {
@@ -98,8 +99,8 @@ fn command() -> impl Strategy<Value = Command> {
             ..Enqueue::default()
         })
     });
-    let dequeue = (queue(), 1..120_u32, 1..4_u32).prop_map(|(queue, visibility_ms, count_max)| {
-        let consumer = if count_max == 1 { "c".to_owned() } else { String::new() };
+    let consumer = prop::sample::select(vec!["", "c", "c", "d"]).prop_map(str::to_owned);
+    let dequeue = (queue(), 1..120_u32, 1..4_u32, consumer).prop_map(|(queue, visibility_ms, count_max, consumer)| {
         Command::Dequeue(Dequeue { queue, visibility_ms, count_max, wait_ms: 0, consumer })
     });
     let flow = prop::sample::select(vec![Flow::Open, Flow::Open, Flow::Paused, Flow::Draining]);
@@ -124,6 +125,7 @@ fn op() -> impl Strategy<Value = Op> {
     let what = prop_oneof![
         4 => Just(What::Ack),
         2 => Just(What::GiveBack),
+        4 => prop::sample::select(vec!["x", "y", "suspect"]).prop_map(|reason| What::Decline { reason }),
         1 => (1..100_u32).prop_map(What::Extend),
         3 => (prop::option::of(0..80_u32), prop::bool::weighted(0.2)).prop_map(|(delay_ms, reject)| What::Nack { delay_ms, reject }),
     ];
@@ -131,6 +133,7 @@ fn op() -> impl Strategy<Value = Op> {
         20 => command().prop_map(Op::Command),
         8 => (any::<prop::sample::Index>(), what).prop_map(|(which, what)| Op::Receipt(which, what)),
         8 => (0..60_u64, 0..60_u64).prop_map(|(log_ms, elapsed_ms)| Op::Advance(log_ms, elapsed_ms)),
+        1 => prop::sample::select(vec![990, 60_000]).prop_map(|log_ms| Op::Advance(log_ms, 0)),
         2 => any::<bool>().prop_map(Op::BeforeGap),
         2 => Just(Op::Resume),
         6 => Just(Op::Checkpoint),
@@ -161,7 +164,8 @@ impl Twins {
         self.unbudgeted = self.unbudgeted.saturating_sub(1);
         for state in [&mut self.state, &mut self.twin] {
             state.set_budgeted(self.unbudgeted == 0);
-            // Only feature level 1 has no budget, and it knows no suspects.
+            // Only feature level 1 has no budget, and it sets no message aside.
+            state.engine.store.rules.declined_stay_ready = self.unbudgeted == 0;
             state.engine.store.rules.isolates_suspects = self.unbudgeted == 0;
         }
         self.at.index += self.stride;
@@ -199,6 +203,9 @@ impl Twins {
                 self.command(&match what {
                     What::Ack => Command::AckMany(AckMany { queue, receipts: vec![receipt], if_token: None }),
                     What::GiveBack => Command::GiveBack(GiveBack { queue, receipts: vec![receipt] }),
+                    What::Decline { reason } => {
+                        Command::Decline(Decline::new(queue, receipt, *reason).waits_for_suspect(*reason == "suspect"))
+                    }
                     What::Extend(visibility_ms) => {
                         Command::Extend(Extend { queue, receipt, visibility_ms: *visibility_ms })
                     }

@@ -4158,13 +4158,15 @@ class JobSent(NamedTuple):
 
 class Decline(NamedTuple):
     """Returns a delivery for which no handler has begun, for example because the worker does not know its task. The
-    message comes again after 1 second to 1 minute, behind the ready ones, and holds its key meanwhile. The delivery
-    does not count as an attempt, unless declines in a row have delayed it for 24 hours. Then it is dead after its
-    maximum of deliveries, or after 10 if it has none. Needs feature level 5.
+    message moves behind the ready ones. For 1 second to 1 minute, it is hidden from the consumers that have declined a
+    message for the same reason; from all if this one has no name, or below feature level 6. The delivery does not count
+    as an attempt, unless declines in a row have delayed it for 24 hours. Then it is dead after its maximum of
+    deliveries, or after 10 if it has none. Needs feature level 5.
 
     queue: Name of the queue.
     receipt: The delivery.
-    reason: Why no handler has begun. The node cuts it to REASON_BYTES_MAX bytes.
+    reason: Why no handler has begun, in the same words for all jobs with that cause. The node cuts it to
+        REASON_BYTES_MAX bytes.
     waits_for_suspect: The worker could run the job, but must keep it apart from another one: see Suspicion. Such a
         decline is no failure, and never counts as an attempt.
     """
@@ -4183,8 +4185,9 @@ class Decline(NamedTuple):
 class Declined(NamedTuple):
     """Answer to Decline.
 
-    state: The state of the message now: delayed or dead. Also dead if its time to live is over and it was dropped.
-    delay_ms: Milliseconds until a delayed message is ready.
+    state: The state of the message now: ready, delayed or dead. Also dead if its time to live is over and it was
+        dropped.
+    delay_ms: Milliseconds until this consumer may get the message again.
     counted: Whether the delivery has counted as an attempt.
     """
 

@@ -233,20 +233,20 @@ impl WaitingDequeues {
         let is_served = |poll: &&WaitingDequeue| poll.proposed || (poll.probed && poll.is_heard(heard_us));
         let served = tickets.iter().map(|ticket| &self.by_ticket[ticket]).filter(is_served);
         let mut promised: u64 = served.clone().map(WaitingDequeue::promised).sum();
-        // Suspects that are set aside are not deliverable to everyone, so each goes to one dequeue that may take it.
+        // Messages that are set aside are not deliverable to everyone, so each goes to one dequeue that may take it.
         let (set_aside, may_take) = queues.set_aside(queue);
-        let takes_suspect = |poll: &WaitingDequeue| set_aside > 0 && may_take(&poll.dequeue().consumer);
-        let mut promised_aside = served.filter(|poll| takes_suspect(poll)).count() as u64;
+        let takes_aside = |poll: &WaitingDequeue| set_aside > 0 && may_take(&poll.dequeue().consumer);
+        let mut promised_aside = served.filter(|poll| takes_aside(poll)).count() as u64;
         let mut chosen = Vec::new();
         let answers_at_once = queues.answers_at_once(queue);
         for ticket in tickets {
             let poll = &self.by_ticket[ticket];
             let needs_no_message = || matches!(&*poll.request, Request::Receive(receive) if answers_at_once(receive));
-            let gets_suspect = || promised_aside < set_aside && takes_suspect(poll);
-            let has_work = || promised < messages || needs_no_message() || gets_suspect();
+            let gets_aside = || promised_aside < set_aside && takes_aside(poll);
+            let has_work = || promised < messages || needs_no_message() || gets_aside();
             if !is_served(&poll) && poll.is_heard(heard_us) && has_work() {
                 promised += poll.promised();
-                promised_aside += u64::from(takes_suspect(poll));
+                promised_aside += u64::from(takes_aside(poll));
                 chosen.push(*ticket);
             }
         }

@@ -97,7 +97,7 @@ impl Explainer<'_> {
             return behind(ahead.of_other_lanes + ahead.of_other_tenants + ahead.in_line);
         }
         if queue.is_set_aside(id) {
-            // `suspect_cause` takes the place of this one.
+            // `restriction_cause` takes the place of this one.
             return Cause::Next;
         }
         // It is in no lane, so it waits for another message with its key.

@@ -5,12 +5,13 @@ use std::collections::BTreeMap;
 
 use trine_base::ids::Index;
 use trine_protocol::cause::cause_of;
-use trine_protocol::queue::{DECLINES_FREE_MS, FurtherCause, JoinLine, Suspicion};
+use trine_protocol::queue::{DECLINES_FREE_MS, FurtherCause, JoinLine, SearchState};
 use trine_protocol::small_code::SharedSort;
 use trine_protocol::words::{counted, span};
 
 use super::{Explainer, cause};
 use crate::monitor::health;
+use crate::store::isolation::Sharing;
 
 /// An explanation names the most frequent cause among this many of the newest retrying messages.
 const RETRYING_SCANS_MAX: usize = 256;
@@ -41,7 +42,7 @@ impl Explainer<'_> {
         let delivery = self.queue.deliveries.get(id)?;
         delivery.deadline_ms?;
         if delivery.marks().declined_ms > 0 {
-            return Some(self.declined_cause(id, delivery.marks().declined_ms, due_in_ms));
+            return Some(self.declined_cause(id, due_in_ms));
         }
         if !delivery.is_snoozed() {
             return None;
@@ -52,23 +53,34 @@ impl Explainer<'_> {
         Some(FurtherCause { ends_in_ms: due_in_ms, ..cause("Snoozed", sentence) })
     }
 
-    fn declined_cause(self, id: Index, declined_ms: u64, due_in_ms: u64) -> FurtherCause {
-        let reason = self.store.last_failure(self.queue, id).map_or("", |failure| failure.reason);
-        let cost = match DECLINES_FREE_MS.saturating_sub(declined_ms) {
+    fn last_reason(&self, id: Index) -> &str {
+        self.store.last_failure(self.queue, id).map_or("", |failure| failure.reason)
+    }
+
+    fn declined_cause(self, id: Index, due_in_ms: u64) -> FurtherCause {
+        let cost = match DECLINES_FREE_MS.saturating_sub(self.queue.marks_of(id).declined_ms) {
             0 => format!("after {} of declines, each uses an attempt", span(DECLINES_FREE_MS)),
             left_ms => format!("declines use no attempt for another {}", span(left_ms)),
         };
-        let sentence = format!("a worker has declined it ({reason}); it is ready in {}, and {cost}", span(due_in_ms));
+        let ready = if self.queue.ready.contains(id) { "ready for other workers, for that one" } else { "ready" };
+        let (reason, due_in) = (self.last_reason(id), span(due_in_ms));
+        let sentence = format!("a worker has declined it ({reason}); it is {ready} in {due_in}, and {cost}");
         FurtherCause { ends_in_ms: due_in_ms, ..cause("Declined", sentence) }
     }
 
-    /// Why a ready message waits, if it is set aside.
-    pub(super) fn suspect_cause(self, id: Index) -> Option<FurtherCause> {
-        let sentence = match self.queue.suspicion_of(id) {
-            Suspicion::Suspect => {
+    /// Why a ready message waits, if not every consumer may get it.
+    pub(super) fn restriction_cause(self, id: Index) -> Option<FurtherCause> {
+        if let Some(hidden) = self.store.hidden.get(&id) {
+            return Some(self.declined_cause(id, hidden.until_ms.saturating_sub(self.now.log_ms)));
+        }
+        let sentence = match self.queue.marks_of(id).sharing()? {
+            Sharing::Alone => {
                 "it has timed out and may crash its worker, so it waits for one that runs no other timed-out message"
             }
-            Suspicion::TimedOut | Suspicion::None => {
+            Sharing::InWindow => {
+                "it has timed out twice and may crash its worker, so it waits until one has finished other such messages"
+            }
+            Sharing::Free => {
                 "it has timed out, so it waits until it need not run beside a message that may crash its worker"
             }
         };
@@ -76,12 +88,23 @@ impl Explainer<'_> {
     }
 
     /// The same for the whole queue.
-    pub(super) fn suspects_cause(self) -> Option<FurtherCause> {
-        let count = self.queue.count_aside();
-        let waiting = counted(count, "message has timed out and waits", "messages have timed out and wait");
-        let sentence =
-            format!("{waiting}: a message that may crash its worker does not run beside another timed-out one");
-        (count > 0).then(|| cause("Suspect", sentence))
+    pub(super) fn restriction_causes(self) -> Vec<FurtherCause> {
+        let mut causes = Vec::new();
+        let Some(features) = self.queue.features.as_deref() else { return causes };
+        let hidden: u64 = features.isolation.hidden_aside().map(|(_, count)| count).sum();
+        if let Some((example, count)) = features.isolation.hidden_aside().max_by_key(|(_, count)| *count) {
+            let waiting = counted(hidden, "declined message waits", "declined messages wait");
+            let mostly = if count < hidden { "mostly " } else { "" };
+            let reason = self.last_reason(example);
+            causes.push(cause("Declined", format!("{waiting} for another worker, {mostly}after: {reason}")));
+        }
+        let timed_out = self.queue.count_aside() - hidden;
+        if timed_out > 0 {
+            let waiting = counted(timed_out, "message has timed out and waits", "messages have timed out and wait");
+            let rule = "a worker gets messages that may crash it a few at a time, and last attempts one by one";
+            causes.push(cause("Suspect", format!("{waiting}: {rule}")));
+        }
+        causes
     }
 
     /// What the jobs of the queue wait for in their steps, the most frequent wait first.
@@ -120,10 +143,10 @@ impl Explainer<'_> {
     }
 
     fn retrying_cause(self) -> Option<FurtherCause> {
-        let retrying = &self.queue.retrying;
+        let newest = [&self.queue.retrying, &self.queue.declined].map(|ids| ids.iter().rev().take(RETRYING_SCANS_MAX));
         let mut counts = BTreeMap::<String, u64>::new();
-        for id in retrying.iter().rev().take(RETRYING_SCANS_MAX) {
-            let reason = self.store.last_failure(self.queue, *id).map_or("", |failure| failure.reason);
+        for id in newest.into_iter().flatten() {
+            let reason = self.last_reason(*id);
             // The name in the reason of a decline is that of a task or a field, which is what the reader needs.
             let is_declined = self.queue.deliveries[*id].marks().declined_ms > 0;
             let cause = if is_declined { reason.to_owned() } else { cause_of(reason) };
@@ -131,7 +154,7 @@ impl Explainer<'_> {
         }
         let mostly = if counts.len() > 1 { "mostly " } else { "" };
         let (most_frequent, _) = counts.into_iter().max_by_key(|(_, count)| *count)?;
-        let wait = counted(retrying.len() as u64, "message waits", "messages wait");
+        let wait = counted(self.queue.count(Some(SearchState::Retrying)), "message waits", "messages wait");
         Some(cause("Retrying", format!("{wait} to retry, {mostly}after: {most_frequent}")))
     }
 }

@@ -125,12 +125,12 @@ impl Explainer<'_> {
                 self.delay_cause(*id, *due_in_ms).into_iter().collect()
             }
             (About::Message(id), _) if self.queue.ready.contains(*id) => {
-                self.limits_of_message(*id).into_iter().chain(self.suspect_cause(*id)).collect()
+                self.limits_of_message(*id).into_iter().chain(self.restriction_cause(*id)).collect()
             }
             (About::Message(_), _) | (_, Some(Cause::NoConsumer)) => Vec::new(),
             (About::Queue | About::Consumer(_), _) if self.queue.ready.len() == 0 => Vec::new(),
             (About::Queue | About::Consumer(_), _) => {
-                self.limits_of_queue().into_iter().chain(self.suspects_cause()).collect()
+                self.limits_of_queue().into_iter().chain(self.restriction_causes()).collect()
             }
         }
     }

@@ -70,12 +70,13 @@ impl Source {
                 ids.range(..from).next_back().copied()
             }
         };
+        let nearest_of_both = |one: &BTreeSet<Index>, other: &BTreeSet<Index>| {
+            let both = [nearest(one), nearest(other)].into_iter().flatten();
+            if ascending { both.min() } else { both.max() }
+        };
         match self {
             Self::Named(ids) => nearest(ids),
-            Self::UniqueKey(living) => {
-                let both = [nearest(living), nearest(&queue.dead)].into_iter().flatten();
-                if ascending { both.min() } else { both.max() }
-            }
+            Self::UniqueKey(living) => nearest_of_both(living, &queue.dead),
             Self::State(None) if ascending => queue.after(from),
             Self::State(None) => queue.before(from),
             Self::State(Some(SearchState::Ready)) if ascending => queue.ready.after(from),
@@ -83,7 +84,7 @@ impl Source {
             Self::State(Some(SearchState::InFlight)) if ascending => queue.deliveries.after(from),
             Self::State(Some(SearchState::InFlight)) => queue.deliveries.before(from),
             Self::State(Some(SearchState::Delayed | SearchState::Scheduled)) => nearest(&queue.delayed),
-            Self::State(Some(SearchState::Retrying)) => nearest(&queue.retrying),
+            Self::State(Some(SearchState::Retrying)) => nearest_of_both(&queue.retrying, &queue.declined),
             Self::State(Some(SearchState::Dead)) => nearest(&queue.dead),
         }
     }

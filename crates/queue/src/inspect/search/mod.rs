@@ -154,7 +154,7 @@ impl Scan {
         let is_unchanged_since = |moment: Moment| id < moment.id && last_change <= moment.token;
         let unique = engine.jobs.moves.shown_unique_key(store, id);
         let task = monitor.histories.task(id);
-        let retrying = queue.retrying.contains(&id);
+        let retrying = queue.is_retrying(id);
         let failure = store.last_failure(queue, id);
         // Any other message may be a dead letter from another queue, whose cause is in a header.
         let knows_cause = retrying || state == MessageState::Dead || self.is_about_waits();

@@ -1,0 +1,109 @@
+//! Rules for workers that take too many deliveries for a script.
+
+use trine_base::ids::At;
+use trine_protocol::queue::{DECLINES_FREE_MS, DeadReason, Decline, Dequeue, Enqueue, MessageState, Nack, Receipt};
+
+use crate::{Answer, Command, State};
+
+const TASK_WITH_DEFAULTS: &str = r#"{"task":"pay","sent_with_max_deliveries":null}"#;
+
+struct Queue {
+    state: State,
+    at: At,
+}
+
+impl Queue {
+    fn with(count: usize, body: &'static str) -> Self {
+        let at = At { index: 0, log_ms: 0, elapsed_ms: 0, generation: 0, token_floor: 0 };
+        let mut queue = Self { state: State::default(), at };
+        for _ in 0..count {
+            queue.apply(&Command::Enqueue(Enqueue { queue: "q".into(), body: body.into(), ..Enqueue::default() }));
+        }
+        queue
+    }
+
+    fn apply(&mut self, command: &Command) -> Answer {
+        self.at.index += 1;
+        self.state.expire(self.at.log_ms, self.at.elapsed_ms);
+        self.state.apply(self.at, command).unwrap()
+    }
+
+    fn take(&mut self, consumer: &str) -> Option<Receipt> {
+        let dequeue = Dequeue { queue: "q".into(), consumer: consumer.into(), ..Dequeue::default() };
+        let Answer::Delivered(messages) = self.apply(&Command::Dequeue(dequeue)) else { panic!("another answer") };
+        messages.first().map(|message| Receipt { id: message.id, token: message.token })
+    }
+
+    /// Lets a consumer decline all that it gets, and returns how many that were.
+    fn decline_all(&mut self, consumer: &str, reason: impl Fn(u64) -> String) -> usize {
+        let mut count = 0;
+        while let Some(receipt) = self.take(consumer) {
+            self.apply(&Command::Decline(Decline::new("q", receipt, reason(receipt.id))));
+            count += 1;
+            assert!(count <= 1_000, "{consumer} gets its declined messages again");
+        }
+        count
+    }
+
+    fn is(&self, state: MessageState) -> bool {
+        self.state.engine.store.queue_of(1).has(state, 1)
+    }
+}
+
+#[test]
+fn a_further_old_worker_declines_one_job_and_not_the_backlog() {
+    let mut queue = Queue::with(200, "new");
+    let declines = ["ann", "bob", "cat"].map(|old| queue.decline_all(old, |_| "unknown task".into()));
+    assert_eq!(declines, [200, 1, 1]);
+    assert_eq!(std::iter::from_fn(|| queue.take("new")).count(), 200);
+}
+
+#[test]
+fn a_reason_for_each_job_still_leaves_all_to_the_new_worker() {
+    let mut queue = Queue::with(250, "new");
+    for old in 0..12 {
+        queue.decline_all(&format!("old{old}"), |id| format!("worker {old} cannot run job {id}"));
+        queue.state.check_invariants();
+        let isolation = &queue.state.engine.store.queue_of(1).features.as_ref().unwrap().isolation;
+        assert!(isolation.hidden_aside().count() <= 129);
+    }
+    assert_eq!(std::iter::from_fn(|| queue.take("new")).count(), 250);
+}
+
+#[test]
+fn several_decliners_do_not_shorten_the_day_of_free_declines() {
+    let mut queue = Queue::with(1, "misspelt");
+    while !queue.is(MessageState::Dead) {
+        queue.at.log_ms = queue.state.engine.store.hidden.next_due_ms().unwrap_or(0);
+        queue.decline_all("ann", |_| "unknown task".into());
+        queue.decline_all("bob", |_| "no such task".into());
+    }
+    // The last ten declines count, and are a minute apart.
+    assert_eq!((queue.at.log_ms - DECLINES_FREE_MS) / 60_000, 9);
+}
+
+#[test]
+fn a_task_has_its_default_retries_unless_its_worker_applies_others() {
+    let attempts = |body, nack: Option<Nack>| {
+        let mut queue = Queue::with(1, body);
+        for attempt in 0..20 {
+            queue.at.log_ms += 600_000;
+            let Some(receipt) = queue.take("ann") else {
+                assert_eq!(queue.state.engine.store.dead_letter(1).reason, DeadReason::MaxDeliveries);
+                return Some(attempt);
+            };
+            if let Some(nack) = &nack {
+                let reject = nack.reject && attempt == 9;
+                queue.apply(&Command::Nack(Nack { queue: "q".into(), receipt, reject, ..nack.clone() }));
+                assert_eq!(queue.is(MessageState::Ready), body != TASK_WITH_DEFAULTS, "whether it has no back-off");
+            }
+        }
+        None
+    };
+    let with_delay = Nack { delay_ms: Some(1), ..Nack::default() };
+    assert_eq!(attempts(TASK_WITH_DEFAULTS, Some(Nack::default())), Some(10));
+    assert_eq!(attempts(TASK_WITH_DEFAULTS, None), Some(10), "timeouts");
+    assert_eq!(attempts(TASK_WITH_DEFAULTS, Some(Nack { reject: true, ..with_delay.clone() })), Some(10));
+    assert_eq!(attempts(TASK_WITH_DEFAULTS, Some(with_delay)), None);
+    assert_eq!(attempts(r#"{"task":"pay"}"#, Some(Nack::default())), None);
+}
