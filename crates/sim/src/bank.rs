@@ -128,6 +128,9 @@ bank! {
     NewTenantsGoFirst 1 10 steady_progress "Trine itself: tenants that appear once starve an old message";
     GiveBackCostsRate 0 10 steady_progress "Trine itself: a busy worker runs no job of a queue with a rate";
     MoveDropsLimits 0 10 progress "Trine itself: a task that returns from a dead-letter queue retries without end";
+    WindowNeverGrows 1 5 crashing_workers "Trine itself: after two kills of a worker, its healthy jobs run one by one";
+    LastAttemptShares 2 5 crashing_workers "the manual: a timed-out last attempt never runs beside another timed-out job";
+    DeclineHidesFromAll 0 5 crashing_workers "Trine itself: an idle old worker starves the new one";
     LapsedWaiterGranted 9 10 long_wait_queues "etcd 9921, 11456: a lock granted on a lease that expired during the wait";
     QueueJumped 2 10 long_wait_queues "Hazelcast: no fairness (its own documentation)";
     DeadlocksNotSearched 2 10 long_wait_queues "no lock service detects it: two clients that wait for each other";
@@ -362,7 +365,7 @@ fn late_reports(swarm: &mut Swarm) {
 
 /// Busy clients use jobs in one group.
 fn jobs(swarm: &mut Swarm) {
-    swarm.jobs = true;
+    (swarm.jobs, swarm.crashing_workers) = (true, false);
     swarm.groups = 1;
     swarm.clients = swarm.clients.max(5);
     swarm.think_us_max = 50_000;
@@ -380,6 +383,12 @@ fn steady_jobs(swarm: &mut Swarm) {
     jobs(swarm);
     swarm.requests_per_client = 1;
     swarm.widen_replication();
+}
+
+/// As [`steady_jobs`], with workers that often crash.
+fn crashing_workers(swarm: &mut Swarm) {
+    steady_jobs(swarm);
+    swarm.crashing_workers = true;
 }
 
 /// Busy clients use the queues whose progress is checked, and hang up now and then.

@@ -126,6 +126,8 @@ pub struct Swarm {
     pub transactions: bool,
     /// Whether clients use unique jobs, joins, cancels, limits and schedules.
     pub jobs: bool,
+    /// Whether the workers of those jobs often crash, and decline some.
+    pub crashing_workers: bool,
     /// Whether clients send and acknowledge in batches. Ids are then ahead of log indexes.
     pub batches: bool,
     /// Whether clients use receives and conditions, and move messages. Needs batches and two groups. No seed draws
@@ -271,6 +273,7 @@ impl Swarm {
         self.key_batches = drawn(KEY_BATCHES_STREAM) % 2 == 0;
         self.full_memory = drawn(KEY_BATCHES_STREAM) % 4 == 0 && self.redis.is_none();
         self.jobs = drawn(JOBS_STREAM) % 3 == 0;
+        self.crashing_workers = drawn(JOBS_STREAM) % 12 == 0;
         self.progress = drawn(JOBS_STREAM) % 6 == 1;
         self.batches |= self.progress;
         if drawn(JOBS_STREAM) % 6 == 2 {

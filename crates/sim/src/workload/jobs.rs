@@ -22,7 +22,7 @@ use crate::checker::Operation;
 use crate::swarm::Swarm;
 
 /// A job is dead after this many deliveries.
-pub(crate) const DELIVERIES_MAX: u32 = 2;
+const DELIVERIES_MAX: u32 = 2;
 /// The groups with such queues. They are few, so that each queue is busy.
 const GROUPS_MAX: u32 = 2;
 /// The expressions of schedules, each with its zone and the milliseconds between its fire times.
@@ -138,6 +138,9 @@ impl Workload {
         client: usize,
         group: GroupId,
     ) -> Drawn {
+        if self.crashing_workers && random.chance(850) {
+            return self.next_crashing_request(random, now_us, client);
+        }
         let in_hand = self.clients[client].running.len() as u64;
         if in_hand > 0 && random.chance(500) {
             let position = random.below(in_hand) as usize;

@@ -38,6 +38,7 @@ use trine_core::ids::GroupId;
 use trine_core::node::effect::SessionRef;
 use trine_core::random::Random;
 
+mod crashes;
 pub(crate) mod jobs;
 pub(crate) mod work_queue;
 
@@ -70,6 +71,7 @@ pub(crate) struct Workload {
     managed: Option<managed::Known>,
     /// Their view of job queues, if the seed has any.
     jobs: Option<jobs::Known>,
+    crashing_workers: bool,
     /// The same for moves.
     moves: Option<moves::Known>,
     /// The users of the queues whose progress is checked, if the seed has any.
@@ -169,6 +171,7 @@ impl Workload {
             values: 0,
             managed: swarm.managed.then(managed::Known::default),
             jobs: swarm.jobs.then(jobs::Known::default),
+            crashing_workers: swarm.crashing_workers,
             moves: swarm.moves.then(moves::Known::default),
             team: swarm.progress.then(|| progress::Team::new(random, swarm.groups)),
             transfers: swarm.transfers.then(transfers::Users::default),

@@ -102,11 +102,19 @@ impl Throttle {
     }
 
     /// The time from which the queue owes a delivery if no entry comes, and the job. `jobs` are in the order of their
-    /// ids.
-    pub(super) fn owes(&self, jobs: &[(u64, &Job)], load: &Load<'_>) -> Option<(u64, u64)> {
+    /// ids. A job that `is_apart` is not owed, and neither are those that wait behind it for its key.
+    pub(super) fn owes(
+        &self,
+        jobs: &[(u64, &Job)],
+        load: &Load<'_>,
+        is_apart: impl Fn(&Job) -> bool,
+    ) -> Option<(u64, u64)> {
         let mut keys = BTreeSet::new();
         let ready = jobs.iter().filter(|(_, job)| job.state == State::Ready);
-        let first = ready.clone().filter(|(_, job)| job.key.is_empty() || keys.insert(job.key.as_str()));
+        let holding = ready.clone().filter(|(_, job)| !self.has_order() && job.may_hold_key && is_apart(job));
+        keys.extend(holding.map(|(_, job)| job.key.as_str()));
+        let in_line = ready.clone().filter(|(_, job)| self.has_order() || !is_apart(job));
+        let first = in_line.filter(|(_, job)| (job.key.is_empty() || keys.insert(job.key.as_str())) && !is_apart(job));
         let from_ms =
             |job: &Job| Self::latest(&self.held_ms, job, |ms| *ms).max(Self::latest(&self.paces, job, Pace::owed_ms));
         // A key without an order may offer any of its jobs, since some were requeued at the back.

@@ -317,7 +317,7 @@ fn check_verdict(ledger: &mut Ledger, now_us: u64, operation: &Operation, verdic
             return check_shown(ledger, now_us, operation, show, got.id, got.state);
         }
         (Request::Dequeue(dequeue), Response::Dequeue(got)) if got.deliveries.is_empty() => {
-            let ready_us = ledger.servable_since_us(&dequeue.queue).filter(|_| dequeue.wait_ms > 0);
+            let ready_us = ledger.servable_since_us(dequeue).filter(|_| dequeue.wait_ms > 0);
             return ledger.check_patience(now_us, operation, ready_us);
         }
         (_, Response::Dequeue(got)) => got.deliveries.iter().all(|one| {

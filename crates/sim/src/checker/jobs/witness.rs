@@ -60,6 +60,8 @@ pub(super) struct Applied {
     pub(super) old_rules: bool,
     /// Whether timeouts put jobs under suspicion.
     pub(super) isolates: bool,
+    /// Whether consumers have windows for suspects, and declined jobs stay ready.
+    pub(super) has_windows: bool,
     /// Whether a unique key that no job holds names the newest dead job.
     pub(super) keys_find_dead_jobs: bool,
 }
@@ -139,6 +141,7 @@ impl Witness {
             by_log,
             old_rules,
             isolates,
+            has_windows: self.machine.level() >= trine_core::level::QUEUE_RULES_V6,
             keys_find_dead_jobs,
             timed_out: timed_out(&self.machine) - before,
         })

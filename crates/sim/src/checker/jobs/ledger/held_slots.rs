@@ -50,7 +50,7 @@ impl Ledger {
         }
     }
 
-    fn has_order(&self, queue: &str) -> bool {
+    pub(super) fn has_order(&self, queue: &str) -> bool {
         self.throttles.get(queue).is_none_or(Throttle::has_order)
     }
 

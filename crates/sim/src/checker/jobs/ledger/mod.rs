@@ -24,7 +24,7 @@ use super::limits::Throttle;
 use super::schedules::Schedules;
 use super::witness::{Applied, Event};
 use crate::checker::{Check, Operation};
-use crate::workload::jobs::{DELIVERIES_MAX, is_judged};
+use crate::workload::jobs::is_judged;
 
 /// The times of an entry.
 #[derive(Clone, Copy, Debug, Default)]
@@ -38,6 +38,7 @@ pub(super) struct Now {
     pub(super) by_log: bool,
     old_rules: bool,
     isolates: bool,
+    has_windows: bool,
     keys_find_dead_jobs: bool,
     /// The true time of its commit.
     true_us: u64,
@@ -74,7 +75,11 @@ pub(super) struct Job {
     /// A newer edit was sent while it was dead.
     is_outdated: bool,
     attempts: u32,
+    attempts_max: u32,
     suspicion: Suspicion,
+    hidden: suspects::Hidden,
+    /// Its key has had an order since it became ready. If it was set aside then, it still holds that key.
+    pub(super) may_hold_key: bool,
     /// The consumer of its last delivery.
     consumer: String,
     /// The token of the receipt that is valid.
@@ -113,8 +118,13 @@ pub(super) struct Ledger {
     refused: BTreeSet<Bytes>,
     /// The time within which a client that waits is served, if the world promises one.
     patience_us: Option<u64>,
-    /// The true time from which each queue has owed a delivery without a break.
-    owing_us: BTreeMap<String, u64>,
+    /// The true time from which each queue has owed each consumer a delivery without a break. The empty name stands for
+    /// all that are not in `served`.
+    owing_us: BTreeMap<(String, String), u64>,
+    /// The consumers that have had a delivery.
+    served: BTreeSet<String>,
+    /// By queue and name.
+    consumers: BTreeMap<(String, String), suspects::Consumer>,
     /// The true time of the first commit of this term.
     led_since_us: u64,
 }
@@ -178,9 +188,10 @@ impl Ledger {
         self.answers.get(body).map_or(Ok(()), |answer| Err(format!("{body:?} was refused, and executed: {answer:?}")))
     }
 
-    /// The true time from which a queue has owed a delivery without a break.
-    pub(super) fn servable_since_us(&self, queue: &str) -> Option<u64> {
-        self.owing_us.get(queue).copied()
+    /// The true time from which a dequeue's consumer was owed a delivery without a break.
+    pub(super) fn servable_since_us(&self, dequeue: &Dequeue) -> Option<u64> {
+        let name = self.served.get(&dequeue.consumer).cloned().unwrap_or_default();
+        self.owing_us.get(&(dequeue.queue.clone(), name)).copied()
     }
 
     /// An operation whose answer was due at this true time has not waited until now.
@@ -202,6 +213,7 @@ impl Ledger {
             by_log: applied.by_log,
             old_rules: applied.old_rules,
             isolates: applied.isolates,
+            has_windows: applied.has_windows,
             keys_find_dead_jobs: applied.keys_find_dead_jobs,
             true_us,
         };
@@ -237,28 +249,35 @@ impl Ledger {
 
     fn note_debts(&mut self) {
         let Now { log_ms, true_us, .. } = self.now;
-        let owing = self.throttles.keys().filter_map(|queue| {
-            let since_us = match self.owes(queue)?.0.saturating_sub(log_ms) {
-                0 => self.owing_us.get(queue).map_or(true_us, |since_us| true_us.min(*since_us)),
-                wait_ms => true_us + wait_ms * 1_010,
-            };
-            Some((queue.clone(), since_us))
-        });
-        self.owing_us = owing.collect();
+        let mut owing_us = BTreeMap::new();
+        for queue in self.throttles.keys() {
+            let (has_restricted, to_new_consumer) = (self.has_restricted(queue), self.owes(queue, ""));
+            for name in self.served.iter().map(String::as_str).chain([""]) {
+                let owed = if has_restricted { self.owes(queue, name) } else { to_new_consumer };
+                let Some((from_ms, _)) = owed else { continue };
+                let key = (queue.clone(), name.to_owned());
+                let since_us = match from_ms.saturating_sub(log_ms) {
+                    0 => self.owing_us.get(&key).map_or(true_us, |since_us| true_us.min(*since_us)),
+                    wait_ms => true_us + wait_ms * 1_010,
+                };
+                owing_us.insert(key, since_us);
+            }
+        }
+        self.owing_us = owing_us;
     }
 
-    fn owes(&self, queue: &str) -> Option<(u64, Index)> {
-        if self.may_keep_apart(queue) {
-            return None;
-        }
-        self.throttles.get(queue)?.owes(&self.in_queue(queue).collect::<Vec<_>>(), &self.load(queue))
+    fn owes(&self, queue: &str, consumer: &str) -> Option<(u64, Index)> {
+        let jobs = Vec::from_iter(self.in_queue(queue));
+        self.throttles.get(queue)?.owes(&jobs, &self.load(queue), |job| self.may_keep_apart(job, consumer))
     }
 
     /// Moves a job to a state, and tells its join.
     fn set(&mut self, id: Index, state: State) {
         let true_us = self.now.true_us;
         let state = self.blocking_slot(id).filter(|_| state == State::Ready).map_or(state, State::Following);
+        let may_hold_key = self.has_order(&self.jobs[&id].queue) || !self.now.has_windows;
         let job = self.job_mut(id);
+        job.may_hold_key = may_hold_key || (job.may_hold_key && job.state == State::Ready);
         let was_dead = std::mem::replace(&mut job.state, state) == State::Dead;
         job.history.push((true_us, job.state()));
         if let Some(join) = job.member_of.and_then(|id| self.job_mut(id).join.as_mut()) {
@@ -282,7 +301,7 @@ impl Ledger {
         let due = self.live.iter().filter_map(|id| {
             let job = &self.jobs[id];
             let (until_ms, now_ms, next) = match job.state {
-                State::Running { until_ms } if job.attempts >= DELIVERIES_MAX => (until_ms, log_ms, State::Dead),
+                State::Running { until_ms } if job.attempts >= job.attempts_max => (until_ms, log_ms, State::Dead),
                 State::Running { until_ms } | State::BackingOff { until_ms, .. } => (until_ms, log_ms, State::Ready),
                 State::Scheduled { until_ms, by_log } => {
                     (until_ms, if by_log { log_ms } else { elapsed_ms }, State::Ready)
@@ -348,7 +367,7 @@ impl Ledger {
         job.token = None;
         job.attempts -= u32::from(!counts);
         let state = match delay_ms {
-            _ if dies || job.attempts >= DELIVERIES_MAX => State::Dead,
+            _ if dies || job.attempts >= job.attempts_max => State::Dead,
             0 => State::Ready,
             _ => State::BackingOff { until_ms, yields },
         };
@@ -365,6 +384,7 @@ impl Ledger {
         let now_ms = self.now.log_ms;
         let job = self.job_mut(id);
         (job.token, job.attempts, job.suspicion) = (None, 0, Suspicion::None);
+        job.hidden = suspects::Hidden::default();
         let mut state = State::Ready;
         if let Some(join) = job.join.as_mut().filter(|join| join.has_failed) {
             (join.has_failed, join.is_broken, join.heard_ms, state) = (false, false, now_ms, State::Joining);
@@ -423,14 +443,15 @@ impl Ledger {
             (Command::Ack(it), Answer::Acked(_)) if is_judged(&it.queue) => {
                 let AckWhich::Receipt { id, token } = it.which else { return Err("no client sends it".to_owned()) };
                 self.check_receipt(Receipt { id, token })?;
+                self.clear_suspicion(id)?;
                 self.set(id, State::Left(JobState::Done));
             }
             (Command::Nack(it), _) if is_judged(&it.queue) => {
+                self.clear_suspicion(it.receipt.id)?;
                 self.put_back(it.receipt, true, it.delay_ms.unwrap_or(0).into(), it.reject)?;
-                self.job_mut(it.receipt.id).suspicion = Suspicion::None;
             }
             (Command::Decline(it), Answer::Declined(got)) if is_judged(&it.queue) => {
-                self.put_back(it.receipt, got.counted, got.delay_ms.into(), false)?;
+                self.decline(it, *got)?;
                 self.refund_rate(&it.queue, it.receipt);
             }
             (Command::GiveBack(it), Answer::GivenBack(got)) if is_judged(&it.queue) => {
@@ -439,10 +460,10 @@ impl Ledger {
                 accepted.try_for_each(|(_, receipt)| self.give_back(&it.queue, *receipt))?;
             }
             (Command::Snooze(it), Answer::Snoozed(got)) if is_judged(&it.queue) => {
-                self.put_back(it.receipt, false, it.delay_ms, false)?;
                 if it.delay_ms > 0 {
-                    self.job_mut(it.receipt.id).suspicion = Suspicion::None;
+                    self.clear_suspicion(it.receipt.id)?;
                 }
+                self.put_back(it.receipt, false, it.delay_ms, false)?;
                 expect(got.held.is_some(), it.hold && it.delay_ms > 0)?;
                 let held = self.jobs[&it.receipt.id].subjects().find(|(by, _)| Some(*by) == got.held);
                 if let Some(subject) = held.map(|(by, name)| (by, name.to_owned())) {
@@ -460,6 +481,7 @@ impl Ledger {
                 if got.was == JobState::Dead && !self.revive(got.id) {
                     return Err("another job holds its unique key".to_owned());
                 }
+                self.job_mut(got.id).hidden = suspects::Hidden::default();
                 if got.was != JobState::Running {
                     self.set(got.id, State::Ready);
                 }
@@ -479,7 +501,12 @@ impl Ledger {
                 self.free_slots(|job, _| job.queue == it.queue);
                 *self.throttle(&it.queue) = Throttle::default();
             }
-            (Command::Amend(it), _) if is_judged(&it.queue) => self.throttle(&it.queue).amend(&it.settings),
+            (Command::Amend(it), _) if is_judged(&it.queue) => {
+                self.throttle(&it.queue).amend(&it.settings);
+                if self.has_order(&it.queue) {
+                    self.ids(&it.queue, |_| true).into_iter().for_each(|id| self.job_mut(id).may_hold_key = true);
+                }
+            }
             (Command::Hold(it), _) if is_judged(&it.queue) => {
                 self.throttle(&it.queue).hold((it.by, it.subject.clone()), now.log_ms, it.for_ms);
             }
@@ -505,17 +532,21 @@ impl Ledger {
             if dequeue.consumer.is_empty() {
                 self.job_mut(*id).suspicion = Suspicion::None;
             }
-            self.check_apart(*id, &dequeue.consumer)?;
+            if let Some(objection) = self.objection(&self.jobs[id], &dequeue.consumer) {
+                return Err(format!("{} gets job {id}, although {objection}", dequeue.consumer));
+            }
+            self.served.insert(dequeue.consumer.clone());
             let job = self.job_mut(*id);
             job.consumer.clone_from(&dequeue.consumer);
             job.attempts += 1;
             job.token = Some(*token);
             job.tokens.push(*token);
             self.set(*id, State::Running { until_ms: now_ms + u64::from(dequeue.visibility_ms) });
-            self.owing_us.remove(queue);
+            self.owing_us.retain(|(owing, _), _| owing != queue);
         }
         let is_short = messages.len() < dequeue.count_max.max(1) as usize;
-        match is_short.then(|| self.owes(queue)).flatten().filter(|(from_ms, _)| *from_ms <= now_ms) {
+        match is_short.then(|| self.owes(queue, &dequeue.consumer)).flatten().filter(|(from_ms, _)| *from_ms <= now_ms)
+        {
             Some((from_ms, id)) => {
                 Err(format!("job {id} is left waiting, and every limit allows it since {from_ms} ms"))
             }
@@ -595,7 +626,10 @@ impl Ledger {
             state,
             is_outdated: false,
             attempts: 0,
+            attempts_max: options.max_deliveries,
             suspicion: Suspicion::None,
+            hidden: suspects::Hidden::default(),
+            may_hold_key: false,
             consumer: String::new(),
             token: None,
             tokens: Vec::new(),
