@@ -62,7 +62,14 @@ impl Versions {
         let drawn = random.chance(PER_MILLE) && draws;
         let two = swarm.two_versions || drawn;
         let upgrades_moves = drawn && (swarm.progress || swarm.transfers) && swarm.mistakes.is_none();
-        let next_level = if swarm.before_streams || upgrades_moves { level::QUEUE_RULES_V5 } else { level::REHEARSAL };
+        let upgrades_suspects = drawn && swarm.jobs && swarm.mistakes.is_none();
+        let next_level = if swarm.before_streams || upgrades_moves {
+            level::QUEUE_RULES_V5
+        } else if upgrades_suspects {
+            level::QUEUE_RULES_V6
+        } else {
+            level::REHEARSAL
+        };
         let first = !two && !swarm.transfers && !swarm.workflows && swarm.hazards.zones.is_none() && seed % 8 == 7;
         Self { random, two, next_level, first, going_back: None }
     }

@@ -240,7 +240,10 @@ fn find_pick(store: &Store, queue: &str, pick: &Pick) -> Option<Slot> {
 fn retry(engine: &mut Engine, at: At, slot: Slot, id: Index, wait_ms: u64, is_named: bool) -> bool {
     let queue = &engine.store.queues[slot];
     if queue.declined.contains(&id) {
-        engine.order().unhide(id);
+        if wait_ms == 0 {
+            engine.order().unhide(id);
+        }
+        engine.store.hidden.update(&id, |hidden| hidden.until_ms = hidden.until_ms.min(at.log_ms + wait_ms));
         return true;
     }
     if queue.retrying.contains(&id) {

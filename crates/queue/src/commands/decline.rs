@@ -90,6 +90,7 @@ impl Handle for Decline {
         }
         if engine.store.rules.declined_stay_ready && engine.order().hide(slot, id, reason, until_ms) {
             engine.requeue_retry(id, at.into());
+            engine.order().set_declined_aside(slot, id);
             return Ok(Declined::new(MessageState::Ready, delay_ms as u32, counted));
         }
         engine.back_off(slot, id, until_ms);

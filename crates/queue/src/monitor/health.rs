@@ -54,7 +54,7 @@ pub(super) fn count_failure(store: &mut Store, slot: Slot, id: Index, reason: &s
 /// None unless most of a queue's last attempts have failed.
 pub(crate) fn failing(store: &Store, now: Instants, queue: &Queue) -> Option<Failing> {
     let recent = &queue.attempts;
-    let retrying = u32::try_from(queue.retrying.len()).unwrap_or(u32::MAX);
+    let retrying = u32::try_from(queue.retrying.len() + queue.declined.len()).unwrap_or(u32::MAX);
     // A replica that has restarted has not seen the failures of the messages that retry. They fill up its window.
     let unseen = retrying.saturating_sub(recent.failures()).min(u64::BITS - recent.count());
     let failed = recent.failures() + unseen;
@@ -66,10 +66,11 @@ pub(crate) fn failing(store: &Store, now: Instants, queue: &Queue) -> Option<Fai
     let (for_ms, reason) = match recent.streak.as_deref() {
         Some(streak) if unseen == 0 => (now.log_ms.saturating_sub(streak.began_ms), streak.last_reason.as_str()),
         _ => {
-            let oldest_retrying = store.attributes.get(queue.retrying.first()?);
+            let most = if queue.declined.len() > queue.retrying.len() { &queue.declined } else { &queue.retrying };
+            let oldest_retrying = store.attributes.get(most.first()?);
             let first_failure = oldest_retrying.and_then(|attributes| attributes.history.first());
             let for_ms = first_failure.map_or(0, |attempt| now.elapsed_ms.saturating_sub(attempt.ended_ms));
-            (for_ms, store.last_failure(queue, *queue.retrying.last()?)?.reason)
+            (for_ms, store.last_failure(queue, *most.last()?)?.reason)
         }
     };
     Some(Failing { failed: failed.into(), attempts: attempts.into(), for_ms, reason: reason.to_owned() })

@@ -17,6 +17,9 @@
 //! - The delivery of a message stores whether it is set aside.
 //! - Its [`Restriction`] does not change meanwhile.
 //! - A queue with a restricted message has features.
+//!
+//! # Caveats
+//! - If a key gets an order while one of its messages is set aside, later messages may still overtake that one.
 
 use trine_base::ids::Index;
 use trine_protocol::queue::Flow;
@@ -67,7 +70,8 @@ impl Order<'_> {
         features.isolation.allows(name, self.store.consumer(&queue.name, name), &restriction, Place::of(self.store, id))
     }
 
-    fn set_aside(&mut self, slot: Slot, id: Index) {
+    /// Sets a message in a lane aside.
+    pub(super) fn set_aside(&mut self, slot: Slot, id: Index) {
         let has_unordered_key =
             self.store.key_of(id).is_some() && self.store.queues[slot].policy().key_in_flight_max > 1;
         let frees_key = has_unordered_key && self.store.rules.aside_frees_key;
@@ -79,6 +83,11 @@ impl Order<'_> {
         let restriction = Restriction::of(self.store, id);
         if self.features(slot).isolation.would_exceed(&restriction, RESTRICTIONS_MAX) {
             self.store.hidden.update(&id, |hidden| hidden.from = Decliners::All);
+        }
+        if let Some(tenant) = self.fair_tenant(slot, id) {
+            let last_turn = self.features(slot).isolation.last_turn(&restriction, &tenant);
+            let turn = last_turn.saturating_add(self.store.queues[slot].tenant_step(&tenant));
+            self.store.hidden.update(&id, |hidden| hidden.turn = turn);
         }
         self.list_aside(slot, id);
         let marks = self.marks_mut(slot, id);

@@ -43,9 +43,19 @@ impl Order<'_> {
         {
             from = Decliners::All;
         }
-        self.store.hidden.insert(id, Hidden { from, until_ms });
+        self.store.hidden.insert(id, Hidden { from, until_ms, turn: 0 });
         self.store.queues[slot].enable_features();
         true
+    }
+
+    /// Sets a hidden message aside if it has entered a lane. The next dequeue of its decliner would do that too, but
+    /// could use up its budget on such messages, and miss those behind them.
+    pub(crate) fn set_declined_aside(&mut self, slot: Slot, id: Index) {
+        let (priority, position) = (self.store.priority_of(id), self.store.position_of(id));
+        if self.features(slot).lanes.contains(priority, position) {
+            self.note_attempts_left(slot, id);
+            self.set_aside(slot, id);
+        }
     }
 
     /// Lets every consumer get a message again, if it is hidden.

@@ -67,8 +67,10 @@ impl Order<'_> {
             return;
         }
         let is_last = is_next_attempt_last(self.store, id);
+        // Without any limit, the message may as well have endless attempts, so it must not keep others away for ever.
+        let is_guess = is_last && self.store.max_deliveries_or_default(id) == 0;
         let marks = self.marks_mut(slot, id);
-        marks.is_last_attempt = Some(is_last);
+        marks.is_last_attempt = (!is_guess).then_some(is_last);
         if is_last {
             marks.suspicion = Suspicion::Suspect;
         }

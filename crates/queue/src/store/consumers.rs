@@ -63,6 +63,8 @@ pub(crate) struct Hidden {
     pub(crate) from: Decliners,
     /// In log time.
     pub(crate) until_ms: u64,
+    /// Orders the tenants of a fair queue while the message is set aside. 0 in any other queue.
+    pub(crate) turn: u64,
 }
 
 impl Row for Hidden {

@@ -65,7 +65,8 @@ pub(crate) struct Marks {
     pub has_outlasted: bool,
     /// The sum of the delays of the declines in a row; 0 if the last delivery was not declined.
     pub declined_ms: u64,
-    /// Whether a timed-out message has only one attempt left. Set when a dequeue reaches it, from feature level 6.
+    /// Whether a timed-out message has only one attempt left; None if the queue cannot tell. Set when a dequeue reaches
+    /// it, from feature level 6.
     #[serde(default)]
     pub is_last_attempt: Option<bool>,
     /// It is set aside, and the other messages of its key go on meanwhile. From feature level 6.
@@ -93,7 +94,6 @@ impl Marks {
             (Suspicion::None, _) => None,
             (Suspicion::TimedOut, _) => Some(Sharing::Free),
             (Suspicion::Suspect, Some(false)) => Some(Sharing::InWindow),
-            // At feature level 5, every suspect runs alone.
             (Suspicion::Suspect, Some(true) | None) => Some(Sharing::Alone),
         }
     }

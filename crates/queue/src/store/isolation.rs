@@ -10,18 +10,31 @@ use trine_base::ids::Index;
 use super::Store;
 use super::consumers::{Consumer, Decliners};
 use super::positions::Position;
+use super::table::Digest;
 
-/// The order of the messages that are set aside: higher priorities first, and then as in a lane.
+/// The order of the messages that are set aside: higher priorities first, then by turns, and then as in a lane.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Place(Reverse<u8>, Position);
+pub(crate) struct Place {
+    priority: Reverse<u8>,
+    turn: u64,
+    position: Position,
+    /// The hash of its tenant, if it has a turn.
+    tenant: u64,
+}
+
+fn hash_of(tenant: &str) -> u64 {
+    Digest::of(tenant.as_bytes()).0[0]
+}
 
 impl Place {
     pub(crate) fn of(store: &Store, id: Index) -> Self {
-        Self(Reverse(store.priority_of(id)), store.position_of(id))
+        let turn = store.hidden.get(&id).map_or(0, |hidden| hidden.turn);
+        let tenant = if turn > 0 { hash_of(store.tenant_of(id)) } else { 0 };
+        Self { priority: Reverse(store.priority_of(id)), turn, position: store.position_of(id), tenant }
     }
 
     pub(crate) fn id(self) -> Index {
-        self.1.id
+        self.position.id
     }
 }
 
@@ -79,6 +92,8 @@ pub(crate) struct Isolation {
     /// The messages that are set aside. No set is empty. A dequeue looks only at the first message of each, so its cost
     /// does not grow with the backlog.
     aside: BTreeMap<Restriction, BTreeSet<Place>>,
+    /// Those that have a turn, by tenant, turn and id.
+    turns: BTreeSet<(u64, u64, Index)>,
 }
 
 impl Isolation {
@@ -133,13 +148,26 @@ impl Isolation {
         self.aside.len() >= sets_max && !self.aside.contains_key(restriction)
     }
 
+    /// The turn after which a tenant's next message comes: that of its last one, but none that has passed. So a tenant with
+    /// one declined job does not wait for the thousands of another.
+    pub(crate) fn last_turn(&self, restriction: &Restriction, tenant: &str) -> u64 {
+        let current = self.aside.get(restriction).and_then(BTreeSet::first).map_or(0, |first| first.turn);
+        let tenant = hash_of(tenant);
+        let own_last = self.turns.range((tenant, 0, 0)..=(tenant, u64::MAX, Index::MAX)).next_back();
+        own_last.map_or(current, |(_, turn, _)| current.max(*turn))
+    }
+
     pub(crate) fn set_aside(&mut self, restriction: Restriction, place: Place) {
+        if place.turn > 0 {
+            self.turns.insert((place.tenant, place.turn, place.id()));
+        }
         self.aside.entry(restriction).or_default().insert(place);
     }
 
     pub(crate) fn remove(&mut self, restriction: &Restriction, place: Place) {
         let places = self.aside.get_mut(restriction).expect("a message keeps its restriction while it is set aside");
         places.remove(&place);
+        self.turns.remove(&(place.tenant, place.turn, place.id()));
         if places.is_empty() {
             self.aside.remove(restriction);
         }

@@ -1,7 +1,9 @@
 //! Rules for workers that take too many deliveries for a script.
 
 use trine_base::ids::At;
-use trine_protocol::queue::{DECLINES_FREE_MS, DeadReason, Decline, Dequeue, Enqueue, MessageState, Nack, Receipt};
+use trine_protocol::queue::{
+    DECLINES_FREE_MS, DeadReason, Decline, Dequeue, Enqueue, Extend, MessageState, Nack, Receipt,
+};
 
 use crate::{Answer, Command, State};
 
@@ -106,4 +108,31 @@ fn a_task_has_its_default_retries_unless_its_worker_applies_others() {
     assert_eq!(attempts(TASK_WITH_DEFAULTS, Some(Nack { reject: true, ..with_delay.clone() })), Some(10));
     assert_eq!(attempts(TASK_WITH_DEFAULTS, Some(with_delay)), None);
     assert_eq!(attempts(r#"{"task":"pay"}"#, Some(Nack::default())), None);
+}
+
+#[test]
+fn a_decliner_finds_its_own_job_behind_any_number_of_declined_ones() {
+    let mut queue = Queue::with(600, "new");
+    for receipt in Vec::from_iter(std::iter::from_fn(|| queue.take("old"))) {
+        queue.apply(&Command::Decline(Decline::new("q", receipt, "unknown task")));
+    }
+    queue.apply(&Command::Enqueue(Enqueue { queue: "q".into(), ..Enqueue::default() }));
+    let own = queue.at.index;
+    assert_eq!(queue.take("old").map(|receipt| receipt.id), Some(own));
+}
+
+#[test]
+fn a_long_job_with_endless_attempts_keeps_no_other_away_for_ever() {
+    let mut queue = Queue::with(2, "raw");
+    for _ in 0..9 {
+        assert!(queue.take("ann").is_some() && queue.take("bob").is_some());
+        queue.at.log_ms += 30_000;
+    }
+    let receipt = queue.take("ann").unwrap();
+    for _ in 0..3 {
+        assert_eq!(queue.take("ann"), None);
+        queue.at.log_ms += 20_000;
+        queue.apply(&Command::Extend(Extend { queue: "q".into(), receipt, visibility_ms: 0 }));
+    }
+    assert!(queue.take("ann").is_some());
 }

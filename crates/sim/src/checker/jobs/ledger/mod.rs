@@ -77,6 +77,8 @@ pub(super) struct Job {
     attempts: u32,
     attempts_max: u32,
     suspicion: Suspicion,
+    /// It has timed out at feature level 5, and has not been delivered at a later one. So it may still run alone.
+    timed_out_before_windows: bool,
     hidden: suspects::Hidden,
     /// Its key has had an order since it became ready. If it was set aside then, it still holds that key.
     pub(super) may_hold_key: bool,
@@ -536,7 +538,9 @@ impl Ledger {
                 return Err(format!("{} gets job {id}, although {objection}", dequeue.consumer));
             }
             self.served.insert(dequeue.consumer.clone());
+            let has_windows = self.now.has_windows;
             let job = self.job_mut(*id);
+            job.timed_out_before_windows &= !has_windows;
             job.consumer.clone_from(&dequeue.consumer);
             job.attempts += 1;
             job.token = Some(*token);
@@ -628,6 +632,7 @@ impl Ledger {
             attempts: 0,
             attempts_max: options.max_deliveries,
             suspicion: Suspicion::None,
+            timed_out_before_windows: false,
             hidden: suspects::Hidden::default(),
             may_hold_key: false,
             consumer: String::new(),

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use trine_core::ids::Index;
 use trine_protocol::queue::{Decline, Declined, MessageState, Suspicion};
 
-use super::{Job, Ledger, State, expect};
+use super::{Job, Ledger, Now, State, expect};
 use crate::checker::Check;
 
 /// A queue forgets a consumer so long after its last change.
@@ -59,11 +59,12 @@ impl Ledger {
 
     /// Raises the suspicion of a job whose time is over, if that was the time of a delivery.
     pub(super) fn suspect_if_running(&mut self, id: Index) {
-        let isolates = self.now.isolates;
+        let Now { isolates, has_windows, .. } = self.now;
         let job = self.job_mut(id);
         if isolates && is_running(job) && !job.consumer.is_empty() {
             let is_suspect = job.suspicion != Suspicion::None || job.attempts + 1 >= job.attempts_max;
             job.suspicion = if is_suspect { Suspicion::Suspect } else { Suspicion::TimedOut };
+            job.timed_out_before_windows = !has_windows;
             self.reset_window(id);
         }
     }
@@ -131,9 +132,13 @@ impl Ledger {
     /// Whether a ready job may have to wait for another consumer than this one.
     pub(super) fn may_keep_apart(&self, job: &Job, name: &str) -> bool {
         // A timed-out job does not overtake one that waits to run alone. The model does not know their order.
+        let goes_first = |other: &Job| {
+            let has_old_rule = other.timed_out_before_windows && other.suspicion == Suspicion::Suspect;
+            has_old_rule || (other.state == State::Ready && self.runs_alone(other))
+        };
         let may_give_way = job.suspicion != Suspicion::None
             && self.held_by(&job.queue, name).next().is_some()
-            && self.in_queue(&job.queue).any(|(_, other)| other.state == State::Ready && self.runs_alone(other));
+            && self.in_queue(&job.queue).any(|(_, other)| goes_first(other));
         may_give_way || self.objection(job, name).is_some()
     }
 
