@@ -40,8 +40,8 @@ impl QueueSample {
         let list_losses = ListLosses::new(0, "");
         // Losses outlive their queues, so a group with few queues can have many. It then takes the slowest pace.
         let has_many_losses = state.list_losses(now, &list_losses).more;
-        let walked = if has_many_losses { trine_core::queue::QUEUES_MAX as u64 } else { state.totals().queues };
-        if !is_walk_due(mono_us, walked) {
+        let walked = if has_many_losses { trine_core::queue::QUEUES_MAX } else { state.queue_count() };
+        if !is_walk_due(mono_us, walked as u64) {
             return None;
         }
         let mut sample = Self::default();

@@ -16,19 +16,18 @@ from .test_verbs import HOUR, WithWorker
 class Messages(OnMemory):
     async def test_a_message_tells_nodes_and_older_workers_that_it_lacks_a_default(self) -> None:
         task = self.t.task()(lambda: None)
-        default_back_off = {"back_off": (1.0, 600.0)}
-        cases: list[tuple[Any, dict[str, Any], bytes]] = [
-            ({}, {}, b"null"),
-            ({"max_deliveries": 3}, {}, b"null"),
-            ({"back_off": 5}, {}, b"null"),
-            ({"max_deliveries": 30, "back_off": 5}, {}, b"30"),
-            ({"max_deliveries": 30}, default_back_off, b"30"),
-            ({"max_deliveries": 0}, default_back_off, b"0"),
+        cases: list[tuple[Any, bytes]] = [
+            ({}, b"null"),
+            ({"max_deliveries": 3}, b"null"),
+            ({"back_off": 5}, b"null"),
+            ({"max_deliveries": 30, "back_off": 5}, b"30"),
+            ({"max_deliveries": 30}, b"30"),
+            ({"max_deliveries": 0}, b"0"),
         ]
-        for chosen, added, limit in cases:
+        for chosen, limit in cases:
             with self.subTest(chosen):
                 job, options = task.options(**chosen).prepare().outgoing
-                self.assertEqual(options, chosen | added)
+                self.assertEqual(options, chosen)
                 self.assertTrue(job.enqueue.body.endswith(b'"sent_with_max_deliveries":%s}' % limit), job.enqueue.body)
 
     async def test_a_task_keeps_its_defaults_without_a_worker(self) -> None:
@@ -64,7 +63,7 @@ class Retries(WithWorker):
 
     async def test_a_chosen_limit_wins_and_leaves_the_back_off_to_the_queue(self) -> None:
         await self.queue.declare(max_deliveries=1, back_off=0.001)
-        await self.assert_attempts(8, {}, {"max_attempts": 8})
+        await self.assert_attempts(12, {}, {"max_attempts": 12})
 
     async def test_a_chosen_back_off_wins_and_leaves_ten_attempts(self) -> None:
         await self.assert_attempts(10, {"back_off": HOUR}, {"back_off": 0})

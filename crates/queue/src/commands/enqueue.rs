@@ -71,7 +71,6 @@ pub(crate) fn store_message(
     let store = &mut engine.store;
     store.mark_dirty(id);
     store.messages.insert(id, Message { digest: Digest::of(message.body), enqueued_ms: at.log_ms, bytes, slot });
-    store.note_task_defaults(id, message.body);
     store.charge_message(id, store.ledger.identity());
     store.queues[slot].bytes += u64::from(bytes);
     store.gauges.bytes += u64::from(bytes);
@@ -88,6 +87,7 @@ pub(crate) fn store_message(
             store.messages.restart_age(id, at.log_ms.saturating_add(delay_ms));
         }
     }
+    store.note_task_defaults(id, message.body);
     engine.order().count_message(slot, id);
     engine.make_ready_at(slot, id, due);
     if engine.store.queues[slot].passes_messages_on() {

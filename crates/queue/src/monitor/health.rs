@@ -21,7 +21,7 @@ fn mostly_fail(failed: u32, attempts: u32) -> bool {
 /// The deliveries of a message since its last redrive, if it is alive and can never run out of them. Otherwise 0.
 fn unbounded_attempts(store: &Store, queue: &Queue, id: Index) -> u32 {
     let is_unbounded =
-        store.max_deliveries(queue, id) == 0 && !store.task_defaults.contains(&id) && !queue.dead.contains(&id);
+        store.max_deliveries(queue, id) == 0 && !store.has_default_limit(id) && !queue.dead.contains(&id);
     if is_unbounded { store.counted_deliveries(queue, id) } else { 0 }
 }
 

@@ -45,7 +45,7 @@ pub(crate) const DELIVERIES_IN_PLACE_MAX: u32 = 3;
 fn moves_to_back(store: &Store, id: Index) -> bool {
     let queue = store.queue_of(id);
     let delivery = &queue.deliveries[id];
-    let keeps_failing = store.max_deliveries(queue, id) == 0 && delivery.count >= DELIVERIES_IN_PLACE_MAX;
+    let keeps_failing = store.max_deliveries_or_default(id) == 0 && delivery.count >= DELIVERIES_IN_PLACE_MAX;
     // A nack voids the receipt, so a valid one means that the delivery has timed out, or was given a timeout of 0.
     let receive_timed_out = delivery.reception().is_some() && !delivery.is_void();
     // One without a delivery left dies when a consumer reaches it, which should be soon.

@@ -170,6 +170,11 @@ impl State {
         self.len() == 0
     }
 
+    /// The number of queues.
+    pub fn queue_count(&self) -> usize {
+        self.engine.store.queues.len()
+    }
+
     /// All queues together.
     pub fn totals(&self) -> Totals {
         queries::totals(&self.engine)

@@ -86,7 +86,7 @@ fn several_decliners_do_not_shorten_the_day_of_free_declines() {
 
 #[test]
 fn a_task_has_its_default_retries_unless_its_worker_applies_others() {
-    let attempts = |body, nack: Option<Nack>| {
+    let attempts = |body: &'static str, nack: Option<Nack>| {
         let mut queue = Queue::with(1, body);
         for attempt in 0..20 {
             queue.at.log_ms += 600_000;
@@ -97,7 +97,7 @@ fn a_task_has_its_default_retries_unless_its_worker_applies_others() {
             if let Some(nack) = &nack {
                 let reject = nack.reject && attempt == 9;
                 queue.apply(&Command::Nack(Nack { queue: "q".into(), receipt, reject, ..nack.clone() }));
-                assert_eq!(queue.is(MessageState::Ready), body != TASK_WITH_DEFAULTS, "whether it has no back-off");
+                assert_eq!(queue.is(MessageState::Ready), !body.contains("sent_with"), "whether it has no back-off");
             }
         }
         None
@@ -107,6 +107,7 @@ fn a_task_has_its_default_retries_unless_its_worker_applies_others() {
     assert_eq!(attempts(TASK_WITH_DEFAULTS, None), Some(10), "timeouts");
     assert_eq!(attempts(TASK_WITH_DEFAULTS, Some(Nack { reject: true, ..with_delay.clone() })), Some(10));
     assert_eq!(attempts(TASK_WITH_DEFAULTS, Some(with_delay)), None);
+    assert_eq!(attempts(r#"{"task":"pay","sent_with_max_deliveries":0}"#, Some(Nack::default())), None);
     assert_eq!(attempts(r#"{"task":"pay"}"#, Some(Nack::default())), None);
 }
 

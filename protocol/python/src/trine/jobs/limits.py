@@ -11,35 +11,31 @@ from .. import wire
 from ..client import Caller
 from ..errors import Refused
 from ..hold import ms
-from .options import JITTER_PERCENT, JobOptions, Options, back_off_to_wire
+from .options import JITTER_PERCENT, Options, back_off_to_wire
 from .state import show
 
 DEFAULTS: Options = {"max_deliveries": 10, "back_off": (1.0, 600.0)}
 
 # Below feature level 4 a delivery does not tell the settings of its message, so two fields of the body do.
-# This one has the limit of a message that has both settings. Otherwise it is null, and then every worker from 0.2.0 on applies its task's.
+# This one has the limit, or null. After a null, every worker from 0.2.0 on applies the settings of its task.
 LIMIT = "sent_with_max_deliveries"
 # This one names the setting of a message that has only one.
 ONLY = "sent_with_only"
-# By this end of a body, a node applies the defaults to a `Nack` without a delay. Workers of 0.1.1 and plain consumers rely on that.
+# If a body ends with `LIMIT`, a node applies the default back-off to a `Nack` without a delay, and after a null the default limit too.
+# The oldest workers and plain consumers rely on that.
 LACKS_DEFAULT = b'"%s":null}' % LIMIT.encode()
 
 
-def options_to_send(chosen: JobOptions, task: Limits) -> JobOptions:
-    """Adds the default back-off where a null in `LIMIT` would let a node or a worker of 0.2.0 end the job before its chosen limit."""
-    limit = chosen.get("max_deliveries")
-    if limit is None or "back_off" in chosen:
-        return chosen
-    outlasts_task = limit == 0 or 0 < task.deliveries_max < limit
-    return {**chosen, "back_off": DEFAULTS["back_off"]} if outlasts_task else chosen
-
-
-def claims_of(options: Options) -> dict[str, object]:
+def claims_of(options: Options, task: Limits) -> dict[str, object]:
     """The last fields of the body of a message with these options."""
     limit = options.get("max_deliveries")
     if "back_off" in options:
         return {ONLY: {"back_off": True}, LIMIT: None} if limit is None else {LIMIT: limit}
-    return {LIMIT: None} if limit is None else {ONLY: {"max_deliveries": limit}, LIMIT: None}
+    if limit is None:
+        return {LIMIT: None}
+    # A null would let a node or a worker of 0.2.0 end such a job before its chosen limit.
+    outlasts_task = limit == 0 or 0 < task.deliveries_max < limit
+    return {ONLY: {"max_deliveries": limit}, LIMIT: limit if outlasts_task else None}
 
 
 class Limits(NamedTuple):

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 
 from .. import wire
 from ..errors import InvalidArgument, NotInFlight, QueueDraining, QueueFull, QueuePartitioned, StaleReceipt, TrineError
-from ..jobs.limits import DEFAULTS, LACKS_DEFAULT, Limits
+from ..jobs.limits import DEFAULTS, LACKS_DEFAULT, LIMIT, Limits
 from ..jobs.partitions import partition_names
 from ..jobs.reasons import cut
 from ..jobs.state import CANCELLED
@@ -170,10 +170,11 @@ class Queues:
 
     def _fail(self, line: Line, message: Message, delay_ms: int | None, note: str) -> None:
         policy = line.policy or wire.Policy()
-        if delay_ms is None and message.body.endswith(LACKS_DEFAULT):
+        if delay_ms is None and LIMIT.encode() in message.body:
             defaults = Limits.of(DEFAULTS)
             back_off = defaults.back_off if policy.back_off == "None" else policy.back_off
-            policy = policy._replace(max_deliveries=policy.max_deliveries or defaults.deliveries_max, back_off=back_off)
+            default_limit = defaults.deliveries_max if message.body.endswith(LACKS_DEFAULT) else 0
+            policy = policy._replace(max_deliveries=policy.max_deliveries or default_limit, back_off=back_off)
         message.hidden_until, message.note = None, note
         failures = message.deliveries - message.forgiven
         if 0 < (message.options.max_deliveries or policy.max_deliveries) <= failures:
