@@ -54,6 +54,7 @@ impl Engine {
     pub(crate) fn requeue(&mut self, id: Index, now: Instants) {
         let slot = self.store.slot_of(id);
         self.emit(JobRef { id, slot }, JobEvent::Requeued);
+        self.order().note_returned(slot, id);
         self.make_ready(slot, id);
         if self.store.is_expired(id, now) {
             self.expire_message(id, DeadReason::Expired, now.elapsed_ms);

@@ -114,7 +114,13 @@ impl Order<'_> {
         for count in 0..count_max {
             let Some(first) = self.features(slot).isolation.first_for(name, &consumer) else { return count };
             self.put_back(slot, first.id());
+            let listed_as = self.store.queues[slot].marks_of(first.id()).sharing();
+            self.note_attempts_left(slot, first.id());
             let sharing = self.store.queues[slot].marks_of(first.id()).sharing();
+            if sharing != listed_as {
+                // The feature level or the limit has changed, so those behind it are listed wrongly too.
+                continue;
+            }
             in_window += u32::from(sharing == Some(Sharing::InWindow));
             let fills_window = sharing == Some(Sharing::InWindow) && in_window >= consumer.window;
             if fills_window || sharing == Some(Sharing::Alone) {

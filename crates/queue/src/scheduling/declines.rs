@@ -63,6 +63,7 @@ impl Order<'_> {
         if self.store.hidden.contains(&id) {
             let slot = self.store.slot_of(id);
             self.put_back(slot, id);
+            self.note_returned(slot, id);
             self.store.hidden.remove(&id);
             self.store.queues[slot].declined.remove(&id);
         }

@@ -5,7 +5,7 @@
 //!
 //! - A consumer holds only as many suspects as its *window* allows. The window begins at 1, and doubles with each suspect
 //!   that does not crash the consumer, much like TCP's slow start. Usually no message was at fault, and then 50 suspects
-//!   take four rounds. A timeout sets the window back to 1.
+//!   take four rounds. A timeout sets the window back to 1. While it is full, the consumer gets no timed-out message.
 //! - A timed-out message in its last attempt is never held beside another timed-out one, because one more crash would
 //!   leave it dead.
 //!
@@ -59,7 +59,7 @@ impl Order<'_> {
         self.reset_window(slot, id);
     }
 
-    /// Notes whether a timed-out message in a lane is at its last attempt. Its queue may have got another limit since the
+    /// Notes whether a timed-out message that is not set aside is at its last attempt. Its queue may have got another limit since the
     /// timeout.
     pub(super) fn note_attempts_left(&mut self, slot: Slot, id: Index) {
         if !self.store.rules.suspects_share_window || self.store.queues[slot].marks_of(id).suspicion == Suspicion::None
@@ -103,6 +103,25 @@ impl Order<'_> {
         let name = queue.deliveries[id].consumer().to_owned();
         if self.store.consumer(&queue.name, &name).window > 1 {
             self.store.update_consumer(slot, &name, |consumer| consumer.window = 1);
+        }
+    }
+
+    /// Sets all windows of a queue back to 1 if a timed-out message returns whose limit only its worker knows.
+    ///
+    /// It may be in its last attempt. A worker declines such a message while it runs a suspect, but not if that suspect has
+    /// stalled it. Its waiting dequeue would then take the message into the crash. A worker's next success shows that it
+    /// is alive, and widens its window again.
+    pub(crate) fn note_returned(&mut self, slot: Slot, id: Index) {
+        let queue = &self.store.queues[slot];
+        if queue.marks_of(id).suspicion == Suspicion::None || self.store.max_deliveries(queue, id) > 0 {
+            return;
+        }
+        let from_first = self.store.consumers.range((queue.name.to_string(), String::new())..);
+        let of_queue =
+            from_first.take_while(|((name, _), _)| **name == *queue.name).take(self.store.budget().scans_max);
+        let widened = Vec::from_iter(of_queue.filter(|(_, consumer)| consumer.window > 1).map(|(key, _)| key.clone()));
+        for key in &widened {
+            self.store.consumers.update(key, |consumer| consumer.window = 1);
         }
     }
 

@@ -41,7 +41,7 @@ impl Place {
 /// What a timed-out message may run beside.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Sharing {
-    /// It has timed out once, and runs beside any number of others.
+    /// It has timed out once. It needs room in its consumer's window, but takes none.
     Free,
     /// It is a suspect, and counts in its consumer's window.
     InWindow,
@@ -125,8 +125,7 @@ impl Isolation {
         }
         let (Some(sharing), Some(held)) = (restriction.sharing, self.holders.get(name)) else { return true };
         let fits = match sharing {
-            Sharing::Free => true,
-            Sharing::InWindow => held.in_window < consumer.window,
+            Sharing::Free | Sharing::InWindow => held.in_window < consumer.window,
             Sharing::Alone => bugs::has(Bug::LastAttemptShares) && consumer.window > 1,
         };
         // Otherwise a steady flow of timed-out messages could keep a last attempt from ever finding a free consumer.

@@ -125,7 +125,7 @@ impl Ledger {
             return Some("it runs another timed-out job, and one of the two must run alone");
         }
         let suspects = self.held_by(&job.queue, name).filter(|held| held.suspicion == Suspicion::Suspect).count();
-        let exceeds_window = job.suspicion == Suspicion::Suspect && suspects >= self.consumer(&job.queue, name).window;
+        let exceeds_window = suspects >= self.consumer(&job.queue, name).window;
         exceeds_window.then_some("its window is full")
     }
 
