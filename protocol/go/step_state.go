@@ -33,7 +33,7 @@ type steps struct {
 	abandoned map[stepID]int
 	// inLastAttempt has the functions that have begun the last of the job's attempts, and have not worked.
 	inLastAttempt map[stepID]bool
-	// expectsRetry is set once the handler has been told, after a failure, that this is not the last attempt.
+	// expectsRetry is set once the handler has been told that this is not the last attempt.
 	expectsRetry bool
 	// renewedAttempts is the job's limit once this delivery has stored a new step, which makes it the first attempt.
 	renewedAttempts int
@@ -171,7 +171,7 @@ func (s *steps) isLastAttempt(wasLast bool) bool {
 	defer s.mutex.Unlock()
 	isStillLast := wasLast && s.renewedAttempts <= 1
 	isLast := isStillLast || len(s.inLastAttempt) > 0
-	s.expectsRetry = !isLast && len(s.returned) > 0
+	s.expectsRetry = s.expectsRetry || !isLast
 	return isLast
 }
 

@@ -114,7 +114,7 @@ func newSuspects() *suspects {
 
 // isolate returns when a job may start, or else declines it. The caller checks whether a stop has cut its wait short.
 func (a *attempt) isolate() error {
-	process, isLast := a.in.suspects, a.job.IsLastAttempt()
+	process, isLast := a.in.suspects, a.job.beganAsLastAttempt()
 	if isLast {
 		// Before any request, because a crash during one would kill the job too.
 		process.locked(func() { process.lastAttempts[a] = struct{}{} })

@@ -82,7 +82,7 @@ type player struct {
 }
 
 func (p player) sayStarted() {
-	started := object{"last": p.IsLastAttempt()}
+	started := object{}
 	if parent, ok := p.Headers["traceparent"]; ok {
 		started["traceparent"] = parent
 	}
@@ -178,7 +178,9 @@ func (p player) takeSteps(ctx context.Context, o order) (_ any, err error) {
 		}
 		return task[any](o.Queue, o.Task).Call(ctx, o.Name, o.Arg, nil)
 	case "is_last":
-		return p.IsLastAttempt(), nil
+		isLast := p.IsLastAttempt()
+		p.say("asked", object{"last": isLast})
+		return isLast, nil
 	case "try":
 		return p.try(ctx, o)
 	case "all":

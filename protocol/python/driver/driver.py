@@ -79,7 +79,7 @@ async def paint(colour: Colour) -> None:
 def announce(job: trine.Job, label: str) -> Callable[..., None]:
     """Writes the event `started`, and returns the function that writes further events of the job."""
     tell = functools.partial(say, label=label, attempt=job.attempt, token=str(job.token))
-    tell(event="started", traceparent=job.headers.get("traceparent"), last=job.is_last_attempt)
+    tell(event="started", traceparent=job.headers.get("traceparent"))
     return tell
 
 
@@ -164,7 +164,9 @@ async def take_steps(job: trine.Job, act: Fields, tell: Callable[..., None]) -> 
         case "call":
             return await job.call(act["name"], tasks(act["queue"])[act["task"]].prepare(act["arg"]))
         case "is_last":
-            return job.is_last_attempt
+            is_last = job.is_last_attempt
+            tell(event="asked", last=is_last)
+            return is_last
         case "try":
             try:
                 return await perform_all(job, act["acts"], tell)

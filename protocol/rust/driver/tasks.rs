@@ -129,7 +129,7 @@ fn tell(job: &Job, label: &str, mut event: Value) {
 }
 
 fn tell_start(job: &Job, label: &str) {
-    let event = json!({"event": "started", "last": job.is_last_attempt(), "traceparent": job.header("traceparent")});
+    let event = json!({"event": "started", "traceparent": job.header("traceparent")});
     tell(job, label, event);
 }
 
@@ -214,7 +214,11 @@ fn perform<'a>(job: &'a Job, label: &'a str, act: Act) -> Performing<'a> {
             }
             Act::Send { queue, task, arg } => drop(named(&task, &queue).send(job.client(), &arg).await?),
             Act::Snooze { ms } => return Err(Failure::snooze(Duration::from_millis(ms))),
-            Act::IsLast => return Ok(job.is_last_attempt().into()),
+            Act::IsLast => {
+                let is_last = job.is_last_attempt();
+                tell(job, label, json!({"event": "asked", "last": is_last}));
+                return Ok(is_last.into());
+            }
             Act::Charge { name } => {
                 let payment = Payment { id: i64::MAX, rate: 0.985_690_694_632_869_5, cards: Vec::new() };
                 return Ok(json!(job.step(&name, |_| ready(Ok(payment))).await?));

@@ -131,7 +131,11 @@ const ACTS = {
   wait: (job, { name, timeout_ms }) =>
     job.wait(name, { timeout: timeout_ms }).catch((error) => (error instanceof TimeoutError ? "timed out" : Promise.reject(error))),
   call: (job, { name, queue, task, arg }) => job.call(name, sender(queue, task), arg),
-  is_last: (job) => job.isLastAttempt,
+  is_last: (job, _act, tell) => {
+    const last = job.isLastAttempt;
+    tell("asked", { last });
+    return last;
+  },
   async try(job, act, tell) {
     try {
       return await perform(job, act.acts, tell);
@@ -161,7 +165,7 @@ async function perform(job, acts, tell) {
 /** Writes the event `started`, and returns the function that writes the job's other events. */
 function begin(job) {
   const tell = (event, fields) => say({ event, label: job.data.label, attempt: job.attempt, token: `${job.token}`, ...fields });
-  tell("started", { traceparent: job.headers.traceparent, last: job.isLastAttempt });
+  tell("started", { traceparent: job.headers.traceparent });
   return tell;
 }
 

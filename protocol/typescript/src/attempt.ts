@@ -292,7 +292,7 @@ export class Attempt {
   }
 
   #makeSteps(): Steps {
-    const { id, queue, receipt, maxAttempts, isLastAttempt } = this.job;
+    const { id, queue, receipt, maxAttempts, beganAsLastAttempt: isLastAttempt } = this.job;
     const history = new StepHistory(this.context.nodes, { queue, receipt }, this.lease);
     const limits = { attempts: maxAttempts - (this.#delivery.excused ?? 0), isLastAttempt, defaults: retries(this.#task?.options ?? {}) };
     this.#steps = new Steps(new StepRunner(history, this.lease, limits), this.lease, this.#scope, {
@@ -324,7 +324,10 @@ export class Attempt {
     }
   }
 
-  #failure(error: unknown, reject = error instanceof UnrecoverableError || this.#steps?.runner.isFinal(error)): Verdict {
+  #failure(
+    error: unknown,
+    reject = error instanceof UnrecoverableError || this.#steps?.runner.isFinal(error, this.job.expectsRetry),
+  ): Verdict {
     if (error instanceof Snooze) {
       return { report: { route: "snooze", delay_ms: Math.ceil(error.delay), hold: error.options.hold } };
     }

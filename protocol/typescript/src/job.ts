@@ -42,6 +42,7 @@ export class Job<Data = unknown> {
   readonly #lease: Lease;
   readonly #makeSteps: () => Steps;
   #begunSteps?: Steps;
+  #expectsRetry = false;
 
   /** @internal */
   constructor(
@@ -65,7 +66,19 @@ export class Job<Data = unknown> {
 
   /** Whether a failure of this attempt makes the job dead. */
   get isLastAttempt(): boolean {
-    return this.#begunSteps?.runner.isLastAttempt ?? this.attempt >= this.maxAttempts;
+    const isLast = this.#begunSteps?.runner.isLastAttempt ?? this.beganAsLastAttempt;
+    this.#expectsRetry ||= !isLast;
+    return isLast;
+  }
+
+  /** @internal The worker reads this one, which promises the handler no retry. */
+  get beganAsLastAttempt(): boolean {
+    return this.attempt >= this.maxAttempts;
+  }
+
+  /** @internal The handler has been told that this is not the last attempt. */
+  get expectsRetry(): boolean {
+    return this.#expectsRetry;
   }
 
   /**

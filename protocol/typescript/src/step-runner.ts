@@ -80,8 +80,6 @@ export class StepRunner {
   readonly #asked = new Set<string>();
   /** The size of the job's failures, with those that are on their way. */
   #failureBytes?: number;
-  /** The handler has been told, after a failure, that this is not the last attempt. */
-  #expectsRetry = false;
 
   constructor(
     readonly history: StepHistory,
@@ -91,18 +89,16 @@ export class StepRunner {
 
   get isLastAttempt(): boolean {
     const isLastOfJob = this.history.hasRenewedAttempts ? this.limits.attempts === 1 : this.limits.isLastAttempt;
-    const isLast = isLastOfJob || this.#inLastAttempt.size > 0;
-    this.#expectsRetry = !isLast && this.#thrown.size > 0;
-    return isLast;
+    return isLastOfJob || this.#inLastAttempt.size > 0;
   }
 
   /** Whether an error of the handler comes from a stored failure, so that another attempt would only repeat it. */
-  isFinal(error: unknown): boolean {
+  isFinal(error: unknown, expectsRetry: boolean): boolean {
     if (!this.history.storesFailures) return false;
     return [...this.#thrown.values()].some((thrown) => {
       const isHandled = this.history.find(thrown.step)?.handled;
       // The next attempt may find the called job redriven, or the handler may keep its clean-up for the last one.
-      if (thrown.step.kind === "call" && (!isHandled || this.#expectsRetry)) return false;
+      if (thrown.step.kind === "call" && (!isHandled || expectsRetry)) return false;
       return wraps(error, thrown.error) || (!isHandled && quotes(error, thrown.error));
     });
   }

@@ -47,7 +47,7 @@ export function consumerName(): string {
 /** A delivery that is about to start. */
 export interface Candidate extends QueueReceipt {
   attempt: number;
-  isLastAttempt: boolean;
+  beganAsLastAttempt: boolean;
 }
 
 /** A job whose previous delivery has timed out. */
@@ -100,8 +100,8 @@ const refusedAt = new WeakMap<Nodes, number>();
 /** Admits a job that needs no question to a node, as most do. After `false`, call `admit`. */
 export function admitAtOnce(job: Candidate): boolean {
   // Before any request, because a crash during one would kill the job too.
-  if (job.isLastAttempt) lastAttempts.add(job);
-  return job.attempt <= 1 && (!job.isLastAttempt || admitLastAttempt(job));
+  if (job.beganAsLastAttempt) lastAttempts.add(job);
+  return job.attempt <= 1 && (!job.beganAsLastAttempt || admitLastAttempt(job));
 }
 
 function admitLastAttempt(job: Candidate): boolean {
@@ -114,7 +114,7 @@ function admitLastAttempt(job: Candidate): boolean {
 export async function admit(nodes: Nodes, candidate: Candidate, signal: AbortSignal): Promise<HeldBack | undefined> {
   const job = await askIfTimedOut(nodes, candidate);
   if (job) return admitTimedOut(nodes, candidate, job, signal);
-  if (signal.aborted || !candidate.isLastAttempt || admitLastAttempt(candidate)) return undefined;
+  if (signal.aborted || !candidate.beganAsLastAttempt || admitLastAttempt(candidate)) return undefined;
   if (round) round.heldBackSince ??= now();
   return { getsTurn: true, restsDuring: round };
 }
@@ -236,7 +236,7 @@ function extendTurn(lengthMs: number): void {
 }
 
 async function askIfTimedOut(nodes: Nodes, candidate: Candidate): Promise<TimedOutJob | undefined> {
-  const { queue, receipt, attempt, isLastAttempt: isLast } = candidate;
+  const { queue, receipt, attempt, beganAsLastAttempt: isLast } = candidate;
   const suspicion = attempt > 1 ? await askSuspicion(nodes, candidate) : "none";
   if (suspicion !== "suspect" && suspicion !== "timed_out") return undefined;
   const [, partition = ""] = receipt.split("#");

@@ -279,7 +279,7 @@ describe("a worker with suspects", { timeout: 3 * PATIENCE_MS }, () => {
   });
 
   test("never starts a suspect beside a last attempt of a turn", async (t) => {
-    const job = { attempt: 1, isLastAttempt: true };
+    const job = { attempt: 1, beganAsLastAttempt: true };
     t.after(() => suspects.endReport(job));
     await suspects.expectBack({ getsTurn: true }, 0);
     assert.ok(suspects.admitAtOnce(job));

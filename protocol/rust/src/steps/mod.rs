@@ -2,6 +2,9 @@
 //!
 //! A step returns only what the cluster has stored, so every replay takes the same way. Anything else halts its
 //! `branch`. Steps that may wait borrow the job mutably, so only `all` and `first` run them side by side.
+//!
+//! An error that every replay would repeat makes the job dead at once. The exception is a failed call if the handler
+//! has been told that this attempt is not its last, because it may keep its compensation for that one.
 
 mod all;
 mod branch;
@@ -71,7 +74,7 @@ struct State {
     abandoned: BTreeMap<StepKey, u32>,
     /// The last step whose failure the handler has got, be it a function or a call.
     last_failed: Option<StepName>,
-    /// The handler has been told, after a failure, that this is not the last attempt.
+    /// The handler has been told that this is not the last attempt.
     expects_retry: bool,
     /// The size of the job's failures, with those that are on their way. None until this attempt has one.
     failure_bytes: Option<usize>,
@@ -174,14 +177,11 @@ impl Job {
     /// Whether a failure would be final now: inside a step that of its function, and otherwise that of the job.
     pub fn is_last_attempt(&self) -> bool {
         let Attempt { steps, is_last, attempts_max, .. } = &*self.attempt;
-        if let Ok(of_step) = INSIDE_A_STEP.try_with(|of_step| *of_step) {
-            return of_step;
-        }
         let has_just_failed = self.branch.facts().just_failed.is_some();
         let mut state = lock(&steps.state);
         let of_job = if state.has_renewed_attempts { *attempts_max == 1 } else { *is_last };
-        let is_last = of_job || has_just_failed;
-        state.expects_retry = !is_last && state.last_failed.is_some();
+        let is_last = INSIDE_A_STEP.try_with(|of_step| *of_step).unwrap_or(of_job || has_just_failed);
+        state.expects_retry |= !is_last;
         is_last
     }
 

@@ -54,6 +54,8 @@ class Claim:
         self._steps: weakref.ref[Steps] | None = None
         # A new step is stored, so the cluster counts this delivery as the first attempt.
         self.has_advanced = False
+        # The task has been told that this is not the last attempt.
+        self.expects_retry = False
         # The results of members that were read, which the acknowledgement deletes.
         self.read: Sequence[Record] = ()
         # A worker sets them, in case the message has none of its own.

@@ -71,7 +71,10 @@ class Job(Scoped[None]):
     def is_last_attempt(self) -> bool:
         """Whether the job is dead if this attempt fails. Inside a step: whether this is the last attempt of that step."""
         steps = self.claim.steps
-        return steps.is_last_attempt if steps else self.claim.is_last_attempt
+        is_last = steps.is_last_attempt if steps else self.claim.is_last_attempt
+        if not is_last:
+            self.claim.expects_retry = True
+        return is_last
 
     @property
     def body(self) -> bytes:

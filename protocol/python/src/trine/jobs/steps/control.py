@@ -149,8 +149,6 @@ class Control:
         self.unstored: dict[str, BaseException] = {}
         # Describes the replayed values that are not of their annotated class, by the names of their types. The task gets them all the same.
         self.misfits: dict[str, str] = {}
-        # The task has been told, after a failure, that this is not the last attempt.
-        self.expects_retry = False
         self._has_ending = False
         self._is_hopeless = False
 
@@ -220,7 +218,7 @@ class Control:
         for inner, is_wrapped in _chain(error, set()):
             raised = self.raised.get(id(inner))
             # The failure of a call is not final in its first `except` block, and a replay of that block must see the same.
-            if raised and raised.key[0] == "Call" and (self.expects_retry or not self._has_ending):
+            if raised and raised.key[0] == "Call" and (self._claim.expects_retry or not self._has_ending):
                 continue
             follows = raised and (is_wrapped or raised.steps_before == self.steps_taken)
             if raised and follows and (raised.has_limit or self._history.is_handled(raised.key)):

@@ -160,9 +160,7 @@ class Steps:
             attempt = entry.failures + 1 if entry else 1
             return 0 < (run.attempts or self._claim.attempts_max) <= attempt
         decided = self.control.next_attempt()
-        is_last = decided[0] if decided else self._claim.is_last_attempt
-        self.control.expects_retry = not is_last and self._last_failed is not None
-        return is_last
+        return decided[0] if decided else self._claim.is_last_attempt
 
     async def finish(self, error: BaseException | None) -> None:
         """Call this after the function. It waits for the steps that go on, because the report would void their results."""
