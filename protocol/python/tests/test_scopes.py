@@ -246,16 +246,20 @@ class Tasks(Interrupting):
                     await step(job)
                     interrupt()
 
+        def reject() -> None:
+            raise trine.Reject("the steps keep this exception, whose traceback has the stack")
+
         async def jobs() -> None:
             async with trine.connect(ADDRESSES) as t:
                 queue = t.queue(f"{self.tag}jobs")
-                await queue.send_many(["done", "failed", "asleep"])
-                done, failed, asleep = [await taken(queue, 2) for _ in range(3)]
+                await queue.send_many(["done", "failed", "asleep", "raised"])
+                done, failed, asleep, raised = [await taken(queue, 2) for _ in range(4)]
                 await asyncio.gather(lose_exit(done, lambda job: job.step("a", int)), return_exceptions=True)
                 await asyncio.gather(lose_exit(failed, lambda job: job.step("a", lambda: 1 / 0)), return_exceptions=True)
                 await asyncio.gather(lose_exit(asleep, lambda job: job.sleep("a", HOUR)), return_exceptions=True)
+                await asyncio.gather(lose_exit(raised, lambda job: job.step("a", reject)), return_exceptions=True)
                 await asyncio.to_thread(self.assert_ends, self.held_without_garbage)
-                self.assertEqual(len(await queue.peek("Ready")), 3)
+                self.assertEqual(len(await queue.peek("Ready")), 4)
 
         asyncio.run(jobs())
 

@@ -213,6 +213,15 @@ class Control:
         if branch.halts and (not branch.only_waits or branch.suspended_by == flow() or UNWINDING.get() is branch):
             self.suspend(branch)
 
+    def drop_tracebacks(self) -> None:
+        """Lets go of the program's frames. The exceptions stay, because they decide how the attempt ends."""
+        errors = [self.interruption, *self.unstored.values()]
+        errors += [raised.error for raised in self.raised.values()]
+        errors += [halt.error for halt in self.root.halts]
+        for error in errors:
+            for inner, _ in _chain(error, set()):
+                inner.with_traceback(None)
+
     def _failures_behind(self, error: BaseException | None) -> Iterator[tuple[Raised, bool]]:
         """The failures that every replay will get, and that this exception wraps (True) or directly follows (False)."""
         for inner, is_wrapped in _chain(error, set()):
