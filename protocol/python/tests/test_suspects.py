@@ -10,6 +10,7 @@ from unittest import mock
 from trine import wire
 from trine.jobs.job import give_back_all
 from trine.worker import Worker
+from trine.worker.journal import State
 
 from .cluster import taken, until
 from .test_outcomes import WithWorker
@@ -114,6 +115,33 @@ class Suspects(WithGates):
         with mock.patch("trine.worker.suspects.GUARD_S", 0):
             await self.hold_back_mail()
         self.assertEqual(self.ran, ["suspect"])
+
+    async def test_under_a_supervisor_no_suspect_starts_beside_a_last_attempt_of_a_turn(self) -> None:
+        await self.send("exports", "next")
+        await self.time_out("exports", times=2)
+        next_suspect = await taken(self.t.queue("exports"))
+        await self.hold_back_mail()
+        pool = self.worker.pool
+        pool.is_supervised = lambda: True
+        pool.set_busy_elsewhere(1)
+        with (
+            mock.patch.multiple("trine.worker.suspects", LAST_ATTEMPTS_WAIT_S=0, FETCH_S=600),
+            # The cluster in memory has no declines, and a snooze would end the suspicion.
+            mock.patch("trine.worker.suspects._put_off") as put_off,
+        ):
+            self.gates["suspect"].set()
+            await until(lambda: "mail" in self.ran)
+            await self.t.call(wire.Extend("exports", next_suspect.claim.receipt, 1))
+            await until(lambda: put_off.called or "next" in self.ran)
+            self.assertEqual(self.ran, ["suspect", "mail"])
+            self.assertFalse(pool.why_retired)
+            pool.set_busy_elsewhere(0)
+            await self.t.call(wire.Extend("exports", put_off.call_args.args[0].claim.receipt, 1))
+            await until(lambda: pool.why_retired or "next" in self.ran)
+        self.assertEqual(self.ran, ["suspect", "mail"])
+        self.assertIn(State.SUSPECT, [record.state for record in pool.journal.records()])
+        self.gates["mail"].set()
+        self.worker.stop()
 
 
 class DefaultDrain(WithGates):

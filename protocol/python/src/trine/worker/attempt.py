@@ -30,6 +30,7 @@ from .journal import TASK_BYTES_MAX, Entry, State
 from .logs import JOB_FIELDS, log_event
 from .middleware import Layers
 from .reports import DONE, Declined, Verdict
+from .suspects import Admission
 
 if TYPE_CHECKING:
     from .pool import Pool
@@ -232,8 +233,9 @@ class Attempt:
         if timeouts and await job.claim.has_used_up(job.attempt - 1):
             self.verdict = Verdict(State.REJECTED, "WorkerLost: the worker of the last attempt has never reported")
             return None
-        if not await pool.suspects.admit(self, timeouts):
-            return Report.NOW
+        admission = await pool.suspects.admit(self, timeouts)
+        if admission is not Admission.STARTS:
+            return Report.BY_THE_SUCCESSOR if admission is Admission.PASSED_ON else Report.NOW
 
         # The supervisor has planned beside which jobs a replay runs.
         must_run_alone = outcomes and has_ended_process(outcomes[-1]) and not self.entry.replays

@@ -128,6 +128,7 @@ class Pool:
             self._running[attempt] = queue
             self._batch.add(attempt)
             self.held[attempt] = loop.create_task(self._work(attempt))
+        self.suspects.note_start(self._batch)
         self.metrics.samples["jobs_running"] = len(self._running)
         self.running_by_queue[queue] += len(jobs)
         self._started += len(jobs)
@@ -160,7 +161,7 @@ class Pool:
             return False
         self._alone = attempt
         await self._until_or_room(lambda: self.is_only_job(attempt), ALONE_S)
-        if self._has_room_for_successor and not self.is_only_job(attempt):
+        if self.has_room_for_successor and not self.is_only_job(attempt):
             return False
         if self.is_supervised():
             self._head_start = asyncio.create_task(self._end_isolation(attempt))
@@ -175,16 +176,16 @@ class Pool:
     async def give_head_start(self, group: set[Attempt], seconds: float) -> None:
         """Waits for jobs that may crash the process. If they take long, a new process gets the other slots, if there is room for one."""
         await self._until_or_room(lambda: group.isdisjoint(self.held), seconds)
-        if self._has_room_for_successor and self.concurrency > 1 and not group.isdisjoint(self._running):
+        if self.has_room_for_successor and self.concurrency > 1 and not group.isdisjoint(self._running):
             self.retire("a job that may crash it runs apart")
 
     async def _until_or_room(self, condition: Callable[[], bool], seconds: float) -> None:
         """Waits up to that long for a condition, but only briefly if a new process could take over."""
         await self._wait_up_to(HEAD_START_S, condition)
-        await self._wait_up_to(seconds - HEAD_START_S, lambda: condition() or self._has_room_for_successor)
+        await self._wait_up_to(seconds - HEAD_START_S, lambda: condition() or self.has_room_for_successor)
 
     @property
-    def _has_room_for_successor(self) -> bool:
+    def has_room_for_successor(self) -> bool:
         """A predecessor occupies at least one slot until it has ended."""
         return self.is_supervised() and not self.busy_elsewhere
 
@@ -199,9 +200,12 @@ class Pool:
         """Leaves the job that waits to run alone to a new process, which runs it first. Returns False if none will take it."""
         if self._alone is not attempt or self.stopping.is_set():
             return False
-        self.journal.enter(attempt.journal_slot, attempt.entry._replace(replays=1, head_start_s=ALONE_S), State.SUSPECT)
-        self.retire("a job that may crash it has to run alone")
+        self.leave_to_successor(attempt, head_start_s=ALONE_S)
         return True
+
+    def leave_to_successor(self, attempt: Attempt, *, head_start_s: float) -> None:
+        self.journal.enter(attempt.journal_slot, attempt.entry._replace(replays=1, head_start_s=head_start_s), State.SUSPECT)
+        self.retire("a job that may crash it has to run alone")
 
     # The end of a job.
 

@@ -6,12 +6,14 @@ timed-out jobs a process gets, but it sees only one queue or partition, and not 
 - A timed-out last attempt never runs beside another timed-out job. Whichever comes second goes back to the cluster for a while.
 - Nor do the suspects of different queues or partitions run together, until the process has outlived a suspect.
 - No other last attempt runs while a suspect starts. It goes back too, because a crash would also kill a job that only waits here. Its
-  queue is *paused*, or else the next delivery would always be on its way. That queue then has a turn before the next suspect.
+  queue is *paused*, or else the next delivery would always be on its way. That queue then has a turn before the next suspect. Under a
+  supervisor, a suspect goes to another process if a last attempt of such a turn outlasts its wait.
 """
 
 from __future__ import annotations
 
 import asyncio
+import enum
 import time
 import weakref
 from contextlib import suppress
@@ -24,6 +26,7 @@ from ..jobs.job import give_back_all
 from ..jobs.offers import unless_too_old
 from ..placement import partition
 from .history import is_cleared
+from .replays import HEAD_START_S
 
 if TYPE_CHECKING:
     from .attempt import Attempt
@@ -37,6 +40,8 @@ GUARD_S = 5.0
 ASK_S = 5.0
 UNANSWERED_S = 3_600.0
 TURN_S_MAX = 30.0
+# A job that was requested in a turn may arrive this long after it.
+FETCH_S = 1.0
 # A suspect waits this long, plus the start-up time, for the last attempts that are running.
 LAST_ATTEMPTS_WAIT_S = 10.0
 # The time for the deliveries that are on their way to arrive and go back.
@@ -44,6 +49,14 @@ QUIET_S = 0.25
 SNOOZE_S = 1.0
 # After this time, a suspect does not keep those of other queues waiting any more. No node clears one sooner.
 LONG_S = 60.0
+
+
+class Admission(enum.Enum):
+    STARTS = enum.auto()
+    RETURNED = enum.auto()
+    """The job has gone back to the cluster."""
+    PASSED_ON = enum.auto()
+    """The successor of this process runs it."""
 
 
 class Suspects:
@@ -66,9 +79,14 @@ class Suspects:
         # The queues that were paused. Their turn ends when they are empty, or has lasted as long as the pause.
         self.catching_up: set[str] = set()
         self._turn_ends = 0.0
+        self._started_in_turn: weakref.WeakSet[Attempt] = weakref.WeakSet()
 
-    async def admit(self, attempt: Attempt, timeouts: int) -> bool:
-        """Waits until a job may start. Returns False if it has gone back to the cluster instead.
+    def note_start(self, attempts: set[Attempt]) -> None:
+        if self._turn_ends and time.monotonic() < self._turn_ends + FETCH_S:
+            self._started_in_turn.update(attempts)
+
+    async def admit(self, attempt: Attempt, timeouts: int) -> Admission:
+        """Waits until a job may start, or has left this process.
 
         timeouts: How many of its latest deliveries have timed out in a row.
         """
@@ -78,8 +96,8 @@ class Suspects:
             if is_last and self.guarded:
                 self._pause(job)
                 await give_back_all([job])
-                return False
-            return True
+                return Admission.RETURNED
+            return Admission.STARTS
 
         conflicts = [other.job for other, is_other_last in self._timed_out.items() if is_last or is_other_last]
         is_suspect = is_last or timeouts > 1
@@ -89,13 +107,14 @@ class Suspects:
             if is_last and any(self.guarded.values()):
                 self._pause(job)
             await _put_off(job, conflicts)
-            return False
+            return Admission.RETURNED
         self._timed_out[attempt] = is_last
         if is_suspect:
             self._suspects.add(attempt)
-            await self._guard(attempt)
+            if not await self._guard(attempt):
+                return await self._send_away(attempt)
             asyncio.get_running_loop().call_later(LONG_S, self._suspects.discard, attempt)
-        return True
+        return Admission.STARTS
 
     def release(self, attempt: Attempt) -> None:
         """The function has ended. This comes before the report, which may bring the next suspect."""
@@ -108,8 +127,19 @@ class Suspects:
             self._suspects.remove(attempt)
             self._has_outlived_suspect = True
 
-    async def _guard(self, attempt: Attempt) -> None:
-        """Waits until a crash would kill no other job. A worker that ends cuts that short by giving the attempt a verdict."""
+    async def _send_away(self, suspect: Attempt) -> Admission:
+        self._suspects.remove(suspect)  # It has not run, so the process has not outlived it.
+        if self._pool.has_room_for_successor and not self._pool.stopping.is_set():
+            self._pool.leave_to_successor(suspect, head_start_s=HEAD_START_S)
+            return Admission.PASSED_ON
+        await _put_off(suspect.job, [])
+        return Admission.RETURNED
+
+    async def _guard(self, attempt: Attempt) -> bool:
+        """Waits until a crash would kill no other job. A worker that ends cuts that short by giving the attempt a verdict.
+
+        Returns False if the suspect must not start in this process.
+        """
         arrived_at = time.monotonic()
         while self._has_held_back_jobs and not attempt.verdict:
             await asyncio.sleep(QUIET_S)
@@ -122,11 +152,14 @@ class Suspects:
             if was_quiet and not last_attempts:
                 break
             if time.monotonic() >= give_up_at:
+                if self._pool.is_supervised() and not attempt.verdict and not self._started_in_turn.isdisjoint(last_attempts):
+                    return False
                 self._long.update(last_attempts)
                 break
         self.guarded[attempt] = True
         waited_s = time.monotonic() - arrived_at
         self._guard_ends[attempt] = asyncio.create_task(self._end_guard_later(attempt, waited_s))
+        return True
 
     async def _end_guard_later(self, attempt: Attempt, waited_s: float) -> None:
         if self._pool.is_supervised():
