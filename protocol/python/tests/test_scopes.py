@@ -257,7 +257,8 @@ class Tasks(Interrupting):
                 await asyncio.gather(lose_exit(done, lambda job: job.step("a", int)), return_exceptions=True)
                 await asyncio.gather(lose_exit(failed, lambda job: job.step("a", lambda: 1 / 0)), return_exceptions=True)
                 await asyncio.gather(lose_exit(asleep, lambda job: job.sleep("a", HOUR)), return_exceptions=True)
-                await asyncio.gather(lose_exit(raised, lambda job: job.step("a", reject)), return_exceptions=True)
+                with self.assertRaises(BaseException):  # noqa: B017 - This task lives on.
+                    await lose_exit(raised, lambda job: job.step("a", reject))
                 await asyncio.to_thread(self.assert_ends, self.held_without_garbage)
                 self.assertEqual(len(await queue.peek("Ready")), 4)
 

@@ -116,7 +116,7 @@ class Suspects(WithGates):
             await self.hold_back_mail()
         self.assertEqual(self.ran, ["suspect"])
 
-    async def test_under_a_supervisor_no_suspect_starts_beside_a_last_attempt_of_a_turn(self) -> None:
+    async def test_under_a_supervisor_no_suspect_starts_beside_a_last_attempt(self) -> None:
         await self.send("exports", "next")
         await self.time_out("exports", times=2)
         next_suspect = await taken(self.t.queue("exports"))
@@ -125,7 +125,7 @@ class Suspects(WithGates):
         pool.is_supervised = lambda: True
         pool.set_busy_elsewhere(1)
         with (
-            mock.patch.multiple("trine.worker.suspects", LAST_ATTEMPTS_WAIT_S=0, FETCH_S=600),
+            mock.patch.multiple("trine.worker.suspects", LAST_ATTEMPTS_WAIT_S=0),
             # The cluster in memory has no declines, and a snooze would end the suspicion.
             mock.patch("trine.worker.suspects._put_off") as put_off,
         ):

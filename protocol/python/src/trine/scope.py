@@ -49,7 +49,9 @@ class Scope:
     """The ordinary end of a block. It gets the exception of the body, and returns whether to swallow it."""
     lasts: Callable[[], object] | None = None
     """Returns something false once the statement is gone."""
-    is_closed = _has_failed = False
+    drop_frames: Callable[[], None] | None = None
+    """Lets go of the program's frames, which would keep an exit stack alive after it has lost its exit."""
+    is_closed = is_in_stack = _has_failed = False
     _work: Any = None
     _guard: Guard | None = None
     _undo: Callable[[], object] | None = None
@@ -91,7 +93,7 @@ class Scope:
     def close(self) -> None:
         """Nothing is left to undo."""
         self.is_closed = True
-        self._undo = self.leave = self.lasts = None
+        self._undo = self.leave = self.lasts = self.drop_frames = None
         if self._guard:
             self._guard.end()
         if self._watch:
@@ -131,6 +133,8 @@ class _Watch:
             return
         self._loop.call_later(self._every_s, self._poll)
         for scope in list(self.scopes):
+            if scope.drop_frames:
+                scope.drop_frames()
             if scope.is_abandoned:
                 scope.abandon()
 
@@ -158,6 +162,7 @@ class _WatchedExit:
         elif frame and manager is None and frame.f_code in STACK_ENTRIES:
             end, manager = partial(self._method, _scope=scope), frame.f_locals["cm"]
             scope.lasts = lifetime_of_stack(frame.f_locals["self"], frame)
+            scope.is_in_stack = True
         else:
             return self._method.__get__(manager, kind)
         _next.entry = ((id(manager), id(frame), frame.f_code), scope)
@@ -228,6 +233,7 @@ def _holder() -> object:
 
 
 async def _leave(scope: Scope, error: BaseException | None) -> bool | None:
+    scope.drop_frames = None  # The exit reports the traceback.
     swallows = await scope.leave(error) if scope.leave else None
     scope.close()
     return swallows

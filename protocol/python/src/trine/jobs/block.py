@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING
 
 from ..errors import Lost, NotInFlight, Refused, StaleReceipt, TrineError
 from ..guards import Guard
-from ..hold import THREAD
 from ..scope import Scope
 from ..tracing import Processing
 from .claim import give_back
@@ -34,20 +33,14 @@ class Block:
         claim.task = claim.task or asyncio.current_task()
         self._processing = Processing(job.queue, job.id, job.attempt, job.headers)
         scope.leave = partial(self._leave, scope.guard(claim.check_unless_settled))
-        if claim.task and scope.lasts and not THREAD.get():
-            claim.task.add_done_callback(self._after_task)
+        if scope.is_in_stack:
+            scope.drop_frames = self._drop_tracebacks
 
-    def _after_task(self, _task: object) -> None:
-        """The block has outlived its task. If its stack has lost the exit, the traceback of a step must not keep that stack alive."""
+    def _drop_tracebacks(self) -> None:
         if steps := self._claim.steps:
             steps.control.drop_tracebacks()
 
-    def _stop_watching_task(self) -> None:
-        if task := self._claim.task:
-            task.remove_done_callback(self._after_task)
-
     def _abandon(self) -> None:
-        self._stop_watching_task()
         self._claim.hold.stop()
         self._end_span(None)
         # A second report could overtake an acknowledgement.
@@ -55,7 +48,6 @@ class Block:
             self._claim.caller.spawn(self._return(""))
 
     async def _leave(self, guard: Guard, of_body: BaseException | None) -> bool:
-        self._stop_watching_task()
         if self._claim.steps:
             await self._claim.steps.finish(of_body)
         guard.end()

@@ -128,7 +128,6 @@ class Pool:
             self._running[attempt] = queue
             self._batch.add(attempt)
             self.held[attempt] = loop.create_task(self._work(attempt))
-        self.suspects.note_start(self._batch)
         self.metrics.samples["jobs_running"] = len(self._running)
         self.running_by_queue[queue] += len(jobs)
         self._started += len(jobs)

@@ -7,7 +7,7 @@ timed-out jobs a process gets, but it sees only one queue or partition, and not 
 - Nor do the suspects of different queues or partitions run together, until the process has outlived a suspect.
 - No other last attempt runs while a suspect starts. It goes back too, because a crash would also kill a job that only waits here. Its
   queue is *paused*, or else the next delivery would always be on its way. That queue then has a turn before the next suspect. Under a
-  supervisor, a suspect goes to another process if a last attempt of such a turn outlasts its wait.
+  supervisor, a suspect goes to another process if a last attempt outlasts its wait.
 """
 
 from __future__ import annotations
@@ -40,8 +40,6 @@ GUARD_S = 5.0
 ASK_S = 5.0
 UNANSWERED_S = 3_600.0
 TURN_S_MAX = 30.0
-# A job that was requested in a turn may arrive this long after it.
-FETCH_S = 1.0
 # A suspect waits this long, plus the start-up time, for the last attempts that are running.
 LAST_ATTEMPTS_WAIT_S = 10.0
 # The time for the deliveries that are on their way to arrive and go back.
@@ -79,11 +77,6 @@ class Suspects:
         # The queues that were paused. Their turn ends when they are empty, or has lasted as long as the pause.
         self.catching_up: set[str] = set()
         self._turn_ends = 0.0
-        self._started_in_turn: weakref.WeakSet[Attempt] = weakref.WeakSet()
-
-    def note_start(self, attempts: set[Attempt]) -> None:
-        if self._turn_ends and time.monotonic() < self._turn_ends + FETCH_S:
-            self._started_in_turn.update(attempts)
 
     async def admit(self, attempt: Attempt, timeouts: int) -> Admission:
         """Waits until a job may start, or has left this process.
@@ -152,7 +145,7 @@ class Suspects:
             if was_quiet and not last_attempts:
                 break
             if time.monotonic() >= give_up_at:
-                if self._pool.is_supervised() and not attempt.verdict and not self._started_in_turn.isdisjoint(last_attempts):
+                if self._pool.is_supervised() and not attempt.verdict and last_attempts:
                     return False
                 self._long.update(last_attempts)
                 break
