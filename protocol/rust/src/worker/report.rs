@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use trine_protocol::client::Client;
 use trine_protocol::operations::{self, Retries};
-use trine_protocol::queue::{AckWhich, Decline, Nack, QueueReceipt};
+use trine_protocol::queue::{AckWhich, Decline, Declined, Nack, QueueReceipt};
 use trine_protocol::{Error, ErrorCode};
 
 use super::suspects::Admission;
@@ -43,7 +43,7 @@ impl Report<'_> {
                 self.nack(fault, Nack { delay_ms, ..Nack::default() }, None).await
             }
             Outcome::Snoozed(delay) => self.snooze(delay).await,
-            Outcome::Declined(reason) => self.decline(Decline::new(queue, *receipt, reason)).await,
+            Outcome::Declined(reason) => self.decline(Decline::new(queue, *receipt, reason)).await.map(drop),
             Outcome::WaitsForSuspect => self.wait_for_suspect().await,
         };
         match reported {
@@ -71,17 +71,14 @@ impl Report<'_> {
         }
     }
 
-    async fn decline(&self, decline: Decline) -> Result<(), Error> {
-        until_answered(|| operations::decline(self.client, self.client.ring(), &decline)).await.map(drop)
+    async fn decline(&self, decline: Decline) -> Result<Declined, Error> {
+        until_answered(|| operations::decline_with_delay(self.client, self.client.ring(), &decline)).await
     }
 
     async fn wait_for_suspect(&self) -> Result<(), Error> {
         let reason = "waiting for another job that may have crashed a worker";
         let decline = Decline::new(&self.delivery.queue, self.delivery.receipt, reason).waits_for_suspect(true);
-        let Ok(declined) = until_answered(|| operations::ask(self.client, decline.clone())).await else {
-            // This has a fallback for older nodes, but does not tell the delay.
-            return self.decline(decline).await;
-        };
+        let declined = self.decline(decline).await?;
         self.admission.expect_back(Duration::from_millis(declined.delay_ms.into()));
         Ok(())
     }
