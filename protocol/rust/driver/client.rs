@@ -30,9 +30,9 @@ struct Line {
 #[serde(tag = "do", rename_all = "lowercase")]
 enum Command {
     Send(Send),
-    Result { queue: String, job: Place },
-    Cancel { queue: String, job: Place },
-    Signal { queue: String, job: Place, name: String, value: Value },
+    Result { queue: String, job: JobId },
+    Cancel { queue: String, job: JobId },
+    Signal { queue: String, job: JobId, name: String, value: Value },
     Lock { lock: String, lease_ms: u64 },
     Unlock { lock: String },
     Get { key: String },
@@ -60,13 +60,14 @@ struct Write {
     lock: Option<String>,
 }
 
+/// How a scenario names a job within its queue.
 #[derive(Deserialize)]
-struct Place {
+struct JobId {
     id: u64,
     partition: Option<u32>,
 }
 
-impl Place {
+impl JobId {
     fn of(&self, queue: &str) -> JobRef {
         JobRef::new(self.partition.map_or_else(|| queue.to_owned(), |number| partition_name(queue, number)), self.id)
     }

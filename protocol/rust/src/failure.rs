@@ -10,18 +10,18 @@ use crate::error::Error;
 
 type Cause = Box<dyn std::error::Error + Send + Sync>;
 /// None for the failure of a step in an earlier attempt.
-type Place = Option<&'static Location<'static>>;
+type SourceLocation = Option<&'static Location<'static>>;
 
 /// The error of a handler. `?` makes one from any error or text, and the job is then retried after its back-off.
 ///
 /// Like `anyhow::Error`, this type does not implement `Error`, because that would rule the conversion out.
 ///
-/// The job's reason is the error with its sources, and its traceback is the place of the `?`. A panic fails the attempt
-/// in the same way, with its message and place. With `panic = "abort"`, the process ends instead.
+/// The job's reason is the error with its sources, and its traceback is the location of the `?`. A panic fails the
+/// attempt in the same way, with its message and location. With `panic = "abort"`, the process ends instead.
 #[derive(Debug)]
 pub struct Failure {
     kind: Kind,
-    place: Place,
+    location: SourceLocation,
 }
 
 #[derive(Debug)]
@@ -37,13 +37,13 @@ impl Failure {
     /// Makes the job dead at once, because no further attempt would help. Inside a step, fails that step for good.
     #[track_caller]
     pub fn reject(cause: impl Into<Cause>) -> Self {
-        Self { kind: Kind::Reject(cause.into()), place: Some(Location::caller()) }
+        Self { kind: Kind::Reject(cause.into()), location: Some(Location::caller()) }
     }
 
     /// Puts the job off for this time, without using an attempt.
     #[track_caller]
     pub fn snooze(delay: Duration) -> Self {
-        Self { kind: Kind::Snooze(delay), place: Some(Location::caller()) }
+        Self { kind: Kind::Snooze(delay), location: Some(Location::caller()) }
     }
 
     /// Whether [`Failure::reject`] has made it. For the error of a step, false means that its attempts are used up.
@@ -51,24 +51,24 @@ impl Failure {
         matches!(self.kind, Kind::Reject(_))
     }
 
-    pub(crate) fn of_step(message: String, is_rejection: bool, place: Place) -> Self {
+    pub(crate) fn of_step(message: String, is_rejection: bool, location: SourceLocation) -> Self {
         let kind = if is_rejection { Kind::Reject(message.into()) } else { Kind::Exhausted(message.into()) };
-        Self { kind, place }
+        Self { kind, location }
     }
 
     pub(crate) fn snooze_delay(&self) -> Option<Duration> {
         if let Kind::Snooze(delay) = self.kind { Some(delay) } else { None }
     }
 
-    pub(crate) fn place(&self) -> Place {
-        self.place
+    pub(crate) fn location(&self) -> SourceLocation {
+        self.location
     }
 }
 
 impl<E: Into<Cause>> From<E> for Failure {
     #[track_caller]
     fn from(cause: E) -> Self {
-        Self { kind: Kind::Retry(cause.into()), place: Some(Location::caller()) }
+        Self { kind: Kind::Retry(cause.into()), location: Some(Location::caller()) }
     }
 }
 
@@ -105,18 +105,18 @@ pub(crate) enum Outcome {
 pub(crate) struct Fault {
     pub(crate) reason: String,
     /// Where in the source it happened, if that is known.
-    pub(crate) place: Option<String>,
+    pub(crate) location: Option<String>,
     /// The reason of the [`Error::NoResult`] among its sources. That of a call has the id of the called job.
     pub(crate) failed_job: Option<String>,
 }
 
 impl Fault {
     pub(crate) fn new(reason: impl Into<String>) -> Self {
-        Self { reason: reason.into(), place: None, failed_job: None }
+        Self { reason: reason.into(), location: None, failed_job: None }
     }
 
     pub(crate) fn traceback(&self) -> String {
-        self.place.as_ref().map_or_else(String::new, |place| format!("{}\n\nat {place}", self.reason))
+        self.location.as_ref().map_or_else(String::new, |location| format!("{}\n\nat {location}", self.reason))
     }
 }
 
@@ -127,7 +127,7 @@ impl Outcome {
 
 impl From<Failure> for Outcome {
     fn from(failure: Failure) -> Self {
-        let fault = Fault { place: failure.place.map(Location::to_string), ..Fault::new(failure.to_string()) };
+        let fault = Fault { location: failure.location.map(Location::to_string), ..Fault::new(failure.to_string()) };
         match failure.kind {
             Kind::Retry(cause) => Self::Failed(Fault { failed_job: failed_job(&*cause), ..fault }),
             Kind::Reject(_) | Kind::Exhausted(_) => Self::Rejected(fault),

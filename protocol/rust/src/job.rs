@@ -43,7 +43,7 @@ pub(crate) struct Attempt {
     pub(crate) stop: Stop,
     pub(crate) steps: Steps,
     /// Where the handler has panicked last.
-    pub(crate) panic_place: std::sync::Mutex<Option<String>>,
+    pub(crate) panic_location: std::sync::Mutex<Option<String>>,
 }
 
 /// The worker's request that a handler stop.

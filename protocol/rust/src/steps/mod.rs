@@ -229,15 +229,15 @@ impl Job {
         F: Future<Output = Result<T, Failure>>,
     {
         let of = Function { name: name.to_owned(), attempts_max: attempts };
-        let mut place = None;
-        let code = |key| async { function(key).await.inspect_err(|failure| place = failure.place()) };
+        let mut location = None;
+        let code = |key| async { function(key).await.inspect_err(|failure| location = failure.location()) };
         let line = self.take(&of.step(), self.run_function(&of, code)).await?;
         if line.state != StepState::Failed {
             // The first stored value wins, so the handler gets that of the answer.
             return Ok(self.decode(VALUE, &line).await);
         }
         let StoredFailure { message, reject, .. } = StoredFailure::read(&line.value);
-        Err(Failure::of_step(message, reject, place))
+        Err(Failure::of_step(message, reject, location))
     }
 
     /// A step that lets time pass without a worker. The handler is dropped, and later runs again from its start.

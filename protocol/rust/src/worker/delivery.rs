@@ -168,7 +168,7 @@ impl Work<'_> {
             retries: self.retries(),
             stop: Default::default(),
             steps: Default::default(),
-            panic_place: Default::default(),
+            panic_location: Default::default(),
         });
         let (task, queue, id) = (handler.task.name, &self.receipt.queue, self.delivery.id);
         let span = tracing::info_span!("job", task, queue, id, attempt = attempt.number);

@@ -149,7 +149,7 @@ impl Worker {
         stopping: CancellationToken,
         signals: Option<Registration>,
     ) -> Result<(), Error> {
-        panics::note_places();
+        panics::note_locations();
         let _stop_if_dropped = stopping.clone().drop_guard();
         let mut ended = self.start(stopping.clone(), signals)?;
         let ended = tokio::select! {
@@ -186,10 +186,10 @@ impl Worker {
         if self.handlers.is_empty() {
             return Err(Error::invalid("the worker has no handler: add one with handle"));
         }
-        for (place, handler) in self.handlers.iter().enumerate() {
+        for (position, handler) in self.handlers.iter().enumerate() {
             handler.task.check()?;
             let (name, queue) = (handler.task.name, &handler.task.queue);
-            if self.handlers[..place].iter().any(|other| other.task.name == name && other.task.queue == *queue) {
+            if self.handlers[..position].iter().any(|other| other.task.name == name && other.task.queue == *queue) {
                 return Err(Error::invalid(format!("task '{name}' has two handlers in queue '{queue}': remove one")));
             }
         }

@@ -99,8 +99,8 @@ impl Report<'_> {
     async fn nack(&self, fault: Fault, nack: Nack, retries: Option<Retries>) -> Result<(), Error> {
         let Self { client, delivery: QueueReceipt { queue, receipt }, task, attempt, .. } = *self;
         let traceback = fault.traceback();
-        let Fault { reason, place, .. } = fault;
-        tracing::warn!(task, queue, job = receipt.id, attempt, reason, place, "a job has failed");
+        let Fault { reason, location, .. } = fault;
+        tracing::warn!(task, queue, job = receipt.id, attempt, reason, place = location, "a job has failed");
         let nack = Nack { queue: queue.clone(), receipt: *receipt, reason, ..nack };
         let report = || operations::fail(client, client.ring(), nack.clone(), retries, &traceback);
         until_answered(report).await.map(drop)
