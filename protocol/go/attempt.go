@@ -11,6 +11,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"trine.example/trine/internal/wire"
 )
 
 // attemptsDefault is what the node makes of empty defaults.
@@ -94,8 +96,8 @@ func (in *intake) newAttempt(d delivery, asked instant) *attempt {
 		client:  in.client,
 		receipt: d.Receipt,
 	}
-	extend := job.delivery().with(fields{"visibility_ms": d.VisibilityMs})
-	lease := in.client.keepLease(in.reporting, asked, fromMs(d.VisibilityMs), "queue/extend", extend)
+	extend := wire.QueueExtend{QueueReceipt: job.delivery(), VisibilityMs: d.VisibilityMs}
+	lease := in.client.keepLease(in.reporting, asked, fromMs(d.VisibilityMs), extend)
 	a := &attempt{delivery: d, in: in, job: job, lease: lease}
 	job.steps = &a.steps
 	return a

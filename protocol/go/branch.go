@@ -12,6 +12,8 @@ import (
 	"sync"
 	"time"
 	"unicode/utf8"
+
+	"trine.example/trine/internal/wire"
 )
 
 // refusalsMax is how often a halted branch may ask for the same step before it counts as an endless loop.
@@ -138,8 +140,8 @@ func (a *attempt) refuseForeignStep(what string, err error) {
 		return
 	}
 	// An earlier verdict holds, and may have put the job off. Only the cluster can end the job then.
-	request := a.job.delivery().with(fields{"name": truncate(what, stepNameBytesMax)})
-	late := call{route: "queue/late-step", request: request, retryForever: true}
+	request := wire.QueueLateStep{QueueReceipt: a.job.delivery(), Name: truncate(what, stepNameBytesMax)}
+	late := call{request: request, retryForever: true}
 	_ = a.in.client.do(a.in.reporting, late, nil)
 }
 
@@ -386,6 +388,6 @@ func (b *branch) storeWinner(ctx context.Context, id stepID, label string, loser
 		return b.failAttempt(err)
 	}
 	text, _ := marshal(label)
-	_, err := b.take(ctx, id, action{request: fields{"result": data(text)}})
+	_, err := b.take(ctx, id, action{request: wire.QueueStep{Result: text}})
 	return err
 }

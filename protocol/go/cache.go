@@ -8,6 +8,8 @@ import (
 	"iter"
 	"strings"
 	"time"
+
+	"trine.example/trine/internal/wire"
 )
 
 // conflictPauseMax bounds the pause of an update that has lost a race.
@@ -67,28 +69,37 @@ func (o WriteOpts) countConditions() (count int) {
 	return count
 }
 
-// write adds the options to a request, and sends it at most once.
-func (c Cache) write(ctx context.Context, route string, request fields, opts *WriteOpts) (cacheAnswer, error) {
+// writeRequest returns the options as those of a put, which is the only write that takes them all.
+func writeRequest(key string, opts *WriteOpts) (wire.CachePut, error) {
 	o := orZero(opts)
 	if o.countConditions() > 1 {
-		return cacheAnswer{}, invalid("a write takes only one of IfUnchanged, IfVersion and IfAbsent")
+		return wire.CachePut{}, invalid("a write takes only one of IfUnchanged, IfVersion and IfAbsent")
 	}
 	if o.IfUnchanged != nil {
 		o.IfVersion = o.IfUnchanged.Version
 		o.IfAbsent = !o.IfUnchanged.Exists()
 	}
-	if o.IfAbsent {
-		request["if_exists"] = false
+	request := wire.CachePut{
+		Key:       key,
+		TTLMs:     ms(o.TTL),
+		KeepTTL:   o.KeepTTL,
+		IfVersion: string(o.IfVersion),
+		Through:   o.Through,
+		WriteBack: o.WriteBack,
+		Evictable: o.Evictable,
 	}
-	request.under(o.If).with(fields{
-		"ttl_ms":     ms(o.TTL),
-		"keep_ttl":   o.KeepTTL,
-		"if_version": o.IfVersion,
-		"through":    o.Through,
-		"write_back": o.WriteBack,
-		"evictable":  o.Evictable,
-	})
-	return c.ask(ctx, call{route: route, request: request, once: true})
+	if o.IfAbsent {
+		request.IfExists = present(false)
+	}
+	if o.If != nil {
+		request.IfToken, request.IfDelivery = o.If.condition()
+	}
+	return request, nil
+}
+
+// write never repeats a request that may have been executed.
+func (c Cache) write(ctx context.Context, request wire.Request) (cacheAnswer, error) {
+	return c.ask(ctx, call{request: request, once: true})
 }
 
 // A cacheAnswer has the members of all answers of the cache.
@@ -115,19 +126,44 @@ func (c Cache) ask(ctx context.Context, call call) (answer cacheAnswer, err erro
 
 // Get reads a key. A missing key is no error: see [Entry.Exists].
 func (c Cache) Get(ctx context.Context, key string) (Entry, error) {
-	answer, err := c.ask(ctx, call{route: "cache/get", request: fields{"key": key}})
+	answer, err := c.ask(ctx, call{request: wire.CacheGet{Key: key}})
 	return answer.entry(), err
 }
 
 // Put writes a key. To compute the new value from the old one, use [Cache.Update].
 func (c Cache) Put(ctx context.Context, key string, value []byte, opts *WriteOpts) (Version, error) {
-	answer, err := c.write(ctx, "cache/put", fields{"key": key, "value": data(value)}, opts)
+	return c.put(ctx, key, value, "", opts)
+}
+
+func (c Cache) put(ctx context.Context, key string, value []byte, contentType string, opts *WriteOpts) (Version, error) {
+	request, err := writeRequest(key, opts)
+	if err != nil {
+		return "", err
+	}
+	request.Value = value
+	request.ContentType = contentType
+	answer, err := c.write(ctx, request)
 	return answer.Version, err
 }
 
 // Delete deletes a key.
 func (c Cache) Delete(ctx context.Context, key string, opts *WriteOpts) error {
-	_, err := c.write(ctx, "cache/delete", fields{"key": key}, opts)
+	options, err := writeRequest(key, opts)
+	if err != nil {
+		return err
+	}
+	if options.TTLMs != 0 || options.KeepTTL || options.Evictable {
+		return invalid("Delete takes no TTL, KeepTTL or Evictable")
+	}
+	_, err = c.write(ctx, wire.CacheDelete{
+		Key:        key,
+		IfExists:   options.IfExists,
+		IfVersion:  options.IfVersion,
+		IfToken:    options.IfToken,
+		IfDelivery: options.IfDelivery,
+		Through:    options.Through,
+		WriteBack:  options.WriteBack,
+	})
 	return err
 }
 
@@ -135,7 +171,7 @@ func (c Cache) Delete(ctx context.Context, key string, opts *WriteOpts) error {
 // literal, and * is no wildcard: pass "user:", not "user:*".
 // DeletePrefix logs a warning if a prefix that ends in * matches nothing.
 func (c Cache) DeletePrefix(ctx context.Context, prefix string) (int64, error) {
-	answer, err := c.write(ctx, "cache/delete-prefix", fields{"prefix": prefix}, nil)
+	answer, err := c.write(ctx, wire.CacheDeletePrefix{Prefix: prefix})
 	if err == nil && answer.Deleted == 0 && strings.HasSuffix(prefix, "*") {
 		c.client.config.Logger.Warn("trine: no key has this prefix, in which * is no wildcard", "prefix", prefix)
 	}
@@ -144,10 +180,18 @@ func (c Cache) DeletePrefix(ctx context.Context, prefix string) (int64, error) {
 
 // Add adds to the decimal number in a key, and returns the sum. A missing key counts as 0.
 func (c Cache) Add(ctx context.Context, key string, by int64, opts *WriteOpts) (int64, error) {
-	if orZero(opts).countConditions() > 0 {
+	o := orZero(opts)
+	if o.countConditions() > 0 {
 		return 0, invalid("Add takes no IfUnchanged, IfVersion or IfAbsent; use Update")
 	}
-	answer, err := c.write(ctx, "cache/add", fields{"key": key, "by": by}, opts)
+	if o.KeepTTL || o.Evictable {
+		return 0, invalid("Add takes no KeepTTL or Evictable")
+	}
+	request := wire.CacheAdd{Key: key, By: by, TTLMs: ms(o.TTL), Through: o.Through, WriteBack: o.WriteBack}
+	if o.If != nil {
+		request.IfToken, request.IfDelivery = o.If.condition()
+	}
+	answer, err := c.write(ctx, request)
 	return answer.Sum, err
 }
 
@@ -170,7 +214,7 @@ type UpdateOpts struct {
 func (c Cache) Update(ctx context.Context, key string, opts *UpdateOpts, change func(current Entry) ([]byte, error)) ([]byte, error) {
 	o := orZero(opts)
 	for conflicts := 0; ; conflicts++ {
-		read, err := c.ask(ctx, call{route: "cache/get", request: fields{"key": key}})
+		read, err := c.ask(ctx, call{request: wire.CacheGet{Key: key}})
 		if err != nil {
 			return nil, err
 		}
@@ -182,8 +226,7 @@ func (c Cache) Update(ctx context.Context, key string, opts *UpdateOpts, change 
 
 		keepTTL := current.Exists() && o.TTL == 0
 		put := &WriteOpts{IfUnchanged: &current, If: o.If, TTL: o.TTL, KeepTTL: keepTTL, Evictable: o.Evictable && !keepTTL}
-		request := fields{"key": key, "value": data(value)}.with(fields{"content_type": read.Entry.ContentType})
-		_, err = c.write(ctx, "cache/put", request, put)
+		_, err = c.put(ctx, key, value, read.Entry.ContentType, put)
 		if err == nil {
 			return value, nil
 		}
@@ -218,9 +261,9 @@ type FillOpts struct {
 func (c Cache) GetOrFill(ctx context.Context, key string, opts *FillOpts, compute func(context.Context) ([]byte, error)) ([]byte, error) {
 	o := orZero(opts)
 	o.Lease = cmp.Or(o.Lease, 30*time.Second)
-	request := fields{"key": key, "lease_ms": ms(o.Lease), "wait_ms": ms(longPoll)}
+	request := wire.CacheFill{Key: key, LeaseMs: ms(o.Lease), WaitMs: ms(longPoll)}
 	for {
-		answer, err := c.ask(ctx, call{route: "cache/fill", request: request, wait: longPoll})
+		answer, err := c.ask(ctx, call{request: request, wait: longPoll})
 		if err != nil || answer.Status == "found" {
 			return answer.Entry.Value, err
 		}
@@ -247,11 +290,8 @@ func (c Cache) fill(ctx context.Context, key, fillLease string, o FillOpts, comp
 		return nil, err
 	}
 	// A repetition is harmless, because the first write ends the fill lease.
-	request := fields{"key": key, "value": data(value), "fill": fillLease}.with(fields{
-		"ttl_ms":    ms(o.TTL),
-		"evictable": o.Evictable,
-	})
-	_, err = c.ask(ctx, call{route: "cache/put", request: request})
+	request := wire.CachePut{Key: key, Value: value, Fill: fillLease, TTLMs: ms(o.TTL), Evictable: o.Evictable}
+	_, err = c.ask(ctx, call{request: request})
 	// After a write or a deletion of the key, the value is still right for this caller, who asked before.
 	isFilled = err == nil || errors.Is(err, Code("StaleFill"))
 	if !isFilled {
@@ -269,9 +309,9 @@ func (c Cache) passFillOn(ctx context.Context, key string, leaseLeft time.Durati
 
 // Changed waits until a key differs from the version that the caller has seen. The wait outlasts any outage.
 func (c Cache) Changed(ctx context.Context, key string, seen Version) (Entry, error) {
-	request := fields{"key": key, "wait_ms": ms(longPoll)}.with(fields{"seen": seen})
+	request := wire.CacheWatch{Key: key, Seen: string(seen), WaitMs: ms(longPoll)}
 	for {
-		answer, err := c.ask(ctx, call{route: "cache/watch", request: request, wait: longPoll, retryForever: true})
+		answer, err := c.ask(ctx, call{request: request, wait: longPoll, retryForever: true})
 		if err != nil || answer.Changed {
 			return answer.entry(), err
 		}
@@ -298,7 +338,7 @@ func (c Cache) Watch(ctx context.Context, key string) iter.Seq2[Entry, error] {
 // After the first answer, the watch outlasts any outage.
 func (c Cache) WatchKeys(ctx context.Context, prefix string) iter.Seq2[[]string, error] {
 	return func(yield func([]string, error) bool) {
-		answer, err := c.ask(ctx, call{route: "cache/watch-keys", request: fields{"prefix": prefix}})
+		answer, err := c.ask(ctx, call{request: wire.CacheWatchKeys{Prefix: prefix}})
 		for {
 			wantsMore := yield(answer.Keys, err)
 			if !wantsMore || err != nil {
@@ -311,9 +351,9 @@ func (c Cache) WatchKeys(ctx context.Context, prefix string) iter.Seq2[[]string,
 
 // keysChanged waits until the keys with a prefix differ from the state that the caller has seen.
 func (c Cache) keysChanged(ctx context.Context, prefix, seen string) (cacheAnswer, error) {
-	request := fields{"prefix": prefix, "seen": seen, "wait_ms": ms(longPoll)}
+	request := wire.CacheWatchKeys{Prefix: prefix, Seen: seen, WaitMs: ms(longPoll)}
 	for {
-		answer, err := c.ask(ctx, call{route: "cache/watch-keys", request: request, wait: longPoll, retryForever: true})
+		answer, err := c.ask(ctx, call{request: request, wait: longPoll, retryForever: true})
 		if err != nil || answer.Changed {
 			return answer, err
 		}

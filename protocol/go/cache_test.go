@@ -161,7 +161,7 @@ func TestAnUpdateKeepsTheLifetimeAndTheContentType(t *testing.T) {
 	b.equal(hasLeft(5*time.Hour), true)
 
 	lock := must(b.Lock(b.ctx, b.name, &LockOpts{Lease: time.Hour}))
-	put := fields{"key": b.name, "value": data("1"), "content_type": "text/plain", "ends_with": lock.condition()["if_token"]}
+	put := fields{"key": b.name, "value": data("1"), "content_type": "text/plain", "ends_with": fields{"lock": lock.Name, "token": lock.Token}}
 	b.ok(b.Do(b.ctx, "cache/put-ephemeral", put, nil))
 	must(b.Cache.Update(b.ctx, b.name, nil, increment))
 	b.equal(b.lifetime(b.name).Ephemeral, true)

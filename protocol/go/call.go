@@ -8,6 +8,8 @@ import (
 	"net/http"
 	"sync/atomic"
 	"time"
+
+	"trine.example/trine/internal/wire"
 )
 
 const (
@@ -33,8 +35,7 @@ const (
 
 // A call is a request with the rules for repeating it.
 type call struct {
-	route   string
-	request any
+	request wire.Request
 	// wait is how long the node may hold the request back.
 	wait time.Duration
 	// once forbids a repetition after a try that may have been executed.
@@ -86,7 +87,7 @@ type flight struct {
 
 // do asks one node after the other, until one answers or refuses, or the time is over.
 func (c *Client) do(ctx context.Context, call call, answer any) error {
-	body, err := marshal(call.request)
+	body, err := marshalRequest(call.request)
 	if err != nil {
 		return err
 	}
@@ -101,7 +102,7 @@ func (c *Client) do(ctx context.Context, call call, answer any) error {
 		replies: make(chan reply, overlapsMax),
 		next:    c.current.Load(),
 	}
-	switch call.route {
+	switch call.request.Route() {
 	case "queue/send", "queue/send-batch", "queue/step", "queue/join", "topic/publish-batch":
 		// The node adds these headers of the request to a message, because it knows whether that has room for them.
 		for name, value := range c.traceOf(ctx) {
@@ -162,7 +163,7 @@ func (f *flight) startTry(ctx context.Context) <-chan time.Time {
 		return nil
 	}
 	c := f.client
-	mayOverlap := routes[f.route].mayOverlap && !f.once
+	mayOverlap := routes[f.request.Route()].mayOverlap && !f.once
 	isRepeated := f.tries > 0
 	if f.underWay > 0 && f.onRetry != nil {
 		f.onRetry(Unknown)
@@ -202,7 +203,7 @@ func (f *flight) startTry(ctx context.Context) <-chan time.Time {
 // readReply decodes a reply into the answer, and leaves its node if another may do better.
 func (f *flight) readReply(r reply, answer any) *Error {
 	c := f.client
-	failure := r.read(f.route, answer)
+	failure := r.read(f.request.Route(), answer)
 	f.underWay--
 	if failure == nil {
 		c.wasServed.Store(true)
@@ -283,7 +284,7 @@ func (f *flight) warn() {
 	}
 	// All calls of a client share one warning for each failoverTime.
 	if f.client.outageWarning.isDue(failoverTime) {
-		f.client.config.Logger.Warn("trine: no node serves a request, which is repeated", "route", f.route, "error", f.lastErr)
+		f.client.config.Logger.Warn("trine: no node serves a request, which is repeated", "route", f.request.Route(), "error", f.lastErr)
 	}
 }
 

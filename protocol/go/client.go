@@ -141,7 +141,7 @@ func (c *Client) Close() { c.http.CloseIdleConnections() }
 // Do calls a route that has no method of its own, such as "queue/declare". The request and the answer are values for
 // encoding/json, and the answer may be nil. A request that may have been executed is not repeated.
 func (c *Client) Do(ctx context.Context, route string, request, answer any) error {
-	return c.do(ctx, call{route: route, request: request, once: true}, answer)
+	return c.do(ctx, call{request: rawRequest{route, request}, once: true}, answer)
 }
 
 // LoadTLS reads a file of `trine cert client`, a file with only the CA's certificate, or a directory with

@@ -13,6 +13,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"trine.example/trine/internal/wire"
 )
 
 func TestABadSettingGetsAClearError(t *testing.T) {
@@ -50,7 +52,7 @@ func TestALongWaitLeavesASilentNode(t *testing.T) {
 	b := setUp(t)
 	client := b.connect(Config{URLs: []string{b.frozen(), nodeURL}})
 	// Only the probe can end this try within the test's patience.
-	b.ok(client.do(b.ctx, call{route: "cache/get", request: fields{"key": b.name}, wait: time.Hour}, nil))
+	b.ok(client.do(b.ctx, call{request: wire.CacheGet{Key: b.name}, wait: time.Hour}, nil))
 }
 
 func TestAnErrorSaysWhetherTheCallMayHaveWorked(t *testing.T) {

@@ -101,7 +101,7 @@ func TestAWaiterThatGivesUpLeavesTheLineAlthoughAProxyKeepsItsRequest(t *testing
 				return
 			}
 			request["wait_ms"] = ms(time.Hour)
-			_ = b.do(b.ctx, call{route: "lock/acquire", request: request, wait: time.Hour}, nil)
+			_ = b.do(b.ctx, call{request: rawRequest{"lock/acquire", request}, wait: time.Hour}, nil)
 		})
 		ctx, cancel := context.WithCancel(b.ctx)
 		ended := make(chan error, 1)

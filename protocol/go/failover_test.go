@@ -11,6 +11,8 @@ import (
 	"sync/atomic"
 	"testing"
 	"time"
+
+	"trine.example/trine/internal/wire"
 )
 
 // frozen returns an address that accepts connections and never answers.
@@ -149,7 +151,7 @@ func TestALateAnswerCountsAndItsLeaseStartsWithItsOwnTry(t *testing.T) {
 			_, _ = io.WriteString(w, `{"token": 1}`)
 		}
 	})
-	l := &lease{client: client, renewal: call{route: "lock/renew", request: fields{}, overlapAfter: 100 * time.Millisecond}}
+	l := &lease{client: client, renewal: call{request: wire.LockRenew{}, overlapAfter: 100 * time.Millisecond}}
 	l.ctx, l.end = context.WithCancelCause(b.ctx)
 	l.renew(b.ctx)
 	b.ok(context.Cause(l.ctx))
@@ -225,7 +227,7 @@ func TestAWaiterReleasesAGrantThatGoesToItsAbandonedRequest(t *testing.T) {
 		var request fields
 		_ = json.NewDecoder(r.Body).Decode(&request)
 		request["wait_ms"] = ms(patience)
-		go func() { _ = b.do(b.ctx, call{route: "lock/acquire", request: request, wait: patience}, nil) }()
+		go func() { _ = b.do(b.ctx, call{request: rawRequest{"lock/acquire", request}, wait: patience}, nil) }()
 		b.until("the request waits", func() bool { return hasWaiters(1) })
 		http.Error(w, `{"code": "Deadlock", "outcome": "refused"}`, http.StatusConflict)
 	})

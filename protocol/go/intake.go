@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"sync/atomic"
 	"time"
+
+	"trine.example/trine/internal/wire"
 )
 
 const (
@@ -101,12 +103,6 @@ func (in *intake) awaitAbandoned(returned <-chan outcome) {
 	}
 }
 
-// receiveFields returns the part of a request that asks for jobs.
-func (in *intake) receiveFields(slots int) fields {
-	request := fields{"queue": in.queue, "count_max": slots, "consumer": consumerName()}
-	return request.with(fields{"visibility_ms": ms(in.config.Visibility)})
-}
-
 // pollLoop fills the free slots until the worker stops. It owns one count of busy.
 func (in *intake) pollLoop() {
 	defer in.busy.Done()
@@ -130,8 +126,13 @@ func (in *intake) poll(slots int) ([]delivery, instant, error) {
 	defer cancel()
 	var asked instant
 	receive := call{
-		route:        "queue/receive",
-		request:      in.receiveFields(slots).with(fields{"wait_ms": ms(receiveWait)}),
+		request: wire.QueueReceive{
+			Queue:        in.queue,
+			CountMax:     slots,
+			Consumer:     consumerName(),
+			VisibilityMs: ms(in.config.Visibility),
+			WaitMs:       ms(receiveWait),
+		},
 		wait:         receiveWait,
 		retryForever: true,
 		asked:        &asked,
@@ -217,11 +218,15 @@ func (in *intake) ackAndReceive(jobs []*attempt) {
 	}
 	batch := call{once: true}
 	if in.taking.Err() == nil {
-		batch.route = "queue/ack-and-receive"
-		batch.request = in.receiveFields(len(jobs)).with(fields{"receipts": receipts})
+		batch.request = wire.QueueAckAndReceive{
+			Queue:        in.queue,
+			Receipts:     receipts,
+			CountMax:     len(jobs),
+			Consumer:     consumerName(),
+			VisibilityMs: ms(in.config.Visibility),
+		}
 	} else {
-		batch.route = "queue/ack-batch"
-		batch.request = fields{"queue": in.queue, "receipts": receipts}
+		batch.request = wire.QueueAckBatch{Queue: in.queue, Receipts: receipts}
 	}
 
 	var answer batchAnswer
@@ -241,7 +246,7 @@ func (in *intake) ackAndReceive(jobs []*attempt) {
 		// The batch is sent only once. A request of the job's own is repeated through any outage.
 		go func() {
 			defer job.end()
-			_ = job.report("queue/ack", fields{})
+			_ = job.report(wire.QueueAck{QueueReceipt: job.job.delivery()})
 		}()
 	}
 }

@@ -4,6 +4,8 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+
+	"trine.example/trine/internal/wire"
 )
 
 // A JobRef names a job by its ID, or else by a unique key. A key names its unfinished holder, or else the newest job
@@ -21,12 +23,12 @@ type Ref interface{ ref() JobRef }
 
 func (r JobRef) ref() JobRef { return r }
 
-func (r JobRef) fields() fields {
-	job := fields{"id": r.ID}
+func (r JobRef) toWire() wire.JobRequest {
+	job := wire.WhichJob{ID: present(r.ID)}
 	if r.ID == 0 && r.Unique != "" {
-		job = fields{"unique": r.Unique}
+		job = wire.WhichJob{Unique: r.Unique}
 	}
-	return fields{"queue": r.Queue, "job": job}.with(fields{"partition": r.Partition})
+	return wire.JobRequest{Queue: r.Queue, Job: job, Partition: r.Partition}
 }
 
 // A State says where a job is.
@@ -60,7 +62,7 @@ type Status struct {
 
 // Status returns what the cluster knows of a job.
 func (c *Client) Status(ctx context.Context, job Ref) (Status, error) {
-	return c.status(ctx, call{route: "queue/state", request: job.ref().fields()}, job.ref())
+	return c.status(ctx, call{request: wire.QueueState{JobRequest: job.ref().toWire()}}, job.ref())
 }
 
 func (c *Client) status(ctx context.Context, call call, ref JobRef) (Status, error) {
@@ -84,7 +86,7 @@ func (c *Client) status(ctx context.Context, call call, ref JobRef) (Status, err
 func (c *Client) Cancel(ctx context.Context, job Ref) error {
 	ref := job.ref()
 	// A repetition by the unique key could hit a later job.
-	cancel := call{route: "queue/cancel", request: ref.fields(), once: ref.ID == 0}
+	cancel := call{request: wire.QueueCancel{JobRequest: ref.toWire()}, once: ref.ID == 0}
 	err := c.do(ctx, cancel, nil)
 	// The job may be cancelled already, perhaps by an earlier try of this call.
 	var e *Error
@@ -103,9 +105,9 @@ func (c *Client) Signal(ctx context.Context, job Ref, name string, value any) (l
 	}
 	var answer struct{ Late bool }
 	ref := job.ref()
-	request := ref.fields().with(fields{"name": name, "value": data(text)})
+	request := wire.QueueSignal{JobRequest: ref.toWire(), Name: name, Value: text}
 	// A repetition by the unique key could hit a later job.
-	err = c.do(ctx, call{route: "queue/signal", request: request, once: ref.ID == 0}, &answer)
+	err = c.do(ctx, call{request: request, once: ref.ID == 0}, &answer)
 	return answer.Late, err
 }
 
@@ -152,9 +154,13 @@ func (j *JobInfo) checkWorker(method string) error {
 	return nil
 }
 
-func (j *JobInfo) delivery() fields { return fields{"queue": j.Queue, "receipt": j.receipt} }
+func (j *JobInfo) delivery() wire.QueueReceipt {
+	return wire.QueueReceipt{Queue: j.Queue, Receipt: j.receipt}
+}
 
-func (j *JobInfo) condition() fields { return fields{"if_delivery": j.delivery()} }
+func (j *JobInfo) condition() (*wire.LockToken, *wire.QueueReceipt) {
+	return nil, present(j.delivery())
+}
 
 // SaveProgress stores a value for [Status.Progress] and for later attempts, unless the job is lost.
 func (j *JobInfo) SaveProgress(ctx context.Context, progress any) error {
@@ -165,8 +171,8 @@ func (j *JobInfo) SaveProgress(ctx context.Context, progress any) error {
 	if err != nil {
 		return err
 	}
-	request := j.delivery().with(fields{"progress": data(text)})
-	return j.client.do(ctx, call{route: "queue/progress", request: request}, nil)
+	request := wire.QueueProgress{QueueReceipt: j.delivery(), Progress: text}
+	return j.client.do(ctx, call{request: request}, nil)
 }
 
 // LoadProgress reads the value that any attempt has saved last into a pointer. Without one, nothing changes.

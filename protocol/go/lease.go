@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"sync/atomic"
 	"time"
+
+	"trine.example/trine/internal/wire"
 )
 
 // clockPollTime is the longest time between two readings of the clock. Go's timers stand still while the machine sleeps.
@@ -46,9 +48,8 @@ type lease struct {
 
 // keepLease renews a lease that was granted after since, until the parent ends. If a wait has used up much of the
 // lease, the first renewal comes before the return. The lease may be lost by then.
-func (c *Client) keepLease(parent context.Context, since instant, length time.Duration, route string, request fields) *lease {
+func (c *Client) keepLease(parent context.Context, since instant, length time.Duration, request wire.Request) *lease {
 	renewal := call{
-		route:        route,
 		request:      request,
 		retryForever: true,
 		// A silent node must leave time to ask the others.
@@ -164,12 +165,7 @@ func (c heldContext) Err() error {
 
 // A Guard makes a send or a cache write depend on a [Lock] or a [Job]. The cluster refuses the write once that is
 // lost, however late the write arrives. The names of both need a common {tag}.
-type Guard interface{ condition() fields }
-
-// under adds the condition of a guard, which may be nil.
-func (f fields) under(guard Guard) fields {
-	if guard == nil {
-		return f
-	}
-	return f.with(guard.condition())
+type Guard interface {
+	// condition returns one of the two fields that guard a request.
+	condition() (ifToken *wire.LockToken, ifDelivery *wire.QueueReceipt)
 }

@@ -7,6 +7,8 @@ import (
 	"slices"
 	"sync/atomic"
 	"time"
+
+	"trine.example/trine/internal/wire"
 )
 
 const (
@@ -119,8 +121,8 @@ func (l *Listener) next() (TopicMessage, error) {
 func (l *Listener) receive() error {
 	client := l.topic.client
 	var answer struct{ Messages []delivery }
-	request := fields{"queue": l.queue, "count_max": batchMax, "wait_ms": ms(l.interval), "visibility_ms": ms(listenerVisibility)}
-	err := client.do(l.ctx, call{route: "queue/receive", request: request, wait: l.interval, retryForever: true}, &answer)
+	request := wire.QueueReceive{Queue: l.queue, CountMax: batchMax, WaitMs: ms(l.interval), VisibilityMs: ms(listenerVisibility)}
+	err := client.do(l.ctx, call{request: request, wait: l.interval, retryForever: true}, &answer)
 	if err != nil || len(answer.Messages) == 0 {
 		return err
 	}
@@ -131,8 +133,8 @@ func (l *Listener) receive() error {
 	for i, message := range l.received {
 		receipts[i] = message.Receipt
 	}
-	request = fields{"queue": l.queue, "receipts": receipts}
-	err = client.do(l.ctx, call{route: "queue/ack-batch", request: request, retryForever: true}, nil)
+	ack := wire.QueueAckBatch{Queue: l.queue, Receipts: receipts}
+	err = client.do(l.ctx, call{request: ack, retryForever: true}, nil)
 	if errors.Is(err, ErrNotInFlight) || errors.Is(err, ErrStaleReceipt) {
 		// An earlier try, or the end of a lease, has removed the messages.
 		return nil
@@ -152,7 +154,7 @@ func (l *Listener) keepSubscribed(renewed instant) {
 		asked := now()
 		var answer struct{ Made bool }
 		var failure *Error
-		err := l.topic.do(uncancelled, "topic/subscribe", l.opts.fields(l.queue), &answer)
+		err := l.topic.do(uncancelled, l.topic.subscribeRequest(l.queue, l.opts), &answer)
 		if err == nil {
 			// After the end of the lease, a try whose answer was lost may have made the subscription again.
 			if answer.Made || renewed.age() >= listenerLease {

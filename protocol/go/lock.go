@@ -9,6 +9,8 @@ import (
 	"os"
 	"sync"
 	"time"
+
+	"trine.example/trine/internal/wire"
 )
 
 // lockWait is the wait of one request. A proxy would cut a longer one.
@@ -79,8 +81,8 @@ func (c *Client) Lock(ctx context.Context, name string, opts *LockOpts) (*Lock, 
 		err := c.acquire(ctx, lock, o, hasTimedOut)
 		hasTimedOut = errors.Is(err, Code("LockTimeout"))
 		if err == nil {
-			renewal := lock.grant().with(fields{"lease_ms": ms(o.Lease)})
-			lock.lease = c.keepLease(context.WithoutCancel(ctx), asked, o.Lease, "lock/renew", renewal)
+			renewal := wire.LockRenew{Lock: name, Client: holder, Token: lock.Token, LeaseMs: ms(o.Lease)}
+			lock.lease = c.keepLease(context.WithoutCancel(ctx), asked, o.Lease, renewal)
 			err = lock.lease.check()
 			if err == nil {
 				return lock.holdAtLeast(ctx, o.AtLeast)
@@ -107,8 +109,8 @@ func (l *Lock) holdAtLeast(ctx context.Context, atLeast time.Duration) (*Lock, e
 	if atLeast == 0 {
 		return l, nil
 	}
-	request := l.grant().with(fields{"at_least_ms": ms(atLeast)})
-	if err := l.lease.client.do(ctx, call{route: "lock/hold-at-least", request: request}, nil); err != nil {
+	request := wire.LockHoldAtLeast{Lock: l.Name, Client: l.holder, Token: l.Token, AtLeastMs: ms(atLeast)}
+	if err := l.lease.client.do(ctx, call{request: request}, nil); err != nil {
 		_ = l.Release(ctx)
 		return nil, err
 	}
@@ -124,27 +126,30 @@ func mayAskAgain(err error) bool {
 	return hasWaitEnded || errors.Is(err, ErrLost) || isHeld(err)
 }
 
-// acquire asks for the lock once, and sets its token. isInLine means that the holder has a reserved position.
-func (c *Client) acquire(ctx context.Context, lock *Lock, o LockOpts, isInLine bool) error {
-	request := fields{"lock": lock.Name, "client": lock.holder, "lease_ms": ms(o.Lease)}.with(fields{"note": o.Note})
+func (c *Client) acquireRequest(lock *Lock, o LockOpts) wire.LockAcquire {
+	request := wire.LockAcquire{Lock: lock.Name, Client: lock.holder, LeaseMs: ms(o.Lease), Note: o.Note}
 	if o.Shared {
-		request["mode"] = "shared"
+		request.Mode = "shared"
 	}
 	if o.Permits != 0 {
-		request["permits"] = fields{"count": 1, "of": o.Permits}
+		request.Permits = &wire.Permits{Count: 1, Of: o.Permits}
 	}
-	acquire := call{route: "lock/acquire", request: request}
-	mayBeGranted := acquire.noteUnknown()
 	if !o.NoWait {
-		acquire.wait = lockWait
-		acquire.retryForever = true
+		request.KeepMs = ms(keepPositionTime)
+		request.WaitMs = ms(lockWait)
 		if len(c.nodes) == 1 {
-			// The address may be a balancer.
-			acquire.wait = longPoll
+			// The address may be a balancer, behind which only the end of the wait reveals a frozen node.
+			request.WaitMs = ms(longPoll)
 		}
-		request["wait_ms"] = ms(acquire.wait)
-		request["keep_ms"] = ms(keepPositionTime)
 	}
+	return request
+}
+
+// acquire asks for the lock once, and sets its token. isInLine means that the holder has a reserved position.
+func (c *Client) acquire(ctx context.Context, lock *Lock, o LockOpts, isInLine bool) error {
+	request := c.acquireRequest(lock, o)
+	acquire := call{request: request, wait: fromMs(request.WaitMs), retryForever: !o.NoWait}
+	mayBeGranted := acquire.noteUnknown()
 	// A request that is never sent leaves nothing to clean up, unlike a position that an earlier one has reserved.
 	mayBeInLine := ctx.Err() == nil || isInLine
 	answer := struct{ Token *uint64 }{&lock.Token}
@@ -212,7 +217,7 @@ func (l *Lock) release(ctx context.Context) error {
 	var answer struct {
 		WasHeld bool `json:"was_held"`
 	}
-	release := call{route: "lock/release", request: l.grant(), overlapAfter: l.lease.renewal.overlapAfter}
+	release := call{request: l.releaseRequest(), overlapAfter: l.lease.renewal.overlapAfter}
 	mayBeFreed := release.noteUnknown()
 	err := client.do(ctx, release, &answer)
 	if isUnanswered(err) {
@@ -233,10 +238,12 @@ func (l *Lock) release(ctx context.Context) error {
 	return fmt.Errorf("%w: the grant of %q had ended before its release", ErrLost, l.Name)
 }
 
-func (l *Lock) grant() fields { return fields{"lock": l.Name, "client": l.holder, "token": l.Token} }
+func (l *Lock) releaseRequest() wire.LockRelease {
+	return wire.LockRelease{Lock: l.Name, Client: l.holder, Token: l.Token}
+}
 
-func (l *Lock) condition() fields {
-	return fields{"if_token": fields{"lock": l.Name, "token": l.Token}}
+func (l *Lock) condition() (*wire.LockToken, *wire.QueueReceipt) {
+	return &wire.LockToken{Lock: l.Name, Token: l.Token}, nil
 }
 
 // WithLock runs a function under a lock, and releases the lock when the function has returned. The function's context
@@ -304,7 +311,7 @@ type Holder struct {
 // Holders returns up to 64 holders of a lock, which for an election is its leader, or none.
 func (c *Client) Holders(ctx context.Context, name string) ([]Holder, error) {
 	var answer struct{ Holders []Holder }
-	err := c.do(ctx, call{route: "lock/explain", request: fields{"lock": name}}, &answer)
+	err := c.do(ctx, call{request: wire.LockExplain{Lock: name}}, &answer)
 	return answer.Holders, err
 }
 

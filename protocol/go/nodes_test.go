@@ -48,6 +48,9 @@ func TestMain(m *testing.M) {
 	_ = node.Wait()
 }
 
+// fields is any JSON object.
+type fields map[string]any
+
 // A bench is what a test works with. Its name is a {tag} that no other test has.
 type bench struct {
 	*testing.T

@@ -3,10 +3,11 @@ package trine
 import (
 	"context"
 	"errors"
-	"maps"
 	"slices"
 	"sync"
 	"time"
+
+	"trine.example/trine/internal/wire"
 )
 
 // A fault can leave a grant that nobody uses. It would keep everybody waiting until its lease ends.
@@ -60,7 +61,7 @@ func (c *Client) releaseEarlier(ctx context.Context, name string) error {
 		if lock == nil {
 			return nil
 		}
-		release := call{route: "lock/release", request: lock.grant(), retryForever: true}
+		release := call{request: lock.releaseRequest(), retryForever: true}
 		if err := c.do(ctx, release, nil); isUnanswered(err) {
 			return err
 		}
@@ -75,13 +76,13 @@ func isUnanswered(err error) bool {
 
 // giveUp cleans up after an acquire whose context has ended. Closing the connection is not enough: a proxy may keep the
 // request alive, and a grant may have crossed the end of the wait.
-func (c *Client) giveUp(ctx context.Context, lock *Lock, acquire fields) {
+func (c *Client) giveUp(ctx context.Context, lock *Lock, acquire wire.LockAcquire) {
 	abandoned := &Lock{Name: lock.Name, holder: lock.holder}
 	hasLeft := make(chan struct{})
 	go func() {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), lockWait+answerTime)
 		defer cancel()
-		if _, hasWaited := acquire["wait_ms"]; hasWaited {
+		if acquire.WaitMs > 0 {
 			c.leaveLine(ctx, abandoned, acquire)
 		}
 		isWaiting := c.sweepOnce(ctx, abandoned)
@@ -98,13 +99,12 @@ func (c *Client) giveUp(ctx context.Context, lock *Lock, acquire fields) {
 }
 
 // leaveLine repeats an acquire without a wait, which takes over its position in line and gives that up.
-func (c *Client) leaveLine(ctx context.Context, abandoned *Lock, acquire fields) {
-	request := maps.Clone(acquire)
-	delete(request, "wait_ms")
+func (c *Client) leaveLine(ctx context.Context, abandoned *Lock, acquire wire.LockAcquire) {
+	acquire.WaitMs = 0
 	answer := struct{ Token *uint64 }{&abandoned.Token}
-	if err := c.do(ctx, call{route: "lock/acquire", request: request, once: true}, &answer); err == nil {
+	if err := c.do(ctx, call{request: acquire, once: true}, &answer); err == nil {
 		// Its turn had just come.
-		_ = c.do(ctx, call{route: "lock/release", request: abandoned.grant()}, nil)
+		_ = c.do(ctx, call{request: abandoned.releaseRequest()}, nil)
 	}
 }
 
@@ -118,14 +118,14 @@ func (c *Client) sweep(ctx context.Context, abandoned *Lock) {
 // sweepOnce releases the grant of an abandoned request, if it has one, and tells whether the request is seen in line.
 func (c *Client) sweepOnce(ctx context.Context, abandoned *Lock) (isWaiting bool) {
 	isOurs := func(h Holder) bool { return h.Client == abandoned.holder }
-	explain := call{route: "lock/explain", request: fields{"lock": abandoned.Name}, retryForever: true}
+	explain := call{request: wire.LockExplain{Lock: abandoned.Name}, retryForever: true}
 	var shown struct{ Holders, Waiters []Holder }
 	if err := c.do(ctx, explain, &shown); err != nil {
 		return false
 	}
 	if i := slices.IndexFunc(shown.Holders, isOurs); i >= 0 {
 		abandoned.Token = shown.Holders[i].Token
-		_ = c.do(ctx, call{route: "lock/release", request: abandoned.grant()}, nil)
+		_ = c.do(ctx, call{request: abandoned.releaseRequest()}, nil)
 	}
 	return slices.ContainsFunc(shown.Waiters, isOurs)
 }

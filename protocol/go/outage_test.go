@@ -10,6 +10,8 @@ import (
 	"sync/atomic"
 	"testing"
 	"time"
+
+	"trine.example/trine/internal/wire"
 )
 
 func TestALongPollThatARestartEndsIsNoOutage(t *testing.T) {
@@ -31,7 +33,7 @@ func TestALongPollThatARestartEndsIsNoOutage(t *testing.T) {
 			})
 			var log bytes.Buffer
 			client.config.Logger = slog.New(slog.NewTextHandler(&log, nil))
-			b.ok(client.do(b.ctx, call{route: "cache/get", request: fields{"key": b.name}, wait: patience, retryForever: true}, nil))
+			b.ok(client.do(b.ctx, call{request: wire.CacheGet{Key: b.name}, wait: patience, retryForever: true}, nil))
 			b.equal(strings.Contains(log.String(), "no node serves"), isOutage)
 		})
 	}

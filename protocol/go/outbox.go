@@ -10,6 +10,8 @@ import (
 	"slices"
 	"strings"
 	"unicode/utf8"
+
+	"trine.example/trine/internal/wire"
 )
 
 // The limits of a node. The relay would park a row beyond them, long after its sender has committed.
@@ -92,7 +94,10 @@ func (c *Client) SignalTx(ctx context.Context, tx Tx, job Ref, name string, valu
 	if err != nil {
 		return err
 	}
-	options, err := marshal(fields{"signal": fields{"unique": ref.Unique, "name": name}})
+	var signal signalOptions
+	signal.Signal.Unique = ref.Unique
+	signal.Signal.Name = name
+	options, err := marshal(signal)
 	if err != nil {
 		return err
 	}
@@ -120,26 +125,38 @@ func headersFit(headers map[string]string) bool {
 	return len(headers) <= headersMax && bytes <= headersBytesMax
 }
 
-// An outboxRow has the columns that a sender writes. The options have the names of the route queue/send.
+// An outboxRow has the columns that a sender writes. The options are the JSON of jobOptions or signalOptions.
 type outboxRow struct{ queue, body, options string }
+
+// jobOptions is a send without its queue and its body, which have columns of their own.
+type jobOptions struct {
+	wire.QueueSend
+	// These hide the embedded fields of the same names from encoding/json.
+	Queue struct{} `json:"queue,omitzero"`
+	Body  struct{} `json:"body,omitzero"`
+}
+
+type signalOptions struct {
+	Signal struct {
+		Name   string `json:"name"`
+		Unique string `json:"unique"`
+	} `json:"signal"`
+}
 
 func (t Task[A, R]) outboxRow(args A, o SendOpts) (outboxRow, error) {
 	if o.If != nil {
 		return outboxRow{}, invalid("a job of a transaction is sent later, by the relay; leave out If")
 	}
-	options, err := t.job(args, o)
+	send, err := t.sendRequest(args, o)
 	if err != nil {
 		return outboxRow{}, err
 	}
-	body := options["body"].(data)
-	delete(options, "body")
-	unique, _ := options["unique"].(fields)
-	o.Unique, _ = unique["key"].(string)
-	if err := t.checkForOutbox(body, o); err != nil {
+	o.Unique = orZero(send.Unique).Key
+	if err := t.checkForOutbox(send.Body, o); err != nil {
 		return outboxRow{}, err
 	}
-	text, err := marshal(options)
-	return outboxRow{queue: t.queue(), body: string(body), options: string(text)}, err
+	options, err := marshal(jobOptions{QueueSend: send})
+	return outboxRow{queue: send.Queue, body: string(send.Body), options: string(options)}, err
 }
 
 // checkForOutbox refuses what the relay could never send, and what Postgres would abort the transaction for.

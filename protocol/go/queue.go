@@ -8,6 +8,8 @@ import (
 	"iter"
 	"strings"
 	"time"
+
+	"trine.example/trine/internal/wire"
 )
 
 // failedPageSize is the most failed jobs in one answer.
@@ -42,7 +44,7 @@ func (q Queue) Counts(ctx context.Context) (Counts, error) {
 		InFlight                       int `json:"in_flight"`
 		Flow                           string
 	}
-	err := q.client.do(ctx, call{route: "queue/show", request: fields{"queue": q.name}}, &shown)
+	err := q.client.do(ctx, call{request: wire.QueueShow{Queue: q.name}}, &shown)
 	return Counts{
 		Waiting:  shown.Ready,
 		Delayed:  shown.Delayed,
@@ -61,7 +63,7 @@ func (q Queue) Resume(ctx context.Context) error { return q.setFlow(ctx, "open")
 
 func (q Queue) setFlow(ctx context.Context, flow string) error {
 	var answer struct{ Warning string }
-	err := q.client.do(ctx, call{route: "queue/set-flow", request: fields{"queue": q.name, "flow": flow}}, &answer)
+	err := q.client.do(ctx, call{request: wire.QueueSetFlow{Queue: q.name, Flow: flow}}, &answer)
 	if answer.Warning != "" {
 		// The name may be misspelled.
 		q.client.config.Logger.Warn("trine: "+answer.Warning, "queue", q.name)
@@ -75,11 +77,6 @@ type FailedOpts struct {
 	Task string
 	// Text is a part of their arguments, headers, keys or reasons, in any case.
 	Text string
-}
-
-func (q Queue) selectDead(opts *FailedOpts) fields {
-	o := orZero(opts)
-	return fields{"queue": q.name, "state": "dead"}.with(fields{"task": o.Task, "text": o.Text})
 }
 
 // A FailedJob is a job that is dead. [Task.ArgsOf] has its arguments, and [Client.Status] its stack trace.
@@ -125,14 +122,14 @@ func (f foundJob) asFailed(queue string) FailedJob {
 // Failed yields the dead jobs, the latest of each partition first. It ends after an error.
 func (q Queue) Failed(ctx context.Context, opts *FailedOpts) iter.Seq2[FailedJob, error] {
 	return func(yield func(FailedJob, error) bool) {
-		after := ""
+		o := orZero(opts)
+		request := wire.QueueSearch{Queue: q.name, State: "dead", Task: o.Task, Text: o.Text, CountMax: failedPageSize}
 		for {
 			var page struct {
 				Messages []foundJob
 				Next     string
 			}
-			request := q.selectDead(opts).with(fields{"count_max": failedPageSize, "after": after})
-			if err := q.client.do(ctx, call{route: "queue/search", request: request}, &page); err != nil {
+			if err := q.client.do(ctx, call{request: request}, &page); err != nil {
 				yield(FailedJob{}, err)
 				return
 			}
@@ -144,7 +141,7 @@ func (q Queue) Failed(ctx context.Context, opts *FailedOpts) iter.Seq2[FailedJob
 			if page.Next == "" {
 				return
 			}
-			after = page.Next
+			request.After = page.Next
 		}
 	}
 }
@@ -160,7 +157,8 @@ func (t Task[A, R]) ArgsOf(job FailedJob) (args A, err error) {
 
 // RetryFailed gives fresh attempts to the dead jobs, and returns their number. A job that dies during the call stays dead.
 func (q Queue) RetryFailed(ctx context.Context, opts *FailedOpts) (int, error) {
-	return q.client.retry(ctx, q.selectDead(opts))
+	o := orZero(opts)
+	return q.client.retry(ctx, wire.QueueRetry{Queue: q.name, State: "dead", Task: o.Task, Text: o.Text})
 }
 
 // Retry gives fresh attempts to one dead job, and returns [ErrNoSuchJob] if there is no such job to retry.
@@ -187,7 +185,7 @@ func (c *Client) Retry(ctx context.Context, job Ref) error {
 		// This refuses an id without its partition, for which the retry would take a job of each partition.
 		return err
 	}
-	retried, err := c.retry(ctx, fields{"queue": queue, "state": "dead", "ids": []uint64{ref.ID}})
+	retried, err := c.retry(ctx, wire.QueueRetry{Queue: queue, State: "dead", IDs: []uint64{ref.ID}})
 	if err == nil && retried == 0 {
 		detail := fmt.Sprintf("job %d of queue %q is not dead, or cannot be retried", ref.ID, queue)
 		return &Error{Code: ErrNoSuchJob, Detail: detail, Outcome: Refused}
@@ -195,18 +193,18 @@ func (c *Client) Retry(ctx context.Context, job Ref) error {
 	return err
 }
 
-func (c *Client) retry(ctx context.Context, request fields) (retried int, err error) {
+func (c *Client) retry(ctx context.Context, request wire.QueueRetry) (retried int, err error) {
 	for {
 		var answer struct {
 			Messages int
 			Next     string
 		}
 		// A repetition would retry the jobs again that have died since.
-		err := c.do(ctx, call{route: "queue/retry", request: request, once: true}, &answer)
+		err := c.do(ctx, call{request: request, once: true}, &answer)
 		retried += answer.Messages
 		if err != nil || answer.Next == "" {
 			return retried, err
 		}
-		request["as_of"] = answer.Next
+		request.AsOf = answer.Next
 	}
 }

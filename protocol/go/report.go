@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"strings"
 	"time"
+
+	"trine.example/trine/internal/wire"
 )
 
 const (
@@ -38,11 +40,11 @@ func (a *attempt) ackWithResult(result any, keep time.Duration) (err error) {
 // reportResult keeps the result of a called job out of the cache, unless the node is too old for that.
 func (a *attempt) reportResult(result data, keep time.Duration) error {
 	if _, isCalled := a.Headers[callerHeader]; isCalled {
-		if err := a.report("queue/finish-call", fields{"result": result}); !isNoSuchRoute(err) {
+		if err := a.report(wire.QueueFinishCall{QueueReceipt: a.job.delivery(), Result: result}); !isNoSuchRoute(err) {
 			return err
 		}
 	}
-	return a.report("queue/ack", fields{"result": fields{"value": result, "keep_ms": ms(keep)}})
+	return a.report(wire.QueueAck{QueueReceipt: a.job.delivery(), Result: &wire.JobResult{Value: result, KeepMs: ms(keep)}})
 }
 
 // suspectSnooze delays a job that waits for a suspect if the node cannot decline. It is the delay of a first decline.
@@ -51,7 +53,7 @@ const suspectSnooze = time.Second
 // fail reports an error, as a decline or a snooze if it is one, and otherwise as a nack.
 func (a *attempt) fail(err error) {
 	if retry, ok := err.(stepRetry); ok {
-		a.nack(retry.cause, fields{"delay_ms": ms(retry.delay)})
+		a.nack(retry.cause, wire.QueueNack{DelayMs: present(ms(retry.delay))})
 		return
 	}
 	if lost := context.Cause(a.lease.ctx); errors.Is(lost, ErrLost) && errors.Is(err, lost) && !isRejection(err) {
@@ -69,28 +71,28 @@ func (a *attempt) fail(err error) {
 	}
 	var delay snooze
 	if errors.As(err, &delay) {
-		refusal := a.report("queue/snooze", fields{"delay_ms": ms(time.Duration(delay))})
+		refusal := a.report(wire.QueueSnooze{QueueReceipt: a.job.delivery(), DelayMs: ms(time.Duration(delay))})
 		if refusal == nil {
 			return
 		}
 		// For example, the delay is too long. The attempt fails with that reason.
 		err = refusal
 	}
-	a.nack(err, fields{"reject": isRejection(err), "defaults": a.retryDefaults()})
+	a.nack(err, wire.QueueNack{Reject: present(isRejection(err)), Defaults: a.retryDefaults()})
 }
 
 // retryDefaults returns the settings of the task, which count unless the job or its queue has its own.
-func (a *attempt) retryDefaults() fields {
-	return fields{}.with(fields{"max_deliveries": a.handler.maxAttempts, "back_off": a.handler.backOff.fields()})
+func (a *attempt) retryDefaults() *wire.RetryDefaults {
+	return &wire.RetryDefaults{MaxDeliveries: int64(a.handler.maxAttempts), BackOff: a.handler.backOff.toWire()}
 }
 
 // decline gives the job back without using an attempt. It returns false if the node refuses that, as an older one does.
 func (a *attempt) decline(reason declined) bool {
-	request := fields{"reason": string(reason)}.with(fields{"waits_for_suspect": reason == errWaitsForSuspect})
+	request := wire.QueueDecline{QueueReceipt: a.job.delivery(), Reason: string(reason), WaitsForSuspect: reason == errWaitsForSuspect}
 	var answer struct {
 		DelayMs int64 `json:"delay_ms"`
 	}
-	refusal := a.reportWithAnswer("queue/decline", request, &answer)
+	refusal := a.reportWithAnswer(request, &answer)
 	if reason == errWaitsForSuspect {
 		// An older node does not tell the delay.
 		a.in.suspects.expectBack(a, max(fromMs(answer.DelayMs), suspectSnooze))
@@ -104,23 +106,24 @@ func (a *attempt) decline(reason declined) bool {
 	return true
 }
 
-// nack fails the attempt. The fields say what becomes of the job.
-func (a *attempt) nack(err error, nack fields) {
+// nack fails the attempt. The caller sets the fields that say what becomes of the job.
+func (a *attempt) nack(err error, nack wire.QueueNack) {
+	nack.QueueReceipt = a.job.delivery()
 	a.log("trine: a job has failed", err)
 	// Unlike Error, fmt survives a nil pointer.
 	reason := fmt.Sprint(err)
-	nack["reason"] = truncate(reason, textBytesMax)
-	nack["traceback"] = truncate(a.traceback(err), textBytesMax)
-	refusal := a.report("queue/nack", nack)
+	nack.Reason = present(truncate(reason, textBytesMax))
+	nack.Traceback = present(truncate(a.traceback(err), textBytesMax))
+	refusal := a.report(nack)
 	if errors.Is(refusal, ErrTooLarge) {
-		nack["reason"] = truncate(reason, shortTextBytesMax)
-		nack["traceback"] = truncate(a.traceback(err), shortTextBytesMax)
-		refusal = a.report("queue/nack", nack)
+		nack.Reason = present(truncate(reason, shortTextBytesMax))
+		nack.Traceback = present(truncate(a.traceback(err), shortTextBytesMax))
+		refusal = a.report(nack)
 	}
 	if refusal != nil {
 		// The node refuses a setting of the task. Without any, the job still comes to an end, with its reason.
-		nack["defaults"] = fields{}
-		_ = a.report("queue/nack", nack)
+		nack.Defaults = &wire.RetryDefaults{}
+		_ = a.report(nack)
 	}
 }
 
@@ -143,14 +146,13 @@ func (a *attempt) traceback(err error) string {
 
 // report repeats a request about the delivery through any outage. It returns an error only if the node refuses the
 // content, or lacks the route.
-func (a *attempt) report(route string, request fields) error {
-	return a.reportWithAnswer(route, request, nil)
+func (a *attempt) report(request wire.Request) error {
+	return a.reportWithAnswer(request, nil)
 }
 
-func (a *attempt) reportWithAnswer(route string, request fields, answer any) error {
+func (a *attempt) reportWithAnswer(request wire.Request, answer any) error {
 	report := call{
-		route:        route,
-		request:      request.with(a.job.delivery()),
+		request:      request,
 		retryForever: true,
 		overlapAfter: a.lease.renewal.overlapAfter,
 	}

@@ -12,6 +12,8 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"trine.example/trine/internal/wire"
 )
 
 const (
@@ -99,9 +101,8 @@ func (w *resultWaits) await(ctx context.Context, job JobRef) (Status, error) {
 }
 
 func (w *resultWaits) ask(ctx context.Context, job JobRef, wait time.Duration) (Status, error) {
-	request := job.fields()
-	request["wait_ms"] = ms(wait)
-	return w.client.status(ctx, call{route: "queue/result", request: request, wait: wait, retryForever: true}, job)
+	request := wire.QueueResult{JobRequest: job.toWire(), WaitMs: present(ms(wait))}
+	return w.client.status(ctx, call{request: request, wait: wait, retryForever: true}, job)
 }
 
 // nextShared returns the status of a job when that may have ended. For a unique key it does so at once, to learn the id.
@@ -240,14 +241,14 @@ func (w *resultWaits) askEnded(turn resultTurn) ([]uint64, error) {
 		ids[i] = wait.id
 	}
 	slices.Sort(ids)
-	request := fields{"queue": turn.line.queue, "ids": slices.Compact(ids), "wait_ms": ms(turn.length)}
+	request := wire.QueueEnded{Queue: turn.line.queue, IDs: slices.Compact(ids), WaitMs: ms(turn.length)}
 	if turn.line.hasPartition {
-		request["partition"] = turn.line.partition
+		request.Partition = present(turn.line.partition)
 	}
 	// The request belongs to no single caller. Its limit lets the other lines go on while this one's group is down.
 	ctx, cancel := context.WithTimeout(context.Background(), turn.length+answerTime)
 	defer cancel()
 	var answer struct{ IDs []uint64 }
-	err := w.client.do(ctx, call{route: "queue/ended", request: request, wait: turn.length, retryForever: true}, &answer)
+	err := w.client.do(ctx, call{request: request, wait: turn.length, retryForever: true}, &answer)
 	return answer.IDs, err
 }

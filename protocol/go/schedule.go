@@ -5,6 +5,8 @@ import (
 	"context"
 	"errors"
 	"time"
+
+	"trine.example/trine/internal/wire"
 )
 
 // ScheduleOpts has the fire times of a schedule, and the options of its jobs.
@@ -40,22 +42,26 @@ func (t Task[A, R]) Schedule(ctx context.Context, c *Client, name string, args A
 		return err
 	}
 	// A put moves the schedule of the same name and source out of any other queue.
-	request := fields{"schedule": name, "source": t.Name, "queue": t.queue(), "message": message}.with(fields{
-		"cron":               o.Cron,
-		"zone":               cmp.Or(o.Zone, o.Timezone),
-		"every_ms":           ms(o.Every),
-		"skip_if_unfinished": o.SkipIfUnfinished,
-		"keep_ms":            ms(t.Keep),
-		"start_ms":           unixMs(o.Start),
-		"end_ms":             unixMs(o.End),
-		"jitter_ms":          ms(o.Jitter),
-	})
-	return c.do(ctx, call{route: "schedule/put", request: request}, nil)
+	request := wire.SchedulePut{
+		Schedule:         name,
+		Source:           t.Name,
+		Queue:            t.queue(),
+		Message:          message,
+		Cron:             o.Cron,
+		Zone:             cmp.Or(o.Zone, o.Timezone),
+		EveryMs:          ms(o.Every),
+		SkipIfUnfinished: o.SkipIfUnfinished,
+		KeepMs:           ms(t.Keep),
+		StartMs:          unixMs(o.Start),
+		EndMs:            unixMs(o.End),
+		JitterMs:         ms(o.Jitter),
+	}
+	return c.do(ctx, call{request: request}, nil)
 }
 
 // Unschedule deletes a schedule of the task's queue, if there is one.
 func (t Task[A, R]) Unschedule(ctx context.Context, c *Client, name string) error {
-	err := c.do(ctx, call{route: "schedule/delete", request: fields{"schedule": name, "queue": t.queue()}}, nil)
+	err := c.do(ctx, call{request: wire.ScheduleDelete{Schedule: name, Queue: t.queue()}}, nil)
 	if errors.Is(err, Code("NoSuchSchedule")) {
 		return nil
 	}

@@ -4,7 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
+
+	"trine.example/trine/internal/wire"
 )
 
 const (
@@ -19,28 +20,30 @@ const (
 // Send stores a job on a majority of the nodes. A lost answer does not double the job.
 func (t Task[A, R]) Send(ctx context.Context, c *Client, args A, opts *SendOpts) (Sent, error) {
 	o := orZero(opts)
-	request, err := t.job(args, o)
+	request, err := t.sendRequest(args, o)
 	if err != nil {
 		return Sent{}, err
 	}
-	request.under(o.If)["queue"] = t.queue()
+	if o.If != nil {
+		request.IfToken, request.IfDelivery = o.If.condition()
+	}
 	if o.DedupID == "" {
 		ids, end := c.dedup.begin(t.queue(), 1)
 		defer end()
-		request["dedup_id"] = ids[0]
+		request.DedupID = ids[0]
 	}
-	_, isUnique := request["unique"]
+	isUnique := request.Unique != nil
 	sent := Sent{JobRef: JobRef{Queue: t.queue()}}
-	err = c.do(ctx, call{route: "queue/send", request: request}, &sent)
+	err = c.do(ctx, call{request: request}, &sent)
 
 	isPartitionRandom := o.Key == "" && o.DedupID == "" && !isUnique
 	if errors.Is(err, Code("NotColocated")) && isPartitionRandom {
 		partition := t.partitionWith(o.If)
-		request["queue"] = fmt.Sprintf("%s#%d", t.queue(), partition)
+		request.Queue = fmt.Sprintf("%s#%d", t.queue(), partition)
 		sent.Partition = &partition
 		// With keep_ms, a partition may refuse the id of another one. The worker stores the result anyway, as for a batch.
-		delete(request, "keep_ms")
-		err = c.do(ctx, call{route: "queue/send", request: request}, &sent)
+		request.KeepMs = 0
+		err = c.do(ctx, call{request: request}, &sent)
 	}
 	if o.DedupID == "" && !isUnique {
 		// The job can be a duplicate only of a try whose answer was lost.
@@ -65,7 +68,7 @@ func (t Task[A, R]) partitionWith(guard Guard) int {
 // Jobs with [SendOpts.If] are sent one by one too.
 func (t Task[A, R]) SendMany(ctx context.Context, c *Client, args []A, opts *SendOpts) ([]Sent, error) {
 	o := orZero(opts)
-	messages := make([]fields, len(args))
+	messages := make([]wire.Message, len(args))
 	for i := range args {
 		message, err := t.message(args[i], o.at(i))
 		if err != nil {
@@ -100,17 +103,17 @@ func (t Task[A, R]) SendMany(ctx context.Context, c *Client, args []A, opts *Sen
 }
 
 // batchSize returns how many of the first messages fit into a batch. The first one always counts, however large.
-func batchSize(queue string, messages []fields) int {
+func batchSize(queue string, messages []wire.Message) int {
 	// The messages differ only in their bodies and ids. Whatever has no form in JSON fails when it is sent.
-	options := maps.Clone(messages[0])
-	options["body"] = data{}
+	options := messages[0]
+	options.Body = nil
 	optionsText, _ := marshal(options)
-	emptyBatch, _ := marshal(fields{"queue": queue, "messages": []fields{}})
+	emptyBatch, _ := marshal(wire.QueueSendBatch{Queue: queue, Messages: []wire.Message{}})
 
 	countMax := min(len(messages), batchMax)
 	bytes := len(emptyBatch)
 	for i, message := range messages[:countMax] {
-		bodyBytes, _ := message["body"].(data).measure()
+		bodyBytes, _ := message.Body.Measure()
 		bytes += bodyBytes + len(optionsText) + madeUpIDBytes
 		if bytes > batchBytesMax && i > 0 {
 			return i
@@ -120,17 +123,17 @@ func batchSize(queue string, messages []fields) int {
 }
 
 // sendBatch fills in sent for the messages that are stored, and returns the first error.
-func (t Task[A, R]) sendBatch(ctx context.Context, c *Client, messages []fields, o SendOpts, sent []Sent) error {
+func (t Task[A, R]) sendBatch(ctx context.Context, c *Client, messages []wire.Message, o SendOpts, sent []Sent) error {
 	if o.DedupID == "" {
 		ids, end := c.dedup.begin(t.queue(), len(messages))
 		defer end()
-		for i, message := range messages {
-			message["dedup_id"] = ids[i]
+		for i := range messages {
+			messages[i].DedupID = ids[i]
 		}
 	}
 	var answer batchAnswer
-	batch := fields{"queue": t.queue(), "messages": messages}
-	err := c.do(ctx, call{route: "queue/send-batch", request: batch}, &answer)
+	batch := wire.QueueSendBatch{Queue: t.queue(), Messages: messages}
+	err := c.do(ctx, call{request: batch}, &answer)
 	for i, result := range answer.Results {
 		if result.Error != nil {
 			if err != nil {
@@ -138,8 +141,8 @@ func (t Task[A, R]) sendBatch(ctx context.Context, c *Client, messages []fields,
 				continue
 			}
 			// A message fails alone if its partition has no leader. A send of its own goes on trying.
-			request := messages[i].with(fields{"queue": t.queue()})
-			err = c.do(ctx, call{route: "queue/send", request: request}, &result.Sent)
+			request := wire.QueueSend{Queue: t.queue(), Message: messages[i]}
+			err = c.do(ctx, call{request: request}, &result.Sent)
 		}
 		sent[i] = result.Sent
 		sent[i].Queue = t.queue()

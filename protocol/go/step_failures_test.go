@@ -75,7 +75,7 @@ func (b *bench) flow(handler func(context.Context) error) Sent {
 	return must(task.Send(b.ctx, b.Client, 0, &SendOpts{Unique: "order"}))
 }
 
-func (b *bench) runNow(job Ref) { b.ok(b.Do(b.ctx, "queue/run", job.ref().fields(), nil)) }
+func (b *bench) runNow(job Ref) { b.ok(b.Do(b.ctx, "queue/run", job.ref().toWire(), nil)) }
 
 // awaitWait waits until a job is suspended with this step.
 func (b *bench) awaitWait(job Ref, name string) {
@@ -84,7 +84,7 @@ func (b *bench) awaitWait(job Ref, name string) {
 			State State
 			Steps []step
 		}
-		b.ok(b.Do(b.ctx, "queue/state", job.ref().fields(), &shown))
+		b.ok(b.Do(b.ctx, "queue/state", job.ref().toWire(), &shown))
 		return shown.State == StateDelayed && slices.ContainsFunc(shown.Steps, func(s step) bool { return s.Name == name })
 	})
 }

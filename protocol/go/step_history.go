@@ -9,6 +9,8 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"trine.example/trine/internal/wire"
 )
 
 // fullTime is how long a job waits below feature level 5 if the cluster has no room for its steps.
@@ -18,8 +20,6 @@ const stepsMax = 1000
 
 // A stepID tells the steps of one job apart. The kind is "run", "sleep", "wait" or "call".
 type stepID struct{ kind, name string }
-
-func (id stepID) fields() fields { return fields{"kind": id.kind, "name": id.name} }
 
 // A step is as a node shows it. One that is not stored has no State.
 type step struct {
@@ -73,10 +73,10 @@ func loadHistory(ctx context.Context, job *JobInfo, lease *lease) (*history, err
 		Steps  []step
 		WaitMs int64 `json:"wait_ms"`
 	}
-	err := h.ask(ctx, "queue/resume-steps", fields{}, &answer)
+	err := h.ask(ctx, wire.QueueResumeSteps{QueueReceipt: job.delivery()}, &answer)
 	if isNoSuchRoute(err) || errors.Is(err, ErrInvalidArgument) {
 		h.storesFailures = false
-		err = h.ask(ctx, "queue/steps", fields{}, &answer)
+		err = h.ask(ctx, wire.QueueSteps{QueueReceipt: job.delivery()}, &answer)
 	}
 	if errors.Is(err, ErrQueueFull) {
 		answer.WaitMs, err = ms(fullTime), nil
@@ -90,14 +90,16 @@ func loadHistory(ctx context.Context, job *JobInfo, lease *lease) (*history, err
 }
 
 // ask repeats a request, and never the work, for as long as the job is this worker's, even if the context has ended.
-func (h *history) ask(ctx context.Context, route string, request fields, answer any) error {
+func (h *history) ask(ctx context.Context, request wire.Request, answer any) error {
 	storing, cancel := context.WithCancelCause(context.WithoutCancel(ctx))
 	defer cancel(nil)
 	stopWatchingLease := context.AfterFunc(h.lease.ctx, func() { cancel(context.Cause(h.lease.ctx)) })
 	defer stopWatchingLease()
-	// A call does not outlast a queue that is draining, since that queue may be waiting for the caller.
-	_, sendsJob := request["call"]
-	asking := call{route: route, request: request.with(h.job.delivery()), retryForever: true, endsAtDraining: sendsJob}
+	asking := call{request: request, retryForever: true}
+	if request, ok := request.(wire.QueueStep); ok {
+		// A call does not outlast a queue that is draining, since that queue may be waiting for the caller.
+		asking.endsAtDraining = request.Call != nil
+	}
 	return h.job.client.do(storing, asking, answer)
 }
 
@@ -154,8 +156,8 @@ func (h *history) reserve(id stepID) error {
 }
 
 // update makes a request whose answer is the step.
-func (h *history) update(ctx context.Context, route string, id stepID, request fields) (stored step, err error) {
-	if err := h.ask(ctx, route, request.with(fields{"name": id.name}), &stored); err != nil {
+func (h *history) update(ctx context.Context, id stepID, request wire.Request) (stored step, err error) {
+	if err := h.ask(ctx, request, &stored); err != nil {
 		return step{}, err
 	}
 	h.edit(id, func(known *step) {
@@ -165,9 +167,19 @@ func (h *history) update(ctx context.Context, route string, id stepID, request f
 	return stored, nil
 }
 
-func (h *history) store(ctx context.Context, id stepID, request fields) (step, error) {
+// fail counts a failed attempt of a function. It completes the request with the delivery and the name.
+func (h *history) fail(ctx context.Context, id stepID, request wire.QueueFailStep) (step, error) {
+	request.QueueReceipt = h.job.delivery()
+	request.Name = id.name
+	return h.update(ctx, id, request)
+}
+
+// store stores a result, or begins a sleep, a wait or a call. It completes the request with the delivery and the name.
+func (h *history) store(ctx context.Context, id stepID, request wire.QueueStep) (step, error) {
+	request.QueueReceipt = h.job.delivery()
+	request.Name = id.name
 	for {
-		stored, err := h.update(ctx, "queue/step", id, request)
+		stored, err := h.update(ctx, id, request)
 		// Below feature level 5, a step may lack room. For a call, it is a queue that is full.
 		if id.kind == "call" || !errors.Is(err, ErrQueueFull) || h.lease.ctx.Err() != nil {
 			return stored, err
@@ -182,7 +194,7 @@ func (h *history) reopen(ctx context.Context, id stepID) (step, error) {
 	if id.kind != "run" || known.State != "failed" || known.Handled {
 		return known, nil
 	}
-	return h.update(ctx, "queue/fail-step", id, fields{"reason": known.Reason, "attempts": int64(math.MaxUint32)})
+	return h.fail(ctx, id, wire.QueueFailStep{Reason: known.Reason, Attempts: math.MaxUint32})
 }
 
 // handle makes a failure final. It returns a halt if the job has to wait for that.
@@ -193,7 +205,8 @@ func (h *history) handle(ctx context.Context, id stepID) (*halt, error) {
 		return nil, nil
 	}
 	var answer step
-	if err := h.ask(ctx, "queue/handle-step", id.fields(), &answer); err != nil {
+	request := wire.QueueHandleStep{QueueReceipt: h.job.delivery(), Kind: id.kind, Name: id.name}
+	if err := h.ask(ctx, request, &answer); err != nil {
 		return nil, err
 	}
 	if !answer.Handled {
@@ -208,12 +221,13 @@ func (h *history) ignore(ctx context.Context, ids []stepID, abandon bool) error 
 	if !h.storesFailures {
 		return nil
 	}
-	var names []fields
+	var names []wire.StepName
 	for _, id := range ids {
-		names = append(names, id.fields())
+		names = append(names, wire.StepName{Kind: id.kind, Name: id.name})
 	}
 	for batch := range slices.Chunk(names, batchMax) {
-		if err := h.ask(ctx, "queue/ignore-steps", fields{"steps": batch, "abandon": abandon}, nil); err != nil {
+		request := wire.QueueIgnoreSteps{QueueReceipt: h.job.delivery(), Steps: batch, Abandon: present(abandon)}
+		if err := h.ask(ctx, request, nil); err != nil {
 			return err
 		}
 	}
@@ -240,7 +254,7 @@ func (h *history) abandon(ctx context.Context, all []abandonment) error {
 		return err
 	}
 	for _, marker := range markers {
-		if _, err := h.store(ctx, marker, fields{"result": data("null")}); err != nil {
+		if _, err := h.store(ctx, marker, wire.QueueStep{Result: data("null")}); err != nil {
 			return err
 		}
 	}

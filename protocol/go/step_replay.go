@@ -6,6 +6,8 @@ import (
 	"crypto/sha256"
 	"fmt"
 	"strings"
+
+	"trine.example/trine/internal/wire"
 )
 
 // A replay gets a copy of a step's error, which fails == and type assertions, so the handler might skip a compensation
@@ -58,7 +60,7 @@ func (h *history) storeFollower(ctx context.Context, failed stepID, follower str
 		return nil
 	}
 	text, _ := marshal(follower)
-	_, err := h.store(ctx, h.followerMarker(failed), fields{"result": data(text)})
+	_, err := h.store(ctx, h.followerMarker(failed), wire.QueueStep{Result: text})
 	return err
 }
 

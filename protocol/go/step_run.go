@@ -7,6 +7,8 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+
+	"trine.example/trine/internal/wire"
 )
 
 // An action is what a step does unless it has an outcome: it runs a function, or else sends a request.
@@ -14,7 +16,7 @@ type action struct {
 	// run returns the JSON of the result.
 	run         func(context.Context) ([]byte, error)
 	maxAttempts int
-	request     fields
+	request     wire.QueueStep
 }
 
 // notStored is the fault of a result, which a retry would only repeat.
@@ -194,7 +196,7 @@ func (b *branch) storeDecisions(ctx context.Context) (halted *halt, err error) {
 	return nil, history.abandon(ctx, slices.Collect(maps.Keys(b.abandonments)))
 }
 
-func (b *branch) store(ctx context.Context, id stepID, request fields) (step, error) {
+func (b *branch) store(ctx context.Context, id stepID, request wire.QueueStep) (step, error) {
 	s := &b.attempt.steps
 	isProgress := id.kind == "run" || s.history.find(id).State == ""
 	stored, err := s.history.store(ctx, id, request)
@@ -226,7 +228,7 @@ func (b *branch) runFunction(ctx context.Context, id stepID, act action) (step, 
 		delete(s.inLastAttempt, id)
 		delete(s.returned, id)
 	})
-	stored, err := b.store(ctx, id, fields{"result": data(text)})
+	stored, err := b.store(ctx, id, wire.QueueStep{Result: text})
 	if errors.Is(err, ErrTooLarge) {
 		err = b.refuseResult(ctx, id, err)
 	}
@@ -243,8 +245,8 @@ func (b *branch) failFunction(ctx context.Context, id stepID, maxAttempts int, f
 	}
 	if s.history.storesFailures {
 		reason, isShortened := s.history.encodeFailure(failure)
-		request := fields{"reason": reason, "defaults": b.attempt.retryDefaults()}
-		stored, err := s.history.update(ctx, "queue/fail-step", id, request.with(fields{"attempts": maxAttempts}))
+		request := wire.QueueFailStep{Reason: reason, Attempts: int64(maxAttempts), Defaults: b.attempt.retryDefaults()}
+		stored, err := s.history.fail(ctx, id, request)
 		if err != nil {
 			return step{}, nil, fmt.Errorf("the failure of step %q is not stored: %w; it was: %v", id.name, err, failure)
 		}
@@ -270,7 +272,7 @@ func (b *branch) refuseResult(ctx context.Context, id stepID, cause error) error
 		return Reject(refusal)
 	}
 	reason := encodeError(refusal, true, stepErrorBytesMax)
-	_, err := history.update(ctx, "queue/fail-step", id, fields{"reason": reason, "attempts": 1})
+	_, err := history.fail(ctx, id, wire.QueueFailStep{Reason: reason, Attempts: 1})
 	if err == nil {
 		_, err = history.handle(ctx, id)
 	}

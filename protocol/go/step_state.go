@@ -7,6 +7,8 @@ import (
 	"maps"
 	"slices"
 	"sync"
+
+	"trine.example/trine/internal/wire"
 )
 
 // returnsMax is how often a loop may take a final failure, beyond the attempts of its step, before it counts as endless.
@@ -137,8 +139,8 @@ func (s *steps) countSnooze(ctx context.Context) error {
 	}
 	done := s.history.count(func(known step) bool { return known.State == "done" })
 	refusal := fmt.Errorf("no snooze runs step %q again, since a step has followed its failure: snooze inside a step", failed.name)
-	request := fields{"reason": refusal.Error(), "attempts": snoozesMax}
-	counter, err := s.history.update(ctx, "queue/fail-step", stepID{"run", fmt.Sprint("trine:snoozes:", done)}, request)
+	request := wire.QueueFailStep{Reason: refusal.Error(), Attempts: snoozesMax}
+	counter, err := s.history.fail(ctx, stepID{"run", fmt.Sprint("trine:snoozes:", done)}, request)
 	if counter.State == "failed" {
 		return Reject(refusal)
 	}

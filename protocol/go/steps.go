@@ -4,6 +4,8 @@ import (
 	"context"
 	"math"
 	"time"
+
+	"trine.example/trine/internal/wire"
 )
 
 const stepNameBytesMax = 128
@@ -77,7 +79,7 @@ func IdempotencyKey(ctx context.Context) string {
 
 // Sleep is a step that lets time pass, without a worker. Until the time is over, it returns [ErrSuspended].
 func Sleep(ctx context.Context, name string, d time.Duration) error {
-	_, err := doStep[any](ctx, stepID{"sleep", name}, action{request: fields{"sleep_ms": ms(max(d, 0))}})
+	_, err := doStep[any](ctx, stepID{"sleep", name}, action{request: wire.QueueStep{SleepMs: present(ms(max(d, 0)))}})
 	return err
 }
 
@@ -88,8 +90,8 @@ func Wait[T any](ctx context.Context, name string, timeout time.Duration) (T, er
 		// The time is over already, and 0 would mean no limit.
 		timeout = time.Millisecond
 	}
-	wait := fields{}.with(fields{"timeout_ms": ms(timeout)})
-	return doStep[T](ctx, stepID{"wait", name}, action{request: fields{"wait": wait}})
+	wait := &wire.WaitStep{TimeoutMs: ms(timeout)}
+	return doStep[T](ctx, stepID{"wait", name}, action{request: wire.QueueStep{Wait: wait}})
 }
 
 // Call is a step that sends the task once, and returns its result, or a [JobError] if that job is dead or gone.
@@ -104,6 +106,6 @@ func (t Task[A, R]) Call(ctx context.Context, name string, args A, opts *SendOpt
 	if err != nil {
 		return zero, err
 	}
-	request := fields{"call": message.with(fields{"queue": t.queue()})}
+	request := wire.QueueStep{Call: &wire.CallStep{Queue: t.queue(), Message: message}}
 	return doStep[R](ctx, stepID{"call", name}, action{request: request})
 }

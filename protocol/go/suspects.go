@@ -15,6 +15,8 @@ import (
 	"strings"
 	"sync"
 	"time"
+
+	"trine.example/trine/internal/wire"
 )
 
 const (
@@ -334,7 +336,7 @@ func (a *attempt) askSuspicion(ctx context.Context) suspicion {
 	ctx, cancel := context.WithTimeout(ctx, answerTime)
 	defer cancel()
 	var answer struct{ Suspicion suspicion }
-	err := client.do(ctx, call{route: "queue/suspicion", request: a.job.delivery()}, &answer)
+	err := client.do(ctx, call{request: wire.QueueSuspicion{QueueReceipt: a.job.delivery()}}, &answer)
 	if isNoSuchRoute(err) {
 		refused := now()
 		client.suspicionRefused.Store(&refused)

@@ -3,7 +3,10 @@ package trine
 import (
 	"cmp"
 	"fmt"
+	"reflect"
 	"time"
+
+	"trine.example/trine/internal/wire"
 )
 
 const queueDefault = "tasks"
@@ -51,13 +54,13 @@ type Task[A, R any] struct {
 // A BackOff is the wait after a failure. It starts at First and doubles up to Max. Without Max, it is always First.
 type BackOff struct{ First, Max time.Duration }
 
-func (b BackOff) fields() fields {
+func (b BackOff) toWire() *wire.BackOff {
 	if b.Max != 0 {
 		// The jitter keeps jobs that have failed together from coming back together.
-		return fields{"exponential": fields{"first_ms": ms(b.First), "max_ms": ms(b.Max), "jitter_percent": 20}}
+		return &wire.BackOff{Exponential: &wire.ExponentialBackOff{FirstMs: ms(b.First), MaxMs: ms(b.Max), JitterPercent: 20}}
 	}
 	if b.First != 0 {
-		return fields{"fixed_ms": ms(b.First)}
+		return &wire.BackOff{FixedMs: ms(b.First)}
 	}
 	return nil
 }
@@ -111,13 +114,12 @@ func (t Task[A, R]) checkSettings() error {
 }
 
 // message returns what a send, a batch, a call and a schedule have in common.
-func (t Task[A, R]) message(args A, o SendOpts) (fields, error) {
+func (t Task[A, R]) message(args A, o SendOpts) (wire.Message, error) {
 	body, err := pack(t.Name, args)
 	if err != nil {
-		return nil, err
+		return wire.Message{}, err
 	}
-	message := t.withRetries(o).message(body)
-	return message, message.check()
+	return t.withRetries(o).message(body)
 }
 
 // withRetries completes the options with the task's attempts and back-off.
@@ -127,36 +129,39 @@ func (t Task[A, R]) withRetries(o SendOpts) SendOpts {
 	return o
 }
 
-func (o SendOpts) message(body data) fields {
-	return fields{"body": body}.with(fields{
-		"delay_ms":       ms(max(o.Delay, 0)),
-		"at_ms":          unixMs(o.At),
-		"ttl_ms":         ms(o.TTL),
-		"priority":       o.Priority,
-		"key":            o.Key,
-		"tenant":         o.Tenant,
-		"dedup_id":       o.DedupID,
-		"headers":        o.Headers,
-		"max_deliveries": o.MaxAttempts,
-		"back_off":       o.BackOff.fields(),
-	})
+func (o SendOpts) message(body data) (wire.Message, error) {
+	message := wire.Message{
+		Body:          body,
+		DelayMs:       ms(max(o.Delay, 0)),
+		AtMs:          unixMs(o.At),
+		TTLMs:         ms(o.TTL),
+		Priority:      o.Priority,
+		Key:           o.Key,
+		Tenant:        o.Tenant,
+		DedupID:       o.DedupID,
+		Headers:       o.Headers,
+		MaxDeliveries: int64(o.MaxAttempts),
+		BackOff:       o.BackOff.toWire(),
+	}
+	return message, checkUTF8(reflect.ValueOf(message))
 }
 
-// job returns the fields of a job that is sent by itself, which unlike a message may be unique and keep its result.
-func (t Task[A, R]) job(args A, o SendOpts) (fields, error) {
-	job, err := t.message(args, o)
+// sendRequest is for a job that is sent by itself, which unlike a message may be unique and keep its result.
+func (t Task[A, R]) sendRequest(args A, o SendOpts) (wire.QueueSend, error) {
+	message, err := t.message(args, o)
 	if err != nil {
-		return nil, err
+		return wire.QueueSend{}, err
 	}
+	request := wire.QueueSend{Queue: t.queue(), Message: message, KeepMs: ms(t.Keep)}
 	if o.Unique == "" && t.Unique != nil {
 		o.Unique = t.Unique(args)
 	}
 	if o.Unique != "" {
-		job["unique"] = fields{"key": o.Unique}.with(fields{"replace": o.Replace, "again": o.Again})
+		request.Unique = &wire.Unique{Key: o.Unique, Replace: o.Replace, Again: o.Again}
 	} else if o.Replace || o.Again {
-		return nil, invalid("Replace and Again need a unique key: set Unique")
+		return wire.QueueSend{}, invalid("Replace and Again need a unique key: set Unique")
 	}
-	return job.with(fields{"keep_ms": ms(t.Keep)}), nil
+	return request, nil
 }
 
 // at returns the options for the job at a position among many, each of which needs a DedupID of its own.

@@ -2,7 +2,10 @@ package trine
 
 import (
 	"context"
+	"reflect"
 	"time"
+
+	"trine.example/trine/internal/wire"
 )
 
 // A Topic copies each message to its subscribed queues, once and in order.
@@ -14,13 +17,14 @@ type Topic struct {
 // Topic returns the topic of this name. It exists once it is declared.
 func (c *Client) Topic(name string) Topic { return Topic{client: c, name: name} }
 
-func (t Topic) do(ctx context.Context, route string, request fields, answer any) error {
-	request["topic"] = t.name
-	return t.client.do(ctx, call{route: route, request: request}, answer)
+func (t Topic) do(ctx context.Context, request wire.Request, answer any) error {
+	return t.client.do(ctx, call{request: request}, answer)
 }
 
 // Declare creates the topic, unless it exists.
-func (t Topic) Declare(ctx context.Context) error { return t.do(ctx, "topic/declare", fields{}, nil) }
+func (t Topic) Declare(ctx context.Context) error {
+	return t.do(ctx, wire.TopicDeclare{Topic: t.name}, nil)
+}
 
 // A Publication is a message for [Topic.PublishMany].
 type Publication struct {
@@ -56,7 +60,7 @@ func (t Topic) PublishMany(ctx context.Context, publications []Publication) ([]P
 	}
 	ids, end := t.client.dedup.begin(t.name, len(publications))
 	defer end()
-	messages := make([]fields, len(publications))
+	messages := make([]wire.RoutedMessage, len(publications))
 	for i, publication := range publications {
 		o := orZero(publication.Opts)
 		if o.Unique != "" || o.Replace || o.Again || o.If != nil {
@@ -65,13 +69,17 @@ func (t Topic) PublishMany(ctx context.Context, publications []Publication) ([]P
 		if o.DedupID == "" {
 			o.DedupID = ids[i]
 		}
-		messages[i] = o.message(publication.Body).with(fields{"routing_key": publication.RoutingKey})
-		if err := messages[i].check(); err != nil {
+		message, err := o.message(publication.Body)
+		if err != nil {
+			return nil, err
+		}
+		messages[i] = wire.RoutedMessage{Message: message, RoutingKey: publication.RoutingKey}
+		if err := checkUTF8(reflect.ValueOf(messages[i])); err != nil {
 			return nil, err
 		}
 	}
 	var answer struct{ Results []Published }
-	if err := t.do(ctx, "topic/publish-batch", fields{"messages": messages}, &answer); err != nil {
+	if err := t.do(ctx, wire.TopicPublishBatch{Topic: t.name, Messages: messages}, &answer); err != nil {
 		return nil, err
 	}
 	for i, publication := range publications {
@@ -109,18 +117,18 @@ type SubscribeOpts struct {
 	Temporary bool
 }
 
-func (o SubscribeOpts) fields(queue string) fields {
-	return fields{"queue": queue}.with(fields{"filters": o.Filters, "lease_ms": ms(o.Lease), "temporary": o.Temporary})
+func (t Topic) subscribeRequest(queue string, o SubscribeOpts) wire.TopicSubscribe {
+	return wire.TopicSubscribe{Topic: t.name, Queue: queue, Filters: o.Filters, LeaseMs: ms(o.Lease), Temporary: o.Temporary}
 }
 
 // Subscribe gives a queue the messages that are published from now on, or replaces the options of its subscription.
 func (t Topic) Subscribe(ctx context.Context, queue string, opts *SubscribeOpts) error {
-	return t.do(ctx, "topic/subscribe", orZero(opts).fields(queue), nil)
+	return t.do(ctx, t.subscribeRequest(queue, orZero(opts)), nil)
 }
 
 // Unsubscribe ends the subscription of a queue, if it has one, and drops the messages that are still on their way to it.
 func (t Topic) Unsubscribe(ctx context.Context, queue string) error {
-	return t.do(ctx, "topic/unsubscribe", fields{"queue": queue}, nil)
+	return t.do(ctx, wire.TopicUnsubscribe{Topic: t.name, Queue: queue}, nil)
 }
 
 // A TopicSummary has the figures of a topic.
@@ -154,27 +162,27 @@ type Subscription struct {
 
 // Show returns the topic with its subscriptions, or [ErrNoSuchQueue].
 func (t Topic) Show(ctx context.Context) (status TopicStatus, err error) {
-	err = t.do(ctx, "topic/show", fields{}, &status)
+	err = t.do(ctx, wire.TopicShow{Topic: t.name}, &status)
 	return status, err
 }
 
 // Topics lists the topics whose names begin so, ordered by name.
 func (c *Client) Topics(ctx context.Context, prefix string) ([]TopicSummary, error) {
 	var topics []TopicSummary
-	request := fields{"prefix": prefix}
+	request := wire.TopicList{Prefix: present(prefix)}
 	for {
 		var page struct {
 			Items []TopicSummary
 			Next  string
 		}
-		if err := c.do(ctx, call{route: "topic/list", request: request}, &page); err != nil {
+		if err := c.do(ctx, call{request: request}, &page); err != nil {
 			return nil, err
 		}
 		topics = append(topics, page.Items...)
 		if page.Next == "" {
 			return topics, nil
 		}
-		request["after"] = page.Next
+		request.After = page.Next
 	}
 }
 
@@ -182,7 +190,7 @@ func (c *Client) Topics(ctx context.Context, prefix string) ([]TopicSummary, err
 func (t Topic) Delete(ctx context.Context) error {
 	for {
 		var answer struct{ More bool }
-		if err := t.do(ctx, "topic/delete", fields{}, &answer); err != nil || !answer.More {
+		if err := t.do(ctx, wire.TopicDelete{Topic: t.name}, &answer); err != nil || !answer.More {
 			return err
 		}
 	}

@@ -55,7 +55,7 @@ func (f *flight) try(callCtx context.Context, n *node) reply {
 		GotConn: func(httptrace.GotConnInfo) { isConnected.Store(true) },
 	})
 	asked := now()
-	status, text, err := f.client.exchange(traced, n, http.MethodPost, "/v1/"+f.route, f.header, f.body)
+	status, text, err := f.client.exchange(traced, n, http.MethodPost, "/v1/"+f.request.Route(), f.header, f.body)
 	if err == nil {
 		return reply{node: n, asked: asked, status: status, text: text}
 	}

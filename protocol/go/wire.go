@@ -3,37 +3,47 @@ package trine
 import (
 	"bytes"
 	"cmp"
-	"encoding/base64"
 	"encoding/json"
-	"fmt"
 	"reflect"
+	"strings"
 	"time"
 	"unicode/utf8"
+
+	"trine.example/trine/internal/wire"
 )
 
-// fields is an object in a request.
-type fields map[string]any
+type data = wire.Data
 
-// with adds those of the optional fields that do not have their zero value. The API takes no null.
-func (f fields) with(optional fields) fields {
-	for name, value := range optional {
-		if value != nil && !reflect.ValueOf(value).IsZero() {
-			f[name] = value
-		}
-	}
-	return f
+// A rawRequest is a request of [Client.Do], whose body is the caller's own value.
+type rawRequest struct {
+	route string
+	body  any
 }
 
-// check finds names and keys that are not UTF-8. In JSON, different ones would become the same.
-func (f fields) check() error {
-	for name, value := range f {
-		switch value := value.(type) {
-		case string:
-			if !utf8.ValidString(value) {
-				return invalid("%s is %.100q, which is not UTF-8", name, value)
+func (r rawRequest) Route() string { return r.route }
+
+func marshalRequest(request wire.Request) ([]byte, error) {
+	if raw, ok := request.(rawRequest); ok {
+		return marshal(raw.body)
+	}
+	if err := checkUTF8(reflect.ValueOf(request)); err != nil {
+		return nil, err
+	}
+	return marshal(request)
+}
+
+// checkUTF8 refuses a struct with a name or a key that is not UTF-8. In JSON, different ones would become the same.
+// It looks into nested structs, but not into lists and maps.
+func checkUTF8(object reflect.Value) error {
+	for i := range object.NumField() {
+		switch field := reflect.Indirect(object.Field(i)); field.Kind() {
+		case reflect.String:
+			if !utf8.ValidString(field.String()) {
+				name, _, _ := strings.Cut(object.Type().Field(i).Tag.Get("json"), ",")
+				return invalid("%s is %.100q, which is not UTF-8", name, field.String())
 			}
-		case fields:
-			if err := value.check(); err != nil {
+		case reflect.Struct:
+			if err := checkUTF8(field); err != nil {
 				return err
 			}
 		}
@@ -41,13 +51,11 @@ func (f fields) check() error {
 	return nil
 }
 
+// present is for an optional field of a request that is sent even with its zero value.
+func present[T any](value T) *T { return &value }
+
 // marshal leaves <, > and & as they are, because people read and search the bodies of jobs.
 func marshal(value any) ([]byte, error) {
-	if request, ok := value.(fields); ok {
-		if err := request.check(); err != nil {
-			return nil, err
-		}
-	}
 	var text bytes.Buffer
 	encoder := json.NewEncoder(&text)
 	encoder.SetEscapeHTML(false)
@@ -62,62 +70,6 @@ func newDecoder(text []byte) *json.Decoder {
 	decoder := json.NewDecoder(bytes.NewReader(text))
 	decoder.UseNumber()
 	return decoder
-}
-
-// data is a body or a value.
-type data []byte
-
-// MarshalJSON writes text as text, unless its escapes would make it longer than Base64.
-func (d data) MarshalJSON() ([]byte, error) {
-	size, isText := d.measure()
-	form := make([]byte, 0, size)
-	if !isText {
-		form = append(form, `{"base64":"`...)
-		form = base64.StdEncoding.AppendEncode(form, d)
-		return append(form, `"}`...), nil
-	}
-	form = append(form, `{"text":"`...)
-	for _, c := range d {
-		switch {
-		case c == '"' || c == '\\':
-			form = append(form, '\\', c)
-		case c < ' ':
-			form = fmt.Appendf(form, `\u%04x`, c)
-		default:
-			form = append(form, c)
-		}
-	}
-	return append(form, `"}`...), nil
-}
-
-// measure returns the bytes of the data in a request, and which form it has there.
-func (d data) measure() (size int, isText bool) {
-	textSize := len(`{"text":""}`) + len(d)
-	for _, c := range d {
-		switch {
-		case c == '"' || c == '\\':
-			textSize++
-		case c < ' ':
-			textSize += len(`u0000`)
-		}
-	}
-	base64Size := len(`{"base64":""}`) + base64.StdEncoding.EncodedLen(len(d))
-	if textSize <= base64Size && utf8.Valid(d) {
-		return textSize, true
-	}
-	return base64Size, false
-}
-
-func (d *data) UnmarshalJSON(text []byte) error {
-	var forms struct {
-		Text   string
-		Base64 []byte
-	}
-	err := json.Unmarshal(text, &forms)
-	// A node gives one of the two forms. An empty value is not nil, which would mean no value.
-	*d = append(data{}, forms.Text...)
-	*d = append(*d, forms.Base64...)
-	return err
 }
 
 // ms rounds away from 0, which mostly means "none". The node refuses a negative time.

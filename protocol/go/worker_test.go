@@ -77,7 +77,7 @@ func TestWrongArgumentsFailForARetry(t *testing.T) {
 	task := Task[string, int]{Name: "task", Queue: b.name, MaxAttempts: 2, BackOff: BackOff{First: time.Hour}}
 	sent := must(task.Send(b.ctx, b.Client, "text", nil))
 	b.reach(sent, StateDelayed)
-	b.ok(b.Do(b.ctx, "queue/run", sent.fields(), nil))
+	b.ok(b.Do(b.ctx, "queue/run", sent.toWire(), nil))
 	b.has(b.reach(sent, StateDead).Reason, "does not fit")
 }
 
@@ -138,7 +138,7 @@ func TestProgressOutlastsASnoozeThatUsesNoAttempt(t *testing.T) {
 	})
 	sent := must(task.Send(b.ctx, b.Client, 0, nil))
 	b.equal(string(b.reach(sent, StateDelayed).Progress), "9223372036854775807")
-	b.ok(b.Do(b.ctx, "queue/run", sent.fields(), nil))
+	b.ok(b.Do(b.ctx, "queue/run", sent.toWire(), nil))
 	b.equal(must(task.Result(b.ctx, b.Client, sent)), int64(math.MaxInt64))
 }
 
