@@ -84,7 +84,7 @@ class Files(unittest.TestCase):
         identifier = der(0x30, der(0x06, b"\x55\x1d\x0e"), der(0x04, der(0x04, b"\x01\x00\x01")))
         names = der(0x30, der(0x06, b"\x55\x1d\x11"), der(0x04, der(0x30, der(0x82, b"a.example"))))
         certificate = der(0x30, der(0x30, der(0xA3, der(0x30, identifier, names))))
-        self.assertEqual(_Certificate.read(certificate), (["a.example"], False, False))
+        self.assertEqual(_Certificate.read(certificate), _Certificate(["a.example"], is_ca=False, is_root=False, der=certificate))
 
     def test_secrets_are_read_as_the_table_says(self) -> None:
         file = self.folder / "token"

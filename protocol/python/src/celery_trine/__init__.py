@@ -35,8 +35,9 @@ def name_reply_queues() -> None:
     from kombu.common import oid_from
 
     def id_of(app: Any, threads: bool = True) -> str:
-        names_queue = threads and _is_trine(app.conf.broker_write_url) and str(app.backend_cls or app.conf.result_backend).startswith("rpc")
-        return f"{REPLY_PREFIX if names_queue else ''}{oid_from(app, threads)}"
+        uses_rpc = threads and _is_trine(app.conf.broker_write_url) and str(app.backend_cls or app.conf.result_backend).startswith("rpc")
+        prefix = REPLY_PREFIX if uses_rpc else ""
+        return f"{prefix}{oid_from(app, threads)}"
 
     base.oid_from = id_of
 

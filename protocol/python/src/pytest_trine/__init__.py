@@ -1,4 +1,7 @@
-"""The plugin for pytest. pytest loads it in every project that has the package, so it imports `trine` only once a test needs the fixture."""
+"""The plugin for pytest. pytest loads it in every project that has the package, so it imports `trine` only once a test needs the fixture.
+
+It provides the fixture `trine_node`, and the *guard*, which refuses Trine's calls in other tests so that none reaches a real cluster.
+"""
 
 from __future__ import annotations
 

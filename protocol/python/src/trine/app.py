@@ -1,4 +1,8 @@
-"""One connection to a cluster, for queues, locks, the cache and tasks."""
+"""`connect` and the `Trine` that it returns: the entry to queues, locks, the cache, topics and schedules.
+
+`Trine` makes the objects for those, which all send their commands through its `Caller` (see `trine.client`). Its decorators, such as `task`
+and `cron`, only record functions in a `Program`, which a worker reads.
+"""
 
 from __future__ import annotations
 
@@ -8,7 +12,7 @@ import inspect
 import os
 import re
 import socket
-from collections.abc import Callable, Generator, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Generator, Iterable, Sequence
 from datetime import datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Protocol, TypeVar, overload
@@ -21,7 +25,7 @@ from .client import Caller, PerLoop, Settings
 from .connection import Request
 from .hold import Duration, ms
 from .jobs import Job, JobOptions, Options, Queue, checked
-from .locks import Election, Lock, TryLock
+from .locks import Election, Held, Lock, TryLock
 from .near import Near
 from .requests import wait_ms_of
 from .saved import secret
@@ -77,8 +81,10 @@ class Program:
 
     def source(self, function: Callable[..., object] | None) -> str:
         """Names the program in its schedules: as `connect` says, or else by the top-level package of a task."""
-        name = self._name or (re.split("[.:]", name_of(function))[0] if function else "")
-        return name and f"python:{name}"
+        name = self._name
+        if not name and function:
+            name = re.split("[.:]", name_of(function))[0]
+        return f"python:{name}" if name else ""
 
 
 class Trine(Scoped[None]):
@@ -182,14 +188,20 @@ class Trine(Scoped[None]):
         at_least: Nobody gets an exclusive lock until this long after its grant, even if the holder releases it or dies.
             Those who wait get it then: to run something only once, use `try_lock`.
         """
-        mode: wire.Mode = {"Permits": permits} if permits else "Shared" if shared else "Exclusive"
+        mode: wire.Mode = "Shared" if shared else "Exclusive"
+        if permits:
+            mode = {"Permits": permits}
         wait_ms = wire.WAIT_MS_FOREVER if wait is None else ms(wait)
         acquire = wire.Acquire(name, holder, ms(lease), mode, wait_ms, tuple(also), delay_ms=ms(delay), note=to_bytes(note))
         if not (least_ms := ms(at_least)):
             return Lock(self.caller, acquire)
         if mode != "Exclusive":
             raise ValueError("only an exclusive lock takes `at_least`")
-        return Lock(self.caller, acquire, lambda held: self.caller.call(wire.HoldAtLeast(name, held.holder, held.token, least_ms, acquire.also)))
+
+        def hold_at_least(held: Held) -> Awaitable[object]:
+            return self.caller.call(wire.HoldAtLeast(name, held.holder, held.token, least_ms, acquire.also))
+
+        return Lock(self.caller, acquire, prepare=hold_at_least)
 
     def try_lock(
         self,
@@ -460,7 +472,7 @@ class Trine(Scoped[None]):
 
 
 def _check_parameters(function: Callable[..., object], what: str, *names: str) -> None:
-    """The mistake would otherwise show only when a job fails."""
+    """Raises `TypeError` unless a hook takes these arguments. The mistake would otherwise show only when a job fails."""
     try:
         inspect.signature(function).bind(*names)
     except TypeError as error:
@@ -469,11 +481,16 @@ def _check_parameters(function: Callable[..., object], what: str, *names: str) -
 
 def addresses(endpoints: str | Iterable[str]) -> list[str]:
     """The addresses in a list, or in a text with commas, each with a port."""
-    listed = [part.strip() for part in (endpoints.split(",") if isinstance(endpoints, str) else endpoints)]
-    found = [part if part.rpartition(":")[2].isdigit() and not part.endswith("]") else f"{part}:{PORT}" for part in listed if part]
+    listed = endpoints.split(",") if isinstance(endpoints, str) else endpoints
+    found = [_with_port(address.strip()) for address in listed if address.strip()]
     if not found:
         raise ValueError("no endpoint is given")
     return found
+
+
+def _with_port(address: str) -> str:
+    _, _, port = address.rpartition(":")
+    return address if port.isdigit() else f"{address}:{PORT}"
 
 
 def connect(

@@ -1,4 +1,7 @@
-"""Work that outlives the call that has caused it."""
+"""Helpers for the client's background work, such as pings and keep-alives, which outlives the call that has started it.
+
+That work must not keep a client alive that the program has dropped, and must not be caught half-way when uWSGI forks its workers.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +16,7 @@ from .green import Green
 
 A = TypeVar("A")
 
-# The hosts whose names a thread is looking up.
+# The hosts whose names a thread is looking up. `trine.names` fills it, and `trine.uwsgi_forks` delays a fork for them.
 LOOKUPS: set[object] = set()
 
 
@@ -28,7 +31,7 @@ def _is_uwsgi_master() -> bool:
 
 
 def prepare_for_forks(loop: asyncio.AbstractEventLoop, green: Green | None) -> None:
-    """For an event loop that has a thread of its own."""
+    """In uWSGI's master process, makes forks safe beside an event loop that has a thread of its own. Does nothing elsewhere."""
     if _is_uwsgi_master():
         with suppress(ImportError, OSError, AttributeError):  # This Python cannot call C.
             from .uwsgi_forks import make_safe

@@ -1,4 +1,4 @@
-"""Writes and deletes keys with `WriteKeys`. On an older cluster, the older commands do what they can, and make no value evictable.
+"""Writes and deletes many cache keys with one `WriteKeys`. On an older cluster, the older commands do that, and make no value evictable.
 
 Such a write leaves its node no copy, so any node may take it. One that uses a fill lease goes the way by which the lease came, because
 that node counts the unused fill leases of an identity.
@@ -23,7 +23,7 @@ Result: TypeAlias = wire.Version | TrineError
 async def write_all(caller: Caller, writes: Sequence[KeyWrite], *, evictable: bool = False) -> None:
     """Does all writes or none."""
     if writes:
-        await caller.call(_request(writes, True, evictable), anywhere=True)
+        await caller.call(_request(writes, atomic=True, evictable=evictable), anywhere=True)
 
 
 async def write_each(caller: Caller, writes: Iterable[KeyWrite], *, evictable: bool = False, anywhere: bool = False) -> list[wire.Version]:
@@ -43,7 +43,8 @@ async def write_each(caller: Caller, writes: Iterable[KeyWrite], *, evictable: b
 
 async def delete_present(caller: Caller, keys: Sequence[str]) -> int:
     """Deletes up to `MULTI_MAX` distinct keys, and returns how many of them existed."""
-    results = await _write_or_halve(caller, [wire.Delete(key, "Present", through=True) for key in keys], False, False)
+    deletes = [wire.Delete(key, "Present", through=True) for key in keys]
+    results = await _write_or_halve(caller, deletes, evictable=False, anywhere=False)
     errors = [result for result in results if isinstance(result, TrineError)]
     for error in errors:
         if not isinstance(error, ConditionFailed):
@@ -70,22 +71,26 @@ async def _write_or_halve(caller: Caller, part: Sequence[KeyWrite], evictable: b
             return results
     refused = [index for index, result in enumerate(results) if isinstance(result, TooLarge)]
     if len(part) > 1:
-        for half in filter(None, (refused[: len(refused) // 2], refused[len(refused) // 2 :])):
-            for index, result in zip(half, await _write_or_halve(caller, [part[index] for index in half], evictable, anywhere)):
+        middle = len(refused) // 2
+        for half in filter(None, (refused[:middle], refused[middle:])):
+            retried = await _write_or_halve(caller, [part[index] for index in half], evictable, anywhere)
+            for index, result in zip(half, retried):
                 results[index] = result
     return results
 
 
 async def _write_part(caller: Caller, part: Sequence[KeyWrite], evictable: bool, anywhere: bool) -> list[Result]:
-    request, fills = _request(part, False, evictable), isinstance(part[0], wire.Put) and part[0].fill
-    written = await unless_too_old(caller, "batches of keys", lambda: caller.call(request, anywhere=anywhere or not fills))
+    request = _request(part, atomic=False, evictable=evictable)
+    uses_fill_lease = isinstance(part[0], wire.Put) and part[0].fill
+    written = await unless_too_old(caller, "batches of keys", lambda: caller.call(request, anywhere=anywhere or not uses_fill_lease))
     if written is None:
         return await _write_on_older_cluster(caller, part, anywhere)
     results = _results(written.results)
     # If no write was done, the request fails as a whole, and the call has repeated it until its deadline.
     again = [index for index, result in enumerate(results) if isinstance(result, NotDone)]
     if 0 < len(again) < len(part):
-        for index, result in zip(again, await _write_part(caller, [part[index] for index in again], evictable, anywhere)):
+        retried = await _write_part(caller, [part[index] for index in again], evictable, anywhere)
+        for index, result in zip(again, retried):
             results[index] = result
     return results
 
@@ -98,7 +103,8 @@ async def _write_on_older_cluster(caller: Caller, part: Sequence[KeyWrite], anyw
             return error
 
     puts = [write for write in part if isinstance(write, wire.Put)]
-    if len(puts) < max(len(part), 2):
+    has_deletes = len(puts) < len(part)
+    if has_deletes or len(puts) < 2:
         return await asyncio.gather(*map(alone, part))
     results = _results((await caller.call(wire.MultiPut(puts), anywhere=anywhere)).results)
     # Alone, a write has more time.

@@ -1,4 +1,9 @@
-"""The cache: one value for each key, which every process sees as soon as it is written."""
+"""`Cache`, the public class of the cache: one value for each key, which every process sees as soon as it is written.
+
+Each write uses the oldest command that has its options, so that it works on older clusters. Two helpers of `trine.ephemeral` appear in most
+writes, and matter only for keys that this client holds with `ephemeral`: `own_grant` keeps such a key tied to its lock, and `on_purpose`
+keeps the client's own write from being reported as a loss. Methods that end in `_here` serve `trine.sync`.
+"""
 
 from __future__ import annotations
 
@@ -203,7 +208,8 @@ class Cache:
             if keep_ttl:
                 if await self._try_keeping_ttl(put, if_delivery):
                     return
-                # A new time to live makes a new version, so the put succeeds only if this is still the one of the key.
+                # An older cluster cannot keep it, so it is read and written back. If somebody changes it in between, the key gets a new
+                # version, and the conditional put fails.
                 left = await self._caller.call(wire.GetTtl(put.key))
                 if left.ephemeral:
                     raise InvalidArgument(f"'{put.key}' is ephemeral, and keeping it so needs feature level 5: upgrade the cluster, or give a `ttl`")
@@ -225,20 +231,26 @@ class Cache:
         The holder's own `delete`, `expire` or `persist` of the key is not reported, but a `delete_prefix` is. To notice a loss, the client
         watches the key from about a second after it wrote it, which needs the `cache:read` permission.
         """
-        lock, data = key if placement_key("key", key) != key else f"{{{key}}}", to_bytes(value)
+        has_tag = placement_key("key", key) != key
+        lock = key if has_tag else f"{{{key}}}"
+        data = to_bytes(value)
 
         async def write(held: Held) -> None:
             put, hold = wire.PutEphemeral(key, data, wire.IfToken(lock, held.token)), held.grant.hold
             await repeated(lambda: self._caller.call(put, anywhere=True), self._caller.deadline_s)
             own = held.grant.key = EphemeralKey(self._caller, key, put.ends_with, hold)
-            hold.watch, hold.after_loss = lambda: own.watch(lambda seen: self.changed(key, seen, wait=CHECK_S)), own.lock_lost
+            hold.watch = lambda: own.watch(lambda seen: self.changed(key, seen, wait=CHECK_S))
+            hold.after_loss = own.lock_lost
 
-        return Lock(self._caller, wire.Acquire(lock, "", ms(lease), wait_ms=wire.WAIT_MS_FOREVER if wait is None else ms(wait)), write)
+        wait_ms = wire.WAIT_MS_FOREVER if wait is None else ms(wait)
+        return Lock(self._caller, wire.Acquire(lock, "", ms(lease), wait_ms=wait_ms), prepare=write)
 
     async def ttl(self, key: str) -> float | None:
         """The seconds until a key expires: `math.inf` if it has no time to live, None if it does not exist."""
         got = await self._caller.call(wire.GetTtl(key))
-        return None if got.version is None else got.ttl_ms / 1000 or math.inf
+        if got.version is None:
+            return None
+        return got.ttl_ms / 1000 if got.ttl_ms else math.inf
 
     async def expire(self, key: str, ttl: Duration, *, only_if: wire.Version | None = None, if_token: Held | None = None) -> bool:
         """Gives a key a new time to live and a new version, and keeps its value. False if the key does not exist.
@@ -271,13 +283,14 @@ class Cache:
         seen: What `read` or this method has returned, or the version of a write; None waits until the key exists.
         wait: The longest wait; None for no limit.
         """
-        version = (None if seen.value is None else seen.version) if isinstance(seen, wire.Got) else seen
+        if isinstance(seen, wire.Got):
+            seen = None if seen.value is None else seen.version
         until, backoff = math.inf if wait is None else time.monotonic() + ms(wait) / 1000, Backoff()
         longest_s = FIRST_WATCH_S
         while True:
             wait_s, longest_s = min(max(until - time.monotonic(), 0), longest_s), WATCH_S
             try:
-                got = (await self._caller.call(wire.WatchKey(key, version, ms(wait_s)), wait_s, anywhere=True)).changed
+                got = (await self._caller.call(wire.WatchKey(key, seen, ms(wait_s)), wait_s, anywhere=True)).changed
                 if got or time.monotonic() >= until:
                     return got
             except TrineError as error:
@@ -290,7 +303,8 @@ class Cache:
         # No state of a key has this version.
         seen: wire.Got | wire.Version = wire.Version(0, 0)
         while got := await self.changed(key, seen):
-            yield (seen := got)
+            seen = got
+            yield got
 
     async def watch_keys(self, prefix: str) -> AsyncIterator[list[str]]:
         """The sorted keys that begin so, now and whenever that list changes. It lists them twice a second, so it may miss a key that exists
@@ -411,7 +425,9 @@ class Cache:
             try:
                 return before + (await self._caller.call(wire.DeletePrefix(prefix))).deleted
             except TrineError as error:
-                if not (requests_left and isinstance(error, DeadlineExceeded) and error.hint.isdecimal() and int(error.hint)):
+                # A request that runs out of time has the number of keys that it has deleted as its hint.
+                has_progressed = isinstance(error, DeadlineExceeded) and error.hint.isdecimal() and int(error.hint) > 0
+                if not (requests_left and has_progressed):
                     if before:
                         error.message = f"after {before} deleted keys: {error.message}"
                     raise

@@ -56,6 +56,7 @@ class Cached(Generic[P, R]):
         self._owner: type | None = None
 
     def __set_name__(self, owner: type, name: str) -> None:
+        """Python calls this in a class body. It notes a decorated method, for which `key` raises a helpful error."""
         self._owner = owner if self._names[:1] == ("self",) else None
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R:
@@ -107,9 +108,11 @@ class Cached(Generic[P, R]):
     @functools.cached_property
     def _content_type(self) -> str:
         """Names the return type with all its fields, so that a value of another release is known as one."""
-        return f"application/json; shape={hashlib.sha256(' '.join(self._calls.result.shape()).encode()).hexdigest()[:12]}"
+        shape = " ".join(self._calls.result.shape())
+        return f"application/json; shape={hashlib.sha256(shape.encode()).hexdigest()[:12]}"
 
     def _load(self, got: wire.Got | None) -> Any:
+        """The stored result, or `MISS` if there is none or it does not fit the return type."""
         if got is None or got.value is None:
             return MISS
         try:
@@ -127,7 +130,9 @@ class Cached(Generic[P, R]):
         return read(json.loads(stored), self._calls.result), stored
 
     async def _claim(self, filling: FillLease, key: str, unfit: wire.Got) -> wire.Got | None:
+        """Gets the fill lease, or the value that another caller has stored meanwhile."""
         if unfit.value is not None:
+            # Only a missing key can be filled. Another caller may have replaced the unfit value since our read, so only that version goes.
             await self._delete(key, {"Version": unfit.version})
         return await filling.claim()
 

@@ -15,6 +15,9 @@
                     an earlier attempt has an unknown outcome -----> SessionExpired
 
 No command begins in an overdue session, and no attempt on a stale connection. A read or a wait that a freeze of the process has cut off starts over.
+
+A *session* lets the cluster execute each sequence number once, so that a write can be repeated (see `trine.session`). `Call.run` is the
+loop above. `Call.run_waiting` is its variant for a lock, whose wait is a series of short requests under one sequence number.
 """
 
 from __future__ import annotations
@@ -93,7 +96,8 @@ class Waited(NamedTuple):
 
 def judge(repeat: str, in_session: bool, maybe_done: bool, failure: Failure) -> Verdict:
     """The next step after a failure. `maybe_done`: an earlier attempt may have been executed."""
-    if_repeatable: Verdict = "again" if repeat == "Freely" or (repeat == "InSession" and in_session) else "give up"
+    is_repeatable = repeat == "Freely" or (repeat == "InSession" and in_session)
+    if_repeatable: Verdict = "again" if is_repeatable else "give up"
     error = failure.error
     if failure.how == "cut off":
         return "give up" if isinstance(error, DeadlineExceeded) else if_repeatable
@@ -130,8 +134,10 @@ class Call:
         self.client, self.request, self.late = client, request, late
         # A client is not dropped in the middle of a call.
         self.owner = client.owner and client.owner()
+        # The node whose cache the program has chosen.
         self.chosen = at or client.cache
         self.repeat = wire.COMMANDS[type(request)].repeat
+        # The node for the next attempt of a cache request; None for a request that goes to its group's leader.
         self.cache = self.chosen if type(request) in FOR_CHOSEN_NODE else None
         if type(request) is wire.Transact and request.write:
             self.repeat, self.cache = "Never", self.chosen
@@ -142,20 +148,28 @@ class Call:
             self.repeat = "Freely"
         self.group: int | None = None
         self.until = self.within_s = 0.0
-        self.was_refused = self.has_started_over = False
+        # Whether a healthy node has turned the request down for now, as for a full queue.
+        self.was_refused = False
+        self.has_started_over = False
         self.session: Session | None = None
-        self.sequence = self.hops = 0
+        self.sequence = 0
+        # The changes of endpoint since the last pause.
+        self.hops = 0
+        # Whether an earlier attempt may have been executed.
         self.maybe_done = False
         self.backoff: Backoff | None = None
+        # The position of a send among the client's other sends to its queue.
         self.ticket: Ticket | None = None
         self.failed: tuple[Endpoint, Failure] | None = None
         """An attempt that `trine.direct` has made with `session` and `sequence`, after which `run` goes on."""
 
     @property
     def roams(self) -> bool:
+        """Whether this cache request may fail over to another node."""
         return self.client.roams and type(self.request) not in ABOUT_ONE_NODE
 
     async def run(self, within_s: float, anywhere: bool) -> Any:
+        """Makes attempts until one is answered, or raises the final error. With `anywhere`, a cache request goes to its group's leader."""
         self.until, self.within_s = time.monotonic() + within_s, within_s
         ring = self.client.ring or await self.client.start()
         if anywhere:
@@ -196,10 +210,10 @@ class Call:
                         self.until, self.has_started_over = time.monotonic() + within_s, True
         except TrineError as error:
             if ticket:
-                ticket.may_be_in = isinstance(error, Unknown)
+                ticket.may_be_stored = isinstance(error, Unknown)
             raise
         finally:
-            self.free()
+            self.free_sequence()
             if ticket:
                 ticket.leave()
             else:
@@ -215,7 +229,7 @@ class Call:
     async def recover(self, target: Endpoint, failure: Failure) -> None:
         verdict = judge(self.repeat, self.session is not None, self.maybe_done, failure)
         self.maybe_done = self.maybe_done or may_be_done(failure)
-        await self.prepare(verdict, target, failure)
+        await self.prepare_retry(verdict, target, failure)
 
     def remaining_s(self) -> float:
         return max(self.until - time.monotonic(), 0.001)
@@ -228,12 +242,12 @@ class Call:
         has_sure_error = self.was_refused and not self.maybe_done and self.repeat != "Freely"
         return self.until - time.monotonic() - (self.reserve_s() if has_sure_error else 0)
 
-    async def prepare(self, verdict: Verdict, target: Endpoint, failure: Failure) -> None:
+    async def prepare_retry(self, verdict: Verdict, target: Endpoint, failure: Failure) -> None:
         """Waits until the next attempt, or raises the error for the caller."""
         error = failure.error
         if failure.how == "answered" and isinstance(error, NotDone) and error.hint == STORED:
             # No attempt was executed, and each further one under this sequence would get the same error.
-            self.free()
+            self.free_sequence()
             self.maybe_done, failure = False, Failure("answered", type(error)(error.message, error.retry_after_ms))
             if self.ticket:
                 self.ticket.refused(failure.error)
@@ -242,18 +256,18 @@ class Call:
         # Also if this call ends here, the next one should go elsewhere.
         wait_s = self.reroute(target, failure)
         if verdict == "give up":
-            raise self.last_word(failure) from None
+            raise self.final_error(failure) from None
         if verdict == "in a new session" and self.session and self.group is not None:
             self.client.leave(self.group, self.waits, self.session, ended=True)
-            self.free()
+            self.free_sequence()
         if failure.how == "answered" and isinstance(error, NotDone) and not is_of_endpoint(failure):
             self.was_refused = True
         if wait_s >= self.time_to_retry_s():
-            raise self.last_word(failure) from None
+            raise self.final_error(failure) from None
         if wait_s:
             await asyncio.sleep(wait_s)
             if self.was_refused and self.time_to_retry_s() <= 0:  # A busy event loop oversleeps.
-                raise self.last_word(failure) from None
+                raise self.final_error(failure) from None
 
     def target(self) -> Endpoint:
         known = self.cache or self.client.routes.leader(self.group)
@@ -263,12 +277,14 @@ class Call:
         return self.client.routes.preferred
 
     async def attempt(self, target: Endpoint, slice_s: float = math.inf, grace_s: float = GRACE_S) -> Any:
+        """Sends the request once: gets a connection, takes a sequence if the command needs one, and awaits the answer. Raises `Failure`."""
         endpoint = self.client.routes.for_waits(target) if self.is_poll else target
         if type(self.request) is wire.ShowJob and self.request.wait_ms:
             endpoint = self.client.routes.for_waits(target, "jobs")
         elif type(self.request) is wire.WatchKey:
             endpoint = self.client.routes.for_waits(target, "keys")
         connection = endpoint.latest
+        # The node may have dropped a silent connection. A write that cannot be repeated would then end as unknown, so it checks first.
         if connection is None or connection.lost or connection.is_quiet or (connection.is_in_doubt and self.repeat == "Never"):
             if connection and self.repeat == "Never":
                 await connection.confirm(self.remaining_s() / 2)
@@ -284,7 +300,7 @@ class Call:
             if session and session.has_room() and not session.is_overdue(sent):
                 self.sequence, self.session = session.take(), session
             else:
-                await self.begin(connection)
+                await self.take_sequence(connection)
             if type(self.request) is wire.Acquire and self.request.through_session and self.session:
                 self.session.lock_owner = self.owner or self.client
         left_s = min(slice_s, self.until - time.monotonic(), wire.DEADLINE_MS_MAX / 1000)
@@ -313,7 +329,7 @@ class Call:
         if self.cache and target is not self.chosen and self.roams and SPECS[type(self.request)].writes:
             self.client.substitutes.writes[target] += 1
 
-    async def begin(self, connection: Connection) -> None:
+    async def take_sequence(self, connection: Connection) -> None:
         """Takes a sequence for the command, which every attempt has until one gets a stored error."""
         assert self.group is not None
         while self.session is None:
@@ -329,7 +345,7 @@ class Call:
                     raise Failure("not sent", TooManyInFlight("the session's window is full")) from None
             self.sequence, self.session = session.take(), session
 
-    def free(self) -> None:
+    def free_sequence(self) -> None:
         if self.session:
             self.session.free(self.sequence)
             self.session = None
@@ -370,7 +386,7 @@ class Call:
             routes.learn(self.group, error.hint)
         self.client.refresh_members()
 
-    def last_word(self, failure: Failure) -> TrineError:
+    def final_error(self, failure: Failure) -> TrineError:
         """The error for the caller. If an earlier attempt may have been executed, the failure of the last one does not settle the outcome."""
         error = failure.error
         if isinstance(error, UnknownCommand):
@@ -386,13 +402,15 @@ class Call:
     # Waiting for a lock.
 
     async def run_waiting(self, slice_s: float, total_s: float) -> Waited:
+        """Repeats a request that waits `slice_s` at a time. The same sequence keeps its position in the lock's line."""
         self.until = time.monotonic() + total_s
         ring = await self.client.start()
         self.group = group_of(ring, self.request)
         if self.group in self.client.routes.successors:
             self.client.follow_successor(self.group)
         if isinstance(self.request, wire.Acquire) and (cancel := self.client.cancels.get((self.group, self.request.client))):
-            # A holder that tries again after a timeout would wait for itself, which the cluster refuses as a deadlock.
+            # This holder's last acquire has timed out, and its cancellation is still on its way. If the new acquire arrived first, the
+            # holder would wait behind itself, which the cluster refuses as a deadlock.
             await asyncio.wait([cancel], timeout=total_s / 2)
         after = lease_time()
         try:
@@ -403,7 +421,7 @@ class Call:
                     session = self.session
                     if session:
                         session.renew(after)
-                    self.free()
+                    self.free_sequence()
                     return Waited(answer, after, session)
                 except Failure as failure:
                     if isinstance(failure.error, StillWaiting):
@@ -416,22 +434,22 @@ class Call:
                         continue
                     if isinstance(failure.error, WaitCancelled):
                         # Nobody else can cancel this wait, so the cluster gave it up because it did not hear from us for a moment.
-                        self.free()
+                        self.free_sequence()
                         after, self.maybe_done = lease_time(), False
                         verdict: Verdict = "again"
                     elif isinstance(failure.error, SessionExpired) and self.waits and self.maybe_done:
                         # The wait has ended with its session. If it was granted before, nobody has the token, and the lease runs out.
                         after, self.has_started_over, verdict = lease_time(), True, "in a new session"
                     elif isinstance(failure.error, Deadlock) and self.has_started_over:
-                        self.free()
+                        self.free_sequence()
                         raise SessionExpired(f"the lock may have been granted before the session expired: {failure.error}") from None
                     else:
                         verdict = self.judge_slice(failure)
                     if isinstance(failure.error, Refused) and verdict == "give up":
-                        self.free()  # there is nothing to cancel
-                    await self.prepare(verdict, target, failure)
+                        self.free_sequence()  # there is nothing to cancel
+                    await self.prepare_retry(verdict, target, failure)
         finally:
-            self.take_back()
+            self.cancel_wait()
 
     def judge_slice(self, failure: Failure) -> Verdict:
         in_session = self.session is not None
@@ -443,7 +461,7 @@ class Call:
         self.maybe_done = self.maybe_done or may_be_done(failure)
         return verdict
 
-    def take_back(self) -> None:
+    def cancel_wait(self) -> None:
         """Cancels a wait without a result, and releases what was granted meanwhile."""
         session, self.session = self.session, None
         if session is None:

@@ -1,4 +1,9 @@
-"""The client: the connections and sessions of one event loop. `trine.call` has the way of one command."""
+"""The client behind every queue, lock and cache object: its connections, its sessions, and what it knows of the leaders.
+
+- `Caller` is the interface through which those objects send commands.
+- `Client` implements it for one event loop. It makes a `Call` of each command (`trine.call`), which asks `Routes` for a node.
+- `PerLoop` is what `trine.connect` makes. It passes each command to the `Client` of the running loop, and creates that at first use.
+"""
 
 from __future__ import annotations
 
@@ -101,7 +106,10 @@ class Caller(ABC):
     async def settle(self) -> None:
         """Waits until the cluster knows what the client of this event loop does not want any more."""
         until, loop = time.monotonic() + WAIT_S_MAX + 1, asyncio.get_running_loop()
-        while (own := [task for task in list(self._background) if task.get_loop() is loop]) and time.monotonic() < until:
+        while time.monotonic() < until:
+            own = [task for task in list(self._background) if task.get_loop() is loop]
+            if not own:
+                return
             await asyncio.wait(own, timeout=until - time.monotonic())
 
     async def unless_down(self, work: Callable[[], Awaitable[A]]) -> A:
@@ -143,13 +151,16 @@ class Client(Caller):
         self._linker = Linker(self.routes, settings.deadline_s, settings.near_bytes)
         self._following: asyncio.TimerHandle | None = None
         self._starting = asyncio.Lock()
+        # By group, and by whether the session is that of the acquires that wait.
         self.sessions: dict[tuple[int, bool], Session] = {}
         # Also has those that take no new commands.
         self._kept: weakref.WeakSet[Session] = weakref.WeakSet()
+        # By queue, the sends that are under way. See `trine.order`.
         self.lines: dict[str, Line] = {}
         self.handovers: dict[int | None, Handover] = {}
         self.cancels: dict[tuple[int | None, str], asyncio.Future[None]] = {}
         """The newest acquire that is being taken back, by group and holder."""
+        # With the keys of `sessions`: lets one call open a session while the others wait for it.
         self._opening: dict[tuple[int, bool], Permits] = {}
         # The groups that have had a command for their ordinary session, and those that have had such a session.
         self._had_command: set[int] = set()
@@ -171,7 +182,8 @@ class Client(Caller):
         opening = partial(Connection.open, address, hello_of(self.name, self.cluster_id, settings.credentials), settings.tls)
         connection = await self._names.connect(address, opening, within_s)
         self._connections.add(connection)
-        if self._is_dropped:  # A probe was still connecting.
+        # `drop` has closed all connections while this one was being opened, so nobody else would close it.
+        if self._is_dropped:
             connection.close()
         self.routes.expand_names(self._names.others)
         welcome = connection.welcome.result()
@@ -186,34 +198,43 @@ class Client(Caller):
         """Connects to the first endpoint whose node takes part, or else to the first that accepts the client, and learns who leads."""
         if self.ring:
             return self.ring
-        # Those who get the lock earlier have earlier deadlines.
-        until, backoff = time.monotonic() + self.deadline_s, Backoff()
+        # The wait for `_starting` needs no timeout: whoever has it has an earlier deadline.
+        until = time.monotonic() + self.deadline_s
+        backoff = Backoff()
         async with self._starting:
             while self.ring is None:
-                errors, outsiders = [], []
-                for endpoint in self.routes.configured:
-                    try:
-                        status = await self._meet(endpoint, until)
-                        if not (status and status.outside):
-                            break
-                        outsiders.append((status, endpoint))
-                    except TrineError as error:
-                        errors.append(error)
-                    self.routes.forget(None, endpoint)
-                else:
-                    if not outsiders:
-                        refused = next((error for error in errors if isinstance(error, Refused)), None)
-                        wait_s = backoff.next_in_outage()
-                        if refused or time.monotonic() + wait_s >= until:
-                            messages = dict.fromkeys(error.message for error in errors)
-                            raise type(refused or errors[0])("; ".join(messages)) from errors[0]
-                        await asyncio.sleep(wait_s)
-                        continue
-                    self.routes.learn_all(*outsiders[0])
-                # Calls wait for the ring, so none goes to a node that takes no part while the search goes on.
-                self.ring = Ring(self._groups)
+                errors = await self._meet_any(until)
+                if not errors:
+                    # Calls wait for the ring, so none goes to a node that takes no part while the search goes on.
+                    self.ring = Ring(self._groups)
+                    break
+                refused = next((error for error in errors if isinstance(error, Refused)), None)
+                wait_s = backoff.next_in_outage()
+                if refused or time.monotonic() + wait_s >= until:
+                    messages = dict.fromkeys(error.message for error in errors)
+                    raise type(refused or errors[0])("; ".join(messages)) from errors[0]
+                await asyncio.sleep(wait_s)
         assert self.ring
         return self.ring
+
+    async def _meet_any(self, until: float) -> list[TrineError]:
+        """Tries each endpoint once. Returns their errors if none has accepted the client, and otherwise nothing."""
+        errors = []
+        # The nodes that answer, but take no part in the cluster, for example after the loss of their disk.
+        outsiders = []
+        for endpoint in self.routes.configured:
+            try:
+                status = await self._meet(endpoint, until)
+                if not (status and status.outside):
+                    return []
+                outsiders.append((status, endpoint))
+            except TrineError as error:
+                errors.append(error)
+            self.routes.forget(None, endpoint)
+        if not outsiders:
+            return errors
+        self.routes.learn_all(*outsiders[0])
+        return []
 
     async def groups(self) -> int:
         return (await self.start()).groups
@@ -255,8 +276,13 @@ class Client(Caller):
 
     def _follow_later(self) -> None:
         # The timer must not keep a client alive that the program has dropped.
-        follow = weakref.WeakMethod(self._follow)
-        self._following = asyncio.get_running_loop().call_later(FOLLOW_S, lambda: (alive := follow()) and alive(), context=Context())
+        weak_follow = weakref.WeakMethod(self._follow)
+
+        def follow_if_alive() -> None:
+            if follow := weak_follow():
+                follow()
+
+        self._following = asyncio.get_running_loop().call_later(FOLLOW_S, follow_if_alive, context=Context())
 
     def _follow(self) -> None:
         self.refresh_members()
@@ -282,8 +308,11 @@ class Client(Caller):
         routes, until = self.routes, time.monotonic() + self.deadline_s
         for _ in range(len(routes.configured) + 2 * len(routes.members)):
             endpoint = routes.preferred
+            if time.monotonic() >= until:
+                break
             with suppress(TrineError):
-                if time.monotonic() >= until or ((status := await self._learn(endpoint, until)) and not status.outside):
+                status = await self._learn(endpoint, until)
+                if status and not status.outside:
                     break
             routes.forget(None, endpoint)
         for successor in set(routes.successors.values()):
@@ -302,7 +331,7 @@ class Client(Caller):
         if not (self.ring and successor and successor.latest) or successor.latest.lost:
             return True
         # An enqueue in a line cannot be overtaken, because later ones wait behind it.
-        if any(line.flying and self.ring.group("queue", queue) == group for queue, line in self.lines.items()):
+        if any(line.in_flight and self.ring.group("queue", queue) == group for queue, line in self.lines.items()):
             return False
         routes.leaders[group] = routes.successors.pop(group)
         return True
@@ -316,7 +345,9 @@ class Client(Caller):
         self._had_command.add(group)
         routes = self.routes
         leader, connected = routes.leader(group), routes.preferred
-        if leader and not leader.latest and connected.latest and self._offer(group, connected.latest) and group not in routes.successors:
+        if not leader or leader.latest or group in routes.successors:
+            return
+        if connected.latest and self._offer(group, connected.latest):
             routes.leaders[group], routes.successors[group] = connected, leader
             self._connecting.append(detached(self._connect_to_leader(group, leader)))
 
@@ -381,7 +412,8 @@ class Client(Caller):
             if wait > 0:
                 await asyncio.sleep(wait)
                 continue
-            if not (session.is_needed or (self.sessions.get((group, waits)) is session and may_work_when_idle())):
+            is_current = self.sessions.get((group, waits)) is session
+            if not (session.is_needed or (is_current and may_work_when_idle())):
                 self.leave(group, waits, session, ended=True)
                 return
             endpoint, sequence, sent = self.routes.leader_or_preferred(group), session.take(), lease_time()

@@ -22,10 +22,10 @@ class Malformed(ValueError):
     """The bytes are not the MessagePack form of what was due."""
 
 
-def pack(kind: int, identity: int, command: int = 0, body: object = ...) -> bytes:
+def pack(kind: int, request_id: int, command: int = 0, body: object = ...) -> bytes:
     """A frame. Without a body it has none, which is not the same as nil."""
     packed: bytes = b"" if body is ... else msgpack.packb(body)
-    return HEAD.pack(HEAD_BYTES + len(packed), kind, identity, command) + packed
+    return HEAD.pack(HEAD_BYTES + len(packed), kind, request_id, command) + packed
 
 
 def packer() -> Callable[[object], bytes]:
@@ -93,10 +93,11 @@ def result(done: Reader, error: Reader) -> Reader:
 
 
 def struct(kind: Any, *fields: Reader) -> Reader:
+    """The reader of the named tuple `kind`, which is an array on the wire. `fields` has a reader for each of its fields."""
     needed = len(fields) - len(kind._field_defaults)
     defaults = tuple(kind._field_defaults.values())
-    # The types of the elements of arrays that were read, if no element had to be converted; and the defaults that such an array lacks.
-    # Most answers are of that kind, and need no call for each field.
+    # A fast path. Once an array of plain values has passed the checks, any array with the same types of elements would pass too. This maps
+    # those types to the defaults that such an array lacks, so that most answers need no call for each field.
     shapes: dict[tuple[type, ...], tuple[object, ...]] = {}
 
     def read(raw: object) -> object:

@@ -110,8 +110,9 @@ class Binding:
 
     def _messages(self, calls: Iterable[Call]) -> list[Outgoing]:
         before_write()
-        # A send after the commit has its span then.
-        with tracing.sending(self._partitions.queue) if self._driver else nullcontext(tracing.headers()) as of_trace:
+        # The insert into the outbox is the span of the send. A send after the commit gets its span then.
+        trace = tracing.sending(self._partitions.queue) if self._driver else nullcontext(tracing.headers())
+        with trace as of_trace:
             return [_complete(self._message(*call), of_trace) for call in calls]
 
     def _sending(self, messages: Sequence[Outgoing]) -> Work:
@@ -136,15 +137,18 @@ def _complete(message: Outgoing, of_trace: Mapping[str, str]) -> Outgoing:
     own = own_headers(options)
     if not own and not of_trace:
         return message
-    bare = {name: of_trace[name] for name in tracing.HEADERS if name in of_trace}
-    for added in [{}] if "traceparent" in own else [of_trace, bare, {}]:
+    without_baggage = {name: of_trace[name] for name in tracing.HEADERS if name in of_trace}
+    choices: list[Mapping[str, str]] = [{}] if "traceparent" in own else [of_trace, without_baggage, {}]
+    for added in choices:
         headers = headers_to_wire({**added, **own})
-        if len(headers) <= wire.HEADERS_MAX and sum(len(text.encode()) for header in headers for text in header) <= wire.HEADERS_BYTES_MAX:
+        header_bytes = sum(len(text.encode()) for header in headers for text in header)
+        if len(headers) <= wire.HEADERS_MAX and header_bytes <= wire.HEADERS_BYTES_MAX:
             return Outgoing(job._replace(headers=headers), {**options, "headers": dict(headers)})
     raise TooLarge(f"a message has up to {wire.HEADERS_MAX} headers, with {wire.HEADERS_BYTES_MAX} bytes in all")
 
 
 def _insert(messages: Sequence[Outgoing]) -> tuple[str, Sequence[object]]:
+    """The statement and its parameters. Several rows are passed as one array for each column."""
     rows = [values_of(message.job) for message in messages]
     return (INSERT, rows[0]) if len(rows) == 1 else (INSERT_MANY, [list(column) for column in zip(*rows)])
 

@@ -120,6 +120,8 @@ class Failure(Exception):
 
 @dataclass(slots=True)
 class _Pending:
+    """A request that waits for its answer. `late` gets the answer if the caller has been cancelled."""
+
     request: Request[Any]
     answer: asyncio.Future[Any]
     late: Callable[[Any], None] | None
@@ -147,10 +149,10 @@ def hello_of(name: str, cluster_id: int, credentials: bytes) -> wire.Hello:
     return wire.Hello("TRNE", 1, 1, "Client", name, 0, cluster_id, credentials)
 
 
-def frame_of(pack_body: Callable[[object], bytes], identity: int, header: tuple[int, ...], request: Request[Any]) -> bytes:
+def frame_of(pack_body: Callable[[object], bytes], request_id: int, header: tuple[int, ...], request: Request[Any]) -> bytes:
     level = level_of(request)
     body = pack_body((level, header, request) if level else (header, request))
-    return HEAD.pack(HEAD_BYTES + len(body), wire.REQUEST, identity, wire.COMMANDS[type(request)].code) + body
+    return HEAD.pack(HEAD_BYTES + len(body), wire.REQUEST, request_id, wire.COMMANDS[type(request)].code) + body
 
 
 def answer_of(request: Request[A], kind: int, body: bytes, address: str) -> A | TrineError:
@@ -184,18 +186,18 @@ class Connection(asyncio.BufferedProtocol):
         self._pending: dict[int, _Pending] = {}
         # The fill leases that this connection has brought, by key and token, and the end of each.
         self.fills: dict[tuple[str, int], float] = {}
-        self._next = 1
+        self._next_id = 1
         self._pack = packer()
         self._buffer = memoryview(bytearray(READ_BYTES))
-        self._read = bytearray()
-        self._read_bytes_due = 0
-        self._timer: asyncio.TimerHandle | None = None
-        self._timer_at = math.inf
+        self._partial_frame = bytearray()
+        self._partial_frame_bytes = 0
+        self._deadline_timer: asyncio.TimerHandle | None = None
+        self._deadline_at = math.inf
         self._frame_bytes_max = wire.HANDSHAKE_BYTES_MAX
         self._unsent: list[bytes] = []
-        # Paused while the node does not read.
+        # A permit for each request that the node allows in flight. Paused while the node does not read.
         self._room = Permits()
-        self._watch: asyncio.TimerHandle | None = None
+        self._silence_timer: asyncio.TimerHandle | None = None
         self._silences = 0
         self._heard_at = lease_time()
         self.is_in_doubt = False
@@ -314,8 +316,8 @@ class Connection(asyncio.BufferedProtocol):
         try:
             if self.lost:
                 raise Failure("not sent", Unreachable(self.lost.message))
-            identity, self._next = self._next, self._next + 1
-            frame = frame_of(self._pack, identity, header, request)
+            request_id, self._next_id = self._next_id, self._next_id + 1
+            frame = frame_of(self._pack, request_id, header, request)
             if len(frame) > self._frame_bytes_max:
                 self._pack = packer()  # it would keep its grown buffer
                 raise Failure("not sent", TooLarge(f"{wire.COMMANDS[type(request)].name} has {len(frame)} bytes, {self._frame_bytes_max} are allowed"))
@@ -324,35 +326,36 @@ class Connection(asyncio.BufferedProtocol):
             else:
                 self._send(frame)
             answer: asyncio.Future[A] = self._loop.create_future()
-            self._pending[identity] = _Pending(request, answer, late, until)
-            self._watch = self._watch or self._loop.call_later(SILENCE_S, self._check_silence, context=Context())
-            if until < self._timer_at:
+            self._pending[request_id] = _Pending(request, answer, late, until)
+            self._silence_timer = self._silence_timer or self._loop.call_later(SILENCE_S, self._check_silence, context=Context())
+            if until < self._deadline_at:
                 self._set_timer(until)
             try:
                 return await answer
             except asyncio.CancelledError:
-                # The answer may have come in the same turn of the event loop.
+                # The answer has arrived, and the caller was cancelled before it ran again. `_answer` has seen no cancellation, so without
+                # this nobody would give back the jobs in that answer.
                 if late and answer.done() and not answer.cancelled() and not answer.exception():
                     late(answer.result())
                 raise
             finally:
                 # A request that was given up is still to be answered: `late` may want to know, and the node to be told.
                 if not answer.cancelled():
-                    self._pending.pop(identity, None)
+                    self._pending.pop(request_id, None)
         finally:
             self._room.release()
 
     def tell(self, request: Request[Any]) -> None:
         """Sends a request whose answer nobody needs, unless the node does not read."""
         if not self._room.is_paused:
-            identity, self._next = self._next, self._next + 1
-            self._write(pack(wire.REQUEST, identity, wire.COMMANDS[type(request)].code, (wire.RequestHeader(), request)))
+            request_id, self._next_id = self._next_id, self._next_id + 1
+            self._write(pack(wire.REQUEST, request_id, wire.COMMANDS[type(request)].code, (wire.RequestHeader(), request)))
 
     def _set_timer(self, at: float) -> None:
-        if self._timer:
-            self._timer.cancel()
-        self._timer_at = at
-        self._timer = None if at == math.inf else self._loop.call_later(at - time.monotonic(), self._time_out, context=Context())
+        if self._deadline_timer:
+            self._deadline_timer.cancel()
+        self._deadline_at = at
+        self._deadline_timer = None if at == math.inf else self._loop.call_later(at - time.monotonic(), self._time_out, context=Context())
 
     def _time_out(self) -> None:
         now = time.monotonic()
@@ -384,8 +387,8 @@ class Connection(asyncio.BufferedProtocol):
         self._pinging = self._loop.call_later(due_s if due_s > 0 else PING_S, self._ping_if_idle)
 
     def _check_silence(self) -> None:
-        """Counts turns and not time, as the program may have blocked the event loop meanwhile."""
-        self._watch = None
+        """Pings a node that owes an answer, and then gives it up. It counts its own calls and not time: the loop may have been blocked."""
+        self._silence_timer = None
         if self.lost or not (self._pending or self._room.is_paused) or self._is_half_closed:
             self._silences = 0
             return
@@ -395,7 +398,7 @@ class Connection(asyncio.BufferedProtocol):
             return
         if self._silences > 1:
             self._write(pack(wire.PING, 0))
-        self._watch = self._loop.call_later(SILENCE_S, self._check_silence)
+        self._silence_timer = self._loop.call_later(SILENCE_S, self._check_silence)
 
     def fall_silent(self) -> None:
         # The silence of a stale connection says nothing about its node.
@@ -435,40 +438,41 @@ class Connection(asyncio.BufferedProtocol):
             self._heard_at = now
         elif now < self._heard_at + STALE_S:
             self._heard_at, self.is_in_doubt = now, True
-        if self._read:
-            self._read += data
-            if len(self._read) < self._read_bytes_due:
+        if self._partial_frame:
+            self._partial_frame += data
+            if len(self._partial_frame) < self._partial_frame_bytes:
                 return
-            data, self._read, self._read_bytes_due = bytes(self._read), bytearray(), 0
+            data, self._partial_frame, self._partial_frame_bytes = bytes(self._partial_frame), bytearray(), 0
         at, end = 0, len(data)
         while end - at >= HEAD.size and not self.lost:
-            length, kind, identity, code = HEAD.unpack_from(data, at)
+            length, kind, request_id, code = HEAD.unpack_from(data, at)
             if not HEAD_BYTES <= length <= self._frame_bytes_max:
                 self._end(f"a frame of {length} bytes")
                 return
-            if end - at < length + 4:
-                self._read_bytes_due = length + 4
+            frame_bytes = length + 4  # The length does not count itself.
+            if end - at < frame_bytes:
+                self._partial_frame_bytes = frame_bytes
                 break
-            body = data[at + HEAD.size : at + length + 4]
-            at += length + 4
+            body = data[at + HEAD.size : at + frame_bytes]
+            at += frame_bytes
             try:
                 if kind in (wire.RESPONSE, wire.ERROR):
-                    self._answer(kind, identity, body)
+                    self._answer(kind, request_id, body)
                 else:
-                    self._frame(kind, identity, code, body)
+                    self._frame(kind, request_id, code, body)
             except Malformed as error:
                 self._end(f"the node sent a malformed frame: {error}")
         if at < end:
-            self._read += data[at:]
+            self._partial_frame += data[at:]
 
-    def _frame(self, kind: int, identity: int, code: int, body: bytes) -> None:
+    def _frame(self, kind: int, request_id: int, code: int, body: bytes) -> None:
         if kind == wire.PUSH and self.on_push:
             self.on_push(code, body)
         elif kind == wire.PING:
-            self._write(pack(wire.PONG, identity))
+            self._write(pack(wire.PONG, request_id))
             if not (may_work_when_idle() or self._pending or self.holds_fill):
                 self.close()
-        elif kind == wire.PONG and identity == CONFIRMING:
+        elif kind == wire.PONG and request_id == CONFIRMING:
             self._end_confirming()
         elif kind == wire.WELCOME and not self.welcome.done():
             self._welcomed(unpack(body))
@@ -484,13 +488,13 @@ class Connection(asyncio.BufferedProtocol):
         self._offers = {offer.group: offer for offer in offers}
         self.welcome.set_result(welcome)
 
-    def _answer(self, kind: int, identity: int, body: bytes) -> None:
-        pending = self._pending.get(identity)
+    def _answer(self, kind: int, request_id: int, body: bytes) -> None:
+        pending = self._pending.get(request_id)
         if pending is None or (pending.answer.done() and not pending.answer.cancelled()):
             return
         answer = answer_of(pending.request, kind, body, self.address)
         if pending.answer.cancelled():
-            del self._pending[identity]
+            del self._pending[request_id]
             if pending.late and not isinstance(answer, TrineError):
                 pending.late(answer)
             if self._is_half_closed and not self._pending:
@@ -519,7 +523,7 @@ class Connection(asyncio.BufferedProtocol):
         self._set_timer(math.inf)
         if self.on_end:
             self.on_end()
-        for timer in filter(None, (self._watch, self._pinging)):
+        for timer in filter(None, (self._silence_timer, self._pinging)):
             timer.cancel()
         if self._transport:
             self._transport.close()
@@ -532,7 +536,9 @@ class Connection(asyncio.BufferedProtocol):
     @property
     def descriptor(self) -> int:
         """The number of the socket; -1 without one."""
-        own = self._transport and not self._closed.is_set() and self._transport.get_extra_info("socket")
+        if not self._transport or self._closed.is_set():
+            return -1
+        own = self._transport.get_extra_info("socket")
         return int(own.fileno()) if own else -1
 
     @property

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
 @dataclass(slots=True)
 class Way:
-    """The way of a request to its group."""
+    """The node that a request goes to, with the event loop's connection and the blocking sockets to it."""
 
     group: int
     endpoint: Endpoint
@@ -51,7 +51,8 @@ def way_of(client: Client, request: Request[Any]) -> Way:
     routes, group = client.routes, group_of(client.ring, request) if client.ring else None
     if group is None or group in routes.successors:
         raise Unavailable
-    # The request of an interrupted call may still be on its way.
+    # A signal may have interrupted the thread's last send, whose request is still on its way over the event loop's connection. A send over
+    # another socket could overtake it.
     if time.monotonic() < PORTAL.interrupted_at + client.deadline_s:
         raise Unavailable
     # The connection may be stale: a socket has its own limit on silence.

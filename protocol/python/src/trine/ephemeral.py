@@ -1,4 +1,7 @@
-"""The ephemeral keys that a client holds. Its own writes keep such a key ephemeral, and it notices when others take the key away.
+"""Tracks the keys of `Cache.ephemeral`, which the cluster deletes when their lock ends.
+
+A plain write would detach such a key from its lock, so the client's own writes name the lock's grant. A background task watches the key,
+and reports if somebody else deletes or overwrites it.
 
 The loss of the key cancels nothing and stops no write, because the lock is still held and the holder may put the key back.
 """
@@ -68,6 +71,7 @@ class EphemeralKey:
 
     @contextmanager
     def writing(self, write: Write) -> Iterator[None]:
+        """Surrounds a write of the holder: notes its intent, and takes that back if the write has certainly failed."""
         before, self._intent = self._intent, self._intent_of(write)
         self._writes_begun += 1
         try:
@@ -96,6 +100,8 @@ class EphemeralKey:
             try:
                 ended = self._writes_ended
                 got = await self._caller.call(wire.GetTtl(self._key), anywhere=True)
+                # The holder may have written the key during this read. Say it had deleted the key and now puts it back: the read finds no
+                # key, the intent says "kept", and that would look like a loss. So a read that overlaps a write or the release is dropped.
                 if self._writes_begun != ended or self._hold.is_ending:
                     await asyncio.sleep(BUSY_S)
                     continue
@@ -109,6 +115,7 @@ class EphemeralKey:
                 await asyncio.sleep(backoff.next())
 
     def _loss(self, got: wire.TtlGot) -> str | None:
+        """How the key differs from what its holder intends, or None if it does not."""
         if got.ephemeral or self._intent == "detached":
             return None
         if got.version is None:

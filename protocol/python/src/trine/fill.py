@@ -1,4 +1,12 @@
-"""The fill lease: the right of one caller in the cluster to compute a missing value, while the others wait."""
+"""The fill lease: the right of one caller in the cluster to compute a missing value, while the others wait.
+
+    with FillLease(...) as filling:
+        found = await filling.claim()       # the value, or else the lease
+        ...
+        await filling.store(put, evictable)
+
+`Cache.get_or_fill` and `@t.cached` use it. If the block ends without `store`, the lease goes to the next caller at once.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +26,7 @@ if TYPE_CHECKING:
 
 
 class FillLease:
-    """Its `with` passes the lease on, unless `store` has used it. Nothing renews the lease, so that exit need not be watched."""
+    """One caller's attempt to fill a key. Nothing renews the lease, so if an interruption skips `__exit__`, it just expires."""
 
     def __init__(self, caller: Caller, key: str, lease_ms: int, *, anywhere: bool = False) -> None:
         self._caller, self._key, self._lease_ms, self._anywhere = caller, key, lease_ms, anywhere
@@ -62,11 +70,12 @@ class FillLease:
         self._scope.close()
 
     def _late(self, filling: wire.Filling) -> None:
+        """The caller was cancelled, and then the lease has arrived. The other callers would wait for it until it expires."""
         if filling.token:
             self._pass_on()
 
     def _pass_on(self) -> None:
-        """Any write ends the lease, and this one changes nothing."""
+        """Gives up the lease. Any write ends it, and deleting the key only if it is absent changes nothing."""
 
         async def write() -> None:
             with suppress(TrineError):

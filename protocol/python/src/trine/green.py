@@ -30,11 +30,15 @@ class Green(NamedTuple):
 
     name: str
     original: Callable[[str, str], Any]
+    """Returns an attribute of a module as it was before the patch."""
     wait_to_read: Callable[[int], object]
 
     def start_loop(self) -> asyncio.AbstractEventLoop:
         """A running event loop. Its sockets belong to the thread that makes them, so that thread makes the loop too."""
-        start, made, loops = self.original("_thread", "start_new_thread"), self.original("_thread", "allocate_lock")(), list[_Loop]()
+        start = self.original("_thread", "start_new_thread")
+        # A real lock, used as an event: the new thread releases it once `loops` has the loop.
+        made = self.original("_thread", "allocate_lock")()
+        loops: list[_Loop] = []
 
         def run() -> None:
             try:
@@ -50,7 +54,7 @@ class Green(NamedTuple):
         return loops[0]
 
     def _leave_hub(self, loop: _Loop, process: int) -> None:
-        """Lets the loop go on without its hub, as later exit handlers may still make calls. Until now, greenlets in its thread needed the hub."""
+        """At exit, makes the loop wait in the original `poll` instead of the hub. It keeps running, for the calls of later exit handlers."""
         if process != os.getpid():
             return
         loop.selector.select = partial(self._select, loop.selector)  # type: ignore[method-assign]
@@ -76,21 +80,23 @@ class Green(NamedTuple):
     def wait(self, start: Callable[[Callable[[], object]], None]) -> None:
         """Waits until another thread calls the function that `start` gets, while other greenlets go on."""
         # Unlike a bare descriptor, a file closes itself if an interruption drops it.
-        ours, theirs = map(io.FileIO, os.pipe(), "rw")
-        users = [True, False]
+        reader, writer = map(io.FileIO, os.pipe(), "rw")
+        # An interrupted waiter leaves before the other thread wakes it. If it closed the pipe, that write would raise SIGPIPE. So the
+        # second one to leave closes both ends. `pop` is atomic, and gives False and then True.
+        is_last_to_leave = [True, False]
 
         def leave() -> None:
-            if users.pop():  # The last one closes both ends, so that the write cannot raise SIGPIPE.
-                ours.close()
-                theirs.close()
+            if is_last_to_leave.pop():
+                reader.close()
+                writer.close()
 
         def wake() -> None:
-            theirs.write(b".")  # A forked child may have a copy of this end, so closing it is no signal.
+            writer.write(b".")  # A forked child may have a copy of this end, so closing it is no signal.
             leave()
 
         try:
             start(wake)
-            self.wait_to_read(ours.fileno())
+            self.wait_to_read(reader.fileno())
         finally:
             leave()
 

@@ -18,7 +18,8 @@ class Guard:
 
     def __init__(self, check: Callable[[], None]) -> None:
         self.check: Callable[[], None] | None = check
-        _GUARDS.set((*[guard for guard in _GUARDS.get() if guard.check], self))
+        active = [guard for guard in _GUARDS.get() if guard.check]
+        _GUARDS.set((*active, self))
 
     def end(self) -> None:
         self.check = None

@@ -5,6 +5,8 @@ would be by a timeout.
 
     held -- renewed --> held
       '-- refused, or no answer until the time is over --> lost: the body gets a CancelledError, and its caller `Lost`
+
+The module also has what locks and jobs share besides: `Duration`, and the name by which the cluster knows a holder.
 """
 
 from __future__ import annotations
@@ -44,15 +46,18 @@ class Hold:
     def __init__(
         self, what: str, renew: Callable[[], Awaitable[object]], after: float, lease_ms: int, renewed_elsewhere: Callable[[], float] | None = None
     ) -> None:
-        """renewed_elsewhere: When another process last renewed it, as a supervisor does for a worker that is blocked."""
+        """what: Names it in the text of `Lost`.
+        after: A `lease_time` before which the lease cannot have begun.
+        renewed_elsewhere: When another process last renewed it, as a supervisor does for a worker that is blocked.
+        """
         self._what, self._renew, self._lease_ms, self._renewed_elsewhere = what, renew, lease_ms, renewed_elsewhere
-        self._until = certain_until(after, lease_ms)
-        self._why: str | None = None
+        self._certain_until = certain_until(after, lease_ms)
+        self._loss_reason: str | None = None
         self._renewal: asyncio.Task[None] | asyncio.TimerHandle | None = None
         self._body: asyncio.Task[Any] | None = None
         self.has_body = False
         """Whether a `with` block relies on it."""
-        self._cancelling = 0
+        self._earlier_cancellations = 0
         self._has_cancelled = self.is_ending = False
         self.on_lost: Callable[[], None] | None = None
         """Called at a loss, where there is no body to cancel."""
@@ -64,15 +69,15 @@ class Hold:
     @property
     def remaining_s(self) -> float:
         """Seconds for which it is certainly held."""
-        return 0.0 if self._why else max(0.0, self._until - lease_time())
+        return 0.0 if self._loss_reason else max(0.0, self._certain_until - lease_time())
 
     @property
     def why_lost(self) -> str | None:
-        if self._why or lease_time() < self._until:
-            return self._why
+        if self._loss_reason or lease_time() < self._certain_until:
+            return self._loss_reason
         if self._renewed_elsewhere:
-            self._until = max(self._until, certain_until(self._renewed_elsewhere(), self._lease_ms))
-        return "its time may be over" if lease_time() >= self._until else None
+            self._certain_until = max(self._certain_until, certain_until(self._renewed_elsewhere(), self._lease_ms))
+        return "its time may be over" if lease_time() >= self._certain_until else None
 
     def lost(self) -> Lost:
         return Lost(f"{self._what} is lost: {self.why_lost}")
@@ -83,52 +88,59 @@ class Hold:
 
     def lose(self, why: str) -> None:
         """The cluster has said that it is another's."""
-        self._why = why
+        self._loss_reason = why
 
     @contextmanager
     def ending(self) -> Iterator[None]:
-        """Surrounds a request that gives it up. The body is not cancelled meanwhile: the answer says whether it was still held."""
+        """Surrounds a request that gives it up, such as an acknowledgement.
+
+        The cluster may apply that request and then refuse a renewal, whose answer can arrive first. Cancelling the body for that would turn
+        a success into `Lost`. So no loss is acted on meanwhile: the request's own answer says whether it was still held.
+        """
         self.is_ending = True
         try:
             yield
         finally:
             self.is_ending = False
+            # The renewals have ended with a loss, and nobody has called `stop`. So the loss is real, and a new task acts on it.
             if isinstance(self._renewal, asyncio.Task) and self._renewal.done() and not self._has_cancelled:
-                self._begin()
+                self._start_renewal_task()
 
     async def renew(self) -> None:
         """Renews it once. A refusal means that it is lost."""
         sent = lease_time()
         try:
-            await within(self._renew(), max(self._until - sent, 0.001))
+            await within(self._renew(), max(self._certain_until - sent, 0.001))
         except asyncio.TimeoutError:
             return  # it may be over, which `why_lost` tells
         except Refused as error:
-            self._why = str(error)
+            self._loss_reason = str(error)
             raise
-        self._until = max(self._until, certain_until(sent, self._lease_ms))
+        self._certain_until = max(self._certain_until, certain_until(sent, self._lease_ms))
 
     def start(self, body: asyncio.Task[Any] | None, *, within_s: float = 1.0) -> None:
         """Renews it from now on. `body` is cancelled when it is lost."""
         self.stop()
         self._body, self.has_body = body, body is not None
-        self._cancelling = _cancelling(body)
+        self._earlier_cancellations = _cancelling(body)
         # Most bodies end before the first renewal, and a timer costs less than a task.
-        due_s = self.remaining_s - self._lease_ms / 1500
-        self._renewal = asyncio.get_running_loop().call_later(min(due_s, within_s), self._begin)
+        lease_s = self._lease_ms / 1000
+        due_s = self.remaining_s - lease_s * 2 / 3
+        self._renewal = asyncio.get_running_loop().call_later(min(due_s, within_s), self._start_renewal_task)
 
-    def _begin(self) -> None:
+    def _start_renewal_task(self) -> None:
         if self._renewal:  # An interrupted `start` may leave a timer that `stop` does not know.
             self._renewal = asyncio.get_running_loop().create_task(self._keep())
 
     async def _keep(self) -> None:
+        """Renews it until it is lost, and then tells whoever relies on it."""
         watching = asyncio.create_task(self.watch()) if self.watch else None
         try:
             await self._renew_until_lost(watching)
         finally:
             if watching:
                 watching.cancel()
-        self._why = self.why_lost
+        self._loss_reason = self.why_lost
         if self.after_loss and not self.is_ending:
             self.after_loss()
         if self.on_lost and not self.is_ending:
@@ -146,10 +158,10 @@ class Hold:
                 # Its traceback would keep a stack or generator alive that has lost its exit, and `trine.scope` waits for that to go.
                 self._body = None
             # A third of the lease after its last renewal; soon again if that failed.
-            due = max(self._until - lease_s * 2 / 3, tried + lease_s / 20)
-            wait = min(due, self._until) - lease_time()
+            due = max(self._certain_until - lease_s * 2 / 3, tried + lease_s / 20)
+            wait = min(due, self._certain_until) - lease_time()
             if wait > 0:
-                # The timer does not see that the machine has slept.
+                # A timer does not count the time for which the machine sleeps, so the lease is checked each second.
                 if watching and not watching.done():
                     await asyncio.wait([watching], timeout=min(wait, 1.0))
                 else:
@@ -169,9 +181,11 @@ class Hold:
         """Ends the body: raises `Lost` if that is why it was cancelled, or if it did not notice."""
         self.stop()
         cancelled, self._has_cancelled = self._has_cancelled, False
-        if cancelled and self._body and _uncancel(self._body) > self._cancelling:
+        if cancelled and self._body and _uncancel(self._body) > self._earlier_cancellations:
             return  # somebody else has cancelled it, too
-        if (cancelled and type(error) is asyncio.CancelledError) or (error is None and self.why_lost):
+        was_stopped_by_loss = cancelled and type(error) is asyncio.CancelledError
+        has_missed_loss = error is None and self.why_lost
+        if was_stopped_by_loss or has_missed_loss:
             raise self.lost() from error
 
 
@@ -193,7 +207,7 @@ class Exiting(BaseException):
 HANDLING: ContextVar[BaseException | None] = ContextVar("trine_handling", default=None)
 # The thread for which `trine.sync` works.
 THREAD: ContextVar[str | None] = ContextVar("trine_thread", default=None)
-_tasks: WeakKeyDictionary[asyncio.Task[Any], int] = WeakKeyDictionary()
+_task_numbers: WeakKeyDictionary[asyncio.Task[Any], int] = WeakKeyDictionary()
 _numbers = itertools.count(1)
 # The process with a random name: containers may have the same host name and process id, and processes fork.
 _process = (0, "")
@@ -202,9 +216,14 @@ _process = (0, "")
 def owner() -> str:
     """Names who holds a lock: this task, or the thread that waits for it. The cluster finds deadlocks by these names."""
     global _process
-    if _process[0] != os.getpid():
-        _process = (os.getpid(), secrets.token_hex(3))
-    thread, task = THREAD.get(), asyncio.current_task()
-    if task and not thread and task not in _tasks:
-        _tasks[task] = next(_numbers)
-    return f"{_process[1]}-{thread or f'task-{_tasks[task] if task else 0}'}"
+    pid, process_name = _process
+    if pid != os.getpid():
+        process_name = secrets.token_hex(3)
+        _process = (os.getpid(), process_name)
+    if thread := THREAD.get():
+        return f"{process_name}-{thread}"
+    task = asyncio.current_task()
+    if task and task not in _task_numbers:
+        _task_numbers[task] = next(_numbers)
+    number = _task_numbers[task] if task else 0
+    return f"{process_name}-task-{number}"

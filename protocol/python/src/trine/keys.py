@@ -1,4 +1,5 @@
-"""The cache key of a call. Different arguments give different keys.
+"""Fills a format such as `"user:{id}"` with the arguments of a call, for `@t.cached` and for a task's `unique`. Different arguments must
+give different keys, or one caller would get another's result.
 
 An argument stands in the key as `str.format` writes it, if that text can mean nothing else. Otherwise it is quoted with its class:
 
@@ -8,6 +9,9 @@ An argument stands in the key as `str.format` writes it, if that text can mean n
                             "1"             user:%(str=1)            the annotation admits another class with the same text
 
 Only the key's format and the annotations decide that, so all processes agree.
+
+An object whose text does not show all its fields is written as `%(Class#digest)`, with a hash of the fields. These keys are stored and
+shared between releases, so their form must not change.
 """
 
 from __future__ import annotations
@@ -31,6 +35,8 @@ from .values.hints import ANY, ANYTHING, Kind, name_of
 
 _FORMATTER = Formatter()
 QUOTE = "%("
+# A value that is nested deeper probably contains itself.
+DEPTH_MAX = 32
 # The texts of each class. A text belongs to the first class that has it, among those of the annotation.
 TEXTS: dict[type, str] = {
     NONE: "None",
@@ -53,12 +59,15 @@ OWN_CHARACTERS: dict[type, str] = {int: "-", UUID: "-", date: "-", datetime: ":"
 class Field:
     """One `{field}` of a key. `end` is the character after it: empty before another field, and None at the end of the key."""
 
-    def __init__(self, path: str, conversion: str | None, spec: str, end: str | None, kinds: Mapping[str, Kind], is_all: bool) -> None:
-        self._path, self._conversion, self._spec, self._is_all = path, conversion, spec, is_all
+    def __init__(self, path: str, conversion: str | None, spec: str, end: str | None, kinds: Mapping[str, Kind], is_whole_key: bool) -> None:
+        self._path, self._conversion, self._spec, self._is_whole_key = path, conversion, spec, is_whole_key
+        # `user.tags[0]` is the parameter `user`, with the steps `.tags` and `[0]`.
         self.name, *steps = re.split(r"(?=[.\[])", path)
         self._kind, self._steps, self._end = kinds.get(self.name, ANY), steps, end
+        # For each class that may stand unquoted, the texts that belong to other classes. Filled at first use, when the annotations can be
+        # resolved.
         self._rivals: dict[type, re.Pattern[str] | None] = {}
-        self._ends_itself: type | None = None
+        self._self_delimiting: type | None = None
 
     def _resolve(self) -> None:
         """Finds the classes that may stand unquoted, each with the texts that belong to others."""
@@ -74,25 +83,31 @@ class Field:
         if sole := kind.sole:
             rivals.setdefault(sole.made, classes)
             if self._end and self._end in OWN_CHARACTERS.get(sole.cls, ""):
-                self._ends_itself = sole.cls
-        self._rivals = {cls: re.compile("|".join(TEXTS[other] for other in others), re.DOTALL) if others else None for cls, others in rivals.items()}
+                self._self_delimiting = sole.cls
+        self._rivals = {cls: _texts_of(others) for cls, others in rivals.items()}
 
     def text(self, arguments: Mapping[str, Any]) -> str:
+        """What stands for this field in the key: the plain text, the quoted one, or a digest."""
         if not self._rivals:
             self._resolve()
         value = _FORMATTER.get_field(self._path, (), arguments)[0] if self._steps else arguments[self.name]
         cls, show = value.__class__, format  # a lazy object has the `__class__` of what it stands for
         if cls not in TEXTS and (base := base_of(cls)) in TEXTS and not self._tells_apart(cls):
-            value, cls, show = (BARE[base](value), base, format) if base in BARE else (value, base, base.__str__)
+            # A subclass of a built-in class counts as the plain value.
+            cls = base
+            if base in BARE:
+                value = BARE[base](value)
+            else:
+                show = base.__str__
         # With a format, the program has said which part of the value counts.
-        whole = None if cls in TEXTS or self._spec else _hidden(value)
+        whole = None if cls in TEXTS or self._spec else _description_if_text_hides(value)
         if self._spec or self._conversion:
             text = format(_FORMATTER.convert_field(value, self._conversion), _FORMATTER.vformat(self._spec, (), arguments))
         else:
             text = show(value)
         if whole is not None:
             return f"{QUOTE}{quote(name_of(cls))}#{_digest(whole)})"
-        if cls in self._rivals and self._is_clear(value, cls, text):
+        if cls in self._rivals and self._is_unambiguous(value, cls, text):
             return text
         return f"{QUOTE}{quote(name_of(cls))}={quote(text, safe='{}@', errors='surrogatepass')})"
 
@@ -100,34 +115,45 @@ class Field:
         """Whether the function tells a subclass of a built-in class from the plain value that equals it."""
         return any(option.is_own or (option.cls is object and issubclass(cls, enum.Enum)) for option in self._admits(cls))
 
-    def _is_clear(self, value: object, cls: type, text: str) -> bool:
+    def _is_unambiguous(self, value: object, cls: type, text: str) -> bool:
         if (rivals := self._rivals[cls]) and rivals.fullmatch(format(value) if self._spec else text):
             return False
-        if self._end is not None and self._end in text and cls is not self._ends_itself:
+        if self._end is not None and self._end in text and cls is not self._self_delimiting:
             return False
-        # A colon could also lead into the keys of another function, unless the argument is the whole key.
-        is_cut = not text if self._is_all else isinstance(value, str) and ":" in text
-        return not is_cut and QUOTE not in text and (text.isascii() or not re.search("[\ud800-\udfff]", text))
+        if self._is_whole_key:
+            if not text:
+                return False
+        elif isinstance(value, str) and ":" in text:  # It could lead into the keys of another function.
+            return False
+        has_surrogate = not text.isascii() and re.search("[\ud800-\udfff]", text)
+        return QUOTE not in text and not has_surrogate
 
 
 class Keys:
     """The keys of a function."""
 
     def __init__(self, key: str, kinds: Mapping[str, Kind], bytes_max: int = wire.KEY_BYTES_MAX) -> None:
-        self._last, self._parts, self._bytes_max = "", list[tuple[str, Field]](), bytes_max
+        self._bytes_max = bytes_max
+        # Each field, with the literal text before it.
+        self._parts: list[tuple[str, Field]] = []
+        self._trailing_text = ""
         parsed = list(_FORMATTER.parse(key))
         for index, (literal, path, spec, conversion) in enumerate(parsed):
-            self._last += literal
+            self._trailing_text += literal
             if path is not None:
-                end = parsed[index + 1][0][:1] if index + 1 < len(parsed) else None
-                field = Field(path, conversion, spec or "", end, kinds, is_all=len(parsed) == 1 and not literal)
+                end = None
+                if index + 1 < len(parsed):
+                    next_literal, *_ = parsed[index + 1]
+                    end = next_literal[:1]
+                field = Field(path, conversion, spec or "", end, kinds, is_whole_key=len(parsed) == 1 and not literal)
                 if field.name not in kinds:
                     raise ValueError(f"the key {key!r} names {{{path}}}, but the parameters are {list(kinds)}; write a tag as {{{{tag}}}}")
-                self._parts.append((self._last, field))
-                self._last = ""
+                self._parts.append((self._trailing_text, field))
+                self._trailing_text = ""
 
     def of(self, arguments: Mapping[str, Any]) -> str:
-        key = "".join([literal + field.text(arguments) for literal, field in self._parts]) + self._last
+        key = "".join([literal + field.text(arguments) for literal, field in self._parts]) + self._trailing_text
+        # A character has at most four bytes, so a short key need not be encoded.
         if 4 * len(key) <= self._bytes_max or len(key.encode()) <= self._bytes_max:
             return key
         # Its start stays, for tags, permissions and `delete_prefix`.
@@ -135,21 +161,27 @@ class Keys:
         return key.encode()[: self._bytes_max - len(end)].decode(errors="ignore") + end
 
 
+def _texts_of(classes: list[type]) -> re.Pattern[str] | None:
+    return re.compile("|".join(TEXTS[cls] for cls in classes), re.DOTALL) if classes else None
+
+
 def _digest(text: str) -> str:
     return hashlib.sha256(text.encode(errors="surrogatepass")).hexdigest()[:32]
 
 
-def _hidden(value: Any) -> str | None:
+def _description_if_text_hides(value: Any) -> str | None:
     """All of a value, if its text leaves something out or differs between processes."""
-    whole, text = _whole(value), format(value)
+    whole, text = _describe(value), format(value)
     if isinstance(value, enum.Enum):
         return None if text in (f"{type(value).__name__}.{value.name}", str(value.value)) else whole
     parts = list(_attributes(value).values())
-    is_shown = whole == text or (len(parts) == 1 and type(parts[0]) in TEXTS and text == str(parts[0]))
-    return None if is_shown or (not parts and whole == f"{value.__class__.__qualname__}({text!r})") else whole
+    is_only_field = len(parts) == 1 and type(parts[0]) in TEXTS and text == str(parts[0])
+    has_only_text = not parts and whole == f"{value.__class__.__qualname__}({text!r})"
+    return None if whole == text or is_only_field or has_only_text else whole
 
 
 def _attributes(value: Any) -> dict[str, Any]:
+    """The fields that make an object what it is. Those of the standard library's classes are internal, so their text counts."""
     if (state := state_of(value)) is not None:
         return state
     if type(value).__module__.partition(".")[0] in sys.stdlib_module_names:
@@ -160,36 +192,66 @@ def _attributes(value: Any) -> dict[str, Any]:
     return {name: getattr(value, name) for name in slots if hasattr(value, name)} | getattr(value, "__dict__", {})
 
 
-def _whole_or(text: str, part: object) -> str:
+def _describe_or(text: str, part: object) -> str:
     """The text of an argument stands for each field that has none, such as a lock, a connection or a cycle."""
     try:
-        return _whole(part, 1)
+        return _describe(part, 1)
     except TypeError:
         return repr(text)
 
 
-def _whole(value: Any, depth: int = 0) -> str:
-    """Like `repr`, but with every field, and with sets and dictionaries in order."""
+def _describe(value: Any, depth: int = 0) -> str:
+    """Like `repr`, but with every field, and the same in every process. Raises `TypeError` for a value that has no such text."""
     cls = value.__class__
-
-    def inner(part: object) -> str:
-        return _whole(part, depth + 1)
-
     if cls in TEXTS:
         return repr(value)
-    if isinstance(value, (type, enum.Enum)):
-        return name_of(value) if isinstance(value, type) else f"{name_of(cls)}({inner(value.value)})"
-    if depth < 32 and isinstance(value, (dict, set, frozenset, list, tuple)):
-        # A multi-valued dictionary shows only its last values by itself.
-        parts = [f"{inner(key)}: {inner(part)}" for key, part in dict.items(value)] if isinstance(value, dict) else list(map(inner, value))
-        text = ", ".join(sorted(parts) if cls in (dict, set, frozenset) else parts)
-        forms = {list: f"[{text}]", tuple: f"({text},)" if len(parts) == 1 else f"({text})"}
-        return f"{{{text}}}" if cls is dict and len(parts) < 2 else forms.get(cls) or f"{cls.__qualname__}({text})"
-    attributes, has_text = _attributes(value), cls.__str__ is not object.__str__ or cls.__repr__ is not object.__repr__
-    if depth < 32 and has_text and attributes:
-        show = functools.partial(_whole_or, own) if depth == 0 and " at 0x" not in (own := format(value)) else inner
-        text = ", ".join(f"{name}={show(part)}" for name, part in attributes.items())
-        return f"{cls.__qualname__}({text})" if base_of(cls) is None else f"{cls.__qualname__}({format(value)!r}, {text})"
-    if depth < 32 and (has_text or cls.__format__ is not object.__format__) and not re.search(r" at 0x|\.\.\.", text := format(value)):
-        return f"{cls.__qualname__}({text!r})"
+    if isinstance(value, type):
+        return name_of(value)
+    if isinstance(value, enum.Enum):
+        return f"{name_of(cls)}({_describe(value.value, depth + 1)})"
+    if depth < DEPTH_MAX:
+        if isinstance(value, (dict, set, frozenset, list, tuple)):
+            return _describe_collection(value, depth)
+        if description := _describe_object(value, depth):
+            return description
     raise TypeError(f"a {cls.__name__} has no text that tells it from others: name a field in the key, as in {{user.id}}")
+
+
+def _describe_collection(value: Any, depth: int) -> str:
+    cls = value.__class__
+    if isinstance(value, dict):
+        # The own `items` of a multi-valued dictionary has only the last value of each key.
+        parts = [f"{_describe(key, depth + 1)}: {_describe(part, depth + 1)}" for key, part in dict.items(value)]
+    else:
+        parts = [_describe(part, depth + 1) for part in value]
+    if cls in (dict, set, frozenset):
+        parts.sort()
+    text = ", ".join(parts)
+    # Where the order is certain, this equals `repr`, so that the value needs no digest.
+    if cls is list:
+        return f"[{text}]"
+    if cls is tuple:
+        return f"({text},)" if len(parts) == 1 else f"({text})"
+    if cls is dict and len(parts) < 2:
+        return f"{{{text}}}"
+    return f"{cls.__qualname__}({text})"
+
+
+def _describe_object(value: Any, depth: int) -> str | None:
+    """By its fields, or else by its text. None if it has no text of its own, or one with a memory address or an ellipsis."""
+    cls = value.__class__
+    attributes = _attributes(value)
+    has_text = cls.__str__ is not object.__str__ or cls.__repr__ is not object.__repr__
+    if has_text and attributes:
+        describe_field = functools.partial(_describe, depth=depth + 1)
+        if depth == 0 and " at 0x" not in (text := format(value)):
+            describe_field = functools.partial(_describe_or, text)
+        fields = ", ".join(f"{name}={describe_field(part)}" for name, part in attributes.items())
+        if base_of(cls) is None:
+            return f"{cls.__qualname__}({fields})"
+        return f"{cls.__qualname__}({format(value)!r}, {fields})"
+    if has_text or cls.__format__ is not object.__format__:
+        text = format(value)
+        if " at 0x" not in text and "..." not in text:
+            return f"{cls.__qualname__}({text!r})"
+    return None

@@ -70,9 +70,12 @@ class Listener(Scoped[None]):
         self._caller, self._topic = caller, topic
         self._subscribe = wire.SubscribeQueue(topic, f"{topic}.listener-{secrets.token_hex(8)}", filters, LEASE_MS, temporary=True)
         self._inbox: deque[TopicMessage | Gap] = deque()
+        # Wakes the program's loop: the inbox has news, or a task has ended.
         self._changed = asyncio.Event()
+        # Lets `_receive` fetch more, once the program has read the inbox.
         self._emptied = asyncio.Event()
         self._closed = asyncio.Event()
+        # The task that renews, and then the one that receives.
         self._tasks: list[asyncio.Task[None]] = []
 
     @property
@@ -134,7 +137,8 @@ class Listener(Scoped[None]):
     async def _unsubscribe(self) -> None:
         for receiving in self._tasks[1:]:
             receiving.cancel()
-        # A renewal that is under way has to end first, or it could subscribe the queue again.
+        # The renewing task is awaited and not cancelled. A renewal on its way could otherwise arrive after the request below, and subscribe
+        # the queue again.
         await asyncio.gather(*self._tasks, return_exceptions=True)
         with unguarded():
             await self._caller.call(wire.UnsubscribeQueue(self._topic, self.queue))

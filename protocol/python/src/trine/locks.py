@@ -2,6 +2,9 @@
 
     async with t.lock("invoice/7", wait=5) as lock:     # renews itself, and cancels the body when it is lost
         await database.execute(PAY_IF_TOKEN_IS_NEWER, lock.token)
+
+`Lock` says what to acquire, and gives the program a `Held`. Behind that, `Grant` has the state, a `Hold` renews the lease, and a `Scope`
+has the lock released even if a signal handler interrupts the entry or the exit of the block.
 """
 
 from __future__ import annotations
@@ -26,6 +29,7 @@ from .within import within
 
 # How long one request for the next leader waits.
 OBSERVE_S = 10.0
+# No grant has this token, so an `Observe` with it is answered at once.
 SEEN_NOTHING = 2**64 - 1
 # A client remembers its grants of this many locks, because the holder of a lost one may never come back for it.
 UNRELEASED_MAX = 4096
@@ -34,6 +38,7 @@ RELEASING_S = 0.002
 
 
 def _keys(acquire: wire.Acquire) -> list[tuple[str, str]]:
+    """The keys of a grant in `Caller.unreleased`: its holder, with each of its locks."""
     return [(acquire.client, lock) for lock in (acquire.lock, *acquire.also)]
 
 
@@ -44,7 +49,10 @@ class Grant:
         self.acquire, self.granted, self.hold, self.scope = acquire, granted, hold, scope
         self.guard: Guard | None = None
         self.key: EphemeralKey | None = None
-        self.is_over = self.is_releasing = self.is_released = False
+        # The stages of its end: the program does not rely on it any more, a release is on its way, the cluster has confirmed one.
+        self.is_over = False
+        self.is_releasing = False
+        self.is_released = False
         self._unreleased = unreleased = caller.unreleased
         for key in _keys(acquire):
             unreleased.setdefault(key, []).append(self)
@@ -65,6 +73,7 @@ class Grant:
         self.forget()
 
     def release(self, left: bytes = b"") -> wire.Release:
+        """The request that releases this grant."""
         return wire.Release(self.acquire.lock, self.acquire.client, self.granted.token, left, self.acquire.also)
 
     def end_body(self) -> None:
@@ -167,7 +176,7 @@ class Held:
             was_held = False
         except Unknown:
             self._may_be_released = True
-            self._caller.spawn(self._settle(release))
+            self._caller.spawn(self._release_in_background(release))
             raise
         except asyncio.CancelledError:
             self._may_be_released = True
@@ -193,28 +202,30 @@ class Held:
             raise Lost(f"lock '{self.name}', token {self.token}, was lost before it was released")
 
     def _abandon(self) -> None:
-        """A lost lock is left to its expiry, which warns the next holder."""
+        """Releases the lock of a block that was interrupted. A lost one is left to its expiry, which warns the next holder."""
         grant = self.grant
         grant.end_body()
         grant.hold.stop()
         grant.is_releasing = False
         if not (grant.is_released or grant.hold.why_lost):
             grant.stop()
-            self._caller.spawn(self._settle(grant.release()))
+            self._caller.spawn(self._release_in_background(grant.release()))
 
-    async def _settle(self, release: wire.Release) -> None:
+    async def _release_in_background(self, release: wire.Release) -> None:
         """Repeats a release for one lease, so that others need not wait for the expiry. Its token keeps it from ending a later grant."""
         with suppress(NotDone, Unknown):
             with suppress(Refused):  # The grant has ended.
-                await _repeat(self._caller, release, time.monotonic() + self.grant.granted.lease_ms / 1000)
+                await _repeat_release(self._caller, release, time.monotonic() + self.grant.granted.lease_ms / 1000)
             self.grant.note_release()
 
 
-async def _repeat(caller: Caller, release: wire.Release, until: float) -> None:
+async def _repeat_release(caller: Caller, release: wire.Release, until: float) -> None:
     """Sends a release until the cluster answers it, or the time is over."""
     while True:
         try:
-            await caller.call(release, min(until - time.monotonic() - caller.deadline_s, 0))
+            # A negative wait shortens the call's deadline to the time that is left.
+            wait_s = min(until - time.monotonic() - caller.deadline_s, 0)
+            await caller.call(release, wait_s)
             return
         except (NotDone, Unknown):
             if time.monotonic() + FAILOVER_WAIT_S_MAX >= until:
@@ -249,10 +260,11 @@ class Lock(Scoped[Held]):
                 await asyncio.sleep(RELEASING_S)
             if (grant.is_over or grant.hold.why_lost) and not (grant.is_releasing or grant.is_released):
                 with suppress(Refused):  # It has expired after all.
-                    await _repeat(self._caller, grant.release(), until)
+                    await _repeat_release(self._caller, grant.release(), until)
                 grant.forget()
 
     async def _take(self, scope: Scope, body: asyncio.Task[Any] | None = None) -> Held:
+        """Acquires the lock and starts its renewal. `body` is the task to cancel if it is lost."""
         acquire = self._acquire
         if not acquire.client:
             acquire = acquire._replace(client=f"{self._caller.name}/{owner()}")
@@ -261,7 +273,10 @@ class Lock(Scoped[Held]):
         total_s = None if acquire.wait_ms == wire.WAIT_MS_FOREVER else acquire.wait_ms / 1000 + self._caller.deadline_s
         until = time.monotonic() + (total_s or math.inf)
         await self._release_lost(acquire, until)
-        waited = await self._caller.wait(acquire, min(max(lease_s / 4, 0.02), 5.0), total_s and max(until - time.monotonic(), 0.001))
+        # The lease counts from the start of a request that has waited, so each waits for only a part of it.
+        slice_s = min(max(lease_s / 4, 0.02), 5.0)
+        left_s = max(until - time.monotonic(), 0.001) if total_s else None
+        waited = await self._caller.wait(acquire, slice_s, left_s)
         granted: wire.Granted = waited.answer
 
         async def renew() -> None:

@@ -65,7 +65,8 @@ class Host:
 
     def _note(self, found: list[SocketAddress] | Exception) -> None:
         if isinstance(found, list):
-            self.addresses = sorted(found, key=lambda address: address not in self.addresses[:1])
+            in_use = self.addresses[:1]
+            self.addresses = sorted(found, key=lambda address: address not in in_use)  # That one stays first.
         else:
             self.why_unknown = str(found)
             # The known addresses outlast a name server that is down, but not the removal of the name.
@@ -77,6 +78,7 @@ class Host:
 
 
 def _numeric(host: str, port: int) -> list[SocketAddress]:
+    """The address of a host that is given as an IP address; empty for a name."""
     for family in (socket.AF_INET, socket.AF_INET6):
         with suppress(OSError, ValueError):
             socket.inet_pton(family, host)
@@ -115,7 +117,10 @@ class Names:
 
 
 async def _race(untried: list[SocketAddress], opening: Opening, until: float) -> tuple[SocketAddress, Connection]:
-    """The first welcome wins. A TCP connection would prove too little: the kernel accepts it for a frozen node too."""
+    """Connects to the addresses with staggered starts, and returns the first whose node welcomes the client.
+
+    A TCP connection alone would prove too little: the kernel accepts it for a frozen node too.
+    """
     head_start_s = min(HEAD_START_S, (until - time.monotonic()) / len(untried))
     attempts: dict[asyncio.Task[Connection], SocketAddress] = {}
     errors: list[TrineError] = []
@@ -138,5 +143,6 @@ async def _race(untried: list[SocketAddress], opening: Opening, until: float) ->
 
 
 def _discard(attempt: asyncio.Task[Connection]) -> None:
+    """Closes the connection of an attempt that has lost the race, but had succeeded before its cancellation."""
     if not attempt.cancelled() and not attempt.exception():
         attempt.result().close()

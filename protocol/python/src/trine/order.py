@@ -1,7 +1,12 @@
-"""Keeps the order of a client's enqueues while a queue has no free space.
+"""Keeps the order of a client's sends while a queue is full.
 
-An enqueue that gets a stored error is repeated under a new sequence, which puts it behind all that were sent meanwhile. So it waits in a line,
-and later enqueues to that queue wait behind it. If a later one was in flight already and is taken, the earlier one raises its error.
+Normally sends do not wait for each other: they arrive in order on one connection. But suppose that a full queue refuses send 1, a consumer
+makes room, and send 2 is accepted. A repetition of send 1 would now land behind it. So:
+
+- A refused send waits in its queue's `Line`, and new sends wait behind it.
+- If a later send was in flight already and is accepted, the refused one raises its error and is not repeated.
+
+Each `Call` that sends holds a `Ticket`. A *stored error* is such a refusal, which the session keeps as the final answer to that attempt.
 """
 
 from __future__ import annotations
@@ -22,9 +27,11 @@ class Line:
     def __init__(self) -> None:
         self.started = 0
         # The last one that the queue has or may have.
-        self.taken = 0
+        self.last_accepted = 0
         # How many are in flight outside the line, and the last that was sent so.
-        self.flying = self.sent = 0
+        self.in_flight = 0
+        self.last_sent = 0
+        # Those in the line, each with the event that makes it check for its turn.
         self.queued: dict[int, asyncio.Event] = {}
         # The last stored error, and when it came.
         self.refused: tuple[float, TrineError] | None = None
@@ -39,22 +46,24 @@ class Ticket:
 
     def __init__(self, lines: dict[str, Line], queue: str, *, is_sent: bool = False) -> None:
         self._lines, self._queue = lines, queue
-        self._line = line = lines[queue] = lines.get(queue) or Line()
-        self._number = line.started = line.started + 1
+        line = lines[queue] = lines.get(queue) or Line()
+        line.started += 1
+        self._line = line
+        self._number = line.started
         self.must_wait = bool(line.queued) and not is_sent
-        self.may_be_in = not self.must_wait
+        self.may_be_stored = not self.must_wait
         if self.must_wait:
             line.queued[self._number] = asyncio.Event()
         else:
-            line.flying, line.sent = line.flying + 1, self._number
+            line.in_flight, line.last_sent = line.in_flight + 1, self._number
 
     def refused(self, error: TrineError) -> None:
         """Enters the line after a stored error."""
         line = self._line
         if self._number not in line.queued:
-            line.flying -= 1
+            line.in_flight -= 1
             line.queued[self._number] = asyncio.Event()
-        line.refused, self.must_wait, self.may_be_in = (time.monotonic(), error), True, False
+        line.refused, self.must_wait, self.may_be_stored = (time.monotonic(), error), True, False
         line.wake_first()
 
     async def turn(self, until: float) -> None:
@@ -66,30 +75,33 @@ class Ticket:
                 await within(wake.wait(), max(until - time.monotonic(), 0.001))
             except asyncio.TimeoutError:
                 is_late = True
-        self.must_wait, self.may_be_in = False, True
+        self.must_wait, self.may_be_stored = False, True
 
     def _may_go(self, is_late: bool) -> bool:
         """Once the queue has free space again, an enqueue leaves the line in its turn, and the next need not wait."""
         line, number = self._line, self._number
         assert line.refused
         refused_at, error = line.refused
-        if is_late or line.taken > number:
+        if is_late or line.last_accepted > number:
             raise type(error)(error.message, error.retry_after_ms) from None
         is_crowded = time.monotonic() < refused_at + CROWDED_S
-        if min(line.queued) != number or (line.flying and (is_crowded or line.sent > number)):
+        if min(line.queued) != number:
+            return False
+        # A later send in flight may still be accepted, and while room is scarce an earlier one may still be refused.
+        if line.in_flight and (is_crowded or line.last_sent > number):
             return False
         if not is_crowded:
             del line.queued[number]
-            line.flying, line.sent = line.flying + 1, max(line.sent, number)
+            line.in_flight, line.last_sent = line.in_flight + 1, max(line.last_sent, number)
             line.wake_first()
         return True
 
     def leave(self) -> None:
         line = self._line
         if line.queued.pop(self._number, None) is None:
-            line.flying -= 1
-        if self.may_be_in:
-            line.taken = max(line.taken, self._number)
+            line.in_flight -= 1
+        if self.may_be_stored:
+            line.last_accepted = max(line.last_accepted, self._number)
         line.wake_first()
-        if not line.flying and not line.queued:
+        if not line.in_flight and not line.queued:
             del self._lines[self._queue]

@@ -53,7 +53,8 @@ def compress(value: bytes, what: str) -> bytes:
         read += STEP_BYTES
     check_size(value, what)
     # It needs parts anyway, so time now counts for more than size.
-    return zlib.compress(value, zlib.Z_BEST_SPEED if len(output) < read * 2 / 3 else zlib.Z_NO_COMPRESSION)
+    compresses_well = len(output) < read * 2 / 3
+    return zlib.compress(value, zlib.Z_BEST_SPEED if compresses_well else zlib.Z_NO_COMPRESSION)
 
 
 def new_reference(base: str, value: bytes) -> bytes:
@@ -64,7 +65,7 @@ def new_reference(base: str, value: bytes) -> bytes:
 
 
 def keys_of(stored: bytes | None) -> list[str]:
-    """Empty for anything but a reference."""
+    """The keys of the parts that a reference lists; empty for any other value."""
     return list(json.loads(stored.removeprefix(IN_PARTS))) if stored and stored.startswith(IN_PARTS) else []
 
 
@@ -146,6 +147,7 @@ class IndexedParts(Parts):
             await self._cache.delete_many([self.entry_of(stored)])
 
     def entry_of(self, reference: bytes) -> str:
+        """The key of a value's entry: `PREFIX{index}LABEL part NAME`, for the parts `PREFIXLABEL part NAME 0` and so on."""
         return self._index + keys_of(reference)[0].removeprefix(self.prefix).removesuffix(" 0")
 
     def label_of(self, entry: str) -> str:
@@ -168,9 +170,14 @@ class IndexedParts(Parts):
                 continue
             fields = json.loads(stored)
             reference = fields["reference"].encode()
-            if (fields["finished"] or await self._is_overdue(entry)) and not await self._is_in_use(fields["owner"], reference):
+            # A writer stores the parts first and the reference last. A sweep in between would find no reference, and delete the parts of a
+            # value that is about to appear. So it waits until the writer has finished or counts as dead.
+            has_writer_ended = fields["finished"] or await self._is_overdue(entry)
+            if has_writer_ended and not await self._is_in_use(fields["owner"], reference):
                 await self.delete(reference)
-            elif (in_use := in_use + 1) == IN_USE_MAX:
+                continue
+            in_use += 1
+            if in_use == IN_USE_MAX:
                 return
 
     async def _is_overdue(self, entry: str) -> bool:

@@ -1,6 +1,7 @@
-"""Waits with a time limit that keep the order of the waiters.
+"""A first-come, first-served semaphore with a timeout. Requests wait in one for a connection, a session, or room in a connection.
 
-`within` runs what it waits for in another task, and in those extra turns of the event loop a later enqueue could overtake an earlier one.
+Their order matters, because a client's sends have to reach a queue in order. `asyncio.Semaphore` under a timeout would wait in another
+task, and in those extra turns of the event loop a later send could overtake an earlier one.
 """
 
 from __future__ import annotations
@@ -40,6 +41,7 @@ class Permits:
         try:
             return await waiter
         except asyncio.CancelledError:
+            # `_serve` has given this waiter a permit, and its task was cancelled before it ran again. The permit would be lost.
             if not waiter.cancelled() and waiter.result():
                 self.release()
             raise

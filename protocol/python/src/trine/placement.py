@@ -1,4 +1,8 @@
-"""Which group a name belongs to: section 6 of the wire contract."""
+"""Computes which Raft group has a queue, a key or a lock, so that a request can go straight to that group's leader.
+
+A name's *placement key*, such as its `{tag}`, is hashed onto a ring on which each group has 256 points. The next point gives the group, and
+partition N of a queue is N groups further. This must match the nodes exactly: see section 6 of the wire contract.
+"""
 
 from __future__ import annotations
 
@@ -94,8 +98,9 @@ class Ring:
 
     def _group(self, kind: str, name: str) -> int:
         number = partition(name)[1] if kind == "queue" else 0
-        at = bisect_left(self._points, (hashed(placement_key(kind, name)), 0))
-        return (self._points[at % len(self._points)][1] + number) % self.groups
+        index = bisect_left(self._points, (hashed(placement_key(kind, name)), 0))
+        _, group = self._points[index % len(self._points)]
+        return (group + number) % self.groups
 
 
 @lru_cache(maxsize=1024)
@@ -104,6 +109,7 @@ def tag_of(queue: str, groups: int) -> str:
     key, number = placement_key("queue", queue), partition(queue)[1]
     if number == 0 and "}" not in key:
         return f"{{{key}}}"
+    # The queue's own key does not lead to this group, or cannot stand in braces. So this searches for a tag that does.
     ring, stem = Ring(groups), key.replace("}", ")")
     tags = (f"{{{stem}#{number}.{attempt}}}" for attempt in itertools.count())
     return next(tag for tag in tags if ring.group("key", tag) == ring.group("queue", queue))

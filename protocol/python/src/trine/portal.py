@@ -1,6 +1,8 @@
-"""The way from threads to the event loop: what `trine.sync` is built on.
+"""Lets synchronous code run coroutines and wait for them. `trine.sync` is built on this.
 
 One thread runs the event loop for all clients of the process. Locks and jobs are renewed there, while the program's own threads work.
+
+A signal handler, such as that of a time limit, may raise in the waiting thread at any point. That is what *interrupted* means here.
 """
 
 from __future__ import annotations
@@ -29,6 +31,7 @@ class Portal:
 
     def __init__(self, loop: asyncio.AbstractEventLoop | None = None) -> None:
         self._loop, self._process = loop, os.getpid()
+        # When a wait was last interrupted. `trine.direct` must not overtake that call's request.
         self.interrupted_at = -math.inf
 
     @property
@@ -41,7 +44,7 @@ class Portal:
         self._running(patched()).call_soon_threadsafe(callback)
 
     def _running(self, green: Green | None) -> asyncio.AbstractEventLoop:
-        # A signal handler that makes a call would wait forever for a lock that its own thread holds.
+        # This comes before the lock. A signal handler may run while its thread holds the lock, and a call from it would wait for ever.
         if loop := self.loop:
             return loop
         with self.starting:
@@ -64,7 +67,8 @@ class Portal:
             raise RuntimeError(f"this is the thread of the event loop{why}: use the names of `trine`, with `await`")
         errand = _Errand(loop, awaitable, green)
         try:
-            (green.wait if green else _wait)(errand.start)
+            block_until_woken = green.wait if green else _wait
+            block_until_woken(errand.start)
         except BaseException:
             self.interrupted_at = time.monotonic()
             if cancels:
@@ -75,35 +79,37 @@ class Portal:
 
     def finish(self, work: Callable[[], Awaitable[Any]]) -> Any:
         """As `wait`, for work that gives something up. It runs once and to its end, even if the wait is interrupted before it has begun."""
-        left = [work]
+        # After an interruption, this thread cannot tell whether the loop has got the work, so it submits it again. Whichever submission
+        # runs first takes the work out of this list, and the other finds it empty.
+        unstarted = [work]
         try:
-            return self.wait(_once(left), cancels=False)
+            return self.wait(_once(unstarted), cancels=False)
         except BaseException:
-            if left:
+            if unstarted:
                 with suppress(RuntimeError):  # The loop has ended.
-                    _Errand(self._running(patched()), _once(left), patched()).start(lambda: None)
+                    _Errand(self._running(patched()), _once(unstarted), patched()).start(lambda: None)
             raise
 
     async def run(self, work: Callable[[], Coroutine[Any, Any, Any]]) -> Any:
         """As `wait`, for a caller in another event loop. The work gets an empty context, because the tasks that it starts may outlive the call."""
-        ours, theirs = asyncio.get_running_loop(), self._running(patched())
+        callers_loop, portal_loop = asyncio.get_running_loop(), self._running(patched())
         ended, tasks = asyncio.Event(), list[asyncio.Task[Any]]()
 
         def start() -> None:
-            tasks.append(theirs.create_task(work()))
+            tasks.append(portal_loop.create_task(work()))
             tasks[0].add_done_callback(end)
 
         def end(task: asyncio.Task[Any]) -> None:
             if not task.cancelled():
                 task.exception()  # A cancelled caller does not ask for it.
             with suppress(RuntimeError):  # The caller's loop has ended.
-                ours.call_soon_threadsafe(ended.set)
+                callers_loop.call_soon_threadsafe(ended.set)
 
-        theirs.call_soon_threadsafe(start, context=contextvars.Context())
+        portal_loop.call_soon_threadsafe(start, context=contextvars.Context())
         try:
             await ended.wait()
         except asyncio.CancelledError:
-            theirs.call_soon_threadsafe(lambda: tasks[0].cancel())
+            portal_loop.call_soon_threadsafe(lambda: tasks[0].cancel())
             raise
         return tasks[0].result()
 
@@ -161,14 +167,18 @@ class _Errand:
 
 
 def _wait(start: Callable[[Callable[[], object]], None]) -> None:
+    """Blocks until another thread calls the function that `start` gets. A bare lock is the cheapest event."""
     running = threading.Lock()
     running.acquire()
     start(running.release)
     running.acquire()
 
 
-async def _once(left: list[Callable[[], Awaitable[Any]]]) -> Any:
-    return await left.pop()() if left else None
+async def _once(unstarted: list[Callable[[], Awaitable[Any]]]) -> Any:
+    if not unstarted:
+        return None
+    work = unstarted.pop()
+    return await work()
 
 
 def can_block() -> bool:

@@ -24,6 +24,7 @@ import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from copy import copy
+from typing import NamedTuple
 
 from . import wire
 from .background import detached
@@ -64,8 +65,20 @@ class Backoff:
         return self.next()
 
 
+class _Failed(NamedTuple):
+    """The last failure of an endpoint. Until `retry_at`, callers get its error without a new attempt to connect."""
+
+    at: float
+    retry_at: float
+    error: TrineError
+
+
 class Endpoint:
-    """The address of a node and the connection to it, which is opened on demand and reopened after a loss."""
+    """The address of a node and the connection to it, which is opened on demand and reopened after a loss.
+
+    It is *gone* while no connection comes about, *avoided* by cache requests from any failure until a probe finds it ready, and *in doubt*
+    while a probe checks it because of another node's refusal.
+    """
 
     def __init__(self, address: str, opening: Callable[[str, float], Awaitable[Connection]]) -> None:
         host_and_port(address)
@@ -74,10 +87,10 @@ class Endpoint:
         self.latest: Connection | None = None
         self._connecting = Permits()
         self._backoff = Backoff()
-        self._failed: tuple[float, float, TrineError] | None = None
-        self._opened = 0.0
+        self._failed: _Failed | None = None
+        self._opened_at = 0.0
         self._retired: list[Connection] = []
-        self._returning: asyncio.Task[None] | None = None
+        self._probing: asyncio.Task[None] | None = None
         self._probed_at = 0.0
         self.is_in_doubt = False
         self.avoided_at = 0.0
@@ -100,7 +113,7 @@ class Endpoint:
 
     @property
     def failed_recently(self) -> bool:
-        return self._failed is not None and time.monotonic() < self._failed[0] + AVOID_S
+        return self._failed is not None and time.monotonic() < self._failed.at + AVOID_S
 
     async def connection(self, within_s: float) -> Connection:
         """The connection, opened if necessary. After a failure its error is repeated for a moment, so that callers go on elsewhere."""
@@ -110,7 +123,9 @@ class Endpoint:
         if not await self._connecting.acquire(within_s):
             raise Unreachable(f"no connection to {self.address}: no answer")
         try:
-            return self.latest if self.latest and self.latest.is_usable else await self._connect(until - time.monotonic())
+            if self.latest and self.latest.is_usable:  # The caller before this one has connected.
+                return self.latest
+            return await self._connect(until - time.monotonic())
         finally:
             self._connecting.release()
 
@@ -118,38 +133,38 @@ class Endpoint:
         if self.latest and not self.latest.lost:
             self.retire(at_once=True)
         # The error is copied, because a traceback would keep the caller's frames alive, and with them the client.
-        if self._failed and time.monotonic() < self._failed[1]:
-            raise copy(self._failed[2])
+        if self._failed and time.monotonic() < self._failed.retry_at:
+            raise copy(self._failed.error)
         try:
             self.latest = await self._open(self.address, within_s)
         except TrineError as error:
             now = time.monotonic()
-            self._failed = (now, now + self._backoff.next_in_outage(), copy(error))
+            self._failed = _Failed(now, now + self._backoff.next_in_outage(), copy(error))
             self.avoid()
             raise
-        self._failed, self._backoff, self._opened = None, Backoff(), time.monotonic()
+        self._failed, self._backoff, self._opened_at = None, Backoff(), time.monotonic()
         return self.latest
 
     def fell_silent(self, error: TrineError) -> None:
-        """The next request would wait as long on another connection to the node."""
+        """Counts a silent node as gone. The next request would wait as long on another connection to it."""
         now = time.monotonic()
-        self._failed = (now, now, copy(error))
+        self._failed = _Failed(now, now, copy(error))
         self.avoid()
         self.retire(at_once=True)
 
     def try_again(self) -> None:
         """Finds out in the background whether a node that is avoided is ready again."""
-        if self.is_avoided and time.monotonic() >= self._probed_at + RETURN_S and (self._returning is None or self._returning.done()):
+        if self.is_avoided and time.monotonic() >= self._probed_at + RETURN_S and (self._probing is None or self._probing.done()):
             self._probed_at = time.monotonic()
-            self._returning = detached(self._probe())
+            self._probing = detached(self._probe())
 
     def doubt(self) -> asyncio.Task[None]:
         """Keeps cache requests away until the node has answered, or is found gone."""
-        if self._returning is None or self._returning.done():
-            self._returning = detached(self._probe())
+        if self._probing is None or self._probing.done():
+            self._probing = detached(self._probe())
         self.is_in_doubt = True
-        self._returning.add_done_callback(self._end_doubt)
-        return self._returning
+        self._probing.add_done_callback(self._end_doubt)
+        return self._probing
 
     def _end_doubt(self, _: object) -> None:
         self.is_in_doubt = False
@@ -164,7 +179,7 @@ class Endpoint:
 
     def retire(self, at_once: bool = False) -> None:
         """Lets the next request open a new connection, which a load balancer may give to another node. Requests in flight keep the old one."""
-        if self.latest and (at_once or time.monotonic() >= self._opened + KEPT_S):
+        if self.latest and (at_once or time.monotonic() >= self._opened_at + KEPT_S):
             self._retired.append(self.latest)
             self._close_when_idle(self.latest)
             self.latest = None
@@ -188,10 +203,10 @@ class Endpoint:
             connection.fills.pop((key, token), None)
 
     async def close(self, within_s: float) -> None:
-        if returning := self._returning:
-            self._returning = None
-            returning.cancel()
-            await asyncio.wait([returning])
+        if probing := self._probing:
+            self._probing = None
+            probing.cancel()
+            await asyncio.wait([probing])
         connection, self.latest = self.latest, None
         if not within_s:
             for retired in self._retired:
@@ -211,6 +226,8 @@ async def _refuse_outsider(connection: Connection, address: str, within_s: float
 
 
 class Routes:
+    """The endpoints of one client, and which of them leads each group."""
+
     def __init__(self, addresses: list[str], opening: Callable[[str, float], Awaitable[Connection]]) -> None:
         self._opening = opening
         self.configured = [Endpoint(address, self.open) for address in addresses]
@@ -224,19 +241,23 @@ class Routes:
         """Leaders of a higher term than those in `leaders`, which still forward requests. See `trine.handover`."""
         self._terms: dict[int, int] = {}
         self._preferred = 0
-        self._asked = 0.0
+        self._status_asked_at = 0.0
         # The nodes of the newest status, by their names and by their advertised addresses, and the way to each.
         self.members: dict[str, Endpoint] = {}
         self._advertised: dict[str, Endpoint] = {}
-        # By address: the node that has to answer there, the one that was there last, and where another cluster has answered.
+        # By address, the node that has to answer there.
         self._expected: dict[str, wire.NodeAddresses] = {}
+        # By address, the name of the node that was there last.
         self._nodes: dict[str, str] = {}
+        # The addresses where another cluster has answered.
         self._foreign: set[str] = set()
-        # The incarnations that a node which takes part has listed, and the addresses where a node that takes no part has answered.
+        # The incarnations that a node which takes part has listed. 0 stands for one that is not known.
         self._listed: set[int] = set()
+        # The addresses where a node that takes no part has answered.
         self._had_outsider: set[str] = set()
+        # The member that is preferred while all configured endpoints are gone.
         self._stand_in: Endpoint | None = None
-        self._turns = 0
+        self._stand_in_turns = 0
 
     async def open(self, address: str, within_s: float) -> Connection:
         """A new connection. Only the program's endpoints can refuse the client for good: another address may lead to another program."""
@@ -247,7 +268,8 @@ class Routes:
         except WrongCluster as error:
             # A client never changes its cluster: the program would go on with grants and versions that the new one does not know.
             self._foreign.add(address)
-            raise (WrongCluster if self._foreign >= self._given else Unreachable)(
+            error_class = WrongCluster if self._foreign.issuperset(self._given) else Unreachable
+            raise error_class(
                 f"{address} leads to another cluster than this client began with ({error.message}). "
                 "If the cluster was restored or recovered, restart the program or connect a new client"
             ) from error
@@ -260,7 +282,8 @@ class Routes:
             connection.close()
             raise Unreachable(f"from this machine, {address} does not lead to {expected.node} of this cluster")
         is_configured = self._all.get(address) in self.configured
-        if is_configured and self._listed and (address in self._had_outsider or self._listed.isdisjoint((0, welcome.incarnation))):
+        may_be_outsider = address in self._had_outsider or self._listed.isdisjoint((0, welcome.incarnation))
+        if is_configured and self._listed and may_be_outsider:
             try:
                 await _refuse_outsider(connection, address, until - time.monotonic())
             except BaseException:
@@ -299,8 +322,10 @@ class Routes:
 
     def moved(self, endpoint: Endpoint) -> Endpoint | None:
         """Where the node of an endpoint that is gone is listed now, if that is elsewhere."""
-        now = self.members.get(self._nodes.get(endpoint.address, "")) if endpoint.is_gone else None
-        return None if now is endpoint else now
+        if not endpoint.is_gone:
+            return None
+        listed = self.members.get(self._nodes.get(endpoint.address, ""))
+        return None if listed is endpoint else listed
 
     def for_cache(self, chosen: Endpoint) -> Endpoint:
         """The chosen endpoint or, while that is gone, the new address of its node."""
@@ -394,8 +419,8 @@ class Routes:
             self._stand_in = None  # the program's endpoints get their turn again
         elif self._stand_in is None and failed in self.configured and all(endpoint.is_gone for endpoint in self.configured):
             hopeful = [member for member in self.members.values() if member not in self.configured and not member.failed_recently]
-            self._turns += 1
-            self._stand_in = hopeful[self._turns % len(hopeful)] if hopeful else None
+            self._stand_in_turns += 1
+            self._stand_in = hopeful[self._stand_in_turns % len(hopeful)] if hopeful else None
 
     def learn(self, group: int, address: str) -> None:
         with suppress(ValueError):  # The hint may be no address.
@@ -430,9 +455,9 @@ class Routes:
     def may_refresh(self) -> bool:
         """Whether nobody has asked for a status for a second. If so, the caller does."""
         now = time.monotonic()
-        if now < self._asked + 1:
+        if now < self._status_asked_at + 1:
             return False
-        self._asked = now
+        self._status_asked_at = now
         return True
 
     def next_node(self, endpoint: Endpoint) -> Endpoint:

@@ -60,7 +60,9 @@ def _in_file(path: Path) -> bytes:
         if len(content) <= SECRET_FILE_BYTES_MAX and visible(text):
             return text.removesuffix(b"\n").removesuffix(b"\r")
         why = "the file is too large for a secret" if len(content) > SECRET_FILE_BYTES_MAX else "the file is empty"
-    # Outside the handler, because the exception of the system has the path too.
-    if any(part != part.parent and os.path.exists(part) for part in (path, *path.parents)):
+    # A user may have given the secret in place of its file. So the path is shown only if some part of it exists, and the error is raised
+    # outside the handler, whose `OSError` has the path too.
+    looks_like_path = any(part != part.parent and os.path.exists(part) for part in (path, *path.parents))
+    if looks_like_path:
         raise ValueError(f"{path}: {why}")
     raise ValueError(f"the file with credentials: {why}. Its name is not shown, because it may be the secret itself")

@@ -48,12 +48,15 @@ class Defined(NamedTuple):
 
     async def put(self, caller: Caller) -> wire.SchedulePut:
         request = self.request
-        return await caller.call(request) if isinstance(request, wire.PutSchedule) else (await caller.call(request)).put
+        if isinstance(request, wire.PutSchedule):
+            return await caller.call(request)
+        return (await caller.call(request)).put
 
     @property
     def lock(self) -> str:
         """The lock that all workers with this very definition share."""
-        return f"schedules/{hashlib.sha256(packer()(self.request)).hexdigest()[:32]}"
+        digest = hashlib.sha256(packer()(self.request)).hexdigest()
+        return f"schedules/{digest[:32]}"
 
 
 def window_of(start: datetime | None, end: datetime | None, jitter: Duration) -> wire.ScheduleWindow:
@@ -133,7 +136,8 @@ class Schedules:
         own = define(name, message, cron, every, zone_of(tz, timezone), catch_up, skip_if_unfinished, source, window_of(start, end, jitter))
         others = await elsewhere(self, self._caller, own)
         changed = (await own.put(self._caller)).changed
-        return any([await move(self._caller, line, own.queue) for line in others]) or changed
+        moved = [await move(self._caller, line, own.queue) for line in others]
+        return changed or any(moved)
 
     async def list(self, name: str = "", *, queue_prefix: str = "") -> Sequence[wire.ScheduleLine]:
         """All schedules, or those with this name, or those of the queues whose names begin so; ordered by name."""
@@ -159,7 +163,8 @@ class Schedules:
         own = self._program.crons.get(name)
         definition = own.definition if own and own.queue == queue else (await self.show(name, queue=queue)).definition
         headers = [*definition.headers, wire.Header(SCHEDULE_HEADER, name)]
-        headers += [wire.Header(FIRE_TIME_HEADER, str(round(instant.timestamp() * 1000)))] if instant else []
+        if instant:
+            headers.append(wire.Header(FIRE_TIME_HEADER, str(round(instant.timestamp() * 1000))))
         unique = wire.Unique(SCHEDULE_KEY_PREFIX + name) if definition.skip_if_unfinished else None
         job = wire.Submit(wire.Enqueue(queue, definition.body, None, definition.options), unique=unique, keep_ms=definition.keep_ms)
         return await send(Partitions(self._caller, queue), job, {"headers": dict(headers)})
@@ -182,11 +187,14 @@ class Schedules:
 
     async def stale(self) -> Sequence[wire.ScheduleLine]:
         """The schedules that a `t.cron` of this program once made, and that neither this code nor a running worker has."""
-        sources, found = {self._program.source(task.function) for task in self._program.tasks.values()} | {self._program.source(None)}, []
+        sources = {self._program.source(task.function) for task in self._program.tasks.values()}
+        sources.add(self._program.source(None))
+        found = []
         for line in await self.list():
             if line.source and line.source in sources and not line.foreign and line.schedule not in self._program.crons:
                 defined = await stored(self._caller, line.queue, line.schedule)
-                found += [line] if defined and not await is_held(self._caller, defined) else []
+                if defined and not await is_held(self._caller, defined):
+                    found.append(line)
         return found
 
     async def prune(self) -> Sequence[wire.ScheduleLine]:
@@ -220,9 +228,11 @@ async def elsewhere(schedules: Schedules, caller: Caller, own: Defined) -> list[
 async def move(caller: Caller, old: wire.ScheduleLine, queue: str) -> bool:
     """Removes a schedule that is now in `queue`, in the steps of the Rust crate's `put_schedule`. One that the client may not change stays."""
     try:
-        # The first pause changes nothing, and fails unless the client may remove the schedule. A repeated put still finds it.
-        for name in (old.queue, queue) if old.paused else ():
-            await caller.call(wire.ChangeSchedule(name, old.schedule, "Pause"))
+        if old.paused:
+            # This changes nothing, but fails unless the client may remove the old schedule. Only then does the new one inherit its pause.
+            await caller.call(wire.ChangeSchedule(old.queue, old.schedule, "Pause"))
+            await caller.call(wire.ChangeSchedule(queue, old.schedule, "Pause"))
+        # The removal comes last, so that a repeated put still finds an unfinished move.
         await caller.call(wire.ChangeSchedule(old.queue, old.schedule, "Remove"))
     except (Forbidden, NoSuchSchedule):
         return False

@@ -1,4 +1,7 @@
-"""Ends what the background renews when the code that took it has ended, wherever an exception arrives.
+"""Makes sure that a `with` block gives up its lock or job, even if an exception keeps its `__exit__` from running.
+
+The event loop renews a lock in the background. If the block's exit were skipped, the lock would stay held for as long as the process lives.
+A `Scope` is one use of a block, and `Scoped` is the base class of the objects that have such blocks.
 
 A signal handler may raise between any two bytecodes: after `__enter__` has its lock, or before the first line of `__exit__`. No `finally`
 covers those. But a `with` statement looks up `__exit__` before it enters, keeps it on the interpreter's stack, and drops it however it
@@ -37,7 +40,7 @@ F = TypeVar("F", bound=Callable[..., object])
 # The longest time for which an abandoned scope goes unnoticed. A short lease is checked more often.
 CHECK_S = 1.0
 # Passes a scope from the lookup of `__exit__` to `__enter__`.
-_next = threading.local()
+_last_lookup = threading.local()
 
 
 class Scope:
@@ -61,8 +64,11 @@ class Scope:
     @property
     def is_abandoned(self) -> bool:
         """Whether no code is left that would close it. An entry or exit that is under way ends first."""
-        is_gone = self._has_failed or ((lasts := self.lasts) is not None and not lasts())
-        return is_gone and (self._work is None or inspect.getcoroutinestate(self._work) in (inspect.CORO_CREATED, inspect.CORO_CLOSED))
+        lasts = self.lasts  # It is read once, because the event loop may clear it while a guard asks from another thread.
+        is_statement_gone = lasts is not None and not lasts()
+        if not (self._has_failed or is_statement_gone):
+            return False
+        return self._work is None or inspect.getcoroutinestate(self._work) in (inspect.CORO_CREATED, inspect.CORO_CLOSED)
 
     async def run(self, work: Coroutine[Any, Any, A]) -> A:
         """Awaits an entry or an exit, and abandons the scope if that fails."""
@@ -78,7 +84,10 @@ class Scope:
                 self.abandon()
 
     def own(self, undo: Callable[[], object], lease_s: float = math.inf) -> None:
-        """Call this inside `run`, before any renewal starts. `undo` may meet an entry or exit that has stopped anywhere."""
+        """Sets what to undo if the scope is abandoned, and has it watched.
+
+        Call this inside `run`, before any renewal starts. `undo` may meet an entry or exit that has stopped anywhere.
+        """
         self._loop, self._undo = asyncio.get_running_loop(), undo
         if self.lasts:
             key = (self._loop, min(CHECK_S, lease_s / 3))
@@ -144,6 +153,8 @@ _WATCHES: weakref.WeakValueDictionary[tuple[asyncio.AbstractEventLoop, float], _
 
 
 class _WatchedExit:
+    """A descriptor in place of `__exit__`. A lookup by a `with` statement or an `ExitStack` gets an exit that is bound to a new scope."""
+
     def __init__(self, method: Any) -> None:
         self._method = method
 
@@ -152,7 +163,7 @@ class _WatchedExit:
         return self._method(*args)
 
     def __get__(self, manager: object, kind: type | None = None) -> Any:
-        # Code in C may be the first in its thread.
+        # The frame that looks the exit up. There is none if C code does so at the bottom of its thread's stack.
         frame = sys._getframe().f_back  # noqa: SLF001
         scope = Scope()
         if frame and manager is not None and begins_with(frame):
@@ -160,12 +171,13 @@ class _WatchedExit:
             end = partial(self._method, manager, _scope=scope)
             scope.lasts = weakref.ref(end)
         elif frame and manager is None and frame.f_code in STACK_ENTRIES:
+            # `ExitStack.enter_context(self, cm)` looks the exit up on the class.
             end, manager = partial(self._method, _scope=scope), frame.f_locals["cm"]
             scope.lasts = lifetime_of_stack(frame.f_locals["self"], frame)
             scope.is_in_stack = True
         else:
             return self._method.__get__(manager, kind)
-        _next.entry = ((id(manager), id(frame), frame.f_code), scope)
+        _last_lookup.entry = ((id(manager), id(frame), frame.f_code), scope)
         return end
 
 
@@ -175,12 +187,19 @@ def watched(method: F) -> F:
 
 
 def scope_of(manager: object) -> Scope:
-    """The scope for an `__enter__` or `__aenter__`. If a wrapper around that has waited, the last lookup may be another task's."""
-    entry: tuple[object, Scope] | None = vars(_next).pop("entry", None)
+    """For an `__enter__` or `__aenter__`: the scope that its statement has made when it looked up the exit, or else an unwatched one.
+
+    If a wrapper around the entry awaits something, another task may begin a `with` of its own in between. Taking that task's scope would
+    release our lock when its block ends. So the lookup counts only if it was for this manager, in one of the calling frames.
+    """
+    entry: tuple[object, Scope] | None = vars(_last_lookup).pop("entry", None)
+    if entry is None:
+        return Scope()
+    looked_up_by, scope = entry
     frame = sys._getframe(1).f_back  # noqa: SLF001
-    while entry and frame:
-        if entry[0] == (id(manager), id(frame), frame.f_code) and not entry[1].is_abandoned:
-            return entry[1]
+    while frame:
+        if looked_up_by == (id(manager), id(frame), frame.f_code) and not scope.is_abandoned:
+            return scope
         frame = frame.f_back
     return Scope()
 
@@ -209,7 +228,9 @@ class Scoped(Generic[A]):
         return value
 
     async def _exit(self, scope: Scope | None, error: BaseException | None) -> bool | None:
-        if scope and scope.is_closed and scope.is_abandoned:  # The exit of an interrupted thread may come after the check.
+        # A thread was interrupted while it passed its exit to the event loop, and the watch has undone the scope before that exit runs.
+        # Going on could close the block of another thread.
+        if scope and scope.is_closed and scope.is_abandoned:
             return None
         scopes = self._scopes
         if scope is None or scope not in scopes:
@@ -217,7 +238,8 @@ class Scoped(Generic[A]):
             entered = [other for other in scopes if not other.is_abandoned]
             if not entered:
                 return None
-            scope = ([other for other in entered if other.holder == _holder()] or entered)[-1]
+            own = [other for other in entered if other.holder == _holder()]
+            scope = (own or entered)[-1]
         scopes.remove(scope)
         return await scope.run(_leave(scope, error))
 

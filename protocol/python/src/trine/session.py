@@ -39,8 +39,8 @@ class Session:
     only one can pop it from a dictionary.
     """
 
-    def __init__(self, identity: int, sent: float, timeout_ms: int, opens: int | None = None) -> None:
-        self.identity, self.timeout_ms = identity, timeout_ms
+    def __init__(self, session_id: int, sent: float, timeout_ms: int, opens: int | None = None) -> None:
+        self.id, self.timeout_ms = session_id, timeout_ms
         self._opens = () if opens is None else (opens,)
         # When the last answered command was sent. The session lives for at least its timeout from then on.
         self.alive = sent
@@ -64,6 +64,7 @@ class Session:
 
     def is_overdue(self, now: float) -> bool:
         """Whether it has missed a sign of life, and so may expire before a new command is settled."""
+        # Two thirds of the timeout, in seconds. A sign of life is due after one third.
         return now > self.alive + self.timeout_ms / 1500
 
     @property
@@ -101,6 +102,7 @@ class Session:
         """The part of `free` that any thread may call. A second call for a sequence does nothing."""
         if self._in_use.pop(sequence, False):
             self._finished[sequence] = True
+        # Two threads may read the same `acked_below`. Only one can pop it, so only that one advances, and the value never goes back.
         while self._finished.pop(lowest := self.acked_below, False):
             self.acked_below = lowest + 1
 
@@ -109,7 +111,7 @@ class Session:
 
     def header(self, sequence: int, remaining_ms: int) -> tuple[int, ...]:
         """The fields of a `RequestHeader`, with `opens` until the session is known to be open."""
-        return (remaining_ms, self.identity, sequence, self.acked_below) + self._opens
+        return (remaining_ms, self.id, sequence, self.acked_below) + self._opens
 
     def end(self) -> None:
         self.ended = True

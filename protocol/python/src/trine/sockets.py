@@ -2,6 +2,8 @@
 
 They are opened only for a process that sends often, and end with their connection or after a pause. Each has one request at a time. A thread
 takes one out of a list and puts it back. There is no lock, which a signal handler that sends, or an exception that it raises, would leave held.
+
+`trine.direct` uses them for synchronous sends.
 """
 
 from __future__ import annotations
@@ -59,27 +61,27 @@ class Sockets:
     def request(self, header: tuple[int, ...], request: Request[Any]) -> Any:
         """Returns the answer. Raises `Unavailable` or `Failure`."""
         try:
-            one = self._free.pop()
+            taken = self._free.pop()
         except IndexError:
             raise Unavailable from None
         try:
-            return one.request(header, request)
+            return taken.request(header, request)
         finally:
-            self._free.append(one)
+            self._free.append(taken)
+            # `close` may have emptied the list during the request, and so has missed this socket.
             if self._is_closed:
                 self.close()
 
     def close(self) -> None:
         """A socket that is in use is closed after its request."""
         self._is_closed = True
-        for one in self._take_free():
-            one.close()
+        for free in self._take_free():
+            free.close()
 
     def close_idle(self) -> None:
-        taken = list(self._take_free())
-        for one in reversed(taken):
-            one.close_if_idle(lease_time())
-            self._free.append(one)
+        for free in reversed(list(self._take_free())):
+            free.close_if_idle(lease_time())
+            self._free.append(free)
 
     def _take_free(self) -> Iterator[_Socket]:
         with suppress(IndexError):
@@ -93,8 +95,8 @@ class _Socket:
     def __init__(self, peer: Peer) -> None:
         self._peer = peer
         self._socket: socket.socket | None = None
-        self._read = b""
-        self._requests = self._identity = 0
+        self._received = b""
+        self._times_wanted = self._request_id = 0
         self._used_at = self._retry_at = 0.0
 
     @property
@@ -106,13 +108,14 @@ class _Socket:
         self.close_if_idle(now)
         try:
             opened = self._socket or self._open(now)
-            self._identity += 1
-            frame = frame_of(self._pack, self._identity, header, request)
+            self._request_id += 1
+            frame = frame_of(self._pack, self._request_id, header, request)
             if len(frame) > REQUEST_BYTES_MAX:
                 self._pack = packer()  # It would keep its grown buffer.
                 raise Unavailable
             self._used_at = now
-            kind, body = self._exchange(opened, frame, now + header[0] / 1000 + GRACE_S)
+            remaining_ms = header[0]
+            kind, body = self._exchange(opened, frame, now + remaining_ms / 1000 + GRACE_S)
         except Unavailable:
             raise
         except BaseException:
@@ -129,14 +132,15 @@ class _Socket:
             self.close()
 
     def close(self) -> None:
-        opened, self._socket, self._read, self._requests = self._socket, None, b"", 0
+        opened, self._socket, self._received, self._times_wanted = self._socket, None, b"", 0
         if opened:
             opened.close()
 
     def _open(self, now: float) -> socket.socket:
-        self._requests += 1
+        """Connects, or raises `Unavailable` if the process sends too seldom for that to pay, or the node cannot be reached."""
+        self._times_wanted += 1
         self._used_at = now
-        if self._requests < REQUESTS_MIN or now < self._retry_at:
+        if self._times_wanted < REQUESTS_MIN or now < self._retry_at:
             raise Unavailable
         try:
             return self._connect()
@@ -170,7 +174,7 @@ class _Socket:
             opened.sendall(frame)
             while True:
                 try:
-                    kind, identity, body = self._next_frame(opened)
+                    kind, request_id, body = self._next_frame(opened)
                 except TimeoutError as error:
                     _pass_on_interruption(error)
                     silences += 1
@@ -180,12 +184,12 @@ class _Socket:
                         raise Failure("cut off", DeadlineExceeded(f"{address} did not answer in its time")) from None
                     opened.sendall(pack(wire.PING, 0))
                     continue
-                if kind in (wire.RESPONSE, wire.ERROR) and identity == self._identity:
+                if kind in (wire.RESPONSE, wire.ERROR) and request_id == self._request_id:
                     return kind, body
                 if kind == wire.GOODBYE:
                     raise ConnectionError(str(error_of(wire.READERS[wire.Error](unpack(body)))))
                 if kind == wire.PING:
-                    opened.sendall(pack(wire.PONG, identity))
+                    opened.sendall(pack(wire.PONG, request_id))
                 silences = 0
         except (OSError, Malformed) as error:
             _pass_on_interruption(error)
@@ -194,21 +198,24 @@ class _Socket:
     def _next_frame(self, opened: socket.socket) -> tuple[int, int, bytes]:
         """Its kind, id and body."""
         while True:
-            read = self._read
+            read = self._received
             if len(read) >= HEAD.size:
-                length, kind, identity, _ = HEAD.unpack_from(read)
+                length, kind, request_id, _ = HEAD.unpack_from(read)
                 if not HEAD_BYTES <= length <= wire.FRAME_BYTES_MAX:
                     raise Malformed(f"a frame of {length} bytes")
                 if len(read) >= length + 4:
-                    self._read = read[length + 4 :]
-                    return kind, identity, read[HEAD.size : length + 4]
+                    self._received = read[length + 4 :]
+                    return kind, request_id, read[HEAD.size : length + 4]
             if not (part := opened.recv(READ_BYTES)):
                 raise ConnectionError("the node closed it")
-            self._read = read + part
+            self._received = read + part
 
 
 def _pass_on_interruption(error: Exception) -> None:
-    """A program's time limit may be a signal handler that raises an `OSError`. Only the origin tells that from the timeout of a socket."""
+    """Raises the error again if it comes from a signal handler of the program, such as that of a time limit.
+
+    Such a handler may raise `TimeoutError` during `recv`. Only the innermost frame tells that from the timeout of the socket.
+    """
     *_, (origin, _) = traceback.walk_tb(error.__traceback__)
     may_be_of_handler = isinstance(error, TimeoutError) or (isinstance(error, OSError) and error.errno is None)
     if may_be_of_handler and origin.f_globals.get("__name__") not in (__name__, "socket", "ssl"):

@@ -1,4 +1,7 @@
-"""Recognizes `with` statements in the program's frames, for `trine.scope`.
+"""Recognizes `with` statements by the bytecode of the program's frames.
+
+`trine.scope` releases a lock whose `with` statement has ended without calling `__exit__`. It must not do so if the program calls
+`__enter__` by hand, so it asks here which of the two it is dealing with.
 
 Whatever is not recognized counts as a plain call, whose lock stays held. That may keep a lock too long, but never takes one from its holder.
 """
@@ -33,7 +36,7 @@ STACK_ENTRIES = (ExitStack.enter_context.__code__, AsyncExitStack.enter_async_co
 
 
 def begins_with(frame: FrameType) -> bool:
-    """Other code may look up `__exit__`, drop it, and look it up again later."""
+    """Whether the frame is at the start of a `with`. Other code may look up `__exit__`, drop it, and look it up again later."""
     code, index = frame.f_code.co_code, frame.f_lasti
     while code[index] == dis.EXTENDED_ARG:  # Python 3.10 points at the prefix of an instruction.
         index += 2
@@ -50,23 +53,36 @@ def lifetime_of_stack(stack: object, frame: FrameType | None) -> Callable[[], bo
     state = vars(stack)  # It outlives the stack, and `pop_all` replaces its callbacks.
     if frame is None or "_exit_callbacks" not in state:
         return None
-    alive, callbacks = weakref.ref(stack), weakref.ref(state["_exit_callbacks"])
-    return lambda: alive() is not None or state["_exit_callbacks"] is not callbacks()
+    weak_stack = weakref.ref(stack)
+    weak_callbacks = weakref.ref(state["_exit_callbacks"])
+
+    def lasts() -> bool:
+        if weak_stack() is not None:
+            return True
+        has_passed_exits_on = state["_exit_callbacks"] is not weak_callbacks()
+        return has_passed_exits_on
+
+    return lasts
 
 
 def _has_block_of(stack: object, frame: FrameType) -> bool:
+    """Whether this frame has made the stack in a `with ExitStack() as name`."""
     makes_stacks = not _STACK_NAMES.isdisjoint(frame.f_code.co_names)
-    return makes_stacks and any(frame.f_locals.get(name) is stack for name in _targets(frame.f_code))
+    return makes_stacks and any(frame.f_locals.get(name) is stack for name in _with_targets(frame.f_code))
 
 
 @lru_cache(maxsize=256)
-def _targets(code: CodeType) -> set[str]:
+def _with_targets(code: CodeType) -> set[str]:
     """The variables to which only `with ... as` assigns."""
     of_with, of_others, follows_with = set[str](), set[str](), False
-    for step in dis.get_instructions(code):
-        if step.opname.startswith("STORE_"):
+    for instruction in dis.get_instructions(code):
+        if instruction.opname.startswith("STORE_"):
             # Python 3.13 merges a store with the next instruction.
-            (of_with if follows_with else of_others).add(step.argval[0] if isinstance(step.argval, tuple) else step.argval)
-        if step.opname not in _ENTERING:
-            follows_with = step.opcode in _WITH
+            variable = instruction.argval[0] if isinstance(instruction.argval, tuple) else instruction.argval
+            if follows_with:
+                of_with.add(variable)
+            else:
+                of_others.add(variable)
+        if instruction.opname not in _ENTERING:
+            follows_with = instruction.opcode in _WITH
     return of_with - of_others

@@ -119,6 +119,7 @@ class TrineBroker(AsyncBroker):
             await self._t.close()
 
     def _hold(self, job: Job) -> AckableMessage:
+        """Starts renewing a job, until taskiq acknowledges it or drops the returned message."""
         loop = asyncio.get_running_loop()
 
         async def ack() -> None:
@@ -157,7 +158,7 @@ class TrineResultBackend(AsyncResultBackend[R]):
 
     t: The cluster. `shutdown` closes its connections.
     keep: They expire after this time, by default a day; 0 for no limit.
-    prefix: The begin of their keys.
+    prefix: The start of their keys.
     serializer: One of taskiq's; by default JSON.
     """
 

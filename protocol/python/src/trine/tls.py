@@ -1,16 +1,15 @@
-"""TLS: the files with the certificates, and whom a certificate names.
+"""Loads a client's TLS certificates, and checks that the other end of a connection is a node of its cluster.
 
     files --> Tls.latest --> context --> handshake: did one of our CAs sign it, and is it valid now?
                                              |
                                              v
-                                         Identity.judge: is it a node of this cluster?
+                                         judge: is it a node of this cluster?
 
 A node proves that it is `NODE.CLUSTER.trine.internal`. No address counts, so proxies, NAT and moved nodes cannot break a connection.
 """
 
 from __future__ import annotations
 
-import contextlib
 import logging
 import os
 import re
@@ -34,11 +33,22 @@ _PEM = re.compile(rb"-----BEGIN CERTIFICATE-----.+?-----END CERTIFICATE-----", r
 # The end of the first line of every kind of key.
 _KEY = b"PRIVATE KEY-----"
 # Object identifiers of extensions, in DER.
-_ALTERNATIVE_NAMES, _BASIC_CONSTRAINTS = b"\x55\x1d\x11", b"\x55\x1d\x13"
-_BOOLEAN, _OCTETS, _DNS_NAME, _VERSION, _EXTENSIONS = 0x01, 0x04, 0x82, 0xA0, 0xA3
+_ALTERNATIVE_NAMES = b"\x55\x1d\x11"
+_BASIC_CONSTRAINTS = b"\x55\x1d\x13"
+# The tags of DER values in a certificate.
+_BOOLEAN = 0x01
+_OCTETS = 0x04
+_DNS_NAME = 0x82
+_VERSION = 0xA0
+_EXTENSIONS = 0xA3
+# Positions among a certificate's fields, not counting the optional version.
+_ISSUER = 2
+_SUBJECT = 4
 
-# The meaning of OpenSSL's codes for whoever runs the nodes.
-_ENDED, _BEGINS_LATER, _PURPOSE = 10, 9, 26
+# OpenSSL's `X509_V_ERR_*` codes for which `Tls.explain` has advice.
+_NOT_YET_VALID = 9
+_EXPIRED = 10
+_WRONG_PURPOSE = 26
 _UNTRUSTED = (2, 18, 19, 20, 21)
 
 
@@ -55,21 +65,30 @@ class Identity(NamedTuple):
     @classmethod
     def of(cls, names: Iterable[str]) -> Identity | None:
         """The owner of a certificate with these DNS names; None if they name nobody, or more than one."""
-        found = set()
-        for name in names:
-            owner, _, cluster = name.lower().removesuffix(f".{DOMAIN}").rpartition(".")
-            client = owner.removesuffix(".client")
-            if name.lower().endswith(f".{DOMAIN}") and re.fullmatch(r"[a-z0-9_.-]+", owner) and (client != owner or "." not in owner):
-                found.add(cls(client, cluster, client != owner))
+        found = {identity for name in names if (identity := cls._parse(name.lower()))}
         return found.pop() if len(found) == 1 else None
+
+    @classmethod
+    def _parse(cls, dns_name: str) -> Identity | None:
+        """Reads `NODE.CLUSTER.trine.internal` or `NAME.client.CLUSTER.trine.internal`. Only a client's name may have dots."""
+        if not dns_name.endswith(f".{DOMAIN}"):
+            return None
+        owner, _, cluster = dns_name.removesuffix(f".{DOMAIN}").rpartition(".")
+        if not re.fullmatch(r"[a-z0-9_.-]+", owner):
+            return None
+        if owner.endswith(".client"):
+            return cls(owner.removesuffix(".client"), cluster, is_client=True)
+        return None if "." in owner else cls(owner, cluster, is_client=False)
 
 
 class Loaded(NamedTuple):
     """The result of loading the files."""
 
-    files: tuple[bytes, ...]
+    contents: tuple[bytes, ...]
+    """The bytes of each file, by which a change is noticed."""
     context: ssl.SSLContext
     own: Identity | None
+    """Whom the client's own certificate names."""
 
 
 class Tls:
@@ -83,9 +102,12 @@ class Tls:
         self._loaded = _load(self.path)
 
     def latest(self) -> Loaded:
-        """The certificates for the next connection. If the files have changed and do not fit together, those before them stay."""
+        """The certificates for the next connection. Files that have changed are loaded again.
+
+        A renewal may have replaced the certificate and not yet its key when this reads them. The old ones then stay until the next call.
+        """
         try:
-            if _contents(_files(self.path)) != self._loaded.files:
+            if _contents(_files(self.path)) != self._loaded.contents:
                 self._loaded = _load(self.path)
         except ValueError as error:
             log.warning("the new certificates do not fit, so the old ones stay: %s", error)
@@ -93,11 +115,11 @@ class Tls:
 
     def explain(self, error: ssl.SSLCertVerificationError) -> str:
         """Why the certificate of a node was refused, and what would be right."""
-        if error.verify_code == _ENDED:
+        if error.verify_code == _EXPIRED:
             return "the node's certificate has ended, or that of a CA in its chain: `trine cert show` says which"
-        if error.verify_code == _BEGINS_LATER:
+        if error.verify_code == _NOT_YET_VALID:
             return "the node's certificate is not valid yet: is a clock wrong?"
-        if error.verify_code == _PURPOSE:
+        if error.verify_code == _WRONG_PURPOSE:
             return "the node's certificate is not made for accepting connections (server authentication)"
         if error.verify_code in _UNTRUSTED:
             return f"the node's certificate is not signed by a CA in {self.path}: take the files of the cluster that is meant"
@@ -123,8 +145,10 @@ def _files(path: Path) -> tuple[Path, ...]:
         own = path / "tls.crt", path / "tls.key"
         return (path / "ca.crt", *own) if any(map(os.path.lexists, own)) else (path / "ca.crt",)
     found = sorted(path.glob("*.pem"))
-    if len(found) != 1:
-        raise ValueError(f"{path}: there {'are several .pem files: name one of them' if found else 'is neither ca.crt nor a .pem file'}")
+    if not found:
+        raise ValueError(f"{path}: there is neither ca.crt nor a .pem file")
+    if len(found) > 1:
+        raise ValueError(f"{path}: there are several .pem files: name one of them")
     return (found[0],)
 
 
@@ -145,35 +169,63 @@ def _load(path: Path) -> Loaded:
     files = _files(path)
     contents = _contents(files)
     try:
-        texts = [pem(content) for content in contents]
-        first, *others = [[(_Certificate.read(ssl.PEM_cert_to_DER_cert(one.decode("ascii"))), one) for one in _PEM.findall(text)] for text in texts]
-        # In a file for everything, the CA is the one that has signed itself.
-        apart = files[0].name == "ca.crt"
-        ca_certificates = [one for certificate, one in first if apart or certificate.is_root]
-        shown = others[0] if others else [] if apart else first
-        chain = [certificate for certificate, _ in shown if not certificate.is_ca]
-        if not ca_certificates:
-            raise ValueError("there is no CA certificate")
-        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        context.check_hostname = False  # `judge` checks the names of node and cluster
-        context.minimum_version = ssl.TLSVersion.TLSv1_3
-        # A CA is trusted for itself, also if another one has signed it.
-        context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
-        context.load_verify_locations(cadata=b"\n".join(ca_certificates).decode("ascii"))
-        if chain:
-            _show(context, files[-2:], contents[-2:])
-        elif others or (not apart and _KEY in texts[0]):
-            _check_no_identity([certificate for certificate, _ in shown], files[-2:], contents[-2:])
+        return _load_contents(files, contents)
     except (ssl.SSLError, ValueError, IndexError) as error:
-        raise ValueError(f"{path}: {error if type(error) is ValueError else f'a certificate cannot be read: {error}'}") from error
-    return Loaded(contents, context, Identity.of(chain[0].names) if chain else None)
+        # A plain `ValueError` is a sentence for the user. The other errors come from parsers.
+        why = str(error) if type(error) is ValueError else f"a certificate cannot be read: {error}"
+        raise ValueError(f"{path}: {why}") from error
 
 
-def _show(context: ssl.SSLContext, files: tuple[Path, ...], contents: tuple[bytes, ...]) -> None:
+def _load_contents(files: tuple[Path, ...], contents: tuple[bytes, ...]) -> Loaded:
+    """Sorts the certificates into those that the client trusts and those that it presents, and makes a context of them."""
+    certificates_by_file = [_certificates_in(content) for content in contents]
+    if files[0].name == "ca.crt":
+        trusted = certificates_by_file[0]
+        own_files, own_contents = files[1:], contents[1:]
+        has_key = bool(own_files)
+        presented = certificates_by_file[1] if own_files else []
+    else:
+        # One file has everything, and the CA is the certificate that has signed itself.
+        presented = certificates_by_file[0]
+        own_files, own_contents = files, contents
+        has_key = _KEY in pem(contents[0])
+        trusted = [certificate for certificate in presented if certificate.is_root]
+
+    context = _context_trusting(trusted)
+    own = next((certificate for certificate in presented if not certificate.is_ca), None)
+    if own:
+        _present(context, own_files, own_contents)
+        return Loaded(contents, context, Identity.of(own.names))
+    # A client that has lost its certificate must not go on as an anonymous one without notice.
+    if has_key and not _is_key_of_ca(presented, own_files, own_contents):
+        raise ValueError("there is a key, but no certificate of a node or client for it")
+    return Loaded(contents, context, None)
+
+
+def _certificates_in(content: bytes) -> list[_Certificate]:
+    blocks = _PEM.findall(pem(content))
+    return [_Certificate.read(ssl.PEM_cert_to_DER_cert(block.decode("ascii"))) for block in blocks]
+
+
+def _context_trusting(authorities: list[_Certificate]) -> ssl.SSLContext:
+    if not authorities:
+        raise ValueError("there is no CA certificate")
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname = False  # `judge` checks the names of node and cluster.
+    context.minimum_version = ssl.TLSVersion.TLSv1_3
+    # An intermediate CA is trusted without the root that has signed it.
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+    context.load_verify_locations(cadata="".join(ssl.DER_cert_to_PEM_cert(authority.der) for authority in authorities))
+    return context
+
+
+def _present(context: ssl.SSLContext, files: tuple[Path, ...], contents: tuple[bytes, ...]) -> None:
     """Makes the client's own certificate that of its connections. Its key is in the last file."""
     try:
-        # OpenSSL reads a key only from a file. It copes with the line ends of Windows, so most files need no private copy.
-        if all(pem(content).strip() == content.replace(b"\r\n", b"\n").strip() for content in contents):
+        # OpenSSL reads a key only from a file. It copes with the line ends of Windows, but a file in which `pem` has to repair more needs a
+        # temporary copy. The empty password keeps OpenSSL from prompting for one.
+        is_plain_pem = all(pem(content).strip() == content.replace(b"\r\n", b"\n").strip() for content in contents)
+        if is_plain_pem:
             context.load_cert_chain(files[0], files[-1], password=lambda: b"")
         else:
             with tempfile.NamedTemporaryFile(buffering=0) as copy:
@@ -184,12 +236,15 @@ def _show(context: ssl.SSLContext, files: tuple[Path, ...], contents: tuple[byte
         raise ValueError(f"certificate and key cannot be used: {why} ({error})") from error
 
 
-def _check_no_identity(shown: list[_Certificate], files: tuple[Path, ...], contents: tuple[bytes, ...]) -> None:
-    """Files with a part of an identity are an error, or their client would be taken for anyone. A CA's own key is no such part."""
-    if shown and shown[0].is_root:
-        with contextlib.suppress(ValueError):
-            return _show(ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), files, contents)
-    raise ValueError("there is a key, but no certificate of a node or client for it")
+def _is_key_of_ca(certificates: list[_Certificate], files: tuple[Path, ...], contents: tuple[bytes, ...]) -> bool:
+    """Whether the first certificate is a root CA, and the key in the files belongs to it."""
+    if not certificates or not certificates[0].is_root:
+        return False
+    try:
+        _present(ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), files, contents)
+    except ValueError:
+        return False
+    return True
 
 
 class _Certificate(NamedTuple):
@@ -198,32 +253,60 @@ class _Certificate(NamedTuple):
     names: list[str]
     is_ca: bool
     is_root: bool
+    der: bytes
 
     @classmethod
     def read(cls, der: bytes) -> _Certificate:
         """Takes the fields out of RFC 5280, section 4.1: version, serial, algorithm, issuer, validity, subject, key and extensions."""
-        body = _parts(_parts(_parts(der)[0][1])[0][1])
-        fields = [content for tag, content in body if tag != _VERSION]
-        names, is_ca = [], False
-        for extension in (part for tag, content in body if tag == _EXTENSIONS for part in _parts(_parts(content)[0][1])):
-            parts = _parts(extension[1])
-            # Other extensions need not be lists: a key identifier is random bytes.
-            is_list = parts[0][1] in (_ALTERNATIVE_NAMES, _BASIC_CONSTRAINTS) and parts[-1][0] == _OCTETS
-            inside = _parts(_parts(parts[-1][1])[0][1]) if is_list else []
-            if parts[0][1] == _ALTERNATIVE_NAMES:
-                names = [content.decode("ascii") for tag, content in inside if tag == _DNS_NAME]
-            if parts[0][1] == _BASIC_CONSTRAINTS:
-                is_ca = bool(inside) and inside[0][0] == _BOOLEAN and inside[0][1] != b"\0"
-        return cls(names, is_ca, is_ca and fields[2] == fields[4])
+        signed_part = _items(der)[0]
+        fields = [field for field in _values(signed_part.content) if field.tag != _VERSION]
+        extensions = _extensions(fields)
+        names = [name.content.decode("ascii") for name in extensions.get(_ALTERNATIVE_NAMES, []) if name.tag == _DNS_NAME]
+        # The constraints begin with the flag of a CA, which may be left out if it is false.
+        constraints = extensions.get(_BASIC_CONSTRAINTS, [])
+        is_ca = bool(constraints) and constraints[0].tag == _BOOLEAN and constraints[0].content != b"\0"
+        is_root = is_ca and fields[_ISSUER] == fields[_SUBJECT]
+        return cls(names, is_ca, is_root, der)
 
 
-def _parts(der: bytes) -> list[tuple[int, bytes]]:
-    """The values that stand one after the other: tag and content."""
-    found, at = [], 0
-    while at < len(der):
-        tag, length, at = der[at], der[at + 1], at + 2
-        if length & 0x80:
-            length, at = int.from_bytes(der[at : at + (length & 0x7F)], "big"), at + (length & 0x7F)
-        found.append((tag, der[at : at + length]))
-        at += length
+class _Value(NamedTuple):
+    """A value in DER, the binary form of certificates. It is written as a tag, a length and the content."""
+
+    tag: int
+    content: bytes
+
+
+def _extensions(fields: list[_Value]) -> dict[bytes, list[_Value]]:
+    """The items of the two extensions that matter here, by their object identifier."""
+    found = {}
+    for field in fields:
+        if field.tag != _EXTENSIONS:
+            continue
+        for extension in _items(field.content):
+            parts = _values(extension.content)
+            identifier, payload = parts[0].content, parts[-1]  # The flag "critical" may be between them.
+            # Other extensions need not be sequences: a key identifier is random bytes.
+            if identifier in (_ALTERNATIVE_NAMES, _BASIC_CONSTRAINTS) and payload.tag == _OCTETS:
+                found[identifier] = _items(payload.content)
+    return found
+
+
+def _items(sequence: bytes) -> list[_Value]:
+    """The values inside an encoded sequence."""
+    return _values(_values(sequence)[0].content)
+
+
+def _values(der: bytes) -> list[_Value]:
+    """Splits bytes into the values that follow each other there."""
+    found = []
+    offset = 0
+    while offset < len(der):
+        tag, length = der[offset], der[offset + 1]
+        offset += 2
+        if length & 0x80:  # The other seven bits then say how many bytes the real length has.
+            length_bytes = length & 0x7F
+            length = int.from_bytes(der[offset : offset + length_bytes], "big")
+            offset += length_bytes
+        found.append(_Value(tag, der[offset : offset + length]))
+        offset += length
     return found

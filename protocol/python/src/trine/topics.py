@@ -113,7 +113,8 @@ class Topic:
         lease: The subscription ends unless this call is repeated within this time; 0 for never.
         temporary: The messages of the queue are removed when the subscription ends. Its name has to begin with `TOPIC.listener-`.
         """
-        # The topic's group cannot see this. A renewal must not wait for another group, so it does not ask.
+        # The cluster cannot check this, because the queue may be in another group than the topic. A call with a lease may be a renewal,
+        # which must not depend on another group, so it skips the check.
         if not lease and await self._is_known_topic(queue):
             raise InvalidArgument(f"'{queue}' is a topic, and only queues can subscribe: name a queue")
         return (await self._caller.call(wire.SubscribeQueue(self._name, queue, filters, ms(lease), temporary))).made

@@ -21,12 +21,14 @@ _INHERITED: ContextVar[Mapping[str, str] | None] = ContextVar("trine_trace", def
 
 class _Telemetry:
     def __init__(self, provider: Any) -> None:
-        self.trace, self.context, self.propagate = (importlib.import_module(f"opentelemetry.{name}") for name in ("trace", "context", "propagate"))
+        self.trace = importlib.import_module("opentelemetry.trace")
+        self.context = importlib.import_module("opentelemetry.context")
+        self.propagate = importlib.import_module("opentelemetry.propagate")
         self.tracer = provider.get_tracer("trine")
 
 
 @functools.lru_cache(maxsize=1)
-def _of(provider: Any) -> _Telemetry | None:
+def _telemetry_of(provider: Any) -> _Telemetry | None:
     trace = sys.modules["opentelemetry.trace"]
     return None if isinstance(provider, (trace.ProxyTracerProvider, trace.NoOpTracerProvider)) else _Telemetry(provider)
 
@@ -34,7 +36,7 @@ def _of(provider: Any) -> _Telemetry | None:
 def _telemetry() -> _Telemetry | None:
     # A program that has not imported OpenTelemetry has no provider, and does not pay for the import.
     provider = getattr(sys.modules.get("opentelemetry.trace"), "get_tracer_provider", None)
-    return _of(provider()) if provider else None
+    return _telemetry_of(provider()) if provider else None
 
 
 def _attributes(operation: str, queue: str) -> dict[str, str]:
@@ -85,7 +87,7 @@ class Processing:
     `trine.sync` begins and ends it in different contexts. So `end` sets the earlier values again, because a reset would be refused.
     """
 
-    def __init__(self, queue: str, identity: int, attempt: int, received: Mapping[str, str]) -> None:
+    def __init__(self, queue: str, job_id: int, attempt: int, received: Mapping[str, str]) -> None:
         self._inherited = _INHERITED.get()
         _INHERITED.set({name: received[name] for name in HEADERS if name in received})
         self._telemetry = telemetry = _telemetry()
@@ -96,7 +98,7 @@ class Processing:
         links = [trace.Link(sender)] if attempt > 1 and sender.is_valid else []
         if links:
             parent = trace.set_span_in_context(trace.INVALID_SPAN, parent)
-        attributes = {**_attributes("process", queue), "messaging.message.id": str(identity), "messaging.trine.attempt": attempt}
+        attributes = {**_attributes("process", queue), "messaging.message.id": str(job_id), "messaging.trine.attempt": attempt}
         self._span = telemetry.tracer.start_span(f"process {queue}", parent, trace.SpanKind.CONSUMER, attributes, links)
         self._before = telemetry.context.get_current()
         telemetry.context.attach(trace.set_span_in_context(self._span, parent))

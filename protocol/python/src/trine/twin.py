@@ -1,4 +1,8 @@
-"""The bases of the classes in `trine.sync`."""
+"""The base classes of `trine.sync`, which generate.py writes.
+
+Each class there is the synchronous *twin* of an async one. It keeps the async object in `_it`, runs its coroutines on the event loop of a
+`Portal`, and blocks until they end. Results that have a twin are wrapped in turn.
+"""
 
 from __future__ import annotations
 
@@ -24,6 +28,7 @@ class Twin:
         self._it, self._portal = it, portal
 
     def _wrap(self, value: Any) -> Any:
+        """Replaces the async objects in a result by their twins."""
         if isinstance(value, list):
             return [self._wrap(part) for part in value]
         if type(value) in TWINS:
@@ -41,6 +46,7 @@ class Twin:
         if not (self._it._can_block and self._portal is PORTAL and can_block()):  # noqa: SLF001
             return self._wait(work)
         try:
+            # This drives the coroutine without an event loop. It never suspends, so its first step ends with its result.
             work.send(None)
         except StopIteration as end:
             return end.value
@@ -57,7 +63,11 @@ class Twin:
 
 
 class ScopedTwin(Twin):
-    """One that has a `with`. What its begin and end set in their context, such as a guard or a span, counts for the caller's thread."""
+    """A twin that has a `with`.
+
+    Its entry and exit run on the event loop, and set context variables there, such as a guard or a span. The body runs in the caller's
+    thread, so those variables are copied to it.
+    """
 
     def _acquire(self) -> Any:
         scope = Scope()
@@ -70,8 +80,8 @@ class ScopedTwin(Twin):
     def _enter(self, scope: Scope) -> Any:
         contexts: list[contextvars.Context] = []
         try:
-            value = self._wait(_noting(contexts, self._it._enter, scope))  # noqa: SLF001
-            _adopt(contexts)
+            value = self._wait(_capturing_context(contexts, self._it._enter, scope))  # noqa: SLF001
+            _adopt_context(contexts)
             return value
         except BaseException:
             scope.abandon()
@@ -83,21 +93,24 @@ class ScopedTwin(Twin):
     ) -> bool | None:
         contexts: list[contextvars.Context] = []
         try:
-            swallows: bool | None = self._portal.finish(lambda: _noting(contexts, self._it._exit, _scope, error))  # noqa: SLF001
+            swallows: bool | None = self._portal.finish(lambda: _capturing_context(contexts, self._it._exit, _scope, error))  # noqa: SLF001
             return swallows
         finally:
-            _adopt(contexts)
+            _adopt_context(contexts)
 
 
-async def _noting(contexts: list[contextvars.Context], work: Callable[..., Awaitable[Any]], *args: object) -> Any:
+async def _capturing_context(contexts: list[contextvars.Context], work: Callable[..., Awaitable[Any]], *args: object) -> Any:
+    """Awaits the work, and appends the context that it leaves to `contexts`, even if it fails."""
     try:
         return await work(*args)
     finally:
         contexts.append(contextvars.copy_context())
 
 
-def _adopt(contexts: list[contextvars.Context]) -> None:
-    for variable, value in contexts[0].items() if contexts else ():
+def _adopt_context(contexts: list[contextvars.Context]) -> None:
+    if not contexts:  # The wait was interrupted before the work had ended.
+        return
+    for variable, value in contexts[0].items():
         if variable not in (THREAD, HANDLING):
             variable.set(value)
 

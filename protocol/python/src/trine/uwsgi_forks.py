@@ -29,6 +29,7 @@ def make_safe(loop: asyncio.AbstractEventLoop, green: Green | None) -> None:
 
 
 def _set_option() -> bool:
+    """Tells uWSGI to call Python's fork hooks. Returns whether it has accepted that."""
     # Only its C interface can set an option, and a uWSGI that is loaded as a library may hide that.
     manage = getattr(ctypes.PyDLL(None), "uwsgi_manage_opt", None)
     return bool(manage and manage(b"py-call-uwsgi-fork-hooks", None))
@@ -44,6 +45,7 @@ class _Pause:
         # By the thread that forks: the lock for which the event loop waits, or None if the fork needs no pause.
         self._forks: dict[int, _thread.LockType | None] = {}
         handler = ctypes.CFUNCTYPE(None)
+        # As `pthread_atfork` takes them: before the fork, after it in the parent, and in the child.
         self._handlers = (handler(self._before), handler(self._after), None)
 
     def register(self) -> None:
@@ -58,18 +60,21 @@ class _Pause:
             libc.pthread_atfork(*self._handlers)
 
     def _exempt(self) -> None:
-        """`os.fork` is safe, and holds locks that the event loop may need before it can pause."""
+        """Skips the pause for `os.fork`. That is safe anyway, and holds locks that the event loop may need before it can pause."""
         self._forks[_thread.get_native_id()] = None
 
     def _before(self) -> None:
+        """Runs in the forking thread. Returns once the loop's thread is blocked, and no lookup of a name is running."""
         thread = _thread.get_native_id()
         if os.getpid() != self._process or thread in self._forks or asyncio._get_running_loop() is self._loop:
             return
+        # Two locks, used as events: the loop's thread releases `paused`, and then waits until `_after` releases `resumed`.
         paused, resumed = self._new_lock(), self._new_lock()
         paused.acquire()
         resumed.acquire()
         self._forks[thread] = resumed
-        # No bytecode runs between these two calls, so the loop's thread keeps the GIL until it blocks.
+        # If the loop's thread lost the GIL between these two calls, this thread would fork while that one waits for the GIL. `map` makes
+        # both calls from C, where Python does not switch threads.
         pause = map(methodcaller("__call__"), [paused.release, resumed.acquire])
         self._loop.call_soon_threadsafe(lambda: list(pause))
         until = time.monotonic() + PAUSE_WITHIN_S

@@ -1,4 +1,4 @@
-"""A time limit for what is awaited.
+"""`within`: the package's replacement for `asyncio.wait_for`.
 
 `asyncio.wait_for` of Python 3.10 and 3.11 swallows a cancellation that comes when what it waits for has just ended. The code that a lost lock
 has to stop would then go on.
@@ -21,7 +21,7 @@ async def within(awaitable: Awaitable[A], seconds: float | None) -> A:
     except asyncio.CancelledError:
         await _cancel(inner)
         if not inner.cancelled():
-            inner.exception()  # nobody else asks for it
+            inner.exception()  # Otherwise asyncio logs that it was never retrieved.
         raise
     if not inner.done():
         await _cancel(inner)

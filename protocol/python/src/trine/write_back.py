@@ -1,4 +1,8 @@
-"""Write-backs after a failover. They go to the first endpoint, and to every node that has taken writes in its place."""
+"""Sends `WriteBack` and `WriteBackAll` to every node that may have this client's writes.
+
+In write-back mode, a key's newest value may be only on the node that took the write, and these commands ask that node to replicate it. That
+is normally the first endpoint. After a failover, other nodes have taken writes in its place, so they are asked too.
+"""
 
 from __future__ import annotations
 
@@ -37,7 +41,7 @@ class Substitutes:
                 task.cancel()
             await asyncio.gather(*calls, return_exceptions=True)
         # A node that has failed in another way may be the writer.
-        raise min(errors, key=lambda error: isinstance(error, NotWrittenHere))
+        raise next((error for error in errors if not isinstance(error, NotWrittenHere)), errors[0])
 
     async def write_back_all(self, chosen: Endpoint, ask: Ask, group: int) -> Any:
         """Succeeds only if every node does. A substitute without new writes is left out, since it may have left the cluster."""

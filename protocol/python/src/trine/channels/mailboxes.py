@@ -1,4 +1,4 @@
-"""The unread messages of this process's channels, and the groups that those channels are in.
+"""The channel layer's local state: the unread messages of this process's channels, and the groups that those channels are in.
 
 All of it runs in the loop of the portal, except `take`. That runs in the receiver's own thread, so no cancellation can come between taking a
 message and returning it. The two share only single operations on a deque, which are atomic.
@@ -48,7 +48,9 @@ class _Mailbox:
         return bool(self.waiters) or monotonic() - self.last_read < within_s
 
     def drop_expired(self) -> None:
-        with suppress(IndexError, ValueError):  # It is empty, or a receiver has just taken the oldest.
+        # A receiver's thread may take the oldest message between the look and the removal. `popleft` would then drop a fresh one, while
+        # `remove` only raises `ValueError`.
+        with suppress(IndexError, ValueError):
             while (oldest := self.messages[0]).until <= monotonic():
                 self.messages.remove(oldest)
 
@@ -68,12 +70,14 @@ class Mailboxes:
         self._swept = monotonic()
 
     def take(self, channel: str) -> bytes | None:
+        """The oldest message that has not expired, or None."""
         if box := self._boxes.get(channel):
             box.last_read = now = monotonic()
             with suppress(IndexError):
-                while (message := box.messages.popleft()).until <= now:
-                    pass
-                return message.body
+                while True:
+                    message = box.messages.popleft()
+                    if message.until > now:
+                        return message.body
         return None
 
     async def wait(self, channel: str) -> None:
@@ -117,7 +121,8 @@ class Mailboxes:
     def broadcast(self, group: str, body: bytes) -> None:
         self._expire_members(group)
         members = list(self._groups.get(group, ()))
-        log_full(group, sum(not self.put(channel, body) for channel in members), len(members))
+        accepted = [self.put(channel, body) for channel in members]
+        log_full(group, accepted.count(False), len(members))
 
     def clear(self) -> None:
         self._groups.clear()
@@ -139,7 +144,7 @@ class Mailboxes:
                 self.discard(group, channel)
 
     def _sweep(self) -> None:
-        """Channels does not tell a layer that a consumer has ended."""
+        """Drops expired messages, memberships and unused mailboxes. Channels does not tell a layer that a consumer has ended."""
         self._swept = monotonic()
         for group in list(self._groups):
             self._expire_members(group)

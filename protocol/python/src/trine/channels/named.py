@@ -53,7 +53,7 @@ class NamedChannels:
             self._fetching[channel] = asyncio.create_task(self._fetch(channel))
         self._receivers[channel] += 1
         try:
-            # A cancellation must not come between the acknowledgement and the mailbox.
+            # If a cancelled receiver stopped the fetch after its acknowledgement and before the mailbox, the message would be lost.
             await asyncio.shield(self._fetching[channel])
         finally:
             self._receivers -= Counter([channel])
@@ -76,9 +76,11 @@ class NamedChannels:
             while more:
                 lines, more = await self._t.call(wire.ListQueues(raft_group, after))
                 own = [line.queue for line in lines if line.queue.startswith(self._queue_prefix)]
-                for after in own:
-                    await self._t.queue(after).purge()
-                more = more and 0 < len(own) == len(lines)
+                for queue in own:
+                    await self._t.queue(queue).purge()
+                if not own or len(own) < len(lines):  # The listing is sorted, and has gone past the prefix.
+                    break
+                after = own[-1]
 
     async def close(self) -> None:
         for task in self._fetching.values():
@@ -117,7 +119,7 @@ class NamedChannels:
             del self._fetching[channel]
 
     async def _acknowledge(self, queue: str, delivery: wire.Delivery) -> bool:
-        """Whether it is certain that no other process gets the message. Unless it was removed, it otherwise comes again."""
+        """Whether the message is certainly removed. If not, this process must not deliver it, because another one may get it too."""
         ack = wire.Ack(queue, {"Receipt": wire.Receipt(delivery.id, delivery.token)})
         with suppress(NotInFlight, StaleReceipt, NotDone, Unknown):
             # Only within one call can the session tell whether an attempt that was cut off has succeeded, so that call gets more time.

@@ -21,7 +21,9 @@ class OrderedListener(Listener):
     """Its messages have only their bodies."""
 
     async def _receive(self) -> None:
+        # The bodies that are held back, by the id of their message.
         held: dict[int, bytes] = {}
+        # The highest id that has gone to the inbox. A repeated delivery up to it is a duplicate.
         newest = 0
         while True:
             await self._emptied.wait()
@@ -29,6 +31,7 @@ class OrderedListener(Listener):
             dequeue = wire.Dequeue(self.queue, VISIBILITY_MS, wire.BATCH_MAX, ms(wait_s))
             deliveries = (await self._call_through_outage(dequeue, wait_s)).deliveries
             held.update((each.id, each.body) for each in deliveries if each.deliveries == 1 or each.id > newest)
+            # Any further message in flight is from a lost answer, and may be older than these.
             if held and await self._in_flight() == len(deliveries):
                 self._inbox.extend(TopicMessage(self._topic, "", body, {}) for _, body in sorted(held.items()))
                 newest = max(held)

@@ -1,4 +1,4 @@
-"""Carries the messages for consumers' channels through one topic.
+"""Carries the channel layer's messages for consumers, such as WebSocket connections, between processes through one topic.
 
 Each process that has such channels listens with one temporary queue. It gets the events with its id as their routing key, and all
 broadcasts, because a subscription has too few filters to name its groups. Only the process knows the groups of its channels. So they cost
@@ -77,7 +77,8 @@ class Router:
 
     async def send(self, channel: str, body: bytes) -> bool:
         """Returns False if the channel is known to be full."""
-        return await self._publish(Event("send", channel=channel, body=body), waits=owner_of(channel) == self.id) is not False
+        was_accepted = await self._publish(Event("send", channel=channel, body=body), waits=owner_of(channel) == self.id)
+        return was_accepted is None or was_accepted
 
     async def group_send(self, group: str, body: bytes) -> None:
         await self._publish(Event("broadcast", group, body=body), waits=self._mailboxes.has_group(group))
@@ -172,7 +173,8 @@ class Router:
                     LOG.warning("this process was cut off from '%s', and its consumers may have missed messages", message.topic)
                     continue
                 try:
-                    self._arrive(Event(*msgpack.unpackb(message.body)[: len(Event._fields)]))
+                    known_fields = msgpack.unpackb(message.body)[: len(Event._fields)]
+                    self._arrive(Event(*known_fields))
                 except (ValueError, TypeError, LookupError):
                     LOG.warning("a message in '%s' is not from a channel layer, and is skipped", message.topic)
         finally:
@@ -183,7 +185,8 @@ class Router:
         if applied := self._awaited.pop(event.ticket, None):
             applied.set_result(self._apply(event, is_awaited=True))
             return
-        # `_change_group` has stopped waiting and made the change. A second time could undo a later one.
+        # `_change_group` has stopped waiting for this event, and has made the change itself. If that was an "add" and a "discard" has
+        # followed, applying the late event would put the channel back into its group.
         is_applied = event.changes_group and event.ticket
         if not is_applied and not self._apply(event):
             LOG.warning("the channel %s is full, so a message is dropped: raise the layer's `capacity`", event.channel)

@@ -81,7 +81,9 @@ def _try_dump(value: Any) -> bytes | Exception:
 def _load(stored: bytes | None) -> Any:
     """`MISS` also for a value whose class this release no longer has."""
     try:
-        return MISS if stored is None else pickle.loads(stored) if stored.startswith(pickle.PROTO) else int(stored) - BIAS
+        if stored is None:
+            return MISS
+        return pickle.loads(stored) if stored.startswith(pickle.PROTO) else int(stored) - BIAS
     except (AttributeError, ImportError, TypeError, ValueError, LookupError, EOFError, pickle.UnpicklingError, zlib.error):
         return MISS
 
@@ -90,7 +92,8 @@ def _live(stored: bytes | None) -> bytes | None:
     """The stored value, unless it is an orphan or another program's."""
     if not stored or stored.startswith((pickle.PROTO, IN_PARTS)):
         return stored or None
-    return stored if stored.isdigit() and len(stored) < 20 and int(stored) > BIAS // 2 else None
+    is_counter = stored.isdigit() and len(stored) < 20 and int(stored) > BIAS // 2
+    return stored if is_counter else None
 
 
 def _seconds(timeout: Any, unit_s: float) -> Any:
@@ -130,7 +133,7 @@ class TrineCache(BaseCache):  # type: ignore[misc]
     """`LOCATION` has the endpoints, and may end with a number such as `/1`, which keeps this cache apart from others. `OPTIONS` has the
     other arguments of `trine.connect`, and two of its own.
 
-    prefix: Begins all keys, in place of that number.
+    prefix: Begins all keys, in client_and_prefix of that number.
     IGNORE_EXCEPTIONS: While the cluster is unavailable, a read is a miss and a write is dropped, with a warning in the log.
 
     The default prefix is `django:`. `node1,node2,node3/2` has the prefix `django-2:`, and `/0` has the default. `clear` deletes every key
@@ -158,8 +161,8 @@ class TrineCache(BaseCache):  # type: ignore[misc]
             self._t = _CLIENTS.get(settings) or _CLIENTS.setdefault(settings, connect(endpoints, **options))
         except (TypeError, ValueError) as error:
             raise ImproperlyConfigured(f"the OPTIONS of a TrineCache are `prefix`, `IGNORE_EXCEPTIONS` and the arguments of `trine.connect`: {error}") from error
-        place = (self._t, self._prefix)
-        self._large = _LARGE.get(place) or _LARGE.setdefault(place, LargeValues(self._t.caller, self._prefix))
+        client_and_prefix = (self._t, self._prefix)
+        self._large = _LARGE.get(client_and_prefix) or _LARGE.setdefault(client_and_prefix, LargeValues(self._t.caller, self._prefix))
 
     def get(self, key: str, default: Any = None, version: int | None = None) -> Any:
         name = self._name(key, version)
@@ -178,7 +181,8 @@ class TrineCache(BaseCache):  # type: ignore[misc]
     def get_many(self, keys: Iterable[str], version: int | None = None) -> dict[str, Any]:
         names, found = {self._name(key, version): key for key in keys}, {}
         with self._tolerating("get_many"):
-            found = {name: self._whole(name, stored) for name, stored in self._wait(lambda: self._t.cache.get_many(names)).items()}
+            values = self._wait(lambda: self._t.cache.get_many(names))
+            found = {name: self._whole(name, stored) for name, stored in values.items()}
         return {names[name]: value for name, stored in found.items() if (value := _load(stored)) is not MISS}
 
     def set(
@@ -260,8 +264,11 @@ class TrineCache(BaseCache):  # type: ignore[misc]
                 if stored.isdigit() and _is_counter(delta) and _is_counter(total):
                     if (total := self._add(name, delta)) is not None:
                         return total
-                elif self._write_if(got.version, name, _dump(total), self._wait(partial(self._time_left, name)), evictable=False):
-                    return total
+                else:
+                    new_value = _dump(total)
+                    timeout = self._wait(partial(self._time_left, name))
+                    if self._write_if(got.version, name, new_value, timeout, evictable=False):
+                        return total
         return None
 
     def incr_version(self, key: str, delta: int = 1, version: int | None = None) -> int:
@@ -312,8 +319,11 @@ class TrineCache(BaseCache):  # type: ignore[misc]
         request = wire.GetTtl(self._name(key, version))
         with self._tolerating("ttl"):
             left = self._wait(lambda: self._t.call(request))
-            # An orphan has no time to live either.
-            return left.ttl_ms or (None if left.version is not None and self.has_key(key, version) else 0)
+            if left.ttl_ms:
+                return left.ttl_ms
+            # An orphan has no time to live either, but counts as absent.
+            if left.version is not None and self.has_key(key, version):
+                return None
         return 0
 
     def expire(self, key: str, timeout: float | timedelta, version: int | None = None) -> bool:
@@ -394,6 +404,7 @@ class TrineCache(BaseCache):  # type: ignore[misc]
         await sync_to_async(self.delete_many)(keys, version)
 
     def _name(self, key: str, version: int | None) -> str:
+        """The cluster's key for a key of Django. One that would be too long is replaced by its hash."""
         name = f"{self._prefix}{self.make_and_validate_key(key, version)}"
         raw = name.encode()
         return name if len(raw) <= wire.KEY_BYTES_MAX else self._hashed_name(hashlib.sha256(raw).hexdigest())
@@ -468,13 +479,17 @@ class TrineCache(BaseCache):  # type: ignore[misc]
         return list(errors)
 
     def _whole(self, name: str, stored: bytes | None) -> bytes | None:
-        return _live(self._wait(partial(self._large.whole, name, stored)) if stored and stored.startswith(IN_PARTS) else stored)
+        """The bytes to load: those of the parts if the key has a reference, and None for a miss."""
+        if stored and stored.startswith(IN_PARTS):
+            stored = self._wait(partial(self._large.whole, name, stored))
+        return _live(stored)
 
     def _exists(self, name: str) -> bool:
         stored, incomplete = self._near(name), None
         while stored and stored != incomplete:
             if not stored.startswith(IN_PARTS) or self._wait(partial(self._large.parts.exist, stored)):
                 return True
+            # A writer may have replaced the value and deleted its parts since our read. It is a miss only if the reference stays.
             stored, incomplete = self._near(name), stored
         return False
 
@@ -499,6 +514,7 @@ class TrineCache(BaseCache):  # type: ignore[misc]
             added = self._wait(lambda: self._t.call(wire.Add(name, delta, through=True)))
             if added.sum > BIAS // 2:
                 return added.sum - BIAS
+            # The key expired or was deleted after it was read, so the addition has made an orphan. This deletes it.
             self._write_if(added.version, name, None)
         return None
 

@@ -58,16 +58,18 @@ def is_large(stored: bytes) -> bool:
 
 
 def shrink(pickled: bytes) -> bytes:
+    """Compresses a large pickle into one that decompresses and loads itself."""
     if not is_large(pickled):
         return pickled
     try:
-        return pickle.dumps(_Call(pickle.loads, _Call(zlib.decompress, compress(pickled, "its pickle"))), pickle.HIGHEST_PROTOCOL)
+        compressed = compress(pickled, "its pickle")
     except TooLarge as error:
         raise NotStored(error.message) from None
+    return pickle.dumps(_Call(pickle.loads, _Call(zlib.decompress, compressed)), pickle.HIGHEST_PROTOCOL)
 
 
 def _label(name: str) -> str:
-    """The key itself may leave no room for more, and that of a session is a secret which no error should quote."""
+    """Stands for a key in the names of its parts. The key itself may be too long, or a session's secret that no error should quote."""
     return hashlib.sha256(name.encode()).hexdigest()[:16]
 
 
@@ -97,9 +99,10 @@ class LargeValues:
         self._note(put.key)
 
     async def whole(self, name: str, stored: bytes | None) -> bytes | None:
+        """Reads the parts of a reference. None if one is missing."""
         self._note(name)
         while stored and (value := await self.parts.whole(stored)) is None:
-            # The parts may have gone because the key has a new value.
+            # A writer may have replaced the value and deleted its parts since the key was read. It is a miss only if the reference stays.
             stored, incomplete = await self._cache.get(name), stored
             if stored == incomplete:
                 return None

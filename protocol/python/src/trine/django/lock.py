@@ -2,6 +2,9 @@
 
 It is a key with its owner's token, and not one of Trine's locks. Programs rely on that: they let it expire at its `timeout`, look at it with
 `has_key` and `ttl`, and break it with `delete`. Unlike a key from `add`, it is not evictable.
+
+A lock without a `timeout` never expires. So whenever the key may be stored and nobody is left to release it, as after a lost answer or an
+interrupted `with` (see `trine.scope`), a background task deletes it if it has our token.
 """
 
 from __future__ import annotations
@@ -80,8 +83,11 @@ class CacheLock:
         self._scopes: dict[bytes, Scope] = {}
 
     def __enter__(self) -> Self:
-        scope, is_overridden = scope_of(self), getattr(self.acquire, "__func__", None) is not CacheLock._own_acquire
-        if not (self.acquire() if is_overridden else self._acquire(scope, self.blocking, self.blocking_timeout, None)):
+        scope = scope_of(self)
+        # The `acquire` of a subclass or a mock has to be called, although it cannot take the scope.
+        is_overridden = getattr(self.acquire, "__func__", None) is not CacheLock._own_acquire
+        is_acquired = self.acquire() if is_overridden else self._acquire(scope, self.blocking, self.blocking_timeout, None)
+        if not is_acquired:
             raise LockError(f"the lock '{self.name}' did not become free in time")
         return self
 
@@ -114,8 +120,8 @@ class CacheLock:
                 return False
         return True
 
-    def _try_acquire(self, scope: Scope | None, given: str | bytes | None) -> bool:
-        token = given or secrets.token_hex(16).encode()
+    def _try_acquire(self, scope: Scope | None, given_token: str | bytes | None) -> bool:
+        token = given_token or secrets.token_hex(16).encode()
         stored, may_be_stored = _stored(token), False
 
         async def take() -> bool:
@@ -124,7 +130,7 @@ class CacheLock:
             try:
                 is_taken = await self._take(stored)
             except (asyncio.CancelledError, NotDone, Unknown):
-                if not given:  # The caller's thread may be interrupted again before it asks for this.
+                if not given_token:  # The caller's thread may be interrupted again before it asks for this.
                     self._start_clean_up(stored)
                 raise
             if is_taken and scope:
@@ -137,9 +143,11 @@ class CacheLock:
             if is_taken:
                 self.local.token = token
         except BaseException as error:
+            # After an interruption of this thread, the event loop may be about to begin `take`.
+            is_interrupted = not isinstance(error, TrineError)
+            may_be_held = (may_be_stored or is_interrupted) and not isinstance(error, Refused)
             # A caller with a token of its own can release the lock, and may hold it from another attempt.
-            # After an interruption, `take` may be about to begin.
-            if (may_be_stored or not isinstance(error, TrineError)) and not given and not isinstance(error, Refused):
+            if may_be_held and not given_token:
                 PORTAL.finish(partial(self._abandon, stored))
             raise
         return is_taken
@@ -147,7 +155,7 @@ class CacheLock:
     def release(self) -> None:
         """Raises `LockNotOwnedError` if the lock has ended before. After an error of the cluster, it may be called again."""
         token = self._token()
-        # Another thread may store its token as soon as the key is gone.
+        # This comes first. Once the key is gone, a thread that shares `local` may acquire the lock, and clearing would erase its token.
         self.local.token = None
         try:
             self.do_release(token)
@@ -237,7 +245,7 @@ class CacheLock:
         self._close_scope(stored)
 
     async def _clean_up(self, stored: bytes, has_checked: asyncio.Event) -> None:
-        # An interrupted write may still arrive, until its deadline.
+        # An interrupted write may arrive after a check has found no key, so the checks go on until its deadline has passed.
         checks_left = math.ceil(self._t.caller.deadline_s / WATCH_S) + 1
         while checks_left:
             try:

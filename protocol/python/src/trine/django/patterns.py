@@ -1,4 +1,8 @@
-"""The patterns of Redis's `KEYS`. They differ from those of `fnmatch` in `[^a]` and in the backslash."""
+"""Matches cache keys against the glob patterns of Redis's `KEYS`, for the backend's `keys` and `delete_pattern`.
+
+The cluster lists keys only by prefix. So a pattern becomes the prefix before its first wildcard, and a regular expression that filters the
+listing. `fnmatch` does not fit, because it treats `[^a]` and the backslash differently.
+"""
 
 from __future__ import annotations
 
@@ -8,7 +12,9 @@ from itertools import takewhile
 
 from django.core.exceptions import ImproperlyConfigured  # type: ignore[import-untyped]
 
+# An escaped character, a run of stars, a set in brackets, or any other character.
 _TOKEN = re.compile(r"\\.|\*+|\[(?:\\.|[^\]\\])+\]|.", re.DOTALL)
+# Inside brackets: a character, or a range such as `a-z`.
 _RANGE = re.compile(r"\\?(.)(?:-\\?(.))?", re.DOTALL)
 # Shows where a key function puts the key.
 _PROBE = "trine0probe0key"

@@ -52,7 +52,8 @@ def warn_of_overlaps() -> None:
         if cache.get("BACKEND") == BACKEND:
             location, options = cache.get("LOCATION", ""), cache.get("OPTIONS", {})
             endpoints, prefix = endpoints_and_prefix(location, options)
-            caches.append((alias, endpoints, prefix, "prefix" in options or endpoints != location))
+            is_chosen = "prefix" in options or endpoints != location  # They differ if the location has a number.
+            caches.append((alias, endpoints, prefix, is_chosen))
     for alias, endpoints, prefix, is_chosen in caches:
         for other, other_endpoints, other_prefix, _ in caches:
             overlaps = other != alias and other_endpoints == endpoints and other_prefix.startswith(prefix)

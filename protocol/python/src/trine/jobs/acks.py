@@ -20,7 +20,7 @@ async def acknowledge(caller: Caller, batch: wire.AckBatch, then: wire.Dequeue |
     """Returns the errors by the index of their receipt, and what `then` has taken in the same step. An older cluster takes nothing."""
 
     def late(done: wire.AckedAndDequeued) -> None:
-        """Nobody waits any more for what has come."""
+        """The caller was cancelled before this answer came. Its jobs would stay hidden until their visibility timeout."""
         caller.spawn(give_back(caller, batch.queue, done.deliveries))
 
     async def call() -> wire.AckedAndDequeued:
@@ -28,6 +28,7 @@ async def acknowledge(caller: Caller, batch: wire.AckBatch, then: wire.Dequeue |
             return await caller.call(wire.AckAndDequeue(batch, then), 0, late)
         return wire.AckedAndDequeued(await caller.call(batch), ())
 
+    # An older cluster has only `AckMany`, which cannot stand in for an atomic batch.
     done = await (call() if batch.atomic else unless_too_old(caller, OFFER, call))
     if done is None:
         refused = (await caller.call(wire.AckMany(batch.queue, batch.receipts))).refused

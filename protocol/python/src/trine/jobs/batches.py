@@ -1,4 +1,8 @@
-"""Sends many messages with one command. On an older cluster, each message is a command of its own."""
+"""`send_many`: cuts messages into parts that fit one `EnqueueBatch`, and sends each part to its partitions.
+
+On an older cluster, and while tracing is on, each message is a command of its own. Messages are known throughout by their index in the
+caller's list, so that none is sent twice when a part has to start over.
+"""
 
 from __future__ import annotations
 
@@ -16,6 +20,7 @@ from .sending import partition_key, send, submitted_to, together
 
 A = TypeVar("A")
 
+# The name under which `offers` remembers that a cluster has no batch commands.
 OFFER = "batches"
 
 
@@ -27,6 +32,7 @@ class Outgoing(NamedTuple):
 
 
 def errors_of(refused: Sequence[wire.RefusedMessages]) -> dict[int, TrineError]:
+    """The error of each refused message, by its position in the batch. The wire has one entry for each run of neighbours."""
     return {index: error_of(run.error) for run in refused for index in range(run.place, run.place + run.count)}
 
 
@@ -43,13 +49,15 @@ async def send_many(partitions: Partitions, messages: Sequence[Outgoing], *, ato
     done: dict[int, Sent] = {}
     # A traced message has a span of its own, and goes without its trace if that does not fit.
     if not tracing.is_on():
-        for part in in_parts(enumerate(map(_with_own_headers, messages)), _bytes_of, wire.BATCH_MAX, wire.ENQUEUE_BATCH_BYTES_MAX):
+        indexed = enumerate(map(_with_own_headers, messages))
+        for part in in_parts(indexed, _bytes_of, wire.BATCH_MAX, wire.ENQUEUE_BATCH_BYTES_MAX):
             await _send_part(partitions, dict(part), done)
             if any(index not in done for index, _ in part):
                 break  # The cluster is too old.
     # During an upgrade, one partition may take its batch while another refuses.
     rest = [index for index in range(len(messages)) if index not in done]
-    done.update(zip(rest, await together([partial(send, partitions, *messages[index]) for index in rest])))
+    sent_singly = await together([partial(send, partitions, *messages[index]) for index in rest])
+    done.update(zip(rest, sent_singly))
     return [done[index] for index in range(len(messages))]
 
 
@@ -74,8 +82,9 @@ def _with_own_headers(message: Outgoing) -> Outgoing:
 
 
 def _bytes_of(indexed: tuple[int, Outgoing]) -> int:
-    job = indexed[1].job
-    return len(job.enqueue.body) + (sum(len(text.encode()) for header in job.headers for text in header) if job.headers else 0)
+    _, (job, _) = indexed
+    header_bytes = sum(len(text.encode()) for header in job.headers for text in header) if job.headers else 0
+    return len(job.enqueue.body) + header_bytes
 
 
 async def _send_part(partitions: Partitions, part: dict[int, Outgoing], done: dict[int, Sent]) -> None:
@@ -87,22 +96,29 @@ async def _send_part(partitions: Partitions, part: dict[int, Outgoing], done: di
         if answer is None:
             return
         errors = errors_of(answer.refused)
-        done.update((index, sent) for at, (index, sent) in enumerate(zip(indexes, sent_of(queue, answer, len(indexes)))) if at not in errors)
-        for at, error in errors.items():
-            # A message waits for free space, unless a later one has overtaken it.
-            if not isinstance(error, NotDone) or any(later in done and not done[later].duplicate for later in indexes[at:]):
+        for position, sent in enumerate(sent_of(queue, answer, len(indexes))):
+            if position not in errors:
+                done[indexes[position]] = sent
+        for position, error in errors.items():
+            # A refused message is sent alone, which waits for free space. If a later one is stored already, that would swap them.
+            is_overtaken = any(later in done and not done[later].duplicate for later in indexes[position:])
+            if is_overtaken or not isinstance(error, NotDone):
                 raise error
-            done[indexes[at]] = await send(partitions, *part[indexes[at]])
+            index = indexes[position]
+            done[index] = await send(partitions, *part[index])
 
     async def attempt(count: int) -> None:
         queues: dict[str, list[int]] = {}
         for index, (job, _) in part.items():
             if index not in done:
-                queues.setdefault(partitions.address(partition_key(job) if count > 1 else None, count), []).append(index)
-        ends = await asyncio.gather(*(to_partition(*of_queue) for of_queue in queues.items()), return_exceptions=True)
-        # Only the refusal of a partition is safe to repeat, so any other error comes first.
-        for error in sorted((end for end in ends if end), key=lambda end: isinstance(end, (QueuePartitioned, NotColocated))):
-            raise error
+                queue = partitions.address(partition_key(job) if count > 1 else None, count)
+                queues.setdefault(queue, []).append(index)
+        outcomes = await asyncio.gather(*(to_partition(queue, indexes) for queue, indexes in queues.items()), return_exceptions=True)
+        errors = [error for error in outcomes if error]
+        if errors:
+            # `follow` starts over after a refused partition. That is not safe after any other error, so such an error comes first.
+            others = [error for error in errors if not isinstance(error, (QueuePartitioned, NotColocated))]
+            raise (others or errors)[0]
 
     await partitions.follow(attempt)
 
@@ -125,4 +141,6 @@ def _batch(queue: str, jobs: Sequence[wire.Submit]) -> wire.EnqueueBatch:
 def sent_of(queue: str, answer: wire.EnqueuedBatch, count: int) -> list[Sent]:
     """The answer of each message, if it was not refused."""
     matched = {message.place: message.submitted for message in answer.matched}
-    return [submitted_to(queue, matched.get(index) or wire.Submitted(answer.first_id + index, False, False, 0), answer.reached) for index in range(count)]
+    # The answer lists only the messages that have met an earlier job. The ids of the others follow from their positions.
+    submitted = (matched.get(index) or wire.Submitted(answer.first_id + index, False, False, 0) for index in range(count))
+    return [submitted_to(queue, one, answer.reached) for one in submitted]

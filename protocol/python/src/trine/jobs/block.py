@@ -1,4 +1,14 @@
-"""The `with` block of a job: renews the delivery, and reports how the body has ended."""
+"""The `with` block of a job: renews the delivery, and reports how the body has ended.
+
+| the body | the report |
+| --- | --- |
+| returns | `ack` |
+| raises `Snooze`, or waits at a step | `snooze`, and the exception goes no further |
+| raises `Reject` or `StepNotStored` | `reject` |
+| raises anything else | `nack` |
+
+`trine.scope` calls `_leave` at the end of the block, and `_abandon` if an interruption keeps that from running to its end.
+"""
 
 from __future__ import annotations
 
@@ -43,15 +53,17 @@ class Block:
     def _abandon(self) -> None:
         self._claim.hold.stop()
         self._end_span(None)
-        # A second report could overtake an acknowledgement.
+        # `_leave` may have been interrupted with its acknowledgement on the way. A nack from here could arrive first, and the finished job
+        # would run again.
         if not (self._claim.outcome or self._may_be_reported):
             self._claim.caller.spawn(self._return(""))
 
-    async def _leave(self, guard: Guard, of_body: BaseException | None) -> bool:
+    async def _leave(self, guard: Guard, body_error: BaseException | None) -> bool:
+        """Reports the job. Returns whether the body's exception is suppressed, as `__exit__` does."""
         if self._claim.steps:
-            await self._claim.steps.finish(of_body)
+            await self._claim.steps.finish(body_error)
         guard.end()
-        error = self._claim.ending(of_body)
+        error = self._claim.ending(body_error)
         try:
             await self._report(error)
         except BaseException as raised:
@@ -59,7 +71,7 @@ class Block:
             raise
         is_snooze = isinstance(error, Snooze)
         self._end_span(None if is_snooze else error)
-        if isinstance(error, Exception) and not is_snooze and error is not of_body:
+        if isinstance(error, Exception) and not is_snooze and error is not body_error:
             raise error  # The body has only seen the suspension of the step that has failed.
         return is_snooze
 
@@ -104,4 +116,5 @@ class Block:
 
 
 def _failure(error: BaseException | None) -> str:
+    """The reason to report; empty for success, and for an interruption such as a cancellation."""
     return reason_of(error) if isinstance(error, Exception) else ""

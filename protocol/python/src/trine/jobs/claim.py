@@ -1,4 +1,8 @@
-"""The state of a delivery, which its `Job` shares with the rest of the package."""
+"""`Claim`, the internal state of one delivery: its receipt, its renewal, its attempts, and what has become of it.
+
+`Job` is the public face of a delivery. The worker, the steps and the `with` block work on `job.claim`, which keeps their state out of the
+public class.
+"""
 
 from __future__ import annotations
 
@@ -41,7 +45,9 @@ async def give_back(caller: Caller, queue: str, deliveries: Sequence[wire.Delive
 class Claim:
     def __init__(self, caller: Caller, queue: str, delivery: wire.Delivery, taken: float, visibility_ms: int) -> None:
         self.caller, self.queue, self.delivery = caller, queue, delivery
-        self.taken, self.visibility_ms = taken, visibility_ms
+        # The `lease_time` at which the job was requested. Its visibility timeout has begun no earlier.
+        self.taken = taken
+        self.visibility_ms = visibility_ms
         # Empty until the cluster has what became of the job.
         self.outcome = ""
         # What a `nack`, a `reject` or a `decline` has told the cluster.
@@ -60,6 +66,7 @@ class Claim:
         self.read: Sequence[Record] = ()
         # A worker sets them, in case the message has none of its own.
         self.limits: Limits | None = None
+        # Tells when the worker's supervisor has last renewed the delivery.
         self.renewed_elsewhere: Callable[[], float] | None = None
 
     # Many jobs are acknowledged at once and need neither of these two.
@@ -68,7 +75,8 @@ class Claim:
     def hold(self) -> Hold:
         made = Hold(f"job {self.delivery.id} of '{self.queue}'", self.extend, self.taken, self.visibility_ms, self.renewed_elsewhere)
         made.watch = self._watch
-        # The thread of a task and the event loop may both be the first to ask.
+        # The task's thread and the event loop may both get here first. With a hold each, one would miss the loss that the other notes.
+        # `setdefault` is atomic, so both get the same.
         hold: Hold = self.__dict__.setdefault("hold", made)
         return hold
 
@@ -82,6 +90,7 @@ class Claim:
 
     @property
     def named(self) -> wire.QueueReceipt:
+        """The receipt with its queue, for commands that are addressed elsewhere."""
         return wire.QueueReceipt(self.queue, self.receipt)
 
     @property
@@ -115,6 +124,7 @@ class Claim:
         if self.has_advanced:
             return self.attempts_max == 1
         if terms:
+            # The cluster says how many of the deliveries do not count as attempts, such as those before a redrive.
             return 0 < self.attempts_max <= self.delivery.deliveries - terms.forgiven - terms.excused
         # The message has no limit of its own, or the cluster is too old to tell.
         if not self.limits:
@@ -164,6 +174,7 @@ class Claim:
         return steps.control.ending(error, may_commit=may_commit) if steps else error
 
     def note(self, refused: TrineError) -> None:
+        """Learns from a refused request whether the job was cancelled."""
         self.is_cancelled = self.is_cancelled or refused.hint == CANCELLED
 
     async def has_used_up(self, attempts: int) -> bool:
@@ -173,8 +184,9 @@ class Claim:
         return False
 
     def end(self, outcome: str = "done") -> None:
-        """The cluster has what became of this job."""
+        """Notes that the cluster has the job's outcome: stops the renewal, and deletes the records that a finished job has used."""
         self.outcome = outcome
+        # Reading a cached property would create it.
         if "hold" in self.__dict__:
             self.hold.stop()
         if "record" in self.__dict__ and self.record.inherited and outcome == "done":

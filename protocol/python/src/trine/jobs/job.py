@@ -1,4 +1,8 @@
-"""A delivery, and what its worker can do with it."""
+"""`Job`: one delivery of a message, and what its consumer can do with it.
+
+This is the public class. The delivery's state is in `claim`, its bookmark and result in `record`, its `with` block in `block`, and its
+durable steps in `steps`.
+"""
 
 from __future__ import annotations
 
@@ -114,7 +118,10 @@ class Job(Scoped[None]):
     def scheduled_for(self) -> datetime | None:
         """The fire time that a schedule has sent the job for, in UTC; None for any other job, also for one that was sent by hand."""
         fire_time_ms = self.headers.get(FIRE_TIME_HEADER, "")
-        return datetime.fromtimestamp(int(fire_time_ms) / 1000, timezone.utc) if fire_time_ms.isdecimal() and len(fire_time_ms) < 15 else None
+        # Any sender can set the header, and a longer number may be no valid date.
+        if not fire_time_ms.isdecimal() or len(fire_time_ms) >= 15:
+            return None
+        return datetime.fromtimestamp(int(fire_time_ms) / 1000, timezone.utc)
 
     def check(self) -> None:
         """Raises `Lost` if the job may be another's by now, or was cancelled."""
@@ -217,7 +224,8 @@ class Job(Scoped[None]):
 
     @cached_property
     def _steps(self) -> Steps:
-        steps: Steps = self.__dict__.setdefault("_steps", Steps(self.claim))  # Two threads may be the first to ask.
+        # Two threads may take their first step at once. `setdefault` is atomic, so they share one history.
+        steps: Steps = self.__dict__.setdefault("_steps", Steps(self.claim))
         self.claim.steps = steps
         return steps
 
@@ -231,7 +239,7 @@ class Job(Scoped[None]):
         found = []
         for record, value in zip(records, await together([partial(record.read, RESULT) for record in records])):
             if value is None:
-                raise NoResult(f"member {record.identity} in '{record.queue}' is done, and has no result: its task needs `keep`")
+                raise NoResult(f"member {record.job_id} in '{record.queue}' is done, and has no result: its task needs `keep`")
             found.append(json.loads(value))
         self.claim.read = records
         return found
@@ -328,7 +336,8 @@ class Job(Scoped[None]):
         All names need a common `{tag}`, such as `{order}paid` and `{order}ship`. The arguments are those of `ack` and `Queue.send`.
         """
         enqueue = wire.Enqueue(queue, to_bytes(body), if_token_of(if_token), options_to_wire(options))
-        written, partitions = write_to_wire(write) if write else None, Partitions(self.claim.caller, queue)
+        written = write_to_wire(write) if write else None
+        partitions = Partitions(self.claim.caller, queue)
 
         async def attempt(headers: Sequence[wire.Header], count: int) -> wire.Enqueued | None:
             addressed = enqueue._replace(queue=partitions.address(partition_key(wire.Submit(enqueue)) or "", count))
@@ -343,12 +352,17 @@ class Job(Scoped[None]):
     async def _hand_off(
         self, enqueue: wire.Enqueue | None, headers: Sequence[wire.Header], write: wire.CacheWrite | None, release: Held | None, other: Job | None
     ) -> wire.Enqueued | None:
+        """Acknowledges the job atomically with the other changes. `HandOff` is preferred to `Transact`, since older clusters have it too."""
         step = {"Release": release.grant.release()} if release else None
-        caller, writes = self.claim.caller, list(write.values()) if isinstance(write, Mapping) else []
-        # A value that is written with the release of its key's lock is meant to outlast it.
-        if writes and isinstance(put := writes[0], wire.Put) and not (release and own_grant(caller, put) == if_token_of(release)):
-            write = {"Put": under_own_grant(caller, put)}
-        # A renewal may be refused because of this very step, before its answer is here. That is no loss.
+        caller = self.claim.caller
+        writes = list(write.values()) if isinstance(write, Mapping) else []
+        if writes and isinstance(put := writes[0], wire.Put):
+            # A value that is written with the release of its key's lock is meant to outlast it.
+            releases_lock_of_key = release and own_grant(caller, put) == if_token_of(release)
+            if not releases_lock_of_key:
+                write = {"Put": under_own_grant(caller, put)}
+        # The cluster may apply this request, and then refuse a renewal of the job or the lock. If that refusal arrives first, it looks like
+        # a loss. `ending` keeps it from counting as one.
         with self.claim.hold.ending(), release.grant.hold.ending() if release else nullcontext(), on_purpose(caller, writes):
             if headers or write or other:
                 transact = wire.Transact(other.claim.named if other else None, self.claim.named, enqueue, headers, step, None, write)

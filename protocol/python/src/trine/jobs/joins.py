@@ -36,7 +36,8 @@ class Prepared:
     """A message that is not sent yet: a member for a join, the job of `Job.call`, or the message of a schedule. Made by `Task.prepare` and `Queue.prepare`."""
 
     def __init__(self, queue: str, body: bytes, keep: Duration | None, options: JobOptions, result: Kind = ANY) -> None:
-        self.outgoing, self.result = Outgoing(submission(queue, body, keep, options), options), result
+        self.outgoing = Outgoing(submission(queue, body, keep, options), options)
+        self.result = result
 
 
 class Member(Sent):
@@ -83,33 +84,37 @@ def _check_group(queue: str, member: str) -> None:
 
 
 async def send_join(partitions: Partitions, job: wire.Submit, options: JobOptions, join: Join) -> Sent:
+    """Sends the follow-up `job`, and then the members, under the same lock or delivery as a condition."""
     sent = await send(partitions, job._replace(join=join.rule), options)
     queues: dict[str, list[Outgoing]] = {}
     for position, member in enumerate(join.members):
         own = member.outgoing.job._replace(member=wire.Member(sent.queue, sent.id, position), if_delivery=job.if_delivery)
         own = own._replace(enqueue=own.enqueue._replace(if_token=job.enqueue.if_token))
-        headers = {**member.outgoing.options.get("headers", {}), MEMBER_HEADER: f"{sent.id}.{position}" + (".keep" if own.keep_ms else "")}
+        membership = f"{sent.id}.{position}.keep" if own.keep_ms else f"{sent.id}.{position}"
+        headers = {**member.outgoing.options.get("headers", {}), MEMBER_HEADER: membership}
         queues.setdefault(own.enqueue.queue, []).append(Outgoing(own, {"headers": headers}))
     try:
         for name, members in queues.items():
             await send_many(Partitions(partitions.caller, name), members)
     except NoSuchJob as error:
-        # Another sender with the same unique key may have sent the rest.
+        # Another sender with the same unique key may have sent the remaining members, and the follow-up may have run since. The join is
+        # complete then.
         if not (job.unique and error.hint == "done"):
             raise NoSuchJob(f"not all members are stored, because their follow-up has left its queue: {error.message}", 0, error.hint) from error
     return sent
 
 
 def keep_of_result(headers: Iterable[wire.Header], keep: Duration) -> Duration:
+    """How long to keep a result: at least `MEMBER_KEEP_S` if another job will read it. 0 stays, as it means no limit."""
     is_member = any(name in (MEMBER_HEADER, CALLER_HEADER) for name, _ in headers)
     return max(ms(keep) / 1000, MEMBER_KEEP_S) if is_member and ms(keep) else keep
 
 
-async def members_of(caller: Caller, queue: str, identity: int) -> list[Member]:
+async def members_of(caller: Caller, queue: str, job_id: int) -> list[Member]:
     found: list[Member] = []
     page = wire.Members((), True)
     while page.more:
-        page = await caller.call(wire.ListMembers(queue, identity, found[-1].place + 1 if found else 0))
+        page = await caller.call(wire.ListMembers(queue, job_id, found[-1].place + 1 if found else 0))
         for line in page.members:
             member = Member(line.id)
             member.queue, member.place, member.state = line.queue, line.place, line.state

@@ -1,4 +1,8 @@
-"""Changes or reads a whole queue, with all its partitions. Nothing here is atomic: repeat an operation that fails half-way."""
+"""Changes or reads a whole queue, with all its partitions. Nothing here is atomic: repeat an operation that fails half-way.
+
+Each partition is a queue of its own, such as `mail#2`, and may be in another Raft group. So the client sends one command to each, in an
+order that is safe if it stops anywhere. These functions are behind the methods of `Queue` with the same names.
+"""
 
 from __future__ import annotations
 
@@ -43,6 +47,7 @@ class Message(wire.PeekedMessage):
 
 
 async def declare(caller: Caller, queue: str, policy: wire.Policy, limits: Sequence[wire.Setting]) -> bool:
+    """Gives a queue and its partitions this policy, and adds or removes partitions. Returns whether the queue is new."""
     # A policy that only the queue itself would refuse must not leave partitions behind.
     if not isinstance(policy.partitions, int) or not 0 <= policy.partitions <= wire.PARTITIONS_MAX:
         raise InvalidArgument(f"partitions is {policy.partitions!r:.100}, 0 to {wire.PARTITIONS_MAX} are allowed")
@@ -52,10 +57,14 @@ async def declare(caller: Caller, queue: str, policy: wire.Policy, limits: Seque
     count, shown = await _count_and_state(caller, queue)
     if count != max(1, policy.partitions):
         await _check_empty(caller, queue, count)
-    old, flow, made = partition_names(queue, count), shown.line.flow if shown else "Open", False
+    old = partition_names(queue, count)
+    added, removed = new[len(old) :], old[len(new) :]
+    made = False
+    # The queue's limits, which each partition gets too.
     inherited = shown.limits if shown else None
     if new and not shown:
         with suppress(UnknownCommand, InvalidArgument):  # An older cluster has no limits.
+            # An empty amendment reads them without the permission to look at the queue.
             made, _, inherited = await caller.call(wire.Amend(queue, ()))
     if new and _is_shared(inherited):
         # The queue would refuse partitions with the limits that it has, so the new ones come first.
@@ -65,23 +74,26 @@ async def declare(caller: Caller, queue: str, policy: wire.Policy, limits: Seque
     # The partitions come first, so that no client finds the queue without their policy and flow.
     for name in new:
         await caller.call(wire.Declare(name, policy._replace(partitions=0)))
-    for name in new[len(old) :] if flow != "Open" else ():
-        await caller.call(wire.SetFlow(name, flow))
+    if shown and shown.line.flow != "Open":
+        for name in added:
+            await caller.call(wire.SetFlow(name, shown.line.flow))
     if shown and shown.profile and shown.profile.dead_to:
-        for name in new[len(old) :]:
+        for name in added:
             await caller.call(wire.Amend(name, [{"DeadTo": shown.profile.dead_to}]))
     declared = await caller.call(wire.Declare(queue, policy))
-    for name in old[len(new) :]:
+    for name in removed:
         await caller.call(wire.Undeclare(name))
     if limits:
         inherited = (await caller.call(wire.Amend(queue, limits))).limits
     # A partition that was removed earlier accepts limits only now.
-    for name in new if limits or inherited not in (None, wire.QueueLimits()) else ():
-        await caller.call(wire.Amend(name, limits_to_settings(inherited or wire.QueueLimits())))
+    if limits or inherited not in (None, wire.QueueLimits()):
+        for name in new:
+            await caller.call(wire.Amend(name, limits_to_settings(inherited or wire.QueueLimits())))
     return made or declared.made
 
 
 def _is_shared(limits: wire.QueueLimits | None) -> bool:
+    """Whether a limit would have to be counted across partitions. One by key need not, since a key stays in one partition."""
     return limits is not None and limits.by != "Key" and bool(limits.rate or limits.in_flight_max)
 
 
@@ -123,8 +135,8 @@ async def set_flow(caller: Caller, queue: str, flow: wire.Flow) -> wire.Flow:
     return (await caller.call(wire.SetFlow(queue, flow))).before
 
 
-async def _step(call: Awaitable[A], done: int) -> A:
-    """After the first messages, no error may claim that nothing was done."""
+async def _unknown_if_partial(call: Awaitable[A], done: int) -> A:
+    """Awaits one command of an operation. Once `done` messages are changed, no error may claim that nothing was done."""
     try:
         return await call
     except TrineError as error:
@@ -152,12 +164,12 @@ async def delete(caller: Caller, queue: str) -> int:
     async def attempt(count: int) -> int:
         done = 0
         for name in partitions.names(count):
-            done += (await _step(caller.call(wire.DeleteQueue(name)), done)).messages
+            done += (await _unknown_if_partial(caller.call(wire.DeleteQueue(name)), done)).messages
         if count > 1:
             # The cluster empties a large partition in several steps, and only a queue with empty ones gives them up.
-            await _step(purge(caller, queue, None), done)
-            await _step(caller.call(wire.Undeclare(queue)), done)
-            await _step(caller.call(wire.DeleteQueue(queue)), done)
+            await _unknown_if_partial(purge(caller, queue, None), done)
+            await _unknown_if_partial(caller.call(wire.Undeclare(queue)), done)
+            await _unknown_if_partial(caller.call(wire.DeleteQueue(queue)), done)
         return done
 
     return await partitions.follow(attempt)
@@ -169,7 +181,7 @@ async def purge(caller: Caller, queue: str, state: wire.MessageState | None) -> 
     async def attempt(count: int) -> int:
         done, left = 0, partitions.names(count)
         while left:
-            purged = await _step(caller.call(wire.Purge(left[-1], state)), done)
+            purged = await _unknown_if_partial(caller.call(wire.Purge(left[-1], state)), done)
             done += purged.messages
             if not purged.more:
                 left.pop()
@@ -188,7 +200,7 @@ async def redrive(caller: Caller, request: wire.Redrive) -> wire.Redriven:
         for name in partitions.names(count):
             if more or done == count_max:
                 return wire.Redriven(done, True)
-            part = await _step(caller.call(request._replace(queue=name, count_max=count_max - done)), done)
+            part = await _unknown_if_partial(caller.call(request._replace(queue=name, count_max=count_max - done)), done)
             done, more = done + part.messages, part.more
         return wire.Redriven(done, more)
 

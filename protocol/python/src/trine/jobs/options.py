@@ -1,4 +1,4 @@
-"""The options and headers of a message."""
+"""The keyword options of `send`: their types, their checks, and their conversion to the wire, including the headers of a trace."""
 
 from __future__ import annotations
 
@@ -64,6 +64,7 @@ class JobOptions(Options, total=False):
 
 
 O = TypeVar("O", bound=Options)
+# The names of the options that concern a unique key.
 UNIQUE = JobOptions.__annotations__.keys() - Options.__annotations__.keys()
 
 
@@ -90,11 +91,14 @@ def split(options: JobOptions) -> tuple[Options, wire.Unique | None]:
     unique = wire.Unique(options.get("unique", ""), options.get("replace", False), ms(options.get("latest", 0)))
     if "unique" not in options and (any(unique) or options.get("again")):
         raise ValueError("`replace`, `latest` and `again` belong to a job with a key: add `unique`")
-    return cast("Options", {name: value for name, value in options.items() if name not in UNIQUE}), unique if unique.key else None
+    plain = cast("Options", {name: value for name, value in options.items() if name not in UNIQUE})
+    return plain, (unique if unique.key else None)
 
 
 def back_off_to_wire(asked: Duration | tuple[Duration, Duration]) -> wire.BackOff:
-    return {"Exponential": (ms(asked[0]), ms(asked[1]), JITTER_PERCENT)} if isinstance(asked, tuple) else {"Fixed": (ms(asked),)}
+    if isinstance(asked, tuple):
+        return {"Exponential": (ms(asked[0]), ms(asked[1]), JITTER_PERCENT)}
+    return {"Fixed": (ms(asked),)}
 
 
 def options_to_wire(options: Options) -> wire.EnqueueOptions | None:
@@ -134,8 +138,11 @@ async def with_headers(queue: str, options: Options, send: Callable[[Sequence[wi
     own = own_headers(options)
     with tracing.sending(queue) as of_trace:
         if of_trace and "traceparent" not in own:
-            bare = {name: of_trace[name] for name in tracing.HEADERS if name in of_trace}
-            for headers in [of_trace] if bare in ({}, of_trace) else [of_trace, bare]:
+            without_baggage = {name: of_trace[name] for name in tracing.HEADERS if name in of_trace}
+            choices = [of_trace]
+            if without_baggage and without_baggage != of_trace:
+                choices.append(without_baggage)
+            for headers in choices:
                 # The cluster may be too old for headers, or they may not fit. The message matters more than its trace and baggage.
                 with suppress(UnknownCommand, InvalidArgument, TooLarge):
                     return await send(headers_to_wire({**headers, **own}))

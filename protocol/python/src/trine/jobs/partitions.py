@@ -1,4 +1,4 @@
-"""The partitions of a queue, as the Rust crate's `operations` finds them.
+"""Finds out how many partitions a queue has, and which of them gets a message. The Rust crate's `operations` does the same.
 
 A queue with partitions refuses most commands with `QueuePartitioned`, and the hint of that error has their number. So a client needs no
 permission to look at the queue. The cluster also refuses a command that relies on an outdated number, and the client then starts over.
@@ -80,7 +80,7 @@ class Partitions:
         self.caller, self.queue = caller, queue
         self.count = 1
         # One counter for both directions would starve partitions in a program that alternates between sending and receiving.
-        self._next_to = self._next_from = random.randrange(2**32)
+        self._send_turn = self._receive_turn = random.randrange(2**32)
 
     def names(self, count: int) -> list[str]:
         """The queues that have the messages."""
@@ -88,8 +88,9 @@ class Partitions:
 
     def in_turn(self, count: int) -> list[str]:
         """The same, starting with another one each time."""
-        self._next_from += 1
-        names, first = self.names(count), self._next_from % count
+        self._receive_turn += 1
+        names = self.names(count)
+        first = self._receive_turn % count
         return names[first:] + names[:first]
 
     def address(self, key: str | None, count: int) -> str:
@@ -97,7 +98,7 @@ class Partitions:
         if count == 1:
             return self.queue
         if key is None:
-            number = self._next_to = self._next_to + 1
+            number = self._send_turn = self._send_turn + 1
         else:
             # Partition 0 is in the group of the queue's own name, like the names of a condition or of other steps.
             number = hashed(key) if key else 0
@@ -138,6 +139,7 @@ class Partitions:
                 restarts += 1
 
     async def _count_after(self, refusal: TrineError, used: int) -> int:
+        """The number of partitions to try next, after an attempt with `used` was refused."""
         # A partition that refuses a key tells the number of its queue, which is not its own.
         is_ambiguous = used == 1 and partition(self.queue)[0] != self.queue
         if isinstance(refusal, QueuePartitioned) and not is_ambiguous:

@@ -1,4 +1,8 @@
-"""A queue: sends, takes and manages messages, whether or not it has partitions."""
+"""`Queue`, the public class for one queue, and `Taker`, which receives its messages for it and for the worker.
+
+`Queue` checks arguments and delegates: to `sending` and `batches` for sends, to `state` for single jobs, and to `manage` for the queue as a
+whole. All of them hide whether the queue has partitions.
+"""
 
 from __future__ import annotations
 
@@ -39,7 +43,7 @@ if TYPE_CHECKING:
 POLL_S = 20.0
 # How long the visibility timeout of a queue is taken for granted before it is asked for again.
 OWN_VISIBILITY_S = 10.0
-# For so many queues.
+# The most queues whose visibility timeout a client remembers.
 QUEUES_MAX = 1000
 # How long one request waits at all partitions at once, so that a consumer that goes on leaves few requests behind.
 ROUND_S = 2.0
@@ -183,7 +187,8 @@ class Queue:
         jobs = jobs if atomic else list(dict.fromkeys(jobs))  # the cluster would call the second mention a lost job
         if atomic and len(queues) > 1:
             raise NotColocated(f"the jobs are from {' and '.join(sorted(queues))}: acknowledge those of each by themselves")
-        refused, step = [], len(jobs) if atomic else wire.BATCH_MAX
+        refused = []
+        step = len(jobs) if atomic else wire.BATCH_MAX
         for queue in queues:
             of_queue = [job for job in jobs if job.queue == queue]
             for start in range(0, len(of_queue), step):
@@ -339,8 +344,11 @@ class Taker:
             await self.refresh()
         while True:
             jobs = await self._partitions.follow(attempt)
-            if jobs or (not await self.refresh() and lease_time() >= until):
+            if jobs:
                 return jobs
+            have_partitions_changed = await self.refresh()
+            if not have_partitions_changed and lease_time() >= until:
+                return []
 
     async def refresh(self) -> bool:
         """Returns whether the number of partitions has changed. A queue that had none refuses the next dequeue, which is enough."""
@@ -354,16 +362,19 @@ class Taker:
         visibility_ms = ms(visibility or 0) or await self.own_visibility_ms()
         if not receipts:
             return {}, await self.take(self.name, count, 0, visibility_ms, consumer)
-        taken, dequeue = lease_time(), wire.Dequeue(self.name, visibility_ms, count, 0, consumer)
+        taken = lease_time()
+        dequeue = wire.Dequeue(self.name, visibility_ms, count, 0, consumer)
         errors, deliveries = await acknowledge(self._caller, wire.AckBatch(self.name, receipts), dequeue)
         return errors, [Job(self._caller, self.name, delivery, taken, visibility_ms) for delivery in deliveries]
 
     async def own_visibility_ms(self) -> int:
         """The visibility timeout in the policy of the queue. The renewal of a job depends on it, and a delivery does not tell it."""
-        return (await self._settings())[0]
+        visibility_ms, _ = await self._settings()
+        return visibility_ms
 
     async def may_have_rate(self) -> bool:
-        return (await self._settings())[1]
+        _, may_have_rate = await self._settings()
+        return may_have_rate
 
     async def _settings(self) -> tuple[int, bool]:
         known = VISIBILITY.setdefault(self._caller, {})
@@ -371,7 +382,9 @@ class Taker:
         if lease_time() >= until:
             try:
                 shown = await self._caller.call(wire.ShowQueue(self.name))
-                policy, may_have_rate, known_s = shown.policy, bool(shown.limits and shown.limits.rate), OWN_VISIBILITY_S
+                policy = shown.policy
+                may_have_rate = bool(shown.limits and shown.limits.rate)
+                known_s = OWN_VISIBILITY_S
             except Refused:
                 # This client may take messages, and not look at the queue. The node would note each further attempt.
                 policy, may_have_rate, known_s = None, True, 100 * OWN_VISIBILITY_S
@@ -383,12 +396,12 @@ class Taker:
 
     async def take(self, queue: str, count: int, wait_s: float, visibility_ms: int, consumer: str) -> list[Job]:
         # A job's time counts from here. Only this is certainly before the node took the message: the answer may have waited anywhere, also
-        # in this process. So one request waits for a small part of that time.
+        # in this process. So one request waits for at most a quarter of the visibility timeout.
         taken = lease_time()
         wait_s = min(wait_s, max(visibility_ms / 4000, 0.02))
 
         def late(dequeued: wire.Dequeued) -> None:
-            """Nobody waits any more for what has come."""
+            """The caller was cancelled before this answer came. Its jobs would stay hidden until their visibility timeout."""
             self._caller.spawn(give_back(self._caller, queue, dequeued.deliveries))
 
         dequeue = wire.Dequeue(queue, visibility_ms, count, ms(wait_s), consumer)

@@ -45,15 +45,17 @@ def describe(error: BaseException) -> str:
 
 
 def reason_of(error: BaseException) -> str:
+    """The reason for an exception: its description, its first cause if that adds something, and where the program has raised it."""
     innermost = error
     while (first := _first_of_group(innermost)) is not None:
         innermost = first
     text, cause = describe(error), _first_cause(innermost)
     # A wrapper, such as the error of a library for retries, often says nothing of its own.
     if cause is not innermost:
-        told = describe(cause)
-        if (told.partition(": ")[2] or told) not in text:
-            text = f"{cut(text, WRAPPER_BYTES_MAX)} (caused by {told})"
+        described_cause = describe(cause)
+        _, _, cause_text = described_cause.partition(": ")
+        if (cause_text or described_cause) not in text:
+            text = f"{cut(text, WRAPPER_BYTES_MAX)} (caused by {described_cause})"
     frames = list(traceback.walk_tb(innermost.__traceback__))[::-1]
     # Failures are grouped by their first source location, and one inside a library is the same for all its callers.
     own = list(itertools.dropwhile(lambda at: at[0].f_code.co_filename.startswith(_LIBRARIES), frames))
@@ -74,7 +76,8 @@ def with_frames(text: str, innermost_first: Iterable[tuple[FrameType, int]]) -> 
     """A text, and as many frames of the program as fit."""
     codes = [(frame.f_code, line) for frame, line in innermost_first if not frame.f_code.co_filename.startswith(_PACKAGE)]
     locations = [cut(f"{os.path.basename(code.co_filename)}:{line} in {code.co_name}", FRAMES_BYTES_MIN) for code, line in codes]
-    free_bytes, shown = max(FRAMES_BYTES_MIN, wire.REASON_BYTES_MAX - len(cut(text).encode())), ""
+    free_bytes = max(FRAMES_BYTES_MIN, wire.REASON_BYTES_MAX - len(cut(text).encode()))
+    shown = ""
     for count in range(1, len(locations) + 1):
         longer = f" [at {', from '.join(locations[:count])}]"
         if shown and len(longer.encode()) > free_bytes:

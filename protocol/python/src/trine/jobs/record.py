@@ -40,22 +40,23 @@ class Dead(Refused):
     """The message is dead, so it has no result. The hint is the reason that its last worker gave."""
 
 
-def dead(queue: str, identity: int, letter: wire.DeadLetter) -> Dead:
-    return Dead(f"job {identity} of '{queue}' is dead: {letter.note or letter.reason}", 0, letter.note)
+def dead(queue: str, job_id: int, letter: wire.DeadLetter) -> Dead:
+    return Dead(f"job {job_id} of '{queue}' is dead: {letter.note or letter.reason}", 0, letter.note)
 
 
-def key_of(queue: str, identity: int, groups: int) -> str:
-    return f"{tag_of(queue, groups)}:job:{identity}"
+def key_of(queue: str, job_id: int, groups: int) -> str:
+    return f"{tag_of(queue, groups)}:job:{job_id}"
 
 
 def previous_ids(headers: Mapping[str, str]) -> list[wire.JobPlace]:
+    """Parses `EARLIER_HEADER`, which has a line `ID@QUEUE` for each move."""
     lines = (line.partition("@") for line in headers.get(EARLIER_HEADER, "").split("\n"))
-    return [wire.JobPlace(queue, int(identity)) for identity, _, queue in lines if identity.isdecimal() and queue]
+    return [wire.JobPlace(queue, int(job_id)) for job_id, _, queue in lines if job_id.isdecimal() and queue]
 
 
 class Record:
-    def __init__(self, caller: Caller, queue: str, identity: int) -> None:
-        self._caller, self.queue, self.identity = caller, queue, identity
+    def __init__(self, caller: Caller, queue: str, job_id: int) -> None:
+        self._caller, self.queue, self.job_id = caller, queue, job_id
         self._saving = asyncio.Lock()
         # As last seen; None if the key was absent.
         self.version: wire.Version | None = None
@@ -63,7 +64,7 @@ class Record:
         self.inherited: Record | None = None
 
     async def key(self) -> str:
-        return key_of(self.queue, self.identity, await self._caller.groups())
+        return key_of(self.queue, self.job_id, await self._caller.groups())
 
     async def get(self) -> wire.Got:
         got = await self._caller.call(wire.Get(await self.key()), anywhere=True)
@@ -86,14 +87,20 @@ class Record:
         return None
 
     async def save(self, delivery: wire.QueueReceipt, value: bytes, keep: Duration) -> None:
-        """Each write names the version that it replaces. So it may be repeated: an attempt that arrives late cannot undo a later bookmark."""
+        """Stores a bookmark, and repeats the write while its outcome is unknown.
+
+        A write that has timed out may still arrive after its repetition and after the next bookmark, which it would undo. So each write
+        names the version that it replaces, and the late one is refused.
+        """
         async with self._saving:
-            key, until, backoff = await self.key(), time.monotonic() + self._caller.deadline_s, Backoff()
+            key = await self.key()
+            until = time.monotonic() + self._caller.deadline_s
+            backoff = Backoff()
             unknown: Unknown | None = None
             for attempt in itertools.count():
                 try:
                     if attempt:
-                        await self.read(BOOKMARK)
+                        await self.read(BOOKMARK)  # This updates `version`.
                     write = write_to_wire(Set(key, value, keep, self.version or "Absent", BOOKMARK))
                     self.version = (await self._caller.call(wire.Transact(if_delivery=delivery, write=write), anywhere=True)).version
                     return
@@ -107,8 +114,8 @@ class Record:
 
     async def traceback_put(self, token: int, text: str) -> wire.Put:
         """The write that stores the traceback of the delivery that the job has died of, for `/v1/queue/state`."""
-        key = key_of(self.queue, self.identity % TRACEBACKS_MAX, await self._caller.groups()) + ":traceback"
-        value = f"{self.identity} {token}\n{text}".encode()
+        key = key_of(self.queue, self.job_id % TRACEBACKS_MAX, await self._caller.groups()) + ":traceback"
+        value = f"{self.job_id} {token}\n{text}".encode()
         return wire.Put(key, value, through=True, ttl_ms=TRACEBACK_S * 1000, content_type="text/plain")
 
     async def has_result(self, value: bytes) -> bool:
@@ -133,13 +140,13 @@ class Record:
                 except Forbidden:
                     may_peek = False
             if left_s <= 0:
-                raise TimeoutError(f"job {self.identity} of '{self.queue}' has no result yet, or none any more")
+                raise TimeoutError(f"job {self.job_id} of '{self.queue}' has no result yet, or none any more")
             await asyncio.sleep(min(pause_s, left_s))
             pause_s = min(2 * pause_s, POLL_S_MAX)
         return json.loads(value)
 
     async def _check_alive(self) -> None:
-        peek = wire.Peek(self.queue, "Dead", after=max(0, self.identity - 1), count_max=1)
+        peek = wire.Peek(self.queue, "Dead", after=max(0, self.job_id - 1), count_max=1)
         for message in (await self._caller.call(peek)).messages:
-            if message.id == self.identity and message.dead:
+            if message.id == self.job_id and message.dead:
                 raise dead(self.queue, message.id, message.dead)

@@ -1,4 +1,13 @@
-"""Sends one message with the oldest command that can carry it, so that a program without new options works on an older cluster."""
+"""Sends one message with the oldest command that can carry it, so that a program without new options works on an older cluster.
+
+| the message has | command |
+| --- | --- |
+| a unique key, a part in a join, or `keep` | `Submit` |
+| headers, or another delivery as its condition | `Transact` |
+| none of these | `Enqueue` |
+
+Until that choice, every message is held as a `wire.Submit`, which has room for all options.
+"""
 
 from __future__ import annotations
 
@@ -25,7 +34,10 @@ SCHEDULE_KEY_PREFIX = "schedule:"
 
 def keep_to_wire(keep: Duration | None) -> int:
     """The end of a job is known for as long as its result is kept."""
-    return 0 if keep is None else min(ms(keep), wire.TTL_MS_MAX) or wire.TTL_MS_MAX
+    if keep is None:
+        return 0
+    # For the user, 0 means no limit. On the wire, it means that nothing is kept.
+    return min(ms(keep), wire.TTL_MS_MAX) or wire.TTL_MS_MAX
 
 
 def submission(
@@ -39,13 +51,19 @@ def submission(
 
 def partition_key(job: wire.Submit) -> str | None:
     """The text that chooses the partition, as `Submit::partition_key` of the Rust crate has it: empty for the first one, None for any."""
-    options, unique = job.enqueue.options, job.unique.key if job.unique else ""
+    options = job.enqueue.options
+    unique = job.unique.key if job.unique else ""
     if options and options.key:
         return options.key
     if job.join or job.member or unique.startswith(SCHEDULE_KEY_PREFIX):
         return ""
     # A duplicate has to reach the partition of the first message.
-    return unique or (options and options.dedup_id) or ("" if job.if_delivery or job.enqueue.if_token else None)
+    if unique:
+        return unique
+    if options and options.dedup_id:
+        return options.dedup_id
+    # Only the first partition is in the group of the lock or the job that a condition names.
+    return "" if job.if_delivery or job.enqueue.if_token else None
 
 
 async def send(partitions: Partitions, job: wire.Submit, options: JobOptions) -> Sent:
@@ -83,7 +101,8 @@ async def together(calls: Sequence[Callable[[], Awaitable[A]]]) -> list[A]:
     done: list[A] = []
     while len(done) < len(calls):
         # The first message goes alone: it opens the session and finds the partitions, which would reorder a batch.
-        part = calls[len(done) : len(done) + (wire.BATCH_MAX if done else 1)]
+        size = wire.BATCH_MAX if done else 1
+        part = calls[len(done) : len(done) + size]
         for answer in await asyncio.gather(*(call() for call in part), return_exceptions=True):
             if isinstance(answer, BaseException):
                 raise answer

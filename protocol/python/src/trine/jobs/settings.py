@@ -1,4 +1,4 @@
-"""The settings of a queue, as `Queue.declare` and `Queue.amend` take them."""
+"""Converts the keyword arguments of `Queue.declare` and `Queue.amend`, such as `rate="10/s"`, to the wire. `table` lists the settings."""
 
 from __future__ import annotations
 
@@ -12,13 +12,16 @@ from .options import back_off_to_wire
 from .table import LIMITS, LimitBy, Settings
 
 UNITS_MS = {
-    name: unit_ms
-    for names, unit_ms in [("s sec second", 1000), ("m min minute", 60_000), ("h hour", 3_600_000), ("d day", 86_400_000)]
-    for name in names.split()
+    "s": 1000, "sec": 1000, "second": 1000,
+    "m": 60_000, "min": 60_000, "minute": 60_000,
+    "h": 3_600_000, "hour": 3_600_000,
+    "d": 86_400_000, "day": 86_400_000,
 }
+_RATE = rf"(?P<count>[0-9]+)/(?P<units>[0-9]*)(?P<unit>{'|'.join(UNITS_MS)})"
 
 
 def check_case(name: str, value: object, cases: object) -> None:
+    """Raises `ValueError` unless the value is among those of the `Literal` type `cases`."""
     if value not in get_args(cases):
         raise ValueError(f"{name} is {value!r:.100}; there are {', '.join(map(repr, get_args(cases)))}")
 
@@ -29,8 +32,9 @@ def rate_to_wire(rate: object) -> wire.Rate:
     found = wire.Rate(0, 0)
     if isinstance(rate, tuple) and len(rate) == 2:
         found = wire.Rate(rate[0], ms(rate[1]))
-    elif isinstance(rate, str) and (parts := re.fullmatch(rf"([0-9]+)/([0-9]*)({'|'.join(UNITS_MS)})", rate.replace(" ", ""))):
-        found = wire.Rate(int(parts[1]), int(parts[2] or 1) * UNITS_MS[parts[3]])
+    elif isinstance(rate, str) and (parts := re.fullmatch(_RATE, rate.replace(" ", ""))):
+        period_ms = int(parts["units"] or 1) * UNITS_MS[parts["unit"]]
+        found = wire.Rate(int(parts["count"]), period_ms)
     # On the wire, a count of 0 lifts the limit.
     if not found.count:
         raise ValueError(f"rate is {rate!r:.100}; write a count from 1 and a period, such as '10/s', '100/5m' or (3, 1.5), or None for no limit")
@@ -56,6 +60,7 @@ def policy_to_wire(fields: Mapping[str, Any]) -> wire.Policy:
 
 
 def _case_of(name: str) -> str:
+    """The case of `wire.Setting` for a keyword: `MaxDeliveries` for `max_deliveries`."""
     return name.title().replace("_", "")
 
 
@@ -65,7 +70,8 @@ def settings_to_wire(fields: Mapping[str, Any]) -> list[wire.Setting]:
     settings: list[wire.Setting] = []
     for name, value in fields.items():
         converted = _value_to_wire(name, value)
-        settings += [{_case_of(name): one} for one in (converted if name == "weight" else [converted])]
+        values = converted if name == "weight" else [converted]  # Each tenant's weight is a setting of its own.
+        settings += [{_case_of(name): one} for one in values]
     return settings
 
 

@@ -1,4 +1,8 @@
-"""One job, by what `send` returned, by its id or by its unique key: its state, its result, cancelling it, running it now."""
+"""Finds one job, and reads or changes it: the work behind `Queue.state`, `result`, `progress`, `cancel`, `run_now` and `signal`.
+
+A job is named by what `send` returned, by its id or by its unique key. Its queue knows its state, while its bookmark and its result are in
+a cache key (see `record`). A client may lack the permission for either, so each method makes do with what it can read.
+"""
 
 from __future__ import annotations
 
@@ -96,27 +100,27 @@ async def show(caller: Caller, queue: str, which: wire.WhichJob, wait_s: float =
     return await if_offered(caller, (queue, "take"), lambda: caller.call(request._replace(as_consumer=True), wait_s))
 
 
-async def await_end(caller: Caller, queue: str, identity: int, until: float, *, as_consumer: bool = False) -> wire.JobShown:
+async def await_end(caller: Caller, queue: str, job_id: int, until: float, *, as_consumer: bool = False) -> wire.JobShown:
     """The state of a job once it has ended, or at that instant of `time.monotonic`."""
     backoff = Backoff()
     while (left_s := until - time.monotonic()) > 0:
         try:
             # The request may also wait for room in its connection.
-            asking = show(caller, queue, {"Id": identity}, min(left_s, SLICE_S), as_consumer=as_consumer)
+            asking = show(caller, queue, {"Id": job_id}, min(left_s, SLICE_S), as_consumer=as_consumer)
             shown = await within(asking, left_s if left_s < math.inf else None)
             if shown.state not in UNFINISHED:
                 return shown
         except (StillWaiting, asyncio.TimeoutError):
             await asyncio.sleep(min(backoff.next(), max(0, until - time.monotonic())))
-    return await show(caller, queue, {"Id": identity}, as_consumer=as_consumer)
+    return await show(caller, queue, {"Id": job_id}, as_consumer=as_consumer)
 
 
-async def await_cancel(caller: Caller, queue: str, identity: int) -> bool:
+async def await_cancel(caller: Caller, queue: str, job_id: int) -> bool:
     """Returns whether a job was cancelled, once it has ended. A cluster that does not tell refuses the job's next renewal."""
     backoff = Backoff()
     while True:
         try:
-            return (await await_end(caller, queue, identity, math.inf, as_consumer=True)).state == "Cancelled"
+            return (await await_end(caller, queue, job_id, math.inf, as_consumer=True)).state == "Cancelled"
         except Refused:
             return False
         except TrineError:
@@ -129,7 +133,8 @@ class One:
     def __init__(self, caller: Caller, queue: str, which: Which) -> None:
         if isinstance(which, bool) or not isinstance(which, (wire.Enqueued, int, str)):
             raise TypeError(f"a job is named by what `send` returned, by its id or by its unique key, not by {which!r:.100}")
-        self._caller, self._queue = caller, getattr(which, "queue", queue)
+        self._caller = caller
+        self._queue = getattr(which, "queue", queue)  # A `Sent` knows its partition.
         self._which = which.id if isinstance(which, wire.Enqueued) else which
 
     async def _find(self, ask: Callable[[str, wire.WhichJob], Awaitable[A]], is_found: Callable[[A], object]) -> tuple[str, A]:
@@ -162,9 +167,10 @@ class One:
         return None
 
     async def show(self) -> tuple[str, wire.JobShown]:
-        return await self._follow(*await self._find(lambda queue, which: show(self._caller, queue, which), lambda shown: shown.id))
+        queue, shown = await self._find(lambda queue, which: show(self._caller, queue, which), is_found=lambda shown: shown.id)
+        return await self._follow_moves(queue, shown)
 
-    async def _follow(self, queue: str, shown: wire.JobShown) -> tuple[str, wire.JobShown]:
+    async def _follow_moves(self, queue: str, shown: wire.JobShown) -> tuple[str, wire.JobShown]:
         """A group knows only where a job has gone from there. This asks the next queues, as far as they answer."""
         with suppress(TrineError):
             for _ in range(MOVES_FOLLOWED_MAX):
@@ -195,7 +201,8 @@ class One:
                 return False
             return True
 
-        return (await self._find(ask, bool))[1]
+        _, is_changed = await self._find(ask, is_found=bool)
+        return is_changed
 
     async def signal(self, name: str, value: str) -> bool:
         answer = await self.deliver(name, value)
@@ -216,8 +223,9 @@ class One:
     async def progress(self) -> Any:
         try:
             queue, shown = await self.show()
-        except (*REFUSALS, ValueError):  # The record alone does, unless the job has moved.
-            saved = await (await self._record()).read(BOOKMARK)
+        except (*REFUSALS, ValueError):  # The state is not to be had. The record is enough, unless the job has moved.
+            record = await self._record()
+            saved = await record.read(BOOKMARK)
         else:
             record = Record(self._caller, queue, shown.id)
             saved = await record.read(BOOKMARK) or await record.inherit(shown.moves.earlier if shown.moves else ())
@@ -245,14 +253,14 @@ class One:
     async def result(self, timeout: Duration | None) -> Any:
         until = math.inf if timeout is None else time.monotonic() + ms(timeout) / 1000
         record = await self._record()
-        if not record.identity and isinstance(self._which, str):
+        if not record.job_id and isinstance(self._which, str):
             raise UnknownJob(f"no job of '{self._queue}' holds the unique key '{self._which}'")
         try:
-            shown = await await_end(self._caller, record.queue, record.identity, until)
+            shown = await await_end(self._caller, record.queue, record.job_id, until)
         except (*REFUSALS, QueuePartitioned):
             return await record.poll(until)
         # A job that has moved back has another id, and maybe another partition.
-        queue, shown = await self._follow(record.queue, shown)
+        queue, shown = await self._follow_moves(record.queue, shown)
         if queue != record.queue:
             shown = await await_end(self._caller, queue, shown.id, until)
         if (value := await Record(self._caller, queue, shown.id).read(RESULT)) is not None:

@@ -1,4 +1,7 @@
-"""Which copies a connection has, and whether they are valid. The rules are those of `GetCopy` in the wire contract.
+"""The state of the client-side cache: the copies from one connection, and whether they are valid. `link` does the I/O.
+
+Before a write completes, the node sends a *notice* that makes this client drop its copy, or waits for the client's lease to expire. The
+rules are those of `GetCopy` in the wire contract:
 
 - A copy is valid only until its group's lease expires, counted from before the request for the lease was sent.
 - A lease that has ended stays ended. Only a value that was requested afterwards begins another one.
@@ -63,6 +66,7 @@ class NearCache:
         self.bytes = 0
         self.copies: OrderedDict[str, Copy] = OrderedDict()
         self._leases: dict[int, Lease] = {}
+        # The reads in progress whose answers may still be kept.
         self._to_store: set[Fetch] = set()
         self._to_report: deque[tuple[int, str]] = deque()
         # Of absences and of values, for the hit ratio. Two threads may count as one.
@@ -91,6 +95,8 @@ class NearCache:
         return fetch
 
     def finish(self, fetch: Fetch, answer: wire.CopyGot | None) -> None:
+        # The node may have read the value, somebody may have overwritten it, and that notice may have been handled before this runs. No
+        # further notice would come for the old value, so `gone` has taken the fetch out.
         if fetch not in self._to_store:
             return
         self._to_store.remove(fetch)
@@ -110,7 +116,8 @@ class NearCache:
         self._remove(key)
         if copy.size > self._bytes_max:
             return
-        chances = len(self.copies)  # other threads may go on marking
+        # Other threads may mark copies as fast as this clears the marks, so the second chances have a limit.
+        chances = len(self.copies)
         while self.bytes + copy.size > self._bytes_max:
             name, oldest = next(iter(self.copies.items()))
             if oldest.is_used and oldest.lease.until and chances:

@@ -1,4 +1,8 @@
-"""The connection that carries copies, their leases and the notices. If it is lost, so are its copies."""
+"""The connection of the client-side cache. If it is lost, so are its copies.
+
+A `Link` fetches copies, renews their leases, and confirms the node's notices that a key is being written. It also reports which copies are
+read, so that the node does not evict them as unused. `Linker` opens the link, and replaces it when its node fails.
+"""
 
 from __future__ import annotations
 
@@ -31,7 +35,8 @@ class Link:
 
     def __init__(self, routes: Routes, endpoint: Endpoint, connection: Connection, bytes_max: int) -> None:
         self._routes, self.endpoint, self.connection, self.cache = routes, endpoint, connection, NearCache(bytes_max)
-        self._identity = secrets.randbits(64) | 1
+        # The node knows the holder of these copies by this number, which is never 0.
+        self._holder_id = secrets.randbits(64) | 1
         self._forbidden: set[str] = set()
         self._reports_at = 0.0
         self._keeping = detached(self._keep())
@@ -43,7 +48,7 @@ class Link:
             return None
         fetch, answer = self.cache.ask(key), None
         try:
-            answer = await self.connection.request(wire.RequestHeader(), wire.GetCopy(key, self._identity), within_s)
+            answer = await self.connection.request(wire.RequestHeader(), wire.GetCopy(key, self._holder_id), within_s)
         except Failure as failure:
             if may_be_of_another_node(failure):
                 await self._routes.check_others(self.endpoint, within_s / 2)
@@ -62,7 +67,7 @@ class Link:
             notice: wire.CopiesGone = wire.READERS[wire.CopiesGone](unpack(body))
             self.cache.gone(notice)
             # If this is lost, the writer waits until the lease expires.
-            self.connection.tell(wire.DropCopies(notice.group, self._identity, notice.notice))
+            self.connection.tell(wire.DropCopies(notice.group, self._holder_id, notice.notice))
 
     def _ended(self) -> None:
         self.cache.clear()
@@ -71,24 +76,27 @@ class Link:
     async def _keep(self) -> None:
         while not self.connection.lost:
             renewals = [self._renew(group, lease) for group, lease in self.cache.to_renew()]
-            reports = [self._report(group, keys) for group, keys in (self.cache.to_report() or {0: []}).items()]
+            # Without keys to report, an empty report still carries the number of reads.
+            keys_by_group = self.cache.to_report() or {0: []}
+            reports = [self._report(group, keys) for group, keys in keys_by_group.items()]
             await asyncio.gather(asyncio.sleep(RENEW_S), *renewals, *reports)
 
     async def _report(self, group: int, keys: list[str]) -> None:
         reads = self.cache.take_reads()
         if (keys or any(reads)) and time.monotonic() >= self._reports_at:
             try:
-                await self.connection.request(wire.RequestHeader(), wire.ReportCopies(group, self._identity, keys, *reads), RENEW_S)
+                await self.connection.request(wire.RequestHeader(), wire.ReportCopies(group, self._holder_id, keys, *reads), RENEW_S)
                 return
             except Failure as failure:
                 if isinstance(failure.error, DeadlineExceeded):
                     return
                 self._reports_at = time.monotonic() + REFUSED_S
-        await asyncio.gather(*map(self._read, secrets.SystemRandom().sample(keys, min(len(keys), READS_MAX))))
+        sample = secrets.SystemRandom().sample(keys, min(len(keys), READS_MAX))
+        await asyncio.gather(*map(self._read, sample))
 
     async def close(self) -> None:
         if any(reads := self.cache.take_reads()) and not self.connection.lost:
-            self.connection.tell(wire.ReportCopies(0, self._identity, [], *reads))
+            self.connection.tell(wire.ReportCopies(0, self._holder_id, [], *reads))
         await self.connection.drain(0)
 
     async def _read(self, key: str) -> None:
@@ -98,7 +106,7 @@ class Link:
     async def _renew(self, group: int, lease: Lease) -> None:
         sent = lease_time()
         try:
-            answer = await self.connection.request(wire.RequestHeader(), wire.KeepCopies(group, self._identity, lease.number), RENEW_S)
+            answer = await self.connection.request(wire.RequestHeader(), wire.KeepCopies(group, self._holder_id, lease.number), RENEW_S)
         except Failure:
             return  # The lease expires by itself.
         self.cache.renewed(group, lease, sent, answer.lease)
@@ -122,7 +130,8 @@ class Linker:
                 return self._link
             self._link.connection.close()
         self._link = None
-        if self._bytes_max and (self._opening is None or self._opening.done()) and time.monotonic() >= self._retry_at:
+        is_opening = self._opening is not None and not self._opening.done()
+        if self._bytes_max and not is_opening and time.monotonic() >= self._retry_at:
             self._opening = detached(self._attempt())
         if self._opening and not self._retry_at:
             await asyncio.wait([self._opening])

@@ -1,6 +1,8 @@
-"""Finds out what a queue would make of a job with a unique key, without sending the job.
+"""For the outbox relay: finds out what a queue would make of a job with a unique key, without sending the job.
 
-This matters if the job's row has to wait, and a signal follows it: that signal may be all that can make room in the queue.
+Suppose that a job's row waits because its queue is full, and a signal for the same key comes after it. The queue may be full of jobs that
+wait for their signals, so that signal should not wait if it is really for the key's current *holder*. That is so if the row is a duplicate,
+or a *rerun*: a job that runs only after the holder.
 """
 
 from __future__ import annotations
@@ -48,7 +50,8 @@ async def _conflict_in(caller: Caller, queue: str, job: wire.Submit) -> Conflict
         return Conflict.MAY_TAKE_KEY
     if AGAIN_HEADER in dict(job.headers) or await _has_rerun(caller, queue, holder):
         return Conflict.RERUN
-    # If the holder has just ended, the search may have missed its rerun.
+    # If the holder has ended since the first look, its rerun is not delayed any more, and the search has missed it. The row would be
+    # dropped as a duplicate by mistake, so the holder is checked again.
     holder = await caller.call(wire.ShowJob(queue, {"Id": holder.id}))
     return Conflict.DUPLICATE if is_taking_steps(holder) else Conflict.MAY_TAKE_KEY
 

@@ -1,4 +1,4 @@
-"""The relay's connections to Postgres.
+"""The outbox relay's connections to Postgres, with a deadline on every statement.
 
 A direct connection has a session of its own, which ends with it. So it can keep settings, prepared statements, locks and LISTEN. Behind a
 pooler, the next transaction of that session may be the application's, so nothing may outlast a statement.
@@ -19,7 +19,7 @@ from psycopg.conninfo import conninfo_to_dict
 
 Error = psycopg.Error
 
-# A server that has vanished must not keep its relay in office. The address may say otherwise.
+# A server that has vanished must not hold up the leading relay for long. The address can override these.
 DEFAULTS = {"connect_timeout": 10, "keepalives_idle": 5, "keepalives_interval": 2, "tcp_user_timeout": 15_000}
 # Postgres ends a statement after this time. Once that has happened, the server is slow and not silent, so new connections get the longer time.
 STATEMENT_S, SLOW_STATEMENT_S = 10.0, 300.0
@@ -121,6 +121,7 @@ class Connection:
 
     async def _run(self, sql: str, values: Mapping[str, object] | None) -> list[Any]:
         cursor = await self._raw.execute(self._preamble + sql, values)
+        # Each statement of the preamble has a result of its own.
         while cursor.nextset():
             pass
         return [] if cursor.rownumber is None else await cursor.fetchall()

@@ -1,4 +1,7 @@
-"""Runs a statement in the transaction of the caller's connection. Imports no driver: whoever has a connection has imported its library."""
+"""Runs a statement in the caller's own transaction, whether that is of psycopg, asyncpg, SQLAlchemy or Django.
+
+`task.options(via=connection)` inserts its row of the outbox this way. No driver is imported: whoever has a connection has done that.
+"""
 
 from __future__ import annotations
 
@@ -28,6 +31,7 @@ class Driver(NamedTuple):
 
 
 def is_a(value: object, module: str, *names: str) -> bool:
+    """`isinstance` for the classes of a module that may not be installed."""
     loaded = sys.modules.get(module)
     return loaded is not None and isinstance(value, tuple(getattr(loaded, name) for name in names))
 
@@ -75,21 +79,22 @@ def _blocking(run: Callable[[str, Sequence[object]], Rows]) -> Driver:
 
 
 @functools.lru_cache(maxsize=16)
-def _marked(sql: str, mark: str) -> str:
-    return re.sub(r"\$(\d)", mark, sql)
+def _with_placeholders(sql: str, placeholder: str) -> str:
+    return re.sub(r"\$(\d)", placeholder, sql)
 
 
 def _psycopg(connection: Any, sql: str, values: Sequence[object]) -> Rows:
-    # The connection's own factories may expect other marks, and make other rows.
+    # The connection's own factories may expect other placeholders, and make other rows.
     psycopg = sys.modules["psycopg"]
     with psycopg.Cursor(connection, row_factory=psycopg.rows.tuple_row) as cursor:
-        return cursor.fetchall() if cursor.execute(_marked(sql, "%s"), values).rownumber is not None else []
+        cursor.execute(_with_placeholders(sql, "%s"), values)
+        return cursor.fetchall() if cursor.rownumber is not None else []
 
 
 async def _psycopg_async(connection: Any, sql: str, values: Sequence[object]) -> Rows:
     psycopg = sys.modules["psycopg"]
     async with psycopg.AsyncCursor(connection, row_factory=psycopg.rows.tuple_row) as cursor:
-        await cursor.execute(_marked(sql, "%s"), values)
+        await cursor.execute(_with_placeholders(sql, "%s"), values)
         return await cursor.fetchall() if cursor.rownumber is not None else []
 
 
@@ -101,7 +106,7 @@ def sqlalchemy_write() -> Any:
 
 
 def _sqlalchemy(session: Any, sql: str, values: Sequence[object]) -> Rows:
-    statement = sys.modules["sqlalchemy"].text(_marked(sql, r":p\1"))
+    statement = sys.modules["sqlalchemy"].text(_with_placeholders(sql, r":p\1"))
     routing = {"bind_arguments": {"clause": sqlalchemy_write()}} if hasattr(session, "get_bind") else {}
     # Sending is no reason to flush objects that are not complete yet.
     with getattr(session, "no_autoflush", nullcontext()):
@@ -111,5 +116,5 @@ def _sqlalchemy(session: Any, sql: str, values: Sequence[object]) -> Rows:
 
 def _django(connection: Any, sql: str, values: Sequence[object]) -> Rows:
     with connection.cursor() as cursor:
-        cursor.execute(_marked(sql, "%s"), values)
+        cursor.execute(_with_placeholders(sql, "%s"), values)
         return cursor.fetchall() if cursor.description else []

@@ -1,4 +1,8 @@
-"""Remembers in Trine which rows are sent: all that are not deleted yet, and the newest deleted ones, which a failover can bring back.
+"""Remembers in Trine which rows of the outbox are sent, so that no relay sends one twice.
+
+That covers all rows that are not deleted yet, and the newest deleted ones, which a failover of Postgres can bring back. The memory is the
+*names* of fences, because a fence can be stored atomically with a job. A *generation* is a few hundred rows that share a random prefix, by
+which their fences are removed together.
 
     TAG TABLE/GENERATION/ID/UUID      the fence of one row, which is stored with its job
     TAG TABLE/sent.NUMBER/DIGESTS     a part of a summary, which replaces those fences once all rows of their generation are deleted
@@ -42,7 +46,8 @@ def new_generation() -> str:
 
 
 def _digest(row: RowKey) -> str:
-    hashed = hashlib.blake2s(f"{row[0]}/{row[1]}".encode(), digest_size=DIGEST_BYTES)
+    row_id, uuid = row
+    hashed = hashlib.blake2s(f"{row_id}/{uuid}".encode(), digest_size=DIGEST_BYTES)
     return base64.urlsafe_b64encode(hashed.digest()).decode()
 
 
@@ -63,7 +68,8 @@ class History:
         return _digest(row) in self._known
 
     def fence_of(self, row: RowKey, generation: str, group: int) -> str:
-        return f"{self._prefix(group, generation)}{row[0]}/{row[1]}"
+        row_id, uuid = row
+        return f"{self._prefix(group, generation)}{row_id}/{uuid}"
 
     def note(self, row: RowKey, generation: str, group: int) -> None:
         """The row has its fence."""
@@ -84,7 +90,8 @@ class History:
         async for group, name in self._fences():
             match name.split("/"):
                 case [table, generation, number, uuid] if number.removeprefix("-").isdecimal():
-                    sent.append(row := (int(number), uuid))
+                    row = (int(number), uuid)
+                    sent.append(row)
                     if table == self._table:
                         own_fences.append((row, generation, group))
                 case [table, summary, joined] if summary.removeprefix(SUMMARY).isdecimal():
@@ -119,10 +126,10 @@ class History:
 
     async def _store(self, number: int) -> BaseException | None:
         """Returns the refusal if there is no room for more fences."""
-        prefix, digests = self._prefix(*self._place_of(number)), self._summaries[number]
+        prefix, digests = self._prefix(*self._group_and_part_of(number)), self._summaries[number]
         names = [prefix + "".join(digests[start : start + DIGESTS_PER_FENCE]) for start in range(0, len(digests), DIGESTS_PER_FENCE)]
-        ends = await asyncio.gather(*(self._caller.call(wire.Fence(name, ANY_TOKEN)) for name in names), return_exceptions=True)
-        errors = [end for end in ends if isinstance(end, BaseException)]
+        outcomes = await asyncio.gather(*(self._caller.call(wire.Fence(name, ANY_TOKEN)) for name in names), return_exceptions=True)
+        errors = [outcome for outcome in outcomes if isinstance(outcome, BaseException)]
         for error in errors:
             if not isinstance(error, (Overloaded, TooLarge)):
                 raise error
@@ -134,10 +141,10 @@ class History:
             newer_rows -= len(self._summaries[number])
             if newer_rows < REMEMBERED_ROWS:
                 return
-            await self._remove(*self._place_of(number))
+            await self._remove(*self._group_and_part_of(number))
             self._known.difference_update(self._summaries.pop(number))
 
-    def _place_of(self, summary: int) -> tuple[int, str]:
+    def _group_and_part_of(self, summary: int) -> tuple[int, str]:
         return summary % len(self._tags), f"{SUMMARY}{summary}"
 
     def _prefix(self, group: int, part: str) -> str:

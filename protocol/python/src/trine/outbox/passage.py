@@ -1,4 +1,7 @@
-"""Sends rows so that a later relay can tell which ones are sent, however late it comes. A deduplication id would expire.
+"""The outbox relay's side towards Trine: wins the election, and sends rows so that a later relay can tell which ones are sent.
+
+A relay may die between sending a row and deleting it. A deduplication id would not cover that, since it may expire before a successor
+comes.
 
 A row is sent in one log entry with a fence that is named after the row, so a row counts as sent if its fence exists. `history` keeps
 track of the fences.
@@ -44,11 +47,13 @@ QUEUES_MAX = 1000
 
 def is_of_row(error: TrineError) -> bool:
     """Whether the cluster would always refuse this row. `TooLarge` with a hint means a full table."""
-    return (isinstance(error, (InvalidArgument, MalformedBody, NoSuchJob)) and not is_too_old(error)) or (isinstance(error, TooLarge) and not error.hint)
+    if isinstance(error, TooLarge):
+        return not error.hint
+    return isinstance(error, (InvalidArgument, MalformedBody, NoSuchJob)) and not is_too_old(error)
 
 
 def is_of_queue(error: TrineError) -> bool:
-    """Whether the row was not sent, and may be later."""
+    """Whether the row was certainly not sent, for a reason that concerns only its queue or itself. Any other error ends the term."""
     return isinstance(error, (NotDone, Forbidden, QueuePartitioned, TooLarge, UniqueHeld)) or is_too_old(error) or is_of_row(error)
 
 
@@ -110,6 +115,7 @@ class Passage:
         return self._partitions.get(queue) or self._partitions.setdefault(queue, Partitions(self._caller, queue))
 
     async def send(self, row: Row, job: wire.Submit, generation: str) -> None:
+        """Stores the job together with its row's fence, on condition that this relay still holds the lock of that group."""
         queue = job.enqueue.queue
         partitions = self._partitions_of(queue)
 
@@ -123,6 +129,7 @@ class Passage:
         try:
             await partitions.follow(attempt)
         except QueueFull:
+            # A body that would not even fit into the empty queue has to be parked, or it would wait for ever.
             policy = (await self._caller.call(wire.ShowQueue(queue))).policy
             if policy and 0 < policy.bytes_max < len(job.enqueue.body):
                 raise TooLarge(f"the body has {len(job.enqueue.body)} bytes, and the whole queue holds {policy.bytes_max}") from None
@@ -132,6 +139,7 @@ class Passage:
 def waves(jobs: Sequence[tuple[Row, Message]], keys_of: Callable[[Message], list[tuple[str, str]]]) -> list[list[tuple[Row, Message]]]:
     """Rows that may be sent together. A retry can reorder those, so a row comes in a later wave than the last one with any of its keys."""
     found: list[list[tuple[Row, Message]]] = []
+    # By key, the first wave that its next row may join.
     after: dict[tuple[str, str], int] = {}
     for row, job in jobs:
         keys = keys_of(job)
@@ -144,7 +152,8 @@ def waves(jobs: Sequence[tuple[Row, Message]], keys_of: Callable[[Message], list
 
 
 def keys_of(job: Message) -> list[tuple[str, str]]:
+    """The ordering key and the unique key, as far as the message has them. Rows that share either keep their order."""
     if isinstance(job, Signal):
         return [("unique", job.unique)]
     keys = [("key", job.enqueue.options.key if job.enqueue.options else ""), ("unique", job.unique.key if job.unique else "")]
-    return [key for key in keys if key[1]]
+    return [(kind, key) for kind, key in keys if key]

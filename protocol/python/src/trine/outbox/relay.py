@@ -1,4 +1,8 @@
-"""The relay: stands for election, leads, and starts over after any failure of Postgres or Trine."""
+"""The outbox relay, which turns the committed rows of a Postgres table into jobs.
+
+This is its outer loop: it waits until it has won the election (`Passage`), leads for one `Term`, and starts over after any failure of
+Postgres or Trine.
+"""
 
 from __future__ import annotations
 
@@ -39,12 +43,12 @@ class Relay:
         # The table is measured apart from the election, because its age matters most while Trine is down.
         measuring = asyncio.create_task(_for_ever("cannot measure the outbox", self._measure))
         try:
-            await _for_ever("cannot relay the outbox", lambda: self._stand(bare(t)))
+            await _for_ever("cannot relay the outbox", lambda: self._win_and_lead(bare(t)))
         finally:
             measuring.cancel()
             await asyncio.wait([measuring])
 
-    async def _stand(self, t: Trine) -> None:
+    async def _win_and_lead(self, t: Trine) -> None:
         address = self._address
         async with open_table(address) as table:
             name = table.identity.name
@@ -74,17 +78,22 @@ class Relay:
 
 
 async def _for_ever(event: str, work: Callable[[], Awaitable[None]]) -> NoReturn:
-    """Logs a failure that repeats once a minute."""
-    loop, pause_s, said = asyncio.get_running_loop(), RETRY_S_MIN, ("", 0.0)
+    """Runs the work again and again, with a pause that grows while it fails quickly. The same failure is logged once a minute."""
+    loop = asyncio.get_running_loop()
+    pause_s = RETRY_S_MIN
+    logged_text, logged_at = "", 0.0
     while True:
         begun = loop.time()
         try:
             await work()
         except Exception as error:  # noqa: BLE001 - the rows wait for nobody else
             is_known = isinstance(error, (Error, TrineError))
-            text = explain(error) if isinstance(error, Error) else str(error) if is_known else describe(error)
-            if text != said[0] or loop.time() > said[1] + 60:
-                said = text, loop.time()
+            if isinstance(error, Error):
+                text = explain(error)
+            else:
+                text = str(error) if is_known else describe(error)
+            if text != logged_text or loop.time() > logged_at + 60:
+                logged_text, logged_at = text, loop.time()
                 log_event(event, logging.ERROR, None if is_known else error, error=text)
         pause_s = RETRY_S_MIN if loop.time() > begun + RETRY_S_MAX else min(2 * pause_s, RETRY_S_MAX)
         await asyncio.sleep(pause_s)

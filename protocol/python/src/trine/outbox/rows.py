@@ -1,4 +1,8 @@
-"""A job or a signal as a row of the outbox, and back. A job's options have the names of REST's `/v1/queue/send`, for any language to write."""
+"""A job or a signal as a row of the outbox, and back. A job's options have the names of REST's `/v1/queue/send`, for any language to write.
+
+A sender inserts the result of `values_of`. The relay reads a row with `message_of`, and *parks* it if that raises an error: the row stays
+in the table with the error's text.
+"""
 
 from __future__ import annotations
 
@@ -15,6 +19,7 @@ from ..requests import AGAIN_HEADER
 # Far more than the options that a cluster accepts.
 OPTIONS_BYTES_MAX = 65_536
 
+# The members that each JSON object may have, each with an example of its type. See `_members`.
 _OPTIONS = {**wire.EnqueueOptions._field_defaults, "back_off": {}, "headers": {}, "unique": {}, "keep_ms": 0}
 _UNIQUE = {"key": "", **wire.Unique._field_defaults, "again": False}
 _GROWING = {"Linear": ("step_ms", "max_ms"), "Exponential": ("first_ms", "max_ms", "jitter_percent")}
@@ -96,7 +101,10 @@ def values_of(job: wire.Submit) -> tuple[str, str, str]:
     options = _named(job.enqueue.options) if job.enqueue.options else {}
     if "back_off" in options:
         ((kind, waits),) = options["back_off"].items()
-        options["back_off"] = {"fixed_ms": waits[0]} if kind == "Fixed" else {kind.lower(): dict(zip(_GROWING[kind], waits))}
+        if kind == "Fixed":
+            options["back_off"] = {"fixed_ms": waits[0]}
+        else:
+            options["back_off"] = {kind.lower(): dict(zip(_GROWING[kind], waits))}
     if job.headers:
         options["headers"] = dict(job.headers)
     if job.unique:
@@ -116,7 +124,7 @@ def _named(fields: wire.EnqueueOptions | wire.Unique) -> dict[str, Any]:
 
 
 def message_of(row: Row) -> Message:
-    """Checks the types. The cluster checks the ranges."""
+    """The job or the signal of a row. This checks the types of its options, and the cluster checks their ranges."""
     if row.body is None:
         raise TooLarge(f"the body has more than {wire.VALUE_BYTES_MAX} bytes")
     if row.options is None:
@@ -150,7 +158,8 @@ def _job_of(queue: str, body: str, options: dict[str, Any]) -> wire.Submit:
     headers = _members("headers", headers, dict.fromkeys(headers, ""))
     if unique is not None:
         unique = {"key": "", **_members("unique", unique, _UNIQUE)}
-        headers.update({AGAIN_HEADER: "1"} if unique.pop("again", False) else {})
+        if unique.pop("again", False):
+            headers[AGAIN_HEADER] = "1"
     if "back_off" in options:
         options["back_off"] = _back_off(options["back_off"])
     return wire.Submit(

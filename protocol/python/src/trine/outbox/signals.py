@@ -1,4 +1,4 @@
-"""Delivers the signal of a row.
+"""Delivers a signal from the outbox to the job that holds a unique key, and to no later job with that key.
 
 A signal cannot share a log entry with a fence, so a relay may repeat it. A job ignores a repetition, but by then its unique key may belong
 to a later job. So the relay first writes into the row which job it has found, and then signals that job by its id.
@@ -35,6 +35,7 @@ async def deliver(caller: Caller, table: Table, row: Row, signal: Signal, parked
 async def _send_first(
     caller: Caller, table: Table, row: Row, signal: Signal, parked: Sequence[ParkedJob], check_leads: Callable[[], None]
 ) -> wire.Signalled:
+    """Looks up the job, notes it in the row, and signals it. `parked` has the refused rows of jobs, for which the signal may be meant."""
     refused_by = None
     while True:
         try:
@@ -55,7 +56,9 @@ async def _send_first(
         try:
             return await _send(caller, signal, receiver)
         except (Refused, NotDone) as refusal:
-            check_leads()  # A successor may have delivered the signal to this receiver.
+            # This relay may have lost its lead, and a successor may have delivered the signal to this receiver. Clearing the receiver would
+            # then let a repetition reach a later job.
+            check_leads()
             await table.clear_receiver(row.key)
             if not isinstance(refusal, NoSuchJob):
                 raise

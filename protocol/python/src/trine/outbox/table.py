@@ -1,4 +1,11 @@
-"""The relay's statements."""
+"""The SQL with which the relay reads, deletes and parks the rows of the outbox. `term` decides when.
+
+A row *waits* while its `error` is null, and is *parked* once the cluster has refused it for good. `sent` in a statement are the ids of the
+rows that are sent and not yet deleted.
+
+`TAKE` is the ordinary poll. The `TAKE_SIGNAL...` statements run only for a queue that takes no jobs for now. They find the signals in its
+backlog, which may be all that can make room there.
+"""
 
 from __future__ import annotations
 
@@ -26,6 +33,7 @@ REDIAL_S = 60.0
 # What one row can do to a statement that reads it, for example with a byte that has no form in UTF-8.
 UNREADABLE = (psycopg.DataError, psycopg.errors.ProgramLimitExceeded)
 
+# `queues` skips through the index to list the distinct queues, and each gives its first rows, until their bodies reach `BYTES_MAX`.
 # Ids commit out of order, so there is no cursor. The index is read queue by queue, so no backlog is in the way of another queue.
 # With `=` in place of BETWEEN, the planner may walk the primary key through such a backlog.
 TAKE = f"""
@@ -68,10 +76,10 @@ WITH waiting AS (
     SELECT *, max(id) FILTER (WHERE is_signal) OVER same_key AS last_signal, min(id) FILTER (WHERE NOT is_signal) OVER same_key AS first_job
     FROM waiting WHERE hashtext(unique_key) > %(after)s::bigint WINDOW same_key AS (PARTITION BY unique_key)
 )
-SELECT id, uuid::text, is_behind, place, remaining FROM (
-    SELECT *, hashtext(unique_key) AS place, count(*) OVER () AS remaining, sum(size) OVER (ORDER BY hashtext(unique_key), id) - size AS bytes_before
+SELECT id, uuid::text, is_behind, key_hash, remaining FROM (
+    SELECT *, hashtext(unique_key) AS key_hash, count(*) OVER () AS remaining, sum(size) OVER (ORDER BY hashtext(unique_key), id) - size AS bytes_before
     FROM keyed WHERE first_job < last_signal AND id <= last_signal
-) AS signalled WHERE bytes_before < {BYTES_MAX} AND {HAS_SIGNALS} ORDER BY place, id LIMIT {ROWS_OF_QUEUE_MAX}"""
+) AS signalled WHERE bytes_before < {BYTES_MAX} AND {HAS_SIGNALS} ORDER BY key_hash, id LIMIT {ROWS_OF_QUEUE_MAX}"""
 # The pages go by the hashes of the keys, since a key itself may be unreadable. This is less than any hash.
 FIRST_PAGE = -(2**32)
 PARKED_JOBS = f"""
@@ -210,8 +218,8 @@ class Table:
             return SignalledPage([], set(), FIRST_PAGE)
         rows = await self._read(sorted((number, uuid) for number, uuid, *_ in found))
         behind = {number for number, _, is_behind, *_ in found if is_behind}
-        *_, last_place, remaining = found[-1]
-        return SignalledPage(rows, behind, last_place if remaining > len(found) else FIRST_PAGE)
+        *_, last_hash, remaining = found[-1]
+        return SignalledPage(rows, behind, last_hash if remaining > len(found) else FIRST_PAGE)
 
     async def parked_jobs(self, queue: str, unique_keys: list[str]) -> list[ParkedJob]:
         return list(map(ParkedJob._make, await self._run(PARKED_JOBS, {"queue": queue, "keys": unique_keys})))

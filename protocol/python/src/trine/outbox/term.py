@@ -1,8 +1,11 @@
-"""What a relay does while it leads.
+"""One *term* of the outbox relay: the time in which it leads, and moves rows from Postgres to their queues.
 
     take --> a batch for each queue --> sent --> delete --> summarize the fences
 
 A queue has one batch at a time, and waits for no other queue. Any doubt about a send ends the term, and the next one finds out.
+
+Four tasks run side by side: `_take` polls and starts the batches, `_listen` wakes it at a NOTIFY, `_delete` removes the sent rows, and
+`_check` notices a failover of Postgres. Each sent row leaves a fence in Trine, and those are cleaned up by *generation* (see `history`).
 """
 
 from __future__ import annotations
@@ -55,9 +58,11 @@ class Batch:
         self.sent: list[RowKey] = []
         # Rows that were sent and deleted before. Behind a proxy, a failover need not end the term.
         self.returned: list[RowKey] = []
+        # Why rows have to wait, such as a full queue.
         self.obstacle: TrineError | None = None
         # By unique key, the first job that has to wait.
         self._waiting: dict[str, wire.Submit] = {}
+        # The keys of the rows that wait. Later rows with any of them wait too, which keeps their order.
         self._stuck: set[tuple[str, str]] = set()
 
     async def run(self, rows: Sequence[Row]) -> None:
@@ -84,12 +89,12 @@ class Batch:
 
     async def keys_of_reruns(self) -> list[str]:
         """After `run`: the unique keys whose first waiting row would become a rerun."""
-        ends = await asyncio.gather(*map(self._passage.is_rerun, self._waiting.values()), return_exceptions=True)
-        for end in ends:
-            can_wait = isinstance(end, TrineError) and is_of_queue(end)
-            if isinstance(end, BaseException) and not can_wait:
-                raise end
-        return [key for key, end in zip(self._waiting, ends) if end is True]
+        outcomes = await asyncio.gather(*map(self._passage.is_rerun, self._waiting.values()), return_exceptions=True)
+        for outcome in outcomes:
+            can_wait = isinstance(outcome, TrineError) and is_of_queue(outcome)
+            if isinstance(outcome, BaseException) and not can_wait:
+                raise outcome
+        return [key for key, outcome in zip(self._waiting, outcomes) if outcome is True]
 
     def _keys_of(self, message: Message) -> list[tuple[str, str]]:
         """With `behind`, at most one row of each ordering key is sent, so those keys need not hold back a duplicate."""
@@ -107,16 +112,16 @@ class Batch:
         signalled_keys = [message.unique for _, message in wave if isinstance(message, Signal)]
         parked = await self._writer.parked_jobs(self._queue, signalled_keys) if signalled_keys else []
         refused: dict[RowKey, str] = {}
-        ends = await asyncio.gather(*(self._send_one(row, job, parked) for row, job in wave), return_exceptions=True)
-        for (row, job), end in zip(wave, ends):
-            if end is None:
+        outcomes = await asyncio.gather(*(self._send_one(row, job, parked) for row, job in wave), return_exceptions=True)
+        for (row, job), outcome in zip(wave, outcomes):
+            if outcome is None:
                 self.sent.append(row.key)
-            elif not isinstance(end, TrineError) or not is_of_queue(end):
-                raise end
-            elif is_of_row(end):
-                refused[row.key] = str(end)
+            elif not isinstance(outcome, TrineError) or not is_of_queue(outcome):
+                raise outcome
+            elif is_of_row(outcome):
+                refused[row.key] = str(outcome)
             else:
-                self.obstacle = end
+                self.obstacle = outcome
                 self._stuck.update(self._keys_of(job))
                 if isinstance(job, wire.Submit) and job.unique:
                     self._waiting[job.unique.key] = job
@@ -130,12 +135,13 @@ class Term:
         self._passage, self._reader, self._writer, self._listener, self._samples = passage, reader, writer, listener, samples
         self._tasks: set[asyncio.Task[None]] = set()
         self._failure: asyncio.Future[NoReturn] = asyncio.get_running_loop().create_future()
-        self._news, self._has_sent = asyncio.Event(), asyncio.Event()
+        self._should_poll, self._has_sent = asyncio.Event(), asyncio.Event()
+        # The queues that have a batch under way.
         self._busy: set[str] = set()
         # Whether writers notify, and the queues for which the relay has to poll again after their batch all the same.
         self._is_notified = False
         self._passed_over: set[str] = set()
-        # The queues whose last batch has met an obstacle, and when that was last logged.
+        # The queues whose last batch has met an obstacle, and when that may be logged again.
         self._slow: dict[str, float] = {}
         # When the backlog of such a queue may be searched for signals again.
         self._search_at: dict[str, float] = {}
@@ -173,12 +179,13 @@ class Term:
             if not task.cancelled() and (error := task.exception()) and not self._failure.done():
                 self._failure.set_exception(error)
 
-        self._tasks.add(task := asyncio.create_task(work))
+        task = asyncio.create_task(work)
+        self._tasks.add(task)
         task.add_done_callback(end)
 
     async def _listen(self) -> None:
         async for _ in self._listener.notices():
-            self._news.set()
+            self._should_poll.set()
 
     async def _check(self) -> None:
         while True:
@@ -194,7 +201,7 @@ class Term:
         pause_s_max = POOLED_POLL_S_MAX if self._reader.is_pooled else POLL_S_MAX
         while True:
             self._passage.check()
-            self._news.clear()
+            self._should_poll.clear()
             self._passed_over = set(self._busy)
             rows = await self._reader.take(max(ROWS_MAX - self._open.total(), 0), self._busy, self._slow, self._sent_ids())
             self._start_batches(rows)
@@ -205,12 +212,18 @@ class Term:
                     await self._reader.end_notices()
             elif not self._is_notified and pause_s > POLL_S_MIN and await self._reader.ask_for_notices():
                 self._is_notified = True
-                continue  # A row may have come just before.
+                # A row that was committed between the poll and this request has sent no notice, so the relay polls once more.
+                continue
             else:
                 pause_s = min(2 * pause_s, pause_s_max)
-            # The end of a batch is news too, so a relay that is busy with one queue need not poll so often.
-            timer = loop.call_later(ASLEEP_S if self._is_notified else POLL_S_MAX if rows else pause_s, self._news.set)
-            await self._news.wait()
+            if self._is_notified:
+                wait_s = ASLEEP_S
+            elif rows:  # The end of their batch wakes this loop too.
+                wait_s = POLL_S_MAX
+            else:
+                wait_s = pause_s
+            timer = loop.call_later(wait_s, self._should_poll.set)
+            await self._should_poll.wait()
             timer.cancel()
 
     def _new_batch(self, rows: Sequence[Row], behind: Collection[int] = ()) -> Batch:
@@ -277,7 +290,7 @@ class Term:
         self._busy.remove(queue)
         # A needless poll would compete with the start of the job that was just sent.
         if not self._is_notified or batch.obstacle or queue in self._passed_over:
-            self._news.set()
+            self._should_poll.set()
 
     async def _delete(self) -> None:
         while True:
@@ -289,5 +302,5 @@ class Term:
             # This subtraction also drops the generations that have no rows left.
             self._open -= Counter(self._sent.pop(row) for row in rows)
             if was_full:
-                self._news.set()
+                self._should_poll.set()
             await self._passage.history.compact(in_use=[*self._open, self._generation])

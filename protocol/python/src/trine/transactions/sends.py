@@ -1,4 +1,8 @@
-"""The sends of one commit. Each ends as a job or in `NotSent`, whatever happens to the code that has committed."""
+"""Makes the sends that have waited for a commit, as with `task.options(on_commit=session)`.
+
+The data is committed by then, so no send may vanish. Each ends as a job or is listed in `NotSent`, even if the code that has committed is
+cancelled or interrupted meanwhile.
+"""
 
 from __future__ import annotations
 
@@ -110,6 +114,7 @@ class Sends:
         self._failed_jobs: set[tuple[str, str]] = set()
 
     def run(self) -> None:
+        """Blocks until the waiting sends are made. After an interruption it waits once more, since their task goes on."""
         if not self.waiting:
             return
         try:
@@ -119,6 +124,7 @@ class Sends:
             raise
 
     def finish(self) -> None:
+        """`run`, and then raises `NotSent` if any send has failed."""
         try:
             self.run()
         finally:

@@ -1,4 +1,11 @@
-"""Sends at the commit of a Django connection. A send is one of Django's hooks, so it keeps its place among them, and tests can capture it."""
+"""Sends at the commit of a Django connection. A send is one of Django's hooks, so it keeps its place among them, and tests can capture it.
+
+`on_commit` alone would send too much or too little, so the first send wraps three things of its connection:
+
+- `commit`, because Django runs the hooks even if Postgres has answered with a rollback;
+- the savepoint methods, because Django keeps the hooks of a savepoint that is rolled back by hand;
+- the running of the hooks, because Django skips the remaining ones after an exception.
+"""
 
 from __future__ import annotations
 
@@ -12,12 +19,13 @@ from .sends import Sends, Work
 ABORTED = 3
 
 
-def add(owner: Any, work: Work) -> None:
-    if owner.vendor == "postgresql" and getattr(owner.commit, "func", None) is not _commit_unless_aborted:
-        owner.commit = functools.partial(_commit_unless_aborted, owner.commit, owner)
-    if not isinstance(hooks := owner.run_and_clear_commit_hooks, _Hooks):
-        hooks = owner.run_and_clear_commit_hooks = _Hooks(owner, hooks)
-    owner.on_commit(_SendHook(hooks, work))
+def add(database: Any, work: Work) -> None:
+    if database.vendor == "postgresql" and getattr(database.commit, "func", None) is not _commit_unless_aborted:
+        database.commit = functools.partial(_commit_unless_aborted, database.commit, database)
+    hooks = database.run_and_clear_commit_hooks
+    if not isinstance(hooks, _Hooks):
+        hooks = database.run_and_clear_commit_hooks = _Hooks(database, hooks)
+    database.on_commit(_SendHook(hooks, work))
 
 
 class _SendHook:
@@ -38,13 +46,13 @@ class _SendHook:
 class _Savepoints:
     """Discards sends at the rollback of any savepoint. Django does that only for the savepoints of `atomic`."""
 
-    def __init__(self, owner: Any) -> None:
-        self._owner = owner
+    def __init__(self, database: Any) -> None:
+        self._database = database
         self._sends = 0
         # The number of sends before each savepoint. One that is missing here is older than all sends that wait.
         self._sends_before: dict[str | None, int] = {}
-        self._create, owner.savepoint = owner.savepoint, self.create
-        self._roll_back, owner.savepoint_rollback = owner.savepoint_rollback, self.roll_back
+        self._create, database.savepoint = database.savepoint, self.create
+        self._roll_back, database.savepoint_rollback = database.savepoint_rollback, self.roll_back
 
     def count_send(self) -> int:
         self._forget_if_idle()
@@ -62,25 +70,30 @@ class _Savepoints:
         if sid is None:  # The database has no savepoints, so nothing was undone.
             return
         last_kept = self._sends_before.get(sid, 0)
-        entries = self._owner.run_on_commit
-        self._owner.run_on_commit = [entry for entry in entries if not isinstance(entry[1], _SendHook) or entry[1].number <= last_kept]
+
+        def is_kept(hook: object) -> bool:
+            return not isinstance(hook, _SendHook) or hook.number <= last_kept
+
+        # Each of Django's entries has the savepoints of a hook, and then the hook.
+        self._database.run_on_commit = [entry for entry in self._database.run_on_commit if is_kept(entry[1])]
 
     def _forget_if_idle(self) -> None:
-        if not self._owner.run_on_commit:
+        if not self._database.run_on_commit:
             self._sends_before.clear()
 
 
 class _Hooks:
     """Runs the hooks of a connection. Django skips the rest after an exception, so this makes up for skipped sends, and raises `NotSent` last."""
 
-    def __init__(self, owner: Any, run: Callable[[], None]) -> None:
-        self._owner, self._run = owner, run
+    def __init__(self, database: Any, run: Callable[[], None]) -> None:
+        self._database, self._run = database, run
+        # Collects the sends and their failures while the hooks of a commit run.
         self.sends: Sends | None = None
-        self.savepoints = _Savepoints(owner)
+        self.savepoints = _Savepoints(database)
 
     def __call__(self) -> None:
-        self._owner.validate_no_atomic_block()
-        own_hooks = [entry[1] for entry in self._owner.run_on_commit if isinstance(entry[1], _SendHook)]
+        self._database.validate_no_atomic_block()
+        own_hooks = [hook for _savepoints, hook, *_ in self._database.run_on_commit if isinstance(hook, _SendHook)]
         # A hook may commit a transaction of its own.
         outer = self.sends
         sends = self.sends = outer or Sends()
@@ -93,9 +106,9 @@ class _Hooks:
                 sends.finish()
 
 
-def _commit_unless_aborted(commit: Callable[[], None], owner: Any) -> None:
+def _commit_unless_aborted(commit: Callable[[], None], database: Any) -> None:
     """Django has no hook before a commit. Its rollback drops the hooks."""
-    if owner.connection is not None and owner.connection.info.transaction_status == ABORTED:
-        owner.rollback()
+    if database.connection is not None and database.connection.info.transaction_status == ABORTED:
+        database.rollback()
     else:
         commit()

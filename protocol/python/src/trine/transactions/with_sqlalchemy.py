@@ -2,6 +2,10 @@
 
 The session's events are not enough: a listener is skipped if an earlier one raises, none can be added while its event runs, and none can
 protect the COMMIT from a cancellation. So this wraps methods of the one transaction that has sends, and reads its private state.
+
+Each transaction or savepoint with sends gets a `_Waiting`. When it closes after a rollback, its sends are dropped. After a commit, a
+savepoint passes them to its parent, and the outermost transaction makes them. In autocommit mode, a send counts as committed once the
+session has flushed the objects that came before it.
 """
 
 from __future__ import annotations
@@ -43,7 +47,7 @@ async def aadd(owner: Any, work: Work) -> None:
 
 
 def _hold(owner: Any, work: Work) -> bool:
-    """Returns False if there is no commit to wait for."""
+    """Keeps a send for the session's innermost transaction. Returns False if there is no commit to wait for."""
     session = getattr(owner, "sync_session", owner)
     transaction = session.get_nested_transaction() or session.get_transaction()
     is_autocommit = _is_autocommit(session)
@@ -62,7 +66,7 @@ def _needs_flush(session: Any) -> bool:
 
 
 def _connections(transaction: Any) -> set[Any]:
-    return {entry[0] for entry in transaction._connections.values()} if transaction else set()
+    return {connection for connection, *_ in transaction._connections.values()} if transaction else set()
 
 
 def _open_savepoints(session: Any) -> Iterator[_Savepoint]:
@@ -136,6 +140,7 @@ class _Waiting:
                 self._protect(connection)
 
     def _wrap(self, owner: object, method: str, wrapper: Callable[..., object]) -> None:
+        """Replaces a method of one object until the transaction closes. The wrapper gets the original as its first argument."""
         setattr(owner, method, partial(wrapper, getattr(owner, method)))
         self._undo.callback(delattr, owner, method)
 
@@ -164,6 +169,7 @@ class _Waiting:
             _probe({connection for connection, _, should_commit, _ in self._transaction._connections.values() if not should_commit})
 
     def _protect(self, connection: Any) -> Any:
+        """Wraps the COMMIT of a connection, and notes which of its savepoints are rolled back."""
         if connection not in self._protected:
             self._protected.add(connection)
             self._listen(connection, "rollback_savepoint", lambda _connection, name, _context: self._rolled_back.add((connection, name)))
@@ -219,6 +225,7 @@ class _Waiting:
             self._release()
 
     def _release(self) -> None:
+        """Passes the remaining sends to the outer transaction, or makes them. Then raises a cancellation that the COMMIT has held back."""
         held, self.work = self.work, []
         work = [send.work for send in held if send.savepoints.isdisjoint(self._rolled_back)]
         cancellation, self._cancellation = self._cancellation, None

@@ -1,4 +1,7 @@
-"""The arguments and the result of a function as JSON and back."""
+"""Converts the arguments of a function to JSON and back, each by the annotation of its parameter (a `Kind`).
+
+The sender of a task calls `Calls.write`. Its worker calls `read`, and then `bind` to arrange the values for the function.
+"""
 
 from __future__ import annotations
 
@@ -42,8 +45,9 @@ class Calls:
         self._positional = [(self.kinds[parameter.name], f"the argument `{parameter.name}`") for parameter in positional]
         by_name = (Parameter.POSITIONAL_OR_KEYWORD, Parameter.KEYWORD_ONLY)
         self._named = {parameter.name: self.kinds[parameter.name] for parameter in parameters if parameter.kind in by_name}
-        self._rest = {parameter.kind: self.kinds[parameter.name] for parameter in parameters}
-        self.positional_max = sys.maxsize if Parameter.VAR_POSITIONAL in self._rest else len(positional)
+        starred = (Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD)
+        self._variadic = {parameter.kind: self.kinds[parameter.name] for parameter in parameters if parameter.kind in starred}
+        self.positional_max = sys.maxsize if Parameter.VAR_POSITIONAL in self._variadic else len(positional)
         # By the number of arguments and the keywords of a call, because `Signature.bind` takes longer than all the rest.
         self._layouts: dict[tuple[object, ...], _Layout] = {}
 
@@ -63,16 +67,16 @@ class Calls:
         """Raises `TypeError` for a wrong call, so that it fails here and not in a worker."""
         self._layout(args, kwargs)
         return (
-            [write(value, *self._at(index)) for index, value in enumerate(args)],
-            {name: write(value, self._of(name), f"the argument `{name}`") for name, value in kwargs.items()},
+            [write(value, *self._at_position(index)) for index, value in enumerate(args)],
+            {name: write(value, self._kind_of_keyword(name), f"the argument `{name}`") for name, value in kwargs.items()},
         )
 
     def read(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> tuple[list[Any], dict[str, Any]]:
         """Raises `TypeError` or `ValueError` for JSON that is no value of its parameter."""
         try:
             return (
-                [read(plain, self._at(index)[0]) for index, plain in enumerate(args)],
-                {name: read(plain, self._of(name)) for name, plain in kwargs.items()},
+                [read(plain, self._at_position(index)[0]) for index, plain in enumerate(args)],
+                {name: read(plain, self._kind_of_keyword(name)) for name, plain in kwargs.items()},
             )
         except (AttributeError, LookupError, ArithmeticError, RecursionError) as error:
             raise ValueError(f"an argument does not fit its annotation: {error!r}") from error
@@ -90,7 +94,7 @@ class Calls:
             return self.read(args, {name: plain for name, plain in kwargs.items() if name not in unknown})
 
     def unknown_keywords(self, kwargs: Mapping[str, Any]) -> list[str]:
-        if Parameter.VAR_KEYWORD in self._rest:
+        if Parameter.VAR_KEYWORD in self._variadic:
             return []
         return [name for name in kwargs if name not in self._named]
 
@@ -114,10 +118,11 @@ class Calls:
                 self._layouts[call] = layout
         return layout
 
-    def _at(self, index: int) -> tuple[Kind, str]:
+    def _at_position(self, index: int) -> tuple[Kind, str]:
+        """The kind of a positional argument, and how an error names it."""
         if index < len(self._positional):
             return self._positional[index]
-        return self._rest.get(Parameter.VAR_POSITIONAL, ANY), f"argument {index + 1}"
+        return self._variadic.get(Parameter.VAR_POSITIONAL, ANY), f"argument {index + 1}"
 
-    def _of(self, name: str) -> Kind:
-        return self._named.get(name) or self._rest.get(Parameter.VAR_KEYWORD, ANY)
+    def _kind_of_keyword(self, name: str) -> Kind:
+        return self._named.get(name) or self._variadic.get(Parameter.VAR_KEYWORD, ANY)

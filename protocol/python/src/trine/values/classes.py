@@ -1,4 +1,9 @@
-"""The classes that have a form in JSON. A library is imported only for a class that is its own, so none is a dependency."""
+"""What `read` and `write` need to know about each family of classes that has a form in JSON.
+
+- Scalars such as `datetime` and `UUID` have a `Form`.
+- Dataclasses and attrs classes are *records*, which this package converts field by field.
+- Classes of pydantic and msgspec are *models*, which their library converts. It is imported only for such a class, so it is no dependency.
+"""
 
 from __future__ import annotations
 
@@ -39,14 +44,17 @@ def _read_iso(cls: Any, text: str) -> Any:
 
 
 def _read_instant(cls: Any, text: str) -> Any:
+    """Reads a text such as `2026-03-01T09:00:00+01:00[Europe/Berlin]`, whose zone is optional."""
     text, _, zone = text.removesuffix("]").partition("[")
     instant = _read_iso(cls, text)
     if not zone:
         return instant
-    # A conversion would move a time that the start of summer time skips.
+    # The wall time stays if the zone agrees with its offset. A conversion would move a time that the start of summer time skips.
     local = instant.replace(tzinfo=ZoneInfo(zone))
-    offset = instant.utcoffset()
-    return next((fold for fold in (local, local.replace(fold=1)) if fold.utcoffset() == offset), None) or instant.astimezone(local.tzinfo)
+    for candidate in (local, local.replace(fold=1)):
+        if candidate.utcoffset() == instant.utcoffset():
+            return candidate
+    return instant.astimezone(local.tzinfo)
 
 
 FORMS: dict[type, Form] = {
@@ -65,6 +73,7 @@ BARE: dict[type, Callable[[Any], Any]] = {str: str.__str__, int: int.__int__, fl
 
 
 def by_class(function: Callable[[Any], A]) -> Callable[[Any], A]:
+    """Caches a function of a class."""
     return functools.lru_cache(maxsize=1024)(function)
 
 
@@ -99,10 +108,11 @@ class Pydantic:
         self._adapter, self._refusal = pydantic.TypeAdapter(cls), pydantic.ValidationError
 
     def whole(self, value: object) -> Any:
+        """The JSON with all fields, for readers in any language."""
         return json.loads(self._adapter.dump_json(value, by_alias=True))
 
     def forms(self, value: object) -> Iterator[Any]:
-        """Fields that are not set stay so, for `exclude_unset` in the worker."""
+        """The candidates for a model's JSON, of which `write` takes the first that arrives equal. Unset fields stay unset if they can."""
         for by_alias in (True, False):
             options = {"by_alias": by_alias, "exclude_unset": not _has_made_default(value), "round_trip": True, "warnings": False}
             yield json.loads(self._adapter.dump_json(value, **options))
@@ -150,8 +160,10 @@ def _has_made_default(value: Any) -> bool:
                 return True
             if name not in value.model_fields_set and getattr(value, name, None) != field.get_default(call_default_factory=True):
                 return True
-    parts = value if isinstance(value, (dict, *COLLECTIONS)) else state_of(value) or ()
-    return any(map(_has_made_default, parts.values() if isinstance(parts, dict) else parts))
+    if isinstance(value, COLLECTIONS):
+        return any(map(_has_made_default, value))
+    fields = value if isinstance(value, dict) else state_of(value) or {}
+    return any(map(_has_made_default, fields.values()))
 
 
 class Msgspec:

@@ -1,6 +1,8 @@
-"""A value of another class than its annotation names, as the one that the function asks for: a `str` as a `UUID`, a tuple as a list.
+"""Converts an argument to the class that its annotation asks for, before it is sent: a `str` to a `UUID`, a tuple to a list.
 
-The sender converts, so the message has the usual form of that class, and the check of the way back needs no exceptions.
+The sender converts, so the message has the usual form of that class, and `write` can require that it arrives equal.
+
+A `Kind` is an annotation, and each `Option` is one class that it admits (see `hints`).
 """
 
 from __future__ import annotations
@@ -22,14 +24,15 @@ def as_asked(value: Any, kind: Kind) -> Any:
     if type(value) in kind.as_is or value is None or kind.sole is ANYTHING:
         return value
     if options := kind.admitting(type(value)):
-        return _with_parts(value, options[0].of(type(value))) if len(options) == 1 else value
+        return _with_converted_parts(value, options[0].of(type(value))) if len(options) == 1 else value
     for option in kind.options:
         with suppress(Exception):  # whatever a constructor raises
             return _converted(value, option)
     return value
 
 
-def _with_parts(value: Any, option: Option) -> Any:
+def _with_converted_parts(value: Any, option: Option) -> Any:
+    """For a value of the right class: converts its fields, items or entries. It is copied only if one of them changes."""
     cls = type(value)
     if isinstance(value, enum.Enum):
         return value
@@ -46,24 +49,30 @@ def _with_parts(value: Any, option: Option) -> Any:
         return value if _are_same(items, value) else _maker(made)(items)
     if isinstance(value, dict):
         entries = _entries(value, option)
-        # Two keys that become one would lose a value.
-        is_kept = len(entries) < len(value) or (_are_same(entries, value) and _are_same(entries.values(), value.values()))
-        return value if is_kept else made(entries)
+        if len(entries) < len(value):  # Two keys have become one, which would lose a value.
+            return value
+        is_unchanged = _are_same(entries, value) and _are_same(entries.values(), value.values())
+        return value if is_unchanged else made(entries)
     return value
 
 
 def _converted(value: Any, option: Option) -> Any:
+    """For a value of another class: makes the option's class from it, or raises an exception."""
     cls, base = option.made, base_of(option.made)
-    # A `Refund` is no `Charge`, however alike they look. A text is not meant as Base64, nor the reverse.
-    if (option.is_own and base_of(type(value)) is None) or bytes in (base, base_of(type(value))):
+    given_base = base_of(type(value))
+    if option.is_own and given_base is None:  # A `Refund` is no `Charge`, however alike they look.
+        raise TypeError
+    if bytes in (base, given_base):  # A text is not meant as Base64, nor the reverse.
         raise TypeError
     if isinstance(value, COLLECTIONS) and base in COLLECTIONS:
         return _maker(cls)(_items(value, option))
     if isinstance(value, dict) and (record := record_of(cls)) is not None:
         return cls(**{record[name] or name: part for name, part in _fields(value, option).items()})
     if base is dict and state_of(value) is not None:
-        return _with_parts(untagged(value), option)
-    return read_as(untagged(value), option, strict=base is not None or not option.is_own or not isinstance(value, dict))
+        return _with_converted_parts(untagged(value), option)
+    # A model validates a dictionary by itself, and may fill in defaults.
+    is_model_from_dict = option.is_own and base is None and isinstance(value, dict)
+    return read_as(untagged(value), option, strict=not is_model_from_dict)
 
 
 def _fields(fields: dict[str, Any], option: Option) -> dict[str, Any]:
@@ -80,13 +89,18 @@ def _entries(entries: dict[Any, Any], option: Option) -> dict[Any, Any]:
 
 def _key(key: Any, kind: Kind) -> Any:
     """JSON has only strings for keys, so a number and its text stand for each other."""
-    if (asked := as_asked(key, kind)) is key and type(key) in (int, str) and not kind.admitting(type(key)):
+    asked = as_asked(key, kind)
+    if asked is key and type(key) in (int, str) and not kind.admitting(type(key)):
         with suppress(ValueError):
-            return str(key) if str in kind.as_is else int(key) if int in kind.as_is else key
+            if str in kind.as_is:
+                return str(key)
+            if int in kind.as_is:
+                return int(key)
     return asked
 
 
 def _maker(cls: Any) -> Callable[[list[Any]], Any]:
+    """What makes a collection from a list of items. A named tuple takes them as separate arguments."""
     return (lambda items: cls(*items)) if hasattr(cls, "_fields") else cls
 
 

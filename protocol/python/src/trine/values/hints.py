@@ -1,4 +1,8 @@
-"""An annotation as the classes that it admits.
+"""Resolves a type annotation into the classes that it admits, which guide `read` and `write`.
+
+    list[int] | None        a `Kind`, with two `Option`s: `list`, whose argument is the `Kind` of `int`, and `NoneType`
+
+A `Scope` has the names and type variables with which an annotation in quotes is evaluated.
 
 Each annotation is resolved by itself and when it is first needed. So a class may be defined further down or contain itself, and a name that
 only the type checker knows counts as `Any` where it stands.
@@ -41,10 +45,13 @@ def module_of(thing: Any) -> str:
         return module
     main = sys.modules[module]
     spec, file = getattr(main, "__spec__", None), getattr(main, "__file__", None)
-    return str(spec.name) if spec else Path(file).stem if file else module
+    if spec:
+        return str(spec.name)
+    return Path(file).stem if file else module
 
 
 def name_of(cls: type) -> str:
+    """The name of a class in a tag: `tuple` for a built-in one, and otherwise `shop:Order`."""
     return cls.__name__ if base_of(cls) is cls else f"{module_of(cls)}:{cls.__qualname__}"
 
 
@@ -65,6 +72,13 @@ class _Names(collections.ChainMap[str, Any]):
         return _Unknown(name, (), {})
 
 
+def _undecorated(owner: Any) -> Any:
+    """The function behind any decorators and `partial`s."""
+    if inspect.isroutine(owner):
+        owner = inspect.unwrap(owner)
+    return _undecorated(owner.func) if isinstance(owner, functools.partial) else owner
+
+
 class Scope:
     """The names and type variables of the scope where an annotation stands."""
 
@@ -75,8 +89,7 @@ class Scope:
     @classmethod
     def of(cls, owner: Any, args: tuple[Kind, ...] = ()) -> Scope:
         """The scope of a function, or of a class or alias with these arguments."""
-        while isinstance(owner := inspect.unwrap(owner) if inspect.isroutine(owner) else owner, functools.partial):
-            owner = owner.func
+        owner = _undecorated(owner)
         own = {variable.__name__: variable for variable in getattr(owner, "__type_params__", ())}
         if isinstance(owner, type):
             own |= {name: inner for name, inner in vars(owner).items() if isinstance(inner, type)} | {owner.__name__: owner}
@@ -142,8 +155,12 @@ class Option:
         return self if cls is self.cls or not self.is_own else Option(cls)
 
     def label(self, depth: int = 3) -> str:
-        inner = ",".join("|".join(sorted(option.label(depth - 1) for option in kind.options)) for kind in self.args) if depth else ""
-        return f"{self.declared.__name__}[{inner}]" if inner else str(self.declared.__name__)
+        """A text such as `dict[str,NoneType|int]`, for errors and tags. `depth` ends a recursive type."""
+        name: str = self.declared.__name__
+        if not depth or not self.args:
+            return name
+        arguments = ["|".join(sorted(option.label(depth - 1) for option in kind.options)) for kind in self.args]
+        return f"{name}[{','.join(arguments)}]"
 
 
 class Kind:
@@ -173,12 +190,15 @@ class Kind:
     def admitting(self, cls: type) -> list[Option]:
         """The options that a class fits, the nearest first."""
         fitting = [option for option in self.options if issubclass(cls, option.cls)]
-        return sorted(fitting, key=lambda option: cls.__mro__.index(option.cls) if option.cls in cls.__mro__[:-1] else len(cls.__mro__))
+        # `object` and abstract base classes come last.
+        bases = cls.__mro__[:-1]
+        return sorted(fitting, key=lambda option: bases.index(option.cls) if option.cls in bases else len(bases))
 
     def nearest(self, cls: type) -> Option:
         """The option for a class that fits none. A tuple in place of a list still has the items of that list."""
-        is_like = issubclass(cls, COLLECTIONS) and self.sole and self.sole.made in COLLECTIONS
-        return self.sole if is_like and self.sole else ANYTHING
+        if issubclass(cls, COLLECTIONS) and self.sole and self.sole.made in COLLECTIONS:
+            return self.sole
+        return ANYTHING
 
     def named(self, name: str) -> type:
         """The class with the name in a tag. A message can name only what the annotation admits, and nothing is imported for it."""
@@ -214,6 +234,7 @@ ANY = Kind(Any)
 
 
 def _options_of(hint: Any, scope: Scope) -> Iterator[Option]:
+    """Flattens an annotation. A text, type variable, union, wrapper or `NewType` stands for its `inner` annotations."""
     origin, args = get_origin(hint) or hint, get_args(hint)
     special = getattr(origin, "_name", None) or getattr(origin, "__name__", "")
     if not getattr(origin, "__module__", "").startswith("typing"):
@@ -222,7 +243,10 @@ def _options_of(hint: Any, scope: Scope) -> Iterator[Option]:
     if isinstance(hint, (str, ForwardRef)):
         inner = (scope.evaluate(hint),)
     elif isinstance(hint, TypeVar):
-        inner = (hint,) if hint in scope.variables else hint.__constraints__ or (hint.__bound__ or Any,)
+        if hint in scope.variables:
+            inner = (hint,)
+        else:
+            inner = hint.__constraints__ or (hint.__bound__ or Any,)
     elif origin in (typing.Union, types.UnionType):
         inner = args
     elif special in WRAPPERS and args:
@@ -233,7 +257,8 @@ def _options_of(hint: Any, scope: Scope) -> Iterator[Option]:
         yield from _value_of(origin, tuple(map(scope.kind, args))).options
         return
     elif special == "Literal":
-        yield from (Option(cls, literals=tuple(arg for arg in args if type(arg) is cls)) for cls in dict.fromkeys(map(type, args)))
+        for cls in dict.fromkeys(map(type, args)):
+            yield Option(cls, literals=tuple(arg for arg in args if type(arg) is cls))
         return
     else:
         yield _option_of(NONE if hint is None else origin, args, scope)
@@ -246,7 +271,8 @@ def _option_of(cls: Any, args: tuple[Any, ...], scope: Scope) -> Option:
     is_class = isinstance(cls, type) and not isinstance(cls, _Unknown) and not getattr(cls, "_is_protocol", False)
     if not is_class or cls in (Any, object, abc.Hashable, inspect.Parameter.empty):
         return ANYTHING
-    return Option(cls, tuple(scope.kind(arg) for arg in args if arg is not ...), is_fixed=cls is tuple and bool(args) and ... not in args)
+    kinds = tuple(scope.kind(arg) for arg in args if arg is not ...)
+    return Option(cls, kinds, is_fixed=cls is tuple and bool(args) and ... not in args)
 
 
 @functools.lru_cache(maxsize=1024)
@@ -255,6 +281,7 @@ def _value_of(alias: Any, args: tuple[Kind, ...]) -> Kind:
 
 
 def _find_fields(cls: Any, args: tuple[Kind, ...]) -> dict[str, Kind]:
+    """The annotated fields of a class with these type arguments, including the inherited ones."""
     scope, fields = Scope.of(cls, args), dict[str, Kind]()
     for base in reversed(vars(cls).get("__orig_bases__", cls.__bases__)):
         if (option := scope.kind(base).options[0]).is_own or option.is_typed_dict:

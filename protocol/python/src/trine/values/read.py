@@ -1,4 +1,13 @@
-"""JSON as a value of the class that its annotation or its tag names."""
+"""Turns parsed JSON (called `plain` here) into a value of the class that its annotation names. `write` is the reverse.
+
+A `Kind` is an annotation, and each `Option` is one class that it admits. `read` chooses the option, in this order:
+
+1. The class in a tag, `{"$trine": "shop:Refund", "value": ...}`, which the writer adds where the annotation does not say enough.
+2. The only option, or the first member of a union that describes the JSON exactly.
+3. Unless the read is `strict`, a member that fits loosely, as after a deploy that has changed its fields. Failing that, JSON stays JSON.
+
+`read_as` then builds the value. Its helpers return `NotImplemented` for JSON that does not fit, because None is a value.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +31,9 @@ def read(plain: Any, kind: Kind, strict: bool = False) -> Any:
     strict: JSON that the annotation does not describe, or that lacks a field, is an error. Otherwise it stays as it is, as in a direct call.
     """
     cls = type(plain)
-    if cls in kind.as_is or (plain is None and not strict) or (cls in (list, dict) and is_plain(plain, kind)):
+    if cls in kind.as_is or (plain is None and not strict):
+        return plain
+    if cls in (list, dict) and is_plain(plain, kind):
         return plain
     if cls is dict and TAG in plain:
         return _tagged(plain, kind, strict)
@@ -39,9 +50,9 @@ def read(plain: Any, kind: Kind, strict: bool = False) -> Any:
     for option in kind.options:
         # Only their fields tell the members of a union apart, so none is ignored.
         with suppress(Exception), ignoring_unknown(False):
-            if option.made not in OF_JSON and (value := read_as(plain, option, False)) is not plain:
+            if option.made not in OF_JSON and (value := read_as(plain, option, strict=False)) is not plain:
                 return value
-    return read_as(plain, ANYTHING, False)
+    return read_as(plain, ANYTHING, strict=False)
 
 
 def read_stored(plain: Any, kind: Kind) -> Any:
@@ -57,6 +68,7 @@ def _closest_member(plain: Any, kind: Kind, dropped: list[str]) -> Any:
 
     A guess could make a charge of a refund. So this is `NotImplemented` if another member is as close, even one that refuses the value.
     """
+    # For each member that could be meant: the fields that it lacks, and the value that it makes.
     members: list[tuple[list[str], Any]] = []
     for option in kind.options:
         unknown: list[str] = []
@@ -64,7 +76,7 @@ def _closest_member(plain: Any, kind: Kind, dropped: list[str]) -> Any:
             if type(plain) is dict and _has_other_literal(plain, option):
                 continue
             with dropping_unknown() as unknown:
-                value = _made(plain, option.made, option, False)
+                value = _build(plain, option.made, option, strict=False)
             if value is NotImplemented:
                 continue
         except Exception:  # noqa: BLE001 - whatever a constructor raises
@@ -114,7 +126,7 @@ def readings(plain: Any, kind: Kind) -> Iterator[Any]:
     """The value for each option of a union that describes the JSON. A list or dictionary comes before what has to be made from one."""
     for option in sorted(kind.options, key=lambda option: option.declared is not type(plain)):
         try:
-            value = read_as(plain, option, True)
+            value = read_as(plain, option, strict=True)
         except Exception:  # noqa: BLE001, S112 - whatever a constructor raises
             continue
         yield value
@@ -122,11 +134,13 @@ def readings(plain: Any, kind: Kind) -> Iterator[Any]:
 
 def _tagged(tagged: dict[str, Any], kind: Kind, strict: bool) -> Any:
     cls, plain = kind.named(tagged[TAG]), tagged["value"]
+    # `as` chooses among options of one class, such as `list[int] | list[str]`.
     options = [option for option in kind.admitting(cls) if "as" not in tagged or option.label() == tagged["as"]]
     if not options and (strict or "as" in tagged):
         raise TypeError(f"{tagged.get('as', cls.__name__)} is no {kind}")
     option = options[0].of(cls) if options else kind.nearest(cls)
     if base_of(cls) is dict and isinstance(plain, list):
+        # A dictionary whose keys have no form as strings is written as pairs.
         entries = ((read(key, option.key, strict), part) for key, part in plain)
         return cls({key: read(part, option.entry(key), strict) for key, part in entries})
     return read_as(plain, option, strict, cls)
@@ -136,17 +150,17 @@ def read_as(plain: Any, option: Option, strict: bool, cls: Any = None) -> Any:
     cls = cls or option.made
     if cls is object:
         cls = type(plain)
-    value = plain if cls is type(plain) and cls in OF_JSON else _made(plain, cls, option, strict)
+    value = plain if cls is type(plain) and cls in OF_JSON else _build(plain, cls, option, strict)
     if value is NotImplemented:
         if strict:
             raise TypeError(f"{plain!r:.100} is no {option.label()}")
-        return read_as(plain, ANYTHING, False) if type(plain) in (list, dict) else plain
+        return read_as(plain, ANYTHING, strict=False) if type(plain) in (list, dict) else plain
     if strict and option.literals and value not in option.literals:
         raise ValueError(f"{value!r:.100} is none of {option.literals}")
     return value
 
 
-def _made(plain: Any, cls: Any, option: Option, strict: bool) -> Any:
+def _build(plain: Any, cls: Any, option: Option, strict: bool) -> Any:
     """`NotImplemented` if the class is not made from such JSON."""
     base = base_of(cls)
     if (record := record_of(cls)) is not None and not issubclass(cls, enum.Enum):
@@ -161,17 +175,23 @@ def _made(plain: Any, cls: Any, option: Option, strict: bool) -> Any:
         return FORMS[base].read(cls, plain)
     if library := library_of(cls):
         dropped = None if strict else DROPPED.get()
-        value = library.read_stored(plain, dropped) if dropped is not None and isinstance(library, Pydantic) else library.read(plain)
-        return NotImplemented if strict and not getattr(value, "model_fields_set", set()) >= set(getattr(cls, "model_fields", ())) else value
+        if dropped is not None and isinstance(library, Pydantic):
+            return library.read_stored(plain, dropped)
+        value = library.read(plain)
+        if strict and not getattr(value, "model_fields_set", set()).issuperset(getattr(cls, "model_fields", ())):
+            return NotImplemented  # The model has filled in a default.
+        return value
     if base is type(plain):
         return cls(plain)
     if base is float and type(plain) is int:
+        # A larger integer would lose digits as a float.
         return cls(plain) if abs(plain) <= 2**53 else plain
     # A bool is an int.
     return plain if isinstance(plain, cls) else NotImplemented
 
 
 def _record(plain: dict[str, Any], cls: Any, record: dict[str, str | None], option: Option, strict: bool) -> Any:
+    """Builds a dataclass or an attrs class. `record` has each field's parameter of `__init__`; a field without one is set afterwards."""
     if strict and (plain.keys() != record.keys() or _has_other_literal(plain, option)):
         return NotImplemented
     if not plain.keys() <= record.keys():
@@ -189,7 +209,7 @@ def _has_other_literal(plain: dict[str, Any], option: Option) -> bool:
     for name, kind in option.fields.items():
         if kind.sole and kind.sole.literals and name in plain:
             try:
-                read(plain[name], kind, True)
+                read(plain[name], kind, strict=True)
             except (TypeError, ValueError):
                 return True
     return False
@@ -218,7 +238,7 @@ def read_key(name: str, kind: Kind, strict: bool = False) -> Any:
     if str in kind.as_is:
         return name
     with suppress(Exception):
-        return read(name, kind, True)
+        return read(name, kind, strict=True)
     with suppress(Exception):
-        return read(json.loads(name), kind, True)
+        return read(json.loads(name), kind, strict=True)
     return read(name, kind, strict)

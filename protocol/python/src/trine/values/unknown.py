@@ -1,4 +1,9 @@
-"""The fields and enum members in JSON that a class lacks, as when a newer program has sent the value."""
+"""The fields and enum members in JSON that a class lacks, as when a newer program has sent the value.
+
+By default they raise `UnknownField` or `UnknownMember`, and the worker leaves the job to a newer worker. Two context managers relax that
+for fields: `ignoring_unknown` for a task with `ignore_unknown_fields`, and `dropping_unknown` for stored results, which nobody can send
+again. pydantic and msgspec raise errors of their own, which the `refused_` functions recognize.
+"""
 
 from __future__ import annotations
 

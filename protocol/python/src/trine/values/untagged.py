@@ -1,4 +1,7 @@
-"""A value as JSON that any program reads. It has no tags, so the classes are lost."""
+"""Writes a value as plain JSON that any program can read, for message bodies, cache values and bookmarks.
+
+Unlike `write`, this uses no annotation and adds no tags, so the classes are lost: a dataclass comes back as a dictionary.
+"""
 
 from __future__ import annotations
 
@@ -26,6 +29,7 @@ def dump(value: object) -> bytes:
 
 
 def _plain(value: Any) -> object:
+    """The `default` hook of the JSON encoder: one step from an object towards the types of JSON."""
     match value:
         case enum.Enum():
             return value.value

@@ -1,4 +1,8 @@
-"""A value as JSON that `read` makes an equal value of. It gets a tag only where the annotation does not say enough."""
+"""Turns a value into JSON from which `read` makes an equal one, and checks that by reading it back.
+
+So a value that would change on its way fails at its sender, and not in a worker. The annotation (a `Kind`, with an `Option` for each class
+that it admits) usually says which class to read. Where it does not, the JSON gets a tag: `{"$trine": "tuple", "value": [1, 2]}`.
+"""
 
 from __future__ import annotations
 
@@ -61,18 +65,20 @@ def write_anyhow(value: object, kind: Kind, what: str) -> Any:
 
 
 def _write(value: Any, kind: Kind) -> Any:
+    """Writes a value as the first option that brings it back equal. The last option is left for `write` to check."""
     if type(value) in kind.as_is or value is None:
         return value
-    *others, last = options = kind.admitting(type(value)) or [kind.nearest(type(value))]
+    *others, last = kind.admitting(type(value)) or [kind.nearest(type(value))]
     for option in others:
         with suppress(TypeError):
-            plain = _write_as(value, kind, option, len(options) > 1)
+            plain = _write_as(value, kind, option, has_rivals=True)
             if same(value, read(plain, kind, strict=True)):
                 return plain
-    return _write_as(value, kind, last, len(options) > 1)
+    return _write_as(value, kind, last, has_rivals=bool(others))
 
 
 def _write_as(value: Any, kind: Kind, option: Option, has_rivals: bool) -> Any:
+    """Writes a value as one option, with a tag if a reader needs one. `has_rivals`: other options admit its class too."""
     cls = type(value) if option.is_own else base_of(type(value))
     if cls is None:
         known = isinstance(value, enum.Enum) or state_of(value) is not None
@@ -81,19 +87,26 @@ def _write_as(value: Any, kind: Kind, option: Option, has_rivals: bool) -> Any:
     plain = _plain(value, cls, option.of(cls))
     if cls in OF_JSON:
         return plain
+    # This JSON would be mistaken for None, for a tag, or for a list.
     if plain is None or (type(plain) is dict and TAG in plain) or (base_of(cls) is dict and type(plain) is list):
-        is_clear = False
+        is_unambiguous = False
     elif cls is dict and not kind.admitting(dict):
-        is_clear = True  # A function that asks for a class must not get a dictionary, so the way back refuses it.
+        is_unambiguous = True  # A function that asks for a class must not get a dictionary, so the way back refuses it.
     elif kind.sole:
-        is_clear = cls is (type(plain) if kind.sole.made is object else kind.sole.made)
+        is_unambiguous = cls is (type(plain) if kind.sole.made is object else kind.sole.made)
     else:
         found = [plain] if type(plain) in kind.as_is else list(readings(plain, kind))
-        is_clear = bool(found) and all(type(other) is cls and same(value, other) for other in found)
-    return plain if is_clear else {TAG: name_of(cls), "value": plain, **({"as": option.label()} if has_rivals else {})}
+        is_unambiguous = bool(found) and all(type(other) is cls and same(value, other) for other in found)
+    if is_unambiguous:
+        return plain
+    tagged = {TAG: name_of(cls), "value": plain}
+    if has_rivals:
+        tagged["as"] = option.label()
+    return tagged
 
 
 def _plain(value: Any, cls: type, option: Option) -> Any:
+    """The JSON of a value, without a tag of its own."""
     base = base_of(cls)
     if issubclass(cls, enum.Enum):
         return _write(value.value, ANY)
@@ -137,7 +150,8 @@ def same(sent: Any, arrived: Any) -> bool:
         return cls is type(arrived) and same(state, state_of(arrived))
     if cls is not type(arrived):
         are_numbers = cls is int and isinstance(arrived, (float, Decimal))
-        if bool in (cls, type(arrived)) or not (are_numbers or (base_of(cls) and base_of(cls) is base_of(type(arrived)))):
+        share_base = base_of(cls) and base_of(cls) is base_of(type(arrived))
+        if bool in (cls, type(arrived)) or not (are_numbers or share_base):
             return False
     if isinstance(sent, (list, tuple)):
         return len(sent) == len(arrived) and all(map(same, sent, arrived))

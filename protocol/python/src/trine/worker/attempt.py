@@ -1,4 +1,10 @@
-"""One delivery in a worker: finds its task, runs the function within its timeout, and reports the outcome."""
+"""One delivery in a worker: finds its task, runs the function within its timeout, and reports the outcome.
+
+    parse the message --> keep it apart, if it may have crashed a worker --> execute --> report
+
+Each stage may set the `Verdict`, which skips to the report. Python cannot always stop a function that has timed out. Its report then waits
+until the function or its process has ended, because the retry would otherwise run beside it.
+"""
 
 from __future__ import annotations
 

@@ -7,6 +7,9 @@
                    `retiring` if it wants a successor, `ends_within` after the last job, and finally `ended` or `unfit`
 
 The exit code does not say whether the process has ended in order, because a task can choose any.
+
+The *journal* is shared memory that lists the jobs of the process. `Child` polls it, has its `Keeper` renew those jobs, and kills a process
+that is blocked. *Suspects* are the jobs of an earlier process that has died, which this one runs first.
 """
 
 from __future__ import annotations
@@ -196,6 +199,7 @@ class Child:
 
     @staticmethod
     async def _return_unseen(keeper: Keeper) -> None:
+        """Looks twice: the process may have died with a request for jobs open, which a node answers only after the first look."""
         for pause_s in (JOURNAL_POLL_S, LATE_ANSWER_S):
             await asyncio.sleep(pause_s)
             await keeper.return_unseen(has_ended=True)

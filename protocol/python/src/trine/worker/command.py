@@ -1,4 +1,9 @@
-"""The command `trine-worker`."""
+"""The command `trine-worker`: parses its arguments, and takes one of three roles.
+
+- The supervisor, by default. It starts this command again for each worker process, with the hidden option `--supervisor`.
+- A worker, which imports the program and runs its tasks: under a supervisor, or alone where there can be none.
+- Only the relay of an outbox, if no program is named.
+"""
 
 from __future__ import annotations
 

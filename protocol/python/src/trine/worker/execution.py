@@ -96,7 +96,8 @@ class Execution:
         if self._task:
             self._task.cancel()
         else:
-            # A thread that has ended the function may be running another job by now.
+            # The function may return just now, and its thread take the next job, which the interruption would then hit. So both sides claim
+            # "thread": if the thread is first it is left alone, and if this is first the thread takes no further job.
             winner = self._first.setdefault("thread", "interrupted")
             if winner == "interrupted" and self._thread:
                 self._threads.interrupt(self._thread)

@@ -23,7 +23,8 @@ def keep_from_children(descriptors: Sequence[int]) -> None:
     forking = threading.local()
 
     def before() -> None:
-        # A signal may reach the child before `in_child` runs.
+        # The task may fork and at once terminate its child, before `in_child` has run there. The inherited handler would then stop the
+        # worker. So the signals are blocked until the handlers are reset.
         forking.mask = signal.pthread_sigmask(signal.SIG_BLOCK, SIGNALS)
         forking.is_worker = os.getpid() == worker_pid
 

@@ -1,4 +1,8 @@
-"""Reads deliveries that are in flight, and judges a job by its earlier attempts."""
+"""Reads from the cluster how a job's earlier attempts have ended, so that the worker can tell whether it may crash a process.
+
+A supervisor that sees a crash says so in the reason that it reports. If the whole machine dies, nobody reports, and the delivery times out.
+`Attempt` runs a job alone after the former, and `suspects` deals with the latter.
+"""
 
 from __future__ import annotations
 

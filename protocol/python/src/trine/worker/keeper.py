@@ -1,5 +1,7 @@
 """The supervisor's part in the jobs of one process: renews them while the process cannot, and reports on them after its end.
 
+It knows the jobs from the journal, which the process writes in shared memory.
+
 | state in the journal | after the end of the process |
 | --- | --- |
 | done, failed, rejected, declined, overdue | reported as that |

@@ -1,4 +1,4 @@
-"""The size of this process."""
+"""Measures the memory of this process, for `--max-memory`."""
 
 from __future__ import annotations
 

@@ -2,6 +2,9 @@
 
 A job has one of the `concurrency` slots only while its function runs. It stays *held*, with an entry in the journal, until the cluster has
 its outcome. So the next job can run while the previous one is being reported.
+
+`Intake` fetches jobs for the free slots, and each job runs as an `Attempt`. A job that has crashed a process gets a *head start*, in which
+no other job starts, so that a second crash has one culprit. To *retire* is to take no more jobs, so that the supervisor starts a successor.
 """
 
 from __future__ import annotations

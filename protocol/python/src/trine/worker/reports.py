@@ -1,6 +1,9 @@
 """Tells the cluster, the log and the metrics how a job has ended.
 
 A failure to report is not a failure of the work, so only the report is repeated.
+
+Acknowledgements wait briefly, so that one request carries many of them and also takes the next jobs (`exchange`). Any other report, and any
+repetition, is a request of its own.
 """
 
 from __future__ import annotations
@@ -242,7 +245,9 @@ class Reporter:
     async def _send_result_in_turn(self, job: Job, verdict: Verdict) -> None:
         turn: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
         self._results.setdefault(job.queue, []).append(turn)
-        with corked() if await turn else nullcontext():
+        is_followed = await turn
+        # Corked, the result leaves in one write with the request for jobs that follows, and they share a sync of the node's disk.
+        with corked() if is_followed else nullcontext():
             await self._send(job, verdict)
 
     def _send_all(self) -> None:

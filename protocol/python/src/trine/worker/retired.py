@@ -1,4 +1,4 @@
-"""The predecessors of a process that still finish their jobs.
+"""The supervisor's list of retired processes: those that take no new jobs, for example after `--max-jobs`, and finish the ones they have.
 
 Their jobs keep their slots, so a process and its predecessors together never run more than `concurrency` jobs. No job is interrupted to
 make room: while all slots are taken, the successor waits. A predecessor without a job counts as one slot, so the slots also bound the

@@ -1,4 +1,10 @@
-"""The worker of one process: starts, decides when it ends, and ends in order."""
+"""`Worker`, the life cycle of the worker in one process.
+
+1. It calls the start hooks.
+2. It resumes the *suspects*: the jobs of a process that has died, which the supervisor has entered in this one's journal.
+3. `Intake` fills the slots of the `Pool` with new jobs, until a stop is requested or the pool retires.
+4. The running jobs get their grace period. The rest are interrupted and given back, and the stop hooks run.
+"""
 
 from __future__ import annotations
 

@@ -8,6 +8,9 @@ timed-out jobs a process gets, but it sees only one queue or partition, and not 
 - No other last attempt runs while a suspect starts. It goes back too, because a crash would also kill a job that only waits here. Its
   queue is *paused*, or else the next delivery would always be on its way. That queue then has a turn before the next suspect. Under a
   supervisor, a suspect goes to another process if a last attempt outlasts its wait.
+
+A *suspect* is a job whose last two deliveries have timed out, or one in its last attempt after a timeout. Its *guard* is the time in which
+it keeps other last attempts away.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""The steps of one delivery. The cluster stores them with the job, so a later run goes on where this one stops.
+"""Durable steps: `Job.step`, `sleep`, `wait`, `call`, `gather` and `first`.
+
+The cluster stores the outcome of each step with its job. A job that has to wait leaves its function and frees its worker. The next delivery
+calls the function from its start, and *replays* it: each stored step returns its outcome without running again.
 
     steps        takes a step: replays its outcome, or begins it
     parallel     `gather` and `first`
@@ -8,7 +11,9 @@
     failures     an exception as JSON, and back
     functions    the options of a step, and the signature of its function
     order        replays concurrent steps in the order in which they have ended
+    thread_order the same for the threads of a pool
     uncommitted  finds the writes of a step that a suspension rolls back
+    mysql_writes counts those writes for MySQL
 """
 
 from .control import Suspended

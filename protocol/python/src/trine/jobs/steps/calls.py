@@ -1,4 +1,8 @@
-"""Sends the job of a call, and polls it where the cluster does not. Follows `operations::call` of the Rust crate."""
+"""`Job.call`: a step that sends another job exactly once, and ends with its result. Follows `operations::call` of the Rust crate.
+
+The step is stored before the send, and gets a unique key from the cluster. So if the worker dies between the send and storing the called
+job's id, the next worker's send is a duplicate. Where the cluster does not pass the result on by itself, each replay polls for it.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +18,7 @@ from ..partitions import Partitions
 from ..record import RESULT, Dead, Record
 from ..sending import send
 from ..state import UNFINISHED, NoResult, One, no_result
-from .history import FULL_MS, History
+from .history import FULL_MS, History, Key
 
 # So long a send may wait for room in another queue.
 SEND_S = 1.0
@@ -32,10 +36,11 @@ def error_of_call(why: str) -> Exception:
 
 
 async def take_call(history: History, name: str, called: Prepared) -> wire.StepLine:
+    """Moves a call on as far as it can go: sends the job, follows it to another queue, or stores its result or failure."""
     if called.outgoing.job.unique or called.outgoing.options.get("dedup_id"):
         raise ValueError("a called job has no unique key and no dedup_id, because the step sends it once: use options(unique='')")
     caller = history.claim.caller
-    known = history.lines.get(("Call", name))
+    known = history.lines.get(Key("Call", name))
     if not (known and known.job):
         known = await history.take(name, "Calling")
     if not known.job:

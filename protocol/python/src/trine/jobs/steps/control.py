@@ -1,7 +1,13 @@
-"""Which branch of a job's function may go on, and how its attempt ends.
+"""Decides which branch of a job's function may take further steps, and how its attempt ends.
+
+A job with steps is replayed from its start in each delivery, so it must take the same way each time. A *branch* is the function itself (the
+root), or one argument of `Job.gather` or `Job.first`.
 
 A branch *halts* at a step that has no outcome in this run. It then starts no further step, whatever the function catches. So an `except` or
 `finally` block takes its steps only for an outcome that is stored, and that every replay will meet too. An interruption halts all branches.
+
+`Suspended` unwinds a halted branch. Afterwards `Control.ending` turns the halts of the root into what the worker reports: a `Snooze` if it
+only waits, and otherwise the error.
 """
 
 from __future__ import annotations
@@ -21,8 +27,10 @@ from ..endings import Snooze
 from .history import History, Key, StepNotStored
 from .uncommitted import Uncommitted
 
+# The inner branch that the current task or thread runs, with the control of its job.
 BRANCH: contextvars.ContextVar[tuple[Control, Branch] | None] = contextvars.ContextVar("trine_branch", default=None)
-# The branch whose suspension this task knows of. A task that a `finally` block starts inherits it, and so is not late.
+# The branch that `Suspended` is unwinding in this task. A task that a `finally` block starts inherits it, so its steps are suspended too,
+# and are not reported as late (see `History.tell_late`).
 UNWINDING: contextvars.ContextVar[Branch | None] = contextvars.ContextVar("trine_unwinding", default=None)
 
 
@@ -38,9 +46,11 @@ class Why(enum.Enum):
     ABANDONED = enum.auto()
     """The same in a replay, where the job has gone on without this branch."""
     CALL = enum.auto()
+    """The called job has not ended."""
     GIVING_UP = enum.auto()
     """The failure of a call is not final yet."""
     RETRY = enum.auto()
+    """The step's function has failed, and has attempts left."""
     CANCELLED = enum.auto()
     """The function was cancelled. Only the end of the run tells a timeout of the program from its shutdown."""
     ERROR = enum.auto()
@@ -52,9 +62,12 @@ WAITS = (Why.WAIT, Why.ABANDONED, Why.CALL)
 
 @dataclass
 class Halt:
+    """The step at which a branch has stopped."""
+
     why: Why
     key: Key
     left_ms: int = 0
+    """The time until the step is due."""
     error: BaseException | None = None
     attempts: int = 0
     """The attempts of a cancelled function; 0 for as many as the job has."""
@@ -74,7 +87,9 @@ class Branch:
     """The waits that it has left behind, each with the number of the name's use. The cluster has to know them by then too."""
     halts: list[Halt] = field(default_factory=list)
     suspended_by: object = None
+    """The task or thread that has first got `Suspended` for a wait of this branch."""
     used: list[Key] = field(default_factory=list)
+    """The steps that it has taken in this run."""
     age_ms: int = 0
     """How long before this run its last step has got its outcome."""
 
@@ -96,16 +111,25 @@ class Raised(NamedTuple):
     error: BaseException
     key: Key
     has_limit: bool
+    """Whether the step had a limit of attempts. If not, the next delivery may run it again."""
     steps_before: int
+    """How many steps the run had taken by then."""
 
 
-def flow() -> object:
+class NextAttempt(NamedTuple):
+    """What follows if the current attempt fails."""
+
+    is_last: bool
+    wait_ms: int | None
+
+
+def _task_or_thread() -> object:
     """The task or thread that takes a step."""
     return THREAD.get() or weakly(asyncio.current_task())
 
 
 def weakly(task: asyncio.Task[Any] | None) -> weakref.ref[asyncio.Task[Any]] | None:
-    """The traceback of a task would keep a stack alive that has lost its exit, and so the job would stay held."""
+    """A weak reference. A strong one would keep the task's frames alive, and a `with job` block that was never left would hold its job."""
     return weakref.ref(task) if task else None
 
 
@@ -115,7 +139,7 @@ def handled_exception() -> BaseException | None:
 
 
 def is_suspension(error: BaseException) -> bool:
-    """A group of tasks raises a group of exceptions."""
+    """Whether this is `Suspended`, or a group of nothing else, as a `TaskGroup` raises it."""
     members = _members(error)
     return all(map(is_suspension, members)) if members else isinstance(error, Suspended)
 
@@ -126,7 +150,7 @@ def _members(error: BaseException) -> tuple[BaseException, ...]:
 
 
 def _chain(error: BaseException | None, seen: set[int], is_wrapped: bool = True) -> Iterator[tuple[BaseException, bool]]:
-    """An exception, those that it wraps, and those during whose handling it was raised."""
+    """Yields an exception and those that it wraps, with True, and those during whose handling it was raised, with False."""
     if error is not None and id(error) not in seen:
         seen.add(id(error))
         yield error, is_wrapped
@@ -136,21 +160,24 @@ def _chain(error: BaseException | None, seen: set[int], is_wrapped: bool = True)
 
 
 class Control:
+    """The halts and failures of one run of a job's function."""
+
     def __init__(self, history: History) -> None:
         self._history = history
         self._claim = history.claim
         self.root = Branch(weakly(self._claim.task))
         self.uncommitted = Uncommitted()
+        # What has halted all branches: a snooze, the loss of the job, a step that cannot be stored, or an exit.
         self.interruption: BaseException | None = None
-        # By the id of the exception.
+        # The stored failures that steps have raised in this run, by the `id` of the exception.
         self.raised: dict[int, Raised] = {}
         self.steps_taken = 0
         # Below feature level 5: the failures that the task has got in its last attempt.
         self.unstored: dict[str, BaseException] = {}
         # Describes the replayed values that are not of their annotated class, by the names of their types. The task gets them all the same.
         self.misfits: dict[str, str] = {}
-        self._has_ending = False
-        self._is_hopeless = False
+        self._has_ended_with_error = False
+        self._is_retry_pointless = False
 
     @property
     def branch(self) -> Branch:
@@ -171,7 +198,7 @@ class Control:
             return
         if isinstance(error, asyncio.CancelledError):
             if not branch.halts:
-                self.halt(branch, Halt(Why.ERROR, key, error=asyncio.TimeoutError(f"step '{key[1]}' was cancelled")))
+                self.halt(branch, Halt(Why.ERROR, key, error=asyncio.TimeoutError(f"step '{key.name}' was cancelled")))
             return
         self.halt(branch, Halt(Why.ERROR, key, error=error))
         if isinstance(error, (Snooze, Lost, StepNotStored)) or not isinstance(error, Exception):
@@ -180,16 +207,18 @@ class Control:
     def suspend(self, branch: Branch) -> NoReturn:
         """Leaves a branch that has halted."""
         if branch.halts and branch.only_waits:
-            branch.suspended_by = branch.suspended_by or flow()
+            branch.suspended_by = branch.suspended_by or _task_or_thread()
             UNWINDING.set(branch)
         self._history.is_suspended = bool(self.root.halts) and self.root.only_waits
         # Without a worker or a `with` block, the program reports a failure itself.
         is_reported_by_program = not self._claim.limits and not self.root.owner
         error = self.interruption or next((halt.error for halt in branch.halts if halt.error), None)
-        raise error if isinstance(error, Exception) and is_reported_by_program else Suspended
+        if isinstance(error, Exception) and is_reported_by_program:
+            raise error
+        raise Suspended
 
     def check_unwinding(self) -> None:
-        """Lets an interruption pass through the `finally` block that takes a step."""
+        """Keeps an `except` or `finally` block from taking a step for an exception that a replay would not meet, by raising it again."""
         error = handled_exception()
         if isinstance(error, asyncio.CancelledError):
             # It may be that of another task, which this one has awaited. Python 3.10 cannot tell.
@@ -207,11 +236,13 @@ class Control:
                     raise TypeError(misfit) from error
 
     def check_not_halted(self, branch: Branch) -> None:
-        """The other tasks of a branch that only waits may go on, because the wait may depend on them."""
+        """Suspends a branch that has halted. If it only waits, its other tasks may go on, because the wait may depend on them."""
         if self.is_interrupted:
             self.suspend(branch)
-        if branch.halts and (not branch.only_waits or branch.suspended_by == flow() or UNWINDING.get() is branch):
-            self.suspend(branch)
+        if branch.halts:
+            has_seen_suspension = branch.suspended_by == _task_or_thread() or UNWINDING.get() is branch
+            if has_seen_suspension or not branch.only_waits:
+                self.suspend(branch)
 
     def drop_tracebacks(self) -> None:
         """Lets go of the program's frames. The exceptions stay, because they decide how the attempt ends."""
@@ -226,25 +257,28 @@ class Control:
         """The failures that every replay will get, and that this exception wraps (True) or directly follows (False)."""
         for inner, is_wrapped in _chain(error, set()):
             raised = self.raised.get(id(inner))
-            # The failure of a call is not final in its first `except` block, and a replay of that block must see the same.
-            if raised and raised.key[0] == "Call" and (self._claim.expects_retry or not self._has_ending):
+            if not raised:
                 continue
-            follows = raised and (is_wrapped or raised.steps_before == self.steps_taken)
-            if raised and follows and (raised.has_limit or self._history.is_handled(raised.key)):
+            # The failure of a call is not final in its first `except` block, and a replay of that block must see the same.
+            if raised.key.kind == "Call" and (self._claim.expects_retry or not self._has_ended_with_error):
+                continue
+            is_cause = is_wrapped or raised.steps_before == self.steps_taken
+            recurs_in_replay = raised.has_limit or self._history.is_handled(raised.key)
+            if is_cause and recurs_in_replay:
                 yield raised, is_wrapped
 
     def is_final(self, error: BaseException | None) -> bool:
         """Whether each replay would end with this exception too. After a handled failure, an earlier run has got further, so a retry may."""
         return any(is_wrapped or not self._history.is_handled(raised.key) for raised, is_wrapped in self._failures_behind(error))
 
-    def next_attempt(self) -> tuple[bool, int | None] | None:
+    def next_attempt(self) -> NextAttempt | None:
         """If the steps decide it: whether a failure of this attempt is the last, and the wait until the next one."""
         waits = [halt.left_ms for halt in self.root.halts if halt.why is Why.RETRY]
         if waits:
-            return False, min(waits)
+            return NextAttempt(is_last=False, wait_ms=min(waits))
         # An `except` block gets the same answer in every run, because it may compensate only in the last attempt.
-        is_handling_failure = not self._has_ending and not self.root.halts and any(self._failures_behind(handled_exception()))
-        return (True, None) if self._is_hopeless or is_handling_failure else None
+        is_handling_failure = not self._has_ended_with_error and not self.root.halts and any(self._failures_behind(handled_exception()))
+        return NextAttempt(is_last=True, wait_ms=None) if self._is_retry_pointless or is_handling_failure else None
 
     def ending(self, error: BaseException | None, *, may_commit: bool = False) -> BaseException | None:
         """What the attempt ends with, if the function or its middleware has ended with `error`.
@@ -255,20 +289,22 @@ class Control:
             error = None
         if error and not isinstance(error, Exception):
             return error
-        is_of_middleware = self._has_ending and error is not None
+        is_of_middleware = self._has_ended_with_error and error is not None
         if not is_of_middleware:
             error = self._ending_of_halts(error, may_commit)
-        self._has_ending = error is not None
-        self._is_hopeless = self.is_final(error)
+        self._has_ended_with_error = error is not None
+        self._is_retry_pointless = self.is_final(error)
         return error
 
     def _ending_of_halts(self, own: BaseException | None, may_commit: bool) -> BaseException | None:
+        """An interruption comes first, then the error of a halt, then the function's `own` error, and last the snooze for a wait."""
         halts = self.root.halts
         if self._claim.is_interrupted:
             return own or asyncio.CancelledError()
         error = self.interruption or next((halt.error for halt in halts if halt.error), own)
         if halts and error is None:
             error = self._snooze()
+        # Leaving the function rolls back an open transaction, and the replay would skip the step that has written in it.
         written = next((halt.uncommitted for halt in halts if halt.uncommitted), "")
         if not written or isinstance(error, (Lost, StepNotStored)) or not isinstance(error, Exception):
             return error
@@ -280,13 +316,13 @@ class Control:
         )
 
     def _snooze(self) -> Exception:
-        """The cluster ends the snooze when any of the steps is due."""
+        """The snooze for the root's waits, or the error that forbids one. The cluster ends it early when any of the steps is due."""
         for name, failure in self.unstored.items():
             refusal = RuntimeError(f"step '{name}' would run again after the wait: catch its exception inside the step")
             refusal.__cause__ = failure
             return refusal
         waits = [halt.left_ms for halt in self.root.halts if halt.why is not Why.ABANDONED]
         if not waits:
-            name = self.root.halts[0].key[1]
+            name = self.root.halts[0].key.name
             return RuntimeError(f"an earlier run has left step '{name}' for an error that has not come again: raise it inside a step")
         return Snooze(min(waits) / 1000)

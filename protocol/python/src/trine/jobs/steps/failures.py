@@ -7,7 +7,6 @@ Any worker of the queue can store such a text. So reading it imports nothing, an
 
 from __future__ import annotations
 
-import functools
 import json
 import math
 import sys
@@ -38,7 +37,7 @@ class StepFailed(Exception):
 
 
 def write_failure(error: BaseException, *, is_fatal: bool = False, bytes_max: int = wire.STEP_ERROR_BYTES_MAX) -> str:
-    """The largest parts are left out until it fits. Its classes may exceed `bytes_max`."""
+    """The exception as JSON. Its largest parts are left out until it fits, but the names of its classes may exceed `bytes_max`."""
     stored = _write_error(error, 0)
     if isinstance(error, Reject):
         stored["reject"] = True
@@ -48,7 +47,7 @@ def write_failure(error: BaseException, *, is_fatal: bool = False, bytes_max: in
     room = min(bytes_max + len(_dump(stored["data"]["classes"])), wire.STEP_ERROR_BYTES_MAX)
     while len(text := _dump(stored)) > room:
         message = stored["message"]
-        size, holder, name = max(_parts(fields), key=lambda part: part[0], default=(0, {}, ""))
+        size, holder, name = max(_sized_attributes(fields), key=lambda part: part[0], default=(0, {}, ""))
         if size >= len(_dump(message)):
             del holder[name]
         elif message:
@@ -63,6 +62,7 @@ def write_failure(error: BaseException, *, is_fatal: bool = False, bytes_max: in
 
 
 def parse_failure(text: str) -> dict[str, Any]:
+    """Parses a stored failure. A text in any other form becomes its message."""
     with suppress(ValueError, RecursionError):
         stored = json.loads(text)
         if isinstance(stored, dict) and isinstance(stored.get("message"), str):
@@ -77,8 +77,8 @@ def read_failure(stored: dict[str, Any]) -> Exception:
         fields = _read_fields(stored["data"]["fields"])
         for path in stored["data"]["classes"]:
             with suppress(Exception):  # A class can refuse in any way to be made like this.
-                return _make(_find_class(path, Exception), message, fields)
-        return _make(StepFailed, message, fields)
+                return _rebuild(_find_class(path, Exception), message, fields)
+        return _rebuild(StepFailed, message, fields)
     if stored.get("reject"):
         return Reject(message)
     return StepFailed(f"{stored['type']}: {message}" if stored.get("type") else message)
@@ -88,11 +88,11 @@ def _dump(value: object) -> str:
     return json.dumps(value, separators=(",", ":"))
 
 
-def _parts(fields: dict[str, Any]) -> Iterator[tuple[int, dict[str, Any], str]]:
+def _sized_attributes(fields: dict[str, Any]) -> Iterator[tuple[int, dict[str, Any], str]]:
     """The size and place of each attribute. A long text in `error.response` must not cost its `status_code`."""
     for name, value in fields.items():
         if isinstance(value, dict) and value.get("object"):
-            yield from _parts(value["object"])
+            yield from _sized_attributes(value["object"])
         else:
             yield len(_dump(value)), fields, name
 
@@ -112,7 +112,7 @@ def _write_error(error: BaseException, depth: int) -> dict[str, Any]:
 
 
 def _attributes(value: object) -> dict[str, object]:
-    """Also those in slots, such as the `errno` of an `OSError`."""
+    """The attributes of an object, including those in slots, such as the `errno` of an `OSError`."""
     found = dict(getattr(value, "__dict__", {}))
     for kind in type(value).__mro__:
         for name, member in vars(kind).items():
@@ -135,12 +135,13 @@ def _write_fields(attributes: dict[str, object], depth: int, *, with_objects: bo
 
 
 def _public_scalars(value: object) -> dict[str, object]:
-    """Collections are left out, because the headers of a request have its credentials."""
+    """What is stored of an arbitrary object. Collections are left out, because the headers of a request have its credentials."""
     attributes = _attributes(value).items()
     return {name: part for name, part in attributes if not name.startswith("_") and not isinstance(part, (dict, bytes, *_COLLECTIONS))}
 
 
 def _write(value: Any, depth: int) -> object:
+    """A JSON scalar as it is, and any other value as `{tag: content}`. Raises `TypeError` for one that has no such form."""
     kind = type(value)
     if value is None or kind in (bool, int, str) or (kind is float and math.isfinite(value)):
         return value
@@ -192,10 +193,14 @@ def _find_class(path: str, base: type) -> Any:
     module, _, name = path.partition(":")
     found: object
     try:
-        found = functools.reduce(lambda scope, part: vars(scope)[part], name.split("."), sys.modules[module])
+        found = sys.modules[module]
+        for part in name.split("."):
+            found = vars(found)[part]
     except KeyError:
-        # A function has made it, as boto3 and the task itself may do. The newest one belongs to this run.
-        found = [kind for kind in _subclasses(base) if _path(kind) == path and _path(kind.__mro__[1]) != path][-1]
+        # A function has made the class, as boto3 and the task itself may do. The newest one belongs to this run. A class with the name of
+        # its own base is a stand-in from `_rebuild`.
+        candidates = [kind for kind in _subclasses(base) if _path(kind) == path and _path(kind.__mro__[1]) != path]
+        found = candidates[-1]
     if isinstance(found, type) and issubclass(found, base):
         return found
     raise LookupError(path)
@@ -208,16 +213,17 @@ def _subclasses(base: type) -> Iterator[type]:
         yield from _subclasses(kind)
 
 
-def _make(kind: type[Exception], message: str, fields: dict[str, Any]) -> Exception:
-    error = _fill(kind, message, fields)
+def _rebuild(kind: type[Exception], message: str, fields: dict[str, Any]) -> Exception:
+    error = _instantiate(kind, message, fields)
     if text_of(error) != message:
-        # Its text comes from something that was not stored.
+        # Its text comes from something that was not stored, so a subclass with the same name stands in and returns the stored text.
         namespace = {"__str__": lambda _: message, "__module__": kind.__module__, "__qualname__": kind.__qualname__}
-        return _fill(type(kind.__name__, (kind,), namespace), message, fields)
+        return _instantiate(type(kind.__name__, (kind,), namespace), message, fields)
     return error
 
 
-def _fill(kind: type[Exception], message: str, fields: dict[str, Any]) -> Exception:
+def _instantiate(kind: type[Exception], message: str, fields: dict[str, Any]) -> Exception:
+    """Makes an exception without calling its `__init__`, and sets its attributes."""
     built_in: Any = next(base for base in kind.__mro__ if base.__module__ == "builtins")
     is_group = built_in.__name__.endswith("ExceptionGroup")
     arguments = (fields["message"], fields["exceptions"]) if is_group else ()

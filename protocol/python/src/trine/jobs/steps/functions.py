@@ -1,4 +1,4 @@
-"""The options of a step, and what the signature of its function says."""
+"""`Step`, the options of `Job.step`, and what a step reads from its function's signature: the result's type and the idempotency key."""
 
 from __future__ import annotations
 

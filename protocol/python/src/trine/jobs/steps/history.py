@@ -1,11 +1,15 @@
-"""The stored steps of a job, and the requests by which its delivery changes them."""
+"""The stored steps of a job, and the requests by which its delivery changes them.
+
+`History.begin` reads all steps once, before the first step of a delivery. After that, each answer of the cluster updates this copy. `Steps`
+decides which request to make; this module repeats it through failovers.
+"""
 
 from __future__ import annotations
 
 import asyncio
 import hashlib
 from collections.abc import Collection
-from typing import TypeVar
+from typing import NamedTuple, TypeVar
 
 from ... import wire
 from ...connection import Request
@@ -17,11 +21,17 @@ from ..offers import unless_too_old
 
 A = TypeVar("A")
 
-Key = tuple[wire.StepKind, str]
 
 # A job that lacks room for its steps, or for a job that it calls, comes again after this time.
 FULL_MS = 5_000
 ATTEMPTS_MAX = 2**32 - 1
+
+
+class Key(NamedTuple):
+    """Names a step within its job. Steps of different kinds may have the same name."""
+
+    kind: wire.StepKind
+    name: str
 
 
 class StepNotStored(Exception):
@@ -31,18 +41,21 @@ class StepNotStored(Exception):
 class History:
     def __init__(self, claim: Claim) -> None:
         self.claim = claim
-        # Empty until `begin` has read the steps.
-        self.key = ""
+        # How the idempotency keys of the job's steps begin. Empty until `begin` has read the steps.
+        self.idempotency_prefix = ""
+        # Whether later jobs with this job's ordering key wait for it.
         self.blocks_key = False
         # False below feature level 5.
         self.stores_failures = False
+        # The state and value of every known step.
         self.lines: dict[Key, wire.StepLine] = {}
-        # The steps from earlier deliveries, and those that have failed in this one.
+        # Failure counts and marks, for the steps from earlier deliveries and those that have failed in this one.
         self.entries: dict[Key, wire.StepEntry] = {}
         # The outcomes from earlier deliveries, numbered from the oldest.
         self.ranks: dict[Key, int] = {}
-        # The steps that this delivery waits for without a request.
+        # The steps for which the cluster will wake the job, even if this delivery does not take them again.
         self.awaited: set[Key] = set()
+        # Whether the job's function has halted at a wait, so that its snooze may be on its way.
         self.is_suspended = False
         # The size of the job's failures, with those that are on their way.
         self.failure_bytes = 0
@@ -52,7 +65,7 @@ class History:
     async def begin(self) -> int:
         """Reads the steps. Unless it returns 0, the job has to wait for so many milliseconds instead."""
         async with self._beginning:
-            if self.key or self._wait_ms:
+            if self.idempotency_prefix or self._wait_ms:
                 return self._wait_ms
             history = await unless_too_old(self.claim.caller, "steps", lambda: self._update("", "Resume"))
             self.stores_failures = history is not None
@@ -64,15 +77,18 @@ class History:
             ended = [key for key, line in self.lines.items() if line.state != "Waiting"]
             ended.sort(key=lambda key: -self.lines[key].age_ms)
             self.ranks = {key: rank for rank, key in enumerate(ended)}
-            self.key, self.blocks_key, self._wait_ms = history.key, history.blocks_key, history.wait_ms
+            self.idempotency_prefix = history.key
+            self.blocks_key = history.blocks_key
+            self._wait_ms = history.wait_ms
             return self._wait_ms
 
     async def _begin_without_failures(self) -> wire.StepHistory:
+        """Reads the steps from a cluster below feature level 5."""
         try:
             begun = await self._ask("", wire.TakeStep(self.claim.queue, self.claim.receipt, "", "Begin"))
         except QueueFull:
-            return wire.StepHistory("", False, [], FULL_MS)
-        entries = [wire.StepEntry(line, 0, line.state == "Failed", False, False) for line in begun.steps]
+            return wire.StepHistory(key="", blocks_key=False, steps=[], wait_ms=FULL_MS)
+        entries = [wire.StepEntry(line, failures=0, handled=line.state == "Failed", awaited=False, abandoned=False) for line in begun.steps]
         return wire.StepHistory(begun.key, begun.blocks_key, entries, 0)
 
     def outcome(self, key: Key) -> wire.StepLine | None:
@@ -86,19 +102,23 @@ class History:
         """Whether the job has gone on without this use of a step's name. The first use is 1."""
         if use == 1:
             return key in self.entries and self.entries[key].abandoned
-        return ("Run", _abandoned_again(key, use)) in self.lines
+        return Key("Run", _abandoned_again(key, use)) in self.lines
 
     async def take(self, name: str, action: wire.StepAction) -> wire.StepLine:
+        """Stores a result, or begins a sleep, a wait or a call. Returns the step as the cluster has it now."""
         taken = await self._ask(name, wire.TakeStep(self.claim.queue, self.claim.receipt, name, action))
         line = taken.steps[0]
-        key = (line.kind, name)
+        key = Key(line.kind, name)
         if self.stores_failures and (line.state == "Done" or key not in self.lines):
             self.claim.has_advanced = True
         self.lines[key] = line
         return line
 
     async def fail(self, name: str, error: str, attempts: int) -> wire.StepLine:
-        """attempts: 0 for as many as the job has."""
+        """Counts a failed attempt of a function. The step stays `Waiting` if it has attempts left.
+
+        attempts: 0 for as many as the job has.
+        """
         limits = self.claim.limits
         failure = wire.StepFailure(name, error, attempts, limits.deliveries_max if limits else 0, limits.back_off if limits else "None")
         answer = await self._update(name, {"Fail": failure})
@@ -107,29 +127,37 @@ class History:
     async def reopen(self, key: Key) -> wire.StepLine | None:
         """Gives a failed function one more attempt. Returns None if its failure is final."""
         failed = self.outcome(key)
-        if key[0] != "Run" or not failed or not self.stores_failures or self.is_handled(key):
+        if key.kind != "Run" or not failed or not self.stores_failures or self.is_handled(key):
             return None
-        line = await self.fail(key[1], failed.value, ATTEMPTS_MAX)
+        line = await self.fail(key.name, failed.value, ATTEMPTS_MAX)
         return line if line.state == "Waiting" else None
 
     async def handle(self, key: Key) -> wire.StepEntry:
-        answer = await self._update(key[1], {"Handle": wire.StepName(*key)})
+        """Makes a failure final, so that not even a redrive runs the step again."""
+        answer = await self._update(key.name, {"Handle": wire.StepName(*key)})
         return self._note(answer.steps[0])
 
     async def ignore(self, keys: Collection[Key]) -> None:
+        """Tells the cluster not to wake the job for these steps, until it takes them again."""
         if self.stores_failures:
             await self._stop_waiting("Ignore", keys)
 
     async def abandon(self, uses: Collection[tuple[Key, int]]) -> None:
+        """Like `ignore`, and marks the waits, so that a replay stops at them even if their signal has come since."""
         new = [(key, use) for key, use in uses if not self.is_abandoned(key, use)]
         await self._stop_waiting("Abandon", [key for key, _ in new])
         for key, use in new:
-            self.entries[key] = wire.StepEntry(self.lines[key], 0, False, False, True)
+            self.entries[key] = wire.StepEntry(self.lines[key], failures=0, handled=False, awaited=False, abandoned=True)
             # A step has one mark, but a loop can abandon the wait for the same signal in each round.
             if use > 1:
                 await self.take(_abandoned_again(key, use), {"Run": "null"})
 
     async def tell_late(self, name: str) -> None:
+        """Reports a step that has lost the race with its job's suspension, which makes the job dead.
+
+        The job's own task halts at a wait, and the worker snoozes the job. Another asyncio task of the job then reaches a step, which
+        cannot be stored any more. If the wait depends on that step, the job would otherwise sleep for ever.
+        """
         backoff = Backoff()
         while True:
             try:
@@ -146,7 +174,7 @@ class History:
             await self._update("", {change: names[start : start + wire.LIST_MAX]})
 
     def _note(self, entry: wire.StepEntry) -> wire.StepEntry:
-        key = (entry.step.kind, entry.step.name)
+        key = Key(entry.step.kind, entry.step.name)
         self.entries[key] = entry
         self.lines[key] = entry.step
         return entry
@@ -171,7 +199,8 @@ class History:
             except TooLarge as error:
                 raise StepNotStored(f"step '{name}' is not stored: {error}") from error
             except (NotDone, Unknown) as error:
-                if isinstance(error, QueueFull) and not self.key:
+                # Before its first step, a job waits for room in its queue rather than in a worker.
+                if isinstance(error, QueueFull) and not self.idempotency_prefix:
                     raise
                 claim.hold.check()
                 backoff = backoff or Backoff()
@@ -179,6 +208,7 @@ class History:
 
 
 def _abandoned_again(key: Key, use: int) -> str:
+    """The name of the extra step which records that a later use of a wait was abandoned."""
     kind, name = key
     digest = hashlib.sha256(f"{kind.lower()} {name}".encode()).hexdigest()
     return f"trine:abandoned:{use}:{digest[:16]}"

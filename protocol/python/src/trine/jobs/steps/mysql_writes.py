@@ -1,6 +1,8 @@
 """Counts the writes of a MySQL transaction behind Django or SQLAlchemy, with any driver.
 
 MySQL tells only a privileged user whether a transaction has written, so this watches the statements.
+
+`uncommitted` compares the count before and after a step, to find writes that a suspension of the job would roll back.
 """
 
 from __future__ import annotations
@@ -45,12 +47,16 @@ def watch_engine(bind: Any) -> None:
 
 
 def _has_written(cursor: Any, sql: str) -> bool:
-    """MariaDB has `INSERT ... RETURNING`, which gives rows as a query does."""
-    return bool(cursor.rowcount > 0) and (not cursor.description or sql.lstrip()[:7].upper().startswith(("INSERT", "REPLACE", "DELETE")))
+    """Whether a statement has changed rows."""
+    if cursor.rowcount <= 0:
+        return False
+    returns_rows = bool(cursor.description)
+    # MariaDB has `INSERT ... RETURNING`, which returns rows as a query does.
+    return not returns_rows or sql.lstrip()[:7].upper().startswith(("INSERT", "REPLACE", "DELETE"))
 
 
 def _counter_of(connection: Any) -> _Counter | None:
-    return next((hook[1] for hook in connection.run_on_commit if isinstance(hook[1], _Counter)), None)
+    return next((hook for _savepoints, hook, *_ in connection.run_on_commit if isinstance(hook, _Counter)), None)
 
 
 def _count_for_django(execute: Callable[..., object], sql: str, params: object, many: bool, context: dict[str, Any]) -> object:

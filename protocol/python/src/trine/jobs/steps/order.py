@@ -15,6 +15,7 @@ QUIET_TURNS = 12
 
 class Order:
     def __init__(self) -> None:
+        # A heap of each step's rank, the number of its arrival, which breaks ties, and the future that lets it return.
         self._waiting: list[tuple[int, int, asyncio.Future[None]]] = []
         self._arrivals = 0
         self.releasing: asyncio.Task[None] | None = None
@@ -28,10 +29,12 @@ class Order:
         await released
 
     async def idle(self) -> None:
+        """Returns once no step waits for its turn."""
         while self.releasing:
             await asyncio.wait([self.releasing])
 
     async def _release(self) -> None:
+        """Lets one step return whenever none has arrived for `QUIET_TURNS`. Until then, one with a lower rank may be on its way."""
         try:
             while True:
                 arrivals = self._arrivals

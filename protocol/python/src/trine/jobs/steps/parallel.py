@@ -1,4 +1,18 @@
-"""`gather` and `first`: runs each branch until it ends or halts, and joins them. In a thread, the branches run one after the other."""
+"""`Job.gather` and `Job.first`: run several branches of a job's function, each of which may have to wait.
+
+    await job.first("payment", {"paid": job.wait("paid"), "late": job.sleep("late", 3600)})
+
+Each branch runs until it *ends*, with a value or an exception, or *halts* at a step that has no outcome yet, such as both steps above in
+the first run. Then the call decides for the *outer* branch, which has made it:
+
+| call | returns or raises | otherwise |
+| --- | --- | --- |
+| `gather` | if all branches have ended, or one has failed and the others only sleep or wait for signals | the outer branch halts too |
+| `first` | if a branch has ended; its label is stored as a step, so that a replay runs only that branch | the same |
+
+Once the outermost branch halts, the job is suspended, and a later delivery replays the call. The methods that end in `_here` serve
+synchronous tasks: they run the branches one after the other in the caller's thread, and `wait` runs a coroutine on the event loop.
+"""
 
 from __future__ import annotations
 
@@ -11,14 +25,14 @@ from dataclasses import dataclass
 from typing import Any, NoReturn
 
 from ..endings import Snooze
-from .control import BRANCH, Branch, Why, is_suspension, weakly
+from .control import BRANCH, Branch, Halt, Why, is_suspension, weakly
 from .history import Key
 from .steps import Steps, Wait
 
 
 @dataclass
-class End:
-    """How a branch has ended, unless it has halted."""
+class BranchResult:
+    """What a branch has returned or raised. That counts only if the branch has not halted."""
 
     branch: Branch
     value: Any = None
@@ -26,7 +40,12 @@ class End:
 
     @property
     def snooze(self) -> Snooze | None:
+        """The `Snooze` that the branch's own code has raised, outside any step."""
         return self.error if isinstance(self.error, Snooze) and not self.branch.halts else None
+
+    @property
+    def has_ended(self) -> bool:
+        return not self.branch.halts and not self.snooze
 
 
 class Parallel:
@@ -37,17 +56,17 @@ class Parallel:
         self._control = steps.control
         self._outer = steps.control.branch
         self._name = name
-        self._key: Key = ("Run", name)
-        self._ends: list[End] = []
+        self._key = Key("Run", name)
+        self._results: list[BranchResult] = []
 
     async def gather(self, branches: Sequence[Any], return_exceptions: bool) -> list[Any]:
-        with self._halting(branches):
+        with self._halting_outer_on_error(branches):
             await self._enter()
             await self._run(branches)
         return await self._join(return_exceptions)
 
     def gather_here(self, wait: Wait, branches: Sequence[Any], return_exceptions: bool) -> list[Any]:
-        with self._halting(branches):
+        with self._halting_outer_on_error(branches):
             wait(self._enter())
             self._run_here(branches)
         values: list[Any] = wait(self._join(return_exceptions))
@@ -55,44 +74,46 @@ class Parallel:
 
     async def first(self, branches: Mapping[str, Any]) -> tuple[str, Any]:
         self._steps.check_outside(self._name)
-        with self._halting([branches]):
+        with self._halting_outer_on_error([branches]):
             labels = await self._enter_first(branches)
             await self._run([branches[label] for label in labels])
-            label = await self._choose(labels)
-        [value] = await self._join(False)
+            label = await self._choose_winner(labels)
+        [value] = await self._join(return_exceptions=False)
         return label, value
 
     def first_here(self, wait: Wait, branches: Mapping[str, Any]) -> tuple[str, Any]:
         self._steps.check_outside(self._name)
-        with self._halting([branches]):
+        with self._halting_outer_on_error([branches]):
             labels = wait(self._enter_first(branches))
             self._run_here([branches[label] for label in labels])
-            label = wait(self._choose(labels))
-        [value] = wait(self._join(False))
+            label = wait(self._choose_winner(labels))
+        [value] = wait(self._join(return_exceptions=False))
         return label, value
 
     @contextmanager
-    def _halting(self, branches: Iterable[object]) -> Iterator[None]:
-        """Halts the outer branch at an exception that is no outcome of the inner ones."""
+    def _halting_outer_on_error(self, branches: Iterable[object]) -> Iterator[None]:
+        """An exception here, such as a cancellation, is not stored and may not recur in a replay. So no further step may follow it."""
         try:
             yield
         except BaseException as error:
-            self._take_halts()
+            self._pass_halts_to_outer()
             self._control.halt_for(self._outer, self._key, error)
             raise
         finally:
             _close_unstarted(branches)
 
     async def _enter(self) -> None:
+        """Raises unless the outer branch may start inner ones."""
         outer = self._outer
         self._steps.check_may_wait(outer, self._name)
         self._control.check_unwinding()
+        # The inner branches may compensate for that failure, so the steps that are still running have to end first.
         if outer.failures:
             await self._steps.wait_for_steps(lambda run: run.branch is outer)
         self._control.check_not_halted(outer)
 
     async def _enter_first(self, branches: Mapping[str, Any]) -> list[str]:
-        """The labels of the branches to run."""
+        """The labels of the branches to run: all of them, or in a replay only the stored winner."""
         if not isinstance(branches, Mapping) or not branches or not all(isinstance(label, str) for label in branches):
             raise TypeError(f"`first` takes one or more branches by their labels, as in {{'paid': ..., 'late': ...}}, not {branches!r:.100}")
         await self._enter()
@@ -106,28 +127,34 @@ class Parallel:
         return winners
 
     @contextmanager
-    def _branch(self, task: asyncio.Task[Any] | None) -> Iterator[End]:
+    def _new_branch(self, task: asyncio.Task[Any] | None) -> Iterator[BranchResult]:
+        """Makes the steps in the block belong to a new branch, and catches its exception or its suspension."""
         outer = self._outer
-        end = End(Branch(weakly(task), list(outer.failures), list(outer.abandoned)))
-        self._ends.append(end)
-        before = BRANCH.set((self._control, end.branch))
+        branch = Branch(weakly(task), failures=list(outer.failures), abandoned=list(outer.abandoned))
+        result = BranchResult(branch)
+        self._results.append(result)
+        previous = BRANCH.set((self._control, branch))
         try:
-            yield end
+            yield result
         except Exception as error:  # noqa: BLE001 - `_join` raises it
-            end.error = error
+            result.error = error
+        except (asyncio.CancelledError, KeyboardInterrupt, SystemExit):
+            raise
         except BaseException as error:
-            if not is_suspension(error) and (isinstance(error, (asyncio.CancelledError, KeyboardInterrupt, SystemExit)) or not end.branch.halts):
+            # A group of exceptions may mix a suspension with other errors. The halt of the branch then decides.
+            if not is_suspension(error) and not branch.halts:
                 raise
         finally:
-            BRANCH.reset(before)
+            BRANCH.reset(previous)
 
     async def _run(self, branches: Sequence[Any]) -> None:
         async def run(branch: Any) -> None:
-            with self._branch(asyncio.current_task()) as end:
+            with self._new_branch(asyncio.current_task()) as result:
                 value = branch() if callable(branch) else branch
-                end.value = await value if inspect.isawaitable(value) else value
-            if end.branch.failures or not end.branch.only_waits:
-                await self._steps.wait_for_steps(lambda run: run.branch is end.branch)
+                result.value = await value if inspect.isawaitable(value) else value
+            # When one step of an `asyncio.gather` in the branch fails, the others run on. Their outcomes belong to this branch too.
+            if result.branch.failures or not result.branch.only_waits:
+                await self._steps.wait_for_steps(lambda run: run.branch is result.branch)
 
         # With `return_exceptions`, a cancellation waits until each branch has noted it.
         for raised in await asyncio.gather(*map(run, branches), return_exceptions=True):
@@ -137,79 +164,102 @@ class Parallel:
 
     def _run_here(self, branches: Sequence[Any]) -> None:
         for branch in branches:
-            with self._branch(self._outer.task) as end:
-                end.value = branch()
+            with self._new_branch(self._outer.task) as result:
+                result.value = branch()
 
-    async def _choose(self, labels: Sequence[str]) -> str:
-        """Stores the winner, and leaves only its end."""
+    async def _choose_winner(self, labels: Sequence[str]) -> str:
+        """Stores the label of the branch that has ended first, and drops the other results. Suspends if there is no winner yet."""
         steps, outer = self._steps, self._outer
-        if steps.history.outcome(self._key):
+        if steps.history.outcome(self._key):  # This is a replay, in which only the winner has run.
             return labels[0]
-        halts = [halt for end in self._ends for halt in end.branch.halts]
-        ended = [(label, end) for label, end in zip(labels, self._ends) if not end.branch.halts and not end.snooze]
+        halts = self._halts()
+        ended = {label: result for label, result in zip(labels, self._results) if result.has_ended}
         if not ended or any(halt.why is Why.ERROR for halt in halts):
             await self._halt_snoozed()
             self._suspend()
-        label, winner = max(ended, key=lambda candidate: candidate[1].branch.age_ms)
+        # Several waits may have ended while the job was suspended. The oldest outcome wins.
+        label = max(ended, key=lambda label: ended[label].branch.age_ms)
+        winner = ended[label]
+        losers = [result.branch for result in self._results if result is not winner]
+
         if outer.failures or outer.abandoned:
             await steps.settle(outer)
         steps.check_may_begin(outer)
-        losers = [end.branch for end in self._ends if end is not winner]
-        left_behind = [key for loser in losers for key, _ in loser.abandoned]
-        await steps.history.ignore({*(halt.key for halt in halts), *left_behind})
+        waits_of_losers = {halt.key for halt in halts}
+        waits_of_losers.update(key for loser in losers for key, _ in loser.abandoned)
+        # This comes first: once the winner is stored, no replay runs the losers, and so none could tell the cluster to ignore their waits.
+        await steps.history.ignore(waits_of_losers)
         await steps.history.take(self._name, {"Run": json.dumps(label)})
-        for loser in losers:
+        for loser in losers:  # The task may take their steps again, for example in the next round of a loop.
             steps.used.difference_update(loser.used)
-        self._ends = [winner]
+        self._results = [winner]
         return label
 
     async def _halt_snoozed(self) -> None:
-        """A snooze is no outcome of its branch. It takes effect only after the other branches, because it may be waiting for their work."""
-        for end in self._ends:
-            if snooze := end.snooze:
-                with self._halting(()):
-                    await self._steps.prepare_snooze(end.branch)
-                self._control.halt_for(end.branch, self._key, snooze)
+        """Halts the branches that have raised `Snooze`. That comes after the others have run, because it may be waiting for their work."""
+        for result in self._results:
+            if snooze := result.snooze:
+                with self._halting_outer_on_error(()):
+                    await self._steps.prepare_snooze(result.branch)
+                self._control.halt_for(result.branch, self._key, snooze)
 
     async def _join(self, return_exceptions: bool) -> list[Any]:
+        """Returns the values of the branches, raises the first of their errors, or suspends the outer branch."""
         await self._halt_snoozed()
-        steps, outer, ends = self._steps, self._outer, self._ends
-        halts = [halt for end in ends for halt in end.branch.halts]
-        errors = [end.error for end in ends if end.error is not None and not return_exceptions]
-        # Compensation must not run beside unfinished work, but it need not wait for a signal that may never come.
-        is_working = any(halt.why not in (Why.WAIT, Why.ABANDONED) for halt in halts)
-        if is_working or (halts and not errors) or self._control.is_interrupted or steps.history.is_suspended:
+        halts = self._halts()
+        errors = [] if return_exceptions else [result.error for result in self._results if result.error is not None]
+        # The task may answer an error with compensation. That must not run beside unfinished work, such as a called job, but it need not
+        # wait for a signal that may never come.
+        has_unfinished_work = any(halt.why not in (Why.WAIT, Why.ABANDONED) for halt in halts)
+        must_wait = has_unfinished_work if errors else bool(halts)
+        if must_wait or self._control.is_interrupted or self._steps.history.is_suspended:
             self._suspend()
-        for end in ends:
-            outer.used += end.branch.used
-            outer.failures += [key for key in end.branch.failures if key not in outer.failures]
-            outer.abandoned += [use for use in end.branch.abandoned if use not in outer.abandoned]
+        self._merge_into_outer()
         for halt in halts:
-            steps.repeats[halt.key] = steps.repeats.get(halt.key, 0) + 1
-            steps.used.discard(halt.key)
-            outer.abandoned.append((halt.key, steps.repeats[halt.key]))
-        outer.age_ms = min((end.branch.age_ms for end in ends if not end.branch.halts), default=outer.age_ms)
+            self._abandon(halt.key)
         if errors:
             raise errors[0]
-        return [end.value if end.error is None else end.error for end in ends]
+        return [result.value if result.error is None else result.error for result in self._results]
 
-    def _take_halts(self) -> None:
-        for end in self._ends:
-            self._outer.used += end.branch.used
-            self._outer.halts += end.branch.halts
-        self._ends = []
+    def _merge_into_outer(self) -> None:
+        outer = self._outer
+        branches = [result.branch for result in self._results]
+        for branch in branches:
+            outer.used += branch.used
+            outer.failures += [key for key in branch.failures if key not in outer.failures]
+            outer.abandoned += [use for use in branch.abandoned if use not in outer.abandoned]
+        # For a `first` around this call, it has ended when the last of its branches did.
+        outer.age_ms = min((branch.age_ms for branch in branches if not branch.halts), default=outer.age_ms)
+
+    def _abandon(self, wait: Key) -> None:
+        """Goes on without a wait, and frees its name. `Steps.settle` tells the cluster before the next step begins."""
+        steps = self._steps
+        use = steps.repeats.get(wait, 0) + 1
+        steps.repeats[wait] = use
+        steps.used.discard(wait)
+        self._outer.abandoned.append((wait, use))
+
+    def _halts(self) -> list[Halt]:
+        return [halt for result in self._results for halt in result.branch.halts]
+
+    def _pass_halts_to_outer(self) -> None:
+        for result in self._results:
+            self._outer.used += result.branch.used
+            self._outer.halts += result.branch.halts
+        self._results = []
 
     def _suspend(self) -> NoReturn:
-        self._take_halts()
+        self._pass_halts_to_outer()
         self._control.suspend(self._outer)
 
 
 def _close_unstarted(values: Iterable[object]) -> None:
-    """Python warns of a coroutine that was never awaited, such as a loser in a replay."""
+    """Closes the coroutines that have not run, such as the losers in a replay. Python would warn that they were never awaited."""
     for value in values:
         if isinstance(value, (dict, tuple)):
             _close_unstarted(value.values() if isinstance(value, dict) else value)
         elif inspect.iscoroutine(value) and inspect.getcoroutinestate(value) == inspect.CORO_CREATED:
+            # A nested call that has not started cannot close its own branches.
             if value.__qualname__ in ("Job.gather", "Job.first"):
                 _close_unstarted([inspect.getcoroutinelocals(value).get("branches")])
             value.close()

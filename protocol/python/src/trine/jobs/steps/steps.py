@@ -1,7 +1,15 @@
-"""Takes one step: replays its outcome, or begins it.
+"""Takes one step of a job: replays its stored outcome, or runs it and stores the outcome. `Job.step`, `sleep`, `wait` and `call` end here.
 
-Only a branch's own task may wait, because nothing tells when the other tasks of asyncio have taken their steps. A step of theirs that comes
-after the job is put off makes the job dead, which could otherwise wait for that step for ever.
+    enter --> the history has an outcome --------------------------------------> return its value, or raise its failure
+      '-----> settle --> run the function, or begin the wait --> store --> it has an outcome now --^
+                                                                   '-----> it waits, or will be retried --> halt the branch
+
+A branch is the job's function, or one argument of `Job.gather` or `Job.first`. One that has halted takes no further step in this run, and
+`Suspended` unwinds it (see `control`). To *settle* is to make the failures final that the branch has caught: once a refund has begun, no
+redrive may run the failed shipment again.
+
+Only a branch's own task may wait, because nothing tells when other asyncio tasks have taken their steps. A step of theirs that comes after
+the job is suspended makes the job dead, which could otherwise wait for that step for ever.
 """
 
 from __future__ import annotations
@@ -31,6 +39,7 @@ from .order import Order
 from .thread_order import ThreadOrder
 from .uncommitted import writes_of_asyncpg
 
+# Runs an awaitable on the event loop, and blocks the calling thread until it has a result.
 Wait = Callable[[Awaitable[Any]], Any]
 
 # The step whose function runs.
@@ -52,8 +61,12 @@ class Run:
     def __init__(self, steps: Steps, step: str | Step) -> None:
         self.steps = steps
         self.branch = steps.control.branch
-        self.name, self.attempts, self.key_as = (step.name, step.attempts or 0, step.key_as) if isinstance(step, Step) else (step, 0, "")
-        self.key: Key = ("Run", self.name)
+        self.name = step.name if isinstance(step, Step) else step
+        # 0 for as many as the job has.
+        self.attempts = (step.attempts or 0) if isinstance(step, Step) else 0
+        self.key_as = step.key_as if isinstance(step, Step) else ""
+        self.key = Key("Run", self.name)
+        # The type of the function's result.
         self.kind = ANY
         self.has_begun = False
         self.error: Exception | None = None
@@ -62,6 +75,8 @@ class Run:
 
 
 class Steps:
+    """The steps of one delivery."""
+
     def __init__(self, claim: Claim) -> None:
         self._claim = claim
         self.history = History(claim)
@@ -69,6 +84,7 @@ class Steps:
         self.order = Order()
         self.thread_order = ThreadOrder(self.history)
         self._last_failed: Key | None = None
+        # The steps taken in this run, to refuse a second one with the same name.
         self.used: set[Key] = set()
         # How often a wait was abandoned in this run, and how often a failure was raised.
         self.repeats: dict[Key, int] = {}
@@ -77,6 +93,7 @@ class Steps:
         self._has_ended = False
 
     async def run(self, step: str | Step, function: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+        """A step with a function, for a caller on the event loop."""
         run = self._start(step)
         try:
             line = await self._enter_run(run, function)
@@ -99,6 +116,7 @@ class Steps:
                         self.control.uncommitted.after_asyncpg(run.name, writes, await writes_of_asyncpg(marks))
                 else:
                     line = await self._fail(run, run.error)
+                # A new outcome comes after all those that are still being replayed.
                 if self.order.releasing:
                     await self.order.turn(wire.STEPS_MAX)
             return self._result(run, line)
@@ -139,16 +157,16 @@ class Steps:
 
     async def wait(self, kind: wire.StepKind, name: str, action: wire.StepAction) -> Any:
         """A sleep, or the wait for a signal."""
-        line, value = await self._await((kind, name), ANY, lambda: self.history.take(name, action))
+        line, value = await self._await(Key(kind, name), ANY, lambda: self.history.take(name, action))
         if line.state == "TimedOut":
             raise TimeoutError(f"job {self._claim.delivery.id} has got no signal '{name}' in time")
         return value
 
     async def call(self, name: str, called: Prepared, kind: Kind) -> Any:
-        line, value = await self._await(("Call", name), kind, lambda: take_call(self.history, name, called))
+        line, value = await self._await(Key("Call", name), kind, lambda: take_call(self.history, name, called))
         if line.state == "Failed":
             # Its failure has no limit: until it is final, the next attempt may find the called job redriven.
-            self._raise_failure(self.control.branch, ("Call", name), error_of_call(line.value), has_limit=False)
+            self._raise_failure(self.control.branch, Key("Call", name), error_of_call(line.value), has_limit=False)
         return value
 
     @property
@@ -160,13 +178,13 @@ class Steps:
             attempt = entry.failures + 1 if entry else 1
             return 0 < (run.attempts or self._claim.attempts_max) <= attempt
         decided = self.control.next_attempt()
-        return decided[0] if decided else self._claim.is_last_attempt
+        return decided.is_last if decided else self._claim.is_last_attempt
 
     async def finish(self, error: BaseException | None) -> None:
         """Call this after the function. It waits for the steps that go on, because the report would void their results."""
         self._has_ended = True
-        has_gone_on = error is None or is_suspension(error)
-        if self._claim.is_interrupted or not (has_gone_on or isinstance(error, Exception)):
+        ended_without_error = error is None or is_suspension(error)
+        if self._claim.is_interrupted or not (ended_without_error or isinstance(error, Exception)):
             return
         await self.wait_for_steps(lambda _: True)
         if isinstance(error, Snooze) and not self.control.root.halts:
@@ -175,7 +193,7 @@ class Steps:
         for halt in self.control.root.halts:
             if halt.why is Why.CANCELLED and self.history.stores_failures:
                 with suppress(TrineError, StepNotStored):  # The attempt fails in any case.
-                    await self._fail_cancelled(halt, has_gone_on)
+                    await self._fail_cancelled(halt, ended_without_error)
 
     async def prepare_snooze(self, branch: Branch) -> None:
         """Lets the functions run again whose failures a branch answers with a snooze. The snooze of a step is no such answer."""
@@ -195,7 +213,7 @@ class Steps:
         if not failed or not history.stores_failures or not history.is_handled(failed) or self._claim.has_advanced:
             return None
         done = sum(line.state == "Done" for line in history.lines.values())
-        why = f"no snooze runs step '{failed[1]}' again, since a step has followed its failure: raise Snooze inside a step"
+        why = f"no snooze runs step '{failed.name}' again, since a step has followed its failure: raise Snooze inside a step"
         try:
             counter = await history.fail(f"trine:snoozes:{done}", why, SNOOZES_MAX)
         except StepNotStored:
@@ -213,7 +231,7 @@ class Steps:
 
     async def enter(self, branch: Branch, key: Key) -> wire.StepLine | None:
         """Takes the name of a step, and returns its outcome if it has one."""
-        history, control, name = self.history, self.control, key[1]
+        history, control, name = self.history, self.control, key.name
         if not isinstance(name, str) or not 0 < len(name.encode()) <= wire.STEP_NAME_BYTES_MAX:
             raise ValueError(f"the name of a step is a text of 1 to {wire.STEP_NAME_BYTES_MAX} bytes, not {name!r:.200}")
         control.check_unwinding()
@@ -221,7 +239,7 @@ class Steps:
         if history.is_suspended and not history.outcome(key):
             await history.tell_late(name)
             raise Suspended(name)
-        if not history.key and (wait_ms := await history.begin()):
+        if not history.idempotency_prefix and (wait_ms := await history.begin()):
             control.interruption = Snooze(wait_ms / 1000)
             raise Suspended(name)
         if key in self.used:
@@ -245,20 +263,26 @@ class Steps:
                 raise Suspended
             failures, abandoned = list(branch.failures), list(branch.abandoned)
             if self.history.stores_failures:
-                # A called job may turn out to have been redriven. The task may then take another way, so nothing else is final yet.
-                for key in sorted(failures, key=lambda key: key[0] != "Call"):
-                    if key[0] != "Call":
+                # Calls come first: one may turn out to have been redriven. The task may then take another way, so nothing else is final
+                # yet.
+                for key in sorted(failures, key=lambda key: key.kind != "Call"):
+                    if key.kind != "Call":
                         self.control.check_not_halted(branch)
-                    if not self.history.is_handled(key) and not (entry := await self.history.handle(key)).handled:
+                    if self.history.is_handled(key):
+                        continue
+                    entry = await self.history.handle(key)
+                    if not entry.handled:
                         self.control.halt(branch, Halt(Why.GIVING_UP, key, entry.step.left_ms))
                 self.control.check_not_halted(branch)
                 await self.history.abandon(abandoned)
+            # Other tasks may have appended more during the requests. Those stay for the next step.
             del branch.failures[: len(failures)], branch.abandoned[: len(abandoned)]
 
     async def wait_for_steps(self, is_awaited: Callable[[Run], bool]) -> None:
         while run := next(filter(is_awaited, list(self._running)), None):
             run.ended = run.ended or asyncio.get_running_loop().create_future()
-            if run in self._running:  # Its thread may have ended it just now.
+            # The step's thread may have passed `_end` after the search above and before the future existed. Nobody would complete it then.
+            if run in self._running:
                 await asyncio.wait([run.ended])
 
     def check_may_begin(self, branch: Branch) -> None:
@@ -270,9 +294,9 @@ class Steps:
     async def _await(self, key: Key, kind: Kind, take: Callable[[], Awaitable[wire.StepLine]]) -> tuple[wire.StepLine, Any]:
         """Takes a step that may suspend the job. Returns its outcome and its value."""
         history, control, branch = self.history, self.control, self.control.branch
-        self.check_outside(key[1])
+        self.check_outside(key.name)
         try:
-            self.check_may_wait(branch, f"step '{key[1]}'")
+            self.check_may_wait(branch, f"step '{key.name}'")
             line = await self.enter(branch, key)
             is_parallel = branch is not control.root
             if is_parallel and history.is_abandoned(key, self.repeats.get(key, 0) + 1):
@@ -282,14 +306,15 @@ class Steps:
                 if branch.failures or branch.abandoned:
                     await self.settle(branch)
                 self.check_may_begin(branch)
-                # The request of the root gives other tasks and threads the time to begin their steps, as it did in the first run.
+                # An inner branch skips the request for a wait that the cluster knows. The root does not: its round trip gives other tasks
+                # and threads the time to begin their steps before the suspension, as it did in the first run.
                 line = history.lines[key] if is_parallel and key in history.awaited else await take()
             elif line.state == "Failed" and not history.is_handled(key):
                 # The cluster does not notice the redrive of a job that was called below feature level 5.
                 line = await take()
             if line.state == "Waiting":
                 await self.order.idle()
-                control.halt(branch, Halt(Why.CALL if key[0] == "Call" else Why.WAIT, key, line.left_ms))
+                control.halt(branch, Halt(Why.CALL if key.kind == "Call" else Why.WAIT, key, line.left_ms))
                 control.suspend(branch)
             if line.state == "Failed" and key in self.repeats:
                 await self._retry_for_loop(branch, key, line)
@@ -337,7 +362,7 @@ class Steps:
         return None
 
     async def _retry_for_loop(self, branch: Branch, key: Key, failed: wire.StepLine) -> None:
-        """The task's own loop gets the failure once for each attempt so far. A further round is a further attempt."""
+        """For a task that takes a failed step again in a loop: it gets the failure once per attempt so far, and then a new attempt."""
         entry = self.history.entries.get(key)
         extra_rounds = self.repeats[key] - (entry.failures if entry else 0)
         if extra_rounds < 0:
@@ -348,10 +373,10 @@ class Steps:
             self.control.halt(branch, Halt(Why.RETRY, key, reopened.left_ms, reported))
             self.control.suspend(branch)
         if extra_rounds >= REPEATS_MAX:
-            raise Reject(f"step '{key[1]}' has no attempt left, but a loop keeps taking it") from error
+            raise Reject(f"step '{key.name}' has no attempt left, but a loop keeps taking it") from error
 
     def _with_key(self, run: Run, kwargs: dict[str, Any]) -> dict[str, Any]:
-        return {run.key_as: f"{self.history.key}:{run.name}", **kwargs} if run.key_as else kwargs
+        return {run.key_as: f"{self.history.idempotency_prefix}:{run.name}", **kwargs} if run.key_as else kwargs
 
     async def _store(self, run: Run, value: object) -> wire.StepLine:
         try:
@@ -366,7 +391,7 @@ class Steps:
             raise await self._refuse_result(run, str(error)) from error
 
     async def _refuse_result(self, run: Run, why: str) -> StepNotStored:
-        """The work is done, so neither a redrive may repeat it nor the task undo it."""
+        """Stores a fatal failure for a result that cannot be stored. The work is done, so no redrive may repeat it, nor the task undo it."""
         if not self.history.stores_failures:
             return StepNotStored(why)
         refusal = StepNotStored(f"{why}; rename the step to run it again")
@@ -376,10 +401,11 @@ class Steps:
         return refusal
 
     async def _fail(self, run: Run, error: Exception) -> wire.StepLine:
-        """Returns only if the task gets the failure."""
+        """Counts a failed attempt of a function. Returns the failed step after its last attempt, and otherwise suspends for a retry."""
         claim, control = self._claim, self.control
         # A function may turn its interruption into an ordinary exception.
-        is_cancelled = not claim.limits and getattr(asyncio.current_task(), "cancelling", int)() > 0
+        is_in_worker = claim.limits is not None
+        is_cancelled = not is_in_worker and getattr(asyncio.current_task(), "cancelling", lambda: 0)() > 0
         if isinstance(error, Snooze) or claim.is_interrupted or claim.outcome or is_cancelled:
             raise error
         claim.hold.check()
@@ -406,6 +432,7 @@ class Steps:
         return text
 
     def _is_last_without_history(self) -> bool:
+        """Below feature level 5 the cluster counts no attempts of steps, so those of the job decide."""
         claim = self._claim
         return claim.is_last_attempt if claim.attempts_max else claim.delivery.deliveries >= DEFAULTS["max_deliveries"]
 
@@ -420,7 +447,7 @@ class Steps:
         self._raise_failure(run.branch, run.key, error, has_limit=has_limit)
 
     def _value(self, line: wire.StepLine, kind: Kind) -> Any:
-        """An error here is no outcome of the step, so it halts the branch."""
+        """Reads a stored value as the annotated type. An error here is no outcome of the step, so it halts the branch."""
         try:
             value = read_stored(json.loads(line.value), kind) if line.value else None
         except Exception as error:
@@ -442,6 +469,7 @@ class Steps:
         raise error
 
     def _note_exception(self, run: Run, error: BaseException) -> None:
+        """Records an exception that leaves a step. What a cancellation means depends on how far the step had come."""
         branch = run.branch
         if not isinstance(error, asyncio.CancelledError):
             self.control.halt_for(branch, run.key, error)
@@ -459,15 +487,15 @@ class Steps:
             timeout = asyncio.TimeoutError(f"step '{run.name}' was cancelled by its task").with_traceback(error.__traceback__)
             self.control.halt(branch, Halt(Why.CANCELLED, run.key, error=timeout, attempts=attempts))
 
-    async def _fail_cancelled(self, halt: Halt, has_gone_on: bool) -> None:
-        """After the step's last attempt, a replay follows at once, in which the step raises `TimeoutError`."""
+    async def _fail_cancelled(self, halt: Halt, ended_without_error: bool) -> None:
+        """Counts a cancelled function as failed. After its last attempt, a replay follows at once, in which it raises `TimeoutError`."""
         assert halt.error
         # Without a limit, the next delivery would undo the failure before the task has seen it.
-        attempts = halt.attempts or self._claim.attempts_max or (DEFAULTS["max_deliveries"] if has_gone_on else 0)
-        line = await self.history.fail(halt.key[1], write_failure(halt.error), attempts)
+        attempts = halt.attempts or self._claim.attempts_max or (DEFAULTS["max_deliveries"] if ended_without_error else 0)
+        line = await self.history.fail(halt.key.name, write_failure(halt.error), attempts)
         if line.state == "Waiting":
             halt.why, halt.left_ms = Why.RETRY, line.left_ms
-        elif has_gone_on or self.control.root.failures:
+        elif ended_without_error or self.control.root.failures:
             halt.error = None
         elif line.state == "Failed":
             self.control.raised[id(halt.error)] = Raised(halt.error, halt.key, attempts > 0, self.control.steps_taken)

@@ -1,6 +1,13 @@
-"""Gives `concurrent.futures.as_completed` the steps of a pool's threads in the order in which they were stored, in every run.
+"""Makes `concurrent.futures.as_completed` yield a job's steps in the same order in every replay.
 
-Only one such step at a time returns, and only once `as_completed` watches its future, because that yields finished futures in any order.
+A synchronous task may submit its steps to a thread pool, and act on whichever ends first. In a replay all of them return at once, so the
+threads would race, and the task could take another way than in its first run. Therefore the threads take turns, in the order in which their
+steps were stored. A step returns only when:
+
+- all earlier steps have returned, and the future of the previous one is done;
+- `as_completed` watches its future, because that yields futures which were done before in any order.
+
+The pool belongs to the program, so its futures and the use of `as_completed` are found by inspecting the stacks of the threads.
 """
 
 from __future__ import annotations
@@ -18,8 +25,8 @@ from typing import Any
 from ... import wire
 from .history import History, Key
 
-# An earlier step may never come, for example after a deploy. If no step ends for this time, the run goes on without the order.
-# So it does once threads have spent this time between their steps and their ends, where the order keeps them from working side by side.
+# The run goes on without the order if no step ends for this time: an earlier step may never come, for example after a deploy. It also does
+# once threads have held the turn this long in all, since slow work after their steps then runs one thread at a time.
 PATIENCE_SECONDS = 2.0
 # A future does not announce that it is being watched.
 POLL_SECONDS = 0.002
@@ -55,10 +62,16 @@ class ThreadOrder:
             yield
             return
         ranks = self._history.ranks
-        functions = [other for other in ranks if other[0] == "Run" and not other[1].startswith("trine:")]
-        earlier = {other for other in functions if ranks[other] < ranks.get(key, wire.STEPS_MAX)}
+        functions = [other for other in ranks if other.kind == "Run" and not other.name.startswith("trine:")]
+        own_rank = ranks.get(key, wire.STEPS_MAX)  # A new step comes after all stored ones.
+        earlier = {other for other in functions if ranks[other] < own_rank}
+
+        def has_turn() -> bool:
+            is_watched = bool(getattr(future, "_waiters", True))
+            return not self._holder and is_watched and earlier.issubset(self._replayed)
+
         with self._changed:
-            self._wait(lambda: not self._holder and bool(getattr(future, "_waiters", True)) and earlier <= self._replayed)
+            self._wait(has_turn)
             self._replayed.add(key)
             self._holder, self._is_storing = future, True
         future.add_done_callback(self._release)

@@ -2,6 +2,12 @@
 
 A suspension rolls that transaction back, and the next run skips the step. This sees SQLite, Postgres and MySQL, also behind Django and SQLAlchemy,
 if the connection is Django's or is within reach of the step's function. It queries a database only while a transaction is open.
+
+1. `Uncommitted.before` collects the connections that the function refers to, and takes a `Mark` of each open transaction.
+2. `after` takes the marks again. If one has changed, the step has written and not committed.
+3. When the job halts, `step` tells whether such a transaction is still open. The job then dies rather than lose the writes.
+
+`_MARKERS` says how to take a mark from each driver. It goes by the names of classes, so that no driver has to be imported.
 """
 
 from __future__ import annotations
@@ -25,6 +31,7 @@ FROM txid_current_if_assigned() AS id WHERE id IS NOT NULL"""
 _MYSQL_IN_TRANSACTION = 1
 # In place of the writes, if only the last statement is known and that was none.
 _LAST_WAS_READ = object()
+# The types in which no connection is looked for.
 _PLAIN = frozenset({str, int, float, bool, bytes, dict, list, tuple, type(None), type, type(sys)})
 
 
@@ -56,8 +63,12 @@ class Uncommitted:
     def after(self, name: str, marks: Marks) -> None:
         for connection, before in marks:
             mark = _mark(connection)
-            if mark and mark != before and not (before and mark.writes is _LAST_WAS_READ):
-                self._written.setdefault(id(connection), (functools.partial(_is_open, connection, mark.transaction), name))
+            if not mark or mark == before:
+                continue
+            has_only_read = before and mark.writes is _LAST_WAS_READ
+            if not has_only_read:
+                is_open = functools.partial(_is_open, connection, mark.transaction)
+                self._written.setdefault(id(connection), (is_open, name))
 
     def after_asyncpg(self, name: str, before: dict[Any, Mark], after: dict[Any, Mark]) -> None:
         for connection, mark in after.items():
@@ -74,7 +85,7 @@ class Uncommitted:
 
 
 async def writes_of_asyncpg(marks: Marks) -> dict[Any, Mark]:
-    """asyncpg refuses a query during another one, so no other step may run meanwhile."""
+    """The marks of asyncpg's connections. It refuses a query during another one, so no other step may run meanwhile."""
     writes = {}
     for found, _ in marks:
         with suppress(Exception):  # It is closed or busy, or its transaction has failed.
@@ -112,6 +123,7 @@ def _of_django() -> list[object]:
 
 
 def _collect(values: Iterable[Any], module: str | None, reach: int, found: list[object]) -> None:
+    """Adds to `found` the connections among these values, and those up to `reach` references away."""
     for value in values:
         kind: type = type(value)
         if kind in _PLAIN:
@@ -124,7 +136,11 @@ def _collect(values: Iterable[Any], module: str | None, reach: int, found: list[
 
 
 def _referred(value: Any, module: str | None) -> list[object]:
-    """Runs no code of the program, whose lazy objects could do anything. The functions of other modules would take too long."""
+    """The globals, closure, bound arguments or attributes of a value.
+
+    This runs no code of the program, whose lazy objects could do anything. It skips the functions of other modules, which would take too
+    long.
+    """
     kind = type(value)
     if kind is FunctionType:
         if value.__module__ != module:
@@ -207,7 +223,7 @@ def _of_pymysql(connection: Any) -> Mark | None:
 
 
 def _connections_of(session: Any) -> set[Any]:
-    """`Session.connection` would open a connection."""
+    """The connections that a session of SQLAlchemy has open. `Session.connection` would open one."""
     return {parts[0] for parts in getattr(session.get_transaction(), "_connections", {}).values()}
 
 
