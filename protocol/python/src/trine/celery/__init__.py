@@ -3,6 +3,12 @@
     app = Celery(broker="trine://node1/node2/node3", backend="trine://node1/node2/node3")
 
 Installing the package registers the scheme: see `celery_trine`. So does importing this module, for a program without the package's metadata.
+
+    transport --> channel --> sender --> broker       sending: routes a message to its queues
+                          --> intake --> leases       receiving: fetches messages, renews them, and reports their outcomes
+    gate --> slots                                    starts a task only while the worker owns its message
+    backend --> store, chords                         results, in the cache
+    postponed                                         a worker's sends and results that have found no room
 """
 
 try:

@@ -1,4 +1,8 @@
-"""Celery's result backend, in Trine's cache."""
+"""Celery's result backend, in Trine's cache.
+
+Each result is a key, and a caller that waits watches that key. `chords` counts the members of a chord, and the member that completes it
+sends the callback. If the cache is full, a worker does not fail its task: it hands the write to `Postponed`, which calls `_apply` later.
+"""
 
 from __future__ import annotations
 
@@ -84,6 +88,7 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
         return float(self.expires or 0)
 
     def _apply(self, write: Write) -> None:
+        """Makes a postponed write: changes of a chord, or a result that has not expired meanwhile."""
         if "chord" in write:
             for change in write["changes"]:
                 self._apply_to_chord(write["chord"], change, is_late=True)
@@ -105,10 +110,15 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
         self._run(self._store.delete, key.decode())
 
     def _store_result(self, task_id: str, result: Any, state: str, traceback: str | None = None, request: Any = None, **_: object) -> Any:
-        """A success is final. Celery reads before each write to ensure that, while a condition needs no read and leaves no race."""
+        """Stores a task's state, unless it has succeeded already.
+
+        A task may run twice. Celery's own backends read and then write, so one run's failure can overwrite a success that the other has
+        stored in between. Here each write is conditional: on the key's absence, or on the version that was read.
+        """
         meta = self._get_result_meta(result=result, state=state, traceback=traceback, request=request)
         meta["task_id"] = task_id
         key, value = self.get_key_for_task(task_id).decode(), _bytes(self.encode(meta))
+        # This thread has just stored a state such as STARTED, so an attempt to create the key would be wasted.
         is_update = task_id == self._last_stored
         self._last_stored = task_id
         if len(key.encode()) > wire.KEY_BYTES_MAX:
@@ -126,6 +136,7 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
         return result
 
     def _create(self, key: str, value: bytes) -> bool:
+        """Stores a task's first state. Returns False if it has one."""
         if len(value) <= wire.VALUE_BYTES_MAX and shortcut_of(self._url).attempt(write_request(key, value, self._ttl_s, "Absent")):
             return True
         try:
@@ -242,10 +253,13 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
             return
         if added := request.chord and request.chord.get("options", {}).get(ADDED_OPTION):
             self._change_chord(request.group, {"added": added})
-        outcome = {"id": request.id, "index": request.group_index, "ended": time.time(), "status": state, "result": self.encode_result(result, state)}
-        self._change_chord(request.group, {"member": str(request.id), "outcome": _bytes(self.encode(outcome)), "state": state, "callback": request.chord})
+        encoded_result = self.encode_result(result, state)
+        outcome = {"id": request.id, "index": request.group_index, "ended": time.time(), "status": state, "result": encoded_result}
+        change = {"member": str(request.id), "outcome": _bytes(self.encode(outcome)), "state": state, "callback": request.chord}
+        self._change_chord(request.group, change)
 
     def _change_chord(self, group_id: str, change: Write) -> None:
+        """Applies or postpones a change: a dictionary with `header`, `size`, `added` (a new member) or `member` (a finished one)."""
         changes = [*self._unwritten.pop(group_id, []), change]
         try:
             for each in changes:
@@ -261,6 +275,7 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
             self.postponed.add("chords", {"chord": group_id, "changes": changes if can_complete else [change]}, error)
 
     def _apply_to_chord(self, group_id: str, change: Write, *, is_late: bool) -> None:
+        """is_late: The change was postponed, so its callback is packed, and all members may have finished meanwhile."""
         chord = self._chord(group_id)
         if "header" in change:
             self._run(self._store.put, self.get_key_for_group(group_id).decode(), change["header"], self._chord_ttl_s)
@@ -291,6 +306,7 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
         return serialization.loads(payload, content_type, encoding, accept=self._accepted_for_tasks)
 
     def _end_chord(self, group_id: str, callback: Any, complete: Complete) -> None:
+        """Sends the callback, or the errbacks if a member has failed. A failed chord is kept, so that a redrive can complete it."""
         has_failed = any(self.decode(outcome)["status"] in states.PROPAGATE_STATES for outcome in complete.outcomes)
         if has_failed and complete.has_failed_before:
             return
@@ -306,6 +322,7 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
         if not has_failed:
             self._run(chord.remove)
         elif latest := self._run(chord.keep_failed, self._ttl_s):
+            # A redriven member may have succeeded while this process was the sender, and has then left the callback to it.
             self._end_chord(group_id, callback, latest)
 
     def _call_back(self, group_id: str, callback: Any, complete: Complete, send_id: SendId) -> None:

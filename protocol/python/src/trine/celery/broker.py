@@ -1,4 +1,4 @@
-"""Where a message goes. Everything here is safe to repeat.
+"""Maps kombu's queues, exchanges and bindings to Trine, and sends a message to its targets. Everything here is safe to repeat.
 
 | in kombu | in Trine, after the prefix |
 | --- | --- |
@@ -53,6 +53,8 @@ QUEUES_REMEMBERED_MAX = 1000
 
 
 class Send(NamedTuple):
+    """A message on its way: its encoded body, its deduplication id, and whether an earlier attempt may have stored it."""
+
     message: Envelope
     body: bytes
     id: SendId
@@ -84,6 +86,7 @@ class Binding(NamedTuple):
 
 
 def _words_match(pattern: Sequence[str], words: Sequence[str]) -> bool:
+    """AMQP's topic patterns: `*` matches one word, and `#` any number of words."""
     if not pattern:
         return not words
     if pattern[0] == "#":
@@ -141,9 +144,10 @@ class Broker:
     def try_publish(self, send: Send) -> bool:
         """Runs in the caller's thread. Returns False if the message has to go through `publish`."""
         message = send.message
-        if message.exchange or message.headers.get("eta") or not message.task or send.doubt or time.time() > send.doubt.valid_until:
+        is_plain_task = message.task and not message.exchange and not message.headers.get("eta")
+        if not is_plain_task or is_large(send.body):
             return False
-        if is_large(send.body):
+        if send.doubt or time.time() > send.doubt.valid_until:
             return False
         options = wire.EnqueueOptions(self._priority(message), dedup_id=send.id.text)
         enqueue = wire.Enqueue(self.url.prefix + message.routing_key, send.body, None, options)
@@ -192,8 +196,13 @@ class Broker:
                 await self.topic(message.exchange).publish(send.body, routing_key=message.routing_key, dedup_id=send.id.text, ttl=TRANSIENT_S)
 
     async def await_hand_over(self, exchange: str) -> None:
-        """Waits a moment until the listeners have what was published. That takes a further commit, in which a task could overtake it."""
+        """Waits a moment until the workers' queues have the control command that was just published.
+
+        The copy from the topic takes a further commit. A task that the caller sends next could arrive first, and run although it is
+        revoked.
+        """
         until = time.monotonic() + HAND_OVER_S
+        # By queue, how many messages it has to have got. Later publications do not count.
         due: dict[str, int] = {}
         # The message is sent all the same, also for a sender that may not look at the topic.
         with suppress(TrineError):
@@ -229,6 +238,7 @@ class Broker:
         await send.id.send(self._partitions_of(queue), send.job(self.url.prefix + queue, options), send.doubt)
 
     async def _note_eta(self, queue: str, task_id: object, unique: str, wait_s: float) -> None:
+        """Stores the key by which `revoke` finds a delayed task from its id."""
         try:
             await self._cache.set(f"{self._eta_prefix(task_id)}{unique}:{queue}", b"", ttl=min(wait_s + OVERDUE_S, wire.TTL_MS_MAX // 1000))
         except TrineError as error:

@@ -67,6 +67,7 @@ class Channel(base.StdChannel):  # type: ignore[misc]
         self._intake: Intake | None = None
         self._events: EventSender | None = None
         self._consumers: dict[str, Consumer] = {}
+        # By delivery tag: the delivery, and the name of its task.
         self._unacked: dict[int, tuple[Held, str | None]] = {}
         self._failures: dict[int, str] = {}
         self._last_tag = 0
@@ -161,7 +162,9 @@ class Channel(base.StdChannel):  # type: ignore[misc]
             return
         # kombu repeats a control command without limit, so its caller would hang.
         with self.connection.retries.attempt(send_id, may_retry=not message.is_control):
-            self.connection.sender.send(Send(message, body, send_id, Doubt(send_id.since) if send_id.keep_s else Doubt()))
+            # An id with a lifetime comes from `SEND_IDS`, so another process may have sent this message already.
+            doubt = Doubt(send_id.since) if send_id.keep_s else Doubt()
+            self.connection.sender.send(Send(message, body, send_id, doubt))
 
     def send_again(self, message: Message, *, may_be_second: bool) -> None:
         """Sends a copy of a received message to the queue that it came from."""
@@ -211,6 +214,7 @@ class Channel(base.StdChannel):  # type: ignore[misc]
         return False
 
     def _message(self, body: bytes, held: Held | None, no_ack: bool) -> Message | None:
+        """Makes kombu's message of a body. Rejects one that must not run, and returns None for it."""
         tag = self._last_tag = self._last_tag + 1
         try:
             envelope = Envelope.decode(body)

@@ -1,4 +1,7 @@
-"""Finds out when a chord is complete, although members may run twice. Everything here is safe to repeat.
+"""Finds out when a Celery chord is complete, and which process sends its callback, although members may run twice.
+
+A chord is a group of tasks, its *members*, with a callback that runs after all of them. Its state is in these cache keys, and everything
+here is safe to repeat.
 
 | key | value |
 | --- | --- |
@@ -30,7 +33,7 @@ from .store import Store
 DONE = b"done"
 # A member that runs again within this time after the end leaves nothing behind.
 DONE_S = 86_400
-# In place of a member's id.
+# Stands for the sender of the callback, in place of a member's id, if a postponed write of the size completes the chord.
 LATE_SIZE = "the postponed size"
 
 
@@ -77,7 +80,8 @@ class Chord:
             await self._store.put(f"{self._prefix}member:{quote(member)}", outcome, self._ttl_s, "Anything" if is_success else "Absent")
         count = await self._cache.add(self._count, ttl=self._ttl_s)
         stored = await self._cache.read(self._state)
-        # Celery gives the size just before it sends the last member, but that write may be postponed.
+        # Celery gives the size just before it sends the last member, but that write may be postponed. So a member stores the callback and
+        # then reads the size again, while `set_size_late` stores the size and then reads the callback. At least one of them sees both.
         if stored.value is None:
             if await self._cache.get(self._callback) is None:
                 await self._store.put(self._callback, callback(), self._ttl_s)
@@ -85,6 +89,10 @@ class Chord:
         return await self._claim(member, count, stored)
 
     async def _claim(self, member: str, count: int, stored: wire.Got) -> Complete | None:
+        """Returns the outcomes if all members have finished and this one is to send the callback.
+
+        The last two members may both find the chord complete. Each tries to write itself into the state as `sender`, and only one succeeds.
+        """
         if stored.value == DONE:
             await self._cache.delete_prefix(self._prefix)
         if stored.value is None or stored.value == DONE:
@@ -92,7 +100,8 @@ class Chord:
         state = json.loads(stored.value)
         if count < state["size"] or state["sender"] not in (None, member):
             return None
-        # Members are listed first, because each has added its own before it has finished.
+        # Members are listed first. In the other order, a member could add a new one and finish between the two listings, and the chord
+        # would look complete without the new one.
         members = await self._keys("member:")
         if len(members) < state["size"] + len(await self._keys("added:")):
             return None

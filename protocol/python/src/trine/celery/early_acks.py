@@ -1,4 +1,5 @@
-"""Commits acknowledgements on which the start of a task depends. The cluster accepts only one for each message, so only one worker starts.
+"""Acknowledges Celery's tasks before they start, which is its default. The cluster accepts one acknowledgement of a message, so only one
+worker starts the task.
 
 That takes a sure answer. A new request after a lost answer cannot give one: the message is gone both if the first request has removed it,
 and if another worker has run it meanwhile. So the request is repeated in its session, which remembers the answer.
@@ -60,6 +61,7 @@ async def acknowledge(caller: Caller, leases: Sequence[Lease]) -> list[Answer]:
     answers: list[Answer] = ["committed"] * len(leases)
     for index, refusal in errors_of(acked.refused).items():
         if is_in_doubt and isinstance(refusal, NotInFlight) and refusal.hint != CANCELLED:
+            # The message is gone. While our lease lasts, only our own earlier request can have removed it.
             answers[index] = "committed" if lease_time() < owned_until[index] else "unknown"
         else:
             answers[index] = "refused"

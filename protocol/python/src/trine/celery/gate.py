@@ -42,7 +42,9 @@ class Gate(bootsteps.Step):  # type: ignore[misc]
         self._channel: Any = None
         self._slots = Slots(consumer.pool)
         self._waiting: deque[Any] = deque()
+        # The requests that have a slot, and start once their acknowledgement is committed.
         self._acking_early: list[Any] = []
+        # The finished tasks whose acknowledgement is not committed yet.
         self._acking_late: list[Held] = []
         self._is_stopping = False
         self._loop, consumer.loop = consumer.loop, self._consume
@@ -51,6 +53,7 @@ class Gate(bootsteps.Step):  # type: ignore[misc]
         signals.worker_shutting_down.connect(self._stop_taking)
 
     def _consume(self, *args: object) -> None:
+        """Wraps the consumer's loop, so that no message stays behind when that ends."""
         self._channel, self._is_stopping = self._consumer.task_consumer.channel, False
         transport = self._channel.connection
         transport.start_tasks, self._slots.wake = self._advance, transport.waker.wake
@@ -74,9 +77,14 @@ class Gate(bootsteps.Step):  # type: ignore[misc]
             self._slots.wake()
 
     def _advance(self) -> None:
+        """Acts on new answers and finished tasks, and starts what can start. The transport calls this whenever it wakes."""
         for request in [request for request in self._acking_early if request.message.held.early_ack]:
             self._act_on_answer(request)
-        ended = [request.message.held for request in self._slots.take_ended() if request.acknowledged and request.message.channel is self._channel]
+        ended = [
+            request.message.held
+            for request in self._slots.take_ended()
+            if request.acknowledged and request.message.channel is self._channel
+        ]
         self._acking_late = [held for held in (*self._acking_late, *ended) if held and not held.is_reported]
         if self._is_stopping:
             self._give_back_waiting()
@@ -85,7 +93,10 @@ class Gate(bootsteps.Step):  # type: ignore[misc]
 
     def _fill_slots(self) -> None:
         early: list[Any] = []
-        while self._slots.free > len(early) + len(self._acking_early) + len(self._acking_late) and (request := self._next_waiting()):
+        while self._slots.free > len(early) + len(self._acking_early) + len(self._acking_late):
+            request = self._next_waiting()
+            if not request:
+                break
             held = request.message.held
             if not held:  # Each worker has its own copy of a broadcast.
                 self._slots.start(request)
@@ -127,10 +138,12 @@ class Gate(bootsteps.Step):  # type: ignore[misc]
         self._give_back_waiting()
 
     def _give_back_waiting(self) -> None:
+        # Celery keeps the tasks that wait for their rate limit in these buckets.
         for bucket in filter(None, list(self._consumer.task_buckets.values())):
             with suppress(IndexError):
                 while True:
-                    self._waiting.append(bucket.pop()[0])
+                    request, _tokens = bucket.pop()
+                    self._waiting.append(request)
         while request := self._next_waiting():
             _give_back(request)
 
@@ -143,14 +156,19 @@ class Gate(bootsteps.Step):  # type: ignore[misc]
         turns = consumer.hub and consumer.hub.create_loop()
         patience_s, last_start = ACCEPT_S + consumer.app.conf.worker_proc_alive_timeout, time.monotonic()
         self._slots.wake()
-        while consumer.pool.active and (self._acking_early or (self._unaccepted() and time.monotonic() < last_start + patience_s)):
+        while consumer.pool.active:
             if self._acking_early:
                 last_start = time.monotonic()
+            elif not self._unaccepted() or time.monotonic() >= last_start + patience_s:
+                return
             with suppress(TimeoutError):
-                next(turns) if turns else consumer.connection.drain_events(timeout=CHECK_S)
+                if turns:
+                    next(turns)
+                else:
+                    consumer.connection.drain_events(timeout=CHECK_S)
 
     def _restore_unstarted(self) -> None:
-        """After a cold shutdown or an error, an acknowledged task may not have reached the pool."""
+        """Puts back the tasks that are acknowledged but have not reached the pool, as after a cold shutdown or an error."""
         until = time.monotonic() + self._channel.connection.broker.caller.deadline_s
         while self._acking_early:
             request = self._acking_early.pop(0)

@@ -157,6 +157,7 @@ class Intake:
         return not self._prefetch or len(self._with_celery) < self._prefetch
 
     def _ahead(self) -> int:
+        """How many messages to hold beyond the prefetch count."""
         recent = len(self._end_times) - bisect.bisect(self._end_times, time.monotonic() - AHEAD_S)
         return recent if recent >= AHEAD_MIN else 0
 
@@ -215,7 +216,8 @@ class Intake:
         while not (room := self._room()):
             self._has_room.clear()
             self._waits_for_room = True
-            self._note_room()  # The other thread may have made room before it could see the flag.
+            # kombu's thread may have made room after the check above and before the flag was set. It has then woken nobody.
+            self._note_room()
             await self._has_room.wait()
         return room
 
@@ -223,6 +225,7 @@ class Intake:
         return Taker(Partitions(self._broker.caller, self._broker.queue(queue).name))
 
     async def _feed(self, consumer: Consumer, queue: str) -> None:
+        """The task that fills the inbox from one queue."""
         taker = self._taker(queue)
 
         async def fill(wait_s: float) -> bool:
@@ -273,6 +276,7 @@ class Intake:
         return taken
 
     async def _keep_up(self) -> None:
+        """While messages are held: renews them, and gives back those that were taken ahead once the worker slows down."""
         renewing: asyncio.Task[None] | None = None
         while self._leases.held:
             await asyncio.sleep(CHECK_S)

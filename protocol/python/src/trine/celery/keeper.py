@@ -1,4 +1,4 @@
-"""Renews deliveries, also from a second process.
+"""Renews the deliveries of a Celery worker, so that they stay hidden from other workers while their tasks run.
 
 In every pool but prefork, a task that holds the GIL stops the client's thread too. The worker therefore starts a *keeper*, and tells it over
 a pipe which deliveries it holds. The keeper renews them until the worker ends.
@@ -74,6 +74,8 @@ async def renew(caller: Caller, leases: Iterable[Lease]) -> None:
         with suppress(TrineError):
             refused = errors_of((await caller.call(wire.Retime(part[0].queue, timeouts))).refused)
             for index, lease in enumerate(part):
+                # The message may have been delivered to this worker again during the request. A refusal of its old receipt must not mark
+                # the new one as lost.
                 if lease.receipt == timeouts[index].receipt:
                     lease.renewed, lease.is_lost = asked, index in refused
 
@@ -121,6 +123,7 @@ class Keeper:
 
 
 def main() -> None:
+    """The keeper's process. The first line of its input has the options for `connect`, and each further one adds or removes leases."""
     # systemd signals all processes of a service, and the worker's warm shutdown may take long.
     signal.signal(signal.SIGTERM, signal.SIG_IGN)
     worker = os.getppid()
@@ -129,10 +132,10 @@ def main() -> None:
 
     def read() -> None:
         for change in map(json.loads, sys.stdin):
-            for queue, identity, token, visibility_ms, renewed in change.get("add", ()):
-                leases[queue, identity] = Lease(queue, identity, token, visibility_ms, renewed, False)
-            for queue, identity, token in change.get("remove", ()):
-                if (lease := leases.get((queue, identity))) and lease.token == token:
+            for queue, message_id, token, visibility_ms, renewed in change.get("add", ()):
+                leases[queue, message_id] = Lease(queue, message_id, token, visibility_ms, renewed, False)
+            for queue, message_id, token in change.get("remove", ()):
+                if (lease := leases.get((queue, message_id))) and lease.token == token:
                     del leases[lease.key]
 
     async def keep() -> None:

@@ -133,7 +133,7 @@ class LargeMessages:
         return _with_fields(whole, revoked=stub.is_revoked, second=stub.may_be_second, route=(stub.exchange, stub.routing_key))
 
     async def release(self, reference: bytes) -> None:
-        """For a stub whose acknowledgement is committed."""
+        """Deletes the parts of a stub whose acknowledgement is committed. Shared parts have no `{tag}`, and are left to expire."""
         if all(key.startswith(self._parts.prefix + "{") for key in keys_of(reference)):
             with suppress(TrineError):  # A sweep will do it.
                 await self._parts.delete(reference)
@@ -151,12 +151,16 @@ class LargeMessages:
 
     async def _is_in_use(self, owner: Owner) -> bool:
         try:
-            # A queue that is deleted or repartitioned forgets where its jobs have moved. And a job may come back during the search.
+            # A queue that is deleted or repartitioned forgets where its jobs have moved, so all queues are searched. A job that moves back
+            # during that search could be missed in both queues, so its own is asked once more.
             return await self._has_job(owner) or await self._is_elsewhere(owner) or await self._has_job(owner)
         except Forbidden:  # The workers of that queue can tell.
             return True
 
     async def _has_job(self, owner: Owner) -> bool:
+        """Whether the stub is in its queue, or where that has moved it. Redrives one that an older worker has rejected for its content
+        type.
+        """
         queue, job = await One(self._caller, owner.queue, owner.key).show()
         if job.moves and job.moves.to:
             job = await show(self._caller, job.moves.to.queue, {"Id": job.moves.to.id})

@@ -1,4 +1,8 @@
-"""The deliveries that a channel holds: renews each until the cluster knows its outcome. Runs in the client's event loop."""
+"""The deliveries that a Celery channel holds: renews each until the cluster knows its outcome, and reports that outcome.
+
+`Intake` calls this in the client's event loop. After an outage, a message may be delivered again to the worker that is still running it, or
+has just finished it. That delivery is not passed to Celery, so the task does not run twice.
+"""
 
 from __future__ import annotations
 
@@ -39,12 +43,18 @@ class Held(Lease):
 
 
 def _is_redriven(job: Job) -> bool:
-    """Also true if it was moved back from a dead-letter queue."""
+    """Whether somebody has revived this message after it was dead, in its queue or from a dead-letter queue."""
     terms = job.claim.delivery.terms
     if terms and terms.forgiven:
         return True
-    earlier = (line for name, value in job.attributes.headers if name == "trine:earlier" for line in value.splitlines())
-    return any(line.partition("@")[2].partition("#")[0] == job.queue.partition("#")[0] for line in earlier)
+    # That header has a line `ID@QUEUE` for each queue or partition that the message has left.
+    moves = [line for name, value in job.attributes.headers if name == "trine:earlier" for line in value.splitlines()]
+    earlier_queues = [line.partition("@")[2] for line in moves]
+    return _without_partition(job.queue) in map(_without_partition, earlier_queues)
+
+
+def _without_partition(queue: str) -> str:
+    return queue.partition("#")[0]
 
 
 class Leases:
@@ -122,7 +132,7 @@ class Leases:
                 self._caller.spawn(held.after_ack())
 
     def _note_too_late(self, finished: Sequence[Held]) -> None:
-        """Their next delivery may be on its way to this very channel."""
+        """Remembers finished tasks whose receipt was stale. If their next delivery comes here, `add` acknowledges it without a run."""
         self._acked_too_late.update((held.key, None) for held in finished)
         while len(self._acked_too_late) > TOO_LATE_MAX:
             del self._acked_too_late[next(iter(self._acked_too_late))]
@@ -133,7 +143,8 @@ class Leases:
             await self._caller.call(wire.GiveBack(queue, [held.receipt for held in part]))
         elif outcome == "ack":
             sent: list[wire.Receipt] = []
-            # `add` may replace a receipt while the request is on its way.
+            # A new delivery may reach `add` while the request is on its way, and replace a receipt. The old one is refused then, and nobody
+            # else would acknowledge the new one.
             while (receipts := [held.receipt for held in part]) != sent:
                 refused = errors_of((await self._caller.call(wire.AckBatch(queue, receipts))).refused)
                 self._note_acked(held for index, held in enumerate(part) if index not in refused)

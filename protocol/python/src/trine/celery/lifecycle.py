@@ -1,4 +1,8 @@
-"""Hooks into a worker's main process, which decides when tasks start, repeats postponed writes and gives dead messages their reasons."""
+"""Connects to the signals of a Celery worker's main process.
+
+At its start, this installs the `Gate` that decides when tasks start, and has failures noted as the reasons of dead messages. While the
+worker runs, it repeats postponed writes and sweeps the parts of large messages.
+"""
 
 from __future__ import annotations
 
@@ -15,6 +19,7 @@ from .postponed import Postponed
 from .process import client_loop
 from .transport import Transport
 
+# The postponed writes that this process repeats.
 _OWN: list[Postponed] = []
 _SWEEPS: list[asyncio.Task[None]] = []
 

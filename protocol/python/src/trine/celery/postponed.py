@@ -1,4 +1,4 @@
-"""A worker's writes that have found no room, and the thread that repeats them.
+"""Keeps a Celery worker's sends and results that have found a full queue or cache, and repeats them in a thread.
 
 The worker must not fail such a write, because Celery would lose a retry or the rest of a chain. It should not wait either, because it may
 be the one that has to make the room. So the write goes into a queue of its own, or into the cache if there is no room for any message.
@@ -11,6 +11,10 @@ queue that nobody consumes, and the line lists those parts.
 
 A worker has to know whether another may have made a write already. For a message, its history tells. A key gets the longest time to live
 before an attempt, and loses it after a certain refusal. That is a stopwatch which needs no room.
+
+    add --> a job in the queue `celery-postponed.NAME` --> `_repeat_job` --> the write is made
+      |                  | no room for any message                                ^
+      '---> a key `celery-postponed:{NAME}:...` ---------> `_repeat_key` ---------'
 """
 
 from __future__ import annotations
@@ -25,12 +29,13 @@ import zlib
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any, ClassVar
+from typing import Any, ClassVar, TypeVar
 
 from kombu.utils import json
 
 from .. import wire
 from ..clock import lease_time
+from ..connection import Request
 from ..errors import ConditionFailed, NoSuchQueue, QueueFull, Refused, TooLarge, TrineError
 from ..jobs import Job, Queue
 from ..jobs.partitions import Partitions
@@ -43,6 +48,7 @@ from .send_ids import KEEP_S, KEEP_SHARED_S, SendId, borrow
 from .store import Store
 from .url import Url
 
+A = TypeVar("A")
 Write = dict[str, Any]
 # The queue and the id of a message.
 Part = tuple[str, int]
@@ -107,11 +113,13 @@ def _stored_since(job: Job, history: Sequence[wire.Attempt], before_job: float) 
 
 
 def _arrives_until(history: Sequence[wire.Attempt]) -> float:
+    """Until when a request of an earlier delivery may still reach the cluster."""
     noted = IN_DOUBT.search(str(history[-1].end)) if history else None
     return float(noted[2]) if noted else time.time() + ARRIVAL_S_MAX
 
 
 def _note_of(doubt: Doubt) -> str:
+    """What the next delivery has to know of this doubt. Without a note, it assumes that this one may have made the write."""
     if not doubt:
         return NOT_STORED
     if doubt.arrives_until == NEVER or doubt.own != NEVER:
@@ -138,7 +146,10 @@ class Postponed:
         self._has_jobs = False
 
     def add(self, target: str, write: Write, why: Exception, since: float = NEVER) -> None:
-        """since: The earliest time at which an attempt may have made the write."""
+        """Stores a write that was refused with `why`. Blocks while there is no room for that either.
+
+        since: The earliest time at which an attempt may have made the write.
+        """
         record = _record_of(write, since)
         # A message has a limit of its own, and refusing it here would lose a retry or the rest of a chain.
         if len(record) > WRITE_BYTES_MAX and "body" not in write:
@@ -163,11 +174,18 @@ class Postponed:
             self.start()
 
     async def enqueue(self, target: str, record: bytes, send_id: SendId, doubt: Doubt, *, is_only_copy: bool = False) -> None:
+        """Stores a write as a job. Its first line has these fields.
+
+        parts: The messages that hold a large write.
+        only: No key has the same write, so the job's id can serve as its deduplication id.
+        second: An earlier attempt may have stored this job too, and its id may be forgotten.
+        """
         parts: list[Part] = []
         try:
             if len(record) > PART_BYTES:
                 for start, part_id in zip(range(0, len(record), PART_BYTES), send_id.series()):
-                    parts.append(await self._send(self._parts_queue, partial(bytes, record[start : start + PART_BYTES]), part_id, Doubt()))
+                    chunk = record[start : start + PART_BYTES]
+                    parts.append(await self._send(self._parts_queue, partial(bytes, chunk), part_id, Doubt()))
 
             def body() -> bytes:
                 line = json.dumps({"parts": parts, "only": is_only_copy, "second": doubt.outlasts(send_id.keep_s)})
@@ -184,7 +202,8 @@ class Postponed:
     async def _send(self, queue: str, body: Callable[[], bytes], send_id: SendId, doubt: Doubt, key: str = "") -> Part:
         while True:
             try:
-                sent = await send_id.send(Partitions(self._caller, queue), submission(queue, body(), None, {"key": key, "dedup_id": send_id.text}), doubt)
+                job = submission(queue, body(), None, {"key": key, "dedup_id": send_id.text})
+                sent = await send_id.send(Partitions(self._caller, queue), job, doubt)
                 return sent.queue, sent.id
             except QueueFull as error:
                 if not (WORKER.pid and is_at_reserve(error)):
@@ -224,6 +243,9 @@ class Postponed:
         if thread and self._has_jobs:
             thread.join(POLL_S + self._caller.deadline_s)
 
+    def _call(self, request: Request[A]) -> A:
+        return run(self._caller, lambda: self._caller.call(request))
+
     def _try_enqueue(self, target: str, record: bytes, *, is_only_copy: bool) -> bool:
         with borrow(KEEP_S) as send_id:
             return self._try(partial(self.enqueue, target, record, send_id, Doubt(), is_only_copy=is_only_copy))
@@ -261,6 +283,7 @@ class Postponed:
                 time.sleep(REFUSED_RETRY_S)
 
     def _repeat_job(self, job: Job) -> bool:
+        """Tries the write of a job. Returns True if the job can be acknowledged; otherwise it has gone back to its queue, or is dead."""
         receipt = wire.Receipt(job.id, job.token)
         with suppress(Refused):  # Another worker has it by now.
             try:
@@ -273,35 +296,38 @@ class Postponed:
                 elif reason := self._finish_or_move(job, head, json.loads(record)):
                     delay_ms = round((RETRY_S + POLL_S * len(parts)) * 1000)
                     if self._needs_history:
-                        run(self._caller, partial(self._caller.call, wire.Nack(job.queue, receipt, delay_ms, cut(reason))))
+                        self._call(wire.Nack(job.queue, receipt, delay_ms, cut(reason)))
                     else:
-                        run(self._caller, partial(self._caller.call, wire.Snooze(job.queue, receipt, delay_ms)))
+                        self._call(wire.Snooze(job.queue, receipt, delay_ms))
                     return False
                 run(self._caller, partial(self._remove, parts))
                 return True
             except Exception as error:  # noqa: BLE001 - it becomes the reason of a dead message
-                run(self._caller, partial(self._caller.call, wire.Nack(job.queue, receipt, None, cut(repr(error)), reject=True)))
+                self._call(wire.Nack(job.queue, receipt, None, cut(repr(error)), reject=True))
                 LOG.exception("message %d of '%s' is dead", job.id, job.queue)
         return False
 
     def _finish_or_move(self, job: Job, head: dict[str, Any], write: Write) -> str | None:
-        """Returns the reason if the job has to stay."""
+        """Makes the write, or moves it to the cache. If the job has to stay, returns the reason, with notes for its next delivery."""
         since = 0 if head["second"] else write.get("since", NEVER)
         history: Sequence[wire.Attempt] = ()
         if job.attempt > 1:
-            peeked = run(self._caller, partial(self._caller.call, wire.Peek(job.queue, "InFlight", job.id - 1, 1))).messages
+            peeked = self._call(wire.Peek(job.queue, "InFlight", job.id - 1, 1)).messages
             if not peeked or peeked[0].id != job.id:
                 return "its delivery has ended"
             history = peeked[0].history
             if len(history) < job.attempt - 1:
                 since = min(since, time.time() - peeked[0].age_ms / 1000)
-        doubt = Doubt(_stored_since(job, history, since), time.time() + TURN_S - (lease_time() - job.claim.taken))
+        turn_left_s = TURN_S - (lease_time() - job.claim.taken)
+        doubt = Doubt(earlier=_stored_since(job, history, since), valid_until=time.time() + turn_left_s)
         # Any other send may share its id with another process, which can store it after any number of refusals.
         if write.get("untried"):
             doubt.arrives_until = _arrives_until(history)
-        # The job and its key exist together for a moment. So one delivery announces the move, and all later ones use the key's id.
+        # During a move, one worker may have the job while another finds the key. If they sent under different ids, the task would run
+        # twice. So one delivery announces the move, and all later ones use the id that the key will use.
         is_moving = any(_has_note(attempt, MOVING) for attempt in history)
-        key = f"{self._key_prefix}{job.attributes.key.partition('-')[0]:0>8}:0{job.id:016x}"
+        target_hash, _, _ = job.attributes.key.partition("-")
+        key = f"{self._key_prefix}{target_hash:0>8}:0{job.id:016x}"
         if is_moving and run(self._caller, partial(self._store.cache.get, key)):
             return None
         refusal = self._attempt(write, job if head["only"] and not is_moving else None, doubt)
@@ -311,7 +337,9 @@ class Postponed:
         if _is_quota_of_messages(refusal):
             if is_moving and self._move_to_cache(key, _record_of(write, doubt.since), refusal):
                 return None
-            is_moving = is_moving or not doubt or doubt.outlasts(KEEP_SHARED_S) or not write.get("untried")
+            # A move changes the id, so it waits while the job's own id may still prevent a duplicate.
+            needs_id_of_job = doubt and not doubt.outlasts(KEEP_SHARED_S) and write.get("untried")
+            is_moving = is_moving or not needs_id_of_job
         return f"{MOVING if is_moving else ''}{_note_of(doubt)}{refusal}"
 
     def _move_to_cache(self, key: str, record: bytes, refusal: TrineError) -> bool:
@@ -336,6 +364,7 @@ class Postponed:
                 if not self._repeat_key(key):
                     break
                 has_any_left = True
+            # `~` sorts after every key of this target.
             after = f"{target}:~"
         return has_any_left
 
@@ -353,13 +382,16 @@ class Postponed:
             return None
 
     def _repeat_key(self, key: str) -> bool:
+        """Tries the write in a key, unless another worker has just begun to. Returns whether the key is gone."""
         began = time.time()
-        found = run(self._caller, partial(self._caller.call, wire.GetTtl(key)))
+        found = self._call(wire.GetTtl(key))
         if found.version is None:  # Another worker was quicker.
             return True
+        # The stopwatch: what is missing from the longest time to live has passed since the first attempt that may have succeeded.
         started = began - (wire.TTL_MS_MAX - found.ttl_ms) / 1000 if found.ttl_ms else NEVER
         if found.ttl_ms and began < started + KEY_TURN_S:
             return False
+        # Of two workers that have read this version, only one can change it, and so gets the turn.
         version = self._set_ttl(key, found.ttl_ms or wire.TTL_MS_MAX, found.version)
         if version is None:
             return False
@@ -368,6 +400,7 @@ class Postponed:
             doubt = Doubt(min(started, write.get("since", NEVER)), began + KEY_TURN_S)
             try:
                 if self._attempt(write, None, doubt):
+                    # No attempt on this key can have made the write, so the stopwatch is reset.
                     if doubt.since >= write.get("since", NEVER):
                         self._set_ttl(key, 0, version)
                     return False

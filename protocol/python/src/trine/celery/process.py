@@ -1,4 +1,8 @@
-"""What the transport and the backend share in a process: its clients, and what it knows about its Celery worker."""
+"""What the transport and the backend share in a process: its clients, and what it knows about its Celery worker.
+
+It also has the rule for outages: a worker or beat waits until the cluster is back, while any other caller gets the error. A lack of room is
+never waited out here, because `postponed` deals with that.
+"""
 
 from __future__ import annotations
 

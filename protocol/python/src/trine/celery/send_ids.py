@@ -2,6 +2,8 @@
 
 A group could not remember an ordinary id of every task for hours. So these ids belong to *streams*: a queue that stores an id of a stream
 forgets the earlier ones, and refuses a late copy of them. Each stream serves one send at a time, so it costs one id in each queue.
+
+The cluster reads an id as `trine:seq:STREAM:NUMBER:NUMBER:PART`. A sender calls `borrow` for the next id of an idle stream.
 """
 
 from __future__ import annotations
@@ -51,10 +53,10 @@ class SendId(NamedTuple):
         return cls(_text(stream, job.id), KEEP_SHARED_S)
 
     def series(self, first: int = 0) -> Iterator[SendId]:
-        """Ids for several messages that share this one's place in its stream."""
+        """Ids for several messages that share this one's position in its stream."""
         for count in itertools.count():
             keep_s = self.keep_s if count < SERIES_SHARED_MAX else KEEP_S
-            yield SendId(f"{_place(self)}:{first + count:08x}", keep_s, self.since)
+            yield SendId(f"{_position(self)}:{first + count:08x}", keep_s, self.since)
 
     def request(self, job: wire.Submit) -> wire.SendJob:
         """A worker has to pass on the outcomes of its tasks in order to drain its queue, so it may use the nodes' reserve."""
@@ -90,19 +92,19 @@ def borrow(keep_s: float) -> Iterator[SendId]:
     except IndexError:
         stream, number = secrets.token_hex(8), 0
     send_id = SendId(_text(stream, number), keep_s, time.time())
-    place = _place(send_id)
-    _BORROWED.add(place)
+    position = _position(send_id)
+    _BORROWED.add(position)
     try:
         yield send_id
-        if place in _BORROWED:
+        if position in _BORROWED:
             idle.append((stream, number + 1))
     finally:
-        _BORROWED.discard(place)
+        _BORROWED.discard(position)
 
 
 def leave_open(send_id: SendId) -> None:
     """Keeps a borrowed id valid for a later attempt, by never using its stream again."""
-    _BORROWED.discard(_place(send_id))
+    _BORROWED.discard(_position(send_id))
 
 
 def is_overtaken(error: InvalidArgument) -> bool:
@@ -114,5 +116,6 @@ def _text(stream: str, number: int) -> str:
     return f"trine:seq:{stream}:{number:012x}:{number:012x}:00000000"
 
 
-def _place(send_id: SendId) -> str:
+def _position(send_id: SendId) -> str:
+    """The id without its part: the same for all ids of a series."""
     return send_id.text.rpartition(":")[0]

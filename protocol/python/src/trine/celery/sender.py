@@ -1,4 +1,9 @@
-"""Sends a channel's messages in the caller's thread, and decides what becomes of those that find no room."""
+"""Sends the messages of a Celery channel, in the caller's thread.
+
+An ordinary producer gets any error. A worker or beat must not lose a retry, the rest of a chain or a scheduled run. So it waits through an
+outage, and sends under an id that the cluster remembers for long (`send_ids`). A worker also hands a message that finds no room to
+`Postponed`, which calls `_apply` later, perhaps in another worker.
+"""
 
 from __future__ import annotations
 
@@ -42,9 +47,12 @@ class Sender:
 
     def send(self, send: Send) -> None:
         message = send.message
-        if not waits_for_cluster() or send.id.keep_s or message.is_control or message.is_result or message.exchange == WORKER.event_exchange:
+        is_transient = message.is_control or message.is_result or message.exchange == WORKER.event_exchange
+        has_lasting_id = bool(send.id.keep_s)
+        if is_transient or has_lasting_id or not waits_for_cluster():
             self._send_or_postpone(send, owns_id=False)
-            # A task that fails a chord revokes the callbacks, and has to store their failure before a worker stores `REVOKED`.
+            # A control command waits until the workers have it, except in a task. One that fails a chord revokes the callbacks and then
+            # stores their failure, and a wait in between would let a worker store `REVOKED` first.
             if message.is_control and not is_for_replies(message.exchange) and not current_task:
                 self._run(partial(self._broker.await_hand_over, message.exchange))
             return
@@ -105,6 +113,7 @@ class Sender:
         await together([partial(self._broker.revoke, task_id, postpone) for task_id in task_ids])
 
     def _apply(self, write: Write, job: Job | None, doubt: Doubt) -> None:
+        """Makes a postponed write, which is a binding or a message."""
         if "binding" in write:
             self._run(partial(self._broker.set_binding, write["exchange"], Binding(*write["binding"]), is_bound=True))
             return
@@ -115,6 +124,7 @@ class Sender:
             doubt.note_unknown(began)  # If the next target refuses, this one gets the message again.
 
     def _repeat(self, target: str, send: Send, job: Job | None) -> None:
+        """Sends a postponed message: under the id of the job that holds it, if there is one, and otherwise under its own."""
         if job:
             if self._send(target, send._replace(id=SendId.of_job(job))):
                 return

@@ -1,6 +1,7 @@
-"""Counts the free slots of a Celery pool.
+"""Counts the free slots of a Celery pool, so that `Gate` acknowledges a task only when it can start.
 
-No pool tells. That of threads queues without limit, and prefork's semaphore counts a slot twice when a process is replaced.
+No pool reports that number: that of threads queues without limit, and prefork's semaphore counts a slot twice when a process is replaced.
+So this wraps the pool's `apply_async`, and follows each task from its start to the callback that ends it.
 """
 
 from __future__ import annotations
@@ -26,6 +27,7 @@ class Slots:
         """The requests that the pool has."""
         self._pool = pool
         self._ended: deque[Any] = deque()
+        # Passes the request from `start` to `_apply_and_watch`, which Celery calls without it.
         self._starting: Any = None
         self._sweep_at = 0.0
         self._apply, pool.apply_async = pool.apply_async, self._apply_and_watch
@@ -50,6 +52,7 @@ class Slots:
             self._starting = None
 
     def take_ended(self) -> set[Any]:
+        """Frees the slots of the requests that have ended since the last call, and returns those."""
         ended = {self._ended.popleft() for _ in range(len(self._ended))} & self.running
         # prefork may not report a task whose process dies just as it accepts it. In Celery 5.5, it forgets all when the consumer restarts.
         if self._pool.uses_semaphore and time.monotonic() > self._sweep_at and self._pool.active:
@@ -70,6 +73,7 @@ class Slots:
             return self._apply(target, *args, **options)
 
         def watched(function: Any, then: Callable[[Any], None] | None) -> Any:
+            """The function, followed by `then(request)`. If it raises an exception, the request counts as ended."""
             def call(*args: Any, **kwargs: Any) -> Any:
                 try:
                     result = function(*args, **kwargs)

@@ -1,4 +1,5 @@
-"""Values of any size in the cache, written through and never evictable. Everything here is safe to repeat.
+"""Stores Celery's results, chords and postponed writes in the cache: in any size, on a majority, and never evictable. All is safe to
+repeat.
 
 A value above the size limit is stored in `trine.parts`. It is not compressed, because clients of 0.4.0 read it too.
 """

@@ -1,4 +1,8 @@
-"""kombu's transport. A connection has no socket to a node: the process has one client, which fails over by itself."""
+"""kombu's transport. A connection has no socket to a node: the process has one client, which fails over by itself.
+
+That client runs in a thread of its own, and puts arriving messages into the `Intake` of a channel. It then wakes kombu's thread through a
+`Waker`, and `drain_events` or the worker's event loop passes the messages to their consumers.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The URL of a broker or a result backend.
+"""Parses the URL of a Celery broker or result backend, such as `trine://:TOKEN@node1/node2/node3?prefix=shop.`.
 
 Slashes separate the nodes, because Celery parses the URL to hide its password, and fails on a list of ports with commas.
 """

@@ -289,7 +289,7 @@ class Job(Scoped[None]):
 
     async def nack(self, reason: str = "", *, delay: Duration | None = None) -> None:
         """Returns the message to the queue, for another attempt after `delay`, or after the back-off of the message or the queue."""
-        decided = self.claim.steps.control.next_attempt() if self.claim.steps else None
+        decided: tuple[bool, int | None] | None = self.claim.steps.control.next_attempt() if self.claim.steps else None
         if self.claim.limits:
             reason = reason or "returned by its task"
             decided = decided or await self.claim.limits.after(self.claim.caller, self.queue, self.id, self.attempt)

@@ -1,4 +1,4 @@
-"""The cache in memory. The methods have the names of the commands that they answer."""
+"""The cache of the deprecated in-memory cluster. `Memory.answer` calls the method that has the name of a command."""
 
 from __future__ import annotations
 
@@ -64,6 +64,7 @@ class Keys:
 
     @contextmanager
     def undone_if_refused(self, key: str) -> Iterator[None]:
+        """Restores a key if the block raises an error, which makes several writes atomic."""
         value, fill = self._values.get(key), self._fills.get(key)
         try:
             yield

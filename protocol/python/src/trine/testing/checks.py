@@ -1,4 +1,8 @@
-"""Refuses a request as a node does at first sight. `tests/test_refusals.py` compares that with a cluster."""
+"""Validates a request for the deprecated in-memory cluster, as a node does before it looks at any state.
+
+It checks the bounds of each field, the rules between fields, and that all names are in one group. `tests/test_refusals.py` compares the
+errors with those of real nodes.
+"""
 
 from __future__ import annotations
 
@@ -32,11 +36,11 @@ def accepted(sent: R) -> R:
 
 def _check_bounds(field: str, part: Any, least: int, most: int) -> None:
     if isinstance(part, (str, bytes)):
-        _holds(len(part) >= least, f"{field} is empty")
+        _require(len(part) >= least, f"{field} is empty")
         _at_most(field, _bytes(part), most)
     else:
         what, number = (f"the number of {field}", len(part)) if isinstance(part, tuple) else (field, part)
-        _holds(least <= number <= most, f"{what} is {number}, {least} to {most} are allowed")
+        _require(least <= number <= most, f"{what} is {number}, {least} to {most} are allowed")
 
 
 def _check_colocated(request: Any) -> None:
@@ -53,10 +57,15 @@ def _check_colocated(request: Any) -> None:
 
 
 def _tags(kind: str, name: str) -> set[str]:
+    """The tags, without braces, that certainly lead to the group of a name."""
     if kind != "queue":
         return {placement_key(kind, name)}
     # Only partition 0 is in the group of the queue's own name.
-    return {tag_of(name, 1)[1:-1], *([] if partition(name)[1] else [placement_key(kind, name)])}
+    tags = {tag_of(name, 1)[1:-1]}
+    _, number = partition(name)
+    if number == 0:
+        tags.add(placement_key(kind, name))
+    return tags
 
 
 def _check_together(part: Any) -> None:
@@ -76,15 +85,15 @@ def _check_together(part: Any) -> None:
         case wire.WriteKey(write={**cases}):
             write: Any = next(iter(cases.values()))
             is_put = isinstance(write, wire.Put)
-            _holds(not (is_put and write.fill), "a put under a fill lease cannot have write_back or keep_ttl: send a plain put")
-            _holds(not (part.write_back and write.through), "a write cannot have both through and write_back: leave one of them out")
-            _holds(not part.keep_ttl or (is_put and not write.ttl_ms), "keep_ttl applies only to a put without ttl_ms")
+            _require(not (is_put and write.fill), "a put under a fill lease cannot have write_back or keep_ttl: send a plain put")
+            _require(not (part.write_back and write.through), "a write cannot have both through and write_back: leave one of them out")
+            _require(not part.keep_ttl or (is_put and not write.ttl_ms), "keep_ttl applies only to a put without ttl_ms")
         case wire.HandOff():
-            _holds(any(part), "a hand-off does nothing: an ack, an enqueue or a lock is to be named")
+            _require(any(part), "a hand-off does nothing: an ack, an enqueue or a lock is to be named")
         case wire.Transact():
-            _holds(bool(part.enqueue) or not part.headers, "headers belong to a message: add an enqueue")
+            _require(bool(part.enqueue) or not part.headers, "headers belong to a message: add an enqueue")
             steps = part.ack, part.enqueue, part.lock, part.fence, part.write
-            _holds(any(steps), "the transaction has no step: add an ack, an enqueue, a lock, a fence or a write")
+            _require(any(steps), "the transaction has no step: add an ack, an enqueue, a lock, a fence or a write")
             _check_headers(part.headers)
         case wire.Submit():
             _check_headers(part.headers)
@@ -94,24 +103,24 @@ def _check_together(part: Any) -> None:
             _check_job(wire.Submit(wire.Enqueue("", b"", None, part.options), part.headers, None, *part.job or ()))
         case wire.EnqueueBatch():
             meets_jobs = any(job.unique or job.join or job.member for message in part.messages if (job := message.job))
-            _holds(not (part.atomic and meets_jobs), "an atomic batch has no unique job, no join and no member of one: leave atomic out")
+            _require(not (part.atomic and meets_jobs), "an atomic batch has no unique job, no join and no member of one: leave atomic out")
             texts = [text for message in part.messages for header in message.headers for text in header]
             _at_most("the batch", sum(map(_bytes, texts)) + sum(len(message.body) for message in part.messages), wire.ENQUEUE_BATCH_BYTES_MAX)
         case wire.AckAndDequeue():
-            _holds(not part.dequeue.wait_ms, "this step does not wait: set wait_ms to 0, and wait with a Dequeue")
+            _require(not part.dequeue.wait_ms, "this step does not wait: set wait_ms to 0, and wait with a Dequeue")
         case wire.Rate(count, per_ms) if count:
             _check_bounds("per_ms of the rate", per_ms, wire.RATE_PERIOD_MS_MIN, wire.RATE_PERIOD_MS_MAX)
         case wire.Hold():
-            _holds(bool(part.subject) != (part.by == "Queue"), "a hold of a key or a tenant names it in subject, and a hold of the queue names none")
+            _require(bool(part.subject) != (part.by == "Queue"), "a hold of a key or a tenant names it in subject, and a hold of the queue names none")
             _at_most("subject", _bytes(part.subject), wire.ORDER_KEY_BYTES_MAX if part.by == "Key" else wire.TENANT_BYTES_MAX)
         case wire.Timing():
-            _holds(bool(part.cron) != bool(part.every_ms), "a schedule has either a cron expression or an interval")
-            _holds(not (part.every_ms and part.zone), "an interval is the same in every zone: leave the zone out")
-            _holds(not 0 < part.every_ms < wire.EVERY_MS_MIN, f"every_ms is {part.every_ms}, at least {wire.EVERY_MS_MIN} are needed")
+            _require(bool(part.cron) != bool(part.every_ms), "a schedule has either a cron expression or an interval")
+            _require(not (part.every_ms and part.zone), "an interval is the same in every zone: leave the zone out")
+            _require(not 0 < part.every_ms < wire.EVERY_MS_MIN, f"every_ms is {part.every_ms}, at least {wire.EVERY_MS_MIN} are needed")
         case wire.ScheduleWindow():
-            _holds(not 0 < part.end_ms < part.start_ms, "the schedule ends before its start: give a later end, or none")
+            _require(not 0 < part.end_ms < part.start_ms, "the schedule ends before its start: give a later end, or none")
         case wire.PutSchedule(definition=wire.Schedule(options=options, headers=headers)):
-            _holds(not (options and (options.at_ms or options.dedup_id)), "the message of a schedule has no at_ms and no dedup_id")
+            _require(not (options and (options.at_ms or options.dedup_id)), "the message of a schedule has no at_ms and no dedup_id")
             added = wire.Header(SCHEDULE_HEADER, part.schedule), wire.Header(FIRE_TIME_HEADER, str(RANGES["u64"][-1]))
             _check_headers((*headers, *added))
 
@@ -125,18 +134,18 @@ def _check_headers(headers: Sequence[wire.Header], bytes_max: int = wire.HEADERS
 def _check_job(job: wire.Submit) -> None:
     options = job.enqueue.options or wire.EnqueueOptions()
     if job.unique:
-        _holds(job.unique.replace or not job.unique.latest_ms, "a latest time belongs to a job that replaces: add replace")
-        _holds(not (job.unique.replace and job.join), "a join cannot replace a job: leave replace out")
-        _holds(not (job.join and runs_again(job.unique, job.headers)), "a join cannot follow a running job: leave again out")
-    _holds(not (job.join and (options.delay_ms or options.at_ms)), "a join waits for its members, and not for a time: delay the members")
-    _holds(not (job.member and (job.unique or options.dedup_id)), "a member of a join has no unique key and no dedup_id: give them to the join")
+        _require(job.unique.replace or not job.unique.latest_ms, "a latest time belongs to a job that replaces: add replace")
+        _require(not (job.unique.replace and job.join), "a join cannot replace a job: leave replace out")
+        _require(not (job.join and runs_again(job.unique, job.headers)), "a join cannot follow a running job: leave again out")
+    _require(not (job.join and (options.delay_ms or options.at_ms)), "a join waits for its members, and not for a time: delay the members")
+    _require(not (job.member and (job.unique or options.dedup_id)), "a member of a join has no unique key and no dedup_id: give them to the join")
 
 
 def _bytes(value: Sized) -> int:
     return len(value.encode() if isinstance(value, str) else value)
 
 
-def _holds(condition: bool, message: str) -> None:
+def _require(condition: bool, message: str) -> None:
     if not condition:
         raise InvalidArgument(message)
 
@@ -148,4 +157,4 @@ def _at_most(field: str, size: int, bytes_max: int) -> None:
 
 def _unique(what: str, names: list[str]) -> None:
     for index, name in enumerate(names):
-        _holds(name not in names[:index], f"{what} '{name}' is named twice, once is allowed")
+        _require(name not in names[:index], f"{what} '{name}' is named twice, once is allowed")

@@ -1,4 +1,8 @@
-"""Reads a request as a node does: from its bytes, and by the exact types of the contract."""
+"""Encodes a request and reads it back as a node does, so that the deprecated in-memory cluster refuses the same wrong types.
+
+A *shape* from `SHAPES` is the name of a scalar, struct or enum, or a dictionary with `optional`, `list` or `fields`. Each value that is
+read is also collected, for `checks` to test its bounds.
+"""
 
 from __future__ import annotations
 
@@ -70,6 +74,7 @@ def _fields(fields: dict[str, Any], needed: int, raw: Any, path: str, owner: str
 
 
 def _case(enum: str, raw: Any, path: str, parts: Parts) -> Any:
+    """Reads a case of an enum: its name or number, or a map from that to its content."""
     cases = SHAPES[enum]["cases"]
     name, content = next(iter(raw.items())) if type(raw) is dict and len(raw) == 1 else (raw, None)
     if type(name) is int and 0 <= name < len(cases):

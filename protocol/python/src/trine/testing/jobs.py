@@ -1,4 +1,8 @@
-"""Messages as jobs in memory: unique ones, joins, one job by its id, limits. The methods have the names of the commands that they answer."""
+"""The job commands of the deprecated in-memory cluster, on top of `Queues`: unique keys, joins, single jobs and limits.
+
+`Memory.answer` calls the method that has the name of a command. The unfinished job with a unique key is its *holder*, and a *rerun* is a
+job that waits to follow the holder.
+"""
 
 from __future__ import annotations
 
@@ -26,6 +30,7 @@ class Join:
     job: Message
     rule: wire.Join
     heard: int
+    """When it has last got a member."""
     members: dict[int, Message] = field(default_factory=dict)
     forgiven: set[int] = field(default_factory=set)
     """The positions whose end has failed the join once. A redrive makes up for that."""
@@ -41,6 +46,7 @@ class Join:
         return self.heard + (self.rule.open_ms or wire.JOIN_OPEN_MS_DEFAULT) if len(self.members) < self.rule.members else None
 
     def failure(self, now: int) -> str:
+        """Why the join fails now; empty if it does not. Each member fails it only once."""
         why = ""
         for position, member in self.members.items():
             has_counted = member.dead and self.rule.on_dead == "Count"
@@ -52,7 +58,8 @@ class Join:
                 self.forgiven.discard(position)
             elif position not in self.forgiven:
                 self.forgiven.add(position)
-                why = why or f"its member {member.id} in queue '{member.queue}' {f'was {member.end.lower()}' if member.end else 'is dead'}"
+                fate = f"was {member.end.lower()}" if member.end else "is dead"
+                why = why or f"its member {member.id} in queue '{member.queue}' {fate}"
         is_late = self.closes is not None and self.closes <= now
         return why or (f"only {len(self.members)} of its {self.rule.members} members were sent" if is_late else "")
 
@@ -69,12 +76,12 @@ class Jobs(Queues):
     def move_joins(self) -> None:
         """Releases or fails the joins that wait. The earlier ones come last, because they may wait for later ones."""
         now = self._clock.now()
-        for identity, join in reversed(list(self._joins.items())):
+        for job_id, join in reversed(list(self._joins.items())):
             job = join.job
             for queue in {job.queue, *(member.queue for member in join.members.values())}:
                 self._line(queue)
             if job.end:
-                del self._joins[identity]
+                del self._joins[job_id]
             elif job.due == FOR_MEMBERS:
                 # A redriven join waits for its members again.
                 join.heard = now if job.dead else join.heard
@@ -87,7 +94,10 @@ class Jobs(Queues):
     def EnqueueBatch(self, request: wire.EnqueueBatch) -> wire.EnqueuedBatch:
         self._locks.check(request.if_token)
         self.check_delivery(request.if_delivery)
-        jobs = [wire.Submit(wire.Enqueue(request.queue, body, None, options), headers, None, *job or ()) for body, headers, options, job in request.messages]
+        jobs = [
+            wire.Submit(wire.Enqueue(request.queue, body, None, options), headers, None, *(job_fields or ()))
+            for body, headers, options, job_fields in request.messages
+        ]
         if request.atomic:
             self._rehearse(request.queue, jobs)
         first_id, matched, refused = self._clock.last_index + 1, [], []
@@ -115,10 +125,12 @@ class Jobs(Queues):
                 self.Submit(job)
         finally:
             self._lines[queue] = line
-        sizes = [len(message.body) for identity, message in trial.messages.items() if identity not in line.messages]
+        sizes = [len(message.body) for job_id, message in trial.messages.items() if job_id not in line.messages]
         if sizes and policy.overflow == "Reject":
             stored = sum(len(message.body) for message in line.messages.values())
-            for what, used, more, most in [("messages", len(line.messages), len(sizes), policy.messages_max), ("bytes", stored, sum(sizes), policy.bytes_max)]:
+            by_count = ("messages", len(line.messages), len(sizes), policy.messages_max)
+            by_size = ("bytes", stored, sum(sizes), policy.bytes_max)
+            for what, used, more, most in (by_count, by_size):
                 if 0 < most < more:
                     raise TooLarge(f"the batch has {more} {what}, and queue '{queue}' holds {most}: send smaller batches")
                 if 0 < most < used + more:
@@ -167,6 +179,7 @@ class Jobs(Queues):
         return wire.Submitted(job.id, False, False, holder.id if holder else 0)
 
     def _may_replace(self, holder: Message, left_ms: int) -> bool:
+        """`left_ms` is the time until its `latest`. After that, a ready job is replaced only if that puts it behind no other."""
         state, later = self._state(holder), (other for other in self._lines[holder.queue].messages.values() if other.id > holder.id)
         if holder.id in self._joins or state == "Running":
             return False
@@ -192,10 +205,10 @@ class Jobs(Queues):
             raise NoSuchJob(f"queue '{queue}' has no such job: it is {state}", 0, state)
         return job
 
-    def _join_of(self, queue: str, identity: int) -> Join:
-        if self._live(queue, {"Id": identity}).id not in self._joins:
-            raise InvalidArgument(f"job {identity} of queue '{queue}' was not sent as a join")
-        return self._joins[identity]
+    def _join_of(self, queue: str, job_id: int) -> Join:
+        if self._live(queue, {"Id": job_id}).id not in self._joins:
+            raise InvalidArgument(f"job {job_id} of queue '{queue}' was not sent as a join")
+        return self._joins[job_id]
 
     def ShowJob(self, request: wire.ShowJob) -> wire.JobShown:
         assert not isinstance(request.job, str)

@@ -1,4 +1,7 @@
-"""The part of the wire contract that the cluster in memory models. The other features are tested on a real node."""
+"""Lists the part of the wire contract that the deprecated in-memory cluster models.
+
+That cluster is frozen. A newer command, field or case raises `UnknownCommand` there, since ignoring it would let a wrong test pass.
+"""
 
 from ..errors import UnknownCommand
 

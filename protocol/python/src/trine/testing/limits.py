@@ -1,4 +1,8 @@
-"""The limits and holds of one queue in memory, with the arithmetic of a cluster."""
+"""Rate limits, holds, back-off and changes of settings for the deprecated in-memory cluster, with the arithmetic of a real one.
+
+A rate keeps one time for each scope, at which its next delivery is allowed. Each delivery moves that time on by one interval. It may lag
+behind the clock by a small *slack*, so that a late consumer loses nothing, and by the *lead* that a burst allows.
+"""
 
 from __future__ import annotations
 
@@ -39,9 +43,14 @@ class RateLimiter:
 
     def cause(self, scope: Scope | None, now: int) -> wire.FurtherCause | None:
         """Why this scope has to wait, if it has to."""
-        if scope is None or (opens := max(self.rated.get(scope, 0), self.held.get(scope, 0))) <= now:
+        if scope is None:
             return None
-        who, left = f"{scope[0].lower()} '{scope[1]}'" if scope[1] else "the queue", max(1, int(opens - now))
+        opens = max(self.rated.get(scope, 0), self.held.get(scope, 0))
+        if opens <= now:
+            return None
+        by, subject = scope
+        who = f"{by.lower()} '{subject}'" if subject else "the queue"
+        left = max(1, int(opens - now))
         if opens == self.held.get(scope):
             return wire.FurtherCause("Held", f"{who} is held for another {left} ms", left)
         return wire.FurtherCause("Rate", f"{who} has a rate, and its next delivery is in {left} ms", left)
@@ -53,13 +62,19 @@ class RateLimiter:
 
     def charge(self, limits: wire.QueueLimits, options: wire.EnqueueOptions, now: int) -> None:
         if limits.rate and (scope := scope_of(limits.by, options)):
-            self.rated[scope] = max(self.rated.get(scope, -inf), now - _slack_ms(limits.rate) - self.lead) + _interval_ms(limits.rate)
+            earliest = now - _slack_ms(limits.rate) - self.lead
+            self.rated[scope] = max(self.rated.get(scope, -inf), earliest) + _interval_ms(limits.rate)
 
     def follow(self, limits: wire.QueueLimits, now: int) -> None:
-        """No scope waits for longer than a new rate asks."""
-        rate, before = limits.rate, self.lead
-        self.lead = max(0, (limits.burst - 1) * _interval_ms(rate) - _slack_ms(rate)) if rate else 0
-        self.rated = {scope: min(at + before - self.lead, now + _interval_ms(rate)) for scope, at in self.rated.items() if rate and scope[0] == limits.by}
+        """Adopts new limits. No scope waits for longer than one interval of the new rate."""
+        if not limits.rate:
+            self.lead, self.rated = 0, {}
+            return
+        interval_ms = _interval_ms(limits.rate)
+        old_lead = self.lead
+        self.lead = max(0, (limits.burst - 1) * interval_ms - _slack_ms(limits.rate))
+        kept = {(by, subject): at for (by, subject), at in self.rated.items() if by == limits.by}
+        self.rated = {scope: min(at + old_lead - self.lead, now + interval_ms) for scope, at in kept.items()}
 
 
 def _slack_ms(rate: wire.Rate) -> float:

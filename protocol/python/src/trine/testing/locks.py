@@ -1,4 +1,8 @@
-"""Locks in memory. The methods have the names of the commands that they answer."""
+"""The locks and fences of the deprecated in-memory cluster. `Memory.answer` calls the method that has the name of a command.
+
+Nothing runs in the background: a lease expires when somebody looks at it. An acquire that has to wait stays in `_line` and raises `Wait`,
+and `Memory` repeats it after each change.
+"""
 
 from __future__ import annotations
 
@@ -25,7 +29,8 @@ def _fit(request: wire.Acquire, others: Sequence[Grant]) -> bool:
     """Whether a lock can be had beside these grants."""
     if isinstance(request.mode, dict) and all(isinstance(other.mode, dict) for other in others):
         count, total = request.mode["Permits"]
-        return bool(count + sum(other.mode["Permits"][0] for other in others if isinstance(other.mode, dict)) <= total)
+        taken = sum(other.mode["Permits"][0] for other in others if isinstance(other.mode, dict))
+        return bool(count + taken <= total)
     return all(request.mode == other.mode == "Shared" and other.client != request.client for other in others)
 
 

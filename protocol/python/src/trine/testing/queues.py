@@ -1,4 +1,8 @@
-"""Queues in memory. The methods have the names of the commands that they answer."""
+"""The queues of the deprecated in-memory cluster. `Memory.answer` calls the method that has the name of a command.
+
+A `Line` is the state of one queue or partition. Nothing runs in the background: `_line` applies the timeouts and expiries that are due
+whenever a command looks at a queue. All times are milliseconds of the cluster's `Clock`.
+"""
 
 from __future__ import annotations
 
@@ -183,6 +187,7 @@ class Queues:
         message.due = self._clock.now() + wait_ms
 
     def _whole(self, queue: str) -> Line:
+        """The queue, for a command that a queue with partitions refuses."""
         line = self._line(queue)
         if line.partitions > 1:
             raise QueuePartitioned(f"queue '{queue}' has {line.partitions} partitions", 0, str(line.partitions))
@@ -271,22 +276,22 @@ class Queues:
         except NotInFlight as gone:
             raise StaleReceipt(gone.message, 0, gone.hint) from None
 
-    def acknowledgeable(self, queue: str, identity: int, token: int) -> Message:
+    def acknowledgeable(self, queue: str, message_id: int, token: int) -> Message:
         """A delivery counts after its timeout too, until somebody else gets the message."""
-        message = self._whole(queue).messages.get(identity)
-        until, ended = self._lines[queue].tombstones.get(identity, (0, None))
+        message = self._whole(queue).messages.get(message_id)
+        until, ended = self._lines[queue].tombstones.get(message_id, (0, None))
         if ended and ended.end == "Cancelled" and self._clock.now() < until:
-            raise NotInFlight(f"job {identity} was cancelled", 0, CANCELLED)
+            raise NotInFlight(f"job {message_id} was cancelled", 0, CANCELLED)
         if message and message.token > token:
-            raise StaleReceipt(f"message {identity} of queue '{queue}' has been delivered again")
+            raise StaleReceipt(f"message {message_id} of queue '{queue}' has been delivered again")
         if not message or message.token != token or (message.hidden_until is None and not message.has_timed_out):
-            raise NotInFlight(f"message {identity} of queue '{queue}' is not in flight with token {token}")
+            raise NotInFlight(f"message {message_id} of queue '{queue}' is not in flight with token {token}")
         return message
 
-    def _held(self, queue: str, identity: int, token: int) -> Message:
-        message = self.acknowledgeable(queue, identity, token)
+    def _held(self, queue: str, message_id: int, token: int) -> Message:
+        message = self.acknowledgeable(queue, message_id, token)
         if message.hidden_until is None:
-            raise NotInFlight(f"the time of message {identity}'s delivery with token {token} is over")
+            raise NotInFlight(f"the time of message {message_id}'s delivery with token {token} is over")
         return message
 
     def Ack(self, request: wire.Ack) -> wire.Acked:
@@ -364,7 +369,10 @@ class Queues:
             self._remove(self._lines[request.ack.queue].messages[request.ack.receipt.id], "Done")
         enqueued = self.Enqueue(request.enqueue, headers) if request.enqueue else None
         if isinstance(request.lock, dict):
-            (self._locks.Release if "Release" in request.lock else self._locks.Renew)(step)
+            if "Release" in request.lock:
+                self._locks.Release(step)
+            else:
+                self._locks.Renew(step)
         return wire.HandedOff(request.ack.receipt.id if request.ack else None, enqueued)
 
     def Declare(self, request: wire.Declare) -> wire.Declared:

@@ -1,4 +1,4 @@
-"""Schedules in memory. They are stored, and never fire: a test sends their message with `t.schedules.run`."""
+"""The schedules of the deprecated in-memory cluster. They are stored and never fire: a test sends their message with `t.schedules.run`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""`Transact` in memory: all of its steps, or none."""
+"""`Transact` for the deprecated in-memory cluster: all of its steps, or none.
+
+The cache write comes first, and is undone if anything else is refused. `HandOff` checks all other steps before it changes anything.
+"""
 
 from __future__ import annotations
 
