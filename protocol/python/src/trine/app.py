@@ -91,7 +91,8 @@ class Trine(Scoped[None]):
     """A cluster. Made by `trine.connect`."""
 
     def __init__(self, caller: Caller, program: str = "") -> None:
-        self.caller, self.program = caller, Program(program)
+        self.caller = caller
+        self.program = Program(program)
         self._near = Near(caller)
         self.tasks = self.program.tasks
         self._schedules: Schedules | None = None
@@ -360,7 +361,8 @@ class Trine(Scoped[None]):
         zone = zone_of(tz, timezone)
 
         def decorate(function: Callable[..., Any]) -> Task[Any, Any, Any]:
-            task, source = make(function), self.program.source(function)
+            task = make(function)
+            source = self.program.source(function)
             try:
                 message = task.prepare()
             except TypeError as error:

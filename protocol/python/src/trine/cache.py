@@ -168,7 +168,8 @@ class Cache:
 
         The function may be async. Conflicts never end in an error: each is followed by a short random wait. For a counter, `add` is faster.
         """
-        backoff, ttl_ms = Backoff(), None if ttl is None else ms(ttl)
+        backoff = Backoff()
+        ttl_ms = None if ttl is None else ms(ttl)
         while True:
             got = await self.read(key)
             made = function(default if got.value is None else got.value)
@@ -181,7 +182,8 @@ class Cache:
         self, wait: Wait, key: str, function: Change, *, default: object, ttl: Duration | None, if_token: Held | None, if_delivery: Job | None
     ) -> bytes:
         """`update` for a thread, whose function may depend on that thread's database transaction."""
-        backoff, ttl_ms = Backoff(), None if ttl is None else ms(ttl)
+        backoff = Backoff()
+        ttl_ms = None if ttl is None else ms(ttl)
         while True:
             got = wait(self.read(key))
             made = function(default if got.value is None else got.value)
@@ -236,7 +238,8 @@ class Cache:
         data = to_bytes(value)
 
         async def write(held: Held) -> None:
-            put, hold = wire.PutEphemeral(key, data, wire.IfToken(lock, held.token)), held.grant.hold
+            put = wire.PutEphemeral(key, data, wire.IfToken(lock, held.token))
+            hold = held.grant.hold
             await repeated(lambda: self._caller.call(put, anywhere=True), self._caller.deadline_s)
             own = held.grant.key = EphemeralKey(self._caller, key, put.ends_with, hold)
             hold.watch = lambda: own.watch(lambda seen: self.changed(key, seen, wait=CHECK_S))
@@ -285,10 +288,12 @@ class Cache:
         """
         if isinstance(seen, wire.Got):
             seen = None if seen.value is None else seen.version
-        until, backoff = math.inf if wait is None else time.monotonic() + ms(wait) / 1000, Backoff()
+        until = math.inf if wait is None else time.monotonic() + ms(wait) / 1000
+        backoff = Backoff()
         longest_s = FIRST_WATCH_S
         while True:
-            wait_s, longest_s = min(max(until - time.monotonic(), 0), longest_s), WATCH_S
+            wait_s = min(max(until - time.monotonic(), 0), longest_s)
+            longest_s = WATCH_S
             try:
                 got = (await self._caller.call(wire.WatchKey(key, seen, ms(wait_s)), wait_s, anywhere=True)).changed
                 if got or time.monotonic() >= until:
@@ -479,7 +484,8 @@ def _write_key(write: wire.Put | wire.Add | wire.Delete, job: Job | None, *, wri
 
 async def repeated(write: Callable[[], Awaitable[A]], within_s: float, errors: tuple[type[TrineError], ...] = (OutcomeUnknown,)) -> A:
     """Repeats a write that does no harm twice: by default, if its node dies or falls silent before the answer."""
-    until, backoff = time.monotonic() + within_s, Backoff()
+    until = time.monotonic() + within_s
+    backoff = Backoff()
     while True:
         try:
             return await write()

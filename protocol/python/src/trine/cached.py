@@ -44,8 +44,11 @@ class Cached(Generic[P, R]):
 
     def __init__(self, caller: Caller, near: Near, function: Callable[P, R], key: str, ttl: Duration, lease: Duration) -> None:
         functools.update_wrapper(self, function)
-        self._caller, self._near, self._function = caller, near, function
-        self._ttl_ms, self._lease_ms = ms(ttl), ms(lease)
+        self._caller = caller
+        self._near = near
+        self._function = function
+        self._ttl_ms = ms(ttl)
+        self._lease_ms = ms(lease)
         self._calls = Calls(function)
         self._is_async = inspect.iscoroutinefunction(function)
         parameters = self._calls.signature.parameters
@@ -61,7 +64,8 @@ class Cached(Generic[P, R]):
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R:
         """The stored result, or a new one. Each caller gets an object of its own."""
-        key, run = self.key(*args, **kwargs), functools.partial(self._function, *args, **kwargs)
+        key = self.key(*args, **kwargs)
+        run = functools.partial(self._function, *args, **kwargs)
         return cast("R", self._in_loop(key, cast("Any", run)) if self._is_async else self._in_thread(key, run))
 
     def key(self, *args: P.args, **kwargs: P.kwargs) -> str:
@@ -80,7 +84,8 @@ class Cached(Generic[P, R]):
 
     async def _delete(self, key: str, only_if: wire.OnlyIf) -> None:
         # An invalidation is never wrong, so the holder of a lost lock may send it too. It has to outlast the disk of one node.
-        caller, delete = self._caller, wire.Delete(key, only_if, through=True)
+        caller = self._caller
+        delete = wire.Delete(key, only_if, through=True)
         with unguarded(), suppress(ConditionFailed):
             await repeated(lambda: caller.call(delete, anywhere=True), caller.deadline_s)
 

@@ -131,7 +131,9 @@ class Call:
     """A request and the state of its attempts."""
 
     def __init__(self, client: Client, request: Request[Any], late: Callable[[Any], None] | None = None, at: Endpoint | None = None) -> None:
-        self.client, self.request, self.late = client, request, late
+        self.client = client
+        self.request = request
+        self.late = late
         # A client is not dropped in the middle of a call.
         self.owner = client.owner and client.owner()
         # The node whose cache the program has chosen.
@@ -474,7 +476,8 @@ class Call:
 
     async def _cancel(self, acquire: wire.Acquire, session: Session, ended: asyncio.Future[None]) -> None:
         cancel = wire.Cancel(acquire.lock, self.sequence, acquire.client, True, acquire.also)
-        sequence, until = session.take(), time.monotonic() + CANCEL_S
+        sequence = session.take()
+        until = time.monotonic() + CANCEL_S
         try:
             while time.monotonic() < until:
                 endpoint = self.client.routes.leader_or_preferred(self.group)

@@ -105,7 +105,8 @@ class Caller(ABC):
 
     async def settle(self) -> None:
         """Waits until the cluster knows what the client of this event loop does not want any more."""
-        until, loop = time.monotonic() + WAIT_S_MAX + 1, asyncio.get_running_loop()
+        until = time.monotonic() + WAIT_S_MAX + 1
+        loop = asyncio.get_running_loop()
         while time.monotonic() < until:
             own = [task for task in list(self._background) if task.get_loop() is loop]
             if not own:
@@ -137,11 +138,13 @@ class Client(Caller):
 
     def __init__(self, settings: Settings, owner: PerLoop | None = None) -> None:
         super().__init__(settings.name, settings.deadline_s)
-        self.owner, self.process = weakref.ref(owner) if owner else None, os.getpid()
+        self.owner = weakref.ref(owner) if owner else None
+        self.process = os.getpid()
         self._is_dropped = False
         self._names = Names(settings.endpoints)
         self._connections: weakref.WeakSet[Connection] = weakref.WeakSet()
-        self.settings, self.has_several_endpoints = settings, len(settings.endpoints) > 1
+        self.settings = settings
+        self.has_several_endpoints = len(settings.endpoints) > 1
         self.ring: Ring | None = None
         self.cluster_id = self._groups = 0
         self.routes = Routes(settings.endpoints, self._open)
@@ -305,7 +308,8 @@ class Client(Caller):
 
     async def _ask_for_leaders(self) -> None:
         """Goes from node to node until one answers that takes part."""
-        routes, until = self.routes, time.monotonic() + self.deadline_s
+        routes = self.routes
+        until = time.monotonic() + self.deadline_s
         for _ in range(len(routes.configured) + 2 * len(routes.members)):
             endpoint = routes.preferred
             if time.monotonic() >= until:
@@ -326,7 +330,8 @@ class Client(Caller):
 
     def _try_successor(self, group: int | None) -> bool:
         """Returns False if only enqueues in flight prevent the change."""
-        routes, successor = self.routes, self.routes.successors.get(group)
+        routes = self.routes
+        successor = self.routes.successors.get(group)
         # Enqueues must not wait for a connection that may never come about.
         if not (self.ring and successor and successor.latest) or successor.latest.lost:
             return True
@@ -344,7 +349,8 @@ class Client(Caller):
             return
         self._had_command.add(group)
         routes = self.routes
-        leader, connected = routes.leader(group), routes.preferred
+        leader = routes.leader(group)
+        connected = routes.preferred
         if not leader or leader.latest or group in routes.successors:
             return
         if connected.latest and self._offer(group, connected.latest):
@@ -366,7 +372,8 @@ class Client(Caller):
 
     async def session(self, group: int, waits: bool, connection: Connection, within_s: float) -> Session:
         """The session for a group's commands, opened if necessary. Acquires that may wait have one of their own."""
-        opening, until = self._opening.setdefault((group, waits), Permits()), time.monotonic() + within_s
+        opening = self._opening.setdefault((group, waits), Permits())
+        until = time.monotonic() + within_s
         if not await opening.acquire(within_s):
             raise Failure("not sent", Unreachable(f"no session could be opened in group {group} in time"))
         try:
@@ -416,7 +423,9 @@ class Client(Caller):
             if not (session.is_needed or (is_current and may_work_when_idle())):
                 self.leave(group, waits, session, ended=True)
                 return
-            endpoint, sequence, sent = self.routes.leader_or_preferred(group), session.take(), lease_time()
+            endpoint = self.routes.leader_or_preferred(group)
+            sequence = session.take()
+            sent = lease_time()
             try:
                 connection = await endpoint.connection(pause)
                 await connection.request(session.header(sequence, round(pause * 1000)), wire.KeepAlive(group), pause)
@@ -499,7 +508,8 @@ class PerLoop(Caller):
 
     def __init__(self, settings: Settings) -> None:
         super().__init__(settings.name, settings.deadline_s)
-        self.settings, self.has_several_endpoints = settings, len(settings.endpoints) > 1
+        self.settings = settings
+        self.has_several_endpoints = len(settings.endpoints) > 1
         self._clients: dict[asyncio.AbstractEventLoop, Client] = {}
 
     def __del__(self, is_finalizing: Callable[[], bool] = sys.is_finalizing) -> None:

@@ -64,7 +64,9 @@ class Binding:
     def __init__(self, task: str, partitions: Partitions, message: Callable[..., Outgoing], via: object, on_commit: object) -> None:
         if via is not ... and on_commit is not ...:
             raise ValueError("a task is sent either `via` the outbox or `on_commit`, not both")
-        self._task, self._partitions, self._message = task, partitions, message
+        self._task = task
+        self._partitions = partitions
+        self._message = message
         self._driver = None if via is ... else driver_of(via)
         self._hook = hook_of(on_commit) if via is ... else None
 

@@ -211,7 +211,8 @@ class Connection(asyncio.BufferedProtocol):
     @classmethod
     async def open(cls, address: str, hello: wire.Hello, tls: Tls | None, at: SocketAddress, within_s: float) -> Connection:
         """Says hello. Raises `Unreachable`, or the error of a node that rejects the client or that the client rejects."""
-        connection, until = cls(address), time.monotonic() + within_s
+        connection = cls(address)
+        until = time.monotonic() + within_s
         try:
             welcome = await within(connection._greet(at, tls, hello), within_s)
         except (OSError, ValueError, asyncio.TimeoutError) as error:

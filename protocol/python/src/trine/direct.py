@@ -48,7 +48,8 @@ def way_of(client: Client, request: Request[Any]) -> Way:
     # Enqueues in the event loop may be waiting for free space. Or they come from many threads, and are cheaper to write together.
     if client.lines:
         raise Unavailable
-    routes, group = client.routes, group_of(client.ring, request) if client.ring else None
+    routes = client.routes
+    group = group_of(client.ring, request) if client.ring else None
     if group is None or group in routes.successors:
         raise Unavailable
     # A signal may have interrupted the thread's last send, whose request is still on its way over the event loop's connection. A send over
@@ -69,7 +70,8 @@ def send(client: Client, request: Request[Any]) -> Any:
     if not is_send:
         raise Unavailable
     way = way_of(client, request)
-    session, now = client.sessions.get((way.group, False)), lease_time()
+    session = client.sessions.get((way.group, False))
+    now = lease_time()
     if session is None or session.is_overdue(now) or not session.has_room():
         raise Unavailable
     is_freed = False

@@ -40,7 +40,10 @@ class EphemeralKey:
     """A key of `Cache.ephemeral`, from its first write until its lock is released or lost."""
 
     def __init__(self, caller: Caller, key: str, grant: wire.IfToken, hold: Hold) -> None:
-        self._caller, self._key, self._grant, self._hold = caller, key, grant, hold
+        self._caller = caller
+        self._key = key
+        self._grant = grant
+        self._hold = hold
         self._intent: Intent = "kept"
         self._writes_begun = self._writes_ended = 0
         self.is_lost = False

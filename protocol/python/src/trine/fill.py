@@ -29,7 +29,10 @@ class FillLease:
     """One caller's attempt to fill a key. Nothing renews the lease, so if an interruption skips `__exit__`, it just expires."""
 
     def __init__(self, caller: Caller, key: str, lease_ms: int, *, anywhere: bool = False) -> None:
-        self._caller, self._key, self._lease_ms, self._anywhere = caller, key, lease_ms, anywhere
+        self._caller = caller
+        self._key = key
+        self._lease_ms = lease_ms
+        self._anywhere = anywhere
         self._scope = Scope()
         self.token = 0
 
@@ -44,7 +47,8 @@ class FillLease:
         return self._scope.run(self._claim())
 
     async def _claim(self) -> wire.Got | None:
-        request, lease_s = wire.GetOrFill(self._key, self._lease_ms), self._lease_ms / 1000
+        request = wire.GetOrFill(self._key, self._lease_ms)
+        lease_s = self._lease_ms / 1000
         until = time.monotonic() + lease_s + self._caller.deadline_s
         while True:
             try:

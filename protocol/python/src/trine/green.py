@@ -68,7 +68,8 @@ class Green(NamedTuple):
         poll, readable, writable = (self.original("select", name) for name in ("poll", "POLLIN", "POLLOUT"))
         polling, keys = poll(), selector.get_map()
         for key in keys.values():
-            reads, writes = key.events & selectors.EVENT_READ, key.events & selectors.EVENT_WRITE
+            reads = key.events & selectors.EVENT_READ
+            writes = key.events & selectors.EVENT_WRITE
             polling.register(key.fd, (readable if reads else 0) | (writable if writes else 0))
         ready = []
         for descriptor, flags in polling.poll(None if timeout is None else timeout * 1000):

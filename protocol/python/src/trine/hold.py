@@ -50,7 +50,10 @@ class Hold:
         after: A `lease_time` before which the lease cannot have begun.
         renewed_elsewhere: When another process last renewed it, as a supervisor does for a worker that is blocked.
         """
-        self._what, self._renew, self._lease_ms, self._renewed_elsewhere = what, renew, lease_ms, renewed_elsewhere
+        self._what = what
+        self._renew = renew
+        self._lease_ms = lease_ms
+        self._renewed_elsewhere = renewed_elsewhere
         self._certain_until = certain_until(after, lease_ms)
         self._loss_reason: str | None = None
         self._renewal: asyncio.Task[None] | asyncio.TimerHandle | None = None

@@ -60,10 +60,15 @@ class Field:
     """One `{field}` of a key. `end` is the character after it: empty before another field, and None at the end of the key."""
 
     def __init__(self, path: str, conversion: str | None, spec: str, end: str | None, kinds: Mapping[str, Kind], is_whole_key: bool) -> None:
-        self._path, self._conversion, self._spec, self._is_whole_key = path, conversion, spec, is_whole_key
+        self._path = path
+        self._conversion = conversion
+        self._spec = spec
+        self._is_whole_key = is_whole_key
         # `user.tags[0]` is the parameter `user`, with the steps `.tags` and `[0]`.
         self.name, *steps = re.split(r"(?=[.\[])", path)
-        self._kind, self._steps, self._end = kinds.get(self.name, ANY), steps, end
+        self._kind = kinds.get(self.name, ANY)
+        self._steps = steps
+        self._end = end
         # For each class that may stand unquoted, the texts that belong to other classes. Filled at first use, when the annotations can be
         # resolved.
         self._rivals: dict[type, re.Pattern[str] | None] = {}

@@ -46,7 +46,10 @@ class Grant:
     """The state of a lock that this program holds, which its `Held` shares with the rest of the package."""
 
     def __init__(self, caller: Caller, acquire: wire.Acquire, granted: wire.Granted, hold: Hold, scope: Scope) -> None:
-        self.acquire, self.granted, self.hold, self.scope = acquire, granted, hold, scope
+        self.acquire = acquire
+        self.granted = granted
+        self.hold = hold
+        self.scope = scope
         self.guard: Guard | None = None
         self.key: EphemeralKey | None = None
         # The stages of its end: the program does not rely on it any more, a release is on its way, the cluster has confirmed one.
@@ -241,7 +244,9 @@ class Lock(Scoped[Held]):
     """A lock to acquire, and how. Several tasks may use one object."""
 
     def __init__(self, caller: Caller, acquire: wire.Acquire, prepare: Callable[[Held], Awaitable[object]] | None = None) -> None:
-        self._caller, self._acquire, self._prepare = caller, acquire, prepare
+        self._caller = caller
+        self._acquire = acquire
+        self._prepare = prepare
 
     async def acquire(self) -> Held:
         """Acquires the lock, and renews it until it is released or lost. Nothing is cancelled when it is lost: ask `is_lost` or `check`."""

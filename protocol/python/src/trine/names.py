@@ -41,7 +41,8 @@ class Host:
     def look_up(self) -> asyncio.Future[None] | None:
         """Begins a lookup unless one is running. The future is done when `addresses` is up to date."""
         if self._is_name and self._lookup is None:
-            loop, green = asyncio.get_running_loop(), patched()
+            loop = asyncio.get_running_loop()
+            green = patched()
             start = green.original("_thread", "start_new_thread") if green else _thread.start_new_thread
             getaddrinfo = green.original("socket", "getaddrinfo") if green else socket.getaddrinfo
             self._lookup = loop.create_future()

@@ -55,7 +55,8 @@ class Ticket:
         if self.must_wait:
             line.queued[self._number] = asyncio.Event()
         else:
-            line.in_flight, line.last_sent = line.in_flight + 1, self._number
+            line.in_flight = line.in_flight + 1
+            line.last_sent = self._number
 
     def refused(self, error: TrineError) -> None:
         """Enters the line after a stored error."""
@@ -68,7 +69,8 @@ class Ticket:
 
     async def turn(self, until: float) -> None:
         """Waits until the message may be sent. Raises the queue's last stored error if a later message has overtaken it, or the time is over."""
-        wake, is_late = self._line.queued[self._number], False
+        wake = self._line.queued[self._number]
+        is_late = False
         while not self._may_go(is_late):
             wake.clear()
             try:

@@ -45,7 +45,9 @@ def check_size(value: bytes, what: str) -> None:
 
 def compress(value: bytes, what: str) -> bytes:
     """Raises `TooLarge` above `BYTES_MAX`, unless the value shrinks so far that it needs no parts. It is too slow for an event loop."""
-    compressor, output, read = zlib.compressobj(), bytearray(), 0
+    compressor = zlib.compressobj()
+    output = bytearray()
+    read = 0
     while len(output) <= wire.VALUE_BYTES_MAX:
         if read >= len(value):
             return bytes(output + compressor.flush())
@@ -73,7 +75,9 @@ class Parts:
     """Everything here is safe to repeat. A `ttl_ms` of 0 means no expiry."""
 
     def __init__(self, caller: Caller, *, evictable: bool = False) -> None:
-        self._caller, self._cache, self._evictable = caller, Cache(caller), evictable
+        self._caller = caller
+        self._cache = Cache(caller)
+        self._evictable = evictable
 
     async def write(self, reference: bytes, value: bytes, ttl_ms: int) -> None:
         """Writes one part at a time, so that other clients' requests get their turns."""
@@ -127,7 +131,9 @@ class IndexedParts(Parts):
     def __init__(self, caller: Caller, prefix: str, is_in_use: Callable[[Any, bytes], Awaitable[bool]], *, evictable: bool = False) -> None:
         """is_in_use: Tells whether an owner still has a reference."""
         super().__init__(caller, evictable=evictable)
-        self.prefix, self._index, self._is_in_use = prefix, f"{prefix}{{index}}", is_in_use
+        self.prefix = prefix
+        self._index = f"{prefix}{{index}}"
+        self._is_in_use = is_in_use
 
     async def begin(self, label: str, owner: Any, value: bytes, ttl_ms: int) -> bytes:
         """Stores the parts, under keys that have the label. The caller then stores the reference, and calls `finish` or `undo`."""

@@ -106,10 +106,12 @@ class Ring:
 @lru_cache(maxsize=1024)
 def tag_of(queue: str, groups: int) -> str:
     """A tag, with its braces, of the group of a queue. Programs find each other's bookmarks and results by it, so it must never change."""
-    key, number = placement_key("queue", queue), partition(queue)[1]
+    key = placement_key("queue", queue)
+    number = partition(queue)[1]
     if number == 0 and "}" not in key:
         return f"{{{key}}}"
     # The queue's own key does not lead to this group, or cannot stand in braces. So this searches for a tag that does.
-    ring, stem = Ring(groups), key.replace("}", ")")
+    ring = Ring(groups)
+    stem = key.replace("}", ")")
     tags = (f"{{{stem}#{number}.{attempt}}}" for attempt in itertools.count())
     return next(tag for tag in tags if ring.group("key", tag) == ring.group("queue", queue))

@@ -92,8 +92,10 @@ class Portal:
 
     async def run(self, work: Callable[[], Coroutine[Any, Any, Any]]) -> Any:
         """As `wait`, for a caller in another event loop. The work gets an empty context, because the tasks that it starts may outlive the call."""
-        callers_loop, portal_loop = asyncio.get_running_loop(), self._running(patched())
-        ended, tasks = asyncio.Event(), list[asyncio.Task[Any]]()
+        callers_loop = asyncio.get_running_loop()
+        portal_loop = self._running(patched())
+        ended = asyncio.Event()
+        tasks = list[asyncio.Task[Any]]()
 
         def start() -> None:
             tasks.append(portal_loop.create_task(work()))

@@ -261,7 +261,8 @@ class Routes:
 
     async def open(self, address: str, within_s: float) -> Connection:
         """A new connection. Only the program's endpoints can refuse the client for good: another address may lead to another program."""
-        is_given, until = address in self._given, time.monotonic() + within_s
+        is_given = address in self._given
+        until = time.monotonic() + within_s
         self._foreign.discard(address)
         try:
             connection = await self._opening(address, within_s)
@@ -277,7 +278,8 @@ class Routes:
             if is_given:
                 raise
             raise Unreachable(error.message) from error
-        welcome, expected = connection.welcome.result(), self._expected.get(address)
+        welcome = connection.welcome.result()
+        expected = self._expected.get(address)
         if expected and expected.incarnation not in (0, welcome.incarnation):
             connection.close()
             raise Unreachable(f"from this machine, {address} does not lead to {expected.node} of this cluster")
@@ -439,7 +441,8 @@ class Routes:
             way = asked if listed.node == status.node else self.endpoint(listed.client)
             self.members[listed.node] = self._advertised[listed.client] = way
         for group in status.groups:
-            leader, known_term = self.members.get(group.leader or ""), self._terms.get(group.group, 0)
+            leader = self.members.get(group.leader or "")
+            known_term = self._terms.get(group.group, 0)
             if not leader or leader.failed_recently or group.term < known_term:
                 continue
             self._terms[group.group] = group.term

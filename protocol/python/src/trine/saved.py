@@ -41,7 +41,8 @@ def pem(content: bytes) -> bytes:
 def secret(credentials: str | bytes, file: str | Path) -> bytes:
     """The credentials, or those in the file. Without either, the environment has them."""
     if not credentials and not file:
-        credentials, file = os.environ.get("TRINE_CREDENTIALS", ""), os.environ.get("TRINE_CREDENTIALS_FILE", "")
+        credentials = os.environ.get("TRINE_CREDENTIALS", "")
+        file = os.environ.get("TRINE_CREDENTIALS_FILE", "")
     if credentials and file:
         raise ValueError("there are credentials and a file with credentials: give one of them")
     if file:

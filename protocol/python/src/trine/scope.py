@@ -172,7 +172,8 @@ class _WatchedExit:
             scope.lasts = weakref.ref(end)
         elif frame and manager is None and frame.f_code in STACK_ENTRIES:
             # `ExitStack.enter_context(self, cm)` looks the exit up on the class.
-            end, manager = partial(self._method, _scope=scope), frame.f_locals["cm"]
+            end = partial(self._method, _scope=scope)
+            manager = frame.f_locals["cm"]
             scope.lasts = lifetime_of_stack(frame.f_locals["self"], frame)
             scope.is_in_stack = True
         else:

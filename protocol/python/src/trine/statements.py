@@ -74,7 +74,9 @@ def _has_block_of(stack: object, frame: FrameType) -> bool:
 @lru_cache(maxsize=256)
 def _with_targets(code: CodeType) -> set[str]:
     """The variables to which only `with ... as` assigns."""
-    of_with, of_others, follows_with = set[str](), set[str](), False
+    of_with = set[str]()
+    of_others = set[str]()
+    follows_with = False
     for instruction in dis.get_instructions(code):
         if instruction.opname.startswith("STORE_"):
             # Python 3.13 merges a store with the next instruction.

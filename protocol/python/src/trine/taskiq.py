@@ -81,7 +81,9 @@ class TrineBroker(AsyncBroker):
 
     def __init__(self, t: Trine, queue: str = "taskiq", *, visibility: Duration | None = None) -> None:
         super().__init__()
-        self._t, self._queue, self._visibility = t, t.queue(queue), visibility
+        self._t = t
+        self._queue = t.queue(queue)
+        self._visibility = visibility
         self._held: set[Job] = set()
 
     async def kick(self, message: BrokerMessage) -> None:
@@ -165,7 +167,9 @@ class TrineResultBackend(AsyncResultBackend[R]):
     def __init__(self, t: Trine, *, keep: Duration = 86_400, prefix: str = "taskiq:", serializer: TaskiqSerializer | None = None) -> None:
         if ms(keep) > wire.TTL_MS_MAX:
             raise ValueError(f"keep is {keep}, up to {wire.TTL_MS_MAX // 1000} seconds are allowed")
-        self._t, self._keep, self._prefix = t, keep, prefix
+        self._t = t
+        self._keep = keep
+        self._prefix = prefix
         self._serializer = serializer or JSONSerializer()
 
     async def set_result(self, task_id: str, result: TaskiqResult[R]) -> None:

@@ -181,7 +181,8 @@ def _load_contents(files: tuple[Path, ...], contents: tuple[bytes, ...]) -> Load
     certificates_by_file = [_certificates_in(content) for content in contents]
     if files[0].name == "ca.crt":
         trusted = certificates_by_file[0]
-        own_files, own_contents = files[1:], contents[1:]
+        own_files = files[1:]
+        own_contents = contents[1:]
         has_key = bool(own_files)
         presented = certificates_by_file[1] if own_files else []
     else:

@@ -93,7 +93,8 @@ class Processing:
         self._telemetry = telemetry = _telemetry()
         if telemetry is None:
             return
-        trace, parent = telemetry.trace, telemetry.propagate.extract(received)
+        trace = telemetry.trace
+        parent = telemetry.propagate.extract(received)
         sender = trace.get_current_span(parent).get_span_context()
         links = [trace.Link(sender)] if attempt > 1 and sender.is_valid else []
         if links:

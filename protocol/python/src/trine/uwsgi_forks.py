@@ -69,7 +69,8 @@ class _Pause:
         if os.getpid() != self._process or thread in self._forks or asyncio._get_running_loop() is self._loop:
             return
         # Two locks, used as events: the loop's thread releases `paused`, and then waits until `_after` releases `resumed`.
-        paused, resumed = self._new_lock(), self._new_lock()
+        paused = self._new_lock()
+        resumed = self._new_lock()
         paused.acquire()
         resumed.acquire()
         self._forks[thread] = resumed

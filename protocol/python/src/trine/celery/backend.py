@@ -117,7 +117,8 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
         """
         meta = self._get_result_meta(result=result, state=state, traceback=traceback, request=request)
         meta["task_id"] = task_id
-        key, value = self.get_key_for_task(task_id).decode(), _bytes(self.encode(meta))
+        key = self.get_key_for_task(task_id).decode()
+        value = _bytes(self.encode(meta))
         # This thread has just stored a state such as STARTED, so an attempt to create the key would be wasted.
         is_update = task_id == self._last_stored
         self._last_stored = task_id

@@ -175,7 +175,8 @@ class Broker:
         return targets
 
     async def publish(self, target: str, send: Send) -> None:
-        message, name = send.message, self.url.prefix + target
+        message = send.message
+        name = self.url.prefix + target
         if is_for_replies(message.exchange):
             await self.queue(target).send(await self.large.expiring(send.body, TRANSIENT_S), ttl=TRANSIENT_S)
         elif target == _topic_of(message.exchange):

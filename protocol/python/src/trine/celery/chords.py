@@ -45,10 +45,13 @@ class Complete(NamedTuple):
 
 class Chord:
     def __init__(self, store: Store, prefix: str, group_id: str, ttl_s: float) -> None:
-        self._store, self._cache, self._ttl_s = store, store.cache, ttl_s
+        self._store = store
+        self._cache = store.cache
+        self._ttl_s = ttl_s
         self._state = f"{prefix}{{{quote(str(group_id))}}}"
         self._prefix = f"{self._state}:"
-        self._count, self._callback = f"{self._prefix}count", f"{self._prefix}callback"
+        self._count = f"{self._prefix}count"
+        self._callback = f"{self._prefix}callback"
 
     async def begin(self) -> None:
         """A program may run a chord again under the same id."""

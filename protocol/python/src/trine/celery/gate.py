@@ -154,7 +154,8 @@ class Gate(bootsteps.Step):  # type: ignore[misc]
         """Runs the event loop until each task that has a slot has started. Celery would discard those that the pool has not accepted."""
         consumer = self._consumer
         turns = consumer.hub and consumer.hub.create_loop()
-        patience_s, last_start = ACCEPT_S + consumer.app.conf.worker_proc_alive_timeout, time.monotonic()
+        patience_s = ACCEPT_S + consumer.app.conf.worker_proc_alive_timeout
+        last_start = time.monotonic()
         self._slots.wake()
         while consumer.pool.active:
             if self._acking_early:

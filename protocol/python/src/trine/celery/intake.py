@@ -57,7 +57,9 @@ class Consumer:
 class Intake:
     def __init__(self, broker: Broker, visibility_s: float | None, wake: Callable[[], None]) -> None:
         self.pid = os.getpid()
-        self._broker, self._visibility_s, self._wake = broker, visibility_s, wake
+        self._broker = broker
+        self._visibility_s = visibility_s
+        self._wake = wake
         self._name = WORKER.name.encode()[: wire.CONSUMER_BYTES_MAX].decode(errors="ignore")
         self._loop = client_loop()
         self._leases = Leases(broker.caller)

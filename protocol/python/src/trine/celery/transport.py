@@ -82,7 +82,8 @@ class Transport(base.Transport):  # type: ignore[misc]
         super().__init__(client, **options)
         url = _url_of(client)
         # `inspect stats` shows a connection's host name, and hides only its password.
-        client.hostname, client.password = with_token(client.hostname, ""), url.credentials or None
+        client.hostname = with_token(client.hostname, "")
+        client.password = url.credentials or None
         self.broker = Broker(url)
         self.sender = Sender(self.broker)
         self.retries = Retries(client.transport_options)
@@ -194,7 +195,8 @@ class Transport(base.Transport):  # type: ignore[misc]
 def _url_of(client: Any) -> Url:
     if len(client.alt) > 1:
         raise wrong_url("one URL names all nodes, and the client fails over by itself")
-    url, options = parse(client.hostname or ""), client.transport_options
+    url = parse(client.hostname or "")
+    options = client.transport_options
     if client.ssl and not (url.tls_dir or os.environ.get("TRINE_TLS_DIR")):
         raise wrong_url("broker_use_ssl is set, but TLS needs tls_dir")
     return url._replace(

@@ -112,7 +112,8 @@ class TrineChannelLayer(BaseChannelLayer):  # type: ignore[misc]
 
     async def receive(self, channel: str) -> Any:
         """Waits for the next message, through any outage. A cancelled call takes none."""
-        carrier, here = self._carrier(channel), self._here
+        carrier = self._carrier(channel)
+        here = self._here
         if owner_of(channel) not in (None, here.router.id):
             raise ForeignChannel(f"the channel '{channel}' belongs to another process: receive from one that `new_channel` has returned here")
         while (body := here.mailboxes.take(channel)) is None:
@@ -159,7 +160,8 @@ class TrineChannelLayer(BaseChannelLayer):  # type: ignore[misc]
         """A forked child starts without channels. It keeps its parent's objects, whose tasks would complain if they were collected."""
         pid = os.getpid()
         if pid not in self._processes:
-            topic, longest_s = f"channels.{self.prefix}", wire.TTL_MS_MAX / 1000
+            topic = f"channels.{self.prefix}"
+            longest_s = wire.TTL_MS_MAX / 1000
             mailboxes = Mailboxes(Limits(min(self.expiry, longest_s), min(self.group_expiry, longest_s), self.get_capacity))
             self._processes.setdefault(pid, _Process(mailboxes, Router(self._t, topic, mailboxes), NamedChannels(self._t, topic, mailboxes)))
             atexit.register(self._at_exit)

@@ -82,7 +82,8 @@ class Mailboxes:
 
     async def wait(self, channel: str) -> None:
         """Returns when the channel may have a message."""
-        box, filled = self._box(channel), asyncio.Event()
+        box = self._box(channel)
+        filled = asyncio.Event()
         box.waiters.add(filled)
         try:
             if not box.messages:

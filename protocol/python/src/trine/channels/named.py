@@ -30,7 +30,9 @@ _ring = cache(Ring)
 
 class NamedChannels:
     def __init__(self, t: Trine, topic: str, mailboxes: Mailboxes) -> None:
-        self._t, self._mailboxes, self._limits = t, mailboxes, mailboxes.limits
+        self._t = t
+        self._mailboxes = mailboxes
+        self._limits = mailboxes.limits
         self._queue_prefix = f"{topic}.channel-"
         # With the tag, one request lists the members of a group.
         self._key_prefix = f"{topic}.{{members}}/"
@@ -102,7 +104,8 @@ class NamedChannels:
 
     async def _fetch(self, channel: str) -> None:
         """Moves one message into the mailbox, unless all receivers leave before it comes."""
-        queue, backoff = self._queue_prefix + channel, Backoff()
+        queue = self._queue_prefix + channel
+        backoff = Backoff()
         try:
             while self._receivers[channel]:
                 try:

@@ -53,7 +53,9 @@ def owner_of(channel: str) -> str | None:
 class Router:
     def __init__(self, t: Trine, topic: str, mailboxes: Mailboxes) -> None:
         self.id = secrets.token_hex(8)
-        self._caller, self._topic, self._mailboxes = t.caller, t.topic(topic), mailboxes
+        self._caller = t.caller
+        self._topic = t.topic(topic)
+        self._mailboxes = mailboxes
         self._starting: asyncio.Task[None] | None = None
         self._following: asyncio.Task[None] | None = None
         self._awaited: dict[str, asyncio.Future[bool]] = {}

@@ -179,7 +179,8 @@ class TrineCache(BaseCache):  # type: ignore[misc]
         return False
 
     def get_many(self, keys: Iterable[str], version: int | None = None) -> dict[str, Any]:
-        names, found = {self._name(key, version): key for key in keys}, {}
+        names = {self._name(key, version): key for key in keys}
+        found = {}
         with self._tolerating("get_many"):
             values = self._wait(lambda: self._t.cache.get_many(names))
             found = {name: self._whole(name, stored) for name, stored in values.items()}
@@ -300,7 +301,8 @@ class TrineCache(BaseCache):  # type: ignore[misc]
         return 0
 
     def clear(self) -> None:
-        caller, delete = self._t.caller, wire.DeletePrefix(self._prefix)
+        caller = self._t.caller
+        delete = wire.DeletePrefix(self._prefix)
         with self._tolerating("clear"):
             try:
                 self._wait(lambda: repeated(lambda: caller.call(delete), caller.deadline_s))
@@ -520,7 +522,8 @@ class TrineCache(BaseCache):  # type: ignore[misc]
 
     async def _time_left(self, name: str) -> float | None:
         """The timeout with which a write keeps the expiry of a key. `keep_ttl` would also keep a counter evictable."""
-        caller, asked = self._t.caller, time.monotonic()
+        caller = self._t.caller
+        asked = time.monotonic()
         left = await unless_too_old(caller, "times to live", lambda: caller.call(wire.GetTtl(name)))
         if left is None:
             default: float | None = self.default_timeout
@@ -533,7 +536,8 @@ class TrineCache(BaseCache):  # type: ignore[misc]
 
     async def _set_ttl(self, name: str, ttl_ms: int) -> bool | None:
         """Whether the key exists. None if the cluster is too old for this."""
-        caller, request = self._t.caller, wire.SetTtl(name, ttl_ms)
+        caller = self._t.caller
+        request = wire.SetTtl(name, ttl_ms)
         try:
             written = await unless_too_old(caller, "times to live", lambda: repeated(lambda: caller.call(request), caller.deadline_s))
         except ConditionFailed:

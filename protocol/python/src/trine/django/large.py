@@ -75,7 +75,8 @@ def _label(name: str) -> str:
 
 class LargeValues:
     def __init__(self, caller: Caller, prefix: str) -> None:
-        self._caller, self._cache = caller, Cache(caller)
+        self._caller = caller
+        self._cache = Cache(caller)
         self.prefix = f"{prefix}#parts:"
         self.parts = IndexedParts(caller, self.prefix, self._is_in_use, evictable=True)
         self._listed: set[str] = set()

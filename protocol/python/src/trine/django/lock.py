@@ -76,7 +76,10 @@ class CacheLock:
         thread_local: bool,
     ) -> None:
         self._t, self._wait = t, wait
-        self.name, self.timeout, self.blocking, self.blocking_timeout = name, timeout, blocking, blocking_timeout
+        self.name = name
+        self.timeout = timeout
+        self.blocking = blocking
+        self.blocking_timeout = blocking_timeout
         self.local: Any = threading.local() if thread_local else SimpleNamespace()
         self.local.token = None
         # By the stored token.

@@ -50,7 +50,8 @@ def warn_of_overlaps() -> None:
     caches = []
     for alias, cache in setting("CACHES", {}).items():
         if cache.get("BACKEND") == BACKEND:
-            location, options = cache.get("LOCATION", ""), cache.get("OPTIONS", {})
+            location = cache.get("LOCATION", "")
+            options = cache.get("OPTIONS", {})
             endpoints, prefix = endpoints_and_prefix(location, options)
             is_chosen = "prefix" in options or endpoints != location  # They differ if the location has a number.
             caches.append((alias, endpoints, prefix, is_chosen))

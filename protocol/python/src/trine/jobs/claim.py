@@ -44,7 +44,9 @@ async def give_back(caller: Caller, queue: str, deliveries: Sequence[wire.Delive
 
 class Claim:
     def __init__(self, caller: Caller, queue: str, delivery: wire.Delivery, taken: float, visibility_ms: int) -> None:
-        self.caller, self.queue, self.delivery = caller, queue, delivery
+        self.caller = caller
+        self.queue = queue
+        self.delivery = delivery
         # The `lease_time` at which the job was requested. Its visibility timeout has begun no earlier.
         self.taken = taken
         self.visibility_ms = visibility_ms

@@ -58,7 +58,8 @@ async def declare(caller: Caller, queue: str, policy: wire.Policy, limits: Seque
     if count != max(1, policy.partitions):
         await _check_empty(caller, queue, count)
     old = partition_names(queue, count)
-    added, removed = new[len(old) :], old[len(new) :]
+    added = new[len(old) :]
+    removed = old[len(new) :]
     made = False
     # The queue's limits, which each partition gets too.
     inherited = shown.limits if shown else None
@@ -193,7 +194,8 @@ async def purge(caller: Caller, queue: str, state: wire.MessageState | None) -> 
 async def redrive(caller: Caller, request: wire.Redrive) -> wire.Redriven:
     if request.filter and request.filter.ids:
         return await caller.call(request)  # Two partitions may share an id, so their queue refuses this.
-    partitions, count_max = Partitions(caller, request.queue), request.count_max or wire.REDRIVE_MAX
+    partitions = Partitions(caller, request.queue)
+    count_max = request.count_max or wire.REDRIVE_MAX
 
     async def attempt(count: int) -> wire.Redriven:
         done, more = 0, False
@@ -214,7 +216,8 @@ async def peek(caller: Caller, queue: str, state: wire.MessageState, count_max: 
         found: list[Message] = []
         names, last = partitions.names(count), 0
         if after and after.queue in names:
-            names, last = names[names.index(after.queue) :], after.id
+            names = names[names.index(after.queue) :]
+            last = after.id
         while names and len(found) < count_max:
             page = await caller.call(wire.Peek(names[0], state, last, min(count_max - len(found), wire.BATCH_MAX)))
             for peeked in page.messages:

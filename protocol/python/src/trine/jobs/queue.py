@@ -327,7 +327,9 @@ class Taker:
     """Takes the messages of a queue, from all its partitions."""
 
     def __init__(self, partitions: Partitions) -> None:
-        self._caller, self.name, self._partitions = partitions.caller, partitions.queue, partitions
+        self._caller = partitions.caller
+        self.name = partitions.queue
+        self._partitions = partitions
         self._refreshed = lease_time()
 
     async def get_many(self, count: int, wait: Duration, visibility: Duration | None, consumer: str) -> list[Job]:
@@ -387,7 +389,9 @@ class Taker:
                 known_s = OWN_VISIBILITY_S
             except Refused:
                 # This client may take messages, and not look at the queue. The node would note each further attempt.
-                policy, may_have_rate, known_s = None, True, 100 * OWN_VISIBILITY_S
+                policy = None
+                may_have_rate = True
+                known_s = 100 * OWN_VISIBILITY_S
             visibility_ms = (policy.visibility_ms if policy else 0) or wire.VISIBILITY_MS_DEFAULT
             if len(known) >= QUEUES_MAX:
                 known.clear()

@@ -49,7 +49,8 @@ def reason_of(error: BaseException) -> str:
     innermost = error
     while (first := _first_of_group(innermost)) is not None:
         innermost = first
-    text, cause = describe(error), _first_cause(innermost)
+    text = describe(error)
+    cause = _first_cause(innermost)
     # A wrapper, such as the error of a library for retries, often says nothing of its own.
     if cause is not innermost:
         described_cause = describe(cause)

@@ -56,7 +56,9 @@ def previous_ids(headers: Mapping[str, str]) -> list[wire.JobPlace]:
 
 class Record:
     def __init__(self, caller: Caller, queue: str, job_id: int) -> None:
-        self._caller, self.queue, self.job_id = caller, queue, job_id
+        self._caller = caller
+        self.queue = queue
+        self.job_id = job_id
         self._saving = asyncio.Lock()
         # As last seen; None if the key was absent.
         self.version: wire.Version | None = None

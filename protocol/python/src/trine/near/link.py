@@ -34,7 +34,10 @@ class Link:
     """A connection and its copies."""
 
     def __init__(self, routes: Routes, endpoint: Endpoint, connection: Connection, bytes_max: int) -> None:
-        self._routes, self.endpoint, self.connection, self.cache = routes, endpoint, connection, NearCache(bytes_max)
+        self._routes = routes
+        self.endpoint = endpoint
+        self.connection = connection
+        self.cache = NearCache(bytes_max)
         # The node knows the holder of these copies by this number, which is never 0.
         self._holder_id = secrets.randbits(64) | 1
         self._forbidden: set[str] = set()
@@ -116,7 +119,9 @@ class Linker:
     """Opens the link on demand. After a failed attempt, reads do not wait for the next one."""
 
     def __init__(self, routes: Routes, deadline_s: float, bytes_max: int) -> None:
-        self._routes, self._deadline_s, self._bytes_max = routes, deadline_s, bytes_max
+        self._routes = routes
+        self._deadline_s = deadline_s
+        self._bytes_max = bytes_max
         self._link: Link | None = None
         self._opening: asyncio.Task[None] | None = None
         self._retry_at = 0.0
@@ -143,7 +148,8 @@ class Linker:
 
     async def _open(self) -> Link:
         # An ordinary read follows a failure, and needs some of the deadline.
-        endpoint, until = self._best(), time.monotonic() + self._deadline_s / 2
+        endpoint = self._best()
+        until = time.monotonic() + self._deadline_s / 2
         await endpoint.connection(self._deadline_s / 2)  # notes a node that is gone, or back
         try:
             return Link(self._routes, endpoint, await self._routes.open(endpoint.address, until - time.monotonic()), self._bytes_max)

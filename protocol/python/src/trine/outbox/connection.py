@@ -76,7 +76,9 @@ class Connection:
     """Each statement is a transaction, and has a deadline."""
 
     def __init__(self, address: Address, raw: psycopg.AsyncConnection[Any], statement_s: float) -> None:
-        self.address, self._raw, self._statement_s = address, raw, statement_s
+        self.address = address
+        self._raw = raw
+        self._statement_s = statement_s
         self.is_pooled = False
         self.is_utf8 = raw.info.parameter_status("server_encoding") == "UTF8"
         # What precedes each statement behind a pooler.

@@ -59,7 +59,9 @@ class _Generation:
 
 class History:
     def __init__(self, caller: Caller, tags: Sequence[str], table: str) -> None:
-        self._caller, self._tags, self._table = caller, tags, table
+        self._caller = caller
+        self._tags = tags
+        self._table = table
         self._known: set[str] = set()
         self._generations: defaultdict[str, _Generation] = defaultdict(_Generation)
         self._summaries: defaultdict[int, list[str]] = defaultdict(list)
@@ -126,7 +128,8 @@ class History:
 
     async def _store(self, number: int) -> BaseException | None:
         """Returns the refusal if there is no room for more fences."""
-        prefix, digests = self._prefix(*self._group_and_part_of(number)), self._summaries[number]
+        prefix = self._prefix(*self._group_and_part_of(number))
+        digests = self._summaries[number]
         names = [prefix + "".join(digests[start : start + DIGESTS_PER_FENCE]) for start in range(0, len(digests), DIGESTS_PER_FENCE)]
         outcomes = await asyncio.gather(*(self._caller.call(wire.Fence(name, ANY_TOKEN)) for name in names), return_exceptions=True)
         errors = [outcome for outcome in outcomes if isinstance(outcome, BaseException)]

@@ -68,7 +68,10 @@ def _tags(ring: Ring) -> Iterator[str]:
 
 class Passage:
     def __init__(self, t: Trine, groups: int, table: str) -> None:
-        self._t, self._caller, self._ring, self._table = t, t.caller, Ring(groups), table
+        self._t = t
+        self._caller = t.caller
+        self._ring = Ring(groups)
+        self._table = table
         self._tags = list(_tags(self._ring))
         self.history = History(t.caller, self._tags, table)
         self._locks: list[Held] = []

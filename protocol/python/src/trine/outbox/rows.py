@@ -154,7 +154,9 @@ def _signal_of(value: str, options: dict[str, Any]) -> Signal:
 
 
 def _job_of(queue: str, body: str, options: dict[str, Any]) -> wire.Submit:
-    headers, unique, keep_ms = options.pop("headers", {}), options.pop("unique", None), options.pop("keep_ms", 0)
+    headers = options.pop("headers", {})
+    unique = options.pop("unique", None)
+    keep_ms = options.pop("keep_ms", 0)
     headers = _members("headers", headers, dict.fromkeys(headers, ""))
     if unique is not None:
         unique = {"key": "", **_members("unique", unique, _UNIQUE)}

@@ -171,7 +171,9 @@ class Table:
     """The outbox, through one connection."""
 
     def __init__(self, connection: Connection, identity: Identity) -> None:
-        self._connection, self._run, self.identity = connection, connection.run, identity
+        self._connection = connection
+        self._run = connection.run
+        self.identity = identity
         self.is_pooled = connection.is_pooled
         self._dialled_at = time.monotonic()
 

@@ -53,7 +53,9 @@ class Batch:
     """
 
     def __init__(self, passage: Passage, writer: Table, generation: str, queue: str, behind: Collection[int]) -> None:
-        self._passage, self._writer, self.generation = passage, writer, generation
+        self._passage = passage
+        self._writer = writer
+        self.generation = generation
         self._queue, self._behind = queue, behind
         self.sent: list[RowKey] = []
         # Rows that were sent and deleted before. Behind a proxy, a failover need not end the term.
@@ -132,10 +134,15 @@ class Batch:
 
 class Term:
     def __init__(self, passage: Passage, reader: Table, writer: Table, listener: Table, samples: MutableMapping[str, float]) -> None:
-        self._passage, self._reader, self._writer, self._listener, self._samples = passage, reader, writer, listener, samples
+        self._passage = passage
+        self._reader = reader
+        self._writer = writer
+        self._listener = listener
+        self._samples = samples
         self._tasks: set[asyncio.Task[None]] = set()
         self._failure: asyncio.Future[NoReturn] = asyncio.get_running_loop().create_future()
-        self._should_poll, self._has_sent = asyncio.Event(), asyncio.Event()
+        self._should_poll = asyncio.Event()
+        self._has_sent = asyncio.Event()
         # The queues that have a batch under way.
         self._busy: set[str] = set()
         # Whether writers notify, and the queues for which the relay has to poll again after their batch all the same.
@@ -150,7 +157,8 @@ class Term:
         self._sent: dict[RowKey, str] = {}
         # By generation, the rows that are taken and not deleted.
         self._open: Counter[str] = Counter()
-        self._generation, self._generation_rows = new_generation(), 0
+        self._generation = new_generation()
+        self._generation_rows = 0
 
     async def run(self) -> NoReturn:
         sent_before = await self._passage.history.load(self._reader.oldest(REMEMBERED_ROWS))
@@ -297,7 +305,8 @@ class Term:
             await self._has_sent.wait()
             await asyncio.sleep(DELETE_S)
             self._has_sent.clear()
-            rows, was_full = list(self._sent), self._open.total() >= ROWS_MAX
+            rows = list(self._sent)
+            was_full = self._open.total() >= ROWS_MAX
             await self._writer.delete(rows)
             # This subtraction also drops the generations that have no rows left.
             self._open -= Counter(self._sent.pop(row) for row in rows)

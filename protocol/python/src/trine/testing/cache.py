@@ -65,7 +65,8 @@ class Keys:
     @contextmanager
     def undone_if_refused(self, key: str) -> Iterator[None]:
         """Restores a key if the block raises an error, which makes several writes atomic."""
-        value, fill = self._values.get(key), self._fills.get(key)
+        value = self._values.get(key)
+        fill = self._fills.get(key)
         try:
             yield
         except TrineError:

@@ -37,7 +37,8 @@ class Join:
 
     def line(self) -> wire.JoinLine:
         left = [member for member in self.members.values() if not member.end]
-        dead, done = sum(bool(member.dead) for member in left), sum(member.end == "Done" for member in self.members.values())
+        dead = sum(bool(member.dead) for member in left)
+        done = sum(member.end == "Done" for member in self.members.values())
         return wire.JoinLine(self.rule.members, len(self.members), len(left) - dead, dead, done)
 
     @property
@@ -70,7 +71,8 @@ class Jobs(Queues):
         self._joins: dict[int, Join] = {}
 
     def next_due(self) -> int | None:
-        now, closing = self._clock.now(), [join.closes for join in self._joins.values()]
+        now = self._clock.now()
+        closing = [join.closes for join in self._joins.values()]
         return min((at for at in (super().next_due(), *closing) if at is not None and at > now), default=None)
 
     def move_joins(self) -> None:
@@ -100,7 +102,9 @@ class Jobs(Queues):
         ]
         if request.atomic:
             self._rehearse(request.queue, jobs)
-        first_id, matched, refused = self._clock.last_index + 1, [], []
+        first_id = self._clock.last_index + 1
+        matched = []
+        refused = []
         for position, job in enumerate(jobs):
             self._clock.last_index = first_id + position - 1
             try:
@@ -137,7 +141,9 @@ class Jobs(Queues):
                     raise QueueFull(f"queue '{queue}' has {used} {what}, the batch has {more}, and its policy allows {most}")
 
     def Submit(self, request: wire.Submit) -> wire.Submitted:
-        enqueue, unique, now = request.enqueue, request.unique, self._clock.now()
+        enqueue = request.enqueue
+        unique = request.unique
+        now = self._clock.now()
         self._locks.check(enqueue.if_token)
         self.check_delivery(request.if_delivery)
         join = self._join_of(request.member.queue, request.member.id) if request.member else None
@@ -146,9 +152,11 @@ class Jobs(Queues):
                 raise InvalidArgument(f"place is {request.member.place}, and join {join.job.id} has {join.rule.members} places, counted from 0")
             if first := join.members.get(request.member.place):
                 return wire.Submitted(first.id, True, self._state(first) == "Running", 0)
-        with_key, options = self._line(enqueue.queue).with_key(unique.key) if unique else [], enqueue.options or wire.EnqueueOptions()
+        with_key = self._line(enqueue.queue).with_key(unique.key) if unique else []
+        options = enqueue.options or wire.EnqueueOptions()
         # A rerun stands for its key.
-        holder, follows = with_key[-1] if with_key else None, with_key[0] if len(with_key) > 1 else None
+        holder = with_key[-1] if with_key else None
+        follows = with_key[0] if len(with_key) > 1 else None
         replaces = bool(unique and unique.replace)
         latest_ms = (unique.latest_ms if unique else 0) or max(LATEST_DELAYS * options.delay_ms, LATEST_MS_MIN)
         if holder and not (replaces and self._may_replace(holder, holder.first + latest_ms - now)):
@@ -166,21 +174,25 @@ class Jobs(Queues):
         if sent.duplicate:
             return wire.Submitted(sent.id, True, False, 0)
         job = line.messages[sent.id]
-        job.unique, job.first, job.keep_ms = unique.key if unique else "", first_ms, request.keep_ms
+        job.unique = unique.key if unique else ""
+        job.first = first_ms
+        job.keep_ms = request.keep_ms
         job.follows = follows
         has_failed = replaces and follows and self._state(follows) == "Delayed" and self._may_replace(follows, 0)
         for old in filter(None, (holder, follows if has_failed else None)):
             self._remove(old, "Replaced")
             old.replaced_by = job.id
         if request.join:
-            job.due, self._joins[job.id] = FOR_MEMBERS, Join(job, request.join, now)
+            job.due = FOR_MEMBERS
+            self._joins[job.id] = Join(job, request.join, now)
         if join and request.member:
             join.members[request.member.place], join.heard = job, now
         return wire.Submitted(job.id, False, False, holder.id if holder else 0)
 
     def _may_replace(self, holder: Message, left_ms: int) -> bool:
         """`left_ms` is the time until its `latest`. After that, a ready job is replaced only if that puts it behind no other."""
-        state, later = self._state(holder), (other for other in self._lines[holder.queue].messages.values() if other.id > holder.id)
+        state = self._state(holder)
+        later = (other for other in self._lines[holder.queue].messages.values() if other.id > holder.id)
         if holder.id in self._joins or state == "Running":
             return False
         return state == "Delayed" or left_ms > 0 or not any(self._state(other) == "Waiting" for other in later)
@@ -226,7 +238,8 @@ class Jobs(Queues):
 
     def _shown(self, job: Message) -> wire.JobShown:
         self._line(job.queue)
-        state, join = self._state(job), self._joins.get(job.id)
+        state = self._state(job)
+        join = self._joins.get(job.id)
         if job.end:
             return wire.JobShown(job.id, state, f"it is {state.lower()}", None, "", job.replaced_by, None)
         message = self._peeked(job, self._clock.now())._replace(body=b"")
@@ -267,13 +280,20 @@ class Jobs(Queues):
             raise QueuePartitioned(f"partition '{request.queue}' was removed")
         policy, limits = amended(line.policy or wire.Policy(), line.limits, request.settings)
         accepted(wire.Declare(request.queue, policy))
-        made, line.policy, line.limits = line.policy is None, suited(policy, limits), limits
+        made = line.policy is None
+        line.policy = suited(policy, limits)
+        line.limits = limits
         line.limiter.follow(limits, self._clock.now())
         return wire.Amended(made, line.policy, limits)
 
     def Snooze(self, request: wire.Snooze) -> wire.Snoozed:
-        job, line, now = self._held(request.queue, *request.receipt), self._lines[request.queue], self._clock.now()
-        job.hidden_until, job.deliveries, job.due, job.is_snoozed = None, job.deliveries - 1, now + request.delay_ms, True
+        job = self._held(request.queue, *request.receipt)
+        line = self._lines[request.queue]
+        now = self._clock.now()
+        job.hidden_until = None
+        job.deliveries = job.deliveries - 1
+        job.due = now + request.delay_ms
+        job.is_snoozed = True
         if not (request.hold and request.delay_ms):
             return wire.Snoozed(None)
         limits = line.limits
@@ -293,5 +313,9 @@ class Jobs(Queues):
         line = self._whole(request.queue)
         messages = self.Purge(wire.Purge(request.queue)).messages
         existed = line.policy is not None or messages > 0
-        line.policy, line.flow, line.limits, line.limiter, line.known = None, "Open", wire.QueueLimits(), RateLimiter(), {}
+        line.policy = None
+        line.flow = "Open"
+        line.limits = wire.QueueLimits()
+        line.limiter = RateLimiter()
+        line.known = {}
         return wire.QueueDeleted(existed, messages)

@@ -61,10 +61,17 @@ class Message:
         return self.follows is not None and not (self.follows.end or self.follows.dead)
 
     def die(self, reason: wire.DeadReason, now: int, note: str | None = None) -> None:
-        self.dead, self.died, self.note, self.follows = reason, now, self.note if note is None else note, None
+        self.dead = reason
+        self.died = now
+        self.note = self.note if note is None else note
+        self.follows = None
 
     def revive(self) -> None:
-        self.dead, self.expires, self.has_timed_out, self.forgiven, self.is_snoozed = None, None, False, self.deliveries, False
+        self.dead = None
+        self.expires = None
+        self.has_timed_out = False
+        self.forgiven = self.deliveries
+        self.is_snoozed = False
 
     def record(self, end: wire.AttemptEnd, now: int) -> None:
         self.history = (*self.history, wire.Attempt(self.token, self.consumer, end, now))[-wire.HISTORY_MAX :]
@@ -115,7 +122,8 @@ class Line:
 
     def excess(self, body: bytes) -> list[Message]:
         """The messages that the policy drops to free space for this body. Raises `QueueFull` if that is not enough."""
-        policy, dropped = self.policy or wire.Policy(), list[Message]()
+        policy = self.policy or wire.Policy()
+        dropped = list[Message]()
         count, size = len(self.messages) + 1, len(body)
         if policy.bytes_max:
             size += sum(len(message.body) for message in self.messages.values())
@@ -125,7 +133,8 @@ class Line:
             if oldest is None:
                 raise QueueFull(f"the queue is full: its policy has messages_max={policy.messages_max} and bytes_max={policy.bytes_max}")
             dropped.append(oldest)
-            count, size = count - 1, size - len(oldest.body)
+            count = count - 1
+            size = size - len(oldest.body)
         return dropped
 
 
@@ -148,14 +157,16 @@ class Queues:
         return min((at for at in due if now < at < FOR_MEMBERS), default=None)
 
     def _remove(self, message: Message, end: wire.JobState) -> None:
-        line, message.end = self._lines[message.queue], end
+        line = self._lines[message.queue]
+        message.end = end
         line.messages.pop(message.id, None)
         if keep_ms := max(message.keep_ms, wire.ENDING_MS_DEFAULT if end in ("Cancelled", "Replaced") else 0):
             line.tombstones[message.id] = (self._clock.now() + keep_ms, message)
 
     def _line(self, queue: str) -> Line:
         """The queue, after what has happened by itself."""
-        line, now = self._lines[queue], self._clock.now()
+        line = self._lines[queue]
+        now = self._clock.now()
         for message in list(line.messages.values()):
             if not message.is_following():
                 message.follows = None  # A redrive of the holder does not delay it again.
@@ -205,7 +216,8 @@ class Queues:
 
     def _admit(self, request: wire.Enqueue) -> wire.Enqueued | None:
         """Raises the error of an enqueue. Returns its answer if the message is a duplicate."""
-        line, options = self._lines[request.queue], request.options or wire.EnqueueOptions()
+        line = self._lines[request.queue]
+        options = request.options or wire.EnqueueOptions()
         first, until = line.known.get(options.dedup_id, (0, 0))
         if self._clock.now() < until:
             return wire.Enqueued(first, True)
@@ -219,7 +231,9 @@ class Queues:
         self._locks.check(request.if_token)
         if duplicate := self._admit(request):
             return duplicate
-        line, now, options = self._lines[request.queue], self._clock.now(), request.options or wire.EnqueueOptions()
+        line = self._lines[request.queue]
+        now = self._clock.now()
+        options = request.options or wire.EnqueueOptions()
         policy = line.policy or wire.Policy()
         for message in line.excess(request.body):
             self._remove(message, "Removed")
@@ -232,7 +246,8 @@ class Queues:
         return wire.Enqueued(index)
 
     def Dequeue(self, request: wire.Dequeue) -> wire.Dequeued:
-        line, now = self._in_use(request.queue), self._clock.now()
+        line = self._in_use(request.queue)
+        now = self._clock.now()
         taken: list[wire.Delivery] = []
         visibility_ms = request.visibility_ms or (line.policy and line.policy.visibility_ms) or wire.VISIBILITY_MS_DEFAULT
         # A message that waits for its next attempt holds up its key; one that was scheduled and never handed out does not.
@@ -247,8 +262,12 @@ class Queues:
             if message.state(now) == "Ready" and not self._cause(line, message):
                 busy[key] += 1
                 line.limiter.charge(line.limits, message.options, now)
-                message.token, message.deliveries, message.is_snoozed = self._clock.index(), message.deliveries + 1, False
-                message.hidden_until, message.consumer, message.has_timed_out = now + visibility_ms, request.consumer, False
+                message.token = self._clock.index()
+                message.deliveries = message.deliveries + 1
+                message.is_snoozed = False
+                message.hidden_until = now + visibility_ms
+                message.consumer = request.consumer
+                message.has_timed_out = False
                 attributes = wire.Attributes(message.options.priority, key, message.options.tenant, message.headers)
                 delivery = wire.Delivery(message.id, message.token, message.deliveries, message.body, attributes if any(attributes) else None)
                 # For `is_last_attempt`. A worker reads the message's own limit from its body.
@@ -385,14 +404,16 @@ class Queues:
     def Undeclare(self, request: wire.Undeclare) -> wire.Undeclared:
         was_declared = self._replace_policy(request.queue, None)
         line = self._lines[request.queue]
-        line.flow, line.limits = "Open", wire.QueueLimits()
+        line.flow = "Open"
+        line.limits = wire.QueueLimits()
         line.limiter.follow(line.limits, self._clock.now())
         return wire.Undeclared(was_declared)
 
     def _replace_policy(self, queue: str, policy: wire.Policy | None) -> bool:
         """Returns whether the queue was declared. The number of its partitions changes only while they are empty."""
         line = self._line(queue)
-        before, target = line.partitions, max(1, policy.partitions) if policy else 1
+        before = line.partitions
+        target = max(1, policy.partitions) if policy else 1
         try:
             if before != target:
                 self._close_partitions(queue, before, target)
@@ -422,22 +443,29 @@ class Queues:
             part.is_retired = not (part.one_of or part.messages or part.is_plain)
             part.is_plain = not (part.one_of or part.is_retired)
             if part.is_retired:
-                part.policy, part.flow, part.limits = None, "Open", wire.QueueLimits()
+                part.policy = None
+                part.flow = "Open"
+                part.limits = wire.QueueLimits()
 
     def SetFlow(self, request: wire.SetFlow) -> wire.FlowSet:
         line = self._line(request.queue)
-        before, line.flow, line.policy = line.flow, request.flow, line.policy or wire.Policy()
+        before = line.flow
+        line.flow = request.flow
+        line.policy = line.policy or wire.Policy()
         return wire.FlowSet(before)
 
     def Purge(self, request: wire.Purge) -> wire.Purged:
-        line, now = self._whole(request.queue), self._clock.now()
+        line = self._whole(request.queue)
+        now = self._clock.now()
         gone = [message for message in line.messages.values() if request.state in (None, message.state(now))]
         for message in gone:
             self._remove(message, "Removed")
         return wire.Purged(len(gone), False)
 
     def Redrive(self, request: wire.Redrive) -> wire.Redriven:
-        line, now, only = self._whole(request.queue), self._clock.now(), request.filter or wire.RedriveFilter()
+        line = self._whole(request.queue)
+        now = self._clock.now()
+        only = request.filter or wire.RedriveFilter()
         found = [
             message
             for message in line.messages.values()
@@ -457,20 +485,23 @@ class Queues:
         return wire.Redriven(count, False)
 
     def Peek(self, request: wire.Peek) -> wire.Peeked:
-        line, now = self._whole(request.queue), self._clock.now()
+        line = self._whole(request.queue)
+        now = self._clock.now()
         found = [message for message in line.messages.values() if message.id > request.after and message.state(now) == request.state]
         shown = found[: max(1, request.count_max)]
         return wire.Peeked([self._peeked(message, now) for message in shown], len(shown) < len(found))
 
     def _peeked(self, message: Message, now: int) -> wire.PeekedMessage:
-        options, until = message.options, message.hidden_until if message.hidden_until is not None else message.due
+        options = message.options
+        until = message.hidden_until if message.hidden_until is not None else message.due
         dead = wire.DeadLetter(message.dead, message.note, message.died) if message.dead else None
         attributes = wire.Attributes(options.priority, options.key, options.tenant, message.headers)
         times = (now - message.since, message.deliveries, message.token, message.consumer, max(0, until - now))
         return wire.PeekedMessage(message.id, message.body, message.state(now), *times, attributes, dead, message.history)
 
     def ShowQueue(self, request: wire.ShowQueue) -> wire.QueueShown:
-        line, now = self._line(request.queue), self._clock.now()
+        line = self._line(request.queue)
+        now = self._clock.now()
         states = [message.state(now) for message in line.messages.values()]
         ready, delayed, in_flight, dead = (states.count(state) for state in ("Ready", "Delayed", "InFlight", "Dead"))
         size = sum(len(message.body) for message in line.messages.values())
@@ -480,6 +511,7 @@ class Queues:
     def ExplainQueue(self, request: wire.ExplainQueue) -> wire.ExplainedQueue:
         line = self.ShowQueue(wire.ShowQueue(request.queue)).line
         summary = f"{line.ready} ready, {line.delayed} delayed, {line.in_flight} in flight, {line.dead} dead"
-        queue, now = self._lines[request.queue], self._clock.now()
+        queue = self._lines[request.queue]
+        now = self._clock.now()
         causes = (self._cause(queue, message) for message in queue.messages.values() if message.state(now) == "Ready")
         return wire.ExplainedQueue(summary, (), [cause] if (cause := next(filter(None, causes), None)) else ())

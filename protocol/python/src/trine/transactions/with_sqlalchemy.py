@@ -122,7 +122,9 @@ class _Waiting:
         self.work: list[_Held] = []
         self._protected: set[Any] = set()
         self._rolled_back: set[_Savepoint] = set()
-        self._transaction, self._outer, self._is_async = transaction, outer, is_async
+        self._transaction = transaction
+        self._outer = outer
+        self._is_async = is_async
         self._sqlalchemy = sys.modules["sqlalchemy"]
         # In autocommit mode: so many of the sends have their data stored, however the transaction ends.
         self._stored: int | None = None

@@ -105,7 +105,8 @@ def state_of(value: Any) -> dict[str, Any] | None:
 class Pydantic:
     def __init__(self, cls: Any) -> None:
         pydantic = importlib.import_module("pydantic")
-        self._adapter, self._refusal = pydantic.TypeAdapter(cls), pydantic.ValidationError
+        self._adapter = pydantic.TypeAdapter(cls)
+        self._refusal = pydantic.ValidationError
 
     def whole(self, value: object) -> Any:
         """The JSON with all fields, for readers in any language."""
@@ -168,7 +169,8 @@ def _has_made_default(value: Any) -> bool:
 
 class Msgspec:
     def __init__(self, cls: Any) -> None:
-        self._json, self._cls = importlib.import_module("msgspec.json"), cls
+        self._json = importlib.import_module("msgspec.json")
+        self._cls = cls
 
     def whole(self, value: object) -> Any:
         return json.loads(self._json.encode(value))

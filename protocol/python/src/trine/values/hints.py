@@ -44,7 +44,8 @@ def module_of(thing: Any) -> str:
     if module not in ("__main__", "__mp_main__"):
         return module
     main = sys.modules[module]
-    spec, file = getattr(main, "__spec__", None), getattr(main, "__file__", None)
+    spec = getattr(main, "__spec__", None)
+    file = getattr(main, "__file__", None)
     if spec:
         return str(spec.name)
     return Path(file).stem if file else module
@@ -83,7 +84,8 @@ class Scope:
     """The names and type variables of the scope where an annotation stands."""
 
     def __init__(self, *names: Any, variables: Mapping[Any, Kind] | None = None) -> None:
-        self.names, self.variables = names, variables or {}
+        self.names = names
+        self.variables = variables or {}
         self._texts: dict[str, Kind] = {}
 
     @classmethod
@@ -117,7 +119,9 @@ class Option:
     """One class that an annotation admits, with its type arguments. `object` admits all."""
 
     def __init__(self, cls: Any, args: tuple[Kind, ...] = (), literals: tuple[Any, ...] = (), is_fixed: bool = False) -> None:
-        self.declared, self.args, self.literals = cls, args, literals
+        self.declared = cls
+        self.args = args
+        self.literals = literals
         self.is_typed_dict = issubclass(cls, dict) and hasattr(cls, "__total__")
         self.is_fixed = is_fixed
         """Whether it is a tuple with one argument for each position."""
@@ -235,7 +239,8 @@ ANY = Kind(Any)
 
 def _options_of(hint: Any, scope: Scope) -> Iterator[Option]:
     """Flattens an annotation. A text, type variable, union, wrapper or `NewType` stands for its `inner` annotations."""
-    origin, args = get_origin(hint) or hint, get_args(hint)
+    origin = get_origin(hint) or hint
+    args = get_args(hint)
     special = getattr(origin, "_name", None) or getattr(origin, "__name__", "")
     if not getattr(origin, "__module__", "").startswith("typing"):
         special = ""
@@ -282,7 +287,8 @@ def _value_of(alias: Any, args: tuple[Kind, ...]) -> Kind:
 
 def _find_fields(cls: Any, args: tuple[Kind, ...]) -> dict[str, Kind]:
     """The annotated fields of a class with these type arguments, including the inherited ones."""
-    scope, fields = Scope.of(cls, args), dict[str, Kind]()
+    scope = Scope.of(cls, args)
+    fields = dict[str, Kind]()
     for base in reversed(vars(cls).get("__orig_bases__", cls.__bases__)):
         if (option := scope.kind(base).options[0]).is_own or option.is_typed_dict:
             fields |= option.fields

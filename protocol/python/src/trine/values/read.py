@@ -133,7 +133,8 @@ def readings(plain: Any, kind: Kind) -> Iterator[Any]:
 
 
 def _tagged(tagged: dict[str, Any], kind: Kind, strict: bool) -> Any:
-    cls, plain = kind.named(tagged[TAG]), tagged["value"]
+    cls = kind.named(tagged[TAG])
+    plain = tagged["value"]
     # `as` chooses among options of one class, such as `list[int] | list[str]`.
     options = [option for option in kind.admitting(cls) if "as" not in tagged or option.label() == tagged["as"]]
     if not options and (strict or "as" in tagged):

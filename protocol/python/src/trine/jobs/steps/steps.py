@@ -231,7 +231,9 @@ class Steps:
 
     async def enter(self, branch: Branch, key: Key) -> wire.StepLine | None:
         """Takes the name of a step, and returns its outcome if it has one."""
-        history, control, name = self.history, self.control, key.name
+        history = self.history
+        control = self.control
+        name = key.name
         if not isinstance(name, str) or not 0 < len(name.encode()) <= wire.STEP_NAME_BYTES_MAX:
             raise ValueError(f"the name of a step is a text of 1 to {wire.STEP_NAME_BYTES_MAX} bytes, not {name!r:.200}")
         control.check_unwinding()
@@ -261,7 +263,8 @@ class Steps:
             self.control.check_not_halted(branch)
             if self._has_ended:  # The function has not caught the failure, so a redrive has to undo it.
                 raise Suspended
-            failures, abandoned = list(branch.failures), list(branch.abandoned)
+            failures = list(branch.failures)
+            abandoned = list(branch.abandoned)
             if self.history.stores_failures:
                 # Calls come first: one may turn out to have been redriven. The task may then take another way, so nothing else is final
                 # yet.
@@ -293,7 +296,9 @@ class Steps:
 
     async def _await(self, key: Key, kind: Kind, take: Callable[[], Awaitable[wire.StepLine]]) -> tuple[wire.StepLine, Any]:
         """Takes a step that may suspend the job. Returns its outcome and its value."""
-        history, control, branch = self.history, self.control, self.control.branch
+        history = self.history
+        control = self.control
+        branch = self.control.branch
         self.check_outside(key.name)
         try:
             self.check_may_wait(branch, f"step '{key.name}'")

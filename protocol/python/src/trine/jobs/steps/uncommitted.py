@@ -230,7 +230,8 @@ def _connections_of(session: Any) -> set[Any]:
 def _of_session(session: Any) -> Mark | None:
     for bind in filter(None, (session.bind, *getattr(session, "binds", {}).values())):
         mysql_writes.watch_engine(bind)
-    transaction, connections = session.get_transaction(), _connections_of(session)
+    transaction = session.get_transaction()
+    connections = _connections_of(session)
     writes = (len(session.new), len(session.dirty), len(session.deleted), *filter(None, map(_mark, connections)))
     return Mark(transaction, writes) if any(writes) else None
 
