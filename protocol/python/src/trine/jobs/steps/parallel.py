@@ -187,12 +187,14 @@ class Parallel:
         steps.check_may_begin(outer)
         waits_of_losers = {halt.key for halt in halts}
         waits_of_losers.update(key for loser in losers for key, _ in loser.abandoned)
+        # The losers' halts are dropped before the request. A timeout of the task may cancel it after the cluster has applied it. With those
+        # halts, the job would snooze for waits that cannot wake it any more. Without them, the attempt fails and is retried.
+        self._results = [winner]
         # This comes first: once the winner is stored, no replay runs the losers, and so none could tell the cluster to ignore their waits.
         await steps.history.ignore(waits_of_losers)
         await steps.history.take(self._name, {"Run": json.dumps(label)})
         for loser in losers:  # The task may take their steps again, for example in the next round of a loop.
             steps.used.difference_update(loser.used)
-        self._results = [winner]
         return label
 
     async def _halt_snoozed(self) -> None:
