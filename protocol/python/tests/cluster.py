@@ -7,7 +7,7 @@ import os
 import time
 import unittest
 import uuid
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 
 import trine
 import trine.testing
@@ -29,6 +29,14 @@ async def until(condition: Callable[[], object]) -> None:
         await asyncio.sleep(0.002)
 
 
+async def eventually(ask: Callable[[], Awaitable[object]]) -> None:
+    """Asks a cluster until its answer is true, for a state that it does not announce."""
+    end = time.monotonic() + 30
+    while not await ask():
+        assert time.monotonic() < end, "it did not happen within 30 s"
+        await asyncio.sleep(0.01)
+
+
 class OnMemory(unittest.IsolatedAsyncioTestCase):
     """`self.t` is the cluster, `self.tag` a name that no other test has."""
 
@@ -39,6 +47,11 @@ class OnMemory(unittest.IsolatedAsyncioTestCase):
     def new(self) -> trine.Trine:
         """Another client of the same cluster."""
         return self.t
+
+    async def has_waiter(self, name: str) -> bool:
+        """Whether a request waits at the cluster, for the queue or the lock with this name."""
+        assert isinstance(self.t, trine.testing.Testing)
+        return bool(self.t.memory._changed)  # Each test has a cluster of its own.
 
     async def asyncSetUp(self) -> None:
         self.tag = f"{{py-{uuid.uuid4().hex[:12]}}}"
@@ -55,6 +68,11 @@ class OnNodes(OnMemory):
         other = trine.connect(ADDRESSES)
         self.addAsyncCleanup(other.close)
         return other
+
+    async def has_waiter(self, name: str) -> bool:
+        shown = await self.t.call(trine.wire.ShowQueue(name))
+        pages = [await self.t.call(trine.wire.ListLocks(group, name, "")) for group in range(await self.t.caller.groups())]
+        return shown.line.waiting > 0 or any(lock.waiters for page in pages for lock in page.locks)
 
     async def asyncSetUp(self) -> None:
         await super().asyncSetUp()

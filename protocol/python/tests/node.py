@@ -40,6 +40,7 @@ class Node:
     def __init__(self, answer: Answer, refuse: TrineError | None = None) -> None:
         self._answer, self._refuse = answer, refuse
         self.asked: list[Asked] = []
+        self._was_asked = asyncio.Event()
         self.hellos: list[wire.Hello] = []
         self.pongs: list[int] = []
         self.is_silent = False
@@ -107,6 +108,7 @@ class Node:
             writer.write(pack(wire.RESPONSE, identity, code, self.status))
             return
         self.asked.append(asked)
+        self._was_asked.set()
         if isinstance(asked.message, wire.OpenSession):
             writer.write(pack(wire.RESPONSE, identity, code, wire.SessionOpened(1000 + len(self.asked), 60_000)))
             return
@@ -119,6 +121,11 @@ class Node:
 
     def of(self, kind: type) -> list[Asked]:
         return [asked for asked in self.asked if isinstance(asked.message, kind)]
+
+    async def until_asked(self, kind: type) -> None:
+        while not self.of(kind):
+            self._was_asked.clear()
+            await asyncio.wait_for(self._was_asked.wait(), 30)
 
 
 def _error(error: TrineError) -> wire.Error:

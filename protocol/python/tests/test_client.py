@@ -264,8 +264,7 @@ class Calls(unittest.IsolatedAsyncioTestCase):
         client = self.client([node])
         held = await Lock(client, wire.Acquire("l", "me", 10_000)).acquire()
         releasing = asyncio.create_task(held.release())
-        while not node.of(wire.Release):
-            await asyncio.sleep(0.001)
+        await node.until_asked(wire.Release)
         releasing.cancel()
         await asyncio.wait([releasing])
         self.assertEqual((releasing.cancelled(), held.is_lost), (True, True))
@@ -312,8 +311,7 @@ class Calls(unittest.IsolatedAsyncioTestCase):
         client = self.client([node])
         late: list[wire.Dequeued] = []
         waiting = asyncio.create_task(client.call(wire.Dequeue("orders", wait_ms=5000), 5, late.append))
-        while not node.of(wire.Dequeue):
-            await asyncio.sleep(0.001)
+        await node.until_asked(wire.Dequeue)
         connection = await client.routes.for_waits(client.cache).connection(1)
         (identity,) = connection._pending
         dequeued = wire.Dequeued((wire.Delivery(41, 45, 1, b"x"),))
@@ -327,8 +325,7 @@ class Calls(unittest.IsolatedAsyncioTestCase):
         node = await self.started(Node(lambda asked: cancelled if isinstance(asked.message, wire.Cancel) else _hang()))
         client = self.client([node])
         waiting = asyncio.create_task(client.wait(wire.Acquire("l", "me", 1000, wait_ms=5000), 1, 5))
-        while not node.of(wire.Acquire):
-            await asyncio.sleep(0.001)
+        await node.until_asked(wire.Acquire)
         waiting.cancel()
         await asyncio.wait([waiting])
         await client.settle()

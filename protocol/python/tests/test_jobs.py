@@ -17,7 +17,7 @@ from trine import errors, wire
 from trine.jobs.record import RESULT
 from trine.placement import Ring, tag_of
 
-from .cluster import OnMemory, OnNodes, needs_nodes, taken
+from .cluster import OnMemory, OnNodes, eventually, needs_nodes, taken
 from .node import Asked, Cut, Node
 
 
@@ -177,8 +177,7 @@ class Jobs(OnMemory):
 
     async def test_a_job_can_be_acknowledged_until_another_has_it(self) -> None:
         job = await self.job(visibility=0.01)
-        while not await self.queue.size():
-            await asyncio.sleep(0.01)
+        await eventually(self.queue.size)
         await job.ack(result=1)
         self.assertEqual((await self.queue.size(), await self.queue.result(self.sent)), (0, 1))
 

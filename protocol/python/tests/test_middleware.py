@@ -174,13 +174,13 @@ class DeadJobs(WithWorker):
         self.record()
         await self.t.task(name="fails", max_deliveries=1)(lambda: raising(OSError())).send_many([()] * 30)
         await self.t.task(name="good")(lambda: None).send()
-        self.start(concurrency=1)
+        self.start(self.clock, concurrency=1)
         self.assertEqual(await self.outcomes(31), {"fails dead": 30, "good done": 1})
         await until(lambda: len(self.ran) == 30 and len(hanging) >= deaths.CALLS_MAX)
         self.assertEqual(len(hanging), deaths.CALLS_MAX)
-        with mock.patch.object(deaths, "END_S", 0):
-            self.worker.stop()
-            await until(lambda: not self.worker.pool.deaths.calls)
+        self.worker.stop()
+        await self.clock.skip(deaths.END_S)
+        await until(lambda: not self.worker.pool.deaths.calls)
 
 
 @needs_nodes

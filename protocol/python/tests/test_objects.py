@@ -11,7 +11,7 @@ import trine
 from trine import errors, wire
 from trine.placement import Ring
 
-from .cluster import OnMemory, OnNodes, needs_nodes
+from .cluster import OnMemory, OnNodes, eventually, needs_nodes
 
 
 class Queues(OnMemory):
@@ -151,7 +151,7 @@ class Queues(OnMemory):
     async def test_a_wait_ends_with_a_message(self) -> None:
         queue = self.t.queue(f"{self.tag}a")
         waiting = asyncio.create_task(queue.get(wait=20))
-        await asyncio.sleep(0.05)
+        await eventually(lambda: self.has_waiter(queue.name))
         await self.new().queue(queue.name).send("now")
         job = await asyncio.wait_for(waiting, 20)
         assert job
@@ -160,7 +160,7 @@ class Queues(OnMemory):
     async def test_a_message_for_a_cancelled_wait_is_given_back(self) -> None:
         queue = self.t.queue(f"{self.tag}a")
         waiting = asyncio.create_task(queue.get(wait=20))
-        await asyncio.sleep(0.05)
+        await eventually(lambda: self.has_waiter(queue.name))
         waiting.cancel()
         await queue.send("x")
         job = await queue.get(wait=20)
@@ -241,7 +241,7 @@ class Locks(OnMemory):
         name = f"{self.tag}l"
         async with self.t.lock(name):
             waiting = asyncio.create_task(self.t.lock(name).acquire())
-            await asyncio.sleep(0.05)
+            await eventually(lambda: self.has_waiter(name))
             waiting.cancel()
             with self.assertRaises(asyncio.CancelledError):
                 await waiting

@@ -19,7 +19,10 @@ import trine.testing
 from trine import errors, wire
 from trine.jobs.reasons import TRACEBACK_BYTES_MAX, reason_of
 from trine.worker import Lines, Worker
+from trine.worker.attempt import CLEAN_UP_S
+from trine.worker.runner import REPORTS_S
 
+from .clock import ManualClock
 from .cluster import until
 from .kinds import Charge, Colour, Refund
 
@@ -37,10 +40,12 @@ class WithWorker(IsolatedAsyncioTestCase):
     def setUp(self) -> None:
         self.t = trine.testing.connect()
         self.ran: list[object] = []
+        self.clock = ManualClock()
         logging.getLogger("trine.worker").setLevel(logging.CRITICAL)
 
-    def start(self, **settings: Any) -> None:
-        self.worker = Worker(self.t, **{"grace": 0, **settings})
+    def start(self, clock: ManualClock | None = None, **settings: Any) -> None:
+        settings.setdefault("grace", 0)
+        self.worker = clock.worker(self.t, **settings) if clock else Worker(self.t, **settings)
         running = asyncio.create_task(self.worker.run())
         self.addAsyncCleanup(asyncio.wait_for, running, 20)
         self.addCleanup(self.worker.stop)
@@ -169,18 +174,24 @@ class Outcomes(WithWorker):
         self.assertRegex((await self.dead())[0], r"^TimeoutError: the task took longer than 0\.01 s \[at .*test_outcomes\.py:\d+ in task\]")
 
     async def test_without_a_supervisor_a_thread_that_hangs_keeps_its_job_and_its_slot(self) -> None:
-        gate = threading.Event()
+        has_begun, gate = threading.Event(), threading.Event()
         self.addCleanup(gate.set)
 
-        @self.t.task(name="task", timeout=1, back_off=0)
+        @self.t.task(name="task", timeout=60, back_off=0)
         def task(job: trine.Job, hangs: bool) -> None:
             if hangs and job.attempt == 1:
-                gate.wait(30)
+                try:
+                    has_begun.set()
+                    gate.wait(30)
+                finally:
+                    gate.wait(30)  # The interruption may come before the first wait.
             self.ran.append((hangs, job.attempt))
 
         await task.send_many([(True,), (False,)])
         with self.assertLogs("trine.worker", logging.ERROR) as logged:
-            self.start(concurrency=1)
+            self.start(self.clock, concurrency=1)
+            await until(has_begun.is_set)
+            await self.clock.advance(60 + CLEAN_UP_S)
             await until(lambda: logged.records)
         self.assertEqual([[message.deliveries for message in await self.messages(state)] for state in ("InFlight", "Ready")], [[1], [0]])
         gate.set()
@@ -294,12 +305,14 @@ class Outcomes(WithWorker):
 
     async def test_a_worker_that_stops_gives_back_what_the_cluster_will_not_acknowledge(self) -> None:
         await self.t.task(name="task", keep=60)(lambda: self.ran.append(1)).send()
-        worker = Worker(self.t, grace=0)
+        worker = self.clock.worker(self.t, grace=0)
         refusing = mock.patch("trine.testing.transact", side_effect=errors.Overloaded("short of room"))
-        with refusing as refused, mock.patch.multiple("trine.worker.runner", CLEAN_UP_S=-1, REPORTS_S=0.01):
+        with refusing as refused:
             running = asyncio.create_task(worker.run())
             await until(lambda: refused.call_count > 1)
             worker.stop()
+            await self.clock.skip(CLEAN_UP_S + 1)
+            await self.clock.skip(REPORTS_S)
             await running
         await self.t.close()
         self.assertEqual((self.ran, [message.deliveries for message in await self.messages("Ready")]), ([1], [0]))

@@ -134,8 +134,7 @@ class Partitions(OnMemory):
                 done.clear()
                 await note.send_many([(number,) for number in range(8)])
                 await until(lambda: len(done) == 8)
-                while await queue.peek("InFlight"):  # The acknowledgements follow.
-                    await asyncio.sleep(0.002)
+                await worker.pool.until(lambda: not worker.pool.held)  # The acknowledgements follow.
             worker.stop()
             await running
 

@@ -55,8 +55,7 @@ class WithWorkers(unittest.IsolatedAsyncioTestCase):
         return lines
 
     async def begun(self) -> None:
-        while not await self.t.cache.get(f"{self.queue}:begun"):
-            await asyncio.sleep(0.01)
+        self.assertTrue(await self.t.cache.changed(f"{self.queue}:begun", None, wait=60))
 
 
 @needs_nodes

@@ -13,7 +13,9 @@ from trine.errors import NotDone
 from trine.worker import Worker
 from trine.worker.history import is_cleared
 from trine.worker.journal import Entry
+from trine.worker.runner import RESUME_S
 
+from .clock import ManualClock
 from .cluster import needs_nodes, taken, until
 from .test_harm import WithHarm, is_alive
 
@@ -195,8 +197,15 @@ class Replacement(WithHarm):
         entry = Entry(job.queue, job.id, job.token, job.attempt, job.claim.taken, job.claim.visibility_ms, "neighbour", None, None)
         with mock.patch.object(type(job.claim), "extend", side_effect=[NotDone("no leader"), None]):
             self.assertIsNotNone(await Worker(self.t, queues=[self.queue])._resume(entry))
-        with mock.patch.object(type(job.claim), "extend", side_effect=NotDone("no leader")), mock.patch("trine.worker.runner.RESUME_S", 0.1):
-            self.assertIsNone(await Worker(self.t, queues=[self.queue])._resume(entry))
+        clock = ManualClock()
+
+        async def fail_slowly() -> None:
+            await clock.advance(RESUME_S / 2)
+            raise NotDone("no leader")
+
+        with mock.patch.object(type(job.claim), "extend", side_effect=fail_slowly) as extend:
+            self.assertIsNone(await clock.worker(self.t, queues=[self.queue])._resume(entry))
+        self.assertEqual(extend.call_count, 2)
 
     async def test_suspects_go_back_to_their_queue_if_the_next_process_dies_at_its_start(self) -> None:
         process = await self.work()

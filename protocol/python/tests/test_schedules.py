@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import itertools
-from collections.abc import Awaitable, Callable
 from datetime import datetime, timezone
 from typing import Any
 from unittest import mock
@@ -14,6 +13,7 @@ import trine.testing
 from trine import errors, wire
 from trine.worker import Worker, crons
 
+from .clock import ManualClock
 from .cluster import OnNodes, needs_nodes, taken, until
 from .test_verbs import HOUR, WithWorker
 
@@ -24,19 +24,10 @@ OLD, NEW = "0 0 29 2 *", "1 0 29 2 *"
 class WithSchedules(WithWorker):
     def setUp(self) -> None:
         self.events: list[str] = []
-        self.rounds = 0
-        reconcile = crons.Crons._reconcile
-
-        async def counting(*arguments: Any, **named: Any) -> None:
-            await reconcile(*arguments, **named)
-            self.rounds += 1
-
-        for patch in (
-            mock.patch.multiple(crons, ROUND_S=0.02, log_event=lambda event, *_, **__: self.events.append(event)),
-            mock.patch.object(crons.Crons, "_reconcile", counting),
-        ):
-            patch.start()
-            self.addCleanup(patch.stop)
+        self.clocks: dict[Worker, ManualClock] = {}
+        patch = mock.patch.object(crons, "log_event", lambda event, *_, **__: self.events.append(event))
+        patch.start()
+        self.addCleanup(patch.stop)
 
     async def asyncTearDown(self) -> None:
         self.addAsyncCleanup(super().asyncTearDown)
@@ -48,24 +39,29 @@ class WithSchedules(WithWorker):
         return t
 
     async def start(self, t: trine.Trine, **settings: Any) -> Worker:
-        worker = self.work(t, **settings)
-        await until(lambda: False in worker._crons._is_first.values() or "other workers define a schedule differently" in self.events)
+        """Returns after the worker's first round."""
+        clock = ManualClock()
+        worker = self.work(t, clock, **settings)
+        self.clocks[worker] = clock
+        await clock.waiting(crons.ROUND_S)
         return worker
+
+    async def stop(self, worker: Worker) -> None:
+        """Returns once the worker has released the locks of its definitions."""
+        del self.clocks[worker]
+        worker.stop()
+        await until(lambda: all(held.grant.is_released for held in worker._crons._locks.values()))
 
     async def stored(self) -> list[tuple[str, str, str, bool]]:
         lines = await self.t.schedules.list(queue_prefix=self.tag)
         return [(line.schedule.removeprefix(self.tag), line.queue.removeprefix(self.tag), line.timing.cron, line.paused) for line in lines]
 
-    async def comes_to(self, poll: Callable[[], Awaitable[object]], expected: object) -> None:
-        for _ in range(1500):
-            if await poll() == expected:
-                break
-            await asyncio.sleep(0.02)
-        self.assertEqual(await poll(), expected)
-
     async def more_rounds(self) -> None:
-        enough = self.rounds + 4 * crons.SEARCH_ROUNDS
-        await until(lambda: self.rounds >= enough)
+        """Lets each worker check its schedules until it has also searched the other queues."""
+        for _ in range(crons.SEARCH_ROUNDS):
+            for clock in self.clocks.values():
+                await clock.skip(crons.ROUND_S)
+                await clock.waiting(crons.ROUND_S)
 
 
 class Schedules(WithSchedules):
@@ -157,7 +153,7 @@ class Schedules(WithSchedules):
         await self.start(self.program())
         await self.t.schedules.pause(f"{self.tag}nightly")
         await self.start(self.program(NEW))
-        await self.comes_to(self.stored, [("nightly", "a", NEW, True)])
+        self.assertEqual(await self.stored(), [("nightly", "a", NEW, True)])
         await self.start(self.program())
         await self.more_rounds()
         self.assertEqual((await self.stored(), self.events.count("schedule put")), ([("nightly", "a", NEW, True)], 2))
@@ -167,8 +163,9 @@ class Schedules(WithSchedules):
         late = await self.start(self.program())
         await self.more_rounds()
         self.assertEqual(await self.stored(), [("nightly", "a", OLD, False)])
-        late.stop()
-        await self.comes_to(self.stored, [("nightly", "a", NEW, False)])
+        await self.stop(late)
+        await self.more_rounds()
+        self.assertEqual(await self.stored(), [("nightly", "a", NEW, False)])
 
     async def test_a_changed_queue_moves_the_schedule_with_its_pause(self) -> None:
         await self.start(self.program())
@@ -183,11 +180,12 @@ class Schedules(WithSchedules):
         await self.t.schedules.put(f"{self.tag}by hand", self.queue.prepare(""), OLD)
         await self.start(new)
         self.assertEqual(await new.schedules.stale(), [])
-        old.stop()
-        await until(lambda: "a schedule has left the code and still sends" in self.events)
+        await self.stop(old)
+        await self.more_rounds()
+        self.assertIn("a schedule has left the code and still sends", self.events)
         self.assertEqual([line.schedule for line in await new.schedules.stale()], [f"{self.tag}former"])
         await self.start(self.program(), prune_schedules=True)
-        await self.comes_to(self.stored, [("by hand", "a", OLD, False), ("nightly", "a", OLD, False)])
+        self.assertEqual(await self.stored(), [("by hand", "a", OLD, False), ("nightly", "a", OLD, False)])
 
 
 @needs_nodes

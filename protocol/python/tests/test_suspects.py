@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-import time
 from collections import defaultdict
+from collections.abc import Callable
 from unittest import mock
 
 from trine import wire
 from trine.jobs.job import give_back_all
-from trine.worker import Worker
+from trine.worker import deadlines, suspects
 from trine.worker.journal import State
 
 from .cluster import taken, until
@@ -20,9 +20,6 @@ class WithGates(WithWorker):
     def setUp(self) -> None:
         super().setUp()
         self.gates: defaultdict[str, asyncio.Event] = defaultdict(asyncio.Event)
-        quick = mock.patch.multiple("trine.worker.suspects", QUIET_S=0.01, SNOOZE_S=0.01)
-        quick.start()
-        self.addCleanup(quick.stop)
 
         @self.t.task(name="wait")
         async def wait(label: str) -> None:
@@ -38,16 +35,25 @@ class WithGates(WithWorker):
             for job in [await taken(self.t.queue(queue)) for _ in range(jobs)]:
                 await self.t.call(wire.Extend(queue, job.claim.receipt, 1))
 
+    async def tick_until(self, condition: Callable[[], object]) -> None:
+        """Moves the clocks of worker and cluster on in small steps, for less time than any guard of a suspect lasts."""
+        end = self.clock.now() + suspects.GUARD_S
+        await self.clock.advance(0)
+        while not condition():
+            self.assertLess(self.clock.now(), end)
+            self.t.advance(suspects.QUIET_S)
+            await self.clock.advance(suspects.QUIET_S)
+
 
 class Suspects(WithGates):
     async def test_suspects_run_beside_each_other_and_beside_ordinary_jobs(self) -> None:
         for label in "abc":
             await self.send("exports", label)
         await self.time_out("exports", jobs=3, times=2)
-        self.start(queues=["exports", "mail"])
-        await until(lambda: len(self.ran) == 3)
+        self.start(self.clock, queues=["exports", "mail"])
+        await self.tick_until(lambda: len(self.ran) == 3)
         await self.send("mail", "mail")
-        await until(lambda: len(self.ran) == 4)
+        await self.tick_until(lambda: len(self.ran) == 4)
         self.assertCountEqual(self.ran, ["a", "b", "c", "mail"])
 
     async def test_a_timed_out_last_attempt_runs_beside_no_timed_out_job_of_another_queue(self) -> None:
@@ -56,11 +62,12 @@ class Suspects(WithGates):
             await self.time_out(queue)
         queues = self.t.memory.queues
         with mock.patch.object(queues, "Snooze", wraps=queues.Snooze) as snoozed:
-            self.start(queues=["last", "other"])
-            await until(lambda: self.ran and snoozed.called)
+            self.start(self.clock, queues=["last", "other"])
+            await self.tick_until(lambda: self.ran and snoozed.called)
         self.assertEqual(len(self.ran), 1)
         self.gates["last"].set()
         self.gates["other"].set()
+        await self.tick_until(lambda: len(self.ran) == 2)
         self.assertEqual(await self.outcomes(2), {"wait done": 2})
 
     async def test_an_only_attempt_waits_in_its_queue_and_starts_before_the_next_suspect(self) -> None:
@@ -68,17 +75,17 @@ class Suspects(WithGates):
             await self.send("exports", label)
         await self.time_out("exports", jobs=2, times=2)
         second = await taken(self.t.queue("exports"))
-        self.start(queues=["exports", "mail"])
+        self.start(self.clock, queues=["exports", "mail"])
         pool = self.worker.pool
-        await until(lambda: self.ran)
+        await self.tick_until(lambda: self.ran)
         await self.send("mail", "mail", attempts=1)
-        await until(lambda: pool.suspects.paused and len(pool.held) == 1)
+        await self.tick_until(lambda: pool.suspects.paused and len(pool.held) == 1)
         self.assertEqual(len(await self.messages("Ready", "mail")), 1)
         await self.t.call(wire.Extend("exports", second.claim.receipt, 1))
-        await until(lambda: len(pool.held) == 2)
+        await self.tick_until(lambda: len(pool.held) == 2)
         self.gates["mail"].set()
         self.gates["first"].set()
-        await until(lambda: len(self.ran) == 3)
+        await self.tick_until(lambda: len(self.ran) == 3)
         self.assertEqual(self.ran, ["first", "mail", "second"])
 
     async def hold_back_mail(self) -> None:
@@ -86,35 +93,40 @@ class Suspects(WithGates):
         await self.time_out("exports", times=2)
         await self.send("mail", "mail", attempts=1)
         mail = await taken(self.t.queue("mail"))
-        self.start(queues=["exports", "mail"])
-        await until(lambda: self.ran)
+        self.start(self.clock, queues=["exports", "mail"])
+        await self.tick_until(lambda: self.ran)
         await give_back_all([mail])
-        await until(lambda: self.worker.pool.suspects.paused or "mail" in self.ran)
+        await self.tick_until(lambda: self.worker.pool.suspects.paused or "mail" in self.ran)
 
     async def test_a_hanging_suspect_pauses_a_queue_until_the_node_clears_it(self) -> None:
         is_cleared = mock.AsyncMock(return_value=False)
-        with mock.patch.multiple("trine.worker.suspects", LONG_S=0, ASK_S=0.01, is_cleared=is_cleared):
+        with mock.patch.object(suspects, "is_cleared", is_cleared):
             await self.hold_back_mail()
-            await until(lambda: is_cleared.call_count > 1)
-            self.assertEqual(self.ran, ["suspect"])
+            await self.clock.advance(suspects.LONG_S + suspects.ASK_S)
+            self.assertEqual((self.ran, is_cleared.call_count), (["suspect"], 2))
             is_cleared.return_value = True
-            await until(lambda: "mail" in self.ran)
+            await self.clock.advance(suspects.ASK_S)
+            await self.tick_until(lambda: "mail" in self.ran)
 
     async def test_the_pause_ends_even_if_the_node_does_not_tell(self) -> None:
-        with mock.patch.multiple("trine.worker.suspects", LONG_S=0, UNANSWERED_S=0):
-            await self.hold_back_mail()
-            await until(lambda: "mail" in self.ran)
+        await self.hold_back_mail()
+        await self.clock.advance(suspects.LONG_S + suspects.ASK_S)
+        self.assertEqual(self.ran, ["suspect"])
+        await self.clock.jump(suspects.UNANSWERED_S)
+        await self.tick_until(lambda: "mail" in self.ran)
         self.assertEqual(self.ran, ["suspect", "mail"])
 
     async def test_under_a_supervisor_the_pause_includes_the_time_for_the_start_of_the_program(self) -> None:
         @self.t.on_worker_start
         async def start_slowly() -> None:
             self.worker.pool.is_supervised = lambda: True
-            self.worker.pool.began_at = time.monotonic() - 600
+            self.worker.pool.began_at -= 30
 
-        with mock.patch("trine.worker.suspects.GUARD_S", 0):
-            await self.hold_back_mail()
+        await self.hold_back_mail()
+        await self.clock.jump(30)
         self.assertEqual(self.ran, ["suspect"])
+        await self.clock.advance(suspects.GUARD_S)
+        self.assertEqual(self.ran, ["suspect", "mail"])
 
     async def test_under_a_supervisor_no_suspect_starts_beside_a_last_attempt(self) -> None:
         await self.send("exports", "next")
@@ -124,20 +136,21 @@ class Suspects(WithGates):
         pool = self.worker.pool
         pool.is_supervised = lambda: True
         pool.set_busy_elsewhere(1)
-        with (
-            mock.patch.multiple("trine.worker.suspects", LAST_ATTEMPTS_WAIT_S=0),
-            # The cluster in memory has no declines, and a snooze would end the suspicion.
-            mock.patch("trine.worker.suspects._put_off") as put_off,
-        ):
+        # The cluster in memory has no declines, and a snooze would end the suspicion.
+        with mock.patch.object(suspects, "_put_off") as put_off:
             self.gates["suspect"].set()
-            await until(lambda: "mail" in self.ran)
+            await self.tick_until(lambda: "mail" in self.ran)
             await self.t.call(wire.Extend("exports", next_suspect.claim.receipt, 1))
-            await until(lambda: put_off.called or "next" in self.ran)
+            await self.tick_until(lambda: pool.suspects.guarded)
+            await self.clock.jump(suspects.LAST_ATTEMPTS_WAIT_S)
+            self.assertTrue(put_off.called)
             self.assertEqual(self.ran, ["suspect", "mail"])
             self.assertFalse(pool.why_retired)
             pool.set_busy_elsewhere(0)
             await self.t.call(wire.Extend("exports", put_off.call_args.args[0].claim.receipt, 1))
-            await until(lambda: pool.why_retired or "next" in self.ran)
+            await self.tick_until(lambda: pool.suspects.guarded)
+            await self.clock.jump(suspects.LAST_ATTEMPTS_WAIT_S)
+            self.assertTrue(pool.why_retired)
         self.assertEqual(self.ran, ["suspect", "mail"])
         self.assertIn(State.SUSPECT, [record.state for record in pool.journal.records()])
         self.gates["mail"].set()
@@ -148,10 +161,15 @@ class DefaultDrain(WithGates):
     async def test_it_gives_the_job_back_and_ends_although_a_stop_hook_hangs(self) -> None:
         self.t.on_worker_stop(asyncio.Event().wait)
         await self.send("tasks", "long", attempts=1)
-        with mock.patch.multiple("trine.worker.deadlines", GRACE_S=0, GIVE_UP_S=1):
-            worker = Worker(self.t)
-            running = asyncio.create_task(worker.run())
-            await until(lambda: self.ran)
-            worker.stop()
-            await asyncio.wait_for(running, 20)
+        worker = self.clock.worker(self.t)
+        running = asyncio.create_task(worker.run())
+        await until(lambda: self.ran)
+        worker.stop()
+        await self.clock.advance(deadlines.GRACE_S - 1)
+        self.assertEqual(await self.messages("Ready"), [])
+        await self.clock.advance(1)
+        await until(lambda: not worker.pool.held)
+        self.assertFalse(running.done())
+        await self.clock.advance(deadlines.GIVE_UP_S - deadlines.GRACE_S)
+        await asyncio.wait_for(running, 20)
         self.assertEqual([message.deliveries for message in await self.messages("Ready")], [0])

@@ -7,6 +7,7 @@ import contextlib
 import json
 import logging
 import sys
+import threading
 import unittest
 from datetime import date
 from typing import Any
@@ -17,9 +18,11 @@ import trine.sync
 import trine.testing
 from trine import errors, wire
 from trine.worker import Lines, Worker, load
+from trine.worker.attempt import CLEAN_UP_S
 from trine.worker.metrics import Metrics, serving
 
 from . import program
+from .clock import ManualClock
 from .cluster import until
 
 
@@ -88,13 +91,13 @@ class Tasks(unittest.IsolatedAsyncioTestCase):
 
     async def test_a_second_stop_gives_the_jobs_back(self) -> None:
         await program.stuck.send()
-        worker = Worker(program.t, grace=60)
+        clock = ManualClock()
+        worker = clock.worker(program.t, grace=60)
         running = asyncio.create_task(worker.run())
-        async with asyncio_timeout(20):
-            while not await self.t.cache.get(f"{program.QUEUE}:begun"):
-                await asyncio.sleep(0.001)
+        await until(lambda: worker.pool.has_running_jobs)
         worker.stop()
-        await asyncio.sleep(0.01)
+        await clock.advance(59)
+        self.assertTrue(await self.t.cache.get(f"{program.QUEUE}:begun"))
         self.assertFalse(running.done())
         worker.stop()
         await asyncio.wait_for(running, 20)
@@ -149,19 +152,25 @@ class Tasks(unittest.IsolatedAsyncioTestCase):
         t = trine.testing.connect()
         program.gate.clear()
         self.addCleanup(program.gate.set)
+        has_begun = threading.Event()
 
-        @t.task(name="slow", timeout=1, max_deliveries=1)
+        @t.task(name="slow", timeout=60, max_deliveries=1)
         def slow() -> None:
             with contextlib.suppress(BaseException):
+                has_begun.set()
                 program.gate.wait(20)
+            program.gate.wait(20)  # The interruption may come before the first wait.
             try:
                 program.done.append(trine.sync.Trine(t).cache.add("n"))
             except trine.Lost:
                 program.done.append("lost")
 
         await slow.send()
-        worker = Worker(t)
+        clock = ManualClock()
+        worker = clock.worker(t)
         running = asyncio.create_task(worker.run())
+        await until(has_begun.is_set)
+        await clock.advance(60 + CLEAN_UP_S)
         await until(lambda: worker.metrics.samples.get('jobs_total{task="slow",outcome="dead"}'))
         program.gate.set()
         await until(lambda: not worker.is_busy)

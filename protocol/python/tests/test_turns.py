@@ -9,18 +9,19 @@ from typing import Any
 from unittest import mock
 
 import trine
-from trine import wire
 from trine.worker import Worker, intake
 from trine.worker.command import make_parser
 
+from .clock import ManualClock
 from .cluster import OnNodes, needs_nodes, taken, until
-from .test_verbs import HOUR, WithWorker
+from .test_verbs import WithWorker
 
 
 class Turns(WithWorker):
     def setUp(self) -> None:
         self.ran: list[str] = []
         self.gate = asyncio.Semaphore(0)
+        self.clock = ManualClock()
 
     def task(self, letter: str, *, blocks: bool = True) -> Any:
         async def task() -> None:
@@ -30,9 +31,9 @@ class Turns(WithWorker):
 
         return self.t.task(queue=self.tag + letter, name=letter)(task)
 
-    async def is_taken(self) -> None:
-        while not (await self.t.call(wire.ShowQueue(self.queue.name))).line.in_flight:
-            await asyncio.sleep(0.002)
+    async def job_is_pending(self) -> None:
+        """Returns once the worker has a job that waits for a slot."""
+        await self.clock.timer_for("_give_back")
 
     async def test_busy_queues_share_the_slots_by_their_weights(self) -> None:
         for letter in "ab":
@@ -56,27 +57,25 @@ class Turns(WithWorker):
         self.assertEqual(self.ran[:90].count("b"), 2)
         await until(lambda: self.ran.count("b") == 4)
 
-    async def late_job(self, slot_wait_s: float) -> None:
+    async def late_job(self) -> None:
         """Sends a job to `a` while `b` has the only slot."""
-        patch = mock.patch.object(intake, "SLOT_WAIT_S", slot_wait_s)
-        patch.start()
-        self.addCleanup(patch.stop)
         late = self.task("a")
         await self.task("b").send_many([()] * 3)
-        self.work(concurrency=1)
+        self.work(clock=self.clock, concurrency=1)
         await until(lambda: self.ran)
         await late.send()
-        await asyncio.wait_for(self.is_taken(), 30)
+        await self.job_is_pending()
 
     async def test_a_job_that_finds_no_slot_gets_the_next_one(self) -> None:
         with mock.patch.object(intake, "give_back_all") as give_back:
-            await self.late_job(HOUR)
+            await self.late_job()
             self.gate.release()
             await until(lambda: len(self.ran) == 2)
         self.assertEqual((self.ran, give_back.call_count), (["b", "a"], 0))
 
     async def test_a_job_that_gets_no_slot_soon_goes_to_another_worker(self) -> None:
-        await self.late_job(0.5)
+        await self.late_job()
+        await self.clock.advance(intake.SLOT_WAIT_S)
         self.assertEqual(((await taken(self.queue)).attempt, self.ran), (1, ["b"]))
 
     async def test_a_job_inherits_nothing_from_the_one_whose_slot_it_gets(self) -> None:
@@ -89,10 +88,10 @@ class Turns(WithWorker):
 
         second = self.t.task(queue=self.queue.name, name="a")(lambda: self.ran.append(user.get()))
         await first.send()
-        self.work(concurrency=1)
+        self.work(clock=self.clock, concurrency=1)
         await until(lambda: self.ran)
         await second.send()
-        await asyncio.wait_for(self.is_taken(), 30)
+        await self.job_is_pending()
         self.gate.release()
         await until(lambda: len(self.ran) == 2)
         self.assertEqual(self.ran, ["ann", "nobody"])
@@ -109,21 +108,18 @@ class Turns(WithWorker):
 @needs_nodes
 class TurnsOnNodes(OnNodes, Turns):
     async def test_a_queue_with_a_rate_keeps_the_only_slot_as_long_as_the_job_before_it(self) -> None:
-        now = [0.0]
-
         def lasting(letter: str, seconds: float) -> Any:
             async def task() -> None:
                 self.ran.append(letter)
-                now[0] += seconds
+                await self.clock.advance(seconds)
 
             return self.t.task(queue=self.tag + letter, name=letter)(task)
 
         await self.queue.declare(rate="1/s", limit_by="key")
         await lasting("a", 0.25).send_many([()] * 20)
         await lasting("b", 0.75).send_many([()] * 20)
-        with mock.patch.object(intake, "lease_time", lambda: now[0]):
-            self.work(concurrency=1)
-            await until(lambda: len(self.ran) >= 12)
+        self.work(clock=self.clock, concurrency=1)
+        await until(lambda: len(self.ran) >= 12)
         self.assertIn("baaabaaab", "".join(self.ran))
 
     async def test_a_queue_with_a_rate_goes_on_beside_jobs_that_never_end(self) -> None:
@@ -134,7 +130,7 @@ class TurnsOnNodes(OnNodes, Turns):
             for key in "xyz":
                 await task.options(key=key).send_many([()] * 5)
         await self.task("b").send_many([()] * 20)
-        with mock.patch.object(intake, "give_back_all") as give_back, mock.patch.multiple(intake, SLOT_WAIT_S=HOUR, RESERVE_S=HOUR):
-            self.work(concurrency=4)
+        with mock.patch.object(intake, "give_back_all") as give_back:
+            self.work(clock=self.clock, concurrency=4)
             await until(lambda: self.ran.count("a") == self.ran.count("c") == 15)
         self.assertEqual((self.ran.count("b"), give_back.call_count), (2, 0))

@@ -21,6 +21,7 @@ from trine.jobs.limits import Limits
 from trine.jobs.record import RESULT
 from trine.worker import Worker
 
+from .clock import ManualClock
 from .cluster import OnMemory, OnNodes, needs_nodes, taken, until
 from .node import Asked, Node
 
@@ -37,9 +38,10 @@ class WithWorker(OnMemory):
     def queue(self) -> trine.Queue:
         return self.t.queue(f"{self.tag}a")
 
-    def work(self, t: trine.Trine | None = None, **settings: Any) -> Worker:
+    def work(self, t: trine.Trine | None = None, clock: ManualClock | None = None, **settings: Any) -> Worker:
         logging.getLogger("trine.worker").setLevel(logging.CRITICAL)
-        worker = Worker(t or self.t, grace=0, **settings)
+        make_worker = clock.worker if clock else Worker
+        worker = make_worker(t or self.t, grace=0, **settings)
         running = asyncio.create_task(worker.run())
         self.addAsyncCleanup((t or self.t).close)
         self.addAsyncCleanup(asyncio.wait_for, running, 30)

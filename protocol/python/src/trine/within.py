@@ -7,17 +7,20 @@ has to stop would then go on.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Callable
 from typing import Any, TypeVar
 
 A = TypeVar("A")
 
 
-async def within(awaitable: Awaitable[A], seconds: float | None) -> A:
-    """The result, or `asyncio.TimeoutError` after that time. What is awaited has ended in any case."""
+async def within(awaitable: Awaitable[A], seconds: float | None, wait: Callable[..., Awaitable[object]] = asyncio.wait) -> A:
+    """The result, or `asyncio.TimeoutError` after that time. What is awaited has ended in any case.
+
+    wait: Stands in for `asyncio.wait`, to measure the time on another clock.
+    """
     inner: asyncio.Future[A] = asyncio.ensure_future(awaitable)
     try:
-        await asyncio.wait([inner], timeout=seconds)
+        await wait([inner], timeout=seconds)
     except asyncio.CancelledError:
         await _cancel(inner)
         if not inner.cancelled():

@@ -36,12 +36,15 @@ def synchronous(user):
     both.wait()
     raise ValueError(user)
 
+both_arrived = asyncio.Event()
+
 @t.task(queue=QUEUE, name="async", max_deliveries=1)
 async def awaits(user):
     sentry_sdk.set_tag("user", user)
     arrived.append(user)
-    while len(arrived) < 2:
-        await asyncio.sleep(0.01)
+    if len(arrived) == 2:
+        both_arrived.set()
+    await both_arrived.wait()
     raise ValueError(user)
 
 @t.task(queue=QUEUE, name="snoozes")

@@ -3,7 +3,7 @@
 A group could not remember an ordinary id of every task for hours. So these ids belong to *streams*: a queue that stores an id of a stream
 forgets the earlier ones, and refuses a late copy of them. Each stream serves one send at a time, so it costs one id in each queue.
 
-The cluster reads an id as `trine:seq:STREAM:NUMBER:NUMBER:PART`. A sender calls `borrow` for the next id of an idle stream.
+An id has the stream, the number of its send, the lowest number that is still open, and a part. `borrow` gives a sender the next one.
 """
 
 from __future__ import annotations

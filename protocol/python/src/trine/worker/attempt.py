@@ -8,13 +8,11 @@ until the function or its process has ended, because the retry would otherwise r
 
 from __future__ import annotations
 
-import asyncio
 import enum
 import functools
 import json
 import logging
 import math
-import time
 from typing import TYPE_CHECKING, Any
 
 from .. import tracing
@@ -87,6 +85,7 @@ class Report(enum.Enum):
 class Attempt:
     def __init__(self, pool: Pool, job: Job, journal_slot: int, replays: int) -> None:
         self._pool = pool
+        self._clock = pool.clock
         self.job = job
         self.journal_slot = journal_slot
         claim = job.claim
@@ -95,7 +94,7 @@ class Attempt:
         self._task: Task[Any, Any, Any] | None = None
         self._message: Any = None
         self._execution: Execution | None = None
-        self._begun = time.monotonic()
+        self._begun = self._clock.now()
         # If this is set before `run` gets to the function, the function is not called.
         self.verdict: Verdict | None = None
         self._renewal = Renewal.NOT_BEGUN
@@ -191,7 +190,7 @@ class Attempt:
             if tracing.is_on():
                 self._add_trace_id()
             if self._task and not self.verdict:
-                self._begun = time.monotonic()
+                self._begun = self._clock.now()
                 report = await self._execute(self._task)
                 if report is Report.AFTER_THE_WORKER:
                     return report
@@ -215,7 +214,7 @@ class Attempt:
         with unguarded():  # The work is done, even if the worker runs in the body of a lock that is lost by now.
             outcome, self.verdict = await reporter.report(self.job, self.verdict, batched=batched)
         self._is_reported = True
-        seconds = time.monotonic() - self._begun
+        seconds = self._clock.now() - self._begun
         log_fields = self._log_fields
         if self.job.claim.reason:  # The function may have called `reject` or `nack` itself.
             log_fields = {**log_fields, "error": self.job.claim.reason}
@@ -264,7 +263,7 @@ class Attempt:
 
         timer = None
         if self._timeout_s is not None:
-            timer = asyncio.get_running_loop().call_later(self._timeout_s, self._on_timeout)
+            timer = self._clock.call_later(self._timeout_s, self._on_timeout)
         execution.start(is_async=task.is_async)
         verdict = await execution.verdict
         self.verdict = verdict
@@ -281,10 +280,10 @@ class Attempt:
         if execution.is_in_thread:
             # Even a thread that ends may leave a lock of Python held, or a child process behind.
             self._retire_process("a synchronous task was interrupted")
-        await execution.ends_within(CLEAN_UP_S)
+        await execution.ends_within(CLEAN_UP_S, self._clock)
         if job.is_cancelled and verdict.state is State.UNFINISHED and not pool.is_ending:
             # No attempt follows, so work in a thread may end by itself, and the process need not be replaced.
-            await execution.ends_within(self._timeout_s or math.inf)
+            await execution.ends_within(self._timeout_s or math.inf, self._clock)
         execution.guard.check = self._refuse_write
         return await self._after_interruption(execution, verdict)
 
@@ -322,7 +321,7 @@ class Attempt:
             log_event("cannot stop a task", logging.ERROR, error=verdict.reason)
             if self.job.claim.is_last_attempt:  # No attempt follows. The function still keeps its slot.
                 await self.report()
-            await execution.ends_within(math.inf)
+            await execution.ends_within(math.inf, self._clock)
 
         # In the journal, OVERDUE would tell the supervisor that the function may still be running.
         state = State.FAILED if verdict.state is State.OVERDUE else verdict.state
@@ -339,15 +338,15 @@ class Attempt:
         log_event("cannot stop a task", logging.ERROR, error=verdict.reason)
         pool.release(self)
         would_be_retried = not self.job.claim.is_last_attempt
-        report_at = time.monotonic() + (RETRY_WAIT_S if would_be_retried else 0)
+        report_at = self._clock.now() + (RETRY_WAIT_S if would_be_retried else 0)
         while pool.has_running_jobs and not pool.is_ending:
-            if time.monotonic() >= report_at:
+            if self._clock.now() >= report_at:
                 if would_be_retried and verdict.state is State.OVERDUE:
                     self.verdict = Verdict(State.REJECTED, f"not retried, because it is still running: {verdict.reason}")
                 await self.report()
                 pool.journal.mark(self.journal_slot, State.ABANDONED)
                 break
-            if await execution.ends_within(END_POLL_S):
+            if await execution.ends_within(END_POLL_S, self._clock):
                 return True
         return False
 

@@ -28,6 +28,7 @@ from ..jobs.offers import if_offered, is_too_old
 from ..locks import Held
 from ..schedules import Defined, elsewhere, is_held, move, stored
 from ..within import within
+from .clock import Clock
 from .logs import log_event
 
 # The time between two checks of the schedules.
@@ -40,8 +41,9 @@ RELEASE_S = 1.0
 
 
 class Crons:
-    def __init__(self, t: Trine, queues: Sequence[str], *, prune: bool) -> None:
+    def __init__(self, t: Trine, queues: Sequence[str], clock: Clock, *, prune: bool) -> None:
         self._t = t
+        self._clock = clock
         self._schedules = t.schedules
         self._prune = prune
         self._own = [own for own in t.program.crons.values() if own.queue in queues]
@@ -66,7 +68,7 @@ class Crons:
                 # it runs only in the rounds 0, 1, 2, 4, 8 and so on.
                 if round_number.bit_count() <= 1:
                     await self._scan_for_stale()
-                await asyncio.sleep(ROUND_S)
+                await self._clock.sleep(ROUND_S)
         finally:
             releases = [held.release() for held in self._locks.values()]
             with suppress(asyncio.TimeoutError):  # The locks expire.

@@ -29,7 +29,7 @@ from ..jobs.state import show
 from ..portal import Portal
 from ..sync import Job as SyncJob
 from ..threads import in_own_thread
-from ..within import within
+from .clock import Clock
 from .databases import close_connections
 from .logs import log_event
 from .reports import Verdict
@@ -81,8 +81,9 @@ async def why_dead(job: Job, outcome: str, verdict: Verdict) -> str | None:
 
 
 class Deaths:
-    def __init__(self, caller: Caller, hooks: list[DeadHook]) -> None:
+    def __init__(self, caller: Caller, hooks: list[DeadHook], clock: Clock) -> None:
         self._caller = caller
+        self._clock = clock
         self.hooks = hooks
         # Both by the index of the hook.
         self._semaphores: defaultdict[int, asyncio.Semaphore] = defaultdict(lambda: asyncio.Semaphore(CALLS_MAX))
@@ -110,7 +111,9 @@ class Deaths:
     async def finish(self) -> None:
         if not self.calls:
             return
-        _, late = await asyncio.wait(self.calls, timeout=END_S)
+        calls = list(self.calls)
+        await self._clock.wait(calls, timeout=END_S)
+        late = [call for call in calls if not call.done()]
         if late:
             log_event("stopping before its hooks have ended", logging.ERROR, calls=len(late))
             for call in late:
@@ -127,23 +130,23 @@ class Deaths:
         try:
             await self.may_begin.wait()
             async with self._semaphores[index]:
-                failure = await _run(hook, job, task, error)
+                failure = await _run(self._clock, hook, job, task, error)
         finally:
             self._waiting_bytes[index] -= size
         if failure is not None:
             log_event("a hook failed", logging.ERROR, failure, error=describe(failure), **fields)
 
 
-async def _run(hook: DeadHook, job: Job, task: str, error: BaseException) -> BaseException | None:
+async def _run(clock: Clock, hook: DeadHook, job: Job, task: str, error: BaseException) -> BaseException | None:
     """Returns what the hook has raised. Nothing ends a thread, so a synchronous hook has no timeout."""
     try:
         if inspect.iscoroutinefunction(hook):
             pending = hook(job, task, error)
-            return await within(_in_loop(pending), HOOK_S)
+            return await clock.within(_in_loop(pending), HOOK_S)
         sync_job = SyncJob(job, Portal(asyncio.get_running_loop()))
         value, failure = await in_own_thread(partial(_outcome, hook, sync_job, task, error), "trine-hook")
         if inspect.isawaitable(value):
-            return await within(_in_loop(value), HOOK_S)
+            return await clock.within(_in_loop(value), HOOK_S)
         return failure
     except asyncio.TimeoutError:
         return TimeoutError(f"the hook took longer than {HOOK_S:g} s")

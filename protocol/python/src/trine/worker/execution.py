@@ -16,7 +16,6 @@ import itertools
 import os
 import sys
 import threading
-import time
 import traceback
 from collections.abc import Callable, Iterator
 from contextlib import suppress
@@ -29,6 +28,7 @@ from ..hold import Duration
 from ..jobs import Reject, Snooze, StepNotStored
 from ..jobs.claim import Claim
 from ..jobs.reasons import reason_of
+from .clock import Clock
 from .databases import close_broken_connections, close_old_connections
 from .journal import Journal, State
 from .middleware import Layers
@@ -115,11 +115,11 @@ class Execution:
             return not self._task.done() or bool(self._helpers)
         return self._first["thread"] == "interrupted" and self._thread is not None and self._threads.is_working(self._thread)
 
-    async def ends_within(self, seconds: float) -> bool:
+    async def ends_within(self, seconds: float, clock: Clock) -> bool:
         # This polls, because the end of a thread has no event that a loop could wait for.
-        until = time.monotonic() + seconds
+        until = clock.now() + seconds
         await asyncio.sleep(0)
-        while self.is_running and time.monotonic() < until:
+        while self.is_running and clock.now() < until:
             await asyncio.sleep(END_POLL_S)
         return not self.is_running
 

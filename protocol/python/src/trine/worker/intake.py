@@ -39,7 +39,6 @@ from ..jobs.partitions import Partitions
 from ..jobs.queue import ROUND_S, Taker
 from ..placement import partition
 from ..routes import Backoff
-from ..within import within
 from .logs import log_event
 from .pool import LINGER_S, Pool
 
@@ -95,12 +94,13 @@ class Intake:
 
     def __init__(self, pool: Pool, weights: Mapping[str, int]) -> None:
         self._pool = pool
+        self._clock = pool.clock
         # The order breaks ties. A queue moves to the end when it starts a job, so the last one is the one whose turn it is.
         self._sources = [Source(Partitions(pool.t.caller, name), weight) for name, weight in weights.items()]
         # The virtual time of the latest job. No queue counts as further behind, so an idle queue does not save up credit.
         self._virtual_time = 0.0
         # When the current turn began, and until when its queue has priority.
-        now = lease_time()
+        now = self._clock.now()
         self._turn_began = now
         self._turn_ends = now
         # A job must not inherit the context variables of the one whose end has freed its slot.
@@ -144,7 +144,7 @@ class Intake:
             missing = shortfall(source)
             lacks_whole_slot = missing >= 1
             is_below_share = missing > 0
-            has_turn = source is self._turn_holder and lease_time() < self._turn_ends
+            has_turn = source is self._turn_holder and self._clock.now() < self._turn_ends
             next_virtual_time = max(source.virtual_time, self._virtual_time) + source.slots / source.weight
             return not lacks_whole_slot, not is_below_share, not has_turn, next_virtual_time
 
@@ -187,14 +187,15 @@ class Intake:
         source.reserve_s = RESERVE_S
         self._virtual_time = max(source.virtual_time, self._virtual_time)
         source.virtual_time = self._virtual_time + len(jobs) / source.weight
-        self._take_turn(source, now)
+        self._take_turn(source)
         self._pool.start(jobs, source.name)
 
-    def _take_turn(self, source: Source, now: float) -> None:
+    def _take_turn(self, source: Source) -> None:
         """Begins the turn of a queue that starts a job, unless it is its turn already."""
         previous = self._turn_holder
         if source is previous:
             return
+        now = self._clock.now()
         turn_s = 0.0
         if source.may_have_rate:
             previous_turn_s = now - self._turn_began
@@ -215,7 +216,7 @@ class Intake:
         if jobs and source.pending:
             fresh_s = _fresh_until(jobs[0]) - lease_time()
             wait_s = min(SLOT_WAIT_S, fresh_s)
-            asyncio.get_running_loop().call_later(wait_s, self._give_back, source, jobs)
+            self._clock.call_later(wait_s, self._give_back, source, jobs)
 
     def _give_back(self, source: Source, jobs: list[Job]) -> None:
         """Returns those of the jobs to the cluster that are still pending."""
@@ -313,11 +314,11 @@ class Intake:
         source.slots = min(source.slots, 1) if may_reserve else 0
         source.is_busy = False
         source.has_had_job = False
-        reserved_until = lease_time() + source.reserve_s
+        reserved_until = self._clock.now() + source.reserve_s
 
         while not source.is_busy:
             self._pool.suspects.catching_up.discard(source.queue)
-            reserved_s = reserved_until - lease_time()
+            reserved_s = reserved_until - self._clock.now()
             if reserved_s <= 0:
                 source.slots = 0
             self._assign_slots()
@@ -326,7 +327,7 @@ class Intake:
             wait_s = min(reserved_s, ROUND_S) if source.slots else ROUND_S
             source.wake.clear()
             with suppress(asyncio.TimeoutError):
-                await within(source.wake.wait(), wait_s)
+                await self._clock.within(source.wake.wait(), wait_s)
             if not source.is_busy:
                 # No long poll tells a consumer that partitions were added.
                 await source.taker.refresh()

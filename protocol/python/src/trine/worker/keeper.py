@@ -30,6 +30,7 @@ from ..jobs.limits import Limits
 from ..jobs.partitions import Partitions
 from ..jobs.queue import Taker
 from .attempt import CLEAN_UP_S, timeout_reason
+from .clock import Clock
 from .deaths import Death, why_dead
 from .history import in_flight, with_replaced
 from .intake import FRESH_FRACTION
@@ -76,7 +77,7 @@ class Keeper:
         self._queues = queues
         self._consumer = consumer
         self._journal = journal
-        self._reporter = Reporter(caller, metrics)
+        self._reporter = Reporter(caller, metrics, Clock())
         # The queue and id of each job whose renewal is in flight.
         self._renewing: set[tuple[str, int]] = set()
         # What the journal held when the process ended.

@@ -12,7 +12,6 @@ from __future__ import annotations
 import asyncio
 import logging
 import secrets
-import time
 from collections import Counter
 from collections.abc import Callable
 from contextlib import suppress
@@ -22,8 +21,8 @@ from ..app import Trine
 from ..jobs import Job
 from ..jobs.reasons import cut
 from ..portal import Portal
-from ..within import within
 from .attempt import Attempt, Report
+from .clock import Clock
 from .deaths import Deaths
 from .journal import Journal, State
 from .logs import log_event
@@ -44,8 +43,9 @@ LINGER_S = 0.002
 class Pool:
     portal: Portal
 
-    def __init__(self, t: Trine, concurrency: int, max_jobs: int, max_memory: float) -> None:
+    def __init__(self, t: Trine, concurrency: int, max_jobs: int, max_memory: float, clock: Clock) -> None:
         self.t = t
+        self.clock = clock
         self.concurrency = concurrency
         self._max_jobs = max_jobs
         self._max_memory = max_memory
@@ -63,13 +63,13 @@ class Pool:
         # The slots that the jobs of retired processes occupy.
         self.busy_elsewhere = 0
         # When the process began to load its program, and how long that and the start hooks took.
-        self.began_at = time.monotonic()
+        self.began_at = clock.now()
         self.start_up_s = 0.0
 
-        self.reporter = Reporter(t.caller, self.metrics)
+        self.reporter = Reporter(t.caller, self.metrics, clock)
         self.threads = Threads()
         self.suspects = Suspects(self)
-        self.deaths = Deaths(t.caller, t.program.dead_hooks)
+        self.deaths = Deaths(t.caller, t.program.dead_hooks, clock)
 
         self.free_journal_slots: list[int] = []
         self.held: dict[Attempt, asyncio.Task[None]] = {}
@@ -296,7 +296,7 @@ class Pool:
 
     async def _wait_up_to(self, seconds: float, condition: Callable[[], bool]) -> None:
         with suppress(asyncio.TimeoutError):
-            await within(self.until(condition), seconds)
+            await self.clock.within(self.until(condition), seconds)
 
     async def until(self, condition: Callable[[], bool]) -> None:
         """Waits for a condition, which is checked whenever a job ends, here or in a predecessor."""

@@ -11,7 +11,6 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
-import time
 from collections.abc import Awaitable, Callable
 from contextlib import nullcontext
 from functools import partial
@@ -30,6 +29,7 @@ from ..jobs.job import give_back_all
 from ..jobs.queue import Taker
 from ..jobs.reasons import describe, reason_of, traceback_of
 from ..routes import Backoff
+from .clock import Clock
 from .journal import State
 from .logs import log, log_event
 from .metrics import Metrics
@@ -87,9 +87,10 @@ def not_stored(error: BaseException) -> Verdict:
 
 
 class Reporter:
-    def __init__(self, caller: Caller, metrics: Metrics) -> None:
+    def __init__(self, caller: Caller, metrics: Metrics, clock: Clock) -> None:
         self._caller = caller
         self._metrics = metrics
+        self._clock = clock
         # The acknowledgements that wait to be sent, by queue or partition.
         self._batches: dict[str, Batch] = {}
         # Likewise those with a result, which need a request each. Their future says whether a request for jobs follows.
@@ -110,7 +111,7 @@ class Reporter:
         """
         backoff: Backoff | None = None
         may_have_arrived = False
-        begun = time.monotonic()
+        begun = self._clock.now()
         while not job.claim.outcome:
             if job.is_cancelled:
                 await give_back_all([job])  # Until then, it counts towards the limits of its queue.
@@ -145,7 +146,7 @@ class Reporter:
             except Reject as refusal:  # The job's steps allow no further snooze.
                 verdict = Verdict(State.REJECTED, str(refusal), refusal)
             except (TrineError, TypeError, ValueError, RecursionError) as error:
-                if verdict.result and isinstance(error, InvalidArgument) and time.monotonic() < begun + LEVEL_S:
+                if verdict.result and isinstance(error, InvalidArgument) and self._clock.now() < begun + LEVEL_S:
                     backoff = backoff or Backoff()
                     await asyncio.sleep(backoff.next())
                 elif verdict.result and not isinstance(error, Lost):
@@ -219,7 +220,7 @@ class Reporter:
 
     def _is_decline_due(self, queue: str, task: str) -> bool:
         """Whether a decline gets a line in the log."""
-        now = time.monotonic()
+        now = self._clock.now()
         if now < self._decline_logged.get((queue, task), -math.inf) + DECLINE_LOG_S:
             return False
         self._decline_logged[queue, task] = now

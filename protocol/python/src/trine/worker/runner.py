@@ -12,7 +12,6 @@ import asyncio
 import inspect
 import logging
 import sys
-import time
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from typing import Any
@@ -29,9 +28,9 @@ from ..placement import partition
 from ..portal import Portal
 from ..routes import Backoff
 from ..threads import in_own_thread
-from ..within import within
 from . import deadlines
 from .attempt import CLEAN_UP_S, Attempt
+from .clock import Clock
 from .crons import Crons
 from .history import peek_delivery
 from .intake import Intake
@@ -59,6 +58,9 @@ class Worker:
     costs every running job an attempt.
     """
 
+    # The package's tests replace this in a subclass.
+    _clock = Clock()
+
     def __init__(
         self,
         t: Trine,
@@ -82,8 +84,8 @@ class Worker:
         self._t = t
         self._grace = deadlines.grace_s(grace)
         self._has_deadline = grace is None
-        self._crons = Crons(t, self.queues, prune=prune_schedules)
-        self.pool = Pool(t, concurrency, max_jobs, max_memory)
+        self._crons = Crons(t, self.queues, self._clock, prune=prune_schedules)
+        self.pool = Pool(t, concurrency, max_jobs, max_memory, self._clock)
         self.metrics = self.pool.metrics
         self._asked_to_stop = asyncio.Event()
 
@@ -103,7 +105,7 @@ class Worker:
         is_retiring = self.pool.stopping.is_set() and not self._asked_to_stop.is_set()
         if is_retiring:
             # `_finish` may be waiting without a timeout, so the grace period has to begin here.
-            asyncio.get_running_loop().call_later(self._grace, self.pool.hurrying.set)
+            self._clock.call_later(self._grace, self.pool.hurrying.set)
         self._asked_to_stop.set()
         self.pool.stopping.set()
 
@@ -125,9 +127,9 @@ class Worker:
         if not self._has_deadline:
             await asyncio.Event().wait()
         await self._asked_to_stop.wait()
-        await asyncio.sleep(deadlines.GRACE_S)
+        await self._clock.sleep(deadlines.GRACE_S)
         self.pool.hurrying.set()
-        await asyncio.sleep(deadlines.GIVE_UP_S - deadlines.GRACE_S)
+        await self._clock.sleep(deadlines.GIVE_UP_S - deadlines.GRACE_S)
         log_event("stopping before its reports and hooks have ended", logging.ERROR)
 
     async def _run(self) -> None:
@@ -136,7 +138,7 @@ class Worker:
         if not is_prepared:
             log_event("stopped before its start hooks had ended", logging.WARNING)
             return
-        self.pool.start_up_s = time.monotonic() - self.pool.began_at
+        self.pool.start_up_s = self._clock.now() - self.pool.began_at
         self.pool.deaths.may_begin.set()
         self.pool.tell_supervisor(started=True)
         log_event("started", queues=self.queues, concurrency=self.pool.concurrency, tasks=sorted(self._t.tasks))
@@ -178,7 +180,7 @@ class Worker:
     async def _grace_period(self) -> None:
         await self.pool.stopping.wait()
         with suppress(asyncio.TimeoutError):
-            await within(self.pool.hurrying.wait(), self._grace)
+            await self._clock.within(self.pool.hurrying.wait(), self._grace)
 
     async def _take(self) -> None:
         """Starts the suspects that the supervisor has entered in the journal, and then takes jobs until it is cancelled."""
@@ -221,8 +223,8 @@ class Worker:
         """Continues a delivery, so that the attempt stays the same. Returns None if it is over, or cannot be continued."""
         backoff = Backoff()
         # The other queues of this process wait meanwhile, although their groups may be healthy.
-        give_up_at = lease_time() + RESUME_S
-        while lease_time() < give_up_at:
+        give_up_at = self._clock.now() + RESUME_S
+        while self._clock.now() < give_up_at:
             try:
                 job = await self._read_job(entry)
                 if job is None:
@@ -261,7 +263,7 @@ class Worker:
         if pool.held or pool.interrupted:
             # The node has to know that we take no more. Otherwise a job that is given back could come to us again.
             with suppress(asyncio.TimeoutError):
-                await within(self._t.caller.settle(), SETTLE_S if self._has_deadline else None)
+                await self._clock.within(self._t.caller.settle(), SETTLE_S if self._has_deadline else None)
         if pool.held:
             await self._interrupt_jobs()
         # A supervisor reports these once the process has ended, and with it all their threads and children.
@@ -287,7 +289,7 @@ class Worker:
         hurrying = asyncio.create_task(pool.hurrying.wait())
         all_ended = asyncio.create_task(pool.until(lambda: not pool.held))
         either: list[asyncio.Task[Any]] = [hurrying, all_ended]
-        await asyncio.wait(either, timeout=grace, return_when=asyncio.FIRST_COMPLETED)
+        await self._clock.wait(either, timeout=grace, return_when=asyncio.FIRST_COMPLETED)
         hurrying.cancel()
         all_ended.cancel()
 
@@ -295,17 +297,15 @@ class Worker:
         remaining = dict(self.pool.held)
         for attempt in remaining:
             attempt.stop()
-        _, late = await asyncio.wait(remaining.values(), timeout=CLEAN_UP_S + 1)
+        await self._clock.wait(remaining.values(), timeout=CLEAN_UP_S + 1)
         for attempt, task in remaining.items():
-            if task not in late:
-                continue
             was_running = task.cancel()
             if was_running:
                 self.pool.interrupted.append(attempt)
 
     async def _report_last(self, attempt: Attempt) -> None:
         try:
-            await within(attempt.report(), REPORTS_S)
+            await self._clock.within(attempt.report(), REPORTS_S)
         except asyncio.TimeoutError:
             log_event("cannot report", logging.ERROR, queue=attempt.job.queue, job=attempt.job.id)
             self._t.caller.spawn(give_back_all([attempt.job]))

@@ -17,7 +17,6 @@ from __future__ import annotations
 
 import asyncio
 import enum
-import time
 import weakref
 from contextlib import suppress
 from typing import TYPE_CHECKING
@@ -28,6 +27,7 @@ from ..jobs import Job
 from ..jobs.job import give_back_all
 from ..jobs.offers import unless_too_old
 from ..placement import partition
+from .clock import Clock
 from .history import is_cleared
 from .replays import HEAD_START_S
 
@@ -63,6 +63,7 @@ class Admission(enum.Enum):
 class Suspects:
     def __init__(self, pool: Pool) -> None:
         self._pool = pool
+        self._clock = pool.clock
         # The timed-out jobs that may run, each with whether it is in its last attempt.
         self._timed_out: dict[Attempt, bool] = {}
         # The suspects among them.
@@ -102,14 +103,14 @@ class Suspects:
         if conflicts:
             if is_last and any(self.guarded.values()):
                 self._pause(job)
-            await _put_off(job, conflicts)
+            await _put_off(job, conflicts, self._clock)
             return Admission.RETURNED
         self._timed_out[attempt] = is_last
         if is_suspect:
             self._suspects.add(attempt)
             if not await self._guard(attempt):
                 return await self._send_away(attempt)
-            asyncio.get_running_loop().call_later(LONG_S, self._suspects.discard, attempt)
+            self._clock.call_later(LONG_S, self._suspects.discard, attempt)
         return Admission.STARTS
 
     def release(self, attempt: Attempt) -> None:
@@ -128,7 +129,7 @@ class Suspects:
         if self._pool.has_room_for_successor and not self._pool.stopping.is_set():
             self._pool.leave_to_successor(suspect, head_start_s=HEAD_START_S)
             return Admission.PASSED_ON
-        await _put_off(suspect.job, [])
+        await _put_off(suspect.job, [], self._clock)
         return Admission.RETURNED
 
     async def _guard(self, attempt: Attempt) -> bool:
@@ -136,38 +137,38 @@ class Suspects:
 
         Returns False if the suspect must not start in this process.
         """
-        arrived_at = time.monotonic()
+        arrived_at = self._clock.now()
         while self._has_held_back_jobs and not attempt.verdict:
-            await asyncio.sleep(QUIET_S)
+            await self._clock.sleep(QUIET_S)
         self.guarded[attempt] = False
-        give_up_at = time.monotonic() + LAST_ATTEMPTS_WAIT_S + self._pool.start_up_s
+        give_up_at = self._clock.now() + LAST_ATTEMPTS_WAIT_S + self._pool.start_up_s
         while not attempt.verdict:
             was_quiet = not self._last_attempts_beside(attempt)
-            await asyncio.sleep(QUIET_S)
+            await self._clock.sleep(QUIET_S)
             last_attempts = self._last_attempts_beside(attempt)
             if was_quiet and not last_attempts:
                 break
-            if time.monotonic() >= give_up_at:
+            if self._clock.now() >= give_up_at:
                 if self._pool.is_supervised() and not attempt.verdict and last_attempts:
                     return False
                 self._long.update(last_attempts)
                 break
         self.guarded[attempt] = True
-        waited_s = time.monotonic() - arrived_at
+        waited_s = self._clock.now() - arrived_at
         self._guard_ends[attempt] = asyncio.create_task(self._end_guard_later(attempt, waited_s))
         return True
 
     async def _end_guard_later(self, attempt: Attempt, waited_s: float) -> None:
         if self._pool.is_supervised():
-            await asyncio.sleep(GUARD_S + self._pool.start_up_s)
+            await self._clock.sleep(GUARD_S + self._pool.start_up_s)
         else:
-            await _until_cleared(attempt.job)
-            await asyncio.sleep(waited_s)  # The node has counted the wait before the start as running time.
+            await _until_cleared(attempt.job, self._clock)
+            await self._clock.sleep(waited_s)  # The node has counted the wait before the start as running time.
         self._end_guard(attempt)
 
     @property
     def _has_held_back_jobs(self) -> bool:
-        is_their_turn = bool(self.catching_up) and time.monotonic() < self._turn_ends
+        is_their_turn = bool(self.catching_up) and self._clock.now() < self._turn_ends
         return bool(self.paused) or is_their_turn
 
     def _last_attempts_beside(self, suspect: Attempt) -> list[Attempt]:
@@ -176,7 +177,7 @@ class Suspects:
 
     def _pause(self, job: Job) -> None:
         if not self.paused:
-            self._paused_at = time.monotonic()
+            self._paused_at = self._clock.now()
         queue, _ = partition(job.queue)
         self.paused.add(queue)
         self._pool.on_free_slot()
@@ -185,25 +186,26 @@ class Suspects:
         self.guarded.pop(attempt, None)
         if self.guarded or not self.paused:
             return
-        now = time.monotonic()
+        now = self._clock.now()
         self._turn_ends = now + min(now - self._paused_at, TURN_S_MAX)
         self.catching_up = self.paused
         self.paused = set()
         self._pool.on_free_slot()
 
 
-async def _until_cleared(job: Job) -> None:
-    answered_at = time.monotonic()
-    await asyncio.sleep(LONG_S)
+async def _until_cleared(job: Job, clock: Clock) -> None:
+    """Returns once the node does not suspect a running job any more, or has not told for `UNANSWERED_S`."""
+    answered_at = clock.now()
+    await clock.sleep(LONG_S)
     while not (answer := await is_cleared(job)):
         if answer is not None:
-            answered_at = time.monotonic()
-        elif time.monotonic() - answered_at >= UNANSWERED_S:
+            answered_at = clock.now()
+        elif clock.now() - answered_at >= UNANSWERED_S:
             return
-        await asyncio.sleep(ASK_S)
+        await clock.sleep(ASK_S)
 
 
-async def _put_off(job: Job, conflicts: list[Job]) -> None:
+async def _put_off(job: Job, conflicts: list[Job], clock: Clock) -> None:
     """Returns a job for a while, without using an attempt."""
     caller = job.claim.caller
     # A node that has delivered both jobs from one queue will do so again. Only one would run after each of the growing delays of a decline.
@@ -214,4 +216,4 @@ async def _put_off(job: Job, conflicts: list[Job]) -> None:
             await job.snooze(SNOOZE_S)
         return
     await give_back_all([job])
-    await asyncio.sleep(SNOOZE_S)  # The slot would fetch the same job again at once.
+    await clock.sleep(SNOOZE_S)  # The slot would fetch the same job again at once.
