@@ -35,6 +35,8 @@ KINDS = {
 
 
 class Rounds:
+    """One round of each kind of work, as `trine-count` defines it."""
+
     def __init__(self, endpoints: str) -> None:
         self.nodes = [trine.sync.connect(endpoint) for endpoint in endpoints.split(",")]
         self.first = self.nodes[0]

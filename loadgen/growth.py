@@ -40,6 +40,8 @@ async def hold_locks(cluster: trine.Trine, numbers: range) -> None:
 
 @dataclass(frozen=True)
 class Row:
+    """One measurement. `load` has the arguments of trine-loadgen, and `fill` stores `count` things before that."""
+
     name: str
     load: str = "mixed --clients 32"
     nodes: int = 3
@@ -61,13 +63,20 @@ ROWS = [
 
 @dataclass(frozen=True)
 class Nodes:
+    """A running cluster. `processes` has the folder of each node in /proc."""
+
     endpoints: str
     processes: list[Path]
     start_s: float
 
     def cpu_us(self) -> float:
-        fields = [(process / "stat").read_text().rpartition(")")[2].split() for process in self.processes]
-        return sum(int(each[11]) + int(each[12]) for each in fields) / os.sysconf("SC_CLK_TCK") * 1e6
+        ticks = 0
+        for process in self.processes:
+            # The fields after the program's name, as proc(5) lists them.
+            fields = (process / "stat").read_text().rpartition(")")[2].split()
+            user_ticks, system_ticks = fields[11:13]
+            ticks += int(user_ticks) + int(system_ticks)
+        return ticks / os.sysconf("SC_CLK_TCK") * 1e6
 
     def peak_mib(self) -> int:
         return max(int((process / "status").read_text().split("VmHWM:")[1].split()[0]) for process in self.processes) // 1024

@@ -81,6 +81,7 @@ class Soak(Cluster):
         self.exchanges += 1
 
     def watch(self, processes: dict[str, subprocess.Popen[bytes]], end: float) -> None:
+        """Samples the memory, in MiB, and the open descriptors of each process once a second until `end`."""
         while time.monotonic() < end:
             for name, process in processes.items():
                 assert process.poll() is None, f"{name} has ended with {process.returncode}"
@@ -100,7 +101,7 @@ class Soak(Cluster):
         return float(found[1]) if found else None
 
     def fill(self, loadgen: str) -> None:
-        """A node remembers only the acquires that pass through it. Kills of the others drive the clients to node1."""
+        """Runs the fast load until node1's tables are full. It remembers only its own acquires, so kills drive the clients to it."""
         fast = ["mixed", "--quiet", "--shares=queue=1,lock=3,cache=1", "--names=256", "--clients=4", "--in-flight=16"]
         with self.background("fill", loadgen, *fast, f"--duration={10 * PATIENCE_S}s") as load:
             for node in itertools.cycle((2, 3)):

@@ -120,7 +120,7 @@ class Types:
         line = f"    {safe(field['name'])}: {self.annotation(field['type'])}"
         if "default" in field and (struct, field["name"]) not in REQUIRED:
             line += f" = {self.default(field['type'], field['default'])}"
-        return line + "  # type: ignore[assignment]" * (field["name"] in TAKEN)
+        return f"{line}  # type: ignore[assignment]" if field["name"] in TAKEN else line
 
 
 def wrapped(text: str, indent: str, first: str = "") -> str:
@@ -128,6 +128,7 @@ def wrapped(text: str, indent: str, first: str = "") -> str:
 
 
 def wire(schema: Json) -> str:
+    """The module `trine.wire`: limits, codes, a named tuple and a reader for each struct, and the table of commands."""
     types = Types(schema["types"])
     answers = {command["name"]: command["answer"] for command in schema["commands"]}
     lines = [
@@ -193,7 +194,9 @@ def shapes(schema: Json) -> str:
         return {"fields": {field["name"]: shape(field["type"]) for field in struct["fields"]}}
 
     def content(case: Json) -> Json:
-        return shape(case["value"]) if "value" in case else fields(case) if "fields" in case else None
+        if "value" in case:
+            return shape(case["value"])
+        return fields(case) if "fields" in case else None
 
     for command in schema["commands"]:
         shape({"name": command["name"]})
@@ -497,6 +500,7 @@ def text(node: ast.ClassDef | ast.FunctionDef | ast.AsyncFunctionDef, indent: st
 
 
 def twin(node: ast.ClassDef | ast.FunctionDef) -> list[str]:
+    """The lines of the synchronous class for an async one: each public method with its signature and docstring."""
     assert isinstance(node, ast.ClassDef)
     bases = [ast.unparse(base) for base in node.bases]
     bases = ["ScopedTwin"] if any(base.startswith("Scoped[") for base in bases) else ["Twin", *bases]

@@ -8,7 +8,8 @@ USAGES = {"client auth": "clientAuth", "server auth": "serverAuth"}
 
 
 def issue(certificates: list[Object], folder: Path) -> None:
-    """Also leaves the files of each Secret in a folder of its name."""
+    """Makes each certificate with openssl, and applies its Secret. The files also stay in a folder with the Secret's name."""
+    # The CA comes first, because it signs the others.
     specs = sorted((each["spec"] for each in certificates), key=lambda spec: "isCA" not in spec)
     ca_folder = folder / specs[0]["secretName"]
     for spec in specs:
@@ -27,12 +28,13 @@ def issue(certificates: list[Object], folder: Path) -> None:
                 "-CAkey",
                 f"{ca_folder}/tls.key",
             ]
-            for extension in [
+            extensions = [
                 "basicConstraints=critical,CA:FALSE",
                 "keyUsage=critical,digitalSignature",
                 "extendedKeyUsage=" + ",".join(name for usage, name in USAGES.items() if usage in spec["usages"]),
                 "subjectAltName=" + ",".join(f"DNS:{name}" for name in spec["dnsNames"]),
-            ]:
+            ]
+            for extension in extensions:
                 command += ["-addext", extension]
         run(*command, "-keyout", files / "tls.key", "-out", files / "tls.crt")
         (files / "ca.crt").write_text((ca_folder / "tls.crt").read_text())

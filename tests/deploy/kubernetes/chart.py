@@ -32,6 +32,7 @@ MANUAL = "".join((ROOT / "docs" / page).read_text() for page in ["operate/kubern
 BACKUP: Object = {"backup": {"enabled": True}}
 RESTORE: Object = {"restore": {"claim": "trine-backup", "file": "last"}}
 RECOVER: Object = {"recover": {"claim": "data-trine-0"}}
+# Values that the chart has to accept, by the namespace in which each is tried.
 VARIANTS: dict[str, Object] = {
     "no-options": {},
     "all-options": ALL,
@@ -48,6 +49,7 @@ VARIANTS: dict[str, Object] = {
     "recover": {**ALL, "recover": {"claim": "last"}},
     "restore": {**ALL, "settings": {"replicas": 5}, "restore": {"claim": "backups", "file": "last", "identitySecret": "age"}},
 }
+# Values that it has to refuse, each with a part of the expected error.
 MISTAKES: list[tuple[Object, str]] = [
     ({"replicaCount": 5}, "replicaCount"),
     ({"replicas": 33}, "32"),
@@ -76,6 +78,7 @@ MISTAKES: list[tuple[Object, str]] = [
     ({"resources": {"limits": {"memory": "2GB"}}}, "such as 2Gi"),
     ({"fullnameOverride": "a" * 46}, "up to 44"),
 ]
+# An installation, the same one in other spellings, and the changes to it that an upgrade has to refuse.
 INSTALLED: Object = {"replicas": 5, "clusterId": "5eed", "settings": {"groups": 4}, "storage": {"size": "1.5Gi"}}
 RESPELLED: Object = {"replicas": 5, "clusterId": "005EED", "settings": {"TRINE_GROUPS": "4", "replicas": 3}, "storage": {"size": "1536Mi"}}
 CHANGES: list[tuple[Object, str]] = [
@@ -111,7 +114,7 @@ def pods(objects: list[Object]) -> list[Object]:
 
 
 def definition(group: str, kind: str) -> Object:
-    """Takes any fields, because the real definitions come with their operators."""
+    """The definition of a custom resource. It takes any fields, because the real definitions come with their operators."""
     schema = {"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": True}}
     version = {"name": "v1", "served": True, "storage": True, "schema": schema}
     plural = f"{kind.lower()}s"
@@ -153,10 +156,12 @@ def sync(values: Object) -> None:
 
 
 def versions() -> list[str]:
+    """The resource versions of the release's objects, which show whether anything has changed."""
     return [each["metadata"]["resourceVersion"] for each in get("configmaps,statefulsets,jobs,secrets")["items"]]
 
 
 def command_of_manual(start: str) -> str:
+    """The one command in the manual that begins so. The tests run it, so that the manual stays right."""
     [line] = set(re.findall(rf"`({start} [^`]+)`", MANUAL))
     return str(line)
 

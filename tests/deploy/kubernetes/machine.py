@@ -27,8 +27,13 @@ KERNEL_SETTINGS = (
 
 def hierarchies() -> list[tuple[str, Path, str]]:
     """The controllers (none in version 2), the mount point and this process's group, for each hierarchy of control groups."""
-    rows = [line.split(":", 2)[1:] for line in Path("/proc/self/cgroup").read_text().splitlines()]
-    return [(names, CGROUPS / names.removeprefix("name="), own[1:]) for names, own in rows if names or len(rows) == 1]
+    lines = Path("/proc/self/cgroup").read_text().splitlines()
+    found = []
+    for line in lines:
+        _, controllers, own_group = line.split(":", 2)
+        if controllers or len(lines) == 1:  # Version 2 counts only on a machine without version 1.
+            found.append((controllers, CGROUPS / controllers.removeprefix("name="), own_group.removeprefix("/")))
+    return found
 
 
 def run_apart(command: list[str]) -> int:
@@ -41,6 +46,7 @@ def run_apart(command: list[str]) -> int:
         for file in group.glob("cpu.shares"):
             # A group counts as one process by default, and this one has a dozen.
             file.write_text("4096")
+        # Writing 0 moves this process into the group, and the command inherits that.
         (group / "cgroup.procs").write_text("0")
     try:
         return subprocess.call(["unshare", "--net", "--pid", "--cgroup", "--mount-proc", "--kill-child", "tini", "--", *command])
@@ -94,6 +100,7 @@ class Machine(ControlPlane):
             run("mount", "--bind", self.folder / name, f"/var/{name}")
 
     def cover(self, path: str, text: str) -> None:
+        """Mounts a file with this text over a path, which only this mount namespace sees."""
         file = self.folder / Path(path).name
         file.write_text(text)
         run("mount", "--bind", file, path)

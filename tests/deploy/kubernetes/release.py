@@ -1,4 +1,7 @@
-"""An installed chart named trine, in a namespace of its own, and load on it."""
+"""What `scenarios.py` does with one installation of the Helm chart: change its values, wait for its nodes, destroy volumes, and run load.
+
+Each `Release` is named trine, and has a namespace of its own, in which all `kubectl` commands then work.
+"""
 
 import json
 import shutil
@@ -62,7 +65,10 @@ class Release:
         helm("upgrade --install --reset-values trine", self.values)
 
     def wait_for_nodes(self, count: int, running_min: int = 0) -> None:
-        """Waits until just these pods exist, are up to date and ready, and are the cluster's voters."""
+        """Waits until just these pods exist, are up to date and ready, and are the cluster's voters.
+
+        running_min: The test fails if fewer nodes than this listen at any time meanwhile.
+        """
 
         def has_settled() -> bool:
             self.keep_logs()
@@ -83,7 +89,7 @@ class Release:
         self.machine.wait("all pods have ended", lambda: not pods())
 
     def keep_logs(self) -> None:
-        """The kubelet deletes the log of a pod that is gone."""
+        """Makes a hard link to each pod's log, which the kubelet deletes with its pod."""
         kept = self.machine.folder / "pods"
         kept.mkdir(exist_ok=True)
         with suppress(FileNotFoundError):

@@ -45,6 +45,7 @@ def for_a_while() -> Iterator[None]:
 
 
 def life(release: Release) -> None:
+    """Upgrades, scales, moves and backs up a cluster under a verified load."""
     with step("install the last release"):
         release.set(image={"tag": "old"})
         release.wait_for_nodes(3)
@@ -104,6 +105,7 @@ def back_up(release: Release, *recipients: str) -> Path:
 
 
 def disaster(release: Release) -> None:
+    """Keeps one message through wrong settings, the loss of a majority, a recovery and a restore."""
     with step("install without values"):
         release.set()
         release.wait_for_nodes(3)
@@ -164,6 +166,7 @@ def disaster(release: Release) -> None:
 
 
 def secure(release: Release) -> None:
+    """A cluster with TLS, permissions and SQS keys."""
     folder = release.machine.folder
     with step("install with TLS, an access file and SQS"):
         wanted = render({"tls": {"enabled": True, "certManager": {"clients": ["load"]}}, "backup": {"enabled": True}})
@@ -196,6 +199,7 @@ def secure(release: Release) -> None:
 
 
 def trial(release: Release) -> None:
+    """A single node, as somebody installs it to try Trine."""
     with step("install one node, and restart it"):
         release.set(founders=1, replicas=1)
         release.wait_for_nodes(1)
@@ -218,6 +222,7 @@ def main() -> int:
     parser.add_argument("--only", choices=scenarios, action="append")
     parser.add_argument("--apart", type=Path, help=argparse.SUPPRESS)
     arguments = parser.parse_args()
+    # The script starts itself again in new namespaces, where `--apart` names its folder.
     if not arguments.apart:
         folder = tempfile.mkdtemp(prefix="kubernetes-")
         print(f"logs are in {folder}", flush=True)

@@ -50,12 +50,19 @@ def words(text: str) -> list[str]:
 
 
 def is_as_shown(shown: str, printed: str, typed: set[str]) -> bool:
-    def form(word: str) -> str:
+    """Whether an output matches the page, word by word. The `typed` words have to match exactly, even if they are numbers."""
+
+    def pattern_of(word: str) -> str:
         if word == "…":
             return r"(?:\S+ )*"
-        return next((form.pattern for form in VARYING if form.fullmatch(word) and word not in typed), re.escape(word)) + " "
+        if word not in typed:
+            for form in VARYING:
+                if form.fullmatch(word):
+                    return f"{form.pattern} "
+        return f"{re.escape(word)} "
 
-    return bool(re.fullmatch("".join(map(form, words(shown.replace("...", "…")))), "".join(f"{word} " for word in words(printed))))
+    pattern = "".join(map(pattern_of, words(shown.replace("...", "…"))))
+    return bool(re.fullmatch(pattern, "".join(f"{word} " for word in words(printed))))
 
 
 def examples(page: str) -> list[tuple[str, str]]:
@@ -133,7 +140,7 @@ class Reader:
                 raise RuntimeError(f"{verb}: {response.read()!r}")
 
     def use_up_ids(self) -> None:
-        """Each group has one partition."""
+        """Sends messages to each group, through one partition for each, so that no id equals the one that a page shows."""
         self.post("declare", queue="earlier", policy={"partitions": 3})
         for partition in range(3):
             self.post("send-batch", queue=f"earlier#{partition}", messages=[{"body": {"text": ""}}] * 200)
@@ -169,6 +176,7 @@ def moved(text: str, offset: int, new_offset: int) -> str:
 
 
 def differences(page: str, offset: int) -> Iterator[str]:
+    """Runs the commands of a page, and yields each whose output differs, with that output."""
     if not (shown := examples(page)):
         return
     lines = page.splitlines()
