@@ -10,7 +10,6 @@ import (
 	"runtime/debug"
 	"strconv"
 	"strings"
-	"time"
 
 	"trine.example/trine/internal/wire"
 )
@@ -197,7 +196,7 @@ func (a *attempt) awaitHandler(ctx context.Context, body envelope) outcome {
 	select {
 	case ended := <-returned:
 		return ended
-	case <-time.After(stopTime):
+	case <-a.in.client.clock.after(stopTime):
 		a.log("trine: the handler goes on although its context has ended", context.Cause(ctx))
 		a.abandoned = returned
 		return outcome{err: fmt.Errorf("%w, and the handler has not returned", context.Cause(ctx))}

@@ -233,7 +233,7 @@ func (c Cache) Update(ctx context.Context, key string, opts *UpdateOpts, change 
 		if !isRefusal(err, ErrConditionFailed) {
 			return nil, explainKeepTTL(err, keepTTL)
 		}
-		sleep(ctx, retryPause(conflicts, conflictPauseMax))
+		c.client.clock.sleep(ctx, retryPause(conflicts, conflictPauseMax))
 	}
 }
 
@@ -275,12 +275,12 @@ func (c Cache) GetOrFill(ctx context.Context, key string, opts *FillOpts, comput
 
 // fill computes and stores the value of a key whose fill lease the caller has.
 func (c Cache) fill(ctx context.Context, key, fillLease string, o FillOpts, compute func(context.Context) ([]byte, error)) ([]byte, error) {
-	granted := now()
+	granted := c.client.clock.now()
 	isFilled := false
 	// This also runs if compute panics or ends its goroutine.
 	defer func() {
 		if !isFilled {
-			c.passFillOn(ctx, key, o.Lease-granted.age())
+			c.passFillOn(ctx, key, o.Lease-c.client.clock.age(granted))
 		}
 	}()
 	inTime, cancel := context.WithTimeout(ctx, o.Lease)

@@ -150,7 +150,7 @@ func (f *flight) run(caller context.Context, answer any) error {
 				f.onRetry(failure.Outcome)
 			}
 			f.countFailure(r)
-			nextTry = time.After(f.pause())
+			nextTry = f.client.clock.after(f.pause())
 			f.warn()
 		}
 	}
@@ -197,7 +197,7 @@ func (f *flight) startTry(ctx context.Context) <-chan time.Time {
 	}
 	overlapAfter := min(cmp.Or(f.overlapAfter, overlapTimeMax), overlapTimeMax)
 	overlapAfter = max(share(ctx, overlapAfter), overlapTimeMin)
-	return time.After(f.wait + overlapAfter)
+	return f.client.clock.after(f.wait + overlapAfter)
 }
 
 // readReply decodes a reply into the answer, and leaves its node if another may do better.
@@ -243,15 +243,15 @@ func (f *flight) countFailure(r reply) {
 	// A node that gives up its part has served a long poll until then, so the wait was no time of failure.
 	wasHandedOver := f.lastErr.Code == "ShuttingDown" || f.lastErr.Code == "NotLeader"
 	if f.failures == 0 {
-		f.failingSince = time.Now()
+		f.failingSince = f.client.clock.read()
 	} else if wasHandedOver {
-		f.failingSince = f.failingSince.Add(min(r.asked.age(), f.wait, time.Since(f.failingSince)))
+		f.failingSince = f.failingSince.Add(min(f.client.clock.age(r.asked), f.wait, f.client.clock.since(f.failingSince)))
 	}
 	f.failures++
 }
 
 // isOutage tells whether the call has failed for longer than a failover explains.
-func (f *flight) isOutage() bool { return time.Since(f.failingSince) >= failoverTime }
+func (f *flight) isOutage() bool { return f.client.clock.since(f.failingSince) >= failoverTime }
 
 // pause returns the time from a failure until the next try.
 func (f *flight) pause() time.Duration {
@@ -283,7 +283,7 @@ func (f *flight) warn() {
 		return
 	}
 	// All calls of a client share one warning for each failoverTime.
-	if f.client.outageWarning.isDue(failoverTime) {
+	if f.client.outageWarning.isDue(f.client.clock, failoverTime) {
 		f.client.config.Logger.Warn("trine: no node serves a request, which is repeated", "route", f.request.Route(), "error", f.lastErr)
 	}
 }
@@ -292,12 +292,12 @@ func (f *flight) warn() {
 type throttle struct{ last atomic.Pointer[instant] }
 
 // isDue is true for one caller in each interval.
-func (t *throttle) isDue(interval time.Duration) bool {
+func (t *throttle) isDue(clock clock, interval time.Duration) bool {
 	last := t.last.Load()
-	if last != nil && last.age() < interval {
+	if last != nil && clock.age(*last) < interval {
 		return false
 	}
-	current := now()
+	current := clock.now()
 	return t.last.CompareAndSwap(last, &current)
 }
 
@@ -333,11 +333,4 @@ func (f *flight) expire(caller, ctx context.Context, answer any) error {
 	failure.causes = append(failure.causes, ctx.Err(), context.Cause(ctx))
 	failure.Detail = fmt.Sprintf("%v; the last try: %s", context.Cause(ctx), failure.Detail)
 	return failure
-}
-
-func sleep(ctx context.Context, d time.Duration) {
-	select {
-	case <-time.After(d):
-	case <-ctx.Done():
-	}
 }

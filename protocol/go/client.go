@@ -55,6 +55,7 @@ type Client struct {
 	Cache Cache
 
 	config  Config
+	clock   clock
 	http    *http.Client
 	nodes   []*node
 	current atomic.Pointer[node]
@@ -92,7 +93,8 @@ func NewClient(config Config) (*Client, error) {
 	config.Timeout = cmp.Or(config.Timeout, 30*time.Second)
 	config.Logger = cmp.Or(config.Logger, slog.Default())
 
-	c := &Client{config: config, http: newHTTP(config.TLS)}
+	c := &Client{config: config, clock: realClock, http: newHTTP(config.TLS)}
+	c.dedup.clock = &c.clock
 	c.Cache = Cache{c}
 	c.results = newResultWaits(c)
 	for _, address := range config.URLs {

@@ -25,6 +25,7 @@ const streamIdleTime = time.Second
 
 // dedupStreams has the stream of each queue that a client has lately sent to.
 type dedupStreams struct {
+	clock   *clock
 	mutex   sync.Mutex
 	byQueue map[string]*dedupStream
 	// swept is when the idle streams were last dropped.
@@ -40,7 +41,9 @@ type dedupStream struct {
 	lastEnded instant
 }
 
-func (s *dedupStream) isIdle() bool { return s.open.Len() == 0 && s.lastEnded.age() > streamIdleTime }
+func (d *dedupStreams) isIdle(s *dedupStream) bool {
+	return s.open.Len() == 0 && d.clock.age(s.lastEnded) > streamIdleTime
+}
 
 // begin makes the ids for one send or batch. Call end when that is answered or given up, and do not send them after it.
 func (d *dedupStreams) begin(queue string, count int) (ids []string, end func()) {
@@ -61,21 +64,21 @@ func (d *dedupStreams) begin(queue string, count int) (ids []string, end func())
 		d.mutex.Lock()
 		defer d.mutex.Unlock()
 		stream.open.Remove(entry)
-		stream.lastEnded = now()
+		stream.lastEnded = d.clock.now()
 	}
 }
 
 // streamOf needs the mutex.
 func (d *dedupStreams) streamOf(queue string) *dedupStream {
-	if stream := d.byQueue[queue]; stream != nil && !stream.isIdle() {
+	if stream := d.byQueue[queue]; stream != nil && !d.isIdle(stream) {
 		return stream
 	}
 	if d.byQueue == nil {
 		d.byQueue = map[string]*dedupStream{}
 	}
-	if d.swept.age() > streamIdleTime {
-		maps.DeleteFunc(d.byQueue, func(_ string, stream *dedupStream) bool { return stream.isIdle() })
-		d.swept = now()
+	if d.clock.age(d.swept) > streamIdleTime {
+		maps.DeleteFunc(d.byQueue, func(_ string, stream *dedupStream) bool { return d.isIdle(stream) })
+		d.swept = d.clock.now()
 	}
 	stream := &dedupStream{name: randomHex(8)}
 	d.byQueue[queue] = stream

@@ -28,7 +28,7 @@ func (b *bench) partsOf(id any) idParts {
 
 func TestTheFloorIsTheLowestSendThatHasNotEnded(t *testing.T) {
 	b := setUp(t)
-	var streams dedupStreams
+	streams, clock := &b.dedup, takeOver(&b.clock)
 	batch, endBatch := streams.begin("a", 3)
 	stream := b.partsOf(batch[0]).stream
 	b.equal(b.partsOf(batch[2]), idParts{stream, 2, 0})
@@ -47,7 +47,7 @@ func TestTheFloorIsTheLowestSendThatHasNotEnded(t *testing.T) {
 	later, endLater := streams.begin("a", 1)
 	b.equal(b.partsOf(later[0]).stream == stream, false)
 	endLater()
-	streams.byQueue["a"].lastEnded, streams.swept = instant{}, instant{}
+	clock.advance(2 * streamIdleTime)
 	streams.begin("b", 1)
 	b.equal(len(streams.byQueue), 1)
 }

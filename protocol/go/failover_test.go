@@ -163,14 +163,28 @@ func TestALateAnswerCountsAndItsLeaseStartsWithItsOwnTry(t *testing.T) {
 func TestASlowClusterGetsAWriteOnce(t *testing.T) {
 	b := setUp(t)
 	var writes atomic.Int64
-	slow := func(w http.ResponseWriter, r *http.Request, _ http.Handler) {
-		if r.URL.Path == "/v1/cache/add" {
+	slowNode := func() string {
+		probed := make(chan struct{})
+		return b.standIn(func(w http.ResponseWriter, r *http.Request, _ http.Handler) {
+			if r.URL.Path == "/healthz" {
+				select {
+				case probed <- struct{}{}:
+				default:
+				}
+				return
+			}
 			writes.Add(1)
-			time.Sleep(2500 * time.Millisecond)
-		}
-		_, _ = io.WriteString(w, `{"sum": 1}`)
+			// By the fourth probe, the client would have left a silent node, and would have added a try to a read.
+			for range 4 {
+				select {
+				case <-probed:
+				case <-b.ctx.Done():
+				}
+			}
+			_, _ = io.WriteString(w, `{"sum": 1}`)
+		})
 	}
-	b.ok(errorOf(b.connect(Config{URLs: []string{b.standIn(slow), b.standIn(slow)}}).Cache.Add(b.ctx, b.name, 1, nil)))
+	b.ok(errorOf(b.connect(Config{URLs: []string{slowNode(), slowNode()}}).Cache.Add(b.ctx, b.name, 1, nil)))
 	b.equal(writes.Load(), int64(1))
 }
 

@@ -189,7 +189,7 @@ func (in *intake) ackLoop() {
 // collectBatch lingers for the jobs that still run, because short jobs that have started together can end in one batch.
 func (in *intake) collectBatch(first *attempt) []*attempt {
 	jobs := []*attempt{first}
-	lingerEnd := time.After(linger)
+	lingerEnd := in.client.clock.after(linger)
 	isLingering := true
 	for len(jobs) < batchMax {
 		othersRun := in.running.Load() > int64(len(jobs))
@@ -230,7 +230,7 @@ func (in *intake) ackAndReceive(jobs []*attempt) {
 	}
 
 	var answer batchAnswer
-	asked := now()
+	asked := in.client.clock.now()
 	if err := in.client.do(in.reporting, batch, &answer); err != nil {
 		// Drop whatever was decoded of an answer that did not fit.
 		answer = batchAnswer{}

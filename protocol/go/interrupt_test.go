@@ -83,6 +83,7 @@ func TestALongLeaseHidesNoCancelAndNoForcedRelease(t *testing.T) {
 func TestARunThatGivesUpLeavesNoGoroutineOfItsOwn(t *testing.T) {
 	b := setUp(t)
 	client, isCutOff := b.severable()
+	clock := takeOver(&client.clock)
 	task, began := Task[int, int]{Name: "task", Queue: b.name}, make(chan struct{}, 1)
 	worker := NewWorker(client, WorkerConfig{Grace: time.Millisecond, Visibility: time.Hour})
 	task.Handle(worker, func(context.Context, *Job[int]) (int, error) { return idler(began)(t.Context()) })
@@ -95,6 +96,7 @@ func TestARunThatGivesUpLeavesNoGoroutineOfItsOwn(t *testing.T) {
 	next(b, began)
 	isCutOff.Store(true)
 	stop()
+	b.advanceUntil(clock, time.Second, "Run returns", func() bool { return len(ended) > 0 })
 	b.is(next(b, ended), ErrStopping)
 	b.until("only the handler is left", func() bool {
 		var stacks strings.Builder

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"net/http"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -34,7 +35,7 @@ func TestADeclinedLastAttemptKeepsItsSlotUntil(t *testing.T) {
 		t.Run(event, func(t *testing.T) {
 			b := setUp(t)
 			process, gate := newSuspects(), make(chan struct{})
-			process.askInterval = checkInterval
+			clock := takeOver(&process.clock)
 			var isCleared atomic.Bool
 			client := b.through(func(w http.ResponseWriter, r *http.Request, node http.Handler) {
 				if r.URL.Path != "/v1/queue/suspicion" {
@@ -67,6 +68,7 @@ func TestADeclinedLastAttemptKeepsItsSlotUntil(t *testing.T) {
 				close(gate)
 			case "the suspect is cleared":
 				isCleared.Store(true)
+				clock.advance(askInterval)
 			case "the worker stops":
 				stop()
 				b.oneSlotWorker(newSuspects(), 1)
@@ -90,7 +92,9 @@ func TestASuspectWaitsForALastAttemptUntil(t *testing.T) {
 		t.Run(event, func(t *testing.T) {
 			b := setUp(t)
 			process, gate := newSuspects(), make(chan struct{})
-			process.lastAttemptsWait = time.Hour
+			// The time stands still, so only the event can end the wait.
+			stoppedAt := time.Now()
+			process.clock.read = func() time.Time { return stoppedAt }
 			b.sendPlain(b.name + "last")
 			next(b, b.gatedWorker(b.Client, process, b.name+"last", 1, gate))
 			job := b.sendSuspect(b.name)
@@ -119,12 +123,12 @@ func TestASuspectWaitsForALastAttemptUntil(t *testing.T) {
 func TestALongLastAttemptHoldsUpOnlyOneSuspectAndNotForEver(t *testing.T) {
 	b := setUp(t)
 	process := newSuspects()
-	process.lastAttemptsWait = time.Millisecond
+	clock := takeOver(&process.clock)
 	b.sendPlain(b.name + "last")
 	next(b, b.gatedWorker(b.Client, process, b.name+"last", 1, nil))
 	job := b.sendSuspect(b.name)
 	b.oneSlotWorker(process, 2)
-	b.reach(job, StateDone)
+	b.advanceUntil(clock, lastAttemptsWait, "the suspect is done", func() bool { return must(b.Status(b.ctx, job)).State == StateDone })
 	// The suspect itself is waited for until the answer to its report has arrived.
 	b.until("no job is waited for", func() bool {
 		process.mutex.Lock()
@@ -136,15 +140,18 @@ func TestALongLastAttemptHoldsUpOnlyOneSuspectAndNotForEver(t *testing.T) {
 func TestASuspectNeverStartsBesideALastAttemptOfATurn(t *testing.T) {
 	b := setUp(t)
 	process, gate := newSuspects(), make(chan struct{})
-	process.lastAttemptsWait = time.Millisecond
+	clock := takeOver(&process.clock)
 	process.extendTurn(time.Hour)
 	b.sendPlain(b.name + "last")
 	next(b, b.gatedWorker(b.Client, process, b.name+"last", 1, gate))
-	process.locked(func() { process.turnEnd = time.Time{} })
+	clock.advance(2 * time.Hour)
 
 	job := b.sendSuspect(b.name)
 	began := b.gatedWorker(b.Client, process, b.name, 2, gate)
-	b.equal(b.isDeclined(job, began), true)
+	b.advanceUntil(clock, lastAttemptsWait, "the suspect is declined", func() bool {
+		b.equal(len(began), 0)
+		return strings.Contains(must(b.Status(b.ctx, job)).Summary, "may have crashed a worker")
+	})
 	close(gate)
 	b.equal(string(b.reach(job, StateDone).Result), "2")
 }

@@ -18,21 +18,6 @@ const renewalTimeMax = 2 * time.Second
 // leaseMin is a lease that no renewal can keep. It finds a number that was meant as seconds.
 const leaseMin = 100 * time.Millisecond
 
-// An instant is a reading of two clocks. The monotonic one stops while the machine sleeps, and the wall clock may be
-// set back. The one that has gone further counts, so a lease may seem shorter than it is, and not longer.
-type instant struct{ monotonic, wall time.Time }
-
-func now() instant {
-	t := time.Now()
-	// Round(0) strips the monotonic reading, so that differences use the wall clock.
-	return instant{monotonic: t, wall: t.Round(0)}
-}
-
-func (i instant) age() time.Duration {
-	t := time.Now()
-	return max(t.Sub(i.monotonic), t.Sub(i.wall))
-}
-
 // A lease is the time for which a lock or a delivery is certain. It renews itself until its context ends.
 type lease struct {
 	ctx    context.Context
@@ -58,7 +43,7 @@ func (c *Client) keepLease(parent context.Context, since instant, length time.Du
 	l := &lease{client: c, length: length, renewal: renewal}
 	l.ctx, l.end = context.WithCancelCause(parent)
 	l.since.Store(&since)
-	if since.age() >= length/3 {
+	if c.clock.age(since) >= length/3 {
 		ctx, cancel := context.WithTimeout(l.ctx, length)
 		l.renew(ctx)
 		cancel()
@@ -67,11 +52,13 @@ func (c *Client) keepLease(parent context.Context, since instant, length time.Du
 	return l
 }
 
+func (l *lease) age() time.Duration { return l.client.clock.age(*l.since.Load()) }
+
 // left returns the time for which the lease is still certain.
 func (l *lease) left() time.Duration {
 	// Clocks differ in speed, timers are late, and the holder needs time to stop.
 	margin := l.length / 10
-	return l.length - margin - l.since.Load().age()
+	return l.length - margin - l.age()
 }
 
 // check ends the lease if its time is over, and returns the cause of any end.
@@ -88,10 +75,10 @@ func (l *lease) poll() {
 		return
 	}
 	interval := min(l.length/3, renewalTimeMax)
-	if l.since.Load().age() >= interval {
+	if l.age() >= interval {
 		l.startRenewal()
 	}
-	time.AfterFunc(min(clockPollTime, l.length/10, l.left()), l.poll)
+	l.client.clock.afterFunc(min(clockPollTime, l.length/10, l.left()), l.poll)
 }
 
 // startRenewal renews in the background, unless a renewal is in flight.
@@ -107,7 +94,7 @@ func (l *lease) startRenewal() {
 
 func (l *lease) renew(ctx context.Context) {
 	// The call moves asked up to the start of the try that succeeds.
-	asked := now()
+	asked := l.client.clock.now()
 	renewal := l.renewal
 	renewal.asked = &asked
 	if err := l.client.do(ctx, renewal, nil); err != nil {

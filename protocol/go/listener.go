@@ -64,7 +64,7 @@ func (t Topic) listen(ctx context.Context, interval time.Duration, filters []str
 		interval:     interval,
 		unsubscribed: make(chan struct{}),
 	}
-	asked := now()
+	asked := l.topic.client.clock.now()
 	if err := t.Subscribe(ctx, l.queue, &l.opts); err != nil {
 		return nil, err
 	}
@@ -147,17 +147,17 @@ func (l *Listener) keepSubscribed(renewed instant) {
 	// A renewal that was cut short could still arrive after the end, and subscribe the queue again.
 	uncancelled := context.WithoutCancel(l.ctx)
 	for {
-		sleep(l.ctx, l.interval)
+		l.topic.client.clock.sleep(l.ctx, l.interval)
 		if l.ctx.Err() != nil {
 			break
 		}
-		asked := now()
+		asked := l.topic.client.clock.now()
 		var answer struct{ Made bool }
 		var failure *Error
 		err := l.topic.do(uncancelled, l.topic.subscribeRequest(l.queue, l.opts), &answer)
 		if err == nil {
 			// After the end of the lease, a try whose answer was lost may have made the subscription again.
-			if answer.Made || renewed.age() >= listenerLease {
+			if answer.Made || l.topic.client.clock.age(renewed) >= listenerLease {
 				l.hasGap.Store(true)
 			}
 			renewed = asked

@@ -77,7 +77,7 @@ func (c *Client) Lock(ctx context.Context, name string, opts *LockOpts) (*Lock, 
 			return nil, err
 		}
 		lock := &Lock{Name: name, holder: holder}
-		asked := now()
+		asked := c.clock.now()
 		err := c.acquire(ctx, lock, o, hasTimedOut)
 		hasTimedOut = errors.Is(err, Code("LockTimeout"))
 		if err == nil {

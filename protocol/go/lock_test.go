@@ -19,7 +19,7 @@ func TestAPauseEndsTheContextAtItsFirstCheck(t *testing.T) {
 	for name, pause := range pauses {
 		err := b.WithLock(b.ctx, b.name+name, &LockOpts{Lease: time.Hour}, func(ctx context.Context, lock *Lock) error {
 			b.ok(ctx.Err())
-			since := now()
+			since := b.clock.now()
 			pause(&since)
 			lock.lease.since.Store(&since)
 			b.is(ctx.Err(), context.Canceled)

@@ -50,20 +50,20 @@ type probe struct {
 	isAnswered atomic.Bool
 }
 
-func (n *node) isFresh() bool {
+func (c *Client) isFresh(n *node) bool {
 	heard := n.heard.Load()
-	return heard != nil && heard.age() < freshTime && !n.mayBeDown.Load()
+	return heard != nil && c.clock.age(*heard) < freshTime && !n.mayBeDown.Load()
 }
 
 // probe asks whether a node runs. Callers that ask at about the same time share one request.
 func (c *Client) probe(n *node) *probe {
 	n.mutex.Lock()
 	defer n.mutex.Unlock()
-	if n.lastProbe != nil && n.lastProbe.sent.age() < watchTick {
+	if n.lastProbe != nil && c.clock.age(n.lastProbe.sent) < watchTick {
 		return n.lastProbe
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), probeTime)
-	p := &probe{sent: now(), done: ctx.Done()}
+	p := &probe{sent: c.clock.now(), done: ctx.Done()}
 	n.lastProbe = p
 	go func() {
 		defer cancel()
@@ -75,7 +75,7 @@ func (c *Client) probe(n *node) *probe {
 
 // findRunning returns the first node to show that it runs, or else the one that it starts with.
 func (c *Client) findRunning(ctx context.Context, first *node) *node {
-	if len(c.nodes) == 1 || first.isFresh() {
+	if len(c.nodes) == 1 || c.isFresh(first) {
 		return first
 	}
 	limit := share(ctx, probeTime)
@@ -89,11 +89,11 @@ func (c *Client) findRunning(ctx context.Context, first *node) *node {
 		// This stays nil, and never fires, once all nodes are asked.
 		var askNext <-chan time.Time
 		if asked < len(c.nodes) {
-			if n.isFresh() {
+			if c.isFresh(n) {
 				return n
 			}
 			asked++
-			askNext = time.After(min(headStart, limit/time.Duration(len(c.nodes))))
+			askNext = c.clock.after(min(headStart, limit/time.Duration(len(c.nodes))))
 			p := c.probe(n)
 			go func() {
 				<-p.done
@@ -143,7 +143,7 @@ func (c *Client) watch(n *node) {
 	// others has the probes of the other nodes during this silence.
 	var others []*probe
 	for {
-		time.Sleep(watchTick)
+		<-c.clock.after(watchTick)
 		if heard := n.heard.Load(); heard == lastHeard {
 			quietTicks++
 		} else {

@@ -132,7 +132,7 @@ func (b *bench) equal(got, want any) {
 func (b *bench) until(what string, holds func() bool) {
 	b.Helper()
 	for !holds() {
-		if sleep(b.ctx, 20*time.Millisecond); b.ctx.Err() != nil {
+		if realClock.sleep(b.ctx, 20*time.Millisecond); b.ctx.Err() != nil {
 			b.Fatalf("waited in vain until %s", what)
 		}
 	}

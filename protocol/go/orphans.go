@@ -94,7 +94,7 @@ func (c *Client) giveUp(ctx context.Context, lock *Lock, acquire wire.LockAcquir
 	}()
 	select {
 	case <-hasLeft:
-	case <-time.After(giveUpTime):
+	case <-c.clock.after(giveUpTime):
 	}
 }
 
@@ -111,7 +111,7 @@ func (c *Client) leaveLine(ctx context.Context, abandoned *Lock, acquire wire.Lo
 // sweep watches a request that may still wait in line although nobody awaits it, and releases the grant that it gets.
 func (c *Client) sweep(ctx context.Context, abandoned *Lock) {
 	for c.sweepOnce(ctx, abandoned) {
-		sleep(ctx, sweepTick)
+		c.clock.sleep(ctx, sweepTick)
 	}
 }
 

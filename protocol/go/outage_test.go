@@ -19,6 +19,7 @@ func TestALongPollThatARestartEndsIsNoOutage(t *testing.T) {
 		t.Run(code, func(t *testing.T) {
 			b := setUp(t)
 			var tries atomic.Int64
+			clock := takeOver(&b.clock)
 			client := b.through(func(w http.ResponseWriter, r *http.Request, node http.Handler) {
 				if r.URL.Path == "/healthz" || tries.Add(1) > 2 {
 					node.ServeHTTP(w, r)
@@ -26,11 +27,12 @@ func TestALongPollThatARestartEndsIsNoOutage(t *testing.T) {
 				}
 				peek(r)
 				if tries.Load() == 2 {
-					sleep(b.ctx, failoverTime)
+					clock.advance(failoverTime)
 				}
 				w.WriteHeader(http.StatusServiceUnavailable)
 				fmt.Fprintf(w, `{"code": %q, "outcome": "not_done"}`, code)
 			})
+			client.clock = b.clock
 			var log bytes.Buffer
 			client.config.Logger = slog.New(slog.NewTextHandler(&log, nil))
 			b.ok(client.do(b.ctx, call{request: wire.CacheGet{Key: b.name}, wait: patience, retryForever: true}, nil))

@@ -100,7 +100,7 @@ func (a *attempt) decline(reason declined) bool {
 	if refusal != nil {
 		return false
 	}
-	if a.in.declineWarning.isDue(declineWarningTime) {
+	if a.in.declineWarning.isDue(a.in.client.clock, declineWarningTime) {
 		a.log("trine: a job is declined, and waits; further declines are logged only now and then", reason)
 	}
 	return true

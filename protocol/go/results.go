@@ -218,7 +218,7 @@ func (w *resultWaits) watch(turn resultTurn) []*sharedWait {
 	var failure *Error
 	if errors.As(err, &failure) && failure.isFinal() {
 		// Each wait asks by itself, and so gets its result or a refusal of its own.
-		time.Sleep(turn.length)
+		<-w.client.clock.after(turn.length)
 		for _, wait := range turn.waits {
 			wait.fetch <- turnTimeMin
 		}

@@ -300,7 +300,11 @@ func TestFirstWorksInALoopAndTheEarliestOutcomeWins(t *testing.T) {
 	b.ok(b.Do(b.ctx, "queue/set-flow", fields{"queue": b.name, "flow": "paused"}, nil))
 	must(b.Signal(b.ctx, job, "paid", 2))
 	// Ages have whole milliseconds.
-	time.Sleep(20 * time.Millisecond)
+	b.until("the first signal has an age", func() bool {
+		var shown struct{ Steps []step }
+		b.ok(b.Do(b.ctx, "queue/state", job.toWire(), &shown))
+		return slices.ContainsFunc(shown.Steps, func(s step) bool { return s.Name == "paid" && s.AgeMs > 1 })
+	})
 	must(b.Signal(b.ctx, job, "remind1", 3))
 	b.ok(b.Do(b.ctx, "queue/set-flow", fields{"queue": b.name, "flow": "open"}, nil))
 	b.reach(job, StateDone)

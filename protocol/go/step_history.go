@@ -184,7 +184,7 @@ func (h *history) store(ctx context.Context, id stepID, request wire.QueueStep) 
 		if id.kind == "call" || !errors.Is(err, ErrQueueFull) || h.lease.ctx.Err() != nil {
 			return stored, err
 		}
-		sleep(h.lease.ctx, time.Second)
+		h.job.client.clock.sleep(h.lease.ctx, time.Second)
 	}
 }
 

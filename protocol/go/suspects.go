@@ -65,6 +65,9 @@ var processSuspects = newSuspects()
 
 // suspects has the jobs of a process that may have crashed an earlier one, and those that would not survive a crash.
 type suspects struct {
+	// clock is not that of a client, because the workers of a process may have several.
+	clock clock
+
 	mutex    sync.Mutex
 	admitted map[*timedOutJob]struct{}
 	// lastAttempts has the jobs in their last attempt, except those in admitted. Each stays until the node has its
@@ -80,8 +83,6 @@ type suspects struct {
 	turnEnd time.Time
 	// hasSurvivedSuspect makes it likely that the crashes came from outside.
 	hasSurvivedSuspect bool
-	// Tests shorten these.
-	lastAttemptsWait, askInterval time.Duration
 }
 
 // A round lasts for as long as the process has admitted any suspect.
@@ -106,11 +107,10 @@ type timedOutJob struct {
 
 func newSuspects() *suspects {
 	return &suspects{
-		admitted:         map[*timedOutJob]struct{}{},
-		lastAttempts:     map[*attempt]struct{}{},
-		startedInTurn:    map[*attempt]struct{}{},
-		lastAttemptsWait: lastAttemptsWait,
-		askInterval:      askInterval,
+		admitted:      map[*timedOutJob]struct{}{},
+		lastAttempts:  map[*attempt]struct{}{},
+		startedInTurn: map[*attempt]struct{}{},
+		clock:         realClock,
 	}
 }
 
@@ -145,7 +145,7 @@ func (s *suspects) admitLastAttempt(a *attempt) error {
 		return nil
 	}
 	if s.round.heldBackSince.IsZero() {
-		s.round.heldBackSince = time.Now()
+		s.round.heldBackSince = s.clock.read()
 	}
 	a.heldBackBy = s.round
 	return errWaitsForSuspect
@@ -157,7 +157,7 @@ func (s *suspects) admitTimedOut(a *attempt) error {
 	stopWatching := context.AfterFunc(a.in.taking, cancel)
 	defer stopWatching()
 
-	job, arrived := a.timedOut, time.Now()
+	job, arrived := a.timedOut, s.clock.read()
 	// The check and the entry are one step, so of two conflicting jobs that arrive together, exactly one passes.
 	s.await(ctx, func() bool {
 		if job.hasConflict = s.hasConflict(job); job.hasConflict {
@@ -172,24 +172,24 @@ func (s *suspects) admitTimedOut(a *attempt) error {
 	if job.hasConflict {
 		return errWaitsForSuspect
 	}
-	sleep(ctx, suspectPause)
+	s.clock.sleep(ctx, suspectPause)
 	if !job.isSuspect || !s.awaitLastAttempts(ctx, job) {
 		return nil
 	}
 	if !job.hasRunAsSuspect {
 		return errWaitsForSuspect
 	}
-	go s.watchSuspect(a, time.Since(arrived))
+	go s.watchSuspect(a, s.clock.since(arrived))
 	return nil
 }
 
 // awaitLastAttempts lets the jobs end that a crash would kill, and sets hasRunAsSuspect if the suspect may start.
 // It returns false if the context ends first.
 func (s *suspects) awaitLastAttempts(ctx context.Context, job *timedOutJob) bool {
-	began, limit := time.Now(), s.lastAttemptsWait
+	began, limit := s.clock.read(), lastAttemptsWait
 	s.locked(func() { limit = max(limit, s.longerWait) })
 	return s.await(ctx, func() bool {
-		if len(s.lastAttempts) > 0 && time.Since(began) < limit {
+		if len(s.lastAttempts) > 0 && s.clock.since(began) < limit {
 			return false
 		}
 		s.round.hasWaited = true
@@ -208,12 +208,12 @@ func (s *suspects) awaitLastAttempts(ctx context.Context, job *timedOutJob) bool
 func (s *suspects) watchSuspect(a *attempt, waited time.Duration) {
 	ctx := a.lease.ctx
 	for isCleared := false; !isCleared; isCleared = a.askSuspicion(ctx) == cleared {
-		if sleep(ctx, s.askInterval); ctx.Err() != nil {
+		if s.clock.sleep(ctx, askInterval); ctx.Err() != nil {
 			return
 		}
 	}
 	// The node has counted the wait before the start as running time.
-	if sleep(ctx, waited); ctx.Err() == nil {
+	if s.clock.sleep(ctx, waited); ctx.Err() == nil {
 		s.locked(func() { s.leaveRound(a.timedOut) })
 	}
 }
@@ -248,13 +248,13 @@ func (s *suspects) expectBack(a *attempt, delay time.Duration) {
 
 // restSlot waits for the end of a round, but at most for slotRest.
 func (s *suspects) restSlot(ctx context.Context, during *round) {
-	began := time.Now()
-	s.await(ctx, func() bool { return s.round != during || time.Since(began) >= slotRest })
+	began := s.clock.read()
+	s.await(ctx, func() bool { return s.round != during || s.clock.since(began) >= slotRest })
 }
 
 // await calls try under the mutex until it returns true, or the context ends.
 func (s *suspects) await(ctx context.Context, try func() bool) (isDone bool) {
-	for ; ctx.Err() == nil; sleep(ctx, checkInterval) {
+	for ; ctx.Err() == nil; s.clock.sleep(ctx, checkInterval) {
 		if s.locked(func() { isDone = try() }); isDone {
 			break
 		}
@@ -293,7 +293,9 @@ func (s *suspects) mustLeaveTurn(job *timedOutJob) bool {
 	}
 }
 
-func (s *suspects) isTurn(margin time.Duration) bool { return time.Now().Before(s.turnEnd.Add(margin)) }
+func (s *suspects) isTurn(margin time.Duration) bool {
+	return s.clock.read().Before(s.turnEnd.Add(margin))
+}
 
 func (s *suspects) enter(a *attempt) {
 	s.admitted[a.timedOut] = struct{}{}
@@ -316,13 +318,13 @@ func (s *suspects) leaveRound(job *timedOutJob) {
 	}
 	if since := s.round.heldBackSince; !since.IsZero() {
 		// A backlog may have grown behind the declined jobs, so they get as much time as they have lost.
-		s.extendTurn(min(time.Since(since), turnMax))
+		s.extendTurn(min(s.clock.since(since), turnMax))
 	}
 	s.round = nil
 }
 
 func (s *suspects) extendTurn(length time.Duration) {
-	if end := time.Now().Add(length + fetchTime); end.After(s.turnEnd) {
+	if end := s.clock.read().Add(length + fetchTime); end.After(s.turnEnd) {
 		s.turnEnd = end
 	}
 }
@@ -330,7 +332,7 @@ func (s *suspects) extendTurn(length time.Duration) {
 // askSuspicion returns an empty suspicion after any error, such as that of an older node.
 func (a *attempt) askSuspicion(ctx context.Context) suspicion {
 	client := a.in.client
-	if refused := client.suspicionRefused.Load(); refused != nil && refused.age() < suspicionRefusedTime {
+	if refused := client.suspicionRefused.Load(); refused != nil && client.clock.age(*refused) < suspicionRefusedTime {
 		return ""
 	}
 	ctx, cancel := context.WithTimeout(ctx, answerTime)
@@ -338,7 +340,7 @@ func (a *attempt) askSuspicion(ctx context.Context) suspicion {
 	var answer struct{ Suspicion suspicion }
 	err := client.do(ctx, call{request: wire.QueueSuspicion{QueueReceipt: a.job.delivery()}}, &answer)
 	if isNoSuchRoute(err) {
-		refused := now()
+		refused := client.clock.now()
 		client.suspicionRefused.Store(&refused)
 	}
 	return answer.Suspicion

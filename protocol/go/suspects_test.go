@@ -139,7 +139,7 @@ func TestLastAttemptsOfOneQueueRunOneAfterTheOther(t *testing.T) {
 func TestAClearedLastAttemptKeepsOnlyTimedOutJobsWaiting(t *testing.T) {
 	b := setUp(t)
 	process := newSuspects()
-	process.askInterval = checkInterval
+	clock := takeOver(&process.clock)
 	// The tests share the node's clock, so a stand-in gives the answer that is due after a minute.
 	var isCleared atomic.Bool
 	client := b.through(func(w http.ResponseWriter, r *http.Request, node http.Handler) {
@@ -156,7 +156,7 @@ func TestAClearedLastAttemptKeepsOnlyTimedOutJobsWaiting(t *testing.T) {
 	began := b.gatedWorker(b.Client, process, b.name+"b", 1, nil)
 	b.equal(b.isDeclined(second, began), true)
 	isCleared.Store(true)
-	next(b, began)
+	b.advanceUntil(clock, askInterval, "the last attempt begins", func() bool { return len(began) > 0 })
 	third := b.sendTimedOut(b.name+"c", 3)
 	b.equal(b.isDeclined(third, b.gatedWorker(b.Client, process, b.name+"c", 3, nil)), true)
 }

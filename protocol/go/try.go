@@ -54,7 +54,7 @@ func (f *flight) try(callCtx context.Context, n *node) reply {
 		GetConn: func(string) { isConnected.Store(false) },
 		GotConn: func(httptrace.GotConnInfo) { isConnected.Store(true) },
 	})
-	asked := now()
+	asked := f.client.clock.now()
 	status, text, err := f.client.exchange(traced, n, http.MethodPost, "/v1/"+f.request.Route(), f.header, f.body)
 	if err == nil {
 		return reply{node: n, asked: asked, status: status, text: text}
@@ -150,7 +150,7 @@ func (c *Client) exchange(ctx context.Context, n *node, method, path string, hea
 		return 0, nil, err
 	}
 	defer response.Body.Close()
-	heard := now()
+	heard := c.clock.now()
 	n.heard.Store(&heard)
 	n.mayBeDown.Store(response.StatusCode >= http.StatusInternalServerError)
 	text, err = io.ReadAll(io.LimitReader(response.Body, answerBytesMax))

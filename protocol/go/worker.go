@@ -177,8 +177,8 @@ func (w *Worker) Run(ctx context.Context) error {
 		// After the grace period, handlers get stopTime to return, and their reports get it again.
 		grace, drainMax = w.config.Grace, w.config.Grace+2*stopTime
 	}
-	graceTimer := time.AfterFunc(grace, func() { interruptHandlers(ErrStopping) })
-	defer graceTimer.Stop()
+	stopGraceTimer := w.client.clock.afterFunc(grace, func() { interruptHandlers(ErrStopping) })
+	defer stopGraceTimer()
 	drainErr := run.awaitIdle(drainMax)
 	return cmp.Or(stopErr, drainErr)
 }
@@ -192,7 +192,7 @@ func (r *workerRun) awaitIdle(limit time.Duration) error {
 	select {
 	case <-r.idle:
 		return nil
-	case <-time.After(limit):
+	case <-r.client.clock.after(limit):
 		return fmt.Errorf("%w, and leaves jobs that it could not report", ErrStopping)
 	}
 }

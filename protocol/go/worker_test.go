@@ -115,15 +115,20 @@ func TestTimezoneIsAnotherNameForZone(t *testing.T) {
 func TestAHandlerThatNeverReturnsIsFencedAndStopsAFullWorker(t *testing.T) {
 	b := setUp(t)
 	task := Task[int, int]{Name: "task", Queue: b.name, MaxAttempts: 1, Timeout: time.Millisecond}
-	worker, jobs := NewWorker(b.Client, WorkerConfig{Concurrency: 1}), make(chan *Job[int], 1)
+	client, jobs := b.connect(Config{}), make(chan *Job[int], 1)
+	clock := takeOver(&client.clock)
+	worker := NewWorker(client, WorkerConfig{Concurrency: 1, Visibility: 12 * time.Hour})
 	task.Handle(worker, func(_ context.Context, job *Job[int]) (int, error) {
 		jobs <- job
 		<-b.ctx.Done()
 		return 0, nil
 	})
 	ended := b.start(worker)
-	b.has(b.reach(must(task.Send(b.ctx, b.Client, 0, nil)), StateDead).Reason, "has not returned")
-	b.equal(hasOutcome(errorOf(b.Cache.Put(b.ctx, b.name, nil, &WriteOpts{If: next(b, jobs)})), Refused), true)
+	sent := must(task.Send(b.ctx, b.Client, 0, nil))
+	job := next(b, jobs)
+	b.advanceUntil(clock, stopTime, "the job is dead", func() bool { return must(b.Status(b.ctx, sent)).State == StateDead })
+	b.has(must(b.Status(b.ctx, sent)).Reason, "has not returned")
+	b.equal(hasOutcome(errorOf(b.Cache.Put(b.ctx, b.name, nil, &WriteOpts{If: job})), Refused), true)
 	b.has(next(b, ended).Error(), "all slots")
 }
 
