@@ -78,6 +78,11 @@ func (e *Error) Error() string {
 // Unwrap returns the code, and the errors of the network and of the context, if there are any.
 func (e *Error) Unwrap() []error { return append([]error{e.Code}, e.causes...) }
 
+func hasOutcome(err error, outcome Outcome) bool {
+	var failure *Error
+	return errors.As(err, &failure) && failure.Outcome == outcome
+}
+
 // isRefusal tells whether a call has failed with this code, and has certainly had no effect.
 func isRefusal(err error, code Code) bool {
 	var failure *Error

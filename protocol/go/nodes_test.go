@@ -155,11 +155,6 @@ func must[T any](value T, err error) T {
 	return value
 }
 
-func hasOutcome(err error, outcome Outcome) bool {
-	var e *Error
-	return errors.As(err, &e) && e.Outcome == outcome
-}
-
 func errorOf[T any](_ T, err error) error { return err }
 
 func next[T any](b *bench, from <-chan T) (value T) {

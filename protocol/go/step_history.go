@@ -96,7 +96,10 @@ func (h *history) ask(ctx context.Context, request wire.Request, answer any) err
 	stopWatchingLease := context.AfterFunc(h.lease.ctx, func() { cancel(context.Cause(h.lease.ctx)) })
 	defer stopWatchingLease()
 	asking := call{request: request, retryForever: true}
-	if request, ok := request.(wire.QueueStep); ok {
+	switch request := request.(type) {
+	case wire.QueueIgnoreSteps:
+		asking.once = true
+	case wire.QueueStep:
 		// A call does not outlast a queue that is draining, since that queue may be waiting for the caller.
 		asking.endsAtDraining = request.Call != nil
 	}
@@ -217,6 +220,10 @@ func (h *history) handle(ctx context.Context, id stepID) (*halt, error) {
 }
 
 // ignore lets these steps no longer wake the job.
+//
+// After an unknown outcome, it gives the job back, because repeating the request would open a race: the repetition
+// succeeds, the handler waits for one of the steps again, and only then the first request arrives. The job would sleep
+// through the end of that wait. Once the delivery is over, the node refuses the late request.
 func (h *history) ignore(ctx context.Context, ids []stepID, abandon bool) error {
 	if !h.storesFailures {
 		return nil
@@ -227,7 +234,11 @@ func (h *history) ignore(ctx context.Context, ids []stepID, abandon bool) error 
 	}
 	for batch := range slices.Chunk(names, batchMax) {
 		request := wire.QueueIgnoreSteps{QueueReceipt: h.job.delivery(), Steps: batch, Abandon: present(abandon)}
-		if err := h.ask(ctx, request, nil); err != nil {
+		err := h.ask(ctx, request, nil)
+		if hasOutcome(err, Unknown) {
+			return Snooze(0)
+		}
+		if err != nil {
 			return err
 		}
 	}

@@ -3,6 +3,7 @@ package trine
 import (
 	"context"
 	"errors"
+	"net/http"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -120,4 +121,36 @@ func TestBadUsesOfStepsAreRefused(t *testing.T) {
 	b.has(errorOf(StepWith[int](b.ctx, "step", &StepOpts{MaxAttempts: -1}, nil)).Error(), "MaxAttempts")
 	_, _, err := First(b.ctx, "step", signalBranch("same"), signalBranch("same"))
 	b.has(err.Error(), "Label of its own")
+}
+
+func TestAnIgnoreThatArrivesLateCannotKeepASignalFromWakingTheJob(t *testing.T) {
+	b := setUp(t)
+	var hasHeldOne atomic.Bool
+	held := make(chan fields, 1)
+	client := b.through(func(w http.ResponseWriter, r *http.Request, node http.Handler) {
+		if r.URL.Path == "/v1/queue/ignore-steps" && !hasHeldOne.Swap(true) {
+			held <- peek(r)
+			w.WriteHeader(http.StatusGatewayTimeout)
+			return
+		}
+		// The request reaches the node at the worst time, just before the job is put off.
+		if r.URL.Path == "/v1/queue/snooze" && len(held) > 0 {
+			_ = b.Do(b.ctx, "queue/ignore-steps", <-held, nil)
+		}
+		node.ServeHTTP(w, r)
+	})
+	task, worker := Task[int, int]{Name: "task", Queue: b.name, MaxAttempts: 1, Keep: time.Hour}, NewWorker(client, WorkerConfig{})
+	task.Handle(worker, func(ctx context.Context, _ *Job[int]) (int, error) {
+		atOnce := Branch[int]{"at once", func(context.Context) (int, error) { return 0, nil }}
+		if _, _, err := First(ctx, "round", signalBranch("paid"), atOnce); err != nil {
+			return 0, err
+		}
+		return Wait[int](ctx, "paid", 0)
+	})
+	b.start(worker)
+	job := must(task.Send(b.ctx, b.Client, 0, nil))
+	b.awaitWait(job, "round")
+	must(b.Signal(b.ctx, job, "paid", 7))
+	b.equal(must(b.Status(b.ctx, job)).State == StateDelayed, false)
+	b.equal(string(b.reach(job, StateDone).Result), "7")
 }
