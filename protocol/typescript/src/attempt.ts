@@ -16,7 +16,6 @@ import { StepRunner } from "./step-runner.js";
 import { Steps } from "./steps.js";
 import { admit, admitAtOnce, beginReport, endReport, expectBack, type HeldBack, noteDeclined, restSlot } from "./suspects.js";
 import type { Task } from "./task.js";
-import { clearTimeout, setTimeout } from "./timers.js";
 import type { Delivery } from "./wire.js";
 
 const ATTEMPTS_DEFAULT = 10;
@@ -152,7 +151,7 @@ export class Attempt {
     if (this.verdict || this.#interruptVerdict) return;
     this.#interruptVerdict = verdict;
     this.stopWaiting();
-    this.#abandonTimer = setTimeout(() => this.#abandon(verdict, reason), NOTICE_MS);
+    this.#abandonTimer = this.context.nodes.clock.setTimeout(() => this.#abandon(verdict, reason), NOTICE_MS);
     this.lease.abort(reason);
   }
 
@@ -363,7 +362,7 @@ export class Attempt {
     if (this.verdict) return;
     this.verdict = verdict;
     this.#timeout?.stop();
-    clearTimeout(this.#abandonTimer);
+    this.context.nodes.clock.clearTimeout(this.#abandonTimer);
     this.lease.end();
     beginReport(this.job);
     if (this.#isReported) endReport(this.job);

@@ -2,13 +2,13 @@
 
 import type { Address } from "./addresses.js";
 import { TIMER_MS_MAX } from "./check.js";
-import { moment, now } from "./clock.js";
+import { moment } from "./clock.js";
 import { TrineError } from "./errors.js";
 import { afterReading, type Exchange, errorOf, post, read } from "./exchange.js";
 import type { CallOptions, Nodes, Turn } from "./http.js";
 import { stringifyRequest } from "./json.js";
 import { ROUTES, type Traits } from "./routes.js";
-import { clearTimeout, queueMicrotask, setTimeout } from "./timers.js";
+import { type Clock, clearTimeout, queueMicrotask, setTimeout } from "./timers.js";
 import type { Routes } from "./wire.js";
 
 /** A node answers within 5 s and the request's wait. */
@@ -87,6 +87,7 @@ export function backOff(doublings: number, maxMs: number): number {
 export class Call<A> {
   /** The deadline counts from here. */
   #began = 0;
+  readonly #clock: Clock;
   readonly #traits: Traits;
   /** Is empty until the first try if the call has `onFirstTry`. */
   #body = "";
@@ -118,6 +119,7 @@ export class Call<A> {
     private readonly resolve: (answer: A) => void,
     private readonly reject: (error: unknown) => void,
   ) {
+    this.#clock = nodes.clock;
     this.#traits = ROUTES[route] ?? {};
     this.#waitMs = (request as { wait_ms?: number }).wait_ms ?? 0;
     const deadline = options.deadline ?? nodes.connection.deadline;
@@ -140,17 +142,21 @@ export class Call<A> {
     // Nothing can be sent while the caller's code runs on, such as a loop that makes a million calls, so that time does not count.
     queueMicrotask(() => {
       if (this.#isOver) return;
-      this.#countFrom(now());
+      this.#countFrom(this.#clock.now());
       this.#enter();
     });
   }
 
+  #setTimer(ms: number, call: () => void): NodeJS.Timeout {
+    return afterReading(ms, call, this.#clock);
+  }
+
   #countFrom(began: number): void {
     this.#began = began;
-    clearTimeout(this.#deadlineTimer);
+    this.#clock.clearTimeout(this.#deadlineTimer);
     if (this.#limitMs > TIMER_MS_MAX) return;
-    const leftMs = Math.max(Math.ceil(began + this.#limitMs - now()), 1);
-    this.#deadlineTimer = afterReading(leftMs, () => {
+    const leftMs = Math.max(Math.ceil(began + this.#limitMs - this.#clock.now()), 1);
+    this.#deadlineTimer = this.#setTimer(leftMs, () => {
       // The deadline may have moved while the answers were read.
       if (this.#began === began) this.#expire();
     });
@@ -191,7 +197,7 @@ export class Call<A> {
     if (this.#isOver || this.#triesInFlight >= OVERLAPS_MAX) return;
     this.#postponeDeadline();
     // The deadline's timer is about to fire. Sending now would only make the outcome unknown.
-    if (now() >= this.#began + this.#limitMs) return;
+    if (this.#clock.now() >= this.#began + this.#limitMs) return;
     const { nodes, options } = this;
     options.onTry?.(this.#lastError);
     if (!this.#body) {
@@ -202,7 +208,7 @@ export class Call<A> {
     this.#tries++;
     const mayOverlap = this.#traits.mayOverlap && !options.once;
     // One node must not use up the deadline.
-    const spareMs = this.#began + this.#limitMs - now() - this.#waitLeft();
+    const spareMs = this.#began + this.#limitMs - this.#clock.now() - this.#waitLeft();
     const shareMs = Math.max(spareMs, 0) / 3;
 
     let address = this.#next ?? nodes.current;
@@ -227,7 +233,7 @@ export class Call<A> {
       const answer = read(address, this.route, status, text, this.#traits.member) as A;
       const failure = options.failure?.(answer);
       if (failure) throw errorOf(failure);
-      if (this.#turn) nodes.servedAt = now();
+      if (this.#turn) nodes.servedAt = this.#clock.now();
       const isFirstEnd = this.#end();
       if (!isFirstEnd) return;
       if (needsSearch) nodes.stayAt(address);
@@ -252,13 +258,13 @@ export class Call<A> {
 
   /** A wait never shrinks to 0, which would make it another kind of request. */
   #waitLeft(): number {
-    const elapsedMs = Math.floor(now() - this.#began);
+    const elapsedMs = Math.floor(this.#clock.now() - this.#began);
     return this.#waitMs > 0 ? Math.max(this.#waitMs - elapsedMs, 1) : this.#waitMs;
   }
 
   #tryAfter(ms: number): void {
-    clearTimeout(this.#retryTimer);
-    this.#retryTimer = afterReading(ms, () => this.#enter());
+    this.#clock.clearTimeout(this.#retryTimer);
+    this.#retryTimer = this.#setTimer(ms, () => this.#enter());
   }
 
   /** Schedules the next try after a failure, or throws the error of the call. */
@@ -266,7 +272,7 @@ export class Call<A> {
     const { nodes } = this;
     this.#lastError = error;
     this.#failures++;
-    this.#failingSince ??= now();
+    this.#failingSince ??= this.#clock.now();
     if (error.outcome === "unknown") this.#mayBeDone = true;
     // Certificates that have worked before fit, but a balancer may start with a placeholder.
     const mayHaveWrongCertificates = error.code === "Tls" && !nodes.hasReachedNode;
@@ -275,20 +281,20 @@ export class Call<A> {
     const isFinal = error.outcome === "refused" || error.code === "QueueFull" || this.#tlsFaults >= nodes.addresses.length;
     if (isFinal) {
       // A refusal is an answer too.
-      if (this.#turn) nodes.servedAt = now();
+      if (this.#turn) nodes.servedAt = this.#clock.now();
       nodes.stayAt(address);
       throw this.#finalError(error);
     }
     nodes.moveFrom(address);
     if (this.#mayBeDone && this.options.once) throw this.#finalError(error);
 
-    const isOutage = now() - this.#failingSince >= FAILOVER_MS;
+    const isOutage = this.#clock.now() - this.#failingSince >= FAILOVER_MS;
     if (isOutage) this.options.onOutage?.(error);
     const pauseMs = this.#pause(error, isOutage);
     // A wait may have hours left, but no more than the deadline is spent on failures.
     const end = Math.min(this.#began, this.#failingSince - this.#waitMs) + this.#limitMs;
     const wasLastInFlight = this.#triesInFlight === 0;
-    if (wasLastInFlight && now() + pauseMs >= end) throw this.#finalError(error);
+    if (wasLastInFlight && this.#clock.now() + pauseMs >= end) throw this.#finalError(error);
     this.#next = address.next;
     // A pause frees the slot. Calls that wait for the owner of a key, say, would otherwise keep all others out until their deadlines.
     if (wasLastInFlight && pauseMs) this.#leave();
@@ -331,7 +337,7 @@ export class Call<A> {
     if (sent && this.#traits.wins) {
       // An answer that is under way may hand out something that would be stuck if nobody read it.
       sent.hangUp();
-      this.#retryTimer = afterReading(LINGER_MS, () => this.#throw(reason));
+      this.#retryTimer = this.#setTimer(LINGER_MS, () => this.#throw(reason));
     } else {
       this.#throw(reason);
     }
@@ -346,8 +352,8 @@ export class Call<A> {
   #end(): boolean {
     if (this.#isOver) return false;
     this.#isOver = true;
-    clearTimeout(this.#retryTimer);
-    clearTimeout(this.#deadlineTimer);
+    this.#clock.clearTimeout(this.#retryTimer);
+    this.#clock.clearTimeout(this.#deadlineTimer);
     this.#unlisten?.();
     for (const exchange of this.#exchanges) exchange.giveUp("the call has ended");
     this.#leave();

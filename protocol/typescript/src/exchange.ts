@@ -4,7 +4,7 @@ import type { Address } from "./addresses.js";
 import { TrineError } from "./errors.js";
 import { parse } from "./json.js";
 import { ROUTES } from "./routes.js";
-import { clearTimeout, setImmediate, setTimeout } from "./timers.js";
+import { clearTimeout, realClock, setImmediate } from "./timers.js";
 import type { Failure } from "./wire.js";
 
 const CONNECT_MS = 3_000;
@@ -14,8 +14,8 @@ const INTERRUPTED = [408, 499];
 const NO_SUCH_PATH = '{"detail":"Not Found"}';
 
 /** After a blocked event loop, timers fire before the answers are read that have come meanwhile. This one lets them be read. */
-export function afterReading(ms: number, call: () => void): NodeJS.Timeout {
-  return setTimeout(() => setImmediate(call), ms);
+export function afterReading(ms: number, call: () => void, clock = realClock): NodeJS.Timeout {
+  return clock.setTimeout(() => setImmediate(call), ms);
 }
 
 export interface Exchange {

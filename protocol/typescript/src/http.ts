@@ -5,7 +5,7 @@ import { Call } from "./call.js";
 import type { Moment } from "./clock.js";
 import type { TrineError } from "./errors.js";
 import { Line } from "./line.js";
-import { queueMicrotask } from "./timers.js";
+import { type Clock, queueMicrotask, realClock } from "./timers.js";
 import type { Failure, Routes } from "./wire.js";
 
 /** Calls at a time, apart from waits. More take turns, so that a burst does not run out of sockets. */
@@ -70,7 +70,10 @@ export class Nodes {
   #prefersRepeated = true;
   #running = 0;
 
-  constructor(readonly connection: Connection) {
+  constructor(
+    readonly connection: Connection,
+    readonly clock: Clock = realClock,
+  ) {
     for (const url of connection.urls) this.addresses.push(new Address(url, connection, this.addresses));
     this.current = this.addresses[0] as Address;
   }

@@ -1,7 +1,6 @@
 // Closes the workers at SIGTERM and SIGINT, beside any listeners of the program.
 
-import { now } from "./clock.js";
-import { setTimeout } from "./timers.js";
+import { processClock as clock } from "./timers.js";
 
 /** After a drain on a signal, the time for the program to end by itself. */
 const EXIT_MS = 5_000;
@@ -41,18 +40,18 @@ export function programHandlesSignals(): boolean {
 
 function onSignal(signal: NodeJS.Signals): void {
   const closing: Promise<void>[] = [];
-  let exitBy = now();
+  let exitBy = clock.now();
   for (const [worker, { hadSignal, exitWithinMs }] of workers) {
     workers.set(worker, { hadSignal: true, exitWithinMs });
-    exitBy = Math.max(exitBy, now() + exitWithinMs);
+    exitBy = Math.max(exitBy, clock.now() + exitWithinMs);
     // A second signal skips the rest of the grace period.
     closing.push(worker.close({ force: hadSignal }));
   }
   // A listener keeps Node.js from ending at the signal. If the program has one of its own, the end is left to it.
   if (programListens(signal)) programHasListened = true;
   void Promise.allSettled(closing).then(() => {
-    const leftMs = Math.max(exitBy - now(), 0);
-    setTimeout(exitUnlessProgramListens, Math.min(EXIT_MS, leftMs), signal).unref();
+    const leftMs = Math.max(exitBy - clock.now(), 0);
+    clock.setTimeout(() => exitUnlessProgramListens(signal), Math.min(EXIT_MS, leftMs)).unref();
   });
 }
 

@@ -6,10 +6,9 @@
 
 import { randomBytes } from "node:crypto";
 import { hostname } from "node:os";
-import { now } from "./clock.js";
 import { hasCode } from "./errors.js";
 import type { Nodes } from "./http.js";
-import { sleep } from "./timers.js";
+import { processClock as clock, sleep } from "./timers.js";
 import type { QueueReceipt } from "./wire.js";
 
 /** Lets the declines of a job's neighbours reach the cluster before that job can crash the process. */
@@ -28,14 +27,10 @@ const FETCH_MS = 1_000;
 const DECLINE_MS = 1_000;
 /** How often a job that waits looks again. Such waits follow only a crash, so polling will do. */
 const CHECK_MS = 50;
-
-/** Tests shorten these. */
-export const timing = {
-  /** Bounds a suspect's wait for the last attempts, one of which may run for hours. */
-  lastAttemptsWaitMs: 30_000,
-  /** How often a running suspect asks whether its node has cleared it. */
-  askIntervalMs: 5_000,
-};
+/** Bounds a suspect's wait for the last attempts, one of which may run for hours. */
+const LAST_ATTEMPTS_WAIT_MS = 30_000;
+/** How often a running suspect asks whether its node has cleared it. */
+const ASK_INTERVAL_MS = 5_000;
 
 /** Containers can share both a host name and a process id, so the name has a random part. */
 const random = randomBytes(4).toString("hex");
@@ -106,7 +101,7 @@ export function admitAtOnce(job: Candidate): boolean {
 
 function admitLastAttempt(job: Candidate): boolean {
   if (round) return false;
-  if (now() < turnEnd + FETCH_MS) startedInTurn.add(job);
+  if (clock.now() < turnEnd + FETCH_MS) startedInTurn.add(job);
   return true;
 }
 
@@ -115,7 +110,7 @@ export async function admit(nodes: Nodes, candidate: Candidate, signal: AbortSig
   const job = await askIfTimedOut(nodes, candidate);
   if (job) return admitTimedOut(nodes, candidate, job, signal);
   if (signal.aborted || !candidate.beganAsLastAttempt || admitLastAttempt(candidate)) return undefined;
-  if (round) round.heldBackSince ??= now();
+  if (round) round.heldBackSince ??= clock.now();
   return { getsTurn: true, restsDuring: round };
 }
 
@@ -123,25 +118,25 @@ export async function admit(nodes: Nodes, candidate: Candidate, signal: AbortSig
 export function noteDeclined(nodes: Nodes, candidate: Candidate): HeldBack {
   lastAttempts.add(candidate);
   const getsTurn = askIfTimedOut(nodes, candidate).then((job) => {
-    if (!job && round) round.heldBackSince ??= now();
+    if (!job && round) round.heldBackSince ??= clock.now();
     return !job;
   });
   return { getsTurn, restsDuring: round };
 }
 
 async function admitTimedOut(nodes: Nodes, candidate: Candidate, job: TimedOutJob, signal: AbortSignal): Promise<HeldBack | undefined> {
-  const arrived = now();
-  while (!signal.aborted && !hasConflict(job) && job.isSuspect && mustLeaveTurn(job)) await sleep(CHECK_MS);
+  const arrived = clock.now();
+  while (!signal.aborted && !hasConflict(job) && job.isSuspect && mustLeaveTurn(job)) await sleep(CHECK_MS, { clock });
   if (signal.aborted) return undefined;
   // Nothing is awaited between the check and the entry, so of two conflicting jobs that arrive together, exactly one passes.
   if (hasConflict(job)) return { getsTurn: !job.isLast };
   const joined = enter(candidate, job);
-  await sleep(PAUSE_MS);
+  await sleep(PAUSE_MS, { clock });
   if (!joined) return undefined;
 
-  const limitMs = Math.max(timing.lastAttemptsWaitMs, longerWaitMs);
-  const deadline = now() + limitMs;
-  while (!signal.aborted && lastAttempts.size > 0 && now() < deadline) await sleep(CHECK_MS);
+  const limitMs = Math.max(LAST_ATTEMPTS_WAIT_MS, longerWaitMs);
+  const deadline = clock.now() + limitMs;
+  while (!signal.aborted && lastAttempts.size > 0 && clock.now() < deadline) await sleep(CHECK_MS, { clock });
   if (signal.aborted) return undefined;
   joined.hasWaited = true;
   if (startedInTurn.size > 0) {
@@ -152,18 +147,18 @@ async function admitTimedOut(nodes: Nodes, candidate: Candidate, job: TimedOutJo
   lastAttempts.clear();
   longerWaitMs = 0;
   job.hasRunAsSuspect = true;
-  void watchSuspect(nodes, candidate, job, now() - arrived);
+  void watchSuspect(nodes, candidate, job, clock.now() - arrived);
   return undefined;
 }
 
 /** Takes a job out of its round once the node has cleared it, or one that hangs would never end the round. */
 async function watchSuspect(nodes: Nodes, candidate: Candidate, job: TimedOutJob, waitedMs: number): Promise<void> {
   do {
-    await sleep(timing.askIntervalMs, { ref: false });
+    await sleep(ASK_INTERVAL_MS, { ref: false, clock });
     if (!job.isSuspect) return;
   } while ((await askSuspicion(nodes, candidate)) !== "none");
   // The node has counted the wait before the start as running time.
-  await sleep(waitedMs, { ref: false });
+  await sleep(waitedMs, { ref: false, clock });
   leaveRound(job);
 }
 
@@ -189,8 +184,8 @@ export async function expectBack({ getsTurn }: HeldBack, delayMs = DECLINE_MS): 
 
 /** Resolves at the end of a round, or else after `SLOT_REST_MS`. */
 export async function restSlot(during: Round): Promise<void> {
-  const deadline = now() + SLOT_REST_MS;
-  while (round === during && now() < deadline) await sleep(CHECK_MS, { ref: false });
+  const deadline = clock.now() + SLOT_REST_MS;
+  while (round === during && clock.now() < deadline) await sleep(CHECK_MS, { ref: false, clock });
 }
 
 function hasConflict(job: TimedOutJob): boolean {
@@ -205,7 +200,7 @@ function hasConflict(job: TimedOutJob): boolean {
 function mustLeaveTurn(job: TimedOutJob): boolean {
   if (round) return round.hasWaited === true && round.heldBackSince !== undefined;
   // Other suspects go first, because a last attempt would hold them back again.
-  return now() < turnEnd + (job.isLast ? PAUSE_MS : 0);
+  return clock.now() < turnEnd + (job.isLast ? PAUSE_MS : 0);
 }
 
 /** Returns the round of a suspect. */
@@ -226,13 +221,13 @@ function leaveRound(job: TimedOutJob): void {
   round.suspects--;
   if (round.suspects > 0) return;
   // A backlog may have grown behind the declined jobs, so they get as much time as they have lost.
-  if (round.heldBackSince !== undefined) extendTurn(Math.min(now() - round.heldBackSince, TURN_MS_MAX));
+  if (round.heldBackSince !== undefined) extendTurn(Math.min(clock.now() - round.heldBackSince, TURN_MS_MAX));
   round = undefined;
   Atomics.store(suspectFlag, 0, 0);
 }
 
 function extendTurn(lengthMs: number): void {
-  turnEnd = Math.max(turnEnd, now() + lengthMs + FETCH_MS);
+  turnEnd = Math.max(turnEnd, clock.now() + lengthMs + FETCH_MS);
 }
 
 async function askIfTimedOut(nodes: Nodes, candidate: Candidate): Promise<TimedOutJob | undefined> {
@@ -245,13 +240,13 @@ async function askIfTimedOut(nodes: Nodes, candidate: Candidate): Promise<TimedO
 
 /** Resolves to `undefined` after any error, such as that of an older node. */
 async function askSuspicion(nodes: Nodes, { queue, receipt }: QueueReceipt): Promise<string | undefined> {
-  const sinceRefusalMs = now() - (refusedAt.get(nodes) ?? -Infinity);
+  const sinceRefusalMs = clock.now() - (refusedAt.get(nodes) ?? -Infinity);
   if (sinceRefusalMs < REFUSED_MS) return undefined;
   try {
     const answer = await nodes.call("queue/suspicion", { queue, receipt }, { deadline: ASK_MS });
     return answer.suspicion;
   } catch (error) {
-    if (hasCode(error, "UnknownCommand")) refusedAt.set(nodes, now());
+    if (hasCode(error, "UnknownCommand")) refusedAt.set(nodes, clock.now());
     return undefined;
   }
 }

@@ -1,14 +1,29 @@
 // The real timers. A test may replace the global ones with fakes, but leases and deadlines have to follow the time of the cluster.
 
 import timers from "node:timers";
+import { now } from "./clock.js";
 
 export const { setTimeout, clearTimeout, setImmediate } = timers;
 export const { queueMicrotask } = globalThis;
 
+/**
+ * The time of a client's deadlines and of its workers' drains. The tests of this package inject one that they can move. Leases and the
+ * timeouts of jobs do not use it, because both threads have to agree on those.
+ */
+export interface Clock {
+  now(): number;
+  setTimeout(call: () => void, ms: number): NodeJS.Timeout;
+  clearTimeout(timer: NodeJS.Timeout | undefined): void;
+}
+
+export const realClock: Clock = { now, setTimeout, clearTimeout };
+/** The clock of what all clients of a process share: its suspects and its signals. Tests replace its methods. */
+export const processClock: Clock = { ...realClock };
+
 /** With `ref: false`, the wait does not keep the process alive. */
-export function sleep(ms: number, { ref = true } = {}): Promise<void> {
+export function sleep(ms: number, { ref = true, clock = realClock } = {}): Promise<void> {
   return new Promise((resolve) => {
-    const timer = setTimeout(resolve, ms);
+    const timer = clock.setTimeout(resolve, ms);
     if (!ref) timer.unref();
   });
 }

@@ -13,6 +13,7 @@ import { type Holder, type LockOptions, type Tried, tryWithLock, withLock } from
 import { Queue } from "./queue.js";
 import { ResultWaits } from "./results.js";
 import { type FieldOptions, type Handler, Task, type TaskOptions } from "./task.js";
+import type { Clock } from "./timers.js";
 import { listTopics, Topic, type TopicSummary } from "./topic.js";
 import type { Routes } from "./wire.js";
 import { Worker, type WorkerOptions } from "./worker.js";
@@ -100,9 +101,12 @@ export class Trine {
   readonly #context: Context;
   readonly #tasks = new Map<string, Task<unknown, unknown>>();
 
-  constructor(options: TrineOptions = {}) {
+  constructor(options?: TrineOptions);
+  /** @internal */
+  constructor(options: TrineOptions, clock: Clock);
+  constructor(options: TrineOptions = {}, clock?: Clock) {
     checkOptions(options, "Trine", ["urls", "token", "tls", "deadline", "tracing"]);
-    const nodes = new Nodes(connection(options));
+    const nodes = new Nodes(connection(options), clock);
     let running: BackgroundThread | undefined;
     const thread = () => {
       if (!running || running.hasEnded) running = new BackgroundThread(nodes.connection);

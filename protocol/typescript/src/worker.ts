@@ -13,7 +13,7 @@ import { closeOnSignals, programHandlesSignals, stopClosingOnSignals } from "./s
 import { newStartCells, type StartCells } from "./starts.js";
 import { consumerName } from "./suspects.js";
 import type { Task } from "./task.js";
-import { clearTimeout, queueMicrotask, setTimeout } from "./timers.js";
+import { type Clock, queueMicrotask } from "./timers.js";
 
 export const GRACE_MS_DEFAULT = 20_000;
 /** Bounds the whole drain unless `grace` is set. Many platforms send SIGKILL 30 s after SIGTERM. */
@@ -109,6 +109,7 @@ export class Worker {
   readonly #arrived: Attempt[] = [];
   /** By the names of the queues. */
   readonly #startCells = new Map<string, StartCells>();
+  readonly #clock: Clock;
   readonly #timers: NodeJS.Timeout[] = [];
   readonly #thread: BackgroundThread;
   readonly #id: number;
@@ -139,6 +140,7 @@ export class Worker {
     if (exitIfBlocked !== Infinity) checkInteger("exitIfBlocked", exitIfBlocked, 1_000, TIMER_MS_MAX);
     const queues = chooseQueues(tasks, options);
     this.#exitIfBlocked = () => exitIfBlocked ?? (signals && !programHandlesSignals() ? EXIT_IF_BLOCKED_MS : Infinity);
+    this.#clock = context.nodes.clock;
     this.#grace = grace;
     this.#queuesLeft = queues.size;
 
@@ -191,21 +193,21 @@ export class Worker {
       this.#thread.sendNow({ type: "stopWorker", worker: this.#id });
       this.#isClosing = true;
       for (const attempt of this.#attempts.values()) attempt.stopWaiting();
-      if (this.#grace === undefined) this.#timers.push(setTimeout(this.#finish, DRAIN_MS_DEFAULT));
+      if (this.#grace === undefined) this.#timers.push(this.#clock.setTimeout(this.#finish, DRAIN_MS_DEFAULT));
     }
     const graceMs = force ? 0 : (this.#grace ?? GRACE_MS_DEFAULT);
-    this.#timers.push(setTimeout(() => this.#endGracePeriod(), graceMs));
+    this.#timers.push(this.#clock.setTimeout(() => this.#endGracePeriod(), graceMs));
     return this.closed;
   }
 
   #endGracePeriod(): void {
     for (const attempt of this.#attempts.values()) attempt.interruptForDrain();
     // The drain ends when the last intake has stopped. This bounds it if the cluster takes no reports.
-    this.#timers.push(setTimeout(this.#finish, NOTICE_MS + REPORTS_MS));
+    this.#timers.push(this.#clock.setTimeout(this.#finish, NOTICE_MS + REPORTS_MS));
   }
 
   #cleanUp(): void {
-    for (const timer of this.#timers) clearTimeout(timer);
+    for (const timer of this.#timers) this.#clock.clearTimeout(timer);
     this.#thread.workers.delete(this.#id);
     for (const [id, attempt] of this.#attempts) {
       const { job } = attempt;
@@ -305,7 +307,7 @@ export class Worker {
     const hasListener = this.#emit("declined", job, reason);
     if (hasListener || this.#warned.has(reason) || this.#warned.size >= WARNINGS_MAX) return;
     this.#warned.add(reason);
-    setTimeout(() => this.#warned.delete(reason), REPEAT_WARNING_MS).unref();
+    this.#clock.setTimeout(() => this.#warned.delete(reason), REPEAT_WARNING_MS).unref();
     console.warn("trine: warning: job %s of '%s' is declined, and loses no attempt: %s", job.id, job.queue, reason);
   }
 
@@ -322,7 +324,7 @@ export class Worker {
     const forgetCode = () => {
       this.#lastLoggedCode = "";
     };
-    setTimeout(forgetCode, REPEAT_LOG_MS).unref();
+    this.#clock.setTimeout(forgetCode, REPEAT_LOG_MS).unref();
     console.error("trine: %s", error.message);
   }
 }

@@ -3,15 +3,28 @@
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import { createRequire } from "node:module";
-import { join } from "node:path";
 import { describe, test } from "node:test";
-import { ephemeral, fixture, OLD_NODE, PATIENCE_MS, project, recorder, start, until, url, WAIT } from "./setup.mjs";
+import { testClock } from "./clock.cjs";
+import { ephemeral, fixture, internalPath, OLD_NODE, PATIENCE_MS, recorder, start, until, url, WAIT } from "./setup.mjs";
 
 const HOUR_MS = 3_600_000;
-// No option sets the wait of a suspect, so the tests reach into the package.
-const suspects = createRequire(import.meta.url)(join(project, "node_modules/trine/dist/cjs/suspects.js"));
-const { lastAttempts, suspectFlag, timing } = suspects;
-timing.askIntervalMs = 100;
+const ASK_INTERVAL_MS = 5_000;
+const LAST_ATTEMPTS_WAIT_MS = 30_000;
+// No option sets the waits of a suspect, so the tests reach into the package, and move its clock.
+const require = createRequire(import.meta.url);
+const suspects = require(internalPath("suspects.js"));
+const { lastAttempts, suspectFlag } = suspects;
+const { processClock } = require(internalPath("timers.js"));
+const clock = testClock();
+Object.assign(processClock, clock);
+
+/** Moves the clock in steps. One jump might come before the wait that it is meant to end has begun. */
+function advanceUntil(stepMs, ask) {
+  return until(() => {
+    clock.advance(stepMs);
+    return ask();
+  });
+}
 
 const BLOCKED_BY_SUSPECT = `const trine = new (require("trine").Trine)();
 const queue = process.argv[1];
@@ -168,7 +181,7 @@ describe("a worker with suspects", { timeout: 3 * PATIENCE_MS }, () => {
     await trine.request("clock/advance", { by_ms: 61_000 });
     await trine.request("queue/extend", { queue: "hanging", receipt: hanging.receipt, visibility_ms: 600_000 });
     await trine.queue("other").resume();
-    await until(() => completed.length > 0);
+    await advanceUntil(ASK_INTERVAL_MS, () => completed.length > 0);
     await sendTimedOut(trine, "third", 1, 3);
     const third = work({ queues: ["third"] });
     await until(() => third.declined.length > 0 || third.completed.length > 0);
@@ -212,6 +225,7 @@ describe("a worker with suspects", { timeout: 3 * PATIENCE_MS }, () => {
       } else {
         await bad.trine.request("clock/advance", { by_ms: 600_000 });
         await bad.trine.request("queue/extend", { queue: bad.queue, receipt: suspect.job.receipt, visibility_ms: HOUR_MS });
+        clock.advance(ASK_INTERVAL_MS);
       }
       assert.equal(await single.result(job, WAIT), 1);
     });
@@ -250,15 +264,16 @@ describe("a worker with suspects", { timeout: 3 * PATIENCE_MS }, () => {
   });
 
   /** Starts a last attempt, and then a worker with one slot, which gets a suspect. Resolves when that has begun to wait. */
-  async function suspectBehindLastAttempt(t, waitMs) {
-    const usual = { ...timing };
-    t.after(() => Object.assign(timing, usual));
-    timing.lastAttemptsWaitMs = waitMs;
+  async function suspectBehindLastAttempt(t, { stopsTime = false } = {}) {
+    // This ends the turn of any earlier test.
+    clock.advance(HOUR_MS);
+    if (stopsTime) {
+      const stoppedAt = clock.now();
+      t.mock.method(processClock, "now", () => stoppedAt);
+    }
     const [sound, bad] = [fixture(t), fixture(t)];
     await sound.trine.request("queue/send", { queue: sound.queue, body: { json: { task: "single" } } });
-    const { job, finish } = await runGated(sound, "single", 1);
-    // The turn of an earlier test may still last.
-    suspects.startedInTurn.delete(job);
+    const { finish } = await runGated(sound, "single", 1);
     await sendTimedOut(bad.trine, bad.queue, 1, 2);
     const risky = bad.task("risky", () => {});
     const working = bad.work({ concurrency: 1, grace: HOUR_MS });
@@ -267,14 +282,14 @@ describe("a worker with suspects", { timeout: 3 * PATIENCE_MS }, () => {
   }
 
   test("starts a waiting suspect when the last attempts have ended", async (t) => {
-    const { finish, completed } = await suspectBehindLastAttempt(t, HOUR_MS);
+    const { finish, completed } = await suspectBehindLastAttempt(t, { stopsTime: true });
     finish();
     await until(() => completed.length === 1);
   });
 
   test("lets a long last attempt hold up only one suspect, and not for ever", async (t) => {
-    const { completed } = await suspectBehindLastAttempt(t, 1);
-    await until(() => completed.length === 1);
+    const { completed } = await suspectBehindLastAttempt(t);
+    await advanceUntil(LAST_ATTEMPTS_WAIT_MS, () => completed.length === 1);
     assert.equal(lastAttempts.size, 0);
   });
 
@@ -283,21 +298,21 @@ describe("a worker with suspects", { timeout: 3 * PATIENCE_MS }, () => {
     t.after(() => suspects.endReport(job));
     await suspects.expectBack({ getsTurn: true }, 0);
     assert.ok(suspects.admitAtOnce(job));
-    const { completed, declined } = await suspectBehindLastAttempt(t, 1);
-    await until(() => completed.length + declined.length > 0);
+    const { completed, declined } = await suspectBehindLastAttempt(t);
+    await advanceUntil(LAST_ATTEMPTS_WAIT_MS, () => completed.length + declined.length > 0);
     assert.equal(completed.length, 0);
     suspects.endReport(job);
-    await until(() => completed.length === 1);
+    await advanceUntil(LAST_ATTEMPTS_WAIT_MS, () => completed.length === 1);
   });
 
   test("gives a waiting suspect back when it stops", async (t) => {
-    const { trine, queue, worker, completed } = await suspectBehindLastAttempt(t, HOUR_MS);
+    const { trine, queue, worker, completed } = await suspectBehindLastAttempt(t, { stopsTime: true });
     await worker.close();
     assert.deepEqual([completed, (await trine.queue(queue).counts()).waiting], [[], 1]);
   });
 
   test("frees the slot of a waiting suspect that is lost", async (t) => {
-    const { trine, queue, risky } = await suspectBehindLastAttempt(t, HOUR_MS);
+    const { trine, queue, risky } = await suspectBehindLastAttempt(t, { stopsTime: true });
     const { messages } = await trine.request("queue/peek", { queue, state: "in_flight" });
     await trine.request("queue/cancel", { queue, job: { id: messages[0].id } });
     await risky.result(await risky.send(), WAIT);

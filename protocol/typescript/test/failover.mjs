@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { json } from "node:stream/consumers";
 import { describe, test } from "node:test";
-import { setTimeout as sleep } from "node:timers/promises";
+import { testClock } from "./clock.cjs";
 import { fixture, PATIENCE_MS, run, standIn, until, url, WAIT } from "./setup.mjs";
 
 const HOUR_MS = 3_600_000;
@@ -126,19 +126,30 @@ describe("a client in an outage", { concurrency: true, timeout: 3 * PATIENCE_MS 
   });
 
   test("gives a slow cluster a write once", async (t) => {
-    const slow = () => standIn((path) => (path === "/healthz" ? 200 : sleep(2_500)));
+    function slow() {
+      let probes = 0;
+      return standIn(async (path) => {
+        if (path === "/healthz") {
+          probes++;
+          return 200;
+        }
+        // By the fourth probe, the client would have left a silent node, and would have added a try to a read.
+        const enough = probes + 4;
+        await until(() => probes >= enough);
+        return undefined;
+      });
+    }
     const { trine, queue } = fixture(t, { urls: [await slow(), await slow()] });
     assert.equal(await trine.cache.add(queue), 1);
   });
 
   test("counts the wait for a slot towards the deadline while no node answers", async (t) => {
-    const note = fixture(t, { urls: await frozen(), deadline: 200 }).task("note");
+    const clock = testClock();
+    const note = fixture(t, { urls: await frozen(), deadline: PATIENCE_MS, clock }).task("note");
     let failed = 0;
     for (let n = 0; n < 300; n++) note.send(n).catch(() => failed++);
-    // Timers fire in their order, however slow the machine is.
     await new Promise(setImmediate);
-    await sleep(300);
-    await sleep(1);
+    clock.advance(PATIENCE_MS + 1);
     await new Promise(setImmediate);
     assert.equal(failed, 300);
   });
@@ -158,12 +169,13 @@ describe("a client in an outage", { concurrency: true, timeout: 3 * PATIENCE_MS 
       arrivals.push(path);
       return isFirst ? { code: "Overloaded", outcome: "not_done", detail: "later" } : gate.then(() => DEADLOCK);
     });
-    const { cache } = fixture(t, { urls, deadline: PATIENCE_MS }).trine;
+    const clock = testClock();
+    const { cache } = fixture(t, { urls, deadline: PATIENCE_MS, clock }).trine;
     const repeated = cache.delete("a").catch(() => {});
     const burst = Promise.allSettled(Array.from({ length: 600 }, () => cache.set("a", 1)));
     await until(() => arrivals.length > 128);
-    // Timers fire in their order, so the pause before the repetition is over after this one.
-    await sleep(100);
+    // This ends the pause before the repetition.
+    clock.advance(100);
     await new Promise(setImmediate);
     open();
     await Promise.all([repeated, burst]);

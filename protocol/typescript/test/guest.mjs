@@ -8,11 +8,15 @@ import { createServer } from "node:https";
 import { join } from "node:path";
 import { describe, test } from "node:test";
 import tls from "node:tls";
-import { fixture, PATIENCE_MS, project, recorder, run, start, until, url, WAIT } from "./setup.mjs";
+import { testClock } from "./clock.cjs";
+import { fixture, internalPath, PATIENCE_MS, project, recorder, run, source, start, until, url, WAIT } from "./setup.mjs";
 
 const HEAD = `const assert = require("node:assert/strict");
 const queue = process.argv[1];`;
 const CLIENT = `const trine = new (require("trine").Trine)();`;
+const CLIENT_WITH_CLOCK = `const clock = require(${JSON.stringify(join(source, "test/clock.cjs"))}).testClock();
+Object.assign(require(${JSON.stringify(internalPath("timers.js"))}).processClock, clock);
+const trine = new (require("trine").Trine)({}, clock);`;
 const ROUND_TRIP = `const echo = trine.task("echo", { queue, keep: 600_000, timeout: 600_000 }, (job) => job.step("s", () => job.data));
 const worker = trine.worker();
 echo.send(7).then((job) => echo.result(job)).then(console.log).then(() => worker.close());`;
@@ -24,7 +28,7 @@ function runProgram(t, code, env = { TRINE_URLS: url }) {
 /** Starts a program whose task `slow` returns when a line comes on the standard input, and waits until a job runs. */
 async function startSlowJob(t, before, options = "") {
   const { queue, task } = fixture(t);
-  const code = `${HEAD}${CLIENT}${before}
+  const code = `${HEAD}${CLIENT_WITH_CLOCK}${before}
     trine.task("slow", { queue }, (job) => new Promise((end) => { console.log("started"); process.stdin.once("data", () => end(onLine(job))); }));
     const worker = trine.worker({ grace: 3_600_000, ${options} });`;
   const child = start(process.execPath, ["-e", code, queue], { TRINE_URLS: url });
@@ -38,7 +42,7 @@ async function startSlowJob(t, before, options = "") {
 describe("a guest", { concurrency: true, timeout: 3 * PATIENCE_MS }, () => {
   test("keeps the grace period if the program closes the worker at the signal", async (t) => {
     const listener = `const onLine = (job) => job.signal.throwIfAborted();
-      process.on("SIGTERM", () => { worker.close().then(() => process.exit()); setTimeout(console.log, 10, "closing"); });`;
+      process.on("SIGTERM", () => { worker.close().then(() => process.exit()); clock.advance(60_000); console.log("closing"); });`;
     const { child, state } = await startSlowJob(t, listener);
     child.kill("SIGTERM");
     await until(() => child.lines.includes("closing"));
@@ -48,9 +52,9 @@ describe("a guest", { concurrency: true, timeout: 3 * PATIENCE_MS }, () => {
   });
 
   test("leaves the exit to a program with a listener for one signal", async (t) => {
-    // Timers fire in their order, so this one comes after that of the package.
     const listener = `const onLine = () => {};
-      process.once("SIGTERM", () => { console.log("closing"); worker.closed.then(() => setTimeout(process.exit, 6_000, 7)); });`;
+      const exitMuchLater = () => { clock.advance(60_000); process.exit(7); };
+      process.once("SIGTERM", () => { console.log("closing"); worker.closed.then(() => setImmediate(exitMuchLater)); });`;
     const { child } = await startSlowJob(t, listener);
     child.kill("SIGTERM");
     await until(() => child.lines.includes("closing"));
@@ -60,14 +64,16 @@ describe("a guest", { concurrency: true, timeout: 3 * PATIENCE_MS }, () => {
   });
 
   test("acknowledges a job that ends after the grace period without having looked at its signal", async (t) => {
-    const { task, work } = fixture(t);
+    const clock = testClock();
+    const { task, work } = fixture(t, { clock });
     let finish;
     const deaf = task("deaf", () => new Promise((resolve) => (finish = resolve)));
     const job = await deaf.send();
     const { worker } = work();
     await until(() => finish);
     const closed = worker.close({ force: true });
-    setTimeout(finish, 10);
+    clock.advance(1);
+    finish();
     await closed;
     assert.equal((await deaf.state(job)).state, "done");
   });

@@ -90,6 +90,8 @@ export async function ephemeral() {
 
 await install();
 export const api = createRequire(join(project, "index.js"))("trine");
+/** The path of a module that the package does not export. */
+export const internalPath = (name) => join(project, "node_modules/trine/dist/cjs", name);
 export const { url } = await ephemeral();
 
 /** The address of a proxy for the node. `fault` may resolve to a node's failure, a status of the proxy's own, "hang up" or "silence". */
@@ -142,8 +144,9 @@ export const OLD_NODE = ({ route }) =>
   /^queue\/(decline|suspicion|ended|(resume|fail|handle|ignore)-steps?|finish-call)$/.test(route) && 404;
 
 /** A client, a queue of its own, and workers that end with the test. */
-export function fixture(test, options = {}) {
-  const [trine, queue] = [new api.Trine({ urls: url, ...options }), `q${randomUUID().slice(0, 8)}`];
+export function fixture(test, { clock, ...options } = {}) {
+  const trine = new api.Trine({ urls: url, ...options }, clock);
+  const queue = `q${randomUUID().slice(0, 8)}`;
   function work(settings = {}) {
     const worker = trine.worker({ signals: false, ...settings });
     const events = { completed: [], failed: [], declined: [], error: [] };

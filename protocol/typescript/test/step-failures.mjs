@@ -3,7 +3,6 @@
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import { describe, test } from "node:test";
-import { setTimeout as sleep } from "node:timers/promises";
 import { inherits } from "node:util";
 import { api, fixture, OLD_NODE, PATIENCE_MS, recorder, until, WAIT } from "./setup.mjs";
 
@@ -29,6 +28,7 @@ async function start({ trine, queue, task, work }, handler, options = {}) {
     effects: () => effects.join(" "),
     result: () => flow.result(sent, WAIT),
     signal: (name, value) => flow.signal({ unique: "order" }, name, value),
+    storedSteps: async () => (await ask("queue/state")).steps,
     runNow: () => ask("queue/run"),
     isDelayed: (name) =>
       until(async () => {
@@ -283,7 +283,7 @@ describe("a job that waits", { concurrency: true, timeout: 3 * PATIENCE_MS }, ()
     await job.events.worker.close();
     await job.signal("paid", 2);
     // Ages have whole milliseconds.
-    await sleep(20);
+    await until(async () => (await job.storedSteps()).some(({ name, age_ms }) => name === "paid" && age_ms > 1));
     await job.signal("remind 1", 3);
     own.work();
     assert.deepEqual(await job.result(), ["remind", 1, "paid", 2]);

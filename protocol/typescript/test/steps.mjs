@@ -8,6 +8,14 @@ import { fixture, OLD_NODE, PATIENCE_MS, recorder, standIn, until, WAIT } from "
 const DAY_MS = 86_400_000;
 const ONCE = { attempts: 1 };
 
+/** Waits until the node has a step of a running job. */
+function stepIsStored(trine, job, name) {
+  return until(async () => {
+    const { steps } = await trine.request("queue/state", { queue: job.queue, job: { id: Number(job.id) } });
+    return steps?.some((step) => step.name === name);
+  });
+}
+
 describe("a job with steps", { concurrency: true, timeout: 3 * PATIENCE_MS }, () => {
   test("suspends past catch and finally, stores the steps that run, and releases the handler's lock", async (t) => {
     const { trine, queue, task, work } = fixture(t);
@@ -72,12 +80,12 @@ describe("a job with steps", { concurrency: true, timeout: 3 * PATIENCE_MS }, ()
   });
 
   test("refuses a wait beside a flow that takes steps, also one that shows only later", async (t) => {
-    const { task, work } = fixture(t);
+    const { trine, task, work } = fixture(t);
     const flow = task("flow", async (job) => {
       const wait = async () => void (await job.wait("answer"));
       const ask = async () => {
         if (job.data !== "early") await until(async () => (await flow.state(job)).state === "delayed");
-        for (let n = 0; job.data !== "returns"; n++) await job.step(`ask ${n}`, () => sleep(200));
+        for (let n = 0; job.data !== "returns"; n++) await job.step(`ask ${n}`, () => stepIsStored(trine, job, "answer"));
       };
       await Promise.race([wait(), ask()]);
     });
@@ -100,10 +108,10 @@ describe("a job with steps", { concurrency: true, timeout: 3 * PATIENCE_MS }, ()
   });
 
   test("is done when its handler returns beside a wait", async (t) => {
-    const { task, work } = fixture(t);
+    const { trine, task, work } = fixture(t);
     const flow = task("flow", (job) => {
       const nap = async () => void (await job.sleep("day", DAY_MS));
-      return Promise.race([nap(), job.step("work", () => sleep(200, "won"))]);
+      return Promise.race([nap(), job.step("work", () => stepIsStored(trine, job, "day").then(() => "won"))]);
     });
     work();
     assert.equal(await flow.result(await flow.send(undefined, ONCE), WAIT), "won");
@@ -112,7 +120,9 @@ describe("a job with steps", { concurrency: true, timeout: 3 * PATIENCE_MS }, ()
   test("stores the steps that run before it fails or is rejected", async (t) => {
     const { trine, queue, task, work } = fixture(t);
     const bad = { throws: () => assert.fail("down"), large: () => "x".repeat(300_000) };
-    const flow = task("flow", (job) => Promise.all([job.step("slow", () => sleep(500)), job.step("bad", bad[job.data])]));
+    const flow = task("flow", (job) =>
+      Promise.all([job.step("slow", () => stepIsStored(trine, job, "bad")), job.step("bad", bad[job.data])]),
+    );
     work();
     for (const job of await flow.sendMany(Object.keys(bad), ONCE)) {
       await assert.rejects(flow.result(job, WAIT), /down|TooLarge/);
