@@ -1,5 +1,14 @@
 package trine
 
+// This file converts between the one Go value that a task takes and the body that all languages share, which has
+// arguments by position and by name, as a call in Python has:
+//
+//	struct{To string}{"ann"}  is  {"task": "mail", "args": [], "kwargs": {"To": "ann"}}
+//	[2]int{1, 2}              is  {"task": "add", "args": [1, 2], "kwargs": {}}
+//	"ann"                     is  {"task": "greet", "args": ["ann"], "kwargs": {}}
+//
+// pack writes exactly these forms. unpack accepts more, because a sender in another language may choose another one.
+
 import (
 	"cmp"
 	"encoding"
@@ -86,61 +95,70 @@ func asUnknownField(err error) (unknownField, bool) {
 
 // unpack is the reverse of pack. Another language may give by position what Go gives by name, and the other way round.
 func unpack[A any](body envelope, rule fieldRule) (args A, err error) {
-	// plain is the value whose JSON has the form of A.
-	var plain any
+	t, kind := shapeOf(reflect.TypeFor[A]())
+	var shaped any
+	if kind == reflect.Struct {
+		shaped, err = byName(body, t)
+	} else {
+		shaped, err = asOneValue(body, t, rule)
+	}
+	if err != nil {
+		return args, err
+	}
+	text, err := marshal(shaped)
+	if err != nil {
+		return args, err
+	}
+	err = decodeInto(text, &args, rule)
+	if err == nil {
+		return args, nil
+	}
+
+	// An unknown argument is told apart from a wrong one, because a newer worker may be able to run that job.
+	if name, isUnknown := asUnknownField(err); isUnknown && rule == refuseUnknownFields {
+		return args, name
+	}
+	hasMoreAfterFirst := len(body.Args) > 0 && len(body.Args)+len(body.Kwargs) > 1
+	if kind == reflect.Struct && hasMoreAfterFirst && fitsAsWhole[A](body.Args[0], t) {
+		// The struct is the first argument, so it has no place for the others.
+		return args, extraArgument(1)
+	}
+	return args, fmt.Errorf("trine: an argument does not fit %T: %w", args, err)
+}
+
+// asOneValue returns the part of the arguments whose JSON has the form of a type that is no struct.
+func asOneValue(body envelope, t reflect.Type, rule fieldRule) (any, error) {
+	_, kind := shapeOf(t)
 	positional := len(body.Args)
 	named := len(body.Kwargs)
-	t, kind := shapeOf(reflect.TypeFor[A]())
-	// Any type but a struct can be complete with its arguments by position. Those by name are then unknown.
 	parameters := 1
 	if kind == reflect.Array {
 		parameters = t.Len()
 	}
-	isComplete := kind != reflect.Struct && positional == parameters
-	if isComplete && named > 0 {
+	if positional == parameters && named > 0 {
+		// The arguments by position are complete, so those by name are unknown.
 		if rule == refuseUnknownFields {
-			return args, unknownField(slices.Min(slices.Collect(maps.Keys(body.Kwargs))))
+			names := slices.Sorted(maps.Keys(body.Kwargs))
+			return nil, unknownField(names[0])
 		}
 		named = 0
 	}
 	switch {
-	case kind == reflect.Struct:
-		plain, err = byName(body, t)
-		if err != nil {
-			return args, err
-		}
 	case kind == reflect.Map && positional == 0:
-		plain = body.Kwargs
-	case kind == reflect.Array && positional == t.Len() && named == 0:
-		plain = body.Args
+		return body.Kwargs, nil
+	case kind == reflect.Array && positional == parameters:
+		return body.Args, nil
 	case kind == reflect.Interface && positional+named == 0:
-		plain = nil
+		return nil, nil
 	case positional == 1 && named == 0:
-		plain = body.Args[0]
+		return body.Args[0], nil
 	case positional == 0 && named == 1:
-		for _, only := range body.Kwargs {
-			plain = only
-		}
+		return slices.Collect(maps.Values(body.Kwargs))[0], nil
 	case positional+named > parameters:
-		return args, extraArgument(parameters)
+		return nil, extraArgument(parameters)
 	default:
-		return args, fmt.Errorf("trine: %d arguments by position and %d by name do not fit %v", positional, named, t)
+		return nil, fmt.Errorf("trine: %d arguments by position and %d by name do not fit %v", positional, named, t)
 	}
-	text, err := marshal(plain)
-	if err != nil {
-		return args, err
-	}
-	if err := decodeInto(text, &args, rule); err != nil {
-		if name, isUnknown := asUnknownField(err); isUnknown && rule == refuseUnknownFields {
-			return args, name
-		}
-		if kind == reflect.Struct && positional > 0 && positional+named > 1 && fitsAsWhole[A](body.Args[0], t) {
-			// The struct is the first argument, so it has no place for the others.
-			return args, extraArgument(1)
-		}
-		return args, fmt.Errorf("trine: an argument does not fit %T: %w", args, err)
-	}
-	return args, nil
 }
 
 // byName gives the arguments by position to the fields of a struct, in their order.
@@ -164,7 +182,8 @@ func byName(body envelope, t reflect.Type) (any, error) {
 }
 
 // isWhole tells whether a sole argument is the struct itself, as TypeScript sends it, and not the value of the first
-// field, as Python does. If both take an object, one name of a field decides, so a newer sender's field is noticed.
+// field, as Python does. If the first field takes an object too, the argument is the struct if it has the name of any
+// field. Asking for all names to match would mistake a struct to which a newer sender has added a field.
 func isWhole(argument json.RawMessage, members []member) bool {
 	var object map[string]json.RawMessage
 	if json.Unmarshal(argument, &object) != nil || object == nil {

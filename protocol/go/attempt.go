@@ -1,5 +1,9 @@
 package trine
 
+// This file runs one delivery of a job: it finds the handler, checks that the job may start, runs the handler under a
+// context that ends when the worker must let go, and settles on the error to report. intake.go brings the deliveries,
+// and report.go tells the cluster.
+
 import (
 	"cmp"
 	"context"
@@ -14,7 +18,7 @@ import (
 	"trine.example/trine/internal/wire"
 )
 
-// attemptsDefault is what the node makes of empty defaults.
+// attemptsDefault is the limit that a node applies if neither a job, nor its queue, nor its task has one.
 const attemptsDefault = 10
 
 // An attempt is one delivery in a worker: it runs the handler, and reports the outcome.
@@ -42,7 +46,8 @@ type outcome struct {
 	err    error
 }
 
-// work runs one job and reports on it. It owns a slot, and one count of busy.
+// work runs one job and reports on it. The caller has taken a slot for the job, and has added it to in.busy. Both are
+// given back once the job is reported. asked is the time from which its lease counts.
 func (in *intake) work(d delivery, asked instant) {
 	growStack()
 	a := in.newAttempt(d, asked)
@@ -132,7 +137,8 @@ func (a *attempt) run() outcome {
 	}
 	a.job.Task = body.Task
 	a.handler = a.in.handlers[body.Task]
-	a.job.MaxAttempts = cmp.Or(a.MaxAttempts, cmp.Or(a.handler.maxAttempts, attemptsDefault)+a.Excused)
+	limitOfTask := cmp.Or(a.handler.maxAttempts, attemptsDefault) + a.Excused
+	a.job.MaxAttempts = cmp.Or(a.MaxAttempts, limitOfTask)
 	if err := a.checkStart(); err != nil {
 		return outcome{err: err}
 	}
@@ -256,21 +262,27 @@ func (a *attempt) withMiddleware(ctx context.Context, next func(context.Context)
 // finalError lets the steps and the end of the context override the error that the handler has returned.
 func (a *attempt) finalError(ctx context.Context, returned error) error {
 	cause := context.Cause(ctx)
-	if verdict := a.steps.currentVerdict(); errors.Is(verdict, ErrStopping) {
+	verdict := a.steps.currentVerdict()
+	switch {
+	case errors.Is(verdict, ErrStopping):
 		return Snooze(0)
-	} else if verdict != nil {
+	case verdict != nil:
 		return verdict
+	case cause != nil:
+		return errorAfterInterruption(cause, returned)
+	case isSnooze(returned):
+		refusal := a.steps.prepareSnooze(ctx, a.steps.returnedIDs())
+		return cmp.Or(refusal, returned)
 	}
-	if cause == nil && isSnooze(returned) {
-		return cmp.Or(a.steps.prepareSnooze(ctx, a.steps.returnedIDs()), returned)
+	final := a.steps.rejectIfFinal(returned)
+	if endsJob := final == nil || isRejection(final); endsJob {
+		return cmp.Or(a.steps.checkEnd(), final)
 	}
-	if cause == nil {
-		final := a.steps.rejectIfFinal(returned)
-		if final == nil || isRejection(final) {
-			return cmp.Or(a.steps.checkEnd(), final)
-		}
-		return final
-	}
+	return final
+}
+
+// errorAfterInterruption returns what to report for a handler whose context has ended with this cause.
+func errorAfterInterruption(cause, returned error) error {
 	switch {
 	case isRejection(returned) || isSnooze(returned):
 		// The handler has said what is to become of the job.

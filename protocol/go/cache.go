@@ -1,5 +1,8 @@
 package trine
 
+// This file has the calls of the cache: reads and writes, updates by compare-and-swap, fills that only one caller
+// computes, and watches.
+
 import (
 	"cmp"
 	"context"
@@ -300,7 +303,8 @@ func (c Cache) fill(ctx context.Context, key, fillLease string, o FillOpts, comp
 	return value, nil
 }
 
-// passFillOn ends a fill lease by a deletion, so that the others do not wait for its end. The condition spares any value.
+// passFillOn ends a fill lease by a deletion, so that the others do not wait for its end. Another client may have
+// written the key since the fill began, and IfAbsent keeps the deletion from removing that value.
 func (c Cache) passFillOn(ctx context.Context, key string, leaseLeft time.Duration) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), min(leaseLeft, time.Second))
 	defer cancel()

@@ -1,5 +1,11 @@
 package trine
 
+// This file decides when and where a request is sent again. A call consists of tries, each of which is one HTTP request
+// to one node (try.go). The next try starts when one has failed, or, if the route allows two at a time, when one is
+// slow. The first success or refusal ends the call.
+//
+// If any try may have been executed, the error of the call says that its outcome is unknown.
+
 import (
 	"cmp"
 	"context"
@@ -127,7 +133,7 @@ func (f *flight) run(caller context.Context, answer any) error {
 			nextTry = f.startTry(ctx)
 		case r := <-f.replies:
 			if ctx.Err() != nil {
-				// The end of the context may have cut this try short. Leave its reply to expire.
+				// The end of the context may have cut this try short. Put the reply back for f.expire to judge.
 				f.replies <- r
 				continue
 			}
@@ -139,7 +145,8 @@ func (f *flight) run(caller context.Context, answer any) error {
 			isUnsafeToRepeat := f.mayBeDone && f.once
 			isDraining := f.endsAtDraining && failure.Code == "QueueDraining"
 			if failure.isFinal() || isUnsafeToRepeat || isDraining {
-				// The refusal of one try says nothing about the others.
+				// An earlier try may have been executed although its answer is missing, and may even be why this one
+				// is refused.
 				othersMayBeDone := f.mayBeDone || f.underWay > 0
 				if othersMayBeDone && !f.retryForever {
 					failure.Outcome = Unknown
@@ -166,6 +173,7 @@ func (f *flight) startTry(ctx context.Context) <-chan time.Time {
 	mayOverlap := routes[f.request.Route()].mayOverlap && !f.once
 	isRepeated := f.tries > 0
 	if f.underWay > 0 && f.onRetry != nil {
+		// The try that this one overlaps may yet be executed.
 		f.onRetry(Unknown)
 	}
 	wantsOtherNode := isRepeated && (f.lastErr == nil || f.lastErr.isOfNode())
@@ -196,7 +204,7 @@ func (f *flight) startTry(ctx context.Context) <-chan time.Time {
 		return nil
 	}
 	overlapAfter := min(cmp.Or(f.overlapAfter, overlapTimeMax), overlapTimeMax)
-	overlapAfter = max(share(ctx, overlapAfter), overlapTimeMin)
+	overlapAfter = max(shareOfDeadline(ctx, overlapAfter), overlapTimeMin)
 	return f.client.clock.after(f.wait + overlapAfter)
 }
 
@@ -213,7 +221,8 @@ func (f *flight) readReply(r reply, answer any) *Error {
 		return nil
 	}
 
-	// Certificates that have worked before fit, but a balancer may start with a placeholder.
+	// If TLS fails at every node, and has never worked, the settings are wrong, and the call ends. Once it has worked, a
+	// fault is an outage: a balancer that restarts may show a placeholder certificate for a while.
 	if failure.isTLSFault && !c.wasServed.Load() {
 		f.tlsFaults++
 		if f.tlsFaults >= len(c.nodes) {
@@ -227,6 +236,8 @@ func (f *flight) readReply(r reply, answer any) *Error {
 	}
 	f.next = r.node.next
 
+	// Many calls fail at a node at once. Only the first moves the client on: a later one would find that the client has
+	// settled on a healthy node, and must not move it away from there.
 	if failure.isFinal() {
 		c.current.Store(r.node)
 	} else if c.current.Load() == r.node {
@@ -240,12 +251,13 @@ func (f *flight) readReply(r reply, answer any) *Error {
 }
 
 func (f *flight) countFailure(r reply) {
-	// A node that gives up its part has served a long poll until then, so the wait was no time of failure.
+	// A node that shuts down or loses the lead has served a long poll until then. That wait does not count as an outage.
 	wasHandedOver := f.lastErr.Code == "ShuttingDown" || f.lastErr.Code == "NotLeader"
 	if f.failures == 0 {
 		f.failingSince = f.client.clock.read()
 	} else if wasHandedOver {
-		f.failingSince = f.failingSince.Add(min(f.client.clock.age(r.asked), f.wait, f.client.clock.since(f.failingSince)))
+		served := min(f.client.clock.age(r.asked), f.wait, f.client.clock.since(f.failingSince))
+		f.failingSince = f.failingSince.Add(served)
 	}
 	f.failures++
 }

@@ -54,13 +54,15 @@ type Client struct {
 	// Cache reads and writes keys.
 	Cache Cache
 
-	config  Config
-	clock   clock
-	http    *http.Client
-	nodes   []*node
+	config Config
+	clock  clock
+	http   *http.Client
+	nodes  []*node
+	// current is the node at which a call begins.
 	current atomic.Pointer[node]
 	// isUnsure is set from a failure until the current node has served a request.
-	isUnsure      atomic.Bool
+	isUnsure atomic.Bool
+	// wasServed is set once any request has succeeded.
 	wasServed     atomic.Bool
 	outageWarning throttle
 	unreleased    unreleased

@@ -1,5 +1,8 @@
 package trine
 
+// This file has the errors of calls, the causes for which a context ends, and the errors by which a handler says what
+// becomes of its job.
+
 import (
 	"cmp"
 	"context"

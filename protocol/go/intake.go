@@ -1,5 +1,8 @@
 package trine
 
+// This file fetches the jobs of one queue for a worker, and acknowledges the successful ones in batches. attempt.go
+// runs each of them.
+
 import (
 	"context"
 	"fmt"
@@ -19,11 +22,12 @@ const (
 
 // A delivery is a job as a node hands it out.
 type delivery struct {
-	ID, Token    uint64
-	Receipt      string
-	Body         data
-	Headers      map[string]string
-	Attempt      int
+	ID, Token uint64
+	Receipt   string
+	Body      data
+	Headers   map[string]string
+	Attempt   int
+	// Excused counts the attempts that belong to the job's steps, and so raise its limit.
 	Excused      int
 	MaxAttempts  int   `json:"max_attempts"`
 	VisibilityMs int64 `json:"visibility_ms"`
@@ -103,7 +107,7 @@ func (in *intake) awaitAbandoned(returned <-chan outcome) {
 	}
 }
 
-// pollLoop fills the free slots until the worker stops. It owns one count of busy.
+// pollLoop fills the free slots until the worker stops. It counts as busy, so a drain waits for its last poll.
 func (in *intake) pollLoop() {
 	defer in.busy.Done()
 	for in.taking.Err() == nil {
@@ -166,7 +170,8 @@ func (in *intake) startJobs(deliveries []delivery, asked instant, slots int) {
 
 // ackLoop acknowledges the jobs that have succeeded, in batches, until the worker is idle.
 func (in *intake) ackLoop() {
-	// With more batches at a time than the slots need, small ones would never merge again.
+	// While a batch is in flight, the next one grows. Without this limit, each job that ends alone would get a request of
+	// its own, and so would the one job that this request brings.
 	batchesMax := 1 + in.concurrency()/batchMax
 	inFlight := make(chan struct{}, batchesMax)
 	for {

@@ -1,5 +1,8 @@
 package trine
 
+// This file has the two views of a job: from outside, where a client looks it up, cancels it or signals it, and from
+// inside its handler.
+
 import (
 	"context"
 	"encoding/json"
@@ -85,7 +88,7 @@ func (c *Client) status(ctx context.Context, call call, ref JobRef) (Status, err
 // is gone. The context of a running job ends within about 2 s.
 func (c *Client) Cancel(ctx context.Context, job Ref) error {
 	ref := job.ref()
-	// A repetition by the unique key could hit a later job.
+	// A cancel by the unique key is not repeated: the first try may have freed the key, and a new job may hold it by now.
 	cancel := call{request: wire.QueueCancel{JobRequest: ref.toWire()}, once: ref.ID == 0}
 	err := c.do(ctx, cancel, nil)
 	// The job may be cancelled already, perhaps by an earlier try of this call.
@@ -106,7 +109,7 @@ func (c *Client) Signal(ctx context.Context, job Ref, name string, value any) (l
 	var answer struct{ Late bool }
 	ref := job.ref()
 	request := wire.QueueSignal{JobRequest: ref.toWire(), Name: name, Value: text}
-	// A repetition by the unique key could hit a later job.
+	// A signal by the unique key is not repeated: the first try may have let the job end, and a new one may hold the key.
 	err = c.do(ctx, call{request: request, once: ref.ID == 0}, &answer)
 	return answer.Late, err
 }

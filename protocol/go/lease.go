@@ -1,5 +1,9 @@
 package trine
 
+// This file renews the lease of a lock or a delivery, and ends its context before the cluster can give it to somebody
+// else. The client counts a lease from before it has sent the request, and the cluster from when it executes that
+// request, so the client always gives up first.
+
 import (
 	"context"
 	"fmt"
@@ -15,7 +19,7 @@ const clockPollTime = 100 * time.Millisecond
 // renewalTimeMax bounds the time between renewals, by which a holder also learns of a cancel or a forced release.
 const renewalTimeMax = 2 * time.Second
 
-// leaseMin is a lease that no renewal can keep. It finds a number that was meant as seconds.
+// leaseMin is the shortest lease that renewals can keep. It also catches `Lease: 10`, which is 10 nanoseconds.
 const leaseMin = 100 * time.Millisecond
 
 // A lease is the time for which a lock or a delivery is certain. It renews itself until its context ends.

@@ -1,5 +1,9 @@
 package trine
 
+// This file lets a process hear a topic for as long as it runs. One goroutine renews the subscription of a temporary
+// queue, and the loop of the caller receives from that queue. If the subscription has lapsed in between, the caller
+// gets ErrGap.
+
 import (
 	"context"
 	"errors"
@@ -144,7 +148,8 @@ func (l *Listener) receive() error {
 
 // keepSubscribed renews the subscription until the listener ends, and then ends it.
 func (l *Listener) keepSubscribed(renewed instant) {
-	// A renewal that was cut short could still arrive after the end, and subscribe the queue again.
+	// Close must not cut a renewal short. The request could still be on its way, reach the node after the Unsubscribe
+	// below, and subscribe the queue again.
 	uncancelled := context.WithoutCancel(l.ctx)
 	for {
 		l.topic.client.clock.sleep(l.ctx, l.interval)
@@ -153,7 +158,6 @@ func (l *Listener) keepSubscribed(renewed instant) {
 		}
 		asked := l.topic.client.clock.now()
 		var answer struct{ Made bool }
-		var failure *Error
 		err := l.topic.do(uncancelled, l.topic.subscribeRequest(l.queue, l.opts), &answer)
 		if err == nil {
 			// After the end of the lease, a try whose answer was lost may have made the subscription again.
@@ -161,7 +165,7 @@ func (l *Listener) keepSubscribed(renewed instant) {
 				l.hasGap.Store(true)
 			}
 			renewed = asked
-		} else if errors.As(err, &failure) && failure.Outcome == Refused {
+		} else if hasOutcome(err, Refused) {
 			l.end(err)
 		}
 	}

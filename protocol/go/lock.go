@@ -1,5 +1,9 @@
 package trine
 
+// This file acquires and releases locks, and runs functions under them. A long wait consists of many requests, between
+// which the node keeps the position in line. lease.go renews a grant, and orphans.go frees the grants that a fault has
+// left without a user.
+
 import (
 	"cmp"
 	"context"
@@ -95,9 +99,10 @@ func (c *Client) Lock(ctx context.Context, name string, opts *LockOpts) (*Lock, 
 			return nil, err
 		}
 		if isHeld(err) {
+			// An earlier try under this name is still in line, and nobody would read its grant.
 			go c.sweep(ctx, lock)
 		}
-		// After a timeout, the position in line is reserved for the name. Any other request gets a new one.
+		// After a timeout, the node keeps the position in line for this name. Otherwise the wait starts over with a new name.
 		if !hasTimedOut {
 			holder = newHolderName()
 		}
@@ -152,6 +157,7 @@ func (c *Client) acquire(ctx context.Context, lock *Lock, o LockOpts, isInLine b
 	mayBeGranted := acquire.noteUnknown()
 	// A request that is never sent leaves nothing to clean up, unlike a position that an earlier one has reserved.
 	mayBeInLine := ctx.Err() == nil || isInLine
+	// The pointer decodes the token straight into the lock.
 	answer := struct{ Token *uint64 }{&lock.Token}
 	err := c.do(ctx, acquire, &answer)
 	if err != nil && ctx.Err() != nil {
@@ -166,7 +172,8 @@ func (c *Client) acquire(ctx context.Context, lock *Lock, o LockOpts, isInLine b
 	if !mayHoldIt || !c.findGrant(ctx, lock) {
 		return err
 	}
-	// The node that failed takes this grant back when it returns, so it is not safe to use.
+	// That grant is not safe to use. The node that could not deliver it may come back, find its client gone, and release
+	// the lock while the caller works under it. So release it here, and ask again.
 	c.unreleased.add(&Lock{Name: lock.Name, holder: lock.holder, Token: lock.Token})
 	lock.Token = 0
 	if err := c.releaseEarlier(ctx, lock.Name); err != nil {

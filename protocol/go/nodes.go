@@ -1,5 +1,8 @@
 package trine
 
+// This file finds out which nodes run. findRunning chooses one before a request, and watch ends the requests to a node
+// that has frozen meanwhile.
+
 import (
 	"context"
 	"net/http"
@@ -73,12 +76,13 @@ func (c *Client) probe(n *node) *probe {
 	return p
 }
 
-// findRunning returns the first node to show that it runs, or else the one that it starts with.
+// findRunning returns the first node to show that it runs, or else the one that it starts with. It probes the nodes in
+// turn, and adds the next probe as soon as one has failed or has had its head start.
 func (c *Client) findRunning(ctx context.Context, first *node) *node {
 	if len(c.nodes) == 1 || c.isFresh(first) {
 		return first
 	}
-	limit := share(ctx, probeTime)
+	limit := shareOfDeadline(ctx, probeTime)
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	// A probe that fails sends nil.
@@ -136,7 +140,7 @@ func (c *Client) untilSilent(ctx context.Context, n *node) (context.Context, con
 	}
 }
 
-// watch runs while a node has requests.
+// watch runs while a node has requests, and counts the ticks since its last answer to anything.
 func (c *Client) watch(n *node) {
 	lastHeard := n.heard.Load()
 	quietTicks := 0
@@ -181,8 +185,8 @@ func (n *node) endWatch(isSilent bool) bool {
 	return true
 }
 
-// share cuts a time to a third of what a context has left, so that one node cannot use up the deadline.
-func share(ctx context.Context, most time.Duration) time.Duration {
+// shareOfDeadline cuts a time to a third of what a context has left, so that one node cannot use it all up.
+func shareOfDeadline(ctx context.Context, most time.Duration) time.Duration {
 	if deadline, ok := ctx.Deadline(); ok {
 		return min(most, time.Until(deadline)/3)
 	}

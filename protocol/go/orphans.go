@@ -1,5 +1,11 @@
 package trine
 
+// A fault can leave a grant of a lock that nobody uses, which would keep everybody waiting until its lease ends. This
+// file frees such grants. They arise in two ways:
+//
+//   - A release reaches no node. The client repeats it before it next asks for that lock.
+//   - A caller gives up, but its request stays in line. The client withdraws it, or releases the grant that it gets.
+
 import (
 	"context"
 	"errors"
@@ -10,7 +16,6 @@ import (
 	"trine.example/trine/internal/wire"
 )
 
-// A fault can leave a grant that nobody uses. It would keep everybody waiting until its lease ends.
 const (
 	// unreleasedMax bounds the failed releases that a client remembers. The grants of older ones have to expire.
 	unreleasedMax = 1024
@@ -75,7 +80,7 @@ func isUnanswered(err error) bool {
 }
 
 // giveUp cleans up after an acquire whose context has ended. Closing the connection is not enough: a proxy may keep the
-// request alive, and a grant may have crossed the end of the wait.
+// request alive, or the node may have granted the lock just before the caller stopped reading.
 func (c *Client) giveUp(ctx context.Context, lock *Lock, acquire wire.LockAcquire) {
 	abandoned := &Lock{Name: lock.Name, holder: lock.holder}
 	hasLeft := make(chan struct{})

@@ -1,5 +1,9 @@
 package trine
 
+// This file writes jobs and signals into the table trine_outbox, within the caller's SQL transaction, so that they
+// exist only if that commits. A relay sends the rows later, when nobody is left to get an error. So all that a node
+// would check is checked here.
+
 import (
 	"cmp"
 	"context"

@@ -1,5 +1,7 @@
 package trine
 
+// This file has what an operator does to a queue: count its jobs, pause it, and list and retry its dead jobs.
+
 import (
 	"cmp"
 	"context"

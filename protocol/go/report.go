@@ -1,5 +1,9 @@
 package trine
 
+// This file tells the cluster how an attempt has ended. An ack finishes the job, and a nack uses up an attempt. A
+// snooze puts the job off, and a decline leaves it to another worker, both without using one. If a node refuses a
+// report, the worker falls back to a simpler one, so that the job does not have to time out.
+
 import (
 	"context"
 	"errors"
@@ -56,7 +60,9 @@ func (a *attempt) fail(err error) {
 		a.nack(retry.cause, wire.QueueNack{DelayMs: present(ms(retry.delay))})
 		return
 	}
-	if lost := context.Cause(a.lease.ctx); errors.Is(lost, ErrLost) && errors.Is(err, lost) && !isRejection(err) {
+	leaseEnd := context.Cause(a.lease.ctx)
+	isDueToLostLease := errors.Is(leaseEnd, ErrLost) && errors.Is(err, leaseEnd)
+	if isDueToLostLease && !isRejection(err) {
 		// The worker has stopped the handler, so the job is not at fault. After an outage, its receipt is still valid.
 		a.log("trine: a job is lost, and goes back unless it is cancelled or another worker has it", err)
 		err = Snooze(0)

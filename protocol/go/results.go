@@ -52,8 +52,9 @@ type resultWaits struct {
 
 	mutex sync.Mutex
 	// lines has the waits that no request watches right now, and turns the order in which those lines are served.
-	lines   map[resultLine][]*sharedWait
-	turns   []resultLine
+	lines map[resultLine][]*sharedWait
+	turns []resultLine
+	// waiting counts the waits in all lines, and pollers the goroutines that serve them.
 	waiting int
 	pollers int
 }
@@ -83,19 +84,20 @@ func newResultWaits(client *Client) *resultWaits {
 
 // await returns the status of a job that has ended.
 func (w *resultWaits) await(ctx context.Context, job JobRef) (Status, error) {
-	next := w.nextShared
+	// nextStatus waits for a while: by a poll of its own if one is free, and otherwise in line.
+	nextStatus := w.nextShared
 	select {
 	case w.ownPolls <- struct{}{}:
 		defer func() { <-w.ownPolls }()
-		next = func(ctx context.Context, job JobRef) (Status, error) { return w.ask(ctx, job, longPoll) }
+		nextStatus = func(ctx context.Context, job JobRef) (Status, error) { return w.ask(ctx, job, longPoll) }
 	default:
 	}
 	for {
-		status, err := next(ctx, job)
+		status, err := nextStatus(ctx, job)
 		if err != nil || status.State.hasEnded() {
 			return status, err
 		}
-		// A job gives its unique key up at its end.
+		// Go on by the id. If the job ended between two requests, its unique key would name no job, or a later one.
 		job = status.JobRef
 	}
 }

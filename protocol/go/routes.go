@@ -1,5 +1,8 @@
 package trine
 
+// This file has the facts about routes that the OpenAPI description lacks. call.go needs them to repeat a request
+// safely, and try.go to tell the answer of a node from that of a proxy.
+
 // newRoutes are those that nodes of version 0.3 lack, so that their 404 is a refusal and no outage.
 var newRoutes = []string{
 	"queue/decline", "queue/suspicion", "queue/ended",

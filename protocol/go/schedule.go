@@ -1,5 +1,7 @@
 package trine
 
+// This file creates and deletes the schedules by which the cluster itself sends a task.
+
 import (
 	"cmp"
 	"context"

@@ -1,5 +1,8 @@
 package trine
 
+// This file sends jobs, alone or in batches. Each job has a deduplication id, its own or one from dedup.go, so any
+// request here is safe to repeat.
+
 import (
 	"context"
 	"errors"
@@ -38,10 +41,13 @@ func (t Task[A, R]) Send(ctx context.Context, c *Client, args A, opts *SendOpts)
 
 	isPartitionRandom := o.Key == "" && o.DedupID == "" && !isUnique
 	if errors.Is(err, Code("NotColocated")) && isPartitionRandom {
+		// The made-up id has chosen a partition outside the Raft group of the guard. Any partition will do for this job,
+		// so name one in that group.
 		partition := t.partitionWith(o.If)
 		request.Queue = fmt.Sprintf("%s#%d", t.queue(), partition)
 		sent.Partition = &partition
-		// With keep_ms, a partition may refuse the id of another one. The worker stores the result anyway, as for a batch.
+		// With keep_ms, this partition may refuse a deduplication id that belongs to another one. The worker stores the
+		// result anyway, because it knows the task's Keep.
 		request.KeepMs = 0
 		err = c.do(ctx, call{request: request}, &sent)
 	}
@@ -151,6 +157,7 @@ func (t Task[A, R]) sendBatch(ctx context.Context, c *Client, messages []wire.Me
 	return err
 }
 
+// A batchAnswer has the members of the answers to a batch of sends, a batch of acknowledgements, and a receive.
 type batchAnswer struct {
 	Results []struct {
 		Sent  Sent

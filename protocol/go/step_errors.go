@@ -1,5 +1,9 @@
 package trine
 
+// The last error of a step is stored, and each later run of the job gets a copy, on which the handler has to decide as
+// it did on the original. Go cannot serialize an arbitrary error. So encodeError stores the type name, the message and
+// the exported fields of each error in the chain, and the methods Is and As of the copy answer from those.
+
 import (
 	"context"
 	"encoding/json"
@@ -77,6 +81,7 @@ func encodeError(err error, isFatal bool, bytesMax int) string {
 	}
 }
 
+// chainOf returns as many links of an error as fit into so many bytes, the outermost first.
 func chainOf(err error, room int) (chain []errorLink, panicked error) {
 	defer catch(&panicked)
 	all := appendWrapped(nil, err)
@@ -101,6 +106,7 @@ func chainOf(err error, room int) (chain []errorLink, panicked error) {
 	return chain, nil
 }
 
+// appendWrapped appends an error and all that it wraps, depth first.
 func appendWrapped(all []error, err error) []error {
 	if err == nil || len(all) == linksMax {
 		return all
@@ -125,6 +131,7 @@ func linkOf(err error) errorLink {
 	for name, field := range exportedFields(value) {
 		content := field.Interface()
 		if field.Type() == reflect.TypeFor[error]() {
+			// A wrapped error is a link of its own, so its field keeps only the message.
 			content = truncate(fmt.Sprint(content), linkBytesMax/2)
 		}
 		if text := shortJSON(content); text != nil && !field.IsZero() {
@@ -170,7 +177,9 @@ func (e *storedError) Error() string { return e.Message }
 func (e *storedError) Is(target error) bool {
 	name, message := fmt.Sprintf("%T", target), truncate(fmt.Sprint(target), linkBytesMax)
 	isFound := slices.ContainsFunc(e.Data.Chain, func(link errorLink) bool { return link.Type == name && link.Message == message })
-	e.isRecognized.CompareAndSwap(false, isFound)
+	if isFound {
+		e.isRecognized.Store(true)
+	}
 	return isFound
 }
 
@@ -195,9 +204,12 @@ func (e *storedError) As(target any) bool {
 	for name, field := range exportedFields(value) {
 		pointer := field.Addr().Interface()
 		if wrapped, ok := pointer.(*error); ok && link.Fields[name] != nil {
+			// A field of the type error gets a copy with the stored message, and with the rest of the chain.
 			inner := &storedError{}
 			inner.Data.Chain = e.Data.Chain[position+1:]
-			*wrapped, pointer = inner, &inner.Message
+			_ = json.Unmarshal(link.Fields[name], &inner.Message)
+			*wrapped = inner
+			continue
 		}
 		_ = json.Unmarshal(link.Fields[name], pointer)
 	}

@@ -1,5 +1,8 @@
 package trine
 
+// This file has the worker's copy of the steps that the cluster stores for a job, and all requests that change them. It
+// decides nothing: step_run.go says which request is due.
+
 import (
 	"context"
 	"crypto/sha256"
@@ -23,12 +26,17 @@ type stepID struct{ kind, name string }
 
 // A step is as a node shows it. One that is not stored has no State.
 type step struct {
-	Name, Kind, State, Reason   string
-	Value                       data
-	LeftMs                      int64 `json:"left_ms"`
-	AgeMs                       int64 `json:"age_ms"`
-	Failures                    int
-	Handled, Awaited, Abandoned bool
+	Name, Kind, State, Reason string
+	Value                     data
+	LeftMs                    int64 `json:"left_ms"`
+	AgeMs                     int64 `json:"age_ms"`
+	Failures                  int
+	// Handled makes a failure final: another step has followed it, so no redrive runs it again.
+	Handled bool
+	// Awaited means that the end of the step will wake the job.
+	Awaited bool
+	// Abandoned means that the job has gone on without the step, because a branch beside it has failed.
+	Abandoned bool
 }
 
 func (s step) hasOutcome() bool { return s.State != "" && s.State != "waiting" }
@@ -164,7 +172,10 @@ func (h *history) update(ctx context.Context, id stepID, request wire.Request) (
 		return step{}, err
 	}
 	h.edit(id, func(known *step) {
-		stored.AgeMs, stored.Abandoned = 0, known.Abandoned
+		// The other ages are from the start of this delivery, so this outcome is newer than all of them.
+		stored.AgeMs = 0
+		// Not every answer has this mark.
+		stored.Abandoned = known.Abandoned
 		*known = stored
 	})
 	return stored, nil
@@ -243,7 +254,10 @@ func (h *history) ignore(ctx context.Context, ids []stepID, abandon bool) error 
 		}
 	}
 	for _, id := range ids {
-		h.edit(id, func(known *step) { known.Awaited, known.Abandoned = false, known.Abandoned || abandon })
+		h.edit(id, func(known *step) {
+			known.Awaited = false
+			known.Abandoned = known.Abandoned || abandon
+		})
 	}
 	return nil
 }

@@ -1,5 +1,12 @@
 package trine
 
+// This file catches a replay that goes another way than the first run. Suppose that the step "ship" fails, the handler
+// finds `err == ErrNoCarrier`, begins the step "refund", and the worker dies. The replay gets a copy of the error, for
+// which == is false, and would silently skip the refund.
+//
+// So the run that has the original error stores the name of the next step, its follower. A replay that takes another
+// step there, or none, makes the job dead, with advice.
+
 import (
 	"cmp"
 	"context"
@@ -9,9 +16,6 @@ import (
 
 	"trine.example/trine/internal/wire"
 )
-
-// A replay gets a copy of a step's error, which fails == and type assertions, so the handler might skip a compensation
-// that it has begun. The run that has the original therefore stores which step has followed it, and replays are checked.
 
 const (
 	followerPrefix = "trine:after:"
@@ -35,17 +39,12 @@ func (b *branch) follow(ctx context.Context, next stepID) error {
 			// The handler's own loop takes the step again.
 			continue
 		}
-		var returned returnedError
-		s.locked(func() {
-			if returned = s.returned[failed]; returned.err != nil {
-				s.returned[failed] = returnedError{err: returned.err, times: returned.times, isAnswered: true}
-			}
-		})
-		if returned.err == nil || returned.isAnswered || !s.history.storesFailures {
+		failure := s.markAnswered(failed)
+		if failure == nil || !s.history.storesFailures {
 			continue
 		}
-		err := cmp.Or(b.interruption(ctx), s.history.checkFollower(failed, returned.err, follower))
-		if _, isCopy := returned.err.(*storedError); err == nil && !isCopy {
+		err := cmp.Or(b.interruption(ctx), s.history.checkFollower(failed, failure, follower))
+		if _, isCopy := failure.(*storedError); err == nil && !isCopy {
 			err = s.history.storeFollower(ctx, failed, follower)
 		}
 		if err != nil {
@@ -53,6 +52,19 @@ func (b *branch) follow(ctx context.Context, next stepID) error {
 		}
 	}
 	return nil
+}
+
+// markAnswered returns the error that the handler has got from a step, but only for the first step that follows it.
+func (s *steps) markAnswered(failed stepID) error {
+	s.mutex.Lock()
+	defer s.mutex.Unlock()
+	returned := s.returned[failed]
+	if returned.err == nil || returned.isAnswered {
+		return nil
+	}
+	returned.isAnswered = true
+	s.returned[failed] = returned
+	return returned.err
 }
 
 func (h *history) storeFollower(ctx context.Context, failed stepID, follower string) error {
@@ -64,7 +76,8 @@ func (h *history) storeFollower(ctx context.Context, failed stepID, follower str
 	return err
 }
 
-// checkFollower rejects a replay that goes on differently. If errors.Is has recognized the copy, that is due to a deploy.
+// checkFollower rejects a replay that goes on differently. If errors.Is has recognized the copy, the handler has
+// understood the error, and the difference comes from a new version of its code, which is allowed.
 func (h *history) checkFollower(failed stepID, got error, follower string) error {
 	copied, isCopy := got.(*storedError)
 	marker := h.find(h.followerMarker(failed))

@@ -1,5 +1,13 @@
 package trine
 
+// This file takes one step. doStep leads through it:
+//
+//  1. enter claims the name of the step, and loads the history.
+//  2. take replays a stored outcome. Without one, begin runs the function, or starts the sleep, the wait or the call.
+//  3. The handler gets the value or the stored failure. If the step has to wait or to be retried, its branch halts.
+//
+// Only stored outcomes may decide which steps run. Any other error goes to failAttempt, after which no step begins.
+
 import (
 	"cmp"
 	"context"
@@ -79,14 +87,17 @@ func decodeOrRecover[T any](text []byte, what string) (value T, err error) {
 func (b *branch) take(ctx context.Context, id stepID, act action) (_ []byte, err error) {
 	s := &b.attempt.steps
 	if !b.isRoot && s.history.hasAbandoned(s.nextAbandonment(id)) {
+		// An earlier run has gone on without this wait. Even if it has ended since, this run has to go the same way.
 		return nil, b.halt(halt{why: haltAbandoned, id: id})
 	}
 	taken := s.history.find(id)
 	if !taken.hasOutcome() {
 		var halted *halt
-		if taken, halted, err = b.begin(ctx, id, act); err != nil {
+		taken, halted, err = b.begin(ctx, id, act)
+		if err != nil {
 			return nil, b.failAttempt(err)
-		} else if halted != nil {
+		}
+		if halted != nil {
 			return nil, b.halt(*halted)
 		}
 	}
@@ -114,16 +125,19 @@ func (b *branch) failureOf(ctx context.Context, id stepID, reason string) error 
 		stored = copied
 		b.unanswered = addAll(b.unanswered, map[stepID]bool{id: true})
 	}
-	// The handler may have a retry loop of its own.
+	// The handler may take the step again, in a retry loop of its own.
 	b.attempt.steps.release(id)
 	returned := b.attempt.steps.noteReturn(id, stored)
-	// Such a loop gets the failure once for each attempt so far. A further round is a further attempt.
+	// If the function has failed three times, the first three rounds of such a loop are a replay. The fourth asks for a
+	// new attempt.
 	history := b.attempt.steps.history
 	extraRounds := returned.times - max(history.find(id).Failures, 1)
 	if extraRounds > 0 {
-		if reopened, err := history.reopen(ctx, id); err != nil {
+		reopened, err := history.reopen(ctx, id)
+		if err != nil {
 			return b.failAttempt(err)
-		} else if reopened.State == "waiting" {
+		}
+		if reopened.State == "waiting" {
 			return b.halt(halt{why: haltRetry, id: id, wait: fromMs(reopened.LeftMs), err: returned.err})
 		}
 	}
@@ -142,6 +156,7 @@ func (b *branch) begin(ctx context.Context, id stepID, act action) (taken step, 
 	if halted, err = b.storeDecisions(ctx); halted != nil || err != nil {
 		return taken, halted, err
 	}
+	// Those requests took time, in which another branch may have ended the attempt, or the lease may have been lost.
 	if err := cmp.Or(b.checkMayBegin(ctx), history.reserve(id)); err != nil {
 		return taken, nil, err
 	}
@@ -177,7 +192,8 @@ func (b *branch) interruption(ctx context.Context) error {
 // storeDecisions makes the failures that the branch has seen final before their compensation begins.
 func (b *branch) storeDecisions(ctx context.Context) (halted *halt, err error) {
 	history := b.attempt.steps.history
-	// Calls go first, because one may turn out to have been redriven.
+	// Calls go first. An operator may have redriven a called job since the history was loaded, and the branch then waits
+	// for it again. By that time, no failure of a function may have been made final for a compensation that never runs.
 	for _, kind := range []string{"call", "run"} {
 		for id := range b.failures {
 			if id.kind != kind {
@@ -196,6 +212,7 @@ func (b *branch) storeDecisions(ctx context.Context) (halted *halt, err error) {
 	return nil, history.abandon(ctx, slices.Collect(maps.Keys(b.abandonments)))
 }
 
+// store stores a step. The cluster gives fresh attempts to a job that makes progress, which IsLastAttempt has to know.
 func (b *branch) store(ctx context.Context, id stepID, request wire.QueueStep) (step, error) {
 	s := &b.attempt.steps
 	isProgress := id.kind == "run" || s.history.find(id).State == ""
@@ -206,6 +223,7 @@ func (b *branch) store(ctx context.Context, id stepID, request wire.QueueStep) (
 	return stored, err
 }
 
+// runFunction runs the function of a step, and stores its result or its failure. It returns what begin does.
 func (b *branch) runFunction(ctx context.Context, id stepID, act action) (step, *halt, error) {
 	s := &b.attempt.steps
 	if act.maxAttempts == 0 && s.history.find(id).Failures+1 >= b.attempt.ownAttempts() {
@@ -235,6 +253,7 @@ func (b *branch) runFunction(ctx context.Context, id stepID, act action) (step, 
 	return stored, nil, err
 }
 
+// failFunction counts a failure. It returns a halt while the function has attempts left, and then the failed step.
 func (b *branch) failFunction(ctx context.Context, id stepID, maxAttempts int, failure error) (step, *halt, error) {
 	s := &b.attempt.steps
 	if isSnooze(failure) {
@@ -258,6 +277,7 @@ func (b *branch) failFunction(ctx context.Context, id stepID, maxAttempts int, f
 			failure = decodeError(reason)
 		}
 	} else if !isRejection(failure) && !b.attempt.job.beganAsLastAttempt() {
+		// Below feature level 5, a step has no attempts of its own, and uses those of its job.
 		return step{}, &halt{why: haltRetry, id: id, err: failure}, nil
 	}
 	s.locked(func() { s.returned[id] = returnedError{err: failure} })

@@ -1,5 +1,9 @@
 package trine
 
+// This file has what one run of a handler remembers about its steps beyond the stored history, such as the failures
+// that the handler has seen. From that it judges how the handler ends: whether its error would come again in every run,
+// and whether its snooze can lead anywhere.
+
 import (
 	"context"
 	"errors"
@@ -43,6 +47,7 @@ type steps struct {
 	verdict error
 }
 
+// A returnedError is the failure of a step, and how many times the handler has got it in this run.
 type returnedError struct {
 	err   error
 	times int
@@ -98,7 +103,8 @@ func (s *steps) abandon(id stepID) abandonment {
 	return abandonment{id, s.abandoned[id]}
 }
 
-// noteReturn counts that the handler gets the failure of a step. One of this run takes the place of the stored one.
+// noteReturn counts that the handler gets the failure of a step. If the function has failed in this run, the handler
+// gets the original error, and otherwise the stored copy.
 func (s *steps) noteReturn(id stepID, stored error) returnedError {
 	s.mutex.Lock()
 	defer s.mutex.Unlock()
@@ -128,8 +134,11 @@ func (s *steps) prepareSnooze(ctx context.Context, failures []stepID) error {
 	return s.countSnooze(ctx)
 }
 
-// countSnooze ends a job that keeps snoozing after a final failure. Such a snooze may poll for something else, or wait in
-// vain for that step to run again, and only their number tells. They count as the failures of a step, which a redrive resets.
+// countSnooze rejects a job that keeps snoozing after a final failure. The handler may be polling for something else,
+// or hoping that the failed step runs again, which it never will. Only the number of snoozes tells these apart.
+//
+// The count has to outlast this run, so each snooze is stored as a failure of a made-up step, which a redrive resets.
+// That step is named after the number of finished steps, so any progress starts a new count.
 func (s *steps) countSnooze(ctx context.Context) error {
 	var failed stepID
 	var hasAdvanced bool
@@ -167,7 +176,8 @@ func (s *steps) rejectIfFinal(err error) error {
 	return err
 }
 
-// isLastAttempt corrects what was true when the delivery began.
+// isLastAttempt corrects what was true when the delivery began. Since then, a stored step may have renewed the job's
+// attempts, or a function may have begun its own last one.
 func (s *steps) isLastAttempt(wasLast bool) bool {
 	s.mutex.Lock()
 	defer s.mutex.Unlock()

@@ -1,5 +1,8 @@
 package trine
 
+// This file has the public functions for durable steps. Each describes what its step does, and leaves it to doStep in
+// step_run.go to do that or to replay the stored outcome.
+
 import (
 	"context"
 	"math"

@@ -4,8 +4,13 @@ package trine
 // at fault. So a node hands such jobs out apart from each other, until only the culprit keeps timing out.
 //
 // This file adds what a node cannot see: the other queues and partitions of the process, and the limits of its tasks.
-// Suspects run in rounds, during which no last attempt starts. The jobs that a round has held back get a turn before
-// the next one. protocol/scenarios/README.md has the rules, which are the same in TypeScript and Rust.
+// It protects the jobs in their last attempt, which one more crash would make dead:
+//
+//  1. A round begins when the process admits a suspect. The suspect waits for the running last attempts to end.
+//  2. During the round, a last attempt that arrives is held back: it is declined, which uses no attempt.
+//  3. After the round comes a turn for the jobs that were held back, during which the next suspects wait.
+//
+// protocol/scenarios/README.md has the exact rules, which are the same in TypeScript and Rust.
 
 import (
 	"cmp"
@@ -68,7 +73,8 @@ type suspects struct {
 	// clock is not that of a client, because the workers of a process may have several.
 	clock clock
 
-	mutex    sync.Mutex
+	mutex sync.Mutex
+	// admitted has the timed-out jobs that run, or are about to.
 	admitted map[*timedOutJob]struct{}
 	// lastAttempts has the jobs in their last attempt, except those in admitted. Each stays until the node has its
 	// report, even if that is a decline, because a crash before then would still kill it.
@@ -118,7 +124,8 @@ func newSuspects() *suspects {
 func (a *attempt) isolate() error {
 	process, isLast := a.in.suspects, a.job.beganAsLastAttempt()
 	if isLast {
-		// Before any request, because a crash during one would kill the job too.
+		// This comes before the request below. Otherwise a suspect could find no last attempt meanwhile, start, and
+		// crash the process while this job is in flight.
 		process.locked(func() { process.lastAttempts[a] = struct{}{} })
 	}
 	if a.Attempt > 1 {
@@ -160,10 +167,11 @@ func (s *suspects) admitTimedOut(a *attempt) error {
 	job, arrived := a.timedOut, s.clock.read()
 	// The check and the entry are one step, so of two conflicting jobs that arrive together, exactly one passes.
 	s.await(ctx, func() bool {
-		if job.hasConflict = s.hasConflict(job); job.hasConflict {
+		job.hasConflict = s.hasConflict(job)
+		if job.hasConflict {
 			return true
 		}
-		if job.isSuspect && s.mustLeaveTurn(job) {
+		if job.isSuspect && s.mustWaitForHeldBack(job) {
 			return false
 		}
 		s.enter(a)
@@ -173,7 +181,11 @@ func (s *suspects) admitTimedOut(a *attempt) error {
 		return errWaitsForSuspect
 	}
 	s.clock.sleep(ctx, suspectPause)
-	if !job.isSuspect || !s.awaitLastAttempts(ctx, job) {
+	if !job.isSuspect {
+		return nil
+	}
+	if isCutShort := !s.awaitLastAttempts(ctx, job); isCutShort {
+		// The worker stops, or the job is lost. checkStart finds either.
 		return nil
 	}
 	if !job.hasRunAsSuspect {
@@ -194,12 +206,14 @@ func (s *suspects) awaitLastAttempts(ctx context.Context, job *timedOutJob) bool
 		}
 		s.round.hasWaited = true
 		if len(s.startedInTurn) > 0 {
+			// A job that has waited for its turn is still running, so it is the suspect that gives way.
 			s.longerWait = 2 * limit
 			return true
 		}
-		// Otherwise one long job would hold up every later suspect too.
+		// Any last attempts that still run are forgotten, or one long job would hold up every later suspect too.
 		clear(s.lastAttempts)
-		s.longerWait, job.hasRunAsSuspect = 0, true
+		s.longerWait = 0
+		job.hasRunAsSuspect = true
 		return true
 	})
 }
@@ -207,18 +221,24 @@ func (s *suspects) awaitLastAttempts(ctx context.Context, job *timedOutJob) bool
 // watchSuspect takes a job out of its round once the node has cleared it, or one that hangs would never end the round.
 func (s *suspects) watchSuspect(a *attempt, waited time.Duration) {
 	ctx := a.lease.ctx
-	for isCleared := false; !isCleared; isCleared = a.askSuspicion(ctx) == cleared {
-		if s.clock.sleep(ctx, askInterval); ctx.Err() != nil {
+	for {
+		s.clock.sleep(ctx, askInterval)
+		if ctx.Err() != nil {
 			return
 		}
+		if a.askSuspicion(ctx) == cleared {
+			break
+		}
 	}
-	// The node has counted the wait before the start as running time.
-	if s.clock.sleep(ctx, waited); ctx.Err() == nil {
+	// The node clears a job that has run for long enough, but has counted the wait before its start too.
+	s.clock.sleep(ctx, waited)
+	if ctx.Err() == nil {
 		s.locked(func() { s.leaveRound(a.timedOut) })
 	}
 }
 
-// beginReport comes before the report, which lets the node deliver the next suspect. That must not find this job.
+// beginReport takes a job out before its report is sent. The report lets the node deliver the next suspect, which may
+// arrive before the answer does, and would be declined for a conflict with a job that has ended.
 func (s *suspects) beginReport(a *attempt) {
 	s.mutex.Lock()
 	defer s.mutex.Unlock()
@@ -241,7 +261,8 @@ func (s *suspects) endReport(a *attempt) {
 // expectBack makes the next suspects wait for a declined job. Timed-out last attempts get no turn after a conflict:
 // they run one by one in any order, and the process would stand idle between them.
 func (s *suspects) expectBack(a *attempt, delay time.Duration) {
-	if a.timedOut == nil || !a.timedOut.isLast || !a.timedOut.hasConflict {
+	isConflictingLastAttempt := a.timedOut != nil && a.timedOut.isLast && a.timedOut.hasConflict
+	if !isConflictingLastAttempt {
 		s.locked(func() { s.extendTurn(delay) })
 	}
 }
@@ -254,12 +275,14 @@ func (s *suspects) restSlot(ctx context.Context, during *round) {
 
 // await calls try under the mutex until it returns true, or the context ends.
 func (s *suspects) await(ctx context.Context, try func() bool) (isDone bool) {
-	for ; ctx.Err() == nil; s.clock.sleep(ctx, checkInterval) {
-		if s.locked(func() { isDone = try() }); isDone {
-			break
+	for ctx.Err() == nil {
+		s.locked(func() { isDone = try() })
+		if isDone {
+			return true
 		}
+		s.clock.sleep(ctx, checkInterval)
 	}
-	return isDone
+	return false
 }
 
 func (s *suspects) locked(do func()) {
@@ -270,6 +293,7 @@ func (s *suspects) locked(do func()) {
 
 // The remaining methods of suspects need the mutex.
 
+// hasConflict tells whether a timed-out job must not run beside those that are admitted.
 func (s *suspects) hasConflict(job *timedOutJob) bool {
 	for other := range s.admitted {
 		areSuspectsOfTwoSources := job.isSuspect && other.isSuspect && job.source != other.source
@@ -280,10 +304,11 @@ func (s *suspects) hasConflict(job *timedOutJob) bool {
 	return false
 }
 
-// mustLeaveTurn reports whether a suspect has to wait for jobs that were held back.
-func (s *suspects) mustLeaveTurn(job *timedOutJob) bool {
+// mustWaitForHeldBack reports whether a suspect has to wait for jobs that were held back.
+func (s *suspects) mustWaitForHeldBack(job *timedOutJob) bool {
 	switch {
 	case s.round != nil:
+		// If suspects kept joining this round, the jobs that it holds back would never get their turn.
 		return s.round.hasWaited && !s.round.heldBackSince.IsZero()
 	case job.isLast:
 		// Other suspects go first, because this one would hold them back again.

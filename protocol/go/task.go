@@ -1,5 +1,8 @@
 package trine
 
+// This file defines a task and the options of its jobs, and turns both into the fields of a request. send.go sends
+// those, and worker.go gives a task its handler.
+
 import (
 	"cmp"
 	"fmt"

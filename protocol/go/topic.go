@@ -1,5 +1,7 @@
 package trine
 
+// This file publishes to topics, and manages them and their subscriptions. listener.go subscribes a process.
+
 import (
 	"context"
 	"reflect"

@@ -1,5 +1,8 @@
 package trine
 
+// This file sends one HTTP request to one node, and works out what its end means: an answer, a refusal, a request that
+// was certainly not executed, or one that may have been. call.go decides what follows.
+
 import (
 	"bytes"
 	"context"
@@ -41,14 +44,16 @@ type reply struct {
 
 // try sends the request to one node.
 func (f *flight) try(callCtx context.Context, n *node) reply {
-	// A fixed limit has a fixed number of probes, so a balancer that takes turns could give each try to the same node.
+	// A round-robin balancer counts probes too. With a fixed limit, the same number of them would come between any two
+	// tries, which could then all go to the same frozen node.
 	jitter := rand.N(2*time.Second) - time.Second
 	ctx, cancel := context.WithTimeout(callCtx, f.wait+answerTime+jitter)
 	defer cancel()
 	ctx, unwatch := f.client.untilSilent(ctx, n)
 	defer unwatch()
 
-	// Go asks for a second connection only if it has written nothing to the first.
+	// A request that has got no connection was certainly not executed. If net/http asks for a second one, it has written
+	// nothing to the first.
 	var isConnected atomic.Bool
 	traced := httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{
 		GetConn: func(string) { isConnected.Store(false) },

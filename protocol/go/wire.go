@@ -1,5 +1,7 @@
 package trine
 
+// This file turns requests and times into their form on the wire. The types of the requests are in internal/wire.
+
 import (
 	"bytes"
 	"cmp"
@@ -72,7 +74,7 @@ func newDecoder(text []byte) *json.Decoder {
 	return decoder
 }
 
-// ms rounds away from 0, which mostly means "none". The node refuses a negative time.
+// ms rounds away from 0, because a short time must not become 0, which mostly means "none". The node refuses a negative one.
 func ms(d time.Duration) int64 {
 	remainderSign := cmp.Compare(d%time.Millisecond, 0)
 	return d.Milliseconds() + int64(remainderSign)

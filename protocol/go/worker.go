@@ -1,5 +1,8 @@
 package trine
 
+// This file has the life of a worker: it collects handlers, starts an intake for each queue (intake.go), and drains
+// when it stops.
+
 import (
 	"cmp"
 	"context"

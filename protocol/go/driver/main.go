@@ -17,7 +17,7 @@ import (
 	"trine.example/trine"
 )
 
-// An order is a command or an act.
+// An order is a command for the client, or an act of a job. Do names it, and each uses only some of the other fields.
 type order struct {
 	N                                    int
 	Do, Queue, Task, Unique, Key, Name   string
@@ -75,6 +75,7 @@ func say(line object) {
 	}
 }
 
+// codeOf returns the node's code, or for a job without a result its state, as in "Dead".
 func codeOf(err error) string {
 	var ended *trine.JobError
 	if errors.As(err, &ended) {
@@ -87,7 +88,7 @@ func codeOf(err error) string {
 
 func millis(ms int) time.Duration { return time.Duration(ms) * time.Millisecond }
 
-// task has the settings of the tasks of the page.
+// task has the settings of the tasks that protocol/scenarios/README.md lists.
 func task[A any](queue, name string) trine.Task[A, any] {
 	t := trine.Task[A, any]{Name: name, Queue: queue}
 	switch name {

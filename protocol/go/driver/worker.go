@@ -1,5 +1,8 @@
 package main
 
+// This file is the worker of the driver. A scenario sends it jobs whose argument is a list of acts, such as "fail" or
+// "sleep". The handler performs them with the public API, and prints events for the scenario to check.
+
 import (
 	"context"
 	"errors"
@@ -76,6 +79,7 @@ func play(ctx context.Context, job *trine.Job[script]) (any, error) {
 	return p.perform(ctx, job.Args[0].Acts)
 }
 
+// A player performs the acts of one job. Its events have the label, by which the scenario knows that job.
 type player struct {
 	*trine.JobInfo
 	label string
