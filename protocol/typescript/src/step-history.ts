@@ -1,7 +1,7 @@
 // The stored steps of a job as one delivery knows them, and the requests that change them.
 
 import { createHash } from "node:crypto";
-import { hasCode, TrineError } from "./errors.js";
+import { hasCode, Snooze, TrineError } from "./errors.js";
 import type { Answer, CallOptions, Nodes, Request } from "./http.js";
 import { encode } from "./json.js";
 import type { Lease } from "./lease.js";
@@ -163,12 +163,23 @@ export class StepHistory {
     return handled ? undefined : left_ms;
   }
 
-  /** Lets these steps no longer wake the job. */
+  /**
+   * Lets these steps no longer wake the job.
+   *
+   * After an unknown outcome, it gives the job back, because repeating the request would open a race: the repetition succeeds, the handler
+   * waits for one of the steps again, and only then the first request arrives. The job would sleep through the end of that wait. Once the
+   * delivery is over, the node refuses the late request.
+   */
   async ignore(steps: StepName[], abandon = false): Promise<void> {
     if (!this.storesFailures) return;
     for (let start = 0; start < steps.length; start += BATCH_MAX) {
       const batch = steps.slice(start, start + BATCH_MAX);
-      await this.nodes.call("queue/ignore-steps", { ...this.delivery, steps: batch, abandon }, this.#patience);
+      try {
+        await this.nodes.call("queue/ignore-steps", { ...this.delivery, steps: batch, abandon }, { ...this.#patience, once: true });
+      } catch (error) {
+        const mayStillArrive = error instanceof TrineError && error.outcome === "unknown";
+        throw mayStillArrive ? new Snooze(0) : error;
+      }
     }
     for (const stored of steps.flatMap((step) => this.find(step) ?? [])) {
       stored.awaited = false;

@@ -143,6 +143,29 @@ describe("a job with steps", { concurrency: true, timeout: 3 * PATIENCE_MS }, ()
     assert.equal(await flow.result(await flow.send(true, ONCE), WAIT), "done");
   });
 
+  test("is woken by its signal although a request to ignore that wait arrives late", async (t) => {
+    const { trine, queue, task } = fixture(t);
+    const proxy = await recorder(async (noted) => {
+      const [held] = proxy.to("queue/ignore-steps");
+      if (noted === held) return 504;
+      // The request reaches the node at the worst time, just before the job is put off.
+      if (noted.route === "queue/snooze") await trine.request(held.route, held.body).catch(() => {});
+      return undefined;
+    });
+    const behindProxy = fixture(t, { urls: proxy.url });
+    behindProxy.trine.task("flow", { queue }, async (job) => {
+      await job.first("round", { paid: () => job.wait("paid"), atOnce: () => {} });
+      return job.wait("paid");
+    });
+    behindProxy.work();
+    const flow = task("flow");
+    const job = await flow.send(undefined, ONCE);
+    await until(async () => (await flow.state(job)).state === "delayed");
+    await flow.signal(job, "paid", 7);
+    assert.notEqual((await flow.state(job)).state, "delayed");
+    assert.equal(await flow.result(job, WAIT), 7);
+  });
+
   test("repeats a request and not the work while the cluster is full or away, and uses no attempt", async (t) => {
     const full = { code: "QueueFull", outcome: "not_done", detail: "no room" };
     const away = { code: "NoLeader", outcome: "not_done", detail: "no leader", retry_after_ms: 1_100 };
