@@ -4,7 +4,7 @@ import { ACK, type Command, type EventOf, type ThreadEvent } from "./messages.js
 
 /** A bare id stands for a plain acknowledgement. */
 export type PackedCommands = (Command | number)[];
-/** A bare id stands for a report that the cluster has accepted. */
+/** A bare id stands for a report that the cluster has accepted, with nothing more to tell. */
 export type PackedEvents = (ThreadEvent | PackedJob | number)[];
 type PackedJob = ReturnType<typeof packJob>;
 
@@ -35,7 +35,7 @@ export function packEvents(events: ThreadEvent[]): PackedEvents {
   return events.map((event) => {
     if (event.type === "job") return packJob(event);
     const isAccepted = event.type === "reported" && event.refusal === undefined && !event.hasFallenBack && !event.isWithdrawn;
-    return isAccepted ? event.id : event;
+    return isAccepted && event.delayMs === undefined ? event.id : event;
   });
 }
 

@@ -305,6 +305,12 @@ describe("a worker with suspects", { timeout: 3 * PATIENCE_MS }, () => {
     await advanceUntil(LAST_ATTEMPTS_WAIT_MS, () => completed.length === 1);
   });
 
+  test("learns from the background thread when a declined job returns", () => {
+    const { packEvents, unpackEvents } = require(internalPath("packing.js"));
+    const reported = { type: "reported", id: 1, delayMs: 8_000 };
+    assert.deepEqual(unpackEvents(packEvents([reported])), [reported]);
+  });
+
   test("gives a waiting suspect back when it stops", async (t) => {
     const { trine, queue, worker, completed } = await suspectBehindLastAttempt(t, { stopsTime: true });
     await worker.close();
