@@ -1,4 +1,7 @@
-// The driver that protocol/scenarios/README.md describes.
+// The driver that protocol/scenarios/README.md describes, by which the scenarios of all clients use this one.
+//
+// As a client, it reads `COMMANDS` from its standard input, and prints their answers. As a worker, it runs jobs whose argument is a list of
+// `ACTS`, and prints events for the scenario to check.
 
 import { existsSync } from "node:fs";
 import { createInterface } from "node:readline";
@@ -30,6 +33,7 @@ function sender(queue, name) {
   return senders.get(key);
 }
 
+/** Waits until the scenario has made the file that lets the driver go on. */
 async function opened(gate, signal) {
   while (!existsSync(gate)) await sleep(10, null, { signal });
 }
@@ -46,6 +50,7 @@ const COMMANDS = {
   result: ({ queue, job }) => sender(queue, "echo").result(idOf(job), { timeout: DEADLINE_MS }),
   cancel: ({ queue, job }) => sender(queue, "echo").cancel(idOf(job)),
   signal: ({ queue, job, name, value }) => sender(queue, "echo").signal(idOf(job), name, value),
+  // The command answers with the token at once, while the function under the lock stays pending until `unlock` or the loss.
   lock: ({ lock, lease_ms }) =>
     new Promise((resolve, reject) => {
       const hold = (token, signal) =>

@@ -1,4 +1,8 @@
 // Tracks which job has the event loop of the main thread, so that a block counts only against the timeout of the job that causes it.
+//
+// An async hook calls `noteActiveJob` before each callback. When the loop passes from one job to another, and the first has kept it for
+// long, the timeouts of all other jobs move back by that time. The active job is also written to shared memory, where the background thread
+// can read it while this thread is blocked.
 
 import { now } from "./clock.js";
 import { type Scope, scope } from "./context.js";
@@ -41,7 +45,7 @@ function postponeOtherTimeouts(): void {
   }
 }
 
-/** Without this, the job that ran last would seem to block a loop that is idle. */
+/** Marks the loop as free whenever a timer gets to run. Otherwise the job that ran last would seem to block a loop that is idle. */
 function beat(): void {
   switchTo(undefined);
   if (timeouts.size > 0) heartbeat?.refresh();

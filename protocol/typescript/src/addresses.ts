@@ -31,7 +31,7 @@ function showsRunningNode(response: http.IncomingMessage): boolean {
   return (response.statusCode ?? 0) < 500;
 }
 
-/** That of a node, or of a load balancer. */
+/** One address of the cluster, behind which is a node or a load balancer. */
 export class Address {
   /** `node` once a node has answered here, and until then `wrong` if another program has. */
   seems?: "node" | "wrong";
@@ -43,7 +43,7 @@ export class Address {
   /** Ends each request that is outstanding. */
   readonly #outstanding = new Set<() => void>();
   #isWatched = false;
-  /** Any answer deletes this. `isAlone` means that another node has answered meanwhile. */
+  /** For how long the node has been quiet. Any answer deletes this. `isAlone` means that another node has answered meanwhile. */
   #silence?: { ticks: number; isAlone: boolean };
   #heard?: Moment;
   #used = moment();
@@ -156,7 +156,7 @@ export class Address {
     afterReading(TICK_MS, () => this.#tick()).unref();
   }
 
-  /** Marks only this silence, so that an answer that comes after its end does not count against a later one. */
+  /** This node may answer, and fall quiet again, before another one answers its probe. So the mark goes on the silence that has asked. */
   #probeOthers(silence: { isAlone: boolean }): void {
     for (const other of this.all) {
       if (other === this) continue;

@@ -1,4 +1,8 @@
 // One delivery in a worker: finds its task, runs the handler within its time, and decides the report.
+//
+// `run` leads through `#prepare`, the admission of `suspects.ts`, `#start` and `#execute`. Every path ends in `#end`, which hands the report
+// to the background thread. A timeout, a lost lease or a drain calls `interrupt`, which aborts the handler's signal. If the handler does
+// not return, or a step has to wait, `#abandon` ends the attempt without it.
 
 import { JobTimeout, noteActiveJob } from "./active-job.js";
 import type { BackgroundThread } from "./background.js";
@@ -241,6 +245,7 @@ export class Attempt {
   }
 
   #runInScope(): void {
+    // While the event loop was blocked, the background thread may have given the job back, and another worker may be running it.
     if (claim(this.startCells, this.#cell, this.#scope.id)) scope.run(this.#scope, () => this.#execute());
     else this.#end(GIVEN_BACK);
   }
@@ -253,7 +258,7 @@ export class Attempt {
     const onThrow = (error: unknown) => this.#onHandlerEnd(this.#failure(error), { hasReturned: false });
     try {
       const returned = handler?.(this.job);
-      const mayBePromise = returned === Object(returned);
+      const mayBePromise = (typeof returned === "object" && returned !== null) || typeof returned === "function";
       if (mayBePromise) {
         this.thread.trackActiveJob();
         Promise.resolve(returned).then(onReturn, onThrow);
@@ -266,9 +271,10 @@ export class Attempt {
   }
 
   #onHandlerEnd(ownVerdict: Verdict, { hasReturned }: { hasReturned: boolean }): void {
-    // A handler that returns at its signal has not done its work. One that knows nothing of the signal has, and must not run again.
-    // That holds in a drain, and after an outage that has left the receipt valid.
-    const hasFinished = hasReturned && this.lease.reason instanceof LostError && !this.lease.hasSignal && !this.#steps;
+    // A handler that returns after its signal may only have given up. One that has used neither its signal nor a step cannot have noticed,
+    // so its work is done, and must not run again. The receipt is still valid for that in a drain, and often after an outage.
+    const mayHaveNoticed = this.lease.hasSignal || this.#steps !== undefined;
+    const hasFinished = hasReturned && this.lease.reason instanceof LostError && !mayHaveNoticed;
     const isInterrupted = this.lease.reason !== undefined && !hasFinished;
     const verdict = isInterrupted ? (this.#interruptVerdict ?? GIVEN_BACK) : ownVerdict;
     const hasSnoozed = !isInterrupted && verdict.report.route === "snooze";
@@ -323,10 +329,13 @@ export class Attempt {
     }
   }
 
-  #failure(
-    error: unknown,
-    reject = error instanceof UnrecoverableError || this.#steps?.runner.isFinal(error, this.job.expectsRetry),
-  ): Verdict {
+  /** Whether another attempt would be in vain. */
+  #isFinal(error: unknown): boolean {
+    if (error instanceof UnrecoverableError) return true;
+    return this.#steps?.runner.isFinal(error, this.job.expectsRetry) ?? false;
+  }
+
+  #failure(error: unknown, reject = this.#isFinal(error)): Verdict {
     if (error instanceof Snooze) {
       return { report: { route: "snooze", delay_ms: Math.ceil(error.delay), hold: error.options.hold } };
     }

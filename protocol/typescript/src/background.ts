@@ -1,4 +1,7 @@
 // The main thread's handle to the background thread, whose program is in `thread.ts`.
+//
+// That thread takes jobs and renews leases, so that a handler which blocks the event loop loses neither. This class starts it, sends it
+// commands, passes its events on to their workers and leases, and ends it when nobody has needed it for a while.
 
 import { createHook } from "node:async_hooks";
 import { MessageChannel, type MessagePort, receiveMessageOnPort, Worker } from "node:worker_threads";
@@ -113,7 +116,8 @@ export class BackgroundThread {
         continue;
       }
       if (event.type === "ping") {
-        // A busy loop that checks its signal gets here too, but the outbox waits for a turn of the event loop.
+        // A busy loop that checks its signal gets here too, through `catchUp`. It still counts as blocking, because the outbox sends
+        // the pong only when the event loop turns.
         this.outbox.add({ type: "pong" });
         continue;
       }

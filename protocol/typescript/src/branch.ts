@@ -1,4 +1,7 @@
 // One flow of a handler: its own, or a function of `job.all` or `job.first`.
+//
+// A handler with steps runs again from its start after each wait or retry. A `Branch` records what one flow has met in the current run, and
+// why it has stopped. It makes no decisions: `steps.ts` reads these records to tell whether the job goes on, waits or fails.
 
 import { Snooze } from "./errors.js";
 import type { Abandonment } from "./step-history.js";
@@ -58,7 +61,8 @@ export class Branch {
   /** The snooze that its function has thrown outside any step. */
   get snooze(): Snooze | undefined {
     const { end } = this;
-    return this.hasEnded && end && "error" in end && end.error instanceof Snooze ? end.error : undefined;
+    if (!this.hasEnded || !end || !("error" in end)) return undefined;
+    return end.error instanceof Snooze ? end.error : undefined;
   }
 
   /** The retry that has halted this flow, or one around it. */
@@ -75,8 +79,9 @@ export class Branch {
   /** The steps that began before this flow's last failure and still run, as the other members of a `Promise.all` do. */
   runningBesideFailure(failures = this.failures.size): Promise<unknown>[] {
     if (failures === 0) return [];
-    const own = [...this.running].filter(([, seen]) => seen < failures).map(([running]) => running);
-    return [...own, ...(this.parent?.runningBesideFailure(failures) ?? [])];
+    const own = [...this.running].filter(([, failuresAtStart]) => failuresAtStart < failures).map(([step]) => step);
+    const ofParent = this.parent?.runningBesideFailure(failures) ?? [];
+    return [...own, ...ofParent];
   }
 
   noteOutcome(ageMs: number): void {

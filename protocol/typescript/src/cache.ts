@@ -1,4 +1,4 @@
-// The cache, with values as JSON.
+// The calls of the cache, with values as JSON: reads and writes, updates by compare-and-swap, fills that one caller computes, and watches.
 
 import { backOff, pause } from "./call.js";
 import { checkOptions, ms, warnOnce } from "./check.js";
@@ -231,7 +231,10 @@ function explainKeepTtl(error: unknown): unknown {
   return new TrineError(error.code, error.outcome, `${advice}: ${error.detail}`);
 }
 
-/** A deletion ends a fill lease, so that the others need not wait for it to expire. The condition spares any value. */
+/**
+ * A deletion ends a fill lease, so that the others need not wait for it to expire. Another client may have written the key since the fill
+ * began, and the condition keeps the deletion from removing that value.
+ */
 async function endFillLease(nodes: Nodes, key: string, until: Moment): Promise<void> {
   const deadline = Math.min(left(until), PASS_ON_MS);
   if (deadline > 0) await nodes.call("cache/delete", { key, if_exists: false }, { once: true, deadline }).catch(() => {});

@@ -1,4 +1,8 @@
 // One call: asks one node after the other while that is safe, until one answers or refuses, or the deadline or the signal ends it.
+//
+// `begin` sets the deadline, and `#enter` waits for one of the client's slots (`http.ts`). `#try` then sends one request (`exchange.ts`). The
+// next try starts after `#fail`, or, if the route allows two at a time, when one is slow. Answers, timers and the signal race to end the
+// call, and `#end` lets only the first of them count.
 
 import type { Address } from "./addresses.js";
 import { TIMER_MS_MAX } from "./check.js";
@@ -13,7 +17,7 @@ import type { Routes } from "./wire.js";
 
 /** A node answers within 5 s and the request's wait. */
 const ANSWER_MS = 6_000;
-/** A fixed limit has a fixed number of probes, so a balancer that takes turns could give each try to the same node. */
+/** A round-robin balancer counts probes too. With a fixed limit, as many would come between any two tries, which could all hit one node. */
 const ANSWER_JITTER_MS = 2_000;
 /** The time for an answer that was under way when its request was aborted. */
 const LINGER_MS = 1_000;
@@ -47,6 +51,7 @@ const OF_NODE = new Set([
 /** The calls of a signal share one listener, because Node.js warns of a leak at the eleventh. */
 const listeners = new WeakMap<AbortSignal, { aborts: Set<() => void>; handleEvent(): void }>();
 
+/** Calls `abort` when the signal aborts, unless the returned function is called before. */
 export function listen(signal: AbortSignal, abort: () => void): () => void {
   const listener = listeners.get(signal) ?? {
     aborts: new Set<() => void>(),
@@ -274,7 +279,8 @@ export class Call<A> {
     this.#failures++;
     this.#failingSince ??= this.#clock.now();
     if (error.outcome === "unknown") this.#mayBeDone = true;
-    // Certificates that have worked before fit, but a balancer may start with a placeholder.
+    // If TLS fails at every node, and has never worked, the settings are wrong. Once it has worked, a fault is an outage: a balancer that
+    // restarts may show a placeholder certificate for a while.
     const mayHaveWrongCertificates = error.code === "Tls" && !nodes.hasReachedNode;
     this.#tlsFaults = mayHaveWrongCertificates ? this.#tlsFaults + 1 : 0;
 
@@ -292,7 +298,9 @@ export class Call<A> {
     if (isOutage) this.options.onOutage?.(error);
     const pauseMs = this.#pause(error, isOutage);
     // A wait may have hours left, but no more than the deadline is spent on failures.
-    const end = Math.min(this.#began, this.#failingSince - this.#waitMs) + this.#limitMs;
+    const endOfCall = this.#began + this.#limitMs;
+    const endOfFailures = this.#failingSince - this.#waitMs + this.#limitMs;
+    const end = Math.min(endOfCall, endOfFailures);
     const wasLastInFlight = this.#triesInFlight === 0;
     if (wasLastInFlight && this.#clock.now() + pauseMs >= end) throw this.#finalError(error);
     this.#next = address.next;
@@ -309,7 +317,7 @@ export class Call<A> {
     return backOff(this.#failures / round, isOutage ? PAUSE_MS_MAX : FAILOVER_PAUSE_MS);
   }
 
-  /** The refusal of one try says nothing about those that went unanswered. */
+  /** An earlier try may have been executed although its answer is missing, and may even be why the last one is refused. */
   #finalError({ code, outcome, detail, hint, retryAfter }: TrineError): TrineError {
     const mayBeDone = this.#mayBeDone || this.#findSent() !== undefined;
     return new TrineError(code, mayBeDone ? "unknown" : outcome, detail, hint, retryAfter);
@@ -335,7 +343,7 @@ export class Call<A> {
     // The signal may be a timeout that is too short for any other sign of a silent node.
     if (this.#exchanges.size) this.nodes.isUnsure = true;
     if (sent && this.#traits.wins) {
-      // An answer that is under way may hand out something that would be stuck if nobody read it.
+      // The node may have granted a lock or a job just before the abort. If nobody read that answer, it would be stuck for its lease.
       sent.hangUp();
       this.#retryTimer = this.#setTimer(LINGER_MS, () => this.#throw(reason));
     } else {

@@ -28,6 +28,7 @@ export interface Context {
   unreleased: Set<Request<"lock/release">>;
 }
 
+/** The job in which some code runs. It follows a handler through each `await`, so that a send or a lock finds it without an argument. */
 export interface Scope {
   /** Names the delivery to the background thread. */
   id: number;

@@ -1,4 +1,7 @@
-// A date travels through JSON as text.
+// A date travels through JSON as text, and comes back as a string, although its declared type still says `Date`.
+//
+// `toDate` converts such a string. All else here is for the compiler: `Stored<T>` changes each `Date` in a type so that calling its methods
+// without `toDate` is an error.
 
 import { inspect, types } from "node:util";
 
@@ -15,18 +18,22 @@ type UncallableMethods = {
  */
 export type DateText = string & UncallableMethods;
 
-/** `true` if a type has a `Date`, and otherwise `never`. The depth is limited, because a type may contain itself. */
-type HasDate<T, Depth extends unknown[] = []> = 0 extends 1 & T
-  ? never
-  : Depth["length"] extends 6
+/** Only `any` can absorb the 1, so that 0 fits the intersection. */
+type IsAny<T> = 0 extends 1 & T ? true : false;
+
+/** `true` if a type has a `Date`, and otherwise `never`. A type may contain itself, so the length of `Depth` counts the levels, up to 6. */
+type HasDate<T, Depth extends unknown[] = []> =
+  IsAny<T> extends true
     ? never
-    : T extends Date
-      ? true
-      : T extends readonly (infer Item)[]
-        ? HasDate<Item, [...Depth, 0]>
-        : T extends object
-          ? { [Name in keyof T]-?: HasDate<T[Name], [...Depth, 0]> }[keyof T]
-          : never;
+    : Depth["length"] extends 6
+      ? never
+      : T extends Date
+        ? true
+        : T extends readonly (infer Item)[]
+          ? HasDate<Item, [...Depth, 0]>
+          : T extends object
+            ? { [Name in keyof T]-?: HasDate<T[Name], [...Depth, 0]> }[keyof T]
+            : never;
 
 /** The type with a `DateText` for each `Date`. Parts without dates stay as they are. */
 type WithDateTexts<T> = [HasDate<T>] extends [never]
@@ -40,8 +47,10 @@ type WithDateTexts<T> = [HasDate<T>] extends [never]
         : T;
 
 /**
- * Its `push` takes a real date too. The mark keeps a list of real dates from fitting it, so that assigning one narrows `Stored`. In a
- * union of lists, a generic method with overloads can be called only if both have the same one.
+ * The same for a list. `Stored` makes a union of this and the declared list, which explains its three parts:
+ * - It has the declared list's overloaded methods, because a union can call those only if both members have the same ones.
+ * - An item may also be a real date, so that `push` takes one.
+ * - No real list has `__fromJson`. So after a program assigns one, the compiler narrows the union to the declared type.
  */
 type ListWithDateTexts<T extends readonly unknown[]> = Pick<T, "reduce" | "reduceRight" | "filter" | "find" | "every"> & {
   [Index in keyof T]: T[Index] | WithDateTexts<T[Index]>;

@@ -66,6 +66,10 @@ export class DedupIds {
     stream.open.delete(first);
     if (stream.open.first !== undefined) return;
     stream.expires = after(moment(), IDLE_MS);
+    this.#sweepLater();
+  }
+
+  #sweepLater(): void {
     if (this.#isSweepDue) return;
     this.#isSweepDue = true;
     setTimeout(() => this.#dropIdleStreams(), IDLE_MS).unref();
@@ -76,9 +80,8 @@ export class DedupIds {
     for (const [queue, stream] of this.#streams) {
       if (hasExpired(stream)) {
         this.#streams.delete(queue);
-      } else if (stream.expires && !this.#isSweepDue) {
-        this.#isSweepDue = true;
-        setTimeout(() => this.#dropIdleStreams(), IDLE_MS).unref();
+      } else if (stream.expires) {
+        this.#sweepLater();
       }
     }
   }

@@ -1,3 +1,5 @@
+// The errors that the package throws, and those by which a handler says what becomes of its job.
+
 /** What an error says about its request: not executed and pointless to repeat, not executed, or possibly executed. */
 export type Outcome = "refused" | "not_done" | "unknown";
 

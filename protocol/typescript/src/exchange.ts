@@ -1,4 +1,5 @@
-// One request to one address, and the meaning of its answer.
+// One request to one address, and the meaning of its answer: a success, a refusal, a request that was certainly not executed, or one that may
+// have been. `call.ts` decides what follows.
 
 import type { Address } from "./addresses.js";
 import { TrineError } from "./errors.js";
@@ -89,7 +90,7 @@ export function errorOf({ code, outcome, detail, hint, retry_after_ms }: Failure
   return new TrineError(code, knownOutcome, detail, hint, retry_after_ms);
 }
 
-/** Only a node can refuse: a proxy that restarts may answer with any status. */
+/** Returns a node's answer, which has `member`, or throws. Only a node can refuse: a proxy that restarts may answer with any status. */
 export function read(address: Address, route: string, status: number, text: string, member?: string): unknown {
   let answer: Partial<Failure> | undefined;
   try {

@@ -1,4 +1,5 @@
-// Requests to the nodes, and what the calls of one client share.
+// What the calls of one client share: the address at which they begin, and a limited number of slots, for which they wait in line.
+// `call.ts` runs each call.
 
 import { Address } from "./addresses.js";
 import { Call } from "./call.js";
@@ -64,7 +65,10 @@ export class Nodes {
   servedAt = -Infinity;
   /** The calls that wait for their first slot. */
   readonly #newCalls = new Line<Turn>();
-  /** Behind a burst, these would miss their deadlines, and a send would keep the node from forgetting any later id. */
+  /**
+   * The calls that come back after a pause. Behind a burst of new ones, they would miss their deadlines, and an unfinished send would keep
+   * the node from forgetting any later deduplication id.
+   */
   readonly #repeatedCalls = new Line<Turn>();
   /** The two lines take turns, so that neither starves. */
   #prefersRepeated = true;
@@ -96,7 +100,7 @@ export class Nodes {
     this.isUnsure = false;
   }
 
-  /** Many calls may fail at one address, and only the first moves on. */
+  /** Many calls fail at an address at once. Only the first moves on, or a later one would lead the client away from a healthy node. */
   moveFrom(address: Address): void {
     if (this.current !== address) return;
     this.current = address.next;
@@ -123,7 +127,8 @@ export class Nodes {
   leave(turn: Turn): void {
     const wasInLine = this.#lineOf(turn).delete(turn);
     if (wasInLine) return;
-    const [repeated, fresh] = [this.#repeatedCalls.first, this.#newCalls.first];
+    const repeated = this.#repeatedCalls.first;
+    const fresh = this.#newCalls.first;
     const next = this.#prefersRepeated ? (repeated ?? fresh) : (fresh ?? repeated);
     if (!next) {
       this.#running--;

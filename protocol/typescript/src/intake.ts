@@ -20,7 +20,7 @@ const BATCH_MAX = 256;
 const WAIT_MS = 2_000;
 /** The time between two error events of an outage. */
 const OUTAGE_EVENT_MS = 4_000;
-/** How long acknowledgements wait for those of jobs that have just arrived. Otherwise two small batches would take turns for ever. */
+/** How long acknowledgements wait for those of jobs that have just arrived. Otherwise two small batches would alternate, and never merge. */
 const LINGER_MS = 3;
 
 /** A job from its delivery until the main thread has ended it and the cluster has its report. */
@@ -53,6 +53,7 @@ type Fetch = (fields: Request<"queue/receive">, options: CallOptions<unknown>) =
 
 /** The jobs that hold a slot of any intake, by their ids. */
 export const heldJobs = new Map<number, HeldJob>();
+/** What this thread can see of the main one. `thread.ts` fills in both functions. */
 export const mainThread = {
   /** No job is taken meanwhile. */
   isBlocked: (): boolean => false,
@@ -365,6 +366,7 @@ export class Intake {
   /** Sends a report in a request of its own, through any outage. `mayBeDone` means that a batch may have executed it. */
   async #sendReport(job: HeldJob, report: Report, { mayBeDone }: { mayBeDone: boolean }): Promise<void> {
     this.#reportsInFlight++;
+    // All of a report but its route and its fallback goes on the wire. Not every kind has a fallback, hence the default.
     const { route, fallback: _, ...fields } = { fallback: undefined, ...report };
     const request = { queue: this.config.queue, receipt: job.delivery.receipt, ...fields };
     try {

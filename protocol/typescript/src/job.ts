@@ -1,4 +1,5 @@
-// A job as its handler sees it.
+// A job as its handler sees it: its data, its signal, its progress and its steps. `attempt.ts` makes one for each delivery. The methods for
+// steps only check their arguments, and leave the rest to `steps.ts`.
 
 import { checkInteger, checkOptions, ms } from "./check.js";
 import { type Context, traced } from "./context.js";

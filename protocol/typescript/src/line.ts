@@ -1,3 +1,7 @@
+// A waiting line that items may leave early, such as calls that are aborted while they wait for a slot.
+//
+// It consists of two stacks. New items go onto the back one, which is reversed to become the front one whenever that is empty.
+
 /** First in, first out. A `Set` would take time in proportion to its removals to find its first item, which stalls a long line. */
 export class Line<T> {
   /** The oldest items, in reverse order. */

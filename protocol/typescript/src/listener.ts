@@ -1,4 +1,7 @@
 // A subscription to a topic that lasts as long as its process: a temporary queue with a lease.
+//
+// A timer renews the subscription, and the program's loop receives from the queue. If the subscription has lapsed in between, the loop gets
+// a `Gap`.
 
 import { randomBytes } from "node:crypto";
 import { listen } from "./call.js";

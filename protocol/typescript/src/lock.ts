@@ -1,4 +1,8 @@
 // Runs a function under a lock, whose lease the background thread renews.
+//
+// `withLock` has two halves. `acquire` asks until the lock is granted: a long wait consists of many requests, between which the node keeps
+// the position in line. `hold` runs the function, and releases the grant. The rest frees grants that a fault has left without a user, which
+// would keep everybody waiting until their leases end.
 
 import { randomUUID } from "node:crypto";
 import { hostname } from "node:os";
@@ -96,6 +100,7 @@ export async function withLock<T>(context: Context, lock: string, holder: Holder
       releaseThread();
     }
     const ended = await hold(context, grant, holder, options);
+    // If the grant was lost before the function could begin, the wait goes on.
     if (ended) return ended.value;
   }
 }
@@ -178,7 +183,8 @@ async function acquire({ nodes, unreleased }: Context, lock: string, wait: Wait,
         // Without the permission `lock:look`, this finds nothing, and such a grant stays until its lease ends.
         const shown = await nodes.call("lock/explain", { lock }, callOptions()).catch(() => undefined);
         const token = shown?.holders.find((held) => held.client === client)?.token;
-        // The node that failed takes this grant back when it returns, so it is not safe to use.
+        // That grant is not safe to use. The node that could not deliver it may come back, find its client gone, and release the lock while
+        // the function works under it. So the next round releases it, and asks again.
         if (token) unreleased.add({ lock, client, token });
         if (now() >= end) throw error;
         if (token) continue;
@@ -195,6 +201,7 @@ async function acquire({ nodes, unreleased }: Context, lock: string, wait: Wait,
       // The position in line may be reserved for the name, and would hold up a request under any other.
       if (error.code === "LockTimeout") continue;
       if (error.code === "Deadlock") {
+        // An earlier try under this name is still in line, and nobody would read its grant.
         sweep(nodes, lock, client, over).catch(() => {});
         client = newHolderName();
       }

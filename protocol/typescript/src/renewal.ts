@@ -1,4 +1,7 @@
 // Renews one lease, of a delivery or of a lock. Runs in the background thread.
+//
+// The client counts a lease from before it has sent the request, and the cluster from when it executes that request. So the holder is told
+// of a loss before the cluster can give the job or the lock to somebody else.
 
 import { after, left, type Moment, moment } from "./clock.js";
 import { TrineError } from "./errors.js";
@@ -89,7 +92,7 @@ export class Renewal {
     clearTimeout(this.#expiryTimer);
     const intervalMs = Math.min(leaseMs / 3, INTERVAL_MS_MAX);
     this.#renewAt = after(asked, intervalMs);
-    // Most jobs end before the next reading of the clocks, and need no timer. Only a long lease can afford to wait for that.
+    // A timer for each job is costly, and most jobs end within moments. So a long lease gets its timer only from `checkLeases`.
     if (intervalMs < INTERVAL_MS_MAX) this.scheduleRenewal(until);
     this.lease.onHeld(until);
   }

@@ -20,13 +20,13 @@ const POLL_MS_MIN = 20;
 /** After a refusal of `queue/ended`, the cluster counts as too old for so long. */
 const REFUSED_MS = 60_000;
 
-export interface JobPlace {
+export interface JobAddress {
   queue: string;
   partition?: number;
   id: number | bigint;
 }
 
-interface Wait extends JobPlace {
+interface Wait extends JobAddress {
   /** The cluster has said at least once that the job is unfinished. */
   wasSeen: boolean;
   isOver: boolean;
@@ -67,7 +67,7 @@ export class ResultWaits {
   }
 
   /** Resolves when the job has ended or the time is up. The value tells whether the cluster has shown the job as unfinished meanwhile. */
-  share(job: JobPlace, waitMs: number, signal?: AbortSignal): Promise<boolean> {
+  share(job: JobAddress, waitMs: number, signal?: AbortSignal): Promise<boolean> {
     return new Promise((resolve, reject) => {
       signal?.throwIfAborted();
       const end = () => {
@@ -168,6 +168,6 @@ export class ResultWaits {
   }
 }
 
-function partitionKey({ queue, partition }: JobPlace): string {
+function partitionKey({ queue, partition }: JobAddress): string {
   return `${partition} ${queue}`;
 }

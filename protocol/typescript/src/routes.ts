@@ -1,4 +1,5 @@
-// What the client knows about the routes that it calls.
+// The facts about routes that the OpenAPI description lacks. `call.ts` needs them to repeat a request safely, and `exchange.ts` to tell the
+// answer of a node from that of a proxy.
 
 import type { Routes } from "./wire.js";
 

@@ -1,4 +1,5 @@
-// Sends encoded jobs, one at a time or in batches.
+// Sends encoded jobs, one at a time or in batches. Each has a deduplication id, its own or one from `dedup.ts`, so any request here is safe
+// to repeat.
 
 import { type Context, type Guards, guards } from "./context.js";
 import type { OpenIds } from "./dedup.js";
@@ -154,7 +155,8 @@ export class Sender {
       if (!hasCode(error, "NotColocated") || !isPartitionRandom) throw error;
       // The made-up id has chosen a partition outside the group of the guard, so name one.
       const partition = partitionWithGuard(this.queue, options);
-      // With `keep_ms`, a partition may refuse the id of another one. The worker stores the result anyway, as for a batch.
+      // With `keep_ms`, this partition may refuse a deduplication id that belongs to another one. The worker stores the result anyway,
+      // because it knows the task's `keep`.
       const routed = { ...request, queue: `${this.queue}#${partition}`, keep_ms: undefined, if_declared: true };
       const answer = await nodes.call("queue/send", routed, { signal }).catch((routedError) => {
         // If no partition helps, the first error is the one that names the caller's queue.

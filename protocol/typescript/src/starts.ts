@@ -1,7 +1,8 @@
 // Decides whether the main thread starts a job, or the background thread gives it back.
 //
-// A message could not decide that, because it may cross the start of the handler. So each job that is handed over has a cell in shared
-// memory, which holds the job's id until one of the threads claims it.
+// When the event loop is blocked, the background thread gives back the jobs that have not started. If it said so in a message, the main
+// thread could wake up and start such a job before it reads that, and the job would run here and in another worker. So each job that is
+// handed over has a cell in shared memory, which holds the job's id until one of the threads claims it.
 
 /** The cells of one intake: one for each slot. */
 export type StartCells = Int32Array;
@@ -17,5 +18,8 @@ export function offer(cells: StartCells, cell: number, id: number): void {
 /** Returns true at most once for each offer. */
 export function claim(cells: StartCells, cell: number, id: number): boolean {
   // A cell has only the low 32 bits of an id.
-  return Atomics.compareExchange(cells, cell, id, ~id) === (id | 0);
+  const offered = id | 0;
+  // Any value but the id would do.
+  const claimed = ~offered;
+  return Atomics.compareExchange(cells, cell, offered, claimed) === offered;
 }

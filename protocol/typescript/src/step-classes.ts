@@ -30,6 +30,7 @@ export function regainClassOnDemand(error: Error, names: string[]): void {
     const stored = storedClasses.get(value);
     if (!stored) return false;
     const asked = classNames(this.prototype);
+    // Both lists end with `Error`, so the class that is asked for has to match the end of the stored one.
     const hadClass = stored.slice(-asked.length).join() === asked.join();
     const isMoreSpecific = Object.prototype.isPrototypeOf.call(Object.getPrototypeOf(value), this.prototype);
     if (hadClass && isMoreSpecific) Reflect.setPrototypeOf(value, this.prototype);

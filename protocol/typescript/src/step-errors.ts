@@ -1,4 +1,7 @@
 // The stored form of a step's failure, from which every replay makes the same error.
+//
+// A handler has to decide on the copy as it did on the original. So `encodeError` keeps the names of the error's classes, its plain
+// properties, its causes and the top of its stack, as far as they fit into 4 KiB. `restoreError` builds the copy.
 
 import { inspect, types } from "node:util";
 import { JobError, LostError, TimeoutError, TrineError, UnrecoverableError } from "./errors.js";
@@ -75,9 +78,11 @@ function toStored(thrown: unknown, bytesMax: number, depth = 0): StoredError {
     return { type: "Error", message, data: jsonBytes(thrown) <= bytesMax ? { thrown } : undefined };
   }
   const data: Details = { classes: classNames(Object.getPrototypeOf(thrown)), properties: propertiesThatFit(thrown, bytesMax / 2) };
-  const addIfItFits = (more: Details) => jsonBytes({ ...data, ...more }) <= bytesMax && Object.assign(data, more);
+  const addIfItFits = (more: Details) => {
+    if (jsonBytes({ ...data, ...more }) <= bytesMax) Object.assign(data, more);
+  };
   if (thrown.cause !== undefined && depth < CAUSES_MAX) addIfItFits({ cause: toStored(thrown.cause, bytesMax, depth + 1) });
-  // Dead jobs are grouped by the place of their error, which has to be the same after a replay.
+  // Dead jobs are grouped by the source location of their error, which has to be the same after a replay.
   const frames = String(thrown.stack).match(/^ +at .*$/gm) ?? [];
   if (depth === 0) addIfItFits({ frames: frames.slice(0, FRAMES_MAX).join("\n") });
   return { type: cut(String(thrown.name), NAME_CHARS_MAX), message: String(thrown.message), data };
@@ -121,7 +126,8 @@ export function restoreError({ type, message, reject, data }: StoredError, ownCl
   Object.defineProperties(error, Object.getOwnPropertyDescriptors(data?.properties ?? {}));
   Object.defineProperty(error, "name", { value: type, writable: true, configurable: true });
   error.stack = `${type}: ${message}\n${data?.frames ?? ""}`;
-  if (names.length > 0 && !classes[0]) regainClassOnDemand(error, names);
+  const isOwnClassUnknown = names.length > 0 && !classes[0];
+  if (isOwnClassUnknown) regainClassOnDemand(error, names);
   return error;
 }
 
@@ -135,6 +141,7 @@ export function lostClass(thrown: unknown, ownClasses: readonly ErrorClass[]): s
 /** Whether an error is another one, or has it among its causes. */
 export function wraps(outer: unknown, inner: unknown): boolean {
   const chain = new Set([outer]);
+  // The loop also visits what it adds, and a set ends any cycle.
   for (const error of chain) {
     if (isError(error) && error.cause !== undefined) chain.add(error.cause);
     if (error instanceof AggregateError) for (const member of error.errors ?? []) chain.add(member);

@@ -1,4 +1,7 @@
-// The stored steps of a job as one delivery knows them, and the requests that change them.
+// The stored steps of a job as one delivery knows them, and the requests that change them. `step-runner.ts` decides which is due.
+//
+// A step has three marks. `awaited`: its end will wake the job. `handled`: another step has followed its failure, which is therefore final.
+// `abandoned`: the job has gone on without it, because a branch beside it has failed.
 
 import { createHash } from "node:crypto";
 import { hasCode, Snooze, TrineError } from "./errors.js";
@@ -129,6 +132,7 @@ export class StepHistory {
       try {
         const stored = await this.nodes.call("queue/step", { ...this.delivery, name: step.name, ...fields }, this.#patience);
         this.hasRenewedAttempts ||= isProgress && this.storesFailures;
+        // The other ages are from the start of this delivery, so this outcome is newer than all of them.
         return this.#note({ ...stored, age_ms: 0, abandoned: this.find(step)?.abandoned });
       } catch (error) {
         if (!mayWaitForRoom || !hasCode(error, "QueueFull") || this.lease.isStopped()) throw error;

@@ -1,4 +1,9 @@
 // Takes single steps: replays an outcome, or begins the step and stores what becomes of it. `steps.ts` steers the flows around them.
+//
+// Only stored outcomes may decide which steps run, or a replay could go another way. So `take` ends:
+// - with an outcome, or with a stored failure, which the handler gets;
+// - with a halt, if the step has to wait or to be retried, which stops its branch;
+// - with a fault, for any error that is not stored, which stops all branches and ends the attempt.
 
 import type { Branch, Halt } from "./branch.js";
 import { hasCode, Snooze, UnrecoverableError } from "./errors.js";
@@ -18,7 +23,10 @@ const SHORT_FAILURE_BYTES = 400;
 /** Keeps a job with many failures from using up its steps for their followers. */
 const FOLLOWERS_MAX = 50;
 
-/** The step that has followed an error whose copy fails `instanceof`. A replay that does not take it has gone another way. */
+/**
+ * The step that has followed an error whose copy fails `instanceof`. Suppose that `error instanceof Declined` begins a refund, and the worker
+ * dies. The replay would silently skip the refund. So the first run stores that step, and a replay that does not take it makes the job dead.
+ */
 interface Follower {
   id: string;
   className: string;
@@ -115,8 +123,9 @@ export class StepRunner {
   }
 
   /**
-   * A snooze after a final failure may poll for something else, or wait in vain for that step to run again. Only their number tells them
-   * apart. The cluster counts them as the failures of a step, which a redrive resets.
+   * Rejects a job that keeps snoozing after a final failure. The handler may be polling for something else, or hoping that the failed step
+   * runs again, which it never will. Only the number of snoozes tells these apart. So each is stored as a failure of a made-up step, which a
+   * redrive resets. That step is named after the number of finished ones, so any progress starts a new count.
    */
   async #countSnooze(failed?: StepName): Promise<void> {
     if (!failed || !this.history.find(failed)?.handled || this.history.hasRenewedAttempts) return;
@@ -179,18 +188,25 @@ export class StepRunner {
 
   async #take(branch: Branch, step: StepName, action: Action): Promise<Taken | undefined> {
     this.#asked.add(stepId(step));
-    // A failure that comes after this moment cannot be the handler's reason for the step.
+    // These are read before the first `await`. A step beside this one may fail during it, but the handler has not seen that failure, so
+    // this step is no compensation for it, and must not make it final.
     const failures = [...branch.failures.values()];
     const unfinished = branch.runningBesideFailure();
     const roomMs = await this.history.load();
     if (roomMs) return { halt: { why: "busy", step, waitMs: roomMs } };
+
+    // If an earlier run has gone on without this wait, this one has to go the same way, even if the wait has ended since.
     const isAbandoned = branch.parent && this.history.hasAbandoned({ step, count: this.#nextAbandonment(step) });
     if (isAbandoned) return { halt: { why: "abandoned", step } };
     const stored = this.history.find(step);
-    const retry = stored?.state === "failed" && this.#thrown.has(stepId(step)) && (await this.#retryForLoop(step));
-    if (retry) return { halt: retry };
+    const isTakenAgain = stored?.state === "failed" && this.#thrown.has(stepId(step));
+    if (isTakenAgain) {
+      const retry = await this.#retryForLoop(step);
+      if (retry) return { halt: retry };
+    }
     if (stored && stored.state !== "waiting") return this.#read(step, stored, action);
 
+    // The step has no outcome. If it is a compensation, what has led to it is made final before it begins.
     if (failures.length > 0 || branch.abandonments.size > 0) {
       await Promise.all(unfinished);
       this.checkFollowers(failures);
@@ -203,11 +219,12 @@ export class StepRunner {
     if (!this.#mayBegin(branch)) return undefined;
     this.history.reserve(step);
     if ("run" in action) return this.#runFunction(step, action);
+    if (stored?.awaited) return this.#read(step, stored, action);
     const fields = "errorOf" in action ? { call: action.call } : action;
-    return this.#read(step, stored?.awaited ? stored : await this.history.store(step, fields), action);
+    return this.#read(step, await this.history.store(step, fields), action);
   }
 
-  /** The handler's own loop gets the failure once for each attempt so far. A further round is a further attempt. */
+  /** For a handler that retries in a loop of its own. After three stored failures, three rounds are a replay, and the fourth is a new attempt. */
   async #retryForLoop(step: StepName): Promise<Halt | undefined> {
     const { error, times = 0 } = this.#thrown.get(stepId(step)) ?? {};
     const extraRounds = times - (this.history.find(step)?.failures ?? 0);
@@ -226,7 +243,10 @@ export class StepRunner {
     return !this.fault && !branch.retry;
   }
 
-  /** Makes failures final before their compensation begins. Calls go first, because one may turn out to have been redriven. */
+  /**
+   * Makes failures final before their compensation begins. Calls go first: an operator may have redriven a called job since the history was
+   * loaded. The branch then waits for it again, and no failure of a function may be final for a compensation that never runs.
+   */
   async #handle(failures: StepName[]): Promise<Halt | undefined> {
     for (const kind of ["call", "run"]) {
       const steps = failures.filter((step) => step.kind === kind);
@@ -237,6 +257,7 @@ export class StepRunner {
     return undefined;
   }
 
+  /** Turns a stored step into what its branch gets. */
   #read(step: StepName, stored: StoredStep, action: Action): Taken {
     if (stored.state === "waiting") return { halt: { why: step.kind === "call" ? "busy" : "idle", step, waitMs: stored.left_ms ?? 0 } };
     if (stored.state !== "failed") return { outcome: { stored, value: step.kind === "wait" ? undefined : readValue(stored) } };
@@ -253,7 +274,8 @@ export class StepRunner {
     const failure = decodeError(reason);
     if (failure.fatal) throw new UnrecoverableError(failure.message);
     const classes = ("errors" in action && action.errors) || [];
-    const follower = decode<Follower | undefined>(this.history.find(this.history.followerMarker(step))?.value);
+    const marker = this.history.find(this.history.followerMarker(step));
+    const follower = decode<Follower | undefined>(marker?.value);
     if (follower && !classes.some(({ name }) => name === follower.className)) this.#followers.set(stepId(step), follower);
     return restoreError(failure, classes);
   }
@@ -299,6 +321,7 @@ export class StepRunner {
       const ownClass = error instanceof Error ? [error.constructor as ErrorClass] : [];
       if (isShortened) thrown = restoreError(decodeError(reason), [...classes, ...ownClass]);
     } else if (!reject && !this.limits.isLastAttempt) {
+      // Below feature level 5, a step has no attempts of its own, and uses those of its job.
       return { halt: { why: "retry", step, error } };
     }
     this.#thrown.set(stepId(step), { step, error: thrown, times: 1 });

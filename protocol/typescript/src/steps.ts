@@ -1,4 +1,4 @@
-// The steps of one attempt.
+// Steers the flows of a handler around its steps, and decides when the job is put off. `step-runner.ts` takes each single step.
 //
 // A step that has to wait ends its branch from outside, and its promise never settles. An exception would run the handler's `catch`,
 // which might swallow it, or undo the earlier steps.
@@ -6,8 +6,9 @@
 // A step that will be retried throws a `SuspendedError` instead. Any step may fail, so `finally` has to free what the handler holds
 // around it. Its branch is halted, so a `catch` can neither take a step nor change how the attempt ends.
 //
-// Only `all` and `first` make branches that may wait. Nothing tells when any other flow has taken its steps, so a wait beside one could put
-// the job off for ever without them. If such a flow shows only afterwards, the cluster makes the job dead.
+// Only `all` and `first` make branches that may wait. Suppose that a handler leaves a promise running whose step asks for an approval, and
+// waits for that approval. If the wait came first, the job would be put off without having asked, and for ever. So a wait beside any other
+// flow fails the attempt. If that flow shows only afterwards, the cluster makes the job dead.
 
 import { Branch, type Halt, shortestWaitMs } from "./branch.js";
 import { type Scope, scope } from "./context.js";
@@ -100,7 +101,7 @@ export class Steps {
     branch.running.delete(running);
     if (taken && "outcome" in taken) return taken.outcome;
     if (taken && "error" in taken) throw taken.error;
-    if (this.#isHalted(branch)) return this.#unwind(caller, step);
+    if (this.#mustFail(branch)) return this.#unwind(caller, step);
 
     // A plain step waits only for the cluster. That is no mistake of its caller.
     if (step.kind !== "run") this.#refuseCombinator(what);
@@ -120,13 +121,14 @@ export class Steps {
     const halts = branches.flatMap((branch) => branch.halts);
 
     // Compensation must not run beside work that is unfinished.
-    const isWorkOver = !this.#isHalted(parent) && halts.every(({ why }) => why === "idle" || why === "abandoned");
+    const isWorkOver = !this.#mustFail(parent) && halts.every(({ why }) => why === "idle" || why === "abandoned");
     const failed = branches.find((branch) => branch.hasFailed);
     if (isWorkOver && failed) {
       for (const { step } of halts) {
         this.runner.abandon(parent, step);
         this.#used.delete(stepId(step));
       }
+      // This throws the error of the branch.
       failed.result();
     }
     if (isWorkOver && branches.every((branch) => branch.hasEnded)) return branches.map((branch) => branch.result());
@@ -157,8 +159,9 @@ export class Steps {
     const branches = await this.#runBranches(caller, runs);
     const halts = branches.flatMap((branch) => branch.halts);
     const ended = branches.filter((branch) => branch.hasEnded && !branch.snooze);
+    // Several waits may have ended while the job had no worker. The oldest outcome was the first.
     const [winner] = ended.sort((one, other) => (other.ageMs ?? 0) - (one.ageMs ?? 0));
-    if (!winner || this.#isHalted(parent)) {
+    if (!winner || this.#mustFail(parent)) {
       await this.#haltSnoozed(branches);
       for (const branch of branches) parent.join(branch);
       return this.#haltParent("job.first", caller, halts);
@@ -197,9 +200,10 @@ export class Steps {
     if (isLateReturn) this.#reportLate("return");
     this.#state = "closed";
     await Promise.all(this.#running);
-    if (hasSnoozed && !this.#isHalted(this.#main)) await this.runner.prepareSnooze(this.#main);
-    if (!hasSnoozed && !this.#isHalted(this.#main) && !this.lease.isStopped())
-      this.runner.checkFollowers([...this.#main.failures.values()]);
+    if (!this.#mustFail(this.#main)) {
+      if (hasSnoozed) await this.runner.prepareSnooze(this.#main);
+      else if (!this.lease.isStopped()) this.runner.checkFollowers([...this.#main.failures.values()]);
+    }
     this.#failIfHalted();
   }
 
@@ -214,7 +218,7 @@ export class Steps {
   #claim(caller: Scope, step: StepName): Promise<never> | undefined {
     checkName(step.name);
     const branch = caller.branch ?? this.#main;
-    if (this.#state === "open" && this.#isHalted(branch)) return this.#unwind(caller, step);
+    if (this.#state === "open" && this.#mustFail(branch)) return this.#unwind(caller, step);
     if (this.#state !== "open") return this.#refuseLate(caller, step.name);
     const id = stepId(step);
     if (this.#used.has(id)) throw new TypeError(`the step '${step.name}' is used twice: in a loop, add the index to its name`);
@@ -241,12 +245,13 @@ export class Steps {
   }
 
   /** Whether the attempt will fail for this flow, as opposed to a wait. */
-  #isHalted(branch: Branch): boolean {
+  #mustFail(branch: Branch): boolean {
     return this.runner.fault !== undefined || branch.retry !== undefined;
   }
 
   /** Throws into a halted flow. One that catches that in a loop is ended from outside. */
   async #unwind(caller: Scope, step?: StepName): Promise<never> {
+    // `all` and `first` have no step, and get a new id each time.
     const id = step ? stepId(step) : `join ${this.#refused.size}`;
     if (this.#refused.has(id) || this.#refused.size >= REFUSALS_MAX) return this.#wait(caller);
     this.#refused.add(id);
@@ -267,7 +272,7 @@ export class Steps {
   #haltParent(what: string, caller: Scope, halts: Halt[]): Promise<never> {
     const parent = caller.branch ?? this.#main;
     parent.halts.push(...halts);
-    if (this.#isHalted(parent)) return this.#unwind(caller);
+    if (this.#mustFail(parent)) return this.#unwind(caller);
     this.#refuseCombinator(what);
     return this.#wait(caller);
   }
@@ -277,6 +282,7 @@ export class Steps {
     const start = (run: () => unknown, resolve: (branch: Branch) => void) => {
       const branch: Branch = new Branch(caller.branch ?? this.#main, () => resolve(branch));
       const finish = async (end: Branch["end"]) => {
+        // The function may have left steps running, and the end of one may begin another.
         while (branch.running.size > 0) {
           await Promise.all(branch.running.keys());
           await new Promise(setImmediate);
@@ -344,10 +350,11 @@ export class Steps {
     const { fault } = this.runner;
     const retries = this.#main.halts.filter(({ why }) => why === "retry");
     const [retry] = retries;
+    // A rejection outranks a retry, which outranks any other fault.
     if (fault && (fault.reject || !retry)) this.attempt.fail(fault.error, fault.reject);
     else if (retry?.waitMs !== undefined) this.attempt.retry(retry.error, shortestWaitMs(retries));
     else if (retry) this.attempt.fail(retry.error, false);
-    return this.#isHalted(this.#main);
+    return this.#mustFail(this.#main);
   }
 
   /** Nothing would wake a job that is halted only at waits which an earlier run has left behind. */

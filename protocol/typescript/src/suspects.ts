@@ -1,8 +1,13 @@
 // Keeps jobs apart that may have crashed a worker, so that the next crash shows which of them is to blame.
 //
 // A node does that within each queue or partition. This file adds what a node cannot see: the other queues and partitions of the process,
-// and the limits of its tasks. Suspects run in rounds, during which no last attempt starts. The jobs that a round has held back get a turn
-// before the next one. protocol/scenarios/README.md has the rules, which are the same in Go and Rust.
+// and the limits of its tasks. It protects the jobs in their last attempt, which one more crash would make dead:
+//
+// 1. A round begins when the process admits a suspect. The suspect waits for the running last attempts to end.
+// 2. During the round, a last attempt that arrives is held back: it is declined, which uses no attempt.
+// 3. After the round comes a turn for the jobs that were held back, during which the next suspects wait.
+//
+// protocol/scenarios/README.md has the exact rules, which are the same in Go and Rust.
 
 import { randomBytes } from "node:crypto";
 import { hostname } from "node:os";
@@ -72,6 +77,7 @@ export interface HeldBack {
   restsDuring?: Round;
 }
 
+/** The timed-out jobs that run, or are about to. */
 const admitted = new Map<Candidate, TimedOutJob>();
 /**
  * The jobs in their last attempt, except those in `admitted`. Each stays until the node has its report, even if that is a decline, because
@@ -94,9 +100,11 @@ const refusedAt = new WeakMap<Nodes, number>();
 
 /** Admits a job that needs no question to a node, as most do. After `false`, call `admit`. */
 export function admitAtOnce(job: Candidate): boolean {
-  // Before any request, because a crash during one would kill the job too.
+  // This comes before any request. Otherwise a suspect could find no last attempt meanwhile, start, and crash the process under this job.
   if (job.beganAsLastAttempt) lastAttempts.add(job);
-  return job.attempt <= 1 && (!job.beganAsLastAttempt || admitLastAttempt(job));
+  const mayHaveTimedOut = job.attempt > 1;
+  if (mayHaveTimedOut) return false;
+  return !job.beganAsLastAttempt || admitLastAttempt(job);
 }
 
 function admitLastAttempt(job: Candidate): boolean {
@@ -126,24 +134,25 @@ export function noteDeclined(nodes: Nodes, candidate: Candidate): HeldBack {
 
 async function admitTimedOut(nodes: Nodes, candidate: Candidate, job: TimedOutJob, signal: AbortSignal): Promise<HeldBack | undefined> {
   const arrived = clock.now();
-  while (!signal.aborted && !hasConflict(job) && job.isSuspect && mustLeaveTurn(job)) await sleep(CHECK_MS, { clock });
+  while (!signal.aborted && !hasConflict(job) && job.isSuspect && mustWaitForHeldBack(job)) await sleep(CHECK_MS, { clock });
   if (signal.aborted) return undefined;
   // Nothing is awaited between the check and the entry, so of two conflicting jobs that arrive together, exactly one passes.
   if (hasConflict(job)) return { getsTurn: !job.isLast };
-  const joined = enter(candidate, job);
+  const ownRound = enter(candidate, job);
   await sleep(PAUSE_MS, { clock });
-  if (!joined) return undefined;
+  if (!ownRound) return undefined;
 
   const limitMs = Math.max(LAST_ATTEMPTS_WAIT_MS, longerWaitMs);
   const deadline = clock.now() + limitMs;
   while (!signal.aborted && lastAttempts.size > 0 && clock.now() < deadline) await sleep(CHECK_MS, { clock });
   if (signal.aborted) return undefined;
-  joined.hasWaited = true;
+  ownRound.hasWaited = true;
   if (startedInTurn.size > 0) {
+    // A job that has waited for its turn is still running, so it is the suspect that gives way.
     longerWaitMs = 2 * limitMs;
     return { getsTurn: true };
   }
-  // Otherwise one long job would hold up every later suspect too.
+  // Any last attempts that still run are forgotten, or one long job would hold up every later suspect too.
   lastAttempts.clear();
   longerWaitMs = 0;
   job.hasRunAsSuspect = true;
@@ -157,12 +166,15 @@ async function watchSuspect(nodes: Nodes, candidate: Candidate, job: TimedOutJob
     await sleep(ASK_INTERVAL_MS, { ref: false, clock });
     if (!job.isSuspect) return;
   } while ((await askSuspicion(nodes, candidate)) !== "none");
-  // The node has counted the wait before the start as running time.
+  // The node clears a job that has run for long enough, but has counted the wait before its start too.
   await sleep(waitedMs, { ref: false, clock });
   leaveRound(job);
 }
 
-/** Comes before the report, which lets the node deliver the next suspect. That must not find this job. */
+/**
+ * Takes a job out before its report is sent. The report lets the node deliver the next suspect, which may arrive before the answer does, and
+ * would be declined for a conflict with a job that has ended.
+ */
 export function beginReport(candidate: Candidate): void {
   const job = admitted.get(candidate);
   if (!job) return;
@@ -197,7 +209,8 @@ function hasConflict(job: TimedOutJob): boolean {
 }
 
 /** Whether a suspect has to wait for jobs that were held back. */
-function mustLeaveTurn(job: TimedOutJob): boolean {
+function mustWaitForHeldBack(job: TimedOutJob): boolean {
+  // If suspects kept joining a round, the jobs that it holds back would never get their turn.
   if (round) return round.hasWaited === true && round.heldBackSince !== undefined;
   // Other suspects go first, because a last attempt would hold them back again.
   return clock.now() < turnEnd + (job.isLast ? PAUSE_MS : 0);

@@ -106,6 +106,7 @@ export class Task<Data = void, Result = void> {
     checkOptions(options, `the task '${name}'`, TASK_OPTIONS);
     checkInteger("timeout", options.timeout, 1, TIMER_MS_MAX - 10_000);
     checkInteger("keep", options.keep, 1);
+    // This throws for a wrong number of attempts or back-off.
     retries(options);
     checkFields(options.fields);
     this.queue = options.queue ?? "tasks";
@@ -181,7 +182,7 @@ export class Task<Data = void, Result = void> {
       const text = `the job of '${this.name}' is ${state}: ${reason ?? summary}`;
       if (!isUnfinished(state)) throw new JobError(state, text, traceback);
       if (now() >= limits.waitEnd) throw new TimeoutError(text);
-      // A job gives up its unique key when it ends.
+      // Go on by the id. If the job ended between two requests, its unique key would name no job, or a later one.
       if (shown.id !== undefined) named = { job: { id: shown.id }, partition: shown.partition };
     }
   }

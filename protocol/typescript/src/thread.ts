@@ -1,4 +1,8 @@
 // The program of the background thread, which takes jobs and renews leases whatever the main thread does.
+//
+// It executes the commands of `messages.ts`, with an `Intake` for each queue and a `Renewal` for each lock. It also steps in when the main
+// event loop is blocked: it withdraws the jobs that have not started, fails a blocking job that is past its timeout, and at last evicts the
+// running jobs and ends the process. The option `exitIfBlocked` in `worker.ts` has the times.
 
 import { type MessagePort, threadId, workerData } from "node:worker_threads";
 import { endProcess, warn } from "./blocked.js";
@@ -88,6 +92,7 @@ function hasEventLoop(job: HeldJob): boolean {
   return activeJob[ACTIVE_JOB.id] === job.id && activeJob[ACTIVE_JOB.threadId] === threadId;
 }
 
+/** Fails a job whose timeout the main thread cannot enforce, because its timers do not run. */
 function watchTimeout({ id, timeoutMs, overdueMs, report, exitAfterMs }: CommandOf<"watchTimeout">): void {
   const job = heldJobs.get(id);
   if (!job) return;
@@ -161,6 +166,7 @@ function execute(command: Command): void {
 }
 
 port.on("message", (commands: PackedCommands) => {
+  // Any message shows that the event loop turns again.
   watchdog.onMessage();
   clearTimeout(giveUpTimer);
   giveUpTimer = undefined;

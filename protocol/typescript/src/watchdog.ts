@@ -57,7 +57,10 @@ export class Watchdog {
     this.#silentTicks++;
     this.#calmTicks = this.isBlocked ? 0 : this.#calmTicks + 1;
     if (this.#calmTicks === CALM_TICKS) this.#patienceTicks = BLOCKED_TICKS;
-    if (this.#silentTicks > this.#patienceTicks && this.actions.withdrawJobs()) this.#patienceTicks *= 2;
+    if (this.#silentTicks > this.#patienceTicks) {
+      const hasWithdrawn = this.actions.withdrawJobs();
+      if (hasWithdrawn) this.#patienceTicks *= 2;
+    }
     this.#measureBlock(activeJobId);
   }
 

@@ -1,4 +1,7 @@
 // Runs the handlers of the jobs that the background thread takes, and drains on a signal.
+//
+// The worker asks that thread for an intake of each queue (`intake.ts`), makes an `Attempt` of each job that arrives, and tells the program's
+// listeners how it has ended once the cluster has the report. The worker is closed when all its intakes have stopped.
 
 import { EventEmitter } from "node:events";
 import { inspect } from "node:util";
@@ -263,7 +266,8 @@ export class Worker {
       return;
     }
     if (this.#isClosing) attempt.interruptForDrain();
-    // Events are also read inside a handler that checks its signal. Another handler must not begin there.
+    // A handler that checks its signal reads the thread's events, and may be what has called this. The new handler must not start in the
+    // middle of that one, so it waits for a microtask.
     if (this.#arrived.length === 0) queueMicrotask(() => this.#runArrived());
     this.#arrived.push(attempt);
   }
