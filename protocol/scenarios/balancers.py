@@ -46,10 +46,12 @@ KINDS = {
 
 @asynccontextmanager
 async def balancer(name: str, nodes: Cluster) -> AsyncIterator[str]:
-    """Yields the URL."""
-    settings, server, flags = KINDS[name]
-    address, file = f"{nodes.first}:{PORT}", nodes.folder / f"{name}.conf"
-    file.write_text(settings.format(address=address, servers="\n".join(server.format(host=host, port=HTTP) for host in nodes.hosts)))
+    """Starts the balancer of this name on the first node's host, and yields its URL."""
+    settings, server_line, flags = KINDS[name]
+    address = f"{nodes.first}:{PORT}"
+    servers = "\n".join(server_line.format(host=host, port=HTTP) for host in nodes.hosts)
+    file = nodes.folder / f"{name}.conf"
+    file.write_text(settings.format(address=address, servers=servers))
     # Debian has both in a folder that is only in root's path.
     program = shutil.which(name, path=f"{os.environ['PATH']}:/usr/sbin")
     assert program, f"{name} is not installed"
@@ -59,7 +61,8 @@ async def balancer(name: str, nodes: Cluster) -> AsyncIterator[str]:
     async def listens() -> bool:
         assert process.returncode is None, f"{name} has ended: {file.with_suffix('.log').read_text()}"
         with suppress(OSError):
-            (await asyncio.open_connection(nodes.first, PORT))[1].close()
+            _, writer = await asyncio.open_connection(nodes.first, PORT)
+            writer.close()
             return True
         return False
 

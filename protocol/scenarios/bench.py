@@ -13,7 +13,7 @@ import time
 from functools import partial
 from pathlib import Path
 
-from drivers import BUILDS, Drivers, build, drivers, in_a_folder
+from drivers import BUILDS, Launcher, build, drivers, run_in_temporary_folder
 from nodes import Cluster, body_of, cluster, until
 from releases import before, build_from
 
@@ -32,15 +32,16 @@ async def empty_the_queue(nodes: Cluster, queue: str, jobs: int) -> float:
     return time.monotonic() - began
 
 
-async def turn(nodes: Cluster, cast: Drivers, program: str, queue: str, asked: argparse.Namespace) -> float:
+async def turn(nodes: Cluster, launcher: Launcher, program: str, queue: str, options: argparse.Namespace) -> float:
+    """Starts one worker, and returns its jobs a second."""
     await nodes.do("queue/declare", queue=queue)
     nodes.first = await nodes.leader()
-    worker = await cast.start(program, queue, nodes.environment(), "worker", queue, asked.concurrency, 1000)
-    await empty_the_queue(nodes, queue, asked.jobs // 10)  # The start and the warming up do not count.
-    seconds = await empty_the_queue(nodes, queue, asked.jobs)
+    worker = await launcher.start(program, queue, nodes.environment(), "worker", queue, options.concurrency, 1000)
+    await empty_the_queue(nodes, queue, options.jobs // 10)  # The start and the warming up do not count.
+    seconds = await empty_the_queue(nodes, queue, options.jobs)
     worker.signal(signal.SIGTERM)
     assert await worker.exit_code() == 0, f"{worker.log} has failed"
-    return float(asked.jobs / seconds)
+    return float(options.jobs / seconds)
 
 
 def report(languages: list[str], rates: dict[str, list[float]]) -> None:
@@ -54,20 +55,21 @@ def report(languages: list[str], rates: dict[str, list[float]]) -> None:
             print(f"{'  ratio':20}{statistics.median(ratios):8.2f}   {' '.join(f'{ratio:.2f}' for ratio in ratios)}")
 
 
-async def main(asked: argparse.Namespace, folder: Path) -> bool:
-    languages = asked.language or list(BUILDS)
+async def main(options: argparse.Namespace, folder: Path) -> bool:
+    languages = options.language or list(BUILDS)
     programs = await build(languages, folder, "fast")
-    if asked.against:
-        programs |= await build_from(asked.against, languages, folder / "before")
+    if options.against:
+        programs |= await build_from(options.against, languages, folder / "before")
     rates: dict[str, list[float]] = {program: [] for program in programs}
-    async with cluster(folder / "nodes") as nodes, drivers(programs, folder) as cast:
-        for number in range(asked.rounds):
+    async with cluster(folder / "nodes") as nodes, drivers(programs, folder) as launcher:
+        for number in range(options.rounds):
+            # The order of the languages, and that within a pair, change with each round, so that none is always first.
             first = number % len(languages)
             for language in languages[first:] + languages[:first]:
                 pair = [program for program in (language, before(language)) if program in programs]
                 for program in reversed(pair) if number % 2 else pair:
-                    rates[program].append(await turn(nodes, cast, program, f"{program}-{number}", asked))
-    print(f"empty tasks a second, {asked.concurrency} at a time: the median, and each round of {asked.jobs} jobs")
+                    rates[program].append(await turn(nodes, launcher, program, f"{program}-{number}", options))
+    print(f"empty tasks a second, {options.concurrency} at a time: the median, and each round of {options.jobs} jobs")
     report(languages, rates)
     return True
 
@@ -79,4 +81,4 @@ if __name__ == "__main__":
     parser.add_argument("--concurrency", type=int, default=32)
     parser.add_argument("--language", action="append", choices=BUILDS, help="only this language; may be repeated")
     parser.add_argument("--against", type=Path, metavar="CHECKOUT", help="also measure the workers of this checkout, such as a release")
-    in_a_folder(partial(main, parser.parse_args()))
+    run_in_temporary_folder(partial(main, parser.parse_args()))

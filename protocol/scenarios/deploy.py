@@ -16,7 +16,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from drivers import BUILDS, DEFAULT, Driver, Drivers, build, drivers, in_a_folder
+from drivers import BUILDS, DEFAULT, Driver, Launcher, build, drivers, run_in_temporary_folder
 from nodes import Cluster, cluster, until
 
 WORKERS = 3
@@ -26,7 +26,7 @@ ADDED_JOBS = 50
 # The other jobs come in waves that overlap, for as long as most of the crashes go on. So each crash can hit some.
 WAVE_JOBS = 10
 WAVE_S = 2.5
-SOUND_ACTS = [{"do": "pause", "ms": 3000}]
+HEALTHY_ACTS = [{"do": "pause", "ms": 3000}]
 # The deploy begins after the first crashes, and is slow enough for old and new workers to meet the next ones.
 DEPLOY_AFTER_S = 45
 DEPLOY_STEP_S = 15
@@ -42,8 +42,11 @@ BAD_JOBS: dict[str, tuple[str, list[dict[str, Any]], str]] = {
 class Deploy:
     """The workers and the jobs of one language, whose name is also that of their queue."""
 
-    def __init__(self, nodes: Cluster, cast: Drivers, language: str, sender: Driver) -> None:
-        self._nodes, self._cast, self._language, self._sender = nodes, cast, language, sender
+    def __init__(self, nodes: Cluster, launcher: Launcher, language: str, sender: Driver) -> None:
+        self._nodes = nodes
+        self._launcher = launcher
+        self._language = language
+        self._sender = sender
         self._workers: list[Driver] = []
         # The id of each job, by its label.
         self._ids: dict[str, int] = {}
@@ -57,7 +60,7 @@ class Deploy:
     async def _start_worker(self, release: int) -> Driver:
         name = f"{self._language}-worker{len(self._workers) + 1}"
         environment = self._nodes.environment() | {"DRIVER_RELEASE": str(release)}
-        worker = await self._cast.start(self._language, name, environment, "worker", self._language, DEFAULT, DEFAULT, restart=True)
+        worker = await self._launcher.start(self._language, name, environment, "worker", self._language, DEFAULT, DEFAULT, restart=True)
         self._workers.append(worker)
         return worker
 
@@ -68,7 +71,7 @@ class Deploy:
 
     async def _send_waves(self) -> None:
         for first in range(0, JOBS - ADDED_JOBS, WAVE_JOBS):
-            sends = [self._send(f"sound {number}", "play", SOUND_ACTS) for number in range(first, first + WAVE_JOBS)]
+            sends = [self._send(f"healthy {number}", "play", HEALTHY_ACTS) for number in range(first, first + WAVE_JOBS)]
             if first == 0:
                 # The bad jobs are amid a wave, so that they start beside others.
                 sends[2:2] = [self._send(label, task, acts) for label, (task, acts, _) in BAD_JOBS.items()]
@@ -104,7 +107,7 @@ class Deploy:
         starts = Counter(event["label"] for worker in self._workers for event in worker.events if event["event"] == "started")
         restarted = sum(count > 1 for label, count in starts.items() if label not in BAD_JOBS)
 
-        print(f"{self._language}: {states['done']} done, {states['dead']} dead; {starts['crashing']} crashes; {restarted} sound jobs ran again")
+        print(f"{self._language}: {states['done']} done, {states['dead']} dead; {starts['crashing']} crashes; {restarted} healthy jobs ran again")
         for label, cause in causes.items():
             print(f"  {label}: {cause}")
 
@@ -115,16 +118,16 @@ class Deploy:
             if not re.search(expected, causes.get(label, "")):
                 faults.append(f"the {label} job should be dead with {expected}")
         if not restarted:
-            faults.append("no crash has hit a sound job, so this run shows nothing")
+            faults.append("no crash has hit a healthy job, so this run shows nothing")
         for fault in faults:
             print(f"  FAILED: {fault}")
         return not faults
 
 
-async def passes(nodes: Cluster, cast: Drivers, language: str) -> bool:
+async def passes(nodes: Cluster, launcher: Launcher, language: str) -> bool:
     # The sender is of the new release from the start, but sends the new task only when the deploy begins.
-    sender = await cast.start(language, f"{language}-client", nodes.environment() | {"DRIVER_RELEASE": "2"}, "client")
-    deploy = Deploy(nodes, cast, language, sender)
+    sender = await launcher.start(language, f"{language}-client", nodes.environment() | {"DRIVER_RELEASE": "2"}, "client")
+    deploy = Deploy(nodes, launcher, language, sender)
     try:
         await deploy.run()
     except AssertionError as error:
@@ -134,11 +137,12 @@ async def passes(nodes: Cluster, cast: Drivers, language: str) -> bool:
     return await deploy.judge()
 
 
-async def main(asked: argparse.Namespace, folder: Path) -> bool:
-    languages = asked.language or list(BUILDS)
-    programs, began = await build(languages, folder), time.monotonic()
-    async with cluster(folder / "nodes") as nodes, drivers(programs, folder) as cast:
-        passed = await asyncio.gather(*(passes(nodes, cast, language) for language in languages))
+async def main(options: argparse.Namespace, folder: Path) -> bool:
+    languages = options.language or list(BUILDS)
+    programs = await build(languages, folder)
+    began = time.monotonic()
+    async with cluster(folder / "nodes") as nodes, drivers(programs, folder) as launcher:
+        passed = await asyncio.gather(*(passes(nodes, launcher, language) for language in languages))
     print(f"{sum(passed)} of {len(passed)} languages passed in {time.monotonic() - began:.0f} s")
     return all(passed)
 
@@ -146,4 +150,4 @@ async def main(asked: argparse.Namespace, folder: Path) -> bool:
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--language", action="append", choices=BUILDS, help="only this language; may be repeated")
-    in_a_folder(partial(main, parser.parse_args()))
+    run_in_temporary_folder(partial(main, parser.parse_args()))

@@ -1,4 +1,7 @@
-"""Builds, starts, asks and signals the drivers that README.md defines."""
+"""Builds, starts, asks and signals the drivers that README.md defines.
+
+A driver is a small program on the client of one language. It reads commands as lines of JSON, and prints their answers and its events.
+"""
 
 from __future__ import annotations
 
@@ -53,8 +56,11 @@ def _family(pid: int) -> list[int]:
     parents = {}
     for file in Path("/proc").glob("[0-9]*"):
         with suppress(OSError, IndexError):
-            parents[int(file.name)] = int((file / "stat").read_bytes().rpartition(b")")[2].split()[1])
+            # The file reads "PID (NAME) STATE PARENT ...", and the name may contain anything.
+            _, _, after_name = (file / "stat").read_bytes().rpartition(b")")
+            parents[int(file.name)] = int(after_name.split()[1])
     family = [pid]
+    # The loop also visits the children that it appends.
     for member in family:
         family += [child for child, parent in parents.items() if parent == member]
     return family
@@ -69,10 +75,10 @@ class Driver:
         self._launch = launch
         self._restarts = restarts
         self.events: list[dict[str, Any]] = []
-        self._heard: set[int] = set()
-        self._numbers = itertools.count(1)
+        self._returned_events: set[int] = set()
+        self._command_numbers = itertools.count(1)
         self._answers: dict[int, asyncio.Future[Any]] = {}
-        self._news = asyncio.Event()
+        self._has_new_event = asyncio.Event()
         self._reading = asyncio.create_task(self._read_each_process())
 
     async def _read_each_process(self) -> None:
@@ -84,7 +90,7 @@ class Driver:
                 return
             self._process = await self._launch()
             if not self._restarts:
-                # The signal has come during the start, and has missed this process.
+                # `signal` was called while the launch was awaited, and found only the old process. The new one would run for ever.
                 self.signal(signal.SIGKILL)
             await self._read()
 
@@ -96,9 +102,10 @@ class Driver:
                 self._answers.pop(said.pop("n")).set_result(said)
             else:
                 self.events.append(said)
-                self._news.set()
+                self._has_new_event.set()
 
     async def _unless_ended(self, awaited: asyncio.Future[Any], what: str) -> None:
+        """Waits for a future, and fails if the driver ends first, or takes too long."""
         await asyncio.wait([awaited, self._reading], timeout=PATIENCE_S, return_when=asyncio.FIRST_COMPLETED)
         if not awaited.done():
             why = f"has ended ({self._reading.exception() or 'no more output'})" if self._reading.done() else f"has had {PATIENCE_S} s"
@@ -107,7 +114,7 @@ class Driver:
     async def ask(self, do: str, **fields: Any) -> Any:
         """The value of a command, or its `error` and `detail`."""
         assert self._process.stdin
-        number = next(self._numbers)
+        number = next(self._command_numbers)
         answer = self._answers[number] = asyncio.get_running_loop().create_future()
         self._process.stdin.write(json.dumps({"n": number, "do": do, **fields}).encode() + b"\n")
         await self._unless_ended(answer, f"an answer to {do}")
@@ -117,12 +124,12 @@ class Driver:
     async def says(self, pattern: Any) -> Any:
         """The first event that matches, and that no earlier call has returned."""
         while True:
-            self._news.clear()
-            for place, event in enumerate(self.events):
-                if place not in self._heard and matches(pattern, event):
-                    self._heard.add(place)
+            self._has_new_event.clear()
+            for position, event in enumerate(self.events):
+                if position not in self._returned_events and matches(pattern, event):
+                    self._returned_events.add(position)
                     return event
-            await self._unless_ended(asyncio.ensure_future(self._news.wait()), f"the event {pattern}")
+            await self._unless_ended(asyncio.ensure_future(self._has_new_event.wait()), f"the event {pattern}")
 
     def signal(self, number: signal.Signals) -> None:
         """SIGTERM goes to the driver, as from a service manager. Another signal stands for a fault of the machine, and hits all processes."""
@@ -131,7 +138,9 @@ class Driver:
         if self._process.returncode is not None:
             return
         family = [self._process.pid] if number == signal.SIGTERM else _family(self._process.pid)
-        for each in [signal.SIGSTOP, number] if number == signal.SIGKILL else [number]:
+        # All stop before any is killed. Otherwise one could see another die, and report that, as it never could in a power cut.
+        in_order = [signal.SIGSTOP, number] if number == signal.SIGKILL else [number]
+        for each in in_order:
             for pid in family:
                 with suppress(ProcessLookupError):
                     os.kill(pid, each)
@@ -141,15 +150,17 @@ class Driver:
         return await asyncio.wait_for(self._process.wait(), PATIENCE_S)
 
 
-class Drivers:
+class Launcher:
     """Starts drivers, with their logs in a folder."""
 
     def __init__(self, programs: Mapping[str, Path], folder: Path) -> None:
-        self._programs, self._folder = programs, folder
+        self._programs = programs
+        self._folder = folder
         self.started: list[Driver] = []
 
     async def start(self, language: str, name: str, environment: Mapping[str, str], *arguments: object, restart: bool = False) -> Driver:
-        file, pipe = self._folder / f"{name}.log", asyncio.subprocess.PIPE
+        file = self._folder / f"{name}.log"
+        pipe = asyncio.subprocess.PIPE
         variables = {**plain_environment(), **environment, "DRIVER_NAME": name}
         command = [str(word) for word in (self._programs[language], *arguments)]
 
@@ -162,22 +173,24 @@ class Drivers:
 
 
 @asynccontextmanager
-async def drivers(programs: Mapping[str, Path], folder: Path) -> AsyncIterator[Drivers]:
-    made = Drivers(programs, folder)
+async def drivers(programs: Mapping[str, Path], folder: Path) -> AsyncIterator[Launcher]:
+    """Yields a launcher, and kills all its drivers afterwards."""
+    launcher = Launcher(programs, folder)
     try:
-        yield made
+        yield launcher
     finally:
-        for driver in made.started:
+        for driver in launcher.started:
             driver.signal(signal.SIGKILL)
-        await asyncio.gather(*(driver.exit_code() for driver in made.started), return_exceptions=True)
-    for driver in made.started:
+        await asyncio.gather(*(driver.exit_code() for driver in launcher.started), return_exceptions=True)
+    for driver in launcher.started:
         # A race detector reports at the exit, which a killed driver never reaches.
         assert b"DATA RACE" not in driver.log.read_bytes(), f"{driver.log} reports a data race"
 
 
-def in_a_folder(main: Callable[[Path], Coroutine[Any, Any, bool]]) -> None:
+def run_in_temporary_folder(main: Callable[[Path], Coroutine[Any, Any, bool]]) -> None:
     """Runs a program, and keeps its logs unless it succeeds."""
-    folder, has_passed = Path(tempfile.mkdtemp(prefix="scenarios-")), False
+    folder = Path(tempfile.mkdtemp(prefix="scenarios-"))
+    has_passed = False
     try:
         has_passed = asyncio.run(main(folder))
     finally:

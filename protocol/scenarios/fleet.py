@@ -19,7 +19,7 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
-from drivers import BUILDS, DEFAULT, Driver, Drivers, build, drivers, in_a_folder
+from drivers import BUILDS, DEFAULT, Driver, Launcher, build, drivers, run_in_temporary_folder
 from nodes import Cluster, body_of, cluster, until
 from releases import before, build_from
 
@@ -42,6 +42,8 @@ MAIL_RATIO_MIN = 0.95
 
 @dataclass
 class Start:
+    """When and where a job has begun to run."""
+
     at: float
     worker: Driver
 
@@ -60,9 +62,12 @@ class Result:
 class Fleet:
     """The workers and the jobs of one program."""
 
-    def __init__(self, nodes: Cluster, cast: Drivers, program: str, slots: int) -> None:
-        self._nodes, self._cast, self._program = nodes, cast, program
-        self._exports, self._mails = f"{program}-exports", f"{program}-mails"
+    def __init__(self, nodes: Cluster, launcher: Launcher, program: str, slots: int) -> None:
+        self._nodes = nodes
+        self._launcher = launcher
+        self._program = program
+        self._exports = f"{program}-exports"
+        self._mails = f"{program}-mails"
         self._workers: list[Driver] = []
         count = round(WORKERS * slots * WORK_S * 1000 / statistics.mean(EXPORT_MS))
         lengths = random.Random(0)
@@ -95,7 +100,7 @@ class Fleet:
 
     async def _start_worker(self) -> Driver:
         queues = f"{self._exports},{self._mails}"
-        return await self._cast.start(self._program, self._program, self._nodes.environment(), "worker", queues, DEFAULT, DEFAULT)
+        return await self._launcher.start(self._program, self._program, self._nodes.environment(), "worker", queues, DEFAULT, DEFAULT)
 
     async def _note_starts(self) -> None:
         while True:
@@ -166,14 +171,16 @@ def report(results: dict[str, Result]) -> None:
 
 def judge(language: str, results: dict[str, Result]) -> bool:
     """Prints how a language compares with the other release, and tells whether it meets the goals."""
-    result, faults = results[language], []
+    result = results[language]
+    faults = []
     if result.unfinished:
         faults.append(f"{result.unfinished} exports are not done")
     if not result.hit_twice:
         faults.append("no job was hit twice, so this run shows nothing")
     counterpart = before(counterpart_of(language))
     if other := results.get(counterpart):
-        time_ratio, mail_ratio = result.seconds / other.seconds, result.mails_per_s / other.mails_per_s
+        time_ratio = result.seconds / other.seconds
+        mail_ratio = result.mails_per_s / other.mails_per_s
         print(f"{language} against {counterpart}: {time_ratio:.2f} times the time, {mail_ratio:.2f} times the rate of mails")
         if time_ratio > TIME_RATIO_MAX or mail_ratio < MAIL_RATIO_MIN:
             faults.append(f"the goal is at most {TIME_RATIO_MAX} times the time, and at least {MAIL_RATIO_MIN} times the rate")
@@ -187,21 +194,22 @@ def counterpart_of(language: str) -> str:
     return "go" if language == "rust" else language
 
 
-async def main(asked: argparse.Namespace, folder: Path) -> bool:
-    languages = asked.language or list(BUILDS)
+async def main(options: argparse.Namespace, folder: Path) -> bool:
+    languages = options.language or list(BUILDS)
     counterparts = sorted({counterpart_of(language) for language in languages})
     # Jobs that only wait are not worth the minutes of an optimised Rust build.
-    programs = await build(set(languages) - {"rust"}, folder, "fast") | await build(set(languages) & {"rust"}, folder)
-    if asked.against:
-        programs |= await build_from(asked.against[0], counterparts, folder / "before")
+    programs = await build(set(languages) - {"rust"}, folder, "fast")
+    programs |= await build(set(languages) & {"rust"}, folder)
+    if options.against:
+        programs |= await build_from(options.against[0], counterparts, folder / "before")
     # Each request takes a thread, and a slow node must not hold up the fleets of the other one.
     asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(2 * len(programs)))
-    async with AsyncExitStack() as stack, drivers(programs, folder) as cast:
+    async with AsyncExitStack() as stack, drivers(programs, folder) as launcher:
         nodes = await stack.enter_async_context(cluster(folder / "nodes", size=1))
-        fleets = {language: Fleet(nodes, cast, language, SLOTS[language]) for language in languages}
-        if asked.against:
-            old_nodes = await stack.enter_async_context(cluster(folder / "nodes-before", size=1, program=asked.against[1]))
-            fleets |= {before(language): Fleet(old_nodes, cast, before(language), SLOTS[language]) for language in counterparts}
+        fleets = {language: Fleet(nodes, launcher, language, SLOTS[language]) for language in languages}
+        if options.against:
+            old_nodes = await stack.enter_async_context(cluster(folder / "nodes-before", size=1, program=options.against[1]))
+            fleets |= {before(language): Fleet(old_nodes, launcher, before(language), SLOTS[language]) for language in counterparts}
         await asyncio.gather(*(fleet.prepare() for fleet in fleets.values()))
         results = dict(zip(fleets, await asyncio.gather(*(fleet.run() for fleet in fleets.values()))))
     report(results)
@@ -213,4 +221,4 @@ if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--language", action="append", choices=BUILDS, help="only this language; may be repeated")
     parser.add_argument("--against", type=Path, nargs=2, metavar=("CHECKOUT", "PROGRAM"), help="compare with this release's workers and node")
-    in_a_folder(partial(main, parser.parse_args()))
+    run_in_temporary_folder(partial(main, parser.parse_args()))

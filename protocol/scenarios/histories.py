@@ -1,4 +1,8 @@
-"""Gives a job a history of steps on a real node, and reads what a worker has made of it."""
+"""Gives a job a history of steps on a real node, and reads what a worker has made of it.
+
+For `vectors.py`, this plays the worker before and after the one under test: `prepare` stores the steps, `give_back` lets the real worker have
+the job, and `report` and `changed_steps` show what that has done. The marks of a step are `handled`, `abandoned` and `ignored`.
+"""
 
 from __future__ import annotations
 
@@ -21,14 +25,17 @@ class Job:
     """Its queue must have no worker and no other ready job during `prepare` and `changed_steps`, which receive it."""
 
     def __init__(self, nodes: Cluster, queue: str) -> None:
-        self._nodes, self._queue = nodes, queue
-        self._id, self._receipt = 0, ""
+        self._nodes = nodes
+        self._queue = queue
+        self._id = 0
+        self._receipt = ""
         self._given: Steps = {}
 
     async def prepare(self, arg: Fields, history: Steps) -> None:
         """Sends the job, and stores its history. It stays in flight until `give_back`."""
         sent = await self._nodes.do("queue/send", queue=self._queue, body=body_of("play", arg))
-        self._id, self._receipt = sent["id"], await self._receive(self._queue)
+        self._id = sent["id"]
+        self._receipt = await self._receive(self._queue)
         if not history:
             return
         await self._as_worker("resume-steps")
@@ -64,13 +71,18 @@ class Job:
         self._receipt = await self._receive(self._queue)
         changed = {}
         for key, step in (await self._with_marks(shown)).items():
-            if any(step.get(name) != self._given.get(key, {}).get(name) for name in COMPARED):
-                changed[key] = step | ({"value": json.loads(step["value"]["text"])} if "value" in step else {})
+            given = self._given.get(key, {})
+            if all(step.get(name) == given.get(name) for name in COMPARED):
+                continue
+            if "value" in step:
+                step["value"] = json.loads(step["value"]["text"])
+            changed[key] = step
         return changed
 
     async def _with_marks(self, shown: Fields) -> Steps:
         """The steps of a job as it was shown, with the marks that they have now."""
-        entries = {(entry["kind"], entry["name"]): entry for entry in (await self._as_worker("resume-steps"))["steps"]}
+        resumed = await self._as_worker("resume-steps")
+        entries = {(entry["kind"], entry["name"]): entry for entry in resumed["steps"]}
         steps = {}
         for step in shown.get("steps", []):
             key = step["kind"], step["name"]
@@ -80,6 +92,7 @@ class Job:
         return steps
 
     async def _store(self, kind: str, name: str, step: Fields) -> None:
+        """Makes the requests that bring a step into its state."""
         value = {"text": step.get("text") or json.dumps(step.get("value"))}
         time_ms = HOUR_MS if step["state"] == "waiting" else 0
         match kind, step["state"]:

@@ -24,7 +24,9 @@ from typing import Any
 
 from script import matches
 
-NATIVE, PEER, HTTP = 3101, 3201, 3301
+NATIVE = 3101
+PEER = 3201
+HTTP = 3301
 # A proxy listens on the port after the node's.
 PROXIED = 1
 # Nothing that works takes this long, even on a loaded machine.
@@ -34,6 +36,7 @@ GRANTS = {
     "sender": ["queue:send,look *", "cache:read *"],
     "worker": ["queue:take *", "cache:read,write *"],
 }
+# The middle of each address comes from the process id, so that two runs on one machine do not meet.
 _HOSTS = (f"127.{1 + os.getpid() // 256 % 254}.{os.getpid() % 256}.{last}" for last in itertools.cycle(range(1, 255)))
 
 
@@ -52,26 +55,30 @@ def body_of(task: str, arg: object) -> dict[str, object]:
 
 
 def plain_environment() -> dict[str, str]:
+    """Ours, without the settings that could point a node or a driver at another cluster."""
     return {name: value for name, value in os.environ.items() if name == "TRINE_THREADS" or not name.startswith("TRINE_")}
 
 
 class Cluster:
+    """The processes of one cluster, the faults that can hit them, and requests that go to them directly, past any proxy."""
+
     def __init__(self, folder: Path, size: int, groups: int, is_proxied: bool, program: Path | None) -> None:
-        self.folder, self.hosts = folder, list(itertools.islice(_HOSTS, size))
+        self.folder = folder
+        self.hosts = list(itertools.islice(_HOSTS, size))
         self.names = {host: f"node{number}" for number, host in enumerate(self.hosts, 1)}
         self.first = self.hosts[0]
         """The node that drivers ask first, and that faults hit."""
-        self._shift = PROXIED if is_proxied else 0
+        self._port_offset = PROXIED if is_proxied else 0
         self._program = Path(program or shutil.which(os.environ.get("TRINE_BIN", "trine")) or "trine").absolute()
         self._tls: ssl.SSLContext | None = None
         self._headers: dict[str, str] = {}
         self._processes: dict[str, subprocess.Popen[bytes]] = {}
         self._down: set[str] = set()
-        self._library: Path | None = None
+        self._fault_library: Path | None = None
         self._flags = ["--cluster-id", "5ce", "--groups", str(groups), "--memory-mb", "64", "--memory-reserve", "0"]
         for host, name in self.names.items():
             # A native client goes to the address that the members have, so that address is the proxy's.
-            self._flags += ["--member", f"{name},{host}:{NATIVE + self._shift},{host}:{PEER},{host}:{HTTP}"]
+            self._flags += ["--member", f"{name},{host}:{NATIVE + self._port_offset},{host}:{PEER},{host}:{HTTP}"]
 
     def demand_grants(self) -> None:
         """Each identity of `GRANTS` has its name as a token."""
@@ -91,17 +98,19 @@ class Cluster:
         self._tls.load_cert_chain(self.folder / "admin.pem")
 
     async def make_fragile(self) -> None:
-        """Prepares for `isolate` and `stall`."""
-        self._library = self.folder / "faults.so"
-        command = ["cc", "-shared", "-fPIC", f"-DPEER_PORT={PEER}", "-o", str(self._library), str(Path(__file__).with_name("faults.c"))]
+        """Compiles `faults.c`, which the nodes have to load for `isolate` and `stall`."""
+        self._fault_library = self.folder / "faults.so"
+        command = ["cc", "-shared", "-fPIC", f"-DPEER_PORT={PEER}", "-o", str(self._fault_library), str(Path(__file__).with_name("faults.c"))]
         await asyncio.to_thread(subprocess.check_call, command)
 
     def start(self, host: str) -> None:
         name = self.names[host]
-        own = ["--node", name, "--data-dir", name, "--listen-client", f"{host}:{NATIVE}", *(["--tls-dir", f"{name}.pem"] if self._tls else [])]
+        own = ["--node", name, "--data-dir", name, "--listen-client", f"{host}:{NATIVE}"]
+        if self._tls:
+            own += ["--tls-dir", f"{name}.pem"]
         environment = plain_environment()
-        if self._library:
-            environment |= {"LD_PRELOAD": str(self._library), "HANG_IF": f"{name}.stalled", "ISOLATE_IF": f"{name}.isolated"}
+        if self._fault_library:
+            environment |= {"LD_PRELOAD": str(self._fault_library), "HANG_IF": f"{name}.stalled", "ISOLATE_IF": f"{name}.isolated"}
         with open(self.folder / f"{name}.log", "ab") as log:
             command = [str(self._program), "serve", *own, *self._flags, "--until-stdin-closes"]
             self._processes[host] = subprocess.Popen(command, cwd=self.folder, env=environment, stdin=subprocess.PIPE, stdout=log, stderr=log)
@@ -122,13 +131,13 @@ class Cluster:
 
     def isolate(self, host: str) -> None:
         """Drops all that passes between the node and its peers. Clients still reach it."""
-        assert self._library, "only fragile nodes can be isolated"
+        assert self._fault_library, "only fragile nodes can be isolated"
         self._down.add(host)
         (self.folder / f"{self.names[host]}.isolated").touch()
 
     def stall(self, host: str) -> None:
         """Makes the node's disk hang."""
-        assert self._library, "only fragile nodes can be stalled"
+        assert self._fault_library, "only fragile nodes can be stalled"
         self._down.add(host)
         (self.folder / f"{self.names[host]}.stalled").touch()
 
@@ -140,8 +149,8 @@ class Cluster:
         """How a driver finds the nodes."""
         hosts = sorted(self.hosts, key=lambda host: host != self.first)
         return {
-            "TRINE_URLS": ",".join(f"{'https' if self._tls else 'http'}://{host}:{HTTP + self._shift}" for host in hosts),
-            "TRINE_ENDPOINTS": ",".join(f"{host}:{NATIVE + self._shift}" for host in hosts),
+            "TRINE_URLS": ",".join(f"{'https' if self._tls else 'http'}://{host}:{HTTP + self._port_offset}" for host in hosts),
+            "TRINE_ENDPOINTS": ",".join(f"{host}:{NATIVE + self._port_offset}" for host in hosts),
         }
 
     async def leader(self, group: int = 0) -> str:
@@ -160,16 +169,19 @@ class Cluster:
         if route == "queue/send":
             # Another try must not send a second job.
             request.setdefault("dedup_id", uuid.uuid4().hex)
-        end, answer = time.monotonic() + PATIENCE_S, None
+        end = time.monotonic() + PATIENCE_S
+        answer = None
         for host in itertools.cycle([host for host in self.hosts if host not in self._down]):
             with suppress(OSError, http.client.HTTPException):
                 answer = await asyncio.to_thread(self._post, host, route, request)
-                if answer.get("outcome", "refused") == "refused":
+                is_success = "outcome" not in answer
+                if is_success or answer["outcome"] == "refused":
                     return answer
             assert time.monotonic() < end, f"no node serves {route}: {answer}"
             await asyncio.sleep(0.05)
 
     async def do(self, route: str, **request: Any) -> Any:
+        """Like `ask`, but a refusal fails the run."""
         answer = await self.ask(route, **request)
         assert "outcome" not in answer, f"{route} is refused: {answer}"
         return answer

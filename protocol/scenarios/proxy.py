@@ -1,4 +1,8 @@
-"""A proxy before each node, for HTTP and the native protocol. It loses answers, keeps abandoned requests, and shifts tokens.
+"""A proxy before each node, for HTTP and the native protocol. It has three faults:
+
+- It loses an answer: the node executes the request, and the client sees its connection close.
+- It keeps a request alive whose client has left, as some balancers do.
+- It shifts fencing tokens beyond 2^53 on their way out, and back on their way in. A client that rounds one to a double is then refused.
 
 All scenarios share it, so a fault applies only to requests that contain the name of a scenario's queue.
 """
@@ -11,7 +15,7 @@ import struct
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from functools import partial
-from typing import Any
+from typing import Any, NamedTuple
 
 import msgpack  # type: ignore[import-not-found, import-untyped, unused-ignore]
 from nodes import HTTP, NATIVE, PROXIED, Cluster
@@ -27,11 +31,16 @@ KINDS = {
 }
 COMMANDS = {command.code: message.__name__ for message, command in wire.COMMANDS.items()}
 HEAD = struct.Struct(">IBQH")  # length, kind, id, command
+# The length of a frame counts the rest of its head, but not its own four bytes.
+COUNTED_HEAD_BYTES = HEAD.size - 4
 # A node's tokens stay below 2^53. Doubles around this number are 1,024 apart.
 SHIFT = 9 * 10**18 + 1
 TOKEN = re.compile(rb'("token"\s*:\s*)(\d+)')
 
-Streams = tuple[asyncio.StreamReader, asyncio.StreamWriter]
+
+class Streams(NamedTuple):
+    reader: asyncio.StreamReader
+    writer: asyncio.StreamWriter
 
 
 class Proxy:
@@ -60,42 +69,46 @@ class Proxy:
 
     async def http(self, client: Streams, node: Streams) -> None:
         while True:
-            head, body = await _read_http(client[0])
-            loses, shifts = self._loses(head.split()[1].decode().removeprefix("/v1/"), body), self._shifts(body)
+            head, body = await _read_http(client.reader)
+            path = head.split()[1].decode()
+            loses = self._loses(path.removeprefix("/v1/"), body)
+            shifts = self._shifts(body)
             if shifts:
                 body = TOKEN.sub(lambda found: b"%s%d" % (found[1], int(found[2]) - SHIFT), body)
-            _write_http(node[1], head, body)
+            _write_http(node.writer, head, body)
             is_kept = any(name.encode() in body for name in self.kept)
-            answer = _read_http(node[0])
-            head, body = await (answer if is_kept else _unless_closed(client[0], answer))
+            answer = _read_http(node.reader)
+            head, body = await (answer if is_kept else _unless_closed(client.reader, answer))
             if loses:
                 return
             if shifts:
                 body = TOKEN.sub(lambda found: b"%s%d" % (found[1], self._shift(int(found[2]))), body)
-            _write_http(client[1], head, body)
+            _write_http(client.writer, head, body)
 
     async def native(self, client: Streams, node: Streams) -> None:
-        lost, shifted = set[int](), set[int]()
+        # Answers come in any order, so these have the ids of the requests whose answers are to be lost or shifted.
+        lost = set[int]()
+        shifted = set[int]()
 
         async def requests() -> None:
             while True:
-                kind, identity, code, body = await _read_frame(client[0])
+                kind, request_id, code, body = await _read_frame(client.reader)
                 if kind == wire.REQUEST and self._loses(COMMANDS[code], body):
-                    lost.add(identity)
+                    lost.add(request_id)
                 if kind == wire.REQUEST and self._shifts(body):
                     body = msgpack.packb(_unshifted(msgpack.unpackb(body)))
-                    shifted.add(identity)
-                _write_frame(node[1], kind, identity, code, body)
+                    shifted.add(request_id)
+                _write_frame(node.writer, kind, request_id, code, body)
 
         async def answers() -> None:
             while True:
-                kind, identity, code, body = await _read_frame(node[0])
-                if kind in (wire.RESPONSE, wire.ERROR) and identity in lost:
+                kind, request_id, code, body = await _read_frame(node.reader)
+                if kind in (wire.RESPONSE, wire.ERROR) and request_id in lost:
                     return
-                if kind == wire.RESPONSE and identity in shifted and COMMANDS[code] in ("Acquire", "Renew"):
+                if kind == wire.RESPONSE and request_id in shifted and COMMANDS[code] in ("Acquire", "Renew"):
                     token, *rest = msgpack.unpackb(body)
                     body = msgpack.packb([self._shift(token), *rest])
-                _write_frame(client[1], kind, identity, code, body)
+                _write_frame(client.writer, kind, request_id, code, body)
 
         await _first(requests(), answers())
 
@@ -107,6 +120,7 @@ def _unshifted(value: Any) -> Any:
 
 
 async def _first(*calls: Awaitable[Any]) -> Any:
+    """The result of the call that ends first. The others are cancelled."""
     tasks = [asyncio.ensure_future(call) for call in calls]
     try:
         done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
@@ -125,13 +139,18 @@ async def _unless_closed(client: asyncio.StreamReader, answer: Awaitable[tuple[b
 
 async def _read_http(reader: asyncio.StreamReader) -> tuple[bytes, bytes]:
     """The head without the lines about the body's length, and the body."""
-    head, body = await reader.readuntil(b"\r\n\r\n"), b""
+    head = await reader.readuntil(b"\r\n\r\n")
+    body = b""
     if length := re.search(rb"(?i)\ncontent-length: *(\d+)", head):
         body = await reader.readexactly(int(length[1]))
     elif re.search(rb"(?i)\ntransfer-encoding: *chunked", head):
-        while chunk := (await reader.readexactly(int(await reader.readline(), 16) + 2))[:-2]:
-            body += chunk
-    return re.sub(rb"(?i)\r\n(content-length|transfer-encoding):[^\r]*", b"", head[:-4]), body
+        while True:
+            size = int(await reader.readline(), 16)
+            body += await reader.readexactly(size)
+            await reader.readexactly(len(b"\r\n"))
+            if size == 0:
+                break
+    return re.sub(rb"(?i)\r\n(content-length|transfer-encoding):[^\r]*", b"", head.removesuffix(b"\r\n\r\n")), body
 
 
 def _write_http(writer: asyncio.StreamWriter, head: bytes, body: bytes) -> None:
@@ -139,20 +158,22 @@ def _write_http(writer: asyncio.StreamWriter, head: bytes, body: bytes) -> None:
 
 
 async def _read_frame(reader: asyncio.StreamReader) -> tuple[int, int, int, bytes]:
-    length, kind, identity, code = HEAD.unpack(await reader.readexactly(HEAD.size))
-    return kind, identity, code, await reader.readexactly(length + 4 - HEAD.size)
+    length, kind, request_id, code = HEAD.unpack(await reader.readexactly(HEAD.size))
+    return kind, request_id, code, await reader.readexactly(length - COUNTED_HEAD_BYTES)
 
 
-def _write_frame(writer: asyncio.StreamWriter, kind: int, identity: int, code: int, body: bytes) -> None:
-    writer.write(HEAD.pack(HEAD.size - 4 + len(body), kind, identity, code) + body)
+def _write_frame(writer: asyncio.StreamWriter, kind: int, request_id: int, code: int, body: bytes) -> None:
+    writer.write(HEAD.pack(COUNTED_HEAD_BYTES + len(body), kind, request_id, code) + body)
 
 
-async def _serve(relay: Callable[[Streams, Streams], Awaitable[None]], host: str, port: int, *client: Any) -> None:
+async def _serve(relay: Callable[[Streams, Streams], Awaitable[None]], host: str, port: int, *accepted: Any) -> None:
+    """Relays one connection of a client, and closes both sides when the relay returns or either side fails."""
+    client = Streams(*accepted)
     with suppress(OSError, asyncio.IncompleteReadError, asyncio.CancelledError):
         async with AsyncExitStack() as stack:
-            stack.callback(client[1].close)
-            node = await asyncio.open_connection(host, port)
-            stack.callback(node[1].close)
+            stack.callback(client.writer.close)
+            node = Streams(*await asyncio.open_connection(host, port))
+            stack.callback(node.writer.close)
             await relay(client, node)
 
 
@@ -162,5 +183,6 @@ async def proxy(nodes: Cluster) -> AsyncIterator[Proxy]:
     async with AsyncExitStack() as stack:
         for host in nodes.hosts:
             for port, relay in [(HTTP, made.http), (NATIVE, made.native)]:
-                stack.callback((await asyncio.start_server(partial(_serve, relay, host, port), host, port + PROXIED)).close)
+                server = await asyncio.start_server(partial(_serve, relay, host, port), host, port + PROXIED)
+                stack.callback(server.close)
         yield made

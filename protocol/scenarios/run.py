@@ -1,4 +1,8 @@
-"""Runs the scenarios of `scenarios.txt` with the driver of each language, on nodes of the program that TRINE_BIN names."""
+"""Runs the scenarios of `scenarios.txt` with the driver of each language, on nodes of the program that TRINE_BIN names.
+
+The head of that file explains its lines, `script.py` splits them into words, and `Play` performs them. Scenarios run side by side on one
+cluster behind `proxy.py`, each with a queue of its own. One that harms nodes starts its own cluster.
+"""
 
 from __future__ import annotations
 
@@ -18,26 +22,39 @@ from typing import Any
 sys.path.append(str(Path(__file__).absolute().parents[1] / "python/src"))
 
 from balancers import balancer
-from drivers import BUILDS, ROOT, Driver, Drivers, build, drivers, in_a_folder
+from drivers import BUILDS, ROOT, Driver, Launcher, build, drivers, run_in_temporary_folder
 from nodes import Cluster, body_of, cluster, until
 from proxy import Proxy, proxy
 from script import Line, Scenario, check_contract, matches, read
 from vectors import all_pass
 
 SIGNALS = {"kill": signal.SIGKILL, "freeze": signal.SIGSTOP, "thaw": signal.SIGCONT, "terminate": signal.SIGTERM}
+# The settings for each line `nodes KIND`.
+OWN_CLUSTERS: dict[str, dict[str, Any]] = {
+    "own": {},
+    "fragile": {"is_fragile": True},
+    "guarded": {"size": 1, "access": True},
+    "secure": {"size": 1, "access": True, "tls": True},
+}
+# These commands of a driver get the scenario's queue by default.
 QUEUE_VERBS = ("send", "result", "cancel", "signal")
 
 
 class Play:
     """One run of a scenario."""
 
-    def __init__(self, stack: AsyncExitStack, nodes: Cluster, faults: Proxy, cast: Drivers, variables: dict[str, Any]) -> None:
-        self._stack, self._nodes, self._proxy, self._cast, self._variables = stack, nodes, faults, cast, variables
+    def __init__(self, stack: AsyncExitStack, nodes: Cluster, faults: Proxy, launcher: Launcher, variables: dict[str, Any]) -> None:
+        self._stack = stack
+        self._nodes = nodes
+        self._proxy = faults
+        self._launcher = launcher
+        self._variables = variables
         self._queue: str = variables["q"]
         self._drivers: dict[str, Driver] = {}
-        self._balanced: dict[str, str] = {}
+        self._balancer_environment: dict[str, str] = {}
 
     async def perform(self, text: str) -> None:
+        """Performs `[until] ACTION [=> PATTERN] [-> VARIABLE]`, or starts `ACTION & VARIABLE` in the background."""
         line = Line(text, self._variables)
         if line.takes("except") or line.takes("unless"):
             language, _reason = line.word(), line.word()
@@ -63,7 +80,7 @@ class Play:
         assert not line.words, f"the line goes on with {line.words}"
 
     def _begin(self, line: Line) -> Awaitable[Any]:
-        """Takes the words of a line up to its arrows."""
+        """Reads the action of a line: a route, something that a driver does, the start of a driver, or a verb of the runner."""
         first = line.word()
         if "/" in first:
             return self._route(first, line.fields())
@@ -71,16 +88,20 @@ class Play:
             verb = line.word()
             if verb == "says":
                 return driver.says(line.value(is_pattern=True))
-            if verb in ("exits", "logs"):
-                return driver.exit_code() if verb == "exits" else asyncio.to_thread(driver.log.read_text, errors="replace")
-            return driver.ask(verb, **({"queue": self._queue} if verb in QUEUE_VERBS else {}) | line.fields())
+            if verb == "exits":
+                return driver.exit_code()
+            if verb == "logs":
+                return asyncio.to_thread(driver.log.read_text, errors="replace")
+            defaults = {"queue": self._queue} if verb in QUEUE_VERBS else {}
+            return driver.ask(verb, **(defaults | line.fields()))
         if first in ("client", "worker"):
             return self._start(first, line.word(), **line.fields())
         if first == "count":
             return self._count(line.value(is_pattern=True))
-        return self._direct(first, None if first == "now" else line.value())
+        return self._runner_verb(first, None if first == "now" else line.value())
 
     async def _route(self, route: str, request: dict[str, Any]) -> Any:
+        """Asks a node directly, after expanding the short forms for the queue, the body and the job."""
         if route.startswith("queue/"):
             request.setdefault("queue", self._queue)
         if "args" in request or "kwargs" in request:
@@ -88,7 +109,9 @@ class Play:
         elif "task" in request:
             request["body"] = body_of(request.pop("task"), request.pop("arg"))
         if job := request.get("job"):
-            request |= {"job": {"id": job["id"]}} | ({} if job.get("partition") is None else {"partition": job["partition"]})
+            request["job"] = {"id": job["id"]}
+            if job.get("partition") is not None:
+                request["partition"] = job["partition"]
         return await self._nodes.ask(route, **request)
 
     async def _start(
@@ -104,19 +127,19 @@ class Play:
         token: str = "",
         certificate: str = "",
     ) -> None:
-        environment = self._nodes.environment() | self._balanced | {"DRIVER_RELEASE": str(release)}
+        environment = self._nodes.environment() | self._balancer_environment | {"DRIVER_RELEASE": str(release)}
         if token:
             environment["TRINE_TOKEN"] = token
         if certificate:
             environment["TRINE_TLS_DIR"] = str(self._nodes.folder / f"{certificate}.pem")
         arguments = [queue or self._queue, concurrency, grace_ms] if role == "worker" else []
         language = language or self._variables["language"]
-        self._drivers[name] = await self._cast.start(language, name, environment, role, *arguments, restart=restart)
+        self._drivers[name] = await self._launcher.start(language, name, environment, role, *arguments, restart=restart)
 
     async def _count(self, pattern: Any) -> int:
-        return sum(matches(pattern, event) for driver in self._cast.started for event in driver.events)
+        return sum(matches(pattern, event) for driver in self._launcher.started for event in driver.events)
 
-    async def _direct(self, verb: str, what: Any) -> Any:
+    async def _runner_verb(self, verb: str, what: Any) -> Any:
         match verb, what:
             case "let" | "stage" | "partners", _:
                 return what
@@ -128,16 +151,15 @@ class Play:
                 return await what
             case "open", _:
                 Path(what).touch()
-            case "nodes", "own" | "guarded" | "secure":
-                started = cluster(Path(self._variables["dir"]) / "nodes", size=3 if what == "own" else 1, access=what != "own", tls=what == "secure")
+            case "nodes", _:
+                started = cluster(Path(self._variables["dir"]) / "nodes", **OWN_CLUSTERS[what])
                 self._nodes = await self._stack.enter_async_context(started)
-            case "nodes", "fragile":
-                self._nodes = await self._stack.enter_async_context(cluster(Path(self._variables["dir"]) / "nodes", is_fragile=True))
             case "first", "leader" | "follower":
                 leader = await self._nodes.leader()
-                self._nodes.first = next(host for host in self._nodes.hosts if (host == leader) == (what == "leader"))
+                followers = [host for host in self._nodes.hosts if host != leader]
+                self._nodes.first = leader if what == "leader" else followers[0]
             case "behind", _:
-                self._balanced["TRINE_URLS"] = await self._stack.enter_async_context(balancer(what, self._nodes))
+                self._balancer_environment["TRINE_URLS"] = await self._stack.enter_async_context(balancer(what, self._nodes))
             case "kill" | "freeze" | "terminate" | "isolate" | "stall", "node":
                 getattr(self._nodes, verb)(self._nodes.first)
             case "kill" | "start", "cluster":
@@ -160,55 +182,60 @@ class Play:
 
 
 async def passes(scenario: Scenario, variables: dict[str, str], programs: Mapping[str, Path], nodes: Cluster, faults: Proxy) -> bool:
-    folder, began, location = Path(variables["dir"]), time.monotonic(), ""
-    title = f"{variables['language']}{' with ' + variables['other'] if scenario.mentions('$other') else ''}: {scenario.name}"
+    folder = Path(variables["dir"])
+    began = time.monotonic()
+    location = ""
+    partner = f" with {variables['other']}" if scenario.mentions("$other") else ""
+    title = f"{variables['language']}{partner}: {scenario.name}"
     folder.mkdir()
     try:
-        async with drivers(programs, folder) as cast, AsyncExitStack() as stack:
-            play = Play(stack, nodes, faults, cast, dict(variables))
+        async with drivers(programs, folder) as launcher, AsyncExitStack() as stack:
+            play = Play(stack, nodes, faults, launcher, dict(variables))
             for number, text in scenario.lines:
                 location = f"scenarios.txt:{number}: {text}"
                 await play.perform(text)
             play.finish()
     except Exception as error:  # noqa: BLE001 - The other scenarios go on.
         print(f"FAILED {title}\n  {location}\n  {type(error).__name__}: {str(error)[:2000]}")
-        for driver in cast.started:
+        for driver in launcher.started:
             print(f"  {driver.log}, after the events {driver.events[-5:]}")
-            print("".join(f"    {line[:300]}\n" for line in driver.log.read_text(errors="replace").splitlines()[-12:]), end="", flush=True)
+            for line in driver.log.read_text(errors="replace").splitlines()[-12:]:
+                print(f"    {line[:300]}")
+        sys.stdout.flush()
         return False
     print(f"ok     {title} ({time.monotonic() - began:.1f} s)", flush=True)
     return True
 
 
-def choose_runs(scenarios: list[Scenario], asked: argparse.Namespace) -> list[tuple[Scenario, str, str]]:
+def choose_runs(scenarios: list[Scenario], options: argparse.Namespace) -> list[tuple[Scenario, str, str]]:
     """Each run has a scenario, the language under test, and its partner."""
     runs: list[tuple[Scenario, str, str]] = []
-    for language in asked.language or BUILDS:
-        others = asked.other or [other for other in BUILDS if other != language]
+    for language in options.language or BUILDS:
+        others = options.other or [other for other in BUILDS if other != language]
         # The number of pairs grows with the square of the languages, so the partners take turns from one scenario to the next.
         turns = itertools.cycle(others)
         for scenario in scenarios:
             if not scenario.mentions("$other"):
                 partners = [language]
-            elif asked.other or scenario.mentions("partners all"):
+            elif options.other or scenario.mentions("partners all"):
                 partners = others
             else:
                 partners = [next(turns)]
-            is_asked = asked.words in scenario.name and scenario.is_long == asked.long
+            is_asked = options.words in scenario.name and scenario.is_long == options.long
             if is_asked and scenario.applies_to(language):
                 runs += [(scenario, language, partner) for partner in partners]
     # The file has the slow scenarios first, so that no run is left waiting alone at the end.
     return sorted(runs, key=lambda run: scenarios.index(run[0]))
 
 
-async def main(asked: argparse.Namespace, folder: Path) -> bool:
+async def main(options: argparse.Namespace, folder: Path) -> bool:
     written = read(Path(__file__).with_name("scenarios.txt"))
     check_contract(ROOT / "docs/reference/workers.md", written)
-    runs = choose_runs([variant for scenario in written for variant in scenario.variants()], asked)
+    runs = choose_runs([variant for scenario in written for variant in scenario.variants()], options)
     # Each request to a node takes a thread, and that of one scenario may wait for seconds.
-    asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(2 * asked.jobs))
+    asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(2 * options.jobs))
     programs = await build({language for run in runs for language in run[1:]}, folder)
-    slots = asyncio.Semaphore(asked.jobs)
+    slots = asyncio.Semaphore(options.jobs)
 
     async def run(number: int, scenario: Scenario, language: str, other: str) -> bool:
         variables = {"q": f"q{number:03}", "dir": str(folder / f"q{number:03}"), "language": language, "other": other}
@@ -219,8 +246,8 @@ async def main(asked: argparse.Namespace, folder: Path) -> bool:
         passed = await asyncio.gather(*(run(number, *each) for number, each in enumerate(runs)))
     print(f"{sum(passed)} of {len(passed)} passed")
     # A full run includes the vectors of steps, which then need no builds of their own.
-    if not asked.words and not asked.long:
-        passed.append(await all_pass({language: programs[language] for language in asked.language or BUILDS}, folder))
+    if not options.words and not options.long:
+        passed.append(await all_pass({language: programs[language] for language in options.language or BUILDS}, folder))
     return bool(passed) and all(passed)
 
 
@@ -231,4 +258,4 @@ if __name__ == "__main__":
     parser.add_argument("--other", action="append", choices=BUILDS, help="its partner in scenarios of two languages; by default they take turns")
     parser.add_argument("--long", action="store_true", help="the long scenarios, in place of the others")
     parser.add_argument("--jobs", type=int, default=6, help="scenarios at a time")
-    in_a_folder(partial(main, parser.parse_args()))
+    run_in_temporary_folder(partial(main, parser.parse_args()))

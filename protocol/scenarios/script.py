@@ -11,7 +11,16 @@ from pathlib import Path
 from typing import Any
 
 VARIABLE = r"\$\w+(?:\.\w+)*"
-WORD = re.compile(r'"(?:[^"\\]|\\.)*"|(?<!\S)[=-]>(?!\S)|[\w/-]+\(|[][{})=~>!&]|[^][\s{})="]+')
+WORD = re.compile(
+    r"""
+      "(?:[^"\\]|\\.)*"     # a text in quotes
+    | (?<!\S)[=-]>(?!\S)    # => or ->, between spaces
+    | [\w/-]+\(             # the start of an act, such as `pause(`
+    | [][{})=~>!&]          # a bracket or a sign
+    | [^][\s{})="]+         # any other word
+    """,
+    re.VERBOSE,
+)
 EXEMPTION = re.compile(r'(except|unless) \w+ "[^"]+"')
 
 
@@ -33,7 +42,8 @@ class Scenario:
 
     def variants(self) -> list[Scenario]:
         """One scenario for each combination of the words in its lines `each NAME WORD...`."""
-        choices = {words[1]: words[2:] for _, line in self.lines if (words := line.split())[0] == "each"}
+        split_lines = [line.split() for _, line in self.lines]
+        choices = {words[1]: words[2:] for words in split_lines if words[0] == "each"}
         variants = []
         for chosen in itertools.product(*choices.values()):
             lines = [(number, line) for number, line in self.lines if not line.startswith("each ")]
@@ -51,6 +61,7 @@ def read(file: Path) -> list[Scenario]:
             continue
         if line.split()[0] in ("except", "unless"):
             assert EXEMPTION.match(line.strip()), f"{file.name}:{number}: after the language, say in quotes why it is exempt"
+        # A name has no indentation, each of its lines has two spaces, and four continue the line before.
         if line.startswith("    "):
             first, text = scenarios[-1].lines.pop()
             scenarios[-1].lines.append((first, f"{text} {line.strip()}"))
@@ -85,12 +96,14 @@ class Test:
 
 
 def matches(pattern: Any, value: Any) -> bool:
+    """An object may have more fields than its pattern, but a list has to have the same length."""
     if isinstance(pattern, Test):
         return pattern.holds(value)
     if isinstance(pattern, dict):
         return isinstance(value, dict) and all(matches(part, value.get(name)) for name, part in pattern.items())
     if isinstance(pattern, list):
         return isinstance(value, list) and len(pattern) == len(value) and all(map(matches, pattern, value))
+    # In Python, True equals 1.
     return bool(pattern == value) and isinstance(pattern, bool) == isinstance(value, bool)
 
 
@@ -105,9 +118,14 @@ class Line:
         return self.words.pop(0)
 
     def takes(self, word: str) -> bool:
-        return self.words[:1] == [word] and bool(self.word())
+        """Takes the next word if it is this one, and tells whether it was."""
+        is_next = self.words[:1] == [word]
+        if is_next:
+            self.word()
+        return is_next
 
     def fields(self, end: str = "", *, is_pattern: bool = False) -> dict[str, Any]:
+        """Takes pairs of the form `name=value`, and then the closing bracket `end`, if there is one."""
         found = {}
         while self.words[1:2] == ["="]:
             name, _ = self.word(), self.word()
@@ -117,6 +135,7 @@ class Line:
         return found
 
     def value(self, *, is_pattern: bool = False) -> Any:
+        """Takes an object, an act, a list, a test, a variable, or else a word as JSON or as text."""
         word = self.word()
         if word == "{":
             return self.fields("}", is_pattern=is_pattern)
@@ -131,6 +150,7 @@ class Line:
             return self._test(word)
         if re.fullmatch(VARIABLE, word):
             known = self._look_up(word)
+            # In a pattern, a variable has to be equal, so an object may have no further fields.
             return Test(repr(known), lambda value: bool(value == known)) if is_pattern else known
         try:
             plain = json.loads(word)
@@ -139,6 +159,7 @@ class Line:
         return re.sub(VARIABLE, lambda name: str(self._look_up(name[0])), plain) if isinstance(plain, str) else plain
 
     def _test(self, sign: str) -> Test:
+        """`~` looks for a part of a text or an item of a list, and `~~` ignores case. `>` compares numbers, and `!` negates."""
         if sign == "~" and self.takes("~"):
             sign = "~~"
         is_about_items = sign == "~" and self.words[0] == "{"
@@ -154,6 +175,7 @@ class Line:
         return Test(f"{sign}{operand!r}", tests[sign])
 
     def _look_up(self, path: str) -> Any:
+        """The value of a path such as `$sent.id` or `$shown.messages.0`."""
         value: Any = self._variables
         for name in path[1:].split("."):
             value = value[int(name) if isinstance(value, list) else name]

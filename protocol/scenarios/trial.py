@@ -17,7 +17,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from drivers import BUILDS, Driver, Drivers, build, drivers, in_a_folder
+from drivers import BUILDS, Driver, Launcher, build, drivers, run_in_temporary_folder
 from nodes import PATIENCE_S, Cluster, body_of, cluster, until
 
 QUEUE = "trial"
@@ -27,10 +27,12 @@ SENDS_AT_A_TIME = 8
 
 
 def is_doomed(number: int) -> bool:
+    """One job in twenty rejects itself."""
     return number % 20 == 7
 
 
 def plan(number: int) -> dict[str, Any]:
+    """The argument of a job. Its counter has the queue as its {tag}, so that the delivery can guard the writes."""
     add = {"do": "add", "key": f"{{{QUEUE}}}{number}"}
     acts = [add, {"do": "pause", "ms": 50}, add]
     if is_doomed(number):
@@ -41,8 +43,11 @@ def plan(number: int) -> dict[str, Any]:
 
 
 class Trial:
-    def __init__(self, nodes: Cluster, cast: Drivers, languages: list[str], jobs: int, rounds: int) -> None:
-        self._nodes, self._cast, self._languages, self._jobs = nodes, cast, languages, jobs
+    def __init__(self, nodes: Cluster, launcher: Launcher, languages: list[str], jobs: int, rounds: int) -> None:
+        self._nodes = nodes
+        self._launcher = launcher
+        self._languages = languages
+        self._jobs = jobs
         of_workers = [partial(fault, language) for fault in (self._kill_worker, self._freeze_worker) for language in languages]
         self._faults = [*of_workers, partial(self._kill_leader, languages[0])] * rounds
         self._workers: dict[str, Driver] = {}
@@ -53,10 +58,11 @@ class Trial:
         await self._nodes.do("queue/declare", queue=QUEUE, policy=POLICY)
         for language in self._languages:
             await self._start_worker(language)
-        clients = [await self._cast.start(language, f"{language}-client", self._nodes.environment(), "client") for language in self._languages]
+        clients = [await self._launcher.start(language, f"{language}-client", self._nodes.environment(), "client") for language in self._languages]
         # Each fault gets its share of the jobs, so that all faults meet running jobs, however fast the machine is.
-        for place, fault in enumerate(self._faults):
-            share = iter(range(place, self._jobs, len(self._faults)))
+        for position, fault in enumerate(self._faults):
+            share = iter(range(position, self._jobs, len(self._faults)))
+            # All senders draw from the one iterator.
             await asyncio.gather(fault(), *(self._send(client, share) for client in clients * SENDS_AT_A_TIME))
         await self._drain()
 
@@ -67,8 +73,9 @@ class Trial:
             self._ids[number] = sent["id"]
 
     async def _start_worker(self, language: str) -> None:
-        worker = await self._cast.start(language, f"{language}-worker", self._nodes.environment(), "worker", QUEUE, CONCURRENCY, 1000)
-        self._workers[language], self._language_of[worker] = worker, language
+        worker = await self._launcher.start(language, f"{language}-worker", self._nodes.environment(), "worker", QUEUE, CONCURRENCY, 1000)
+        self._workers[language] = worker
+        self._language_of[worker] = language
         # Single jobs go to the polls that have waited longest. If they come slowly, a worker with short polls never gets one. So now and
         # then there are enough for all workers.
         batch_sizes = itertools.cycle([1] * 9 + [CONCURRENCY * len(self._languages)])
@@ -85,20 +92,21 @@ class Trial:
             shown = await self._nodes.do("queue/show", queue=QUEUE)
             raise AssertionError(f"the worker in {language} runs no job of {shown}: {worker.log.read_text()[-4000:]}") from error
 
-    async def _busy(self, language: str) -> Driver:
+    async def _await_next_write(self, language: str) -> Driver:
         """The worker, right after its next write. Without one in a second, other workers have taken the jobs."""
-        worker, end = self._workers[language], time.monotonic() + 1
+        worker = self._workers[language]
+        end = time.monotonic() + 1
         seen = len(worker.events)
         while time.monotonic() < end and all(event["event"] != "added" for event in worker.events[seen:]):
             await asyncio.sleep(0.005)
         return worker
 
     async def _kill_worker(self, language: str) -> None:
-        (await self._busy(language)).signal(signal.SIGKILL)
+        (await self._await_next_write(language)).signal(signal.SIGKILL)
         await self._start_worker(language)
 
     async def _freeze_worker(self, language: str) -> None:
-        worker = await self._busy(language)
+        worker = await self._await_next_write(language)
         worker.signal(signal.SIGSTOP)
         # The worker wakes up late: when the others have done its jobs.
         await until(lambda: self._nodes.do("queue/show", queue=QUEUE), {"ready": 0, "in_flight": 0})
@@ -106,19 +114,22 @@ class Trial:
 
     async def _kill_leader(self, language: str) -> None:
         leader = await self._nodes.leader()
-        await self._busy(language)
+        await self._await_next_write(language)
         self._nodes.kill(leader)
         await self._nodes.leader()
         self._nodes.start(leader)
 
     async def _drain(self) -> None:
-        least, end = self._jobs * 2, 0.0
+        """Waits for an empty queue for as long as it keeps shrinking, and stops the workers."""
+        least = self._jobs * 2
+        end = 0.0
         while True:
             shown = await self._nodes.do("queue/show", queue=QUEUE)
             if not (left := shown["ready"] + shown["delayed"] + shown["in_flight"]):
                 break
             if left < least:
-                least, end = left, time.monotonic() + PATIENCE_S
+                least = left
+                end = time.monotonic() + PATIENCE_S
             assert time.monotonic() < end, f"the queue is stuck: {shown}"
             await asyncio.sleep(0.2)
         for worker in self._workers.values():
@@ -140,7 +151,8 @@ class Trial:
 
     async def check_no_send_is_doubled(self) -> None:
         """A copy of a job would leave one more result, or one more dead message."""
-        ended, after = (await self._nodes.do("queue/show", queue=QUEUE))["dead"], dict[str, str]()
+        ended = (await self._nodes.do("queue/show", queue=QUEUE))["dead"]
+        after: dict[str, str] = {}
         while True:
             page = await self._nodes.do("cache/list", prefix=f"{{{QUEUE}}}:job:", **after)
             ended += sum(not item["key"].endswith(":traceback") for item in page["items"])
@@ -155,7 +167,12 @@ class Trial:
         return [(number, language, event) for number, (worker, language) in workers for event in worker.events if event["label"] == label]
 
     def check_attempts(self) -> str:
-        tokens, writes, ran = defaultdict[tuple[str, int], set[str]](set), defaultdict[str, list[tuple[int, int]]](list), Counter[str]()
+        """Checks that no attempt has written after a newer one, and returns a summary."""
+        # The tokens with which each attempt of each job has started.
+        tokens: dict[tuple[str, int], set[str]] = defaultdict(set)
+        # The sum and the token of each write of a job.
+        writes: dict[str, list[tuple[int, int]]] = defaultdict(list)
+        ran: Counter[str] = Counter()
         for worker, language in self._language_of.items():
             for event in worker.events:
                 if event["event"] == "started" and event["label"] != "probe":
@@ -172,18 +189,20 @@ class Trial:
         for label, each in writes.items():
             in_order = [token for _, token in sorted(each)]
             assert in_order == sorted(in_order), f"job {label} has a late write: {self._story(label)}"
-            cut += sum(len(list(same)) == 1 for _, same in itertools.groupby(in_order))
+            # An attempt writes twice, so a token with one write shows that a fault came in between.
+            cut += sum(count == 1 for count in Counter(in_order).values())
         assert cut, "no fault has hit a running job"
         dead = sum(map(is_doomed, range(self._jobs)))
         return f"{self._jobs - dead} done, {dead} dead; {len(self._faults)} faults cut {cut} attempts between their writes; attempts: {dict(ran)}"
 
 
-async def main(asked: argparse.Namespace, folder: Path) -> bool:
-    languages = sorted(set(asked.language or BUILDS))
+async def main(options: argparse.Namespace, folder: Path) -> bool:
+    languages = sorted(set(options.language or BUILDS))
     assert len(languages) > 1, "the trial needs two languages"
-    programs, began = await build(languages, folder), time.monotonic()
-    async with cluster(folder / "nodes") as nodes, drivers(programs, folder) as cast:
-        trial = Trial(nodes, cast, languages, asked.jobs, asked.rounds)
+    programs = await build(languages, folder)
+    began = time.monotonic()
+    async with cluster(folder / "nodes") as nodes, drivers(programs, folder) as launcher:
+        trial = Trial(nodes, launcher, languages, options.jobs, options.rounds)
         await trial.run()
         await trial.check_ends()
         await trial.check_no_send_is_doubled()
@@ -196,4 +215,4 @@ if __name__ == "__main__":
     parser.add_argument("--jobs", type=int, default=20_000)
     parser.add_argument("--rounds", type=int, default=6, help="each kills the leader, and kills and freezes the worker of each language")
     parser.add_argument("--language", action="append", choices=BUILDS, help="one of the languages, by default all; may be repeated")
-    in_a_folder(partial(main, parser.parse_args()))
+    run_in_temporary_folder(partial(main, parser.parse_args()))

@@ -16,7 +16,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from drivers import BUILDS, DEFAULT, build, drivers, in_a_folder
+from drivers import BUILDS, DEFAULT, build, drivers, run_in_temporary_folder
 from histories import HOUR_MS, Fields, Job, Steps
 from nodes import Cluster, cluster, until
 from script import Line, Scenario, matches, read
@@ -32,6 +32,8 @@ PRIVATE_PREFIX = "trine:after:"
 
 @dataclass
 class Vector:
+    """A job with these `acts` and the `given` steps has to run the functions in `runs`, change the steps in `stores`, and end with `report`."""
+
     name: str
     acts: list[Fields] = field(default_factory=list)
     given: Steps = field(default_factory=dict)
@@ -53,7 +55,8 @@ def parse(written: Scenario) -> Vector:
                 steps = vector.given if verb == "given" else vector.stores
                 steps[kind, name] = {"state": state, **NO_MARKS, **line.fields()}
             case "runs":
-                vector.runs, line.words = sorted(line.words), []
+                vector.runs = sorted(line.words)
+                line.words = []
             case "reports":
                 vector.report = {"report": line.word(), **line.fields()}
             case "except":
@@ -81,6 +84,7 @@ async def has_reported(vector: Vector, job: Job) -> bool:
 
 
 async def differences(vector: Vector, job: Job, events: list[Fields]) -> list[str]:
+    """What the worker has done otherwise than the vector says. A job that is acknowledged has no steps left to compare."""
     report = await job.report()
     runs = sorted(event["name"] for event in events if matches({"event": "step", "label": vector.name}, event))
     stored = {} if report["report"] == "ack" else await job.changed_steps()
@@ -92,7 +96,8 @@ async def differences(vector: Vector, job: Job, events: list[Fields]) -> list[st
 
 
 async def passes(language: str, program: Path, written: list[Scenario], nodes: Cluster) -> bool:
-    began, queue = time.monotonic(), f"steps-{language}"
+    began = time.monotonic()
+    queue = f"steps-{language}"
     vectors = [parse(vector) for vector in written if vector.applies_to(language)]
     await nodes.do("queue/declare", queue=queue, policy=POLICY)
     jobs = [Job(nodes, queue) for _ in vectors]
@@ -101,8 +106,8 @@ async def passes(language: str, program: Path, written: list[Scenario], nodes: C
     for job in jobs:
         await job.give_back()
 
-    async with drivers({language: program}, program.parent) as cast:
-        worker = await cast.start(language, "new", nodes.environment(), "worker", queue, DEFAULT, DEFAULT)
+    async with drivers({language: program}, program.parent) as launcher:
+        worker = await launcher.start(language, "new", nodes.environment(), "worker", queue, DEFAULT, DEFAULT)
         for vector, job in zip(vectors, jobs):
             await worker.says({"event": "started", "label": vector.name})
             await until(partial(has_reported, vector, job), True)
@@ -127,12 +132,12 @@ async def all_pass(programs: dict[str, Path], folder: Path, words: str = "") -> 
         return all(await asyncio.gather(*(passes(language, program, chosen, nodes) for language, program in programs.items())))
 
 
-async def main(asked: argparse.Namespace, folder: Path) -> bool:
-    return await all_pass(await build(asked.language or BUILDS, folder), folder, asked.words)
+async def main(options: argparse.Namespace, folder: Path) -> bool:
+    return await all_pass(await build(options.language or BUILDS, folder), folder, options.words)
 
 
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("words", nargs="?", default="", help="only the vectors with this text in their name")
     parser.add_argument("--language", action="append", choices=BUILDS, help="only this language; may be repeated")
-    in_a_folder(partial(main, parser.parse_args()))
+    run_in_temporary_folder(partial(main, parser.parse_args()))
