@@ -5,7 +5,7 @@
 // second. parts/ has what several views share.
 
 import { patch } from "./lib/dom.js";
-import { onChange, redraw, tracking } from "./lib/live.js";
+import { onChange, redraw, drawAndDropUnused } from "./lib/live.js";
 import { here } from "./lib/route.js";
 import { access, mustSignIn } from "./lib/session.js";
 import { closeDialog } from "./parts/dialog.js";
@@ -53,9 +53,11 @@ let drawnPath = here().path.join("/");
 
 function draw() {
   const { path } = here();
-  tracking(() => {
-    const isKnown = access().data !== undefined;
-    patch(app, [mustSignIn() ? signInView() : shell(path[0] ?? "", isKnown ? view(path) : null)]);
+  drawAndDropUnused(() => {
+    // A view depends on the user's permissions, so it waits for those.
+    const isUserKnown = access().data !== undefined;
+    const page = mustSignIn() ? signInView() : shell(path[0] ?? "", isUserKnown ? view(path) : null);
+    patch(app, [page]);
   });
   const title = app.querySelector("h1");
   document.title = title ? `${title.textContent} · Trine` : "Trine";
@@ -70,6 +72,7 @@ function draw() {
 
 onChange(draw);
 addEventListener("hashchange", redraw);
+// The key "/" jumps to the view's filter.
 addEventListener("keydown", (event) => {
   const filter = app.querySelector(".filter input");
   if (event.key === "/" && filter instanceof HTMLElement && !document.activeElement?.matches("input, textarea, select")) {

@@ -1,4 +1,5 @@
-// Calls the routes of /v1 on the node that has served the page.
+// Calls the routes of /v1 on the node that has served the page. Also keeps the user's token, and estimates the node's clock from
+// its answers, so that ages are right in a browser whose own clock is wrong.
 
 /** Longer than a node's own deadline, so that its error arrives. */
 const ANSWER_MS_MAX = 15_000;
@@ -30,8 +31,11 @@ const sizes = new WeakMap();
 export const sizeOf = (/** @type {object} */ answer) => sizes.get(answer) ?? 0;
 
 /** Whether an answer that is not the node's is a refusal, a page to sign in, or the way to one. */
-const turnsAway = (/** @type {Response} */ { type, status, ok, headers }) =>
-  type === "opaqueredirect" || status === 401 || status === 403 || (ok && !headers.get("content-type")?.includes("json"));
+function turnsAway(/** @type {Response} */ { type, status, ok, headers }) {
+  const isRedirect = type === "opaqueredirect";
+  const isSignInPage = ok && !headers.get("content-type")?.includes("json");
+  return isRedirect || status === 401 || status === 403 || isSignInPage;
+}
 
 /** How far the node's clock is ahead of the browser's. */
 let aheadMs = 0;
@@ -46,7 +50,10 @@ export const nodeNowMs = () => Date.now() + aheadMs;
  */
 function setClock(response, askedMs) {
   const dateMs = Date.parse(response.headers.get("date") ?? "");
-  if (dateMs) aheadMs = Math.min(Math.max(aheadMs, dateMs - Date.now()), dateMs + 1_000 - askedMs);
+  if (!dateMs) return;
+  const aheadMsMin = dateMs - Date.now();
+  const aheadMsMax = dateMs + 1_000 - askedMs;
+  aheadMs = Math.min(Math.max(aheadMs, aheadMsMin), aheadMsMax);
 }
 
 /** The token of this tab. It ends with the tab. */
@@ -65,8 +72,8 @@ export function setToken(text) {
  * @returns {Promise<Answers[R]>}
  */
 export async function call(route, request, bearer = token()) {
-  const late = new AbortController();
-  setTimeout(() => late.abort(), ANSWER_MS_MAX);
+  const timeLimit = new AbortController();
+  setTimeout(() => timeLimit.abort(), ANSWER_MS_MAX);
   const askedMs = Date.now();
   let response, answer;
   try {
@@ -75,7 +82,7 @@ export async function call(route, request, bearer = token()) {
       headers: { "content-type": "application/json", ...(bearer ? { authorization: `Bearer ${bearer}` } : {}) },
       body: JSON.stringify(request),
       redirect: "manual",
-      signal: late.signal,
+      signal: timeLimit.signal,
     });
     setClock(response, askedMs);
     const text = await response.text();

@@ -1,4 +1,5 @@
-// The state of the cluster, its last hour, and what is wrong in its queues.
+// The state of the cluster, its last hour, and what is wrong in its queues. Views call these functions at each drawing, and get
+// the newest answer that `live` has polled.
 
 import { call, nodeNowMs } from "./api.js";
 import { live } from "./live.js";
@@ -19,7 +20,10 @@ export const survey = (queues) => live("cluster/show", { queues: true }, { every
 /** Undefined until it has come, and without the permission. */
 export const timeline = () => (may("node:metrics") ? live("cluster/timeline", {}, { everyMs: 5_000, load }).data : undefined);
 
-/** @param {Timeline | undefined} before */
+/**
+ * Asks only for the samples that the previous answer lacks, and drops those older than an hour.
+ * @param {Timeline | undefined} before
+ */
 async function load(before) {
   const known = before?.samples ?? [];
   const since_ms = Math.max(0, (known.at(-1)?.at_ms ?? 0) - OVERLAP_MS);

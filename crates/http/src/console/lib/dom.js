@@ -1,4 +1,4 @@
-// Describes elements, and changes the document to match a description.
+// A small virtual DOM: `h` describes elements, and `patch` changes the document to match a description.
 //
 // A string only ever becomes a text node or an attribute. An element that stays is changed in place, so focus, selection
 // and scroll positions outlive a refresh.
@@ -6,8 +6,8 @@
 import { escaped } from "./format.js";
 
 const SVG = "http://www.w3.org/2000/svg";
-/** Characters that act and are not shown, such as the marks that turn the text around them backwards. */
-const ACTING = /[\0-\x08\x0b\x0c\x0e-\x1f\x7f-\x9f\u061c\u200b\u200e\u200f\u2028-\u202e\u2060-\u206f\ufeff]/g;
+/** Characters by which a text could mislead, such as the marks that turn it backwards. They are shown as escapes. */
+const INVISIBLE = /[\0-\x08\x0b\x0c\x0e-\x1f\x7f-\x9f\u061c\u200b\u200e\u200f\u2028-\u202e\u2060-\u206f\ufeff]/g;
 
 /**
  * The description that each element has now.
@@ -39,13 +39,22 @@ function flatten(child) {
 }
 
 /**
+ * What a description has in common with the node that it may reuse: the tag, and the key or else the position.
+ * @param {Tree | string | undefined} tree
+ * @param {number} index
+ */
+function identity(tree, index) {
+  if (typeof tree !== "object") return `${index}`;
+  const { key } = tree.props;
+  return key === undefined ? `${tree.tag} ${index}` : `${tree.tag} key ${key}`;
+}
+
+/**
  * Makes the children of an element match.
  * @param {Element} parent
  * @param {Child[]} children
  */
 export function patch(parent, children) {
-  const identity = (/** @type {Tree | string | undefined} */ tree, /** @type {number} */ index) =>
-    typeof tree === "object" ? `${tree.tag} ${tree.props.key === undefined ? index : `key ${tree.props.key}`}` : `${index}`;
   const old = new Map([...parent.childNodes].map((node, index) => [identity(drawn.get(node), index), node]));
   const nodes = flatten(children).map((tree, index) => {
     const node = old.get(identity(tree, index)) ?? create(parent, tree);
@@ -73,11 +82,12 @@ function create(parent, tree) {
 /** @param {Node} node @param {Tree | string} tree */
 function update(node, tree) {
   if (typeof tree === "string") {
-    const text = tree.replace(ACTING, escaped);
+    const text = tree.replace(INVISIBLE, escaped);
     if (node.nodeValue !== text) node.nodeValue = text;
     return;
   }
-  const [element, before] = [/** @type {HTMLElement} */ (node), drawn.get(node)];
+  const element = /** @type {HTMLElement} */ (node);
+  const before = drawn.get(node);
   if (before === tree) return;
   for (const name of Object.keys({ ...before?.props, ...tree.props })) {
     if (name !== "key" && before?.props[name] !== tree.props[name]) set(element, name, tree.props[name]);

@@ -10,6 +10,8 @@ const UNITS = [
   [1_000, "s"],
 ];
 
+const BEGINS_WITH_NODE = /^\S+ (does not answer|is not ready|is open|is connected|has refused its|cannot use the files|asks for no secret)/;
+
 export const escaped = (/** @type {string} */ character) => `\\u{${character.charCodeAt(0).toString(16)}}`;
 
 /** A name with the white space that a browser would drop, so that "mail " does not pass for "mail". */
@@ -35,11 +37,14 @@ export const short = (number) => SHORT.format(number < 10 ? Math.round(number * 
  * @param {number} ms
  */
 export function duration(ms) {
-  const at = UNITS.findIndex(([size]) => ms >= size);
-  if (at < 0) return `${Math.max(0, Math.round(ms))} ms`;
-  const [[size, unit], next] = [UNITS[at], UNITS[at + 1]];
-  const rest = next ? Math.floor((ms % size) / next[0]) : 0;
-  return `${Math.floor(ms / size)} ${unit}${rest ? ` ${rest} ${next[1]}` : ""}`;
+  const [largest, second] = UNITS.filter(([size]) => ms >= size);
+  if (!largest) return `${Math.max(0, Math.round(ms))} ms`;
+  const [size, unit] = largest;
+  const whole = `${Math.floor(ms / size)} ${unit}`;
+  if (!second) return whole;
+  const [secondSize, secondUnit] = second;
+  const rest = Math.floor((ms % size) / secondSize);
+  return rest ? `${whole} ${rest} ${secondUnit}` : whole;
 }
 
 /**
@@ -65,7 +70,8 @@ export function bytes(number) {
  * @param {number} ms Negative for the past.
  */
 export function relative(ms) {
-  return Math.abs(ms) < 1_000 ? "now" : ms > 0 ? `in ${duration(ms)}` : `${duration(-ms)} ago`;
+  if (Math.abs(ms) < 1_000) return "now";
+  return ms > 0 ? `in ${duration(ms)}` : `${duration(-ms)} ago`;
 }
 
 /**
@@ -85,8 +91,6 @@ export const clock = (atMs, withSeconds = false) => new Date(atMs).toTimeString(
  * @param {string} text
  */
 export function sentence(text) {
-  const hasName = /^\S+ (does not answer|is not ready|is open|is connected|has refused its|cannot use the files|asks for no secret)/.test(
-    text,
-  );
-  return `${hasName ? text : text.charAt(0).toUpperCase() + text.slice(1)}${/[.?!]$/.test(text) ? "" : "."}`;
+  const capitalized = BEGINS_WITH_NODE.test(text) ? text : text.charAt(0).toUpperCase() + text.slice(1);
+  return /[.?!]$/.test(text) ? capitalized : `${capitalized}.`;
 }

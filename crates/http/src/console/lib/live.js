@@ -1,7 +1,8 @@
 // Keeps the answers that the page shows up to date.
 //
-// A view calls `live` each time it is drawn. An answer that a drawing has not used is dropped, and nobody asks for it any
-// more. A hidden tab asks for nothing.
+// A view calls `live` each time it is drawn, and at once gets the newest answer to its request, if there is one yet. Each such request
+// becomes a source, which is polled, and each answer draws the page again. A source that a drawing has not used is dropped. A hidden tab
+// asks for nothing.
 //
 // Once a view is drawn with all its answers, the body's `data-settled` has the address of that view. The browser tests
 // wait for it, because nothing else tells a complete view from the previous one, or from one that still lacks a part.
@@ -68,39 +69,64 @@ export function live(route, request, options = {}) {
 
 /** @param {Source} source */
 async function ask(source, isAfterAction = false) {
-  const [round, { state }] = [++source.round, source];
+  const { state } = source;
+  source.round++;
+  const { round } = source;
   source.dueMs = Infinity;
   const result = await source.load(state.isStale ? undefined : state.data, isAfterAction).then(
     (data) => ({ data, error: undefined }),
     (error) => ({ data: undefined, error }),
   );
+  // The user may have changed a filter, or acted, while this request was under way. The newer request may have been answered first, and
+  // this answer must not replace that one.
   if (round !== source.round) return;
   source.isAwaited = false;
   if (source.options.isHeld && !isAfterAction) {
+    // The user has chosen rows meanwhile, which must not move. The source is asked again as soon as it is let go.
     source.dueMs = 0;
     return;
   }
-  const [nowMs, { sample, everyMs = EVERY_MS }] = [Date.now(), source.options];
-  if (result.error) {
-    Object.assign(state, { error: result.error, isStale: false, data: state.isStale ? undefined : state.data });
-  } else {
-    const seconds = (nowMs - state.atMs) / 1_000;
-    // The request after an action follows too soon for a rate.
-    if (sample && state.data && seconds >= 0.9) {
-      state.samples = [...state.samples.slice(1 - SAMPLES_MAX), { atMs: nowMs, figures: sample(result.data, state.data, seconds) }];
-    }
-    Object.assign(state, result, { atMs: nowMs, isStale: false });
-  }
-  const pauseMs = typeof everyMs === "number" ? everyMs : state.data ? everyMs(state.data) : EVERY_MS;
-  source.dueMs = nowMs + Math.max(pauseMs, result.error ? EVERY_MS : sizeOf(result.data) / CHARACTERS_PER_MS);
+  if (result.error) keepError(state, result.error);
+  else keepAnswer(source, result.data);
+  const pauseMsMin = result.error ? EVERY_MS : sizeOf(result.data) / CHARACTERS_PER_MS;
+  source.dueMs = Date.now() + Math.max(intervalMs(source), pauseMsMin);
   redraw();
+}
+
+/**
+ * The last answer stays beside an error, unless it belongs to another request.
+ * @param {Live<any>} state
+ * @param {Live<any>["error"]} error
+ */
+function keepError(state, error) {
+  if (state.isStale) state.data = undefined;
+  state.error = error;
+  state.isStale = false;
+}
+
+/** @param {Source} source @param {any} data */
+function keepAnswer({ state, options: { sample } }, data) {
+  const atMs = Date.now();
+  const seconds = (atMs - state.atMs) / 1_000;
+  // The request after an action follows too soon for a rate.
+  if (sample && state.data && seconds >= 0.9) {
+    const newest = { atMs, figures: sample(data, state.data, seconds) };
+    state.samples = [...state.samples, newest].slice(-SAMPLES_MAX);
+  }
+  Object.assign(state, { data, error: undefined, atMs, isStale: false });
+}
+
+/** @param {Source} source */
+function intervalMs({ state, options: { everyMs = EVERY_MS } }) {
+  if (typeof everyMs === "number") return everyMs;
+  return state.data ? everyMs(state.data) : EVERY_MS;
 }
 
 /**
  * Runs a drawing, and drops the answers that it has not used.
  * @param {() => void} drawing
  */
-export function tracking(drawing) {
+export function drawAndDropUnused(drawing) {
   used.clear();
   drawing();
   for (const id of sources.keys()) if (!used.has(id)) sources.delete(id);
@@ -141,16 +167,19 @@ export function redraw() {
  * Milliseconds since an answer came, by which its ages grow and its countdowns run.
  * @param {Live<unknown>} state
  */
-export const since = (state) => (state.error ? 0 : Date.now() - state.atMs);
+export const msSinceAnswer = (state) => (state.error ? 0 : Date.now() - state.atMs);
 
 /**
  * The time at which something began, on the node's clock.
  * @param {Live<unknown>} state
  * @param {number} forMs For how long it had lasted in that answer.
  */
-export const began = (state, forMs) => nodeNowMs() - (Date.now() - state.atMs) - forMs;
+export const startedAtMs = (state, forMs) => nodeNowMs() - (Date.now() - state.atMs) - forMs;
 
-/** @param {() => void} drawing */
+/**
+ * Starts to poll, and to draw: after each answer, and each second, so that ages run on.
+ * @param {() => void} drawing
+ */
 export function onChange(drawing) {
   draw = drawing;
   setInterval(redraw, 1_000);

@@ -18,7 +18,10 @@ export const canRetry = (/** @type {State} */ state) => state === "dead" || stat
 /** @type {Record<string, string>} */
 export const REASONS = { max_deliveries: "Out of attempts", rejected: "Rejected", expired: "Expired", too_old: "Too old" };
 
-/** @type {[string, string, string][]} */
+/**
+ * The lines of a chart of traffic.
+ * @type {[figure: string, label: string, tone: string][]}
+ */
 export const TRAFFIC = [
   ["sent", "Sent", "ready"],
   ["acknowledged", "Acknowledged", "good"],
@@ -29,10 +32,11 @@ export const TRAFFIC = [
  * The address of a queue, at its failures or else at its first state that has messages.
  * @param {QueueLine} line
  */
-export const queueHref = (line) =>
-  href(["queues", line.queue], {
-    state: [...(line.failing ? STATE_NAMES.filter(canRetry) : []), ...STATE_NAMES].find((state) => countOf(line, state) > 0),
-  });
+export function queueHref(line) {
+  const failedStates = line.failing ? STATE_NAMES.filter(canRetry) : [];
+  const state = [...failedStates, ...STATE_NAMES].find((candidate) => countOf(line, candidate) > 0);
+  return href(["queues", line.queue], { state });
+}
 
 /** The queue of which this may be a partition. */
 export const wholeName = (/** @type {string} */ queue) => queue.replace(/(?<=.)#\d+$/, "");
@@ -50,8 +54,12 @@ export const partitionName = (queue, partition) => (partition === undefined ? qu
  * @param {import("./live.js").Options<Ranking>} options
  */
 export function ranking(request, options) {
-  const all = request.contains ? live("queue/rank", { count_max: 1 }, { everyMs: 60_000 }) : undefined;
-  const everyMs = (/** @type {Ranking} */ { total }) => Math.min(30_000, Math.max(2_000, (all?.data?.total ?? total) / 2));
+  // With a filter, the answer counts only the matches, so another request counts all queues.
+  const unfiltered = request.contains ? live("queue/rank", { count_max: 1 }, { everyMs: 60_000 }) : undefined;
+  const everyMs = (/** @type {Ranking} */ { total }) => {
+    const queues = unfiltered?.data?.total ?? total;
+    return Math.min(30_000, Math.max(2_000, queues / 2));
+  };
   return live("queue/rank", request, { everyMs, ...options });
 }
 

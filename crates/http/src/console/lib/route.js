@@ -23,8 +23,9 @@ function decode(part) {
 
 /** @param {(string | number)[]} path @param {Query} query Empty values are left out. */
 export function href(path, query = {}) {
-  const pairs = new URLSearchParams(/** @type {string[][]} */ (Object.entries(query).filter(([, value]) => value))).toString();
-  return `#/${path.map(encodeURIComponent).join("/")}${pairs && "?"}${pairs}`;
+  const given = /** @type {string[][]} */ (Object.entries(query).filter(([, value]) => value));
+  const address = `#/${path.map(encodeURIComponent).join("/")}`;
+  return given.length > 0 ? `${address}?${new URLSearchParams(given)}` : address;
 }
 
 /**

@@ -1,11 +1,14 @@
 // Finds, counts and changes messages. A node works on each request for a moment only, and says where the next goes on.
+//
+// A count or a search returns `as_of`, which names its moment. A change that passes this on spares every message that has come or changed
+// its state since. So if a job dies while the user reads "Delete 12 dead messages?", it is not deleted with the twelve.
 
 import { call, needsUpgrade } from "./api.js";
 import { live } from "./live.js";
 
 const PAGE = 25;
 /** Requests for the causes of one queue. Older messages than those that they reach are left out. */
-const CAUSE_STEPS_MAX = 5;
+const CAUSE_REQUESTS_MAX = 5;
 
 /**
  * One answer of a search. Before an upgrade is complete, a peek takes its place, which knows only states and ids.
@@ -23,8 +26,21 @@ export async function find(criteria, after, count_max, state = criteria.state ??
   } catch (error) {
     if (!needsUpgrade(error)) throw error;
   }
-  const { queue, ids } = criteria;
-  const [asked, from] = [state === "scheduled" ? "delayed" : state, ids ? `0.${ids[0] - 1}` : after];
+  return peek(criteria, after, count_max, state);
+}
+
+/**
+ * Gives the answer of a peek the form of a search.
+ * @param {Criteria} criteria
+ * @param {string | undefined} after
+ * @param {number} count_max
+ * @param {State} state
+ * @returns {Promise<Listing>}
+ */
+async function peek({ queue, ids }, after, count_max, state) {
+  // A peek has retrying messages among the delayed ones. It finds an id by a cursor that stands just before it.
+  const asked = state === "scheduled" ? "delayed" : state;
+  const from = ids ? `0.${ids[0] - 1}` : after;
   /** @type {Answers["queue/peek"]} */
   const page = state === "retrying" ? { messages: [] } : await call("queue/peek", { queue, state: asked, after: from, count_max });
   const messages = page.messages.map((it) => ({
@@ -37,7 +53,7 @@ export async function find(criteria, after, count_max, state = criteria.state ??
 }
 
 /**
- * A page of the messages that match. It fills step by step.
+ * A page of the messages that match. If one request does not fill it, it has `goesOn`, and the next request adds to it at once.
  * @param {Criteria} criteria
  * @param {string | undefined} after
  * @param {boolean} isHeld
@@ -58,8 +74,12 @@ export function listing(criteria, after, isHeld) {
       wasLong: !!begun,
     });
   }
-  // A long search is too much work to repeat unasked.
-  const everyMs = (/** @type {Listing} */ { goesOn, wasLong }) => (goesOn ? 0 : wasLong ? Infinity : 3_000);
+  /** @param {Listing} page */
+  function everyMs({ goesOn, wasLong }) {
+    if (goesOn) return 0;
+    // A long search is too much work to repeat unasked.
+    return wasLong ? Infinity : 3_000;
+  }
   return live("queue/search", { ...criteria, after }, { slot: `${criteria.state} ${criteria.queue}`, everyMs, isHeld, load });
 }
 
@@ -79,12 +99,12 @@ export const withCause = (queue, state, cause) => ({ queue, state, cause, steps:
  * The causes in a state, the most frequent first.
  * @param {string} queue
  * @param {State} state
- * @param {number} stepsMax
+ * @param {number} requestsMax
  */
-export function causes(queue, state, stepsMax = CAUSE_STEPS_MAX) {
+export function causes(queue, state, requestsMax = CAUSE_REQUESTS_MAX) {
   async function load() {
     const all = { ...(await call("queue/causes", withCause(queue, state))), steps: 1 };
-    for (; all.next && all.steps < stepsMax; all.steps++) {
+    for (; all.next && all.steps < requestsMax; all.steps++) {
       const { groups, examined, next } = await call("queue/causes", { ...withCause(queue, state), after: all.next });
       Object.assign(all, { next, examined: all.examined + examined });
       for (const older of groups) {
@@ -106,7 +126,9 @@ export function causes(queue, state, stepsMax = CAUSE_STEPS_MAX) {
  * @returns {Promise<{ messages: number, selection: Selected }>}
  */
 export async function countAll(criteria, isWanted) {
-  for (let messages = 0, after; ; ) {
+  let messages = 0;
+  let after;
+  for (;;) {
     /** @type {Answers["queue/count"]} */
     const answer = await call("queue/count", { ...criteria, after });
     messages += answer.messages;
@@ -131,6 +153,16 @@ export async function countHalfDone(parts, isWanted) {
 }
 
 /**
+ * The `as_of` of a whole queue has a leading part, and then one for each partition, joined by `_`.
+ * @param {string} as_of
+ * @param {number} partition
+ */
+function momentOfPartition(as_of, partition) {
+  const [, ...moments] = as_of.split("_");
+  return `0_${moments[partition]}`;
+}
+
+/**
  * Selects rows of a list as they were when it found them. Ids and moments belong to one partition each.
  * @param {string} queue
  * @param {Found[]} rows
@@ -139,8 +171,7 @@ export function selectionsOf(queue, rows) {
   /** @type {Map<string, Selected & { ids: number[] }>} */
   const all = new Map();
   for (const { id, state, partition, as_of = "" } of rows) {
-    const own =
-      partition === undefined ? { queue, as_of } : { queue: `${queue}#${partition}`, as_of: `0_${as_of.split("_")[partition + 1]}` };
+    const own = partition === undefined ? { queue, as_of } : { queue: `${queue}#${partition}`, as_of: momentOfPartition(as_of, partition) };
     const key = JSON.stringify([own, state]);
     all.set(key, { ...own, state, ids: [...(all.get(key)?.ids ?? []), id] });
   }
@@ -157,7 +188,8 @@ export async function changeAll(route, selections, per_second) {
   let changed = 0;
   try {
     for (const selection of selections) {
-      for (let as_of = /** @type {string | undefined} */ (selection.as_of); as_of; ) {
+      let as_of = /** @type {string | undefined} */ (selection.as_of);
+      while (as_of) {
         const { messages, next } = await call(route, { ...selection, as_of, per_second });
         changed += messages;
         as_of = next;

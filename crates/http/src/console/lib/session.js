@@ -10,19 +10,24 @@ export const access = () => live("access/show", {}, { everyMs: 5_000 });
 /** Whether the token is wrong or revoked, or there is none and the node allows nothing without one. */
 export function mustSignIn() {
   const { data, error } = access();
-  return wantsToSignIn || error?.code === "Unauthenticated" || (!token() && !!data?.restricted && data.granted.length === 0);
+  const mayDoNothing = !!data?.restricted && data.granted.length === 0;
+  return wantsToSignIn || error?.code === "Unauthenticated" || (!token() && mayDoNothing);
 }
 
 /** @param {string} action Such as `queue:manage`. @param {string} [name] Without it, any name counts. */
 export function may(action, name) {
   const { data } = access();
-  if (!data?.restricted) return data !== undefined;
+  if (!data) return false;
+  if (!data.restricted) return true;
+  const permissions = data.granted.filter((permission) => permission.action === action);
+  if (name === undefined) return permissions.length > 0;
   // A queue's permission covers its partitions.
-  const names = name === undefined ? [] : [name, action.startsWith("queue:") ? name.replace(/#\d+$/, "") : name];
-  const covers = (/** @type {Granted} */ permission) =>
-    name === undefined || names.some((it) => (permission.prefix === undefined ? it === permission.name : it.startsWith(permission.prefix)));
-  return data.granted.some((permission) => permission.action === action && covers(permission));
+  const wholeName = action.startsWith("queue:") ? name.replace(/#\d+$/, "") : name;
+  return permissions.some((permission) => covers(permission, name) || covers(permission, wholeName));
 }
+
+/** @param {Granted} permission @param {string} name */
+const covers = (permission, name) => (permission.prefix === undefined ? name === permission.name : name.startsWith(permission.prefix));
 
 /** @param {boolean} wants */
 export function showSignIn(wants) {

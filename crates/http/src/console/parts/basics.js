@@ -41,7 +41,7 @@ export const badge = (text, tone = "") => h("span.badge", { class: tone }, text)
  * @param {string} text
  * @param {Icon} symbol
  * @param {() => void} onclick
- * @param {string} [kind] `primary`, `danger`, `small`.
+ * @param {string} [kind] Any of the classes `primary`, `danger`, `small`, and `bare`, which shows only the icon.
  * @param {string} [label] For screen readers.
  */
 export const button = (text, symbol, onclick, kind, label) =>
@@ -115,6 +115,7 @@ function failed({ code, message }) {
  * @template T
  * @param {Live<T>} state
  * @param {(data: T) => Child} draw
+ * @param {number} lines How many grey lines stand in for the answer until it comes.
  */
 export function loaded({ data, error, isStale }, draw, lines = 3) {
   if (data === undefined) {

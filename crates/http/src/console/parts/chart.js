@@ -1,5 +1,7 @@
 // A chart of lines over the last minutes or the last hour, with marks for the events of the cluster. Its legend has the
 // newest values, or those under the pointer.
+//
+// The plot is an SVG of 100 by 100 units that is stretched to fit, so each coordinate is a percentage, with y growing downwards.
 
 import { nodeNowMs } from "../lib/api.js";
 import { HOUR_MS, timeline } from "../lib/cluster.js";
@@ -9,6 +11,8 @@ import { redraw } from "../lib/live.js";
 import { here, withQuery } from "../lib/route.js";
 import { card } from "./basics.js";
 
+/** @typedef {[figure: string, label: string, tone: string]} ChartLine */
+
 /** An hour has more samples than a chart has pixels, so those of `pointMs` become one point. */
 const SPANS = [
   { name: "5m", title: "5 min", ms: 300_000, tickMs: 60_000, pointMs: 1 },
@@ -17,7 +21,10 @@ const SPANS = [
 /** @type {Record<string, string>} */
 export const EVENT_TONES = { election: "accent", start: "info", away: "bad", back: "good" };
 
-/** @type {{ title: string, share: number } | undefined} */
+/**
+ * The chart that the pointer is over, and how far along it, from 0 to 1.
+ * @type {{ title: string, share: number } | undefined}
+ */
 let pointer;
 
 /**
@@ -29,7 +36,10 @@ function spanOf({ samples }) {
   return SPANS.find(({ name }) => name === here().query.span) ?? SPANS[isYoung ? 0 : 1];
 }
 
-/** @param {Series} series */
+/**
+ * The switch between the time spans.
+ * @param {Series} series
+ */
 export const spans = (series) =>
   h(
     "nav.switch",
@@ -61,8 +71,8 @@ function ceiling(value) {
 function runs(items, belong) {
   /** @type {T[][]} */
   const all = [];
-  for (const [at, item] of items.entries()) {
-    if (at > 0 && belong(items[at - 1], item)) all[all.length - 1].push(item);
+  for (const [index, item] of items.entries()) {
+    if (index > 0 && belong(items[index - 1], item)) all[all.length - 1].push(item);
     else all.push([item]);
   }
   return all;
@@ -87,13 +97,14 @@ function merged(samples, names) {
  * @param {string} title
  * @param {Child} aside
  * @param {Series} series
- * @param {[figure: string, label: string, tone: string][]} lines
+ * @param {ChartLine[]} lines
  * @param {(value: number) => string} format
  * @param {number} topMin The end of the axis without data.
  * @param {number} topMax The end of an axis of shares.
  */
 export function chart(title, aside, series, lines, format, topMin = 1, topMax = Infinity) {
-  const [span, names] = [spanOf(series), lines.map(([name]) => name)];
+  const span = spanOf(series);
+  const names = lines.map(([name]) => name);
   const startMs = nodeNowMs() - span.ms;
   const x = (/** @type {number} */ atMs) => Math.min(100, ((atMs - startMs) / span.ms) * 100);
   const bucket = (/** @type {Sample} */ { atMs }) => Math.ceil(atMs / span.pointMs);
@@ -101,43 +112,24 @@ export function chart(title, aside, series, lines, format, topMin = 1, topMax = 
   const points = runs(samples, (before, sample) => bucket(before) === bucket(sample)).map((run) => merged(run, names));
   const highest = Math.max(topMin, ...points.flatMap(({ figures }) => names.map((name) => (figures[name] ?? 0) * 1.05)));
   const top = Math.min(topMax, ceiling(highest));
+  const y = (/** @type {number} */ value) => 100 - (value / top) * 100;
   const share = pointer?.title === title ? pointer.share : undefined;
   const distance = (/** @type {Sample} */ { atMs }) => Math.abs(x(atMs) - 100 * (share ?? 1));
   const pointed = share === undefined ? undefined : [...points].sort((one, other) => distance(one) - distance(other))[0];
   const gapMs = 2.5 * Math.max(series.everyMs, span.pointMs);
+  const paths = inDrawingOrder(lines, points).map((line) => curve(line, points, { x, y, gapMs }));
 
-  // Where two lines are equal, the later one shows: the failures, if every message fails. One that is always 0 lies lowest.
-  const rises = (/** @type {string[]} */ [name]) => points.some(({ figures }) => figures[name]);
-  const layers = [...lines.filter((line) => !rises(line)).reverse(), ...lines.filter(rises)];
-  const paths = layers.map(([name, , tone]) => {
-    const known = points.filter(({ figures }) => figures[name] !== undefined);
-    const stretches = runs(known, (before, point) => point.atMs - before.atMs < gapMs);
-    const spot = (/** @type {Sample} */ { atMs, figures }) =>
-      `${x(atMs).toFixed(2)},${(100 - ((figures[name] ?? 0) / top) * 100).toFixed(2)}`;
-    const line = (/** @type {Sample[]} */ run) => `M${run.map(spot).join("L")}h0`;
-    return h(
-      "g",
-      { class: tone },
-      h("path.area", { d: stretches.map((run) => `${line(run)}V100H${x(run[0].atMs).toFixed(2)}z`).join("") }),
-      h("path.line", { d: stretches.map(line).join("") }),
-    );
-  });
-  const point = (/** @type {PointerEvent & { currentTarget: Element }} */ event) => {
+  const followPointer = (/** @type {PointerEvent & { currentTarget: Element }} */ event) => {
     const { left, width } = event.currentTarget.getBoundingClientRect();
     pointer = event.type === "pointerleave" ? undefined : { title, share: (event.clientX - left) / width };
     redraw();
   };
-  const ticks = Array.from({ length: span.ms / span.tickMs }, (_, at) => (Math.ceil(startMs / span.tickMs) + at) * span.tickMs);
+  const firstTickMs = Math.ceil(startMs / span.tickMs) * span.tickMs;
+  const ticks = Array.from({ length: span.ms / span.tickMs }, (_, index) => firstTickMs + index * span.tickMs);
   return card(
     title,
     pointed ? clock(pointed.atMs, true) : aside,
-    h(
-      "dl.legend",
-      lines.map(([name, label, tone]) => {
-        const value = (pointed ?? samples.at(-1))?.figures[name];
-        return h("div", { class: tone }, h("dt", h("span.dot"), label), h("dd", value === undefined ? "–" : format(value)));
-      }),
-    ),
+    legend(lines, pointed ?? samples.at(-1), format),
     h(
       "div.chart",
       { "aria-hidden": "true" },
@@ -147,7 +139,7 @@ export function chart(title, aside, series, lines, format, topMin = 1, topMax = 
       ),
       h(
         "div.plot",
-        { onpointermove: point, onpointerleave: point },
+        { onpointermove: followPointer, onpointerleave: followPointer },
         h(
           "svg",
           { viewBox: "0 0 100 100", preserveAspectRatio: "none" },
@@ -163,6 +155,47 @@ export function chart(title, aside, series, lines, format, topMin = 1, topMax = 
       ),
     ),
   );
+}
+
+/**
+ * Where two lines are equal, the later one shows: the failures, if every message fails. One that is always 0 lies lowest.
+ * @param {ChartLine[]} lines
+ * @param {Sample[]} points
+ */
+function inDrawingOrder(lines, points) {
+  const rising = lines.filter(([name]) => points.some(({ figures }) => figures[name]));
+  const flat = lines.filter((line) => !rising.includes(line));
+  return [...flat.reverse(), ...rising];
+}
+
+/**
+ * One line with the area below it. It breaks off where it has no point for `gapMs`.
+ * @param {ChartLine} line
+ * @param {Sample[]} points
+ * @param {{ x: (atMs: number) => number, y: (value: number) => number, gapMs: number }} scale
+ */
+function curve([name, , tone], points, { x, y, gapMs }) {
+  const known = points.filter(({ figures }) => figures[name] !== undefined);
+  let stroke = "";
+  let area = "";
+  for (const stretch of runs(known, (before, point) => point.atMs - before.atMs < gapMs)) {
+    const coordinates = stretch.map(({ atMs, figures }) => `${x(atMs).toFixed(2)},${y(figures[name] ?? 0).toFixed(2)}`);
+    // The empty segment `h0` makes a lone point show as a dot.
+    const path = `M${coordinates.join("L")}h0`;
+    stroke += path;
+    // The area goes on down to the axis, and back along it.
+    area += `${path}V100H${x(stretch[0].atMs).toFixed(2)}z`;
+  }
+  return h("g", { class: tone }, h("path.area", { d: area }), h("path.line", { d: stroke }));
+}
+
+/** @param {ChartLine[]} lines @param {Sample | undefined} sample @param {(value: number) => string} format */
+function legend(lines, sample, format) {
+  const entries = lines.map(([name, label, tone]) => {
+    const value = sample?.figures[name];
+    return h("div", { class: tone }, h("dt", h("span.dot"), label), h("dd", value === undefined ? "–" : format(value)));
+  });
+  return h("dl.legend", entries);
 }
 
 /**

@@ -47,7 +47,7 @@ function dump(binary) {
 
 /** @typedef {{ kind: string, block: Tree }} Shown */
 /**
- * The page is drawn every second, and a body may be large.
+ * Keeps what `show` has made, because the page is drawn every second, and a body may be large.
  * @type {WeakMap<Data, Shown>}
  */
 const known = new WeakMap();
@@ -70,8 +70,12 @@ function make({ text, base64 = "" }) {
     const rest = binary.length > BYTES_MAX && `… and ${bytes(binary.length - BYTES_MAX)} more`;
     return { kind: `Binary, ${bytes(binary.length)}`, block: block([dump(binary.slice(0, BYTES_MAX)), rest], "unwrapped") };
   }
-  const [isJson, more] = [parsed(text) !== undefined, text.length - CHARACTERS_MAX];
-  const content = more > 0 ? `${text.slice(0, CHARACTERS_MAX)}\n… and ${count(more)} more characters` : isJson ? indented(text) : text;
+  const isJson = parsed(text) !== undefined;
+  const excess = text.length - CHARACTERS_MAX;
+  /** @type {Child} */
+  let content = text;
+  if (excess > 0) content = `${text.slice(0, CHARACTERS_MAX)}\n… and ${count(excess)} more characters`;
+  else if (isJson) content = indented(text);
   return { kind: `${isJson ? "JSON" : "Text"}, ${bytes(new Blob([text]).size)}`, block: block(content) };
 }
 
@@ -79,17 +83,30 @@ function make({ text, base64 = "" }) {
 export const block = (content, kind) => h("pre.block", { tabindex: 0, class: kind }, content);
 
 /**
- * One line of a body. A task of the Python package reads as its call.
+ * One line of a body. A task reads as its call.
  * @param {Data} data
  */
 export function preview({ text, base64 = "" }) {
-  if (text === undefined) return `binary, ${bytes((base64.replace(/=+$/, "").length * 0.75) | 0)}`;
+  if (text === undefined) {
+    const digits = base64.replace(/=+$/, "").length;
+    return `binary, ${bytes(Math.floor((digits * 3) / 4))}`;
+  }
+  return (asCall(text) ?? text).slice(0, PREVIEW_MAX) || "(empty)";
+}
+
+/**
+ * Such as `mail("ann", urgent=true)`. Undefined if the body is long, or no task.
+ * @param {string} text
+ */
+function asCall(text) {
   const isTask = text.length < 10 * PREVIEW_MAX && typeof parsed(text)?.task === "string";
-  // A parser would round long numbers, so each passes it as a string that begins with a NUL.
-  const guarded = (/** @type {string} */ token) => (/^-?\d/.test(token) ? `"\\u0000${token}"` : token);
+  if (!isTask) return undefined;
+  // A parser would round long numbers, so each becomes a string that begins with a NUL, and `written` turns that back.
+  const quoteNumber = (/** @type {string} */ token) => (/^-?\d/.test(token) ? `"\\u0000${token}"` : token);
   const written = (/** @type {unknown} */ value) => JSON.stringify(value).replace(/"\\u0000(-?\d[\d.eE+-]*)"/g, "$1");
-  const { task, args, kwargs } = (isTask && parsed(text.replace(TOKENS, guarded))) || {};
-  if (!isTask || !Array.isArray(args ?? []) || typeof (kwargs ?? {}) !== "object") return text.slice(0, PREVIEW_MAX) || "(empty)";
+  const { task, args, kwargs } = parsed(text.replace(TOKENS, quoteNumber)) ?? {};
+  if (!Array.isArray(args ?? []) || typeof (kwargs ?? {}) !== "object") return undefined;
+  const positional = (args ?? []).map(written);
   const named = Object.entries(kwargs ?? {}).map(([name, value]) => `${name}=${written(value)}`);
-  return `${task}(${[...(args ?? []).map(written), ...named].join(", ")})`.slice(0, PREVIEW_MAX);
+  return `${task}(${[...positional, ...named].join(", ")})`;
 }

@@ -1,4 +1,7 @@
 // Actions: the question before one, and the message after it.
+//
+// `act` runs a harmless action at once, `ask` has the user confirm one, and `askAfter` first loads the figures for the question. The page
+// has only one dialog, which each question fills anew.
 
 import { h, patch } from "../lib/dom.js";
 import { sentence } from "../lib/format.js";
@@ -11,20 +14,20 @@ const dialog = /** @type {HTMLDialogElement} */ (document.getElementById("dialog
 const toasts = /** @type {HTMLElement} */ (document.getElementById("toasts"));
 
 /** @type {Tree[]} */
-let shown = [];
-let made = 0;
+let shownToasts = [];
+let nextKey = 0;
 
 /** @param {Tree[]} all */
 function showToasts(all) {
-  shown = all;
+  shownToasts = all;
   patch(toasts, all);
 }
 
 /** @param {"good" | "bad"} tone @param {string} text */
 function toast(tone, text) {
-  const own = h("div.toast", { key: made++, class: tone }, icon(tone), h("span", text));
-  showToasts([...shown.slice(-2), own]);
-  setTimeout(() => showToasts(shown.filter((other) => other !== own)), tone === "bad" ? 2 * TOAST_MS : TOAST_MS);
+  const own = h("div.toast", { key: nextKey++, class: tone }, icon(tone), h("span", text));
+  showToasts([...shownToasts.slice(-2), own]);
+  setTimeout(() => showToasts(shownToasts.filter((other) => other !== own)), tone === "bad" ? 2 * TOAST_MS : TOAST_MS);
 }
 
 /**
@@ -51,7 +54,7 @@ export const field = (label, control, hint) => h("label.field", h("span", label)
  * @param {(values: Record<string, string>) => Promise<string>} action Gets the fields by name, and returns what it has done: nothing if it asks again.
  */
 export function ask({ title, text, fields, verb, destroys }, action) {
-  const key = made++;
+  const key = nextKey++;
   /** @param {boolean} isBusy @param {string} [error] */
   function draw(isBusy, error) {
     patch(dialog, [
@@ -74,6 +77,7 @@ export function ask({ title, text, fields, verb, destroys }, action) {
   async function submit(event) {
     event.preventDefault();
     const form = event.target;
+    // While the action runs, the user may close this question and open another, which the end of the action must not close or overwrite.
     const isOpen = () => dialog.open && form.isConnected;
     draw(true);
     try {
@@ -106,9 +110,10 @@ function open() {
  */
 export async function askAfter(title, load, question) {
   const back = h("button.button", { type: "button", onclick: closeDialog }, "Go back");
-  patch(dialog, [h("form", { key: made++ }, h("h2", { id: "dialog-title" }, title), progress("Counting"), h("footer", back))]);
+  patch(dialog, [h("form", { key: nextKey++ }, h("h2", { id: "dialog-title" }, title), progress("Counting"), h("footer", back))]);
   open();
   const form = dialog.firstChild;
+  // The user may go back, or open another question, while this one loads. It must not then pop up, under a click meant for the other.
   const isWanted = () => dialog.open && dialog.firstChild === form;
   try {
     const found = await load(isWanted);

@@ -23,7 +23,7 @@ const SECTIONS = [
 const root = document.documentElement;
 root.dataset.theme = localStorage.getItem(THEME) ?? "";
 
-/** Going back to the system's theme follows the system again. */
+/** Switches between the opposite of the system's theme, and no choice, which follows the system. */
 function switchTheme() {
   const other = matchMedia("(prefers-color-scheme: dark)").matches ? "light" : "dark";
   root.dataset.theme = root.dataset.theme === other ? "" : other;
@@ -37,7 +37,7 @@ export function shell(section, view) {
   const state = cluster();
   const identity = access().data?.identity;
   const skip = () => document.querySelector("h1")?.focus();
-  // The list of keys stays while its user goes from key to key.
+  // A new key gives each address fresh elements. The cache keeps its own, so that its list stays in place from one key to the next.
   const key = section === "cache" ? section : href(here().path);
   return h(
     "div.shell",
@@ -66,24 +66,25 @@ export function shell(section, view) {
     ),
     h(
       "main",
-      h("div.lost", { role: "alert" }, state.error?.code === "NoAnswer" && lost(state)),
+      h("div.lost", { role: "alert" }, state.error?.code === "NoAnswer" && connectionNotice(state)),
       h("div.view", { key }, view ?? loaded(access(), () => null, 6)),
     ),
   );
 }
 
 /** @param {Live<Cluster>} state */
-function health({ data, error }) {
-  const [tone, text] =
-    error?.code === "NoAnswer"
-      ? ["bad", "No connection"]
-      : !data
-        ? ["", "Connecting"]
-        : data.problems.length
-          ? ["bad", counted(data.problems.length, "problem")]
-          : data.warnings.length
-            ? ["warning", counted(data.warnings.length, "warning")]
-            : ["good", "Nodes ready"];
+function healthSummary({ data, error }) {
+  if (error?.code === "NoAnswer") return { tone: "bad", text: "No connection" };
+  if (!data) return { tone: "", text: "Connecting" };
+  if (data.problems.length) return { tone: "bad", text: counted(data.problems.length, "problem") };
+  if (data.warnings.length) return { tone: "warning", text: counted(data.warnings.length, "warning") };
+  return { tone: "good", text: "Nodes ready" };
+}
+
+/** @param {Live<Cluster>} state */
+function health(state) {
+  const { data, error } = state;
+  const { tone, text } = healthSummary(state);
   const up = data?.nodes.filter((node) => node.answers).length;
   return h(
     "a.health",
@@ -95,7 +96,7 @@ function health({ data, error }) {
 }
 
 /** @param {Live<Cluster>} state */
-function lost({ data, atMs, error }) {
+function connectionNotice({ data, atMs, error }) {
   if (error instanceof TurnedAway) return notice("bad", "This page is not up to date", h("p", error.message));
   const others = data?.nodes.filter((node) => node.node !== data.node && node.answers) ?? [];
   const link = (/** @type {ClusterNode} */ node) =>
@@ -107,7 +108,7 @@ function lost({ data, atMs, error }) {
       "p",
       data && ["This page is ", h("span", { "aria-live": "off" }, age(Date.now() - atMs)), " old. "],
       "The console keeps trying.",
-      others.length > 0 && [" It also runs on ", others.map((node, at) => [at > 0 && ", ", link(node)]), "."],
+      others.length > 0 && [" It also runs on ", others.map((node, index) => [index > 0 && ", ", link(node)]), "."],
     ),
   );
 }

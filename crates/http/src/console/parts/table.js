@@ -46,7 +46,8 @@ export function table(label, columns, rows, key) {
 /** The order in the address. Names begin with the first, and numbers with the highest. */
 export function order() {
   const { sort = "name", reverse } = here().query;
-  return { sort, descending: (sort !== "name") !== Boolean(reverse) };
+  const isNumeric = sort !== "name";
+  return { sort, descending: reverse ? !isNumeric : isNumeric };
 }
 
 /** @param {Column<any>} column */
@@ -63,7 +64,7 @@ function head({ title, sort, class: name }) {
   );
 }
 
-let typing = 0;
+let typingTimer = 0;
 
 /**
  * A field that sets one option of the address.
@@ -73,8 +74,9 @@ let typing = 0;
  */
 export function filter(option, label, more) {
   const oninput = (/** @type {{ target: HTMLInputElement }} */ { target }) => {
-    clearTimeout(typing);
-    typing = setTimeout(() => target.isConnected && replace(withQuery({ ...more, [option]: target.value })), TYPING_MS);
+    clearTimeout(typingTimer);
+    // The user may leave the view before the timer fires, and the text must not end up in the address of the next one.
+    typingTimer = setTimeout(() => target.isConnected && replace(withQuery({ ...more, [option]: target.value })), TYPING_MS);
   };
   const value = here().query[option] ?? "";
   return h(
@@ -89,13 +91,14 @@ export function filter(option, label, more) {
  * For the address of a page, that of the page before it. The node pages only forwards.
  * @type {Map<string, string>}
  */
-const earlier = new Map();
+const previousPages = new Map();
 
 /** @param {Child} summary @param {string | undefined} next The cursor of the next page. */
 export function pager(summary, next) {
   const { after } = here().query;
-  const [own, following] = [withQuery({ after }), next && withQuery({ after: next })];
-  const step = (/** @type {string | undefined} */ href, /** @type {Child} */ text, /** @type {unknown} */ onclick = null) =>
+  const own = withQuery({ after });
+  const following = next && withQuery({ after: next });
+  const pageLink = (/** @type {string | undefined} */ href, /** @type {Child} */ text, /** @type {unknown} */ onclick = null) =>
     h("a.button.small", href ? { href, onclick } : { role: "link", "aria-disabled": "true" }, text);
   return h(
     "footer.pager",
@@ -104,9 +107,9 @@ export function pager(summary, next) {
       h(
         "nav",
         { "aria-label": "Pages" },
-        step(after && withQuery({}), "First"),
-        step(after && earlier.get(own), [icon("left"), "Previous"]),
-        step(following, ["Next", icon("right")], () => void earlier.set(following ?? "", own)),
+        pageLink(after && withQuery({}), "First"),
+        pageLink(after && previousPages.get(own), [icon("left"), "Previous"]),
+        pageLink(following, ["Next", icon("right")], () => void previousPages.set(following ?? "", own)),
       ),
   );
 }

@@ -1,4 +1,4 @@
-// The keys of the cache by prefix, beside the chosen one.
+// The keys of the cache by prefix, beside the chosen one, which key.js draws. Until one is chosen, charts show the hit ratio.
 
 import { activity, cluster } from "../lib/cluster.js";
 import { h } from "../lib/dom.js";
@@ -42,8 +42,6 @@ export function cacheView(key) {
   const { query } = here();
   const { prefix = "", after } = query;
   const state = live("cache/list", { prefix, after, count_max: PAGE }, { slot: "list", everyMs: 5_000 });
-  const link = (/** @type {string} */ name, /** @type {string} */ text) =>
-    h("a", { href: href(["cache", name], query), title: name, "aria-current": name === key && "page" }, visible(text));
   const series = !key && may("node:metrics") && activity();
   return [
     key
@@ -57,35 +55,28 @@ export function cacheView(key) {
         "section.card",
         { "aria-label": "Keys" },
         h("header", filter("prefix", "Keys that begin with")),
-        loaded(
-          state,
-          ({ items, next }) => {
-            // Nodes also remember that a key is absent.
-            if (items.length === 0 && prefix) return empty("search", "No key matches", link(prefix, `Look at “${prefix}” all the same`));
-            if (items.length === 0 && !after)
-              return empty("cache", "The cache is empty", "Write a key to watch it move.", "trine cache put greeting hello");
-            return [
-              h(
-                "ul.keys",
-                items.map((item) => h("li", { key: item.key }, link(item.key, item.key))),
-              ),
-              pager(counted(items.length, "key"), next),
-            ];
-          },
-          8,
-        ),
+        loaded(state, (page) => keyList(page, key), 8),
       ),
-      h(
-        "div.stack",
-        { key: key ?? "" },
-        key
-          ? keyDetails(key)
-          : h(
-              "section.card",
-              empty("cache", "Choose a key", "Each node has its own copy or none. The console shows them as they change."),
-              states(),
-            ),
-      ),
+      h("div.stack", { key: key ?? "" }, key ? keyDetails(key) : noChosenKey()),
     ),
   ];
+}
+
+function noChosenKey() {
+  const text = "Each node has its own copy or none. The console shows them as they change.";
+  return h("section.card", empty("cache", "Choose a key", text), states());
+}
+
+/** @param {Answers["cache/list"]} page @param {string | undefined} chosen */
+function keyList({ items, next }, chosen) {
+  const { query } = here();
+  const { prefix, after } = query;
+  const link = (/** @type {string} */ key, /** @type {string} */ text) =>
+    h("a", { href: href(["cache", key], query), title: key, "aria-current": key === chosen && "page" }, visible(text));
+  // Nodes also remember that a key is absent, so even a missing key has states to look at.
+  if (items.length === 0 && prefix) return empty("search", "No key matches", link(prefix, `Look at “${prefix}” all the same`));
+  if (items.length === 0 && !after)
+    return empty("cache", "The cache is empty", "Write a key to watch it move.", "trine cache put greeting hello");
+  const rows = items.map(({ key }) => h("li", { key }, link(key, key)));
+  return [h("ul.keys", rows), pager(counted(items.length, "key"), next)];
 }

@@ -1,4 +1,5 @@
-// The failures of a queue by their cause, each with what can be done to its messages, and its jobs by what they wait for.
+// Two cards of a queue's view that group its messages. One groups failed messages by their cause, with buttons for each group. The other
+// groups the jobs that wait in a step by what they wait for. Each row has a bar, whose length is its share of the largest group.
 
 import { needsUpgrade } from "../lib/api.js";
 import { h } from "../lib/dom.js";
@@ -46,13 +47,13 @@ export function waitingInSteps(queue) {
  */
 export function waitsCard(queue) {
   const waits = causes(queue, "scheduled");
-  const hasNews = waits.error ? !needsUpgrade(waits.error) : !!waits.data?.groups.length;
-  if (!hasNews) return null;
-  /** @param {CauseGroup} group @param {number} most */
-  const row = (group, most) =>
+  const hasContent = waits.error ? !needsUpgrade(waits.error) : !!waits.data?.groups.length;
+  if (!hasContent) return null;
+  /** @param {CauseGroup} group @param {number} largest */
+  const row = (group, largest) =>
     h(
       "li.scheduled",
-      { key: group.cause, style: { share: group.count / most } },
+      { key: group.cause, style: { share: group.count / largest } },
       groupLink(group, group.first_ms && [group.count > 1 && "the longest ", sinceWhen(group.first_ms)]),
     );
   return card(
@@ -69,30 +70,35 @@ export function waitsCard(queue) {
 }
 
 /**
+ * How failed messages run again: a dead letter goes back to its queue, and any other is retried where it is.
+ * @param {string} queue
+ * @param {State} state
+ * @param {number} total
+ * @returns {{ verb: string, all: string, run: (cause?: string) => void } | false} False without the permission.
+ */
+function retryAction(queue, state, total) {
+  if (state === "ready") return maySendBack(queue) && { verb: "Send back", all: "Send all back", run: (cause) => sendBack(queue, cause) };
+  return may("queue:manage", queue) && { verb: "Retry", all: `Retry all ${count(total)}`, run: (cause) => retryGroup(queue, state, cause) };
+}
+
+/**
  * @param {string} queue
  * @param {State} state `ready` for the dead letters of other queues.
  * @param {number} total
  */
 export function causesCard(queue, state, total) {
   const mayManage = may("queue:manage", queue);
-  const revival =
-    state === "ready"
-      ? maySendBack(queue) && { verb: "Send back", all: "Send all back", run: (/** @type {string=} */ cause) => sendBack(queue, cause) }
-      : mayManage && {
-          verb: "Retry",
-          all: `Retry all ${count(total)}`,
-          run: (/** @type {string=} */ cause) => retryGroup(queue, state, cause),
-        };
+  const retry = retryAction(queue, state, total);
 
-  /** @param {CauseGroup} group @param {number} most */
-  function row({ cause, count: number, first_ms, example }, most) {
+  /** @param {CauseGroup} group @param {number} largest */
+  function row({ cause, count: number, first_ms, example }, largest) {
     const label = (/** @type {string} */ verb) => `${verb} ${counted(number, "message")}: ${cause}`;
     const times = [number > 1 && first_ms && ["first ", moment(first_ms), " · last "], example.at_ms && moment(example.at_ms)];
     return h(
       "li",
-      { key: cause, class: state === "retrying" ? state : "dead", style: { share: number / most } },
+      { key: cause, class: state === "retrying" ? state : "dead", style: { share: number / largest } },
       groupLink({ cause, count: number, example }, times),
-      revival && button(revival.verb, "retry", () => revival.run(cause), "small", label(revival.verb)),
+      retry && button(retry.verb, "retry", () => retry.run(cause), "small", label(retry.verb)),
       mayManage && state === "retrying" && button("Bury", "down", () => buryGroup(queue, cause), "small", label("Bury")),
       mayManage && button("Delete", "remove", () => deleteGroup(queue, state, cause), "small bare danger", label("Delete")),
     );
@@ -100,7 +106,7 @@ export function causesCard(queue, state, total) {
 
   return card(
     state === "retrying" ? "Why they failed" : "Why they died",
-    revival && button(revival.all, "retry", () => revival.run(undefined), "small primary"),
+    retry && button(retry.all, "retry", () => retry.run(undefined), "small primary"),
     loaded(
       causes(queue, state),
       ({ groups, next, examined }) => [

@@ -1,4 +1,8 @@
 // Removes, retries or buries many messages. Each question names their number, and the cluster changes no others.
+//
+// The messages are a whole state, a group with one cause, or the rows that the user has chosen. They are counted before the question, and
+// the change passes on the moment of that count, so a message that arrives while the user reads the question stays. To bury a message is
+// to make it dead. A job is half done if it has begun its steps.
 
 import { h } from "../lib/dom.js";
 import { count, counted } from "../lib/format.js";
@@ -37,7 +41,7 @@ export const rateField = (placeholder) =>
   field("Messages per second", h("input", { name: "rate", type: "number", min: 1, placeholder }), "A rate spares what has just recovered.");
 
 /**
- * The rest of what a question has named. A node's `spared` is only a part of it: those that changed at the last moment.
+ * Tells how many of the messages that the question has named were left alone. The node's own `spared` would miss those that had left.
  * @param {number} named
  * @param {number} changed
  * @param {string} why
@@ -65,15 +69,16 @@ async function bury(named, selections) {
 
 /** @param {string} queue @param {string} shown The state that the question begins with. */
 export function purge(queue, shown) {
+  // The last one stands for all states.
   const states = [...STATE_NAMES, undefined];
   askAfter(
     `Purge ${queue}?`,
     (isWanted) => Promise.all(states.map((state) => countToRemove({ queue, state }, isWanted))),
     (counts) => {
-      const options = states.map((state, at) => {
-        const { messages, halfDone } = counts[at];
+      const options = states.map((state, index) => {
+        const { messages, halfDone } = counts[index];
         const numbers = count(messages) + (halfDone ? `, ${count(halfDone)} of them half done` : "");
-        return h("option", { value: at, selected: state === shown }, `${state ? STATES[state] : "All"} messages (${numbers})`);
+        return h("option", { value: index, selected: state === shown }, `${state ? STATES[state] : "All"} messages (${numbers})`);
       });
       ask(
         {
@@ -83,7 +88,10 @@ export function purge(queue, shown) {
           verb: "Purge",
           destroys: true,
         },
-        ({ state }) => remove(queue, counts[Number(state)].messages, [counts[Number(state)].selection]),
+        (values) => {
+          const { messages, selection } = counts[Number(values.state)];
+          return remove(queue, messages, [selection]);
+        },
       );
     },
   );

@@ -1,4 +1,5 @@
-// A queue to which the dead messages of others move: whose they are, and their way back.
+// The parts of a queue's view for a dead-letter queue, to which the dead messages of other queues move: which queues those are, the
+// question before messages are sent back, and the progress of that move, which the cluster runs in the background.
 
 import { call } from "../lib/api.js";
 import { h } from "../lib/dom.js";
@@ -49,7 +50,9 @@ export function sendBack(queue, cause) {
 
 /** @param {string[]} sources */
 export function sourcesNotice(sources) {
-  const links = sources.slice(0, NAMED_MAX).map((name, at) => [at > 0 && ", ", h("a", { href: href(["queues", name]) }, visible(name))]);
+  const links = sources
+    .slice(0, NAMED_MAX)
+    .map((name, index) => [index > 0 && ", ", h("a", { href: href(["queues", name]) }, visible(name))]);
   const rest = sources.length > NAMED_MAX && ` and ${count(sources.length - NAMED_MAX)} more`;
   return notice("info", "This is a dead-letter queue. ", h("span.muted", "It gets the dead messages of ", links, rest, "."));
 }
@@ -68,8 +71,12 @@ export function lastMove({ queue, profile }) {
     const end = { failed: ", and then the move failed", cancelled: ", and then the move was stopped" }[state] ?? "";
     return notice(state === "failed" ? "warning" : "good", `${counted(moved, "message")} went ${way}${end}. `, about);
   }
-  const stop = () => act(async () => `Stopped after ${counted((await call("queue/cancel-move", { queue, task })).moved, "message")}.`);
-  // `messages` counts those of all causes.
+  const stop = () =>
+    act(async () => {
+      const cancelled = await call("queue/cancel-move", { queue, task });
+      return `Stopped after ${counted(cancelled.moved, "message")}.`;
+    });
+  // `messages` counts those of all causes, so a move of one cause has no known total.
   const title = cause
     ? `Sending the messages of one cause ${way}: ${count(moved)} so far. `
     : `Sending ${way}: ${count(moved)} of ${count(messages)}. `;

@@ -1,4 +1,4 @@
-// The last jobs that have left a queue or died, and the figures of its tasks.
+// The tab "Finished" of a queue: the last jobs that have left it or died, and the figures of its tasks.
 
 import { h } from "../lib/dom.js";
 import { clock, count, duration, visible } from "../lib/format.js";
@@ -21,14 +21,16 @@ export function finished(queue) {
   if (!may("queue:take", queue)) return card("Last jobs", null, forbidden(`queue:take ${queue}`, "these jobs"));
   const state = finishedJobs(queue);
   return [
-    !!state.data?.tasks.length && card("Tasks", `since ${clock(state.data.since_ms)}`, tasks(queue, state.data.tasks)),
+    !!state.data?.tasks.length && card("Tasks", `since ${clock(state.data.since_ms)}`, taskTable(queue, state.data.tasks)),
     card(
       "Last jobs",
       "newest first",
       loaded(
         state,
         (data) =>
-          data.jobs.length ? jobs(queue, data.jobs) : empty("good", "No job has finished lately", "The nodes keep the last 100 in memory."),
+          data.jobs.length
+            ? jobTable(queue, data.jobs)
+            : empty("good", "No job has finished lately", "The nodes keep the last 100 in memory."),
         5,
       ),
     ),
@@ -36,7 +38,7 @@ export function finished(queue) {
 }
 
 /** @param {string} queue @param {TaskFigures[]} rows */
-function tasks(queue, rows) {
+function taskTable(queue, rows) {
   const name = (/** @type {TaskFigures} */ { task }) =>
     task
       ? h("a.row", { href: href(["queues", queue], { by: "task", find: task }), title: task }, visible(task))
@@ -57,7 +59,7 @@ function tasks(queue, rows) {
 }
 
 /** @param {string} queue @param {FinishedJob[]} rows */
-function jobs(queue, rows) {
+function jobTable(queue, rows) {
   const link = (/** @type {FinishedJob} */ { id, partition }) =>
     h("a.row", { href: href(["queues", partitionName(queue, partition), id]), "aria-label": `Message ${id}` }, id);
   return table(

@@ -1,9 +1,12 @@
 // What needs a person now: nodes that are away, queues that fail, lose work or wait, and locks that hold clients up.
+//
+// Each of the three sources is turned into `Incident`s, which are the rows of the overview's card "Needs attention". Those of queues come
+// from the survey, in which the node scans all queues for troubles.
 
 import { call } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { age, counted, sentence, visible } from "../lib/format.js";
-import { began, live } from "../lib/live.js";
+import { startedAtMs, live } from "../lib/live.js";
 import { href } from "../lib/route.js";
 import { may } from "../lib/session.js";
 import { badge, card, sinceWhen } from "../parts/basics.js";
@@ -44,46 +47,52 @@ const ofNodes = ({ nodes }) =>
 function ofQueues(surveyed, isWanted) {
   const troubles = surveyed.data?.troubles.filter(({ kind }) => isWanted(kind)) ?? [];
   return troubles.flatMap(({ kind, queue, count, for_ms, id, loss, sentence: said }) => {
-    const known = { name: queue, loss, text: sentence(said), sinceMs: for_ms === undefined ? undefined : began(surveyed, for_ms) };
+    const known = { name: queue, loss, text: sentence(said), sinceMs: for_ms === undefined ? undefined : startedAtMs(surveyed, for_ms) };
     const address = href(["queues", queue]);
-    const has = (/** @type {string} */ other) => troubles.some((it) => it.queue === queue && it.kind === other);
+    const alsoHas = (/** @type {string} */ other) => troubles.some((it) => it.queue === queue && it.kind === other);
     if (kind === "failing") {
       // The row of the message that loops says the same, unless others retry too.
-      if (count <= 1 && has("looping")) return [];
-      const state = count ? "retrying" : has("dead") ? "dead" : undefined;
+      if (count <= 1 && alsoHas("looping")) return [];
+      let state;
+      if (count > 0) state = "retrying";
+      else if (alsoHas("dead")) state = "dead";
       return { ...known, kind: "Failing", tone: "bad", address: href(["queues", queue], { state }) };
     }
     if (kind === "looping") return { ...known, kind: "Looping", tone: "bad", address: id ? href(["queues", queue, id]) : address };
     // Those rows say why the messages wait.
-    if (kind === "old" && (has("paused") || has("blocked"))) return [];
+    if (kind === "old" && (alsoHas("paused") || alsoHas("blocked"))) return [];
     return kind in BADGES ? { ...known, ...BADGES[kind], address } : [];
   });
 }
 
 /** The locks with waiters that have been held longest. */
-async function wantedLocks() {
+async function contendedLocks() {
   /** @type {LockLine[]} */
-  const wanted = [];
-  let [pages, after] = [0, /** @type {string | undefined} */ (undefined)];
+  const contended = [];
+  const heldMs = (/** @type {LockLine} */ { holder }) => holder?.held_ms ?? 0;
+  let pages = 0;
+  let after = /** @type {string | undefined} */ (undefined);
   do {
     const { items, next } = await call("lock/list", { after });
-    wanted.push(...items.filter(({ holder, waiters_total }) => waiters_total > 0 && (holder?.held_ms ?? 0) >= HELD_MS_MIN));
+    contended.push(...items.filter((line) => line.waiters_total > 0 && heldMs(line) >= HELD_MS_MIN));
     after = next;
-  } while (++pages < LOCK_PAGES_MAX && after);
-  return { pages, items: wanted.sort((one, other) => (other.holder?.held_ms ?? 0) - (one.holder?.held_ms ?? 0)).slice(0, LOCKS_MAX) };
+    pages++;
+  } while (pages < LOCK_PAGES_MAX && after);
+  contended.sort((one, other) => heldMs(other) - heldMs(one));
+  return { pages, items: contended.slice(0, LOCKS_MAX) };
 }
 
 /** @returns {Incident[]} */
 function ofLocks() {
-  const wanted = live("lock/list", {}, { load: wantedLocks, everyMs: ({ pages = 1 }) => 5_000 * pages });
-  return (wanted.data?.items ?? []).flatMap(({ lock }) => {
+  const contended = live("lock/list", {}, { load: contendedLocks, everyMs: ({ pages = 1 }) => 5_000 * pages });
+  return (contended.data?.items ?? []).flatMap(({ lock }) => {
     const state = live("lock/explain", { lock }, { everyMs: 5_000 });
     if (!state.data?.holders.length || !state.data.waiters.length) return [];
     const { holders, waiters, waiters_total } = state.data;
     const [{ client, note, held_ms }] = holders;
     const waits = `${counted(waiters_total, "client")} in line, the first for ${age(waiters[0].waited_ms)}`;
     const text = `Held by ${client}${note ? ` (${note})` : ""}, with ${waits}.`;
-    return { kind: "Lock", tone: "warning", name: lock, text, sinceMs: began(state, held_ms), address: href(["locks", lock]) };
+    return { kind: "Lock", tone: "warning", name: lock, text, sinceMs: startedAtMs(state, held_ms), address: href(["locks", lock]) };
   });
 }
 

@@ -1,10 +1,13 @@
 // One key of the cache: its line on each node, the last minute of each line, and the reasons for the changes.
+//
+// The words are those of the MESI protocol. A line is one node's copy of the key, main memory is the replicated value, and the home is the
+// node that coordinates the copies.
 
 import { call, token } from "../lib/api.js";
 import { cluster } from "../lib/cluster.js";
 import { h } from "../lib/dom.js";
 import { age, bytes, counted, duration, sentence } from "../lib/format.js";
-import { live, since } from "../lib/live.js";
+import { live, msSinceAnswer } from "../lib/live.js";
 import { may } from "../lib/session.js";
 import { badge, button, card, loaded, notice } from "../parts/basics.js";
 import { show } from "../parts/data.js";
@@ -25,7 +28,7 @@ const STATES = {
  * The states between two others.
  * @type {Record<string, string>}
  */
-const PASSING = { IS: "Fetching", IS_I: "Fetching", IM: "Acquiring", SM: "Upgrading", MI: "Handing over" };
+const TRANSIENT = { IS: "Fetching", IS_I: "Fetching", IM: "Acquiring", SM: "Upgrading", MI: "Handing over" };
 /**
  * The operations and bus messages that a node gives as reasons.
  * @type {Record<string, string>}
@@ -47,10 +50,10 @@ const REASONS = {
  * The value that the user has read last. Reading changes the states, so the page never does so by itself.
  * @type {{ key: string, reader: string | null, atMs: number, entry: Answers["cache/get"]["entry"] } | undefined}
  */
-let read;
+let lastRead;
 
 const tone = (/** @type {string} */ state) => (state in STATES ? `line-${state}` : "line-passing");
-const chip = (/** @type {string} */ state) => h("span.chip", { class: tone(state), title: STATES[state]?.[0] ?? PASSING[state] }, state);
+const chip = (/** @type {string} */ state) => h("span.chip", { class: tone(state), title: STATES[state]?.[0] ?? TRANSIENT[state] }, state);
 
 /** What the four letters mean. */
 export const states = () =>
@@ -64,7 +67,7 @@ export function keyActions(key) {
   const node = cluster().data?.node ?? "this node";
   const get = () =>
     act(async () => {
-      read = { key, reader: token(), atMs: Date.now(), entry: (await call("cache/get", { key })).entry };
+      lastRead = { key, reader: token(), atMs: Date.now(), entry: (await call("cache/get", { key })).entry };
       return `Read the key through ${node}.`;
     });
   const remove = () =>
@@ -72,7 +75,7 @@ export function keyActions(key) {
       { title: `Delete ${key}?`, text: "This removes the key from main memory and from every node.", verb: "Delete", destroys: true },
       async () => {
         await call("cache/delete", { key, through: true });
-        read = undefined;
+        lastRead = undefined;
         return `Deleted ${key}.`;
       },
     );
@@ -85,13 +88,7 @@ export function keyActions(key) {
 /** @param {string} key */
 export function keyDetails(key) {
   const state = live("cache/explain", { key }, { everyMs: 1_000 });
-  if (read?.reader !== token() || !may("cache:read", read.key)) read = undefined;
-  const when = read && `read ${age(Date.now() - read.atMs)} ago`;
-  const value =
-    read?.key === key &&
-    (read.entry
-      ? card("Value", `${show(read.entry.value).kind}, version ${read.entry.version}, ${when}`, show(read.entry.value).block)
-      : card("Value", when, h("p.remark", "The key does not exist.")));
+  const value = valueCard(key);
   return loaded(
     state,
     ({ nodes, home }) => [
@@ -104,21 +101,32 @@ export function keyDetails(key) {
         null,
         h(
           "div.lanes",
-          nodes.map((node) => lane(node, since(state))),
+          nodes.map((node) => lane(node, msSinceAnswer(state))),
           h("div.times", h("span", `${duration(WINDOW_MS)} ago`), h("span", "now")),
         ),
       ),
-      card("Changes", "newest first", changes(nodes, since(state))),
+      card("Changes", "newest first", changes(nodes, msSinceAnswer(state))),
     ],
     6,
   );
+}
+
+/** @param {string} key */
+function valueCard(key) {
+  // The value must not outlast its reader's token or permission.
+  if (lastRead?.reader !== token() || !may("cache:read", lastRead.key)) lastRead = undefined;
+  if (lastRead?.key !== key) return null;
+  const when = `read ${age(Date.now() - lastRead.atMs)} ago`;
+  if (!lastRead.entry) return card("Value", when, h("p.remark", "The key does not exist."));
+  const { kind, block } = show(lastRead.entry.value);
+  return card("Value", `${kind}, version ${lastRead.entry.version}, ${when}`, block);
 }
 
 /** @param {Line} node */
 function line({ node, answers, state = "", version, waiting, lease_ms }) {
   const [name, meaning] = !answers
     ? ["No answer", "The node is down, cut off, or too old to be asked"]
-    : (STATES[state] ?? [PASSING[state] ?? state, "It waits for the home"]);
+    : (STATES[state] ?? [TRANSIENT[state] ?? state, "It waits for the home"]);
   return h(
     "li",
     { key: node, class: answers ? tone(state) : "bad" },
@@ -137,7 +145,7 @@ function memory(home) {
   if (!home)
     return h("div.memory", icon("cache"), h("div", h("strong", "Main memory"), h("small", "The home of the key does not answer.")));
   const { node, version, owner, in_redis, expires_in_ms, busy, filling } = home;
-  const has = in_redis ? "in Redis" : version ? `v${version} · ${bytes(home.bytes)}` : "no value";
+  const stored = version ? `v${version} · ${bytes(home.bytes)}` : "no value";
   const remarks = [
     `home on ${node}`,
     owner ? `owned by ${owner}` : "no owner",
@@ -149,7 +157,7 @@ function memory(home) {
     "div.memory",
     icon("cache"),
     h("div", h("strong", "Main memory"), h("small", remarks.filter(Boolean).join(" · "))),
-    h("code", has),
+    h("code", in_redis ? "in Redis" : stored),
   );
 }
 
@@ -159,9 +167,10 @@ function memory(home) {
  * @param {number} passedMs
  */
 function lane({ node, state, changes }, passedMs) {
+  // In percent of the bar. The last state has no next change, and reaches the end.
   const x = (/** @type {Change | undefined} */ change) =>
     change ? Math.max(0, 100 - ((change.ago_ms + passedMs) / WINDOW_MS) * 100) : 100;
-  const spans = changes.map((change, at) => ({ state: change.to, from: x(change), to: x(changes[at + 1]) }));
+  const spans = changes.map((change, index) => ({ state: change.to, from: x(change), to: x(changes[index + 1]) }));
   const drawn = spans
     .filter((span) => span.to > span.from)
     .map(({ state, from, to }) =>
@@ -176,14 +185,14 @@ function lane({ node, state, changes }, passedMs) {
 }
 
 /**
- * Joins the changes that pass through a state between two others, the newest first.
+ * Joins the changes that pass through a transient state, so that I to IS and IS to S make one row. The newest comes first.
  * @param {Line} line
  */
 function moves({ node, changes }) {
   /** @type {{ node: string, path: string[], reasons: string[], ago_ms: number }[]} */
   const all = [];
   for (const { from, to, why, ago_ms } of changes) {
-    if (!(from in PASSING) || all.length === 0) all.unshift({ node, path: [from], reasons: [], ago_ms });
+    if (!(from in TRANSIENT) || all.length === 0) all.unshift({ node, path: [from], reasons: [], ago_ms });
     all[0].path.push(to);
     all[0].reasons.push(REASONS[why] ?? why.replace(/^Snoop\w+: /, ""));
   }
@@ -206,7 +215,7 @@ function changes(nodes, passedMs) {
         cell: ({ path }) =>
           h(
             "span.change",
-            path.map((state, at) => [at > 0 && [icon("right"), h("span.unseen", "to")], chip(state)]),
+            path.map((state, index) => [index > 0 && [icon("right"), h("span.unseen", "to")], chip(state)]),
           ),
       },
       {

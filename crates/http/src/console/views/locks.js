@@ -3,7 +3,7 @@
 import { call } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { age, counted, duration, visible } from "../lib/format.js";
-import { live, since } from "../lib/live.js";
+import { live, msSinceAnswer } from "../lib/live.js";
 import { here, href } from "../lib/route.js";
 import { may } from "../lib/session.js";
 import { badge, button, card, empty, figure, forbidden, heading, loaded, notice } from "../parts/basics.js";
@@ -16,18 +16,19 @@ const PAGE = 100;
 const PICTURED_MAX = 8;
 
 /**
- * The longest rest that the page has seen of each lease, as the length of its bar. A node tells only the rest.
+ * A node tells only what is left of a lease. So the most that the page has seen left stands for the full length of its bar.
  * @type {Map<string, number>}
  */
-const longest = new Map();
+const leaseLengthsMs = new Map();
 
 /** @param {string} lock @param {Holder} holder @param {number} passedMs */
 function lease(lock, { token, lease_left_ms }, passedMs) {
   if (lease_left_ms === 0) return h("span.muted", "its session");
-  const [id, leftMs] = [`${token} ${lock}`, lease_left_ms - passedMs];
-  if (longest.size > 10 * PAGE) longest.clear();
-  longest.set(id, Math.max(longest.get(id) ?? 0, lease_left_ms));
-  const share = Math.max(0, leftMs / (longest.get(id) ?? 1));
+  const id = `${token} ${lock}`;
+  const leftMs = lease_left_ms - passedMs;
+  if (leaseLengthsMs.size > 10 * PAGE) leaseLengthsMs.clear();
+  leaseLengthsMs.set(id, Math.max(leaseLengthsMs.get(id) ?? 0, lease_left_ms));
+  const share = Math.max(0, leftMs / (leaseLengthsMs.get(id) ?? 1));
   return h("span.lease", { class: share < 0.25 ? "warning" : "accent" }, h("span.bar.wide", { style: { share } }), h("span", age(leftMs)));
 }
 
@@ -37,7 +38,8 @@ const mode = ({ mode, permits }) => (permits ? `${permits.count} of ${counted(pe
 const client = ({ client, identity }) => [client, identity && h("span.muted", ` of ${identity}`)];
 
 /**
- * The lock may pass on while its user reads the question, so only the grants that it names end.
+ * While the user reads the question, the stuck holder may lose the lock, and a healthy client get it. That one has a greater token, so the
+ * request ends only the grants up to the greatest token that the question names.
  * @param {string} lock
  * @param {LockState} seen
  */
@@ -50,7 +52,7 @@ function askToForce(lock, { holders, holders_total }) {
     {
       title: `Force-release ${lock}?`,
       text: [
-        `This takes the lock from ${named(holders[0].client, holders.length)}. A holder is not told, and may still be working. `,
+        `This takes the lock from ${firstAndOthers(holders[0].client, holders.length)}. A holder is not told, and may still be working. `,
         `Only a fence stops its late writes. A client that gets the lock from now on keeps it.`,
       ],
       fields: h("code.quoted", grants.join("\n")),
@@ -62,7 +64,7 @@ function askToForce(lock, { holders, holders_total }) {
       const { clients, token, spared } = await call("lock/force-release", { lock, through_token });
       if (clients.length === 0) throw new Error("the holders have changed, so nothing was released. Go back and look again");
       const fence = spared ? `Spared ${counted(spared, "later grant")}.` : `Token ${token} fences its former holders off.`;
-      return `Took ${lock} from ${named(clients[0], clients.length)}. ${fence}`;
+      return `Took ${lock} from ${firstAndOthers(clients[0], clients.length)}. ${fence}`;
     },
   );
 }
@@ -79,7 +81,7 @@ function forceButton(lock, kind) {
 }
 
 /** @param {string} first @param {number} total */
-const named = (first, total) => (total > 1 ? `${first} and ${counted(total - 1, "other")}` : first);
+const firstAndOthers = (first, total) => (total > 1 ? `${first} and ${counted(total - 1, "other")}` : first);
 
 /** @param {string[]} locks @param {Child} aside */
 function picture(locks, aside) {
@@ -90,67 +92,65 @@ function picture(locks, aside) {
   return card("Who waits for whom", aside, waits(known, locks.length > 0));
 }
 
-/** From then on the picture keeps its position. */
+/** Once there has been a lock, the picture stays, so that the table does not jump whenever the last lock is released. */
 let hasSeenLocks = false;
 
 export function locksView() {
   if (!may("lock:look")) return [heading("Locks"), h("section.card", forbidden("lock:look", "locks"))];
   const { prefix, after } = here().query;
   const state = live("lock/list", { prefix, after, count_max: PAGE }, { slot: "table" });
-  const passedMs = since(state);
-  const wanted = state.data?.items.filter((line) => line.waiters_total > 0).map((line) => line.lock) ?? [];
+  const passedMs = msSinceAnswer(state);
+  const contended = state.data?.items.filter((line) => line.waiters_total > 0).map((line) => line.lock) ?? [];
   hasSeenLocks ||= !!state.data?.items.length;
   return [
     heading("Locks"),
     hasSeenLocks &&
-      picture(wanted.slice(0, PICTURED_MAX), wanted.length > PICTURED_MAX && `${PICTURED_MAX} of ${wanted.length} locks with waiters`),
+      picture(
+        contended.slice(0, PICTURED_MAX),
+        contended.length > PICTURED_MAX && `${PICTURED_MAX} of ${contended.length} locks with waiters`,
+      ),
     h(
       "section.card",
       h("header", filter("prefix", "Filter by the start of the name")),
-      loaded(
-        state,
-        ({ items, next }) => {
-          if (items.length === 0 && prefix) return empty("search", "No lock matches", `No lock in use begins with “${prefix}”.`);
-          if (items.length === 0 && !after)
-            return empty(
-              "locks",
-              "No lock is in use",
-              "A lock shows here while it is held or waited for.",
-              "trine lock run report -- sleep 60",
-            );
-          return [
-            table(
-              "Locks",
-              [
-                {
-                  title: "Lock",
-                  class: "main",
-                  cell: ({ lock }) => h("a.row", { href: href(["locks", lock]), title: lock }, visible(lock)),
-                },
-                {
-                  title: "Holder",
-                  class: "wide",
-                  cell: ({ holder, holders_total }) => (holder ? named(holder.client, holders_total) : h("span.zero", "–")),
-                },
-                { title: "Mode", class: "wide", cell: ({ holder }) => holder && h("span.muted", mode(holder)) },
-                { title: "Held for", class: "number wide", cell: ({ holder }) => holder && age(holder.held_ms + passedMs) },
-                { title: "Lease", class: "number", cell: ({ lock, holder }) => holder && lease(lock, holder, passedMs) },
-                { title: "Waiters", class: "number", cell: (line) => figure(line.waiters_total, "delayed") },
-                {
-                  title: "Actions",
-                  class: "buttons wide",
-                  cell: ({ lock, holder }) => holder && forceButton(lock, "small"),
-                },
-              ],
-              items,
-              (line) => line.lock,
-            ),
-            pager(counted(items.length, "lock"), next),
-          ];
-        },
-        5,
-      ),
+      loaded(state, (page) => lockTable(page, passedMs), 5),
     ),
+  ];
+}
+
+/** @param {Answers["lock/list"]} page @param {number} passedMs The age of that answer. */
+function lockTable({ items, next }, passedMs) {
+  const { prefix, after } = here().query;
+  if (items.length === 0 && prefix) return empty("search", "No lock matches", `No lock in use begins with “${prefix}”.`);
+  if (items.length === 0 && !after)
+    return empty("locks", "No lock is in use", "A lock shows here while it is held or waited for.", "trine lock run report -- sleep 60");
+  return [
+    table(
+      "Locks",
+      [
+        {
+          title: "Lock",
+          class: "main",
+          cell: ({ lock }) => h("a.row", { href: href(["locks", lock]), title: lock }, visible(lock)),
+        },
+        {
+          title: "Holder",
+          class: "wide",
+          cell: ({ holder, holders_total }) => (holder ? firstAndOthers(holder.client, holders_total) : h("span.zero", "–")),
+        },
+        { title: "Mode", class: "wide", cell: ({ holder }) => holder && h("span.muted", mode(holder)) },
+        { title: "Held for", class: "number wide", cell: ({ holder }) => holder && age(holder.held_ms + passedMs) },
+        { title: "Lease", class: "number", cell: ({ lock, holder }) => holder && lease(lock, holder, passedMs) },
+        { title: "Waiters", class: "number", cell: (line) => figure(line.waiters_total, "delayed") },
+        {
+          title: "Actions",
+          class: "buttons wide",
+          cell: ({ lock, holder }) => holder && forceButton(lock, "small"),
+        },
+      ],
+      items,
+      (line) => line.lock,
+    ),
+    pager(counted(items.length, "lock"), next),
   ];
 }
 
@@ -158,7 +158,7 @@ export function locksView() {
 export function lockView(lock) {
   const state = live("lock/explain", { lock });
   const { data } = state;
-  const passedMs = since(state);
+  const passedMs = msSinceAnswer(state);
   const first = (/** @type {number} */ shown, /** @type {number} */ total) => shown < total && `the first ${shown} of ${total}`;
   return [
     heading(lock, {
@@ -179,55 +179,55 @@ export function lockView(lock) {
             "It may have stopped half-way.",
           ),
         picture(waiters.length > 0 ? [lock] : [], null),
-        card(
-          "Holders",
-          first(holders.length, holders_total),
-          holders.length === 0
-            ? h("p.remark", "Nobody holds the lock.")
-            : table(
-                "Holders",
-                [
-                  {
-                    title: "Client",
-                    class: "main",
-                    cell: (holder) => [client(holder), holder.note && h("span.muted", ` · ${holder.note}`)],
-                  },
-                  { title: "Mode", class: "wide", cell: mode },
-                  { title: "Token", class: "number", cell: (holder) => h("code", holder.token) },
-                  { title: "Held for", class: "number wide", cell: (holder) => age(holder.held_ms + passedMs) },
-                  { title: "Lease", class: "number", cell: (holder) => lease(lock, holder, passedMs) },
-                ],
-                holders,
-                (holder) => `${holder.token} ${holder.client}`,
-              ),
-        ),
-        card(
-          "Waiters",
-          first(waiters.length, waiters_total),
-          waiters.length === 0
-            ? h("p.remark", "Nobody waits for it.")
-            : table(
-                "Waiters",
-                [
-                  {
-                    title: "Client",
-                    class: "main",
-                    cell: (waiter) => [client(waiter), waiter.locks.length > 1 && h("span.muted", ` · wants ${waiter.locks.join(", ")}`)],
-                  },
-                  { title: "Mode", class: "wide", cell: mode },
-                  { title: "Has waited", class: "number", cell: (waiter) => age(waiter.waited_ms + passedMs) },
-                  {
-                    title: "Gives up in",
-                    class: "number",
-                    cell: ({ gives_up_in_ms }) => (gives_up_in_ms ? age(gives_up_in_ms - passedMs) : "never"),
-                  },
-                ],
-                waiters,
-                (waiter) => waiters.indexOf(waiter),
-              ),
-        ),
+        card("Holders", first(holders.length, holders_total), holderTable(lock, holders, passedMs)),
+        card("Waiters", first(waiters.length, waiters_total), waiterTable(waiters, passedMs)),
       ],
       5,
     ),
   ];
+}
+
+/** @param {string} lock @param {Holder[]} holders @param {number} passedMs */
+function holderTable(lock, holders, passedMs) {
+  if (holders.length === 0) return h("p.remark", "Nobody holds the lock.");
+  return table(
+    "Holders",
+    [
+      {
+        title: "Client",
+        class: "main",
+        cell: (holder) => [client(holder), holder.note && h("span.muted", ` · ${holder.note}`)],
+      },
+      { title: "Mode", class: "wide", cell: mode },
+      { title: "Token", class: "number", cell: (holder) => h("code", holder.token) },
+      { title: "Held for", class: "number wide", cell: (holder) => age(holder.held_ms + passedMs) },
+      { title: "Lease", class: "number", cell: (holder) => lease(lock, holder, passedMs) },
+    ],
+    holders,
+    (holder) => `${holder.token} ${holder.client}`,
+  );
+}
+
+/** @param {LockState["waiters"]} waiters @param {number} passedMs */
+function waiterTable(waiters, passedMs) {
+  if (waiters.length === 0) return h("p.remark", "Nobody waits for it.");
+  return table(
+    "Waiters",
+    [
+      {
+        title: "Client",
+        class: "main",
+        cell: (waiter) => [client(waiter), waiter.locks.length > 1 && h("span.muted", ` · wants ${waiter.locks.join(", ")}`)],
+      },
+      { title: "Mode", class: "wide", cell: mode },
+      { title: "Has waited", class: "number", cell: (waiter) => age(waiter.waited_ms + passedMs) },
+      {
+        title: "Gives up in",
+        class: "number",
+        cell: ({ gives_up_in_ms }) => (gives_up_in_ms ? age(gives_up_in_ms - passedMs) : "never"),
+      },
+    ],
+    waiters,
+    (waiter) => waiters.indexOf(waiter),
+  );
 }

@@ -1,11 +1,12 @@
-// What a queue or topic has refused or lost in the last hour.
+// What a queue or topic has refused or lost in the last hour, as one notice for each kind of loss. A loss that the queue's settings ask
+// for is `expected`, and is shown without alarm.
 
 import { h } from "../lib/dom.js";
 import { count, sentence, visible } from "../lib/format.js";
 import { live } from "../lib/live.js";
 import { notice } from "../parts/basics.js";
 
-/** Each partition has losses of its own. */
+/** Each partition has losses of its own, and a notice names only so many. */
 const PARTITIONS_MAX = 3;
 
 /** @type {Record<string, string>} */

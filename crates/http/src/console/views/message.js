@@ -1,9 +1,12 @@
 // One message: its state and why, its body, its steps, its attempts and its traceback.
+//
+// `queue/state` tells most of that, and a search adds the `content`. If the job has left its queue, the list of the last finished jobs may
+// still say how it has `ended`.
 
 import { call } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { age, count, duration, sentence, visible } from "../lib/format.js";
-import { live, since } from "../lib/live.js";
+import { live, msSinceAnswer } from "../lib/live.js";
 import { REASONS, STATES } from "../lib/queues.js";
 import { href } from "../lib/route.js";
 import { find } from "../lib/search.js";
@@ -21,7 +24,7 @@ import { dueIn, openWaits, steps } from "./steps.js";
 const STATE_OF_JOB = { waiting: "ready", delayed: "scheduled", running: "in_flight", dead: "dead" };
 
 /**
- * A job may go from one wait to the next without a new attempt.
+ * A text that changes whenever the job moves on. It has the waits, because a job may go from one to the next without a new attempt.
  * @param {Job} job
  */
 const stageOf = (job) => JSON.stringify([job.state, job.message?.deliveries, openWaits(job).map(({ name }) => name)]);
@@ -45,9 +48,11 @@ async function load(queue, id, before) {
 /** @param {string} queue @param {number} id */
 export function messageView(queue, id) {
   const shown = live("queue/state", { queue, id }, { load: (before) => load(queue, id, before) });
-  const word = shown.data?.state;
-  const state = word === "delayed" && shown.data?.content?.state === "retrying" ? "retrying" : STATE_OF_JOB[word ?? ""];
-  const ended = word && !state && may("queue:take", queue) ? finishedJobs(queue).data?.jobs.find((job) => job.id === id) : undefined;
+  const jobState = shown.data?.state;
+  const isRetrying = jobState === "delayed" && shown.data?.content?.state === "retrying";
+  // Undefined once the job has left its queue.
+  const state = isRetrying ? "retrying" : STATE_OF_JOB[jobState ?? ""];
+  const ended = jobState && !state && may("queue:take", queue) ? finishedJobs(queue).data?.jobs.find((job) => job.id === id) : undefined;
   const looping = state && may("queue:look", queue) ? live("queue/show", { queue }).data?.looping : undefined;
   return [
     heading(`Message ${id}`, {
@@ -55,7 +60,7 @@ export function messageView(queue, id) {
         ["Queues", "#/queues"],
         [queue, href(["queues", queue], { state })],
       ],
-      badges: word && (state ? badge(STATES[state], state) : outcome(word === "gone" && ended ? ended.outcome : word)),
+      badges: jobState && (state ? badge(STATES[state], state) : outcome(jobState === "gone" && ended ? ended.outcome : jobState)),
       actions: state && shown.data && !shown.data.moved_to && [signalButton(queue, id, shown.data), jobButtons(queue, id, state, "")],
     }),
     loaded(
@@ -63,25 +68,15 @@ export function messageView(queue, id) {
       (job) => [
         looping?.id === id &&
           notice("bad", "It fails again and again. ", h("span.muted", "It has no limit of attempts."), h("p", h("code", looping.reason))),
-        why(job, ended),
+        stateNotice(job, ended),
         state &&
           state !== "dead" &&
           job.content?.failure &&
           lastFailure(job.content.failure, state === "retrying" ? {} : job.content.headers),
         h(
           "div.split",
-          h(
-            "div.stack",
-            job.traceback && card("Traceback", null, block(job.traceback)),
-            job.content
-              ? data("Body", job.content.body)
-              : !may("queue:take", queue) && card("Body", null, forbidden(`queue:take ${queue}`, "bodies")),
-            !!job.steps?.length && steps(job.steps, since(shown)),
-            job.progress && data("Progress", job.progress),
-            job.result && data("Result", job.result),
-            !!job.message?.history.length && attempts(job.message),
-          ),
-          h("div.stack", card("Details", null, details(queue, job, ended, since(shown))), job.content && headers(job.content)),
+          h("div.stack", contentCards(queue, job, msSinceAnswer(shown))),
+          h("div.stack", card("Details", null, details(queue, job, ended, msSinceAnswer(shown))), job.content && headersCard(job.content)),
         ),
       ],
       6,
@@ -89,11 +84,25 @@ export function messageView(queue, id) {
   ];
 }
 
+/** @param {string} queue @param {Job} job @param {number} passedMs The age of that answer. */
+function contentCards(queue, job, passedMs) {
+  return [
+    job.traceback && card("Traceback", null, block(job.traceback)),
+    job.content
+      ? dataCard("Body", job.content.body)
+      : !may("queue:take", queue) && card("Body", null, forbidden(`queue:take ${queue}`, "bodies")),
+    !!job.steps?.length && steps(job.steps, passedMs),
+    job.progress && dataCard("Progress", job.progress),
+    job.result && dataCard("Result", job.result),
+    !!job.message?.history.length && attempts(job.message),
+  ];
+}
+
 /** @param {string} title @param {Data} content */
-export const data = (title, content) => card(title, show(content).kind, show(content).block);
+export const dataCard = (title, content) => card(title, show(content).kind, show(content).block);
 
 /** @param {Content} content */
-export function headers(content) {
+export function headersCard(content) {
   const rows = Object.entries(content.headers);
   return card(
     "Headers",
@@ -103,7 +112,7 @@ export function headers(content) {
 }
 
 /** @param {Job} job @param {FinishedJob | undefined} ended */
-function why({ state, summary, message, moved_to }, ended) {
+function stateNotice({ state, summary, message, moved_to }, ended) {
   const dead = message?.dead;
   const moved =
     moved_to && h("p", "It has moved to ", h("a", { href: href(["queues", moved_to.queue, moved_to.id]) }, visible(moved_to.queue)), ".");
@@ -118,7 +127,9 @@ function why({ state, summary, message, moved_to }, ended) {
 
 /** @param {Failure} failure @param {Record<string, string>} headers Those of a dead letter name the message that has died. */
 function lastFailure({ reason, at_ms }, headers) {
-  const [, id, queue] = (headers["trine:died_of"] && headers["trine:earlier"]?.match(/^(\d+)@(.+)/)) || [];
+  // Such as "41@mail".
+  const origin = headers["trine:died_of"] ? headers["trine:earlier"] : undefined;
+  const [, id, queue] = origin?.match(/^(\d+)@(.+)/) ?? [];
   if (!id) return notice("warning", ["Its last failure", at_ms && [" was ", moment(at_ms)]], h("p", h("code", reason)));
   const link = h("a", { href: href(["queues", queue, id]) }, "attempts and traceback");
   const title = [`It died in ${visible(queue)}`, at_ms && [", and came here ", moment(at_ms)], ". "];

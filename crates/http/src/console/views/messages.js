@@ -1,8 +1,10 @@
-// The messages of a queue in one state or that a search finds, and the choice of some of them.
+// The table of a queue's messages: those in one state, those with one cause, or those that a search finds. The address says which.
+//
+// The user can choose rows to retry, bury or delete them. While any is chosen, the table is not refreshed, so no row moves under the pointer.
 
 import { h } from "../lib/dom.js";
 import { age, count, counted, visible } from "../lib/format.js";
-import { redraw, since } from "../lib/live.js";
+import { redraw, msSinceAnswer } from "../lib/live.js";
 import { canRetry, partitionName, STATES } from "../lib/queues.js";
 import { here, href, replace, withQuery } from "../lib/route.js";
 import { listing, withCause } from "../lib/search.js";
@@ -62,27 +64,24 @@ export function messages(queue, state, shown, narrower) {
   const [, id] = find?.match(/^\s*([1-9]\d{0,14})(?:#\d+)?\s*$/) ?? [];
   if (find && by === "id" && !id) return card(title, null, empty("search", "That is no id", "An id is a number, such as 41."));
   const group = cause ? withCause(queue, state, cause) : { queue, state };
-  const criteria = { ...group, ...(find && (by === "id" ? { ids: [Number(id)] } : { [by]: find })) };
+  const sought = by === "id" ? { ids: [Number(id)] } : { [by]: find };
+  const criteria = find ? { ...group, ...sought } : group;
   const list = JSON.stringify([criteria, after]);
   if (choice.list !== list) choice = { list, keys: new Set() };
   const found = listing(criteria, after, choice.keys.size > 0);
   const chosen = found.data?.messages.filter((message) => choice.keys.has(keyOf(message))) ?? [];
   if (chosen.length === 0) choice.keys.clear();
-  const scope = find
-    ? narrower &&
-      h("a", { href: withQuery({ only: state ? undefined : "1" }) }, state ? "Look in all states" : `Look only in ${STATES[narrower]}`)
-    : cause && h("a", { href: withQuery({ cause: undefined }) }, "Show all causes");
   return card(
     title,
-    chosen.length > 0 ? actions(queue, chosen) : scope,
+    chosen.length > 0 ? actions(queue, chosen) : scopeLink(state, narrower),
     loaded(
       found,
       (page) => {
         const mayChoose = may("queue:manage", queue) && !page.isPeeked && !found.isStale;
-        const all = [...(mayChoose ? [checkboxes(page.messages)] : []), ...columns(queue, state, since(found))];
+        const all = [...(mayChoose ? [checkboxes(page.messages)] : []), ...columns(queue, state, msSinceAnswer(found))];
         const isSearch = !!(find || cause);
         const rows =
-          page.messages.length > 0 ? table(title, all, page.messages, keyOf) : !page.goesOn && nothing(queue, state, shown, isSearch);
+          page.messages.length > 0 ? table(title, all, page.messages, keyOf) : !page.goesOn && noMessages(queue, state, shown, isSearch);
         const hasFooter = page.messages.length > 0 || isSearch || after || page.next;
         return [rows, hasFooter && pager(extent(page, isSearch, chosen.length > 0), page.goesOn ? undefined : page.next)];
       },
@@ -91,8 +90,21 @@ export function messages(queue, state, shown, narrower) {
   );
 }
 
+/**
+ * The link that widens or narrows what the table shows.
+ * @param {State | undefined} state
+ * @param {State | undefined} narrower
+ */
+function scopeLink(state, narrower) {
+  const { cause, find } = here().query;
+  if (!find) return cause && h("a", { href: withQuery({ cause: undefined }) }, "Show all causes");
+  if (!narrower) return null;
+  if (state) return h("a", { href: withQuery({ only: undefined }) }, "Look in all states");
+  return h("a", { href: withQuery({ only: "1" }) }, `Look only in ${STATES[narrower]}`);
+}
+
 /** @param {string} queue @param {State | undefined} state @param {Queue | undefined} shown @param {boolean} isSearch */
-function nothing(queue, state, shown, isSearch) {
+function noMessages(queue, state, shown, isSearch) {
   if (isSearch || !state) {
     const link = h("a", { href: href(["queues", queue], { state: "finished" }) }, "finished");
     return empty("search", "No message matches", ["The job may have ", link, "."]);
@@ -112,11 +124,12 @@ function extent({ examined, total, goesOn, next, isPeeked }, isSearch, isHeld) {
   if (isHeld) return "The list stands still while rows are chosen.";
   if (isPeeked) return "Oldest first";
   if (!isSearch && !goesOn) return "Newest first";
-  const isLater = !!here().query.after;
-  const far = isLater ? `${count(examined)} more of` : next ? `the newest ${count(examined)} of` : total === 1 ? "" : "all";
+  let portion = total === 1 ? "" : "all";
+  if (here().query.after) portion = `${count(examined)} more of`;
+  else if (next) portion = `the newest ${count(examined)} of`;
   return h(
     "span.underway",
-    `${goesOn ? "Looking on, after" : "Looked at"} ${far} ${counted(total, "message")}`,
+    `${goesOn ? "Looking on, after" : "Looked at"} ${portion} ${counted(total, "message")}`,
     goesOn && progress("Search", examined / total),
   );
 }
@@ -155,23 +168,15 @@ function checkboxes(all) {
  * @returns {import("../parts/table.js").Column<Found>[]}
  */
 function columns(queue, state, passedMs) {
-  const home = (/** @type {Found} */ { partition }) => partitionName(queue, partition);
-  /** @type {[string, (message: Found) => Child]} */
-  const [title, cell] = !state
-    ? ["State", (message) => badge(STATES[message.state], message.state)]
-    : state === "dead"
-      ? ["Died", ({ dead }) => dead && moment(dead.since_ms)]
-      : state === "ready"
-        ? ["Age", (message) => age(message.age_ms + passedMs)]
-        : [state === "in_flight" ? "Times out in" : "Due in", (message) => dueIn(message, passedMs) ?? "–"];
+  const queueOf = (/** @type {Found} */ { partition }) => partitionName(queue, partition);
   return [
     {
       title: "Id",
-      cell: (it) =>
+      cell: (message) =>
         h(
           "a.row",
-          { href: href(["queues", home(it), it.id]), "aria-label": `Message ${it.id}` },
-          partitionName(String(it.id), it.partition),
+          { href: href(["queues", queueOf(message), message.id]), "aria-label": `Message ${message.id}` },
+          partitionName(String(message.id), message.partition),
         ),
     },
     {
@@ -185,7 +190,20 @@ function columns(queue, state, passedMs) {
       },
     },
     { title: "Attempts", class: "number wide", cell: (message) => count(message.deliveries) },
-    { title, class: "number", cell },
-    { title: "Actions", class: "buttons wide", cell: (it) => jobButtons(home(it), it.id, it.state, "small bare") },
+    { ...stateColumn(state, passedMs), class: "number" },
+    { title: "Actions", class: "buttons wide", cell: (message) => jobButtons(queueOf(message), message.id, message.state, "small bare") },
   ];
+}
+
+/**
+ * The time that matters in a state, or the state itself in a table of all states.
+ * @param {State | undefined} state
+ * @param {number} passedMs The age of the answer that has the rows.
+ * @returns {import("../parts/table.js").Column<Found>}
+ */
+function stateColumn(state, passedMs) {
+  if (!state) return { title: "State", cell: (message) => badge(STATES[message.state], message.state) };
+  if (state === "dead") return { title: "Died", cell: ({ dead }) => dead && moment(dead.since_ms) };
+  if (state === "ready") return { title: "Age", cell: (message) => age(message.age_ms + passedMs) };
+  return { title: state === "in_flight" ? "Times out in" : "Due in", cell: (message) => dueIn(message, passedMs) ?? "–" };
 }

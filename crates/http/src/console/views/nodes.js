@@ -1,4 +1,4 @@
-// The nodes and groups of the cluster, what has happened to them, and one node.
+// The view of one node, and the overview's cards of the nodes, the Raft groups, and the events such as elections.
 
 import { cluster, timeline } from "../lib/cluster.js";
 import { h } from "../lib/dom.js";
@@ -23,8 +23,11 @@ export function absence(name) {
   return last?.kind === "away" ? last : undefined;
 }
 
-const state = (/** @type {ClusterNode} */ node) =>
-  !node.answers ? badge("No answer", "bad") : node.not_ready ? badge("Not ready", "warning") : badge("Ready", "good");
+/** @param {ClusterNode} node */
+function stateBadge(node) {
+  if (!node.answers) return badge("No answer", "bad");
+  return node.not_ready ? badge("Not ready", "warning") : badge("Ready", "good");
+}
 
 /** @param {string} name */
 export function nodeView(name) {
@@ -32,9 +35,10 @@ export function nodeView(name) {
   const node = shown.data?.nodes.find((it) => it.node === name);
   const away = node?.answers === false && absence(name);
   return [
-    heading(name, { trail: [["Overview", "#/"]], badges: node && state(node) }),
+    heading(name, { trail: [["Overview", "#/"]], badges: node && stateBadge(node) }),
     loaded(shown, ({ findings, groups }) => {
       if (!node) return h("section.card", empty("search", "There is no such node", "The overview lists the nodes of the cluster."));
+      // The findings of `trine doctor` that have the node's name as a word.
       const own = findings.filter(({ text }) => text.split(/[\s,:;']+/).includes(name));
       const led = groups.filter(({ leader }) => leader === name).map(({ group }) => group);
       const details = facts([
@@ -93,7 +97,7 @@ export function nodes(data) {
       "Nodes",
       [
         { title: "Node", class: "main", cell: name },
-        { title: "State", cell: state },
+        { title: "State", cell: stateBadge },
         { title: "Address", class: "wide", cell: (node) => h("code", node.http) },
         { title: "Version", cell: (node) => node.version ?? "–" },
         { title: "Up for", class: "number", cell: (node) => (node.uptime_ms === undefined ? "–" : age(node.uptime_ms)) },
@@ -112,7 +116,8 @@ export function groups(data) {
       "span.replicas",
       data.nodes.map(({ node, answers, replicas }) => {
         const role = answers ? (replicas[group]?.role ?? "outside") : "no answer";
-        return h("span.dot", { class: !answers ? "bad" : node === leader ? "accent" : role, role: "img", title: `${node}: ${role}` });
+        const tone = node === leader ? "accent" : role;
+        return h("span.dot", { class: answers ? tone : "bad", role: "img", title: `${node}: ${role}` });
       }),
     );
   return card(

@@ -1,9 +1,12 @@
-// Whether anything is wrong, then what the cluster does, and on which nodes.
+// The first page: whether anything is wrong, then what the cluster does, and on which nodes.
+//
+// It draws on the state of the cluster, on the queues ranked by their oldest message, and on the survey, in which the node scans all queues
+// for troubles. A part is left out if the user lacks its permission.
 
 import { activity, cluster, survey } from "../lib/cluster.js";
 import { h } from "../lib/dom.js";
 import { age, count, latency, sentence, short, visible } from "../lib/format.js";
-import { began, live } from "../lib/live.js";
+import { startedAtMs, live } from "../lib/live.js";
 import { ranking, TRAFFIC, WAIT_MS_MIN } from "../lib/queues.js";
 import { href } from "../lib/route.js";
 import { causes } from "../lib/search.js";
@@ -19,26 +22,28 @@ const LISTED_MAX = 4;
 
 export function overview() {
   const state = cluster();
-  // Paused queues and dead-letter queues wait on purpose, and may fill the first rows.
+  // Paused queues and dead-letter queues wait on purpose, and are filtered out below, so this asks for more rows than it lists.
   const oldest = may("queue:look") ? ranking({ sort: "oldest_ready_ms", descending: true, count_max: 6 * LISTED_MAX }, {}) : undefined;
-  // Also without any queue, because one may have vanished with its last expired message.
+  // The survey runs even if there is no queue, because one may have vanished with its last expired message.
   const surveyed = oldest?.data ? survey(oldest.data.total) : undefined;
   const series = may("node:metrics") && activity();
   // Without its node, the page cannot know what is well.
-  const isLost = !!state.data && state.error?.code === "NoAnswer";
+  const isDisconnected = !!state.data && state.error?.code === "NoAnswer";
   return [
     heading("Overview", {
       actions: [state.data && h("span.muted.wide", "Cluster ", h("code", state.data.cluster_id)), series && spans(series)],
     }),
-    !isLost && loaded(state, (data) => verdict(data, surveyed?.data), 1),
-    !isLost && incidents(state.data, surveyed),
+    !isDisconnected && loaded(state, (data) => verdict(data, surveyed?.data), 1),
+    !isDisconnected && incidents(state.data, surveyed),
     oldest && totals(oldest.data?.sums, surveyed?.data?.dead_letters),
     series
       ? charts(series)
       : h("p.muted", "The charts, and the checks of links, disks and backups, need the permission ", h("code", "node:metrics"), "."),
     oldest &&
-      (oldest.data?.total === 0 ? h("section.card", noQueues()) : h("div.columns", waiting(oldest, surveyed?.data), dying(surveyed))),
-    !isLost && surveyed && discards(surveyed),
+      (oldest.data?.total === 0
+        ? h("section.card", noQueues())
+        : h("div.columns", waitingCard(oldest, surveyed?.data), deadCard(surveyed))),
+    !isDisconnected && surveyed && discards(surveyed),
     state.data && h("div.columns", nodes(state.data), groups(state.data)),
     series && h("div.capped", events()),
   ];
@@ -88,14 +93,15 @@ const row = (queue, state, remark, reason, value) =>
   );
 
 /** @param {Live<Ranking>} state @param {Cluster | undefined} surveyed */
-function waiting(state, surveyed) {
-  const keepsDead = (/** @type {string} */ name) => surveyed?.troubles.some(({ kind, queue }) => kind === "dead_letters" && queue === name);
+function waitingCard(state, surveyed) {
+  const isDeadLetterQueue = (/** @type {string} */ name) =>
+    surveyed?.troubles.some(({ kind, queue }) => kind === "dead_letters" && queue === name);
   return card(
     "Waiting longest",
     h("a", { href: href(["queues"], { sort: "oldest_ready_ms" }) }, "All queues"),
     loaded(state, ({ items }) => {
       const rows = items
-        .filter((line) => line.oldest_ready_ms >= WAIT_MS_MIN && line.flow !== "paused" && !keepsDead(line.queue))
+        .filter((line) => line.oldest_ready_ms >= WAIT_MS_MIN && line.flow !== "paused" && !isDeadLetterQueue(line.queue))
         .slice(0, LISTED_MAX)
         .map(({ queue, oldest_ready_ms }) => {
           const cause = live("queue/explain", { queue }, { everyMs: 5_000 }).data?.causes[0];
@@ -109,12 +115,14 @@ function waiting(state, surveyed) {
 }
 
 /** @param {Live<Cluster>} [surveyed] */
-function dying(surveyed = { atMs: 0, isStale: false, samples: [] }) {
+function deadCard(surveyed = { atMs: 0, isStale: false, samples: [] }) {
   /** @param {Trouble} trouble */
   function line({ kind, queue, count: number, for_ms }) {
+    // In a dead-letter queue, the dead messages of other queues are ready.
     const state = kind === "dead" ? "dead" : "ready";
+    // The most frequent cause, as far as one request finds it.
     const group = causes(queue, state, 1).data?.groups[0];
-    const lastMs = for_ms === undefined ? group?.example.at_ms : began(surveyed, for_ms);
+    const lastMs = for_ms === undefined ? group?.example.at_ms : startedAtMs(surveyed, for_ms);
     const remark = [state === "ready" && h("small", "· dead letters "), lastMs && h("small", "· last ", moment(lastMs))];
     const share = group && group.count < number && `${count(group.count)} × `;
     return row(queue, state, remark, group && [share, group.example.reason], h("span.toned.dead", count(number)));

@@ -1,4 +1,7 @@
 // The policy and the limits of a queue, and the form that changes them.
+//
+// `SETTINGS` lists each setting with its `Kind`, which shows its value, writes it into the form and reads it back. Only the settings whose
+// texts the user has changed are sent. If they would remove messages, a second question comes first.
 
 import { call } from "../lib/api.js";
 import { h } from "../lib/dom.js";
@@ -52,12 +55,16 @@ const select = (props, words, chosen) =>
   );
 
 /** @param {Record<string, string>} words The default first. @param {(word: string) => unknown} parse @returns {Kind} */
-const choice = (words, parse = String) => ({
-  show: (value) => String(value) !== Object.keys(words)[0] && (words[value] ?? value),
-  write: (value) => [String(value ?? Object.keys(words)[0])],
-  read: ([word]) => parse(word),
-  control: ([props], [chosen]) => select(props, words, chosen),
-});
+function choice(words, parse = String) {
+  const [byDefault] = Object.keys(words);
+  return {
+    // The card leaves out a choice that has its default.
+    show: (value) => String(value) !== byDefault && (words[value] ?? value),
+    write: (value) => [String(value ?? byDefault)],
+    read: ([word]) => parse(word),
+    control: ([props], [chosen]) => select(props, words, chosen),
+  };
+}
 
 /** @param {string} word Stands before it. @param {Props} props @param {string} label @param {string} placeholder */
 const part = (word, props, label, placeholder) => h("span.parts", word, h("input", { ...props, "aria-label": label, placeholder }));
@@ -119,8 +126,10 @@ const WEIGHTS = {
       if (!weight) throw new Error(`“${line}” is not like “tenant = 3”`);
       return [tenant, Number(weight)];
     };
-    // A tenant that a request does not name would keep its weight.
-    const all = Object.fromEntries([...Object.keys(before).map((tenant) => [tenant, 1]), ...text.split("\n").filter(Boolean).map(pair)]);
+    // A tenant that a request does not name would keep its weight, so one whose line is deleted gets the default of 1.
+    const defaults = Object.keys(before).map((tenant) => [tenant, 1]);
+    const entered = text.split("\n").filter(Boolean).map(pair);
+    const all = Object.fromEntries([...defaults, ...entered]);
     return Object.fromEntries(Object.entries(all).filter(([tenant, weight]) => weight !== before[tenant]));
   },
   control: ([{ name }], [text]) => h("textarea", { name, rows: 2, spellcheck: "false", placeholder: "tenant = 3" }, text),
@@ -156,7 +165,10 @@ const SETTINGS = [
   ["weights", "Weights of tenants", WEIGHTS],
 ];
 
-/** The defaults that matter to every queue. A node leaves them out. */
+/**
+ * The defaults that matter to every queue. A node leaves them out.
+ * @type {Record<string, string>}
+ */
 const USUAL = {
   max_deliveries: "no limit, unless a message brings one",
   visibility_ms: "30 s",
@@ -173,28 +185,27 @@ const settingsOf = ({ policy, limits, profile }) => ({ ...policy, ...limits, dea
  */
 function lossesOf(shown, changes) {
   const { age_ms_max, expired, dead_ms_max, overflow, messages_max, bytes_max } = Object.assign(settingsOf(shown), changes);
-  const has = (/** @type {string[]} */ ...names) => names.some((name) => name in changes);
+  const changesAny = (/** @type {string[]} */ ...names) => names.some((name) => name in changes);
+  const losses = [];
+
+  const dropsExpired = changesAny("age_ms_max", "expired") && expired !== "bury" && age_ms_max > 0;
+  if (dropsExpired && shown.oldest_ready_ms >= age_ms_max) {
+    losses.push(`Of ${counted(shown.ready, "ready message")}, those older than ${duration(age_ms_max)} expire at once.`);
+  }
+  if (changesAny("dead_ms_max") && dead_ms_max > 0 && shown.dead > 0) {
+    losses.push(`Of ${counted(shown.dead, "dead message")}, those that died more than ${duration(dead_ms_max)} ago go at once.`);
+  }
+
+  const dropsOldest = changesAny("overflow", "messages_max", "bytes_max") && overflow === "drop_oldest";
   const total = shown.ready + shown.in_flight + shown.delayed + shown.dead;
-  const drops = has("overflow", "messages_max", "bytes_max") && overflow === "drop_oldest";
-  const [expires, all] = [has("age_ms_max", "expired") && expired !== "bury", counted(total, "message")];
-  return [
-    expires &&
-      age_ms_max > 0 &&
-      shown.oldest_ready_ms >= age_ms_max &&
-      `Of ${counted(shown.ready, "ready message")}, those older than ${duration(age_ms_max)} expire at once.`,
-    has("dead_ms_max") &&
-      dead_ms_max > 0 &&
-      shown.dead > 0 &&
-      `Of ${counted(shown.dead, "dead message")}, those that died more than ${duration(dead_ms_max)} ago go at once.`,
-    drops &&
-      messages_max > 0 &&
-      total >= messages_max &&
-      `The next message drops the oldest ${count(total - messages_max + 1)} of its ${all}.`,
-    drops &&
-      bytes_max > 0 &&
-      shown.bytes >= bytes_max &&
-      `The next message drops the oldest of its ${all}, until ${bytes(shown.bytes)} are down to ${bytes(bytes_max)}.`,
-  ].filter(Boolean);
+  const all = counted(total, "message");
+  if (dropsOldest && messages_max > 0 && total >= messages_max) {
+    losses.push(`The next message drops the oldest ${count(total - messages_max + 1)} of its ${all}.`);
+  }
+  if (dropsOldest && bytes_max > 0 && shown.bytes >= bytes_max) {
+    losses.push(`The next message drops the oldest of its ${all}, until ${bytes(shown.bytes)} are down to ${bytes(bytes_max)}.`);
+  }
+  return losses;
 }
 
 /** @param {string} queue @param {Record<string, any>} settings */
@@ -208,10 +219,11 @@ async function amend(queue, settings) {
 
 /** @param {Queue} shown */
 function edit(shown) {
-  const [{ queue, declared }, before] = [shown, settingsOf(shown)];
+  const { queue, declared } = shown;
+  const before = settingsOf(shown);
   const fields = SETTINGS.map(([name, title, { write, control }, placeholder]) => {
     const texts = write(before[name]);
-    const props = texts.map((value, at) => ({ name: `${name} ${at}`, value, placeholder, autocomplete: "off", spellcheck: "false" }));
+    const props = texts.map((value, index) => ({ name: `${name} ${index}`, value, placeholder, autocomplete: "off", spellcheck: "false" }));
     return field(title, control?.(props, texts) ?? h("input", props[0]));
   });
   ask(
@@ -224,9 +236,9 @@ function edit(shown) {
     async (values) => {
       const changes = SETTINGS.flatMap(([name, title, { write, read }]) => {
         const old = write(before[name]);
-        const texts = old.map((_, at) => values[`${name} ${at}`]);
+        const texts = old.map((_, index) => values[`${name} ${index}`]);
         try {
-          return texts.every((text, at) => text === old[at]) ? [] : [[name, read(texts, before[name])]];
+          return texts.every((text, index) => text === old[index]) ? [] : [[name, read(texts, before[name])]];
         } catch (error) {
           throw new Error(`${title}: ${/** @type {Error} */ (error).message}`);
         }
@@ -251,9 +263,9 @@ export function policy(state) {
     "Policy",
     mayEdit && button("Change", "edit", () => edit(data), "small", "Change the policy"),
     loaded(state, (shown) => {
-      const [values, usual] = [settingsOf(shown), /** @type {Record<string, string>} */ (USUAL)];
+      const values = settingsOf(shown);
       return [
-        facts(SETTINGS.map(([name, title, { show }]) => [title, values[name] === undefined ? usual[name] : show(values[name])])),
+        facts(SETTINGS.map(([name, title, { show }]) => [title, values[name] === undefined ? USUAL[name] : show(values[name])])),
         !shown.declared && h("p.remark", "The queue is not declared, so these are the defaults."),
         !!values.max_deliveries && h("p.remark", "A message may bring its own limit of attempts."),
       ];

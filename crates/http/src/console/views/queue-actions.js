@@ -114,9 +114,11 @@ async function runNow(queue, id, state) {
 /** @param {string} queue @param {number} id @param {State} state @param {string} kind `bare` shows only the icons. */
 export function jobButtons(queue, id, state, kind) {
   if (!may("queue:manage", queue)) return null;
-  const [run, remove] = state === "dead" ? ["Retry", "Delete"] : ["Run now", "Cancel"];
+  const isDead = state === "dead";
+  const runVerb = isDead ? "Retry" : "Run now";
+  const removeVerb = isDead ? "Delete" : "Cancel";
   const ready = () => act(() => runNow(queue, id, state));
-  const title = `${remove} message ${id} of ${queue}?`;
+  const title = `${removeVerb} message ${id} of ${queue}?`;
   const cancel = () => askAfter(title, () => call("queue/state", { queue, job: { id } }), askToCancel);
   const askToCancel = (/** @type {Job} */ { steps }) =>
     ask(
@@ -124,19 +126,23 @@ export function jobButtons(queue, id, state, kind) {
         title,
         fields: halfDoneWarning(steps?.length ? 1 : 0),
         text: `This removes the message for good.${state === "in_flight" ? " Its consumer can no longer acknowledge it." : ""}`,
-        verb: `${remove} the message`,
+        verb: `${removeVerb} the message`,
         destroys: true,
       },
       async () => {
-        if (state === "dead" && (await call("queue/state", { queue, job: { id } })).state !== "dead")
-          throw new Error("the message has changed: it is no longer dead, and stays");
+        if (isDead) {
+          // Somebody may have retried the job while the user read the question, and a cancel would remove it in any state.
+          const current = await call("queue/state", { queue, job: { id } });
+          if (current.state !== "dead") throw new Error("the message has changed: it is no longer dead, and stays");
+        }
         await call("queue/cancel", { queue, job: { id } });
         return `Removed message ${id}.`;
       },
     );
+  // In a table, each row has these buttons, so a screen reader needs the id.
   const label = (/** @type {string} */ verb) => (kind ? `${verb}: message ${id}` : undefined);
   return [
-    state !== "ready" && state !== "in_flight" && button(run, state === "dead" ? "retry" : "play", ready, kind || "primary", label(run)),
-    button(remove, state === "dead" ? "remove" : "cancel", cancel, `${kind} danger`, label(remove)),
+    state !== "ready" && state !== "in_flight" && button(runVerb, isDead ? "retry" : "play", ready, kind || "primary", label(runVerb)),
+    button(removeVerb, isDead ? "remove" : "cancel", cancel, `${kind} danger`, label(removeVerb)),
   ];
 }

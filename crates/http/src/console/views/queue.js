@@ -1,10 +1,13 @@
 // One queue: what fails and why it waits, its messages, its traffic and its consumers.
+//
+// From the top, the view has notices, a tile for each state, and two columns. The tiles are tabs: the left column has the messages of the
+// chosen one, or those of a search. A cluster whose upgrade is not complete lacks search and history, so those parts are left out.
 
 import { needsUpgrade } from "../lib/api.js";
 import { HOUR_MS, perSecond } from "../lib/cluster.js";
 import { h } from "../lib/dom.js";
 import { age, count, sentence, short, visible } from "../lib/format.js";
-import { began, live } from "../lib/live.js";
+import { startedAtMs, live } from "../lib/live.js";
 import { canRetry, countOf, STATE_NAMES, STATES, TRAFFIC, WAIT_MS_MIN, wholeName } from "../lib/queues.js";
 import { here, href } from "../lib/route.js";
 import { may } from "../lib/session.js";
@@ -24,9 +27,9 @@ import { topicNames } from "./topics.js";
 /** The causes that stop a queue until somebody acts. */
 const STUCK = ["NoQuorum", "Paused", "Draining", "LimitReached", "NobodyAsks"];
 /** Those that a busy queue has between any two deliveries. */
-const PASSING = ["NobodyAsks", "NothingReady", "Next", "Retrying"];
+const USUAL = ["NobodyAsks", "NothingReady", "Next", "Retrying"];
 /** Those that have a tile or a notice of their own. */
-const TOLD = ["DeadMessages", "Failing", "Looping", "Loss"];
+const SHOWN_ELSEWHERE = ["DeadMessages", "Failing", "Looping", "Loss"];
 const CAUSES_MAX = 6;
 
 /** @param {string} queue */
@@ -38,13 +41,18 @@ export function queueView(queue) {
   if (!may("queue:look", queue)) return [heading(queue, { trail }), h("section.card", forbidden(`queue:look ${queue}`, "this queue"))];
   const shown = live("queue/show", { queue });
   const { data } = shown;
-  const past = live("queue/traffic", { queue }, { everyMs: 5_000 });
-  const [isCurrent, series] = [!needsUpgrade(past.error), traffic(past.data)];
+  const lastHour = live("queue/traffic", { queue }, { everyMs: 5_000 });
+  const isUpgraded = !needsUpgrade(lastHour.error);
+  const series = traffic(lastHour.data);
   const sources = (may("queue:look", whole) && sourcesOf(queue).data?.queues) || [];
   const isTopic = topicNames(queue).includes(queue);
   const { query } = here();
-  const state = STATE_NAMES.find((name) => name === query.state) ?? (isCurrent && query.state === "finished" ? undefined : "ready");
-  const isSearch = isCurrent && !!query.find;
+  const showsFinished = isUpgraded && query.state === "finished";
+  const state = showsFinished ? undefined : (STATE_NAMES.find((name) => name === query.state) ?? "ready");
+  const isSearch = isUpgraded && !!query.find;
+  const searchesAllStates = isSearch && !query.only;
+  const showsGroups = isUpgraded && !isSearch;
+  // The ready messages of a dead-letter queue have failed elsewhere.
   const hasFailed = state && (canRetry(state) || (state === "ready" && sources.length > 0));
   return [
     heading(queue, {
@@ -54,28 +62,28 @@ export function queueView(queue) {
         data.flow !== "open" && badge(data.flow, "warning"),
         data.policy?.partitions > 1 && badge(`${data.policy?.partitions} partitions`),
       ],
-      actions: data && actions(data, isCurrent && (state ?? "ready")),
+      actions: data && actions(data, isUpgraded && (state ?? "ready")),
     }),
-    !isCurrent && upgrade(),
+    !isUpgraded && upgradeNotice(),
     isTopic && notice("info", "This is the backlog of a topic. ", h("a", { href: href(["topics", queue]) }, "Show its subscriptions")),
     failures(shown),
     lossNotices(queue, lossesOf(queue)),
     sources.length > 0 && sourcesNotice(sources),
-    why(queue, shown, series, sources.length > 0),
+    explanation(queue, shown, series, sources.length > 0),
     data && lastMove(data),
-    tiles(queue, data, isCurrent && past, isSearch && !query.only ? "" : (state ?? "finished")),
+    tiles(queue, data, isUpgraded && lastHour, searchesAllStates ? "" : (state ?? "finished")),
     h(
       "div.split",
       h(
         "div.stack",
-        isCurrent && may("queue:take", queue) && searchField(),
-        isCurrent && !isSearch && hasFailed && data && countOf(data, state) > 0 && causesCard(queue, state, countOf(data, state)),
-        isCurrent && !isSearch && state === "scheduled" && waitsCard(queue),
-        isSearch || state ? messages(queue, isSearch && !query.only ? undefined : state, data, state) : finished(queue),
+        isUpgraded && may("queue:take", queue) && searchField(),
+        showsGroups && hasFailed && data && countOf(data, state) > 0 && causesCard(queue, state, countOf(data, state)),
+        showsGroups && state === "scheduled" && waitsCard(queue),
+        isSearch || state ? messages(queue, searchesAllStates ? undefined : state, data, state) : finished(queue),
       ),
       h(
         "div.stack",
-        isCurrent && chart("Traffic", ["per second", spans(series)], series, TRAFFIC, short),
+        isUpgraded && chart("Traffic", ["per second", spans(series)], series, TRAFFIC, short),
         !isTopic && consumers(queue),
         policy(shown),
         attributes(data?.profile),
@@ -84,7 +92,7 @@ export function queueView(queue) {
   ];
 }
 
-const upgrade = () =>
+const upgradeNotice = () =>
   notice(
     "info",
     "The cluster's upgrade is not complete. ",
@@ -93,15 +101,16 @@ const upgrade = () =>
 
 /**
  * A node leaves out the periods without traffic. The last one is under way, and counts once half of it has passed.
- * @param {QueueTraffic | undefined} past
+ * @param {QueueTraffic | undefined} lastHour
  * @returns {Series}
  */
-function traffic(past) {
-  if (!past) return { everyMs: 1, samples: [] };
-  const { since_ms, now_ms, every_ms } = past;
-  const known = new Map(past.samples.map(({ at_ms, ...counts }) => [at_ms, counts]));
+function traffic(lastHour) {
+  if (!lastHour) return { everyMs: 1, samples: [] };
+  const { since_ms, now_ms, every_ms } = lastHour;
+  const known = new Map(lastHour.samples.map(({ at_ms, ...counts }) => [at_ms, counts]));
   const samples = [];
-  const firstMs = Math.max(Math.min(since_ms || now_ms, past.samples[0]?.at_ms ?? now_ms), now_ms - HOUR_MS);
+  const recordedSinceMs = Math.min(since_ms || now_ms, lastHour.samples[0]?.at_ms ?? now_ms);
+  const firstMs = Math.max(recordedSinceMs, now_ms - HOUR_MS);
   for (let atMs = firstMs - (firstMs % every_ms); atMs + every_ms / 2 <= now_ms; atMs += every_ms) {
     const ms = Math.min(every_ms, now_ms - atMs);
     samples.push({ atMs: atMs + ms, figures: perSecond(known.get(atMs) ?? { sent: 0, acknowledged: 0, failed: 0 }, ms) });
@@ -109,8 +118,8 @@ function traffic(past) {
   return { everyMs: every_ms, samples };
 }
 
-/** @param {string} queue @param {Queue | undefined} data @param {Live<QueueTraffic> | false} past @param {string} current */
-function tiles(queue, data, past, current) {
+/** @param {string} queue @param {Queue | undefined} data @param {Live<QueueTraffic> | false} lastHour @param {string} current */
+function tiles(queue, data, lastHour, current) {
   /** @param {string} name @param {string} title @param {number | undefined} number @param {Child} remark */
   const tile = (name, title, number, remark) =>
     h(
@@ -123,14 +132,14 @@ function tiles(queue, data, past, current) {
   /** @type {Partial<Record<State, Child>>} */
   const remarks = {
     ready: !!data?.ready && `oldest ${age(data.oldest_ready_ms)}`,
-    scheduled: past && data && countOf(data, "scheduled") > 0 && waitingInSteps(queue),
+    scheduled: lastHour && data && countOf(data, "scheduled") > 0 && waitingInSteps(queue),
   };
-  const done = past ? past.data?.samples.reduce((sum, sample) => sum + sample.acknowledged, 0) : undefined;
+  const done = lastHour ? lastHour.data?.samples.reduce((sum, sample) => sum + sample.acknowledged, 0) : undefined;
   return h(
     "nav.tiles.six",
     { "aria-label": "Messages by state" },
     STATE_NAMES.map((name) => tile(name, STATES[name], data && countOf(data, name), remarks[name])),
-    past && tile("finished", "Finished", done, "done, last hour"),
+    lastHour && tile("finished", "Finished", done, "done, last hour"),
   );
 }
 
@@ -157,7 +166,7 @@ function failures(shown) {
     !!failing &&
       notice(
         "bad",
-        ["Most attempts fail, ", sinceWhen(began(shown, failing.for_ms)), ". "],
+        ["Most attempts fail, ", sinceWhen(startedAtMs(shown, failing.for_ms)), ". "],
         h("span.muted", `${failing.failed} of the last ${failing.attempts} have failed.`),
         h("p", h("code", failing.reason)),
       ),
@@ -168,7 +177,7 @@ function failures(shown) {
         h(
           "span.muted",
           `It has no limit of attempts, and has failed ${count(looping.attempts)} times `,
-          sinceWhen(began(shown, looping.for_ms)),
+          sinceWhen(startedAtMs(shown, looping.for_ms)),
           ".",
         ),
         h("p", h("code", looping.reason)),
@@ -177,25 +186,33 @@ function failures(shown) {
   ];
 }
 
-/** @param {string} queue @param {Live<Queue>} shown @param {Series} series @param {boolean} keepsDead Then nobody has to ask. */
-function why(queue, shown, { samples }, keepsDead) {
+/**
+ * The notice that says why messages wait, from the causes that the node names.
+ * @param {string} queue
+ * @param {Live<Queue>} shown
+ * @param {Series} series
+ * @param {boolean} isDeadLetterQueue Such a queue needs no consumer.
+ */
+function explanation(queue, shown, { samples }, isDeadLetterQueue) {
   const { data } = shown;
   const fails = !!(data?.failing || data?.looping);
   const keepsUp = samples.slice(-2).some(({ figures }) => figures.acknowledged) && (data?.oldest_ready_ms ?? 0) < WAIT_MS_MIN;
   const explained = live("queue/explain", { queue });
-  const told = data?.profile?.moves[0]?.state === "running" ? [...TOLD, "Moving"] : TOLD;
-  const causes = explained.data?.causes.filter(({ name }) => !told.includes(name)) ?? [];
-  const isUsual = causes.every(({ name }) => PASSING.includes(name));
-  const isDeserted = causes.some(({ name }) => name === "NobodyAsks") && (data?.oldest_ready_ms ?? 0) >= WAIT_MS_MIN;
+  const shownElsewhere = data?.profile?.moves[0]?.state === "running" ? [...SHOWN_ELSEWHERE, "Moving"] : SHOWN_ELSEWHERE;
+  const causes = explained.data?.causes.filter(({ name }) => !shownElsewhere.includes(name)) ?? [];
+  const isUsual = causes.every(({ name }) => USUAL.includes(name));
+  const lacksConsumers = causes.some(({ name }) => name === "NobodyAsks") && (data?.oldest_ready_ms ?? 0) >= WAIT_MS_MIN;
   const loses = lossesOf(queue).some(({ expected }) => !expected);
-  if (isUsual && (keepsDead || ((fails || loses) && !isDeserted))) return null;
+  // Beside a notice of failures or losses, "the consumers keep up" would mislead. Only a lack of consumers is worth adding.
+  const hasWorseNews = (fails || loses) && !lacksConsumers;
+  if (isUsual && (isDeadLetterQueue || hasWorseNews)) return null;
   return loaded(
     explained,
     () => {
       if (keepsUp && isUsual) return notice("good", "The consumers keep up with this queue.");
       const said = causes.slice(0, CAUSES_MAX).map((cause) => (cause.queue === queue ? "" : `${cause.queue}: `) + sentence(cause.sentence));
       const tone = causes.some((cause) => STUCK.includes(cause.name)) ? "warning" : "info";
-      const pause = data?.paused_ms !== undefined && ["It has been paused ", sinceWhen(began(shown, data.paused_ms)), ". "];
+      const pause = data?.paused_ms !== undefined && ["It has been paused ", sinceWhen(startedAtMs(shown, data.paused_ms)), ". "];
       return notice(tone, said[0] ?? "Nothing holds this queue up.", " ", h("span.muted", pause, said.slice(1).join(" ")));
     },
     1,

@@ -1,4 +1,5 @@
-// The table of all queues.
+// The table of all queues, below the totals of their messages. The node filters, sorts and pages them. The page works out the rates
+// from the counters of two answers in a row.
 
 import { survey } from "../lib/cluster.js";
 import { h } from "../lib/dom.js";
@@ -19,11 +20,11 @@ export const noQueues = () =>
 /**
  * The messages of several queues by state.
  * @param {Counts | undefined} sums
- * @param {number} letters Those in dead-letter queues, which count as dead and not as ready.
+ * @param {number} deadLetters Those in dead-letter queues, which count as dead and not as ready.
  */
-export function totals(sums, letters = 0) {
+export function totals(sums, deadLetters = 0) {
   /** @type {Partial<Record<State, number>>} */
-  const shift = { ready: -letters, dead: letters };
+  const correction = { ready: -deadLetters, dead: deadLetters };
   return h(
     "div.tiles",
     STATE_NAMES.map((state) =>
@@ -31,8 +32,8 @@ export function totals(sums, letters = 0) {
         "a.tile",
         { class: state, href: href(["queues"], { sort: state, contains: here().query.contains }) },
         h("span", h("span.dot"), STATES[state]),
-        h("strong", sums ? count(Math.max(0, countOf(sums, state) + (shift[state] ?? 0))) : "–"),
-        state === "dead" && letters > 0 && h("small", `${count(letters)} as dead letters`),
+        h("strong", sums ? count(Math.max(0, countOf(sums, state) + (correction[state] ?? 0))) : "–"),
+        state === "dead" && deadLetters > 0 && h("small", `${count(deadLetters)} as dead letters`),
       ),
     ),
   );
@@ -44,7 +45,7 @@ export function queuesView() {
   const { contains, after } = here().query;
   const state = ranking({ contains, after, ...order(), count_max: PAGE }, { slot: "table", sample });
   const surveyed = !contains && state.data?.total ? survey(state.data.total).data : undefined;
-  const keepDead = surveyed?.troubles.filter(({ kind }) => kind === "dead_letters").map(({ queue }) => queue) ?? [];
+  const deadLetterQueues = surveyed?.troubles.filter(({ kind }) => kind === "dead_letters").map(({ queue }) => queue) ?? [];
   return [
     title,
     totals(state.data?.sums, surveyed?.dead_letters),
@@ -57,7 +58,7 @@ export function queuesView() {
           if (total === 0)
             return contains ? empty("search", "No queue matches", `No name contains “${contains}”. Case counts.`) : noQueues();
           return [
-            table("Queues", columns(state.samples, keepDead, topicNames()), items, (line) => line.queue),
+            table("Queues", columns(state.samples, deadLetterQueues, topicNames()), items, (line) => line.queue),
             pager(`${counted(total, "queue")} · ${bytes(sums.bytes)}`, next),
           ];
         },
@@ -78,8 +79,8 @@ function sample(now, before, seconds) {
   );
 }
 
-/** @param {Sample[]} samples @param {string[]} keepDead @param {string[]} topics @returns {import("../parts/table.js").Column<QueueLine>[]} */
-function columns(samples, keepDead, topics) {
+/** @param {Sample[]} samples @param {string[]} deadLetterQueues @param {string[]} topics @returns {import("../parts/table.js").Column<QueueLine>[]} */
+function columns(samples, deadLetterQueues, topics) {
   const perSecond = (/** @type {string} */ name) => {
     const value = samples.at(-1)?.figures[name];
     return h("span", { class: !value && "zero" }, value === undefined ? "–" : short(value));
@@ -96,7 +97,7 @@ function columns(samples, keepDead, topics) {
       topics.includes(line.queue) && badge("topic"),
       line.flow !== "open" && badge(line.flow, "warning"),
       line.failing ? badge("failing", "bad") : line.looping && badge("looping", "bad"),
-      keepDead.includes(line.queue) && badge("dead letters", "dead"),
+      deadLetterQueues.includes(line.queue) && badge("dead letters", "dead"),
     );
   return [
     { title: "Queue", sort: "name", class: "main", cell: name },
@@ -119,17 +120,17 @@ function columns(samples, keepDead, topics) {
 }
 
 /**
- * The last rates in and out.
+ * A small chart of the last rates in and out, 80 by 20 units, with a margin of 1 for the stroke.
  * @param {Sample[]} samples
  * @param {string} queue
  */
 function trend(samples, queue) {
   const [sent, done] = ["in", "out"].map((way) => samples.map(({ figures }) => figures[`${way} ${queue}`] ?? 0));
   const top = 1.25 * Math.max(1, ...sent, ...done);
+  const x = (/** @type {number} */ index) => (index * 80) / Math.max(1, samples.length - 1);
+  const y = (/** @type {number} */ value) => (19 - (18 * value) / top).toFixed(1);
   const line = (/** @type {number[]} */ values) =>
-    values
-      .map((value, at) => `${at ? "L" : "M"}${(at * 80) / Math.max(1, values.length - 1)} ${(19 - (18 * value) / top).toFixed(1)}`)
-      .join("");
+    values.map((value, index) => `${index === 0 ? "M" : "L"}${x(index)} ${y(value)}`).join("");
   return h(
     "svg.trend",
     { viewBox: "0 0 80 20", "aria-hidden": "true" },

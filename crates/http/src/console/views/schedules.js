@@ -10,7 +10,7 @@ import { badge, button, card, empty, facts, figure, forbidden, heading, loaded, 
 import { parsed } from "../parts/data.js";
 import { act, ask } from "../parts/dialog.js";
 import { filter, pager, table } from "../parts/table.js";
-import { data, headers } from "./message.js";
+import { dataCard, headersCard } from "./message.js";
 
 const PAGE = 50;
 
@@ -38,47 +38,40 @@ export function schedulesView() {
   );
   return [
     heading("Schedules"),
-    h(
-      "section.card",
-      h("header", filter("prefix", "Filter by the start of the queue")),
-      loaded(
-        state,
-        ({ items, next }) => {
-          if (items.length === 0 && prefix) return empty("search", "No schedule matches", `No queue that begins with “${prefix}” has one.`);
-          if (items.length === 0 && !after)
-            return empty("schedules", "No schedules yet", "A schedule sends a message at recurring times.", "trine schedule --help");
-          const rows = items.slice(0, PAGE);
-          const last = items.length > PAGE ? { schedule: rows[PAGE - 1].schedule, queue: rows[PAGE - 1].queue } : next;
-          return [
-            table(
-              "Schedules",
-              [
-                {
-                  title: "Schedule",
-                  class: "main",
-                  cell: (line) =>
-                    h(
-                      "span.named",
-                      h("a.row", { href: href(["schedules", line.queue, line.schedule]) }, visible(line.schedule)),
-                      badges(line),
-                    ),
-                },
-                { title: "Queue", class: "wide", cell: ({ queue }) => h("a", { href: href(["queues", queue]) }, queue) },
-                { title: "When", class: "wide", cell: timing },
-                { title: "Next run", class: "number", cell: nextRun },
-                { title: "Last run", class: "number", cell: lastRun },
-                { title: "Sent", class: "number wide", cell: (line) => figure(line.sent) },
-                { title: "Actions", class: "buttons wide", cell: (line) => buttons(line, "small bare") },
-              ],
-              rows,
-              (line) => JSON.stringify([line.queue, line.schedule]),
-            ),
-            pager(counted(rows.length, "schedule"), last && JSON.stringify(last)),
-          ];
+    h("section.card", h("header", filter("prefix", "Filter by the start of the queue")), loaded(state, scheduleTable, 5)),
+  ];
+}
+
+/** @param {Answers["schedule/list"]} page */
+function scheduleTable({ items, next }) {
+  const { prefix, after } = here().query;
+  if (items.length === 0 && prefix) return empty("search", "No schedule matches", `No queue that begins with “${prefix}” has one.`);
+  if (items.length === 0 && !after)
+    return empty("schedules", "No schedules yet", "A schedule sends a message at recurring times.", "trine schedule --help");
+  const rows = items.slice(0, PAGE);
+  // The node may send more than a page. The next one then begins after the last row shown, and the address has that cursor as JSON.
+  const last = items.length > PAGE ? { schedule: rows[PAGE - 1].schedule, queue: rows[PAGE - 1].queue } : next;
+  return [
+    table(
+      "Schedules",
+      [
+        {
+          title: "Schedule",
+          class: "main",
+          cell: (line) =>
+            h("span.named", h("a.row", { href: href(["schedules", line.queue, line.schedule]) }, visible(line.schedule)), badges(line)),
         },
-        5,
-      ),
+        { title: "Queue", class: "wide", cell: ({ queue }) => h("a", { href: href(["queues", queue]) }, queue) },
+        { title: "When", class: "wide", cell: timing },
+        { title: "Next run", class: "number", cell: nextRun },
+        { title: "Last run", class: "number", cell: lastRun },
+        { title: "Sent", class: "number wide", cell: (line) => figure(line.sent) },
+        { title: "Actions", class: "buttons wide", cell: (line) => buttons(line, "small bare") },
+      ],
+      rows,
+      (line) => JSON.stringify([line.queue, line.schedule]),
     ),
+    pager(counted(rows.length, "schedule"), last && JSON.stringify(last)),
   ];
 }
 
@@ -92,7 +85,10 @@ function buttons({ schedule, queue, paused }, kind) {
         text: `This sends its message to ${queue}. Its last run, next run and counts stay as they are.`,
         verb: "Run now",
       },
-      async () => `Sent message ${(await call("schedule/run", { schedule, queue })).id} to ${queue}.`,
+      async () => {
+        const { id } = await call("schedule/run", { schedule, queue });
+        return `Sent message ${id} to ${queue}.`;
+      },
     );
   const change = () =>
     act(async () => {
@@ -129,34 +125,31 @@ export function scheduleView(queue, schedule) {
                 ? facts(shown.upcoming.map(({ at_ms }) => [instant(at_ms), moment(at_ms)]))
                 : h("p.remark", shown.paused ? "A paused schedule has none." : "The schedule has ended."),
             ),
-            data("Message", shown.message.body),
+            dataCard("Message", shown.message.body),
           ),
-          h(
-            "div.stack",
-            card(
-              "Details",
-              null,
-              facts([
-                ["Queue", h("a", { href: href(["queues", queue]) }, queue)],
-                ["When", timing(shown)],
-                ["Start", shown.start_ms && instant(shown.start_ms)],
-                ["End", shown.end_ms && instant(shown.end_ms)],
-                ["Jitter", shown.jitter_ms && `up to ${duration(shown.jitter_ms)}`],
-                ["Last run", lastRun(shown)],
-                ["Last message", shown.last_id && h("a", { href: href(["queues", queue, shown.last_id]) }, shown.last_id)],
-                ["Sent", count(shown.sent)],
-                ["Skipped", count(shown.skipped)],
-                ["Missed", count(shown.missed)],
-                ["After an outage", shown.catch_up === "skip" ? "sends nothing" : "sends one message"],
-                ["While its job runs", shown.skip_if_unfinished && "skips a run"],
-                ["Source", shown.source],
-              ]),
-            ),
-            headers(shown.message),
-          ),
+          h("div.stack", card("Details", null, details(queue, shown)), headersCard(shown.message)),
         ),
       ],
       6,
     ),
   ];
+}
+
+/** @param {string} queue @param {Answers["schedule/show"]} shown */
+function details(queue, shown) {
+  return facts([
+    ["Queue", h("a", { href: href(["queues", queue]) }, queue)],
+    ["When", timing(shown)],
+    ["Start", shown.start_ms && instant(shown.start_ms)],
+    ["End", shown.end_ms && instant(shown.end_ms)],
+    ["Jitter", shown.jitter_ms && `up to ${duration(shown.jitter_ms)}`],
+    ["Last run", lastRun(shown)],
+    ["Last message", shown.last_id && h("a", { href: href(["queues", queue, shown.last_id]) }, shown.last_id)],
+    ["Sent", count(shown.sent)],
+    ["Skipped", count(shown.skipped)],
+    ["Missed", count(shown.missed)],
+    ["After an outage", shown.catch_up === "skip" ? "sends nothing" : "sends one message"],
+    ["While its job runs", shown.skip_if_unfinished && "skips a run"],
+    ["Source", shown.source],
+  ]);
 }

@@ -1,4 +1,4 @@
-// Asks for a token.
+// The form that asks for an access token. It takes the place of the whole page if the node needs a token, or the user wants to give one.
 
 import { ApiError, token } from "../lib/api.js";
 import { h } from "../lib/dom.js";
@@ -9,6 +9,7 @@ import { notice } from "../parts/basics.js";
 import { field } from "../parts/dialog.js";
 import { brand } from "../parts/shell.js";
 
+/** Why the last token was refused. */
 let complaint = "";
 
 /** @param {Event & { target: HTMLFormElement }} event */
@@ -16,6 +17,7 @@ async function submit(event) {
   event.preventDefault();
   const text = String(new FormData(event.target).get("token")).trim();
   try {
+    // The browser might refuse to send any other character in a header, which would look like a node that does not answer.
     if (!/^[ -~]+$/.test(text)) throw new ApiError("Unauthenticated", "a token has only ASCII characters");
     await signIn(text);
     complaint = "";
@@ -28,7 +30,7 @@ async function submit(event) {
 export function signInView() {
   const { data, error } = access();
   const problem = complaint || (token() && error && "The node no longer accepts your token.");
-  const mayStay = !error && data && (!data.restricted || data.granted.length > 0);
+  const mayGoOnWithout = !error && data && (!data.restricted || data.granted.length > 0);
   return h(
     "main.sign-in",
     { key: "sign-in" },
@@ -44,7 +46,7 @@ export function signInView() {
       ),
       h("div", { role: "alert" }, problem && notice("bad", "", problem)),
       h("button.button.primary", "Sign in"),
-      mayStay && h("button.button", { type: "button", onclick: () => showSignIn(false) }, "Go on without a token"),
+      mayGoOnWithout && h("button.button", { type: "button", onclick: () => showSignIn(false) }, "Go on without a token"),
     ),
     h("p.muted", "This tab keeps the token until it closes. ", h("code", "trine access token NAME"), " makes a new one."),
   );

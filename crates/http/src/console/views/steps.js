@@ -32,12 +32,12 @@ const unfolded = new Set();
 export const openWaits = ({ steps = [] }) => steps.filter(({ state, kind }) => state === "waiting" && kind !== "run");
 
 /**
- * Undefined if nothing but a signal or a called job makes it due.
+ * The time until a message is due, in words. Undefined if nothing but a signal or a called job makes it due.
  * @param {Course & { wait?: StepWait }} message
  * @param {number} passedMs
  */
 export function dueIn({ due_in_ms, wait }, passedMs) {
-  // What is left of the ten years shrinks as the job waits.
+  // What is left of the ten years shrinks as the job waits, so anything over half of them counts.
   const isEndless = wait && !wait.what.startsWith("sleeps") && (due_in_ms ?? 0) > ENDLESS_MS / 2;
   return due_in_ms && !isEndless ? age(due_in_ms - passedMs) : undefined;
 }
@@ -46,11 +46,14 @@ export function dueIn({ due_in_ms, wait }, passedMs) {
 export function steps(all, passedMs) {
   const { step = "", after } = here().query;
   const isOpen = (/** @type {Step} */ { state }) => Number(state === "waiting" || state === "failed");
+  // The steps that wait or have failed come first, and then the newest.
   const found = all
     .filter(({ name }) => name.toLowerCase().includes(step.toLowerCase()))
     .reverse()
     .sort((one, other) => isOpen(other) - isOpen(one) || one.age_ms - other.age_ms);
-  const start = Math.max(0, Math.min(Math.trunc(Number(after)) || 0, found.length - 1));
+  // The address has the position of the page's first step, and may have been edited.
+  const wantedStart = Math.trunc(Number(after)) || 0;
+  const start = Math.max(0, Math.min(wantedStart, found.length - 1));
   const page = found.slice(start, start + PAGE);
   const end = start + page.length;
   const isLong = all.length > PAGE || step || after;

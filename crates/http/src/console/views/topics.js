@@ -1,4 +1,6 @@
-// The topics, and one topic with its subscriptions.
+// The topics, and one topic with its subscriptions, followed by the questions that declare, publish, subscribe and unsubscribe.
+//
+// A topic keeps its backlog in a queue of the same name, so the permissions of queues apply to it.
 
 import { call, needsUpgrade } from "../lib/api.js";
 import { h } from "../lib/dom.js";

@@ -1,4 +1,5 @@
-// The findings of `trine doctor`, at the top of the overview.
+// The banner at the top of the overview: one sentence on the cluster's health, such as "The cluster needs attention: jobs fail in 2 queues",
+// and below it the findings of `trine doctor`.
 
 import { h } from "../lib/dom.js";
 import { counted, sentence } from "../lib/format.js";
@@ -8,7 +9,7 @@ import { icon } from "../parts/icons.js";
 const TONES = /** @type {const} */ ({ problem: "bad", warning: "warning", unchecked: "info" });
 
 /**
- * What to say of the kinds of trouble beside which a cluster is not healthy.
+ * The troubles of queues that keep a cluster from being called healthy: the words for the sentence, and the kinds that they cover.
  * @type {[string, string[]][]}
  */
 const COMPLAINTS = [
@@ -21,7 +22,7 @@ const COMPLAINTS = [
  * A node puts commands between backticks.
  * @param {string} text
  */
-const withCode = (text) => text.split("`").map((part, at) => (at % 2 ? h("code", part) : part));
+const withCode = (text) => text.split("`").map((part, index) => (index % 2 ? h("code", part) : part));
 
 /** @param {Finding} finding */
 const item = ({ severity, text, advice }) =>
@@ -35,6 +36,13 @@ const item = ({ severity, text, advice }) =>
 /** @param {Finding[]} findings */
 export const findingList = (findings) => findings.length > 0 && h("ul.findings", findings.map(item));
 
+/** @param {number} problems @param {number} concerns @returns {{ tone: "bad" | "warning" | "good", words: string }} */
+function judge(problems, concerns) {
+  if (problems > 0) return { tone: "bad", words: `has ${counted(problems, "problem")}` };
+  if (concerns > 0) return { tone: "warning", words: "needs attention" };
+  return { tone: "good", words: "is healthy" };
+}
+
 /**
  * The findings on messages are left out, because the overview has a row with a link for each of their queues.
  * @param {Cluster} data
@@ -45,10 +53,11 @@ export function verdict({ findings, problems, nodes }, surveyed) {
     const queues = new Set(surveyed?.troubles.filter(({ kind }) => kinds.includes(kind)).map(({ queue }) => wholeName(queue)));
     return queues.size > 0 ? `${complaint} in ${counted(queues.size, "queue")}` : [];
   });
-  const tone = problems.length ? "bad" : findings.length || complaints.length ? "warning" : "good";
-  const own = { bad: `has ${counted(problems.length, "problem")}`, warning: "needs attention", good: "is healthy" }[tone];
-  const state = complaints.length ? `${own}${findings.length ? ", and" : ":"} ${complaints.join(", and ")}` : own;
+  const { tone, words } = judge(problems.length, findings.length + complaints.length);
+  const connective = findings.length ? ", and" : ":";
+  const state = complaints.length ? `${words}${connective} ${complaints.join(", and ")}` : words;
   const well = nodes.length === 1 ? "Its node is ready." : `All ${nodes.length} nodes are ready, and every group has a leader.`;
+  // These say that the scan of the queues was incomplete.
   const unchecked = surveyed?.findings.filter(({ check }) => check === "queues") ?? [];
   return h(
     "section.verdict",

@@ -1,5 +1,7 @@
 // The picture of who waits for whom. Arrows lead from left to right: a client waits for a lock, which is held by a client,
 // which may wait for the next lock. So the clients on the right hold everybody up. On a phone, arrows lead downwards.
+//
+// `graph` makes a box of each lock and client, `assignColumns` and `assignRows` put the boxes on a grid, and `waits` draws them.
 
 import { h } from "../lib/dom.js";
 import { age } from "../lib/format.js";
@@ -7,11 +9,21 @@ import { href } from "../lib/route.js";
 import { empty } from "../parts/basics.js";
 import { icon } from "../parts/icons.js";
 
-/** In pixels. */
-const [NARROW, WIDE, HEIGHT, ARROW, GAP] = [156, 220, 44, 36, 10];
+// In pixels: the two widths of a box, its height, the room for an arrow, and the gap between two rows.
+const NARROW = 156;
+const WIDE = 220;
+const HEIGHT = 44;
+const ARROW = 36;
+const GAP = 10;
+/** In rows, from the last box of one chain of waits to the first of the next. */
+const CHAIN_DISTANCE = 1.25;
+const UNASSIGNED = -1;
 const CLIENTS_OF_LOCK_MAX = 4;
 
-/** @typedef {{ id: string, name: string, about: string, isLock: boolean, to: Box[], column: number, row: number }} Box */
+/**
+ * `to` has the boxes that its arrows lead to.
+ * @typedef {{ id: string, name: string, about: string, isLock: boolean, to: Box[], column: number, row: number }} Box
+ */
 
 /** @param {(LockState & { lock: string })[]} locks */
 function graph(locks) {
@@ -19,74 +31,95 @@ function graph(locks) {
   const boxes = new Map();
   /** @param {string} id @param {string} name @param {string} about */
   function box(id, name, about) {
-    const found = boxes.get(id) ?? { id, name, about, isLock: id.startsWith("lock"), to: [], column: -1, row: -1 };
+    const found = boxes.get(id) ?? { id, name, about, isLock: id.startsWith("lock"), to: [], column: UNASSIGNED, row: UNASSIGNED };
     boxes.set(id, found);
     return found;
   }
   /**
+   * A box for each of the first clients, and one with this key for all others.
    * @template {Claimant} T
    * @param {T[]} clients
    * @param {number} total
    * @param {string} key
    * @param {(client: T) => string} about
    */
-  const some = (clients, total, key, about) => [
-    ...clients.slice(0, CLIENTS_OF_LOCK_MAX).map((it) => box(JSON.stringify([it.identity, it.client]), it.client, about(it))),
-    ...(total > CLIENTS_OF_LOCK_MAX ? [box(key, `${total - CLIENTS_OF_LOCK_MAX} more`, "clients")] : []),
-  ];
-  const boxOf = (/** @type {typeof locks[0]} */ { lock, waiters_total }) => box(`lock ${lock}`, lock, `${waiters_total} waiting`);
-  // Waiters come first, so that a client that holds and waits shows its wait.
-  for (const it of locks) {
-    for (const waiter of some(it.waiters, it.waiters_total, `waiters ${it.lock}`, (waiter) => `waiting ${age(waiter.waited_ms)}`))
-      waiter.to.push(boxOf(it));
+  function clientBoxes(clients, total, key, about) {
+    const first = clients.slice(0, CLIENTS_OF_LOCK_MAX);
+    const shown = first.map((claimant) => box(JSON.stringify([claimant.identity, claimant.client]), claimant.client, about(claimant)));
+    if (total > CLIENTS_OF_LOCK_MAX) shown.push(box(key, `${total - CLIENTS_OF_LOCK_MAX} more`, "clients"));
+    return shown;
   }
-  for (const it of locks)
-    boxOf(it).to.push(...some(it.holders, it.holders_total, `holders ${it.lock}`, (holder) => `holding ${age(holder.held_ms)}`));
+  /** @param {string} lock @param {number} waiters */
+  const lockBox = (lock, waiters) => box(`lock ${lock}`, lock, `${waiters} waiting`);
+  // A box keeps its first text. Waiters come first, so that a client that holds and waits shows its wait.
+  for (const { lock, waiters, waiters_total } of locks) {
+    const waiting = clientBoxes(waiters, waiters_total, `waiters ${lock}`, ({ waited_ms }) => `waiting ${age(waited_ms)}`);
+    for (const waiter of waiting) waiter.to.push(lockBox(lock, waiters_total));
+  }
+  for (const { lock, holders, holders_total, waiters_total } of locks) {
+    const { to } = lockBox(lock, waiters_total);
+    to.push(...clientBoxes(holders, holders_total, `holders ${lock}`, ({ held_ms }) => `holding ${age(held_ms)}`));
+  }
   return [...boxes.values()];
 }
 
 /**
- * Counts columns from the right, and puts a box beside the middle of those that lead to it.
+ * Columns count from the right: that of a box is the length of the longest chain of arrows from it.
  * @param {Box[]} boxes
  */
-function layOut(boxes) {
+function assignColumns(boxes) {
   /** @param {Box} box @returns {number} */
-  function column(box) {
-    if (box.column < 0) {
-      // Holders of permits may wait in a circle, which ends here.
+  function columnOf(box) {
+    if (box.column === UNASSIGNED) {
+      // Holders of permits may wait in a circle. This ends the recursion when it comes back to the box.
       box.column = 0;
-      box.column = Math.max(0, ...box.to.map((next) => column(next) + 1));
+      box.column = Math.max(0, ...box.to.map((next) => columnOf(next) + 1));
     }
     return box.column;
   }
-  boxes.forEach(column);
-  /**
-   * The first free row of each column.
-   * @type {number[]}
-   */
-  const free = [];
-  /** @param {Box} box @param {number} top */
-  function row(box, top) {
+  boxes.forEach(columnOf);
+}
+
+/** @param {Box} box @returns {Box} */
+function endOfChain(box) {
+  const next = box.to.find((other) => other.column === box.column - 1);
+  return next ? endOfChain(next) : box;
+}
+
+/**
+ * Puts each box beside the middle of those that lead to it, or lower if that row of its column is taken.
+ * @param {Box[]} boxes
+ */
+function assignRows(boxes) {
+  /** @type {number[]} */
+  const firstFreeRowByColumn = [];
+  /** @param {Box} box @param {number} top The first row of its chain. */
+  function assign(box, top) {
+    // This too ends the recursion in a circle.
     box.row = top;
-    const before = boxes.filter((other) => other.to.includes(box));
-    for (const other of before) if (other.row < 0) row(other, top);
-    const rows = before.map((other) => other.row);
-    box.row = Math.max(free[box.column] ?? 0, rows.length ? (Math.min(...rows) + Math.max(...rows)) / 2 : top);
-    free[box.column] = box.row + 1;
+    const sources = boxes.filter((other) => other.to.includes(box));
+    for (const source of sources) {
+      if (source.row === UNASSIGNED) assign(source, top);
+    }
+    const rows = sources.map((source) => source.row);
+    const middle = rows.length ? (Math.min(...rows) + Math.max(...rows)) / 2 : top;
+    box.row = Math.max(firstFreeRowByColumn[box.column] ?? 0, middle);
+    firstFreeRowByColumn[box.column] = box.row + 1;
   }
-  /** @param {Box} box @returns {Box} */
-  function end(box) {
-    const next = box.to.find((other) => other.column === box.column - 1);
-    return next ? end(next) : box;
-  }
-  // The longest chain comes first, with the other holders of its locks beside it.
+
+  // Each chain is laid out from its end. The longest comes first, with the other holders of its locks beside it.
   const byLength = [...boxes].sort((one, other) => other.column - one.column);
-  for (const box of [...byLength.flatMap((box) => [end(box), ...box.to.filter((next) => next.column === 0)]), ...boxes]) {
-    const sharesLock = boxes.some((other) => other.row >= 0 && other.to.includes(box));
-    if (box.row < 0) row(box, sharesLock ? 0 : Math.max(0, ...boxes.filter((other) => other.row >= 0).map((other) => other.row + 1.25)));
+  const ends = byLength.flatMap((box) => [endOfChain(box), ...box.to.filter((next) => next.column === 0)]);
+  for (const box of [...ends, ...boxes]) {
+    if (box.row !== UNASSIGNED) continue;
+    const assigned = boxes.filter((other) => other.row !== UNASSIGNED);
+    const joinsChain = assigned.some((other) => other.to.includes(box));
+    const belowAll = Math.max(0, ...assigned.map((other) => other.row + CHAIN_DISTANCE));
+    assign(box, joinsChain ? 0 : belowAll);
   }
 }
 
+// The SVG paths of a curved arrow from one point to another.
 /** @typedef {(x1: number, y1: number, x2: number, y2: number) => [line: string, head: string]} Arrow */
 /** @type {Arrow} */
 const rightwards = (x1, y1, x2, y2) => [`M${x1} ${y1}C${x1 + ARROW} ${y1} ${x2 - ARROW} ${y2} ${x2} ${y2}`, `M${x2 - 5} ${y2 - 4}l5 4-5 4`];
@@ -96,13 +129,15 @@ const downwards = (x1, y1, x2, y2) => [`M${x1} ${y1}C${x1} ${y2 - 10} ${x2} ${y1
 /** @param {(LockState & { lock: string })[]} locks @param {boolean} hasWaits True also while their details are on their way. */
 export function waits(locks, hasWaits) {
   const boxes = graph(locks);
-  layOut(boxes);
+  assignColumns(boxes);
+  assignRows(boxes);
   const columns = Math.max(0, ...boxes.map((box) => box.column));
   const isUpright = matchMedia("(max-width: 760px)").matches;
   const boxWidth = isUpright || columns > 2 ? NARROW : WIDE;
   const x = (/** @type {Box} */ box) => (isUpright ? box.row * (boxWidth + GAP) : (columns - box.column) * (boxWidth + 2 * ARROW));
   const y = (/** @type {Box} */ box) => (isUpright ? (columns - box.column) * (HEIGHT + ARROW) : box.row * (HEIGHT + GAP));
-  const [width, height] = [Math.max(0, ...boxes.map(x)) + boxWidth, Math.max(0, ...boxes.map(y)) + HEIGHT];
+  const width = Math.max(0, ...boxes.map(x)) + boxWidth;
+  const height = Math.max(0, ...boxes.map(y)) + HEIGHT;
   const arrows = boxes.flatMap((from) =>
     from.to.map((to) => {
       const [line, head] = isUpright
