@@ -35,3 +35,26 @@ impl Start {
         limit
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+
+    use tokio::time::timeout;
+
+    use super::*;
+    use crate::clock;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_timeout_counts_from_the_start_of_the_handler() {
+        const LIMIT: Duration = Duration::from_secs(60);
+        let start = Start::default();
+        let mut elapsed = pin!(start.elapsed(Some(LIMIT)));
+        assert!(timeout(LIMIT * 10, &mut elapsed).await.is_err(), "the wait for a thread has counted");
+
+        assert!(start.begin());
+        let began = clock::now();
+        elapsed.await;
+        assert_eq!(clock::now() - began, LIMIT);
+    }
+}

@@ -57,11 +57,9 @@ impl Blocked {
 }
 
 #[tokio::test]
-async fn a_timeout_counts_from_the_start_of_the_handler() {
+async fn a_job_that_has_waited_for_a_thread_runs_in_its_first_attempt() {
     let node = Node::start().await;
     let Blocked { unblock, stop, ended, waiting } = Blocked::start(&node).await;
-    // Nothing is to happen in this time, which is longer than the timeout.
-    tokio::time::sleep(Duration::from_secs(2)).await;
     drop(unblock);
     assert_eq!(node.result(&TIMED, &waiting).await, 1);
     drop(stop);
