@@ -103,7 +103,8 @@ impl Admission {
         attempt: u32,
         is_last: bool,
     ) -> bool {
-        // Before any request, because a crash during one would kill the job too.
+        // This comes before any request. Otherwise a suspect could find no last attempt meanwhile, start, and crash the
+        // process while this job is in flight.
         self.last_attempt = is_last.then(|| process().last_attempts.token());
         let suspicion = match attempt {
             ..2 => Suspicion::None,
@@ -141,7 +142,7 @@ impl Admission {
                     self.gets_turn = !job.is_last;
                     return false;
                 }
-                if !is_suspect || !process.must_leave_turn(&job) {
+                if !is_suspect || !process.must_wait_for_held_back(&job) {
                     break process.enter(job);
                 }
             }
@@ -162,7 +163,8 @@ impl Admission {
         true
     }
 
-    /// Comes before the report, which lets the node deliver the next suspect. That must not find this job.
+    /// Takes a job out before its report is sent. The report lets the node deliver the next suspect, which may arrive
+    /// before the answer does, and would be declined for a conflict with a job that has ended.
     pub(super) fn begin_report(&mut self) {
         let Some(key) = self.key.take() else { return };
         let mut process = process();
@@ -239,7 +241,7 @@ impl Process {
     }
 
     /// Whether a suspect has to wait for jobs that were held back.
-    fn must_leave_turn(&self, job: &TimedOutJob) -> bool {
+    fn must_wait_for_held_back(&self, job: &TimedOutJob) -> bool {
         if let Some(round) = &self.round {
             return round.has_waited && round.held_back_since.is_some();
         }
@@ -322,9 +324,9 @@ mod tests {
             sleep(waited).await;
             process.leave_round(key);
             sleep(turn).await;
-            assert!(process.must_leave_turn(&suspect()));
+            assert!(process.must_wait_for_held_back(&suspect()));
             sleep(FETCH_TIME).await;
-            assert!(!process.must_leave_turn(&suspect()));
+            assert!(!process.must_wait_for_held_back(&suspect()));
         }
     }
 }
