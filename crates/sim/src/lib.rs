@@ -12,8 +12,21 @@
 //!   cargo run --release -p trine-sim -- --world-of JointLeftEarly   no bug, in the worlds in which that one is looked for
 //! ```
 //!
-//! To find your way in: `cluster` has the event loop, `swarm` and `hazards` what a seed decides, `faults` what breaks,
-//! `workload` what the clients do, and `checker` what must hold.
+//! # The parts
+//! ```text
+//!   run ──▶ faults ──▶ cluster ──▶ clients, redis ──▶ world ◀╌╌ reads ╌╌ checker
+//! ```
+//!
+//! | module | what it has |
+//! | --- | --- |
+//! | `run` | the event loop and the phases |
+//! | `faults` | what breaks, each fault with its own state |
+//! | `cluster` | the stand-in for the server, which drives the replicas |
+//! | `clients`, `workload` | how clients send and retry, and what they ask |
+//! | `redis` | the Redis behind the cache |
+//! | `world` | nodes, network and schedule |
+//! | `checker` | what must hold |
+//! | `swarm`, `bank` | what a seed decides, and the worlds in which planted bugs are looked for |
 //!
 //! # What a seed decides
 //! Each seed draws its own [`Swarm`]:
@@ -21,19 +34,19 @@
 //! - 1 to 7 nodes, 1 to 64 groups, some clients that share a few hot keys, clocks that run at different rates, and
 //!   small limits. Some limits are so small that a replica needs a snapshot after missing a few entries.
 //! - Network faults: messages are lost, duplicated, delayed, reordered, or dropped by a full inbox. Connections break.
-//!   Links are cut one way or both ways, in the shapes that have stopped real clusters (`partitions`).
+//!   Links are cut one way or both ways, in the shapes that have stopped real clusters (`faults::partitions`).
 //! - Process faults: a process pauses or crashes, with or without a power cut. A machine pauses with its clocks. Wall
-//!   clocks jump and leap. A node comes back on an old copy of its disk (`old_copies`).
+//!   clocks jump and leap. A node comes back on an old copy of its disk (`faults::old_copies`).
 //! - Disk faults: a disk is slow, stalls, is full, or fails a write or a sync. Half of the seeds run the real log over
 //!   bytes in memory ([`ByteDisk`](trine_storage::simulated::ByteDisk)): a power cut loses any of the blocks that no
 //!   sync covered and tears one, and bits flip in durable data. A node that finds such damage stays down for good.
 //! - In three of ten seeds a replica's task does not run at once, and then takes all inputs that have arrived
-//!   (`turns`). One seed in three has managed queues.
-//! - In three of ten seeds an operator adds, removes and replaces nodes (`churn`).
+//!   (`world::turns`). One seed in three has managed queues.
+//! - In three of ten seeds an operator adds, removes and replaces nodes (`faults::churn`).
 //! - In three of ten seeds an operator gives wrong flags, moves nodes, empties disks and bootstraps the cluster again
-//!   (`mistakes`), or restores a backup (`restores`).
+//!   (`faults::mistakes`), or restores a backup (`faults::restores`).
 //! - In one seed of four Redis is the cache's main memory. It answers late, loses connections and goes away (`redis`).
-//! - One seed in four runs two versions of Trine in one cluster, and installs them node by node (`versions`).
+//! - One seed in four runs two versions of Trine in one cluster, and installs them node by node (`cluster::versions`).
 //! - In two seeds of three, workers use transactions: bookmarks under a delivery, hand-offs with headers and a cache
 //!   write.
 //! - In one seed of two, clients write keys in batches. In half of these, evictable values fill a small main memory.
@@ -51,17 +64,17 @@
 //!
 //! It also draws [`Hazards`], the faults around the replicas:
 //!
-//! - Clients hang up at any step of a request, and then ask again or abandon it (`hang_ups`). Answers wait for their
+//! - Clients hang up at any step of a request, and then ask again or abandon it (`clients::hang_ups`). Answers wait for their
 //!   task in the client while notices pass them.
-//! - Clients use offered sessions, and repeat a first command after its session has expired (`offers`).
-//! - Work takes time: a replica is busy for each entry that it applies and each record that it restores (`steps`).
+//! - Clients use offered sessions, and repeat a first command after its session has expired (`clients::offers`).
+//! - Work takes time: a replica is busy for each entry that it applies and each record that it restores.
 //! - A machine reboots, and its monotonic clock is reset. Groups shrink to one voter, who restarts at that moment.
-//! - Another program writes to Redis (`outsider`). Redis is full or fails reads, and its connection drops notices.
-//! - In one seed of thirteen a process or a machine pauses, or links are cut, for up to 90 s (`long_faults`).
-//! - In one seed of twelve the nodes have zones, die for good and flap, and the planner must come to rest (`zones`).
+//! - Another program writes to Redis (`redis::outsider`). Redis is full or fails reads, and its connection drops notices.
+//! - In one seed of thirteen a process or a machine pauses, or links are cut, for up to 90 s (`faults::long`).
+//! - In one seed of twelve the nodes have zones, die for good and flap, and the planner must come to rest (`faults::zones`).
 //! - A few seeds have nodes that are 170 ms of round trip apart, and a few have no fault of a node, link or disk.
 //!
-//! One seed in ten has a single lasting fault instead, such as a slow disk or narrow links (`availability`).
+//! One seed in ten has a single lasting fault instead, such as a slow disk or narrow links (`faults::outages`).
 //!
 //! A phase with faults is followed by a healthy one, in which every group must have a leader and every client must get
 //! its answer.
@@ -129,58 +142,32 @@
 //!   the same. So limits in bytes and the budgets of an entry are not reached.
 //! - A message that a process sent before it died and that arrives after its restart.
 
-mod audit;
-mod availability;
 mod bank;
-pub(crate) mod checker;
-mod churn;
+mod checker;
 mod clients;
 mod cluster;
-mod damage;
-mod disk;
+mod event;
 mod faults;
-mod flights;
-mod hang_ups;
-mod hazards;
-mod kinds;
-mod long_faults;
-mod mistakes;
-mod near;
-mod network;
-mod node;
-mod offers;
-mod old_copies;
-mod outsider;
-mod partitions;
-mod phases;
-mod readers;
 mod redis;
-mod restores;
-mod schedule;
-mod starts;
-mod steps;
-mod storage;
+mod run;
 mod swarm;
-mod trace;
-mod turns;
-mod versions;
 mod workload;
-mod write_modes;
-mod zones;
+mod world;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-pub use availability::Outage;
 pub use bank::{BANK, Case, MODELLED};
 use cluster::Cluster;
 pub use faults::fault_names;
-pub use hazards::Hazards;
-pub use kinds::KINDS;
-pub use long_faults::{LongFault, Silence};
-pub use mistakes::Mistakes;
+pub use faults::long::{LongFault, Silence};
+pub use faults::mistakes::Mistakes;
+pub use faults::outages::Outage;
 pub use redis::RedisFaults;
+use run::Run;
+pub use swarm::hazards::Hazards;
 pub use swarm::{DiskFaults, Every, NetworkFaults, Options, ProcessFaults, RATE_PPM_MAX, Swarm};
+pub use world::kinds::KINDS;
 
 use trine_core::marks::counting;
 use trine_protocol::Command;
@@ -234,25 +221,26 @@ pub struct Violation {
 /// Runs a whole cluster under one seed, to its end or to the first violation. A panic of a replica counts as a
 /// violation.
 pub fn run(seed: u64, options: &Options) -> Report {
-    let mut cluster = Cluster::new(seed, options);
+    let mut run = Run::new(seed, options);
     // After a panic the cluster is only read, never run again, so it need not be unwind safe.
-    let (checked, marks) = counting(|| catch_unwind(AssertUnwindSafe(|| cluster.run())));
+    let (checked, marks) = counting(|| catch_unwind(AssertUnwindSafe(|| run.complete())));
     let checked = checked.unwrap_or_else(|panic| {
         let text = panic.downcast_ref::<String>().cloned();
         let text = text.or_else(|| panic.downcast_ref::<&str>().map(|text| (*text).to_owned()));
         Err(format!("panic: {}", text.unwrap_or_default()))
     });
-    let step = cluster.trace.events();
+    let Cluster { world, checkers, .. } = run.cluster;
+    let step = world.trace.events();
     Report {
         seed,
         events: step,
-        elections: cluster.consensus.elections(),
+        elections: checkers.consensus.elections(),
         marks,
-        rules: cluster.services.jobs.reached(),
-        virtual_us: cluster.now_us(),
+        rules: checkers.services.jobs.reached(),
+        virtual_us: world.now_us(),
         violation: checked.err().map(|what| Violation { step, what }),
-        trace_hash: cluster.trace.hash(),
-        trace: cluster.trace.into_lines(),
-        ..cluster.counts
+        trace_hash: world.trace.hash(),
+        trace: world.trace.into_lines(),
+        ..world.counts
     }
 }

@@ -8,7 +8,7 @@
 use trine_protocol::cache::{LineState, Version};
 
 use super::Check;
-use crate::network::NodeIndex;
+use crate::world::network::NodeIndex;
 use trine_core::cache::Lines;
 
 /// The cache lines that a node has of a group, and the node's clock now.

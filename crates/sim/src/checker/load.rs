@@ -13,7 +13,7 @@ use trine_core::node::{Command, Machine, Once, Operation, Replica};
 use trine_core::raft::Entry;
 
 use super::Check;
-use crate::node::leader;
+use crate::world::node::leader;
 
 /// Stands for the size of a session's window.
 const BEHIND_A_WAIT_MAX: u64 = 32;

@@ -10,7 +10,7 @@ use trine_protocol::{Request, Response};
 
 use super::queue::QueueName;
 use super::{Check, Operation, Verdict};
-use crate::network::NodeIndex;
+use crate::world::network::NodeIndex;
 
 /// A stream of enqueues: the node, the number of its boot, whether clients use their own sessions, and the queue.
 type Stream = (NodeIndex, u64, bool, QueueName);

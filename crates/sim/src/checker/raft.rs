@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use xxhash_rust::xxh64::{Xxh64, xxh64};
 
 use super::Check;
-use crate::network::NodeIndex;
+use crate::world::network::NodeIndex;
 use trine_core::ids::{GroupId, Index, Term};
 use trine_core::raft::{Entry, HardState};
 

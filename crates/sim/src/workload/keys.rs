@@ -6,6 +6,10 @@
 //! eviction, leave free space for the largest batch. So no write may be refused for lack of free space.
 
 use bytes::Bytes;
+use trine_core::cache::Room;
+use trine_core::ids::GroupId;
+use trine_core::node::effect::Input;
+use trine_core::random::Random;
 use trine_protocol::Request;
 use trine_protocol::cache::{
     AddExpiring, Delete, Get, KeyWrite, OnlyIf, Put, PutEphemeral, SetTtl, WatchKey, WriteKeys,
@@ -13,11 +17,8 @@ use trine_protocol::cache::{
 
 use super::{Drawn, PlannedRequest, Workload, name};
 use crate::checker::cache::windows;
-use crate::cluster::{Cluster, Event};
-use trine_core::cache::Room;
-use trine_core::ids::GroupId;
-use trine_core::node::effect::Input;
-use trine_core::random::Random;
+use crate::event::Event;
+use crate::world::World;
 
 /// The kind of the keys that the operator has made evictable, and how many each group has.
 pub(crate) const EVICTABLE: char = 'e';
@@ -109,39 +110,37 @@ impl Workload {
     }
 }
 
-impl Cluster {
-    /// In a seed with a rate limiter, half of the requests. Seconds with many additions alternate with those in which
-    /// copies last.
-    pub(crate) fn next_window_request(&mut self) -> Option<PlannedRequest> {
-        if !self.swarm.hazards.windows || !self.hazard_random.chance(500) {
-            return None;
-        }
-        let (key, is_busy) = (windows::KEY.to_owned(), (self.now_us() / 2_000_000).is_multiple_of(2));
-        let request = match self.hazard_random.chance(if is_busy { 900 } else { 30 }) {
-            true => {
-                AddExpiring { key, by: 1, ttl_ms: *self.hazard_random.pick(&[5, 50, 200, 700]), if_token: None }.into()
-            }
-            false if self.swarm.hazards.watches && self.hazard_random.chance(50) => {
-                SetTtl { key, ttl_ms: *self.hazard_random.pick(&[0, 5, 200]), ..SetTtl::default() }.into()
-            }
-            false => Get { key }.into(),
-        };
-        Some(PlannedRequest { group: windows::GROUP, request, session: None })
-    }
-
-    /// In a seed with a full memory, a node's room for evictable values changes now and then.
-    pub(crate) fn maybe_change_room(&mut self) {
-        let random = &mut self.hazard_random;
-        if self.swarm.full_memory && random.chance(10) {
-            let node_index = random.below(self.swarm.nodes as u64) as usize;
-            let group = GroupId(random.below(self.swarm.groups.into()) as u32);
-            let room = Room { memory_bytes: u64::MAX, disk_bytes: random.below(4 * MEMORY_BYTES as u64) };
-            let input = Input::CacheBounds { bytes_max: MEMORY_BYTES, room };
-            self.schedule.after(0, Event::Input { node_index, boot: self.nodes[node_index].boots, group, input });
-        }
-    }
-}
-
 fn evictable_key(random: &mut Random, group: GroupId) -> String {
     name(EVICTABLE, group, random.below(EVICTABLE_KEYS))
+}
+
+/// In a seed with a rate limiter, half of the requests. Seconds with many additions alternate with those in which
+/// copies last.
+pub(crate) fn next_window_request(world: &mut World) -> Option<PlannedRequest> {
+    if !world.swarm.hazards.windows || !world.hazard_random.chance(500) {
+        return None;
+    }
+    let (key, is_busy) = (windows::KEY.to_owned(), (world.now_us() / 2_000_000).is_multiple_of(2));
+    let request = match world.hazard_random.chance(if is_busy { 900 } else { 30 }) {
+        true => {
+            AddExpiring { key, by: 1, ttl_ms: *world.hazard_random.pick(&[5, 50, 200, 700]), if_token: None }.into()
+        }
+        false if world.swarm.hazards.watches && world.hazard_random.chance(50) => {
+            SetTtl { key, ttl_ms: *world.hazard_random.pick(&[0, 5, 200]), ..SetTtl::default() }.into()
+        }
+        false => Get { key }.into(),
+    };
+    Some(PlannedRequest { group: windows::GROUP, request, session: None })
+}
+
+/// In a seed with a full memory, a node's room for evictable values changes now and then.
+pub(crate) fn maybe_change_room(world: &mut World) {
+    let random = &mut world.hazard_random;
+    if world.swarm.full_memory && random.chance(10) {
+        let node_index = random.below(world.swarm.nodes as u64) as usize;
+        let group = GroupId(random.below(world.swarm.groups.into()) as u32);
+        let room = Room { memory_bytes: u64::MAX, disk_bytes: random.below(4 * MEMORY_BYTES as u64) };
+        let input = Input::CacheBounds { bytes_max: MEMORY_BYTES, room };
+        world.schedule.after(0, Event::Input { node_index, boot: world.nodes[node_index].boots, group, input });
+    }
 }

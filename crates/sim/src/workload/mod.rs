@@ -31,9 +31,9 @@ pub(crate) mod workflows;
 
 use super::checker::jobs::JobsChecker;
 use super::checker::{Operation, Verdict};
-use super::long_faults::HOLDERS;
-use super::network::NodeIndex;
 use super::swarm::Swarm;
+use crate::faults::long::HOLDERS;
+use crate::world::network::NodeIndex;
 use trine_core::ids::GroupId;
 use trine_core::node::effect::SessionRef;
 use trine_core::random::Random;

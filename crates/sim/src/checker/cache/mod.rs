@@ -16,7 +16,7 @@ use trine_protocol::cache::{Filling, Got, KeyWrite, OnlyIf, Put, Version};
 use trine_protocol::{ErrorCode, Request, Response};
 
 use super::{Check, Operation, Verdict};
-use crate::outsider;
+use crate::redis::outsider;
 use crate::workload::keys::EVICTABLE;
 use trine_core::ids::GroupId;
 

@@ -32,7 +32,7 @@ pub(crate) struct Windows {
 impl Windows {
     /// Looks at a replica of the counter's group.
     pub(crate) fn observe(&mut self, replica: &Replica, now: Now) {
-        let Some(raft) = crate::node::leader(replica).filter(|raft| raft.term() >= self.term) else { return };
+        let Some(raft) = crate::world::node::leader(replica).filter(|raft| raft.term() >= self.term) else { return };
         if raft.term() > self.term {
             *self = Self { term: raft.term(), ..Self::default() };
         }

@@ -53,6 +53,9 @@ pub(crate) use transfers::TransfersChecker;
 use witness::{Applied, Event, Witness};
 pub(crate) use workflows::WorkflowsChecker;
 
+/// Names a message in the whole cluster: its group, and its id there.
+type GlobalId = (GroupId, u64);
+
 /// The groups that have such queues.
 #[derive(Debug, Default)]
 pub(crate) struct JobsChecker {

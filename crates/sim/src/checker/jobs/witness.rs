@@ -19,8 +19,8 @@ use trine_protocol::{Error, ErrorCode};
 
 use crate::checker::Check;
 use crate::checker::raft::{COMPARED_EVERY, RaftChecker, hash_of};
-use crate::cluster::GENERATION;
-use crate::network::NodeIndex;
+use crate::world::GENERATION;
+use crate::world::network::NodeIndex;
 
 /// Entries between two restores; a multiple of [`COMPARED_EVERY`].
 const RESTORED_EVERY: Index = 4 * COMPARED_EVERY;
@@ -56,8 +56,8 @@ pub(super) struct Applied {
     pub(super) by_log: bool,
     /// The deliveries of all queues that have timed out with it.
     pub(super) timed_out: u64,
-    /// Whether the group is below the feature level of progress.
-    pub(super) old_rules: bool,
+    /// Whether the group is below [`QUEUE_RULES_V4`](trine_core::level::QUEUE_RULES_V4).
+    pub(super) before_level_4: bool,
     /// Whether timeouts put jobs under suspicion.
     pub(super) isolates: bool,
     /// Whether consumers have windows for suspects, and declined jobs stay ready.
@@ -111,7 +111,7 @@ impl Witness {
         let before = timed_out(&self.machine);
         let id = entry.index + self.machine.queue().id_offset();
         let outcome = self.machine.apply(entry, command.as_ref());
-        let old_rules = self.machine.level() < trine_core::level::QUEUE_RULES_V4;
+        let before_level_4 = self.machine.level() < trine_core::level::QUEUE_RULES_V4;
         let isolates = self.machine.level() >= trine_core::level::QUEUE_RULES_V5;
         let keys_find_dead_jobs = self.machine.level() >= trine_core::level::QUEUE_RULES_V5;
         let by_log = matches!(command, Some(Command::OnceBeforeGap(..)));
@@ -139,7 +139,7 @@ impl Witness {
             event,
             id,
             by_log,
-            old_rules,
+            before_level_4,
             isolates,
             has_windows: self.machine.level() >= trine_core::level::QUEUE_RULES_V6,
             keys_find_dead_jobs,

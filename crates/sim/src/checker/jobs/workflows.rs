@@ -19,20 +19,18 @@ use trine_protocol::queue::{
 };
 
 use super::witness::{Applied, Event, Witness};
-use super::{Reached, arrivals, same, usable};
+use super::{GlobalId, Reached, arrivals, same, usable};
 use crate::checker::Check;
 use crate::workload::runners::Origin;
 use crate::workload::workflows::{CALLED, ORDERS, OUTBOX, QUEUES, group_of};
 
-/// A group, and the id of a job there.
-type Place = (GroupId, u64);
 /// The final states and values of an order's steps, by their names.
 type Outcomes = BTreeMap<String, (StepState, String)>;
 
 #[derive(Debug, Default)]
 pub(crate) struct WorkflowsChecker {
     /// Each job under its newest id.
-    jobs: BTreeMap<Place, Job>,
+    jobs: BTreeMap<GlobalId, Job>,
     /// By the body of the order.
     outcomes: BTreeMap<String, Outcomes>,
     /// By the body of the called job.
@@ -106,8 +104,8 @@ impl WorkflowsChecker {
         }
         self.jobs.retain(|(home, id), _| *home != group || state.is_live(*id));
         let now = Instants { log_ms: entry.log_ms, elapsed_ms: entry.elapsed_ms };
-        let places = Vec::from_iter(self.jobs.keys().copied().filter(|(home, _)| *home == group));
-        places.into_iter().try_for_each(|place| self.observe(place, now, state))
+        let global_ids = Vec::from_iter(self.jobs.keys().copied().filter(|(home, _)| *home == group));
+        global_ids.into_iter().try_for_each(|global_id| self.observe(global_id, now, state))
     }
 
     fn check_fence(&mut self, entry: &Entry, applied: &Applied, witness: &Witness) -> Check {
@@ -159,22 +157,22 @@ impl WorkflowsChecker {
                 self.answered((group, take.receipt.id), &StepEntry { step, awaited, ..StepEntry::default() })
             }
             (Command::UpdateSteps(update), Answer::StepHistory(got)) => {
-                let place = (group, update.receipt.id);
+                let global_id = (group, update.receipt.id);
                 match &update.change {
-                    StepChange::Finish(result) => self.finished(place, result),
+                    StepChange::Finish(result) => self.finished(global_id, result),
                     StepChange::Ignore(steps) | StepChange::Abandon(steps) => {
-                        self.job(place)?.awaited.retain(|name| steps.iter().all(|step| step.name != *name));
+                        self.job(global_id)?.awaited.retain(|name| steps.iter().all(|step| step.name != *name));
                         Ok(())
                     }
-                    _ => got.steps.iter().try_for_each(|entry| self.answered(place, entry)),
+                    _ => got.steps.iter().try_for_each(|entry| self.answered(global_id, entry)),
                 }
             }
             _ => Ok(()),
         }
     }
 
-    fn job(&mut self, place: Place) -> Result<&mut Job, String> {
-        self.jobs.get_mut(&place).ok_or_else(|| format!("a command reaches job {}, which has left", place.1))
+    fn job(&mut self, global_id: GlobalId) -> Result<&mut Job, String> {
+        self.jobs.get_mut(&global_id).ok_or_else(|| format!("a command reaches job {}, which has left", global_id.1))
     }
 
     fn sent(&mut self, group: GroupId, job: &Submit, got: &Submitted) -> Check {
@@ -195,8 +193,8 @@ impl WorkflowsChecker {
         Ok(())
     }
 
-    fn delivered(&mut self, place: Place) -> Check {
-        let Some(job) = self.jobs.get_mut(&place) else { return Ok(()) };
+    fn delivered(&mut self, global_id: GlobalId) -> Check {
+        let Some(job) = self.jobs.get_mut(&global_id) else { return Ok(()) };
         self.reached.note("woken job", job.is_suspended);
         job.is_suspended = false;
         job.awaited.clear();
@@ -208,8 +206,8 @@ impl WorkflowsChecker {
         }
     }
 
-    fn finished(&mut self, place: Place, result: &str) -> Check {
-        let Some(job) = self.jobs.get(&place) else { return Ok(()) };
+    fn finished(&mut self, global_id: GlobalId, result: &str) -> Check {
+        let Some(job) = self.jobs.get(&global_id) else { return Ok(()) };
         let Some(call) = self.calls.get_mut(&job.body) else { return Ok(()) };
         call.is_overruled |= job.state == JobState::Dead;
         if call.is_given_up && !call.is_overruled {
@@ -219,8 +217,8 @@ impl WorkflowsChecker {
     }
 
     /// A worker is told of a step.
-    fn answered(&mut self, place: Place, entry: &StepEntry) -> Check {
-        let job = self.job(place)?;
+    fn answered(&mut self, global_id: GlobalId, entry: &StepEntry) -> Check {
+        let job = self.job(global_id)?;
         if entry.awaited {
             job.awaited.insert(entry.step.name.clone());
         } else {
@@ -257,8 +255,8 @@ impl WorkflowsChecker {
     }
 
     /// Looks at a job as an operator would.
-    fn observe(&mut self, place: Place, now: Instants, state: &State) -> Check {
-        let (id, job) = (place.1, self.job(place)?);
+    fn observe(&mut self, global_id: GlobalId, now: Instants, state: &State) -> Check {
+        let (id, job) = (global_id.1, self.job(global_id)?);
         if !job.is_order() {
             let shown = state.show_jobs(&ShowJobs::new(job.queue, vec![id])).map_err(|error| error.to_string())?;
             job.state = shown.jobs[0].state;

@@ -36,7 +36,7 @@ pub(super) struct Now {
     pub(super) elapsed_ms: u64,
     /// Whether its delays count in log time.
     pub(super) by_log: bool,
-    old_rules: bool,
+    before_level_4: bool,
     isolates: bool,
     has_windows: bool,
     keys_find_dead_jobs: bool,
@@ -213,7 +213,7 @@ impl Ledger {
             log_ms,
             elapsed_ms,
             by_log: applied.by_log,
-            old_rules: applied.old_rules,
+            before_level_4: applied.before_level_4,
             isolates: applied.isolates,
             has_windows: applied.has_windows,
             keys_find_dead_jobs: applied.keys_find_dead_jobs,
@@ -341,7 +341,9 @@ impl Ledger {
 
     /// Whether a job is a failed join that only `RunJob` starts.
     fn lacks_member(&self, job: &Job) -> bool {
-        let Some(join) = job.join.as_ref().filter(|join| join.has_failed && !self.now.old_rules) else { return false };
+        let Some(join) = job.join.as_ref().filter(|join| join.has_failed && !self.now.before_level_4) else {
+            return false;
+        };
         let is_lost = |id: &Index| matches!(self.jobs[id].state, State::Left(end) if end != JobState::Done);
         let has_lost =
             if join.rule.on_dead == OnDead::Count { join.is_broken } else { join.members.values().any(is_lost) };
@@ -363,7 +365,7 @@ impl Ledger {
     /// Ends a delivery. The job comes again after this delay.
     fn put_back(&mut self, receipt: Receipt, counts: bool, delay_ms: u64, dies: bool) -> Check {
         self.check_receipt(receipt)?;
-        let (until_ms, yields) = (self.now.log_ms + delay_ms, !self.now.old_rules);
+        let (until_ms, yields) = (self.now.log_ms + delay_ms, !self.now.before_level_4);
         let job = self.job_mut(receipt.id);
         expect(JobState::Running, job.state())?;
         job.token = None;
@@ -421,7 +423,7 @@ impl Ledger {
 
     /// A delivery for which no handler has begun does not use up the rate.
     fn refund_rate(&mut self, queue: &str, receipt: Receipt) {
-        if let Some(throttle) = self.throttles.get_mut(queue).filter(|_| !self.now.old_rules) {
+        if let Some(throttle) = self.throttles.get_mut(queue).filter(|_| !self.now.before_level_4) {
             throttle.give_back(&self.jobs[&receipt.id], receipt.token, self.now.log_ms);
         }
     }
@@ -599,7 +601,7 @@ impl Ledger {
         if answer.replaced > 0 {
             self.set(answer.replaced, State::Left(JobState::Replaced));
         }
-        if let Some(unique) = unique.as_ref().filter(|unique| unique.replace && !self.now.old_rules) {
+        if let Some(unique) = unique.as_ref().filter(|unique| unique.replace && !self.now.before_level_4) {
             let is_older = |job: &Job| job.unique.as_ref() == Some(&unique.key) && job.member_of.is_none();
             self.ids(&enqueue.queue, is_older).into_iter().for_each(|id| self.job_mut(id).is_outdated = true);
         }

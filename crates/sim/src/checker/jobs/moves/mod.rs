@@ -89,7 +89,7 @@ impl MovesChecker {
     ) -> Check {
         for (name, _) in QUEUES.into_iter().filter(|(_, home)| *home == group) {
             let version = self.queues[name].version;
-            self.queue(name).old_rules = applied.old_rules;
+            self.queue(name).before_level_4 = applied.before_level_4;
             self.queue(name).advance(entry.index, entry.log_ms);
             self.judge((name, group), entry, applied).map_err(|what| format!("queue {name}: {what}"))?;
             self.follow_transfer(name, applied, state);

@@ -50,8 +50,8 @@ pub(super) struct Queue {
     pub(super) dedup: BTreeMap<String, (u64, u64)>,
     /// The messages of each named receive that can be repeated.
     pub(super) attempts: BTreeMap<String, Vec<u64>>,
-    /// Whether a message that returns always keeps its position.
-    pub(super) old_rules: bool,
+    /// Below that feature level, a message that returns always keeps its position.
+    pub(super) before_level_4: bool,
     /// The task that runs.
     pub(super) task: Option<u64>,
     /// The log time until which a round of it stops the deliveries.
@@ -100,7 +100,7 @@ impl Queue {
     /// Removes a message that has moved.
     pub(super) fn depart(&mut self, id: u64) {
         let message = self.remove(id);
-        if message.until_ms.is_some() && !message.key.is_empty() && !self.old_rules {
+        if message.until_ms.is_some() && !message.key.is_empty() && !self.before_level_4 {
             self.departed.insert(id, message);
         }
     }
@@ -194,7 +194,7 @@ impl Queue {
         self.change(id).until_ms = (visibility_ms > 0).then_some(self.now_ms + u64::from(visibility_ms));
         if visibility_ms == 0 && self.is_exhausted(id) && !self.moves_dead {
             self.change(id).died = Some(self.index);
-        } else if visibility_ms == 0 && !self.old_rules && !keeps_position {
+        } else if visibility_ms == 0 && !self.before_level_4 && !keeps_position {
             self.requeue_at_back(id);
         }
     }
@@ -266,7 +266,8 @@ impl Queue {
     /// Returns whether this one of the receipts is accepted.
     pub(super) fn give_back(&mut self, receipts: &[Receipt], receipt: Receipt) -> bool {
         self.report(receipt);
-        let is_unseen = |message: &Message| receipts[0] != ONLY_UNREPEATED || !(message.is_repeated || self.old_rules);
+        let is_unseen =
+            |message: &Message| receipts[0] != ONLY_UNREPEATED || !(message.is_repeated || self.before_level_4);
         let is_accepted =
             self.delivered(receipt).is_some_and(|message| message.until_ms.is_some() && is_unseen(message));
         if is_accepted {

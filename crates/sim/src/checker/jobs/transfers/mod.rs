@@ -32,7 +32,7 @@ use trine_protocol::queue::{
 use trine_protocol::{ErrorCode, Response};
 
 use super::witness::{Applied, Event};
-use super::{Reached, arrivals, newly_stored, same, usable};
+use super::{GlobalId, Reached, arrivals, newly_stored, same, usable};
 use crate::checker::Check;
 use crate::workload::runners::Origin;
 use crate::workload::transfers::{LISTENER, QUEUES, SHARDS, TOPICS, group_of, partition_for, whole};
@@ -40,14 +40,12 @@ use message::{Content, Message, OldCopy, Task, Transit};
 use topics::Topics;
 
 type Name = &'static str;
-/// A group, and the id of a message there.
-type Place = (GroupId, u64);
 
 #[derive(Debug, Default)]
 pub(crate) struct TransfersChecker {
-    messages: BTreeMap<Place, Message>,
+    messages: BTreeMap<GlobalId, Message>,
     /// The body of every message that a queue has ever stored.
-    bodies: BTreeMap<Place, Bytes>,
+    bodies: BTreeMap<GlobalId, Bytes>,
     tasks: BTreeMap<String, Task>,
     topics: Topics,
     pub(super) reached: Reached,
@@ -165,9 +163,9 @@ impl TransfersChecker {
         self.tasks.insert(start.queue.clone(), Task { number, to, cause, source });
     }
 
-    fn usable_message(&mut self, place: Place) -> Result<&mut Message, String> {
-        let message = self.messages.get_mut(&place).filter(|message| message.transit.is_none());
-        message.ok_or_else(|| format!("a command reaches message {}, which is gone or in transit", place.1))
+    fn usable_message(&mut self, global_id: GlobalId) -> Result<&mut Message, String> {
+        let message = self.messages.get_mut(&global_id).filter(|message| message.transit.is_none());
+        message.ok_or_else(|| format!("a command reaches message {}, which is gone or in transit", global_id.1))
     }
 
     fn delivered(&mut self, group: GroupId, deliveries: &[DeliveredMessage]) -> Check {
@@ -177,9 +175,9 @@ impl TransfersChecker {
         Ok(())
     }
 
-    fn remove(&mut self, place: Place) -> Check {
-        self.usable_message(place)?;
-        self.messages.remove(&place);
+    fn remove(&mut self, global_id: GlobalId) -> Check {
+        self.usable_message(global_id)?;
+        self.messages.remove(&global_id);
         Ok(())
     }
 
@@ -201,9 +199,9 @@ impl TransfersChecker {
     }
 
     /// A client or the mover of feature level 4 has sent a message.
-    fn enqueued(&mut self, queue: Name, place: Place, entry: &Entry, sent: &BatchMessage) {
+    fn enqueued(&mut self, queue: Name, global_id: GlobalId, entry: &Entry, sent: &BatchMessage) {
         if TOPICS.contains(&queue) {
-            return self.topics.publish(queue, place, sent);
+            return self.topics.publish(queue, global_id, sent);
         }
         if let Some(Origin { group, id, token }) = Origin::read(&sent.headers)
             && let Some(original) = self.messages.get_mut(&(group, id))
@@ -211,12 +209,12 @@ impl TransfersChecker {
             let until_ms = entry.elapsed_ms + u64::from(DEDUP_WINDOW_MS_DEFAULT);
             original.old_copies.push(OldCopy { queue, token, until_ms });
         }
-        self.store(place, Message::new(queue, sent));
+        self.store(global_id, Message::new(queue, sent));
     }
 
-    fn store(&mut self, place: Place, message: Message) {
-        self.bodies.insert(place, message.content.body.clone());
-        self.messages.insert(place, message);
+    fn store(&mut self, global_id: GlobalId, message: Message) {
+        self.bodies.insert(global_id, message.content.body.clone());
+        self.messages.insert(global_id, message);
     }
 
     /// A client gets the bodies that the log has.
@@ -232,7 +230,7 @@ impl TransfersChecker {
 
 /// Transfers.
 impl TransfersChecker {
-    fn arrive(&mut self, queue: Name, place: Place, entry: &Entry, copy: &BatchMessage, state: &State) -> Check {
+    fn arrive(&mut self, queue: Name, global_id: GlobalId, entry: &Entry, copy: &BatchMessage, state: &State) -> Check {
         let Origin { group, id, .. } = Origin::read(&copy.headers).ok_or("it is a copy of nothing")?;
         let origin = (group, id);
         let mut message = Message::new(queue, copy);
@@ -243,10 +241,10 @@ impl TransfersChecker {
         } else {
             self.check_may_arrive(origin, &message, entry)?;
             let original = self.messages.get_mut(&origin).expect("it was checked");
-            original.transit.get_or_insert_default().copy = Some(JobPlace { queue: queue.to_owned(), id: place.1 });
+            original.transit.get_or_insert_default().copy = Some(JobPlace { queue: queue.to_owned(), id: global_id.1 });
             message.signals.clone_from(&original.signals);
 
-            let shown = show_job(state, queue, &WhichJob::Id(place.1));
+            let shown = show_job(state, queue, &WhichJob::Id(global_id.1));
             same("its unique key", shown.unique, message.content.unique.clone().unwrap_or_default())?;
             let steps = shown.run.unwrap_or_default().steps;
             let lost_signal = message.signals.iter().find(|signal| steps.iter().all(|step| step.name != **signal));
@@ -259,11 +257,11 @@ impl TransfersChecker {
         if queue == SHARDS {
             message.transit = Some(Transit { to: Some(SHARDS.to_owned()), keeps_order: true, ..Transit::default() });
         }
-        self.store(place, message);
+        self.store(global_id, message);
         Ok(())
     }
 
-    fn check_may_arrive(&self, origin: Place, copy: &Message, entry: &Entry) -> Check {
+    fn check_may_arrive(&self, origin: GlobalId, copy: &Message, entry: &Entry) -> Check {
         let original = self.messages.get(&origin).ok_or("it has left its source before")?;
         let transit = original.transit.as_ref().ok_or_else(|| format!("it is usable in {} too", original.queue))?;
         same("it has arrived before", &transit.copy, &None)?;
@@ -361,10 +359,10 @@ impl TransfersChecker {
 
     /// No work is due, so nothing of this group may be on its way.
     pub(super) fn check_arrived(&self, group: GroupId, state: &State) -> Check {
-        for (place, message) in self.messages.range((group, 0)..=(group, u64::MAX)) {
+        for (global_id, message) in self.messages.range((group, 0)..=(group, u64::MAX)) {
             let is_letter = message.state == MessageState::Dead && !profile(state, message.queue).dead_to.is_empty();
             if is_letter || message.transit.is_some() {
-                return Err(format!("no work is due, and {place:?} has not arrived: {message:?}"));
+                return Err(format!("no work is due, and {global_id:?} has not arrived: {message:?}"));
             }
         }
         same("no work is due, and a task runs at", self.tasks.keys().next(), None)?;

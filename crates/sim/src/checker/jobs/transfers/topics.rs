@@ -6,7 +6,7 @@ use trine_core::ids::GroupId;
 use trine_core::queue::{Answer, Command, State};
 use trine_protocol::queue::{BatchMessage, Header, SubscribeQueue};
 
-use super::{Name, Place};
+use super::{GlobalId, Name};
 use crate::checker::Check;
 use crate::checker::jobs::{Reached, same};
 use crate::workload::transfers::{FILTERS, group_of};
@@ -18,7 +18,7 @@ struct Subscription {
     until_ms: Option<u64>,
     /// It is owed nothing more, but what is on its way may still arrive.
     has_ended: bool,
-    owed: VecDeque<Place>,
+    owed: VecDeque<GlobalId>,
 }
 
 impl Subscription {
@@ -39,7 +39,7 @@ struct Published {
 pub(super) struct Topics {
     /// All that ever were. The position of each is its number.
     subscriptions: Vec<Subscription>,
-    published: BTreeMap<Place, Published>,
+    published: BTreeMap<GlobalId, Published>,
 }
 
 impl Topics {
@@ -52,15 +52,15 @@ impl Topics {
         self.subscriptions[subscription].has_ended
     }
 
-    pub(super) fn published(&self, place: Place) -> Option<&BatchMessage> {
-        self.published.get(&place).map(|published| &published.message)
+    pub(super) fn published(&self, global_id: GlobalId) -> Option<&BatchMessage> {
+        self.published.get(&global_id).map(|published| &published.message)
     }
 
     /// The messages that have to arrive yet, each with its queue.
-    pub(super) fn owed(&self) -> impl Iterator<Item = (&str, Place)> {
+    pub(super) fn owed(&self) -> impl Iterator<Item = (&str, GlobalId)> {
         let current = self.subscriptions.iter().filter(|it| !it.has_ended);
-        let owed = current.flat_map(|it| it.owed.iter().map(|place| (it.terms.queue.as_str(), *place)));
-        owed.filter(|(_, place)| !self.published[place].is_purged)
+        let owed = current.flat_map(|it| it.owed.iter().map(|global_id| (it.terms.queue.as_str(), *global_id)));
+        owed.filter(|(_, global_id)| !self.published[global_id].is_purged)
     }
 
     /// Begins an entry of a group.
@@ -101,22 +101,22 @@ impl Topics {
         Ok(())
     }
 
-    pub(super) fn publish(&mut self, topic: Name, place: Place, message: &BatchMessage) {
+    pub(super) fn publish(&mut self, topic: Name, global_id: GlobalId, message: &BatchMessage) {
         let routing_key = Header::find(&message.headers, Header::ROUTING_KEY).unwrap_or_default();
         for it in &mut self.subscriptions {
             if !it.has_ended && it.terms.topic == topic && it.wants(routing_key) {
-                it.owed.push_back(place);
+                it.owed.push_back(global_id);
             }
         }
-        self.published.insert(place, Published { topic, message: message.clone(), is_purged: false });
+        self.published.insert(global_id, Published { topic, message: message.clone(), is_purged: false });
     }
 
     /// A queue has stored a copy of a published message. Returns the subscription that was owed it.
-    pub(super) fn copied(&mut self, place: Place, queue: Name, copy: &BatchMessage) -> Result<usize, String> {
-        same("its topic", Header::find(&copy.headers, Header::TOPIC), Some(self.published[&place].topic))?;
-        let number = self.subscriptions.iter().position(|it| it.terms.queue == queue && it.owed.contains(&place));
+    pub(super) fn copied(&mut self, global_id: GlobalId, queue: Name, copy: &BatchMessage) -> Result<usize, String> {
+        same("its topic", Header::find(&copy.headers, Header::TOPIC), Some(self.published[&global_id].topic))?;
+        let number = self.subscriptions.iter().position(|it| it.terms.queue == queue && it.owed.contains(&global_id));
         let number = number.ok_or("the queue has got this message before, or has not subscribed to it")?;
-        while let Some(earlier) = self.subscriptions[number].owed.pop_front().filter(|first| *first != place) {
+        while let Some(earlier) = self.subscriptions[number].owed.pop_front().filter(|first| *first != global_id) {
             if !self.published[&earlier].is_purged {
                 return Err(format!("it overtakes {:?}", self.published[&earlier].message.body));
             }
@@ -127,7 +127,9 @@ impl Topics {
     /// A topic keeps each message that a queue has yet to get.
     pub(super) fn check_kept(&self, group: GroupId, state: &State) -> Check {
         match self.owed().find(|(_, (home, id))| *home == group && !state.is_live(*id)) {
-            Some((queue, place)) => Err(format!("{:?} is lost for {queue}", self.published[&place].message.body)),
+            Some((queue, global_id)) => {
+                Err(format!("{:?} is lost for {queue}", self.published[&global_id].message.body))
+            }
             None => Ok(()),
         }
     }

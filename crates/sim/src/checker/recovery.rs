@@ -1,0 +1,65 @@
+//! What a cluster must reach once everything has healed, and how soon.
+
+use std::collections::BTreeMap;
+
+use trine_core::ids::{GroupId, Index};
+use trine_core::level;
+use trine_core::node::Timing;
+
+use super::Check;
+use super::raft::RaftChecker;
+use crate::world::World;
+use crate::world::network::NodeIndex;
+use crate::world::node::{leader, listed};
+
+/// The longest time until every group has a leader after healing: a restarted voter's refusal, then five elections.
+const LEADER_US_MAX: u64 = 8_000_000;
+
+/// Founders first wait for one that is absent.
+pub(crate) fn leader_us_max(world: &World) -> u64 {
+    LEADER_US_MAX + if world.swarm.mistakes.is_some() { Timing::default().gather_us } else { 0 }
+}
+
+/// The audit asks one question after the other, so it takes longer between distant nodes.
+pub(crate) fn healing_us_max(world: &World) -> u64 {
+    let distance = if world.swarm.hazards.distant { 4 } else { 1 };
+    // The planner moves one replica after the other.
+    let moves = if world.swarm.hazards.zones.is_some() { 2 } else { 1 };
+    world.options.healing_us_max * distance * moves
+}
+
+pub(crate) fn check_leaders(world: &World) -> Check {
+    for group in world.groups() {
+        if !world.nodes.iter().any(|node| node.replicas.get(&group).and_then(leader).is_some()) {
+            return Err(format!("{group} has no leader {} us after everything healed", leader_us_max(world)));
+        }
+    }
+    Ok(())
+}
+
+/// Whether the list of nodes has the level and the addresses that it should have in the end.
+pub(crate) fn is_roster_right(world: &World) -> bool {
+    let roster = world.newest_roster();
+    let is_listed_right = |node_index: NodeIndex| {
+        let node = &world.nodes[node_index];
+        let listed_at = roster.nodes.get(&node.id).map(|listed| listed.addresses());
+        let is_heard = node.is_up() && !world.is_stranded(node_index);
+        !is_heard || listed_at.is_none_or(|at| at == listed(node_index, node.starts.moves).addresses())
+    };
+    roster.level() >= level::HIGHEST && (0..world.nodes.len()).all(is_listed_right)
+}
+
+/// Whether every replica that can be reached has applied everything that is committed, or was at the audit's end.
+pub(crate) fn are_replicas_caught_up(world: &World, consensus: &RaftChecker, ends: &BTreeMap<GroupId, Index>) -> bool {
+    for group in world.groups() {
+        let end = ends.get(&group).copied();
+        let committed = consensus.committed(group);
+        let heard = (0..world.nodes.len()).filter(|node_index| !world.is_stranded(*node_index));
+        let mut machines = heard.filter_map(|node_index| world.nodes[node_index].replicas.get(&group)?.machine());
+        let caught_up = end.unwrap_or(committed)..=committed;
+        if machines.any(|machine| !caught_up.contains(&machine.applied().index)) {
+            return false;
+        }
+    }
+    true
+}
