@@ -9,15 +9,15 @@ use trine_protocol::{Error, Push, Request, Response};
 use crate::cache::{JournalRecord, LineChange};
 use crate::ids::{GroupId, Index, NodeId, Term};
 use crate::ledger::Payer;
+use crate::node::Roster;
+use crate::node::claim::Won;
+use crate::node::cluster::placement::{GroupReport, Space};
+use crate::node::group::free_space::Shortages;
+use crate::node::message::GroupMessage;
+use crate::node::recovered::Records;
+use crate::node::redis::{MainMemory, MainMemoryEvent};
 use crate::raft::{self, Piece, PieceWanted, Snapshot, SnapshotMeta, Stage};
 use crate::record::Change;
-
-use crate::node::bus::redis::{MainMemory, MainMemoryEvent};
-use crate::node::message::{GroupMessage, Roster};
-use crate::node::placement::{GroupReport, Space};
-use crate::node::requests::claim::Won;
-use crate::node::requests::free_space::Shortages;
-use crate::node::snapshot::recovered::Records;
 
 /// The caller's number for a client's request; the answer carries it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -29,8 +29,11 @@ use trine_protocol::queue::BatchMessage;
 use trine_protocol::{Error, ErrorCode, Request};
 
 use crate::bugs::{self, Bug};
-use crate::ids::Index;
-use crate::node::{Replica, Step};
+use crate::cache::Agent;
+use crate::ids::{Index, Now};
+use crate::node::group::Group;
+use crate::node::handoff::{ToCache, ToHealth, ToRequests};
+use crate::node::step::Step;
 
 /// A replica is cut off after this long without an answer. That is longer than a failover, so a client that cannot go
 /// elsewhere gets through an election without an error.
@@ -198,81 +201,69 @@ impl Health {
             None
         }
     }
-}
 
-impl Replica {
-    /// Updates the replica's health, and ends the requests that it cannot serve any more.
-    pub(crate) fn tick_health(&mut self, step: &mut Step) {
-        let has_leader = self.takes_part() && self.leader().is_some();
-        let health = &mut self.health;
-        let raft = &self.member.raft;
-        let now_us = step.now.mono_us;
-        let last_tick_us = health.ticked_us.unwrap_or(now_us);
-        health.ticked_us = Some(now_us);
+    /// Gathers the evidence of a tick.
+    pub(crate) fn observe(&mut self, group: &Group, now: Now, has_bus_lease: bool) {
+        let has_leader = group.takes_part() && group.leader().is_some();
+        let raft = &group.raft;
+        let now_us = now.mono_us;
+        let last_tick_us = self.ticked_us.unwrap_or(now_us);
+        self.ticked_us = Some(now_us);
         // The cap keeps a pause of the process from counting as running time.
         let elapsed_us = now_us.saturating_sub(last_tick_us);
-        health.running_us += elapsed_us.min(2 * self.setup.timing.heartbeat_us);
+        self.running_us += elapsed_us.min(2 * group.setup.timing.heartbeat_us);
         if let Some(silent_us) = raft.majority_silent_us() {
-            health.answered_us = health.answered_us.max(health.running_us.saturating_sub(silent_us));
+            self.answered_us = self.answered_us.max(self.running_us.saturating_sub(silent_us));
         }
-        if self.agent.valid_tag(now_us).is_some() {
-            health.leased_us = health.running_us;
+        if has_bus_lease {
+            self.leased_us = self.running_us;
         } else {
-            health.leaseless_us = health.running_us;
+            self.leaseless_us = self.running_us;
         }
         if has_leader {
             let commit = if bugs::has(Bug::ReadyWhileBehind) { raft.commit() } else { raft.leader_commit() };
-            health.note_progress(self.member.machine.applied().index, commit);
+            self.note_progress(group.machine.applied().index, commit);
         } else {
-            health.leaderless_us = health.running_us;
-        }
-        self.ping_silent_leader(step);
-        self.watch_journal(step);
-        let fault = if bugs::has(Bug::UnhealthyReplicaHoldsClients) { None } else { self.health.diagnose() };
-        if fault != self.health.fault {
-            self.health.fault = fault;
-            match fault {
-                Some(Fault::CutOff) => self.interrupt_requests(step, &self.describe(Fault::CutOff)),
-                Some(Fault::DiskHangs) => self.give_up_ownerships(step),
-                Some(Fault::Behind) | None => {}
-            }
-        }
-        if self.health.running_us - self.health.leased_us >= LEASELESS_US_MAX {
-            self.interrupt_cache_requests(step);
-        }
-    }
-
-    /// An owner hands a key over only when its journal is on disk, so other nodes would wait for a disk that hangs. A
-    /// node that takes a new bus lease needs no disk: it writes all its keys back, with the writes that are still
-    /// waiting for the journal, and acknowledges those once main memory has them.
-    fn give_up_ownerships(&mut self, step: &mut Step) {
-        if !bugs::has(Bug::OwnerWaitsForItsDisk) {
-            self.with_agent(step, |agent, turn| agent.doubt_lease(turn));
+            self.leaderless_us = self.running_us;
         }
     }
 
     /// Whether writes to the cache should go to a majority instead of this node's journal.
-    pub(crate) fn must_write_through(&self) -> bool {
-        let is_journal_slow = self.health.running_us < self.health.write_through_until_us;
-        is_journal_slow || self.writes.unflushed_count() >= UNFLUSHED_WRITES_MAX
+    pub(crate) fn must_write_through(&self, unflushed_writes: usize) -> bool {
+        let is_journal_slow = self.running_us < self.write_through_until_us;
+        is_journal_slow || unflushed_writes >= UNFLUSHED_WRITES_MAX
     }
 
     /// Usually the renewals of the bus lease show that the leader answers. Over a very slow link there are none,
-    /// although commands still commit.
-    fn ping_silent_leader(&mut self, step: &mut Step) {
-        let is_silent = self.health.running_us - self.health.answered_us >= CUT_OFF_US / 2;
-        let is_pinging = self.health.ping.is_some_and(|(id, _)| self.requests.contains(id));
-        let has_session = self.requests.sessions.commands.session().is_some();
-        if is_silent && !is_pinging && has_session && self.leader().is_some() && !self.leads() {
-            self.health.ping = Some((self.requests.next_id(), self.health.running_us));
-            self.send_own_request(step, KeepAlive { group: self.setup.group.0 }.into());
+    /// although commands still commit. So this sends a keepalive, which gets the id `next_id`. `is_open` tells
+    /// whether the request with an id is still unanswered.
+    pub(crate) fn ping_silent_leader(
+        &mut self,
+        group: &Group,
+        step: &mut Step,
+        next_id: u64,
+        is_open: impl Fn(u64) -> bool,
+    ) {
+        let is_silent = self.running_us - self.answered_us >= CUT_OFF_US / 2;
+        let is_pinging = self.ping.is_some_and(|(id, _)| is_open(id));
+        if is_silent && !is_pinging && group.leader().is_some() && !group.leads() {
+            self.ping = Some((next_id, self.running_us));
+            step.hand_off(ToRequests::SendOwn(KeepAlive { group: group.setup.group.0 }.into()));
         }
     }
 
-    fn watch_journal(&mut self, step: &mut Step) {
-        let oldest = self.writes.oldest_of_journal();
-        let now_us = self.health.running_us;
-        let watched = &mut self.health.journal_write;
+    /// Times a commit while the write `oldest` of the cache's journal takes long. The other arguments are as for
+    /// [`Self::ping_silent_leader`].
+    pub(crate) fn watch_journal(
+        &mut self,
+        group: &Group,
+        step: &mut Step,
+        oldest: Option<u64>,
+        next_id: u64,
+        is_open: impl Fn(u64) -> bool,
+    ) {
+        let now_us = self.running_us;
+        let watched = &mut self.journal_write;
         if watched.as_ref().map(|write| write.sequence) != oldest {
             *watched = oldest.map(|sequence| JournalWrite { sequence, since_us: now_us, probe: None, commit_us: None });
         }
@@ -281,60 +272,98 @@ impl Replica {
         // write is done, or the disk is found to hang.
         let is_due = match write.probe {
             None => now_us - write.since_us >= PROBE_AFTER_US,
-            Some((id, sent_us)) => !self.requests.contains(id) && now_us - sent_us >= PROBE_AFTER_US,
+            Some((id, sent_us)) => !is_open(id) && now_us - sent_us >= PROBE_AFTER_US,
         };
-        if is_due && self.health.fault != Some(Fault::DiskHangs) {
-            write.probe = Some((self.requests.next_id(), now_us));
-            self.send_own_request(step, KeepAlive { group: self.setup.group.0 }.into());
+        if is_due && self.fault != Some(Fault::DiskHangs) {
+            write.probe = Some((next_id, now_us));
+            step.hand_off(ToRequests::SendOwn(KeepAlive { group: group.setup.group.0 }.into()));
         }
     }
 
     /// Whether no leader has answered for longer than a failover takes.
-    pub fn is_cut_off(&self) -> bool {
-        self.health.fault == Some(Fault::CutOff)
+    pub(crate) fn is_cut_off(&self) -> bool {
+        self.fault == Some(Fault::CutOff)
     }
 
     /// Why the replica is unhealthy, in a sentence that begins with the group.
-    pub(crate) fn why_unhealthy(&self) -> Option<String> {
-        let is_proven = self.health.is_current() && self.health.current_us >= Some(self.health.leaseless_us);
-        let is_catching_up = self.takes_part() && !is_proven;
-        match self.health.fault {
-            Some(fault) => Some(self.describe(fault)),
-            None if is_catching_up => Some(self.describe(Fault::Behind)),
+    pub(crate) fn why_unhealthy(&self, group: &Group) -> Option<String> {
+        let is_proven = self.is_current() && self.current_us >= Some(self.leaseless_us);
+        let is_catching_up = group.takes_part() && !is_proven;
+        match self.fault {
+            Some(fault) => Some(describe(group, fault)),
+            None if is_catching_up => Some(describe(group, Fault::Behind)),
             None => None,
         }
     }
 
-    fn describe(&self, fault: Fault) -> String {
-        let group = self.setup.group.0;
-        let node = self.setup.node;
-        match fault {
-            Fault::CutOff => format!("group {group} has no leader that answers {node}"),
-            Fault::DiskHangs => format!("group {group} waits for the disk of {node}, which does not answer"),
-            Fault::Behind => {
-                let applied = self.member.machine.applied().index;
-                let commit = self.member.raft.leader_commit();
-                format!("group {group} has applied {applied} of {commit} entries on {node}")
-            }
-        }
-    }
-
-    /// Refuses a request that a healthier node should serve.
-    pub(crate) fn check_health(&self, request: &Request) -> Result<(), Error> {
-        let Some(fault) = self.health.fault else { return Ok(()) };
+    /// Refuses a request that a healthier node should serve. `lacks_space` means that the last snapshot did not fit.
+    pub(crate) fn admit(
+        &self,
+        group: &Group,
+        request: &Request,
+        agent: &Agent,
+        lacks_space: bool,
+    ) -> Result<(), Error> {
+        let Some(fault) = self.fault else { return Ok(()) };
         if is_answered_locally(request) {
             return Ok(());
         }
         let code = match fault {
-            Fault::CutOff if request.answered_by() == AnsweredBy::Cache => return Err(self.agent.no_lease()),
+            Fault::CutOff if request.answered_by() == AnsweredBy::Cache => return Err(agent.no_lease()),
             Fault::CutOff => ErrorCode::NoLeader,
             // A leader hands over instead. A node without space stays behind until clients consume or purge messages.
-            Fault::Behind if self.leads() || self.lacks_space() => return Ok(()),
+            Fault::Behind if group.leads() || lacks_space => return Ok(()),
             _ if !begins_work(request) => return Ok(()),
             Fault::Behind | Fault::DiskHangs => ErrorCode::NotReady,
         };
-        let what = format!("{}. Try again, or ask another node", self.describe(fault));
+        let what = format!("{}. Try again, or ask another node", describe(group, fault));
         Err(Error::new(code, what).retry_after(RETRY_AFTER_MS))
+    }
+
+    /// Decides on the replica's health, and has the requests ended that it cannot serve any more.
+    pub(crate) fn judge(&mut self, group: &Group, step: &mut Step) {
+        let fault = if bugs::has(Bug::UnhealthyReplicaHoldsClients) { None } else { self.diagnose() };
+        if fault != self.fault {
+            self.fault = fault;
+            match fault {
+                Some(Fault::CutOff) => step.hand_off(ToRequests::InterruptAll { why: describe(group, Fault::CutOff) }),
+                Some(Fault::DiskHangs) if bugs::has(Bug::OwnerWaitsForItsDisk) => {}
+                // An owner hands a key over only when its journal is on disk, so other nodes would wait for this disk.
+                // A node that takes a new bus lease needs no disk: it writes all its keys back, with the writes that
+                // are still waiting for the journal, and acknowledges those once main memory has them.
+                Some(Fault::DiskHangs) => step.hand_off(ToCache::DoubtLease),
+                Some(Fault::Behind) | None => {}
+            }
+        }
+        if self.running_us - self.leased_us >= LEASELESS_US_MAX {
+            step.hand_off(ToRequests::InterruptCache);
+        }
+    }
+
+    pub(crate) fn handle(&mut self, evidence: ToHealth) {
+        match evidence {
+            ToHealth::OwnCommandCommitted { id } => self.own_command_committed(id),
+            ToHealth::LeaderChanged { was_deposed } => self.leader_changed(was_deposed),
+        }
+    }
+
+    pub(crate) fn check_invariants(&self) {
+        let instants = [self.answered_us, self.leaderless_us, self.leaseless_us, self.leased_us];
+        assert!(instants.iter().all(|at_us| *at_us <= self.running_us), "evidence from the future: {self:?}");
+    }
+}
+
+fn describe(group: &Group, fault: Fault) -> String {
+    let group_id = group.setup.group.0;
+    let node = group.setup.node;
+    match fault {
+        Fault::CutOff => format!("group {group_id} has no leader that answers {node}"),
+        Fault::DiskHangs => format!("group {group_id} waits for the disk of {node}, which does not answer"),
+        Fault::Behind => {
+            let applied = group.machine.applied().index;
+            let commit = group.raft.leader_commit();
+            format!("group {group_id} has applied {applied} of {commit} entries on {node}")
+        }
     }
 }
 

@@ -8,12 +8,12 @@ use trine_protocol::{Error, Request, Response, codec};
 use crate::cache::{BusMessage, Room, UsesNews};
 use crate::ids::{GroupId, Index};
 use crate::ledger::Payer;
+use crate::node::cluster::placement::NodeReport;
+use crate::node::cluster::roster::Addresses;
 use crate::raft;
 
-use crate::node::membership::placement::NodeReport;
-use crate::node::membership::roster::Addresses;
-pub use crate::node::membership::roster::Roster;
-pub use crate::node::requests::stream::Position;
+pub use crate::node::cluster::roster::Roster;
+pub use crate::node::stream::Position;
 
 /// A message within one group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

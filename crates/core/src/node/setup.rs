@@ -3,12 +3,18 @@
 use trine_protocol::build::Build;
 
 use crate::ids::{GroupId, Incarnation, NodeId, ReplicaId};
+use crate::node::cluster::placement::Planning;
+use crate::node::cluster::roster::{Addresses, Roster};
+use crate::node::cluster::start::Start;
+use crate::node::repair::ScrubTiming;
 use crate::{cache, raft};
 
-use crate::node::membership::placement::Planning;
-use crate::node::membership::roster::{Addresses, Roster};
-use crate::node::membership::start::Start;
-use crate::node::repair::ScrubTiming;
+/// If a client is gone, its node tries for this long to learn what the request has won, and to take it back. By then
+/// the cluster has dropped every waiter that is silent.
+pub(crate) const UNDO_US: u64 = 20_000_000;
+
+/// How often a node repeats the request of an observer.
+pub(crate) const OBSERVE_AGAIN_US: u64 = 5_000_000;
 
 /// The configuration of a replica.
 #[derive(Clone, Debug)]

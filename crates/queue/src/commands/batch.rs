@@ -10,7 +10,7 @@
 //!
 //! # Invariants
 //! - A batch uses its ids whatever becomes of it, also if it is refused or repeated. So the offset follows from the log
-//!   alone, and a replica finds the entry of an id without a stored table (`node::snapshot::batches`).
+//!   alone, and a replica finds the entry of an id without a stored table (`node::group::message_ids`).
 //! - An atomic batch is checked completely before anything changes.
 //!
 //! # Caveats

@@ -72,7 +72,7 @@ impl Checkers {
         let replica = &world.nodes[node_index].replicas[&group];
         let now = world.now_at(node_index);
         self.load.stepped(group, replica, effects)?;
-        replica.agent().check_stats();
+        replica.check_invariants();
         if world.swarm.hazards.windows && group == windows::GROUP {
             self.services.cache.windows.observe(replica, now);
         }

@@ -287,6 +287,31 @@ fn layers(path: &str, text: &str) -> Vec<Complaint> {
     complaints
 }
 
+/// Only the replica uses its parts, and only the node's users use the replica.
+fn replica_parts(path: &str, text: &str) -> Vec<Complaint> {
+    const FOLDER: &str = "crates/core/src/node/";
+    const PARTS: &[&str] =
+        &["bodies", "cache_node", "durability", "ephemeral", "health", "leader", "membership", "requests"];
+    let Some(module) = module_of(FOLDER, path).filter(|module| *module != "replica") else { return Vec::new() };
+    if !path.ends_with(".rs") || is_test_file(path) {
+        return Vec::new();
+    }
+    let code = without_tests(&blank(text));
+    let mut complaints = Vec::new();
+    // In the top file of a module, `super` is the node too.
+    let is_top = [".rs", "/mod.rs"].iter().any(|end| path == format!("{FOLDER}{module}{end}"));
+    let relative = if is_top { "super::" } else { "super::super::" };
+    for (at, prefix) in code.match_indices("crate::node::").chain(code.match_indices(relative)) {
+        for used in names_after(&code[at + prefix.len()..]) {
+            if used.eq_ignore_ascii_case("replica") || (used != module && PARTS.contains(&used)) {
+                complaints
+                    .push(format!("{path}:{}: `{module}` may not use `{used}`: leave a handoff", line_of(&code, at)));
+            }
+        }
+    }
+    complaints
+}
+
 fn layers_across_crates(path: &str, text: &str) -> Vec<Complaint> {
     let Some((_, names)) = FORBIDDEN.iter().find(|(folder, _)| path.starts_with(folder)) else { return Vec::new() };
     if !path.ends_with(".rs") || is_test_file(path) {
@@ -393,6 +418,7 @@ pub(super) const RULES: &[Rule] = &[
     ("streams", streams),
     ("platform", platform),
     ("layers", layers),
+    ("parts of a replica", replica_parts),
     ("layers across crates", layers_across_crates),
     ("log targets", log_targets),
     ("essays", essays),
@@ -541,5 +567,12 @@ mod tests {
         ] {
             assert_eq!(whereabouts("a.md", good), [""; 0], "{good}");
         }
+    }
+
+    #[test]
+    fn a_part_of_a_replica_uses_no_other() {
+        let sample = "use crate::node::{Replica, bodies::Bodies, group::Group, leader::Leadership};";
+        assert_eq!(replica_parts("crates/core/src/node/leader/a.rs", sample).len(), 2);
+        assert_eq!(replica_parts("crates/core/src/node/replica/a.rs", sample).len(), 0);
     }
 }

@@ -9,12 +9,13 @@
 //! - An operator's choice lasts as long as that leader's term.
 //! - A leader cannot tell how close its followers are to each other, so one that is far from all of them stays.
 
-use trine_protocol::cluster::Transfer;
 use trine_protocol::small_code::SharedSort;
 
 use crate::bugs::{self, Bug};
 use crate::ids::NodeId;
-use crate::node::{Replica, Step};
+use crate::node::group::Group;
+use crate::node::leader::Leadership;
+use crate::node::step::Step;
 
 /// A leader is slow if its disk takes this many times as long as a majority of the others, plus [`SLOW_MARGIN_US`].
 const SLOW_FACTOR: u64 = 3;
@@ -28,12 +29,12 @@ const FAST_MARGIN_US: u64 = 15_000;
 
 /// What a leader has observed in its term.
 #[derive(Debug, Default)]
-pub(crate) struct Handover {
+pub(super) struct Handover {
     slow_since_us: Option<u64>,
     /// Since when the first voter has answered without a break.
     first_up_since_us: Option<u64>,
     /// An operator has made this node the leader.
-    pub(crate) is_chosen: bool,
+    pub(super) is_chosen: bool,
 }
 
 /// Whether a condition has held for `duration_us`. `since_us` records when it began to hold.
@@ -46,19 +47,18 @@ fn has_lasted(since_us: &mut Option<u64>, holds: bool, now_us: u64, duration_us:
     now_us >= began_us + duration_us
 }
 
-impl Replica {
+impl Leadership {
     /// Hands over the lead if another voter should have it.
-    pub(crate) fn tick_handover(&mut self, step: &mut Step) {
-        self.follow_operators_choice(step);
-        if let Some(successor) = self.successor(step.now.mono_us) {
-            self.member.raft.transfer_to(step.now, successor);
+    pub(crate) fn tick_handover(&mut self, group: &mut Group, step: &mut Step) {
+        if let Some(successor) = self.successor(group, step.now.mono_us) {
+            group.raft.transfer_to(step.now, successor);
         }
     }
 
     /// The voter that should lead instead of this node, if there is one.
-    fn successor(&mut self, now_us: u64) -> Option<NodeId> {
-        let handover = &mut self.member.leadership.as_mut()?.handover;
-        let raft = &self.member.raft;
+    fn successor(&mut self, group: &Group, now_us: u64) -> Option<NodeId> {
+        let handover = &mut self.handover;
+        let raft = &group.raft;
         let voters = &raft.membership().voters;
         let mut followers = raft.followers();
         followers.retain(|follower| follower.active && !follower.lost && voters.contains(&follower.replica));
@@ -73,12 +73,13 @@ impl Replica {
             return Some(followers[0].replica.node);
         }
 
-        let first_node = match self.roster.version {
-            0 => self.setup.founders.first().copied(),
-            _ => self.roster.placement(self.setup.group, false).first().map(|replica| replica.node),
+        let first_node = match group.roster.version {
+            0 => group.setup.founders.first().copied(),
+            _ => group.roster.placement(group.setup.group, false).first().map(|replica| replica.node),
         };
         let first = followers.iter().find(|follower| Some(follower.replica.node) == first_node);
-        let is_steady = has_lasted(&mut handover.first_up_since_us, first.is_some(), now_us, self.setup.timing.calm_us);
+        let is_steady =
+            has_lasted(&mut handover.first_up_since_us, first.is_some(), now_us, group.setup.timing.calm_us);
         if !is_steady || handover.is_chosen {
             return None;
         }
@@ -87,16 +88,5 @@ impl Replica {
         let commit_us = raft.own_ack_us().max(ack_us_of(majority - 1))?;
         let is_fast = first.ack_us? <= FAST_FACTOR * commit_us + FAST_MARGIN_US;
         if is_fast { Some(first.replica.node) } else { None }
-    }
-
-    /// Once the node that an operator has chosen leads, repeats the operator's request to it. A leader that is asked to
-    /// transfer to itself knows that it is chosen.
-    fn follow_operators_choice(&mut self, step: &mut Step) {
-        let Some((chosen, term)) = self.upkeep.chosen_leader else { return };
-        let Some((leader, _)) = self.leader().filter(|(_, newest)| *newest > term) else { return };
-        self.upkeep.chosen_leader = None;
-        if leader == chosen {
-            self.send_own_request(step, Transfer { group: self.setup.group.0, node: chosen.to_string() }.into());
-        }
     }
 }

@@ -11,16 +11,18 @@ use trine_protocol::{Error, ErrorCode, Response};
 
 use crate::ids::Index;
 use crate::ledger::{Fill, Identity, Ledger, Payer, Table, Usage};
-
-use crate::node::leader::lock_waits::ReplyTo;
-use crate::node::{Replica, Step};
+use crate::node::answer::ReplyTo;
+use crate::node::group::Group;
+use crate::node::leader::Leadership;
+use crate::node::leader::reads::{convert_to_wall_clock, instants};
+use crate::node::step::Step;
 
 /// Requests that wait for jobs at one leader; one more gets `Overloaded`.
 pub const JOB_WAITS_MAX: usize = 200_000;
 
 /// The waiting requests.
 #[derive(Debug, Default)]
-pub(crate) struct JobWaits {
+pub(super) struct JobWaits {
     /// By job and request: the job's queue, the deadline of the wait, and the identity that asks.
     by_job: BTreeMap<(Index, ReplyTo), (String, u64, Identity)>,
     by_deadline: BTreeSet<(u64, Index, ReplyTo)>,
@@ -29,15 +31,19 @@ pub(crate) struct JobWaits {
 
 impl JobWaits {
     /// Whether no wait ends until this instant.
-    pub(crate) fn rests(&self, until_us: u64) -> bool {
+    pub(super) fn rests(&self, until_us: u64) -> bool {
         self.by_deadline.first().is_none_or(|(due_us, ..)| *due_us > until_us)
+    }
+
+    pub(super) fn check_invariants(&self) {
+        assert_eq!(self.by_deadline.len(), self.by_job.len(), "deadlines of the waits for jobs");
     }
 
     fn fill(&self) -> Fill {
         Table::JobWaits.at(self.by_job.len(), JOB_WAITS_MAX)
     }
 
-    pub(crate) fn usage(&self) -> impl Iterator<Item = Usage> {
+    pub(super) fn usage(&self) -> impl Iterator<Item = Usage> {
         self.ledger.usage(self.fill())
     }
 
@@ -62,73 +68,54 @@ impl JobWaits {
     }
 }
 
-impl Replica {
+impl Leadership {
     /// Answers with the state of a job, or lets the request wait for its end.
-    pub(super) fn show_job(&mut self, step: &mut Step, reply_to: ReplyTo, payer: &Payer, show: &ShowJob) {
-        let mut result = self.member.machine.queue().show_job(self.instants(step), &show.queue, &show.job);
+    pub(super) fn show_job(
+        &mut self,
+        group: &Group,
+        step: &mut Step,
+        reply_to: ReplyTo,
+        payer: &Payer,
+        show: &ShowJob,
+    ) {
+        let mut result = group.machine.queue().show_job(instants(group, step), &show.queue, &show.job);
         if let Ok(shown) = &result
-            && let Some(leadership) = &mut self.member.leadership
             && show.wait_ms > 0
             && !shown.state.has_ended()
         {
             let until_us = step.now.mono_us + u64::from(show.wait_ms) * 1_000;
             let what = format!("job {} is {}", shown.id, shown.state.name());
-            result = match leadership.job_waits.park((shown.id, reply_to), payer, &show.queue, until_us) {
+            result = match self.job_waits.park((shown.id, reply_to), payer, &show.queue, until_us) {
                 Ok(()) => Err(Error::new(ErrorCode::StillWaiting, what)),
                 Err(error) => Err(error),
             };
         }
         let with_values = show.as_consumer && show.wait_ms == 0;
-        self.answer_job(step, reply_to, result, with_values);
-    }
-
-    /// Answers with a job. `with_values` keeps the values of its steps, which only clients that may read the body get.
-    fn answer_job(
-        &mut self,
-        step: &mut Step,
-        reply_to: ReplyTo,
-        mut result: Result<JobShown, Error>,
-        with_values: bool,
-    ) {
-        if let Ok(JobShown { message: Some(message), max_deliveries, moves, run, .. }) = &mut result {
-            if !with_values && let Some(run) = run {
-                for job_step in &mut run.steps {
-                    job_step.value.clear();
-                }
-            }
-            self.convert_to_wall_clock(step, message);
-            // An older node that forwards the answer could not read the field.
-            if moves.is_none() && self.roster.level() < crate::level::QUEUE_RULES_V4 {
-                *max_deliveries = None;
-            }
-        }
-        self.answer(step, reply_to, result.map(Response::ShowJob));
+        answer_job(group, step, reply_to, result, with_values);
     }
 
     /// Ends a wait with the state of its job. `end` tells how the job has just ended, if it has.
-    fn end_job_wait(&mut self, step: &mut Step, job: Index, reply_to: ReplyTo, end: Option<JobState>) {
-        let Some(leadership) = &mut self.member.leadership else { return };
-        let Some(queue) = leadership.job_waits.remove(job, reply_to) else { return };
-        let queues = self.member.machine.queue();
+    fn end_job_wait(&mut self, group: &Group, step: &mut Step, job: Index, reply_to: ReplyTo, end: Option<JobState>) {
+        let Some(queue) = self.job_waits.remove(job, reply_to) else { return };
+        let queues = group.machine.queue();
         let result = match end {
             Some(end) if !queues.is_live(job) => {
                 Ok(queues.show_moved(&queue, job).unwrap_or_else(|| queues.show_ended(job, end)))
             }
-            _ => queues.show_job(self.instants(step), &queue, &WhichJob::Id(job)),
+            _ => queues.show_job(instants(group, step), &queue, &WhichJob::Id(job)),
         };
-        self.answer_job(step, reply_to, result, false);
+        answer_job(group, step, reply_to, result, false);
     }
 
     /// Answers the requests whose job has ended with the last entry.
-    pub(crate) fn report_ended_jobs(&mut self, step: &mut Step) {
-        let Some(leadership) = &self.member.leadership else { return };
-        let waits = &leadership.job_waits.by_job;
+    pub(super) fn report_ended_jobs(&mut self, group: &Group, step: &mut Step) {
+        let waits = &self.job_waits.by_job;
         if waits.is_empty() {
             return;
         }
         let mut finished = Vec::new();
         // The last end comes first, because a job may die and leave its queue in one entry.
-        for (job, end) in self.member.machine.queue().ended_jobs().iter().rev() {
+        for (job, end) in group.machine.queue().ended_jobs().iter().rev() {
             let first_key = (*job, (None, 0));
             let of_job = waits.range(first_key..).take_while(|((other, _), _)| other == job);
             for ((_, reply_to), _) in of_job {
@@ -136,17 +123,39 @@ impl Replica {
             }
         }
         for (job, reply_to, end) in finished {
-            self.end_job_wait(step, job, reply_to, Some(end));
+            self.end_job_wait(group, step, job, reply_to, Some(end));
         }
     }
 
     /// Answers the requests whose time is over.
-    pub(crate) fn tick_job_waits(&mut self, step: &mut Step) {
-        while let Some(leadership) = &self.member.leadership
-            && let Some(&(until_us, job, reply_to)) = leadership.job_waits.by_deadline.first()
+    pub(super) fn tick_job_waits(&mut self, group: &Group, step: &mut Step) {
+        while let Some(&(until_us, job, reply_to)) = self.job_waits.by_deadline.first()
             && until_us <= step.now.mono_us
         {
-            self.end_job_wait(step, job, reply_to, None);
+            self.end_job_wait(group, step, job, reply_to, None);
         }
     }
+}
+
+/// Answers with a job. `with_values` keeps the values of its steps, which only clients that may read the body get.
+fn answer_job(
+    group: &Group,
+    step: &mut Step,
+    reply_to: ReplyTo,
+    mut result: Result<JobShown, Error>,
+    with_values: bool,
+) {
+    if let Ok(JobShown { message: Some(message), max_deliveries, moves, run, .. }) = &mut result {
+        if !with_values && let Some(run) = run {
+            for job_step in &mut run.steps {
+                job_step.value.clear();
+            }
+        }
+        convert_to_wall_clock(group, step, message);
+        // An older node that forwards the answer could not read the field.
+        if moves.is_none() && group.roster.level() < crate::level::QUEUE_RULES_V4 {
+            *max_deliveries = None;
+        }
+    }
+    step.answer(reply_to, result.map(Response::ShowJob));
 }

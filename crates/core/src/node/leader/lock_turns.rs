@@ -19,8 +19,13 @@ use trine_protocol::lock::Cancel;
 
 use crate::lock::{ALIVE_MS_MAX, CONFIRMATION_MS};
 use crate::marks::{Rare, mark};
+use crate::node::claim;
+use crate::node::group::Group;
+use crate::node::handoff::ToRequests;
+use crate::node::leader::Leadership;
+use crate::node::leader::requesters::cancel_for_silent_node;
 use crate::node::message::GroupMessage;
-use crate::node::{Replica, Step, claim};
+use crate::node::step::Step;
 
 /// The time between two probes of one waiter.
 const PROBE_AGAIN_US: u64 = CONFIRMATION_MS * 1_000;
@@ -70,16 +75,20 @@ impl Turns {
     }
 }
 
-impl Replica {
+impl Leadership {
     /// Probes a waiter whose turn has come, or cancels its wait if it has had its time.
-    pub(super) fn follow_turn(&mut self, step: &mut Step, command @ (session, sequence): (u64, u64)) {
+    pub(crate) fn follow_turn(
+        &mut self,
+        group: &mut Group,
+        step: &mut Step,
+        command @ (session, sequence): (u64, u64),
+    ) {
         // The confirmation may be among the entries of earlier terms.
-        if self.member.machine.applied().term != self.member.raft.term() || self.clock_is_moving() {
+        if group.machine.applied().term != group.raft.term() {
             return;
         }
-        let Some(leadership) = &mut self.member.leadership else { return };
         let now_us = step.now.mono_us;
-        let turns = &mut leadership.lock_waits.turns;
+        let turns = &mut self.lock_waits.turns;
         let open = turns.open.entry(command).or_insert(OpenTurn { since_us: now_us, next_us: now_us });
         if now_us < open.next_us {
             return;
@@ -87,21 +96,21 @@ impl Replica {
         open.next_us = now_us + PROBE_AGAIN_US;
         let is_new = open.since_us == now_us;
         let since_us = turns.missing_since_us.get(&session).copied().unwrap_or(open.since_us);
-        let Some(turn) = self.member.machine.lock().turn(session, sequence) else {
+        let Some(turn) = group.machine.lock().turn(session, sequence) else {
             turns.end(command);
             return;
         };
         let keep_us = u64::from(turn.keep_ms) * 1_000;
-        let silent_us = self.setup.timing.silent_us;
-        let node = leadership.lock_waits.waiter(command).and_then(|(node, _)| node);
-        let heard_us = node.and_then(|node| leadership.heard_us.get(&node)).copied();
+        let silent_us = group.setup.timing.silent_us;
+        let node = self.lock_waits.waiter(command).and_then(|(node, _)| node);
+        let heard_us = node.and_then(|node| self.heard_us.get(&node)).copied();
         let after = |from_us: u64, patience_us: u64| from_us.saturating_add(patience_us.max(keep_us));
         let until_us = match heard_us {
             // A node that is heard has restarted, or is only busy, and so gets more time than a silent one.
             Some(heard_us) => after(heard_us, silent_us).min(after(since_us, silent_us.saturating_mul(2))),
             // A node without a replica hears no heartbeats, and has to search for a new leader.
-            None if self.roster.nodes.len() > self.member.raft.membership().voters.len() => {
-                let found_us = leadership.home.elected_us() + self.setup.timing.election_us_max;
+            None if group.roster.nodes.len() > group.raft.membership().voters.len() => {
+                let found_us = self.home.elected_us() + group.setup.timing.election_us_max;
                 after(since_us.max(found_us), silent_us)
             }
             None => after(since_us, silent_us),
@@ -111,7 +120,7 @@ impl Replica {
             let mut sharers = Vec::new();
             if is_new {
                 for sharer in turn.sharers {
-                    if leadership.lock_waits.turns.probes_early(sharer, now_us) {
+                    if self.lock_waits.turns.probes_early(sharer, now_us) {
                         sharers.push(sharer);
                     }
                 }
@@ -120,25 +129,24 @@ impl Replica {
             for sharer in sharers {
                 self.probe_waiter(step, sharer);
             }
-        } else if leadership.requests_under_way(command).next().is_none() {
+        } else if self.requests_under_way(command).next().is_none() {
             mark(Rare::TurnMissed);
             let cancel = Cancel { give_back: false, ..claim::cancellation(turn.acquire, sequence) };
-            let is_proposed = self.cancel_for_silent_node(step, session, cancel);
-            if is_proposed && let Some(leadership) = &mut self.member.leadership {
-                leadership.lock_waits.turns.open.insert(command, OpenTurn { since_us, next_us: u64::MAX });
+            let is_proposed = cancel_for_silent_node(group, step, session, cancel);
+            if is_proposed {
+                self.lock_waits.turns.open.insert(command, OpenTurn { since_us, next_us: u64::MAX });
                 // A silent node is judged by its silence, so that its other waiters count again once it is heard.
                 if heard_us.is_none_or(|heard_us| now_us < heard_us.saturating_add(silent_us)) {
-                    leadership.lock_waits.turns.missing_since_us.insert(session, since_us);
+                    self.lock_waits.turns.missing_since_us.insert(session, since_us);
                 }
             }
         }
     }
 
     fn probe_waiter(&mut self, step: &mut Step, command: (u64, u64)) {
-        let Some(leadership) = &self.member.leadership else { return };
-        match leadership.lock_waits.waiter(command) {
+        match self.lock_waits.waiter(command) {
             Some((Some(node), id)) => step.send(node, GroupMessage::Probe(id)),
-            Some((None, id)) => self.probed(step, id),
+            Some((None, id)) => step.hand_off(ToRequests::Probe { id }),
             None => {}
         }
     }

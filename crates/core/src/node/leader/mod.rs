@@ -4,81 +4,114 @@
 //!
 //! | module | job |
 //! | --- | --- |
+//! | `role` | begins and ends a term as the leader, and keeps what outlasts it |
 //! | `requests` | proposes the commands that nodes send |
+//! | `results` | passes the result of each applied entry to its waiter |
 //! | `reads` | answers reads once a majority has confirmed the lead |
 //! | `waiting_dequeues`, `lock_waits`, `job_waits` | keep the requests that wait for a message, a lock or the end of a job |
 //! | `arriving` | counts the messages behind which a waiting dequeue can be proposed |
 //! | `lock_turns` | asks whether a waiter is still there, before it gets its lock |
 //! | `schedules` | proposes the messages of schedules |
-//! | `abandoned_acquires` | cancels the acquires of clients that have disconnected |
+//! | `requesters` | cancels the acquires of clients that have disconnected |
+//! | `served` | remembers deliveries, in case that their answer is lost |
+//! | `home`, `cache_entries`, `redis` | run the cache's home, propose its commands, and connect it to Redis |
+//! | `reconcile`, `planning` | change the group's members, and decide which nodes hold which group |
+//! | `upkeep` | the work of a tick |
 //! | `wall_clock` | writes the wall clock's offset to the log |
 //! | `handover` | passes the lead to a faster voter, or back to the first one |
+//!
+//! # Invariants
+//! - A `Leadership` exists exactly as long as this node leads in one term.
+//! - Each waiter has an entry that is in the log and not applied yet.
+//! - The indexes and counts of the waiting requests agree with those requests.
 
-pub(super) mod abandoned_acquires;
 mod arriving;
+mod cache_entries;
 mod handover;
-pub(super) mod job_waits;
+mod home;
+mod job_waits;
 mod lock_turns;
-pub(super) mod lock_waits;
-pub(super) mod reads;
+mod lock_waits;
+mod planning;
+mod reads;
+mod reconcile;
+mod redis;
+mod requesters;
 pub(super) mod requests;
+mod results;
+pub(super) mod role;
 mod schedules;
-pub(super) mod waiting_dequeues;
-pub(super) mod wall_clock;
+mod served;
+mod upkeep;
+mod waiting_dequeues;
+mod wall_clock;
 
 use std::collections::{BTreeMap, VecDeque};
 
 use crate::bugs::{self, Bug};
 use crate::cache::Home;
 use crate::ids::{Index, NodeId, Now};
-use crate::raft::Role;
-
-use crate::node::apply::{Read, Waiter};
-use crate::node::bus::batches::Batches;
-use crate::node::leader::lock_waits::{LockWaits, ReplyTo};
+use crate::ledger::Usage;
+use crate::node::answer::ReplyTo;
+use crate::node::cluster::placement::supervisor::Supervisor;
+use crate::node::group::Group;
+use crate::node::leader::cache_entries::CacheEntries;
+use crate::node::leader::lock_waits::LockWaits;
+use crate::node::leader::reads::Read;
+use crate::node::leader::results::Waiter;
+use crate::node::leader::role::Standby;
 use crate::node::leader::waiting_dequeues::WaitingDequeues;
-use crate::node::placement::supervisor::Supervisor;
-use crate::node::requests::stream::Incoming;
-use crate::node::{Command, Replica};
+use crate::node::machine::command::Command;
+use crate::node::stream::Incoming;
+
+pub(crate) use home::announce_home;
+pub use job_waits::JOB_WAITS_MAX;
+pub(crate) use upkeep::until_due_ms;
+pub use waiting_dequeues::POLLS_MAX;
 
 /// The leader's state for one term.
 #[derive(Debug)]
 pub(crate) struct Leadership {
+    standby: Standby,
+    /// The connection to Redis, if that holds the cache's values.
+    redis: redis::Link,
     /// The cache's home.
-    pub(crate) home: Home,
+    home: Home,
     /// The cache's writes that wait to share an entry.
-    pub(crate) batches: Batches,
+    cache_entries: CacheEntries,
     /// The receivers of the results of entries that are not applied yet.
-    pub(crate) waiting: BTreeMap<Index, Waiter>,
+    waiting: BTreeMap<Index, Waiter>,
     /// The clients' commands among these: the (session, sequence) of each.
     under_way: BTreeMap<ReplyTo, (u64, u64)>,
     /// Those commands themselves, in log order, so that this node need not decode them.
     commands: VecDeque<(Index, Command)>,
     /// Reads that wait until a majority has confirmed the leader.
-    pub(crate) reads: BTreeMap<u64, Read>,
+    reads: BTreeMap<u64, Read>,
     /// Dequeues that wait for messages.
-    pub(crate) dequeues: WaitingDequeues,
+    dequeues: WaitingDequeues,
     /// Requests that wait for a lock to change hands.
-    pub(crate) lock_waits: LockWaits,
+    lock_waits: LockWaits,
     /// Requests that wait for a job to end.
-    pub(crate) job_waits: job_waits::JobWaits,
+    job_waits: job_waits::JobWaits,
     firings: schedules::Firings,
     handover: handover::Handover,
     /// Moves the replicas of all groups. Idle in all groups but the first.
-    pub(crate) supervisor: Supervisor,
+    supervisor: Supervisor,
     /// How far this leader has accepted the commands of each node.
-    pub(crate) streams: Incoming,
+    streams: Incoming,
     /// When the last message of each other node arrived.
-    pub(crate) heard_us: BTreeMap<NodeId, u64>,
+    heard_us: BTreeMap<NodeId, u64>,
     /// The last `Tick` that this leader proposed, until its entry is applied.
-    pub(crate) tick_index: Option<Index>,
+    tick_index: Option<Index>,
 }
 
 impl Leadership {
-    fn new(home: Home) -> Self {
+    fn new(home: Home, standby: Standby) -> Self {
         Self {
+            standby,
+            redis: redis::Link::default(),
             home,
-            batches: Batches::default(),
+            cache_entries: CacheEntries::default(),
             waiting: BTreeMap::new(),
             under_way: BTreeMap::new(),
             commands: VecDeque::new(),
@@ -96,19 +129,19 @@ impl Leadership {
     }
 
     /// Notes that a client's command is in the log, and will be answered when its entry is applied.
-    pub(crate) fn proposed(&mut self, index: Index, reply_to: ReplyTo, command: (u64, u64)) {
+    fn proposed(&mut self, index: Index, reply_to: ReplyTo, command: (u64, u64)) {
         self.waiting.insert(index, Waiter::Client(reply_to));
         self.under_way.insert(reply_to, command);
     }
 
     /// Whether this very request is in the log and not applied yet. A duplicate would only add to the load that delays
     /// it.
-    pub(crate) fn is_under_way(&self, reply_to: ReplyTo, command: (u64, u64)) -> bool {
+    fn is_under_way(&self, reply_to: ReplyTo, command: (u64, u64)) -> bool {
         self.under_way.get(&reply_to) == Some(&command) && !bugs::has(Bug::ProposedWhileUnderWay)
     }
 
     /// The requests of all nodes for this command that are in the log and not applied yet.
-    pub(crate) fn requests_under_way(&self, command: (u64, u64)) -> impl Iterator<Item = ReplyTo> {
+    fn requests_under_way(&self, command: (u64, u64)) -> impl Iterator<Item = ReplyTo> {
         self.under_way.iter().filter(move |(_, other)| **other == command).map(|(reply_to, _)| *reply_to)
     }
 
@@ -121,32 +154,39 @@ impl Leadership {
         self.commands.pop_front().map(|(_, command)| command)
     }
 
-    pub(crate) fn take_waiter(&mut self, index: Index) -> Option<Waiter> {
+    fn take_waiter(&mut self, index: Index) -> Option<Waiter> {
         let waiter = self.waiting.remove(&index)?;
         if let Waiter::Client(reply_to) = &waiter {
             self.under_way.remove(reply_to);
         }
         Some(waiter)
     }
-}
 
-impl Replica {
-    /// Creates the [`Leadership`] when this node starts to lead in a new term, and drops it when the lead is lost.
-    pub(crate) fn update_leadership(&mut self, now: Now) {
-        let member = &mut self.member;
-        if member.raft.role() != Role::Leader {
-            let Some(leadership) = member.leadership.take() else { return };
-            if bugs::has(Bug::WaitersKeptAcrossTerms) {
-                member.deposed = leadership.waiting;
-            }
-            return self.requests.lost_leader();
+    /// Notes that a message of another node has arrived.
+    pub(crate) fn heard(&mut self, node: NodeId, now: Now) {
+        self.heard_us.insert(node, now.mono_us);
+    }
+
+    /// How many requests wait here, and whose they are.
+    pub(crate) fn usage(&self) -> impl Iterator<Item = Usage> {
+        self.dequeues.usage().chain(self.lock_waits.usage()).chain(self.job_waits.usage())
+    }
+
+    pub(crate) fn waiting_dequeues(&self) -> usize {
+        self.dequeues.len()
+    }
+
+    pub(crate) fn check_invariants(&self, group: &Group) {
+        assert_eq!(self.home.term(), group.raft.term(), "the term of the leader's state");
+        let unapplied = group.machine.applied().index + 1..=group.raft.last_index();
+        for index in self.waiting.keys().chain(&self.tick_index) {
+            assert!(unapplied.contains(index), "entry {index} has a waiter, and is not in {unapplied:?}");
         }
-        let term = member.raft.term();
-        if member.leadership.as_ref().is_none_or(|leadership| leadership.home.term() != term) {
-            member.deposed.clear();
-            let home = Home::new(self.setup.node, term, self.setup.cache(), now.mono_us);
-            member.leadership = Some(Leadership::new(home));
-            self.begin_term(now);
-        }
+        let count = |which: fn(&Waiter) -> bool| self.waiting.values().filter(|waiter| which(waiter)).count();
+        assert!(self.under_way.len() <= count(|waiter| matches!(waiter, Waiter::Client(_))), "commands under way");
+        self.dequeues.check_invariants(count(|waiter| matches!(waiter, Waiter::Dequeue { .. })));
+        self.lock_waits.check_invariants();
+        self.job_waits.check_invariants();
+        self.cache_entries.check_invariants();
     }
 }

@@ -5,31 +5,31 @@
 
 #![deny(clippy::wildcard_enum_match_arm)]
 
-use std::collections::BTreeMap;
-
 use trine_protocol::cluster::BackupBegun;
 use trine_protocol::limits::QUEUES_LISTED_MAX;
 use trine_protocol::lock::{Inspected, LockExplained, Observe, Observed};
 use trine_protocol::queue::{
-    About, Cause, ExplainQueue, ExplainedQueue, ListSchedules, Peek, Peeked, PeekedMessage, QueueLine, Queues,
-    ShowHistory, Sources,
+    About, ExplainQueue, ListSchedules, Peek, Peeked, PeekedMessage, QueueLine, Queues, ShowHistory, Sources,
 };
 use trine_protocol::{Error, ErrorCode, Request, Response, requests};
 
-use crate::ids::GroupId;
 use crate::ledger::Payer;
 use crate::level;
+use crate::node::answer::{ReplyTo, WithoutBodies};
+use crate::node::group::Group;
+use crate::node::leader::Leadership;
+use crate::node::leader::home::list_keys;
+use crate::node::leader::lock_waits::Observer;
+use crate::node::leader::schedules::wall_clock_ms;
+use crate::node::step::Step;
 use crate::queue::{Instants, Waiters};
 
-use crate::node::apply::{Read, WithoutBodies};
-use crate::node::leader::lock_waits::Observer;
-use crate::node::leader::lock_waits::ReplyTo;
-use crate::node::{Replica, Step};
-
-/// The explanation of a queue whose group does not answer.
-pub(crate) fn no_quorum(group: GroupId) -> Response {
-    let cause = Cause::NoQuorum { group: group.0 };
-    Response::ExplainQueue(ExplainedQueue { summary: cause.to_string(), causes: vec![cause], further: Vec::new() })
+/// A read that waits until a majority has confirmed the leader.
+#[derive(Clone, Debug)]
+pub(super) struct Read {
+    pub(super) reply_to: ReplyTo,
+    pub(super) payer: Payer,
+    pub(super) request: Request,
 }
 
 /// The answer to a request that reached the wrong handler at the leader.
@@ -37,54 +37,33 @@ pub(super) fn not_for_the_leader(request: &Request) -> Error {
     Error::new(ErrorCode::Internal, format!("the leader cannot answer {}", request.command().name()))
 }
 
-impl Replica {
-    pub(super) fn instants(&self, step: &Step) -> Instants {
-        let raft = &self.member.raft;
-        Instants { log_ms: raft.log_time_ms(step.now), elapsed_ms: raft.elapsed_time_ms(step.now) }
-    }
-
-    /// Converts the elapsed times that users see to wall-clock times.
-    pub(super) fn convert_to_wall_clock(&self, step: &Step, message: &mut PeekedMessage) {
-        let raft = &self.member.raft;
-        if let Some(dead) = &mut message.dead {
-            dead.since_ms = raft.elapsed_to_wall_ms(step.now, dead.since_ms);
-        }
-        for attempt in &mut message.history {
-            attempt.ended_ms = raft.elapsed_to_wall_ms(step.now, attempt.ended_ms);
-        }
-    }
-
+impl Leadership {
     /// Asks a majority whether this node still leads; [`Self::answer_read`] continues.
-    pub(super) fn confirm_read(&mut self, step: &mut Step, read: Read) {
-        let member = &mut self.member;
-        member.next_ticket += 1;
-        let ticket = member.next_ticket;
-        match member.raft.read(step.now, ticket) {
+    pub(super) fn confirm_read(&mut self, group: &mut Group, step: &mut Step, read: Read) {
+        let ticket = group.new_ticket();
+        match group.raft.read(step.now, ticket) {
             Ok(()) => {
-                if let Some(leadership) = &mut member.leadership {
-                    leadership.reads.insert(ticket, read);
-                }
+                self.reads.insert(ticket, read);
             }
             Err(refusal) => {
                 let error = Error::new(ErrorCode::Overloaded, refusal.to_string()).retry_after(50);
-                self.answer(step, read.reply_to, Err(error));
+                step.answer(read.reply_to, Err(error));
             }
         }
     }
 
     /// Answers a read from the current state, once a majority has confirmed the lead.
-    pub(crate) fn answer_read(&mut self, step: &mut Step, ticket: u64) {
-        let now = self.instants(step);
-        let Some(leadership) = &mut self.member.leadership else { return };
-        let Some(Read { reply_to, payer, request }) = leadership.reads.remove(&ticket) else { return };
-        let dequeues = &leadership.dequeues;
-        let group = self.setup.group.0;
-        let machine = &self.member.machine;
+    pub(crate) fn answer_read(&mut self, group: &mut Group, step: &mut Step, ticket: u64) {
+        let now = instants(group, step);
+        let Some(Read { reply_to, payer, request }) = self.reads.remove(&ticket) else { return };
+        let dequeues = &self.dequeues;
+        let group_id = group.setup.group.0;
+        let machine = &group.machine;
         let queues = machine.queue();
         let locks = machine.lock();
         let waiting = |queue: &str| dequeues.count_at(queue);
         // Below this level, an older node that forwards the answer could not read the traffic.
-        let shows_traffic = self.roster.level() >= level::FIGURES;
+        let shows_traffic = group.roster.level() >= level::FIGURES;
         let traffic = |queue: &str| if shows_traffic { queues.traffic(now, queue) } else { None };
         let complete = |queue: &str, line| QueueLine { waiting: waiting(queue), traffic: traffic(queue), ..line };
         let result = match &request {
@@ -98,44 +77,44 @@ impl Replica {
                 let mut shown = queues.show(now, &show.queue);
                 // The line of a queue that does not exist has no name.
                 shown.line = complete(&show.queue, shown.line);
-                shown.group = group;
+                shown.group = group_id;
                 Ok(Response::ShowQueue(shown))
             }
             Request::ExplainQueue(explain) => {
                 let consumer = if let About::Consumer(consumer) = &explain.about { consumer.as_str() } else { "" };
                 let waiters = dequeues.waiters(&explain.queue, consumer, step.now.mono_us);
-                Ok(self.explain_queue(now, explain, waiters))
+                Ok(explain_queue(group, now, explain, waiters))
             }
-            Request::Peek(peek) => return self.peek(step, now, reply_to, peek),
+            Request::Peek(peek) => return answer_peek(group, step, now, reply_to, peek),
             Request::PeekMove(peek) => {
-                return self.answer_with_bodies(step, reply_to, queues.peek_move(now, peek).map(WithoutBodies::Moving));
+                return answer_or_refuse(step, reply_to, queues.peek_move(now, peek).map(WithoutBodies::Moving));
             }
             Request::ReadTransfer(read) => {
                 let read = queues.read_transfer(now, read).map(|(result, ids)| WithoutBodies::Transfer(result, ids));
-                return self.answer_with_bodies(step, reply_to, read);
+                return answer_or_refuse(step, reply_to, read);
             }
             Request::SearchMessages(search) => {
-                let scan = queues.search(now, self.wall_offset_ms(step), search);
-                return self.answer_with_bodies(step, reply_to, scan.map(|scan| WithoutBodies::Searched(scan.into())));
+                let scan = queues.search(now, wall_offset_ms(group, step), search);
+                return answer_or_refuse(step, reply_to, scan.map(|scan| WithoutBodies::Searched(scan.into())));
             }
             Request::ShowTopic(show) => queues.show_topic(now, &show.topic).map(Response::ShowTopic),
             Request::ListTopics(list) => Ok(Response::ListTopics(queues.list_topics(list))),
             Request::ListLosses(list) => Ok(Response::ListLosses(queues.list_losses(now, list))),
-            Request::ShowHistory(show) => self.show_history(step, show),
-            Request::ShowJob(show) => return self.show_job(step, reply_to, &payer, show),
+            Request::ShowHistory(show) => show_history(group, step, show),
+            Request::ShowJob(show) => return self.show_job(group, step, reply_to, &payer, show),
             Request::ShowJobs(show) => queues.show_jobs(show).map(Response::ShowJobs),
             Request::ListMembers(list) => queues.list_members(list).map(Response::ListMembers),
             Request::ShowSchedule(show) => {
                 let key = (show.schedule.clone(), show.queue.clone());
-                queues.show_schedule(&key, self.wall_clock_ms(step)).map(Response::ShowSchedule)
+                queues.show_schedule(&key, wall_clock_ms(group, step)).map(Response::ShowSchedule)
             }
-            Request::ListSchedules(list) => Ok(self.list_schedules(list, &payer)),
+            Request::ListSchedules(list) => Ok(list_schedules(group, list, &payer)),
             Request::ListSources(list) => {
                 let (queues, more) = page(queues.sources(&list.queue, &list.after), QUEUES_LISTED_MAX);
                 Ok(Response::ListSources(Sources { queues, more }))
             }
             Request::RankQueues(rank) => Ok(Response::RankQueues(queues.rank(now, rank, &waiting))),
-            Request::CountDead(count) => self.count_dead(step, &count.queue),
+            Request::CountDead(count) => count_dead(group, step, &count.queue),
             Request::FindDead(find) => queues.find_dead(find).map(Response::FindDead),
             Request::ListConsumers(list) => {
                 queues.consumers(&list.queue, &dequeues.consumers(&list.queue)).map(Response::ListConsumers)
@@ -146,7 +125,7 @@ impl Replica {
             }
             Request::ExplainLock(explain) => {
                 let explained = locks.explain_lock(&payer, &explain.lock, now.log_ms);
-                Ok(Response::ExplainLock(LockExplained { group, ..explained }))
+                Ok(Response::ExplainLock(LockExplained { group: group_id, ..explained }))
             }
             Request::ExplainClient(explain) => {
                 Ok(Response::ExplainClient(locks.explain_client(&payer, &explain.client, now.log_ms)))
@@ -155,102 +134,118 @@ impl Replica {
                 Ok(Response::ListLocks(locks.list_locks(&list.prefix, &list.after, now.log_ms)))
             }
             Request::ListFences(list) => Ok(Response::ListFences(locks.list_fences(list, now.log_ms))),
-            Request::Observe(observe) => return self.begin_observing(step, reply_to, payer, observe),
-            Request::EndFills(end) => self.end_fills(step, end),
-            Request::ListKeys(list) => self.list_keys(step, list),
+            Request::Observe(observe) => return self.begin_observing(group, step, reply_to, payer, observe),
+            Request::EndFills(end) => self.end_fills(group, step, end),
+            Request::ListKeys(list) => list_keys(group, step, list),
             requests!(Queue, Lock, Log, Leader, Cache, Node, Connection) => Err(not_for_the_leader(&request)),
         };
-        self.answer(step, reply_to, result.map(|response| self.for_level(response)));
+        step.answer(reply_to, result.map(|response| for_level(group, response)));
     }
 
-    fn answer_with_bodies(&mut self, step: &mut Step, reply_to: ReplyTo, result: Result<WithoutBodies, Error>) {
-        match result {
-            Ok(answer) => self.add_bodies(step, reply_to, answer, &BTreeMap::new()),
-            Err(error) => self.answer(step, reply_to, Err(error)),
-        }
-    }
-
-    fn peek(&mut self, step: &mut Step, now: Instants, reply_to: ReplyTo, peek: &Peek) {
-        let (mut messages, more) = match self.member.machine.queue().peek(now, peek) {
-            Ok(page) => page,
-            Err(error) => return self.answer(step, reply_to, Err(error)),
-        };
-        for message in &mut messages {
-            self.convert_to_wall_clock(step, message);
-        }
-        let peeked = WithoutBodies::Peeked(Peeked { messages, more });
-        self.add_bodies(step, reply_to, peeked, &BTreeMap::new());
-    }
-
-    /// Leaves out the health of queues while an older node that forwards the answer could not read it.
-    fn for_level(&self, mut response: Response) -> Response {
-        if self.roster.level() >= level::HEALTH {
-            return response;
-        }
-        if let Response::ListQueues(Queues { queues, .. }) = &mut response {
-            for line in queues {
-                line.health = None;
-            }
-        } else if let Response::ShowQueue(shown) = &mut response {
-            shown.line.health = None;
-        } else if let Response::RankQueues(ranking) = &mut response {
-            for ranked in &mut ranking.queues {
-                ranked.line.health = None;
-            }
-            ranking.sums.health = None;
-        }
-        response
-    }
-
-    /// Wall-clock time minus elapsed time.
-    fn wall_offset_ms(&self, step: &Step) -> i64 {
-        let elapsed_ms = self.instants(step).elapsed_ms;
-        let wall_ms = self.member.raft.elapsed_to_wall_ms(step.now, elapsed_ms);
-        wall_ms.wrapping_sub(elapsed_ms) as i64
-    }
-
-    fn show_history(&self, step: &Step, show: &ShowHistory) -> Result<Response, Error> {
-        let mut history = self.member.machine.queue().history(self.instants(step), show)?;
-        let samples = history.samples.iter_mut().map(|sample| &mut sample.at_ms);
-        let ends = history.finished.iter_mut().map(|job| &mut job.ended_ms);
-        let ahead_ms = self.wall_offset_ms(step);
-        for elapsed_ms in samples.chain(ends).chain([&mut history.since_ms, &mut history.now_ms]) {
-            *elapsed_ms = elapsed_ms.saturating_add_signed(ahead_ms);
-        }
-        Ok(Response::ShowHistory(history))
-    }
-
-    fn list_schedules(&self, list: &ListSchedules, payer: &Payer) -> Response {
-        // An older node that forwards the answer could not read that a schedule belongs to another identity.
-        let asker = if self.roster.level() >= level::QUEUE_RULES_V4 { Some(payer) } else { None };
-        Response::ListSchedules(self.member.machine.queue().list_schedules(list, asker))
-    }
-
-    fn begin_observing(&mut self, step: &mut Step, reply_to: ReplyTo, payer: Payer, observe: &Observe) {
-        if self.member.machine.lock().observe(&observe.lock).token == observe.seen {
+    fn begin_observing(&mut self, group: &Group, step: &mut Step, reply_to: ReplyTo, payer: Payer, observe: &Observe) {
+        if group.machine.lock().observe(&observe.lock).token == observe.seen {
             let what = format!("the holder of '{}' is the one that was seen", observe.lock);
-            self.answer(step, reply_to, Err(Error::new(ErrorCode::StillWaiting, what)));
+            step.answer(reply_to, Err(Error::new(ErrorCode::StillWaiting, what)));
         }
         let observer = Observer { payer, seen: observe.seen, since_us: step.now.mono_us };
-        self.observe(step, reply_to, &observe.lock, observer);
+        self.observe(group, step, reply_to, &observe.lock, observer);
     }
+}
 
-    fn explain_queue(&self, now: Instants, explain: &ExplainQueue, waiters: Waiters) -> Response {
-        let mut explained = self.member.machine.queue().explain(now, &explain.queue, &explain.about, waiters);
-        if self.roster.level() < level::JOBS {
-            // An older node that forwards the answer could not read the further causes.
-            explained.further.clear();
-        }
-        Response::ExplainQueue(self.explain_shortage(&explain.about, explained))
-    }
+pub(crate) fn instants(group: &Group, step: &Step) -> Instants {
+    let raft = &group.raft;
+    Instants { log_ms: raft.log_time_ms(step.now), elapsed_ms: raft.elapsed_time_ms(step.now) }
+}
 
-    fn count_dead(&self, step: &Step, queue: &str) -> Result<Response, Error> {
-        let mut counted = self.member.machine.queue().count_dead(queue)?;
-        for group in &mut counted.groups {
-            group.newest_ms = self.member.raft.elapsed_to_wall_ms(step.now, group.newest_ms);
-        }
-        Ok(Response::CountDead(counted))
+/// Converts the elapsed times that users see to wall-clock times.
+pub(super) fn convert_to_wall_clock(group: &Group, step: &Step, message: &mut PeekedMessage) {
+    let raft = &group.raft;
+    if let Some(dead) = &mut message.dead {
+        dead.since_ms = raft.elapsed_to_wall_ms(step.now, dead.since_ms);
     }
+    for attempt in &mut message.history {
+        attempt.ended_ms = raft.elapsed_to_wall_ms(step.now, attempt.ended_ms);
+    }
+}
+
+fn answer_or_refuse(step: &mut Step, reply_to: ReplyTo, result: Result<WithoutBodies, Error>) {
+    match result {
+        Ok(answer) => step.answer_with_bodies(reply_to, answer),
+        Err(error) => step.answer(reply_to, Err(error)),
+    }
+}
+
+fn answer_peek(group: &Group, step: &mut Step, now: Instants, reply_to: ReplyTo, peek: &Peek) {
+    let (mut messages, more) = match group.machine.queue().peek(now, peek) {
+        Ok(page) => page,
+        Err(error) => return step.answer(reply_to, Err(error)),
+    };
+    for message in &mut messages {
+        convert_to_wall_clock(group, step, message);
+    }
+    let peeked = WithoutBodies::Peeked(Peeked { messages, more });
+    step.answer_with_bodies(reply_to, peeked);
+}
+
+/// Leaves out the health of queues while an older node that forwards the answer could not read it.
+fn for_level(group: &Group, mut response: Response) -> Response {
+    if group.roster.level() >= level::HEALTH {
+        return response;
+    }
+    if let Response::ListQueues(Queues { queues, .. }) = &mut response {
+        for line in queues {
+            line.health = None;
+        }
+    } else if let Response::ShowQueue(shown) = &mut response {
+        shown.line.health = None;
+    } else if let Response::RankQueues(ranking) = &mut response {
+        for ranked in &mut ranking.queues {
+            ranked.line.health = None;
+        }
+        ranking.sums.health = None;
+    }
+    response
+}
+
+/// Wall-clock time minus elapsed time.
+fn wall_offset_ms(group: &Group, step: &Step) -> i64 {
+    let elapsed_ms = instants(group, step).elapsed_ms;
+    let wall_ms = group.raft.elapsed_to_wall_ms(step.now, elapsed_ms);
+    wall_ms.wrapping_sub(elapsed_ms) as i64
+}
+
+fn show_history(group: &Group, step: &Step, show: &ShowHistory) -> Result<Response, Error> {
+    let mut history = group.machine.queue().history(instants(group, step), show)?;
+    let samples = history.samples.iter_mut().map(|sample| &mut sample.at_ms);
+    let ends = history.finished.iter_mut().map(|job| &mut job.ended_ms);
+    let ahead_ms = wall_offset_ms(group, step);
+    for elapsed_ms in samples.chain(ends).chain([&mut history.since_ms, &mut history.now_ms]) {
+        *elapsed_ms = elapsed_ms.saturating_add_signed(ahead_ms);
+    }
+    Ok(Response::ShowHistory(history))
+}
+
+fn list_schedules(group: &Group, list: &ListSchedules, payer: &Payer) -> Response {
+    // An older node that forwards the answer could not read that a schedule belongs to another identity.
+    let asker = if group.roster.level() >= level::QUEUE_RULES_V4 { Some(payer) } else { None };
+    Response::ListSchedules(group.machine.queue().list_schedules(list, asker))
+}
+
+fn explain_queue(group: &Group, now: Instants, explain: &ExplainQueue, waiters: Waiters) -> Response {
+    let mut explained = group.machine.queue().explain(now, &explain.queue, &explain.about, waiters);
+    if group.roster.level() < level::JOBS {
+        // An older node that forwards the answer could not read the further causes.
+        explained.further.clear();
+    }
+    Response::ExplainQueue(group.explain_shortage(&explain.about, explained))
+}
+
+fn count_dead(group: &Group, step: &Step, queue: &str) -> Result<Response, Error> {
+    let mut counted = group.machine.queue().count_dead(queue)?;
+    for dead in &mut counted.groups {
+        dead.newest_ms = group.raft.elapsed_to_wall_ms(step.now, dead.newest_ms);
+    }
+    Ok(Response::CountDead(counted))
 }
 
 /// The first items, and whether there are more.

@@ -7,7 +7,6 @@
 //! Identities take turns: between two firings of one that has schedules due, each other one has at most one.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 use trine_protocol::limits::SCHEDULE_LATE_MS;
 use trine_protocol::queue::PutScheduleWithin;
@@ -15,12 +14,12 @@ use trine_protocol::{Error, Request};
 
 use crate::ids::Now;
 use crate::ledger::Identity;
-use crate::queue::{Firing, Permissions, ScheduleKey};
-use crate::{level, record};
-
+use crate::node::group::Group;
 use crate::node::leader::Leadership;
 use crate::node::machine::command::Command;
-use crate::node::{Replica, Step};
+use crate::node::step::Step;
+use crate::queue::{Firing, ScheduleKey};
+use crate::{level, record};
 
 /// Firings in the log that are not applied yet. The commands of clients get in between two such rounds.
 const ROUND_MAX: usize = 128;
@@ -31,7 +30,7 @@ const OFFSETS_APART_MS: u64 = 1_000;
 
 /// The state of one leader.
 #[derive(Debug, Default)]
-pub(crate) struct Firings {
+pub(super) struct Firings {
     proposed: BTreeSet<ScheduleKey>,
     /// The wall-clock times between which this leader has been able to send without a break.
     awake_ms: Option<(u64, u64)>,
@@ -41,57 +40,19 @@ pub(crate) struct Firings {
     served: Identity,
 }
 
-impl Replica {
-    /// Lets schedules send under the current permissions and quotas of the identities that created them.
-    pub fn set_permissions(&mut self, permissions: Arc<dyn Permissions>) {
-        self.permissions = Some(permissions);
-    }
-
-    /// Refuses a schedule whose fire times this node cannot tell.
-    pub(super) fn check_calendar(&self, request: &Request) -> Result<(), Error> {
-        let (Request::PutSchedule(put) | Request::PutScheduleWithin(PutScheduleWithin { put, .. })) = request else {
-            return Ok(());
-        };
-        self.member.machine.queue().check_timing(put)
-    }
-
-    /// This node's wall-clock time, whether or not it can be relied on.
-    pub(super) fn wall_clock_ms(&self, step: &Step) -> u64 {
-        let raft = &self.member.raft;
-        let elapsed_ms = raft.elapsed_time_ms(step.now) + raft.uncounted_ms(step.now);
-        raft.elapsed_to_wall_ms(step.now, elapsed_ms)
-    }
-
-    /// The log's wall-clock time, if this node leads and may fire schedules by that time.
-    pub(crate) fn firing_time_ms(&self, now: Now) -> Option<u64> {
-        let raft = &self.member.raft;
-        let machine = &self.member.machine;
-        let is_current = self.leads() && machine.applied().term == raft.term() && !raft.awaits_gap();
-        if !is_current || self.roster.level() < level::JOBS {
-            return None;
-        }
-        let own_offset_ms = raft.wall_offset_ms(now)?;
-        let log_offset_ms = machine.wall_offset_ms()?;
-        if log_offset_ms.abs_diff(own_offset_ms) > OFFSETS_APART_MS || self.why_full().is_some() {
-            return None;
-        }
-        Some(raft.elapsed_time_ms(now).saturating_add_signed(log_offset_ms))
-    }
-
+impl Leadership {
     /// Whether no schedule is to be examined, or due within this time.
-    pub(crate) fn schedules_rest(&self, leadership: &Leadership, now: Now, ahead_ms: u64) -> bool {
-        self.firing_time_ms(now).is_none_or(|now_ms| {
-            let mut due = self.member.machine.queue().due_schedules(now_ms + ahead_ms);
-            leadership.firings.examined.is_none() && due.next().is_none()
+    pub(super) fn schedules_rest(&self, group: &Group, now: Now, ahead_ms: u64) -> bool {
+        firing_time_ms(group, now).is_none_or(|now_ms| {
+            let mut due = group.machine.queue().due_schedules(now_ms + ahead_ms);
+            self.firings.examined.is_none() && due.next().is_none()
         })
     }
 
     /// Proposes the next round of firings, if the last one is applied.
-    pub(crate) fn tick_schedules(&mut self, step: &Step) {
-        let Some(now_ms) = self.firing_time_ms(step.now) else { return };
-        let member = &mut self.member;
-        let Some(leadership) = &mut member.leadership else { return };
-        let firings = &mut leadership.firings;
+    pub(crate) fn tick_schedules(&mut self, group: &mut Group, step: &Step) {
+        let Some(now_ms) = firing_time_ms(group, step.now) else { return };
+        let firings = &mut self.firings;
         // After a break, the clock may have been set back, so all schedules are examined again.
         let unbroken = firings.awake_ms.filter(|(_, last_ms)| last_ms.abs_diff(now_ms) <= SCHEDULE_LATE_MS);
         let since_ms = unbroken.map_or(now_ms, |(since_ms, _)| since_ms);
@@ -102,7 +63,7 @@ impl Replica {
         if !firings.proposed.is_empty() {
             return;
         }
-        let queues = member.machine.queue();
+        let queues = group.machine.queue();
         // Some schedules may be due at all times, so the examination has half of each round.
         let due_max = if firings.examined.is_some() { ROUND_MAX / 2 } else { ROUND_MAX };
         let mut keys = Vec::new();
@@ -125,12 +86,12 @@ impl Replica {
         }
         for key in keys {
             let Some(mut firing) = queues.plan_firing(key, now_ms, since_ms) else { continue };
-            if let Some(permissions) = &self.permissions {
+            if let Some(permissions) = &group.permissions {
                 queues.authorize(&mut firing, &**permissions);
             }
             let key = firing.key.clone();
             let command = Command::Fire(Box::new(firing));
-            let proposed = member.raft.propose(step.now, record::encode(&command).into());
+            let proposed = group.raft.propose(step.now, record::encode(&command).into());
             // If the log is full, a later tick tries again.
             if proposed.is_err() {
                 firings.examined.get_or_insert_default();
@@ -142,19 +103,48 @@ impl Replica {
 
     /// Notes that the clock has skipped this much without passing a fire time, so that it does not count as an outage.
     pub(crate) fn stay_awake(&mut self, skipped_ms: u64) {
-        let Some(leadership) = &mut self.member.leadership else { return };
-        if let Some((_, last_ms)) = &mut leadership.firings.awake_ms {
+        if let Some((_, last_ms)) = &mut self.firings.awake_ms {
             *last_ms = last_ms.saturating_add(skipped_ms);
         }
     }
 
     /// Notes that a firing is applied. After the last one of a round, starts the next round at once.
-    pub(crate) fn fired(&mut self, step: &Step, firing: &Firing) {
-        let Some(leadership) = &mut self.member.leadership else { return };
-        let proposed = &mut leadership.firings.proposed;
+    pub(super) fn fired(&mut self, group: &mut Group, step: &Step, firing: &Firing) {
+        let proposed = &mut self.firings.proposed;
         let was_proposed = proposed.remove(&firing.key);
         if was_proposed && proposed.is_empty() {
-            self.tick_schedules(step);
+            self.tick_schedules(group, step);
         }
     }
+}
+
+/// Refuses a schedule whose fire times this node cannot tell.
+pub(super) fn check_calendar(group: &Group, request: &Request) -> Result<(), Error> {
+    let (Request::PutSchedule(put) | Request::PutScheduleWithin(PutScheduleWithin { put, .. })) = request else {
+        return Ok(());
+    };
+    group.machine.queue().check_timing(put)
+}
+
+/// This node's wall-clock time, whether or not it can be relied on.
+pub(super) fn wall_clock_ms(group: &Group, step: &Step) -> u64 {
+    let raft = &group.raft;
+    let elapsed_ms = raft.elapsed_time_ms(step.now) + raft.uncounted_ms(step.now);
+    raft.elapsed_to_wall_ms(step.now, elapsed_ms)
+}
+
+/// The log's wall-clock time, if this node leads and may fire schedules by that time.
+pub(super) fn firing_time_ms(group: &Group, now: Now) -> Option<u64> {
+    let raft = &group.raft;
+    let machine = &group.machine;
+    let is_current = group.leads() && machine.applied().term == raft.term() && !raft.awaits_gap();
+    if !is_current || group.roster.level() < level::JOBS {
+        return None;
+    }
+    let own_offset_ms = raft.wall_offset_ms(now)?;
+    let log_offset_ms = machine.wall_offset_ms()?;
+    if log_offset_ms.abs_diff(own_offset_ms) > OFFSETS_APART_MS || group.why_full().is_some() {
+        return None;
+    }
+    Some(raft.elapsed_time_ms(now).saturating_add_signed(log_offset_ms))
 }

@@ -42,16 +42,18 @@ use trine_protocol::{Error, Request};
 use crate::ids::{Index, NodeId};
 use crate::ledger::{Fill, Identity, Ledger, Payer, Table, Usage};
 use crate::marks::{Rare, mark};
-use crate::queue::{self, Waiters};
-use crate::{level, record};
-
-use crate::node::apply::{Delivered, Waiter, WithoutBodies};
+use crate::node::answer::{Delivered, ReplyTo, WithoutBodies};
+use crate::node::claim::no_messages;
+use crate::node::group::Group;
+use crate::node::handoff::ToLeader;
+use crate::node::leader::Leadership;
 use crate::node::leader::arriving::{self, Arriving};
-use crate::node::leader::lock_waits::ReplyTo;
+use crate::node::leader::results::Waiter;
 use crate::node::machine::command::Command;
 use crate::node::message::GroupMessage;
-use crate::node::requests::claim::no_messages;
-use crate::node::{Replica, Step};
+use crate::node::step::Step;
+use crate::queue::{self, Waiters};
+use crate::{level, record};
 
 /// Dequeues that can wait at one leader; one more gets `Overloaded`. Each takes about 300 bytes.
 pub const POLLS_MAX: usize = 65_536;
@@ -104,7 +106,7 @@ impl WaitingDequeue {
 
 /// The dequeues that wait at this leader, by ticket.
 #[derive(Debug, Default)]
-pub(crate) struct WaitingDequeues {
+pub(super) struct WaitingDequeues {
     by_ticket: BTreeMap<u64, WaitingDequeue>,
     by_origin: BTreeMap<ReplyTo, u64>,
     /// The tickets at each queue, in the order of arrival.
@@ -124,24 +126,31 @@ pub(crate) struct WaitingDequeues {
 
 impl WaitingDequeues {
     /// Whether no dequeue is to be served again, or ends until this instant.
-    pub(crate) fn rests(&self, until_us: u64) -> bool {
+    pub(super) fn rests(&self, until_us: u64) -> bool {
         self.unserved.is_empty() && self.by_deadline.first().is_none_or(|(due_us, _)| *due_us > until_us)
     }
 
-    pub(crate) fn len(&self) -> usize {
+    pub(super) fn len(&self) -> usize {
         self.by_ticket.len()
+    }
+
+    /// `entries` is the number of dequeues that are in the log and not applied yet.
+    pub(super) fn check_invariants(&self, entries: usize) {
+        let at_queues: usize = self.by_queue.values().map(BTreeSet::len).sum();
+        assert_eq!([self.by_origin.len(), self.by_deadline.len(), at_queues], [self.len(); 3], "indexes of dequeues");
+        assert_eq!(self.by_ticket.values().filter(|poll| poll.proposed).count(), entries, "proposed dequeues");
     }
 
     fn fill(&self) -> Fill {
         Table::Dequeues.at(self.len(), POLLS_MAX)
     }
 
-    pub(crate) fn usage(&self) -> impl Iterator<Item = Usage> {
+    pub(super) fn usage(&self) -> impl Iterator<Item = Usage> {
         self.ledger.usage(self.fill())
     }
 
     /// Notes a new entry of a client, which may bring messages for the dequeues.
-    pub(crate) fn note_proposed(&mut self, index: Index, command: &Command) {
+    pub(super) fn note_proposed(&mut self, index: Index, command: &Command) {
         if !self.by_queue.is_empty()
             && let Some((queue, messages)) = arriving::sent_by(command)
             && self.by_queue.contains_key(queue)
@@ -208,7 +217,7 @@ impl WaitingDequeues {
     }
 
     /// Forgets a dequeue that an earlier entry has served.
-    pub(crate) fn forget_served(&mut self, origin: ReplyTo, now_us: u64) {
+    pub(super) fn forget_served(&mut self, origin: ReplyTo, now_us: u64) {
         self.answered.insert(origin, now_us);
         let Some(&ticket) = self.by_origin.get(&origin) else { return };
         if !self.by_ticket[&ticket].proposed {
@@ -254,18 +263,18 @@ impl WaitingDequeues {
     }
 
     /// The consumer of each dequeue that waits at a queue.
-    pub(crate) fn consumers(&self, queue: &str) -> Vec<&str> {
+    pub(super) fn consumers(&self, queue: &str) -> Vec<&str> {
         let tickets = self.by_queue.get(queue).into_iter().flatten();
         tickets.map(|ticket| self.by_ticket[ticket].dequeue().consumer.as_str()).collect()
     }
 
     /// How many dequeues wait at a queue.
-    pub(crate) fn count_at(&self, queue: &str) -> u32 {
+    pub(super) fn count_at(&self, queue: &str) -> u32 {
         self.by_queue.get(queue).map_or(0, |tickets| tickets.len() as u32)
     }
 
     /// The dequeues that wait at a queue.
-    pub(crate) fn waiters(&self, queue: &str, consumer: &str, now_us: u64) -> Waiters {
+    pub(super) fn waiters(&self, queue: &str, consumer: &str, now_us: u64) -> Waiters {
         let Some(tickets) = self.by_queue.get(queue) else { return Waiters::default() };
         let waiting = tickets.iter().map(|ticket| &self.by_ticket[ticket]);
         let of_consumer = waiting.filter(|poll| poll.dequeue().consumer == consumer);
@@ -275,30 +284,36 @@ impl WaitingDequeues {
     }
 }
 
-impl Replica {
+impl Leadership {
     /// Lets a dequeue wait, and proposes it at once if there is a message for it.
-    pub(crate) fn wait_for_messages(&mut self, step: &mut Step, reply_to: ReplyTo, payer: &Payer, request: Request) {
-        let Some(leadership) = &mut self.member.leadership else { return };
+    pub(super) fn wait_for_messages(
+        &mut self,
+        group: &mut Group,
+        step: &mut Step,
+        reply_to: ReplyTo,
+        payer: &Payer,
+        request: Request,
+    ) {
         let Some(dequeue) = request.dequeue() else { return };
         let since_us = step.now.mono_us;
         // A wait of 1 ms is over at once.
         let until_us = since_us + u64::from(dequeue.wait_ms.saturating_sub(1)) * 1_000;
-        let overdue_us = since_us.saturating_sub(self.setup.timing.resend_overdue_us());
-        if let Some(was_missed) = leadership.dequeues.note_resend(reply_to, since_us, until_us, overdue_us) {
-            self.end_dequeues(step);
+        let overdue_us = since_us.saturating_sub(group.setup.timing.resend_overdue_us());
+        if let Some(was_missed) = self.dequeues.note_resend(reply_to, since_us, until_us, overdue_us) {
+            self.end_dequeues(group, step);
             if was_missed {
-                self.serve_dequeues(step, &dequeue.queue);
+                self.serve_dequeues(group, step, &dequeue.queue);
             }
             return;
         }
-        if leadership.dequeues.is_late(reply_to, since_us) {
+        if self.dequeues.is_late(reply_to, since_us) {
             return mark(Rare::LateDequeue);
         }
-        if let Some(delivered) = self.requests.polls.served(reply_to, self.member.machine.queue()) {
+        if let Some(delivered) = self.standby.served.served(reply_to, group.machine.queue()) {
             return self.answer_served(step, reply_to, delivered);
         }
-        if let Err(error) = leadership.dequeues.ledger.check_for(payer, leadership.dequeues.fill(), 1) {
-            return self.answer(step, reply_to, Err(error));
+        if let Err(error) = self.dequeues.ledger.check_for(payer, self.dequeues.fill(), 1) {
+            return step.answer(reply_to, Err(error));
         }
         let queue = dequeue.queue.clone();
         let poll = WaitingDequeue {
@@ -311,25 +326,23 @@ impl Replica {
             proposed: false,
             probed: false,
         };
-        leadership.dequeues.park(poll);
-        self.serve_dequeues(step, &queue);
+        self.dequeues.park(poll);
+        self.serve_dequeues(group, step, &queue);
     }
 
     /// Proposes the dequeues that wait at a queue, as many as there are messages for.
-    fn serve_dequeues(&mut self, step: &mut Step, queue: &str) {
-        let member = &mut self.member;
-        let Some(leadership) = &mut member.leadership else { return };
-        if !leadership.dequeues.is_current || !leadership.dequeues.by_queue.contains_key(queue) {
+    pub(crate) fn serve_dequeues(&mut self, group: &mut Group, step: &mut Step, queue: &str) {
+        if !self.dequeues.is_current || !self.dequeues.by_queue.contains_key(queue) {
             return;
         }
-        let heard_us = step.now.mono_us.saturating_sub(self.setup.timing.resend_overdue_us());
-        let queues = member.machine.queue();
-        let probes = self.roster.level() >= level::PROBES;
-        let arriving = &mut leadership.dequeues.arriving;
-        arriving.forget_through(member.machine.applied().index);
+        let heard_us = step.now.mono_us.saturating_sub(group.setup.timing.resend_overdue_us());
+        let queues = group.machine.queue();
+        let probes = group.roster.level() >= level::PROBES;
+        let arriving = &mut self.dequeues.arriving;
+        arriving.forget_through(group.machine.applied().index);
         let expected = if queues.holds_back(queue) { 0 } else { arriving.count_at(queue) };
-        for ticket in leadership.dequeues.to_propose(queue, queues.deliverable(queue) + expected, heard_us, queues) {
-            let waiting = leadership.dequeues.by_ticket.get_mut(&ticket).expect("it waits");
+        for ticket in self.dequeues.to_propose(queue, queues.deliverable(queue) + expected, heard_us, queues) {
+            let waiting = self.dequeues.by_ticket.get_mut(&ticket).expect("it waits");
             // The dequeue of another node is proposed only at the moment at which that node sends it.
             if let (Some(node), id) = waiting.reply_to
                 && probes
@@ -339,56 +352,54 @@ impl Replica {
                 step.send(node, GroupMessage::Probe(id));
                 continue;
             }
-            let leader = if probes { Some(self.setup.node) } else { None };
+            let leader = if probes { Some(group.setup.node) } else { None };
             let command = waiting.entry(leader);
             // If the log is full, the next sweep tries again.
-            let Ok(index) = member.raft.propose(step.now, record::encode(&command).into()) else {
-                leadership.dequeues.unserved.insert(queue.to_owned());
+            let Ok(index) = group.raft.propose(step.now, record::encode(&command).into()) else {
+                self.dequeues.unserved.insert(queue.to_owned());
                 return;
             };
             waiting.proposed = true;
-            leadership.waiting.insert(index, Waiter::Dequeue { ticket });
+            self.waiting.insert(index, Waiter::Dequeue { ticket });
         }
     }
 
     /// Proposes dequeues behind the messages that this step has proposed. That comes after all inputs of the step, so
     /// that one dequeue can take all of them.
-    pub(crate) fn serve_arriving(&mut self, step: &mut Step) {
-        let Some(leadership) = &mut self.member.leadership else { return };
-        let arriving = &mut leadership.dequeues.arriving;
-        arriving.forget_through(self.member.machine.applied().index);
+    pub(crate) fn serve_arriving(&mut self, group: &mut Group, step: &mut Step) {
+        let arriving = &mut self.dequeues.arriving;
+        arriving.forget_through(group.machine.applied().index);
         if arriving.unserved.is_empty() {
             return;
         }
         for queue in std::mem::take(&mut arriving.unserved) {
-            self.serve_dequeues(step, &queue);
+            self.serve_dequeues(group, step, &queue);
         }
     }
 
     /// Serves the dequeues that wait for messages which the last entries made ready.
-    pub(crate) fn wake_dequeues(&mut self, step: &mut Step) {
-        if self.clock_is_moving() {
-            return;
-        }
-        if let Some(leadership) = &mut self.member.leadership
-            && !leadership.dequeues.is_current
-            && self.member.machine.applied().term == self.member.raft.term()
-        {
-            leadership.dequeues.is_current = true;
-            for queue in Vec::from_iter(leadership.dequeues.by_queue.keys().cloned()) {
-                self.serve_dequeues(step, &queue);
+    pub(crate) fn wake_dequeues(&mut self, group: &mut Group, step: &mut Step) {
+        if !self.dequeues.is_current && group.machine.applied().term == group.raft.term() {
+            self.dequeues.is_current = true;
+            for queue in Vec::from_iter(self.dequeues.by_queue.keys().cloned()) {
+                self.serve_dequeues(group, step, &queue);
             }
         }
-        let waits = self.member.leadership.as_ref().is_some_and(|leadership| leadership.dequeues.len() > 0);
-        for queue in self.member.machine.take_refilled_queues(waits) {
-            self.serve_dequeues(step, &queue);
+        let waits = self.dequeues.len() > 0;
+        for queue in group.machine.take_refilled_queues(waits) {
+            self.serve_dequeues(group, step, &queue);
         }
     }
 
     /// Answers a dequeue whose entry was applied, or keeps it waiting.
-    pub(crate) fn dequeue_applied(&mut self, step: &mut Step, ticket: u64, result: Result<Option<Delivered>, Error>) {
-        let Some(leadership) = &mut self.member.leadership else { return };
-        let Some(waiting) = leadership.dequeues.by_ticket.get_mut(&ticket) else { return };
+    pub(super) fn dequeue_applied(
+        &mut self,
+        group: &mut Group,
+        step: &mut Step,
+        ticket: u64,
+        result: Result<Option<Delivered>, Error>,
+    ) {
+        let Some(waiting) = self.dequeues.by_ticket.get_mut(&ticket) else { return };
         waiting.proposed = false;
         let took = match &result {
             Ok(Some(delivered)) => delivered.messages.len() as u64,
@@ -397,50 +408,51 @@ impl Replica {
         if result.is_ok() && took == 0 && step.now.mono_us < waiting.until_us {
             // Other consumers took the messages.
             let queue = waiting.dequeue().queue.clone();
-            return self.serve_dequeues(step, &queue);
+            return self.serve_dequeues(group, step, &queue);
         }
-        let Some(poll) = leadership.dequeues.answer(ticket, step.now.mono_us) else { return };
+        let Some(poll) = self.dequeues.answer(ticket, step.now.mono_us) else { return };
         match result {
             Ok(Some(delivered)) => {
-                self.requests.polls.serve(poll.reply_to, &poll.dequeue().queue, &delivered, step.now.mono_us);
-                self.add_bodies(step, poll.reply_to, WithoutBodies::Delivered(delivered), &BTreeMap::new());
+                self.standby.served.serve(poll.reply_to, &poll.dequeue().queue, &delivered, step.now.mono_us);
+                step.answer_with_bodies(poll.reply_to, WithoutBodies::Delivered(delivered));
             }
-            Ok(None) => self.answer(step, poll.reply_to, Ok(no_messages(&poll.request))),
-            Err(error) => self.answer(step, poll.reply_to, Err(error)),
+            Ok(None) => step.answer(poll.reply_to, Ok(no_messages(&poll.request))),
+            Err(error) => step.answer(poll.reply_to, Err(error)),
         }
         // Messages that were promised to this dequeue may be left for others. After a receive that is always possible,
         // because it takes several messages of a key for which only one was counted as deliverable.
         let is_rest_free = took < poll.promised() || matches!(*poll.request, Request::Receive(_));
         // A change to the queue ends all its waits at once. The second condition keeps each of them from scanning all
         // the others again.
-        if is_rest_free && (took > 0 || self.member.machine.queue().deliverable(&poll.dequeue().queue) > 0) {
-            self.serve_dequeues(step, &poll.dequeue().queue);
+        let queue = &poll.dequeue().queue;
+        if is_rest_free
+            && (took > 0 || group.machine.queue().deliverable(queue) > 0)
+            && self.dequeues.count_at(queue) > 0
+        {
+            step.hand_off(ToLeader::ServeDequeues(queue.clone()));
         }
     }
 
-    pub(crate) fn tick_dequeues(&mut self, step: &mut Step) {
-        let resend_us = self.setup.timing.resend_us;
+    pub(super) fn tick_dequeues(&mut self, group: &mut Group, step: &mut Step) {
+        let resend_us = group.setup.timing.resend_us;
         let now_us = step.now.mono_us;
-        if let Some(leadership) = &mut self.member.leadership
-            && now_us >= leadership.dequeues.swept_us + resend_us
-        {
-            leadership.dequeues.swept_us = now_us;
-            let probed = leadership.dequeues.by_ticket.values().filter(|poll| poll.probed);
-            leadership.dequeues.unserved.extend(probed.map(|poll| poll.dequeue().queue.clone()));
-            leadership.dequeues.forget_silent(now_us.saturating_sub(3 * resend_us));
-            leadership.dequeues.answered.retain(|_, answered_us| *answered_us + 3 * resend_us > now_us);
-            let unserved = std::mem::take(&mut leadership.dequeues.unserved);
+        if now_us >= self.dequeues.swept_us + resend_us {
+            self.dequeues.swept_us = now_us;
+            let probed = self.dequeues.by_ticket.values().filter(|poll| poll.probed);
+            self.dequeues.unserved.extend(probed.map(|poll| poll.dequeue().queue.clone()));
+            self.dequeues.forget_silent(now_us.saturating_sub(3 * resend_us));
+            self.dequeues.answered.retain(|_, answered_us| *answered_us + 3 * resend_us > now_us);
+            let unserved = std::mem::take(&mut self.dequeues.unserved);
             for queue in &unserved {
-                self.serve_dequeues(step, queue);
+                self.serve_dequeues(group, step, queue);
             }
         }
-        self.end_dequeues(step);
+        self.end_dequeues(group, step);
     }
 
     /// Answers the dequeues whose wait has expired, except for those that will be answered when their entry is applied.
-    fn end_dequeues(&mut self, step: &mut Step) {
-        let Some(leadership) = &mut self.member.leadership else { return };
-        let dequeues = &mut leadership.dequeues;
+    fn end_dequeues(&mut self, group: &mut Group, step: &mut Step) {
+        let dequeues = &mut self.dequeues;
         if !dequeues.is_current {
             return;
         }
@@ -456,16 +468,11 @@ impl Replica {
             }
         }
         for poll in ended {
-            self.answer(step, poll.reply_to, Ok(no_messages(&poll.request)));
+            step.answer(poll.reply_to, Ok(no_messages(&poll.request)));
             if poll.probed {
-                self.serve_dequeues(step, &poll.dequeue().queue);
+                self.serve_dequeues(group, step, &poll.dequeue().queue);
             }
         }
-    }
-
-    /// Number of dequeues that wait at this node.
-    pub fn waiting_dequeues(&self) -> usize {
-        self.member.leadership.as_ref().map_or(0, |leadership| leadership.dequeues.len())
     }
 }
 

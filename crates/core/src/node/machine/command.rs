@@ -16,9 +16,9 @@ use trine_protocol::{Command as Row, Error, Request, requests};
 
 use crate::ids::{Index, NodeId};
 use crate::ledger::Payer;
+use crate::node::cluster::placement::Table;
+use crate::node::cluster::roster::{Addresses, Roster};
 use crate::node::machine::session_id;
-use crate::node::membership::placement::Table;
-use crate::node::membership::roster::{Addresses, Roster};
 use crate::raft::Entry;
 use crate::record::BadRecord;
 use crate::{cache, level, lock, queue};

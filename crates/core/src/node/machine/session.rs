@@ -36,9 +36,12 @@ use crate::bugs::{self, Bug};
 use crate::ids::{At, Index};
 use crate::ledger::{Fill, Identity, Ledger, Table, Usage};
 use crate::marks::{Rare, mark};
-use crate::node::leader::abandoned_acquires::BY_NODE;
 use crate::node::machine::command::{Answer, Stored};
 use crate::node::machine::session_id;
+
+/// Set in the sequence of a command that a node adds to a client's session.
+pub(crate) const BY_NODE: u64 = 1 << 63;
+
 use crate::record::{self, BadRecord, Change, prefix};
 use crate::{lock, queue};
 

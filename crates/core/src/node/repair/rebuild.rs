@@ -11,16 +11,15 @@
 //! - Of two damaged nodes that share a group, neither is rebuilt: each needs the other to be healthy.
 //! - No write to the cache is given up.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use trine_protocol::cluster::{NewNode, NodeStanding, Reshape, Reshaping};
-use trine_protocol::small_code::CollectByInsert;
 
-use crate::ids::{Incarnation, NodeId, Now};
+use crate::ids::{Incarnation, NodeId};
 use crate::level;
-use crate::node::roster::Addresses;
-use crate::node::{Replica, Roster};
+use crate::node::Roster;
+use crate::node::cluster::roster::Addresses;
 
 /// What a replica tells a damaged node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -128,34 +127,6 @@ pub fn readmission(roster: &Roster, Readmit { node, former, new }: Readmit) -> O
     let Addresses { client, peer, http } = roster.nodes.get(&node)?.addresses();
     let by = NewNode { node: node.to_string(), incarnation: new.0, client, peer, http };
     Some(Reshape { change: Reshaping::Replace { node: node.to_string(), by }, at_version: Some(roster.version) })
-}
-
-impl Replica {
-    /// This replica's part of the evidence for [`decide`].
-    pub fn rebuild_report(&self, now: Now) -> ReplicaReport {
-        let is_healthy = self.takes_part() && self.why_not_ready(now).is_none() && self.member.repairs.damaged() == 0;
-        ReplicaReport { is_healthy, lead: self.leader_report(now) }
-    }
-
-    fn leader_report(&self, now: Now) -> Option<LeaderReport> {
-        let (raft, memory) = (&self.member.raft, self.member.machine.memory());
-        let home = &self.member.leadership.as_ref()?.home;
-        let view = self.leader_view(now);
-        let has_lease = view.leader_until_us.is_some_and(|until_us| now.mono_us < until_us);
-        if !has_lease || !view.settled || home.readiness(memory, view).is_err() {
-            return None;
-        }
-        let following = raft.followers().into_iter().filter(|follower| follower.active && !follower.lost);
-        let following: BTreeSet<_> =
-            following.map(|follower| follower.replica).chain([raft.replica()]).collect_by_insert();
-        let keys_of = |node: NodeId| memory.owners().filter(|(_, owner)| owner.node == node).count() as u64;
-        let away = self.roster.names().into_iter().filter(|node| !home.has_lease(*node, now.mono_us));
-        Some(LeaderReport {
-            voters: raft.membership().voters.iter().map(|voter| (voter.node, following.contains(voter))).collect(),
-            is_changing: raft.change_in_progress(),
-            away: away.map(|node| (node, keys_of(node))).collect(),
-        })
-    }
 }
 
 #[cfg(test)]

@@ -3,11 +3,11 @@
 use trine_protocol::error::Outcome;
 use trine_protocol::{Error, ErrorCode, Request, Response};
 
-use super::waits;
 use crate::bugs::{self, Bug};
 use crate::marks::{Rare, mark};
-use crate::node::leader::lock_waits;
-use crate::node::{Replica, Step};
+use crate::node::group::Group;
+use crate::node::requests::{Requests, waits};
+use crate::node::step::Step;
 
 /// The next step after an answer of the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,18 +42,18 @@ fn next(error: Option<&Error>, own_session: bool, sent_once: bool) -> Next {
     }
 }
 
-impl Replica {
+impl Requests {
     /// Handles an answer of the leader, which may be this node.
-    pub(crate) fn answered(&mut self, step: &mut Step, id: u64, result: Result<Response, Error>) {
+    pub(crate) fn answered(&mut self, group: &Group, step: &mut Step, id: u64, result: Result<Response, Error>) {
         let now_us = step.now.mono_us;
-        let resend_us = self.setup.timing.resend_us;
+        let resend_us = group.setup.timing.resend_us;
         if let Err(error) = &result
-            && self.abandoned_failed(step, id, error)
+            && self.abandoned_failed(group, step, id, error)
         {
             return;
         }
-        let must_succeed = self.requests.must_succeed(id) && !bugs::has(Bug::UndoSentOnce);
-        let Some(sent) = self.requests.table.for_leader_mut(id) else { return self.take_back_spare(step, id, &result) };
+        let must_succeed = self.must_succeed(id) && !bugs::has(Bug::UndoSentOnce);
+        let Some(sent) = self.table.for_leader_mut(id) else { return self.take_back_spare(group, step, id, &result) };
         let own_session = sent.own_session && sent.slot.is_some();
         let sent_once = sent.sends <= 1 && !must_succeed;
         match next(result.as_ref().err(), sent.own_session, sent_once) {
@@ -61,43 +61,43 @@ impl Replica {
             Next::Reply
                 if sent.is_interrupted && matches!(&result, Err(error) if error.code == ErrorCode::WaitCancelled) =>
             {
-                return self.reply(step, id, Err(waits::interrupted()));
+                return self.reply(group, step, id, Err(waits::interrupted()));
             }
             Next::Reply => {}
             Next::Wait => {
                 sent.waits_at_leader = true;
-                let again_us = now_us + lock_waits::again_us(&sent.request);
-                self.requests.table.send_at(id, again_us);
-                if self.draining_since_us.is_some() {
-                    self.interrupt_wait(step, id);
+                let again_us = now_us + waits::again_us(&sent.request);
+                self.table.send_at(id, again_us);
+                if group.draining_since_us.is_some() {
+                    self.interrupt_wait(group, step, id);
                 }
                 return;
             }
-            Next::FindLeader => return self.requests.table.send_at(id, now_us + resend_us / 10),
-            Next::RenewSession => return self.own_session_ended(step, id),
+            Next::FindLeader => return self.table.send_at(id, now_us + resend_us / 10),
+            Next::RenewSession => return self.own_session_ended(group, step, id),
             Next::OutcomeUnknown => {
                 let what = "the session ended while the command was on its way";
-                return self.reply(step, id, Err(Error::new(ErrorCode::OutcomeUnknown, what)));
+                return self.reply(group, step, id, Err(Error::new(ErrorCode::OutcomeUnknown, what)));
             }
-            Next::SendAgain => return self.requests.table.send_at(id, now_us + resend_us / 2),
+            Next::SendAgain => return self.table.send_at(id, now_us + resend_us / 2),
         }
         if !own_session {
-            return self.reply(step, id, result);
+            return self.reply(group, step, id, result);
         }
         if let Ok(Response::OpenSession(opened)) = &result {
-            self.requests.sessions.opened(id, opened.session, now_us);
-            self.reply(step, id, result);
+            self.sessions.opened(id, opened.session, now_us);
+            self.reply(group, step, id, result);
             // Send the requests that were waiting for a session.
             return self.dispatch_each(step, |sent| sent.slot.is_none());
         }
-        self.reply(step, id, result.map_err(Error::without_stored));
+        self.reply(group, step, id, result.map_err(Error::without_stored));
     }
 
     /// Handles a request in this node's own session that arrived after the session expired.
-    fn own_session_ended(&mut self, step: &mut Step, id: u64) {
+    fn own_session_ended(&mut self, group: &Group, step: &mut Step, id: u64) {
         mark(Rare::SessionLostUnderCommand);
-        let current = self.requests.sessions.commands.session();
-        let Some(sent) = self.requests.table.for_leader_mut(id) else { return };
+        let current = self.sessions.commands.session();
+        let Some(sent) = self.table.for_leader_mut(id) else { return };
         let session = sent.slot.map(|slot| slot.session);
         // This node may have opened another session by now, and sent later commands in it. This command must not follow
         // them. Acquires that wait have no such order.
@@ -116,11 +116,11 @@ impl Replica {
             None
         };
         if let Some(session) = session {
-            self.requests.sessions.session_expired(session);
+            self.sessions.session_expired(session);
         }
         match error {
-            Some(error) => self.reply(step, id, Err(error)),
-            None => self.requests.table.send_at(id, step.now.mono_us),
+            Some(error) => self.reply(group, step, id, Err(error)),
+            None => self.table.send_at(id, step.now.mono_us),
         }
     }
 }

@@ -18,27 +18,27 @@
 //!
 //! # Caveats
 //! - A command in the client's own session is not abandoned: the client may ask for its result through another
-//!   connection. For acquires see `leader::abandoned_acquires`.
+//!   connection. For acquires see `requests::abandoned_acquires`.
 //! - Below [`level::PROBES`], a dequeue that waits is forgotten with its leader.
 
 use trine_protocol::limits::BATCH_MAX;
 use trine_protocol::queue::{GiveBack, Receive};
 use trine_protocol::{Error, ErrorCode, Request, Response};
 
-use super::own_sessions::SessionSlot;
-use super::table::{Entry, Kind, LeaderRequest};
-use super::{ClientRequests, waits};
 use crate::bugs::{self, Bug};
 use crate::level;
+use crate::node::claim::{self, Claim, Won};
 use crate::node::effect::RequestId;
-use crate::node::leader::abandoned_acquires::Acquired;
-use crate::node::requests::claim::{self, Claim, Won};
-use crate::node::{Replica, Step};
+use crate::node::group::Group;
+use crate::node::handoff::{ToCache, ToRequests};
+use crate::node::requests::abandoned_acquires::Acquired;
+use crate::node::requests::own_sessions::SessionSlot;
+use crate::node::requests::table::{Entry, Kind, LeaderRequest};
+use crate::node::requests::{Requests, waits};
+use crate::node::setup::UNDO_US;
+use crate::node::step::Step;
 use crate::queue::ONLY_UNREPEATED;
 
-/// If a client is gone, its node tries for this long to learn what the request has won, and to take it back. By then
-/// the cluster has dropped every waiter that is silent.
-pub(super) const UNDO_US: u64 = 20_000_000;
 /// A duplicate of a waiting dequeue with this wait ends it.
 const LAST_WAIT_MS: u32 = 1;
 
@@ -47,7 +47,7 @@ fn wins_once(sent: &LeaderRequest) -> bool {
     claim::wins(&sent.request) && (sent.own_session || waits::dequeue_wait_ms(&sent.request) > 0)
 }
 
-impl ClientRequests {
+impl Requests {
     /// Whether a request has a client, and has to stay if the client is gone.
     pub(super) fn outlives_client(&self, id: u64) -> bool {
         self.table.has_client(id) && self.table.for_leader(id).is_some_and(|sent| sent.sends > 0 && wins_once(sent))
@@ -78,25 +78,23 @@ impl ClientRequests {
     pub(super) fn must_succeed(&self, id: u64) -> bool {
         !self.table.has_client(id) && self.table.for_leader(id).is_some_and(|sent| claim::undoes(&sent.request))
     }
-}
 
-impl Replica {
     /// Handles the loss of a request's client. If the answer has left already, the caller calls [`Self::take_back`].
-    pub(crate) fn client_gone(&mut self, step: &mut Step, client: RequestId) {
-        let Some(id) = self.requests.table.of_client(client) else {
-            return self.requests.abandoned_acquires.undelivered(client, step.now.mono_us);
+    pub(crate) fn client_gone(&mut self, group: &Group, step: &mut Step, client: RequestId) {
+        let Some(id) = self.table.of_client(client) else {
+            return self.abandoned_acquires.undelivered(client, step.now.mono_us);
         };
         let gone = Err(Error::new(ErrorCode::WaitCancelled, "the client is gone"));
-        match self.requests.table.for_leader(id) {
-            Some(sent) if wins_once(sent) => self.abandon(step, id, gone),
+        match self.table.for_leader(id) {
+            Some(sent) if wins_once(sent) => self.abandon(group, step, id, gone),
             Some(LeaderRequest { request: Request::Acquire(acquire), slot: Some(slot), .. }) => {
                 let SessionSlot { session, sequence, .. } = *slot;
                 let acquire = Acquired { session, cancel: claim::cancellation(acquire, sequence) };
-                self.requests.abandoned_acquires.abandon(acquire, step.now.mono_us);
-                self.reply(step, id, gone);
+                self.abandoned_acquires.abandon(acquire, step.now.mono_us);
+                self.reply(group, step, id, gone);
             }
             Some(_) => {}
-            None => self.time_out(step, id),
+            None => self.time_out(group, step, id),
         }
     }
 
@@ -109,107 +107,107 @@ impl Replica {
             && let Some(slot) = sent.slot
         {
             let cancel = claim::cancellation(acquire, slot.sequence);
-            self.requests.abandoned_acquires.granted(client, Acquired { session: slot.session, cancel });
+            self.abandoned_acquires.granted(client, Acquired { session: slot.session, cancel });
         }
     }
 
     /// Answers a client that waits no longer, and keeps its request until the leader has answered.
-    pub(super) fn abandon(&mut self, step: &mut Step, id: u64, result: Result<Response, Error>) {
-        let Some(client) = self.requests.table.abandon(id, step.now.mono_us + UNDO_US) else { return };
-        step.effects.reply.push((client, result));
-        self.end_wait(step, id);
+    pub(super) fn abandon(&mut self, group: &Group, step: &mut Step, id: u64, result: Result<Response, Error>) {
+        let Some(client) = self.table.abandon(id, step.now.mono_us + UNDO_US) else { return };
+        step.reply(client, result);
+        self.end_wait(group, step, id);
     }
 
     /// Asks the leader to end the wait of an abandoned request. A reentry never waits, and is not cancelled. Its answer
     /// is followed by a release, and the two together would end the grant that its client still holds.
-    fn end_wait(&mut self, step: &mut Step, id: u64) {
-        let Some(sent) = self.requests.table.for_leader_mut(id) else { return };
+    fn end_wait(&mut self, group: &Group, step: &mut Step, id: u64) {
+        let Some(sent) = self.table.for_leader_mut(id) else { return };
         if sent.sends == 0 {
             let what = "the request was never sent";
-            return self.reply(step, id, Err(Error::new(ErrorCode::WaitCancelled, what)));
+            return self.reply(group, step, id, Err(Error::new(ErrorCode::WaitCancelled, what)));
         }
         if let Request::Dequeue(dequeue) | Request::Receive(Receive { dequeue, .. }) = &mut sent.request
             && dequeue.wait_ms > 0
         {
             dequeue.wait_ms = LAST_WAIT_MS;
-            self.dispatch(step, id);
+            self.dispatch(group, step, id);
         } else if sent.is_interrupted && sent.keep_ms.is_some() {
             // Unlike a cancellation, its next send keeps the client's position in line.
-            self.requests.table.send_at(id, step.now.mono_us);
+            self.table.send_at(id, step.now.mono_us);
         } else if let Some(slot) = sent.slot
             && let Request::Acquire(acquire) = &sent.request
             && (acquire.reenter == 0 || bugs::has(Bug::ReentryUndoneTwice))
         {
             let cancel = claim::cancellation(acquire, slot.sequence);
-            self.cancel_wait(step, slot.session, cancel.into());
+            self.cancel_wait(group, step, slot.session, cancel.into());
         }
     }
 
     /// Handles an error for an abandoned request. Returns false if it is not abandoned, or the usual rules apply.
-    pub(super) fn abandoned_failed(&mut self, step: &mut Step, id: u64, error: &Error) -> bool {
-        if !self.requests.is_abandoned(id) {
+    pub(super) fn abandoned_failed(&mut self, group: &Group, step: &mut Step, id: u64, error: &Error) -> bool {
+        if !self.is_abandoned(id) {
             return false;
         }
-        let Some(sent) = self.requests.table.for_leader(id) else { return false };
+        let Some(sent) = self.table.for_leader(id) else { return false };
         if error.code == ErrorCode::StillWaiting {
             // The cancellation has not arrived yet, or was refused.
-            self.requests.table.send_at(id, step.now.mono_us + self.setup.timing.resend_us);
-            self.end_wait(step, id);
+            self.table.send_at(id, step.now.mono_us + group.setup.timing.resend_us);
+            self.end_wait(group, step, id);
             return true;
         }
-        let next_leader_knows = error.code == ErrorCode::NotLeader && self.roster.level() >= level::PROBES;
+        let next_leader_knows = error.code == ErrorCode::NotLeader && group.roster.level() >= level::PROBES;
         let is_forgotten_dequeue = waits::dequeue_wait_ms(&sent.request) > 0 && !next_leader_knows;
         // The request is settled if no duplicate of it could still win something.
         let settled = sent.sends <= 1 || error.is_stored() || is_forgotten_dequeue;
         if settled {
-            self.reply(step, id, Err(error.clone()));
+            self.reply(group, step, id, Err(error.clone()));
         }
         settled
     }
 
     /// Forgets the abandoned dequeues, unless a new leader can tell what they have won.
-    pub(super) fn forget_abandoned_dequeues(&mut self, step: &mut Step) {
-        if self.roster.level() >= level::PROBES {
+    pub(super) fn forget_abandoned_dequeues(&mut self, group: &Group, step: &mut Step) {
+        if group.roster.level() >= level::PROBES {
             return;
         }
-        for id in self.requests.table.matching(|sent| waits::dequeue_wait_ms(&sent.request) > 0) {
-            if self.requests.is_abandoned(id) {
-                self.reply(step, id, Err(Error::new(ErrorCode::NoLeader, "the leader has changed")));
+        for id in self.table.matching(|sent| waits::dequeue_wait_ms(&sent.request) > 0) {
+            if self.is_abandoned(id) {
+                self.reply(group, step, id, Err(Error::new(ErrorCode::NoLeader, "the leader has changed")));
             }
         }
     }
 
     /// Gives back the resource that an answer brought to a client that is gone.
-    pub(crate) fn take_back(&mut self, step: &mut Step, won: Won) {
+    pub(crate) fn take_back(&mut self, group: &Group, step: &mut Step, won: Won) {
         match won {
             _ if bugs::has(Bug::GrantLeftToWhoIsGone) => {}
-            Won::Messages { queue, receipts } if self.roster.level() >= level::GIVES_BACK => {
-                self.send_own_request(step, GiveBack { queue, receipts }.into());
+            Won::Messages { queue, receipts } if group.roster.level() >= level::GIVES_BACK => {
+                self.send_own_request(group, step, GiveBack { queue, receipts }.into());
             }
             Won::Messages { queue, receipts } => {
                 for receipt in receipts {
-                    self.send_own_request(step, claim::nack(&queue, receipt));
+                    step.hand_off(ToRequests::SendOwn(claim::nack(&queue, receipt)));
                 }
             }
-            Won::Named { queue, receipts } if self.roster.level() >= level::QUEUE_RULES_V4 => {
+            Won::Named { queue, receipts } if group.roster.level() >= level::QUEUE_RULES_V4 => {
                 for receipts in receipts.chunks(BATCH_MAX as usize - 1) {
                     let receipts = [&[ONLY_UNREPEATED], receipts].concat();
-                    self.send_own_request(step, GiveBack { queue: queue.clone(), receipts }.into());
+                    step.hand_off(ToRequests::SendOwn(GiveBack { queue: queue.clone(), receipts }.into()));
                 }
             }
             Won::Named { .. } => {}
-            Won::Locks(release) => self.send_own_request(step, release.into()),
-            Won::Fill { key, token } => self.with_agent(step, |agent, turn| agent.return_fill(turn, &key, token)),
+            Won::Locks(release) => self.send_own_request(group, step, release.into()),
+            Won::Fill { key, token } => step.hand_off(ToCache::ReturnFill { key, token }),
         }
     }
 
     /// Handles the answer to a request without a client: an abandoned one, or this node's own.
-    pub(super) fn settle_own(&mut self, step: &mut Step, entry: Entry, result: Result<Response, Error>) {
+    pub(super) fn settle_own(&mut self, group: &Group, step: &mut Step, entry: Entry, result: Result<Response, Error>) {
         let Kind::Leader(sent) = entry.kind else { return };
         match result {
             Ok(response) => {
                 if let Some(won) = Claim::of(&sent.request, None).and_then(|claim| claim.won(&response)) {
-                    self.take_back(step, won);
+                    self.take_back(group, step, won);
                 }
             }
             // This node's session expired meanwhile. A wait ends with the session, but a won resource stays. A release
@@ -218,7 +216,7 @@ impl Replica {
                 if error.code == ErrorCode::OutcomeUnknown
                     && matches!(sent.request, Request::GiveBack(_) | Request::Nack(_)) =>
             {
-                self.send_own_request(step, sent.request);
+                self.send_own_request(group, step, sent.request);
             }
             Err(_) => {}
         }

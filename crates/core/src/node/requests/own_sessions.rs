@@ -8,20 +8,23 @@
 //! | `commands` | commands of clients without a session, cache writes, commands of the node itself |
 //! | `waits` | acquires that wait for their lock: see [`WaitSessions`] |
 
-use trine_protocol::Request;
 use trine_protocol::cluster::{KeepAlive, OpenSession};
+use trine_protocol::{Error, ErrorCode, Request};
 
-use super::wait_sessions::WaitSessions;
 use crate::bugs::{self, Bug};
+use crate::cache::ToNode;
 use crate::level;
+use crate::node::group::Group;
 use crate::node::machine::session_id::{self, Owner};
-use crate::node::{Replica, Step};
+use crate::node::requests::Requests;
+use crate::node::requests::wait_sessions::WaitSessions;
+use crate::node::step::Step;
 use crate::random::split_mix;
 use crate::sequence::Sequences;
 
 #[derive(Debug, Default)]
-pub(crate) struct OwnSessions {
-    pub(crate) commands: Sequences,
+pub(super) struct OwnSessions {
+    pub(super) commands: Sequences,
     /// The request that opens the session for commands, while it is in flight.
     opening: Option<u64>,
     /// When that session was opened or got its last keepalive. Other requests do not count, because the leader answers
@@ -65,6 +68,11 @@ impl OwnSessions {
         }
     }
 
+    /// Whether an acquire waits for a session that is not being opened yet.
+    pub(super) fn wants_wait_session(&self) -> bool {
+        self.waits.wants_another()
+    }
+
     /// Notes that a command was answered or abandoned.
     pub(super) fn command_done(&mut self, slot: SessionSlot) {
         self.commands.done(slot.session, slot.sequence);
@@ -86,7 +94,7 @@ impl OwnSessions {
     }
 
     /// Notes that a session has expired.
-    pub(crate) fn session_expired(&mut self, session: u64) {
+    pub(super) fn session_expired(&mut self, session: u64) {
         if self.commands.session() == Some(session) {
             self.commands.closed();
         }
@@ -103,50 +111,70 @@ impl OwnSessions {
     }
 }
 
-impl Replica {
-    /// Opens the session for commands, or sends its keepalive. Also opens a session for waits if one is needed, and
-    /// forgets those that are unused.
-    pub(super) fn keep_sessions(&mut self, step: &mut Step) {
-        self.open_wait_session(step);
+impl Requests {
+    /// Opens the session for commands, or sends its keepalive. Also forgets the unused sessions for waits.
+    pub(super) fn keep_sessions(&mut self, group: &Group, step: &mut Step) {
         let now_us = step.now.mono_us;
-        let keep_alive_us = self.setup.timing.keep_alive_us;
-        let sessions = &mut self.requests.sessions;
+        let keep_alive_us = group.setup.timing.keep_alive_us;
+        let sessions = &mut self.sessions;
         sessions.waits.forget_unused(now_us, keep_alive_us);
         if sessions.opening.is_some() {
             return;
         }
         if sessions.commands.session().is_none() {
-            let id = self.open_session(step);
-            self.requests.sessions.opening = Some(id);
-            self.dispatch(step, id);
+            let id = self.open_session(group, step);
+            self.sessions.opening = Some(id);
+            self.dispatch(group, step, id);
         } else if now_us >= sessions.kept_us + keep_alive_us {
             sessions.kept_us = now_us;
-            self.send_own_request(step, Request::KeepAlive(KeepAlive { group: self.setup.group.0 }));
+            self.send_own_request(group, step, Request::KeepAlive(KeepAlive { group: group.setup.group.0 }));
         }
     }
 
     /// Opens a session for acquires that wait, if one has found no room.
-    pub(super) fn open_wait_session(&mut self, step: &mut Step) {
-        if self.requests.sessions.waits.wants_another() {
-            let id = self.open_session(step);
-            self.requests.sessions.waits.opening = Some(id);
-            self.dispatch(step, id);
+    pub(super) fn open_wait_session(&mut self, group: &Group, step: &mut Step) {
+        if self.sessions.wants_wait_session() {
+            let id = self.open_session(group, step);
+            self.sessions.waits.opening = Some(id);
+            self.dispatch(group, step, id);
         }
     }
 
-    fn open_session(&mut self, step: &Step) -> u64 {
-        let request = Request::OpenSession(OpenSession { group: self.setup.group.0, timeout_ms: 0 });
+    fn open_session(&mut self, group: &Group, step: &Step) -> u64 {
+        let request = Request::OpenSession(OpenSession { group: group.setup.group.0, timeout_ms: 0 });
         let mut slot = SessionSlot::default();
-        if self.chooses_session(&request) {
-            let mut seed = self.setup.seed ^ self.requests.table.next_id();
+        if chooses_session(group, &request) {
+            let mut seed = group.setup.seed ^ self.table.next_id();
             let random = split_mix(&mut seed);
             slot.session = session_id::new(random, Owner::Node);
         }
-        self.insert_own(step, request, Some(slot))
+        self.insert_own(group, step, request, Some(slot))
     }
 
-    /// Whether this request opens a session whose id comes with the request, and not from the log.
-    pub(super) fn chooses_session(&self, request: &Request) -> bool {
-        matches!(request, Request::OpenSession(_)) && self.roster.level() >= level::OWNED_SESSIONS
+    /// Whether the session for commands is open.
+    pub(crate) fn has_session(&self) -> bool {
+        self.sessions.commands.session().is_some()
     }
+
+    /// The sequences of that session, from which the cache numbers its writes too.
+    pub(crate) fn sequences(&mut self) -> &mut Sequences {
+        &mut self.sessions.commands
+    }
+
+    /// Notes if the home has found that session expired. An earlier duplicate of the write may have been executed, so
+    /// the message is changed to say that the outcome is unknown.
+    pub(crate) fn note_expiry_in(&mut self, message: &mut ToNode) {
+        if let ToNode::WriteFailed { write, error, .. } = message
+            && error.code == ErrorCode::SessionExpired
+        {
+            self.sessions.session_expired(write.session);
+            let what = "this node's session ended while the write was on its way";
+            *error = Error::new(ErrorCode::OutcomeUnknown, what);
+        }
+    }
+}
+
+/// Whether this request opens a session whose id comes with the request, and not from the log.
+pub(super) fn chooses_session(group: &Group, request: &Request) -> bool {
+    matches!(request, Request::OpenSession(_)) && group.roster.level() >= level::OWNED_SESSIONS
 }

@@ -1,19 +1,23 @@
 //! Sends requests to the leader until it answers.
 
 use trine_protocol::Request;
+use trine_protocol::cluster::Transfer;
 
-use super::ClientRequests;
-use super::gone::UNDO_US;
-use super::own_sessions::SessionSlot;
-use super::table::{Kind, LeaderRequest};
-use super::waits::{for_leader, resend_us, waits_for_lock};
 use crate::bugs::{self, Bug};
 use crate::ids::{NodeId, Term};
 use crate::ledger::Payer;
+use crate::node::claim;
+use crate::node::group::Group;
+use crate::node::handoff::{RequestTask, ToHealth, ToLeader};
 use crate::node::message::{Forward, GroupMessage};
-use crate::node::{Replica, Step, claim};
+use crate::node::requests::Requests;
+use crate::node::requests::own_sessions::SessionSlot;
+use crate::node::requests::table::{Kind, LeaderRequest};
+use crate::node::requests::waits::{for_leader, resend_us, waits_for_lock};
+use crate::node::setup::UNDO_US;
+use crate::node::step::Step;
 
-impl ClientRequests {
+impl Requests {
     /// The message that brings a request to the leader, in its session and at its position of the stream. None if one
     /// of them is missing: the request is sent as soon as it is there.
     fn forward(&mut self, id: u64, payer: Payer, now_us: u64, shortest_us: u64, level: u32) -> Option<Forward> {
@@ -38,117 +42,116 @@ impl ClientRequests {
         self.table.send_at(id, again_us);
         Some(forward)
     }
-}
 
-impl Replica {
     /// Sends a request to the leader, if one is known and the session that it needs is open.
-    pub(super) fn dispatch(&mut self, step: &mut Step, id: u64) {
-        let Some((leader, _)) = self.leader() else { return };
-        let shortest_us = self.setup.timing.resend_us;
-        let payer = self.payer_to_send(self.requests.table.payer(id));
-        let Some(forward) = self.requests.forward(id, payer, step.now.mono_us, shortest_us, self.roster.level()) else {
+    pub(super) fn dispatch(&mut self, group: &Group, step: &mut Step, id: u64) {
+        let Some((leader, _)) = group.leader() else { return };
+        let shortest_us = group.setup.timing.resend_us;
+        let payer = group.payer_to_send(self.table.payer(id));
+        let Some(forward) = self.forward(id, payer, step.now.mono_us, shortest_us, group.roster.level()) else {
             return;
         };
-        if leader == self.setup.node {
-            self.handle_forward(step, forward, None);
+        if leader == group.setup.node {
+            step.hand_off(ToLeader::Forward(forward));
         } else {
             step.send(leader, GroupMessage::Forward(Box::new(forward)));
         }
     }
 
     /// Sends all requests to a new leader, or to one that is known again.
-    pub(crate) fn dispatch_to(&mut self, step: &mut Step, leader: NodeId, term: Term) {
-        let previous = self.requests.leader.replace((leader, term));
+    pub(crate) fn dispatch_to(&mut self, group: &Group, step: &mut Step, leader: NodeId, term: Term) {
+        let previous = self.leader.replace((leader, term));
         let is_new = previous != Some((leader, term));
-        let interrupted = std::mem::take(&mut self.requests.interrupted);
+        let interrupted = std::mem::take(&mut self.interrupted);
         if is_new {
-            let was_deposed = previous.is_some_and(|(node, _)| node == self.setup.node && node != leader);
-            self.health.leader_changed(was_deposed);
-            self.forget_abandoned_dequeues(step);
+            let was_deposed = previous.is_some_and(|(node, _)| node == group.setup.node && node != leader);
+            step.hand_off(ToHealth::LeaderChanged { was_deposed });
+            self.forget_abandoned_dequeues(group, step);
         }
         if is_new || interrupted {
-            self.send_all(step);
+            self.send_all(group, step);
         }
     }
 
     /// Schedules a new stream, because the leader misses a command of this one. The pause lets an overloaded leader
     /// catch up.
-    pub(crate) fn out_of_order(&mut self, step: &Step, stream: u64) {
-        let pause_us = self.setup.timing.resend_us / 50;
-        self.requests.stream.lost(stream, step.now.mono_us, pause_us);
+    pub(crate) fn out_of_order(&mut self, group: &Group, step: &Step, stream: u64) {
+        let pause_us = group.setup.timing.resend_us / 50;
+        self.stream.lost(stream, step.now.mono_us, pause_us);
     }
 
     /// Sends every request without an answer again, in the order of arrival.
-    fn send_all(&mut self, step: &mut Step) {
+    pub(super) fn send_all(&mut self, group: &Group, step: &mut Step) {
         // Without a leader this would send nothing, and the next request would come first in the new stream.
-        if self.leader().is_none() {
+        if group.leader().is_none() {
             return;
         }
-        self.requests.stream.begin(step.now.mono_us);
+        self.stream.begin(step.now.mono_us);
         self.dispatch_each(step, |_| true);
     }
 
     /// Dispatches the matching requests, in the order of arrival.
     pub(super) fn dispatch_each(&mut self, step: &mut Step, which: fn(&LeaderRequest) -> bool) {
-        for id in self.requests.table.matching(which) {
-            self.dispatch(step, id);
+        for id in self.table.matching(which) {
+            step.hand_off(RequestTask::Dispatch { id });
         }
-    }
-
-    /// Times out the requests whose deadline has passed, and sends those that are due.
-    pub(crate) fn tick_requests(&mut self, step: &mut Step) {
-        let now_us = step.now.mono_us;
-        if self.leader().is_none() {
-            self.requests.leaderless_us = Some(now_us);
-        }
-        self.sweep_polls(now_us);
-        self.abandon_interrupted(step);
-        while let Some(id) = self.requests.table.overdue(now_us) {
-            self.time_out(step, id);
-        }
-        if self.requests.stream.is_due(now_us) {
-            self.send_all(step);
-        }
-        for id in self.requests.table.due(now_us) {
-            self.dispatch(step, id);
-        }
-        self.keep_sessions(step);
     }
 
     /// Sends a command on behalf of this node itself. A cancellation belongs to the session of its acquire: see
     /// [`Self::cancel_wait`].
-    pub(crate) fn send_own_request(&mut self, step: &mut Step, request: Request) {
+    pub(super) fn send_own_request(&mut self, group: &Group, step: &mut Step, request: Request) {
         if bugs::EXTRA_CHECKS {
             assert!(!matches!(request, Request::Cancel(_)), "in this session, it would cancel another command");
         }
-        let slot = self.requests.sessions.take_for_command();
-        let id = self.insert_own(step, request, slot);
-        self.dispatch(step, id);
+        let slot = self.sessions.take_for_command();
+        let id = self.insert_own(group, step, request, slot);
+        self.dispatch(group, step, id);
     }
 
     /// Sends a command that belongs in the session of a client that is gone. The leader chooses its sequence.
-    pub(crate) fn send_in_client_session(&mut self, step: &mut Step, session: u64, request: Request) {
+    pub(super) fn send_in_client_session(&mut self, group: &Group, step: &mut Step, session: u64, request: Request) {
         let slot = SessionSlot { session, sequence: 0, acked_below: 0, opens: 0 };
         let sent = LeaderRequest::new(request, Some(slot), false, step.now.mono_us);
-        let id = self.requests.table.insert(None, Payer::default(), step.now.mono_us + UNDO_US, Kind::Leader(sent));
-        self.dispatch(step, id);
+        let id = self.table.insert(None, Payer::default(), step.now.mono_us + UNDO_US, Kind::Leader(sent));
+        self.dispatch(group, step, id);
     }
 
     /// Cancels an acquire of this node's session with that id. An expired session has no waits left, and in another
     /// session the cancellation would mean another command.
-    pub(super) fn cancel_wait(&mut self, step: &mut Step, session: u64, cancel: Request) {
-        let slot = self.requests.sessions.take_in(session, step.now.mono_us);
+    pub(super) fn cancel_wait(&mut self, group: &Group, step: &mut Step, session: u64, cancel: Request) {
+        let slot = self.sessions.take_in(session, step.now.mono_us);
         if slot.is_some() {
-            let id = self.insert_own(step, cancel, slot);
-            self.dispatch(step, id);
+            let id = self.insert_own(group, step, cancel, slot);
+            self.dispatch(group, step, id);
         }
     }
 
     /// Puts a command of the node itself into the table.
-    pub(super) fn insert_own(&mut self, step: &Step, request: Request, slot: Option<SessionSlot>) -> u64 {
+    pub(super) fn insert_own(
+        &mut self,
+        group: &Group,
+        step: &Step,
+        request: Request,
+        slot: Option<SessionSlot>,
+    ) -> u64 {
         let now_us = step.now.mono_us;
-        let patience_us = if claim::undoes(&request) { UNDO_US } else { 4 * self.setup.timing.resend_us };
+        let patience_us = if claim::undoes(&request) { UNDO_US } else { 4 * group.setup.timing.resend_us };
         let sent = LeaderRequest::new(request, slot, true, now_us);
-        self.requests.table.insert(None, Payer::default(), now_us + patience_us, Kind::Leader(sent))
+        self.table.insert(None, Payer::default(), now_us + patience_us, Kind::Leader(sent))
+    }
+
+    /// Once the node that an operator has chosen leads, repeats the operator's request to it. A leader that is asked to
+    /// transfer to itself knows that it is chosen.
+    pub(crate) fn follow_operators_choice(&mut self, group: &Group, step: &mut Step) {
+        let Some((chosen, term)) = self.chosen_leader else { return };
+        let Some((leader, _)) = group.leader().filter(|(_, newest)| *newest > term) else { return };
+        self.chosen_leader = None;
+        if leader == chosen {
+            self.send_own_request(
+                group,
+                step,
+                Transfer { group: group.setup.group.0, node: chosen.to_string() }.into(),
+            );
+        }
     }
 }

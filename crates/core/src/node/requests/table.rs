@@ -1,16 +1,15 @@
 //! The table of unanswered requests: those of this node's clients, and its own.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
-use trine_protocol::cache::{KeyWritten, Written};
-use trine_protocol::{Error, ErrorCode, Request, Response};
+use trine_protocol::{Error, Request};
 
-use super::own_sessions::SessionSlot;
 use crate::ledger::{self, Fill, Ledger, Payer, Usage};
+use crate::node::answer::CacheReply;
+use crate::node::claim;
 use crate::node::effect::RequestId;
-use crate::node::message::Position;
-use crate::node::requests::claim;
+use crate::node::requests::own_sessions::SessionSlot;
+use crate::node::stream::Position;
 
 /// The ids grow in the order of arrival.
 #[derive(Debug, Default)]
@@ -72,56 +71,6 @@ impl Kind {
             Self::Leader(sent) => claim::wins(&sent.request),
         }
     }
-}
-
-/// How the cache's result is turned into the client's answer.
-#[derive(Debug)]
-pub(super) enum CacheReply {
-    /// Unchanged.
-    Plain,
-    /// The cache answers every addition alike.
-    AddExpiring,
-    /// The cache answers every write like a put.
-    Written(fn(Written) -> Response),
-    /// See [`key_written`].
-    KeyWritten,
-    /// A read by the client with this number, which wants to keep a copy.
-    Copy { client: u64, key: String },
-    /// Unchanged, and it may carry a fill lease.
-    Fill,
-    /// Unchanged, and it comes when the key differs.
-    Watch,
-    /// A read of the node itself, for the watchers of this key.
-    WatchRead(Arc<str>),
-}
-
-impl CacheReply {
-    pub(super) fn to(request: Request) -> Self {
-        match request {
-            Request::Delete(_) => Self::Written(Response::Delete),
-            Request::SetTtl(_) => Self::Written(Response::SetTtl),
-            Request::PutEphemeral(_) => Self::Written(Response::PutEphemeral),
-            Request::WriteKey(_) => Self::KeyWritten,
-            Request::GetCopy(get) => Self::Copy { client: get.copies, key: get.key },
-            Request::AddExpiring(_) => Self::AddExpiring,
-            Request::GetOrFill(_) => Self::Fill,
-            _ => Self::Plain,
-        }
-    }
-}
-
-/// The answer to a `WriteKey`, from the cache's answer to the write that it wraps.
-pub(super) fn key_written(response: Response) -> Result<Response, Error> {
-    let written = match response {
-        Response::Put(written) => KeyWritten::new(written.version, None),
-        Response::Add(added) => KeyWritten::new(added.version, Some(added.sum)),
-        Response::Transact(done) => KeyWritten::new(done.version.unwrap_or_default(), done.sum),
-        other => {
-            let what = format!("the cache answered a write with {}", other.command().name());
-            return Err(Error::new(ErrorCode::Internal, what));
-        }
-    };
-    Ok(Response::WriteKey(written))
 }
 
 /// A request that the leader answers.
@@ -273,6 +222,22 @@ impl Table {
     pub(super) fn of_cache_clients(&self) -> Vec<u64> {
         let is_meant = |entry: &Entry| matches!(entry.kind, Kind::Cache(_)) && !entry.kind.is_long();
         self.of_clients().into_iter().filter(|id| is_meant(&self.entries[id])).collect()
+    }
+
+    pub(super) fn watches(&self) -> Vec<u64> {
+        let watches = self.entries.iter().filter(|(_, entry)| matches!(entry.kind, Kind::Cache(CacheReply::Watch)));
+        watches.map(|(id, _)| *id).collect()
+    }
+
+    pub(super) fn check_invariants(&self) {
+        let count = |which: fn(&Kind) -> bool| self.entries.values().filter(|entry| which(&entry.kind)).count();
+        assert_eq!(self.long, count(Kind::is_long), "long waits");
+        assert_eq!(self.watch_reads, count(Kind::is_watch_read), "reads of watched keys");
+        assert_eq!(self.by_send.len(), count(|kind| matches!(kind, Kind::Leader(_))), "times to send");
+        assert_eq!(self.by_deadline.len(), self.entries.len(), "deadlines");
+        for (client, id) in &self.by_client {
+            assert_eq!(self.entries[id].client, Some(*client), "the client of request {id}");
+        }
     }
 
     /// The request of this client, if it can win something.

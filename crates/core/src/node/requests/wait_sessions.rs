@@ -14,7 +14,7 @@
 //! - Another session is opened if the last one has no room, so an acquire never waits for another one's sequence.
 //! - A session is kept while one of its sequences is in use. The resends of its acquires serve as keepalives.
 
-use super::own_sessions::SessionSlot;
+use crate::node::requests::own_sessions::SessionSlot;
 use crate::sequence::Sequences;
 
 /// A session accepts no more acquires once its next sequence is this far ahead of the lowest one in use. The cluster

@@ -4,17 +4,27 @@
 //! *own*. That decides what can become of a wait when this node stops or dies. A client with a session repeats its
 //! command at another node, and keeps its position in the line. A wait in the node's own session ends with the node.
 
+use trine_base::refusal::invalid;
 use trine_protocol::lock::{Acquire, AcquireInLine, Cancel};
 use trine_protocol::queue::Receive;
 use trine_protocol::{Error, ErrorCode, Request};
 
-use super::claim::{cancellation, no_messages};
-use super::table::LeaderRequest;
 use crate::level;
-use crate::node::{Replica, Step};
+use crate::lock::{ALIVE_MS_MAX, ALIVE_MS_MIN};
+use crate::node::claim::{cancellation, no_messages};
+use crate::node::group::Group;
+use crate::node::handoff::{RequestTask, ToRequests};
+use crate::node::requests::Requests;
+use crate::node::requests::table::LeaderRequest;
+use crate::node::setup::OBSERVE_AGAIN_US;
+use crate::node::step::Step;
 
 /// How much earlier than the request's deadline the wait of a dequeue ends.
 const MARGIN_US: u64 = 200_000;
+
+/// How much earlier than its deadline a wait without a client's session ends, in milliseconds, so that the answer
+/// arrives in time.
+const WAY_MS: u32 = 500;
 
 /// How often the time between two sends doubles at most.
 const RESEND_DOUBLINGS_MAX: u32 = 2;
@@ -47,7 +57,7 @@ pub(super) fn resend_us(sent: &LeaderRequest, shortest_us: u64) -> u64 {
 }
 
 /// Caps the wait of a dequeue or a watch, so that its answer comes before this node times the request out.
-pub(super) fn cap_wait(request: &mut Request, left_us: u64) {
+pub(crate) fn cap_wait(request: &mut Request, left_us: u64) {
     let wait_ms = match request {
         Request::Dequeue(dequeue) | Request::Receive(Receive { dequeue, .. }) => &mut dequeue.wait_ms,
         Request::WatchKey(watch) => &mut watch.wait_ms,
@@ -106,17 +116,17 @@ pub(super) fn interrupted() -> Error {
     Error::new(ErrorCode::ShuttingDown, "this node is about to stop; wait for the lock at another one")
 }
 
-impl Replica {
+impl Requests {
     /// Ends a request that waits at the leader, because this node is about to stop.
     ///
     /// An acquire in this node's session is not answered until the leader has ended its wait. So if the lock was granted
     /// just before, the client gets it. And its request at the next node does not wait behind this one.
-    pub(super) fn interrupt_wait(&mut self, step: &mut Step, id: u64) {
-        let has_client = self.requests.table.has_client(id);
-        let Some(sent) = self.requests.table.for_leader_mut(id) else { return };
+    pub(super) fn interrupt_wait(&mut self, group: &Group, step: &mut Step, id: u64) {
+        let has_client = self.table.has_client(id);
+        let Some(sent) = self.table.for_leader_mut(id) else { return };
         if continues_elsewhere(sent) {
             let what = "this node is about to stop; send the same (session, sequence) to another one";
-            return self.reply(step, id, Err(Error::new(ErrorCode::StillWaiting, what)));
+            return self.reply(group, step, id, Err(Error::new(ErrorCode::StillWaiting, what)));
         }
         if !has_client {
             return;
@@ -126,17 +136,17 @@ impl Replica {
         sent.is_interrupted = true;
         if sent.keep_ms.is_some() {
             // A cancel would give up its position in the line. `for_leader` now sends it without a wait instead.
-            return self.dispatch(step, id);
+            return self.dispatch(group, step, id);
         }
         let cancel = Cancel { give_back: false, ..cancellation(acquire, slot.sequence) };
-        self.cancel_wait(step, slot.session, cancel.into());
+        self.cancel_wait(group, step, slot.session, cancel.into());
     }
 
     /// Answers the interrupted acquires without the leader, if it takes too long.
-    pub(super) fn abandon_interrupted(&mut self, step: &mut Step) {
-        if self.draining_since_us.is_some_and(|since_us| step.now.mono_us >= since_us + self.setup.timing.resend_us) {
-            for id in self.requests.table.matching(|sent| sent.is_interrupted) {
-                self.abandon(step, id, Err(interrupted()));
+    pub(super) fn abandon_interrupted(&mut self, group: &Group, step: &mut Step) {
+        if group.draining_since_us.is_some_and(|since_us| step.now.mono_us >= since_us + group.setup.timing.resend_us) {
+            for id in self.table.matching(|sent| sent.is_interrupted) {
+                step.hand_off(RequestTask::Abandon { id, result: Err(interrupted()) });
             }
         }
     }
@@ -144,22 +154,48 @@ impl Replica {
     /// Ends all waits, because this node is about to stop: dequeues with no message, those that can continue
     /// elsewhere with `StillWaiting`, and the others with `ShuttingDown`.
     pub(crate) fn end_waits(&mut self, step: &mut Step) {
-        for id in self.watches.callers() {
-            let what = "this node is about to stop; watch the key at another one";
-            self.reply(step, id, Err(Error::new(ErrorCode::ShuttingDown, what)));
-        }
-        for id in self.requests.table.matching(|sent| sent.waits_at_leader) {
-            self.interrupt_wait(step, id);
+        for id in self.table.matching(|sent| sent.waits_at_leader) {
+            step.hand_off(RequestTask::InterruptWait { id });
         }
         let is_unsent_acquire =
             |sent: &LeaderRequest| sent.own_session && sent.sends == 0 && waits_for_lock(&sent.request);
-        for id in self.requests.table.matching(is_unsent_acquire) {
-            self.reply(step, id, Err(interrupted()));
+        for id in self.table.matching(is_unsent_acquire) {
+            step.hand_off(ToRequests::Finish { id, result: Err(interrupted()) });
         }
-        for id in self.requests.table.matching(|sent| dequeue_wait_ms(&sent.request) > 0) {
-            let Some(sent) = self.requests.table.for_leader(id) else { continue };
+        for id in self.table.matching(|sent| dequeue_wait_ms(&sent.request) > 0) {
+            let Some(sent) = self.table.for_leader(id) else { continue };
             let empty = no_messages(&sent.request);
-            self.abandon(step, id, Ok(empty));
+            step.hand_off(RequestTask::Abandon { id, result: Ok(empty) });
         }
+    }
+}
+
+/// How long a node waits before it repeats a request that is known to wait.
+pub(super) fn again_us(request: &Request) -> u64 {
+    match request {
+        Request::Acquire(acquire) => {
+            // Three times before the waiter would be dropped, so that two messages may be lost.
+            let alive_ms = acquire.lease_ms.clamp(ALIVE_MS_MIN, ALIVE_MS_MAX);
+            u64::from(alive_ms) * 1_000 / 3
+        }
+        _ => OBSERVE_AGAIN_US,
+    }
+}
+
+/// Rejects requests that need a client session, and caps the wait: it cannot be resumed without a session.
+pub(super) fn check_without_session(request: &mut Request, remaining_us: u64) -> Result<(), Error> {
+    let wrong = |what: &str| Err(invalid(what));
+    match request {
+        Request::Cancel(_) => wrong("a cancellation must use the session of its acquire: this request has none"),
+        Request::Acquire(Acquire { through_session: true, .. }) => {
+            wrong("a grant that ends with its session needs one: this request has none")
+        }
+        Request::Acquire(acquire) => {
+            let remaining_ms = u32::try_from(remaining_us / 1_000).unwrap_or(u32::MAX);
+            let way_ms = WAY_MS.min(remaining_ms / 2);
+            acquire.wait_ms = acquire.wait_ms.min(remaining_ms - way_ms);
+            Ok(())
+        }
+        _ => Ok(()),
     }
 }

@@ -5,7 +5,7 @@ use trine_protocol::lock::{Acquire, Cancel, Release};
 use trine_protocol::queue::{Delivery, Flow, SetFlow};
 
 use super::*;
-use crate::node::requests::claim::{self, Claim, Won};
+use crate::node::claim::{self, Claim, Won};
 
 const LONG_MS: u32 = 30_000;
 
@@ -78,7 +78,7 @@ fn a_lock_passes_by_the_clients_that_have_gone() {
     let (lock, client) = ("l".to_owned(), "holder".to_owned());
     alone.request(52, Release { lock, client, ..Release::default() });
     let token = alone.token(51);
-    assert_eq!(alone.replica.member.machine.lock().holder("l").map(|grant| grant.token), Some(token));
+    assert_eq!(alone.replica.group.machine.lock().holder("l").map(|grant| grant.token), Some(token));
 }
 
 #[test]
@@ -140,7 +140,7 @@ fn a_client_that_returns_through_another_connection_keeps_its_position() {
     alone.release(5);
     assert!(alone.token(4) > 0);
     (0..12).for_each(|_| alone.wait());
-    assert!(alone.replica.member.machine.lock().holder("l").is_some(), "it keeps what it was granted");
+    assert!(alone.replica.group.machine.lock().holder("l").is_some(), "it keeps what it was granted");
 }
 
 #[test]
@@ -195,9 +195,9 @@ fn what_a_leader_granted_while_it_was_out_of_sight_goes_back() {
     let first = sent(&follower.replica.handle(follower.now, input), |request| matches!(request, Request::Dequeue(_)));
     follower.replica.handle(follower.now, Input::Gone { id: RequestId(1) });
     follower.wait(2 * Timing::default().election_us_max);
-    assert_eq!(follower.replica.leader(), None);
+    assert_eq!(follower.replica.group.leader(), None);
     follower.hear(2);
-    assert!(follower.replica.leader().is_some(), "the same one in the same term");
+    assert!(follower.replica.group.leader().is_some(), "the same one in the same term");
     let delivery = Delivery { id: 7, token: 9, deliveries: 1, ..Delivery::default() };
     let dequeued = trine_protocol::queue::Dequeued { deliveries: vec![delivery] };
     let answer = Answer { id: first[0].id, result: Ok(Response::Dequeue(dequeued)) };
@@ -211,16 +211,16 @@ fn a_node_that_sends_no_copies_gets_no_messages() {
     let mut alone = Alone::new();
     let forward = forwarded(77);
     let other = NodeId::numbered(2);
-    let mut step = Step::new(alone.now, Box::default());
-    alone.replica.handle_forward(&mut step, forward.clone(), Some(other));
-    alone.now.mono_us += alone.replica.setup.timing.resend_overdue_us() + 1;
+    let mut step = new_step(alone.now);
+    alone.replica.role.take_forward(&mut alone.replica.group, &mut step, forward.clone(), Some(other));
+    alone.now.mono_us += alone.replica.group.setup.timing.resend_overdue_us() + 1;
     alone.enqueue(1, "q", "body");
     alone.request(2, dequeue(LONG_MS));
     assert_eq!(alone.delivered(2)[0].deliveries, 1);
     (0..40).for_each(|_| alone.wait());
     assert_eq!(alone.replica.waiting_dequeues(), 0, "it is forgotten");
     // Its node was only slow, and asks again.
-    alone.replica.handle_forward(&mut Step::new(alone.now, Box::default()), forward, Some(other));
+    alone.replica.role.take_forward(&mut alone.replica.group, &mut new_step(alone.now), forward, Some(other));
     assert_eq!(alone.replica.waiting_dequeues(), 1);
 }
 
@@ -270,9 +270,9 @@ fn forwarded(id: u64) -> Forward {
 fn a_late_copy_of_an_answered_dequeue_takes_no_messages() {
     let mut alone = Alone::new();
     let other = Some(NodeId::numbered(2));
-    alone.replica.handle_forward(&mut Step::new(alone.now, Box::default()), forwarded(77), other);
+    alone.replica.role.take_forward(&mut alone.replica.group, &mut new_step(alone.now), forwarded(77), other);
     alone.enqueue(1, "q", "a");
-    alone.replica.handle_forward(&mut Step::new(alone.now, Box::default()), forwarded(77), other);
+    alone.replica.role.take_forward(&mut alone.replica.group, &mut new_step(alone.now), forwarded(77), other);
     alone.enqueue(2, "q", "b");
     alone.request(3, dequeue(0));
     alone.answer_fetches();
@@ -306,10 +306,10 @@ impl Alone {
             at: Default::default(),
             payer: Default::default(),
         };
-        self.replica.handle_forward(&mut Step::new(self.now, Box::default()), forward, Some(other));
-        self.replica.member.leadership.as_mut().expect("it leads").heard_us.insert(other, self.now.mono_us);
+        self.replica.role.take_forward(&mut self.replica.group, &mut new_step(self.now), forward, Some(other));
+        self.replica.role.leadership_mut().expect("it leads").heard(other, self.now);
         self.wait();
-        assert!(self.replica.member.machine.lock().is_waiting(session, 1));
+        assert!(self.replica.group.machine.lock().is_waiting(session, 1));
         session
     }
 }
@@ -339,7 +339,7 @@ fn a_waiter_gets_the_lock_if_its_node_is_heard_or_it_has_moved_to_another() {
             alone.acquire_in(3, session);
         }
         alone.release(4);
-        assert_eq!(alone.replica.member.machine.lock().holder("l").map(|grant| &*grant.client), Some("c"));
+        assert_eq!(alone.replica.group.machine.lock().holder("l").map(|grant| &*grant.client), Some("c"));
     }
 }
 
@@ -357,7 +357,12 @@ impl Alone {
             at: Default::default(),
             payer: Default::default(),
         };
-        self.replica.handle_forward(&mut Step::new(self.now, Box::default()), forward, Some(NodeId::numbered(node)));
+        self.replica.role.take_forward(
+            &mut self.replica.group,
+            &mut new_step(self.now),
+            forward,
+            Some(NodeId::numbered(node)),
+        );
         self.wait();
     }
 
@@ -366,7 +371,7 @@ impl Alone {
     }
 
     fn holder(&self) -> Option<&str> {
-        self.replica.member.machine.lock().holder("l").map(|grant| &*grant.client)
+        self.replica.group.machine.lock().holder("l").map(|grant| &*grant.client)
     }
 }
 

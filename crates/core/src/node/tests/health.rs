@@ -55,7 +55,7 @@ fn a_deposed_leader_that_gets_no_answer_holds_its_clients_for_less_than_three_se
     let mut follower = Follower::new();
     follower.request(1, Some(SESSION));
     assert_eq!(follower.run(12, 0), [], "the longest election timeout");
-    follower.replica.requests.leader = Some((follower.replica.setup.node, 0));
+    follower.replica.requests.leader = Some((follower.replica.group.setup.node, 0));
     let ended = follower.run(15, 0);
     assert_eq!(code(&ended), ErrorCode::OutcomeUnknown);
 }

@@ -61,11 +61,11 @@ impl Alone {
     }
 
     fn entries(&self) -> u64 {
-        self.replica.member.raft.last_index()
+        self.replica.group.raft.last_index()
     }
 
     fn memory(&self) -> &Memory {
-        self.replica.member.machine.memory()
+        self.replica.group.machine.memory()
     }
 }
 
@@ -85,10 +85,10 @@ fn five_hundred_write_backs_take_a_few_entries() {
     for id in 2..1_002 {
         alone.ask(id, Payer::NOBODY, WriteKey::put(put(format!("k{}", id / 2), 10)).write_back());
     }
-    assert_eq!(alone.replica.agent.stats().dirty_lines, 500);
+    assert_eq!(alone.replica.agent().stats().dirty_lines, 500);
     let before = alone.entries();
     (0..20).for_each(|_| alone.wait());
-    assert_eq!((alone.memory().owners().count(), alone.replica.agent.stats().counts.write_backs), (0, 500));
+    assert_eq!((alone.memory().owners().count(), alone.replica.agent().stats().counts.write_backs), (0, 500));
     assert!(alone.entries() - before <= 4, "{} entries", alone.entries() - before);
 }
 
@@ -110,12 +110,12 @@ fn no_late_duplicate_is_taken_of_a_batch_that_was_one_too_many() {
     let mut alone = Alone::new();
     let request = Request::from(batch('a', 0, 2, 1024 * 1024));
     // The log applies nothing during a step.
-    let mut step = Step::new(alone.now, Box::default());
+    let mut step = new_step(alone.now);
     let mut forward = |number: u64| {
         let (at, request, payer) = (Position { stream: 7, position: number }, request.clone(), Payer::default());
         let forward =
             Forward { id: number, session: 9, sequence: number, acked_below: 1, opens: 0, request, at, payer };
-        alone.replica.handle_forward(&mut step, forward, Some(NodeId::numbered(2)));
+        alone.replica.role.take_forward(&mut alone.replica.group, &mut step, forward, Some(NodeId::numbered(2)));
         step.effects.send.pop().map(|(_, message)| message)
     };
     assert!((1..=32).all(|number| forward(number).is_none()));
@@ -128,11 +128,11 @@ fn no_late_duplicate_is_taken_of_a_batch_that_was_one_too_many() {
 #[test]
 fn a_forwarded_batch_with_too_many_writes_is_refused() {
     let mut alone = Alone::new();
-    let mut step = Step::new(alone.now, Box::default());
+    let mut step = new_step(alone.now);
     let (at, request) = (Position { stream: 7, position: 1 }, batch('a', 0, 1 << 16, 0).into());
     let forward =
         Forward { id: 1, session: 9, sequence: 1, acked_below: 1, opens: 0, request, at, payer: Payer::default() };
-    alone.replica.handle_forward(&mut step, forward, Some(NodeId::numbered(2)));
+    alone.replica.role.take_forward(&mut alone.replica.group, &mut step, forward, Some(NodeId::numbered(2)));
     let sent = step.effects.send.pop().map(|(_, message)| message);
     let Some(GroupMessage::Answer(answer)) = sent.as_deref() else { panic!("{sent:?}") };
     let error = answer.result.as_ref().unwrap_err();
@@ -185,9 +185,9 @@ fn a_late_duplicate_of_a_batch_that_came_before_its_level_is_not_executed() {
             });
             alone.entries() > before
         };
-        let raised = alone.replica.roster.raised.take();
+        let raised = alone.replica.group.roster.raised.take();
         assert!(!is_proposed(&mut alone, 7));
-        alone.replica.roster.raised = raised;
+        alone.replica.group.roster.raised = raised;
         assert!(!is_proposed(&mut alone, 7) && is_proposed(&mut alone, 8));
     }
 }

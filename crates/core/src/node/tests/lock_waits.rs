@@ -49,7 +49,7 @@ impl Group {
             }
         }
         group.pass_ms(5_000);
-        assert!(group.replicas[0].leads());
+        assert!(group.replicas[0].group.leads());
         group.request(2, HOLDER, acquire("holder"));
         assert_eq!(group.outcome(HOLDER), Some(Ok(())));
         group
@@ -62,9 +62,13 @@ impl Group {
             let effects = self.replicas[at].handle(self.now, input);
             self.inputs.extend(effects.persist.iter().map(|write| (at, Input::Persisted { sequence: write.sequence })));
             for (node, message) in effects.send {
-                let to = self.replicas.iter().position(|replica| replica.setup.node == node).expect("one of the three");
+                let to = self
+                    .replicas
+                    .iter()
+                    .position(|replica| replica.group.setup.node == node)
+                    .expect("one of the three");
                 if self.cut_off.is_none_or(|cut_off| cut_off != at && cut_off != to) {
-                    let from = self.replicas[at].setup.node;
+                    let from = self.replicas[at].group.setup.node;
                     self.inputs.push_back((to, Input::Peer { from, message: Box::new((*message).clone()) }));
                 }
             }
@@ -98,8 +102,8 @@ impl Group {
 
     /// The number of grants since the holder's, including those that were taken back.
     fn grants(&self) -> u64 {
-        self.replicas[2].member.machine.check_invariants();
-        self.replicas[2].member.machine.lock().counts().granted - 1
+        self.replicas[2].group.machine.check_invariants();
+        self.replicas[2].group.machine.lock().counts().granted - 1
     }
 }
 
@@ -147,7 +151,7 @@ fn no_lock_goes_to_the_waiters_of_a_node_that_has_restarted() {
     (10..30).for_each(|id| group.request(1, id, acquire(&format!("gone {id}"))));
     group.request(2, SECOND, acquire("next"));
     // A quick restart loses the requests, and the leader notices no silence.
-    group.replicas[1].requests = ClientRequests::new(1 << 50);
+    group.replicas[1].requests = requests::Requests::new(1 << 50);
     group.release();
     group.pass_ms(1_600);
     assert_eq!((group.outcome(SECOND), group.grants()), (Some(Ok(())), 1));
@@ -189,7 +193,7 @@ fn a_grant_that_crosses_the_drain_is_either_delivered_and_kept_or_never_made() {
         group.inputs.push_back((0, group.input(RELEASE, release)));
         group.handle(1, Input::Drain);
         group.pass_ms(1_000);
-        let is_held = group.replicas[0].member.machine.lock().holder("l").is_some();
+        let is_held = group.replicas[0].group.machine.lock().holder("l").is_some();
         assert_eq!(group.outcome(FIRST), Some(if is_held { Ok(()) } else { Err(ErrorCode::ShuttingDown) }));
         assert_eq!(group.grants(), u64::from(is_held));
     }
@@ -249,9 +253,9 @@ fn readers_of_all_nodes_are_admitted_without_a_tick_and_with_few_entries() {
         group.request(id as usize % 3, id, Acquire { mode: Mode::Shared, ..acquire(&id.to_string()) });
     }
     group.pass_ms(500);
-    let before = group.replicas[0].member.raft.last_index();
+    let before = group.replicas[0].group.raft.last_index();
     group.release();
     assert!((100..200).all(|id| group.outcome(id) == Some(Ok(()))));
-    let entries = group.replicas[0].member.raft.last_index() - before;
+    let entries = group.replicas[0].group.raft.last_index() - before;
     assert!(entries <= 200, "{entries} entries");
 }

@@ -48,7 +48,7 @@ fn a_change_is_pending_under_a_leader_that_has_committed_nothing_yet() {
             None => alone.wait(),
         }
     }
-    assert!(!alone.replica.leader_view(alone.now).settled);
+    assert!(!alone.replica.group.is_settled());
     add_learner(&mut alone);
     assert_pending_until_committed(&mut alone);
 }

@@ -8,14 +8,15 @@ use trine_protocol::lock::{Acquire, Observe, Release};
 use trine_protocol::queue::{Dequeue, Enqueue, EnqueueOptions};
 use trine_protocol::{Error, ErrorCode, Request, Response};
 
-use crate::ids::{GroupId, Incarnation};
+use crate::ids::{GroupId, Incarnation, Index, NodeId, Now};
 use crate::node::effect::{Effects, Fetch, Input, RequestId, SessionRef};
 use crate::node::machine::command::{Command, Once, Operation};
-use crate::node::message::{Answer, Forward};
+use crate::node::message::{Answer, Forward, GroupMessage};
+use crate::node::step::Step;
 use crate::node::*;
-use crate::queue;
 use crate::raft::{Body, Message};
 use crate::record::Change;
+use crate::{level, queue, raft};
 
 #[cfg(target_os = "linux")]
 mod budget;
@@ -24,12 +25,14 @@ mod health;
 mod key_batches;
 mod lock_waits;
 mod membership;
+mod parts;
 mod polls;
 mod quotas;
 mod repair;
 mod rest;
 mod snapshots;
 mod stored;
+mod upgrade;
 
 /// A replica on one of the nodes that the group was created with.
 pub(super) fn setup(node: NodeId, founders: Vec<NodeId>) -> Setup {
@@ -50,6 +53,10 @@ pub(super) fn setup(node: NodeId, founders: Vec<NodeId>) -> Setup {
         seed: 1,
         timing: Timing::default(),
     }
+}
+
+fn new_step(now: Now) -> Step {
+    Step::new(now, Box::default(), Default::default())
 }
 
 /// A replica on node 2 that follows node 1.
@@ -220,7 +227,7 @@ fn a_batch_of_inputs_leads_to_one_write_and_one_message() {
 fn inputs_beyond_the_size_of_a_write_are_left_for_the_next_call() {
     let mut follower = Follower::new();
     let now = follower.now;
-    let mut inputs = (1..=5).map(|index| (now, append(index, TOGETHER_BYTES_MAX / 2)));
+    let mut inputs = (1..=5).map(|index| (now, append(index, replica::TOGETHER_BYTES_MAX / 2)));
     let effects = follower.replica.handle_all(&mut inputs);
     assert_eq!((effects.persist.len(), inputs.count()), (1, 3));
 }
@@ -357,7 +364,7 @@ fn times_in_log(alone: &mut Alone, options: EnqueueOptions) -> (u64, u64, u64) {
     // Uncommitted entries stay in the log.
     alone.hanging = Some(Vec::new());
     alone.request(1, Enqueue { queue: "q".into(), options: Some(Box::new(options)), ..Enqueue::default() });
-    let log = &alone.replica.member.raft;
+    let log = &alone.replica.group.raft;
     let times = (1..=log.last_index()).filter_map(|index| log.entry(index)).find_map(|entry| {
         let command = Command::read(entry, u32::MAX).expect("our own entry")?;
         let Command::Once(Once { operation: Operation::Queue(queue::Command::Enqueue(enqueue)), .. }) = command else {
@@ -380,13 +387,13 @@ fn a_wall_clock_time_becomes_a_delay_while_the_log_lacks_the_offset() {
 #[test]
 fn a_command_is_recognised_although_the_leader_converts_its_times_anew() {
     let mut alone = Alone::unsettled(Recovered::default(), 7_000_000);
-    alone.replica.roster.raised = Some(roster::Raised { level: 3, version: String::new() });
+    alone.replica.group.roster.raised = Some(roster::Raised { level: 3, version: String::new() });
     let options = EnqueueOptions { at_ms: alone.now.wall_ms + 5_000, ..EnqueueOptions::default() };
     let enqueue = Enqueue { queue: "q".into(), options: Some(Box::new(options)), ..Enqueue::default() };
     let once = Once::new(7, 1, 1, Operation::Queue(queue::Command::Enqueue(enqueue)));
     let [first, second] = [0, 1_000].map(|later_ms| {
         let now = Now { mono_us: alone.now.mono_us + later_ms * 1_000, wall_ms: alone.now.wall_ms + later_ms };
-        match alone.replica.entry_for(now, Default::default(), once.clone()) {
+        match leader::requests::entry_for(&alone.replica.group, now, Default::default(), once.clone()) {
             Command::Once(once) | Command::OnceBeforeGap(once, _) => once,
             other => panic!("{other:?}"),
         }
@@ -411,12 +418,12 @@ fn a_delay_that_begins_right_after_every_replica_was_down_is_marked() {
     let priority = EnqueueOptions { priority: 1, ..EnqueueOptions::default() };
     for (level, options, expected) in [(1, &id, 0), (2, &id, 1), (2, &delay, 1), (2, &priority, 0)] {
         let mut alone = after_an_outage();
-        alone.replica.roster.raised = Some(roster::Raised { level, version: String::new() });
+        alone.replica.group.roster.raised = Some(roster::Raised { level, version: String::new() });
         alone.hanging = Some(Vec::new());
         let now_ms = alone.now.wall_ms;
         let options = Some(Box::new(options.clone()));
         alone.request(1, Enqueue { queue: "q".into(), options, ..Enqueue::default() });
-        let log = &alone.replica.member.raft;
+        let log = &alone.replica.group.raft;
         let counted = (1..=log.last_index()).filter_map(|index| log.entry(index)).filter(|entry| {
             let command = Command::read(entry, u32::MAX).expect("our own entry");
             matches!(command, Some(Command::OnceBeforeGap(_, gap_ms)) if entry.elapsed_ms + gap_ms == now_ms)
@@ -428,7 +435,7 @@ fn a_delay_that_begins_right_after_every_replica_was_down_is_marked() {
 #[test]
 fn at_the_first_level_a_delay_is_longer_by_the_time_that_every_replica_was_down() {
     let mut alone = after_an_outage();
-    alone.replica.roster.raised = Some(roster::Raised { level: 1, version: String::new() });
+    alone.replica.group.roster.raised = Some(roster::Raised { level: 1, version: String::new() });
     let now_ms = alone.now.wall_ms;
     let options = EnqueueOptions { delay_ms: 60_000, ttl_ms: 90_000, ..EnqueueOptions::default() };
     assert_eq!(times_in_log(&mut alone, options), (now_ms + 60_000, now_ms + 90_000, 0));
@@ -440,8 +447,8 @@ fn a_body_compacted_while_others_are_read_is_still_delivered() {
     alone.enqueue(1, "q", "old");
     (2..10).for_each(|id| alone.enqueue(id, "other", "x"));
     // Right after a compaction, the next two entries stay in the log.
-    let base = alone.replica.member.raft.base().index;
-    while alone.replica.member.raft.base().index == base {
+    let base = alone.replica.group.raft.base().index;
+    while alone.replica.group.raft.base().index == base {
         alone.enqueue(9, "other", "x");
     }
     alone.enqueue(10, "q", "new");
@@ -459,7 +466,7 @@ fn a_body_compacted_while_others_are_read_is_still_delivered() {
 fn a_command_that_a_slow_disk_delays_is_in_the_log_once() {
     let mut alone = Alone::new();
     alone.enqueue(1, "q", "before");
-    let before = alone.replica.member.raft.last_index();
+    let before = alone.replica.group.raft.last_index();
     alone.hanging = Some(Vec::new());
     alone.request(2, Enqueue { queue: "q".into(), body: "slow".into(), ..Enqueue::default() });
     // Any longer, and the leader would step down.
@@ -468,7 +475,7 @@ fn a_command_that_a_slow_disk_delays_is_in_the_log_once() {
         alone.wait();
     }
     assert_eq!(alone.replies.get(&RequestId(2)).map(Result::is_ok), None, "the disk has not answered");
-    assert_eq!(alone.replica.member.raft.last_index(), before + 1);
+    assert_eq!(alone.replica.group.raft.last_index(), before + 1);
     for input in alone.hanging.take().expect("the disk hung") {
         alone.handle(input);
     }
@@ -485,7 +492,7 @@ fn what_waits_for_a_lock_uses_no_number_of_other_commands() {
     for id in 4..100 {
         alone.enqueue(id, "q", "short");
         assert_eq!(
-            alone.replica.requests.sessions.commands.span(),
+            alone.replica.requests.sequences().span(),
             0,
             "all commands are answered, so all can be acknowledged"
         );

@@ -3,8 +3,8 @@
 use trine_protocol::queue::{Delivery, Dequeued, EnqueueOptions, Flow, Receive, SetFlow};
 
 use super::*;
-use crate::node::membership::roster::Raised;
-use crate::node::requests::claim::Claim;
+use crate::node::claim::Claim;
+use crate::node::cluster::roster::Raised;
 use crate::{level, record};
 
 fn poll() -> Dequeue {
@@ -33,14 +33,15 @@ fn answered(effects: &Effects) -> Vec<u64> {
 impl Alone {
     /// Another node sends its dequeue, and a moment passes. Returns the messages that it gets at once.
     fn poll_of_another_node(&mut self, id: u64) -> Vec<u64> {
-        let mut step = Step::new(self.now, Box::default());
-        self.replica.handle_forward(&mut step, forwarded(id), Some(NodeId::numbered(2)));
+        let mut step = new_step(self.now);
+        self.replica.role.take_forward(&mut self.replica.group, &mut step, forwarded(id), Some(NodeId::numbered(2)));
+        self.replica.pass_on(&mut step);
         self.wait();
         answered(&step.effects)
     }
 
     fn delivered_in_all(&self) -> u64 {
-        self.replica.member.machine.queue().totals().counts.delivered
+        self.replica.group.machine.queue().totals().counts.delivered
     }
 }
 
@@ -186,7 +187,7 @@ fn what_a_dead_leader_delivered_goes_back_after_a_long_outage() {
 #[test]
 fn a_node_asks_the_next_leader_what_its_gone_client_has_won() {
     let (mut follower, id) = Follower::polling();
-    follower.replica.roster.raised = Raised::to(level::PROBES);
+    follower.replica.group.roster.raised = Raised::to(level::PROBES);
     follower.replica.handle(follower.now, Input::Gone { id: RequestId(1) });
     follower.answer(id, Err(Error::new(ErrorCode::NotLeader, "")));
     (0..50).for_each(|_| drop(follower.wait(1_000_000)));
@@ -207,7 +208,7 @@ fn a_second_answer_of_the_same_leader_goes_back() {
 #[test]
 fn a_node_whose_answer_was_lost_gets_the_same_message_again() {
     let mut alone = Alone::new();
-    alone.replica.setup.timing.checkpoint_entries = 1_000;
+    alone.replica.group.setup.timing.checkpoint_entries = 1_000;
     (1..=2).for_each(|id| alone.enqueue(id, "q", "body"));
     let again = (0..60).map(|_| alone.poll_of_another_node(70)).find(|ids| !ids.is_empty());
     assert_eq!((again.map(|ids| ids.len()), alone.delivered_in_all()), (Some(1), 1));
@@ -217,17 +218,17 @@ fn a_node_whose_answer_was_lost_gets_the_same_message_again() {
 fn a_new_leader_answers_with_what_the_dead_one_delivered() {
     for commit in [3, 4] {
         let mut next = Follower::new();
-        next.replica.roster.raised = Raised::to(level::PROBES);
+        next.replica.group.roster.raised = Raised::to(level::PROBES);
         next.append((1, 70), 1, commit);
         (0..100).for_each(|_| drop(next.wait(50_000)));
         for body in [Body::PreVoteReply { granted: true }, Body::VoteReply { granted: true }] {
             next.settle(GroupMessage::Raft(Message::new(3, body)));
         }
-        assert!(next.replica.leads());
+        assert!(next.replica.group.leads());
         let mut ids = answered(&next.settle(GroupMessage::Forward(Box::new(forwarded(70)))));
-        let index = next.replica.member.raft.last_index();
+        let index = next.replica.group.raft.last_index();
         ids.extend(answered(&next.settle(GroupMessage::Raft(Message::new(3, Body::Appended { index, round: 0 })))));
-        assert_eq!((ids, next.replica.member.machine.queue().totals().counts.delivered), (vec![2], 1));
+        assert_eq!((ids, next.replica.group.machine.queue().totals().counts.delivered), (vec![2], 1));
     }
 }
 

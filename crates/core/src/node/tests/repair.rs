@@ -56,7 +56,7 @@ fn a_message_without_an_intact_copy_is_kept_and_holds_up_no_other() {
 
     alone.request(3, Purge { queue: "q".into(), ..Purge::default() });
     (0..100).for_each(|_| alone.wait());
-    assert_eq!((alone.replica.repair_status().damaged, alone.replica.fatal.clone()), (0, None));
+    assert_eq!((alone.replica.repair_status().damaged, alone.replica.group.fatal.clone()), (0, None));
 }
 
 #[test]
@@ -84,7 +84,7 @@ fn a_damaged_slab_is_written_again_from_memory() {
     alone.handle(Input::Damaged { id });
     let status = alone.replica.repair_status();
     assert_eq!((status.damaged, status.repaired), (0, 1));
-    let machine = &alone.replica.member.machine;
+    let machine = &alone.replica.group.machine;
     let restored = Machine::restore(0, machine.applied().clone(), alone.store.clone().into_iter()).unwrap();
     assert_eq!(restored.memory().cells().count(), 700);
     assert!(restored.records() == machine.records());

@@ -52,13 +52,13 @@ fn a_resting_replica_frees_the_space_of_a_deleted_value() {
     let files = |alone: &Alone| alone.store.keys().filter(|key| !crate::record::is_loaded(key)).count();
     alone
         .request(1, Put { key: "k".into(), value: vec![b'v'; BLOB_BYTES_MIN].into(), through: true, ..Put::default() });
-    alone.replica.complete_state_store().expect("it takes part");
+    alone.replica.durability.complete_state_store(&alone.replica.group).expect("it takes part");
     alone.wait();
     alone.request(2, Delete { key: "k".into(), through: true, ..Delete::default() });
     assert_eq!(files(&alone), 1);
-    let entries = alone.replica.member.raft.last_index();
+    let entries = alone.replica.group.raft.last_index();
     assert!(pass(&mut alone, true).0 < 30);
-    assert_eq!((files(&alone), alone.replica.member.raft.last_index()), (0, entries));
+    assert_eq!((files(&alone), alone.replica.group.raft.last_index()), (0, entries));
 }
 
 #[test]

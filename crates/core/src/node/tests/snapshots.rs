@@ -48,7 +48,7 @@ fn a_follower_answers_heartbeats_while_it_restores_a_snapshot() {
         round += 1;
         let heard = follower.hear(round);
         assert!(answers(&heard).contains(&Body::Appended { index: 0, round }), "{heard:?}");
-        assert_eq!(follower.replica.member.machine.applied().index, 0);
+        assert_eq!(follower.replica.group.machine.applied().index, 0);
         let ticked = follower.replica.handle(follower.now, Input::Tick);
         if !ticked.persist.is_empty() {
             break ticked.persist;
@@ -60,7 +60,7 @@ fn a_follower_answers_heartbeats_while_it_restores_a_snapshot() {
     let done = follower.replica.handle(follower.now, Input::Persisted { sequence });
     let installed = Body::SnapshotReply { index: 20, next_offset: 0, installed: true };
     assert!(answers(&done).contains(&installed), "{done:?}");
-    assert_eq!(follower.replica.member.machine.records(), group.records());
+    assert_eq!(follower.replica.group.machine.records(), group.records());
 }
 
 impl Follower {
@@ -121,7 +121,7 @@ fn the_journal_of_the_cache_does_not_wait_for_a_snapshot() {
     let mut follower = slow_follower();
     let group = group_with(5);
     follower.receive(chunk(&group, &group.records()));
-    let mut step = Step::new(follower.now, Box::default());
+    let mut step = new_step(follower.now);
     step.journal.push(JournalRecord::Ended { key: "k".to_owned(), version: Version { epoch: 1, count: 0 } });
     follower.replica.settle(&mut step);
     let [journal] = step.effects.persist.as_slice() else { panic!("{:?}", step.effects) };
@@ -144,7 +144,7 @@ fn a_snapshot_that_cannot_be_read_to_its_end_changes_nothing_on_disk() {
     let ticks = (0..100).map(|_| follower.replica.handle(follower.now, Input::Tick));
     let mut until_fatal = ticks.take_while(|effects| effects.fatal.is_none());
     assert!(until_fatal.all(|effects| effects.persist.is_empty()));
-    let why = follower.replica.fatal.clone().expect("nobody knows the last record");
+    let why = follower.replica.group.fatal.clone().expect("nobody knows the last record");
     assert!(why.contains("the snapshot from the leader cannot be read"), "{why}");
 }
 
@@ -153,7 +153,7 @@ fn the_state_store_has_every_body_when_it_is_read_for_a_snapshot() {
     let mut alone = Alone::new();
     (1..=10).for_each(|id| alone.enqueue(id, "q", "body"));
     assert_eq!(alone.states_read.len(), 0, "nobody needs a snapshot");
-    alone.replica.member.wants_snapshot = true;
+    alone.replica.durability.want_snapshot();
     alone.wait();
     let [(meta, state)] = alone.states_read.as_slice() else { panic!("{:?}", alone.states_read) };
     let records = state.iter().map(|(key, value)| (key.as_slice(), value.as_ref()));

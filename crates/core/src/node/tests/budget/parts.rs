@@ -148,13 +148,13 @@ fn a_lowered_limit_of_keys_holds_at_once_and_a_raised_one_reaches_every_key() {
 #[test]
 fn the_leader_goes_on_without_waiting_for_ticks_and_answers_a_purge_when_it_is_done() {
     let mut alone = Alone::new();
-    alone.replica.member.raft.propose(alone.now, crate::record::encode(&Command::Date(0)).into()).unwrap();
+    alone.replica.group.raft.propose(alone.now, crate::record::encode(&Command::Date(0)).into()).unwrap();
     (1..=MANY).for_each(|id| alone.enqueue(id, "q", "body"));
     alone.request(MANY + 1, Declare { queue: "q".into(), policy: Policy { fair: true, ..Policy::default() } });
-    assert!(!alone.replica.member.machine.is_behind());
-    let before = alone.replica.member.raft.last_index();
+    assert!(!alone.replica.group.machine.is_behind());
+    let before = alone.replica.group.raft.last_index();
     alone.request(MANY + 2, Purge { queue: "q".into(), state: None });
     let purged = Purged { messages: MANY as u32, more: false };
     assert_eq!(alone.replies[&RequestId(MANY + 2)], Ok(Response::Purge(purged)));
-    assert_eq!(alone.replica.member.raft.last_index() - before, 3);
+    assert_eq!(alone.replica.group.raft.last_index() - before, 3);
 }

@@ -1,0 +1,155 @@
+//! Keeps requests within the cluster's feature level ([`level`]), so that every node can read what is sent and logged.
+//!
+//! # Caveats
+//! - Suppose that a follower hears its leader, but has missed both the new level and the entry of a command. It then
+//!   refuses a retry of that command as if the command had never been executed. Our clients report an unknown outcome
+//!   in that case.
+
+use trine_base::refusal::invalid;
+use trine_protocol::build::Build;
+use trine_protocol::cluster::{Reshape, Reshaping};
+use trine_protocol::{Error, ErrorCode, Request};
+
+use crate::bugs::{self, Bug};
+use crate::ids::NodeId;
+use crate::ledger::Payer;
+use crate::level;
+use crate::node::Roster;
+use crate::node::effect::SessionRef;
+use crate::node::group::Group;
+
+impl Group {
+    /// Notes the build of a node that has connected.
+    pub(crate) fn hear_build(&mut self, node: NodeId, build: Build) {
+        if self.setup.group.0 == 0 {
+            self.builds.insert(node, build);
+        }
+    }
+
+    /// The highest level that a node can read, if it is this one or has connected.
+    pub(crate) fn level_read_by(&self, node: NodeId) -> Option<u32> {
+        let build = if node == self.setup.node { Some(&self.setup.build) } else { self.builds.get(&node) };
+        build.map(|build| build.level_max)
+    }
+
+    /// The highest level that every listed node can read.
+    ///
+    /// # Errors
+    /// A node whose build is not known.
+    pub(crate) fn common_level(&self) -> Result<u32, NodeId> {
+        let mut common = self.setup.build.level_max;
+        for node in self.roster.names() {
+            common = common.min(self.level_read_by(node).ok_or(node)?);
+        }
+        Ok(common)
+    }
+
+    /// Checks that the other nodes can read a request. An upgrade to "as high as possible" gets its number here.
+    ///
+    /// # Errors
+    /// `InvalidArgument` if the cluster's level is too low, or a node is in the way of raising it.
+    pub(crate) fn check_level_of(&self, request: &mut Request) -> Result<(), Error> {
+        if let Request::Reshape(Reshape { change: Reshaping::Upgrade(level), .. }) = request {
+            return self.check_upgrade(level);
+        }
+        let needed = request.level();
+        let level = self.roster.level();
+        if needed <= level {
+            return Ok(());
+        }
+        Err(invalid(format!(
+            "{} needs feature level {needed}, and the cluster has {level}: `trine cluster upgrade` raises it once every node runs Trine {} or later",
+            request.command().name(),
+            level::version_of(needed)
+        )))
+    }
+
+    /// Like [`Self::check_level_of`], for a command that may have been executed through another node, which knows of a
+    /// higher level. A final refusal would tell the client that the command was not executed, so only a node that is up
+    /// to date gives one.
+    ///
+    /// # Errors
+    /// Those of [`Self::check_level_of`], and `NotReady` if this node may be behind.
+    pub(crate) fn check_level_in(&self, session: SessionRef, request: &mut Request) -> Result<(), Error> {
+        if request.level() > self.roster.level() {
+            let Self { raft, machine, .. } = self;
+            let has_applied = machine.applied().term == raft.term() && machine.applied().index >= raft.commit();
+            let is_current = self.roster.version > 0 && self.leader().is_some() && (has_applied || !self.takes_part());
+            if !is_current || machine.sessions().result(session.session, session.sequence).is_some() {
+                return Err(self.level_unknown());
+            }
+        }
+        self.check_level_of(request)
+    }
+
+    /// Like [`Self::check_level_of`], at the leader. The node that forwarded the request has checked it, and levels
+    /// never fall.
+    ///
+    /// # Errors
+    /// Those of [`Self::check_level_of`], and `NotReady` if this node is behind that one.
+    pub(crate) fn check_level_of_forwarded(&self, request: &mut Request) -> Result<(), Error> {
+        let is_early_call = self.roster.level() < level::QUEUE_RULES_V5 && crate::queue::sends_watched_call(request);
+        if request.level() > self.roster.level() || is_early_call {
+            return Err(self.level_unknown());
+        }
+        self.check_level_of(request)
+    }
+
+    fn level_unknown(&self) -> Error {
+        let what = format!(
+            "{} does not know the cluster's feature level yet: try again, or ask another node",
+            self.setup.node
+        );
+        Error::new(ErrorCode::NotReady, what).retry_after(100)
+    }
+
+    fn check_upgrade(&self, level: &mut u32) -> Result<(), Error> {
+        let common = self.common_level().map_err(|node| {
+            invalid(format!("{node} is not connected, so nobody knows what it runs: start it, or remove it"))
+        })?;
+        if *level == 0 {
+            *level = common.max(self.roster.level());
+        }
+        if *level > common {
+            let behind = self.builds.iter().find(|(_, build)| build.level_max < *level);
+            let (node, build) = behind.unwrap_or((&self.setup.node, &self.setup.build));
+            let version = &build.version;
+            let reads = build.level_max;
+            let needed = level::version_of(*level);
+            return Err(invalid(format!(
+                "{node} runs Trine {version}, which reads up to feature level {reads}: level {level} needs {needed} or later on every node"
+            )));
+        }
+        Ok(())
+    }
+
+    /// Stops the replica if it cannot read the cluster's level.
+    pub(crate) fn check_level(&mut self, roster: &Roster) {
+        if let Err(why) = level::check(&self.setup.build, roster.level(), roster.version_needed()) {
+            self.fatal.get_or_insert(why);
+        }
+    }
+
+    /// Refuses a command that would open an offered session, while this node does not know that all nodes can read it.
+    pub(crate) fn check_level_of_offer(&self, opens: u64) -> Result<(), Error> {
+        if opens != 0 && self.roster.level() < level::OFFERED_SESSIONS {
+            let what = format!(
+                "offered sessions need feature level {}: try again, or use OpenSession",
+                level::OFFERED_SESSIONS
+            );
+            return Err(Error::new(ErrorCode::NotReady, what).retry_after(50));
+        }
+        Ok(())
+    }
+
+    /// The payer to send to other nodes. Below feature level 3 that is nobody, because some nodes cannot read a payer.
+    pub(crate) fn payer_to_send(&self, payer: &Payer) -> Payer {
+        if self.roster.level() >= level::QUOTAS { payer.clone() } else { Payer::default() }
+    }
+
+    /// Whether this node writes data that only the next version can read.
+    pub(crate) fn rehearses(&self) -> bool {
+        let reads = self.setup.build.level_max >= level::REHEARSAL;
+        reads && (self.roster.level() >= level::REHEARSAL || bugs::has(Bug::NewLevelWrittenEarly))
+    }
+}

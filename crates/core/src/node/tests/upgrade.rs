@@ -1,0 +1,152 @@
+//! One replica that meets data from a newer version, and one that is asked to raise the level.
+
+use trine_protocol::build::Build;
+use trine_protocol::cluster::{Reshape, Reshaping};
+
+use super::*;
+use crate::raft::Entry;
+
+const NOW: Now = Now { mono_us: 1_000_000, wall_ms: 0 };
+
+fn follower(build: Build) -> Replica {
+    let nodes: Vec<NodeId> = (1..=3).map(NodeId::numbered).collect();
+    let setup = Setup { build, ..setup(nodes[1], nodes) };
+    Replica::new(setup, Recovered::default(), NOW).expect("there is nothing to read")
+}
+
+/// The leader sends one entry, and then commits it.
+fn commit(replica: &mut Replica, data: &'static [u8]) -> Option<String> {
+    let entry = Entry { index: 1, term: 1, log_ms: 1, elapsed_ms: 0, data: Bytes::from_static(data), membership: None };
+    let appends = [(0, 0, vec![entry], 0), (1, 1, Vec::new(), 1)];
+    let mut fatal = None;
+    for (round, (prev_index, prev_term, entries, commit)) in (1..).zip(appends) {
+        let body = Body::Append { prev_index, prev_term, entries, commit, round, log_time_ms: 1 };
+        let message = GroupMessage::Raft(Message::new(1, body));
+        let effects = replica.handle(NOW, Input::Peer { from: NodeId::numbered(1), message: Box::new(message) });
+        for write in &effects.persist {
+            replica.handle(NOW, Input::Persisted { sequence: write.sequence });
+        }
+        fatal = fatal.or(effects.fatal);
+    }
+    fatal
+}
+
+#[test]
+fn an_entry_of_a_newer_version_stops_the_replica_before_it_applies_anything() {
+    // A command that no build has, and one with a field more than this build knows.
+    let unknown: [&[u8]; 2] = [b"\x81\xa8Tomorrow\x01", b"\x81\xa4Once\x96\x01\x01\x01\xa9KeepAlive\xc2\x01"];
+    for data in unknown {
+        let mut replica = follower(level::this_build(false));
+        let why = commit(&mut replica, data).expect("it stops");
+        assert!(
+            why.contains("cannot read entry 1 of g0, which a newer version wrote: install a newer version"),
+            "{why}"
+        );
+        assert_eq!(replica.group.machine.applied().index, 0);
+    }
+    let mut replica = follower(level::this_build(false));
+    assert_eq!(commit(&mut replica, b"\xa4Tick"), None);
+    assert_eq!(replica.group.machine.applied().index, 1);
+}
+
+#[test]
+fn the_next_versions_entries_are_read_by_the_next_version_only() {
+    assert_eq!(commit(&mut follower(level::this_build(true)), b"\xa8Rehearse"), None);
+    assert!(commit(&mut follower(level::this_build(false)), b"\xa8Rehearse").is_some());
+}
+
+#[test]
+fn a_majority_completes_a_founding_of_the_first_level_that_is_in_its_log() {
+    let mut replica = follower(level::this_build(false));
+    (replica.group.setup.bootstraps, replica.group.setup.timing.auto_upgrade_us) = (true, None);
+    let from = NodeId::numbered(1);
+    replica.handle(NOW, Input::PeerBuild { node: from, build: level::this_build(false) });
+    let later = Now { mono_us: 60 * NOW.mono_us, ..NOW };
+    assert!(
+        replica.membership.gathers(&replica.group, NOW, false)
+            && replica.membership.gathers(&replica.group, later, false),
+        "the third founder is absent"
+    );
+    let data = crate::record::encode(&crate::node::Command::Found(replica.group.roster.clone())).into();
+    let entries = vec![Entry { index: 1, term: 1, log_ms: 1, elapsed_ms: 0, data, membership: None }];
+    let body = Body::Append { prev_index: 0, prev_term: 0, entries, commit: 0, round: 1, log_time_ms: 1 };
+    replica.handle(later, Input::Peer { from, message: Box::new(GroupMessage::Raft(Message::new(1, body))) });
+    assert!(replica.group.roster.version == 0 && !replica.membership.gathers(&replica.group, later, false));
+}
+
+fn asked(replica: &mut Replica, to: u32) -> Result<(), String> {
+    let mut request = Reshape { change: Reshaping::Upgrade(to), at_version: None }.into();
+    let checked = replica.group.check_level_of(&mut request).map_err(|error| error.message);
+    let deadline_us = NOW.mono_us + 1_000_000;
+    let effects = replica.handle(
+        NOW,
+        Input::Request {
+            id: RequestId(u64::from(to)),
+            session: None,
+            deadline_us,
+            payer: Default::default(),
+            request: Box::new(request),
+        },
+    );
+    assert_eq!(effects.reply.is_empty(), checked.is_ok(), "what is refused is answered at once");
+    checked
+}
+
+#[test]
+fn the_level_does_not_rise_above_what_every_node_reads() {
+    let mut replica = follower(level::this_build(false));
+    let hears = |replica: &mut Replica, node, build| {
+        replica.handle(NOW, Input::PeerBuild { node: NodeId::numbered(node), build });
+    };
+    hears(&mut replica, 1, level::this_build(false));
+    assert!(asked(&mut replica, 2).unwrap_err().starts_with("node3 is not connected"));
+    hears(&mut replica, 3, Build::default());
+    let old = asked(&mut replica, 2).unwrap_err();
+    assert_eq!(
+        old,
+        "node3 runs Trine 0.1.0, which reads up to feature level 1: level 2 needs 0.1.1 or later on every node"
+    );
+    hears(&mut replica, 3, level::this_build(false));
+    assert_eq!(asked(&mut replica, 2), Ok(()));
+    assert!(asked(&mut replica, level::REHEARSAL).unwrap_err().contains("needs a newer version"));
+}
+
+#[test]
+fn a_node_that_hears_of_a_level_above_its_own_stops() {
+    let mut replica = follower(level::this_build(false));
+    let nodes: Vec<NodeId> = (1..=3).map(NodeId::numbered).collect();
+    let raised = Some(roster::Raised { level: 9, version: "7.0.0".into() });
+    let list = Roster { version: 4, raised, ..roster::testing::of(&nodes) };
+    let from = NodeId::numbered(1);
+    let effects = replica.handle(NOW, Input::Peer { from, message: Box::new(GroupMessage::Roster(Box::new(list))) });
+    assert!(effects.fatal.expect("it stops").contains("install Trine 7.0.0 or later"));
+}
+
+#[test]
+fn only_a_node_that_is_up_to_date_refuses_a_command_of_a_higher_level_for_good() {
+    let transact = || Request::from(trine_protocol::queue::Transact::default());
+    let refusal = |replica: &mut Replica| {
+        let session = Some(SessionRef { session: 3, sequence: 1, acked_below: 1, opens: 0 });
+        let input = Input::Request {
+            id: RequestId(1),
+            session,
+            deadline_us: 2 * NOW.mono_us,
+            payer: Default::default(),
+            request: Box::new(transact()),
+        };
+        replica.handle(NOW, input).reply.remove(0).1.unwrap_err().code
+    };
+    let mut replica = follower(level::this_build(false));
+    assert_eq!(refusal(&mut replica), ErrorCode::NotReady, "it has no list of nodes");
+    replica.handle(NOW, Input::Roster(Box::new(Roster { version: 1, ..replica.group.roster.clone() })));
+    assert_eq!(refusal(&mut replica), ErrorCode::NotReady, "it hears no leader");
+    commit(&mut replica, b"\xa4Tick");
+    assert_eq!(refusal(&mut replica), ErrorCode::InvalidArgument);
+    assert_eq!(replica.group.check_level_of_forwarded(&mut transact()).unwrap_err().code, ErrorCode::NotReady);
+
+    // The caller's group has level 5 already, and expects this one to keep the result.
+    replica.group.roster.raised = roster::Raised::to(4);
+    let mut call = trine_protocol::queue::Submit::default();
+    call.unique.get_or_insert_default().key = format!("step:watched:{:032x}", 7);
+    assert_eq!(replica.group.check_level_of_forwarded(&mut call.into()).unwrap_err().code, ErrorCode::NotReady);
+}
