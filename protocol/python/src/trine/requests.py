@@ -1,4 +1,7 @@
-"""Reads from a request what `trine.specs` points to. Leaves out what is malformed, which the node refuses."""
+"""What the client has to know of a request before sending it: its group, how long it waits, the feature level that it needs.
+
+`trine.specs` says which fields of each command hold the names and the wait. Malformed fields are skipped here, and the node refuses them.
+"""
 
 from __future__ import annotations
 
@@ -17,6 +20,7 @@ BURY_LEVEL = 5
 
 
 def _at(part: Any, path: Path) -> Iterator[Any]:
+    """The values that a path of field names leads to. The step "*" goes into every element of a list."""
     for depth, step in enumerate(path):
         if step == "*":
             for element in part if isinstance(part, Sequence) else ():

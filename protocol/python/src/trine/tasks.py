@@ -8,6 +8,8 @@
     await digest(job, 7)                          # still the function itself
 
 A function whose first parameter is a `Job` gets the job. The message is JSON: the name of the task, and its arguments.
+
+The decorator returns a `Task`. Its `Definition` turns arguments into a message and back, and a `Sender` sends it with one set of options.
 """
 
 from __future__ import annotations
@@ -76,7 +78,8 @@ class Definition:
     """What senders and workers know of a task."""
 
     def __init__(self, caller: Caller, function: Callable[..., object], settings: Settings) -> None:
-        self.settings, self.partitions = settings, Partitions(caller, settings.queue)
+        self.settings = settings
+        self.partitions = Partitions(caller, settings.queue)
         self._signature = signature_of(function)
         first = next(iter(self._signature.parameters.values()), None)
         self.takes_job = first is not None and _is_job(function, first)
@@ -277,7 +280,8 @@ class Task(Generic[C, P, R]):
 
 
 def _is_job(function: Callable[..., object], parameter: inspect.Parameter) -> bool:
-    # The job of `trine.sync` has the same name, and only the type checker may know either.
+    """Whether the parameter is annotated as a `Job`."""
+    # Compares names, because `trine.sync.Job` counts too, and either class may be imported only under `TYPE_CHECKING`.
     hint = parameter.annotation
     names = [option.cls.__name__ for option in Calls(function).kinds[parameter.name].options]
     if names == ["object"]:

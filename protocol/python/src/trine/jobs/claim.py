@@ -181,8 +181,11 @@ class Claim:
 
     async def has_used_up(self, attempts: int) -> bool:
         """Whether the limits of the worker allow no attempt after that many."""
+        if self.limits is None:
+            return False
         with suppress(TrineError):
-            return self.limits is not None and (await self.limits.after(self.caller, self.queue, self.delivery.id, attempts))[0]
+            is_last, _ = await self.limits.after(self.caller, self.queue, self.delivery.id, attempts)
+            return is_last
         return False
 
     def end(self, outcome: str = "done") -> None:

@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable
 from typing import TypeVar
 
 from ..client import Caller
-from ..errors import Forbidden, InvalidArgument, UnknownCommand
+from ..errors import Forbidden, InvalidArgument, TrineError, UnknownCommand
 
 A = TypeVar("A")
 
@@ -26,19 +26,29 @@ def is_too_old(error: BaseException) -> bool:
 
 
 async def if_offered(caller: Caller, what: tuple[str, str], call: Callable[[], Awaitable[A]], *, is_level_only: bool = False) -> A:
-    """Calls, or raises the recent refusal of `what`, which is a queue and a word."""
+    """Runs `call`, unless it was refused recently: then raises that refusal again, without asking the cluster.
+
+    A refusal is remembered under `what`: the queue, and a name for the command. With `is_level_only`, a missing permission is not.
+    """
     refused = caller.refused
-    if (known := refused.get(what)) and time.monotonic() < known[0]:
-        raise type(known[1])(*known[1].args)
+    if remembered := refused.get(what):
+        forget_at, refusal = remembered
+        if time.monotonic() < forget_at:
+            raise _copy_of(refusal)
     try:
         return await call()
     except REFUSALS as error:
         if (isinstance(error, Forbidden) and not is_level_only) or is_too_old(error):
             if len(refused) >= REMEMBERED_MAX:
                 refused.clear()
-            # A copy has no traceback, which would keep the caller alive.
-            refused[what] = (time.monotonic() + (PERMISSION_S if isinstance(error, Forbidden) else LEVEL_S), type(error)(*error.args))
+            remember_s = PERMISSION_S if isinstance(error, Forbidden) else LEVEL_S
+            refused[what] = (time.monotonic() + remember_s, _copy_of(error))
         raise
+
+
+def _copy_of(error: TrineError) -> TrineError:
+    """The error without its traceback, which would keep the caller alive for as long as the error is remembered."""
+    return type(error)(*error.args)
 
 
 async def unless_too_old(caller: Caller, word: str, call: Callable[[], Awaitable[A]]) -> A | None:
