@@ -167,6 +167,20 @@ class Schedules(WithSchedules):
         await self.more_rounds()
         self.assertEqual(await self.stored(), [("nightly", "a", NEW, False)])
 
+    async def test_a_worker_that_stops_waits_for_the_release_of_its_definitions(self) -> None:
+        worker = await self.start(self.program())
+        clock = ManualClock()
+        release = trine.Held.release
+
+        async def release_slowly(held: trine.Held) -> bool:
+            await clock.sleep(0.1)
+            return await release(held)
+
+        with mock.patch.object(trine.Held, "release", release_slowly):
+            worker.stop()
+            await clock.skip(0.1)
+            await self.stop(worker)
+
     async def test_a_changed_queue_moves_the_schedule_with_its_pause(self) -> None:
         await self.start(self.program())
         await self.t.schedules.pause(f"{self.tag}nightly")

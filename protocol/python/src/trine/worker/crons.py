@@ -27,7 +27,6 @@ from ..errors import InvalidArgument, TooLarge, TrineError
 from ..jobs.offers import if_offered, is_too_old
 from ..locks import Held
 from ..schedules import Defined, elsewhere, is_held, move, stored
-from ..within import within
 from .clock import Clock
 from .logs import log_event
 
@@ -72,7 +71,7 @@ class Crons:
         finally:
             releases = [held.release() for held in self._locks.values()]
             with suppress(asyncio.TimeoutError):  # The locks expire.
-                await within(asyncio.gather(*releases, return_exceptions=True), RELEASE_S)
+                await self._clock.within(asyncio.gather(*releases, return_exceptions=True), RELEASE_S)
 
     async def _reconcile(self, own: Defined, *, search: bool) -> None:
         """Applies the table at the top of this module to one schedule."""

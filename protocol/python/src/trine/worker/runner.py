@@ -191,10 +191,13 @@ class Worker:
             await self._replay(group)
         intake = Intake(self.pool, self._weights)
         tasks = intake.start()
-        tasks.append(asyncio.create_task(self._crons.run()))
+        crons = asyncio.create_task(self._crons.run())
         try:
-            await asyncio.gather(*tasks)
+            # Without the shield, a stop would cancel `crons` twice: through `gather`, whereupon it begins to release its locks, and again
+            # below, which would interrupt that release.
+            await asyncio.gather(*tasks, asyncio.shield(crons))
         finally:
+            tasks.append(crons)
             for task in tasks:
                 task.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)
