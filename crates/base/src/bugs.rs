@@ -327,6 +327,13 @@ bugs! {
         /// A checkpoint that the state store has refused counts as written.
         CheckpointErrorSwallowed,
     }
+    /// Bugs in the repair of damaged bodies.
+    REPAIR {
+        /// A replica counts a body as repaired when a copy arrives, and does not write that copy.
+        CopyNotWritten,
+        /// The answer that a peer's copy is damaged too ends the search, so the loss is not reported.
+        LossNotReported,
+    }
     /// Bugs of a node's start.
     START {
         /// Each start takes the voters of the groups from its flags.

@@ -16,6 +16,7 @@ use super::{
     DiskFaults, Hazards, LongFault, Mistakes, Options, Outage, ProcessFaults, RedisFaults, Report, Silence, Swarm,
 };
 use trine_core::bugs::{self, Bug};
+use trine_core::node::Timing;
 
 /// A bug that the simulator has to find.
 #[derive(Clone, Copy)]
@@ -191,6 +192,8 @@ bank! {
     OutsideVersionRepeats 0 10 shared_redis "Trine 0.1.0: a compare-and-swap overwrites what its caller never saw";
     DeletionsWaitBehindValues 0 10 full_redis "Trine 0.1.0: the head of a line blocks it";
     CheckpointErrorSwallowed 2 10 full_disks "PostgreSQL, 2018: a failed fsync, and a checkpoint that succeeds";
+    CopyNotWritten 0 10 damaged_bodies "a repair that leaves the bad sector as it is";
+    LossNotReported 0 20 last_copy_lost "a scrub that counts what it could not repair as repaired";
     FoundersFromFlags 1 10 other_flags "puppet-confluent 84: nodes without their list of servers each serve alone";
     BootstrapsNotCompared 1 10 lost_disks "bootkube 357: etcd comes back with empty volumes";
     TokensBeginAgain 0 10 lost_disks "Trine 0.1.1: two empty nodes of three give token 7 after token 26";
@@ -728,4 +731,23 @@ fn full_disks(swarm: &mut Swarm) {
     swarm.disk = DiskFaults { full: Some(2_000_000), ..DiskFaults::none() };
     swarm.bounds.checkpoint_entries = 20;
     swarm.process.crash = Some(1_000_000);
+}
+
+/// Bits flip in the bodies of busy queues, and nothing else fails.
+fn damaged_bodies(swarm: &mut Swarm) {
+    steady(swarm);
+    swarm.weights = [8, 1, 1];
+    swarm.clients = 3;
+    swarm.think_us_max = 100_000;
+    swarm.disk.segment_bytes = Some(8_192);
+    // A body that is still in the log needs no copy from a peer.
+    swarm.bounds = Timing { checkpoint_entries: 20, retain_bytes: 2_000, ..Timing::default() };
+    swarm.hazards = Hazards { damaged_bodies: true, ..Hazards::default() };
+}
+
+/// Every copy of one message is damaged. No follower may fall behind, because a snapshot would wait at that message.
+fn last_copy_lost(swarm: &mut Swarm) {
+    damaged_bodies(swarm);
+    swarm.network.delay_us = (50, 2_000);
+    swarm.hazards.loses_last_copy = true;
 }

@@ -58,6 +58,8 @@ pub(crate) enum Event {
     Fault(Fault),
     /// A body may be damaged, and the rebuilds of damaged nodes go on.
     Damage,
+    /// The loss of a message's last copy takes its next step.
+    LastCopy,
     /// The long fault of the seed strikes.
     LongFault(LongFault),
     /// A fault of a seed with zones strikes.

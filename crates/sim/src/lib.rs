@@ -106,6 +106,7 @@
 //! - For steps, likewise: no outcome changes, no signal or result is lost, no call is sent twice, no bulk retry runs a
 //!   call that was given up, and every job that waits is woken.
 //! - For damage: a damaged body ends no node and is repaired in the end, and a rebuild gives up no write.
+//!   One world of the bank damages every copy of a message, and each replica must report that (`faults::last_copy`).
 //! - For load: no step is busy with the state for an election timeout, no command is proposed while it is under way,
 //!   and no wait holds back the results of short commands.
 //! - For availability, in the seeds with a single fault: while a majority is healthy, each client is served within 3 s.

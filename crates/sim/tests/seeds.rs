@@ -330,6 +330,13 @@ fn a_seed_each_with_moves_tenants_and_steps_keeps_every_promise() {
     }
 }
 
+#[test]
+fn the_loss_of_a_last_copy_is_reported() {
+    for seed in 0..short_or_full(1, 20) {
+        run_in_world_of(Bug::LossNotReported, seed);
+    }
+}
+
 fn case_of(bug: Bug) -> &'static Case {
     BANK.iter().find(|case| case.bug == bug).expect("it is in the bank")
 }

@@ -70,7 +70,9 @@ impl Versions {
         } else {
             level::REHEARSAL
         };
-        let first = !two && !swarm.transfers && !swarm.workflows && swarm.hazards.zones.is_none() && seed % 8 == 7;
+        let needs_later_level =
+            swarm.transfers || swarm.workflows || swarm.hazards.zones.is_some() || swarm.hazards.damaged_bodies;
+        let first = !two && !needs_later_level && seed % 8 == 7;
         Self { random, two, next_level, first, going_back: None }
     }
 

@@ -2,7 +2,7 @@
 //!
 //! Many nodes may have damage at once, but each body is damaged on one node only, and only when all voters have it. So
 //! an intact copy always exists, and no promise has an exception. A node with the last copy of a group gets no damage
-//! that could cost its whole directory, because that would be a lost majority.
+//! that could cost its whole directory, because that would be a lost majority. `last_copy` covers a loss.
 //!
 //! # What is checked
 //! - No node ends over a body. Before the audit, each one has its old bytes again or is gone, even if no client read it.
@@ -70,7 +70,8 @@ impl Damage {
         let has_copies = swarm.nodes.min(swarm.replicas) >= 3 && !swarm.hazards.sole_voters;
         // With a long pause, mostly readers find the damage.
         let pause_us = *random.pick(&[1_000_000, 4_000_000]);
-        if world.allows_more_faults() && has_copies && swarm.disk.segment_bytes.is_some() {
+        let is_wanted = swarm.hazards.damaged_bodies || world.allows_more_faults();
+        if is_wanted && has_copies && swarm.disk.segment_bytes.is_some() {
             world.scrub = Some(ScrubTiming { first_us: pause_us, step_us: 50_000, pause_us });
         }
         Self { random, bodies: BTreeMap::new() }
@@ -170,7 +171,7 @@ impl Damage {
 }
 
 pub(crate) fn schedule(world: &mut World) {
-    if world.scrub.is_some() {
+    if world.scrub.is_some() && !world.swarm.hazards.loses_last_copy {
         world.schedule.after(INTERVAL_US, Event::Damage);
     }
 }

@@ -5,7 +5,7 @@
 //! | `recurring` | crashes, pauses, partitions, disk errors and wrong clocks, again and again |
 //! | `long`, `outages` | one fault that lasts, beside the others or in place of them |
 //! | `restarts` | restarts at chosen moments |
-//! | `damage`, `old_copies` | flipped bits, and disks that go back in time |
+//! | `damage`, `last_copy`, `old_copies` | flipped bits, and disks that go back in time |
 //! | `zones` | nodes and zones that die for good |
 //! | `churn`, `mistakes`, `restores` | operators |
 //!
@@ -14,6 +14,7 @@
 
 pub(crate) mod churn;
 pub(crate) mod damage;
+pub(crate) mod last_copy;
 pub(crate) mod long;
 pub(crate) mod mistakes;
 pub(crate) mod old_copies;
@@ -30,6 +31,7 @@ use crate::world::network::NodeIndex;
 use crate::world::node::leader;
 use churn::Operator;
 use damage::Damage;
+use last_copy::LastCopy;
 use mistakes::CarelessOperator;
 use old_copies::OldCopies;
 use outages::OUTAGES;
@@ -42,6 +44,7 @@ pub(crate) struct Faults {
     pub(crate) operator: Operator,
     pub(crate) careless: CarelessOperator,
     pub(crate) damage: Damage,
+    pub(crate) last_copy: LastCopy,
     old_copies: OldCopies,
 }
 
@@ -51,6 +54,7 @@ impl Faults {
             operator: Operator::default(),
             careless: CarelessOperator::new(world.seed),
             damage: Damage::new(world),
+            last_copy: LastCopy::new(world.seed),
             old_copies: OldCopies::default(),
         }
     }

@@ -14,6 +14,7 @@ use crate::clients::near::NearEvent;
 use crate::clients::offers;
 use crate::cluster::Cluster;
 use crate::event::{Event, Repair};
+use crate::faults::last_copy::LastCopy;
 use crate::faults::outages::{self, Outage};
 use crate::faults::{Faults, churn, damage, long, old_copies, recurring, restarts, zones};
 use crate::redis;
@@ -78,6 +79,7 @@ impl Run {
         }
         zones::schedule(world);
         damage::schedule(world);
+        LastCopy::schedule(world);
         redis::schedule_faults(world);
         clients.near.schedule(world);
         churn::schedule(world);
@@ -121,6 +123,7 @@ impl Run {
 
             Event::Wake { client } => clients.wake(world, checkers, redis, client),
             Event::Resend { number } => clients.send(world, number),
+            Event::Reply { id, result } if LastCopy::has_sent(id) => faults.last_copy.replied(&result)?,
             Event::Reply { id, result } => {
                 if !callers.replied(world, id, &result) {
                     clients.replied(world, checkers, redis, id, result)?;
@@ -134,6 +137,7 @@ impl Run {
 
             Event::Fault(fault) => faults.inject(cluster, fault)?,
             Event::Damage => faults.damage.strike_and_rebuild(cluster)?,
+            Event::LastCopy => faults.last_copy.advance(cluster)?,
             Event::LongFault(fault) => long::inject(world, fault),
             Event::ZoneFault(fault) => zones::inject(cluster, fault)?,
             Event::Outage(outage) => outages::inject(cluster, outage)?,

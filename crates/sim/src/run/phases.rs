@@ -17,6 +17,7 @@ const CHECK_PROGRESS_US: u64 = 50_000;
 impl Run {
     /// Ends every fault: links, disks and processes all work again.
     pub(crate) fn heal(&mut self) -> Check {
+        self.faults.last_copy.check_done(&self.cluster.world)?;
         let world = &mut self.cluster.world;
         self.cluster.redis.heal();
         world.record(&[9], || "everything heals".to_owned());

@@ -65,6 +65,10 @@ pub struct Hazards {
     pub watches: bool,
     /// The `keep_ms` with which clients without a session wait for a lock, as REST clients do. 0 for none.
     pub keep_ms: u32,
+    /// Whether bodies are damaged and nodes search for that, in a world of the bank. Other seeds decide for themselves.
+    pub damaged_bodies: bool,
+    /// Whether that damage hits every copy of one message, and nothing else. No seed draws this.
+    pub loses_last_copy: bool,
     /// A pause or a cut that outlasts the time constants.
     pub long_fault: Option<LongFault>,
     /// The only fault of a seed in which availability is checked.

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
+use crate::bugs::{self, Bug};
 use crate::ids::{Index, NodeId};
 use crate::level;
 use crate::marks::{Rare, mark};
@@ -134,10 +135,10 @@ impl Bodies {
     ) {
         let repairs = &mut self.repairs;
         let Some(wanted) = repairs.wanted.get_mut(&id) else { return };
-        if stored.is_some() {
+        if stored.is_some() || bugs::has(Bug::LossNotReported) {
             mark(Rare::BodyCopied);
             repairs.asking.source = Some(from);
-            repairs.resolve(id, stored);
+            repairs.resolve(id, stored.filter(|_| !bugs::has(Bug::CopyNotWritten)));
         } else if wanted.damaged_on.insert(from) {
             // Only news lets the next request leave early, or damaged replicas would ask each other without a pause.
             repairs.asking.end(id);
