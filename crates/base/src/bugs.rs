@@ -134,6 +134,8 @@ bugs! {
         TurnsNotTaken,
         /// Snapshots leave out the deduplication ids.
         DedupLeftOutOfSnapshots,
+        /// An id that was sent with `dedup_ms` is forgotten after the window of its queue.
+        DedupMsIgnored,
         /// A hand-off acknowledges and enqueues although its lock is not held.
         HandOffHalfDone,
         /// A write that depends on a delivery is executed without checking the queue.

@@ -111,6 +111,7 @@ bank! {
     DeliveriesNotCounted 1 30 busy_queues "nats-server 7817: messages delivered more often than allowed";
     TurnsNotTaken 3 30 busy_queues "nats-server 7340: one tenant gets everything";
     DedupLeftOutOfSnapshots 23 30 busy_queues "copycat 14, for ids: what a snapshot forgets is done twice";
+    DedupMsIgnored 0 10 shortages "a task that runs again after the window sends its successor twice";
     HandOffHalfDone 19 10 busy_queues "transactional outbox: one of two writes";
     DeliveryNotRequired 14 10 bookmarks "bullmq 3183: the stalled worker overwrites the result of its replacement";
     WriteWithoutItsSteps 3 10 bookmarks "transactional outbox: a result without its acknowledgement";
@@ -750,4 +751,10 @@ fn last_copy_lost(swarm: &mut Swarm) {
     damaged_bodies(swarm);
     swarm.network.delay_us = (50, 2_000);
     swarm.hazards.loses_last_copy = true;
+}
+
+/// Nodes run short of space, while a worker repeats its sends.
+fn shortages(swarm: &mut Swarm) {
+    swarm.managed = false;
+    swarm.hazards.shortages = true;
 }

@@ -60,6 +60,8 @@ pub(crate) enum Event {
     Damage,
     /// The loss of a message's last copy takes its next step.
     LastCopy,
+    /// Nodes learn how much space is free, and a worker sends a job.
+    LowSpace,
     /// The long fault of the seed strikes.
     LongFault(LongFault),
     /// A fault of a seed with zones strikes.

@@ -72,6 +72,7 @@
 //! - Another program writes to Redis (`redis::outsider`). Redis is full or fails reads, and its connection drops notices.
 //! - In one seed of thirteen a process or a machine pauses, or links are cut, for up to 90 s (`faults::long`).
 //! - In one seed of twelve the nodes have zones, die for good and flap, and the planner must come to rest (`faults::zones`).
+//! - In about one seed of twelve the nodes run short of space, while a worker repeats its sends (`faults::shortages`).
 //! - A few seeds have nodes that are 170 ms of round trip apart, and a few have no fault of a node, link or disk.
 //!
 //! One seed in ten has a single lasting fault instead, such as a slow disk or narrow links (`faults::outages`).
@@ -107,6 +108,7 @@
 //!   call that was given up, and every job that waits is woken.
 //! - For damage: a damaged body ends no node and is repaired in the end, and a rebuild gives up no write.
 //!   One world of the bank damages every copy of a message, and each replica must report that (`faults::last_copy`).
+//! - For sends: an id is remembered for its `dedup_ms`, and a job passes a shortage only with `uses_reserve`.
 //! - For load: no step is busy with the state for an election timeout, no command is proposed while it is under way,
 //!   and no wait holds back the results of short commands.
 //! - For availability, in the seeds with a single fault: while a majority is healthy, each client is served within 3 s.

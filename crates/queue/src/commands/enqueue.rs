@@ -104,7 +104,8 @@ fn store_options(store: &mut Store, at: At, slot: Slot, id: Index, options: &Mes
             0 => DEDUP_WINDOW_MS_DEFAULT,
             window_ms => window_ms,
         };
-        let until = match options.dedup_ms {
+        let dedup_ms = if bugs::has(Bug::DedupMsIgnored) { 0 } else { options.dedup_ms };
+        let until = match dedup_ms {
             0 => store.time.deadline_after(at.into(), window_ms.into()),
             dedup_ms => Deadline { clock: Clock::Log, ms: at.log_ms.saturating_add(dedup_ms.max(window_ms).into()) },
         };

@@ -28,6 +28,7 @@ mod readers;
 mod received;
 pub(crate) mod recovery;
 pub(crate) mod replicas;
+pub(crate) mod send_options;
 mod services;
 pub(crate) mod shared_keys;
 mod transactions;
@@ -53,6 +54,7 @@ pub(crate) struct Checkers {
     pub(crate) availability: availability::Availability,
     pub(crate) placement: placement::PlacementChecker,
     pub(crate) earlier: earlier_cluster::EarlierCluster,
+    pub(crate) send_options: send_options::SendOptionsChecker,
     load: load::LoadChecker,
     shared_keys: shared_keys::SharedKeysChecker,
     /// The boot and the index at which each replica's state was last compared with that of the others.
@@ -67,6 +69,7 @@ impl Checkers {
             availability: Default::default(),
             placement: Default::default(),
             earlier: Default::default(),
+            send_options: Default::default(),
             load: load::LoadChecker::new(swarm.sessions),
             shared_keys: Default::default(),
             compared: BTreeMap::new(),

@@ -6,6 +6,7 @@
 //! | `long`, `outages` | one fault that lasts, beside the others or in place of them |
 //! | `restarts` | restarts at chosen moments |
 //! | `damage`, `last_copy`, `old_copies` | flipped bits, and disks that go back in time |
+//! | `shortages` | nodes that are short of space |
 //! | `zones` | nodes and zones that die for good |
 //! | `churn`, `mistakes`, `restores` | operators |
 //!
@@ -23,6 +24,7 @@ mod partitions;
 pub(crate) mod recurring;
 pub(crate) mod restarts;
 mod restores;
+pub(crate) mod shortages;
 pub(crate) mod zones;
 
 use crate::swarm::hazards;
@@ -38,6 +40,7 @@ use outages::OUTAGES;
 use partitions::SHAPES;
 use recurring::FAULTS;
 use restarts::NEW_LEADER_DIES;
+use shortages::LowSpace;
 
 /// The faults that remember something between their events.
 pub(crate) struct Faults {
@@ -45,6 +48,7 @@ pub(crate) struct Faults {
     pub(crate) careless: CarelessOperator,
     pub(crate) damage: Damage,
     pub(crate) last_copy: LastCopy,
+    pub(crate) low_space: LowSpace,
     old_copies: OldCopies,
 }
 
@@ -55,6 +59,7 @@ impl Faults {
             careless: CarelessOperator::new(world.seed),
             damage: Damage::new(world),
             last_copy: LastCopy::new(world.seed),
+            low_space: LowSpace::new(world.seed),
             old_copies: OldCopies::default(),
         }
     }
@@ -69,7 +74,7 @@ pub fn fault_names() -> Vec<&'static str> {
         &faults[..],
         &shapes,
         &outages,
-        &[NEW_LEADER_DIES],
+        &[NEW_LEADER_DIES, shortages::NAME],
         &churn::TASKS,
         &mistakes::NAMES,
         &damage::NAMES,

@@ -16,6 +16,7 @@ use crate::cluster::Cluster;
 use crate::event::{Event, Repair};
 use crate::faults::last_copy::LastCopy;
 use crate::faults::outages::{self, Outage};
+use crate::faults::shortages::LowSpace;
 use crate::faults::{Faults, churn, damage, long, old_copies, recurring, restarts, zones};
 use crate::redis;
 use crate::swarm::Options;
@@ -80,6 +81,7 @@ impl Run {
         zones::schedule(world);
         damage::schedule(world);
         LastCopy::schedule(world);
+        LowSpace::schedule(world);
         redis::schedule_faults(world);
         clients.near.schedule(world);
         churn::schedule(world);
@@ -125,6 +127,7 @@ impl Run {
             Event::Resend { number } => clients.send(world, number),
             Event::Reply { id, result } if LastCopy::has_sent(id) => faults.last_copy.replied(&result)?,
             Event::Reply { id, result } => {
+                checkers.send_options.replied(world.now_us(), id, &result)?;
                 if !callers.replied(world, id, &result) {
                     clients.replied(world, checkers, redis, id, result)?;
                 }
@@ -138,6 +141,7 @@ impl Run {
             Event::Fault(fault) => faults.inject(cluster, fault)?,
             Event::Damage => faults.damage.strike_and_rebuild(cluster)?,
             Event::LastCopy => faults.last_copy.advance(cluster)?,
+            Event::LowSpace => faults.low_space.advance(cluster)?,
             Event::LongFault(fault) => long::inject(world, fault),
             Event::ZoneFault(fault) => zones::inject(cluster, fault)?,
             Event::Outage(outage) => outages::inject(cluster, outage)?,

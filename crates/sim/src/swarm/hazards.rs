@@ -69,6 +69,8 @@ pub struct Hazards {
     pub damaged_bodies: bool,
     /// Whether that damage hits every copy of one message, and nothing else. No seed draws this.
     pub loses_last_copy: bool,
+    /// Whether nodes run short of space, while a worker sends jobs with `uses_reserve` and `dedup_ms`.
+    pub shortages: bool,
     /// A pause or a cut that outlasts the time constants.
     pub long_fault: Option<LongFault>,
     /// The only fault of a seed in which availability is checked.

@@ -251,6 +251,7 @@ impl Swarm {
                     swarm.choose_outage(seed, options.outage);
                 }
                 swarm.choose_zones(seed, options.zones);
+                swarm.choose_shortages(seed);
             }
         }
         swarm
