@@ -121,7 +121,7 @@ bank! {
     PriorityIgnored 2 10 managed_queues "bull 1775: priorities are ignored";
     LimitNotKept 3 10 managed_queues "nats-server 2314: a limit that refuses nothing";
     PurgeSparesFlights 3 10 managed_queues "RabbitMQ's queue.purge: unacknowledged messages stay";
-    FireTimesRepeatedAfterSetBack 53 10 jobs_and_clocks "cron daemons before Vixie's: a job runs twice when the clock is set back";
+    FireTimesRepeatedAfterSetBack 0 10 jobs_and_clocks "cron daemons before Vixie's: a job runs twice when the clock is set back";
     UniqueKeyFreedAtDelivery 3 10 jobs "a lock that is released when its job starts, and not when it ends";
     RateSavedUp 5 10 steady_jobs "a token bucket that is full after a pause lets twice the rate through";
     RateOpensLate 0 10 steady_jobs "a limiter that is polled once a second";
