@@ -356,8 +356,10 @@ fn a_value_that_is_read_once_stays_until_then() {
     for percent_waiting in [10, 25, 75] {
         let waiting = traces.room * percent_waiting / 100;
         let (first, second) = (traces.read_once(waiting, 0), traces.read_once(waiting, 0));
-        traces.check(&[], &first);
         // The leader learns from misses how long a value has to wait, so a new one loses some values.
+        let cold_ratio = traces.check(&[], &first);
+        let cold_ratio_min = short_or_full(0.95, 0.88);
+        assert!(cold_ratio > cold_ratio_min, "{cold_ratio:.3} after a cold start with {percent_waiting}% waiting");
         let ratio = traces.check(&first, &second);
         assert!(ratio > 0.9, "{ratio:.3} with {percent_waiting}% waiting");
     }
