@@ -4,7 +4,8 @@
 use std::process::Stdio;
 use std::time::Duration;
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::io::Errno;
+use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 use tokio::task::JoinSet;
 use trine_protocol::cache::Put;
 use trine_protocol::client::{Client, ClientConfig};
@@ -340,23 +341,24 @@ async fn a_command_under_a_lock_is_ended_before_the_lease_can_be() {
     assert_eq!(code(&mut run("exit 17")), Some(17));
     assert!(client.explain_lock("job").await.unwrap().holders.is_empty(), "the lock is released when the command ends");
     // A command that ignores SIGTERM, and a cluster that stops answering.
-    let mut stubborn = run("trap '' TERM; touch begun; while :; do sleep 0.1; touch alive; done");
-    wait::until_blocking("the command", LONG, || folder.path().join("begun").exists().then_some(()));
+    let mut stubborn = run("trap '' TERM; echo $$ > pid; while :; do echo >> beats; sleep 0.1; done");
+    let read = |name: &str| std::fs::read_to_string(folder.path().join(name));
+    wait::until_blocking("the command", LONG, || read("beats").ok());
     for node in [1, 2, 3] {
         cluster.node(node).signal(Signal::STOP);
     }
-    let began = wait::now();
-    let ended = stubborn.wait().unwrap();
-    let took = wait::now() - began;
-    assert_eq!(ended.code(), Some(4));
-    assert!(took < Duration::from_millis(3_000 + 500), "{took:?} with a lease of 3 s");
-    std::fs::remove_file(folder.path().join("alive")).unwrap();
-    std::thread::sleep(Duration::from_millis(500));
-    assert!(!folder.path().join("alive").exists(), "the command still runs");
+    let beats_before = read("beats").unwrap().lines().count();
+    assert_eq!(code(&mut stubborn), Some(4));
+    // The command's own beats measure how long it went on. A clock would also count the time in which a busy machine
+    // ran neither the command nor this test.
+    let beats = read("beats").unwrap().lines().count() - beats_before;
+    assert!(beats <= 30, "{beats} beats of 0.1 s with a lease of 3 s");
+    let pid = Pid::from_raw(read("pid").unwrap().trim().parse().unwrap()).unwrap();
+    assert_eq!(test_kill_process(pid), Err(Errno::SRCH), "the command still runs");
     for node in [1, 2, 3] {
         cluster.node(node).signal(Signal::CONT);
     }
-    println!("the command was ended {took:?} after the cluster froze");
+    println!("the command was ended {beats} beats after the cluster froze");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
