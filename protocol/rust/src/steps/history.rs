@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::time::Duration;
 
+use tokio::time::sleep;
+use trine_protocol::error::Outcome as RequestOutcome;
 use trine_protocol::limits::{LIST_MAX, STEPS_MAX};
 use trine_protocol::operations::{self, ask};
 use trine_protocol::queue::{
@@ -15,7 +17,7 @@ use super::branch::Halt;
 use super::{StepKey, key_of, lock};
 use crate::failure::Outcome;
 use crate::job::Attempt;
-use crate::retry::until_answered;
+use crate::retry::{is_refusal, pause_after, until_answered};
 
 /// How long a job waits if a cluster below feature level 5 has no room for its steps.
 const WAIT_FOR_ROOM: Duration = Duration::from_secs(5);
@@ -110,8 +112,27 @@ impl Attempt {
         if history.stores_failures {
             waits.iter().for_each(|step| history.edit(step, |entry| entry.awaited = false));
             for batch in waits.chunks(LIST_MAX) {
-                self.update(change(batch.to_vec())).await.map_err(|error| self.steps.fail(error))?;
+                self.update_or_give_back(change(batch.to_vec())).await?;
             }
+        }
+        Ok(())
+    }
+
+    /// After an unknown outcome, this gives the job back, because repeating the request would open a race: the
+    /// repetition succeeds, the handler waits for one of the steps again, and only then the first request arrives. The
+    /// job would sleep through the end of that wait. Once the delivery is over, the node refuses the late request.
+    ///
+    /// The client's own retries are safe, because its session executes them only once.
+    async fn update_or_give_back(&self, change: StepChange) -> Result<(), Halt> {
+        let update = UpdateSteps::new(&self.delivery.queue, self.delivery.receipt, change);
+        while let Err(error) = ask(&self.client, update.clone()).await {
+            if error.code.outcome() == RequestOutcome::Unknown {
+                return Err(self.steps.end(Outcome::GIVEN_BACK));
+            }
+            if is_refusal(&error) {
+                return Err(self.steps.fail(error));
+            }
+            sleep(pause_after(&error)).await;
         }
         Ok(())
     }

@@ -11,6 +11,7 @@ mod sending;
 mod steps;
 mod stopping;
 mod suspects;
+mod unknown_outcomes;
 
 use std::time::Duration;
 
