@@ -126,6 +126,7 @@ describe("a client in an outage", { concurrency: true, timeout: 3 * PATIENCE_MS 
   });
 
   test("gives a slow cluster a write once", async (t) => {
+    const clock = testClock();
     function slow() {
       let probes = 0;
       return standIn(async (path) => {
@@ -133,13 +134,14 @@ describe("a client in an outage", { concurrency: true, timeout: 3 * PATIENCE_MS 
           probes++;
           return 200;
         }
-        // By the fourth probe, the client would have left a silent node, and would have added a try to a read.
-        const enough = probes + 4;
+        // A read would get another try in this time. By the third probe, the client would have left a silent node.
+        clock.advance(2_500);
+        const enough = probes + 3;
         await until(() => probes >= enough);
         return undefined;
       });
     }
-    const { trine, queue } = fixture(t, { urls: [await slow(), await slow()] });
+    const { trine, queue } = fixture(t, { urls: [await slow(), await slow()], clock });
     assert.equal(await trine.cache.add(queue), 1);
   });
 
