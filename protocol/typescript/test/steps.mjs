@@ -147,7 +147,7 @@ describe("a job with steps", { concurrency: true, timeout: 3 * PATIENCE_MS }, ()
     const { trine, queue, task } = fixture(t);
     const proxy = await recorder(async (noted) => {
       const [held] = proxy.to("queue/ignore-steps");
-      if (noted === held) return 504;
+      if (noted === held) return { code: "OutcomeUnknown", outcome: "unknown", detail: "no answer from the leader" };
       // The request reaches the node at the worst time, just before the job is put off.
       if (noted.route === "queue/snooze") await trine.request(held.route, held.body).catch(() => {});
       return undefined;
