@@ -98,14 +98,14 @@ impl Agent {
 
     fn filled(&mut self, turn: &mut AgentTurn<'_>, fill: Fill) {
         let key = fill.key.as_str();
-        let Some(State::Reading(reading)) = self.slots.get(key).map(|slot| &slot.state) else { return };
+        let Some(State::Reading(reading)) = self.lines.state(key) else { return };
         let is_other = !reading.is_answered_by(fill.request) && !bugs::has(Bug::FillForAnyRequest);
         if is_other || self.lease.tag() != Some(fill.tag) {
             return;
         }
         let reading = reading.clone();
         self.set(key, State::Invalid);
-        self.schedule(key, None);
+        self.lines.schedule(key, None);
         let poisoned = fill.request <= reading.poisoned_through && !bugs::has(Bug::FillInstalledAfterInvalidation);
         if poisoned {
             mark(Rare::FillPoisoned);
@@ -123,7 +123,7 @@ impl Agent {
             _ => usize::MAX,
         };
         for _ in 0..usable {
-            let Some(slot) = self.slots.get_mut(key) else { break };
+            let Some(slot) = self.lines.get_mut(key) else { break };
             if slot.waiting.front().is_none_or(|(_, operation)| !operation.reads()) {
                 break;
             }
@@ -149,14 +149,14 @@ impl Agent {
     }
 
     fn read_failed(&mut self, turn: &mut AgentTurn<'_>, request: u64, key: &str, error: &Error) {
-        let Some(slot) = self.slots.get_mut(key) else { return };
+        let Some(slot) = self.lines.get_mut(key) else { return };
         if !matches!(&slot.state, State::Reading(reading) if reading.is_answered_by(request)) {
             return;
         }
         let failed: Vec<u64> = slot.waiting.iter().filter(|(_, it)| it.reads()).map(|(caller, _)| *caller).collect();
         slot.waiting.retain(|(_, operation)| !operation.reads());
         self.set(key, State::Invalid);
-        self.schedule(key, None);
+        self.lines.schedule(key, None);
         for caller in failed {
             self.reply(turn, caller, Err(error.clone()));
         }
@@ -166,7 +166,7 @@ impl Agent {
     /// The write is done, and the node may own the line now.
     fn granted(&mut self, turn: &mut AgentTurn<'_>, grant: &Grant) {
         let key = grant.key.as_str();
-        let Some(State::Writing(writing)) = self.slots.get(key).map(|slot| &slot.state) else { return };
+        let Some(State::Writing(writing)) = self.lines.state(key) else { return };
         if writing.write != grant.write {
             return;
         }
@@ -191,7 +191,7 @@ impl Agent {
 
     fn write_failed(&mut self, turn: &mut AgentTurn<'_>, key: &str, refusal: Refusal) {
         let Refusal { request, write, error, stored } = refusal;
-        let Some(State::Writing(writing)) = self.slots.get(key).map(|slot| &slot.state) else { return };
+        let Some(State::Writing(writing)) = self.lines.state(key) else { return };
         if writing.write != write {
             return;
         }
@@ -211,7 +211,7 @@ impl Agent {
     pub(super) fn answer_write(&mut self, turn: &mut AgentTurn<'_>, key: &str, result: Result<WriteDone, Error>) {
         let State::Writing(writing) = self.set(key, State::Invalid) else { return };
         turn.sequences.done(writing.write.session, writing.write.sequence);
-        self.schedule(key, None);
+        self.lines.schedule(key, None);
         if let Ok(done) = &result {
             self.remember_write(done.epoch);
         }
@@ -235,18 +235,8 @@ impl Agent {
 
     /// Main memory has the line up to `version`, and the node still owns it.
     fn stored(&mut self, turn: &mut AgentTurn<'_>, key: &str, epoch: Index, version: Version) {
-        let Some(slot) = self.slots.get_mut(key) else { return };
-        let dirty_before = slot.state.dirty_value();
-        let State::Owned(owned) = &mut slot.state else { return };
-        if owned.epoch != epoch || version.epoch != epoch {
-            return;
-        }
-        self.counts.write_backs += u64::from(version.count > owned.stored_count);
-        owned.stored_count = owned.stored_count.max(version.count);
-        if let Some(sent_us) = owned.write_back_us.take() {
-            owned.dirty_since_us = sent_us;
-        }
-        self.dirty.change(dirty_before, slot.state.dirty_value());
+        let Some(is_news) = self.lines.note_stored(key, epoch, version) else { return };
+        self.counts.write_backs += u64::from(is_news);
         turn.out.journal.push(JournalRecord::Ended { key: key.to_owned(), version });
         self.journaled += 1;
     }
@@ -254,7 +244,7 @@ impl Agent {
     /// The ownership is over. The node keeps a clean copy if it may.
     fn ownership_ended(&mut self, turn: &mut AgentTurn<'_>, ended: &EndedOwnership) {
         let key = ended.key.as_str();
-        match self.slots.get(key).map(|slot| &slot.state) {
+        match self.lines.state(key) {
             Some(State::Leaving(leaving)) if leaving.epoch == ended.epoch => {}
             Some(State::Owned(owned)) if owned.epoch == ended.epoch => {
                 // The home is right. From now on the node must not serve or acknowledge anything of this line.
@@ -266,7 +256,7 @@ impl Agent {
         }
         let State::Leaving(leaving) = self.take(key) else { return };
         let last = leaving.value.version;
-        self.schedule(key, None);
+        self.lines.schedule(key, None);
         turn.out.journal.push(JournalRecord::Ended { key: key.to_owned(), version: last });
         self.journaled += 1;
         self.counts.write_backs += u64::from(leaving.dirty && ended.version == last);

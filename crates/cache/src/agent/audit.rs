@@ -4,8 +4,6 @@
 //! is still served when the answer comes, and is older or has another value under the same version, violates the
 //! cache's guarantee. That should never happen; the count of audits shows that the check ran.
 
-use std::ops::Bound;
-
 use trine_protocol::cache::Version;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -62,10 +60,9 @@ impl Agent {
 
     /// Searches a few slots for a clean line, and goes on behind them the next time.
     fn next_clean_line(&mut self) -> Option<(String, Version, u64)> {
-        let range = (Bound::Excluded(self.audit.after.as_str()), Bound::Unbounded);
         let mut last = String::new();
         let mut found = None;
-        for (key, slot) in self.slots.range::<str, _>(range).take(SCAN_MAX) {
+        for (key, slot) in self.lines.after(&self.audit.after).take(SCAN_MAX) {
             (**key).clone_into(&mut last);
             if let State::Clean(clean) = &slot.state {
                 found = Some((key.to_string(), clean.value.version, checksum(&clean.value)));
@@ -87,7 +84,7 @@ impl Agent {
         newest_checksum: Option<u64>,
     ) {
         let Some(copy) = self.audit.question.take_if(|question| question.request == request) else { return };
-        let Some(State::Clean(clean)) = self.slots.get(copy.key.as_str()).map(|slot| &slot.state) else { return };
+        let Some(State::Clean(clean)) = self.lines.state(copy.key.as_str()) else { return };
         // A line that has changed since, or is no longer served, proves nothing.
         if clean.value.version != copy.version || self.valid_tag(turn.now_us) != Some(tag) {
             return;

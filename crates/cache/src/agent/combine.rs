@@ -152,7 +152,7 @@ impl Agent {
         if !self.features.combines_writes {
             return None;
         }
-        let waiting = &mut self.slots.get_mut(key)?.waiting;
+        let waiting = &mut self.lines.get_mut(key)?.waiting;
         let length = run_length(waiting.iter().map(|(_, operation)| operation));
         if length < 2 {
             return None;
@@ -194,7 +194,7 @@ impl Agent {
             }
             again.push((caller, operation));
         }
-        let Some(slot) = self.slots.get_mut(key) else { return };
+        let Some(slot) = self.lines.get_mut(key) else { return };
         for operation in again.into_iter().rev() {
             slot.waiting.push_front(operation);
         }

@@ -17,11 +17,9 @@ impl Hash for Agent {
             config: _,
             features: _,
             lease,
-            slots,
-            due: _,
+            lines,
             callers,
             written_epochs: _,
-            order: _,
             last_request,
             journaled: _,
             flushing,
@@ -32,8 +30,6 @@ impl Hash for Agent {
             unused_fills,
             released,
             release_us,
-            owning: _,
-            dirty: _,
             counts: _,
             audit: _,
             history: _,
@@ -55,7 +51,7 @@ impl Hash for Agent {
         )
             .hash(hasher);
         report.hash(hasher);
-        for (key, slot) in slots {
+        for (key, slot) in lines.iter() {
             (key, &slot.state, &slot.waiting, slot.due_us).hash(hasher);
         }
         for (_, key) in flushing {

@@ -3,9 +3,8 @@
 //! A clean line goes at once, and the home is told later. A dirty one is written back first, and goes when its turn comes
 //! again.
 
-use trine_base::bugs::{self, Bug};
-
-use super::slot::{Slot, State};
+use super::lines::Victim;
+use super::slot::State;
 use super::{Agent, AgentTurn};
 use crate::eviction::SCAN_MAX;
 
@@ -22,36 +21,26 @@ impl Agent {
     /// Changes how many bytes the lines may take, and begins to make room. The next call goes on.
     pub fn limit_lines(&mut self, turn: &mut AgentTurn<'_>, bytes_max: usize) {
         self.config.lines_bytes_max = bytes_max;
-        self.order.limit(bytes_max);
-        self.evict_within(turn, SCAN_TO_SHRINK_MAX.min(self.order.lines()));
+        self.lines.limit(bytes_max);
+        self.evict_within(turn, SCAN_TO_SHRINK_MAX.min(self.lines.order().lines()));
     }
 
     fn evict_within(&mut self, turn: &mut AgentTurn<'_>, mut budget: usize) {
-        while self.order.bytes() > self.config.lines_bytes_max {
-            let Some((index, key)) = self.order.victim(&mut budget) else { return };
-            let key = key.to_owned();
-            let slot = self.slots.get_mut(key.as_str()).expect("every line in the order has a slot");
-            let may_go = matches!(slot.state, State::Clean(_)) || bugs::has(Bug::DirtyLineEvicted);
-            if !may_go {
-                self.order.spare(index);
-                self.leave(turn, &key, None);
-                continue;
-            }
-            slot.line_index = None;
+        while self.lines.order().bytes() > self.config.lines_bytes_max {
+            let key = match self.lines.next_victim(&mut budget) {
+                None => return,
+                Some(Victim::Spared(key)) => {
+                    self.leave(turn, &key, None);
+                    continue;
+                }
+                Some(Victim::Evicted(key)) => key,
+            };
             self.set_cause(turn, "others need its room");
             self.counts.evictions += 1;
-            self.order.evict(index);
             turn.out.retract(&key);
             self.set(&key, State::Invalid);
             self.serve_waiting(turn, &key);
             self.note_evicted(turn, key);
-        }
-    }
-
-    /// Counts a hit that the agent served itself; readers count theirs in the table of lines.
-    pub(super) fn count_visit(&self, slot: &Slot) {
-        if let Some(index) = slot.line_index {
-            self.order.visits(index).bump();
         }
     }
 }

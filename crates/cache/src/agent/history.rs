@@ -84,7 +84,7 @@ impl Agent {
 
     /// Explains the state of a key on this node.
     pub fn explain(&self, key: &str, now_us: u64) -> Explained {
-        let slot = self.slots.get(key);
+        let slot = self.lines.get(key);
         let version = match slot.map(|slot| &slot.state) {
             Some(State::Clean(clean)) => Some(clean.value.version),
             Some(State::Owned(owned)) => Some(owned.value.version),

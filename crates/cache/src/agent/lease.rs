@@ -94,11 +94,7 @@ impl Agent {
             self.release_us = turn.now_us + self.config.retry_us;
             turn.out.to_home.push(ToHome::Release { incarnation: self.incarnation, tag });
         }
-        while let Some((due_us, key)) = self.due.first().cloned() {
-            if due_us > turn.now_us {
-                break;
-            }
-            self.schedule(&key, None);
+        while let Some(key) = self.lines.pop_due(turn.now_us) {
             self.on_due(turn, &key);
         }
         self.tend_full_write_backs(turn);
@@ -148,7 +144,7 @@ impl Agent {
     pub fn rests(&self, until_us: u64) -> bool {
         self.valid_tag(until_us).is_some()
             && !self.renewal_is_due(until_us)
-            && self.due.first().is_none_or(|(due_us, _)| *due_us > until_us)
+            && !self.lines.is_any_due(until_us)
             && self.full_write_backs.is_empty()
             && self.fill_waiters.is_empty()
             && self.unused_fills.is_empty()
@@ -188,7 +184,7 @@ impl Agent {
         self.lease.home = Some(tag.term);
         self.lease.held = Some(Held { tag, until_us });
         turn.out.publish.push(LineChange::Lease(tag, until_us));
-        for key in self.keys(|_| true) {
+        for key in self.lines.keys(|_| true) {
             if bugs::has(Bug::LinesKeptAcrossLeases) || bugs::has(Bug::OwnerResumes) {
                 self.publish(turn, &key);
             }
@@ -260,9 +256,9 @@ impl Agent {
     fn end_lease(&mut self, turn: &mut AgentTurn<'_>) {
         self.lease.held = None;
         turn.out.retract_all();
-        for key in self.keys(|_| true) {
+        for key in self.lines.keys(|_| true) {
             self.lapse_line(&key);
-            let slot = self.slots.get_mut(&key).expect("listed above");
+            let slot = self.lines.get_mut(&key).expect("listed above");
             // A write that was sent to the home is not among them: the log knows it by its number. A client that asked
             // for the write-back of a line in MI gets it.
             let is_leaving = matches!(slot.state, State::Leaving(_));
@@ -274,8 +270,8 @@ impl Agent {
                 let error = self.no_lease();
                 self.reply(turn, caller, Err(error));
             }
-            self.schedule(&key, None);
-            self.tidy(&key);
+            self.lines.schedule(&key, None);
+            self.lines.tidy(&key);
         }
     }
 

@@ -11,7 +11,8 @@
 //!
 //! Every input is a method of [`Agent`] and appends its effects to an [`AgentOut`]. `serve` has the clients' operations
 //! and is where to start; `answer` handles the home's answers and `snoop` its questions. `lease` keeps the bus
-//! lease, `combine` lets write-throughs share an entry, `evict` makes room. `slot` has the states.
+//! lease, `combine` lets write-throughs share an entry, `evict` makes room. `slot` has the states, and `lines` the
+//! table of all slots.
 //!
 //! Invariants:
 //!
@@ -42,6 +43,7 @@ mod fill_leases;
 mod history;
 mod large;
 mod lease;
+mod lines;
 mod report;
 mod serve;
 mod slot;
@@ -53,7 +55,7 @@ mod testing;
 mod tests;
 mod write_back_all;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use audit::Audit;
@@ -61,9 +63,9 @@ pub(super) use audit::checksum;
 use fill_leases::FillWaiters;
 use history::History;
 use lease::BusLease;
+use lines::Lines;
 pub use slot::CacheOperation;
 use slot::{Leaving, Owned, Slot, State};
-use stats::Dirty;
 pub use stats::{Counts, Stats};
 use trine_base::bugs::{self, Bug};
 use trine_base::ids::{GroupId, Incarnation, Index, NodeId};
@@ -72,7 +74,6 @@ use trine_protocol::{Error, Response};
 use write_back_all::FullWriteBack;
 
 use super::config::Config;
-use super::eviction::S3Fifo;
 use super::journal::JournalRecord;
 use super::line::{Line, LineChange};
 use super::message::ToHome;
@@ -144,16 +145,11 @@ pub struct Agent {
     config: Config,
     features: Features,
     lease: BusLease,
-    /// The slots are boxed, because a B-tree reserves space for about twice as many values as it has.
-    slots: BTreeMap<Arc<str>, Box<Slot>>,
-    /// When each slot is to be checked again.
-    due: BTreeSet<(u64, String)>,
+    lines: Lines,
     /// The key that each waiting client asked for.
     callers: BTreeMap<u64, String>,
     /// With Redis: the log entries of this node's latest write-throughs, oldest first.
     written_epochs: VecDeque<Index>,
-    /// The lines in the order in which they are to be evicted, with their bytes.
-    order: S3Fifo,
     /// The number of the newest request to the home.
     last_request: u64,
     /// How many journal records were handed out; the number of the last one is its ticket.
@@ -172,9 +168,6 @@ pub struct Agent {
     released: bool,
     /// When to send the next `Release`.
     release_us: u64,
-    /// The slots in which this node is the owner or may become it. Counted, because every tick asks.
-    owning: usize,
-    dirty: Dirty,
     counts: Counts,
     audit: Audit,
     history: History,
@@ -190,7 +183,7 @@ impl Agent {
         config: Config,
         journal: &[JournalRecord],
     ) -> Self {
-        let order = S3Fifo::new(config.lines_bytes_max);
+        let lines = Lines::new(config.lines_bytes_max);
         let mut agent = Self {
             group,
             node,
@@ -198,11 +191,9 @@ impl Agent {
             config,
             features: Features::default(),
             lease: BusLease::default(),
-            slots: BTreeMap::new(),
-            due: BTreeSet::new(),
+            lines,
             callers: BTreeMap::new(),
             written_epochs: VecDeque::new(),
-            order,
             last_request: 1,
             journaled: 0,
             flushing: VecDeque::new(),
@@ -213,8 +204,6 @@ impl Agent {
             unused_fills: BTreeMap::new(),
             released: false,
             release_us: 0,
-            owning: 0,
-            dirty: Dirty::default(),
             counts: Counts::default(),
             audit: Audit::default(),
             history: History::default(),
@@ -252,9 +241,9 @@ impl Agent {
             JournalRecord::Ended { key, version } => {
                 let is_covered =
                     |slot: &Slot| matches!(&slot.state, State::Leaving(it) if it.value.version <= *version);
-                if self.slots.get(key.as_str()).is_some_and(|slot| is_covered(slot)) {
+                if self.lines.get(key.as_str()).is_some_and(|slot| is_covered(slot)) {
                     self.set(key, State::Invalid);
-                    self.tidy(key);
+                    self.lines.tidy(key);
                 }
             }
         }
@@ -269,14 +258,14 @@ impl Agent {
     pub fn drain(&mut self, turn: &mut AgentTurn<'_>) {
         self.set_cause(turn, "the node is about to stop");
         self.draining = true;
-        for key in self.keys(|state| matches!(state, State::Owned(_))) {
+        for key in self.lines.keys(|state| matches!(state, State::Owned(_))) {
             self.leave(turn, &key, None);
         }
     }
 
     /// Whether main memory has everything that this node wrote.
     pub fn is_drained(&self) -> bool {
-        self.owning == 0
+        !self.lines.may_own_any()
     }
 
     /// Whether, besides, the home knows that this node owns nothing. A crash can make a node forget an ownership that
@@ -292,72 +281,22 @@ impl Agent {
 
     /// The name of a key's state on this node, transient states included.
     pub fn state_name(&self, key: &str) -> &'static str {
-        self.slots.get(key).map_or("I", |slot| slot.state.name())
+        self.lines.get(key).map_or("I", |slot| slot.state.name())
     }
 
-    fn keys(&self, wanted: impl Fn(&State) -> bool) -> Vec<Arc<str>> {
-        self.slots.iter().filter(|(_, slot)| wanted(&slot.state)).map(|(key, _)| Arc::clone(key)).collect()
-    }
-
-    /// The one allocation of a key that its slot, its entry in the order and its line share.
-    fn shared_key(&self, key: &str) -> Arc<str> {
-        self.slots.get_key_value(key).map_or_else(|| key.into(), |(key, _)| Arc::clone(key))
-    }
-
-    /// Changes a key's state, and keeps the statistics and the order of eviction up to date. Returns the former state.
+    /// [`Lines::set`], with an entry in the history.
     fn set(&mut self, key: &str, state: State) -> State {
-        let shared = self.shared_key(key);
-        let slot = self.slots.entry(Arc::clone(&shared)).or_default();
-        self.owning = self.owning + usize::from(state.may_own()) - usize::from(slot.state.may_own());
-        self.dirty.change(slot.state.dirty_value(), state.dirty_value());
-        self.history.note(key, slot.state.name(), state.name());
-        match (slot.line_index, state.line_bytes(key, &self.config)) {
-            (None, Some(bytes)) => slot.line_index = Some(self.order.insert(shared, bytes)),
-            (Some(index), Some(bytes)) => self.order.resize(index, bytes),
-            (Some(index), None) => {
-                slot.line_index = None;
-                self.order.remove(index);
-            }
-            (None, None) => {}
-        }
-        std::mem::replace(&mut slot.state, state)
+        let name = state.name();
+        let former = self.lines.set(key, state, &self.config);
+        self.history.note(key, former.name(), name);
+        former
     }
 
-    /// Takes a key's state, and leaves I. The slot keeps its position in the order of eviction, so [`Agent::set`] must
-    /// follow in the same step.
+    /// [`Lines::take`], with an entry in the history.
     fn take(&mut self, key: &str) -> State {
-        let Some(slot) = self.slots.get_mut(key) else { return State::Invalid };
-        self.owning -= usize::from(slot.state.may_own());
-        self.dirty.change(slot.state.dirty_value(), None);
-        self.history.note(key, slot.state.name(), "I");
-        std::mem::take(&mut slot.state)
-    }
-
-    /// Removes the key's slot if it is empty. Otherwise frees its empty queues, which would take more memory than a
-    /// small line.
-    fn tidy(&mut self, key: &str) {
-        let Some(slot) = self.slots.get_mut(key).filter(|slot| slot.waiting.is_empty()) else { return };
-        slot.waiting = VecDeque::new();
-        match &mut slot.state {
-            State::Invalid => {
-                self.schedule(key, None);
-                self.slots.remove(key);
-            }
-            State::Owned(owned) if owned.unflushed.is_empty() => owned.unflushed = VecDeque::new(),
-            _ => {}
-        }
-    }
-
-    /// Sets when to check the key again, instead of the time that was set before.
-    fn schedule(&mut self, key: &str, due_us: Option<u64>) {
-        let Some(slot) = self.slots.get_mut(key) else { return };
-        if let Some(old) = slot.due_us.take() {
-            self.due.remove(&(old, key.to_owned()));
-        }
-        if let Some(due_us) = due_us {
-            slot.due_us = Some(due_us);
-            self.due.insert((due_us, key.to_owned()));
-        }
+        let Some(former) = self.lines.take(key) else { return State::Invalid };
+        self.history.note(key, former.name(), "I");
+        former
     }
 
     fn next_request(&mut self) -> u64 {

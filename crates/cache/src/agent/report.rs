@@ -40,9 +40,9 @@ impl Agent {
         let mut evicted = std::mem::take(&mut self.report.evicted);
         let Some(tag) = self.valid_tag(turn.now_us).filter(|_| self.features.sends_reports) else { return };
         // Without a slot the node takes no copy but by a later request than this report.
-        evicted.retain(|key| !self.slots.contains_key(key.as_str()));
+        evicted.retain(|key| self.lines.get(key).is_none());
         let mut used = Vec::new();
-        self.order.take_hits(&mut self.report.hand, SCAN_MAX, |key| used.push(fingerprint(key)));
+        self.lines.order().take_hits(&mut self.report.hand, SCAN_MAX, |key| used.push(fingerprint(key)));
         if !evicted.is_empty() || !used.is_empty() {
             let request = self.next_request();
             turn.out.to_home.push(ToHome::Report { request, tag, evicted, used });

@@ -33,8 +33,7 @@ impl Agent {
             let error = Error::new(ErrorCode::ShuttingDown, format!("{} is about to stop", self.node));
             return turn.out.reply.push((caller, Err(error)));
         }
-        let shared = self.shared_key(key);
-        let waiting = &mut self.slots.entry(shared).or_default().waiting;
+        let waiting = &mut self.lines.get_or_insert(key).waiting;
         if waiting.len() >= self.config.waiting_max {
             let what = format!("{} requests wait for key '{key}' on {} already", waiting.len(), self.node);
             return turn.out.reply.push((caller, Err(Error::new(ErrorCode::Overloaded, what).retry_after(100))));
@@ -53,7 +52,7 @@ impl Agent {
         self.full_write_backs.retain(|write_back| write_back.caller != caller);
         self.abandon_fill(caller);
         let Some(key) = self.callers.remove(&caller) else { return };
-        let Some(slot) = self.slots.get_mut(key.as_str()) else { return };
+        let Some(slot) = self.lines.get_mut(key.as_str()) else { return };
         if let Some(position) = slot.waiting.iter().position(|(other, _)| *other == caller) {
             slot.waiting.remove(position);
             if let State::Reading(reading) = &mut slot.state {
@@ -72,7 +71,7 @@ impl Agent {
 
     /// When the value may expire, if the line is here in that version and nothing in progress would change it.
     pub fn stable_until_us(&self, key: &str, version: Version) -> Option<u64> {
-        let slot = self.slots.get(key)?;
+        let slot = self.lines.get(key)?;
         let until_us = match &slot.state {
             State::Clean(clean) if clean.value.version == version => clean.until_us,
             State::Owned(owned) if owned.value.version == version && owned.unflushed.is_empty() && !owned.leaving => {
@@ -99,49 +98,32 @@ impl Agent {
 
     /// Shows the write of that journal record to readers, and answers its client.
     fn show_flushed(&mut self, turn: &mut AgentTurn<'_>, key: &str, ticket: u64) {
-        let Some(slot) = self.slots.get_mut(key) else { return };
-        let dirty_before = slot.state.dirty_value();
-        let State::Owned(owned) = &mut slot.state else { return };
-        if owned.unflushed.front().is_none_or(|write| write.ticket != ticket) {
-            return;
-        }
-        let write = owned.unflushed.pop_front().expect("checked above");
-        if !owned.is_dirty() {
-            owned.dirty_since_us = turn.now_us;
-        }
-        owned.value = write.value;
-        let version = owned.value.version;
-        let leaves = owned.leaving && owned.unflushed.is_empty();
-        let leaving_for = owned.leaving_for;
-        self.dirty.change(dirty_before, slot.state.dirty_value());
-        if let (Some(index), Some(bytes)) = (slot.line_index, slot.state.line_bytes(key, &self.config)) {
-            self.order.resize(index, bytes);
-        }
+        let Some(write) = self.lines.note_flushed(key, ticket, turn.now_us, &self.config) else { return };
         self.publish(turn, key);
-        self.reply(turn, write.caller, Ok(written(version, write.sum)));
-        if leaves {
-            self.hand_over(turn, key, leaving_for);
+        self.reply(turn, write.caller, Ok(written(write.version, write.sum)));
+        if write.leaves {
+            self.hand_over(turn, key, write.leaving_for);
         }
         self.serve_waiting(turn, key);
     }
 
     /// Serves the operations that wait for the key, in order, as far as the line's state allows.
     pub(super) fn serve_waiting(&mut self, turn: &mut AgentTurn<'_>, key: &str) {
-        while let Some(slot) = self.slots.get(key) {
+        while let Some(slot) = self.lines.get(key) {
             let Some((caller, operation)) = slot.waiting.front().cloned() else { break };
             if !self.serve(turn, key, caller, &operation) {
                 break;
             }
-            if let Some(slot) = self.slots.get_mut(key) {
+            if let Some(slot) = self.lines.get_mut(key) {
                 slot.waiting.pop_front();
             }
         }
-        self.tidy(key);
+        self.lines.tidy(key);
     }
 
     /// Serves one operation. False if it has to wait, for the home or for the journal.
     fn serve(&mut self, turn: &mut AgentTurn<'_>, key: &str, caller: u64, operation: &CacheOperation) -> bool {
-        match self.slots.get(key).map(|slot| &slot.state) {
+        match self.lines.state(key) {
             Some(State::Invalid) => match operation {
                 CacheOperation::Write(mutation) => self.ask_to_write(turn, key, caller, mutation.clone()),
                 CacheOperation::Get
@@ -164,12 +146,12 @@ impl Agent {
     }
 
     fn serve_clean(&mut self, turn: &mut AgentTurn<'_>, key: &str, caller: u64, operation: &CacheOperation) -> bool {
-        let Some(slot) = self.slots.get(key) else { return false };
+        let Some(slot) = self.lines.get(key) else { return false };
         let State::Clean(clean) = &slot.state else { return false };
         match operation {
             CacheOperation::Get | CacheOperation::GetOrFill(_) => {
                 let answer = got(&clean.value, clean.state, Source::LocalCache);
-                self.count_visit(slot);
+                self.lines.count_visit(slot);
                 self.answer_read(turn, key, caller, operation, answer);
             }
             CacheOperation::GetTtl => {
@@ -190,12 +172,12 @@ impl Agent {
     }
 
     fn serve_owned(&mut self, turn: &mut AgentTurn<'_>, key: &str, caller: u64, operation: &CacheOperation) -> bool {
-        let Some(slot) = self.slots.get(key) else { return false };
+        let Some(slot) = self.lines.get(key) else { return false };
         let State::Owned(owned) = &slot.state else { return false };
         match operation {
             CacheOperation::Get | CacheOperation::GetOrFill(_) => {
                 let answer = got(&owned.value, LineState::M, Source::LocalCache);
-                self.count_visit(slot);
+                self.lines.count_visit(slot);
                 self.answer_read(turn, key, caller, operation, answer);
             }
             CacheOperation::GetTtl => {
@@ -210,14 +192,14 @@ impl Agent {
             CacheOperation::Write(mutation)
                 if mutation.is_write_through()
                     || mutation.outgrows(owned.first_bytes)
-                    || self.dirty.exceeds(self.config.dirty_bytes_max, mutation) =>
+                    || self.lines.dirty().exceeds(self.config.dirty_bytes_max, mutation) =>
             {
                 self.leave(turn, key, None);
                 return false;
             }
             CacheOperation::Write(mutation) => match mutation.apply_to(key, owned.newest()) {
                 Ok(new) => {
-                    self.count_visit(slot);
+                    self.lines.count_visit(slot);
                     self.write_locally(turn, key, caller, new);
                 }
                 // The value that forbids it may be a write that is not on disk yet, and may never be.
@@ -229,7 +211,7 @@ impl Agent {
     }
 
     fn write_locally(&mut self, turn: &mut AgentTurn<'_>, key: &str, caller: u64, new: NewValue) {
-        let Some(State::Owned(owned)) = self.slots.get_mut(key).map(|slot| &mut slot.state) else { return };
+        let Some(State::Owned(owned)) = self.lines.state_mut(key) else { return };
         self.journaled += 1;
         let ticket = self.journaled;
         let newest = owned.newest().version;
@@ -246,15 +228,15 @@ impl Agent {
             turn.out.publish(key.into(), line);
         }
         turn.out.journal.push(JournalRecord::Written { key: key.to_owned(), dirty: value });
-        if self.slots.get(key).is_some_and(|slot| slot.due_us.is_none()) {
-            self.schedule(key, Some(turn.now_us + self.config.dirty_us_max / 2));
+        if self.lines.get(key).is_some_and(|slot| slot.due_us.is_none()) {
+            self.lines.schedule(key, Some(turn.now_us + self.config.dirty_us_max / 2));
         }
     }
 
     /// Drops the line and sends the write to the home. False if the node has no session yet.
     fn ask_to_write(&mut self, turn: &mut AgentTurn<'_>, key: &str, caller: u64, mutation: Mutation) -> bool {
         let Some((session, sequence)) = turn.sequences.take() else {
-            self.schedule(key, Some(turn.now_us + self.config.retry_us));
+            self.lines.schedule(key, Some(turn.now_us + self.config.retry_us));
             return false;
         };
         let held = match self.set(key, State::Invalid) {
@@ -277,12 +259,12 @@ impl Agent {
 
     fn send_write(&mut self, turn: &mut AgentTurn<'_>, key: &str) {
         let Some(tag) = self.valid_tag(turn.now_us) else { return };
-        let Some(State::Writing(writing)) = self.slots.get(key).map(|slot| &slot.state) else { return };
+        let Some(State::Writing(writing)) = self.lines.state(key) else { return };
         if self.awaits_last_copy(turn, writing.large_sent_us) {
-            return self.schedule(key, Some(turn.now_us + self.config.retry_us));
+            return self.lines.schedule(key, Some(turn.now_us + self.config.retry_us));
         }
         let request = self.next_request();
-        let Some(State::Writing(writing)) = self.slots.get_mut(key).map(|slot| &mut slot.state) else { return };
+        let Some(State::Writing(writing)) = self.lines.state_mut(key) else { return };
         writing.large_sent_us = is_large(writing.mutation.bytes()).then_some(turn.now_us);
         writing.sends += 1;
         if writing.sends == 1 {
@@ -298,13 +280,13 @@ impl Agent {
             tag,
             again: writing.sends > 1,
         });
-        self.schedule(key, Some(turn.now_us + self.config.retry_us));
+        self.lines.schedule(key, Some(turn.now_us + self.config.retry_us));
     }
 
     fn ask_to_read(&mut self, turn: &mut AgentTurn<'_>, key: &str) {
         let Some(tag) = self.valid_tag(turn.now_us) else { return };
         let request = self.next_request();
-        let Some(slot) = self.slots.get(key) else { return };
+        let Some(slot) = self.lines.get(key) else { return };
         let reading = match &slot.state {
             State::Reading(reading) => Reading { request, ..reading.clone() },
             _ => Reading {
@@ -317,13 +299,13 @@ impl Agent {
         };
         self.set(key, State::Reading(reading));
         turn.out.to_home.push(ToHome::BusRd { request, key: key.to_owned(), tag });
-        self.schedule(key, Some(turn.now_us + self.config.retry_us));
+        self.lines.schedule(key, Some(turn.now_us + self.config.retry_us));
     }
 
     /// Gives an owned line up as soon as nothing is unflushed, for the transaction that asked or of the node's own
     /// accord.
     pub(super) fn leave(&mut self, turn: &mut AgentTurn<'_>, key: &str, transaction: Option<u64>) {
-        let Some(State::Owned(owned)) = self.slots.get_mut(key).map(|slot| &mut slot.state) else { return };
+        let Some(State::Owned(owned)) = self.lines.state_mut(key) else { return };
         if owned.unflushed.is_empty() {
             return self.hand_over(turn, key, transaction);
         }
@@ -355,18 +337,18 @@ impl Agent {
 
     /// Answers a transaction's snoop with the value of a line in MI.
     pub(super) fn answer_snoop(&mut self, turn: &mut AgentTurn<'_>, key: &str, transaction: u64) {
-        let Some(State::Leaving(leaving)) = self.slots.get(key).map(|slot| &slot.state) else { return };
+        let Some(State::Leaving(leaving)) = self.lines.state(key) else { return };
         // The first answer to a transaction never waits, because a write-back does not end it.
         let answered = leaving.large_sent.filter(|(_, answered)| *answered == Some(transaction));
         if self.awaits_last_copy(turn, answered.map(|(sent_us, _)| sent_us)) {
-            return self.schedule(key, Some(turn.now_us + 5 * self.config.retry_us));
+            return self.lines.schedule(key, Some(turn.now_us + 5 * self.config.retry_us));
         }
-        let Some(State::Leaving(leaving)) = self.slots.get_mut(key).map(|slot| &mut slot.state) else { return };
+        let Some(State::Leaving(leaving)) = self.lines.state_mut(key) else { return };
         leaving.note_sent(turn.now_us, Some(transaction));
         let snooped = if leaving.dirty { Snooped::Dirty(leaving.value.clone()) } else { Snooped::Clean };
         let version = leaving.value.version;
         self.acknowledge(turn, transaction, key, snooped);
-        self.schedule(key, Some(turn.now_us + 5 * self.config.retry_us));
+        self.lines.schedule(key, Some(turn.now_us + 5 * self.config.retry_us));
         if bugs::has(Bug::HandedOverAndForgotten) {
             turn.out.journal.push(JournalRecord::Ended { key: key.to_owned(), version });
             self.set(key, State::Invalid);
@@ -376,16 +358,16 @@ impl Agent {
     /// Sends the value of a line in MI, which ends the ownership, or in M, which keeps it.
     pub(super) fn send_write_back(&mut self, turn: &mut AgentTurn<'_>, key: &str) {
         let Some(tag) = self.valid_tag(turn.now_us) else { return };
-        let large_sent_us = match self.slots.get(key).map(|slot| &slot.state) {
+        let large_sent_us = match self.lines.state(key) {
             Some(State::Leaving(leaving)) => leaving.large_sent.map(|(sent_us, _)| sent_us),
             Some(State::Owned(owned)) => owned.write_back_us.filter(|_| has_large_value(&owned.value)),
             _ => None,
         };
         if self.awaits_last_copy(turn, large_sent_us) {
-            return self.schedule(key, Some(turn.now_us + self.config.retry_us));
+            return self.lines.schedule(key, Some(turn.now_us + self.config.retry_us));
         }
         let request = self.next_request();
-        let (epoch, dirty, end) = match self.slots.get_mut(key).map(|slot| &mut slot.state) {
+        let (epoch, dirty, end) = match self.lines.state_mut(key) {
             Some(State::Leaving(leaving)) => {
                 leaving.note_sent(turn.now_us, None);
                 (leaving.epoch, leaving.dirty.then(|| leaving.value.clone()), true)
@@ -397,12 +379,12 @@ impl Agent {
             _ => return,
         };
         turn.out.to_home.push(ToHome::WriteBack { request, key: key.to_owned(), epoch, dirty, end, tag });
-        self.schedule(key, Some(turn.now_us + self.config.retry_us));
+        self.lines.schedule(key, Some(turn.now_us + self.config.retry_us));
     }
 
     /// A key's time has come: sends again what was not answered, and writes back what is dirty.
     pub(super) fn on_due(&mut self, turn: &mut AgentTurn<'_>, key: &str) {
-        match self.slots.get(key).map(|slot| &slot.state) {
+        match self.lines.state(key) {
             Some(State::Reading(_)) => self.ask_to_read(turn, key),
             Some(State::Writing(_)) => self.send_write(turn, key),
             Some(State::Leaving(_)) => self.send_write_back(turn, key),
@@ -419,7 +401,7 @@ impl Agent {
                 if is_old && owned.write_back_us.is_none_or(|sent_us| turn.now_us >= sent_us + retry_us) {
                     self.send_write_back(turn, key);
                 }
-                self.schedule(key, Some(turn.now_us + half_us / 4));
+                self.lines.schedule(key, Some(turn.now_us + half_us / 4));
             }
             None => {}
         }
@@ -427,13 +409,13 @@ impl Agent {
 
     /// Shows readers the line as it is now.
     pub(super) fn publish(&mut self, turn: &mut AgentTurn<'_>, key: &str) {
-        let (Some(tag), Some((key, slot))) = (self.lease.tag(), self.slots.get_key_value(key)) else { return };
+        let (Some(tag), Some((key, slot))) = (self.lease.tag(), self.lines.get_key_value(key)) else { return };
         let (state, value, until_us) = match &slot.state {
             State::Owned(owned) => (LineState::M, owned.value.clone(), u64::MAX),
             State::Clean(clean) => (clean.state, clean.value.clone(), clean.until_us),
             _ => return,
         };
-        let visits = slot.line_index.map(|index| self.order.visits(index).clone()).unwrap_or_default();
+        let visits = slot.line_index.map(|index| self.lines.order().visits(index).clone()).unwrap_or_default();
         turn.out.publish(Arc::clone(key), Line { state, value, tag, until_us, visits });
     }
 
@@ -460,7 +442,7 @@ impl Agent {
     pub(super) fn own(&mut self, turn: &mut AgentTurn<'_>, key: &str, value: Versioned) {
         self.set(key, State::Owned(Box::new(Owned::new(value, turn.now_us))));
         self.publish(turn, key);
-        self.schedule(key, Some(turn.now_us + self.config.dirty_us_max / 2));
+        self.lines.schedule(key, Some(turn.now_us + self.config.dirty_us_max / 2));
         if self.draining {
             self.leave(turn, key, None);
         }
@@ -470,7 +452,7 @@ impl Agent {
     /// The node keeps a clean copy: E or S.
     pub(super) fn keep_copy(&mut self, turn: &mut AgentTurn<'_>, key: &str, clean: Clean) {
         self.set(key, State::Clean(clean));
-        self.schedule(key, None);
+        self.lines.schedule(key, None);
         self.publish(turn, key);
         self.evict(turn);
     }

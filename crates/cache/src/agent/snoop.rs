@@ -21,7 +21,7 @@ impl Agent {
         if let Some(owner) = owner {
             return self.snoop_owner(turn, transaction, key, owner);
         }
-        if let Some(State::Clean(clean)) = self.slots.get_mut(key).map(|slot| &mut slot.state)
+        if let Some(State::Clean(clean)) = self.lines.state_mut(key)
             && clean.state == LineState::E
         {
             clean.state = LineState::S;
@@ -41,7 +41,7 @@ impl Agent {
         if let Some(owner) = owner {
             return self.snoop_owner(turn, transaction, key, owner);
         }
-        if let Some(slot) = self.slots.get_mut(key) {
+        if let Some(slot) = self.lines.get_mut(key) {
             match &mut slot.state {
                 State::Clean(_) if bugs::has(Bug::InvalidationOnlyAcknowledged) => {}
                 State::Clean(_) => {
@@ -68,7 +68,7 @@ impl Agent {
 
     /// The home asks for the line that this node owns by the log.
     fn snoop_owner(&mut self, turn: &mut AgentTurn<'_>, transaction: u64, key: &str, owner: OwnerMark) {
-        match self.slots.get(key).map(|slot| &slot.state) {
+        match self.lines.state(key) {
             Some(State::Owned(owned)) if owned.epoch == owner.epoch => self.leave(turn, key, Some(transaction)),
             Some(State::Leaving(leaving)) if leaving.epoch == owner.epoch => {
                 mark(Rare::WriteBackCrossesSnoop);

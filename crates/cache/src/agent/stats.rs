@@ -41,7 +41,7 @@ pub struct Counts {
 }
 
 /// The sums of the dirty values.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Dirty {
     lines: u64,
     bytes: u64,
@@ -91,11 +91,12 @@ impl Dirty {
 impl Agent {
     /// The statistics. Takes constant time, however many lines there are.
     pub fn stats(&self) -> Stats {
+        let (order, dirty) = (self.lines.order(), self.lines.dirty());
         Stats {
-            bytes: (self.order.bytes() - self.order.lines() * self.config.line_overhead_bytes) as u64,
-            dirty_lines: self.dirty.lines,
-            dirty_bytes: self.dirty.bytes,
-            dirty_since_us: self.dirty.since_us.keys().next().copied(),
+            bytes: (order.bytes() - order.lines() * self.config.line_overhead_bytes) as u64,
+            dirty_lines: dirty.lines,
+            dirty_bytes: dirty.bytes,
+            dirty_since_us: dirty.since_us.keys().next().copied(),
             counts: self.counts,
         }
     }
@@ -105,23 +106,7 @@ impl Agent {
     /// # Panics
     /// If they differ, which is a bug of this module.
     pub fn check_stats(&self) {
-        let mut dirty = Dirty::default();
-        let mut lines = 0;
-        let mut bytes = 0;
-        for (key, slot) in &self.slots {
-            dirty.change(None, slot.state.dirty_value());
-            let line = slot.state.line_bytes(key, &self.config).map(|bytes| (&**key, bytes));
-            assert_eq!(slot.line_index.map(|index| self.order.line(index)), line, "its line in the order of eviction");
-            if let Some((_, line_bytes)) = line {
-                lines += 1;
-                bytes += line_bytes;
-            }
-        }
-        self.order.check();
-        assert_eq!(self.owning, self.slots.values().filter(|slot| slot.state.may_own()).count(), "owned slots");
-        assert_eq!((self.order.lines(), self.order.bytes()), (lines, bytes), "lines and their bytes");
-        let sums = |dirty: &Dirty| (dirty.lines, dirty.bytes, dirty.since_us.clone());
-        assert_eq!(sums(&self.dirty), sums(&dirty), "dirty lines, bytes and instants");
+        self.lines.check_invariants(&self.config);
     }
 }
 

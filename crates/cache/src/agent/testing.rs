@@ -56,7 +56,7 @@ impl Agent {
     /// The state of a key with its flags, as tests print it.
     pub(crate) fn show(&self, key: &str) -> String {
         let mut words = vec![self.state_name(key)];
-        match self.slots.get(key).map(|slot| &slot.state) {
+        match self.lines.state(key) {
             Some(State::Owned(owned)) => {
                 words.extend(owned.is_dirty().then_some("dirty"));
                 words.extend((!owned.unflushed.is_empty()).then_some("pending"));

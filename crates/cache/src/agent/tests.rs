@@ -46,7 +46,7 @@ fn a_tick_takes_no_longer_with_many_lines() {
 #[test]
 fn a_line_keeps_no_room_for_operations_that_are_answered() {
     with_copies(Config::default(), 10).0.act(|agent, _| {
-        let room: Vec<usize> = agent.slots.values().map(|slot| slot.waiting.capacity()).collect();
+        let room: Vec<usize> = agent.lines.iter().map(|(_, slot)| slot.waiting.capacity()).collect();
         assert_eq!(room, [0; 10]);
     });
 }

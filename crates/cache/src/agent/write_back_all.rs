@@ -38,7 +38,7 @@ impl Agent {
             _ => None,
         };
         let missing: BTreeMap<String, Version> =
-            self.slots.iter().filter_map(|(key, slot)| Some((key.to_string(), dirty_version(&slot.state)?))).collect();
+            self.lines.iter().filter_map(|(key, slot)| Some((key.to_string(), dirty_version(&slot.state)?))).collect();
         self.full_write_backs.push(FullWriteBack { caller, lines: missing.len() as u64, missing });
         self.tend_full_write_backs(turn);
     }
@@ -61,7 +61,7 @@ impl Agent {
 
     /// Whether main memory lacks that version of a line, and this node still has it.
     fn lacks(&self, key: &str, version: Version) -> bool {
-        match self.slots.get(key).map(|slot| &slot.state) {
+        match self.lines.state(key) {
             Some(State::Owned(owned)) => owned.epoch == version.epoch && owned.stored_count < version.count,
             Some(State::Leaving(leaving)) => leaving.epoch == version.epoch && leaving.dirty,
             _ => false,
@@ -70,7 +70,7 @@ impl Agent {
 
     /// Writes an owned line back, unless that is in progress. A line in MI is sent again anyway.
     fn write_back_now(&mut self, turn: &mut AgentTurn<'_>, key: &str) {
-        let Some(State::Owned(owned)) = self.slots.get(key).map(|slot| &slot.state) else { return };
+        let Some(State::Owned(owned)) = self.lines.state(key) else { return };
         if owned.value.value.is_none() {
             // Main memory keeps no version of an absence by which to recognize it, so a deletion ends with its
             // ownership.

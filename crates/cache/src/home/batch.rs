@@ -32,9 +32,9 @@ use super::{Home, HomeTurn, expiry};
 use crate::memory::{Batch, BatchDone, size_of};
 use crate::message::WriteId;
 
-/// The batches of a home.
+/// The batches that have arrived at a home, and have not ended yet.
 #[derive(Clone, Debug, Default, Hash)]
-pub(super) struct Batches {
+pub(super) struct PendingBatches {
     /// Those that are not admitted yet, oldest first.
     arrived: VecDeque<(WriteId, Batch, Payer)>,
     admitted: BTreeMap<WriteId, Admitted>,
@@ -56,7 +56,7 @@ impl Reserved {
     }
 }
 
-impl Batches {
+impl PendingBatches {
     pub(super) fn rests(&self) -> bool {
         self.arrived.is_empty()
     }

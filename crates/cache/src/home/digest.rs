@@ -12,12 +12,8 @@ impl Hash for Home {
             term,
             config: _,
             elected_us,
-            last_lease,
             last_transaction,
             leases,
-            joining,
-            releasing,
-            leaving,
             directory,
             last_recalled,
             busy,
@@ -26,8 +22,7 @@ impl Hash for Home {
             batches,
             eviction,
         } = self;
-        (node, term, elected_us, last_lease, last_transaction, eviction).hash(hasher);
-        (leases, joining, releasing, leaving, directory, last_recalled, busy, fill_deadlines, redis, batches)
-            .hash(hasher);
+        (node, term, elected_us, last_transaction, eviction).hash(hasher);
+        (leases, directory, last_recalled, busy, fill_deadlines, redis, batches).hash(hasher);
     }
 }

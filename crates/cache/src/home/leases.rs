@@ -1,6 +1,6 @@
 //! Bus leases: who has one, who may get one, and how a node leaves the bus.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use trine_base::bugs::{self, Bug};
 use trine_base::ids::{Incarnation, NodeId, Term};
@@ -11,10 +11,19 @@ use super::{Home, HomeTurn};
 use crate::memory::{Command, Memory, Owner};
 use crate::message::{LeaseTag, ToNode};
 
-/// The newest lease of each node, valid or not.
+/// The leases that a home has granted, and the changes of the bus that it has proposed.
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Leases {
+    /// The newest lease of each node, valid or not.
     by_node: BTreeMap<NodeId, NodeLease>,
+    /// The number of the newest bus lease.
+    last_lease: u64,
+    /// Nodes whose `Join` is on its way into the log.
+    joining: BTreeMap<NodeId, Incarnation>,
+    /// Nodes whose `Release` is on its way into the log.
+    releasing: BTreeSet<NodeId>,
+    /// Nodes whose `Leave` is on its way into the log. They get no lease until it is applied.
+    leaving: BTreeSet<NodeId>,
 }
 
 #[derive(Clone, Copy, Debug, Hash)]
@@ -64,6 +73,46 @@ impl Leases {
         has_its_disk && self.valid(owner.node, now_us).is_some()
     }
 
+    /// Grants a lease for this round of registration, and returns its number.
+    fn grant(&mut self, node: NodeId, incarnation: Incarnation, round: u64, until_us: u64) -> u64 {
+        // A duplicate of a registration gets the same lease again.
+        let repeated =
+            self.get(node).copied().filter(|lease| lease.round == round || bugs::has(Bug::LeasesNotNumbered));
+        let number = match repeated {
+            Some(lease) => lease.number,
+            None => {
+                self.last_lease += 1;
+                self.last_lease
+            }
+        };
+        let lease = NodeLease {
+            incarnation,
+            number,
+            round,
+            until_us,
+            left: false,
+            newest_taken: repeated.map_or(0, |lease| lease.newest_taken),
+            newest_refused: repeated.map_or(0, |lease| lease.newest_refused),
+        };
+        self.by_node.insert(node, lease);
+        number
+    }
+
+    /// Notes that the node's `Join` is no longer on its way into the log.
+    pub(super) fn finish_join(&mut self, node: NodeId) {
+        self.joining.remove(&node);
+    }
+
+    /// Notes that the node's `Release` is no longer on its way into the log.
+    pub(super) fn finish_release(&mut self, node: NodeId) {
+        self.releasing.remove(&node);
+    }
+
+    /// Notes that the node's `Leave` is no longer on its way into the log.
+    pub(super) fn finish_leave(&mut self, node: NodeId) {
+        self.leaving.remove(&node);
+    }
+
     /// Notes that a request was taken under the node's lease.
     pub(super) fn note_taken(&mut self, node: NodeId, request: u64) {
         if let Some(lease) = self.by_node.get_mut(&node) {
@@ -99,42 +148,23 @@ impl Home {
             return;
         }
         let now_us = turn.now_us();
-        if self.leaving.contains(&from) || self.another_life_may_serve(turn.memory, from, incarnation, now_us) {
+        if self.leases.leaving.contains(&from) || self.another_life_may_serve(turn.memory, from, incarnation, now_us) {
             return;
         }
         // This comes before the `Join`: a late duplicate must not put a node back on the bus that has left it.
-        let known = self.leases.get(from).copied();
-        if known.is_some_and(|lease| self.is_late(&lease, round, now_us)) {
+        if self.leases.get(from).is_some_and(|lease| self.is_late(lease, round, now_us)) {
             return;
         }
         let is_on_the_bus = turn.memory.members().get(&from) == Some(&incarnation);
         if !is_on_the_bus && !bugs::has(Bug::LeaseBeforeJoin) {
             // The node asks again until it is on the bus.
-            let already_joining = self.joining.insert(from, incarnation);
+            let already_joining = self.leases.joining.insert(from, incarnation);
             if already_joining != Some(incarnation) {
                 turn.propose_standalone(Command::Join { node: from, incarnation });
             }
             return;
         }
-        // A duplicate of a registration gets the same lease again.
-        let repeated = known.filter(|lease| lease.round == round || bugs::has(Bug::LeasesNotNumbered));
-        let number = match repeated {
-            Some(lease) => lease.number,
-            None => {
-                self.last_lease += 1;
-                self.last_lease
-            }
-        };
-        let lease = NodeLease {
-            incarnation,
-            number,
-            round,
-            until_us: now_us + self.config.home_lease_us(),
-            left: false,
-            newest_taken: repeated.map_or(0, |lease| lease.newest_taken),
-            newest_refused: repeated.map_or(0, |lease| lease.newest_refused),
-        };
-        self.leases.by_node.insert(from, lease);
+        let number = self.leases.grant(from, incarnation, round, now_us + self.config.home_lease_us());
         turn.uses.tell_all();
         let tag = LeaseTag { term: self.term, number };
         turn.send(from, ToNode::Registered { tag, round });
@@ -201,7 +231,7 @@ impl Home {
         if turn.memory.owned_by(from, incarnation).next().is_none() {
             return turn.send(from, ToNode::Released { tag });
         }
-        if !self.releasing.contains(&from) {
+        if !self.leases.releasing.contains(&from) {
             mark(Rare::OwnershipsReleased);
         }
         self.propose_release(turn, from, incarnation);
@@ -209,7 +239,7 @@ impl Home {
 
     /// Proposes the end of a node's ownerships, unless such a proposal is on its way into the log.
     pub(super) fn propose_release(&mut self, turn: &mut HomeTurn<'_>, node: NodeId, incarnation: Incarnation) {
-        let is_new = self.releasing.insert(node);
+        let is_new = self.leases.releasing.insert(node);
         if is_new {
             turn.propose_standalone(Command::Release { node, incarnation });
         }
@@ -232,7 +262,7 @@ impl Home {
         }
         lease.until_us = lease.until_us.min(turn.now_us());
         lease.left = true;
-        let is_new = self.leaving.insert(from);
+        let is_new = self.leases.leaving.insert(from);
         if is_new {
             turn.propose_standalone(Command::Leave { node: from, incarnation });
         }

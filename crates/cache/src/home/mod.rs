@@ -62,7 +62,7 @@ mod transaction;
 mod view;
 mod write;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use directory::{BusRequest, RequestKind, Sharer};
 use leases::Leases;
@@ -72,7 +72,7 @@ pub use redis::{Fetched, Lifetime, RedisAnswer, RedisCall, RedisStatus, StoreRef
 use sharers::Directory;
 pub use space::Room;
 use trine_base::bugs::{self, Bug};
-use trine_base::ids::{Incarnation, NodeId, Term};
+use trine_base::ids::{NodeId, Term};
 use trine_protocol::Error;
 
 use super::clocks::Clocks;
@@ -195,17 +195,9 @@ pub struct Home {
     term: Term,
     config: Config,
     elected_us: u64,
-    /// The number of the newest bus lease.
-    last_lease: u64,
     /// The newest transaction id or fill lease token. Both come from this counter.
     last_transaction: u64,
     leases: Leases,
-    /// Nodes whose `Join` is on its way into the log.
-    joining: BTreeMap<NodeId, Incarnation>,
-    /// Nodes whose `Release` is on its way into the log.
-    releasing: BTreeSet<NodeId>,
-    /// Nodes whose `Leave` is on its way into the log. They get no lease until it is applied.
-    leaving: BTreeSet<NodeId>,
     directory: Directory,
     /// The last key whose copies were taken back to make room.
     last_recalled: String,
@@ -214,7 +206,7 @@ pub struct Home {
     /// When each fill lease expires, with its key.
     fill_deadlines: BTreeSet<(u64, String)>,
     redis: RedisTraffic,
-    batches: batch::Batches,
+    batches: batch::PendingBatches,
     eviction: evict::Eviction,
 }
 
@@ -226,19 +218,15 @@ impl Home {
             term,
             config,
             elected_us: now_us,
-            last_lease: 0,
             // Unique over all homes of the group: an answer to an older home's snoop must not pass for one to ours.
             last_transaction: term << 32,
             leases: Leases::default(),
-            joining: BTreeMap::new(),
-            releasing: BTreeSet::new(),
-            leaving: BTreeSet::new(),
             directory: Directory::default(),
             last_recalled: String::new(),
             busy: BTreeSet::new(),
             fill_deadlines: BTreeSet::new(),
             redis: RedisTraffic::default(),
-            batches: batch::Batches::default(),
+            batches: batch::PendingBatches::default(),
             eviction: evict::Eviction::default(),
         }
     }

@@ -338,15 +338,9 @@ impl Home {
     /// Finishes a command that belongs to no transaction. Returns false if it belongs to one.
     fn finish_standalone(&mut self, command: &Command) -> bool {
         match command {
-            Command::Join { node, .. } => {
-                self.joining.remove(node);
-            }
-            Command::Release { node, .. } => {
-                self.releasing.remove(node);
-            }
-            Command::Leave { node, .. } => {
-                self.leaving.remove(node);
-            }
+            Command::Join { node, .. } => self.leases.finish_join(*node),
+            Command::Release { node, .. } => self.leases.finish_release(*node),
+            Command::Leave { node, .. } => self.leases.finish_leave(*node),
             Command::UseRedis => self.redis.declaring = false,
             Command::Flushed(flushed) => self.flushed(&flushed.key),
             Command::Own(_) | Command::WriteBack(_) | Command::Remove(_) => return false,
