@@ -21,8 +21,8 @@ use crate::jobs::event::JobRef;
 use crate::jobs::moves::DEAD_LETTERS;
 use crate::lifecycle::Engine;
 use crate::request::{Progress, SOME_STAY};
-use crate::store::Store;
 use crate::store::profiles::StoredProfile;
+use crate::store::{Store, StoredState};
 use crate::time::Clock;
 
 impl Handle for StartMove {
@@ -116,7 +116,7 @@ pub(super) fn set_held(engine: &mut Engine, queue: &str, task: u64, is_held: boo
 }
 
 fn is_in_queue(store: &Store, queue: &str, id: Index) -> bool {
-    store.state_of(id).is_some() && *store.queue_of(id).name == *queue
+    matches!(store.state_of(id), StoredState::Queued(_)) && *store.queue_of(id).name == *queue
 }
 
 /// Begins a round, or ends one and leaves a forwarding record for each message that it has moved.

@@ -20,7 +20,7 @@ use trine_base::ids::{At, Index};
 use trine_base::refusal::invalid;
 use trine_protocol::Error;
 use trine_protocol::queue::{
-    FencedSubmitted, JobSent, JobState, Member, Overflow, SendJob, Submit, SubmitFenced, Submitted, WhichJob,
+    FencedSubmitted, JobSent, Member, MessageState, Overflow, SendJob, Submit, SubmitFenced, Submitted, WhichJob,
 };
 
 use super::Handle;
@@ -29,6 +29,7 @@ use crate::jobs::event::JobRef;
 use crate::jobs::steps::is_watched;
 use crate::lifecycle::{Engine, overflow};
 use crate::request::{Delay, NewJob, NewMessage, Progress, UniqueKey};
+use crate::store::StoredState;
 use crate::store::job_options::{DeadFlags, JobOptions, MemberKey};
 
 impl Handle for Submit {
@@ -139,9 +140,10 @@ fn check_suits_queue(engine: &Engine, job: &NewJob<'_>) -> Result<(), Error> {
         )));
     }
     // An edit must not pass for a duplicate of a holder that may be leaving, and no job for one of a purged holder.
-    if let Some(unique) = job.unique.filter(|_| !engine.store.in_transit.is_empty())
+    if let Some(unique) = job.unique.filter(|_| engine.store.has_jobs_in_transit())
         && let Some(holder) = engine.jobs.unique_keys.holder(&engine.store, queue, unique.key)
-        && (unique.replace || unique.rerun || engine.store.in_transit.get(&holder).is_some_and(|job| job.is_purged))
+        && let StoredState::InTransit(transit) = engine.store.state_of(holder)
+        && (unique.replace || unique.rerun || transit.is_purged)
     {
         engine.check_not_in_transit(queue, holder)?;
     }
@@ -154,7 +156,7 @@ fn member_key(member: &Member) -> MemberKey {
 
 fn duplicate_of(engine: &mut Engine, id: Index) -> Submitted {
     engine.store.counts.duplicates += 1;
-    let running = engine.store.state_of(id) == Some(JobState::Running) || engine.jobs.steps.has(id);
+    let running = engine.store.is_in_state(id, MessageState::InFlight) || engine.jobs.steps.has(id);
     Submitted { id, duplicate: true, running, replaced: 0 }
 }
 
@@ -164,7 +166,7 @@ fn resolve_conflict(engine: &Engine, at: At, job: &NewJob<'_>) -> Conflict {
     let Some(unique) = &job.unique else { return key_is_free };
     let keys = &engine.jobs.unique_keys;
     let Some(holder) = keys.holder(&engine.store, job.message.queue, unique.key) else { return key_is_free };
-    if bugs::has(Bug::UniqueKeyFreedAtDelivery) && engine.store.state_of(holder) == Some(JobState::Running) {
+    if bugs::has(Bug::UniqueKeyFreedAtDelivery) && engine.store.is_in_state(holder, MessageState::InFlight) {
         return key_is_free;
     }
     let rerun = keys.rerun_of_same_key(&engine.store, holder);
@@ -197,10 +199,10 @@ fn may_replace(engine: &Engine, id: Index, left_ms: u64) -> bool {
         return false;
     }
     match engine.store.state_of(id) {
-        Some(JobState::Delayed) => true,
+        StoredState::Queued(MessageState::Delayed) => true,
         // Replacing the last ready message costs no position in the queue.
-        Some(JobState::Waiting) => left_ms > 0 || engine.store.queue_of(id).ready.after(id).is_none(),
-        _ => false,
+        StoredState::Queued(MessageState::Ready) => left_ms > 0 || engine.store.queue_of(id).ready.after(id).is_none(),
+        StoredState::Queued(_) | StoredState::InTransit(_) | StoredState::Gone => false,
     }
 }
 
@@ -276,7 +278,7 @@ fn take_unique_key(engine: &mut Engine, job: JobRef, queue: &str, unique: &Uniqu
     if unique.replace && engine.store.rules.outdates_older_jobs {
         // A holder that has failed meanwhile would keep the newest edit waiting through its back-off.
         if let Some(failed) = holder
-            && engine.store.state_of(failed) == Some(JobState::Delayed)
+            && engine.store.is_in_state(failed, MessageState::Delayed)
             && may_replace(engine, failed, 0)
         {
             engine.replace(failed, job.id);

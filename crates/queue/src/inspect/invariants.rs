@@ -11,7 +11,7 @@ use crate::store::Store;
 use crate::store::attributes::Attributes;
 use crate::store::blocked::BlockedJobs;
 use crate::store::delivery::Delivery;
-use crate::store::isolation::{Isolation, Place, Restriction};
+use crate::store::isolation::{AsideRank, Isolation, Restriction};
 use crate::store::keys::KeyMessages;
 use crate::store::queues::{Features, Queue};
 use crate::store::table::Slot;
@@ -66,7 +66,7 @@ fn check_message_state(store: &Store, queue: &Queue, id: Index) {
     let dead = queue.dead.contains(&id);
     let in_flight = delivery.is_some_and(Delivery::is_in_flight);
     let in_transit = queue.in_transit.contains(&id);
-    assert_eq!(in_transit, store.in_transit.contains(&id), "whether message {id} is in transit");
+    assert_eq!(in_transit, store.is_in_transit(id), "whether message {id} is in transit");
     let states = [ready, delayed, dead, in_flight, in_transit].into_iter().filter(|is| *is).count();
     assert_eq!(states, 1, "message {id}: ready {ready}, delayed {delayed}, dead {dead}, in flight {in_flight}");
     assert_eq!(ready, store.gauges.ready.contains(id), "message {id} is ready in its queue and in the group");
@@ -248,7 +248,7 @@ fn check_isolation(store: &Store, queue: &Queue, features: &Features, set_aside:
     assert_eq!(marked, set_aside.len(), "messages of queue {name} that are marked as set aside");
     let mut isolation = Isolation::default();
     for id in set_aside {
-        isolation.set_aside(Restriction::of(store, *id), Place::of(store, *id));
+        isolation.set_aside(Restriction::of(store, *id), AsideRank::of(store, *id));
     }
     for delivery in queue.deliveries.values().filter(|delivery| delivery.is_in_flight()) {
         if let Some(sharing) = delivery.held_sharing() {

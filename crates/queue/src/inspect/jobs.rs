@@ -14,6 +14,7 @@ use crate::jobs::moves::DEAD_LETTERS;
 use crate::jobs::tombstones::describe_end;
 use crate::lifecycle::Engine;
 use crate::lifecycle::lookup::is_in_queue;
+use crate::store::StoredState;
 use crate::time::Instants;
 
 /// The steps in one page of a move, which has to fit a frame beside its bodies.
@@ -92,10 +93,10 @@ pub(crate) fn show_many(engine: &Engine, show: &ShowJobs) -> Result<JobsShown, E
         }
         Ok((_, state)) => JobBrief::new(state, Suspicion::None),
         // The job has moved, or is in transit.
-        Err(_) => {
-            let in_transit = store.in_transit.get(&engine.id_of(&show.queue, &WhichJob::Id(*id)));
-            JobBrief::new(in_transit.map_or(JobState::Removed, |job| job.state_before().into()), Suspicion::None)
-        }
+        Err(_) => match store.state_of(engine.id_of(&show.queue, &WhichJob::Id(*id))) {
+            StoredState::InTransit(job) => JobBrief::new(job.state_before().into(), Suspicion::None),
+            StoredState::Queued(_) | StoredState::Gone => JobBrief::new(JobState::Removed, Suspicion::None),
+        },
     };
     Ok(JobsShown::new(show.ids.iter().map(brief).collect()))
 }

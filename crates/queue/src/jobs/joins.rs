@@ -27,12 +27,12 @@ use trine_base::ledger::{Fill, Identity, Table, Usage};
 use trine_base::refusal::invalid;
 use trine_protocol::Error;
 use trine_protocol::limits::{JOIN_OPEN_MS_DEFAULT, MEMBERS_LISTED_MAX};
-use trine_protocol::queue::{JobState, Join, JoinLine, MemberLine, Members, OnCancelled, OnDead};
+use trine_protocol::queue::{JobState, Join, JoinLine, MemberLine, Members, MessageState, OnCancelled, OnDead};
 
 use super::event::{Effect, Effects, JobEvent, JobRef, Part};
-use crate::store::Store;
 use crate::store::job_options::MemberKey;
 use crate::store::side_table::{Records, Row, SideTable};
+use crate::store::{Store, StoredState};
 
 /// Members of all joins of one group; one more gets `QueueFull`. A member counts until its join has left the queue.
 pub const JOIN_MEMBERS_PER_GROUP_MAX: usize = 1_000_000;
@@ -168,7 +168,10 @@ impl Joins {
     /// A page of the members of a join.
     pub(crate) fn list_members(&self, store: &Store, join: Index, from: u32) -> Members {
         let mut lines = self.members.range(members_from(join, from)).map(|(key, member)| {
-            let state = store.state_of(member.id).unwrap_or(member.end);
+            let state = match store.state_of(member.id) {
+                StoredState::Queued(state) => state.into(),
+                StoredState::InTransit(_) | StoredState::Gone => member.end,
+            };
             MemberLine { place: key.index, queue: member.queue.clone(), id: member.id, state }
         });
         let members = lines.by_ref().take(MEMBERS_LISTED_MAX).collect();
@@ -354,15 +357,18 @@ impl Part for Joins {
         assert!(self.members.iter().all(|(key, _)| self.is_join(key.join)), "a member of no join");
         for (id, join) in self.joins.iter() {
             let state = store.state_of(*id);
-            assert_eq!(state.is_none(), join.phase == Phase::Gone, "join {id}: {join:?}");
-            assert!(!self.is_waiting(*id) || state == Some(JobState::Delayed), "join {id} waits, and is {state:?}");
+            assert_eq!(matches!(state, StoredState::Queued(_)), join.phase != Phase::Gone, "join {id}: {join:?}");
+            let is_delayed = state == StoredState::Queued(MessageState::Delayed);
+            assert!(!self.is_waiting(*id) || is_delayed, "join {id} waits, and is {state:?}");
             let mut recount = JoinLine { members: join.rule.members, ..JoinLine::default() };
             for (_, member) in self.members.range(members_from(*id, 0)) {
                 recount.sent += 1;
                 match store.state_of(member.id) {
-                    Some(JobState::Dead) => recount.dead += 1,
-                    Some(_) => recount.unfinished += 1,
-                    None => recount.done += u32::from(member.end == JobState::Done),
+                    StoredState::Queued(MessageState::Dead) => recount.dead += 1,
+                    StoredState::Queued(_) => recount.unfinished += 1,
+                    StoredState::InTransit(_) | StoredState::Gone => {
+                        recount.done += u32::from(member.end == JobState::Done);
+                    }
                 }
             }
             assert!(join.phase == Phase::Gone || join.counts == recount, "join {id}: {join:?}, recounted {recount:?}");

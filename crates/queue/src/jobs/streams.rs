@@ -209,7 +209,7 @@ impl Part for Streams {
     fn check_invariants(&self, store: &Store) {
         let mut ids = Vec::from_iter(self.batches().flat_map(|(_, batch)| &batch.ids));
         ids.sort_unstable();
-        assert_eq!(ids, Vec::from_iter(store.in_transit.iter().map(|(id, _)| id)), "the jobs in transit");
+        assert_eq!(ids, Vec::from_iter(store.jobs_in_transit()), "the jobs in transit");
         let routes: BTreeSet<_> = self.batches().map(|(_, batch)| (&batch.of, &batch.destination)).collect_by_insert();
         assert_eq!(routes.len(), self.outbound.len(), "two batches of one move have the same destination");
     }

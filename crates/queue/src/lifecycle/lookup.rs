@@ -8,6 +8,7 @@ use trine_protocol::{Error, ErrorCode};
 
 use super::Engine;
 use crate::jobs::tasks::RETRY_AFTER_MS;
+use crate::store::StoredState;
 use crate::store::table::Slot;
 
 /// Whether a job in this state is in its queue.
@@ -57,7 +58,9 @@ impl Engine {
 
     /// Where a job of this queue is on its way to, in words. None unless it is in transit.
     pub(crate) fn describe_transit(&self, queue: &str, id: Index) -> Option<String> {
-        self.store.in_transit.get(&id)?;
+        if !self.store.is_in_transit(id) {
+            return None;
+        }
         let (_, batch) =
             self.jobs.streams.batches().find(|(_, batch)| batch.of.queue == queue && batch.ids.contains(&id))?;
         Some(format!("job {id} is on its way to queue '{}'", batch.to))
@@ -84,8 +87,11 @@ impl Engine {
             return Err(forwarding.refusal(id));
         }
         let state = match self.store.state_of(id) {
-            Some(state) if slot == Some(self.store.slot_of(id)) => state,
-            _ => self.jobs.tombstones.end_of(queue, id).unwrap_or(JobState::Gone),
+            StoredState::Queued(state) if slot == Some(self.store.slot_of(id)) => state.into(),
+            // If the id is stored, it belongs to another queue.
+            StoredState::Queued(_) | StoredState::InTransit(_) | StoredState::Gone => {
+                self.jobs.tombstones.end_of(queue, id).unwrap_or(JobState::Gone)
+            }
         };
         Ok((id, state))
     }

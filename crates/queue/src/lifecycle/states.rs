@@ -1,7 +1,7 @@
 //! A message enters and leaves the states ready, delayed and dead, and at last leaves its queue.
 
 use trine_base::ids::{At, Index};
-use trine_protocol::queue::{AttemptEnd, DeadLetter, DeadReason, Expired, JobState};
+use trine_protocol::queue::{AttemptEnd, DeadLetter, DeadReason, Expired, JobState, MessageState};
 
 use super::Engine;
 use crate::jobs::event::{JobEvent, JobRef};
@@ -179,7 +179,7 @@ impl Engine {
     /// Marks a called job that no consumer has now, so that no bulk retry runs it. A dead letter becomes dead where it is,
     /// because its queue may have workers too.
     pub(crate) fn give_up(&mut self, id: Index) {
-        let is_alive = self.store.state_of(id) != Some(JobState::Dead);
+        let is_alive = !self.store.is_in_state(id, MessageState::Dead);
         let mut options = self.store.job_options.remove(&id).unwrap_or_default();
         options.flags.given_up = true;
         options.flags.cannot_move |= is_alive;
@@ -217,8 +217,7 @@ impl Engine {
                 .job_options
                 .update(&id, |options| (options.flags.cannot_move, options.flags.given_up) = (false, false));
         }
-        self.store.excused.remove(&id);
-        self.store.hidden.remove(&id);
+        self.store.forget_excuses_and_declines(id);
         self.leave_state(slot, id);
         self.store.counts.redriven += 1;
 
@@ -306,14 +305,7 @@ impl Engine {
         queue.deliveries.remove(id);
         queue.bytes -= u64::from(message.bytes);
         store.gauges.bytes -= u64::from(message.bytes);
-        store.job_options.remove(&id);
-        store.positions.remove(&id);
-        store.excused.remove(&id);
-        store.task_defaults.remove(&id);
-        store.hidden.remove(&id);
-        if let Some(expiry) = store.attributes.remove(&id).and_then(|attributes| attributes.expiry()) {
-            store.timers.expiries.remove(expiry, id);
-        }
+        store.remove_rows(id);
         store.close_queue_keeping_traffic(slot);
         self.removed.push(id);
     }

@@ -20,10 +20,7 @@ impl Engine {
             self.store.unindex_body(slot, id);
             self.leave_state(slot, id);
             self.order().uncount_message(slot, id);
-            let source = &mut self.store.queues[slot];
-            source.in_transit.insert(id);
-            let delivery = source.deliveries.remove(id);
-            self.store.in_transit.insert(id, InTransit { dead, delivery, is_purged: false, due });
+            self.store.enter_transit(slot, id, dead, due);
         }
         self.jobs.moves.update_due(&self.store, queue);
     }
@@ -60,11 +57,10 @@ impl Engine {
     /// Gives a job in transit its state and its delivery again. Returns whether it was purged meanwhile.
     fn put_back(&mut self, id: Index) -> bool {
         let store = &mut self.store;
-        let InTransit { dead, delivery, is_purged, due } = store.in_transit.remove(&id).expect("the job is in transit");
-        store.mark_dirty(id);
         let slot = store.slot_of(id);
+        let InTransit { dead, delivery, is_purged, due } = store.leave_transit(slot, id);
+        store.mark_dirty(id);
         let queue = &mut store.queues[slot];
-        queue.in_transit.remove(&id);
         // A restore may have made the queue plain, because it did not see that this job is under suspicion.
         queue.enable_features();
         if let Some(delivery) = delivery {

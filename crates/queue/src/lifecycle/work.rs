@@ -32,9 +32,8 @@ impl Engine {
             work.extend(jobs.moves.traces.due_targets().map(|queue| Work::Traces { queue: queue.clone() }));
             work.extend(
                 store
-                    .excess
-                    .iter()
-                    .map(|((identity, group), _)| Work::Quota { identity: identity.clone(), group: *group }),
+                    .watched_excess()
+                    .map(|(identity, group)| Work::Quota { identity: identity.clone(), group: *group }),
             );
         }
         work

@@ -29,7 +29,7 @@ use crate::jobs::Jobs;
 use crate::store::Store;
 use crate::store::consumers::Decliners;
 use crate::store::delivery::Marks;
-use crate::store::isolation::{Isolation, Place, Restriction, Sharing};
+use crate::store::isolation::{AsideRank, Isolation, Restriction, Sharing};
 use crate::store::table::Slot;
 
 /// Bounds the work of a dequeue if each decline has a reason of its own. Replicas must agree on it: another number needs a
@@ -67,7 +67,12 @@ impl Order<'_> {
         let Some(features) = queue.features.as_deref().filter(|_| restriction != Restriction::default()) else {
             return true;
         };
-        features.isolation.allows(name, self.store.consumer(&queue.name, name), &restriction, Place::of(self.store, id))
+        features.isolation.allows(
+            name,
+            self.store.consumer(&queue.name, name),
+            &restriction,
+            AsideRank::of(self.store, id),
+        )
     }
 
     /// Sets a message in a lane aside.
@@ -98,8 +103,8 @@ impl Order<'_> {
 
     /// Adds a message to the index of those that are set aside.
     pub(super) fn list_aside(&mut self, slot: Slot, id: Index) {
-        let (restriction, place) = (Restriction::of(self.store, id), Place::of(self.store, id));
-        self.features(slot).isolation.set_aside(restriction, place);
+        let (restriction, rank) = (Restriction::of(self.store, id), AsideRank::of(self.store, id));
+        self.features(slot).isolation.set_aside(restriction, rank);
     }
 
     /// Puts up to so many messages back that this consumer may get. Returns how many.
@@ -156,8 +161,8 @@ impl Order<'_> {
     }
 
     fn unlist_aside(&mut self, slot: Slot, id: Index) {
-        let (restriction, place) = (Restriction::of(self.store, id), Place::of(self.store, id));
-        self.features(slot).isolation.remove(&restriction, place);
+        let (restriction, rank) = (Restriction::of(self.store, id), AsideRank::of(self.store, id));
+        self.features(slot).isolation.remove(&restriction, rank);
         let marks = self.marks_mut(slot, id);
         (marks.set_aside, marks.frees_key) = (false, false);
         // The timed-out messages behind a last attempt have waited for it.

@@ -35,6 +35,29 @@ impl Store {
         Excess { messages: excess_in(self.messages_fill()), bytes: excess_in(self.bytes_fill()) }
     }
 
+    /// The identities and the groups that the leader polls.
+    pub(crate) fn watched_excess(&self) -> impl Iterator<Item = &(Identity, u32)> {
+        self.excess.iter().map(|(key, _)| key)
+    }
+
+    pub(crate) fn known_excess(&self, key: &(Identity, u32)) -> Option<&KnownExcess> {
+        self.excess.get(key)
+    }
+
+    /// Notes that the batch with the number `version` has added jobs of an identity to another group.
+    pub(crate) fn watch_excess(&mut self, key: (Identity, u32), version: u64) {
+        let known = self.excess.remove(&key).unwrap_or_default();
+        self.excess.insert(key, KnownExcess { version, ..known });
+    }
+
+    /// Takes the answer to a poll that began at this `version`.
+    pub(crate) fn set_excess(&mut self, key: &(Identity, u32), version: u64, excess: Excess) {
+        self.excess.update(key, |known| known.excess = excess);
+        if self.excess.get(key) == Some(&KnownExcess { excess: Excess::default(), version }) {
+            self.excess.remove(key);
+        }
+    }
+
     /// The other groups in which an identity is over its quotas.
     pub(crate) fn excess_elsewhere(&self, identity: &Identity) -> impl Iterator<Item = (u32, Excess)> {
         let rows = self.excess.range((identity.clone(), 0)..=(identity.clone(), u32::MAX));

@@ -14,7 +14,7 @@ use super::table::Digest;
 
 /// The order of the messages that are set aside: higher priorities first, then by turns, and then as in a lane.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Place {
+pub(crate) struct AsideRank {
     priority: Reverse<u8>,
     turn: u64,
     position: Position,
@@ -26,7 +26,7 @@ fn hash_of(tenant: &str) -> u64 {
     Digest::of(tenant.as_bytes()).0[0]
 }
 
-impl Place {
+impl AsideRank {
     pub(crate) fn of(store: &Store, id: Index) -> Self {
         let turn = store.hidden.get(&id).map_or(0, |hidden| hidden.turn);
         let tenant = if turn > 0 { hash_of(store.tenant_of(id)) } else { 0 };
@@ -91,7 +91,7 @@ pub(crate) struct Isolation {
     holders: BTreeMap<String, Held>,
     /// The messages that are set aside. No set is empty. A dequeue looks only at the first message of each, so its cost
     /// does not grow with the backlog.
-    aside: BTreeMap<Restriction, BTreeSet<Place>>,
+    aside: BTreeMap<Restriction, BTreeSet<AsideRank>>,
     /// Those that have a turn, by tenant, turn and id.
     turns: BTreeSet<(u64, u64, Index)>,
 }
@@ -118,7 +118,7 @@ impl Isolation {
     }
 
     /// Whether the consumer with this name may get a message now.
-    pub(crate) fn allows(&self, name: &str, consumer: &Consumer, restriction: &Restriction, place: Place) -> bool {
+    pub(crate) fn allows(&self, name: &str, consumer: &Consumer, restriction: &Restriction, rank: AsideRank) -> bool {
         let is_hidden = |from: &Decliners| from.include(consumer) || bugs::has(Bug::DeclineHidesFromAll);
         if restriction.hidden_from.as_ref().is_some_and(is_hidden) {
             return false;
@@ -130,14 +130,14 @@ impl Isolation {
         };
         // Otherwise a steady flow of timed-out messages could keep a last attempt from ever finding a free consumer.
         let waiting_alone = self.aside.get(&Restriction { sharing: Some(Sharing::Alone), hidden_from: None });
-        let overtakes = waiting_alone.and_then(BTreeSet::first).is_some_and(|first| *first < place);
+        let overtakes = waiting_alone.and_then(BTreeSet::first).is_some_and(|first| *first < rank);
         fits && held.alone == 0 && !overtakes
     }
 
     /// The first message that is set aside, and that this consumer may get.
-    pub(crate) fn first_for(&self, name: &str, consumer: &Consumer) -> Option<Place> {
-        let allowed = self.aside.iter().filter_map(|(restriction, places)| {
-            places.first().copied().filter(|place| self.allows(name, consumer, restriction, *place))
+    pub(crate) fn first_for(&self, name: &str, consumer: &Consumer) -> Option<AsideRank> {
+        let allowed = self.aside.iter().filter_map(|(restriction, ranks)| {
+            ranks.first().copied().filter(|rank| self.allows(name, consumer, restriction, *rank))
         });
         allowed.min()
     }
@@ -156,18 +156,18 @@ impl Isolation {
         own_last.map_or(current, |(_, turn, _)| current.max(*turn))
     }
 
-    pub(crate) fn set_aside(&mut self, restriction: Restriction, place: Place) {
-        if place.turn > 0 {
-            self.turns.insert((place.tenant, place.turn, place.id()));
+    pub(crate) fn set_aside(&mut self, restriction: Restriction, rank: AsideRank) {
+        if rank.turn > 0 {
+            self.turns.insert((rank.tenant, rank.turn, rank.id()));
         }
-        self.aside.entry(restriction).or_default().insert(place);
+        self.aside.entry(restriction).or_default().insert(rank);
     }
 
-    pub(crate) fn remove(&mut self, restriction: &Restriction, place: Place) {
-        let places = self.aside.get_mut(restriction).expect("a message keeps its restriction while it is set aside");
-        places.remove(&place);
-        self.turns.remove(&(place.tenant, place.turn, place.id()));
-        if places.is_empty() {
+    pub(crate) fn remove(&mut self, restriction: &Restriction, rank: AsideRank) {
+        let ranks = self.aside.get_mut(restriction).expect("a message keeps its restriction while it is set aside");
+        ranks.remove(&rank);
+        self.turns.remove(&(rank.tenant, rank.turn, rank.id()));
+        if ranks.is_empty() {
             self.aside.remove(restriction);
         }
     }
@@ -177,12 +177,12 @@ impl Isolation {
     }
 
     pub(crate) fn count_aside(&self) -> u64 {
-        self.aside.values().map(|places| places.len() as u64).sum()
+        self.aside.values().map(|ranks| ranks.len() as u64).sum()
     }
 
     /// The sets of declined messages: one message of each, and how many it has.
     pub(crate) fn hidden_aside(&self) -> impl Iterator<Item = (Index, u64)> {
         let hidden = self.aside.iter().filter(|(restriction, _)| restriction.hidden_from.is_some());
-        hidden.filter_map(|(_, places)| Some((places.first()?.id(), places.len() as u64)))
+        hidden.filter_map(|(_, ranks)| Some((ranks.first()?.id(), ranks.len() as u64)))
     }
 }

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use trine_base::bugs::{self, Bug};
 use trine_base::ids::Index;
-use trine_protocol::queue::{Attempt, AttemptEnd, BackOff, DeadLetter, DeliveryTerms, JobState};
+use trine_protocol::queue::{Attempt, AttemptEnd, BackOff, DeadLetter, DeliveryTerms, MessageState};
 
 use super::Store;
 use super::delivery::{BodyKey, Delivery};
@@ -14,7 +14,17 @@ use super::job_options::Excused;
 use super::positions::Position;
 use super::queues::Queue;
 use super::table::Slot;
+use super::transit::InTransit;
 use crate::time::{Deadline, Instants};
+
+/// The state of a message, with the cases that clients do not see.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum StoredState<'a> {
+    Queued(MessageState),
+    /// It is on its way to another queue, and may come back: see `transit`.
+    InTransit(&'a InTransit),
+    Gone,
+}
 
 impl Store {
     /// Whether a message is in a queue.
@@ -30,10 +40,18 @@ impl Store {
         &self.queues[self.slot_of(id)]
     }
 
-    /// The state of a message; None if it is in no queue.
-    pub(crate) fn state_of(&self, id: Index) -> Option<JobState> {
-        let message = self.messages.get(id)?;
-        self.queues[message.slot].state_of(id).map(JobState::from)
+    /// The state of any message, also of one that is in no queue.
+    pub(crate) fn state_of(&self, id: Index) -> StoredState<'_> {
+        let Some(message) = self.messages.get(id) else { return StoredState::Gone };
+        match self.queues[message.slot].state_of(id) {
+            Some(state) => StoredState::Queued(state),
+            None => self.in_transit.get(&id).map_or(StoredState::Gone, StoredState::InTransit),
+        }
+    }
+
+    /// Whether a message is in this state. False if it is in transit, or in no queue.
+    pub(crate) fn is_in_state(&self, id: Index, state: MessageState) -> bool {
+        self.state_of(id) == StoredState::Queued(state)
     }
 
     /// The newest delivery of a message, if it was ever delivered.
@@ -122,6 +140,24 @@ impl Store {
     pub(crate) fn excuse(&mut self, id: Index, deliveries: u32) {
         if deliveries > 0 {
             self.excused.insert(id, Excused(self.excused_deliveries(id).saturating_add(deliveries)));
+        }
+    }
+
+    /// Forgets the excused deliveries and the declines of a message.
+    pub(crate) fn forget_excuses_and_declines(&mut self, id: Index) {
+        self.excused.remove(&id);
+        self.hidden.remove(&id);
+    }
+
+    /// Removes the optional rows of a message that leaves its queue.
+    #[inline]
+    pub(crate) fn remove_rows(&mut self, id: Index) {
+        self.job_options.remove(&id);
+        self.positions.remove(&id);
+        self.task_defaults.remove(&id);
+        self.forget_excuses_and_declines(id);
+        if let Some(expiry) = self.attributes.remove(&id).and_then(|attributes| attributes.expiry()) {
+            self.timers.expiries.remove(expiry, id);
         }
     }
 

@@ -69,6 +69,7 @@ use delivery::BodyKey;
 use excess::KnownExcess;
 use job_options::JobOptions;
 use losses::{LossKind, LossRun};
+pub(crate) use messages::StoredState;
 use partitions::Marks;
 use payers::{LargeHeaders, Payers};
 use positions::Position;
@@ -119,10 +120,10 @@ pub(crate) struct Store {
     id_offset: Tracked<(), u64>,
     pub(crate) dedup: Dedup,
     payers: Payers,
-    pub(crate) in_transit: SideTable<Index, InTransit>,
+    in_transit: SideTable<Index, InTransit>,
     /// By identity and group.
-    pub(crate) excess: SideTable<(Identity, u32), KnownExcess>,
-    pub(crate) excused: SideTable<Index, job_options::Excused>,
+    excess: SideTable<(Identity, u32), KnownExcess>,
+    excused: SideTable<Index, job_options::Excused>,
     pub(crate) task_defaults: SideTable<Index, task_defaults::TaskDefaults>,
     pub(crate) hidden: SideTable<Index, consumers::Hidden>,
 

@@ -1,6 +1,6 @@
 //! The jobs that are *in transit*: they have left their queue for another one, which has not confirmed them yet.
 //!
-//! Such a job is in no state and has no delivery, so no consumer, timer or redrive can reach it. Everything else stays:
+//! Such a job is `StoredState::InTransit`, where no consumer, timer or redrive can reach it. Everything else stays:
 //! its body, its options, its steps, its unique key and its payer. It also counts in the limits of its queue. So if the
 //! target refuses the job, it can always go back as it was.
 
@@ -42,6 +42,33 @@ impl InTransit {
 }
 
 impl Store {
+    pub(crate) fn is_in_transit(&self, id: Index) -> bool {
+        self.in_transit.contains(&id)
+    }
+
+    pub(crate) fn has_jobs_in_transit(&self) -> bool {
+        !self.in_transit.is_empty()
+    }
+
+    /// The jobs in transit, lowest id first.
+    pub(crate) fn jobs_in_transit(&self) -> impl Iterator<Item = &Index> {
+        self.in_transit.iter().map(|(id, _)| id)
+    }
+
+    /// Puts a job in transit that has left its state. It takes its delivery along.
+    pub(crate) fn enter_transit(&mut self, slot: Slot, id: Index, dead: Option<DeadLetter>, due: Option<Deadline>) {
+        let source = &mut self.queues[slot];
+        source.in_transit.insert(id);
+        let delivery = source.deliveries.remove(id);
+        self.in_transit.insert(id, InTransit { dead, delivery, is_purged: false, due });
+    }
+
+    /// Takes a job out of transit. The caller gives it its delivery and its state again.
+    pub(crate) fn leave_transit(&mut self, slot: Slot, id: Index) -> InTransit {
+        self.queues[slot].in_transit.remove(&id);
+        self.in_transit.remove(&id).expect("the job is in transit")
+    }
+
     /// Whether a message is dead, or was when it left for another queue.
     pub(crate) fn is_dead_or_left_dead(&self, id: Index) -> bool {
         self.queue_of(id).dead.contains(&id) || self.in_transit.get(&id).is_some_and(|job| job.dead.is_some())

@@ -23,8 +23,8 @@ pub(super) struct Group {
     pub now_ms: u64,
     pub contents: BTreeMap<u64, BatchMessage>,
     /// Whether it is below feature level 4.
-    pub is_old: bool,
-    /// Whether it is at feature level 4, unless it `is_old`.
+    pub is_below_level_4: bool,
+    /// Whether it is at feature level 4, unless it `is_below_level_4`.
     pub has_mover: bool,
     pub token_floor: u64,
     pub generation: u16,
@@ -37,9 +37,9 @@ impl Group {
         self.state.check_invariants();
         self.disk.checkpoint(&mut self.state);
         self.state = self.disk.restore(self.state.engine.store.capacity);
-        self.state.set_old_rules(self.is_old);
+        self.state.set_below_level_4(self.is_below_level_4);
         self.state.set_budgeted(true);
-        if self.has_mover && !self.is_old {
+        if self.has_mover && !self.is_below_level_4 {
             self.state.set_rules(Rules::at(4));
         }
     }
@@ -52,7 +52,9 @@ impl Group {
 
     pub(super) fn execute(&mut self, request: Request) -> Result<Response, Error> {
         let command = match request {
-            request if self.is_old && request.level() > 3 => return Err(Error::new(ErrorCode::InvalidArgument, "")),
+            request if self.is_below_level_4 && request.level() > 3 => {
+                return Err(Error::new(ErrorCode::InvalidArgument, ""));
+            }
             Request::PeekMove(peek) => {
                 let mut page = self.state.peek_move(self.now(), &peek)?;
                 page.messages.iter_mut().for_each(|moving| self.fill(&mut moving.message));

@@ -127,7 +127,7 @@ fn a_schedule_fires_under_the_present_grants_and_quotas() {
     assert_eq!([1_500, 2_000, 3_000].map(|now_ms| group.fire(now_ms, &quota(2)).sent), [1, 2, 2]);
     assert_eq!(group.fire(3_500, &File(Some(Payer::default()))).sent, 3, "without a file there is no quota");
 
-    group.state.set_old_rules(true);
+    group.state.set_below_level_4(true);
     let mut firing = group.state.plan_firing(&("0".to_owned(), "q".to_owned()), 4_001, 0).unwrap();
     group.state.authorize(&mut firing, &quota(9));
     assert!(firing.job.is_some() && firing.payer.is_none(), "an older node could not read it");

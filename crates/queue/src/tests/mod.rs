@@ -28,14 +28,14 @@ use crate::{Rules, State};
 /// Switches two groups of rules separately, so that a test can try one of them whatever the other is.
 trait SwitchRules {
     /// Whether the rules are those from below feature level 4.
-    fn set_old_rules(&mut self, old_rules: bool);
+    fn set_below_level_4(&mut self, below_level_4: bool);
     /// Whether each entry keeps to its budget, as from feature level 2.
     fn set_budgeted(&mut self, budgeted: bool);
 }
 
 impl SwitchRules for State {
-    fn set_old_rules(&mut self, old_rules: bool) {
-        let rules = Rules::at(if old_rules { level::QUEUE_RULES_V4 - 1 } else { level::HIGHEST });
+    fn set_below_level_4(&mut self, below_level_4: bool) {
+        let rules = Rules::at(if below_level_4 { level::QUEUE_RULES_V4 - 1 } else { level::HIGHEST });
         self.set_rules(Rules { budgeted: self.engine.store.rules.budgeted, ..rules });
     }
 

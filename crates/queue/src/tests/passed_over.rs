@@ -1,7 +1,7 @@
 //! The bound on being passed over, as `docs/reference/queues.md` states it, under seeded traffic.
 //!
 //! Tenants appear once, have weights, are held and stand in two priorities. Consumers fail, snooze and time out, and at
-//! some messages always. Each run begins under the old rules, and one of its two replicas restarts again and again.
+//! some messages always. Each run begins below level 4, and one of its two replicas restarts again and again.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -52,8 +52,8 @@ impl Run {
         run
     }
 
-    fn set_old_rules(&mut self, old_rules: bool) {
-        self.replicas.iter_mut().for_each(|state| state.set_old_rules(old_rules));
+    fn set_below_level_4(&mut self, below_level_4: bool) {
+        self.replicas.iter_mut().for_each(|state| state.set_below_level_4(below_level_4));
     }
 
     fn apply(&mut self, command: &Command) -> Answer {
@@ -159,12 +159,12 @@ impl Run {
     }
 }
 
-fn run(seed: u64, fair: bool, fails: bool, old_rules: bool) -> Result<(), String> {
+fn run(seed: u64, fair: bool, fails: bool, below_level_4: bool) -> Result<(), String> {
     let mut run = Run::new(seed, fair);
-    run.set_old_rules(true);
+    run.set_below_level_4(true);
     (0..12).for_each(|_| run.send());
     (0..50).for_each(|_| drop(run.step(fails)));
-    run.set_old_rules(old_rules);
+    run.set_below_level_4(below_level_4);
     run.in_line.clear();
     run.in_turn.clear();
     (0..400).try_for_each(|_| run.step(fails))
@@ -178,7 +178,7 @@ fn no_message_is_passed_over_beyond_the_bound() {
 }
 
 #[test]
-fn the_old_rules_break_both_parts_of_the_bound() {
+fn the_rules_below_level_4_break_both_parts_of_the_bound() {
     for (fair, fails, culprit) in [(true, false, "tenant"), (false, true, "message")] {
         let broken = (0..10).find_map(|seed| run(seed, fair, fails, true).err());
         assert!(broken.as_ref().is_some_and(|why| why.starts_with(culprit)), "{broken:?}");

@@ -540,7 +540,7 @@ impl Runner {
                 self.state.engine.store.time.wall_offset_ms = time.wall_offset_ms;
             }
             Step::Level(level) => self.state.set_rules(Rules::at(*level)),
-            Step::OldRules(old_rules) => self.state.set_old_rules(*old_rules),
+            Step::BelowLevel4(below_level_4) => self.state.set_below_level_4(*below_level_4),
             Step::Records => {
                 let all: String = self.state.records().iter().map(|(key, value)| record("", key, value)).collect();
                 return Ok(if all.is_empty() { "no records\n".into() } else { all });

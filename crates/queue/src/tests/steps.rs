@@ -275,8 +275,9 @@ pub(super) enum Step {
     Checkpoint,
     /// `restart`: takes a checkpoint, and restores the state from it.
     Restart,
-    /// `old_rules true|false`: whether the group is below feature level 4.
-    OldRules(bool),
+    /// `below_level_4 true|false`: whether the group is below feature level 4.
+    #[command(name = "below_level_4")]
+    BelowLevel4(bool),
     /// `level NUMBER`: the feature level of the group.
     Level(u32),
     /// `records`: shows all records.

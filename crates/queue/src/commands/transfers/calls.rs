@@ -3,12 +3,13 @@
 use trine_base::bugs::{self, Bug};
 use trine_base::ids::Index;
 use trine_protocol::limits::STEPS_BYTES_MAX;
-use trine_protocol::queue::JobState;
+use trine_protocol::queue::{JobState, MessageState};
 
 use crate::jobs::steps::calls::{CallKey, dead_call};
 use crate::jobs::tombstones::describe_end;
 use crate::lifecycle::Engine;
 use crate::request::transfer::{CallState, Interest, OpenCall};
+use crate::store::StoredState;
 
 /// What has become of the job that has got this id for a call.
 pub(in crate::commands) fn state_of(engine: &Engine, call: &CallKey, id: Index) -> CallState {
@@ -30,10 +31,10 @@ pub(in crate::commands) fn state_of(engine: &Engine, call: &CallKey, id: Index) 
     // In a dead-letter queue, a job does not hold its unique key.
     let is_dead_letter = store.unique_key_of(id).is_none();
     match store.state_of(id) {
-        _ if store.in_transit.contains(&id) => CallState::Unknown,
+        StoredState::InTransit(_) => CallState::Unknown,
         _ if is_dead_letter => CallState::Dead(String::new()),
-        Some(JobState::Dead) => dead_call(store, id),
-        _ => CallState::Unfinished,
+        StoredState::Queued(MessageState::Dead) => dead_call(store, id),
+        StoredState::Queued(_) | StoredState::Gone => CallState::Unfinished,
     }
 }
 
@@ -61,7 +62,7 @@ pub(in crate::commands) fn give_up(engine: &mut Engine, call: &CallKey, id: Inde
     }
     let id = engine.jobs.moves.latest_id(&engine.store, &call.0, id);
     // A consumer of the dead-letter queue may be doing its work.
-    if engine.store.state_of(id) == Some(JobState::Running) {
+    if engine.store.is_in_state(id, MessageState::InFlight) {
         return CallState::Unknown;
     }
     if !bugs::has(Bug::GivenUpCallRetried) {

@@ -74,7 +74,7 @@ impl Handle for ApplyTransfer {
                 for further in further_groups {
                     source::watch_quota(engine, &identity, further, at.token());
                 }
-                source::set_excess(engine, &(identity, group), version, excess);
+                engine.store.set_excess(&(identity, group), version, excess);
             }
         }
         Ok(TransferApplied { result: result.into() })

@@ -16,6 +16,8 @@ use crate::request::transfer::{
     Batch, BatchId, Candidate, Located, Move, MoveKind, MovePage, Outgoing, Query, SubscriptionPage,
 };
 use crate::store::Store;
+use crate::store::StoredState;
+use crate::store::transit::InTransit;
 use crate::time::{Clock, Deadline, Instants};
 
 /// Returns the result, and the messages whose contents the caller has to add.
@@ -46,7 +48,7 @@ pub(crate) fn answer(engine: &Engine, now: Instants, read: &ReadTransfer) -> Res
             encode(&Vec::from_iter(ids.into_iter().filter(|id| !engine.knows_job(&queue, *id))))
         }
         Query::KnownExcess { identity, group } => {
-            encode(&store.excess.get(&(identity, group)).map(|known| (known.excess, known.version)))
+            encode(&store.known_excess(&(identity, group)).map(|known| (known.excess, known.version)))
         }
         Query::Excess { payer } => {
             let further_groups = Vec::from_iter(store.excess_elsewhere(payer.identity()).map(|(group, _)| group));
@@ -155,7 +157,7 @@ fn move_page(engine: &Engine, of: &Move, after: Index, mut room: Room) -> MovePa
 fn jobs_of_batch(engine: &Engine, now: Instants, id: BatchId) -> Vec<Outgoing> {
     let Engine { store, jobs, .. } = engine;
     let outgoing = |&id: &Index| {
-        let job = store.in_transit.get(&id).filter(|job| !job.is_purged)?;
+        let StoredState::InTransit(job @ InTransit { is_purged: false, .. }) = store.state_of(id) else { return None };
         let message = PeekedMessage { history: Vec::new(), ..store.peek_in_transit(now, id)? };
         let attributes = store.attributes.get(&id).filter(|_| !bugs::has(Bug::MoveDropsLimits));
         let dormant_max = jobs.moves.origins.dormant(id).map_or(0, |dormant| dormant.max_deliveries);

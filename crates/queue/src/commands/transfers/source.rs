@@ -11,8 +11,7 @@ use trine_protocol::small_code::CollectByInsert;
 
 use crate::commands::moves::{keep_dead_letter, running_task, set_held};
 use crate::lifecycle::Engine;
-use crate::request::transfer::{Batch, BatchId, Excess, Move, MoveKind, MoveTerms, Verdict, Work};
-use crate::store::excess::KnownExcess;
+use crate::request::transfer::{Batch, BatchId, Move, MoveKind, MoveTerms, Verdict, Work};
 
 /// Where a move takes its jobs. None if it takes no more.
 pub(super) fn terms_of(engine: &Engine, of: &Move) -> Option<MoveTerms> {
@@ -185,16 +184,6 @@ pub(super) fn renew_traces(engine: &mut Engine, rows: &[Index], gone: Vec<Index>
 
 /// Lets the leader ask another group whether an identity is over its quota there.
 pub(super) fn watch_quota(engine: &mut Engine, identity: &Identity, group: u32, version: u64) {
-    let key = (identity.clone(), group);
-    let known = engine.store.excess.remove(&key).unwrap_or_default();
-    engine.store.excess.insert(key, KnownExcess { version, ..known });
+    engine.store.watch_excess((identity.clone(), group), version);
     engine.new_work.insert(Work::Quota { identity: identity.clone(), group });
-}
-
-pub(super) fn set_excess(engine: &mut Engine, key: &(Identity, u32), version: u64, excess: Excess) {
-    let table = &mut engine.store.excess;
-    table.update(key, |known| known.excess = excess);
-    if table.get(key) == Some(&KnownExcess { excess: Excess::default(), version }) {
-        table.remove(key);
-    }
 }

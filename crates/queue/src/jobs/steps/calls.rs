@@ -136,7 +136,7 @@ impl Steps {
     ) -> impl Iterator<Item = OpenCall> {
         let following = self.watches.range((Excluded((queue.to_owned(), after)), Unbounded));
         following.take_while(move |((name, _), _)| name == queue).map(|((_, key), watch)| {
-            let is_in_transit = watch.caller.is_some_and(|caller| store.in_transit.contains(&caller));
+            let is_in_transit = watch.caller.is_some_and(|caller| store.is_in_transit(caller));
             let interest = if is_in_transit { Interest::Later } else { watch.interest };
             OpenCall { key: key.clone(), id: watch.id, interest, may_be_resent: watch.may_be_resent }
         })
@@ -155,7 +155,7 @@ impl Steps {
     /// A backup may have copied the called job's group before the send, and the caller's after it. So if the first poll
     /// after a restore finds no job, the step sends it again. A failure would make it compensate work that may be done.
     pub(crate) fn take_poll(&mut self, store: &Store, generation: u16, call: &CallKey, state: &CallState) -> Effects {
-        let caller = self.watches.get(call).and_then(|watch| watch.caller).filter(|id| !store.in_transit.contains(id));
+        let caller = self.watches.get(call).and_then(|watch| watch.caller).filter(|id| !store.is_in_transit(*id));
         let Some((caller, position)) = caller.and_then(|id| Some((id, self.position_of_call(id, call)?))) else {
             return self.call_changed(store, call, state);
         };
@@ -321,7 +321,7 @@ impl Steps {
     /// Changes the step that waits for a call.
     fn tell_caller(&mut self, store: &Store, caller: Index, call: &CallKey, state: &CallState) -> Effects {
         let Some(position) = self.position_of_call(caller, call) else { return Effects::new() };
-        if store.in_transit.contains(&caller) {
+        if store.is_in_transit(caller) {
             if !self.watches.contains(call) {
                 self.watch(caller, position);
             }
@@ -382,7 +382,7 @@ impl Steps {
     }
 
     pub(super) fn check_calls(&self, store: &Store) {
-        for (id, list) in self.by_job.iter().filter(|(id, _)| !store.in_transit.contains(id)) {
+        for (id, list) in self.by_job.iter().filter(|(id, _)| !store.is_in_transit(**id)) {
             for (call, called) in list.steps.iter().filter_map(Step::watched_call) {
                 let is_local = self.callers.get(&called) == Some(&Caller(*id));
                 assert!(is_local || self.watches.contains(&call), "nothing watches {call:?} for job {id}");

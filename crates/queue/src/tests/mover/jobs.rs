@@ -68,8 +68,8 @@ fn join_of_two(group: &mut Group, rule: Join) -> u64 {
 
 #[test]
 fn a_job_comes_back_with_its_limits_its_key_and_its_ending() {
-    for is_old in [false, true] {
-        let mut group = Group { is_old, ..with_dead_letters() };
+    for is_below_level_4 in [false, true] {
+        let mut group = Group { is_below_level_4, ..with_dead_letters() };
         group.submit("q", "a", unique("k"));
         group.nack("q", true);
         group.run();
@@ -79,12 +79,12 @@ fn a_job_comes_back_with_its_limits_its_key_and_its_ending() {
         group.nack("q", false);
         let shown = group.job("q", id);
         let kept = (shown.unique.as_str(), shown.message.unwrap().due_in_ms, shown.moves.is_some());
-        assert_eq!(kept, if is_old { ("", 0, false) } else { ("k", 70, true) });
+        assert_eq!(kept, if is_below_level_4 { ("", 0, false) } else { ("k", 70, true) });
         group.call(RunJob { queue: "q".into(), job: id.into() }).unwrap();
         group.nack("q", false);
-        assert_eq!(group.job("q", id).state, if is_old { JobState::Waiting } else { JobState::Dead });
+        assert_eq!(group.job("q", id).state, if is_below_level_4 { JobState::Waiting } else { JobState::Dead });
         group.call(Purge { queue: "q".into(), state: None }).unwrap();
-        assert_eq!(group.job("q", id).state, if is_old { JobState::Gone } else { JobState::Removed });
+        assert_eq!(group.job("q", id).state, if is_below_level_4 { JobState::Gone } else { JobState::Removed });
     }
 }
 
@@ -168,16 +168,16 @@ fn joins_and_members_stay_while_other_messages_move() {
 #[test]
 fn a_join_that_has_lost_a_member_runs_only_by_hand() {
     let rules = [OnDead::Fail, OnDead::Count, OnDead::Wait];
-    for (on_dead, is_old) in rules.into_iter().flat_map(|rule| [(rule, false), (rule, true)]) {
-        let mut group = Group { is_old, ..Group::default() };
+    for (on_dead, is_below_level_4) in rules.into_iter().flat_map(|rule| [(rule, false), (rule, true)]) {
+        let mut group = Group { is_below_level_4, ..Group::default() };
         let join = join_of_two(&mut group, Join { on_dead, ..Join::default() });
         group.call(CancelJob { queue: "q".into(), job: (join + 1).into() }).unwrap();
         let Receipt { id, token } = group.take("q");
         group.call(Ack { queue: "q".into(), which: AckWhich::Receipt { id, token }, if_token: None }).unwrap();
         group.call(Redrive { queue: "q".into(), ..Redrive::default() }).unwrap();
         group.next_entry();
-        assert_eq!(group.job("q", join).state, if is_old { JobState::Waiting } else { JobState::Dead });
-        assert_eq!(group.explained("q", About::Message(join)).contains("run starts it"), !is_old);
+        assert_eq!(group.job("q", join).state, if is_below_level_4 { JobState::Waiting } else { JobState::Dead });
+        assert_eq!(group.explained("q", About::Message(join)).contains("run starts it"), !is_below_level_4);
         group.call(RunJob { queue: "q".into(), job: join.into() }).unwrap();
         assert_eq!(group.job("q", join).state, JobState::Waiting);
     }
@@ -240,9 +240,9 @@ fn a_circle_of_dead_letter_queues_ends() {
 #[test]
 fn a_round_that_is_repeated_at_the_next_level_doubles_nothing() {
     for steps in [3, 4] {
-        let mut group = Group { is_old: true, ..three_dead() };
+        let mut group = Group { is_below_level_4: true, ..three_dead() };
         let old = group.steps(Mover::begin("q", 0), steps);
-        group.is_old = false;
+        group.is_below_level_4 = false;
         group.run();
         group.finish(old);
         assert_eq!(group.letters(["q", "dead"]), ["", "abc"]);

@@ -17,7 +17,7 @@ impl Group {
     /// Runs the first piece of work until jobs are in transit, and then crashes its leader.
     fn depart(&mut self) {
         let mut stepper = Stepper::new(0, self.state.due_work().pop_first().unwrap(), |_| 0, DATE_MS);
-        while self.state.engine.store.in_transit.is_empty() {
+        while !self.state.engine.store.has_jobs_in_transit() {
             stepper.answer(self.call(stepper.request().unwrap().clone()));
         }
     }

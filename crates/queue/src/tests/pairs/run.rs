@@ -322,7 +322,7 @@ impl<'a> Run<'a> {
             while let Some(request) = stepper.request().cloned() {
                 let ends_round = stepper.answer(self.ask(request)).is_some();
                 self.note_copy()?;
-                if self.group.state.engine.store.in_transit.is_empty() {
+                if !self.group.state.engine.store.has_jobs_in_transit() {
                     self.look()?;
                     self.meddle()?;
                 }
