@@ -191,6 +191,15 @@ pub async fn suspicion(node: &dyn Call, of: &QueueReceipt) -> Result<Suspicion, 
     Ok(shown.jobs.first().map_or(Suspicion::None, |job| job.suspicion))
 }
 
+/// Keeps the queue from ending the job of this nack at the default limit.
+async fn lift_default_limit(node: &dyn Call, nack: &Nack) -> Result<(), Error> {
+    match ask(node, UpdateSteps::new(&nack.queue, nack.receipt, StepChange::LiftDefaultLimit)).await {
+        // Below feature level 6, the queue applies no default.
+        Err(Error { code: ErrorCode::UnknownCommand | ErrorCode::InvalidArgument, .. }) => Ok(()),
+        lifted => lifted.map(drop),
+    }
+}
+
 /// Reports a failed delivery under the limits of its task, and stores the traceback if the job is dead then.
 ///
 /// # Errors
@@ -212,7 +221,11 @@ pub async fn fail(
             .map_or(0, |message| message.deliveries)
             .saturating_sub(terms.forgiven.saturating_add(terms.excused));
         nack.reject = terms.max_deliveries == 0 && (1..=attempt).contains(&max_deliveries);
-        // The delay also tells the queue that the task's limit was applied, so that it need not apply the default.
+        let allows_more = terms.max_deliveries == 0 && (max_deliveries == 0 || max_deliveries > ATTEMPTS_DEFAULT);
+        // One attempt early, because the default's last attempt may end in a crash.
+        if allows_more && attempt >= ATTEMPTS_DEFAULT - 1 {
+            lift_default_limit(node, &nack).await?;
+        }
         let back_off_ms = terms.back_off_ms.unwrap_or_else(|| back_off.wait_ms(id, token, attempt));
         nack.delay_ms = nack.delay_ms.or(Some(back_off_ms));
     }

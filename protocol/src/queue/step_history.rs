@@ -47,6 +47,9 @@ pub enum StepChange {
     /// Acknowledges a called job, and keeps this result for its caller. It gets `InvalidArgument` unless the job was
     /// called at feature level 5: store the result in the job's record then.
     Finish(String),
+    /// The worker applies its task's limit of attempts to this job, so the queue must not end it at the default of a
+    /// Python task. A limit of the message or its queue stays. The job need not have steps. Needs feature level 6.
+    LiftDefaultLimit,
 }
 
 /// Names one step of a job.
@@ -119,7 +122,7 @@ impl StepFailure {
 impl StepChange {
     fn check(&self) -> Result<(), Error> {
         match self {
-            Self::Resume => Ok(()),
+            Self::Resume | Self::LiftDefaultLimit => Ok(()),
             Self::Fail(StepFailure { name, error, task_back_off, .. }) => {
                 validate::back_off(task_back_off)?;
                 check_step(name, "")?;
@@ -137,7 +140,7 @@ impl StepChange {
 
     fn payload_bytes(&self) -> usize {
         match self {
-            Self::Resume | Self::Handle(_) => 0,
+            Self::Resume | Self::Handle(_) | Self::LiftDefaultLimit => 0,
             Self::Fail(failure) => failure.error.len(),
             Self::Ignore(steps) | Self::Abandon(steps) => steps.iter().map(|step| step.name.len()).sum(),
             Self::Finish(result) => result.len(),
@@ -151,5 +154,6 @@ specs! {
         needs: [On(QueueTake, queue)],
         routing: Names,
         effect: Effect { payload_bytes: change.payload_bytes(), ..Effect::NONE },
+        level: if matches!(change, StepChange::LiftDefaultLimit) { 6 } else { 1 },
     }
 }

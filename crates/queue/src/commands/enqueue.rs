@@ -77,9 +77,11 @@ pub(crate) fn store_message(
     store.counts.enqueued += 1;
     engine.monitor.sent(store, slot, id, message.body);
 
+    let unchosen = store.note_task_defaults(id, message.body);
     let mut due = None;
     if let Some(options) = &message.options {
-        store_options(store, at, slot, id, options);
+        let chosen = unchosen.map(|unchosen| unchosen.remove_from(*options));
+        store_options(store, at, slot, id, chosen.as_ref().unwrap_or(options));
         due = store.attributes.get(&id).and_then(Attributes::due);
         // A publisher cannot know that its delay outlasts the age limit of a subscribed queue.
         if message.via == Via::Topic && store.queues[slot].age_ms_max() > 0 {
@@ -87,7 +89,6 @@ pub(crate) fn store_message(
             store.messages.restart_age(id, at.log_ms.saturating_add(delay_ms));
         }
     }
-    store.note_task_defaults(id, message.body);
     engine.order().count_message(slot, id);
     engine.make_ready_at(slot, id, due);
     if engine.store.queues[slot].passes_messages_on() {

@@ -68,12 +68,12 @@ impl Handle for Nack {
         if engine.jobs.steps.retries_step(self.receipt) {
             engine.store.excuse(id, 1);
         }
-        // A worker that names a delay has applied the limit of its own task, which may be higher than the default.
-        let is_at_default = (self.reject || self.delay_ms.is_none()) && engine.store.default_attempts_exhausted(id);
-        let state = if self.reject || is_at_default || engine.store.deliveries_exhausted(id) {
+        let state = if self.reject || engine.store.deliveries_exhausted(id) {
             // A worker rejects a job whose step has used up its attempts, because a replay would only fail again.
             let max = engine.store.max_deliveries_or_default(id);
             let is_exhausted_step = max > 0 && engine.jobs.steps.has_used_attempts(id, max);
+            // It also rejects one at the limit of its task, which is usually the default.
+            let is_at_default = engine.store.default_attempts_exhausted(id);
             let is_rejected = self.reject && !is_exhausted_step && !is_at_default;
             let reason = if is_rejected { DeadReason::Rejected } else { DeadReason::MaxDeliveries };
             engine.bury(id, reason, self.reason.clone(), at.elapsed_ms);

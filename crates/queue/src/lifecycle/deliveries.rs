@@ -161,7 +161,7 @@ impl Engine {
         // A late acknowledgement could not follow a message to a dead-letter queue. So where there is one, the message
         // dies as late as it can: when a consumer reaches it.
         let dies_now = self.store.deliveries_exhausted(id) && !self.store.has_dead_letter_queue(slot);
-        if dies_now || self.store.default_attempts_exhausted(id) {
+        if dies_now {
             self.bury(id, DeadReason::MaxDeliveries, String::new(), now.elapsed_ms);
         } else if keeps_position {
             self.requeue(id, now);

@@ -169,9 +169,8 @@ impl Store {
 
     /// Whether a message has been delivered as often as it may be.
     pub(crate) fn deliveries_exhausted(&self, id: Index) -> bool {
-        let queue = self.queue_of(id);
-        let max = self.max_deliveries(queue, id);
-        max > 0 && self.counted_deliveries(queue, id) >= max && !bugs::has(Bug::DeliveriesNotCounted)
+        let max = self.max_deliveries_or_default(id);
+        max > 0 && self.counted_deliveries(self.queue_of(id), id) >= max && !bugs::has(Bug::DeliveriesNotCounted)
     }
 
     /// The limits of a message's newest delivery: its own, or else those of its queue.

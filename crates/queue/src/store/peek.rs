@@ -34,7 +34,9 @@ impl Store {
     /// The limits of a delivery for an answer. Most messages have none.
     pub(crate) fn reported_terms(&self, queue: &Queue, id: Index) -> Option<Box<DeliveryTerms>> {
         let terms = self.delivery_terms(queue, id);
-        let is_reported = self.rules.reports_delivery_limits && terms != DeliveryTerms::default();
+        // Without terms, a Python worker would take the default limit in the body for the message's own.
+        let is_needed = terms != DeliveryTerms::default() || self.task_defaults.contains(&id);
+        let is_reported = self.rules.reports_delivery_limits && is_needed;
         is_reported.then(|| Box::new(terms))
     }
 

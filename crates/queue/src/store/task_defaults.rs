@@ -1,9 +1,12 @@
-//! The default retries of a Python task, for workers that do not apply them.
+//! The default retries of a Python task.
 //!
-//! A message carries no defaults, because they would override the policy of its queue. Its worker applies them. But
-//! Python's first workers rely on the message, and would retry a failing job for ever and without a pause. So Python's
-//! sender marks each body whose defaults it has left out, and the queue applies them where no worker has: after a nack
-//! without a delay, and after a timeout.
+//! Python's sender sets the defaults on each message, because older nodes, older workers and plain consumers rely on
+//! them. As settings of the message they would override the queue's policy and the worker's task. So the sender marks
+//! those that nobody has chosen, and the queue takes them off the message and applies them last:
+//!
+//! - The default back-off follows a nack that names no delay.
+//! - The default limit counts for every failure. A worker whose task allows fewer attempts rejects the job earlier, and
+//!   one whose task allows more sends `StepChange::LiftDefaultLimit`.
 //!
 //! The mark is in the body, because only that passes unchanged through older nodes, outboxes, schedules and topics.
 
@@ -13,26 +16,42 @@ use trine_protocol::queue::{ATTEMPTS_DEFAULT, BACK_OFF_DEFAULT};
 
 use super::Store;
 use super::side_table::Row;
+use crate::request::MessageOptions;
 
-/// The last field of a marked body. Its value is the limit that the sender has chosen, or null.
-const MARK: &[u8] = br#""sent_with_max_deliveries":"#;
+/// Which settings of a new message nobody has chosen, according to the last field of its body.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Unchosen {
+    attempts: bool,
+    back_off: bool,
+}
 
-/// The defaults that a marked message has.
+impl Unchosen {
+    #[inline]
+    fn of(body: &[u8]) -> Option<Self> {
+        let body = body.strip_suffix(br#""}"#)?;
+        let both = body.ends_with(br#""sent_with_default":"both"#);
+        let attempts = both || body.ends_with(br#""sent_with_default":"attempts"#);
+        let back_off = both || body.ends_with(br#""sent_with_default":"back_off"#);
+        (attempts || back_off).then_some(Self { attempts, back_off })
+    }
+
+    /// The options without these defaults. Other values stay: somebody has chosen them for a copy of the body.
+    pub(crate) fn remove_from(self, mut options: MessageOptions<'_>) -> MessageOptions<'_> {
+        if self.attempts && options.max_deliveries == ATTEMPTS_DEFAULT {
+            options.max_deliveries = 0;
+        }
+        if self.back_off && options.back_off == Some(BACK_OFF_DEFAULT) {
+            options.back_off = None;
+        }
+        options
+    }
+}
+
+/// The defaults that a marked message falls back on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum TaskDefaults {
     BackOff,
     BackOffAndLimit,
-}
-
-impl TaskDefaults {
-    fn of(body: &[u8]) -> Option<Self> {
-        let fields = body.strip_suffix(b"}")?;
-        if let Some(before_null) = fields.strip_suffix(b"null") {
-            return before_null.ends_with(MARK).then_some(Self::BackOffAndLimit);
-        }
-        let digits = fields.iter().rev().take_while(|byte| byte.is_ascii_digit()).count();
-        fields[..fields.len() - digits].ends_with(MARK).then_some(Self::BackOff)
-    }
 }
 
 impl Row for TaskDefaults {
@@ -40,14 +59,18 @@ impl Row for TaskDefaults {
 }
 
 impl Store {
-    /// Notes whether a new message has the mark. Call this once it has its attributes.
+    /// Notes the mark of a new message, if it has one, and returns it.
     #[inline]
-    pub(crate) fn note_task_defaults(&mut self, id: Index, body: &[u8]) {
-        let Some(defaults) = TaskDefaults::of(body).filter(|_| self.rules.applies_task_defaults) else { return };
-        let has_back_off = self.attributes.get(&id).is_some_and(|attributes| attributes.back_off.is_some());
-        if defaults == TaskDefaults::BackOffAndLimit || !has_back_off {
-            self.task_defaults.insert(id, defaults);
-        }
+    pub(crate) fn note_task_defaults(&mut self, id: Index, body: &[u8]) -> Option<Unchosen> {
+        let unchosen = Unchosen::of(body).filter(|_| self.rules.applies_task_defaults)?;
+        let defaults = if unchosen.attempts { TaskDefaults::BackOffAndLimit } else { TaskDefaults::BackOff };
+        self.task_defaults.insert(id, defaults);
+        Some(unchosen)
+    }
+
+    /// Lets a message have more attempts than the default, for as long as it stays in its queue.
+    pub(crate) fn lift_default_limit(&mut self, id: Index) {
+        self.task_defaults.update(&id, |defaults| *defaults = TaskDefaults::BackOff);
     }
 
     pub(crate) fn has_default_limit(&self, id: Index) -> bool {

@@ -2,12 +2,12 @@
 
 use trine_base::ids::At;
 use trine_protocol::queue::{
-    DECLINES_FREE_MS, DeadReason, Decline, Dequeue, Enqueue, Extend, MessageState, Nack, Receipt,
+    BACK_OFF_DEFAULT, BackOff, EnqueueOptions, StepChange, UpdateSteps, DECLINES_FREE_MS, DeadReason, Decline, Dequeue, Enqueue, Extend, MessageState, Nack, Receipt,
 };
 
-use crate::{Answer, Command, State};
+use crate::{Answer, Command, Rules, State};
 
-const TASK_WITH_DEFAULTS: &str = r#"{"task":"pay","sent_with_max_deliveries":null}"#;
+const TASK_WITH_DEFAULTS: &str = r#"{"task":"pay","sent_with_default":"both"}"#;
 
 struct Queue {
     state: State,
@@ -85,7 +85,7 @@ fn several_decliners_do_not_shorten_the_day_of_free_declines() {
 }
 
 #[test]
-fn a_task_has_its_default_retries_unless_its_worker_applies_others() {
+fn a_task_has_its_default_retries_with_any_consumer() {
     let attempts = |body: &'static str, nack: Option<Nack>| {
         let mut queue = Queue::with(1, body);
         for attempt in 0..20 {
@@ -106,9 +106,39 @@ fn a_task_has_its_default_retries_unless_its_worker_applies_others() {
     assert_eq!(attempts(TASK_WITH_DEFAULTS, Some(Nack::default())), Some(10));
     assert_eq!(attempts(TASK_WITH_DEFAULTS, None), Some(10), "timeouts");
     assert_eq!(attempts(TASK_WITH_DEFAULTS, Some(Nack { reject: true, ..with_delay.clone() })), Some(10));
-    assert_eq!(attempts(TASK_WITH_DEFAULTS, Some(with_delay)), None);
-    assert_eq!(attempts(r#"{"task":"pay","sent_with_max_deliveries":0}"#, Some(Nack::default())), None);
+    assert_eq!(attempts(TASK_WITH_DEFAULTS, Some(with_delay)), Some(10));
+    assert_eq!(attempts(r#"{"task":"pay","sent_with_default":"back_off"}"#, Some(Nack::default())), None);
     assert_eq!(attempts(r#"{"task":"pay"}"#, Some(Nack::default())), None);
+}
+
+#[test]
+fn only_defaults_that_nobody_chose_leave_a_message() {
+    let stored = |level, mark: &str, (max_deliveries, back_off)| {
+        let mut queue = Queue::with(0, "");
+        queue.state.set_rules(Rules::at(level));
+        let body = format!(r#"{{"task":"pay","sent_with_default":"{mark}"}}"#).into();
+        let options = Some(Box::new(EnqueueOptions { max_deliveries, back_off, ..EnqueueOptions::default() }));
+        queue.apply(&Command::Enqueue(Enqueue { queue: "q".into(), body, options, ..Enqueue::default() }));
+        let attributes = queue.state.engine.store.attributes.get(&1);
+        attributes.map(|attributes| (attributes.max_deliveries, attributes.back_off))
+    };
+    let (defaults, others) = ((10, Some(BACK_OFF_DEFAULT)), (3, Some(BackOff::None)));
+    assert_eq!(stored(6, "both", defaults), None);
+    assert_eq!(stored(6, "attempts", defaults), Some((0, Some(BACK_OFF_DEFAULT))));
+    assert_eq!(stored(6, "back_off", defaults), Some((10, None)));
+    assert_eq!(stored(6, "both", others), Some(others));
+    assert_eq!(stored(5, "both", defaults), Some(defaults));
+}
+
+#[test]
+fn a_worker_lifts_the_default_limit_also_for_later_timeouts() {
+    let mut queue = Queue::with(1, TASK_WITH_DEFAULTS);
+    let receipt = queue.take("ann").unwrap();
+    queue.apply(&Command::UpdateSteps(UpdateSteps::new("q", receipt, StepChange::LiftDefaultLimit)));
+    for _ in 0..20 {
+        queue.at.log_ms += 600_000;
+        assert!(queue.take("ann").is_some());
+    }
 }
 
 #[test]

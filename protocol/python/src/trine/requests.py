@@ -17,6 +17,7 @@ from .specs import SPECS, Path
 AGAIN_HEADER, AGAIN_LEVEL = "trine:again", 4
 # An older node would ignore `bury`, and so remove the messages.
 BURY_LEVEL = 5
+LIFT_LEVEL = 6
 
 
 def _at(part: Any, path: Path) -> Iterator[Any]:
@@ -81,6 +82,8 @@ def level_of(request: object) -> int:
         return AGAIN_LEVEL if any(runs_again(getattr(job.job, "unique", None), job.headers) for job in jobs) else 0
     if type(request) is wire.ChangeMessages:
         return BURY_LEVEL if request.bury else 0
+    if type(request) is wire.UpdateSteps:
+        return LIFT_LEVEL if request.change == "LiftDefaultLimit" else 0
     if type(request) is not wire.Amend:
         return 0
     cases = [case for setting in _at(request, ("settings", "*")) if isinstance(setting, Mapping) for case in setting]

@@ -23,10 +23,10 @@ from . import wire
 from .client import Caller
 from .commit import Binding, CommitSender, arguments_of
 from .hold import Duration, ms
-from .jobs import Job, JobOptions, JobStatus, OnCancelled, OnDead, Options, Prepared, Queue, Sent, Which, checked
+from .jobs import Job, JobOptions, JobStatus, OnCancelled, OnDead, Prepared, Queue, Sent, Which, checked
 from .jobs.batches import Outgoing, send_many
 from .jobs.joins import Join, send_join
-from .jobs.limits import Limits, claims_of
+from .jobs.limits import DEFAULTS, Limits, last_fields
 from .jobs.partitions import Partitions
 from .jobs.sending import send, submission
 from .keys import Keys
@@ -90,13 +90,15 @@ class Definition:
         self.awaits = any(inspect.iscoroutinefunction(layer) for layer in _layers(function))
         self.timeout_s = None if settings.timeout is None else ms(settings.timeout) / 1000
         self.limits = Limits.of(settings.options)
+        self.usual_options: JobOptions = {**DEFAULTS, **settings.options}
+        self.usual_fields = last_fields(settings.options)
         unique = settings.options.get("unique")
         self.unique = Keys(unique, self.calls.key_kinds, wire.UNIQUE_KEY_BYTES_MAX) if unique else None
 
     @functools.cached_property
     def usual_job(self) -> wire.Submit:
         """A job with only the task's own options, and without a body. Converting the options would take a tenth of each send."""
-        return submission(self.settings.queue, b"", self.settings.keep, self.settings.options)
+        return submission(self.settings.queue, b"", self.settings.keep, self.usual_options)
 
     def unique_key(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> str:
         if self.unique is None:
@@ -105,10 +107,9 @@ class Definition:
         bound.apply_defaults()
         return self.unique.of(bound.arguments)
 
-    def pack(self, args: tuple[Any, ...], kwargs: Mapping[str, Any], options: Options | None = None) -> bytes:
+    def pack(self, args: tuple[Any, ...], kwargs: Mapping[str, Any], fields: Mapping[str, object] | None = None) -> bytes:
         plain_args, plain_kwargs = self.calls.write(args, kwargs)
-        claims = claims_of(options or self.settings.options, self.limits)
-        return encode({"task": self.settings.name, "args": plain_args, "kwargs": plain_kwargs, **claims})
+        return encode({"task": self.settings.name, "args": plain_args, "kwargs": plain_kwargs, **(fields or self.usual_fields)})
 
     def unpack(self, args: list[Any], kwargs: dict[str, Any]) -> Arguments:
         """The arguments, with the types that the function asks for. Raises `UnknownField` for a field that a class lacks."""
@@ -301,9 +302,11 @@ class Sender(Generic[P]):
         join: Join | None = None,
     ) -> None:
         self._task, self._own, self._if_token, self._if_delivery, self._join = task, options or {}, if_token, if_delivery, join
-        self._options = task.settings.options
+        self._options, self._fields = task.usual_options, task.usual_fields
         if options:
-            self._options = {**task.settings.options, **checked(options, JobOptions)}
+            chosen: JobOptions = {**task.settings.options, **checked(options, JobOptions)}
+            self._options = {**DEFAULTS, **chosen}
+            self._fields = last_fields(chosen)
         # The members of a join are sent side by side, which needs an event loop.
         self._can_block = task.partitions.caller.can_block and join is None
 
@@ -339,7 +342,7 @@ class Sender(Generic[P]):
         return Sender(self._task, self._own, self._if_token, self._if_delivery, join)
 
     def _message(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> tuple[bytes, JobOptions]:
-        body = self._task.pack(args, kwargs, self._options)
+        body = self._task.pack(args, kwargs, self._fields)
         if self._task.unique is None or "unique" in self._own:
             return body, self._options
         return body, {**self._options, "unique": self._task.unique_key(args, kwargs)}
@@ -349,7 +352,7 @@ class Sender(Generic[P]):
         return Outgoing(self._submission(body, options), options)
 
     def _submission(self, body: bytes, options: JobOptions) -> wire.Submit:
-        if options is self._task.settings.options and not self._if_token and not self._if_delivery:
+        if options is self._task.usual_options and not self._if_token and not self._if_delivery:
             job = self._task.usual_job
             return wire.Submit(wire.Enqueue(job.enqueue.queue, body, None, job.enqueue.options), *job[1:])
         return submission(self._task.settings.queue, body, self._task.settings.keep, options, self._if_token, self._if_delivery)

@@ -99,17 +99,19 @@ fn store_job(
     let mut single =
         batch.single(BatchMessage { options: options.clone(), job: job.clone(), ..BatchMessage::new(body.clone()) });
     let mut dormant = Dormant::default();
-    if kind == MoveKind::DeadLetters {
-        if copy.unique_key.is_none() {
-            Header::find(headers, Header::UNIQUE).unwrap_or_default().clone_into(&mut dormant.unique);
-        }
-        // At the end of its way, a dead letter must not die again because somebody has looked at it.
-        let leads_on = engine.store.profiles.get(&batch.queue).is_some_and(|profile| !profile.dead_to.is_empty());
-        if let Some(options) = single.enqueue.options.as_mut().filter(|_| !leads_on) {
-            dormant.max_deliveries = std::mem::take(&mut options.max_deliveries);
-        }
+    let is_dead_letter = kind == MoveKind::DeadLetters;
+    if is_dead_letter && copy.unique_key.is_none() {
+        Header::find(headers, Header::UNIQUE).unwrap_or_default().clone_into(&mut dormant.unique);
+    }
+    // At the end of its way, a dead letter must not die again because somebody has looked at it.
+    let is_at_end = is_dead_letter && engine.store.profiles.get(&batch.queue).is_none_or(|profile| profile.dead_to.is_empty());
+    if let Some(options) = single.enqueue.options.as_mut().filter(|_| is_at_end) {
+        dormant.max_deliveries = std::mem::take(&mut options.max_deliveries);
     }
     store_copy(engine, at, id, &single, via(Some(kind)), copy)?;
+    if is_at_end {
+        engine.store.lift_default_limit(id);
+    }
     engine.jobs.moves.origins.add_dormant(&engine.store, id, dormant);
     charge_headers(&mut engine.store, id, headers);
     Ok(())

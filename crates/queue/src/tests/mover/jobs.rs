@@ -89,6 +89,21 @@ fn a_job_comes_back_with_its_limits_its_key_and_its_ending() {
 }
 
 #[test]
+fn a_task_has_its_default_limit_except_as_a_dead_letter() {
+    let has_default_limit = |group: &mut Group, queue| {
+        let id = group.messages(queue)[0].id;
+        group.state.engine.store.has_default_limit(id)
+    };
+    let mut group = with_dead_letters();
+    group.submit("q", r#"{"task":"pay","sent_with_default":"both"}"#, BatchJob::default());
+    group.nack("q", true);
+    group.run();
+    assert!(!has_default_limit(&mut group, "dead"));
+    group.move_on("dead", "");
+    assert!(has_default_limit(&mut group, "q"));
+}
+
+#[test]
 fn the_first_id_tells_where_the_job_is_and_reaches_it_again_when_it_is_back() {
     let mut group = with_dead_letters();
     let first = group.submit("q", "a", BatchJob::default());

@@ -17,7 +17,7 @@ from .. import wire
 from ..client import Caller
 from ..errors import InvalidArgument, Refused, TrineError, UnknownCommand
 from ..hold import Hold
-from .limits import Limits
+from .limits import DEFAULTS, Limits
 from .offers import unless_too_old
 from .reasons import cut
 from .record import Record
@@ -178,6 +178,16 @@ class Claim:
     def note(self, refused: TrineError) -> None:
         """Learns from a refused request whether the job was cancelled."""
         self.is_cancelled = self.is_cancelled or refused.hint == CANCELLED
+
+    async def lift_default_limit(self) -> None:
+        """Keeps the queue from ending the job at the default limit, if the task allows more. Call it before a failure is reported."""
+        default, terms = DEFAULTS["max_deliveries"], self.delivery.terms
+        task_decides = self.limits is not None and not (terms and terms.max_deliveries)
+        allows_more = self.attempts_max == 0 or self.attempts_max > default
+        # One attempt early, because the default's last attempt may end in a crash.
+        if task_decides and allows_more and self.delivery.deliveries >= default - 1:
+            with suppress(Refused):  # An older cluster applies no default, and the report meets any other refusal too.
+                await self.caller.call(wire.UpdateSteps(self.queue, self.receipt, "LiftDefaultLimit"))
 
     async def has_used_up(self, attempts: int) -> bool:
         """Whether the limits of the worker allow no attempt after that many."""

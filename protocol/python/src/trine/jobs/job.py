@@ -293,6 +293,7 @@ class Job(Scoped[None]):
         if self.claim.limits:
             reason = reason or "returned by its task"
             decided = decided or await self.claim.limits.after(self.claim.caller, self.queue, self.id, self.attempt)
+            await self.claim.lift_default_limit()
         is_last, back_off_ms = decided or (False, None)
         delay_ms = back_off_ms if delay is None else ms(delay)
         nacked = await self.claim.caller.call(wire.Nack(self.queue, self.claim.receipt, delay_ms, cut(reason), is_last))

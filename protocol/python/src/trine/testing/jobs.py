@@ -244,7 +244,9 @@ class Jobs(Queues):
             return wire.JobShown(job.id, state, f"it is {state.lower()}", None, "", job.replaced_by, None)
         message = self._peeked(job, self._clock.now())._replace(body=b"")
         cause = self._cause(self._lines[job.queue], job) if state == "Waiting" else None
-        return wire.JobShown(job.id, state, cause.sentence if cause else f"it is {state.lower()}", message, job.unique, 0, join.line() if join else None)
+        shown = wire.JobShown(job.id, state, cause.sentence if cause else f"it is {state.lower()}", message, job.unique, 0, join.line() if join else None)
+        terms = self._lines[job.queue].terms_of(job)
+        return shown._replace(max_deliveries=0, run=wire.JobRun(terms, ())) if terms and job.has_default("attempts") else shown
 
     def CancelJob(self, request: wire.CancelJob) -> wire.JobCancelled:
         job = self._find(request.queue, request.job)

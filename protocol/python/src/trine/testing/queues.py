@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 
 from .. import wire
 from ..errors import InvalidArgument, NotInFlight, QueueDraining, QueueFull, QueuePartitioned, StaleReceipt, TrineError
-from ..jobs.limits import DEFAULTS, LACKS_DEFAULT, LIMIT, Limits
+from ..jobs.limits import UNCHOSEN
 from ..jobs.partitions import partition_names
 from ..jobs.reasons import cut
 from ..jobs.state import CANCELLED
@@ -56,6 +56,10 @@ class Message:
     replaced_by: int = 0
     follows: Message | None = None
     """The holder of its unique key, which had begun when this job was sent."""
+
+    def has_default(self, setting: str) -> bool:
+        """Whether its body says that nobody has chosen its "attempts" or its "back_off"."""
+        return any(self.body.endswith(f'"{UNCHOSEN}":"{value}"}}'.encode()) for value in (setting, "both"))
 
     def is_following(self) -> bool:
         return self.follows is not None and not (self.follows.end or self.follows.dead)
@@ -119,6 +123,24 @@ class Line:
     @property
     def partitions(self) -> int:
         return max(1, self.policy.partitions) if self.policy else 1
+
+    def options_of(self, message: Message) -> wire.EnqueueOptions:
+        """The options of a message, without the defaults that yield to the policy."""
+        options, policy = message.options, self.policy or wire.Policy()
+        if policy.max_deliveries and message.has_default("attempts"):
+            options = options._replace(max_deliveries=0)
+        if policy.back_off != "None" and message.has_default("back_off"):
+            options = options._replace(back_off=None)
+        return options
+
+    def terms_of(self, message: Message) -> wire.DeliveryTerms | None:
+        """The terms of a delivery whose limit is that of the policy. A worker reads the message's own limit from its body."""
+        options = self.options_of(message)
+        if not self.policy or not self.policy.max_deliveries or options.max_deliveries:
+            return None
+        back_off = options.back_off or self.policy.back_off
+        wait_ms = None if back_off == "None" else wait_after(back_off, message.deliveries - message.forgiven)
+        return wire.DeliveryTerms(0, self.policy.max_deliveries, wait_ms, message.forgiven)
 
     def excess(self, body: bytes) -> list[Message]:
         """The messages that the policy drops to free space for this body. Raises `QueueFull` if that is not enough."""
@@ -185,16 +207,12 @@ class Queues:
 
     def _fail(self, line: Line, message: Message, delay_ms: int | None, note: str) -> None:
         policy = line.policy or wire.Policy()
-        if delay_ms is None and LIMIT.encode() in message.body:
-            defaults = Limits.of(DEFAULTS)
-            back_off = defaults.back_off if policy.back_off == "None" else policy.back_off
-            default_limit = defaults.deliveries_max if message.body.endswith(LACKS_DEFAULT) else 0
-            policy = policy._replace(max_deliveries=policy.max_deliveries or default_limit, back_off=back_off)
+        options = line.options_of(message)
         message.hidden_until, message.note = None, note
         failures = message.deliveries - message.forgiven
-        if 0 < (message.options.max_deliveries or policy.max_deliveries) <= failures:
+        if 0 < (options.max_deliveries or policy.max_deliveries) <= failures:
             message.die("MaxDeliveries", self._clock.now())
-        wait_ms = wait_after(message.options.back_off or policy.back_off, failures) if delay_ms is None else delay_ms
+        wait_ms = wait_after(options.back_off or policy.back_off, failures) if delay_ms is None else delay_ms
         message.due = self._clock.now() + wait_ms
 
     def _whole(self, queue: str) -> Line:
@@ -270,10 +288,7 @@ class Queues:
                 message.has_timed_out = False
                 attributes = wire.Attributes(message.options.priority, key, message.options.tenant, message.headers)
                 delivery = wire.Delivery(message.id, message.token, message.deliveries, message.body, attributes if any(attributes) else None)
-                # For `is_last_attempt`. A worker reads the message's own limit from its body.
-                if line.policy and line.policy.max_deliveries and not message.options.max_deliveries:
-                    delivery = delivery._replace(terms=wire.DeliveryTerms(0, line.policy.max_deliveries, None, message.forgiven))
-                taken.append(delivery)
+                taken.append(delivery._replace(terms=line.terms_of(message)))
         if not taken and request.wait_ms:
             raise Wait(lambda: wire.Dequeued(()))
         return wire.Dequeued(taken)
@@ -356,10 +371,7 @@ class Queues:
         self._fail(self._lines[request.queue], message, request.delay_ms, cut(request.reason))
         message.record({"GivenBack": message.note}, self._clock.now())
         if request.reject:
-            has_limit = message.options.max_deliveries or (self._lines[request.queue].policy or wire.Policy()).max_deliveries
-            has_default_limit = not has_limit and message.body.endswith(LACKS_DEFAULT)
-            is_used_up = has_default_limit and message.deliveries - message.forgiven >= DEFAULTS["max_deliveries"]
-            message.die("MaxDeliveries" if is_used_up else "Rejected", self._clock.now())
+            message.die("Rejected", self._clock.now())
         return wire.Nacked(message.state(self._clock.now()))
 
     def GiveBack(self, request: wire.GiveBack) -> wire.GivenBack:

@@ -69,7 +69,7 @@ class Entry(NamedTuple):
     visibility_ms: int
     task: str
     timeout_s: float | None
-    limits: tuple[int, int, int, int, bool] | None
+    limits: tuple[int, int, int, int] | None
     joins_previous: bool = False
     """Whether this suspect runs together with the one before it in the journal."""
     replays: int = 0
