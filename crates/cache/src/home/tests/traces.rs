@@ -1,5 +1,7 @@
 //! The hit ratio of a full main memory. `loadgen/hit_ratio.py` plays the same six traces on real nodes.
 
+use std::collections::BTreeMap;
+
 use trine_base::ledger::Payer;
 use trine_base::random::{Random, split_mix};
 use trine_base::testing::short_or_full;
