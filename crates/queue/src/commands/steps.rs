@@ -74,10 +74,10 @@ impl Handle for UpdateSteps {
             StepChange::Ignore(names) => steps.ignore(id, names, false),
             StepChange::Abandon(names) => steps.ignore(id, names, true),
             StepChange::LiftDefaultLimit => {
-engine.store.lift_default_limit(id);
-// This is no step, so the job keeps its time to live.
-return Ok(history);
-}
+                engine.store.lift_default_limit(id);
+                // This is no step, so the job keeps its time to live.
+                return Ok(history);
+            }
             _ => return Err(invalid("this node does not know the change: upgrade it")),
         }
         engine.store.clear_ttl(id);

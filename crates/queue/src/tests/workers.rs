@@ -2,7 +2,8 @@
 
 use trine_base::ids::At;
 use trine_protocol::queue::{
-    BACK_OFF_DEFAULT, BackOff, EnqueueOptions, StepChange, UpdateSteps, DECLINES_FREE_MS, DeadReason, Decline, Dequeue, Enqueue, Extend, MessageState, Nack, Receipt,
+    BACK_OFF_DEFAULT, BackOff, DECLINES_FREE_MS, DeadReason, Decline, Dequeue, Enqueue, EnqueueOptions, Extend,
+    MessageState, Nack, Receipt, StepChange, UpdateSteps,
 };
 
 use crate::{Answer, Command, Rules, State};

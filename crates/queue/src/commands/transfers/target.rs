@@ -104,7 +104,8 @@ fn store_job(
         Header::find(headers, Header::UNIQUE).unwrap_or_default().clone_into(&mut dormant.unique);
     }
     // At the end of its way, a dead letter must not die again because somebody has looked at it.
-    let is_at_end = is_dead_letter && engine.store.profiles.get(&batch.queue).is_none_or(|profile| profile.dead_to.is_empty());
+    let is_at_end =
+        is_dead_letter && engine.store.profiles.get(&batch.queue).is_none_or(|profile| profile.dead_to.is_empty());
     if let Some(options) = single.enqueue.options.as_mut().filter(|_| is_at_end) {
         dormant.max_deliveries = std::mem::take(&mut options.max_deliveries);
     }
