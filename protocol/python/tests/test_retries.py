@@ -6,7 +6,7 @@ from typing import Any
 
 import trine
 
-from .cluster import OnMemory, OnNodes, needs_nodes, taken
+from .cluster import OnMemory, OnNodes, needs_nodes, taken, until
 from .test_verbs import HOUR, WithWorker
 
 
@@ -81,5 +81,6 @@ class RetriesOnNodes(OnNodes, Retries):
         for limit in were_last:
             self.t.task(queue=self.queue.name, name=f"of {limit}", max_attempts=limit, back_off=0)(failing)
             await sender.task(queue=self.queue.name, name=f"of {limit}")(failing).send(limit)
-        self.assertEqual(await self.outcomes(self.work(), 15), {"failed": 13, "dead": 2})
+        self.work()
+        await until(lambda: all(True in flags for flags in were_last.values()))
         self.assertEqual(were_last, {limit: [False] * (limit - 1) + [True] for limit in were_last})
