@@ -94,7 +94,7 @@ fn a_task_has_its_default_limit_except_as_a_dead_letter() {
         let id = group.messages(queue)[0].id;
         group.state.engine.store.has_default_limit(id)
     };
-    let mut group = with_dead_letters();
+    let mut group = Group { has_mover: false, ..with_dead_letters() };
     group.submit("q", r#"{"task":"pay","sent_with_default":"both"}"#, BatchJob::default());
     group.nack("q", true);
     group.run();
