@@ -241,7 +241,7 @@ impl Agent {
             JournalRecord::Ended { key, version } => {
                 let is_covered =
                     |slot: &Slot| matches!(&slot.state, State::Leaving(it) if it.value.version <= *version);
-                if self.lines.get(key.as_str()).is_some_and(|slot| is_covered(slot)) {
+                if self.lines.get(key.as_str()).is_some_and(is_covered) {
                     self.set(key, State::Invalid);
                     self.lines.tidy(key);
                 }
