@@ -153,7 +153,7 @@ describe("a job with steps", { concurrency: true, timeout: 3 * PATIENCE_MS }, ()
       return undefined;
     });
     const behindProxy = fixture(t, { urls: proxy.url });
-    behindProxy.trine.task("flow", { queue }, async (job) => {
+    behindProxy.trine.task("flow", { queue, keep: 600_000 }, async (job) => {
       await job.first("round", { paid: () => job.wait("paid"), atOnce: () => {} });
       return job.wait("paid");
     });
