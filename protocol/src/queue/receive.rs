@@ -8,7 +8,7 @@ use crate::spec::specs;
 /// A [`Dequeue`] with more options, which waits and may be repeated in the same way. Needs feature level 3.
 ///
 /// From level 4, a message without a key that times out goes behind the ready ones, and in a fair queue a message
-/// without a tenant waits for no later one.
+/// without a tenant is not overtaken by a later one, whichever tenant has the turn.
 ///
 /// Errors: those of [`Dequeue`] and of `if_queue`. A wait ends as soon as its condition fails.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -22,7 +22,7 @@ pub struct Receive {
     #[serde(default)]
     pub visible: bool,
     /// Takes all ready messages of a free key in their order, and then those of the next key. Each of these deliveries
-    /// holds up the later messages of its key. A queue with a rate or a maximum in flight delivers no such packs.
+    /// holds up the later messages of its key. A queue with a rate or a maximum in flight delivers no such runs.
     #[serde(default)]
     pub runs: bool,
     /// Names this request, in at most [`crate::limits::DEDUP_ID_BYTES_MAX`] bytes; empty for no name. Within
@@ -48,7 +48,8 @@ pub struct ReceivedMessages {
 pub struct MessageDates {
     /// The message's id.
     pub id: u64,
-    /// Its arrival in the queue. Too late by the time for which the whole group was down before the first delivery.
+    /// Its arrival in the queue. If the whole group was down between that and the first delivery, this is too late by
+    /// the length of the outage.
     pub sent_ms: u64,
     /// Its first delivery by a [`Receive`].
     pub first_delivery_ms: u64,

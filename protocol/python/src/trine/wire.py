@@ -3675,7 +3675,7 @@ class Receive(NamedTuple):
     visible: A visibility timeout of zero: the deliveries count, and time out at once.
     runs: Takes all ready messages of a free key in their order, and then those of the next key. Each of these
         deliveries holds up the later messages of its key. A queue with a rate or a maximum in flight delivers no such
-        packs.
+        runs.
     attempt: Names this request, in at most DEDUP_ID_BYTES_MAX bytes; empty for no name. Within DEDUP_WINDOW_MS_DEFAULT,
         a request of the same name gets the same deliveries with a new timeout, unless one of them has ended or was
         extended.
@@ -3697,8 +3697,8 @@ class MessageDates(NamedTuple):
     """The wall-clock times of a message, in milliseconds since 1970.
 
     id: The message's id.
-    sent_ms: Its arrival in the queue. Too late by the time for which the whole group was down before the first
-        delivery.
+    sent_ms: Its arrival in the queue. If the whole group was down between that and the first delivery, this is too late
+        by the length of the outage.
     first_delivery_ms: Its first delivery by a Receive.
     """
 
