@@ -375,7 +375,7 @@ class Cache:
             if if_delivery:
                 raise ValueError("a counter that expires takes no `if_delivery`: set it with a `ttl` first, which `add` keeps")
             return (await self._caller.call(wire.AddExpiring(key, by, ms(ttl), if_token_of(if_token)))).sum
-        total: int = (await self._write(wire.Add(key, by, False, if_token_of(if_token)), if_delivery, write_back)).sum
+        total: int = (await self._write(wire.Add(key, by, through=False, if_token=if_token_of(if_token)), if_delivery, write_back)).sum
         return total
 
     async def delete(
@@ -388,7 +388,7 @@ class Cache:
         write_back: bool = False,
     ) -> None:
         """Deletes a key. When this returns, nobody reads the old value any more. The options are those of `set`."""
-        delete = wire.Delete(key, condition(only_if), False, if_token_of(if_token))
+        delete = wire.Delete(key, condition(only_if), through=False, if_token=if_token_of(if_token))
         with on_purpose(self._caller, [delete]):
             await self._write(delete, if_delivery, write_back)
 

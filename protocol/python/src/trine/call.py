@@ -475,7 +475,7 @@ class Call:
             session.free(self.sequence)
 
     async def _cancel(self, acquire: wire.Acquire, session: Session, ended: asyncio.Future[None]) -> None:
-        cancel = wire.Cancel(acquire.lock, self.sequence, acquire.client, True, acquire.also)
+        cancel = wire.Cancel(acquire.lock, self.sequence, acquire.client, give_back=True, also=acquire.also)
         sequence = session.take()
         until = time.monotonic() + CANCEL_S
         try:

@@ -45,18 +45,20 @@ class Way:
 
 def way_of(client: Client, request: Request[Any]) -> Way:
     """Raises `Unavailable` if the event loop has to connect, to change the leader, or to keep an order."""
-    # Enqueues in the event loop may be waiting for free space. Or they come from many threads, and are cheaper to write together.
+    # `lines` has the sends that are under way in the event loop. If they wait for room in a queue, this one must not overtake them. If they
+    # come from many threads, it is cheaper to write them together.
     if client.lines:
         raise Unavailable
     routes = client.routes
     group = group_of(client.ring, request) if client.ring else None
-    if group is None or group in routes.successors:
+    is_changing_leader = group in routes.successors
+    if group is None or is_changing_leader:
         raise Unavailable
     # A signal may have interrupted the thread's last send, whose request is still on its way over the event loop's connection. A send over
     # another socket could overtake it.
     if time.monotonic() < PORTAL.interrupted_at + client.deadline_s:
         raise Unavailable
-    # The connection may be stale: a socket has its own limit on silence.
+    # It does not matter how long the event loop's connection has been silent, because each socket has its own limit on silence.
     endpoint = routes.leaders.get(group) or routes.preferred
     connection = endpoint.latest
     if connection is None or connection.sockets is None:
@@ -70,7 +72,8 @@ def send(client: Client, request: Request[Any]) -> Any:
     if not is_send:
         raise Unavailable
     way = way_of(client, request)
-    session = client.sessions.get((way.group, False))
+    for_lock_waits = False  # Acquires that wait have a separate session in each group.
+    session = client.sessions.get((way.group, for_lock_waits))
     now = lease_time()
     if session is None or session.is_overdue(now) or not session.has_room():
         raise Unavailable
@@ -86,8 +89,9 @@ def send(client: Client, request: Request[Any]) -> Any:
             is_freed = True
     finally:
         if not is_freed:
-            # An interruption has hit the bookkeeping. A sequence that is never freed would close the session's window.
-            PORTAL.soon(lambda: client.leave(way.group, False, session, ended=True))
+            # An exception such as KeyboardInterrupt has hit the taking or freeing of the sequence. One that is never freed would in time
+            # block all commands of the session, so the session is given up.
+            PORTAL.soon(lambda: client.leave(way.group, for_lock_waits, session, ended=True))
 
 
 def _attempt(client: Client, way: Way, session: Session, sequence: int, request: Request[Any], sent: float) -> Any:

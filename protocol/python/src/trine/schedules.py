@@ -143,7 +143,7 @@ class Schedules:
         """All schedules, or those with this name, or those of the queues whose names begin so; ordered by name."""
         found: list[wire.ScheduleLine] = []
         for group in range(await self._caller.groups()):
-            page, after = wire.Schedules((), True), ("", "")
+            page, after = wire.Schedules((), more=True), ("", "")
             while page.more:
                 page = await self._caller.call(wire.ListSchedules(group, name, queue_prefix, *after))
                 found += page.schedules

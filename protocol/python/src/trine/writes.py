@@ -45,7 +45,7 @@ def write_to_wire(write: Write, if_token: wire.IfToken | None = None) -> wire.Ca
         case Set(key, value, ttl, only_if, content_type):
             return {"Put": wire.Put(key, to_bytes(value), condition(only_if), ms(ttl), True, content_type, 0, if_token)}
         case Add(key, by):
-            return {"Add": wire.Add(key, by, True, if_token)}
+            return {"Add": wire.Add(key, by, through=True, if_token=if_token)}
         case Delete(key, only_if):
-            return {"Delete": wire.Delete(key, condition(only_if), True, if_token)}
+            return {"Delete": wire.Delete(key, condition(only_if), through=True, if_token=if_token)}
     raise TypeError(f"a write is a trine.Set, trine.Add or trine.Delete, not {write!r:.100}")

@@ -302,7 +302,7 @@ class Job(Scoped[None]):
 
     async def reject(self, reason: str = "") -> None:
         """Marks the message dead, because nobody can process it."""
-        await self.claim.caller.call(wire.Nack(self.queue, self.claim.receipt, None, cut(reason), True))
+        await self.claim.caller.call(wire.Nack(self.queue, self.claim.receipt, None, cut(reason), reject=True))
         self.claim.reason = reason
         self.claim.end("rejected")
 

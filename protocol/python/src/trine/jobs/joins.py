@@ -112,7 +112,7 @@ def keep_of_result(headers: Iterable[wire.Header], keep: Duration) -> Duration:
 
 async def members_of(caller: Caller, queue: str, job_id: int) -> list[Member]:
     found: list[Member] = []
-    page = wire.Members((), True)
+    page = wire.Members((), more=True)
     while page.more:
         page = await caller.call(wire.ListMembers(queue, job_id, found[-1].place + 1 if found else 0))
         for line in page.members:

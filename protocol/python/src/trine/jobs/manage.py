@@ -201,7 +201,7 @@ async def redrive(caller: Caller, request: wire.Redrive) -> wire.Redriven:
         done, more = 0, False
         for name in partitions.names(count):
             if more or done == count_max:
-                return wire.Redriven(done, True)
+                return wire.Redriven(done, more=True)
             part = await _unknown_if_partial(caller.call(request._replace(queue=name, count_max=count_max - done)), done)
             done, more = done + part.messages, part.more
         return wire.Redriven(done, more)

@@ -284,7 +284,7 @@ class Queue:
         chosen = wire.RedriveFilter(reason, key, tenant, tuple(ids or ()))
         # On the wire, no ids and a count of 0 both mean all messages.
         if count == 0 or (ids is not None and not chosen.ids):
-            return wire.Redriven(0, False)
+            return wire.Redriven(0, more=False)
         return await manage.redrive(self._caller, wire.Redrive(self.name, chosen, count, per_second))
 
     async def purge(self, state: wire.MessageState | None = None) -> int:

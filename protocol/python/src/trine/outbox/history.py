@@ -160,7 +160,7 @@ class History:
     async def _fences(self) -> AsyncIterator[tuple[int, str]]:
         """The group of each fence of any relay, and its name without the tag."""
         for group, tag in enumerate(self._tags):
-            page = wire.FencePage((), True)
+            page = wire.FencePage((), more=True)
             while page.more:
                 page = await self._caller.call(wire.ListFences(group, tag, page.fences[-1].resource if page.fences else ""))
                 for fence in page.fences:

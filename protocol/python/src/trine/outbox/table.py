@@ -5,6 +5,9 @@ rows that are sent and not yet deleted.
 
 `TAKE` is the ordinary poll. The `TAKE_SIGNAL...` statements run only for a queue that takes no jobs for now. They find the signals in its
 backlog, which may be all that can make room there.
+
+A signal names its job by a unique key. Its *receiver* is the job that a relay has found under that key. It is stored in the row before the
+signal is sent, so that a repetition cannot reach a later job with the same key.
 """
 
 from __future__ import annotations
@@ -66,7 +69,12 @@ WHERE error IS NULL AND queue = %(queue)s AND options -> 'signal' ->> 'unique' =
 ORDER BY id LIMIT {ROWS_OF_QUEUE_MAX}"""
 # Whether a job's row is dropped if another job holds its unique key.
 IS_PLAIN = """NOT (options @> '{"unique": {"replace": true}}' OR options @> '{"unique": {"again": true}}')"""
-# One page of the other signals, with the earlier rows of their unique keys. Each key's rows begin with its first one.
+# One page of the signals that do have an earlier row of a job with their unique key, together with those rows. Such a job may be a
+# duplicate, which even a full queue accepts, and then its signals can follow.
+# - `waiting` is the queue's backlog. `is_behind` marks a row that follows another one with its ordering key.
+# - `keyed` skips the unique keys of earlier pages, and finds the first job and the last signal of each other one.
+# - `signalled` keeps the keys that have a job before a signal, each from its first row to its last signal. `remaining` counts these rows
+#   before they are cut to a page, which tells whether another page follows.
 TAKE_SIGNALLED = f"""
 WITH waiting AS (
     SELECT id, uuid, octet_length(body) AS size, {UNIQUE_KEY} AS unique_key, options ? 'signal' AS is_signal,
@@ -85,9 +93,11 @@ FIRST_PAGE = -(2**32)
 PARKED_JOBS = f"""
 SELECT min(id), {UNIQUE_KEY}, {IS_PLAIN} FROM {TABLE}
 WHERE error IS NOT NULL AND queue = %(queue)s AND NOT options ? 'signal' AND {UNIQUE_KEY} = ANY (%(keys)s::text[]) GROUP BY 2, 3"""
-# The ids use the index. The UUIDs are hashed, because the planner would join them in a nested loop if it takes the table for empty.
+# Matches rows by `RowKey`. The ids use the index. `IS TRUE` makes Postgres look the UUIDs up in a hash table. A bare IN would become a
+# join, which is a nested loop if the planner takes the table for empty.
 HAS_KEY = "id = ANY (%(ids)s::bigint[]) AND (uuid::text IN (SELECT unnest(%(uuids)s::text[]))) IS TRUE"
 CLEAR_RECEIVER = "options = options #- ARRAY['signal', 'receiver']"
+# The two fields of `Identity`, and then whether the database is read-only, the role may write, and row-level security applies.
 CHECK = f"""
 SELECT left(encode(sha256(convert_to(concat_ws('/', system_identifier, current_database(), relnamespace::regnamespace), 'UTF8')), 'hex'), 16),
     pg_postmaster_start_time(),
@@ -254,8 +264,11 @@ class Table:
         return int(count)
 
     async def park(self, errors: Mapping[RowKey, str], queue: str = "", *, has_signals: bool = False) -> None:
-        """A signal loses its receiver, or a retry would count as the repetition of a delivery."""
-        # A relay that sends only jobs may lack the privilege for that column.
+        """Stores the error of each row, which takes it out of the polls.
+
+        A signal loses its receiver. Otherwise a retry would go to that job again, and be dropped as a repetition if the job has ended.
+        """
+        # A relay that sends only jobs may lack the privilege to update `options`.
         also = f", {CLEAR_RECEIVER}" if has_signals else ""
         encoding = "utf-8" if self._connection.is_utf8 else "ascii"
         storable = [error.replace("\0", "").encode(encoding, "backslashreplace").decode() for error in errors.values()]
@@ -283,7 +296,11 @@ class Table:
         return max(float(age_s), 0), parked
 
     async def ask_for_notices(self) -> bool:
-        """Returns whether each writer notifies from now on. That fails while one that did not is in its transaction."""
+        """Tries to take the advisory lock `ASLEEP`, and returns whether each writer sends a NOTIFY from now on.
+
+        A writer takes that lock in shared mode until its commit, and notifies only if it cannot. So this fails while a row may still be
+        committed without a notice, and the relay has to keep polling.
+        """
         return not self.is_pooled and await self._run(f"SELECT pg_try_advisory_lock({ASLEEP})") == [(True,)]
 
     async def end_notices(self) -> None:

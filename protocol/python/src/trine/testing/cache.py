@@ -110,7 +110,7 @@ class Keys:
         return wire.Added(total, version)
 
     def AddExpiring(self, request: wire.AddExpiring) -> wire.Added:
-        added = self.Add(wire.Add(request.key, request.by, True, request.if_token))
+        added = self.Add(wire.Add(request.key, request.by, through=True, if_token=request.if_token))
         value = self._values[request.key]
         value.expires = value.expires or self._clock.now() + request.ttl_ms
         return added

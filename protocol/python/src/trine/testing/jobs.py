@@ -151,7 +151,7 @@ class Jobs(Queues):
             if request.member.place >= join.rule.members:
                 raise InvalidArgument(f"place is {request.member.place}, and join {join.job.id} has {join.rule.members} places, counted from 0")
             if first := join.members.get(request.member.place):
-                return wire.Submitted(first.id, True, self._state(first) == "Running", 0)
+                return wire.Submitted(first.id, duplicate=True, running=self._state(first) == "Running", replaced=0)
         with_key = self._line(enqueue.queue).with_key(unique.key) if unique else []
         options = enqueue.options or wire.EnqueueOptions()
         # A rerun stands for its key.
@@ -161,7 +161,7 @@ class Jobs(Queues):
         latest_ms = (unique.latest_ms if unique else 0) or max(LATEST_DELAYS * options.delay_ms, LATEST_MS_MIN)
         if holder and not (replaces and self._may_replace(holder, holder.first + latest_ms - now)):
             if not ((holder.token or replaces) and runs_again(unique, request.headers)):
-                return wire.Submitted(holder.id, True, self._state(holder) == "Running", 0)
+                return wire.Submitted(holder.id, duplicate=True, running=self._state(holder) == "Running", replaced=0)
             holder, follows = None, holder
         first_ms = holder.first if holder else now
         if replaces:
@@ -172,7 +172,7 @@ class Jobs(Queues):
             self._remove(holder, "Replaced")  # Otherwise the new job would free space by dropping a third one.
         sent = self.Enqueue(enqueue, request.headers)
         if sent.duplicate:
-            return wire.Submitted(sent.id, True, False, 0)
+            return wire.Submitted(sent.id, duplicate=True, running=False, replaced=0)
         job = line.messages[sent.id]
         job.unique = unique.key if unique else ""
         job.first = first_ms
@@ -187,7 +187,7 @@ class Jobs(Queues):
             self._joins[job.id] = Join(job, request.join, now)
         if join and request.member:
             join.members[request.member.place], join.heard = job, now
-        return wire.Submitted(job.id, False, False, holder.id if holder else 0)
+        return wire.Submitted(job.id, duplicate=False, running=False, replaced=holder.id if holder else 0)
 
     def _may_replace(self, holder: Message, left_ms: int) -> bool:
         """`left_ms` is the time until its `latest`. After that, a ready job is replaced only if that puts it behind no other."""

@@ -202,7 +202,7 @@ class Locks:
         resources = [resource for resource in self._live_fences() if resource.startswith(request.prefix)]
         for resource in resources:
             del self._fences[resource]
-        return wire.PrefixUnfenced(len(resources), False)
+        return wire.PrefixUnfenced(len(resources), more=False)
 
     def ListFences(self, request: wire.ListFences) -> wire.FencePage:
         now = self._clock.now()

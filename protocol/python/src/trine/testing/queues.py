@@ -238,7 +238,7 @@ class Queues:
         options = request.options or wire.EnqueueOptions()
         first, until = line.known.get(options.dedup_id, (0, 0))
         if self._clock.now() < until:
-            return wire.Enqueued(first, True)
+            return wire.Enqueued(first, duplicate=True)
         self._check_partition(request.queue, options.key)
         if self._in_use(request.queue).flow == "Draining":
             raise QueueDraining(f"queue '{request.queue}' is draining")
@@ -337,7 +337,7 @@ class Queues:
         return wire.Acked(message.id)
 
     def AckMany(self, request: wire.AckMany) -> wire.AckedMany:
-        refused = self.AckBatch(wire.AckBatch(request.queue, request.receipts, False, request.if_token)).refused
+        refused = self.AckBatch(wire.AckBatch(request.queue, request.receipts, atomic=False, if_token=request.if_token)).refused
         codes = {QueuePartitioned.code: NotInFlight.code}
         return wire.AckedMany([wire.RefusedReceipt(index, codes.get(error.code, error.code)) for index, _, error in refused])
 
@@ -472,7 +472,7 @@ class Queues:
         gone = [message for message in line.messages.values() if request.state in (None, message.state(now))]
         for message in gone:
             self._remove(message, "Removed")
-        return wire.Purged(len(gone), False)
+        return wire.Purged(len(gone), more=False)
 
     def Redrive(self, request: wire.Redrive) -> wire.Redriven:
         line = self._whole(request.queue)
@@ -489,12 +489,12 @@ class Queues:
             if line.holder(message.unique):  # A job stays dead while another one holds its unique key.
                 continue
             if count == (request.count_max or wire.REDRIVE_MAX):
-                return wire.Redriven(count, True)
+                return wire.Redriven(count, more=True)
             message.revive()
             if message.due != FOR_MEMBERS:
                 message.due = now + (count * 1000 // request.per_second if request.per_second else 0)
             count += 1
-        return wire.Redriven(count, False)
+        return wire.Redriven(count, more=False)
 
     def Peek(self, request: wire.Peek) -> wire.Peeked:
         line = self._whole(request.queue)

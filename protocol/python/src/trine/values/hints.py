@@ -4,6 +4,8 @@
 
 A `Scope` has the names and type variables with which an annotation in quotes is evaluated.
 
+A *tag* names the class of a value in its JSON, where the annotation does not decide it: `{"$trine": "shop:Order", "value": ...}`.
+
 Each annotation is resolved by itself and when it is first needed. So a class may be defined further down or contain itself, and a name that
 only the type checker knows counts as `Any` where it stands.
 """
@@ -94,9 +96,11 @@ class Scope:
         owner = _undecorated(owner)
         own = {variable.__name__: variable for variable in getattr(owner, "__type_params__", ())}
         if isinstance(owner, type):
-            own |= {name: inner for name, inner in vars(owner).items() if isinstance(inner, type)} | {owner.__name__: owner}
+            nested_classes = {name: inner for name, inner in vars(owner).items() if isinstance(inner, type)}
+            own |= nested_classes | {owner.__name__: owner}
         module = getattr(owner, "__globals__", None) or getattr(sys.modules.get(owner.__module__), "__dict__", {})
-        return cls(own, module, variables=dict(zip(getattr(owner, "__parameters__", ()), args)))
+        type_variables = getattr(owner, "__parameters__", ())
+        return cls(own, module, variables=dict(zip(type_variables, args)))
 
     def kind(self, hint: Any) -> Kind:
         """The same object for the same variable or text, so that a recursive type is a cycle and does not grow with its values."""
@@ -107,8 +111,11 @@ class Scope:
         return self._texts.setdefault(getattr(hint, "__forward_arg__", str(hint)), Kind(hint, self))
 
     def evaluate(self, hint: str | ForwardRef) -> Any:
-        module = getattr(sys.modules.get(getattr(hint, "__forward_module__", None) or ""), "__dict__", {})
-        names = _Names(getattr(hint, "__extra_names__", None) or {}, module, *self.names, vars(builtins))
+        # A `ForwardRef` may bring its own module and names, which go before those of the scope.
+        module_name = getattr(hint, "__forward_module__", None) or ""
+        module = getattr(sys.modules.get(module_name), "__dict__", {})
+        extra_names = getattr(hint, "__extra_names__", None) or {}
+        names = _Names(extra_names, module, *self.names, vars(builtins))
         try:
             return eval(hint if isinstance(hint, str) else hint.__forward_arg__, {}, names)  # the program's own source
         except Exception:  # noqa: BLE001 - an annotation may be any text
@@ -126,7 +133,8 @@ class Option:
         self.is_fixed = is_fixed
         """Whether it is a tuple with one argument for each position."""
         self.cls: type = dict if self.is_typed_dict or cls is collections.defaultdict else cls
-        self.is_own = base_of(self.cls) is not self.cls and self.cls.__module__ not in ("builtins", "collections.abc", "numbers")
+        is_built_in = base_of(self.cls) is self.cls
+        self.is_own = not is_built_in and self.cls.__module__ not in ("builtins", "collections.abc", "numbers")
         """Whether it is a class of the program or a library, which arrives as itself or as the subclass that was sent."""
         self.made: type = self.cls
         """The class that JSON without a tag is read as."""
@@ -241,6 +249,7 @@ def _options_of(hint: Any, scope: Scope) -> Iterator[Option]:
     """Flattens an annotation. A text, type variable, union, wrapper or `NewType` stands for its `inner` annotations."""
     origin = get_origin(hint) or hint
     args = get_args(hint)
+    # Forms such as `Literal` are recognised by name, because `typing` and `typing_extensions` may each have their own.
     special = getattr(origin, "_name", None) or getattr(origin, "__name__", "")
     if not getattr(origin, "__module__", "").startswith("typing"):
         special = ""
@@ -249,14 +258,14 @@ def _options_of(hint: Any, scope: Scope) -> Iterator[Option]:
         inner = (scope.evaluate(hint),)
     elif isinstance(hint, TypeVar):
         if hint in scope.variables:
-            inner = (hint,)
+            inner = (hint,)  # `scope.kind` below replaces the variable with its argument.
         else:
             inner = hint.__constraints__ or (hint.__bound__ or Any,)
     elif origin in (typing.Union, types.UnionType):
         inner = args
     elif special in WRAPPERS and args:
         inner = args[:1]
-    elif hasattr(hint, "__supertype__"):
+    elif hasattr(hint, "__supertype__"):  # a `NewType`
         inner = (hint.__supertype__,)
     elif type(origin).__name__ == "TypeAliasType":
         yield from _value_of(origin, tuple(map(scope.kind, args))).options
@@ -288,14 +297,20 @@ def _value_of(alias: Any, args: tuple[Kind, ...]) -> Kind:
 def _find_fields(cls: Any, args: tuple[Kind, ...]) -> dict[str, Kind]:
     """The annotated fields of a class with these type arguments, including the inherited ones."""
     scope = Scope.of(cls, args)
-    fields = dict[str, Kind]()
-    for base in reversed(vars(cls).get("__orig_bases__", cls.__bases__)):
-        if (option := scope.kind(base).options[0]).is_own or option.is_typed_dict:
-            fields |= option.fields
-    own = {field.name: field.type for field in vars(cls).get("__attrs_attrs__", ()) if field.type and not field.inherited}
-    kinds = {name: scope.kind(hint) for name, hint in (own | _annotations_of(cls)).items() if not name.startswith("__")}
-    # A TypedDict repeats the annotations of its bases, without their scope.
-    return kinds | fields if hasattr(cls, "__total__") else fields | kinds
+    # `__orig_bases__` keeps the type arguments, as in `Box[int]`. The first base has precedence, so it is merged last.
+    bases = vars(cls).get("__orig_bases__", cls.__bases__)
+    inherited = dict[str, Kind]()
+    for base in reversed(bases):
+        option = scope.kind(base).options[0]
+        if option.is_own or option.is_typed_dict:
+            inherited |= option.fields
+    # With attrs, a field may have a type without an annotation.
+    attrs_hints = {field.name: field.type for field in vars(cls).get("__attrs_attrs__", ()) if field.type and not field.inherited}
+    hints = attrs_hints | _annotations_of(cls)
+    own = {name: scope.kind(hint) for name, hint in hints.items() if not name.startswith("__")}
+    # A TypedDict repeats the annotations of its bases, without their scope. So there the inherited ones win.
+    is_typed_dict = hasattr(cls, "__total__")
+    return own | inherited if is_typed_dict else inherited | own
 
 
 _fields_of: Callable[[Any, tuple[Kind, ...]], dict[str, Kind]] = functools.lru_cache(maxsize=1024)(_find_fields)

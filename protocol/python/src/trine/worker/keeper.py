@@ -127,7 +127,7 @@ class Keeper:
 
     async def _return_unseen_of(self, partition: str, due_ms: float, *, has_ended: bool) -> None:
         """due_ms: Only jobs whose visibility timeout ends within this time are given back."""
-        page = wire.Peeked((), True)
+        page = wire.Peeked((), more=True)
         while page.more:
             after_id = page.messages[-1].id if page.messages else 0
             page = await self.caller.call(wire.Peek(partition, "InFlight", after_id, wire.BATCH_MAX))
