@@ -4,6 +4,11 @@
 // - with an outcome, or with a stored failure, which the handler gets;
 // - with a halt, if the step has to wait or to be retried, which stops its branch;
 // - with a fault, for any error that is not stored, which stops all branches and ends the attempt.
+//
+// Suppose that the step `charge` fails, and the handler catches the error and takes the step `refund`. That is a *compensation*. Before it
+// begins, the failure is marked as `handled`, which makes it final: not even a redrive runs `charge` again.
+//
+// A wait is *abandoned* if the handler goes on before its end, because a branch beside it has failed.
 
 import type { Branch, Halt } from "./branch.js";
 import { hasCode, Snooze, UnrecoverableError } from "./errors.js";
@@ -74,9 +79,9 @@ function readValue({ name, value }: StoredStep): unknown {
 export class StepRunner {
   /** Halts all branches, and ends the attempt whatever the handler does. */
   fault?: { error: unknown; reject: boolean };
-  /** The errors of functions and calls that the handler has got, by the ids of their steps. */
+  /** The errors of functions and calls that the handler has got, and how many `times` in this run, by the ids of their steps. */
   readonly #thrown = new Map<string, { step: StepName; error: unknown; times: number }>();
-  /** How often this run has gone on without a wait, by its id. */
+  /** How often this run has abandoned each wait, by the id of its step. */
   readonly #abandoned = new Map<string, number>();
   /** The functions that have begun the last of the job's attempts, and have not worked. */
   readonly #inLastAttempt = new Set<string>();
@@ -100,14 +105,19 @@ export class StepRunner {
     return isLastOfJob || this.#inLastAttempt.size > 0;
   }
 
-  /** Whether an error of the handler comes from a stored failure, so that another attempt would only repeat it. */
+  /**
+   * Whether an error of the handler comes from a stored failure, so that another attempt would only repeat it.
+   * `expectsRetry`: the handler has asked whether this is its last attempt, and was told that it is not.
+   */
   isFinal(error: unknown, expectsRetry: boolean): boolean {
     if (!this.history.storesFailures) return false;
     return [...this.#thrown.values()].some((thrown) => {
       const isHandled = this.history.find(thrown.step)?.handled;
       // The next attempt may find the called job redriven, or the handler may keep its clean-up for the last one.
       if (thrown.step.kind === "call" && (!isHandled || expectsRetry)) return false;
-      return wraps(error, thrown.error) || (!isHandled && quotes(error, thrown.error));
+      const hasItAsCause = wraps(error, thrown.error);
+      // Repeating the failure's message is weaker evidence, which counts only while no step has followed the failure.
+      return hasItAsCause || (!isHandled && quotes(error, thrown.error));
     });
   }
 
@@ -163,7 +173,7 @@ export class StepRunner {
     return new TypeError(`the step '${step.name}' would run again after the wait: catch its error inside the step`, { cause });
   }
 
-  /** Notes that a branch goes on without a wait. That is stored before its next step begins. */
+  /** Notes that a branch abandons a wait. That is stored before its next step begins. */
   abandon(branch: Branch, step: StepName): void {
     const count = this.#nextAbandonment(step);
     this.#abandoned.set(stepId(step), count);
@@ -192,8 +202,9 @@ export class StepRunner {
     // this step is no compensation for it, and must not make it final.
     const failures = [...branch.failures.values()];
     const unfinished = branch.runningBesideFailure();
-    const roomMs = await this.history.load();
-    if (roomMs) return { halt: { why: "busy", step, waitMs: roomMs } };
+    // The cluster may have no room for the steps of another job yet.
+    const waitForRoomMs = await this.history.load();
+    if (waitForRoomMs) return { halt: { why: "busy", step, waitMs: waitForRoomMs } };
 
     // If an earlier run has gone on without this wait, this one has to go the same way, even if the wait has ended since.
     const isAbandoned = branch.parent && this.history.hasAbandoned({ step, count: this.#nextAbandonment(step) });
@@ -219,6 +230,7 @@ export class StepRunner {
     if (!this.#mayBegin(branch)) return undefined;
     this.history.reserve(step);
     if ("run" in action) return this.#runFunction(step, action);
+    // The cluster already knows that this step's end has to wake the job, so there is nothing to store.
     if (stored?.awaited) return this.#read(step, stored, action);
     const fields = "errorOf" in action ? { call: action.call } : action;
     return this.#read(step, await this.history.store(step, fields), action);
@@ -227,9 +239,13 @@ export class StepRunner {
   /** For a handler that retries in a loop of its own. After three stored failures, three rounds are a replay, and the fourth is a new attempt. */
   async #retryForLoop(step: StepName): Promise<Halt | undefined> {
     const { error, times = 0 } = this.#thrown.get(stepId(step)) ?? {};
-    const extraRounds = times - (this.history.find(step)?.failures ?? 0);
-    const waitMs = extraRounds < 0 ? undefined : await this.history.reopen(step);
+    const storedFailures = this.history.find(step)?.failures ?? 0;
+    const isReplay = times < storedFailures;
+    if (isReplay) return undefined;
+    const waitMs = await this.history.reopen(step);
     if (waitMs !== undefined) return { why: "retry", step, error, waitMs };
+    // The failure is final, so the loop gets the same error again.
+    const extraRounds = times - storedFailures;
     if (extraRounds < RETHROWS_MAX) return undefined;
     throw new UnrecoverableError(`the step '${step.name}' has no attempt left, but a loop keeps taking it`, { cause: error });
   }
