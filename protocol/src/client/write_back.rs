@@ -77,5 +77,7 @@ pub(super) async fn group(client: &Client, request: &Request, group: u32) -> Res
 }
 
 async fn ask(client: &Client, endpoint: Arc<Endpoint>, request: &Request) -> Result<Response, Error> {
-    Call::new(&client.shared, request, &Chosen::new(endpoint, false)).run().await
+    // No other node can write back this one's values.
+    let fails_over = false;
+    Call::new(&client.shared, request, &Chosen::new(endpoint, fails_over)).run().await
 }

@@ -168,13 +168,15 @@ impl Backups {
         {
             return Ok(last.clone());
         }
-        if part != progress.next || progress.last.as_ref().is_some_and(|last| last.stands.is_some()) {
+        // Only the final part has `stands`, the log position of the backup.
+        let is_finished = progress.last.as_ref().is_some_and(|last| last.stands.is_some());
+        if part != progress.next || is_finished {
             return Err(gone(&format!("part {part} was requested, but part {} is next", progress.next)));
         }
-        let mut stands = None;
+        let mut final_checkpoint = None;
         while progress.bytes.len() < BACKUP_PART_BYTES_MAX {
             if let Step::Complete(meta) = &progress.step {
-                stands = Some(meta.clone());
+                final_checkpoint = Some(meta.clone());
                 break;
             }
             self.advance(backup, &mut progress, source).await?;
@@ -183,7 +185,8 @@ impl Backups {
         let length = progress.bytes.len().min(BACKUP_PART_BYTES_MAX);
         let rest = progress.bytes.split_off(length);
         let bytes = Bytes::from(std::mem::replace(&mut progress.bytes, rest));
-        let stands = stands.filter(|_| progress.bytes.is_empty()).map(|meta| self.complete(backup, &meta, source));
+        let stands =
+            final_checkpoint.filter(|_| progress.bytes.is_empty()).map(|meta| self.complete(backup, &meta, source));
         let made = BackupPart { bytes, stands };
         progress.next = part + 1;
         progress.last = Some(made.clone());
@@ -203,15 +206,18 @@ impl Backups {
     /// Performs one step of a backup.
     async fn advance(&self, backup: &Backup, progress: &mut Progress, source: &impl BackupSource) -> Result<(), Error> {
         let changed = self.tracker.changed(backup.id).map_err(|why| Error::new(ErrorCode::Overloaded, why))?;
+        // `Decide(0)` is a placeholder: each arm sets the next step, or fails the backup.
         match std::mem::replace(&mut progress.step, Step::Decide(0)) {
             Step::Records(after) => {
                 let records = self.read_records(backup.group, after, source).await?;
-                if let Some((last, _)) = records.last() {
-                    progress.step = Step::Records(Some(last.clone()));
-                }
+                progress.step = match records.last() {
+                    Some((last_key, _)) => Step::Records(Some(last_key.clone())),
+                    None => Step::Decide(0),
+                };
                 for (key, value) in records {
                     match value {
                         Some(value) => pairs::put(&mut progress.bytes, &key, Some(&value)),
+                        // The value was being replaced during the read. Step 2 or 3 reads the new one.
                         None if self.tracker.has_changed(backup.id, &key) => {}
                         None => {
                             let what = format!("record {key:?} of {} cannot be read", backup.group);
@@ -324,8 +330,8 @@ impl Backups {
     }
 }
 
-/// Takes keys off the front and reads their records, until these fill a part. A count would bound nothing: a run of
-/// the cache's cells is one record.
+/// Takes keys off the front and reads their records, until these fill a part. The limit is in bytes rather than keys,
+/// because a single record may hold many of the cache's values.
 fn read_part_of(reader: &StateReader, group: GroupId, keys: &mut VecDeque<Vec<u8>>) -> Result<Vec<u8>, StorageError> {
     let mut bytes = Vec::new();
     while bytes.len() < BACKUP_PART_BYTES_MAX
@@ -333,6 +339,7 @@ fn read_part_of(reader: &StateReader, group: GroupId, keys: &mut VecDeque<Vec<u8
     {
         // A record that is being replaced right now counts as changed, and is read again later.
         if let Some((key, Some(value))) = reader.read_each(group, vec![key])?.pop() {
+            // `value` is None for a deleted record, which the backup has to note too.
             pairs::put(&mut bytes, &key, value.as_deref());
         }
     }

@@ -1,4 +1,7 @@
 //! The commands for the steps of a job. `jobs::steps` keeps the steps.
+//!
+//! A step is a part of a job whose outcome is stored, so that a later delivery need not repeat it. A *call* is a step
+//! that waits for another job. That job may be in any group, so the leader polls for its end.
 
 use trine_base::ids::{At, Index};
 use trine_base::refusal::invalid;
@@ -37,6 +40,7 @@ impl Handle for TakeStep {
         };
         engine.jobs.steps.take(&engine.store, self, local_callee)?;
         if matches!(self.action, StepAction::Call(_)) {
+            // A restore begins a new generation, and may lack the called job. This tells that case from a removal.
             engine.jobs.steps.note_seen(id, &self.name, at.generation);
             // A job of this group may have ended since it was sent.
             settle_locally(engine, id, &self.name, |engine, call, called| calls::state_of(engine, call, called));
@@ -71,12 +75,14 @@ impl Handle for UpdateSteps {
                 }
                 history.steps.extend(engine.jobs.steps.entry(&engine.store, *receipt, step));
             }
-            StepChange::Ignore(names) => steps.ignore(id, names, false),
-            StepChange::Abandon(names) => steps.ignore(id, names, true),
             StepChange::LiftDefaultLimit => {
                 engine.store.lift_default_limit(id);
                 // This is no step, so the job keeps its time to live.
                 return Ok(history);
+            }
+            StepChange::Ignore(names) | StepChange::Abandon(names) => {
+                let is_abandoned = matches!(change, StepChange::Abandon(_));
+                steps.ignore(id, names, is_abandoned);
             }
             _ => return Err(invalid("this node does not know the change: upgrade it")),
         }
@@ -86,7 +92,8 @@ impl Handle for UpdateSteps {
     }
 }
 
-/// Makes a delivery the first attempt of its job if it has taken a new step. The limit on steps bounds that.
+/// Makes a delivery the first attempt of its job if it has taken a new step, so that a job that makes progress does
+/// not run out of attempts. It cannot go on for ever, because the number of its steps is limited.
 fn renew_attempts(engine: &mut Engine, receipt: Receipt) {
     let store = &mut engine.store;
     if store.rules.steps_renew_attempts && engine.jobs.steps.has_advanced(receipt) {
@@ -95,11 +102,12 @@ fn renew_attempts(engine: &mut Engine, receipt: Receipt) {
     }
 }
 
-/// Does in this entry what the leader would do for the call of a running job, if the called job is in this group.
+/// Gives the running job `id` the outcome of its call `name` without waiting for the leader's poll, if the called job
+/// is in this group. `ask` returns the state of that job.
 fn settle_locally(engine: &mut Engine, id: Index, name: &str, ask: fn(&mut Engine, &CallKey, Index) -> CallState) {
     let Some((call, called)) = engine.jobs.steps.watched_call(id, name) else { return };
     let state = ask(engine, &call, called);
-    // A job of another group looks lost here.
+    // A job of another group looks lost here, so `Lost` is left to the poll.
     if matches!(state, CallState::Done { .. } | CallState::Dead(_) | CallState::GivenUp) {
         engine.jobs.steps.tell_running_caller(&engine.store, id, &call, &state);
     }
@@ -107,7 +115,9 @@ fn settle_locally(engine: &mut Engine, id: Index, name: &str, ask: fn(&mut Engin
 
 fn finish_called_job(engine: &mut Engine, queue: &str, receipt: Receipt, result: &str) -> Result<(), Error> {
     engine.check_receipt(queue, receipt)?;
-    if !engine.jobs.keep_result(&engine.store, receipt.id, result.as_bytes(), false) {
+    // Unlike `State::acknowledge`, this comes with no write of the result to the cache.
+    let is_cached = false;
+    if !engine.jobs.keep_result(&engine.store, receipt.id, result.as_bytes(), is_cached) {
         return Err(invalid(format!(
             "no step waits for job {} in this way: store the result in its record",
             receipt.id
@@ -123,7 +133,10 @@ fn find_unfinished(engine: &Engine, job: &JobPlace) -> Option<Index> {
     (id == job.id && !state.has_ended()).then_some(id)
 }
 
-/// See [`StepAction::Late`]. A job whose wait is over needs nothing, because its next delivery takes the step.
+/// Makes a job dead that has begun a step while a wait was already ending its attempt ([`StepAction::Late`]). That step
+/// cannot run any more, and if the wait depends on it, the job would hang.
+///
+/// A job whose wait is over needs nothing, because its next delivery takes the step.
 fn reject_late_step(engine: &mut Engine, at: At, take: &TakeStep, from: Progress) -> Result<(), Error> {
     let TakeStep { queue, receipt, name, .. } = take;
     let (id, state) = engine.find_job(queue, &receipt.id.into())?;
@@ -161,6 +174,7 @@ impl Handle for Signal {
 fn check_keeps_signal(engine: &Engine, id: Index, state: JobState) -> Result<(), Error> {
     let Engine { store, jobs, .. } = engine;
     jobs.check_not_moving(store, id)?;
+    // Below feature level 5, a dead job moves by being copied and then removed. The copy may have been made already.
     let may_be_copied = !store.rules.uses_streams && state == JobState::Dead;
     if may_be_copied && store.has_dead_letter_queue(store.slot_of(id)) && !jobs.stays_when_dead(store, id) {
         let why = format!("job {id} is on its way to a dead-letter queue, and its copy would lack the signal");

@@ -123,7 +123,8 @@ impl State {
     /// `result` is what the same entry writes to the job's record. If a step has called the job, it is kept for that too.
     pub fn acknowledge(&mut self, receipt: Receipt, result: Option<&[u8]>) -> Index {
         if let Some(result) = result {
-            self.engine.jobs.keep_result(&self.engine.store, receipt.id, result, true);
+            let is_cached = true;
+            self.engine.jobs.keep_result(&self.engine.store, receipt.id, result, is_cached);
         }
         ack::finish(&mut self.engine, Acknowledgement { receipt, any_delivery: false })
     }
