@@ -53,6 +53,7 @@ struct Inputs {
     roster: Option<Input>,
     builds: BTreeMap<NodeId, Input>,
     group_reports: BTreeMap<GroupId, Input>,
+    /// Set if this node must not bootstrap a cluster. True if that lasts, which a later false does not undo.
     objection: Option<bool>,
     shortages: Option<Input>,
     lines_bytes_max: Option<Input>,
@@ -62,7 +63,7 @@ struct Inputs {
     drain: Option<Input>,
     peers: VecDeque<(NodeId, GroupMessage, usize)>,
     peer_bytes: usize,
-    /// Requests, and the news of their callers.
+    /// Requests, and the inputs that keep their order with them, such as that a caller is gone.
     clients: VecDeque<Input>,
 }
 

@@ -4,6 +4,9 @@
 //! changes before any other effect of the same batch leaves the node. A connection's task looks up a key in one table,
 //! releases the lock, and only then reads the clock. No lock is held across an await, and none while another is taken.
 //!
+//! A *line* is this node's copy of a key. It may be served only during the *lease* that the group's leader has given
+//! the node. To *retract* a line is to take it out of these tables.
+//!
 //! # Invariants
 //! - A line and its lease are in the same table, and a change of the lease is atomic within each table. The change
 //!   reaches the tables at different moments, which the reader of one key cannot notice.

@@ -6,6 +6,9 @@
 //!
 //! A hold is only in memory, and a node may miss it. That costs time and no message: each copy names its group's last
 //! move, and the backup begins again if one has slipped through.
+//!
+//! A *round* is one step of a move or of a topic's subscription, in which the leader passes some messages to their
+//! target.
 
 use std::collections::BTreeMap;
 use std::sync::MutexGuard;
@@ -26,6 +29,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 #[derive(Debug)]
 struct Hold {
+    /// The first group that the backup has yet to copy.
     first_group: u32,
     until_us: u64,
 }
@@ -67,6 +71,7 @@ impl MoveHolds {
         }
         let ended = async {
             for rounds in &self.rounds {
+                // The write lock comes only when all running rounds have dropped their read locks.
                 drop(rounds.write().await);
             }
         };
@@ -87,6 +92,8 @@ impl MoveHolds {
     /// Begins a round of a move, once no backup runs. The round keeps the guard until it ends.
     pub(super) async fn begin_move(&self, group: u32) -> RwLockReadGuard<'_, ()> {
         loop {
+            // Lock first, and check second. Otherwise the round could find no hold, then a backup could add its hold
+            // and find no round to wait for, and then the round would run during the backup.
             let round = self.rounds[group as usize].read().await;
             if self.current().is_empty() {
                 return round;

@@ -1,5 +1,10 @@
 //! Decides which peers a node accepts, and delivers their messages.
 //!
+//! An *incarnation* is the random id of a data directory. A *life* lasts from one start of a node to the next, and its
+//! *age* is a counter that the node raises on disk while it runs. An *introduction* is a node's description of its
+//! cluster, sent in the handshake. The *roster* is the cluster's list of nodes, and *news* are a node's report that it
+//! is short of space.
+//!
 //! # Invariants
 //! - [`trine_core::node::start`] decides whose messages are accepted. Its knowledge of the founders is on disk before
 //!   the first message is accepted.
@@ -90,6 +95,7 @@ impl NodePeers {
     }
 
     /// Restarts this node with an empty data directory, because the cluster has forgotten the present one. Blocks.
+    /// The data is deleted if the node `has_handed_over` all of it, and otherwise kept in a folder.
     pub(super) fn start_empty(&self, has_handed_over: bool) {
         let why = "the cluster no longer lists this node's data directory";
         if !has_handed_over {
@@ -129,7 +135,8 @@ impl NodePeers {
         }
         match self.admissions.directory().lives().lost_entries(node) {
             Ok(true) => {}
-            // The peer's version would keep the same disk, and would be refused for ever.
+            // The peer's version has no lives. It would not set its data aside at a refusal, and so would be refused
+            // for ever.
             Ok(false) => return tracing::error!(%node, "{}", Outdated::LostEntries),
             Err(error) => tracing::error!(%node, %error, "cannot store that a peer has lost entries"),
         }
@@ -143,7 +150,7 @@ impl Admissions {
         Watched::new(Work::Files, self.directory.lock())
     }
 
-    /// Blocks: stores a new life.
+    /// Refuses a peer whose disk is an old copy or has lost entries, and otherwise stores its present life. Blocks.
     fn meet(&self, node: NodeId, incarnation: Incarnation, lives: &[Life]) -> Result<(), Error> {
         let mut directory = self.directory();
         directory.lives().check_peer(node, incarnation, lives).map_err(|why| outdated(node, why))?;
@@ -216,15 +223,18 @@ impl Admissions {
     }
 
     fn react(&self, node: NodeId, heard: &Introduction, reaction: Option<Reaction>) {
+        // An objection keeps group 0 from bootstrapping a cluster. Unless it `lasts`, it has to be repeated.
         let object = |lasts| self.inboxes.iter().take(1).for_each(|inbox| inbox.put(Input::Objection { lasts }));
         let line = match reaction {
             None => return,
+            // This node has no data, while a peer of its cluster has some.
             Some(Reaction::Defers) => return object(true),
             Some(Reaction::StartAgain) => {
                 tracing::info!("this node restarts: it has no data, and {node} knows more of the cluster");
                 return (self.exits.restart)(&encode(heard));
             }
-            // The next start would take the data back.
+            // This node has bootstrapped a cluster beside the one that it belongs to, and has to set its data aside.
+            // With the flag, the next start would take that data back.
             Some(Reaction::Yields(why)) if self.exits.accepts_old_copy => {
                 return (self.exits.fatal)(&format!("{why}. Start this node without --accept-old-copy"));
             }

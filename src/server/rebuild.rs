@@ -4,6 +4,9 @@
 //!   a start finds damage ──▶ ask the others ──▶ note `rebuilding`, set the data aside ──▶ restart ──▶ ask to be readmitted
 //! ```
 //!
+//! An *incarnation* is the random id of a data directory, so a rebuilt node has a new one. The *note* is the file
+//! `rebuilding`, which keeps the former incarnation and the peers' addresses over the restart.
+//!
 //! # Invariants
 //! - The damaged data is moved, never deleted. Before the decision, no file changes.
 //! - The directory is not locked while the node asks, so an operator's command does not have to wait.
@@ -172,6 +175,7 @@ pub(super) fn rejoin(
         asker.peers.extend(peers);
         let readmit = Question::Readmit(Readmit { node: asker.identity.node, former, new: asker.identity.incarnation });
         loop {
+            // None until the node is readmitted. Then, the number of groups in which it votes, and in which it should.
             match standing.voting() {
                 None => drop(asker.ask_all(&readmit).await),
                 Some((voting, placed)) if voting == placed => break,

@@ -1,5 +1,8 @@
 //! Requests that wait for a replica's answer, each under the id that it has at the replica.
 //!
+//! A request's *claim* says what it can *win*: a lock, deliveries or a fill lease, which nobody else can have
+//! meanwhile.
+//!
 //! # Invariants
 //! - At most [`UNANSWERED_MAX`] requests and [`UNANSWERED_BYTES_MAX`] bytes of their payload wait on a node; further
 //!   ones are rejected.
@@ -156,7 +159,9 @@ impl Drop for ReplyHandle {
             self.table.remove(self.id);
             return;
         };
-        // From here on, `ReplyTable::answer` finds no caller, and returns the answer's acquired resources.
+        // The replica may answer while the caller leaves. If it answers before this close, `try_recv` finds the answer,
+        // and what was won goes back here. If it answers later, `ReplyTable::answer` finds no caller, and returns what
+        // was won.
         self.answer.close();
         match self.answer.try_recv() {
             Ok(Answered { outcome: Err(_), .. }) => {}

@@ -84,8 +84,9 @@ impl RosterTask {
         }
     }
 
-    /// Sends the list to the dead nodes, outside the connections of peers. All nodes that one of them knows may have died
-    /// since, and it would then refuse the others for good when it returns.
+    /// Sends the list to the nodes that count as dead, outside the connections of peers. Suppose that a node dies, then
+    /// all nodes on its list are replaced, and then it returns. Without the new list, it would refuse the new nodes for
+    /// good.
     async fn call_dead_nodes(&self, mut stored: watch::Receiver<Roster>) {
         let has_dead = |roster: &Roster| roster.table.as_ref().is_some_and(|table| !table.dead.is_empty());
         while let Ok(roster) = stored.wait_for(has_dead).await.map(|roster| roster.clone()) {
@@ -118,7 +119,7 @@ impl RosterTask {
         }
     }
 
-    /// Passes each change of a replica's report to the replica of group 0, for the planner.
+    /// Passes each change of a replica's report to the replica of group 0, whose leader plans where the groups run.
     async fn pass_reports(&self, group: GroupId, handle: &GroupHandle) {
         let mut health = handle.health.clone();
         let mut passed = None;

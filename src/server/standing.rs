@@ -2,6 +2,8 @@
 //!
 //! The rules are those of [`trine_core::node::start`]. This module gives them the newest roster and the progress of the
 //! replicas, and never waits for the disk.
+//!
+//! The *roster* is the cluster's list of nodes. A node's *progress* says whether it is blank, has data, or serves.
 
 use std::sync::atomic::AtomicBool;
 
@@ -105,6 +107,7 @@ impl Standing {
         let (node, roster) =
             self.ask(|peers, roster, _| (!peers.waits(roster)).then(|| (peers.start().flags.node, roster.clone())))?;
         let own = roster.replica(node)?;
+        // `false` leaves out the learners.
         let placed =
             (0..).zip(&self.groups).filter(|(group, _)| roster.placement(GroupId(*group), false).contains(&own));
         let voting = placed.clone().filter(|(_, group)| group.health.borrow().status.voters.contains(&own.to_string()));

@@ -1,5 +1,9 @@
 //! Does a group's work with other groups while this node leads it, from feature level 5. The rules are in
 //! [`trine_core::queue::transfers`].
+//!
+//! Each piece of work, such as a move or a topic's subscription, has one *runner*. That works in *rounds*, each of
+//! which says when the next one is due. A *pool* limits how many rounds run at a time. The replica *announces* work by
+//! adding it to the `WorkList`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -138,6 +142,7 @@ impl Transfers {
             tokio::select! {
                 () = stop.cancelled() => return,
                 () = list.changed.notified() => {
+                    // None: this node does not lead the group any more.
                     let Some(new) = list.take() else {
                         running.clear();
                         rounds.clear();
@@ -158,6 +163,8 @@ impl Transfers {
                     let announcements = running.entry(work.clone()).or_default();
                     let is_announced = std::mem::take(&mut announcements.is_unseen);
                     let alarm = Arc::clone(&announcements.alarm);
+                    // The round may have found nothing left just before the replica announced more. Ending the runner
+                    // then would leave that work undone.
                     if next == Next::Done && !is_announced {
                         running.remove(&work);
                     } else {

@@ -10,6 +10,9 @@
 //!                           '-- Credit
 //! ```
 //!
+//! *Credit* is the number of further messages that the client is ready for. A node is *cut off* if the queue's leader
+//! has not answered it for longer than a failover takes.
+//!
 //! # Invariants
 //! - Each subscription has at most one dequeue under way.
 //! - When the connection or the subscription closes, its dequeue is cancelled, and the deliveries that were pushed but
@@ -56,8 +59,8 @@ const DELIVERY_BYTES: usize = 256;
 const RETURNS_MAX: usize = 256;
 /// How long the deliveries of a subscription that has ended wait for a leader to take them back.
 const RETURN_US: u64 = 20_000_000;
-/// The reason for returning the deliveries of a consumer that is still there. Unlike [`CONNECTION_ENDED`], it puts
-/// them under no suspicion.
+/// The reason for returning the deliveries of a consumer that is still there. Unlike [`CONNECTION_ENDED`], it does not
+/// make the queue suspect them of having crashed their consumer.
 const SUBSCRIPTION_ENDED: &str = "the consumer's subscription ended";
 /// Pause after a failed dequeue.
 const PAUSE_MS: u32 = 100;
@@ -96,6 +99,7 @@ struct Subscription {
     credit: u32,
     /// The most credit that it has had.
     peak_credit: u32,
+    /// The pushed deliveries that this connection has not acknowledged or returned, oldest first.
     outstanding: VecDeque<Receipt>,
     polling: bool,
     /// Cancels the dequeue under way.

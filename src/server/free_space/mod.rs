@@ -11,6 +11,9 @@
 //! the reserve is free. Before memory is short, cache lines are evicted, see [`relief`].
 //! Before either is short, evictable values are, see [`room`].
 //!
+//! A shortage is *dire* if so little is left that only requests which add nothing are served. A node's *news* is its
+//! encoded shortage, which travels with its pings.
+//!
 //! # Invariants
 //! - A node is measured before it takes its first request.
 //! - Another node's report expires after [`REPORT_US_MAX`], so a dead node blocks no requests.
@@ -70,6 +73,7 @@ struct Measured {
 
 impl Measured {
     /// The shortage, if there is one. A shortage lasts until a quarter more than the reserve is free.
+    /// `lasts` says that the previous measurement has found one.
     fn shortage(&self, lasts: bool) -> Option<Shortage> {
         let needed = if lasts { self.reserve.saturating_add(self.reserve / 4) } else { self.reserve };
         let Self { what, size, free, reserve } = self.clone();
@@ -231,6 +235,7 @@ impl FreeSpace {
     fn measured(&self, shortage: Option<Shortage>) {
         let news = shortage.as_ref().map_or_else(Bytes::new, |shortage| record::encode(shortage).into());
         self.news.send_if_modified(|told| std::mem::replace(told, news) != *told);
+        // The node's own report never expires.
         self.note(self.node, shortage, u64::MAX);
     }
 }
@@ -256,6 +261,7 @@ pub(super) async fn watch(space: Arc<FreeSpace>, mut gauge: Gauge, close: Cancel
     while close.run_until_cancelled(clock::sleep_to_multiple(MEASURE_EVERY)).await.is_some() {
         let now_us = clock::mono_us();
         space.expire(now_us);
+        // `any` would stop early, and leave the flags of the other inboxes set.
         let working = space.inboxes.iter().filter(|inbox| inbox.take_has_worked()).count();
         if working == 0 && !was_short && gauge.lines_bytes_max.is_none() && now_us < due_us {
             continue;

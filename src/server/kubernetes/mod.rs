@@ -54,7 +54,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 const SHORT_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// A node that takes longer to answer counts as away.
 const ANSWER_MAX: Duration = Duration::from_secs(3);
-/// A removed node that is silent for this long writes no dirty line back any more.
+/// A removed node that is silent for this long is not expected to write back the cache values that only it has.
 const DEAD_AFTER_US: u64 = 15_000_000;
 /// A pod that is to stop believes only after this long that its majority is lost, or that its set is uninstalled.
 const PATIENCE_US: u64 = 20_000_000;
@@ -147,6 +147,7 @@ impl Pod {
             if of_api.is_new(&why) && pods.is_err() {
                 tracing::warn!("the cluster cannot follow the replicas of StatefulSet {}: {why}", self.set.name);
             }
+            // 0 stands for an unknown number, with which no node is added or removed.
             let pods = pods.unwrap_or(0);
             let observed = self.observe(pods).await;
             let now_us = clock::mono_us();
@@ -209,6 +210,7 @@ impl Pod {
         let mut last = LastLine::default();
         let mut previous_status = self.gateway.status();
         let mut pods = 0;
+        // When the API of Kubernetes last did not refuse this pod, and when the cluster last needed it for sure.
         let (mut allowed_us, mut needed_us) = (clock::mono_us(), clock::mono_us());
         loop {
             match api::replicas(&self.set).await {
@@ -229,6 +231,8 @@ impl Pod {
             allowed_us = clock::mono_us();
             self.standing.pod.lock().is_stopping = true;
             let observed = self.observe(0).await;
+            // `false` judges by this poll alone. Nodes may merely miss a poll, so for a while after the pod was needed,
+            // the second check assumes that the majority is still there.
             if observed.shutdown_blocker(pods, &previous_status, false).is_some() {
                 needed_us = clock::mono_us();
             }

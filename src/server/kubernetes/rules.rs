@@ -1,4 +1,8 @@
 //! The decisions of a pod, as pure functions of one observation of the cluster.
+//!
+//! A *view* is one node's status of a group. The *roster* is the cluster's list of nodes, and its version is 0 before
+//! the bootstrap. It *places* a group on the replicas that should vote there; `false` leaves out the learners. An
+//! *incarnation* is the random id of a data directory.
 
 use std::collections::{BTreeMap, BTreeSet};
 

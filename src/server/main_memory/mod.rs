@@ -14,6 +14,10 @@
 //! [`SILENT_AFTER`], every copy becomes invalid. A slow disk keeps Redis silent for longer, so the connection stays
 //! open, and late answers count.
 //!
+//! The *fence* is stored in Redis, and names the only connection whose writes take effect. An *order* is what the
+//! replica asks of this task: to open or close the connection, or to make a call. A *push* is Redis's report of an
+//! *outside* change, which is one by another program.
+//!
 //! # Invariants
 //! - Each connection of this process has a higher number than the one before, so Redis rejects late writes of an older
 //!   one.
@@ -291,7 +295,7 @@ async fn pulse(connection: Arc<Connection>, group: GroupId, fence: Fence) -> Res
 
 /// Removes the leftovers in Redis of values that others have deleted, a few keys at a time. Never returns.
 async fn tidy(connection: Arc<Connection>, group: GroupId) {
-    // All groups have the same Redis.
+    // All groups have the same Redis, so group 0 does this for them all.
     if group.0 > 0 {
         std::future::pending::<()>().await;
     }
@@ -327,6 +331,7 @@ async fn pulse_reply(
 
 /// Whether the log removes this value before Redis does. That holds for every value with a time to live that Trine has
 /// written, unless another program has shortened it. Such values would only fill the table of [`Expiries`].
+/// `ends_in_log` is the version that the log will expire, and the milliseconds until then.
 fn log_ends_it_first(ends_in_log: Option<(Version, u64)>, version: Version, left_in_redis_ms: u64) -> bool {
     ends_in_log.is_some_and(|(in_log, left_in_log_ms)| in_log == version && left_in_log_ms <= left_in_redis_ms)
 }

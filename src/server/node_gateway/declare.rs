@@ -4,6 +4,10 @@
 //! `queue::partitions` of the core explains the steps. Below feature level 3, and for a name so long that not every
 //! number fits behind it, the node only checks that the partitions are empty.
 //!
+//! A change *closes* the partitions to new messages, and then changes their number. At last it *settles* them: those
+//! that the queue has now open again, and the others are *retired*. A *mark* stores that state, a *token* identifies
+//! the change, and `widest` is the most partitions that the queue has had.
+//!
 //! # Caveats
 //! - The node asks the queue first, so a later request of the same client may overtake one of these two. The contract
 //!   promises an order only for enqueues.

@@ -7,6 +7,9 @@
 //!   the rest --+----------> an entry in the reply table, then the inbox of the group's replica
 //! ```
 //!
+//! A *line* is this node's cached copy of a key. A request *wins* something if its answer gives the client what nobody
+//! else can have meanwhile: a lock, deliveries or a fill lease. The *roster* is the cluster's list of nodes.
+//!
 //! # Invariants
 //! - [`Gateway::call`] decides the order before it returns its future: when `call` returns, the request is in the
 //!   replica's inbox.
@@ -214,7 +217,8 @@ impl NodeGateway {
         }
     }
 
-    /// This node's answer to a question.
+    /// This node's part of a request that involves every node. It always has the node's status. Some questions are
+    /// orders too, such as to hold moves for a backup.
     pub(super) async fn report(self, question: Question) -> Report {
         let mut report = Report { pod: self.router.node.standing.pod_state(), ..Report::from(self.status()) };
         match question {
@@ -230,7 +234,8 @@ impl NodeGateway {
             Question::Note(note) => drop(self.router.node.examiner.note_backup(&note).await),
             Question::Hold(hold) => {
                 self.router.move_holds.hold(&hold).await;
-                // A status is that of the last tick, and may lack the rounds that have just ended.
+                // A status is that of the last tick, and may lack the entries of the moves that `hold` has just waited
+                // for.
                 for (status, group) in report.status.groups.iter_mut().zip(&self.router.groups) {
                     status.applied_index = status.applied_index.max(group.last_move.load(Ordering::Acquire));
                 }
@@ -347,6 +352,7 @@ impl Router {
                 let message = format!("the inbox of group {group} on this node is full");
                 Error::new(ErrorCode::Overloaded, message).retry_after(RETRY_AFTER_MS)
             })?;
+        // The replica has to hear if the caller goes, so that it ends the wait or takes back what was won.
         if wins {
             reply.tell(inbox);
         }
@@ -356,7 +362,8 @@ impl Router {
     /// Reads a key from this node's own cache. Also returns the time at which the line was valid.
     fn hit(&self, group: GroupId, key: &str) -> Option<(Got, u64)> {
         let found = self.lines.find(group, key)?;
-        // The clock after the line, never before it: a reader that is paused in between must not serve an expired line.
+        // Read the clock after the line. Otherwise a reader could read the clock, be paused until the lease has
+        // expired, and then judge the line by the old time.
         let clock::Reading { now, pauses } = clock::read();
         if !found.is_valid_at(now.mono_us) || self.lines.pauses(group) != pauses {
             return None;

@@ -5,6 +5,9 @@
 //!
 //! The client needs permissions only for the queue that it names. Its retry gets the first refusal from its session, and
 //! so comes the same way again.
+//!
+//! A *trace* is a group's record of where a job has gone. A job is *in transit* from its departure until its old group
+//! knows whether the new queue has stored it.
 
 use std::time::Duration;
 
@@ -136,6 +139,7 @@ impl Router {
         options: &CallOptions,
     ) -> Result<Option<Found>, Error> {
         let whole = partition(queue).map_or(queue, |(whole, _)| whole);
+        // `widest` is the most partitions that the queue has had.
         let Located { partitions, widest, .. } = self.locate(whole, job, options).await?;
         let is_current = |number: u32| partitions > 1 && number < partitions;
         let removed = (0..widest).filter(|number| widest > 1 && !is_current(*number));

@@ -11,6 +11,9 @@
 //! travels with the next entries. When several clients are active, the task yields once before it drains the inbox, so
 //! that their requests share a batch; a single client does not wait for that.
 //!
+//! A *turn* is one pass of this loop. A replica *rests* while it needs no tick before its next heartbeat. To *retract*
+//! and to *publish* is to remove and to add *lines*, the cached copies from which this node serves read hits.
+//!
 //! # Invariants
 //! - The inputs of a turn are handled together, and all their effects are performed before the next inputs are handled.
 //! - A replica with a fatal error stops the node before any effect of the same step is performed.
@@ -154,6 +157,7 @@ pub(super) struct GroupHealth {
     pub(super) status: GroupStatus,
     /// The version of the list of nodes that the replica had when it reported `status`.
     pub(super) roster_version: u64,
+    /// Whether the node is shutting down, and this group no longer holds that up.
     pub(super) drained: bool,
     /// Whether this node owns nothing in this group any more, so that it may leave the cluster.
     pub(super) released: bool,
@@ -207,6 +211,8 @@ pub(super) struct Shell<D> {
     pub(super) outbox: Outbox,
     pub(super) disk: Arc<D>,
     pub(super) health: watch::Sender<GroupHealth>,
+    /// The moves between queues that have work to do, if this node leads. From feature level 5, `work` has them
+    /// instead.
     pub(super) moves: watch::Sender<Due>,
     pub(super) work: Arc<WorkList>,
     /// [`Replica::last_move`]. It is stored before any answer or checkpoint shows that entry.
@@ -285,6 +291,7 @@ impl<D: Disk> Shell<D> {
         while waiting.peek().is_some() {
             let latencies = &mut self.latencies;
             let handles = &self.meter.handles;
+            // The clock counts the pauses of the machine. This is how many of them the replica has handled.
             let outlived = self.lines.pauses(self.group);
             let mut pauses = outlived;
             let effects = replica.handle_all(&mut std::iter::from_fn(|| {
@@ -311,6 +318,7 @@ impl<D: Disk> Shell<D> {
         replica.measure_locks(&self.meter);
         replica.announce_work(&self.work);
         let due = replica.due_moves();
+        // The queues copy the shared list when they change it, so comparing pointers is enough.
         if due.as_ref().map(Arc::as_ptr) != self.moves.borrow().as_ref().map(Arc::as_ptr) {
             self.moves.send_replace(due);
         }

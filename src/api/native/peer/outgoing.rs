@@ -10,6 +10,10 @@
 //!
 //! While a peer is not connected, its task discards the peer's messages, and tries its possible addresses in turn.
 //!
+//! A ping carries this node's *news*, which say whether it is short of space, and its *age*, a counter by which peers
+//! notice an old copy of its disk. An *inquiry* is a question to a peer, such as for its status, over a connection of
+//! its own.
+//!
 //! # Invariants
 //! - A connection is closed if nothing arrives on it for [`Silence::max`]. A ping goes out every
 //!   [`Silence::ping_every`], and the other side must answer. A ping's id is the sender's wall clock.
@@ -316,6 +320,7 @@ impl PeerSender {
             self.log(outage.get_or_insert_with(|| Outage::new(clock::mono_us())), broken.to_string());
             let waited = timeout(pause, discard(&mut self.queue));
             tokio::select! {
+                // `discard` returns only when the queue is closed, which stops this task.
                 waited = waited => if waited.is_ok() { return },
                 () = close.cancelled() => return,
             }

@@ -14,6 +14,10 @@
 //!                                                   +--> in flight ------+
 //! ```
 //!
+//! A connection's *slot* is its place among the limited connections of the node. *Copies* are the values in the
+//! client's own cache, and *pushes* are frames that the node sends unasked. A *fill lease* is one client's right to
+//! compute a missing value. A node is *cut off* if no leader has answered it for longer than a failover takes.
+//!
 //! # Invariants
 //! - Each request gets exactly one answer or error, unless the connection closes first.
 //! - At most [`IN_FLIGHT_MAX`] requests are in flight; further ones get `TooManyInFlight` at once.
@@ -241,6 +245,7 @@ impl<G: Gateway, S: AsyncRead + AsyncWrite + Unpin> ClientTask<G, S> {
             if self.connection.waiting_bytes() > 0 && self.waiting == 0 {
                 // Nearly always the socket takes everything, which saves a turn of this loop.
                 let was_held_up = !self.may_take() || self.connection.arrived_bytes() > 0;
+                // `false`: write, but do not read.
                 if let Some(progress) = self.connection.progress(false).now_or_never() {
                     self.note(progress?);
                     if was_held_up {
@@ -356,7 +361,8 @@ impl<G: Gateway, S: AsyncRead + AsyncWrite + Unpin> ClientTask<G, S> {
         self.is_yielding = false;
         let mut pings = 0;
         while self.may_take() && !matches!(self.ended, Some(End::ShuttingDown)) {
-            // Only if an answer is due soon, which leads back here.
+            // Let others come first only if a request in flight does not wait. Its answer is due soon, and makes the
+            // loop take frames again.
             if self.in_flight.len() > self.waiting && self.gateway.has_its_share() {
                 self.is_yielding = true;
                 return Ok(());
@@ -443,6 +449,7 @@ impl<G: Gateway, S: AsyncRead + AsyncWrite + Unpin> ClientTask<G, S> {
             Ok(decoded) => decoded,
             Err(error) => return self.put(&Frame::error(id, command, &error)),
         };
+        // The session 0 stands for none.
         let hit = if header.session == 0 { self.gateway.hit(&request) } else { None };
         if let Some(result) = hit.map(Ok).or_else(|| self.subscriptions.take(id, &request)) {
             self.pauses = 0;
@@ -562,6 +569,7 @@ impl<G: Gateway, S: AsyncRead + AsyncWrite + Unpin> ClientTask<G, S> {
             self.answers.unsent().for_each(|won| self.gateway.take_back(won));
         }
         let is_revoked = matches!(end, End::Revoked(_));
+        // A client that may still work on its deliveries keeps them.
         self.subscriptions.end(!is_revoked && (self.is_doubted || end.leaves_client_working()));
         drop(self.in_flight);
         self.answers.unbuffered().chain(self.fills.unused()).for_each(|won| self.gateway.take_back(won));
