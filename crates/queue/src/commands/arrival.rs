@@ -8,6 +8,9 @@
 //!
 //! Queues that are each other's `dead_to` are a known way to retry later, and no group sees the whole circle when it is
 //! declared. So circles are allowed, and a limit on the number of moves ends them.
+//!
+//! A *move task* is a move that a client has started. An *edit* is a job that is sent to replace the one with its
+//! unique key, which is then *outdated*. A called job is *given up* once its caller has gone on without it.
 
 use trine_base::ids::{At, Index};
 use trine_protocol::queue::{BatchMessage, EnqueueBatch, Submit, Submitted};

@@ -63,7 +63,8 @@ pub(crate) fn store_message(
         engine.replace(old, id);
     }
     let bytes = message.body.len() as u32;
-    // The messages of a batch share one budget, because they are one entry.
+    // One entry may drop only so many old messages to make room. The messages of a batch share that number, because
+    // they are one entry.
     let is_first_of_entry = id == engine.store.first_id(at);
     let drops_max = if is_first_of_entry { DUE_MAX } else { DUE_MAX / BATCH_MAX as usize };
     engine.make_room(slot, u64::from(bytes), drops_max);
@@ -186,6 +187,7 @@ fn check_queue_accepts(
 ) -> Result<(), Error> {
     let store = &engine.store;
     let queue = &store.queues[slot];
+    // A plain first-in-first-out queue has no settings.
     if queue.features.is_none() {
         return Ok(());
     }
@@ -249,6 +251,7 @@ fn check_queue_has_room(
     let (messages, bytes) = match policy.overflow {
         Overflow::Reject => (queue.len(), queue.bytes),
         Overflow::DropOldest => {
+            // Blocked jobs, such as a join that waits for its members, are spared: they are not dropped.
             let spared = overflow::spared(store, slot);
             (queue.in_flight + spared.messages, queue.in_flight_bytes + spared.bytes)
         }

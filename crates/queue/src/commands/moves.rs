@@ -5,6 +5,10 @@
 //!
 //! A move is either a *task*, which a client starts for the ready messages of
 //! a queue, or the standing move of dead messages to the queue's `dead_to`.
+//!
+//! In one *round*, the mover copies some messages to their target, and then has the originals removed here. A
+//! *forwarding record* leads from the old id to the copy. A queue's *profile* has its `dead_to` and its tasks, newest
+//! first.
 
 use trine_base::ids::{At, Index};
 use trine_protocol::limits::MOVES_KEPT_MAX;

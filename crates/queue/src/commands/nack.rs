@@ -6,6 +6,9 @@
 //! - Back-offs follow nacks only. After a timeout the message has waited long enough.
 //! - If the time to live is over when the delivery ends, the message is dropped or buried, as the policy says. The
 //!   answer to the nack is `Dead` in both cases.
+//!
+//! *Marks* pass from one delivery of a message to the next. One of them is the *suspicion* that the message crashes its
+//! consumers: see `scheduling::suspects`.
 
 use trine_base::ids::{At, Index};
 use trine_protocol::Error;
@@ -66,6 +69,7 @@ impl Handle for Nack {
         }
 
         if engine.jobs.steps.retries_step(self.receipt) {
+            // This attempt counts for the step, so the job's own limit rises by one.
             engine.store.excuse(id, 1);
         }
         let state = if self.reject || engine.store.deliveries_exhausted(id) {
@@ -162,6 +166,7 @@ fn suspend_steps(engine: &mut Engine, slot: Slot, receipt: Receipt) -> Option<u6
     let Receipt { id, token } = receipt;
     let suspension = engine.jobs.steps.suspend(&engine.store, receipt)?;
     if !suspension.has_advanced {
+        // The delivery has neither added nor finished a step, so it gives back what it has used of a rate.
         engine.emit(JobRef { id, slot }, JobEvent::DeliveryUnused { token });
         return Some(suspension.due_ms);
     }

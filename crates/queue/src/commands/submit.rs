@@ -14,6 +14,10 @@
 //!
 //! The new job has a new id, because its id leads to its body, and so it joins the end of the queue. That is why a
 //! ready job is not replaced for ever: behind a backlog it would never reach the front.
+//!
+//! The *holder* is the unfinished job that has a unique key. A *rerun* is a second job with that key, which is blocked
+//! until the holder ends. The *latest time* is `latest_ms` after the first job in a chain of replacements. A
+//! *tombstone* records how a job has ended.
 
 use trine_base::bugs::{self, Bug};
 use trine_base::ids::{At, Index};
@@ -88,6 +92,7 @@ pub(super) fn submit(engine: &mut Engine, at: At, id: Index, job: &NewJob<'_>) -
     if let Some(unique) = job.unique.filter(|unique| is_watched(&engine.store, unique.key)) {
         // A step sends its job again if its worker has crashed at the send. The first one may be done or dead by then.
         let done = engine.jobs.steps.results.job_of(&(queue.to_owned(), unique.key.to_owned()));
+        // The id 0 means that there is no earlier job.
         match done.unwrap_or_else(|| engine.id_of(queue, &WhichJob::Unique(unique.key.to_owned()))) {
             0 => engine.jobs.steps.results.check_room_for_call(&engine.store)?,
             first => return Ok(duplicate_of(engine, first)),
@@ -139,7 +144,9 @@ fn check_suits_queue(engine: &Engine, job: &NewJob<'_>) -> Result<(), Error> {
             "'{queue}' is a topic, which has no unique jobs and no joins: use a dedup_id, or send to a queue"
         )));
     }
-    // An edit must not pass for a duplicate of a holder that may be leaving, and no job for one of a purged holder.
+    // A holder that is on its way to another queue may not come back. If a replacement or a rerun counted as its
+    // duplicate, that change would be lost. So would any job that counted as a duplicate of a holder that was purged on
+    // the way.
     if let Some(unique) = job.unique.filter(|_| engine.store.has_jobs_in_transit())
         && let Some(holder) = engine.jobs.unique_keys.holder(&engine.store, queue, unique.key)
         && let StoredState::InTransit(transit) = engine.store.state_of(holder)

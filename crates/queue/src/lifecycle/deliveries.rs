@@ -8,6 +8,10 @@
 //! ```
 //!
 //! The newest delivery of a message is kept after its end, so that a late acknowledgement finds out what became of it.
+//!
+//! A `Slot` is the number of a queue in memory. *Marks* pass from one delivery of a message to the next. One of them is
+//! the *suspicion* that the message crashes its consumers. A consumer is *isolated* if the queue keeps such messages
+//! apart for it. A *reception* is what a `Receive`, the dequeue of SQS, stores with a delivery.
 
 use std::num::NonZeroU32;
 
@@ -118,6 +122,7 @@ impl Engine {
 
     /// Lets a message whose delivery is void back off until this log time. It holds its key meanwhile.
     pub(crate) fn back_off(&mut self, slot: Slot, id: Index, deadline_ms: u64) {
+        // A back-off that yields holds its key only while the key allows a single message in flight.
         let yields = self.store.rules.back_off_frees_key && self.store.key_of(id).is_some();
         let queue = &mut self.store.queues[slot];
         let delivery = queue.deliveries.get_mut(id).expect("it was delivered");

@@ -1,4 +1,8 @@
 //! A message enters and leaves the states ready, delayed and dead, and at last leaves its queue.
+//!
+//! A `Slot` is the number of a queue in memory, whereas a *held slot* is a removed job's place under a limit of jobs in
+//! flight. The *parts* are the features in `jobs`, which `emit` tells of each change. A *blocked* job is delayed with a
+//! deadline that never comes, until another job lets it go on.
 
 use trine_base::ids::{At, Index};
 use trine_protocol::queue::{AttemptEnd, DeadLetter, DeadReason, Expired, JobState, MessageState};
@@ -20,7 +24,8 @@ impl Engine {
     pub(crate) fn make_ready(&mut self, slot: Slot, id: Index) {
         let queue = &mut self.store.queues[slot];
         if self.store.attributes.get(&id).is_some_and(Attributes::affects_order) {
-            // Before the message is in `ready`, because new lanes start with all that is in there.
+            // This creates the *lanes*, which order the deliverable messages, from all that is in `ready`. So it comes
+            // first, or the message would be added to them twice.
             queue.enable_features();
         }
         queue.ready.insert(id);

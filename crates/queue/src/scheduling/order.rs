@@ -12,6 +12,9 @@
 //! of messages do not hold their key: a scheduled message that was never delivered, which joins the order when its time
 //! comes, and a dead message, so that the following ones can go on.
 //!
+//! A key's *candidate* is its one message in the lanes. A message is *set aside* if it is out of the lanes because some
+//! consumer must not get it. `Origin` says whether a change comes from a log entry, or from loading stored records.
+//!
 //! # Moving to the back
 //! A message that returns from a consumer keeps its position, so that a retry does not wait for the whole backlog. If
 //! it did so without end, one job that always fails would be all that a worker ever gets. So it moves behind the

@@ -12,6 +12,9 @@
 //! A suspect that merely runs long must not hold the others up. A crash tends to come at the same point of a job each
 //! time. So a delivery leaves the window, as a success, once it has run twice as long as the ones that timed out.
 //!
+//! A message is a *suspect* after two timeouts in a row, or after one if it has only one attempt left. It is *set
+//! aside* while it waits for a consumer that may get it, so that the messages behind it go on.
+//!
 //! # Invariants
 //! - The suspicion of a message changes only while it is neither set aside nor in flight.
 //!

@@ -1,4 +1,8 @@
 //! Answers the queries of transfers. They are beside the steps, because they predict what those would do.
+//!
+//! A *transfer* takes jobs to a queue of any group, and its *steps* are its log entries. A *trace* says where a job has
+//! gone, and an *excess* by how much an identity is over its quota. A *dormant* limit is one that a dead letter keeps
+//! for its next queue.
 
 use trine_base::bugs::{self, Bug};
 use trine_base::ids::Index;
@@ -132,6 +136,8 @@ fn move_page(engine: &Engine, of: &Move, after: Index, mut room: Room) -> MovePa
     let mut last_scanned = after;
     for (scanned, id) in ids.enumerate() {
         let key = store.key_of(id);
+        // A job in flight or in a back-off has a deadline. A task cannot take it, but has to know that it holds its
+        // key.
         let holds_key =
             key.is_some() && queue.deliveries.get(id).is_some_and(|delivery| delivery.deadline_ms.is_some());
         let is_listed = holds_key || !matches!(of.kind, MoveKind::Task(_)) || queue.ready.contains(id);

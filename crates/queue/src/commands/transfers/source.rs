@@ -1,4 +1,12 @@
 //! The steps of a transfer at the queue or topic that its jobs leave.
+//!
+//! A *move* takes jobs to another queue, its *target*, in batches. A batch *departs* into a *stream*, which numbers it
+//! so that the target stores it only once. The target's *verdict* says which jobs it has stored, and *settles* the
+//! batch. A *trace* then leads from a job's old id to its new one.
+//!
+//! The *version* of a move task counts its batches that have ended. A leader sends its own count along. If a former
+//! leader's batch has ended meanwhile, and perhaps put jobs back that the new leader has passed, the counts differ and
+//! the step does nothing.
 
 use std::collections::BTreeSet;
 
@@ -79,6 +87,7 @@ pub(super) fn depart(engine: &mut Engine, at: At, mut batch: Batch, version: u64
 }
 
 /// Ends a batch: removes the jobs that its target has stored, and puts the others back.
+/// `other_group` is the target's group, unless that is this one.
 pub(super) fn settle(engine: &mut Engine, id: BatchId, verdict: &Verdict, other_group: Option<u32>) {
     let Some(Batch { of, to, ids, .. }) = engine.jobs.streams.end(id) else { return };
     engine.has_transferred = true;
@@ -176,6 +185,7 @@ pub(super) fn confirm(engine: &mut Engine, id: u64, through: Index, error: &str)
     }
 }
 
+/// Drops the traces in these rows whose jobs are `gone` from the target, or have come back and are gone here.
 pub(super) fn renew_traces(engine: &mut Engine, rows: &[Index], gone: Vec<Index>) {
     let returned = engine.jobs.moves.traces.returned_in(rows);
     let gone_here = returned.filter(|(queue, id)| !engine.knows_job(queue, *id)).map(|(_, id)| id).collect();

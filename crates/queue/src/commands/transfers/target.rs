@@ -1,4 +1,8 @@
 //! The steps of a transfer at the queue that gets its jobs.
+//!
+//! A move brings its jobs in numbered batches. The *verdict* on a batch says which jobs are stored. It is kept, so that
+//! a repeated batch gets the same answer and stores nothing. A dead letter's *dormant* options, its unique key and its
+//! limit of deliveries, are remembered without being enforced in this queue.
 
 use trine_base::bugs::{self, Bug};
 use trine_base::ids::{At, Index};
@@ -50,6 +54,7 @@ pub(super) fn arrive(
             // It is the job of a schedule that skips a run while its last job is unfinished.
             (MoveKind::ToPartitions, ErrorCode::UniqueHeld) => {
                 engine.store.counts.schedule_skipped += 1;
+                // It counts as stored, with 0 for no new id, so that the source removes it.
                 verdict.stored.push((old_id, 0));
             }
             (MoveKind::DeadLetters | MoveKind::Task(_), ErrorCode::UniqueHeld | ErrorCode::TooLarge) => {

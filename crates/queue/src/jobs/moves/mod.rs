@@ -9,6 +9,10 @@
 //!
 //! Joins and their members never move, because a join counts its members by their ids in its own group.
 //!
+//! From feature level 5, *traces* say where jobs have gone, and *origins* where they have come from. A *task* is a move
+//! of a queue's messages that a client has started. A queue's *profile* has its tasks and its dead-letter queue. A job
+//! is *outdated* once a newer one with its unique key was sent to replace it.
+//!
 //! # Invariants
 //! - A forwarding record that leads to its own queue leads to a higher id.
 //! - A job with a forwarding record is in no queue, and a job with previous ids is in one.

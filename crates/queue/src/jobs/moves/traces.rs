@@ -5,6 +5,9 @@
 //! from the target, which would add work to every acknowledgement there.
 //!
 //! Neighbours that have moved alike share a row, because a record for each would cost more than the move itself.
+//!
+//! *Neighbours* are jobs in one *bucket* of 64 consecutive ids. A *check* is the leader's question about the jobs of a
+//! row.
 
 use std::collections::BTreeSet;
 
@@ -285,6 +288,7 @@ impl Traces {
         for row in rows {
             // With many traces, each new row has two old ones checked early. So most of the memory is for living jobs.
             if self.indexes.count > FORWARDINGS_MAX || self.indexes.bytes > TRACE_BYTES_MAX / 2 {
+                // At the time `IS_DUE - 1`, every row is due that does not wait for a check already.
                 due.extend((0..2).filter_map(|_| self.begin_check(IS_DUE - 1)));
             }
             self.insert(row.traces[0].id, row);

@@ -8,6 +8,11 @@
 //! A delivery that is given back returns its interval, if no later entry has passed the limiter. Otherwise its interval
 //! is over and counts as idle time: one more delivery would be too many for the period that begins with the later one.
 //!
+//! A limiter's *subject* is its key or tenant, and a *hold* closes it for a time. Each delivery uses one *interval* of
+//! the rate. The *slack* is how far late deliveries may catch up, and the *lead* is how much earlier a burst opens the
+//! limiter. A *parked* subject gets no delivery until its sender has room for a limiter. The *lanes* have a queue's
+//! deliverable messages.
+//!
 //! # Invariants
 //! - Whenever a limiter opens or closes, the caller gets an [`Effect::LimitChanged`].
 //! - A limiter that has neither used a rate nor a hold is not stored.
@@ -170,6 +175,7 @@ impl RateLimiter {
         let was_closed = limiter.closed;
         let is_closed = limiter.opens_ms() > store.time.now.log_ms;
         limiter.closed = is_closed;
+        // It has neither used a rate nor a hold.
         if limiter.idle_ms() == 0 {
             self.limiters.remove(&key);
         } else {

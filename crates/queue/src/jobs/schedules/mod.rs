@@ -12,6 +12,10 @@
 //! All times here are wall-clock times. Jitter is a delay of the message, so it moves no firing, and may exceed the
 //! interval.
 //!
+//! A schedule's *revision* is the index of the last entry that has changed it. Its *window* has its start, its end and
+//! its jitter, and its *payer* is the identity whose quotas it uses. `through_ms` is the time up to which its fire
+//! times are dealt with.
+//!
 //! # Invariants
 //! - A fire time is sent at most once, unless the wall clock is set back by hours.
 
@@ -349,7 +353,7 @@ impl Schedules {
         Ok(ScheduleShown { line: Box::new(line), definition: Box::new(schedule.definition.clone()), upcoming_ms })
     }
 
-    /// A page of the schedules. Without an asker, none is foreign.
+    /// A page of the schedules. One is *foreign* if it does not count as the asker's own. Without an asker, none is.
     pub(crate) fn list(&self, list: &ListSchedules, asker: Option<&Payer>) -> wire::Schedules {
         let last_listed = (list.after_schedule.clone(), list.after_queue.clone());
         let before_name = (list.schedule.clone(), String::new());
@@ -381,6 +385,7 @@ fn fill_in_firing(
     firing.through_ms = schedule.after_ms(now_ms);
 
     let fire_ms = schedule.next_ms;
+    // 0 means that no firing has computed the next fire time yet.
     let has_fire_time_come = fire_ms > 0 && fire_ms <= now_ms && !runs.ended;
     if has_fire_time_come {
         // A fire time is missed if nobody could send it in time: no leader was there, or the queue refused.

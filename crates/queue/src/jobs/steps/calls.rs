@@ -7,6 +7,10 @@
 //! A watch outlives its caller's interest. It then has to release the result, or to mark a dead job as given up, so that
 //! no bulk retry runs it.
 //!
+//! An *interest* is the change of the called job that a watch waits for. To *release* a result is to let the called
+//! job's group drop it. A job is *in transit* while it moves to another queue, its *target*. A *generation* of the
+//! cluster lasts from one restore to the next.
+//!
 //! # Invariants
 //! - A step has a `watched_key` only while it waits. Its call is then in `callers` or has a watch.
 //! - The steps of a job in transit do not change, because its target may have them already.
@@ -41,7 +45,8 @@ pub(super) struct Watch {
     /// None if no job waits for it any more.
     caller: Option<Index>,
     interest: Interest,
-    /// See [`OpenCall::may_be_resent`]. Only set without a caller.
+    /// A stalled worker may still send the called job again: see [`OpenCall::may_be_resent`]. Only set without a
+    /// caller.
     may_be_resent: bool,
 }
 
@@ -66,7 +71,8 @@ impl Step {
         }
     }
 
-    /// Takes the news of the called job. `room` is for its result. Returns whether the step needs no further news.
+    /// Takes the news of the called job. `room` is the bytes by which the caller's steps may still grow. Returns
+    /// whether the step needs no further news.
     fn learn(&mut self, state: &CallState, room: usize, now_ms: u64) -> bool {
         let is_giving_up = self.details.failure == Failure::GivingUp;
         match state {
@@ -163,6 +169,7 @@ impl Steps {
         let is_first_after_restore = step.details.seen_in < generation;
         let never_was = matches!(state, CallState::Lost(why) if why == describe_end(JobState::Gone));
         if is_first_after_restore && never_was && step.interest() == Interest::End {
+            // `false`: there is no job to clean up after.
             self.stop_watching(store, caller, position, false);
             self.edit(caller, position, |step| {
                 step.job = None;
@@ -186,6 +193,7 @@ impl Steps {
     }
 
     fn call_changed(&mut self, store: &Store, call: &CallKey, state: &CallState) -> Effects {
+        // `None` is a call without a watch, and `Some(None)` a watch without a caller.
         match self.watches.get(call).map(|watch| watch.caller) {
             Some(Some(caller)) => return self.tell_caller(store, caller, call, state),
             Some(None) if matches!(state, CallState::Lost(_) | CallState::GivenUp) => drop(self.watches.remove(call)),
@@ -350,7 +358,8 @@ impl Steps {
     pub(super) fn called_job_changed(&mut self, store: &Store, id: Index, call: &CallKey, event: JobEvent) -> Effects {
         let state = match event {
             JobEvent::Left { end: JobState::Done, .. } => {
-                // It may have been acknowledged without a result.
+                // It may have been acknowledged without a result. It then gets an empty one, which is not in the cache
+                // (`false`).
                 self.results.keep(store, id, &call.1, b"", false);
                 self.results.state_of(call).expect("it was kept")
             }
@@ -371,6 +380,7 @@ impl Steps {
 
     /// Call this before a job is removed that has arrived in another queue. It has not ended, as a caller or as a called job.
     pub(crate) fn moved_away(&mut self, store: &Store, id: Index) {
+        // `false`: nothing is cleaned up, because the job takes its calls along.
         self.stop_watching_all(store, id, false);
         if let Some(call) = call_of(store, id)
             && let Some(Caller(caller)) = self.callers.remove(&id)

@@ -10,6 +10,9 @@
 //! The worker reports that a failure is handled *before* the next step begins. So a step that was compensated never runs
 //! again, even if the worker crashes in the middle of the compensation. Only the worker can tell which step is the next
 //! one, because a parallel branch goes on without knowing of the failure.
+//!
+//! A *function* is a step that runs code in the worker, and a *call* is one that waits for another job. A
+//! *compensation* is what a task does after it has caught a failure, such as a refund.
 
 use trine_base::bugs::{self, Bug};
 use trine_base::ids::Index;
@@ -113,6 +116,7 @@ impl Steps {
         step.details.failed_by = token;
 
         let queue = store.queue_of(id);
+        // The first limit that is set counts: that of the step, of the job or its queue, or of the task.
         let limits = [failure.attempts_max, store.max_deliveries(queue, id), failure.task_attempts_max];
         let attempts_max = limits.into_iter().find(|limit| *limit > 0);
         let back_off = store.back_off(queue, id).unwrap_or(failure.task_back_off);
@@ -157,6 +161,7 @@ impl Steps {
     }
 
     /// Lets a job no longer wait for these steps.
+    /// `is_abandoned` also marks them, so that a replay goes on without them even if they have ended since.
     pub(crate) fn ignore(&mut self, id: Index, names: &[StepName], is_abandoned: bool) {
         self.by_job.update(&id, |list| {
             for name in names {

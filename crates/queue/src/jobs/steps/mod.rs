@@ -16,6 +16,10 @@
 //! | `limits` | the sizes and quotas within which a step is stored |
 //! | `waits` | what a job waits for, in words |
 //!
+//! A *call* is a step that sends another job, and waits for its result. It is *watched* if the cluster takes that
+//! result to the step; otherwise the caller's worker polls. A failure is *handled* once the job has caught it and gone
+//! on to another step. Fields such as `awaited_by` name a delivery by its token, with 0 for none.
+//!
 //! # Invariants
 //! - Only a delivery in flight or a signal adds a step. A result never changes, nor does a failure that was handled.
 //! - Steps need no timers: whoever reads a step compares its time with that of the entry.
@@ -81,8 +85,10 @@ pub(crate) struct Steps {
     by_job: SideTable<Index, StepList>,
     /// By the called job.
     callers: SideTable<Index, Caller>,
+    /// The calls whose jobs the leader polls.
     watches: SideTable<CallKey, Watch>,
     pub(crate) results: Results,
+    /// Why a job could not begin its steps, and since when.
     refusals: SideTable<Index, Refusal>,
     /// The queues whose watches have changed since the leader last asked. No record has them.
     woken: BTreeSet<String>,
@@ -350,13 +356,16 @@ impl Steps {
     /// Notes that a delivery in flight is snoozed. None if it does not wait for a step.
     pub(crate) fn suspend(&mut self, store: &Store, Receipt { id, token }: Receipt) -> Option<Suspension> {
         let StepList { advanced_by, resumed_by, .. } = *self.by_job.get(&id)?;
+        // A call whose failure this delivery has got as an answer, and so does not wait for.
         let was_raised = |step: &Step| {
             let still_waits = step.details.is_failure_unseen || step.details.failure == Failure::GivingUp;
             step.has_failed() && step.awaited_by == token && !still_waits
         };
         for position in self.positions(id, was_raised) {
             self.edit(id, position, |step| step.awaited_by = 0);
-            // A newer worker says so itself if the job has caught the failure, which its later attempts then have to meet too.
+            // If a job has caught a failure, its later attempts have to meet that failure too. A worker that has used
+            // `resume` reports such a catch itself. For an older one, the snooze is the only sign, so the failure
+            // becomes final here.
             if resumed_by != Some(token) {
                 self.stop_watching(store, id, position, true);
                 self.edit(id, position, |step| {
@@ -434,6 +443,7 @@ impl Steps {
         let has_ended = matches!(event, JobEvent::Left { .. } | JobEvent::Died { .. });
         match event {
             JobEvent::Left { .. } => {
+                // `true`: the leader still has to clean up after the job's calls.
                 self.stop_watching_all(store, job.id, true);
                 self.remove(job.id);
                 self.refusals.remove(&job.id);
@@ -485,6 +495,7 @@ fn await_call(step: &mut Step, job: &JobPlace, now_ms: u64, is_notified: bool) {
     step.unique.clear();
     step.value.clear();
     let poll_ms = (now_ms.saturating_sub(step.since_ms) / 4).clamp(POLL_MS_MIN, POLL_MS_MAX);
+    // `TTL_MS_MAX` stands for never: the end of the called job makes the step due.
     step.due_ms = now_ms + if is_notified { TTL_MS_MAX } else { poll_ms };
 }
 

@@ -1,4 +1,7 @@
 //! One step of a job, and the stored steps of one job.
+//!
+//! A *call* is a step that sends another job, and waits for its result. If the cluster *watches* the call, it takes
+//! that result to the step. Otherwise the caller's worker polls for it.
 
 use serde::{Deserialize, Serialize};
 use trine_base::ledger::{Identity, Table};
@@ -67,7 +70,7 @@ pub(super) struct Step {
     pub(super) since_ms: u64,
     /// The job that a call has sent.
     pub(super) job: Option<JobPlace>,
-    /// The token of the last delivery that has found it waiting.
+    /// The token of the last delivery that has found it waiting; 0 if none waits for it.
     pub(super) awaited_by: u64,
     /// The unique key of the job that a call has yet to send.
     #[serde(default)]

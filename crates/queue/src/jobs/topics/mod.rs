@@ -3,6 +3,9 @@
 //! A topic is a declared queue from which no consumer takes anything. The entry that stores a message there decides
 //! which subscriptions get it. The message leaves when the last of their queues has confirmed it.
 //!
+//! The *backlog* says which subscription waits for which message. It consists of *masks*, each with one subscription's
+//! bits for 64 consecutive ids.
+//!
 //! # Invariants
 //! - The messages in topics are exactly those in the backlog.
 //! - A subscription that has ended keeps its row until its queue knows. Its backlog goes a few messages at a time.
@@ -293,6 +296,7 @@ impl Part for Topics {
     }
 
     fn next_due_ms(&self) -> Option<u64> {
+        // The time 0 is due with the next entry.
         if self.abandoned.is_empty() { self.subscriptions.next_due_ms() } else { Some(0) }
     }
 
