@@ -167,6 +167,7 @@ pub fn read_records<T>(
     let mut loaded = Ok(());
     let mut last_key = None;
     let parts = std::iter::from_fn(|| {
+        // `false`: the group's own state, and not a snapshot that is still arriving.
         let part = load_part(state, group, false, last_key.as_deref(), PART_BYTES);
         let part = part.map_err(|error| loaded = Err(error)).ok()?;
         last_key = Some(part.last()?.0.clone());
@@ -185,6 +186,8 @@ pub(super) fn load_part(
     after: Option<&[u8]>,
     bytes_max: usize,
 ) -> Result<Records, StorageError> {
+    // A slab is a body with the cache's state of many keys. Bodies and other records are read separately, so key order
+    // takes three stages: the other records before the slabs, the slabs, and the other records after them.
     let others = || state.part(group, Part { staged, bodies: false }, after, bytes_max);
     let before_slabs = body_key(SLAB_FIRST - 1);
     let after_or_start = after.unwrap_or_default();

@@ -19,6 +19,9 @@
 //!
 //! Caveat: a journal record that arrives after the `Ended` of its version becomes live again, because no tombstones are
 //! kept. This does not happen, since the cache's agent writes the records of a key in version order.
+//!
+//! The *hard state* is Raft's term and vote, and the *base* is the last entry before the log's first one. The *journal*
+//! has this node's cache writes, each of which is *live* until a newer version or an `Ended` record follows.
 
 use std::collections::{BTreeMap, VecDeque};
 

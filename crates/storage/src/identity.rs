@@ -187,6 +187,7 @@ impl DataDirectory {
     /// # Errors
     /// If the disk fails.
     pub fn set_aside(&mut self) -> Result<PathBuf, StorageError> {
+        // `false`: the data is kept, and not discarded.
         outdated::set_aside(&self.path, self.identity.cluster, false)
     }
 
@@ -472,6 +473,7 @@ pub(super) fn lock(path: &Path) -> Result<Locked, StorageError> {
     let file = path.join("lock");
     let options = File::options().read(true).write(true).create(true).truncate(false).clone();
     let mut lock = options.open(&file).map_err(failed("open", &file))?;
+    // `false`: do not wait for the lock. The answer says whether this process has got it.
     match lock_file(&lock, false) {
         Ok(true) => {}
         Ok(false) => {

@@ -216,6 +216,7 @@ pub fn follows(told: &[Life], known: Life) -> bool {
         // The present life has perhaps grown older since the node told it, and a ping has said so already.
         Some(index) if index + 1 == told.len() => told[index].id == known.id,
         Some(index) => told[index].id == known.id && told[index].age >= known.age,
+        // A node keeps only its newest lives, so it may have forgotten this one.
         None => told.first().is_some_and(|oldest| known.number < oldest.number),
     }
 }

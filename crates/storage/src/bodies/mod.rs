@@ -21,6 +21,10 @@
 //! From feature level 3 on, the cache's large values and the slabs of its cells are bodies too, with ids from
 //! [`record::BLOB_FIRST`] on. Their bytes count for the state store, and not for the queues.
 //!
+//! A *bucket* is the 64 ids of one index record. A *cell* is the cache's state of one key, and a *slab* has the cells
+//! that a checkpoint stores together. A snapshot is *staged* while its pieces are collected beside the group's own
+//! state. The *reserve* is a file that holds disk space back, so that a checkpoint can be written on a full disk.
+//!
 //! # Why bodies are not stored elsewhere
 //! - **In sled**: 2 GiB of bodies that came and went leave a file of 3.6 GiB and take 2 GB of memory, and each
 //!   checkpoint with more than 1 MiB of bodies is written twice. An index record of 600 bytes for 64 bodies has no such
@@ -327,6 +331,7 @@ impl<S: StateLoad, M: Medium> Bodies<S, M> {
             Progress::Bodies { snapshot, ids, after } => (snapshot, ids, after),
         };
         let mut bytes = 0;
+        // No bucket has this number, so the first id loads its own.
         let (mut number, mut bucket) = (u64::MAX, Bucket::default());
         for id in ids {
             if number != bucket_of(id) {

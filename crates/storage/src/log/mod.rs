@@ -7,6 +7,9 @@
 //! `recover.rs` reads them back and tells a torn write from damage, and `fold.rs`, one level up, computes the state
 //! that a sequence of writes leads to.
 //!
+//! A *round* is the writes that share one sync. The *hard state* is Raft's term and vote, and the *cache journal* has
+//! the cache writes that are not written back to a majority yet. A record is *live* while a restart would need it.
+//!
 //! # Segments
 //! Segments are files of a fixed size with preallocated blocks, so that a sync need not update the file's length. A
 //! record that does not fit starts the next segment: the old segment is synced, the new one is written with its header
@@ -102,6 +105,7 @@ pub struct SegmentLog<M: Medium = Folder> {
     directory: Directory<M>,
     options: LogOptions,
     segment: Segment<M>,
+    /// The file that is prepared for the next segment.
     spare: Option<Spare<M>>,
     /// Memory in which the next write is encoded.
     payload: Vec<u8>,
@@ -298,6 +302,8 @@ impl<M: Medium> SegmentLog<M> {
         let forgets = |raft: &trine_core::raft::Persist| raft.snapshot.is_some() || raft.truncate_from.is_some();
         self.recount |= write.compact.is_some() || write.raft.as_ref().is_some_and(forgets);
         let fold = self.groups.entry(write.group).or_default();
+        // `false`: only the locations of the entries stay in memory. `suffix_kept` says whether the entries after the
+        // write's snapshot stay in the log.
         fold.apply(write, location, false, Some(suffix_kept)).map_err(|inconsistency| StorageError::Corrupt {
             what: format!("a write to the log of {} does not follow from those before: {inconsistency}", write.group),
         })

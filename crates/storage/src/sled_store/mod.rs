@@ -13,6 +13,9 @@
 //! sled recovers a prefix of its batches, in the order they were written, and each batch completely. That holds only
 //! because [`trine_platform`] makes its syncs real.
 //!
+//! A *generation* is one numbered set of a group's records. The group's *pointer* is a record that names the generation
+//! in use, and the last log entry that it includes. Data is *dead* once it is replaced or removed.
+//!
 //! # A checkpoint
 //! Up to 1,024 changes and 1 MiB are written as one batch, together with the group's pointer. A larger batch would
 //! block every read while it is applied. So the changes of a larger checkpoint are first *staged* as bytes in chunks.
@@ -361,6 +364,7 @@ impl SledStore {
         after: Option<&[u8]>,
         (count_max, bytes_max): (usize, usize),
     ) -> Result<Records, StorageError> {
+        // A key followed by a zero byte is the smallest key after it.
         let first = after.map_or_else(Vec::new, |key| [keys::record(group, generation, key), vec![0]].concat());
         let mut records = Vec::new();
         let mut bytes = 0;

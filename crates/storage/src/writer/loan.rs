@@ -11,6 +11,8 @@
 //! A loan ends after 100 ms, so that the log's thread can tidy the log. It ends sooner if the writes pause or are large,
 //! if the disk turns slow, or if the borrower has urgent work.
 //!
+//! A *round* is the writes that share one sync. The *borrower* is the submitting thread.
+//!
 //! # Invariants
 //! - A disk that hangs holds up the borrower's tasks for at most [`WATCH_EVERY`] and twice [`OVERDUE`].
 //! - Only one thread writes at a time: [`Loans::lend`] returns only after the borrower's last round.

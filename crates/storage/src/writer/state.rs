@@ -1,4 +1,10 @@
 //! The thread that writes the state store.
+//!
+//! It works in *rounds*: it takes some queued jobs, does them in order, and syncs once for all their checkpoints. A job
+//! that cannot finish, as on a full disk, is left for the next round.
+//!
+//! A *checkpoint* writes the records that a group has changed, and a *fetch* reads records. An *install* replaces a
+//! group's state with a snapshot. A large snapshot travels in *pieces*, which are *staged* beside the state until then.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -99,6 +105,8 @@ impl StateHandle {
     /// # Errors
     /// [`Stopped`] if the thread has exited.
     pub async fn fetch(&self, fetch: Fetch) -> Result<(), Stopped> {
+        // The reading thread could overtake a snapshot that waits here, and answer from the old state. So during an
+        // install, a fetch queues behind it.
         match &self.reads {
             Some(reads) if self.installing.load(Ordering::SeqCst) == 0 => {
                 reads.put(|queue| queue.push_back(fetch)).await
