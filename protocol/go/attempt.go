@@ -3,6 +3,9 @@ package trine
 // This file runs one delivery of a job: it finds the handler, checks that the job may start, runs the handler under a
 // context that ends when the worker must let go, and settles on the error to report. intake.go brings the deliveries,
 // and report.go tells the cluster.
+//
+// The lease is the delivery's visibility timeout, which the worker keeps extending. A suspect is a job that may have
+// crashed a worker, and a round is the time in which the process has any: see suspects.go.
 
 import (
 	"cmp"

@@ -208,6 +208,7 @@ func (h *history) reopen(ctx context.Context, id stepID) (step, error) {
 	if id.kind != "run" || known.State != "failed" || known.Handled {
 		return known, nil
 	}
+	// The same failure with a higher limit makes the cluster put the step back to waiting.
 	return h.fail(ctx, id, wire.QueueFailStep{Reason: known.Reason, Attempts: math.MaxUint32})
 }
 

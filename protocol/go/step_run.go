@@ -7,6 +7,10 @@ package trine
 //  3. The handler gets the value or the stored failure. If the step has to wait or to be retried, its branch halts.
 //
 // Only stored outcomes may decide which steps run. Any other error goes to failAttempt, after which no step begins.
+//
+// A branch is one flow of the handler, and takes no further step in this run once it halts. A compensation is a step
+// that follows a failure which the handler has caught, such as a refund. An abandonment is a wait that the handler has
+// left before its end, because a branch beside it has failed.
 
 import (
 	"cmp"
@@ -163,6 +167,7 @@ func (b *branch) begin(ctx context.Context, id stepID, act action) (taken step, 
 	if act.run != nil {
 		return b.runFunction(ctx, id, act)
 	}
+	// An awaited step will wake the job at its end already, so there is nothing to store.
 	if taken = history.find(id); !taken.Awaited {
 		taken, err = b.store(ctx, id, act.request)
 	}
@@ -291,6 +296,7 @@ func (b *branch) refuseResult(ctx context.Context, id stepID, cause error) error
 	if !history.storesFailures {
 		return Reject(refusal)
 	}
+	// true marks the failure as fatal: a replay rejects the job, and does not let the handler compensate.
 	reason := encodeError(refusal, true, stepErrorBytesMax)
 	_, err := history.fail(ctx, id, wire.QueueFailStep{Reason: reason, Attempts: 1})
 	if err == nil {

@@ -3,6 +3,9 @@ package trine
 // This file has what one run of a handler remembers about its steps beyond the stored history, such as the failures
 // that the handler has seen. From that it judges how the handler ends: whether its error would come again in every run,
 // and whether its snooze can lead anywhere.
+//
+// A failure is handled, and so final, once the handler has caught it and begun another step. A wait is abandoned if the
+// handler goes on before its end, because a branch beside it has failed.
 
 import (
 	"context"
@@ -166,6 +169,7 @@ func (s *steps) rejectIfFinal(err error) error {
 	for id, returned := range s.returned {
 		isSame := errors.Is(err, returned.err) || fmt.Sprint(err) == fmt.Sprint(returned.err)
 		isHandled := s.history.find(id).Handled
+		// Repeating the failure's message is weaker evidence, which counts only while no step has followed the failure.
 		isQuoted := !isHandled && quotes(err, returned.err)
 		// Until the failure of a call is handled, the next attempt may find its job redriven.
 		isFinal := id.kind == "run" || (isHandled && !s.expectsRetry)

@@ -3,6 +3,10 @@
 // `run` leads through `#prepare`, the admission of `suspects.ts`, `#start` and `#execute`. Every path ends in `#end`, which hands the report
 // to the background thread. A timeout, a lost lease or a drain calls `interrupt`, which aborts the handler's signal. If the handler does
 // not return, or a step has to wait, `#abandon` ends the attempt without it.
+//
+// The *report* tells the cluster how the attempt has ended. *Admission* keeps a *suspect*, a job that may have crashed a worker, apart from
+// jobs in their last attempt. A job that it *holds back* is declined, which uses no attempt. The slot of that job may then *rest*: it stays
+// empty for a while, so that it does not fetch and decline one job after another.
 
 import { JobTimeout, noteActiveJob } from "./active-job.js";
 import type { BackgroundThread } from "./background.js";
@@ -176,6 +180,7 @@ export class Attempt {
     this.#task = task;
     this.job.name = envelope.task;
 
+    // `excused` attempts belong to the job's steps, so they come on top of the task's limit.
     this.job.maxAttempts = this.#delivery.max_attempts ?? attemptsOfTask(task) + (this.#delivery.excused ?? 0);
 
     // Unless the job or its queue has a limit, the node learns the task's limit only from the report of a failure. A job that kills its

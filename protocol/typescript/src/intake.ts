@@ -4,6 +4,10 @@
 // An intake has one slot for each job that may run at a time. A slot is free, or reserved by a request for jobs, or held by a job until the
 // main thread ends its attempt. A batch of acknowledgements asks for the next jobs in the same request, so a busy queue needs only one
 // request for each batch. That request does not wait for jobs. A poll waits for those of the slots that stay free.
+//
+// A *report* tells the cluster how an attempt has ended. A *start cell* is shared memory that both threads may `claim`: the main one to
+// start the job, and this one to give it back. Only the first succeeds. A *suspect* is a job that may have crashed a worker. While the
+// process holds one, jobs in their last attempt are *declined*, which returns them without using that attempt.
 
 import { type Moment, moment, now } from "./clock.js";
 import { hasCode, TrineError } from "./errors.js";
@@ -325,6 +329,7 @@ export class Intake {
     if (isDeclined) this.#report(job, WAITS_FOR_SUSPECT);
   }
 
+  /** `excused` attempts belong to the job's steps, so they come on top of the task's limit. */
   #maxAttempts(delivery: Delivery): number {
     return delivery.max_attempts ?? (this.#attemptsOfTask(delivery) ?? Infinity) + (delivery.excused ?? 0);
   }

@@ -2,6 +2,8 @@
 //
 // A step has three marks. `awaited`: its end will wake the job. `handled`: another step has followed its failure, which is therefore final.
 // `abandoned`: the job has gone on without it, because a branch beside it has failed.
+//
+// *Room* is space in the cluster's limited memory for steps. A step is *late* if it begins when a wait has already ended the attempt.
 
 import { createHash } from "node:crypto";
 import { hasCode, Snooze, TrineError } from "./errors.js";
@@ -151,6 +153,7 @@ export class StepHistory {
   async reopen(step: StepName): Promise<number | undefined> {
     const failed = this.find(step);
     if (step.kind !== "run" || failed?.state !== "failed" || failed.handled) return undefined;
+    // The same failure with a higher limit makes the cluster put the step back to waiting.
     const { state, left_ms } = await this.fail({ name: step.name, reason: failed.reason ?? "", attempts: ATTEMPTS_MAX });
     return state === "waiting" ? (left_ms ?? 0) : undefined;
   }

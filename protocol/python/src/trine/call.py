@@ -18,6 +18,10 @@ No command begins in an overdue session, and no attempt on a stale connection. A
 
 A *session* lets the cluster execute each sequence number once, so that a write can be repeated (see `trine.session`). `Call.run` is the
 loop above. `Call.run_waiting` is its variant for a lock, whose wait is a series of short requests under one sequence number.
+
+Each of those requests is a *slice*. A session is *overdue* if it has missed a sign of life, and its *window* limits the sequence numbers in
+use. A *successor* is a group's new leader, to which the client has yet to change. A *ticket* is a send's place in the *line* of sends to
+its queue, which keeps their order through retries.
 """
 
 from __future__ import annotations
@@ -133,6 +137,7 @@ class Call:
     def __init__(self, client: Client, request: Request[Any], late: Callable[[Any], None] | None = None, at: Endpoint | None = None) -> None:
         self.client = client
         self.request = request
+        # Gets an answer that arrives after the call has given up.
         self.late = late
         # A client is not dropped in the middle of a call.
         self.owner = client.owner and client.owner()
@@ -308,6 +313,7 @@ class Call:
         left_s = min(slice_s, self.until - time.monotonic(), wire.DEADLINE_MS_MAX / 1000)
         remaining_ms = int(left_s * 1000) if left_s > 0.001 else 1
         session = self.session
+        # The zeros stand for no session, no sequence and no acknowledged answers.
         header = session.header(self.sequence, remaining_ms) if session else (remaining_ms, 0, 0, 0)
         try:
             answer = await connection.request(header, self.request, remaining_ms / 1000 + grace_s, self.late)

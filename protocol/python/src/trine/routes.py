@@ -14,6 +14,9 @@ its node to a new address.
 An endpoint with a host name stays at one of its addresses for as long as that answers. The name's other addresses are further endpoints.
 
 A node that takes no part in the cluster, as after the loss of its disk, counts as down once the client has met a node that does.
+
+Such a node is an *outsider*. An *incarnation* is the random id of a node's data directory. A *fill lease* is the right to compute a missing
+cache value, and ends with its connection.
 """
 
 from __future__ import annotations

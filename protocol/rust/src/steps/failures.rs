@@ -1,4 +1,8 @@
 //! Counts the failures of a step's function, stores the last one, and makes it final before a compensation begins.
+//!
+//! A *compensation* is a step that the handler takes after it has caught a failure, such as a refund. The failure is
+//! then *handled*, or final: not even a redrive runs its function again. `stores_failures` is false below feature level
+//! 5, where the cluster keeps no failures of functions.
 
 use serde::{Deserialize, Serialize};
 use trine_protocol::limits::STEP_ERROR_BYTES_MAX;
@@ -108,6 +112,7 @@ impl Attempt {
         if !history.stores_failures || !history.get(failed).handled || lock(&self.steps.state).has_renewed_attempts {
             return Ok(());
         }
+        // This made-up step is named after the number of finished steps, so any progress starts a new count.
         let name = format!("trine:snoozes:{}", history.sum(StepState::Done, |_| 1));
         let advice = "since a step has followed its failure: snooze inside a step";
         let why = format!("no snooze runs step '{}' again, {advice}", failed.name);
@@ -147,6 +152,7 @@ impl Attempt {
             return Ok(None);
         }
         let mut failure = StepFailure::new(&step.name, known.step.value);
+        // The same failure with a higher limit makes the cluster put the step back to waiting.
         failure.attempts_max = u32::MAX;
         let line = self.update_step(step, StepChange::Fail(failure)).await?.step;
         Ok((line.state == StepState::Waiting).then_some(line.left_ms))

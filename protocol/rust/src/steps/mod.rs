@@ -5,6 +5,14 @@
 //!
 //! An error that every replay would repeat makes the job dead at once. The exception is a failed call if the handler
 //! has been told that this attempt is not its last, because it may keep its compensation for that one.
+//!
+//! A *replay* runs the handler again from its start, with the stored outcomes, which are the job's *history*. A
+//! *branch* is the handler itself, or one argument of `all` or `first`. It *halts* at a step that has no outcome in
+//! this attempt.
+//!
+//! Suppose that the step `charge` fails, and the handler catches the error and takes the step `refund`. That is a
+//! *compensation*. Before it begins, the failure is marked as *handled*, which makes it final. A wait is *abandoned* if
+//! the handler goes on before its end, because a branch beside it has failed.
 
 mod all;
 mod branch;
@@ -93,7 +101,7 @@ impl Attempt {
             Box::pin(self.prepare_snooze(failures)).await;
         }
         if let Some(ending) = lock(&self.steps.state).ending.as_mut() {
-            // Something stays, so that no task which the handler has spawned begins a step.
+            // `GIVEN_BACK` is a placeholder. While `ending` is set, no task that the handler has spawned begins a step.
             return std::mem::replace(ending, Outcome::GIVEN_BACK);
         }
         let facts = branch.facts();
@@ -111,7 +119,8 @@ impl Steps {
     /// Whether an error of the handler comes of a stored failure, so that every replay would end with it too.
     fn is_final(&self, fault: &Fault, just_failed: Option<&StepName>) -> bool {
         let Some(history) = self.history.get() else { return false };
-        // After a handled failure, an earlier run has got further, so a retry may.
+        // If the failure is handled, an earlier run has gone on from it to another step. So this error does not follow
+        // from it, and a retry may get past it.
         let follows_failure = just_failed.is_some_and(|step| !history.get(step).handled);
         // The `Failure` of a function says by itself that it is final. A call returns an `Error`, which the handler may
         // wrap in any type, and which a redrive of its job can undo until it is handled.
@@ -410,6 +419,7 @@ impl Job {
 
     /// Returns the history, with all that this branch has done so far.
     async fn prepare(&self) -> &History {
+        // This never returns if the branch has halted.
         self.branch.go_on_when(|_| true).await;
         if !self.branch.facts().dropped.is_empty() {
             self.branch.work(Box::pin(self.fail_dropped_functions())).await;
@@ -443,6 +453,7 @@ impl Job {
             }
             check_not_ended()?;
             let known = history.get(step);
+            // An awaited step will wake the job at its end already, so there is nothing to store.
             if known.awaited { Ok(known.step) } else { work.await }
         };
         // Boxed, because each await above would otherwise have its own room for the function.

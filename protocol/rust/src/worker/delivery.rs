@@ -1,4 +1,8 @@
 //! One delivery in a worker: decides whether its handler starts, and watches that handler until it has an outcome.
+//!
+//! The *lease* is the delivery's visibility timeout, which the worker keeps renewing. The job is *lost* when that
+//! fails. The *report* tells the cluster the outcome. *Admission* keeps a job that may have crashed a worker, a
+//! *suspect*, apart from jobs in their last attempt: see `suspects`.
 
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -101,6 +105,7 @@ pub(super) async fn work(intake: Arc<Intake>, queue: String, delivery: Delivery,
 }
 
 impl Work<'_> {
+    /// Deliveries before the last redrive are `forgiven`: they are no attempts.
     fn attempt_number(&self) -> u32 {
         self.delivery.deliveries.saturating_sub(self.terms.forgiven)
     }
@@ -109,7 +114,7 @@ impl Work<'_> {
         self.handler.map_or_else(Retries::default, |handler| handler.task.retries())
     }
 
-    /// With the attempts that belong to its steps, like [`Self::attempt_number`].
+    /// Includes the `excused` attempts, which belong to the job's steps, as [`Self::attempt_number`] does.
     fn attempts_max(&self) -> u32 {
         let of_task = self.retries().max_deliveries.saturating_add(self.terms.excused);
         if self.terms.max_deliveries == 0 { of_task } else { self.terms.max_deliveries }

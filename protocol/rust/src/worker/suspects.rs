@@ -4,6 +4,10 @@
 //! partitions of the process, and the limits of its tasks. Suspects run in rounds, during which no last attempt starts.
 //! The jobs that a round has held back get a turn before the next one. `protocol/scenarios/README.md` has the rules,
 //! which are the same in Go and TypeScript.
+//!
+//! A job is a *suspect* if its last two deliveries have timed out, or the last one has and only one attempt is left.
+//! Its node *clears* it once it has run for long enough. A *last attempt* is a job that one more crash would make dead.
+//! To *hold it back* is to decline it, which uses no attempt. During a *turn*, the next suspects wait for such jobs.
 
 use std::collections::BTreeMap;
 use std::sync::{LazyLock, Mutex, MutexGuard, PoisonError};
@@ -243,6 +247,7 @@ impl Process {
     /// Whether a suspect has to wait for jobs that were held back.
     fn must_wait_for_held_back(&self, job: &TimedOutJob) -> bool {
         if let Some(round) = &self.round {
+            // If suspects kept joining this round, the jobs that it holds back would never get their turn.
             return round.has_waited && round.held_back_since.is_some();
         }
         // Other suspects go first, because a last attempt would hold them back again.

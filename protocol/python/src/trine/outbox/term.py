@@ -6,6 +6,10 @@ A queue has one batch at a time, and waits for no other queue. Any doubt about a
 
 Four tasks run side by side: `_take` polls and starts the batches, `_listen` wakes it at a NOTIFY, `_delete` removes the sent rows, and
 `_check` notices a failover of Postgres. Each sent row leaves a fence in Trine, and those are cleaned up by *generation* (see `history`).
+
+A *fence* is a marker that is stored atomically with a row's job, and so proves that the row was sent. A generation is a few hundred rows
+whose fences are removed together. A *wave* is rows that share no key, and so may be sent together. A *parked* row has an error, and is left
+out of the polls. A *rerun* is a job that waits for the end of an earlier one with its unique key. A *notice* is a NOTIFY.
 """
 
 from __future__ import annotations

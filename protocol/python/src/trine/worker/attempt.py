@@ -4,6 +4,10 @@
 
 Each stage may set the `Verdict`, which skips to the report. Python cannot always stop a function that has timed out. Its report then waits
 until the function or its process has ended, because the retry would otherwise run beside it.
+
+The *supervisor* is the parent process, which replaces this one with a *successor*. The *journal* tells it the state of each job here, and
+survives a crash of this process. To *retire* the process is to have it replaced. A function's *guard* refuses its writes once the job is
+lost.
 """
 
 from __future__ import annotations

@@ -20,6 +20,8 @@ A queue with a rate limit cannot catch up on the time that it spends waiting for
 - After a job, it reserves one slot for a while, although it is idle.
 - When it competes for slots, its turn is a period and not a single job: it has priority for as long as the previous queue's turn took. So
   it runs all the jobs that its rate allows, and is long-polling again, before a long job of another queue gets the slot.
+
+A queue is *paused* while it waits for a *suspect*, which is a job that may have crashed a worker (see `suspects`).
 """
 
 from __future__ import annotations

@@ -4,6 +4,9 @@ A failure to report is not a failure of the work, so only the report is repeated
 
 Acknowledgements wait briefly, so that one request carries many of them and also takes the next jobs (`exchange`). Any other report, and any
 repetition, is a request of its own.
+
+The *journal* is where the worker's supervisor finds the jobs of a process that has crashed. To *decline* a job is to return it unstarted,
+for a worker that knows its task and its arguments.
 """
 
 from __future__ import annotations

@@ -8,6 +8,8 @@ A branch *halts* at a step that has no outcome in this run. It then starts no fu
 
 `Suspended` unwinds a halted branch. Afterwards `Control.ending` turns the halts of the root into what the worker reports: a `Snooze` if it
 only waits, and otherwise the error.
+
+A step's failure is *handled*, and so final, once the function has caught it and begun another step. That step is a *compensation*.
 """
 
 from __future__ import annotations
