@@ -21,7 +21,8 @@ impl Scratch {
         let folder = TempDir::with_prefix(prefix)?;
         // The file gets its name only once it is locked.
         let file = NamedTempFile::new_in(&folder)?;
-        lock_file(file.as_file(), true)?;
+        let wait = true;
+        lock_file(file.as_file(), wait)?;
         Ok(Self { _lock: file.persist(folder.path().join(lock))?, folder })
     }
 
@@ -35,7 +36,9 @@ fn remove_leftovers(prefix: &str, lock: &str) {
     let entries = fs::read_dir(std::env::temp_dir()).into_iter().flatten().flatten();
     for entry in entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(prefix)) {
         let lock = File::options().read(true).write(true).open(entry.path().join(lock));
-        if lock.and_then(|lock| lock_file(&lock, false)).unwrap_or(false) {
+        // A lock that is free shows that its process has ended.
+        let wait = false;
+        if lock.and_then(|lock| lock_file(&lock, wait)).unwrap_or(false) {
             let _ = fs::remove_dir_all(entry.path());
         }
     }

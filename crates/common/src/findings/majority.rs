@@ -8,7 +8,8 @@ use trine_protocol::cluster::{GroupStatus, NodeStatus, Role};
 
 use super::{Answers, is_too_old, views};
 
-/// The way out, if a group lacks its majority. A node that runs and cannot be asked may be a part of one.
+/// The way out, if a group lacks its majority. None if a node is too old to be asked, because it may complete a
+/// majority.
 pub fn advice(answers: &Answers) -> Option<String> {
     if answers.values().any(is_too_old) {
         return None;
@@ -64,6 +65,7 @@ pub fn node_of(replica: &str) -> &str {
     replica.split('.').next().unwrap_or(replica)
 }
 
+/// The advice for one group. None if it has a leader, or enough running voters to elect one.
 fn of_group(answers: &Answers, group: usize) -> Option<String> {
     let views = || answers.values().flatten().filter_map(|status| Some((status, status.groups.get(group)?)));
     if views().any(|(_, view)| view.leader.is_some()) {
@@ -82,11 +84,11 @@ fn of_group(answers: &Answers, group: usize) -> Option<String> {
         });
     };
     let is_voter = |node: &str| view.voters.iter().any(|voter| node_of(voter) == node);
-    let left = views().filter(|(status, _)| status.outside.is_empty() && is_voter(&status.node)).count();
+    let running = views().filter(|(status, _)| status.outside.is_empty() && is_voter(&status.node)).count();
     let silent = answers.iter().filter(|(node, answer)| answer.is_err() && is_voter(node));
     let silent: Vec<&str> = silent.map(|(node, _)| node.as_str()).collect();
     let is_majority = |nodes: usize| nodes * 2 > view.voters.len();
-    if is_majority(left) || view.voters.is_empty() {
+    if is_majority(running) || view.voters.is_empty() {
         return None;
     }
     let others =
@@ -98,7 +100,7 @@ fn of_group(answers: &Answers, group: usize) -> Option<String> {
         recover +=
             &format!(". Add `--from DIR` for each disk that is left of {}: it may have newer data", others.join(", "));
     }
-    Some(match is_majority(left + silent.len()) {
+    Some(match is_majority(running + silent.len()) {
         true => {
             format!("group {group} has no majority: start {}. If their disks are lost, {recover}", silent.join(", "))
         }

@@ -73,8 +73,9 @@ pub struct Survey {
     pub findings: Vec<Finding>,
     /// What is worth knowing, and needs no attention.
     pub notes: Vec<String>,
-    /// The worst of each kind, and the number of all.
+    /// For each kind: its worst problems, and how many it has in total.
     worst: BTreeMap<ProblemKind, (Vec<Problem>, usize)>,
+    /// The names of the dead-letter queues.
     targets: BTreeSet<String>,
 }
 
@@ -84,15 +85,16 @@ impl Survey {
     }
 
     fn add(&mut self, problem: Problem) {
-        let (problems, all) = self.worst.entry(problem.kind).or_default();
+        let (problems, total) = self.worst.entry(problem.kind).or_default();
         problems.push(problem);
         let figure = |it: &Problem| match it.kind {
             ProblemKind::Old | ProblemKind::Blocked => it.for_ms,
             _ => Some(it.count),
         };
-        problems.shared_sort_by(|one, other| (figure(other), &one.queue).cmp(&(figure(one), &other.queue)));
+        // The highest figure comes first, and the queue's name breaks a tie.
+        problems.shared_sort_by(|one, other| figure(other).cmp(&figure(one)).then(one.queue.cmp(&other.queue)));
         problems.truncate(PROBLEMS_MAX);
-        *all += 1;
+        *total += 1;
     }
 
     fn add_loss(&mut self, loss: Loss) {
@@ -119,7 +121,7 @@ impl Survey {
         });
     }
 
-    fn add_queue(&mut self, line: &QueueLine, age_ms: u64) {
+    fn add_queue(&mut self, line: &QueueLine, old_after_ms: u64) {
         self.queues += 1;
         let health = line.health.as_deref().cloned().unwrap_or_default();
         let paused = if line.flow == Flow::Paused { ", paused" } else { "" };
@@ -153,7 +155,7 @@ impl Survey {
         if letters > 0 {
             let letters_text = counted(letters, "dead letter", "dead letters");
             add(ProblemKind::DeadLetters, letters, None, format!("it has {letters_text}"), letters_text);
-        } else if line.oldest_ready_ms > age_ms && !is_temporary(&line.queue) {
+        } else if line.oldest_ready_ms > old_after_ms && !is_temporary(&line.queue) {
             let age = span(line.oldest_ready_ms);
             let sentence = format!("{} ready, the oldest for {age}", messages_are(line.ready));
             add(ProblemKind::Old, line.ready, Some(line.oldest_ready_ms), sentence, age);
@@ -162,13 +164,14 @@ impl Survey {
 
     /// Names the worst queues with this kind of problem, if there are any.
     fn names(&self, kind: ProblemKind) -> Option<String> {
-        let (problems, all) = self.worst.get(&kind)?;
+        let (problems, total) = self.worst.get(&kind)?;
         let name = |problem: &Problem| escaped(&format!("'{}' ({})", problem.queue, problem.brief)).into_owned();
         let named = Vec::from_iter(problems.iter().take(NAMED_MAX).map(name)).join(", ");
-        let rest = if *all > NAMED_MAX { format!(" and {} more", all - NAMED_MAX) } else { String::new() };
+        let rest = if *total > NAMED_MAX { format!(" and {} more", total - NAMED_MAX) } else { String::new() };
         Some(named + &rest)
     }
 
+    /// Adds a warning if any queue has this kind of problem. Its text is `start`, followed by the worst queues.
     fn judge(&mut self, kind: ProblemKind, check: Check, start: &str, advice: &str) {
         if let Some(names) = self.names(kind) {
             self.findings.push(check.finds(Warning, format!("{start} {names}"), advice));
@@ -189,14 +192,15 @@ impl Survey {
 }
 
 /// Scans the queues of each group that has a leader.
-pub async fn examine(node: &dyn Call, answers: &Answers, age_ms: u64) -> Survey {
+pub async fn examine(node: &dyn Call, answers: &Answers, old_after_ms: u64) -> Survey {
     let (mut survey, leaders) = (Survey::default(), leaders(answers));
     let queues = |group| ListQueues { group, after: String::new() };
-    let mut failure = each_in_groups(node, &leaders, queues, &mut |line| survey.add_queue(&line, age_ms)).await.err();
+    let mut failure =
+        each_in_groups(node, &leaders, queues, &mut |line| survey.add_queue(&line, old_after_ms)).await.err();
     if !survey.targets.is_empty() {
         // A dead-letter queue may come before the queue that names it.
         survey = Survey { targets: survey.targets, ..Survey::default() };
-        failure = each_in_groups(node, &leaders, queues, &mut |line| survey.add_queue(&line, age_ms)).await.err();
+        failure = each_in_groups(node, &leaders, queues, &mut |line| survey.add_queue(&line, old_after_ms)).await.err();
     }
     let records_losses = answers.values().flatten().all(|status| status.level >= losses::LEVEL);
     // After an error, a second listing would only wait for the same one.

@@ -71,6 +71,7 @@ type QueueTraffic = { since_ms: number; now_ms: number; every_ms: number; sample
 type FinishedJob = Sent & { task?: string; outcome: string; attempts: number; duration_ms?: number; age_ms: number; ended_ms: number };
 type TaskFigures = { task?: string; done: number; failed: number; dead: number; mean_ms?: number; longest_ms?: number };
 type Attempt = { end: string; reason?: string; consumer?: string; ended_ms: number };
+/** What has happened to a message so far. */
 type Course = {
   deliveries: number;
   age_ms: number;
@@ -83,12 +84,19 @@ type Content = { body: Data; headers: Record<string, string>; priority: number; 
 type Message = Course & Content & { id: number };
 type Failure = { reason: string; at_ms?: number };
 type StepWait = { what: string; since_ms: number };
-/** The console adds `as_of` of the answer that had the message. */
+/** A message from a search. The console copies `as_of` into it from the search's answer. */
 type Found = Message & { state: State; partition?: number; task?: string; failure?: Failure; wait?: StepWait; as_of?: string };
 type Criteria = { queue: string; state?: State; ids?: number[]; cause?: string; steps?: "begun" | "waiting" };
+/** `as_of` marks the moment of a search or a count. An action with it spares the messages that have come since. */
 type Selected = Criteria & { as_of: string };
+/** How far a search has got. */
 type Extent = { examined: number; total: number; next?: string };
-/** The console adds the flags. */
+/**
+ * A page of messages. lib/search.js adds the flags:
+ * - `goesOn`: the page is not full yet, and the next request adds to it.
+ * - `wasLong`: it took several requests, so it is not refreshed by itself.
+ * - `isPeeked`: it comes from `queue/peek`, and not from a search.
+ */
 type Listing = Extent & { messages: Found[]; goesOn?: boolean; wasLong?: boolean; isPeeked?: boolean };
 type CauseGroup = { cause: string; count: number; first_ms?: number; example: Failure };
 type Step = {

@@ -26,8 +26,8 @@ impl Memory {
     /// These bytes, which stay held until the client has read them.
     ///
     /// # Errors
-    /// Those of [`Self::hold`]. An answer with acquired resources gets only `Overloaded`, because the next one may be
-    /// smaller.
+    /// Those of [`Self::hold`]. With `are_won`, the answer has acquired resources such as messages. It then gets only
+    /// `Overloaded`, because the next one may be smaller.
     pub(crate) fn keep(mut self, bytes: Bytes, are_won: bool) -> Result<Bytes, Error> {
         if are_won { self.resize(bytes.len()) } else { self.hold(bytes.len()) }?;
         Ok(if bytes.len() <= FREE_BYTES { bytes } else { self.0.keep(bytes) })

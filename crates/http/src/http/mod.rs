@@ -100,16 +100,16 @@ pub struct RestOptions {
     /// Names of this machine in lower case, besides `localhost`. Requests that arrive at a loopback address under
     /// another name are refused.
     pub hosts: Vec<String>,
-    /// Whether such requests only get a warning in the log.
+    /// Whether a request under a name that is not in `hosts` is served, with a warning in the log.
     pub allow_foreign_hosts: bool,
     /// Whether only the routes of a node's health and metrics are served.
     pub only_health: bool,
     /// Present for an address that speaks SQS instead, beside `/healthz` and `/readyz`.
     pub sqs: Option<Arc<sqs::Endpoint>>,
-    /// Whether such an address has the metrics with the names of queues.
+    /// Whether an address with `only_health` also serves the metrics that name queues.
     pub public_queue_metrics: bool,
     /// Connections at once, over all listeners; further ones get 503, unless they are probes or it is their identity's
-    /// turn.
+    /// turn. `trine_common::gateway::connection_slots` explains how identities share the connections.
     pub connections_max: usize,
     /// Those of them that may come from one address. A proxy needs many; the rest is for others.
     pub connections_of_address_max: usize,
@@ -167,8 +167,8 @@ impl RestOptions {
     }
 }
 
-/// Reads a request as the service does, up to the call of the node: a line with method and target, headers, an empty
-/// line, the body.
+/// For the fuzzer: parses a request as the service does, without calling the node. `bytes` has a line with method and
+/// target, headers, an empty line, and the body.
 pub fn read(bytes: &[u8]) {
     dispatch::read(bytes);
 }

@@ -25,6 +25,7 @@ macro_rules! kinds {
     };
 }
 
+// The columns are the kind, its HTTP status, its type in the JSON protocol, and its code in the Query protocol.
 kinds! {
     NoQueue 400 "QueueDoesNotExist" "AWS.SimpleQueueService.NonExistentQueue";
     QueueExists 400 "QueueNameExists" "QueueAlreadyExists";

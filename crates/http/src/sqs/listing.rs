@@ -19,7 +19,7 @@ const PAGE_MAX: u32 = 1_000;
 
 struct Page {
     after: String,
-    /// Only a request that gives this gets a token.
+    /// `MaxResults`. Only a request that gives it gets a `NextToken`.
     count: Option<u32>,
 }
 
@@ -45,14 +45,15 @@ impl Page {
 
 pub(super) async fn queues(cx: &Context<'_>, input: Input<'_>) -> Result<Value, Fault> {
     let (page, prefix) = (Page::read(input)?, input.text("QueueNamePrefix")?.unwrap_or_default());
-    // A cursor leaves its own name out.
+    // A listing begins after its cursor, and a queue may be named just like the prefix. So the cursor is the prefix
+    // without its last character. No name has more than 80.
     let mut before_prefix: String = prefix.chars().take(80).collect();
     before_prefix.pop();
     let mut names = BTreeSet::new();
     for group in 0..cx.groups {
-        let (mut next, known) = (Some(before_prefix.clone().max(page.after.clone())), names.len());
+        let (mut next, from_earlier_groups) = (Some(before_prefix.clone().max(page.after.clone())), names.len());
         // One more name shows whether a page follows, and the last one may yet turn out to have partitions.
-        while let Some(after) = next.filter(|_| names.len() < known + page.len() + 2) {
+        while let Some(after) = next.filter(|_| names.len() < from_earlier_groups + page.len() + 2) {
             let listed = cx.ask(ListQueues { group, after }).await?;
             let last = listed.queues.last().filter(|_| listed.more).map(|line| line.queue.clone());
             next = last.filter(|last| last.as_str() < prefix || last.starts_with(prefix));
@@ -84,8 +85,8 @@ pub(super) async fn sources_of(
 ) -> Result<BTreeSet<String>, Fault> {
     let mut names = BTreeSet::new();
     for group in 0..cx.groups {
-        let (mut next, known) = (Some(after.to_owned()), names.len());
-        while let Some(after) = next.filter(|_| names.len() <= known + count) {
+        let (mut next, from_earlier_groups) = (Some(after.to_owned()), names.len());
+        while let Some(after) = next.filter(|_| names.len() <= from_earlier_groups + count) {
             let listed = ask(node, ListSources { group, queue: target.to_owned(), after }).await?;
             next = listed.queues.last().filter(|_| listed.more).cloned();
             names.extend(listed.queues.into_iter().filter(|name| is_name(name)));

@@ -20,7 +20,10 @@ const NAMESPACE: &str = "http://queue.amazonaws.com/doc/2012-11-05/";
 const REQUEST_ID: HeaderName = HeaderName::from_static("x-amzn-requestid");
 const QUERY_ERROR: HeaderName = HeaderName::from_static("x-amzn-query-error");
 
-/// The element of each item of a list, or of each pair of a map, and then that of a pair's key.
+/// XML has no element around a list or a map, and repeats one for each entry: `"QueueUrls": ["a", "b"]` becomes
+/// `<QueueUrl>a</QueueUrl><QueueUrl>b</QueueUrl>`.
+///
+/// The columns are the name in JSON, the repeated element, and the element of a map's key, which is empty for a list.
 const FLATTENED: [(&str, &str, &str); 8] = [
     ("Attributes", "Attribute", "Name"),
     ("MessageAttributes", "MessageAttribute", "Name"),
@@ -32,7 +35,8 @@ const FLATTENED: [(&str, &str, &str); 8] = [
     ("Results", "ListMessageMoveTasksResultEntry", ""),
 ];
 
-/// An object without the members that are null or empty, as AWS writes it: also `Failed`, which its model requires.
+/// An object without the members that are null or empty, as AWS writes it. AWS leaves out an empty `Failed` too,
+/// although its API model requires that member. Only `Successful` and `queueUrls` stay when they are empty.
 pub(super) fn object<'a>(members: impl IntoIterator<Item = (&'a str, Value)>) -> Value {
     let is_written = |(name, value): &(&str, Value)| match value {
         Value::Null => false,
@@ -60,7 +64,8 @@ impl Output {
     }
 
     pub(super) fn fault(&self, Fault { kind, message }: &Fault) -> Reply {
-        let side = if kind.passes() { "Receiver" } else { "Sender" };
+        let is_transient = kind.passes();
+        let side = if is_transient { "Receiver" } else { "Sender" };
         let reply = if self.is_json {
             let error = json!({ "__type": format!("com.amazonaws.sqs#{}", kind.shape()), "message": message });
             self.reply(kind.status(), JSON, json_bytes(&error))
@@ -114,6 +119,7 @@ fn content(writer: &mut Xml, action: &str, value: &Value) -> io::Result<()> {
     for (name, value) in members {
         match (value, FLATTENED.iter().find(|(json, ..)| json == name)) {
             (Value::Array(items), flattened) => {
+                // `Successful` is not in the table, because its element is named after the action.
                 let name = flattened.map_or_else(|| format!("{action}ResultEntry"), |(_, item, _)| (*item).to_owned());
                 items.iter().try_for_each(|item| element(writer, action, &name, item))?;
             }

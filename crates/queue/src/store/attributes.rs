@@ -32,8 +32,10 @@ pub(crate) struct Attributes {
     pub(crate) dead: Option<DeadLetter>,
     /// How its last deliveries ended, oldest first.
     pub(crate) history: Vec<Attempt>,
-    /// Whether `due_ms` is wall-clock time. A record can leave out only its last fields, so "no" is None unless
-    /// `by_log` follows.
+    /// Whether `due_ms` is wall-clock time. None and `Some(false)` both mean no.
+    ///
+    /// A record stores its fields by position, so it can leave out only the last ones. None saves the space, but if
+    /// `by_log` is stored, `Some(false)` has to fill the position before it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     due_by_wall: Option<bool>,
     /// Whether its delay and its time to live count in log time instead of elapsed time.
@@ -44,6 +46,7 @@ pub(crate) struct Attributes {
 /// When a message with these options becomes ready: at the end of its delay or at its date, whichever is later. None if
 /// it is ready at once.
 fn first_due(options: &MessageOptions<'_>, time: &Time, now: Instants) -> Option<Deadline> {
+    // With `Delay::UntilReleased`, other jobs end the wait, and no clock does.
     let Delay::Ms(delay_ms) = options.delay else { return Some(Deadline::never(time.duration_clock())) };
     let mut due = time.deadline_after(now, delay_ms);
     match time.known_wall_ms(now) {
@@ -92,7 +95,8 @@ impl Attributes {
     pub(crate) fn set_due(&mut self, due: Option<Deadline>) {
         let by_wall = due.is_some_and(|due| due.clock == Clock::Wall);
         self.due_ms = due.map(|due| due.ms);
-        self.due_by_wall = (by_wall || self.by_log).then_some(by_wall);
+        let must_be_stored = by_wall || self.by_log;
+        self.due_by_wall = must_be_stored.then_some(by_wall);
     }
 
     /// Ends the delay, and returns when it would have ended.

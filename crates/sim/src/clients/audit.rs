@@ -3,6 +3,17 @@
 //! Every node reads every key. Every queue is drained until all messages that must be in it have appeared. Every lock
 //! can be acquired again, and every move ends. Each task repeats its question until it gets the answer. It has to get
 //! it in time: that is the check of liveness.
+//!
+//! The first letter of a name says what the workload uses it for:
+//!
+//! | letter | use |
+//! | --- | --- |
+//! | `k` | a cache key |
+//! | `n` | a counter in the cache |
+//! | `l` | a lock |
+//! | `q` | a plain queue |
+//! | `j` | a work queue, whose messages may have keys and may die |
+//! | `m` | a managed queue, which may also be paused |
 
 use std::collections::BTreeMap;
 
@@ -109,6 +120,7 @@ impl Audit {
             }
         });
         let probes = groups().filter(|_| swarm.hazards.probes_directory).map(|group| {
+            // This number is one past those of the workload, so the key is new.
             let key = name('k', group, swarm.names_per_group);
             Task { node_index: up[0], group, questions: vec![Question::Cache { key }] }
         });
@@ -121,7 +133,8 @@ impl Audit {
             group,
             questions: vec![Question::Sample { queue: queue.to_owned() }],
         });
-        let movers = if swarm.transfers || swarm.workflows { TRANSFER_TASKS } else { swarm.progress.into() };
+        // The workload of progress needs one task to end its moves, and the remaining workloads none.
+        let movers = if swarm.transfers || swarm.workflows { TRANSFER_TASKS } else { usize::from(swarm.progress) };
         let background_tasks =
             (0..movers).map(|_| Task { node_index: up[0], group: GroupId(0), questions: vec![Question::EndMoves] });
         let tasks = reads
@@ -155,7 +168,7 @@ impl Audit {
         self.tasks[task].node_index
     }
 
-    /// The next request of a task. `background_task` knows that of the moves.
+    /// The next request of a task. For [`Question::EndMoves`], `background_task` supplies it, or None at the end.
     pub(crate) fn next(
         &mut self,
         task: usize,
@@ -209,7 +222,8 @@ impl Audit {
             | (Some(Question::Sample { .. }), Response::Dequeue(_)) => {}
             (Some(Question::Drain { queue }), Response::Dequeue(dequeued)) if !dequeued.deliveries.is_empty() => {
                 questions.push(Question::Drain { queue: queue.clone() });
-                if !queue.starts_with('q') {
+                let is_plain = queue.starts_with('q');
+                if !is_plain {
                     let receipts = dequeued.deliveries.iter().map(Delivery::receipt).collect();
                     questions.push(Question::Finish { queue, receipts });
                 }
@@ -298,6 +312,6 @@ fn owner_is_lost(world: &World, operation: &Operation) -> bool {
     let Request::Get(get) = &operation.request else { return false };
     let machines = world.machines(operation.group);
     let mut owners = machines.filter_map(|machine| machine.memory().owner(&get.key));
-    let is_lost = |life| move |node: &Node| node.lost || node.incarnation != life;
+    let is_lost = |incarnation| move |node: &Node| node.lost || node.incarnation != incarnation;
     owners.any(|owner| world.nodes.iter().filter(|node| node.id == owner.node).any(is_lost(owner.incarnation)))
 }

@@ -86,6 +86,7 @@ impl HangUps {
             return;
         }
         self.asked.insert(id, asked);
+        // The random shift spreads the delays over all orders of magnitude.
         let delay_us = world.hazard_random.below(1_000_000) >> world.hazard_random.below(16);
         world.schedule.after(delay_us, Event::HangUp { id });
     }

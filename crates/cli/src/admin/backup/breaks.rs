@@ -82,9 +82,10 @@ fn read_note<T: DeserializeOwned>(folder: &Path, kind: &str, cluster_id: u64) ->
 
 fn write_note(folder: &Path, kind: &str, cluster_id: u64, note: &impl Serialize) {
     let path = note_path(folder, kind, cluster_id);
-    let stored: io::Result<()> = Partial::create(&path, true).and_then(|(partial, file)| {
+    let overwrite = true;
+    let stored: io::Result<()> = Partial::create(&path, overwrite).and_then(|(partial, file)| {
         serde_json::to_writer(&file, note)?;
-        partial.keep(&file, true)
+        partial.keep(&file, overwrite)
     });
     if let Err(error) = stored {
         print_error(&format!("cannot write {}: {error}", path.display()));
@@ -124,7 +125,11 @@ pub(super) fn first_of_series(folder: &Path, earlier: &[Name], new: &Name, linea
 /// The last of a cluster's `earlier` backups that the next one does not continue. Skips those that cannot be read.
 fn last_before_break<'a>(folder: &Path, earlier: &[&'a Name], mut later: Lineage, keys: &[Key]) -> Option<&'a Name> {
     earlier.iter().copied().rfind(|name| {
-        Lineage::of(folder, name, keys).is_some_and(|older| !std::mem::replace(&mut later, older).continues(&later))
+        Lineage::of(folder, name, keys).is_some_and(|older| {
+            let is_break = !later.continues(&older);
+            later = older;
+            is_break
+        })
     })
 }
 

@@ -67,6 +67,7 @@ pub(super) async fn lock(folder: &Path) -> Result<File, Failure> {
         return Err(Failure::usage(line));
     }
     if !folder.exists() {
+        // If root runs this, dropping the guard gives the new directory to the owner of the one above.
         let _owner = Owner::of(folder);
         fs::create_dir_all(folder).map_err(|error| unusable(folder, &error))?;
     }
@@ -78,8 +79,10 @@ pub(super) async fn lock(folder: &Path) -> Result<File, Failure> {
     }
     let file = File::options().append(true).create(true).open(&path).map_err(unlockable)?;
     let mut has_said = false;
-    while !lock_file(&file, false).map_err(unlockable)? {
-        if !std::mem::replace(&mut has_said, true) {
+    let wait = false;
+    while !lock_file(&file, wait).map_err(unlockable)? {
+        if !has_said {
+            has_said = true;
             print_error(&format!("waiting for another backup, which writes to {}", folder.display()));
         }
         tokio::time::sleep(PAUSE).await;
@@ -89,9 +92,10 @@ pub(super) async fn lock(folder: &Path) -> Result<File, Failure> {
 
 /// Creates the file of the next backup in a locked directory, in place of one that a killed backup has left.
 pub(super) fn begin(folder: &Path) -> io::Result<(Partial, File)> {
-    // If the old file stays, the next step fails.
+    // An error can be ignored here: if the old file stays, `Partial::create` reports it.
     let _ = fs::remove_file(folder.join(".trine.partial"));
-    Partial::create(&folder.join(".trine"), true)
+    let overwrite = true;
+    Partial::create(&folder.join(".trine"), overwrite)
 }
 
 /// The backups in a directory, the oldest first.
@@ -132,7 +136,9 @@ pub(super) fn surplus(names: &[Name], cluster_id: u64, keep: u32) -> Vec<&Name> 
     let mut newer_complete = 0;
     for (name, newer) in names.iter().rev().filter(|name| name.cluster_id == cluster_id).zip(0..) {
         let as_good = if name.is_complete { newer_complete } else { newer };
-        surplus.extend((as_good >= keep).then_some(name));
+        if as_good >= keep {
+            surplus.push(name);
+        }
         newer_complete += u32::from(name.is_complete);
     }
     surplus

@@ -57,6 +57,7 @@ impl<'a> Hold<'a> {
             copied = copying => copied,
             never = renewing => never,
         };
+        // No group is left to copy, which ends the hold.
         self.send(u32::MAX).await;
         copied
     }

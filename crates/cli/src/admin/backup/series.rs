@@ -47,6 +47,7 @@ pub(super) async fn run(args: &BackupArgs) -> Result<Exit, Failure> {
 
 /// Returns only if the settings are wrong from the start: an operator still watches then.
 async fn repeat(args: &BackupArgs, every_ms: u64) -> Result<Exit, Failure> {
+    // The calls before the loop only check the settings, so their results are dropped.
     args.recipients()?;
     if let Some(pipe) = args.recipients_file.iter().find(|file| !file.is_file()) {
         let line = format!("--every reads {} for each backup: name a regular file, or use --recipient", pipe.display());
@@ -112,7 +113,8 @@ async fn add(args: &BackupArgs) -> Result<Exit, Failure> {
     let number = names.last().map_or(1, |last| last.number + 1);
     let name = Name { number, begun, cluster_id, is_complete: made.is_complete, is_encrypted };
     let path = args.file.join(name.to_string());
-    partial.named(&path).keep(&made.file, true).map_err(unwritable)?;
+    let overwrite = true;
+    partial.named(&path).keep(&made.file, overwrite).map_err(unwritable)?;
     let first = breaks::first_of_series(&args.file, &names, &name, &made.lineage);
     names.push(name);
     names.retain(|name| name.number >= first);

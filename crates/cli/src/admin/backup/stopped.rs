@@ -68,8 +68,9 @@ pub(crate) fn check_groups(nodes: &[Stopped], given_up: &[u32], way_out: &str) -
 
 /// Writes a plain backup of these nodes, in place of any file at `path`.
 pub(crate) fn write(nodes: &[Stopped], path: &Path) -> Result<Verified, Failure> {
-    let (partial, file) = Partial::create(path, true).map_err(|error| unusable(path, &error))?;
+    let overwrite = true;
+    let (partial, file) = Partial::create(path, overwrite).map_err(|error| unusable(path, &error))?;
     let (file, verified) = stopped::write(nodes, file, clock::wall_ms(), print_error).map_err(with_way_out)?;
-    partial.keep(&file, true).map_err(|error| unusable(path, &error))?;
+    partial.keep(&file, overwrite).map_err(|error| unusable(path, &error))?;
     Ok(verified)
 }

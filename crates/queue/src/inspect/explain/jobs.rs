@@ -1,5 +1,8 @@
 //! The causes that are in the jobs themselves: they wait for other jobs or for their steps, they fail, or they are
 //! suspects.
+//!
+//! A *suspect* has timed out, and may be what crashes its workers. A message that a worker has declined is *hidden* from
+//! that worker for a while. Either may be *set aside*: it stays ready, and others pass it (see `scheduling::aside`).
 
 use std::collections::BTreeMap;
 
@@ -15,8 +18,9 @@ use crate::store::isolation::Sharing;
 
 /// An explanation names the most frequent cause among this many of the newest retrying messages.
 const RETRYING_SCANS_MAX: usize = 256;
-/// It names so many kinds of waits in steps, among this many of the oldest and of the newest delayed messages.
+/// The most kinds of waits in steps that an explanation names.
 const WAITS_MAX: usize = 5;
+/// Those waits are counted among this many of the oldest delayed messages, and as many of the newest.
 const WAIT_SCANS_MAX: usize = 500;
 
 impl Explainer<'_> {
@@ -34,12 +38,13 @@ impl Explainer<'_> {
             if let Some(holder) = jobs.unique_keys.runs_after(store, id) {
                 return Some(cause("InFlightMax", format!("it runs when job {holder} with its unique key has ended")));
             }
-            // A job is blocked only by its join, by the holder of its key, or by such a predecessor.
+            // The only cause left is an earlier job with its unique key, which was removed while it ran.
             let cancelled = jobs.held_slots.of_predecessor(store, id)?.id;
             let sentence = format!("job {cancelled} with its unique key was cancelled or purged, and may still run");
             return Some(cause("InFlightMax", sentence));
         }
         let delivery = self.queue.deliveries.get(id)?;
+        // A snooze and a decline both set a deadline, so without one neither is the cause.
         delivery.deadline_ms?;
         if delivery.marks().declined_ms > 0 {
             return Some(self.declined_cause(id, due_in_ms));
@@ -111,6 +116,7 @@ impl Explainer<'_> {
     pub(super) fn step_causes(self) -> Vec<FurtherCause> {
         let delayed = &self.queue.delayed;
         // The oldest have waited longest, and the newest are those that a quota keeps from beginning.
+        // In a short list, `newest` ends where the oldest do, so that no message counts twice.
         let newest = delayed.iter().rev().take(WAIT_SCANS_MAX.min(delayed.len().saturating_sub(WAIT_SCANS_MAX)));
         let scanned = delayed.iter().take(WAIT_SCANS_MAX).chain(newest);
         let mut groups = BTreeMap::<String, (u64, u64)>::new();

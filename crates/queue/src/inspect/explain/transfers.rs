@@ -12,7 +12,7 @@ fn messages_wait(count: u64) -> String {
 }
 
 impl Explainer<'_> {
-    /// The queues for which a topic holds messages, the blocked ones first.
+    /// The queues for which a topic holds messages, the blocked ones first, and then by falling backlog.
     pub(super) fn topic_causes(self) -> Vec<FurtherCause> {
         let mut subscriptions = self.jobs.topics.subscription_lines(&self.queue.name, self.now.log_ms);
         if subscriptions.is_empty() {
