@@ -18,6 +18,8 @@ from nodes import Cluster, body_of, cluster, until
 from releases import before, build_from
 
 BATCH = 250
+# The time that a stopping worker gives its jobs.
+GRACE_MS = 1000
 EMPTY = {"body": body_of("empty", None)}
 
 
@@ -36,7 +38,7 @@ async def turn(nodes: Cluster, launcher: Launcher, program: str, queue: str, opt
     """Starts one worker, and returns its jobs a second."""
     await nodes.do("queue/declare", queue=queue)
     nodes.first = await nodes.leader()
-    worker = await launcher.start(program, queue, nodes.environment(), "worker", queue, options.concurrency, 1000)
+    worker = await launcher.start(program, queue, nodes.environment(), "worker", queue, options.concurrency, GRACE_MS)
     await empty_the_queue(nodes, queue, options.jobs // 10)  # The start and the warming up do not count.
     seconds = await empty_the_queue(nodes, queue, options.jobs)
     worker.signal(signal.SIGTERM)
@@ -57,6 +59,7 @@ def report(languages: list[str], rates: dict[str, list[float]]) -> None:
 
 async def main(options: argparse.Namespace, folder: Path) -> bool:
     languages = options.language or list(BUILDS)
+    # A "fast" build leaves out checks such as a race detector.
     programs = await build(languages, folder, "fast")
     if options.against:
         programs |= await build_from(options.against, languages, folder / "before")

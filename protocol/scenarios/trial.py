@@ -24,6 +24,8 @@ QUEUE = "trial"
 POLICY = {"visibility_ms": 3000, "max_deliveries": 100, "back_off": {"fixed_ms": 50}}
 CONCURRENCY = 16
 SENDS_AT_A_TIME = 8
+# The time that a stopping worker gives its jobs.
+GRACE_MS = 1000
 
 
 def is_doomed(number: int) -> bool:
@@ -73,7 +75,7 @@ class Trial:
             self._ids[number] = sent["id"]
 
     async def _start_worker(self, language: str) -> None:
-        worker = await self._launcher.start(language, f"{language}-worker", self._nodes.environment(), "worker", QUEUE, CONCURRENCY, 1000)
+        worker = await self._launcher.start(language, f"{language}-worker", self._nodes.environment(), "worker", QUEUE, CONCURRENCY, GRACE_MS)
         self._workers[language] = worker
         self._language_of[worker] = language
         # Single jobs go to the polls that have waited longest. If they come slowly, a worker with short polls never gets one. So now and

@@ -16,7 +16,7 @@ An endpoint with a host name stays at one of its addresses for as long as that a
 A node that takes no part in the cluster, as after the loss of its disk, counts as down once the client has met a node that does.
 
 Such a node is an *outsider*. An *incarnation* is the random id of a node's data directory. A *fill lease* is the right to compute a missing
-cache value, and ends with its connection.
+cache value, and ends with its connection. The group `None` stands for a request that belongs to no single known group.
 """
 
 from __future__ import annotations
@@ -84,7 +84,7 @@ class Endpoint:
     """
 
     def __init__(self, address: str, opening: Callable[[str, float], Awaitable[Connection]]) -> None:
-        host_and_port(address)
+        host_and_port(address)  # Raises `ValueError` for a malformed address.
         self.address = address
         self._open = opening
         self.latest: Connection | None = None
@@ -235,15 +235,26 @@ class Routes:
         self._opening = opening
         self.configured = [Endpoint(address, self.open) for address in addresses]
         """The program's endpoints, followed by the other addresses of their names."""
-        self._named = tuple(self.configured)
+        # Only what the program has given, as endpoints and as addresses.
+        self._given_endpoints = tuple(self.configured)
         self._given = frozenset(addresses)
         self._all = {endpoint.address: endpoint for endpoint in self.configured}
+        # By address and kind; see `for_waits`.
         self._waits: dict[tuple[str, str], Endpoint] = {}
+
+        # Where queue and lock requests go.
         self.leaders: dict[int | None, Endpoint] = {}
         self.successors: dict[int | None, Endpoint] = {}
         """Leaders of a higher term than those in `leaders`, which still forward requests. See `trine.handover`."""
+        # The highest Raft term that a status has shown for each group's leader.
         self._terms: dict[int, int] = {}
+        # The endpoint for groups without a known leader, as an index into `configured` that wraps around.
         self._preferred = 0
+        # The member that is preferred while all configured endpoints are gone.
+        self._stand_in: Endpoint | None = None
+        self._stand_in_turns = 0
+
+        # What statuses and handshakes have shown about the nodes.
         self._status_asked_at = 0.0
         # The nodes of the newest status, by their names and by their advertised addresses, and the way to each.
         self.members: dict[str, Endpoint] = {}
@@ -258,9 +269,6 @@ class Routes:
         self._listed: set[int] = set()
         # The addresses where a node that takes no part has answered.
         self._had_outsider: set[str] = set()
-        # The member that is preferred while all configured endpoints are gone.
-        self._stand_in: Endpoint | None = None
-        self._stand_in_turns = 0
 
     async def open(self, address: str, within_s: float) -> Connection:
         """A new connection. Only the program's endpoints can refuse the client for good: another address may lead to another program."""
@@ -286,6 +294,8 @@ class Routes:
         if expected and expected.incarnation not in (0, welcome.incarnation):
             connection.close()
             raise Unreachable(f"from this machine, {address} does not lead to {expected.node} of this cluster")
+        # A node that has lost its disk answers at its old address with an incarnation that is not listed. Its status is checked only once
+        # `_listed` shows that some other node takes part. If a listed incarnation is unknown (0), it may be this one.
         is_configured = self._all.get(address) in self.configured
         may_be_outsider = address in self._had_outsider or self._listed.isdisjoint((0, welcome.incarnation))
         if is_configured and self._listed and may_be_outsider:
@@ -300,8 +310,8 @@ class Routes:
 
     def expand_names(self, others: Callable[[str], list[str]]) -> None:
         """Replaces the endpoints that earlier lookups have brought. The list changes in place, for `Client.start` is going through it."""
-        found = dict.fromkeys(other for named in self._named for other in others(named.address) if other not in self._given)
-        self.configured[len(self._named) :] = map(self.endpoint, found)
+        found = dict.fromkeys(other for given in self._given_endpoints for other in others(given.address) if other not in self._given)
+        self.configured[len(self._given_endpoints) :] = map(self.endpoint, found)
 
     def share(self, endpoint: Endpoint, within_s: float) -> float:
         """The time for connecting to an endpoint. It may swallow packets, and has to leave time for the others."""
@@ -449,7 +459,9 @@ class Routes:
             if not leader or leader.failed_recently or group.term < known_term:
                 continue
             self._terms[group.group] = group.term
-            if self.leaders.setdefault(group.group, leader) is leader:
+            # A leader that is in use stays, and a newer one becomes its successor.
+            in_use = self.leaders.setdefault(group.group, leader)
+            if in_use is leader:
                 self.successors.pop(group.group, None)
             elif group.term > known_term:
                 self.successors[group.group] = leader

@@ -7,6 +7,8 @@ which their fences are removed together.
     TAG TABLE/GENERATION/ID/UUID      the fence of one row, which is stored with its job
     TAG TABLE/sent.NUMBER/DIGESTS     a part of a summary, which replaces those fences once all rows of their generation are deleted
 
+TAG, such as `{outbox.2.0}`, puts a fence into one Raft group. `tags` has one for each group. A *digest* is a short hash of a row's key.
+
 A group has room for only 100,000 fences, hence the summaries. Nothing depends on a clock, so an outage of any length forgets nothing.
 Relays of 0.3.0 share the first kind of fence, and ignore the second.
 """
@@ -34,7 +36,7 @@ REMEMBERED_ROWS = 100_000
 DIGEST_BYTES, DIGEST_LENGTH = 9, 12
 # As many as fit into the name of a fence.
 DIGESTS_PER_FENCE = 36
-# The rows of short terms wait for each other, so that the fences of a summary are full.
+# A relay that leads only briefly leaves few rows. They keep their own fences until there are enough to fill those of a summary.
 SUMMARY_ROWS_MIN = 256
 SUMMARY = "sent."
 # Only the name of a summary's fence matters, and every group accepts this token.
@@ -84,7 +86,7 @@ class History:
     async def load(self, waiting: AsyncIterator[list[RowKey]]) -> list[RowKey]:
         """Returns the rows to delete: all with a fence of their own, and the `waiting` ones that are in a summary.
 
-        An upgrade or a restore of Postgres gives a table another name, so the fences of all tables count for that.
+        An upgrade or a restore of Postgres gives a table another name, so a fence of any table shows that a row was sent.
         """
         by_digest = {_digest(row): row async for page in waiting for row in page}
         sent: list[RowKey] = []
@@ -110,7 +112,7 @@ class History:
         return sent
 
     async def compact(self, in_use: Iterable[str]) -> None:
-        """Summarizes all other generations, whose rows must be deleted, and drops the summaries that are too old."""
+        """Summarizes the generations that are not `in_use`, and drops old summaries. The caller must have deleted their rows already."""
         finished = self._generations.keys() - in_use
         digests = [digest for generation in finished for digest in self._generations[generation].digests]
         if len(digests) < SUMMARY_ROWS_MIN:

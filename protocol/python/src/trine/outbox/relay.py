@@ -25,6 +25,8 @@ from .term import Term
 
 # The pause after a failure doubles within these bounds.
 RETRY_S_MIN, RETRY_S_MAX = 0.1, 2.0
+# How often the same failure is logged.
+LOG_AGAIN_S = 60
 MEASURE_S = 2.0
 # After this time, the locks are left to their leases.
 LEAVE_S = 2.0
@@ -92,7 +94,7 @@ async def _for_ever(event: str, work: Callable[[], Awaitable[None]]) -> NoReturn
                 text = explain(error)
             else:
                 text = str(error) if is_known else describe(error)
-            if text != logged_text or loop.time() > logged_at + 60:
+            if text != logged_text or loop.time() > logged_at + LOG_AGAIN_S:
                 logged_text, logged_at = text, loop.time()
                 log_event(event, logging.ERROR, None if is_known else error, error=text)
         pause_s = RETRY_S_MIN if loop.time() > begun + RETRY_S_MAX else min(2 * pause_s, RETRY_S_MAX)

@@ -68,7 +68,7 @@ FORMS: dict[type, Form] = {
 }
 # The classes that need no annotation.
 BUILT_IN: dict[str, type] = {cls.__name__: cls for cls in (*OF_JSON, *FORMS, *COLLECTIONS, dict)}
-# The value of a subclass, whatever that overrides.
+# Each turns an instance of a subclass into the plain built-in value, even if the subclass overrides the conversion.
 BARE: dict[type, Callable[[Any], Any]] = {str: str.__str__, int: int.__int__, float: float.__float__}
 
 
@@ -93,10 +93,15 @@ def record_of(cls: Any) -> dict[str, str | None] | None:
     return None
 
 
+def _is_pydantic_model(cls: type) -> bool:
+    # Every model has this attribute. Only its value says whether it is a `RootModel`.
+    return hasattr(cls, "__pydantic_root_model__")
+
+
 def state_of(value: Any) -> dict[str, Any] | None:
     """The fields of a record or a model with their values."""
     cls = type(value)
-    if hasattr(cls, "__pydantic_root_model__"):
+    if _is_pydantic_model(cls):
         return {**dict(value), **(value.__pydantic_private__ or {})}
     names = getattr(cls, "__struct_fields__", record_of(cls))
     return None if names is None else {name: getattr(value, name) for name in names}
@@ -136,9 +141,11 @@ class Pydantic:
         except self._refusal as error:
             text = json.dumps(plain)
             # The override applies to each model within, and one that allows extra fields must not lose them.
+            # The text matches `extra_behavior` and `extra_fields_behavior` at any depth of the schema.
             keeps_extra = "behavior': 'allow'" in repr(self._adapter.core_schema)
             with suppress(TypeError):  # pydantic has the option `extra` from 2.12 on
-                # Under the wrong names, a field would count as extra, and get its default.
+                # The JSON may use aliases or field names. Under the wrong naming, a field would count as extra and get its default,
+                # so the naming with the fewest extra fields wins.
                 namings = [(self._forbidden(text, naming), naming) for naming in ({}, {"by_alias": False, "by_name": True})]
                 forbidden, naming = min(namings, key=lambda pair: len(pair[0]))
                 dropped += forbidden
@@ -155,10 +162,11 @@ class Pydantic:
 
 def _has_made_default(value: Any) -> bool:
     """Whether a field in a model has a default that the worker would make again, such as the time of day."""
-    if hasattr(type(value), "__pydantic_root_model__"):
+    if _is_pydantic_model(type(value)):
         for name, field in type(value).model_fields.items():
             if name not in value.model_fields_set and field.default_factory not in (None, list, dict, set):
                 return True
+            # A default that was changed in place, such as a list with a new item, still counts as unset.
             if name not in value.model_fields_set and getattr(value, name, None) != field.get_default(call_default_factory=True):
                 return True
     if isinstance(value, COLLECTIONS):

@@ -7,7 +7,8 @@ until the function or its process has ended, because the retry would otherwise r
 
 The *supervisor* is the parent process, which replaces this one with a *successor*. The *journal* tells it the state of each job here, and
 survives a crash of this process. To *retire* the process is to have it replaced. A function's *guard* refuses its writes once the job is
-lost.
+lost. A *replay* runs a job again within the same delivery, after its process has died. A *suspect* is a job whose earlier deliveries
+have timed out, so it may crash its machine (see `suspects`).
 """
 
 from __future__ import annotations
@@ -82,7 +83,9 @@ class Report(enum.Enum):
     """When the cluster gets the outcome. The job stays in the journal until then."""
 
     NOW = enum.auto()
+    # Once this worker has ended, because the interrupted function may run until then.
     AFTER_THE_WORKER = enum.auto()
+    # The job has not begun here. The next process runs and reports it.
     BY_THE_SUCCESSOR = enum.auto()
 
 
@@ -180,6 +183,7 @@ class Attempt:
     async def run(self) -> Report:
         job = self.job
         JOB_FIELDS.set(self._log_fields)
+        # A retry may have crashed a worker before. A first attempt needs keeping apart only while a suspect starts here.
         if (job.attempt > 1 or self._pool.suspects.guarded) and not self.verdict:
             report = await self._prepare()
             if report:
@@ -188,6 +192,7 @@ class Attempt:
         if self._renewal is Renewal.RUNNING and job.is_lost:
             self.verdict = Verdict(State.UNFINISHED, str(job.claim.hold.lost()))
 
+        # Headers travel in a delivery's attributes, which most jobs lack.
         headers = job.headers if job.claim.delivery.attributes else {}
         processing = tracing.Processing(job.queue, job.id, job.attempt, headers)
         try:
@@ -312,7 +317,8 @@ class Attempt:
         if execution.is_running:
             self._retire_process("a task cannot be stopped")
         if pool.is_replaceable:
-            # The end of the process also ends the children of a thread. That is not worth a wait for other jobs.
+            # An interrupted thread may have left child processes, which end with this process. The report waits for that only if
+            # no other job keeps the process alive.
             ends_process_now = execution.is_in_thread and pool.is_only_job(self)
             if ends_process_now:
                 return Report.AFTER_THE_WORKER

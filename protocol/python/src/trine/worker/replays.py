@@ -27,6 +27,7 @@ def plan(jobs: list[Interrupted], *, may_be_from_outside: bool) -> list[Entry]:
     # A first SIGKILL says little about the jobs, so they go on as if nothing had happened.
     trusted = [job for job in jobs if may_be_from_outside and not job.entry.replays]
     doubted = [job for job in jobs if job not in trusted]
+    # The likeliest culprit runs alone, and the other doubted jobs in two halves.
     middle = math.ceil((len(doubted) + 1) / 2)
     entries = []
     for group in (doubted[:1], doubted[1:middle], doubted[middle:]):
