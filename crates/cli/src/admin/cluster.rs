@@ -118,7 +118,7 @@ impl Wait {
         let (first, answers) = nodes::ask(&client, &self.client).await?;
         match answers.get(node) {
             None => return Err(Failure::refused(format!("there is no node {node}"))),
-            // The command is repeated.
+            // The node already runs outside the cluster, as when this command is repeated.
             Some(Ok(status)) if !status.outside.is_empty() => return Ok(()),
             Some(Ok(_)) => {
                 let line = format!("{node} runs as a member: if its data is damaged, stop it first");
@@ -196,6 +196,7 @@ impl Wait {
             Some(Ok(status)) if leads(status) => Ok(()),
             _ => Err(format!("{node} to lead group {group}")),
         };
+        // Version 0, because a transfer does not change the list of nodes.
         let mut leading = std::pin::pin!(self.until(&client, 0, &done));
         let reached = loop {
             match tokio::time::timeout(TRANSFER_AGAIN_AFTER, &mut leading).await {
@@ -214,6 +215,7 @@ impl Wait {
         as_new_node(&cluster.status().await?, address, answer)
     }
 
+    /// Proposes a change of the list of nodes. Returns the version of the list that has the change.
     async fn reshape(&self, client: &Client, change: Reshaping) -> Result<u64, Failure> {
         let mut at_version = client.status().await?.nodes_version;
         let mut attempts = 0;
@@ -256,7 +258,8 @@ impl Wait {
         Ok(departure)
     }
 
-    /// Like [`Wait::until`], and then releases the cache keys that the old node has not written back.
+    /// Like [`Wait::until`], and then releases the cache keys that the old node has not written back. `is_readmitted`
+    /// says that its replacement has the same name.
     async fn until_released(
         &self,
         client: &Client,

@@ -52,7 +52,8 @@ pub fn start(args: &ServeArgs) -> Result<LogFilter, Failure> {
     Ok(LogFilter { text: args.log_filter.clone(), handle })
 }
 
-/// Checks a filter. Unlike a flag, which earlier versions took, it must have no word that selects nothing.
+/// Checks the filter of a settings file, and refuses a word that selects nothing. In `--log` such a word only causes a
+/// warning, because earlier versions accepted it there.
 pub(crate) fn check(text: &str) -> Result<(), String> {
     filter(text)?.unknown.first().map_or(Ok(()), |word| Err(format!("`{word}` is no level: {LEVELS}")))
 }
@@ -86,6 +87,7 @@ fn level(word: &str) -> Option<LevelFilter> {
     if word.eq_ignore_ascii_case("warning") { Some(LevelFilter::WARN) } else { word.parse().ok() }
 }
 
+/// Today's name of a target that may be in `MOVED`.
 fn current(target: &str) -> String {
     let moved = MOVED.iter().find_map(|(old, new)| Some(format!("{new}{}", target.strip_prefix(old)?)));
     moved.unwrap_or_else(|| target.to_owned())

@@ -84,6 +84,7 @@ pub(crate) async fn run(args: RecoverArgs) -> Result<Exit, Failure> {
             (None, None) => Recovery::cluster_in(path)?,
         })?;
     }
+    // When dropped, hands the new files over to the owner of the directory.
     let _owner = Owner::of(path);
     let (mut recovery, checked) = match resumed {
         Some((recovery, _)) if args.above_token > recovery.plan().above_token => {

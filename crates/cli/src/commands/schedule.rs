@@ -142,7 +142,7 @@ impl PutArgs {
             _ => ("unchanged", format!("unchanged {name}")),
         };
         let mut json = json!({ "schedule": name, "queue": queue });
-        // The schedule is put, so a failure here is none of the command.
+        // The schedule is already stored, so the command succeeds even if it cannot be shown.
         if let Ok(shown) = connected.show_schedule(name, Some(queue.as_str())).await {
             text += &format!(", {}", next_text(&shown.line));
             json = line_json(&shown.line);
@@ -188,7 +188,7 @@ impl ScheduleCommand {
 }
 
 impl Named {
-    /// The result, or its error with the nearest name.
+    /// Passes the result on. If the schedule does not exist, the error suggests one with a similar name.
     async fn found<T>(&self, connected: &Client, result: Result<T, Error>) -> Result<T, Error> {
         match result {
             Err(error) => {

@@ -138,7 +138,8 @@ impl ClientArgs {
         self.connect_to(&self.endpoints).await
     }
 
-    /// A script waits for the nodes until its deadline, because it may have just started them. A person does not.
+    /// Connects. A script waits for the nodes until its deadline, because it may have just started them. A typed
+    /// command with the default deadline fails early if nothing listens.
     pub(crate) async fn connect_to(&self, endpoints: &[String]) -> Result<Client, Failure> {
         let is_impatient = is_typed() && self.deadline.is_none() && self.deadline_ms == DEADLINE_MS_DEFAULT;
         let early = async {

@@ -18,7 +18,8 @@ use super::output;
 const GAP: &str = "  ";
 /// In a pipe, a longer cell shifts only its own row, so that one client's long name leaves the other rows readable.
 const ALIGNED_MAX: usize = 100;
-/// A column is not narrowed below its usual word, or below this if that is longer.
+/// A column is not narrowed below its usual word (the median of its cells' longest words), of which at most this many
+/// characters count.
 const NARROWED_MIN: usize = 8;
 /// In a narrower column, a cell of more than two lines is hard to read.
 const PARAGRAPH_MIN: usize = 24;

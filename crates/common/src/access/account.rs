@@ -52,7 +52,7 @@ pub(super) struct Accounts {
 /// Whether one identity uses a node, or several in turn.
 #[derive(Debug, Default)]
 struct Turns {
-    /// The address of the account that sent the last request.
+    /// The account that sent the last request, identified by its address in memory.
     last: AtomicUsize,
     /// When the sender last changed.
     changed_us: AtomicU64,
@@ -67,6 +67,7 @@ impl Turns {
         }
     }
 
+    /// Whether identities take turns: the sender has changed within `TOGETHER_US`.
     fn are_taken(&self) -> bool {
         clock::mono_us() < self.changed_us.load(Relaxed) + TOGETHER_US
     }

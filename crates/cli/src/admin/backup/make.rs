@@ -20,7 +20,7 @@ use super::source::unpacked;
 use super::spool::Spool;
 use super::{BackupArgs, is_stream, no_temporary, object, running, stopped, text, unusable, warn_of_gaps};
 
-/// A verified backup in a file that lacks its name.
+/// A verified backup, in a file that is still temporary.
 pub(super) struct Made {
     pub(super) file: File,
     pub(super) backup: Verified,
@@ -37,7 +37,7 @@ pub(super) async fn to_file(args: &BackupArgs) -> Result<Exit, Failure> {
         let line = format!("{} is a directory: name a file, or add --keep or --every", path.display());
         return Err(Failure::failed(line));
     }
-    // The finished file would replace the name, also that of `/dev/stdout` when it leads to a file.
+    // The final rename would replace the pipe or device itself, even `/dev/stdout` that is redirected to a file.
     if (path.exists() && !path.is_file()) || trine_platform::names_descriptor(path) {
         let line = format!("{} is a pipe or a device: name a file, or `-` for standard output", path.display());
         return Err(Failure::failed(line));
@@ -111,7 +111,7 @@ pub(super) async fn make(
 fn finish(spool: Option<Spool>, mut file: &File, written: &Verified, is_complete: bool) -> io::Result<(Lineage, u64)> {
     let key = spool.map_or(Ok(None), |spool| spool.finish(file))?;
     file.sync_all()?;
-    // The bytes should come from the disk. Where that cannot be had, those in memory are still checked.
+    // Evicts the file from the page cache, so that the check reads the disk. If that fails, it checks the cached bytes.
     let _ = trine_platform::drop_cached(file);
     file.rewind()?;
     let why = match Lineage::read(unpacked(file, key.as_slice())?, is_complete) {
@@ -150,6 +150,7 @@ impl Made {
         Ok(Exit::Done)
     }
 
+    /// Tells the cluster that a backup was made, and at which interval to expect them.
     async fn note(&self, args: &BackupArgs) -> Result<(), Failure> {
         let client = args.client.connect().await?;
         if client.status().await?.cluster_id != self.backup.header.cluster_id {

@@ -88,6 +88,7 @@ pub(crate) struct BackupArgs {
 }
 
 impl BackupArgs {
+    /// Whether the path names a directory that collects backups, rather than one file.
     fn is_series(&self) -> bool {
         // Scripts also give --period with the name of one file.
         let Self { file, force, .. } = self;
@@ -188,7 +189,7 @@ pub(crate) fn check(source: Source) -> Result<Checked, Failure> {
         });
         checked.map_err(|bad| bad.to_string())
     });
-    // An older `trine backup` names no level, whatever the cluster has.
+    // An older `trine backup` wrote no feature level into the header, so the level in the roster is checked too.
     let mut levels = surveys.iter().filter_map(|survey| survey.roster.as_ref()?.raised.as_ref());
     levels.try_for_each(backup::check_level).map_err(too_new)?;
     let backup = verified.map_err(damaged)?;

@@ -7,8 +7,9 @@
 //!    replica.
 //! 3. If a node that was not reached owns keys of the group, they are read through another node, which makes the owner
 //!    write them back. The group is then copied again.
-//! 4. Messages do not move out of a group until it is copied. If one has moved all the same, all groups are copied
-//!    again.
+//! 4. Messages do not move out of a group until it is copied. A message that moved from there to a group that is
+//! already copied would be in neither copy. If such a move may have *slipped through* all the same, all groups are
+//! copied    again.
 //!
 //! So the file has everything that was acknowledged before the backup began, except for the gaps that its summary
 //! names: the dirty lines of a node that is down, and groups that had no leader. For such a group the file has the
@@ -71,7 +72,7 @@ async fn passes(
     let mut level = level_of(first);
     for pass in 0..PASSES_MAX {
         if pass > 0 {
-            // The rounds that have slipped through end meanwhile, and no new one begins.
+            // Moves that are under way finish during the pause, and the hold keeps new ones from beginning.
             hold.begin(groups).await;
             tokio::time::sleep(PAUSE * (1 << pass)).await;
         }
@@ -151,7 +152,7 @@ impl Copying<'_> {
         let mut copies = Vec::new();
         for (group, held_at) in (0..).zip(hold.begin(groups).await) {
             let copied = self.group(group).await?;
-            // Every target of the first group is copied later.
+            // No group is copied before group 0, so a message that leaves it is in the later copy of its target.
             if group > 0 && copied.last_move > Some(held_at) {
                 return Ok(None);
             }
@@ -174,6 +175,7 @@ impl Copying<'_> {
         Ok(copied)
     }
 
+    /// Tries the replicas of a group until one has sent all of it. Each attempt first cuts the file back to `mark`.
     async fn copy(&mut self, group: u32, mark: &Mark) -> Result<Copied, Failure> {
         let mut last = Error::new(ErrorCode::NoLeader, "it has no leader");
         let mut damaged = BTreeSet::new();

@@ -218,7 +218,7 @@ fn forget_previous(path: &Path, ca: &CertificateAuthority) -> Result<(), Failure
     let path = fs::canonicalize(path).map_err(failed(&what))?;
     let new = path.with_extension(format!("new-{}", std::process::id()));
     write(&new, &(ca.certificate.clone() + &ca.issuer.key().serialize_pem()))?;
-    // The file has the only copy of the key.
+    // Synced before the rename, so that a crash cannot lose the only copy of the CA's key.
     File::open(&new).and_then(|file| file.sync_all()).and_then(|()| fs::rename(&new, &path)).map_err(failed(&what))
 }
 
@@ -251,6 +251,7 @@ fn write(path: &Path, text: &str) -> Result<(), Failure> {
     })
 }
 
+/// Describes the certificate in the file or at the address `what`. `judging` has the certificates to verify it with.
 async fn show(what: &str, judging: Option<&Path>, lists: &Lists) -> Result<String, Failure> {
     let judge = judging.map(Tls::read).transpose().map_err(Failure::failed)?;
     let path = Path::new(what);

@@ -216,6 +216,8 @@ impl Running {
         code
     }
 
+    /// Sends SIGUSR1 and SIGUSR2 to the command alone. Other signals also go to the descendants that are in the process
+    /// group of the front or of the command.
     fn pass_on(&self, signal: Signal) {
         if signal == Signal::CONT && !self.stopped {
             return;
@@ -278,6 +280,7 @@ fn reap_all() {
 /// Replaces this process with a command, which the kernel kills when the keeper exits. Returns only on failure.
 pub(crate) fn launch(keeper: i32, command: &[OsString]) -> Result<Exit, Failure> {
     let _ = family::signal_at_death_of_parent(Signal::KILL);
+    // If the keeper died before the call above, the signal never comes.
     if getppid() != Pid::from_raw(keeper) {
         return Err(Failure::failed("the process that has the lock is gone"));
     }

@@ -124,6 +124,7 @@ fn restore(args: &RestoreArgs, checked: &Checked) -> Result<Exit, Failure> {
     let replicas = args.replicas.unwrap_or_else(|| replicas_of(&old));
     let voters = Some(old.voters()).filter(|voters| *voters > 0).unwrap_or(REPLICAS_DEFAULT as usize);
     let nodes = args.nodes.unwrap_or(voters.min(NODES_MAX.into()) as u8);
+    // When dropped, hands the new files over to the owner of the directory.
     let _owner = Owner::of(&args.data_dir);
     let begin = match args.node {
         Some(node) => {
@@ -219,7 +220,7 @@ impl<'a> Restore<'a> {
         Ok(Self { stop: CancellationToken::new(), checked, successor })
     }
 
-    /// Says in what the new cluster is not the old one.
+    /// Warns if the new cluster has too few nodes for its replicas, or a higher feature level than the old one.
     pub(crate) fn warn(&self, old: &Roster, nodes: usize, replicas: u32) {
         if self.successor.history.wants_replicas && nodes < replicas as usize {
             print_error(&format!("each group has {nodes} of its {replicas} copies until more nodes are added"));

@@ -3,7 +3,7 @@
 //! # Invariants
 //! - The node knows no address but its own, on loopback. It inherits no variable, so no Redis and no file of settings,
 //!   and it requires a secret that only this process has.
-//! - The node ends with this process. The directory is removed, after a kill by the next rehearsal.
+//! - The node ends with this process. So does the directory; if this process is killed, the next rehearsal removes it.
 
 use std::fs::{self, File};
 use std::io;

@@ -103,7 +103,7 @@ impl SettingsFile {
         Ok((argument, words.map_err(|why| wrong(format!("`{key}`: {why}")))?))
     }
 
-    /// None for a switch that is off.
+    /// One value as a word of the command line, such as `--cache-mb=512`. None for a switch that is off.
     fn word(&self, argument: &Arg, value: &str) -> Result<Option<OsString>, String> {
         let mut word = OsString::from(format!("--{}", argument.get_long().unwrap_or_default()));
         if matches!(argument.get_action(), ArgAction::SetTrue) {
@@ -128,7 +128,7 @@ impl Entry {
         spelled(&self.key)
     }
 
-    /// The name of the variable counts too, such as `members`.
+    /// Whether the key names this flag or its environment variable, as `members` does `TRINE_MEMBERS`.
     fn is_for(&self, argument: &Arg) -> bool {
         let mut names = argument.get_long().into_iter().chain(argument.get_env().and_then(|name| name.to_str()));
         names.any(|name| spelled(name) == self.name())

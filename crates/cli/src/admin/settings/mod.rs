@@ -48,7 +48,8 @@ fn flag<'a>(words: &'a [OsString], long: &str) -> Option<&'a OsStr> {
     })
 }
 
-/// An empty variable is a template's gap, and must not switch a secret of the file off.
+/// The value of a variable, unless it is empty. A deployment template may leave one empty, and that must not override a
+/// secret in the file.
 fn variable(name: &OsStr) -> Option<OsString> {
     // Unit tests must not see what the developer's shell sets. The tests of the command line cover variables.
     if cfg!(test) {
@@ -95,6 +96,7 @@ fn added(command: &Command, words: &[OsString], file: &SettingsFile) -> Result<V
             added.extend(of_entry);
             continue;
         };
+        // An overridden key is reported, unless a variable gives it the very same value.
         let same = variable(by.as_ref()).map(|value| OsString::from_iter([format!("--{long}=").into(), value]));
         if same.is_none_or(|same| of_entry != [same]) {
             let why = match (unit_default(by.as_ref()), flag(&of_entry, long)) {
@@ -114,14 +116,15 @@ fn added(command: &Command, words: &[OsString], file: &SettingsFile) -> Result<V
             added.push(format!("--overridden={line}").into());
         }
     }
-    // A pipe cannot be read twice.
+    // `--KEY-from` makes the running node reread that key from the file. A pipe cannot be read twice, so it gets none.
     for key in follow::FOLLOWED.iter().filter(|key| overrider(command, words, key).is_none() && file.path.is_file()) {
         added.push([format!("--{key}-from=").as_ref(), file.path.as_os_str()].into_iter().collect());
     }
     Ok(added)
 }
 
-/// A flag for each item in the variables of lists whose items may have spaces. clap would split a flag like its variable.
+/// Splits the variables of lists at whitespace, into one flag for each item. A delimiter in clap would also split the
+/// value of a flag, which may contain spaces.
 fn listed(command: &Command, words: &[OsString]) -> Vec<OsString> {
     let is_whole = |it: &&Arg| matches!(it.get_action(), ArgAction::Append) && it.get_value_delimiter().is_none();
     let flags = settings(command).filter(is_whole).filter_map(|argument| {

@@ -96,7 +96,7 @@ impl Supervised {
         let mut command = Command::new(program()?);
         // Other users can read arguments, but not the environment. Inherited values must not count.
         command.env_remove("TRINE_MAIN_MEMORY").env_remove("TRINE_MAIN_MEMORY_FILE");
-        // All nodes would listen on that address.
+        // If the nodes inherited these, they would all try to listen on the same address.
         command.env_remove("TRINE_LISTEN_METRICS").env_remove("TRINE_LISTEN_SQS");
         // Not a flag: the program may have been replaced by an older one, which would refuse that.
         command.envs(self.node.sqs.map(|address| ("TRINE_LISTEN_SQS", address.to_string())));
@@ -126,7 +126,7 @@ impl Supervised {
         Ok((child, input, logging))
     }
 
-    /// Signals the node to drain and exit, and kills it if it does not.
+    /// Signals the node to drain and exit, and kills it if it does not. Returns whether it exited unkilled.
     async fn shut_down(&self, mut child: Child) -> bool {
         // The child has not been reaped yet, so its process id cannot belong to another process.
         let pid = child.id().and_then(|pid| i32::try_from(pid).ok()).and_then(Pid::from_raw);

@@ -120,7 +120,7 @@ impl Directory {
         Ok(())
     }
 
-    /// Writes the marker atomically, and locks it.
+    /// Writes the marker atomically, and locks it. Fails rather than waits if another process has the lock.
     fn write(&self) -> std::io::Result<File> {
         fs::create_dir_all(&self.path)?;
         let Marker { cluster_id, nodes, groups } = self.marker;

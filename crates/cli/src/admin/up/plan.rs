@@ -27,8 +27,8 @@ pub(super) fn port(base: u16, number: u8, offset: u16) -> u16 {
     base + u16::from(number) + offset
 }
 
-/// The ports for SQS. Only three nodes have one: no other port of three nodes ends in these digits, so these meet none of
-/// another such cluster at any offset that is a multiple of ten.
+/// The ports for SQS, which only the first three nodes have. No other port of a three-node cluster ends in 4, 5 or 6,
+/// so these collide with none of a second such cluster whose offset differs by a multiple of ten.
 const SQS_PORTS: [u16; 3] = [9_324, 9_325, 9_326];
 
 const LOOPBACK: &str = "127.0.0.1";
@@ -264,7 +264,7 @@ fn arguments(node: &Node, members: &[String], args: &UpArgs, cluster_id: u64) ->
     if args.sqs_names.sqs_account != trine_common::config::SQS_ACCOUNT_DEFAULT
         || std::env::var_os("TRINE_SQS_ACCOUNT").is_some()
     {
-        // Only then: the program may have been replaced by an older one, which would refuse the flag.
+        // Passed only when needed: the program may have been replaced by an older one, which would refuse the flag.
         flag("--sqs-account", &args.sqs_names.sqs_account);
     }
     flag("--log-format", "text");

@@ -171,7 +171,8 @@ pub(super) struct Holder {
 impl Holder {
     /// The name for a grant that outlives this process, which a later command has to find again.
     fn name(&self) -> String {
-        // A command under a lock may renew or release that lock, and must not wait for it.
+        // A command that `trine lock run` has started uses that run's name for the same lock, so that it can renew or
+        // release the lock, and does not wait for it.
         let is_under_it = variable(keeper::LOCK_VARIABLE).is_some_and(|lock| lock == self.lock);
         let enclosing = variable(keeper::HOLDER_VARIABLE).filter(|_| is_under_it);
         self.name.clone().or(enclosing).unwrap_or_else(user)

@@ -62,7 +62,7 @@ pub(super) async fn remove(client: &ClientArgs, queue: &str, accept_loss: bool) 
         );
         return Err(Failure::new(Exit::Incomplete, line));
     }
-    // A client that may not list schedules gets no such warning.
+    // Warns of schedules that still send to the queue, if this client may list them.
     let schedules = connected.schedules(queue).await.unwrap_or_default();
     for line in schedules.iter().filter(|line| line.queue == queue && !line.paused) {
         print_error(&format!("the schedule '{}' still sends to this queue", line.schedule));
@@ -140,7 +140,7 @@ impl RedriveArgs {
         if redriven.messages == 0 {
             warn_if_missing(&connected, &queue).await;
         }
-        // A client that may not look at the queue gets no such warning.
+        // Warns of messages that stay dead after a complete redrive, if this client may inspect the queue.
         if redrive.filter.is_none()
             && !redriven.more
             && let Ok(shown) = operations::show(&connected, &queue).await

@@ -94,7 +94,8 @@ async fn was_read() -> bool {
 
 async fn wait_for_reader(has_reader: impl Fn() -> bool, is_empty: impl Fn() -> bool) -> bool {
     for _ in 0..READ_MS_MAX {
-        // A reader may take everything and leave at any moment. So only what is in the pipe after it has left is unread.
+        // The reader is checked before the pipe. In the other order, it could read everything and leave between the two
+        // checks, and its message would count as unread.
         let has_left = !has_reader();
         if is_empty() {
             return true;

@@ -64,7 +64,7 @@ pub(super) async fn print_changes(connected: &Client, mut profile: Profile, sett
     }
 }
 
-/// Why no message can move to this queue. A client that may not look at it learns that only from `show`.
+/// Why no message can move to this queue. None if messages can, or if this client may not inspect the queue.
 async fn unfit_target(connected: &Client, to: &str) -> Option<String> {
     match connected.show_queue(given(to)?).await.ok()?.policy {
         None => Some(format!("queue '{to}' is not declared: declare it")),
@@ -75,6 +75,7 @@ async fn unfit_target(connected: &Client, to: &str) -> Option<String> {
     }
 }
 
+/// None for an empty text, which the protocol uses for "not set".
 fn given(text: &str) -> Option<&str> {
     Some(text).filter(|text| !text.is_empty())
 }

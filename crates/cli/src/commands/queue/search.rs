@@ -34,7 +34,7 @@ pub(super) const STATES: [(&str, SearchState); 8] = [
     (JobState::Running.name(), SearchState::InFlight),
 ];
 
-/// How long a deletion looks for half-done jobs to warn of.
+/// How long a deletion looks for half-done jobs (those that have begun their steps) to warn of.
 const WARNING_MS: u64 = 1_000;
 const STEP_FILTERS: [(&str, StepFilter); 2] = [("begun", StepFilter::Begun), ("waiting", StepFilter::Waiting)];
 
@@ -195,6 +195,7 @@ impl Chosen {
         }
     }
 
+    /// Selects the dead messages, unless a state is given.
     fn of_dead(self) -> Self {
         Self { state: self.state.or(Some(SearchState::Dead)), ..self }
     }
@@ -280,6 +281,7 @@ impl Chosen {
             .answer_lines(Vec::from_iter(searched.causes.iter().map(lines)).join("\n"), &objects::causes(&searched))
     }
 
+    /// Retries the chosen messages at the rate `per_second` (0 for all at once), or deletes them if that is None.
     pub(super) async fn change(&self, per_second: Option<u32>, as_of: Option<Cursor>) -> Result<Exit, Failure> {
         let (connected, cursor) = (self.client.connect().await?, as_of.unwrap_or_default());
         let changed =

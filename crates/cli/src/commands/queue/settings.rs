@@ -11,7 +11,7 @@ use crate::terminal::human::size;
 
 use super::flags::flag_in_ms;
 
-/// The value as its flag takes it, for which a choice of two is a switch.
+/// The value as its flag takes it: a choice between two words becomes true or false.
 fn value_of(row: &Row, policy: &Policy, limits: &QueueLimits) -> Value {
     match (row.kind, row.value(policy, limits)) {
         (Kind::Choice { words: &[_, on], .. }, value) => Value::Flag(value == Value::Choice(on)),
