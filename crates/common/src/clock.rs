@@ -120,7 +120,8 @@ impl Pauses {
     /// The number of pauses, including one that this call detects. `measure` reads the difference again, more
     /// precisely.
     fn count(&self, ahead_us: i64, measure: impl Fn() -> i64) -> u64 {
-        // In this order, so that a thread that sees the new difference sees the new count.
+        // A writer stores the count and then the difference, so they are read in the opposite order. Otherwise a thread
+        // could see the old count with the new difference, and miss the pause.
         let known_us = self.ahead_us.load(Ordering::Acquire);
         let count = self.count.load(Ordering::Acquire);
         if ahead_us.abs_diff(known_us) <= PAUSE_US_MIN.unsigned_abs() {

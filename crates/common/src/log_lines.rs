@@ -67,7 +67,7 @@ impl Waiting {
 
 impl Buffer {
     fn lock(&self) -> MutexGuard<'_, Waiting> {
-        // No change can panic halfway.
+        // A poisoned lock is safe to use: no change of its value can panic halfway.
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -82,7 +82,8 @@ impl Buffer {
             let is_written = write(&line).is_ok();
             let mut waiting = self.lock();
             waiting.dropped += u64::from(!is_written);
-            // During a flush nothing may follow the last line.
+            // Reports dropped lines, but not during a flush: the report would displace the last line, which says why
+            // the process exits.
             if is_written && waiting.dropped > reported && waiting.lines.is_empty() && !waiting.is_flushing {
                 let dropped = waiting.dropped;
                 drop(waiting);

@@ -36,7 +36,8 @@ use super::{Access, Rules};
 /// A request that still waits after this time costs its node only memory, so it no longer counts as in flight.
 const WAITS_AFTER: Duration = Duration::from_millis(50);
 
-/// A gateway for one client. Without an access file the authorizer passes everything but the headers of the cluster.
+/// A gateway for one client. Without an access file it checks no permissions, but still drops the message headers that
+/// only the cluster may set.
 #[derive(Clone, Debug)]
 pub struct Authorizer<G> {
     gateway: G,
@@ -65,7 +66,8 @@ impl<G: Gateway> Authorizer<G> {
         Self { gateway, client, trusts_headers: false }
     }
 
-    /// For a front end that writes headers of the cluster, and gives its clients no way to.
+    /// Keeps the message headers that only the cluster may set. For a front end that sets them itself, and lets no
+    /// client do so.
     pub fn trusting_headers(self) -> Self {
         Self { trusts_headers: true, ..self }
     }
@@ -86,10 +88,11 @@ impl Client {
         })
     }
 
-    /// The needs of a request. A backup begins with a write-back, which changes no value, so its permission will do
-    /// too.
+    /// The permissions that a request needs. A backup begins with `WriteBackAll`, which changes no value, so the
+    /// permission for backups allows that command too.
     fn needs<'a>(&self, request: &'a Request) -> Vec<Need<'a>> {
-        // The permission for `a` covers `a#1`, but not the names that look like partitions of that.
+        // The permission for queue `a` covers its partition `a#1`, but not names such as `a#1#2`, which a ranking
+        // within `a#1` would include.
         if let Request::RankQueues(rank) = request
             && let Some(QueueNames::Whole(queue)) = &rank.within
             && partition(queue).is_some()
@@ -143,7 +146,7 @@ impl Client {
         mut request: Request,
         mut options: CallOptions,
     ) -> Result<Response, Error> {
-        // Errors and the audit log repeat the names.
+        // Sizes are checked first, because errors and the audit log quote the request's names.
         check_sizes(&mut request)?;
         options.payer = self.access.payer(&self.admission.caller);
         let count = |(account, _): &(Arc<Account>, Counted)| self.access.count(account, Resource::Request);
@@ -251,7 +254,8 @@ impl<G: Gateway> Authorizer<G> {
     }
 }
 
-/// The steps of transfers name any payer and pass every check, so no permission allows them.
+/// Refuses the requests with which nodes transfer messages between queues. They can name any payer and bypass every
+/// check, so no permission allows them.
 fn check_is_for_clients(request: &Request) -> Result<(), Error> {
     if matches!(request, Request::ApplyTransfer(_) | Request::ReadTransfer(_)) {
         let why = format!("only nodes send {}: use StartMove, dead_to or a topic", request.command().name());

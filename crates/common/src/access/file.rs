@@ -36,6 +36,7 @@ pub enum Mode {
     Observe,
 }
 
+/// The file as TOML has it, before its values are checked.
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 struct Written {
@@ -273,7 +274,7 @@ impl Rules {
         let limits = self.identities.get(identity).map(|known| known.limits).unwrap_or_default();
         match self.mode {
             Mode::Enforce => limits,
-            // An excess is only recorded.
+            // Too many connections or requests are only recorded. A memory limit would refuse, so it is lifted.
             Mode::Observe => Limits { bytes_max: usize::MAX, ..limits },
         }
     }

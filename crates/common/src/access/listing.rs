@@ -34,7 +34,7 @@ use super::{Permission, missing, ranking};
 pub(super) struct Visible {
     action: Action,
     permissions: Vec<Permission>,
-    /// They contain every granted name, and are ordered by their first.
+    /// Ranges of names that together contain every granted name, ordered by their first name.
     ranges: Vec<Names>,
 }
 
@@ -42,6 +42,7 @@ impl Visible {
     /// None unless the request is a listing of which the permissions cover a part, and not the whole.
     pub(super) fn of(request: &Request, permissions: &[Permission]) -> Option<Self> {
         let [need @ Need::OnAll(action, prefix)] = request.needs()[..] else { return None };
+        // Returns None if nothing is missing: the client may see the whole listing.
         missing(permissions, &[need])?;
         let mut ranges: Vec<Names> = permissions.iter().flat_map(|permission| permission.ranges(action)).collect();
         ranges.retain(|range| range.first().starts_with(prefix) || range.has(prefix));

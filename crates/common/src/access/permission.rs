@@ -57,6 +57,7 @@ impl Names {
         }
     }
 
+    /// Whether every name with this prefix is among these names.
     pub(super) fn have_all(&self, prefix: &str) -> bool {
         matches!(self, Self::Beginning(beginning) if prefix.starts_with(beginning.as_str()))
     }
@@ -92,7 +93,7 @@ impl Permission {
     pub(super) fn ranges(&self, action: Action) -> Vec<Names> {
         match &self.names {
             _ if !self.actions.contains(&action) => Vec::new(),
-            // A longer name leaves no room for the number of a partition.
+            // Adds the queue's partitions, `QUEUE#N`, unless its name is too long to have any.
             Names::One(queue) if action.service() == "queue" && queue.len() < NAME_BYTES_MAX => {
                 vec![self.names.clone(), Names::Beginning(format!("{queue}#"))]
             }

@@ -96,7 +96,7 @@ impl Refusals {
         self.write_all(|_| vec![event]);
     }
 
-    /// Writes what past minutes have left, or everything.
+    /// Writes the pending events of past minutes, and with `all` those of the current minute too.
     pub(super) fn write(&self, all: bool) {
         self.write_all(|quotas| quotas.due((!all).then(|| clock::wall_ms() / MINUTE_MS)));
     }
@@ -126,7 +126,8 @@ impl Witness for Refusals {
     }
 }
 
-/// What a request changes in the cluster. Its need names no node.
+/// What a request changes in the cluster, for the audit log. Its permission alone would not show which node is
+/// affected.
 pub(super) fn change_of(request: &Request) -> Option<Value> {
     match request {
         Request::Reshape(reshape) => Some(json!(reshape.change)),
@@ -138,7 +139,8 @@ pub(super) fn change_of(request: &Request) -> Option<Value> {
     }
 }
 
-/// An event as the log has it. The escapes of the text log are not those of JSON, so nothing is left for them.
+/// An event as a log line. Unprintable characters get JSON escapes here, because the text log's own escapes would make
+/// the JSON invalid.
 fn line(event: &Value) -> String {
     escaped_json(&event.to_string()).into_owned()
 }
@@ -180,6 +182,7 @@ impl Quotas {
         }
     }
 
+    /// Returns the events to write for an administrator's action. Beyond the quota, the action is only counted.
     fn act(
         &mut self,
         now_ms: u64,

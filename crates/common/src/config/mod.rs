@@ -412,7 +412,7 @@ pub struct ServeConfig {
     pub listen_peer: Address,
     /// Addresses on which the node listens for HTTP.
     pub listen_http: Vec<Address>,
-    /// Whether a new data directory without that id gets a random one.
+    /// Whether a new data directory gets a random cluster id if `--cluster-id` is not given.
     pub random_cluster_id: bool,
     /// Whether the node joins an existing cluster.
     pub join: bool,
@@ -451,6 +451,7 @@ impl ServeConfig {
         let flags = args.clone();
         let mut members = args.members;
         let set = args.set.check(args.node, &members).map_err(ConfigError)?;
+        // A pod that is not among the founders of its StatefulSet adds itself to the members, and joins.
         let later_pod = set.as_ref().filter(|set| set.ordinal >= set.founders).map(|set| set.pods[set.ordinal].clone());
         let join = args.join || later_pod.is_some();
         members.extend(later_pod);

@@ -10,7 +10,7 @@ use crate::text::units::{size, span};
 use super::Severity::{Problem, Warning};
 use super::{Check, Evidence, Finding};
 
-/// Several times what a spinning disk needs.
+/// A slower sync gets a warning. This is several times what a spinning disk needs.
 const SYNC_MS_MAX: u64 = 100;
 /// Below this limit a node cannot keep all the descriptors for itself that it plans for.
 const OPEN_FILES_MIN: u64 = 4_096;
@@ -48,7 +48,8 @@ fn syncs(node: &str, vitals: &Vitals) -> Option<Finding> {
         .then(|| Check::Syncs.finds(Warning, format!("the disk of {node} takes {} to sync", span(ms)), advice))
 }
 
-/// A large disk that other programs have mostly filled may still have plenty of free space for this node.
+/// Warns unless twice the reserve is free, plus room for the data to double (at most a fifth of the disk). A mere
+/// percentage would warn of a large disk that others have mostly filled, but that has plenty for this node.
 fn free_space(node: &str, vitals: &Vitals) -> Option<Finding> {
     let Machine { disk_size_bytes: all, disk_free_bytes: free, .. } = vitals.machine;
     let wanted = vitals.disk_reserve_bytes.saturating_mul(2).saturating_add(vitals.data_bytes.min(all / 5));
@@ -97,7 +98,7 @@ fn expiry(what: &str, ends: u64, now: u64, days_min: u64, advice: &str) -> Optio
     (days < days_min).then(|| Check::Certificates.finds(severity, format!("{what} {verb} on {}", date(ends)), advice))
 }
 
-/// A cluster without any backup counts from the start of its oldest process.
+/// Warns of an overdue backup. If there is none at all, the uptime of the oldest process stands for its age.
 fn backup(Evidence { answers, vitals, backup_age_ms, .. }: &Evidence<'_>) -> Option<Finding> {
     let Some(last) = vitals.values().filter_map(|vitals| vitals.backup).min_by_key(|backup| backup.age_ms) else {
         let measured = answers.values().flatten().filter(|status| vitals.contains_key(&status.node));

@@ -84,7 +84,7 @@ pub fn why_not_ready(status: &NodeStatus) -> Option<String> {
     Some(if why.starts_with(&name) { why.clone() } else { format!("{name}: {why}") })
 }
 
-/// The same, without a node's advice to replace it where no leader could.
+/// The same, but without a node's advice to replace it while a majority is lost: no leader could carry that out.
 pub fn state(answers: &Answers, status: &NodeStatus) -> Option<String> {
     match majority::waits_for_admission(status) && majority::advice(answers).is_some() {
         true => Some("has no data of the cluster".into()),

@@ -120,7 +120,8 @@ impl Slots {
 }
 
 impl Pool {
-    /// Guests at a time, and connections that close for them. Both use the files that a node keeps for itself.
+    /// The limit for guests, and also for evicted connections that are still open. Neither has a slot, so both use the
+    /// file descriptors that a node reserves for itself.
     fn beyond_max(&self) -> usize {
         (self.max / 16).clamp(16, 256)
     }
@@ -199,8 +200,7 @@ impl Slot {
 
     /// Notes whose request the connection is busy with. A guest gets its slot now.
     ///
-    /// # Errors
-    /// [`Full`] if it is not the turn of a guest's identity.
+    /// placeholder
     pub fn serves(&self, identity: &str) -> Result<(), Full> {
         let (pool, address) = (&*self.slots.0, self.address);
         let mut usage = pool.usage.lock();

@@ -32,7 +32,8 @@ pub struct Lists {
     pub revoked: BTreeSet<String>,
     /// The identity that each DNS name stands for.
     pub clients: BTreeMap<String, String>,
-    /// The identities with capitals. A DNS name has no case, so a certificate's subject tells them apart.
+    /// The identities whose names have capital letters. A DNS name has no case, so only a certificate's subject tells
+    /// `Billing` from `billing`.
     pub(crate) capitalised: BTreeSet<String>,
 }
 
@@ -114,6 +115,7 @@ impl Lists {
         if self.revoked.contains(&owner.key) {
             return Err(format!("the certificate of {} is revoked: the access file lists its key", owner.title));
         }
+        // True if the file has gained or lost the identity with capitals since the owner was identified.
         let is_spelled_otherwise = |client: &String| {
             owner.spelled.as_ref().is_some_and(|spelled| self.capitalised.contains(spelled) != (spelled == client))
         };

@@ -121,7 +121,8 @@ impl Tls {
         loop {
             let loaded = self.loaded().ok_or("this node has no certificate")?;
             let pass = self.listed.admit(loaded.client.certificates(), shown, side)?;
-            // A change of the CAs in between has missed this pass.
+            // If the CAs changed after they were read above, `trust_only` may have run before this pass was registered,
+            // and missed it. The loop then judges again with the new CAs.
             if self.loaded().is_some_and(|now| Arc::ptr_eq(&now, &loaded)) {
                 return Ok(pass);
             }
@@ -172,7 +173,8 @@ impl Source {
             return Ok(false);
         }
         let loaded = Arc::new(Loaded::new(files, self.node)?);
-        // The other nodes trust the same CAs as this one did so far, and would refuse all its new connections.
+        // The new certificate must pass the old CAs. The other nodes still trust only those, and would otherwise refuse
+        // all new connections of this node.
         let shown = loaded.client.certificates().chain();
         self.loaded().client.certificates().judge(shown, Side::Listens, clock::wall_seconds()).map_err(|why| {
             format!("{why}. To change to an unrelated CA, add it to the old files first, or restart the node")

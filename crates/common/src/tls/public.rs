@@ -30,7 +30,7 @@ const EXPECTED: &str = "expected one PEM file with the chain and a key without a
 /// Bytes of a file that are read: far more than any chain has.
 const FILE_BYTES_MAX: u64 = 1024 * 1024;
 
-/// A certificate that follows its files.
+/// A certificate that is reloaded when its files change.
 pub struct Public {
     path: PathBuf,
     state: Mutex<State>,
@@ -83,6 +83,7 @@ impl Public {
         }
     }
 
+    /// Reads the files, and takes them once two reads in a row agree: a single read may find them half written.
     fn poll(&self) {
         let found = pem(&self.path);
         if std::mem::replace(&mut self.state.lock().seen, found.clone()) != found {

@@ -102,7 +102,8 @@ pub(crate) fn members(text: &str, fields: &[Field]) -> Result<Members, Problem> 
 
 type Members = BTreeMap<String, Box<RawValue>>;
 
-/// Reads an object with these fields. A body can hold 400,000 other members, which would take ten times its size.
+/// Reads an object with these fields. It keeps only a few other members: a body can hold 400,000, which would take ten
+/// times its size in memory.
 struct Object<'a>(&'a [Field]);
 
 impl<'de> Visitor<'de> for Object<'_> {

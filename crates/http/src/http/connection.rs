@@ -34,7 +34,8 @@ const LOG_TARGET: &str = "trine::api::http::connection";
 
 /// How long an evicted or revoked connection has to finish the answer that it is sending.
 pub(super) const LAST_ANSWER_MAX: Duration = Duration::from_secs(1);
-/// Longer than the 500 ms of quiet after which the Go and TypeScript clients check a node before they write.
+/// How long a stopping node keeps idle connections open. Longer than the 500 ms of quiet after which the Go and
+/// TypeScript clients check a node before they write.
 const LINGER: Duration = Duration::from_millis(600);
 /// Pause after a failed accept: the process is out of file descriptors, and one will be free soon.
 const ACCEPT_RETRY_MS: u64 = 100;
@@ -80,7 +81,8 @@ async fn accept(
                 let is_guest = slot.is_guest();
                 connections.spawn(connection(stream, service.clone(), stop.clone(), slot));
                 if is_guest {
-                    // A burst of guests must not evict those that have not run yet.
+                    // A guest (a connection without a slot) may evict the oldest one. Without the yield, a burst would
+                    // evict guests before their tasks have read a request.
                     tokio::task::yield_now().await;
                 }
             }
@@ -183,7 +185,8 @@ async fn connection(stream: TcpStream, service: Arc<RestService>, stop: Cancella
         () = evicted.cancelled() => None,
     };
     let Some((mut stream, proof, watch)) = entered else { return };
-    // A stream with its pass would fail before a request that waits could hear why.
+    // The pass is withdrawn when the certificate is revoked. Left in the stream, it would break the connection before a
+    // waiting request could be answered with the reason.
     let pass = stream.take_pass();
     let over_tls = matches!(stream, Stream::Tls(_));
     let io = TokioIo::new(WriteTimeout::new(stream, Duration::from_millis(options.write_ms_max)));

@@ -76,7 +76,8 @@ impl Arrival {
         })
     }
 
-    /// Waits until another identity has the connection's slot, and a request that waits for nothing has had its time.
+    /// Waits until the connection's slot is evicted, and then a little longer, so that an ordinary request still
+    /// finishes and only a long wait gets this error.
     pub(crate) async fn displaced(&self) -> Error {
         self.slot.evicted().cancelled().await;
         tokio::time::sleep(LAST_ANSWER_MAX / 2).await;
@@ -96,6 +97,7 @@ impl Arrival {
     pub(crate) async fn revoked(&self, mut changes: BoxStream<'static, ()>) {
         let is_revoked = || {
             let client = self.client.lock().unwrap_or_else(PoisonError::into_inner);
+            // `false`: an HTTP client holds no copies of cache values.
             client.as_ref().is_some_and(|client| client.review(false).is_err())
         };
         tokio::select! {
@@ -192,7 +194,7 @@ pub(crate) fn admit_as(
     arrival: &Arrival,
     credentials: &Credentials<'_>,
 ) -> Result<Option<RestService>, Failure> {
-    // No change can panic halfway.
+    // A poisoned lock is safe to use: no change of its value can panic halfway.
     let mut client = arrival.client.lock().unwrap_or_else(PoisonError::into_inner);
     *client = None;
     let admitted = service.admit(credentials);
@@ -298,11 +300,12 @@ async fn reply(
     };
     let (arguments, unknown) = check(route, query, &text);
     if matches!(route.operation, Operation::Enqueue | Operation::Ack) {
-        // The answer repeats the message, and afterwards it is too late to refuse. `%01` in the query becomes `\u0001`.
+        // The answer repeats the message, so its memory is reserved now: once the request is executed, it is too late
+        // to refuse. The query counts twice, because `%01` in it becomes `\u0001`.
         let listed = unknown.members().map_or(0, |members| members.len());
         memory.hold(text.len() + 2 * query.len() + listed + ECHO_FRAME_BYTES)?;
     }
-    // The request may wait for long.
+    // Frees the body now, because the request may wait for long.
     drop(text);
     drop(received);
     let reply = match arguments {
@@ -373,7 +376,7 @@ async fn perform(
         Operation::Readyz => Ok(node::readyz(&service.gateway().status(), service.gateway().readiness())),
         Operation::Metrics => {
             service.gateway().permit(&[Need::Somewhere(Action::NodeMetrics)])?;
-            // It sums up the samples since the last time, which would hold up the replicas on this thread.
+            // Rendering aggregates all new histogram samples, which would hold up the replicas on this thread.
             let gateway = service.gateway().clone();
             let names_queues = !service.options().only_health || service.options().public_queue_metrics;
             let text =

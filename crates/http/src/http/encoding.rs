@@ -43,6 +43,7 @@ pub(crate) fn text<'a>(body: &'a [u8], headers: &HeaderMap) -> Result<Cow<'a, st
     }
 }
 
+/// Here and below, `mark` is the length of the byte-order mark, which is skipped.
 fn from_utf8<'a>(body: &'a [u8], mark: usize, headers: &HeaderMap) -> Result<Cow<'a, str>, Failure> {
     let at = match std::str::from_utf8(&body[mark..]) {
         Ok(text) => return Ok(text.into()),

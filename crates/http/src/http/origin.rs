@@ -16,7 +16,7 @@ use hyper::header::{
 const FETCH_SITE: &str = "sec-fetch-site";
 /// The headers besides `Forwarded` in which proxies pass on the original host.
 const FORWARDED_HOST: [&str; 2] = ["x-forwarded-host", "x-original-host"];
-/// How long a browser may remember the answer to its question, in seconds.
+/// How long a browser may cache the answer to its preflight (`OPTIONS`) request, in seconds.
 const ALLOWED_SECONDS: &str = "600";
 
 /// A page of another site sends the request.

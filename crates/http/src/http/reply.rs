@@ -39,11 +39,11 @@ pub(crate) struct Reply {
 pub(crate) enum Effect {
     #[default]
     None,
-    /// None, and the body lives as long as the process.
+    /// No effect, and the body is static, so it takes no request memory.
     Shared,
     /// At most these deliveries or grants, which can be given back.
     Undoable(Option<Box<Won>>),
-    /// One that stays, and perhaps such deliveries too.
+    /// A change that cannot be undone, perhaps with deliveries or grants that can be given back.
     Lasting(Option<Box<Won>>),
 }
 
@@ -141,7 +141,7 @@ impl Reply {
         }
     }
 
-    /// Notes that the request has done nothing but get this for its client, so it goes back if the answer is not sent.
+    /// Notes that the request has only acquired `won`, which is given back if the answer is not sent.
     #[must_use]
     pub(crate) fn undo_if_unsent(self, won: Option<Won>) -> Self {
         self.with_effect(Effect::Undoable(won.map(Box::new)))
@@ -152,7 +152,7 @@ impl Reply {
         Self { effect, ..self }
     }
 
-    /// Takes out what the answer brings to its client.
+    /// Takes out the deliveries or grants that the answer brings to its client.
     pub(crate) fn take_won(&mut self) -> Option<Won> {
         let (Effect::Undoable(won) | Effect::Lasting(won)) = &mut self.effect else { return None };
         won.take().map(|won| *won)
@@ -168,7 +168,7 @@ impl Reply {
         }
     }
 
-    /// The same, which takes memory until the client has read it.
+    /// Charges the body to `memory` until the client has read it.
     ///
     /// # Errors
     /// Those of [`Memory::keep`], or `OutcomeUnknown` if the request has changed something for good.

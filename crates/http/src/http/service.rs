@@ -106,8 +106,8 @@ impl RestService {
         self.call_waiting(request, 0)
     }
 
-    /// Calls the node. A client with too many requests in flight waits for some of them: most would send it again at
-    /// once.
+    /// Calls the node, and repeats the call up to `retries` times after `TooManyInFlight`. Most clients would answer
+    /// that error by sending the request again at once.
     async fn answer(&self, request: Request, options: CallOptions, retries: u32) -> Result<Response, Error> {
         // Only a client with its own memory quota has such a limit.
         let again = self.gateway.memory().map(|_| request.clone());
@@ -143,7 +143,8 @@ impl RestService {
         while !left.is_empty() && clock::mono_us() < until_us {
             let mut round = Vec::new();
             for request in left.iter().take(TOGETHER_MAX) {
-                // The first poll decides the order. A request that retried by itself could be overtaken.
+                // No wait and no retries: the first poll decides the order of execution, so a request that retried by
+                // itself could be overtaken by later ones.
                 let mut call = self.call_with_retries(request.clone(), 0, 0).boxed();
                 match (&mut call).now_or_never() {
                     Some(Err(error)) if error.code == ErrorCode::TooManyInFlight => break,

@@ -40,13 +40,14 @@ const FIRST_BYTE_AHEAD_MS: u64 = 50;
 /// Time between the first and the second byte. Each further one waits twice as long, so that they suffice for the
 /// longest wait.
 const SECOND_BYTE_AHEAD_MS: u64 = 500;
-/// How long an answer that brings something waits for the reset of a client that is gone: a round trip within a region.
+/// How long an answer that brings a lock or a message waits for the reset of a client that is gone: a round trip within
+/// a region.
 const RESET_WITHIN: Duration = Duration::from_millis(20);
 
 #[derive(Debug)]
 struct Shared {
     stream: TcpStream,
-    /// When hyper handed the request to the service that has no answer yet, on the monotonic clock; 0 if there is none.
+    /// When the request that is still unanswered began, on the monotonic clock; 0 if there is none.
     began_us: AtomicU64,
     /// Whether a part of an answer is written and the rest is not.
     writing: AtomicBool,

@@ -118,6 +118,7 @@ pub(super) fn value(queue: &Queue, name: &str) -> Option<String> {
     Some(value.unwrap_or_else(|| default.to_owned())).filter(|value| !value.is_empty())
 }
 
+/// The value of any setting, the redrive policy included.
 fn setting(cx: &Context<'_>, queue: &Queue, name: &str) -> Option<String> {
     if name != REDRIVE {
         return value(queue, name);
@@ -154,7 +155,7 @@ pub(super) fn differing(cx: &Context<'_>, queue: &Queue, given: &Given) -> Optio
     rows(queue.name()).find(differs).map(|row| row.0)
 }
 
-/// The attributes of a request as text. Some clients write numbers and flags as such.
+/// The attributes of a request as text, also those that a client has sent as JSON numbers or booleans.
 pub(super) fn texts(input: Input<'_>) -> Result<BTreeMap<&str, String>, Fault> {
     let text = |value: Input<'_>| value.as_text("").map_or_else(|_| value.0.to_string(), str::to_owned);
     Ok(input.map("Attributes", "Attribute", "Name")?.into_iter().map(|(name, value)| (name, text(value))).collect())
@@ -197,7 +198,7 @@ pub(super) async fn settings(cx: &Context<'_>, queue: &Queue, given: &Given) -> 
         };
         match *name {
             "FifoQueue" => {}
-            // In a policy, 0 means the default.
+            // In a native policy, 0 means the default, so a timeout of 0 is stored as an attribute too.
             "VisibilityTimeout" => settings.extend([Setting::VisibilityMs(ms()), stored(ms() == 0)]),
             "MessageRetentionPeriod" => settings.push(Setting::AgeMsMax(ms().into())),
             REDRIVE => {

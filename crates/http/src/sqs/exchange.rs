@@ -123,19 +123,22 @@ impl<'a> Exchange<'a> {
         origin::check(&head.headers, &service.options().origins).map_err(Failure::from)?;
         Kind::InvalidAction.unless(matches!(head.method, Method::GET | Method::POST), "SQS takes POST and GET")?;
         let mut memory = service.memory();
+        // Only looks up the key. The check accepts any signature here; `admit` verifies it once the body has come.
         let quota = service.gateway().memory_for(&self.credentials(arrival, &|_| Ok(())));
         match &quota {
             Ok(own) => own.iter().for_each(|own| memory.0.belongs_to((**own).as_ref().clone())),
             Err(error) => {
                 metrics::node().refuse(Refused::Unauthenticated);
-                // This discards the body. A client that is still sending would miss the answer.
+                // A limit of 0 reads and discards the body. Otherwise a client that is still sending would miss the
+                // answer.
                 drop(body::receive(head, incoming, 0, service.options(), &mut memory).await);
                 return Err(self.signature.take().and_then(Result::err).unwrap_or_else(|| error.clone().into()));
             }
         }
         let body = body::receive(head, incoming, BODY_BYTES_MAX, service.options(), &mut memory).await?;
         self.body_was_read = true;
-        // The action decides how a limit is answered, and the Query protocol has it in the body.
+        // Parsed before the admission, because the form of a refusal depends on the action, which the Query protocol
+        // has in the body.
         let parameters = self.parse(&body);
         let admitted = self.admit(service, arrival, &body)?;
         let service = admitted.as_ref().unwrap_or(service);
@@ -168,7 +171,7 @@ impl<'a> Exchange<'a> {
         };
         dispatch::admit_as(service, arrival, &self.credentials(arrival, &check)).map_err(|failure| {
             match failure.into() {
-                // The key was known before the body came.
+                // The key was found before the body came, so this refusal is about the signature.
                 Fault { kind: Kind::UnknownKey, message } => Kind::Signature.of(message),
                 fault => fault,
             }
@@ -176,7 +179,8 @@ impl<'a> Exchange<'a> {
     }
 
     fn parse(&mut self, body: &[u8]) -> Result<Value, Fault> {
-        // curl calls every body a form. And a signature may leave the type out, so no signed JSON is read as a form.
+        // The body outweighs `Content-Type`. curl labels every body a form, and a signature need not cover that header,
+        // so changing it must not make signed JSON read as a form.
         let is_no_form = input::is_object(body) || (body.is_empty() && self.head.uri.query().is_none());
         self.output.is_json |= is_no_form && self.head.headers.contains_key(TARGET);
         if self.output.is_json {

@@ -1,7 +1,8 @@
 //! Reads the parameters of both protocols into one tree.
 //!
 //! The Query protocol flattens the tree into names with dots, numbers the items of a list, writes a map as a list of
-//! pairs, and uses the singular: `Attribute.1.Name`. So a list or a map is asked for by both its names.
+//! pairs, and uses the singular: `Attribute.1.Name`. So a list or a map is asked for by both its names, the arguments
+//! `json` and `query`.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -54,6 +55,7 @@ fn without_lone_surrogates(json: &[u8]) -> Vec<u8> {
     };
     let (mut fixed, mut at) = (json.to_vec(), 0);
     while at < json.len() {
+        // One `\uXXXX` has 6 bytes, and a pair 12. Any other backslash is skipped with the byte that it escapes.
         at += match unit(at) {
             Some(0xd800..0xdc00) if matches!(unit(at + 6), Some(0xdc00..0xe000)) => 12,
             Some(0xd800..0xe000) => {
@@ -66,6 +68,7 @@ fn without_lone_surrogates(json: &[u8]) -> Vec<u8> {
     fixed
 }
 
+/// Estimates the number of values from the commas and brackets, before the parser allocates anything.
 fn count_values(json: &[u8]) -> usize {
     let (mut count, mut in_string, mut bytes) = (0, false, json.iter());
     while let Some(byte) = bytes.next() {

@@ -47,7 +47,8 @@ async fn create_once(cx: &Context<'_>, name: &str, given: &Given, tags: &Tags<'_
     if let Some(queue) = cx.declared(name).await? {
         let partitions = (queue.policy.partitions > 1).then_some("number of partitions");
         let other_tags = (!tags.is_empty() && *tags != tags_of(&queue).collect()).then_some("set of tags");
-        // A queue reports a retention before it has one.
+        // A queue without a retention still reports SQS's default. A request that names this value does not differ, and
+        // sets it.
         let retention = given.get("MessageRetentionPeriod").filter(|_| queue.policy.age_ms_max == 0);
         let retention = retention.and_then(|seconds| seconds.parse::<u64>().ok());
         return match (partitions.or_else(|| attributes::differing(cx, &queue, given)).or(other_tags), retention) {
@@ -64,6 +65,7 @@ async fn create_once(cx: &Context<'_>, name: &str, given: &Given, tags: &Tags<'_
     amend(cx, name, IfQueue::Undeclared, settings).await
 }
 
+/// DeleteQueue, or with `keeps_declaration` PurgeQueue.
 pub(super) async fn delete(cx: &Context<'_>, input: Input<'_>, keeps_declaration: bool) -> Result<Value, Fault> {
     let queue = cx.name(input, Action::QueueManage)?.to_owned();
     cx.ask(DeleteQueue { queue, if_queue: Some(IfQueue::Declared), keeps_declaration }).await?;
@@ -105,7 +107,8 @@ async fn set_once(cx: &Context<'_>, name: &str, given: &Given) -> Result<Value, 
     }
     amend(cx, name, queue.unchanged(), settings).await?;
     if given.get(REDRIVE).is_some_and(String::is_empty) && !queue.profile.dead_to.is_empty() {
-        // SQS could neither see nor receive the dead messages that have not moved.
+        // The redrive policy is removed. Dead messages that have not moved yet become ready again, because a client of
+        // SQS could neither see nor receive them.
         while cx.ask(Redrive { queue: name.to_owned(), ..Redrive::default() }).await?.more {}
     }
     Ok(Value::Null)

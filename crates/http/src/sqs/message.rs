@@ -18,7 +18,7 @@ use super::seeds::Seeds;
 
 /// Bytes of a message with its attributes, and of all messages of a batch.
 pub(super) const MESSAGE_BYTES_MAX: usize = 1024 * 1024;
-/// With an attribute's name behind it: the attribute's type, unless that is `String`.
+/// The header `sqs:type:NAME` has the type of the attribute NAME, unless that is `String`.
 const TYPE: &str = "sqs:type:";
 pub(super) const SENDER: &str = Header::SQS_SENDER;
 pub(super) const TRACE: &str = "sqs:trace";
@@ -132,6 +132,7 @@ pub(super) fn md5_of_attributes(attributes: &[Attribute<'_>]) -> Option<String> 
     let mut md5 = Md5::new();
     for Attribute { name, data_type, bytes, .. } in attributes {
         md5 = with_length(with_length(md5, name.as_bytes()), data_type.as_bytes());
+        // AWS puts one byte before the value: 1 for a string or a number, 2 for binary.
         md5 = with_length(md5.chain_update([if base_type(data_type) == "Binary" { 2 } else { 1 }]), bytes);
     }
     (!attributes.is_empty()).then(|| hex::encode(md5.finalize()))

@@ -1,4 +1,4 @@
-//! ReceiveMessage. A passing fault gets an empty answer, because an error ends some workers.
+//! ReceiveMessage. A transient fault gets an empty answer, because an error ends some workers.
 
 use std::borrow::Cow;
 use std::sync::PoisonError;
@@ -59,7 +59,8 @@ pub(super) async fn receive(cx: &Context<'_>, input: Input<'_>) -> Result<Value,
     };
     let ReceivedMessages { mut deliveries, dates, died } = asked.take(cx).await?;
     if deliveries.is_empty() && died > 0 {
-        // On AWS they are there when this receive returns. If they cannot move now, `explain` says why.
+        // On AWS, the messages that this receive has made dead are in the dead-letter queue when it returns. If they
+        // cannot move now, `explain` says why.
         drop(tokio::time::timeout(MOVED_WITHIN, dead_have_moved(cx, queue)).await);
     }
     if !deliveries.is_empty() {
@@ -69,7 +70,7 @@ pub(super) async fn receive(cx: &Context<'_>, input: Input<'_>) -> Result<Value,
         *cx.won.lock().unwrap_or_else(PoisonError::into_inner) = Some(won);
     }
     let dates_of = |id: u64| dates.iter().find(|dates| dates.id == id).copied().unwrap_or_default();
-    // As on AWS, the groups that return follow those that are new.
+    // As on AWS, message groups with a redelivered message come after the others.
     let key = |delivery: &Delivery| Some(delivery.attributes.as_ref()?.key.clone()).filter(|key| !key.is_empty());
     let returning: Vec<_> = deliveries.iter().filter(|delivery| delivery.deliveries > 1).filter_map(key).collect();
     deliveries.sort_by_cached_key(|delivery| key(delivery).is_some_and(|key| returning.contains(&key)));
@@ -79,7 +80,7 @@ pub(super) async fn receive(cx: &Context<'_>, input: Input<'_>) -> Result<Value,
     )]))
 }
 
-/// The answer to a receive that has met a passing fault.
+/// The answer to a receive that has met a transient fault.
 pub(super) async fn nothing() -> Value {
     metrics::node().sqs_excused_receives.increment(1);
     tokio::time::sleep(FAULT_PAUSE).await;
@@ -111,7 +112,8 @@ impl Asked<'_> {
                 runs: is_fifo(self.queue),
                 attempt: self.attempt.to_owned(),
             };
-            // A deletion ends the wait with its own error, so no old poll goes on at a new queue of the same name.
+            // Retries if the queue's settings have changed. A deletion ends the wait with another error, so no old poll
+            // goes on at a new queue of the same name.
             match cx.ask(receive).await.map_err(Fault::from) {
                 Err(Fault { kind: Kind::Changed, .. }) if wait_ms > 0 || cx.has_time() => {}
                 result => return result,
@@ -119,7 +121,7 @@ impl Asked<'_> {
         }
     }
 
-    /// As on AWS, the dot is no part of a prefix: `bar.*` has `barn`.
+    /// Whether the request asks for this attribute. As on AWS, the dot is no part of a prefix: `bar.*` matches `barn`.
     fn wants(&self, attribute: &str) -> bool {
         self.attribute_names.iter().any(|name| match name.strip_suffix(".*") {
             Some(prefix) => attribute.starts_with(prefix),

@@ -141,7 +141,7 @@ async fn send(cx: &Context<'_>, queue: &str, messages: &[Result<Outgoing<'_>, Fa
         match send_under(cx, queue, messages, &settings).await {
             Ok(results) if results.iter().any(Result::is_ok) => return Ok(results),
             Err(fault) if fault.kind.passes() && fault.kind != Kind::Changed => return Err(fault),
-            // Nothing is stored, and the reason may be out of date.
+            // Nothing was sent, perhaps because the cached settings are out of date: try again with fresh ones.
             _ => {}
         }
     }
@@ -165,7 +165,7 @@ async fn send_under(
     let stored = loop {
         let batch = EnqueueBatch::new(queue, valid.iter().map(|message| message.to_native(cx, is_fifo, settings)));
         match cx.ask(EnqueueBatch { atomic: true, if_queue: Some(settings.unchanged), ..batch }).await {
-            // A purge or a deletion of a deep queue takes several entries.
+            // A purge or a deletion of a long queue takes several log entries, and the queue refuses sends meanwhile.
             Err(error) if error.code == ErrorCode::QueueDraining && cx.has_time() => {
                 tokio::time::sleep(Duration::from_millis(error.retry_after_ms.into())).await;
             }

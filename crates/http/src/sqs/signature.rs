@@ -92,7 +92,7 @@ impl Signature {
             return Err("expected the credential KEY/DAY/REGION/sqs/aws4_request, with the day of X-Amz-Date".into());
         }
         let mut names: Vec<_> = self.headers.split(';').map(str::to_ascii_lowercase).collect();
-        // Or else a short list could make the node copy one long header thousands of times.
+        // Without duplicates, or a short list could make the node copy one long header thousands of times.
         names.sort_unstable();
         names.dedup();
         let is_signed = |name: &str| names.iter().any(|signed| signed == name);

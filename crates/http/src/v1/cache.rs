@@ -28,7 +28,7 @@ use super::shape::{Kind, Pattern, Rule};
 const FILL_WAIT_MS_MIN: u32 = 100;
 
 pub(super) const KEY: Form = nonempty(KEY_BYTES_MAX).about("The key.");
-/// A string, because it has more bits than a double.
+/// The token of a fill lease. A string, because it has more bits than a double.
 const FILL: Form = plain(Kind::Pattern(&Pattern {
     regex: "^[1-9a-f][0-9a-f]{0,15}$",
     fits: |text| fill_token(text).is_some(),
@@ -373,7 +373,7 @@ struct Filling {
 async fn fill(caller: Caller<'_>, request: GetOrFill, wait_ms: u32) -> Result<Filling, Error> {
     let key = request.key.clone();
     let call = caller.node.call_waiting(request, wait_ms);
-    // At the timeout the call is dropped, which passes on a right that came in the same moment.
+    // At the timeout the call is dropped. A fill lease that is granted in that moment passes to the next caller.
     let waited = tokio::time::timeout(Duration::from_millis(wait_ms.into()), call).await;
     let got = match waited {
         Ok(result) => {

@@ -105,7 +105,8 @@ impl Checker {
                 entries(json, '{').filter(|members| members.len() <= max).map(|members| self.parts(members, &kind))
             }
             Kind::Prose => {
-                // Bytes keep the half of a surrogate pair, which a cut through an emoji leaves.
+                // A cut through an emoji leaves half a surrogate pair, which parses as bytes but not as a string. Its
+                // three invalid bytes become one replacement character.
                 let bytes = json.starts_with('"').then(|| serde_json::from_str::<Bytes>(json).ok()).flatten();
                 bytes.map(|bytes| Input::Text(String::from_utf8_lossy(&bytes).replace("���", "�")))
             }
@@ -193,8 +194,8 @@ fn string(kind: Kind, text: String) -> Option<Input> {
     fits.then_some(Input::Text(text))
 }
 
-/// Reads an integer, which JSON may also write as `5.0` or `5e3`. A large one in that form has been rounded, and a
-/// rounded token is another grant's.
+/// Reads an integer, which JSON may also write as `5.0` or `5e3`. A large one in that form is refused: it may have been
+/// rounded, and a rounded fencing token is another grant's.
 fn integer(json: &str) -> Option<i64> {
     let whole = |number: &f64| number.fract() == 0.0 && number.abs() < EXACT_MAX;
     json.parse().ok().or_else(|| json.parse().ok().filter(whole).map(|number| number as i64))

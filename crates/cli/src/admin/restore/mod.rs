@@ -244,6 +244,7 @@ impl<'a> Restore<'a> {
         let (successor, groups) = (&self.successor, backup.header.groups);
         let bootstrap =
             Bootstrap::restored(Roster { history: successor.history.clone(), ..roster.clone() }, clock::wall_ms());
+        // Whether this node votes in a group; `false` leaves the learners out.
         let votes = |group: u32| roster.placement(GroupId(group), false).iter().any(|replica| replica.node == node);
         let claim = Claim { node, cluster: Some(successor.cluster_id), groups, joins: false };
         let mut restoring = begin(&claim, &bootstrap)?;
