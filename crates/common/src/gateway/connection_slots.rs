@@ -200,7 +200,8 @@ impl Slot {
 
     /// Notes whose request the connection is busy with. A guest gets its slot now.
     ///
-    /// placeholder
+    /// # Errors
+    /// [`Full`] if the connection is a guest, and no slot is free or can be taken from another identity.
     pub fn serves(&self, identity: &str) -> Result<(), Full> {
         let (pool, address) = (&*self.slots.0, self.address);
         let mut usage = pool.usage.lock();
