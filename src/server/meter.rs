@@ -83,7 +83,8 @@ impl Sample {
             sample.cache_evictable_bytes = machine.memory().evictable_bytes(&Default::default());
             sample.cache_room_bytes = replica.room_bytes().unwrap_or_default();
             sample.cache_memory_resident_bytes = machine.memory().footprint();
-            // Before the first entry of its term, a leader has the counts that the last one has reported.
+            // Until a new leader has applied an entry of its own term, it still has the counts that the previous leader
+            // has reported, so it reports none.
             let leads = |raft: &raft::Raft| raft.role() == raft::Role::Leader && raft.term() == machine.applied().term;
             if let Some(raft) = replica.raft().filter(|raft| leads(raft)) {
                 let instants = queue::Instants { log_ms: sample.log_time_ms, elapsed_ms: raft.elapsed_time_ms(now) };

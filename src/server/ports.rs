@@ -80,6 +80,7 @@ impl Ports {
     fn loopback_warning(&self, config: &ServeConfig) -> Option<String> {
         let has_far_peers =
             config.members.iter().any(|member| member.name != config.flags.node && !member.peer.is_loopback());
+        // The last item says whether other machines are known to need the port.
         let named = [
             ("--listen-client", &config.listen_client, &self.client, false),
             ("--listen-peer", &config.listen_peer, &self.peer, has_far_peers),
@@ -137,6 +138,7 @@ impl Connections {
         if left >= most.native + services * most.http {
             return most;
         }
+        // Three shares for the native protocol, and one each for HTTP and SQS.
         Self { native: left * 3 / (3 + services), http: left / (3 + services) }
     }
 }

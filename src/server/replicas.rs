@@ -150,11 +150,13 @@ fn timing(config: &ServeConfig) -> Timing {
         timing.cache.retry_us /= 10;
     }
     if config.set.is_some() {
-        // Kubernetes replaces lost volumes without asking anybody, so an absent founder may have the only data.
+        // Waits for all founders, without a time limit. Kubernetes replaces lost volumes without asking anybody, so an
+        // absent founder may have the only data.
         timing.gather_us = u64::MAX / 2;
     }
     timing.cache.through = prefixes("--write-through", &config.flags.write_through);
-    // Before 0.3.0 each word was a prefix, and an upgrade must not take the protection of its keys away.
+    // Versions before 0.3.0 split an item at spaces. Each word counts as a prefix too, so that its keys stay
+    // write-through after an upgrade.
     let words =
         config.flags.write_through.iter().filter(|item| item.contains(' ')).flat_map(|item| item.split_whitespace());
     timing.cache.through.extend(words.map(|word| prefix::start(word).to_owned()));

@@ -489,7 +489,8 @@ async fn grow_older(peers: NodePeers, close: CancellationToken) {
 
 /// Takes a sample at the start, and then at the same wall times as the other nodes, until `close`.
 async fn take_samples(gateway: NodeGateway, close: CancellationToken) {
-    // A timer may end a moment early, and a sample of a few milliseconds would be all noise.
+    // A sample time within the next 500 ms is skipped: a timer may end a moment early, and a sample of a few
+    // milliseconds would be all noise.
     let until_next = || Duration::from_millis(SAMPLE_MS + 500 - (trine_common::clock::wall_ms() + 500) % SAMPLE_MS);
     gateway.take_sample();
     while close.run_until_cancelled(tokio::time::sleep(until_next())).await.is_some() {

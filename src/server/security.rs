@@ -115,6 +115,7 @@ fn warning(config: &ServeConfig, bound: &[(Port, SocketAddr)]) -> Option<String>
             continue;
         }
         flags.push(flag);
+        // The number ranks the harm: 0 is the worst.
         harms.push(match port {
             Port::Peer | Port::Client if has_secret => {
                 (3, format!("anybody on the way to {address} can read and change what is sent, the secret too"))

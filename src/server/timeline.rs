@@ -67,7 +67,7 @@ fn answers(activity: &Activity, starts: &[&str]) -> Vec<u64> {
     sums
 }
 
-/// The growth of a counter in one sample, if it has grown so much in `passed_ms`.
+/// The growth of a counter during `passed_ms`, scaled to the length of one sample and rounded.
 fn per_sample(now: u64, before: u64, passed_ms: u64) -> u64 {
     (now.saturating_sub(before) * SAMPLE_MS + passed_ms / 2).checked_div(passed_ms).unwrap_or(0)
 }
@@ -146,13 +146,15 @@ fn sample(status: &NodeStatus, now: &Activity, before: &Activity, passed_ms: u64
 /// The last hour of the cluster, from what its nodes remember.
 pub(super) fn merge(nodes: &[NodeTimeline], wall_ms: u64) -> Timeline {
     let mut by_time = BTreeMap::<u64, Vec<&NodeSample>>::new();
-    // The other nodes may be about to take the newest sample, or have a clock that is far off.
+    // Leaves out the last 250 ms, whose sample other nodes may not have taken yet, and the samples of a clock that is
+    // far off.
     let times = wall_ms.saturating_sub(SAMPLES_MAX as u64 * SAMPLE_MS)..wall_ms.saturating_sub(250);
     for sample in nodes.iter().flat_map(|node| &node.samples).filter(|sample| times.contains(&sample.at_ms)) {
         by_time.entry(sample.at_ms).or_default().push(sample);
     }
     let mut events = Vec::from_iter(nodes.iter().flat_map(|node| node.events.iter().cloned()));
     events.shared_sort_by_key(|event| event.at_ms);
+    // Several nodes notice the same event, and only the first report stays.
     let (mut elections, mut away) = (BTreeSet::new(), BTreeSet::new());
     events.retain(|event| match event.kind.as_str() {
         "election" => elections.insert(event.sentence.clone()),
@@ -166,7 +168,8 @@ pub(super) fn merge(nodes: &[NodeTimeline], wall_ms: u64) -> Timeline {
 }
 
 fn sum(samples: &[&NodeSample]) -> ClusterSample {
-    // A follower that catches up counts much at once, so its counts serve only without those of a leader.
+    // One replica counts for each group: a leader, or else the follower with the lowest counts, because one that
+    // catches up counts much at once.
     let mut groups = BTreeMap::new();
     for (group, leads, counts) in samples.iter().flat_map(|sample| &sample.groups) {
         let best = groups.entry(group).or_insert((!leads, counts));

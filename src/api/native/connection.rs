@@ -273,7 +273,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         }
     }
 
-    /// Reports written bytes before the error, because the deliveries in bytes that count as unsent are given back.
+    /// If bytes were written, reports them now and the error at the next poll. Otherwise the caller would count them as
+    /// unsent, and give back deliveries that the client may have received.
     fn fail_after(&mut self, progress: Progress, error: io::Error) -> Poll<io::Result<Progress>> {
         if progress.written == 0 {
             return Poll::Ready(Err(error));

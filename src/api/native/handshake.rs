@@ -71,7 +71,7 @@ impl NodeIdentity {
         if !self.has_credentials(hello) {
             return Err(Error::new(ErrorCode::Unauthenticated, "the credentials are missing or wrong"));
         }
-        // A client may leave the cluster open. A peer must not, or it would pass for a member of every cluster.
+        // A client may omit the cluster's id. A peer must not, or it would pass for a member of every cluster.
         if role == Role::Peer && hello.cluster_id != self.cluster_id {
             return Err(Error::new(ErrorCode::WrongCluster, "a peer must state its cluster"));
         }

@@ -36,7 +36,8 @@ struct Tally {
 }
 
 impl Tally {
-    /// Keeps the first error, or a lack of time: the client goes on after that, and meets a lasting error again.
+    /// Keeps the first error, but prefers `DeadlineExceeded`: a client repeats the request after that one, and then
+    /// meets a lasting error again.
     fn fail(&mut self, error: Error) {
         if self.failed.is_none() || error.code == ErrorCode::DeadlineExceeded {
             self.failed = Some(error);
@@ -63,7 +64,8 @@ impl Router {
             tally: Mutex::default(),
         };
         let mut results = join_all((0..self.ring.groups()).map(|group| deletion.in_group(group))).await;
-        // A key leaves the log only when Redis has it, so in this order none is missed on its way.
+        // A key leaves the log only once Redis has it. With Redis first, a key could move there after the scan, and
+        // leave the log before its group is listed.
         if let Some(redis) = &self.node.redis {
             let deleting = tokio::time::timeout(deletion.rest().deadline, deletion.in_redis(redis));
             results.push(deleting.await.unwrap_or_else(|_| Err(out_of_time())));
@@ -118,7 +120,8 @@ impl Deletion<'_> {
         let away = |error: MemoryError| Error::new(ErrorCode::MainMemoryAway, error.to_string()).retry_after(500);
         let mut scan = redis.scan(&self.prefix).await.map_err(away)?;
         while let Some(keys) = scan.page().await.map_err(away)? {
-            // A repeat scans from the start, so a scan that has found nothing yet takes all its time.
+            // Stops early only if something was deleted. A repeat scans from the start, so it would otherwise get no
+            // further.
             if self.tally.lock().deleted > 0 {
                 self.check_time()?;
             }
@@ -138,12 +141,13 @@ impl Deletion<'_> {
         };
         let write = |writes| self.router.submit_writes(writes, false, &self.rest()).join(self.router);
         let results = write(keys.iter().map(|key| deletion(key, OnlyIf::Present)).collect()).await;
+        // The keys to delete again without a condition, each with what it adds to the count.
         let mut again = Vec::new();
         for (key, result) in keys.iter().zip(results) {
             match result.as_ref().map_err(|error| error.code) {
                 // The newest value is unknown, so the condition cannot be checked. A deletion needs no value.
                 Err(ErrorCode::OwnerAway) => again.push((key, 1)),
-                // With Redis, this node's own line may have answered, ahead of a fill that is under way.
+                // With Redis, "absent" may have come from this node's own line while a fill of the key is under way.
                 Err(ErrorCode::ConditionFailed) => again.extend(self.router.node.redis.is_some().then_some((key, 0))),
                 _ => self.count(result.map(|_| 1)),
             }

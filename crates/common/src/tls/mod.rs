@@ -210,6 +210,7 @@ impl Loaded {
             return Err(format!("the certificate is that of {own}, and this node is {node}"));
         }
         let ends = certificates.ends(certificates.chain(), Side::Listens, clock::wall_seconds());
+        // The flag allows TLS 1.2 beside 1.3.
         let (native, http) = (certificates.acceptor(false)?, certificates.acceptor(true)?);
         Ok(Self { files, client: tls::Tls::new(certificates)?, native, http, ends })
     }

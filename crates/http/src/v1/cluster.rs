@@ -241,6 +241,7 @@ async fn show(caller: Caller<'_>, question: Question, with_queues: bool) -> Resu
     let mut survey = Survey::default();
     if with_queues {
         survey = queues::examine(caller.node, &answers, queues::AGE_MS_DEFAULT).await;
+        // `true`: the findings name some keys, if the client may look at them.
         survey.findings.extend(findings::owners::examine(caller.node, &answers, true).await);
     }
     let vitals_of = |report: &Report| Some((report.status.node.clone(), report.activity.as_ref()?.vitals.clone()));

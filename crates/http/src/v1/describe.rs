@@ -82,6 +82,7 @@ impl Schemas {
             schema["required"] = shape.required().map(|member| member.name).collect();
         }
         if side == Side::Answer {
+            // Only the schema of a request is closed, so this says that a request has the name already.
             let is_taken = self.0[shape.name]["additionalProperties"] == false;
             return self.named(&format!("{}{}", if is_taken { "Shown" } else { "" }, shape.name), schema);
         }

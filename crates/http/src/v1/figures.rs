@@ -107,8 +107,8 @@ routes! {
 /// The end of a page, written `RANK-CLOCK-CLOCK:NAME`.
 struct Cursor {
     position: RankPlace,
-    /// For an order by age, each group's log time at the first page. Against the present time, queues would age past
-    /// the cursor between two pages.
+    /// For an order by age, each group's log time at the first page. If ages were measured against the present time,
+    /// queues would age past the cursor between two pages.
     clocks_ms: Vec<u64>,
 }
 
@@ -141,6 +141,7 @@ async fn rank(
         loop {
             memory.hold(all.queues.iter().map(|ranked| size_of_val(ranked) + ranked.line.queue.len()).sum())?;
             let part = caller.ask(request.clone()).await?;
+            // `absorb` advances the request, and returns whether the group has more.
             if !all.absorb(part, &mut request) {
                 break;
             }

@@ -255,8 +255,8 @@ async fn acquire(caller: Caller<'_>, acquire: Acquire, keep_ms: u32) -> Result<G
     answer::<Acquire>(response)
 }
 
-/// Below feature level 5, `keep_ms` is a second command. Asks until the waiter is in line, which a failover can delay.
-/// A request that is granted soon costs nothing.
+/// Below feature level 5, `keep_ms` takes a second command, which works only once the waiter is in line. A failover can
+/// delay that, so the command is repeated. The sleep comes first, so that a quick grant needs no command.
 async fn keep_position(caller: Caller<'_>, keep: KeepPlace, wait_ms: u32) {
     while caller.node.gateway().level() >= Command::KeepPlace.level() {
         tokio::time::sleep(Duration::from_millis((wait_ms / 4).clamp(1, 1_000).into())).await;

@@ -57,7 +57,7 @@ requests! {
     pub(super) POLICY = Policy(policy: Policy) { ..POLICY_ROWS; partitions?: PARTITIONS };
 }
 
-/// The member of each row of the table, with `min` as the least number.
+/// A JSON member for each row of the table of settings. Numbers range from `min` to at most `i64::MAX`.
 const fn members(min: i64) -> [Member; SETTING_ROWS.len()] {
     let mut members = [optional("", Kind::Flag, ""); SETTING_ROWS.len()];
     let mut index = 0;
@@ -80,7 +80,8 @@ const fn members(min: i64) -> [Member; SETTING_ROWS.len()] {
 
 /// The rows of a policy come first in the table, and never become more.
 const POLICY_ROWS_COUNT: usize = 13;
-/// A policy leaves a default out. Limits and changes may also name it, as 0.
+/// In a policy, a number is at least 1, and is left out for its default. Limits and changes also take 0 for the
+/// default.
 const FROM_ONE: &[Member] = &members(1);
 const FROM_ZERO: &[Member] = &members(0);
 const OF_POLICY: Shape = Shape { name: "Policy", rows: FROM_ONE.split_at(POLICY_ROWS_COUNT).0, rule: Rule::Any };

@@ -178,7 +178,7 @@ routes! {
     }
 }
 
-/// It does not get the trace of this request, which the schedule's messages are no part of.
+/// The message does not get the trace of this request: what the schedule sends later is no part of that trace.
 fn set_message(definition: &mut Schedule, message: Submit) {
     definition.body = message.enqueue.body;
     definition.headers = message.headers;
@@ -191,7 +191,7 @@ fn message_of(definition: &Schedule) -> (Bytes, Attributes) {
     (body, Attributes { priority: options.priority, key: options.key, tenant: options.tenant, headers })
 }
 
-/// The result, or its error with the nearest name.
+/// Passes the result on. If the schedule does not exist, the error suggests one with a similar name.
 async fn found<T>(caller: Caller<'_>, name: &str, result: Result<T, Error>) -> Result<T, Error> {
     match result {
         Err(error) => Err(missing::with_near_schedule(caller.node, caller.groups(), name, error).await),

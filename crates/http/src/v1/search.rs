@@ -196,6 +196,7 @@ async fn search(
         .await
 }
 
+/// Retries the matching messages at the rate `per_second` (0 for all at once), or removes them if that is None.
 async fn change(
     caller: Caller<'_>,
     SearchMessages { queue, filter, .. }: SearchMessages,

@@ -125,7 +125,7 @@ routes! {
     }
 }
 
-/// The job has its headers by now.
+/// Call this after the request's `headers` are read: `again` adds a header, which they would overwrite.
 pub(super) fn make_unique(job: &mut Submit, (unique, again): (Unique, bool)) {
     job.unique = Some(unique);
     if again {

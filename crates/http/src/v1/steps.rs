@@ -196,7 +196,8 @@ fn invalid(why: &str) -> Error {
     Error::new(ErrorCode::InvalidArgument, why)
 }
 
-/// An outcome is final, so one that no worker can read would fail its job in every attempt.
+/// Checks that a step's value is JSON or empty. A stored value is final, so one that no worker can read would fail its
+/// job in every attempt.
 fn json_text(value: Bytes) -> Result<String, Error> {
     let is_json = |text: &String| text.is_empty() || serde_json::from_str::<serde::de::IgnoredAny>(text).is_ok();
     let text = String::from_utf8(value.into()).ok().filter(is_json);

@@ -145,7 +145,7 @@ routes! {
     }
 }
 
-/// Replaces the key that a message has among its headers if a consumer publishes it again.
+/// Sets the routing key's header. A message that a consumer publishes again has one already, which is replaced.
 fn set_routing_key(headers: &mut Vec<Header>, routing_key: String) {
     headers.retain(|header| header.name != Header::ROUTING_KEY);
     if !routing_key.is_empty() {

@@ -34,7 +34,7 @@ pub fn put_body(buffer: &mut Vec<u8>, messages: &[(GroupId, Arc<GroupMessage>)])
     for (group, message) in messages {
         let before = buffer.len();
         if let GroupMessage::Raft(raft::Message { body: raft::Body::Append { entries, .. }, .. }) = &**message {
-            // A vector that grows by large entries is copied at each of them.
+            // Reserved at once, or the buffer would be reallocated again and again for large entries.
             buffer.reserve(entries.iter().map(|entry| entry.data.len() + AROUND_ENTRY_BYTES).sum());
         }
         PeerBatch::encode_item(*group, message, buffer);

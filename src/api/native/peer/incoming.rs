@@ -86,8 +86,8 @@ impl Arrivals {
         by_node.entry(node).or_default().clock_ahead_ms = ahead_seconds.map(|seconds| (seconds * 1_000.0) as i64);
     }
 
-    /// Cancels the older connection of a node. The newer one holds the lock while it is read, and closes with its
-    /// token.
+    /// Cancels the older connection of a node. Returns the token that will cancel the new one in turn, and the lock
+    /// that the new one must hold while it is read.
     fn replace(&self, node: NodeId) -> (CancellationToken, Arc<tokio::sync::Mutex<()>>) {
         let mut by_node = self.by_node.lock().unwrap_or_else(PoisonError::into_inner);
         let arrival = by_node.entry(node).or_default();
@@ -119,6 +119,7 @@ pub async fn serve<H, S>(
         handler.admit(node, incarnation, introduction_of_sender(frame)?).await?;
         handler.check_build(node, Build::of_sender(frame)?)?;
         handler.meet(node, incarnation, Life::of_sender(frame)?).await?;
+        // A peer has no identity of the access file, and gets no administrator's slot.
         slot.as_mut().map_or(Ok(()), |slot| slot.confirm("", false))?;
         Ok(identity.build.clone().welcome_with_introduction(welcome, handler.lives(), handler.introduce(node)))
     };
