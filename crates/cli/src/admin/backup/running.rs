@@ -8,8 +8,8 @@
 //! 3. If a node that was not reached owns keys of the group, they are read through another node, which makes the owner
 //!    write them back. The group is then copied again.
 //! 4. Messages do not move out of a group until it is copied. A message that moved from there to a group that is
-//! already copied would be in neither copy. If such a move may have *slipped through* all the same, all groups are
-//! copied    again.
+//!    already copied would be in neither copy. If such a move may have *slipped through* all the same, all groups are
+//!    copied again.
 //!
 //! So the file has everything that was acknowledged before the backup began, except for the gaps that its summary
 //! names: the dirty lines of a node that is down, and groups that had no leader. For such a group the file has the
