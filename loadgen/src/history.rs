@@ -66,7 +66,8 @@ impl Outcome {
     }
 }
 
-/// `asked` is a time before the request was first sent.
+/// What a process has recorded. `asked` is a time before the request was first sent. `last` marks a read that was sent
+/// after all writes had ended.
 #[derive(Clone, Copy, Debug, Deserialize)]
 #[serde(tag = "event", rename_all = "snake_case")]
 enum Event {
@@ -200,7 +201,8 @@ fn judge(lines: &[Line], visibility: Duration) -> Result<Findings, String> {
     if lines.is_empty() {
         return Err("there is no event".into());
     }
-    // Within one microsecond requests come first, as they need not know of an answer that may have come after them.
+    // A step is (time, whether it is the event itself and not the sending of its request, number of the line). Within
+    // one microsecond sendings sort first, as they need not know of an answer that may have come after them.
     let mut steps = Vec::new();
     for (number, line) in lines.iter().enumerate() {
         if let Event::Held { asked, .. } | Event::Read { asked, .. } = line.event {

@@ -199,6 +199,7 @@ impl Arguments {
         rate(&callers, self.duration / 5).await?;
         let measured = rate(&callers, self.duration).await?;
         for (number, caller) in callers.iter().enumerate() {
+            // The last client of each queue deletes it.
             if self.queue_of(number) != self.queue_of(number + 1) {
                 caller.delete_queue().await?;
             }

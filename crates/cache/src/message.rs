@@ -118,8 +118,9 @@ pub enum ToHome {
         #[serde(default)]
         incarnation: Incarnation,
     },
-    /// The sender has no copy of the `evicted` keys that answered a lower request than this one, and its readers have
-    /// hit the keys with the fingerprints in `used`. Sent once, and from feature level 3.
+    /// The sender has dropped its copies of the `evicted` keys. That holds only for copies that it asked for with a
+    /// number below `request`, because it may have read a key again since. Its readers have hit the keys with the
+    /// fingerprints in `used`. Sent once, and from feature level 3.
     Report { request: u64, tag: LeaseTag, evicted: Vec<String>, used: Vec<u64> },
 }
 

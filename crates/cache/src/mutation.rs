@@ -36,7 +36,7 @@ pub struct Mutation {
     pub fill: u64,
     /// The grant of a lock that the write depends on.
     pub if_token: Option<IfToken>,
-    /// Steps applied in the same entry as the write. If it is refused, so is the write.
+    /// Steps applied in the same entry as the write. If they are refused, so is the write.
     #[serde(default)]
     pub steps: Option<Steps>,
     /// Who pays for the value and the steps.

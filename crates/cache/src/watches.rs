@@ -26,6 +26,7 @@ pub const POLL_US_MAX: u64 = 3_000_000;
 /// The longest time between two polls that find nothing new.
 const PAUSE_US_MAX: u64 = 250_000;
 
+/// The version that a watcher has seen; None if the key did not exist.
 type Seen = Option<Version>;
 /// Answers by caller.
 type Answers = Vec<(u64, Result<Response, Error>)>;
@@ -74,7 +75,8 @@ pub enum WatchStep {
 }
 
 impl Watched {
-    /// The answers that a read has for the callers below a number.
+    /// The answers that follow from a read. Only callers with a number under `below` hear of a change: a later one came
+    /// after the read began, and may have seen a newer value. Those in `ended` hear if the key is unchanged.
     fn answers(&self, got: &Got, below: u64, ended: Vec<u64>) -> Answers {
         let now = got.seen();
         let others = self.callers.range(..(now, 0)).chain(self.callers.range((Excluded((now, u64::MAX)), Unbounded)));
@@ -137,6 +139,7 @@ impl Watches {
         }
     }
 
+    /// Forgets the line of a key that may have changed, and schedules a poll.
     fn doubt(&mut self, key: &Arc<str>) {
         let Some(watched) = self.keys.get_mut(key) else { return };
         watched.line = None;

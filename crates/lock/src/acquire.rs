@@ -248,8 +248,8 @@ impl State {
         available
     }
 
-    /// If this entry's token is already used up for one of the locks, schedules another scan of its
-    /// wait queue for the next entry, which has a new token.
+    /// If this entry's token cannot serve another grant of one of the locks (see `is_token_used`), schedules another
+    /// scan of that lock's wait queue for the next entry, which has a new token.
     pub(super) fn retry_with_next_entry(&mut self, at: At, acquire: &Acquire) {
         let used = |name: &&str| self.is_token_used(at, name, &acquire.client);
         let names: Vec<Arc<str>> = acquire.locks().filter(used).map(Arc::from).collect();

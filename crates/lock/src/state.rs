@@ -47,7 +47,7 @@ pub struct State {
     pub(super) retries: BTreeSet<(u64, Arc<str>)>,
     /// Log time of the current entry.
     pub(super) now_ms: u64,
-    /// The session of whose grants and waits the current entry could not end all.
+    /// The ended session that still has grants or waits, because the current entry could not end them all.
     pub(super) expiring_session: Option<u64>,
     pub(super) waiters: Waiters,
     pub(super) previous_grants: PreviousGrants,
@@ -106,7 +106,7 @@ impl State {
         }
     }
 
-    /// How full the tables are, and with whose things.
+    /// How full the tables are, and how much of them each identity uses.
     pub fn usage(&self) -> impl Iterator<Item = Usage> {
         [self.locks_fill(), self.waiters_fill(), self.fences_fill()]
             .into_iter()

@@ -44,7 +44,7 @@ const OTHER: u8 = 255;
 struct StoredLock {
     grants: Vec<StoredGrant>,
     delayed_until_ms: u64,
-    /// Fields are known by their position, so this one is there if the next one is.
+    /// Who pays for the delay. Fields are known by their position, so this one is written whenever the next one is.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     delayed_by: Option<Identity>,
     /// See [`State::least_times`]. From feature level 4.
@@ -175,8 +175,8 @@ impl State {
                 if twice || ticket == 0 || self.waiters.find_by_command(waiter.session, waiter.sequence).is_some() {
                     return Err(bad(format!("ticket {ticket} is invalid or already in use")));
                 }
-                // The last entry may have left the next grant to this one, so look at the wait
-                // queue again.
+                // The last entry may have put off this waiter's grant until the next entry. `retries` is not stored, so
+                // every wait queue is scanned again.
                 for name in waiter.acquire.locks() {
                     self.retries.insert((0, Arc::from(name)));
                 }

@@ -32,7 +32,7 @@ struct Claim {
     own_before: u64,
 }
 
-/// The remaining clients' part of a lock, and who waits for less.
+/// What the remaining clients hold of one lock, and who waits for them to release it.
 #[derive(Debug, Default)]
 struct Holders {
     /// For each holder: its permits, and the grants that are not shared.
@@ -40,7 +40,7 @@ struct Holders {
     total: Held,
     /// Clients by the highest number of permits that may be taken for them to continue.
     waiting: BTreeMap<u64, Vec<Client>>,
-    /// Clients that share the lock, and wait until all holders do.
+    /// Clients that want to share the lock, and wait until only shared grants are left.
     sharing: Vec<Client>,
 }
 
@@ -225,7 +225,7 @@ pub(super) mod tests {
         })
     }
 
-    /// Compares both for all clients of a state, and for all but each one of them.
+    /// Compares `find_stuck` with `by_definition` for all clients of a state, and for all but each one of them.
     pub(crate) fn check_search(state: &State) {
         let waiting = state.waiters.table.values().map(|waiter| waiter.client());
         let holding = state.grants().map(|(_, grant)| grant.holder());

@@ -238,7 +238,7 @@ impl State {
         }
     }
 
-    /// The first such waiter of the sender's client.
+    /// The ticket of the first waiter that has this client name and the sender's identity, and that `is_meant` accepts.
     fn find_own_waiter(&self, client: &str, is_meant: impl Fn(&Waiter) -> bool) -> Option<u64> {
         self.waiters.tickets_of_client(client).find(|ticket| {
             let waiter = self.waiters.get(*ticket);
@@ -255,13 +255,15 @@ impl State {
         if reserved.is_some() || options.keep_ms == 0 {
             return reserved;
         }
-        // A client may wait for permits twice. Within one session, the node would have cancelled a wait that had ended.
+        // A client may wait for permits twice at once. If an earlier wait of the same session were over, its node would
+        // have cancelled it. So that wait is still wanted, and is not taken over.
         let is_parallel = |it: &Waiter| matches!(acquire.mode, Mode::Permits { .. }) && it.session == by.session;
         self.find_own_waiter(&acquire.client, |it| it.keep_ms > 0 && !is_parallel(it) && fits(it))
     }
 
-    /// Lets an acquire take over that position. That needs no room and closes no cycle, because the earlier waiter had
-    /// both its room and its edges. None if the acquire does not wait and has to be refused.
+    /// Lets an acquire take over the position of `ticket`. That needs no room and causes no deadlock, because the
+    /// earlier waiter took the same room and waited for the same clients. None if the acquire does not wait and has to
+    /// be refused.
     pub(super) fn resume(
         &mut self,
         at: At,
@@ -359,6 +361,7 @@ impl State {
     fn reserve(&mut self, at: At, ticket: u64, waiter: &Waiter) {
         if waiter.keep_ms > 0 {
             let until_ms = at.log_ms + u64::from(waiter.keep_ms);
+            // Session 0 marks a reservation. The ticket serves as its sequence, to keep the pair unique.
             let (session, sequence, time_limit_ms, silence_limit_ms) = (0, ticket, until_ms, until_ms);
             self.add_waiter(ticket, Waiter { session, sequence, time_limit_ms, silence_limit_ms, ..waiter.clone() });
         }

@@ -257,6 +257,7 @@ impl RaftCore {
     pub(super) fn on_timeout_now(&mut self, from: ReplicaId) {
         let follows = self.leader == Some(from) && matches!(self.role, RoleState::Follower(_));
         if follows && self.is_voter() {
+            // `true` marks a transfer, in which voters vote although they have just heard a leader.
             self.campaign(true);
         }
     }

@@ -82,7 +82,7 @@ pub(super) struct Leader {
     pub(super) setbacks: Setbacks,
     /// The times of this leader's own disk.
     pub(super) ack_times: AckTimes,
-    /// Whether the next entry is timed.
+    /// Whether to measure how long each replica takes to acknowledge the next entry. One entry is measured per round.
     times_next_entry: bool,
     congestion: Congestion,
 }
@@ -299,6 +299,8 @@ impl RaftCore {
         match leader.transfer {
             Some(transfer) if now_us >= transfer.deadline_us && transfer.timeout_now_sent => {
                 mark(Rare::TransferOverdue);
+                // A new term voids the `TimeoutNow`. `true` marks a transfer, so that the followers do not refuse to
+                // vote.
                 self.campaign(true);
             }
             Some(transfer) if now_us >= transfer.deadline_us => {
@@ -331,7 +333,8 @@ impl RaftCore {
         }
     }
 
-    /// Its election overrides the refusal of votes, so readers must no longer rely on this leader's lease.
+    /// Tells a follower to campaign, unless this leader's lease still lasts. That election overrides the refusal of
+    /// votes, so a new leader could commit writes while readers here still rely on the lease.
     fn wake(&mut self, follower: ReplicaId) {
         if self.lease_until_us().is_none_or(|until_us| until_us <= self.now.mono_us) {
             self.send(follower, Body::TimeoutNow);
@@ -392,8 +395,8 @@ impl RaftCore {
         }
     }
 
-    /// Records what every reply of this term shows: the follower is alive and has received this
-    /// round.
+    /// Records what every reply of this term shows: the follower is alive and has received this round. `round` is 0 for
+    /// a reply that names none.
     pub(super) fn record_reply(&mut self, from: ReplicaId, round: u64) {
         let RoleState::Leader(leader) = &mut self.role else { return };
         let Some(progress) = leader.followers.get_mut(&from) else { return };

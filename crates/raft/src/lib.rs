@@ -283,8 +283,8 @@ impl Raft {
         self.core.state_bytes = bytes;
     }
 
-    /// Whether a follower is getting a snapshot in pieces. Until then, each checkpoint must complete the state
-    /// store.
+    /// Whether a follower is getting a snapshot in pieces. While one does, each checkpoint must leave the whole state
+    /// in the state store, new bodies included, because the pieces are read from there.
     pub fn sends_pieces(&self) -> bool {
         matches!(&self.core.role, RoleState::Leader(leader) if leader.sending.is_some())
     }
@@ -295,8 +295,8 @@ impl Raft {
         leader.sending.as_ref().map(sending::Sending::progress)
     }
 
-    /// Asks the follower that gets a snapshot whether its log reaches this one after all, which ends the snapshot. A new
-    /// leader assumes the worst of a follower that has been silent.
+    /// Asks the follower that gets a snapshot whether its log reaches the base of this leader's log after all, which
+    /// ends the snapshot. A new leader assumes the worst of a follower that has been silent.
     pub fn probe_snapshot_receiver(&mut self, now: Now) {
         self.core.probe_snapshot_receiver(now);
     }

@@ -12,9 +12,10 @@
 //! measured since then. Log time never decreases along the log. A new leader continues where the previous one stopped:
 //! late by at most a message delay, and never early.
 //!
-//! A follower resets its anchor at each higher log time that it receives, instead of keeping the highest *sum* of a
-//! received log time and the time measured since. Otherwise a clock that is 1 % fast would run ahead for as long as its
-//! node follows, and leases would expire early once that node leads.
+//! A replica's *anchor* is the log time from which it counts on, with the reading of its monotonic clock at that
+//! moment. A follower resets its anchor at each higher log time that it receives, instead of keeping the highest *sum*
+//! of a received log time and the time measured since. Otherwise a clock that is 1 % fast would run ahead for as long
+//! as its node follows, and leases would expire early once that node leads.
 //!
 //! On the first message from a leader of a *newer* term, a follower resets its anchor to that
 //! leader's log time even if it is lower. A deposed leader may have given uncommitted entries log times ahead of where
@@ -141,7 +142,7 @@ impl LogClock {
         EntryTimes { log_ms, elapsed_ms: self.elapsed_ms(now) }
     }
 
-    /// The elapsed time at which the wall clock will show `wall_ms`, unless it is set.
+    /// The elapsed time at which the wall clock will show `wall_ms`, unless somebody sets the clock before then.
     pub(super) fn wall_to_elapsed_ms(&self, now: Now, wall_ms: u64) -> u64 {
         let from_now_ms = i128::from(wall_ms) - i128::from(self.wall.now_ms(now));
         u64::try_from(i128::from(self.elapsed_ms(now)) + from_now_ms).unwrap_or(if from_now_ms < 0 {
@@ -212,7 +213,8 @@ impl LogClock {
 
     /// Records a log time from the leader of `term`.
     pub(super) fn observe(&mut self, now: Now, term: Term, log_ms: u64) {
-        // A leader that had lost time has counted it by then, in an entry that this replica has.
+        // A leader counts the time in which no replica ran once its wall clock has settled. After hearing leaders for
+        // twice as long as that takes, this replica has the entry that counts it, and has nothing left to count itself.
         let heard_us = *self.heard_us.get_or_insert(now.mono_us);
         self.lost_time &= now.mono_us.saturating_sub(heard_us) < 2 * SETTLES_US;
         self.set_anchor(now, term, log_ms);

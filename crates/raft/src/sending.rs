@@ -41,7 +41,7 @@ const SILENCE_US_MAX: u64 = 60_000_000;
 /// The pause after the first setback, the second, and so on. Each attempt may fill the follower's disk for a moment.
 const PAUSES_US: [u64; 4] = [1_000_000, 5_000_000, 20_000_000, 60_000_000];
 
-/// The snapshots that a follower has not taken, since it needs one and answers.
+/// The snapshots that have failed for a follower. They are forgotten when it needs none any more, or falls silent.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Setback {
     /// How many, but no more than there are pauses.

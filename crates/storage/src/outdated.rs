@@ -73,7 +73,7 @@ fn write(path: &Path, moving: &Moving) -> Result<(), StorageError> {
     replace(&path.join(MOVING), &serde_json::to_vec(moving).expect("names and numbers have a JSON form"))
 }
 
-/// Makes the next start set the content aside. Returns the folder that it goes to.
+/// Makes the next start set the content aside, and with `discard` delete it then. Returns the folder that it goes to.
 pub(super) fn set_aside(path: &Path, cluster: Option<u64>, discard: bool) -> Result<PathBuf, StorageError> {
     if let Some(moving) = read(path).ok().flatten().filter(|moving| !moving.back && moving.discard == discard) {
         return Ok(path.join(moving.folder));
@@ -117,7 +117,8 @@ pub(super) fn finish(path: &Path) -> Result<Option<Moving>, StorageError> {
         return Ok(None);
     }
     create_directory(&folder)?;
-    // The identity moves last. If it is there, the one in the directory is new.
+    // The identity moves last. If the copy has it, the move is done, and an identity in the data directory is a new
+    // one.
     if !folder.join("identity").exists() {
         move_aside(path, &moving.folder)?;
     }
@@ -147,7 +148,7 @@ pub(super) fn move_aside(path: &Path, copy: &str) -> Result<(), StorageError> {
             Err(error) if error.kind() == ErrorKind::ResourceBusy => move_content(&source, &source.join(copy))?,
             moved => moved.map_err(failed("set aside", &source))?,
         }
-        // In this order on disk too: where the identity is, everything is.
+        // Sync after each move, so that after a power cut a copy that has the identity has everything else too.
         sync_directory(&folder)?;
         sync_directory(path)?;
     }
@@ -161,7 +162,8 @@ fn move_back(path: &Path, copy: &str) -> Result<(), StorageError> {
         let (source, target) = (folder.join(name), path.join(name));
         let (on_its_disk, coming) = (target.join(copy), target.join(MOVING));
         if on_its_disk.exists() || coming.exists() {
-            // The new name says that what was there is removed, and that what is there from now on has come back.
+            // `target` is a mount point. Renaming the copy to `moving` records that `target` was cleared. So a start
+            // after a crash does not clear it again, which would delete the files that have already come back.
             if !coming.exists() {
                 clear(&target)?;
                 std::fs::rename(&on_its_disk, &coming).map_err(failed("rename to", &coming))?;

@@ -11,7 +11,8 @@
 //! # Invariants
 //! - Between two calls, a snapshot that is being sent has no more in memory than the keys that were changed behind the
 //!   reader, and these have a limit.
-//! - A checkpoint that does not complete the state store ends the snapshots of its group that are being sent.
+//! - A checkpoint *completes* the state store if it leaves the whole state there, bodies included. Any other checkpoint
+//!   ends the snapshots of its group that are being sent.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -151,9 +152,11 @@ impl Pieces {
                 SnapshotIoDone::Staged { ticket: stage.ticket, readable }
             }
             SnapshotIo::Load { after, bytes_max } => {
+                // `true`: read the staged state, and not the group's own.
                 SnapshotIoDone::Loaded { records: load_part(store, group, true, after.as_deref(), *bytes_max)? }
             }
             SnapshotIo::Discard => {
+                // Staging an empty first piece discards what was staged before.
                 store.stage(group, true, &[])?;
                 self.incomplete.remove(&group);
                 return Ok(None);

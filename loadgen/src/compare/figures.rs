@@ -154,7 +154,7 @@ impl Comparison {
         self.ours.figure(|sample| sample.limit_ms)
     }
 
-    /// The highest rate that they allow. None if the row is about latency.
+    /// The highest rate that syncs and round trips allow. None if the row is about latency.
     pub(super) fn limit_rate(&self) -> Option<f64> {
         Some(Limit::of(self.row)?.units? as f64 * 1e3 / self.limit_ms()?)
     }

@@ -103,13 +103,14 @@ impl Meter {
             warm_up: WARM_UP,
             duration: self.seconds,
             seed: SEED,
-            // In this step, the workloads remove what the run made.
+            // The workloads use the verification step to remove what the run made.
             verify: true,
             quiet: true,
         }
     }
 
-    /// Starts the warm-up. On a clock of its own, the meter would go on measuring after the generator has stopped.
+    /// Starts the warm-up at the instant when the generator started. With a later start of its own, the meter would go
+    /// on measuring after the generator has stopped.
     pub(super) fn begin(&self, started: Instant) {
         self.started.get_or_init(|| started);
         self.has_started.notify_one();
@@ -152,7 +153,8 @@ impl Meter {
         let result = in_time(operation).await;
         let ended = clock::now();
         match &result {
-            // Else a stall across the end would take the slowest operations out of the percentiles.
+            // An operation with a due time counts by that time. If it counted by its end, a stall across the end of the
+            // measured seconds would take the slowest operations out of the percentiles.
             Ok(()) if self.is_measured(due.unwrap_or(ended)) => {
                 self.units.fetch_add(units, Ordering::Relaxed);
                 let shard = &self.measurements[usize::try_from(worker).unwrap_or(0) % SHARDS];

@@ -2,6 +2,8 @@
 //!
 //! After a failed attempt, the endpoint is not tried again for a while, which grows with each failure. Callers get the error
 //! of the last attempt at once in the meantime, and can go on to another endpoint.
+//!
+//! An *outsider* is a node that answers but takes no part in the cluster. Its status gives the reason in `outside`.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -108,7 +108,8 @@ impl Client {
         while let Some(joined) = waiting.join_next().await {
             let result = match joined {
                 Err(_) | Ok(Ok(None)) => continue,
-                // A partition has delivered, and its task is about to finish.
+                // An error decides the wait too, so that later deliveries are given back. But if a partition has
+                // already delivered, its task is about to finish, and returning the error would strand its messages.
                 Ok(Err(_)) if decided.swap(true, Ordering::SeqCst) => continue,
                 Ok(result) => result,
             };

@@ -152,7 +152,7 @@ impl Client {
             }
             *answer = Call::new(&self.shared, request, &self.cache).run().await.and_then(operations::answer::<Enqueue>);
             if answer.is_err() {
-                // The others would wait for as long, one after the other.
+                // Give up on this queue's later messages: each would wait as long, one after the other.
                 last.insert(queue_of(request), usize::MAX);
             }
         }

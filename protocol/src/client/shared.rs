@@ -139,7 +139,8 @@ impl Shared {
         })
     }
 
-    /// The end of the time for connecting to an endpoint. It may swallow packets, and has to leave time for the others.
+    /// The end of an endpoint's share of the time until `until`. If there are others to try, it gets half, because an
+    /// address that swallows packets would use up all of it.
     pub(super) fn share(&self, endpoint: &Endpoint, until: Instant) -> Instant {
         let is_candidate = |other: &Arc<Endpoint>| other.address() != endpoint.address() && !other.is_gone();
         let has_others = !self.routes.is_configured(endpoint) || self.routes.configured().iter().any(is_candidate);
@@ -179,8 +180,9 @@ impl Shared {
         best.unwrap_or(chosen).clone()
     }
 
-    /// A healthy node refuses too if its leader has frozen, and a write that went on to that leader would end as unknown. So the other
-    /// nodes have to answer before they get a cache request. Waits for the first of them.
+    /// After a node has refused a cache request, asks the other nodes for their status, and waits for the first result.
+    /// A healthy node refuses too if its leader has frozen, and a write that failed over to that leader would end as
+    /// unknown. So nodes that have answered are preferred.
     pub(super) async fn check_others(self: &Arc<Self>, refusing: &Endpoint, until: Instant) {
         if refusing.health.is_avoided() {
             return;
@@ -283,7 +285,8 @@ impl Shared {
         Ok(reply)
     }
 
-    /// Without the leaders, requests take one more hop: any node forwards them.
+    /// Learns the leaders from a node's status. Getting no status is no error: any node forwards requests, at the cost
+    /// of a hop.
     async fn ask_for_leaders(&self, endpoint: &Arc<Endpoint>, until: Instant) -> Result<LeadersReply, Error> {
         let connection = self.connection(endpoint, until).await?;
         let answer = match connection.take_first_status() {
@@ -433,7 +436,8 @@ async fn keep_alive(shared: Weak<Shared>, session: Weak<Session>, group: u32, pu
         sleep_until(next).await;
         let (Some(shared), Some(session)) = (shared.upgrade(), session.upgrade()) else { return };
         let sent = LeaseTime::now();
-        // An acquire that waits keeps the session alive. Behind it, the cluster would have to keep the answer to each keep-alive.
+        // Skip the keep-alive if a command has renewed the session lately, as a waiting acquire does. That acquire
+        // holds `acked_below` back, so the cluster would have to store the answer to each keep-alive.
         if let Some((alive, _)) = session.alive().filter(|(alive, _)| sent < *alive + pause) {
             next = (alive + pause).awake();
             continue;

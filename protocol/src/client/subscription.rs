@@ -354,7 +354,8 @@ impl Worker {
         }
     }
 
-    /// Leaves a stream without new credit. Unsubscribing returns its deliveries to the queue, so that waits until they are settled.
+    /// Leaves a stream, which gets no new credit. Unsubscribing would return its deliveries to the queue, so the stream
+    /// stays open until the consumer is done with them. `third` is a third of the visibility timeout.
     fn leave(&mut self, stream: Stream, third: Duration) {
         // The commands under way count too, and closing the subscription still has to wait for them.
         let (earlier, unsettled) = (std::mem::take(&mut self.settling), TaskTracker::new());
@@ -401,7 +402,8 @@ impl Worker {
                 self.settling.spawn(boxed(async move {
                     let result = client.snooze(queue, receipt, delay_ms, hold).await;
                     drop(held);
-                    // Earlier credit could bring a message that the hold is meant for.
+                    // Credit follows the snooze. Sent earlier, it could bring a message that `hold` is meant to keep
+                    // back.
                     if let Some(credit) = credit {
                         tokio::spawn(boxed(credit));
                     }
@@ -419,7 +421,7 @@ impl Worker {
                 }));
             }
             Some(Done::Close(reply)) => {
-                // Without credit for more messages.
+                // Passing no stream sends the acknowledgements without granting credit for more messages.
                 self.flush(None);
                 // When the subscription ends, the node returns whatever is not acknowledged.
                 self.settling.close();
@@ -530,7 +532,8 @@ async fn stranded(shared: &Shared, endpoint: Arc<Endpoint>, connection: Arc<Conn
             better = None;
             continue;
         };
-        // It takes a second poll: after an election, nodes get ready one by one.
+        // Move only if the own node is still not ready one poll after a better one was seen: after an election, nodes
+        // get ready one by one.
         if let Some(status) = better {
             shared.routes.forget(group, &endpoint);
             shared.routes.learn_all(&status, &other);

@@ -71,7 +71,8 @@ impl Agent {
     pub(super) fn fill_answered(&mut self, turn: &mut AgentTurn<'_>, request: u64, key: &str, answer: FillAnswer) {
         let waiters = self.fill_waiters.get_mut(key);
         let Some(waiters) = waiters.filter(|waiters| waiters.asked.is_some_and(|(asked, _)| asked == request)) else {
-            // The client has gone, and returns the fill lease; or this is a copy of an answer that a client has.
+            // Nobody waits for this answer. If its client has gone, the fill lease is returned. But a duplicate of an
+            // answer that a client already got must not end that client's lease.
             if let FillAnswer::Yours { token } = answer
                 && !self.granted_fills.contains(&token)
             {

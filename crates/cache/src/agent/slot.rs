@@ -101,7 +101,8 @@ pub(super) struct Reading {
     /// How many of the waiting operations may use a fill that is not kept: those that waited when it was requested
     /// first, or when an invalidation first overtook it.
     pub(super) usable: usize,
-    /// An invalidation has overtaken the fills of the copies up to this one. They may be used once and not be kept.
+    /// An invalidation has overtaken the fills for the requests up to this number. Such a fill may be older than the
+    /// write, so it is used once and not kept.
     pub(super) poisoned_through: u64,
 }
 
@@ -180,11 +181,12 @@ pub(super) struct Leaving {
     pub(super) value: Versioned,
     /// Whether main memory lacks the value.
     pub(super) dirty: bool,
-    /// Since when; None if the value comes from the journal of a process before.
+    /// Since when it lacks the value; None if the value comes from the journal of an earlier process.
     pub(super) dirty_since_us: Option<u64>,
     /// The copy that would be left here was invalidated before it existed, so none may be kept.
     pub(super) poisoned: bool,
-    /// Writes that were unflushed when the lease expired. They are in the journal, and no reader has seen them.
+    /// Caller, version and sum of the writes that were unflushed when the lease expired. They are in the journal, and
+    /// no reader has seen them.
     pub(super) callers: Vec<(u64, Version, Option<i64>)>,
     /// If the value is large: when it was last sent, and which transaction that answered, if any.
     pub(super) large_sent: Option<(u64, Option<u64>)>,

@@ -1,4 +1,7 @@
-//! Frees space in main memory by removing evictable values. `space` says how much has to go, and `hand` what.
+//! Frees space in main memory by removing evictable values.
+//!
+//! A *scope* is a set of values that share a bound, and `space` says how much of it has to go. Its *hand* (see `hand`)
+//! is a cursor that goes through the keys in rounds and picks the victims.
 //!
 //! A value is *evictable* if its writer said so, or if its key has one of the prefixes in the home's settings. Each
 //! victim goes like an expired value: by an entry that names its version, and with all its copies. Eviction begins
@@ -123,6 +126,7 @@ impl Home {
 
     /// Whether no eviction is under way, and `more` bytes would not start one.
     pub(super) fn has_plenty_of_space(&self, memory: &Memory, payer: &Payer, more: usize) -> bool {
+        // The 1 asks for one free *part* of the space to be left, below which eviction begins: see `space`.
         let is_ample = |space: Space| space.excess(more as u64, 1) == 0;
         self.eviction.rests() && is_ample(self.space(memory, payer, 0)) && is_ample(self.room(memory))
     }

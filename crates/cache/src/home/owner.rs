@@ -146,6 +146,7 @@ impl Home {
         let copy = if keeps_no_copy { None } else { ending.copy };
         transaction.phase = Phase::commit(Some(EndingOwnership { copy, ..ending }), BTreeMap::new());
         let id = transaction.id;
+        // `true`: the write-back also ends the ownership.
         self.propose_write_back(turn, key, id, &ending.owner, dirty, true);
     }
 

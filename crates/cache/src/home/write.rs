@@ -148,7 +148,7 @@ impl Home {
         let is_evictable = turn.memory.evictable().has_prefix_of(key);
         let fits = self.ask_for_space(turn, payer, growth.more, is_evictable);
         if fits == Fits::AfterEviction {
-            // Its node sends it again.
+            // The write gets no answer, so its node sends it again. Meanwhile eviction frees the space.
             return;
         }
         // The home does not see an owner's local writes. So in the last fifth of a payer's quota, writes go through to

@@ -133,7 +133,7 @@ pub struct Own {
     /// The grant of a lock that the write depends on, checked in the same entry before this is applied.
     #[serde(default)]
     pub if_token: Option<IfToken>,
-    /// Steps applied in the same entry as the write. If it is refused, so is the write.
+    /// Steps applied in the same entry as the write. If they are refused, so is the write.
     #[serde(default)]
     pub steps: Option<Steps>,
     /// The count of the value's version: the number of earlier writes that share this entry. From feature level 5.

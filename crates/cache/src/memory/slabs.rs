@@ -118,6 +118,7 @@ impl ChangeFilter {
 }
 
 impl Slabs {
+    /// Notes a changed cell for the next checkpoint. `is_packed`: the group already stores its cells in slabs.
     pub(super) fn note(&mut self, changed: Packed, is_packed: bool) {
         if !is_packed {
             self.unmoved.replace(changed.clone());

@@ -24,9 +24,9 @@ use serde::{Deserialize, Serialize};
 pub(crate) use self::hit_rates::{Class, HitRates};
 use self::hit_rates::{Tallies, Tally};
 
-/// A bucket that is not split yet has twice the keys, and smaller ones would overflow.
+/// Slots in a bucket. A bucket that is not split yet has twice the keys, so with fewer slots it would overflow.
 const SLOTS: usize = 32;
-/// The other slots are for keys that have no value now.
+/// The table has a bucket for so many keys of main memory. The other slots are for keys that have no value now.
 const KEYS_PER_BUCKET: usize = 8;
 /// What a key of main memory costs here.
 pub(super) const BYTES_PER_KEY: u64 = size_of::<[Slot; SLOTS]>().div_ceil(KEYS_PER_BUCKET) as u64;
@@ -164,11 +164,11 @@ pub struct Uses {
     /// Uses since a bucket was halved, and that bucket.
     uses: usize,
     halved: usize,
-    /// The next bucket to search for news.
+    /// The bucket that was searched last for *news*: counts that the followers lack.
     hand: usize,
-    /// So many buckets from there on may have news.
+    /// So many buckets after `hand` may have news.
     untold: usize,
-    /// In so many, every count is news to some follower.
+    /// In so many buckets after `hand`, every count above `UNREAD` is sent, because a follower may have restarted.
     unknown: usize,
 }
 
@@ -275,7 +275,7 @@ impl Uses {
     }
 
     /// The next counts for the followers. If they are lost, the next read of each key or its halving fixes that.
-    /// `with_tallies`: every node reads them.
+    /// `with_tallies`: all nodes understand tallies, so those may be sent too.
     pub fn take_news(&mut self, with_tallies: bool) -> Option<UsesNews> {
         let mut counts = Vec::new();
         for _ in 0..self.untold.min(TOLD_MAX) {

@@ -1,5 +1,5 @@
-//! Operations on many messages of one queue: purge, redrive of dead messages, both for what a search has picked, and
-//! holding deliveries.
+//! Operations on many messages of one queue: purge, redrive of dead messages, changes to the messages that a search has
+//! picked, and holding deliveries.
 //!
 //! The first two go through the queue by id. If the budget of an entry ends first, the caller keeps the [`Progress`],
 //! and a later entry with the same command goes on from there. No message is taken twice, nor one that came after the

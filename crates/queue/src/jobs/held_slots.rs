@@ -1,4 +1,5 @@
-//! The slots of jobs that were cancelled, purged, or deleted by an old receipt handle while they ran.
+//! The slots of jobs that were cancelled, purged, or deleted by an old receipt handle while they ran. A *slot* here is
+//! a job's place among those that the limits allow in flight.
 //!
 //! The message is gone at once, but its worker goes on until it notices. So the job holds its slot until the worker
 //! returns the receipt, in whichever way, or until the visibility timeout ends. The worker's command is refused as for

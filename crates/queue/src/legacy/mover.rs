@@ -5,9 +5,11 @@
 //!   ShowQueue --> PeekMove --> (ShowQueue of their first queue) --> EnqueueBatch at the target --> RecordMove
 //! ```
 //!
-//! A task copies ready messages. So before it peeks, a `RecordMove` holds the queue's deliveries until the round's end.
+//! A *task* is a move that a client has started, and copies ready messages. A consumer could take one of them
+//! meanwhile. So before the task peeks, a `RecordMove` holds the queue's deliveries until the round's end.
 //!
-//! Below feature level 4 the cluster refuses both commands. `Peek` and `SettleMove`, which know no jobs, stand in.
+//! Below feature level 4 the cluster refuses `PeekMove` and `RecordMove`. `Peek` and `SettleMove`, which know no jobs,
+//! stand in.
 //!
 //! # Invariants
 //! - A message is removed only after the target has stored its copy. So a round may stop anywhere, and two may overlap.
@@ -69,7 +71,7 @@ pub struct Mover {
     queue: String,
     source: Source,
     to: String,
-    /// The queue of the partition that the messages go back to, until it was asked.
+    /// If the messages go back to a partition: the name of the whole queue, until `ask_whole` has used it.
     whole: Option<String>,
     /// The first messages up to this id go back to the same queue.
     alike_through: u64,
@@ -91,7 +93,7 @@ pub struct Mover {
     probed_target: Option<String>,
     /// Whether the cluster is below feature level 4.
     is_old: bool,
-    /// The request that stands in for the current one there.
+    /// The request to send if the cluster refuses the current one because it is below feature level 4.
     old_peek: Option<Peek>,
 }
 
@@ -100,7 +102,7 @@ fn ask(request: impl Into<Request>) -> MoveStep {
 }
 
 impl Mover {
-    /// Begins a round of one of the [due moves](crate::State::due_moves).
+    /// Begins a round of one of the [due moves](crate::State::due_moves). `task` is 0 for the move of dead letters.
     pub fn begin(queue: &str, task: u64) -> (Self, MoveStep) {
         let source = if task == 0 { Source::DeadLetters } else { Source::Task { before_id: task } };
         (Self { queue: queue.to_owned(), source, ..Self::default() }, ask(ShowQueue { queue: queue.to_owned() }))
@@ -273,7 +275,8 @@ impl Mover {
             copy.job = None;
             past.retain(|header| ![Header::EARLIER, Header::UNIQUE, Header::DEATHS].contains(&header.name.as_str()));
         }
-        // Also without room: the target then refuses the copy, and the job stays whole.
+        // The header with the steps is added even if it does not fit. The target then refuses the copy, and the job
+        // stays here and loses no steps.
         copy.headers.extend(steps.as_ref().map(steps_header));
         for header in past {
             let room = ENQUEUE_BATCH_BYTES_MAX.saturating_sub(copy.payload_bytes());
@@ -284,8 +287,8 @@ impl Mover {
         copy
     }
 
-    /// The queue in which messages have died has to confirm that: its name may be another queue's by now, and before
-    /// version 0.3.0 any sender could write the header.
+    /// Before messages go back to the queue that their header names, checks that it sends its dead letters here. Its
+    /// name may be another queue's by now, and before version 0.3.0 any sender could write the header.
     fn confirm(&mut self, shown: QueueShown) -> MoveStep {
         match shown.policy.map(|policy| policy.partitions) {
             Some(count @ 2..) => self.choose_partition(count),
@@ -303,7 +306,7 @@ impl Mover {
         self.skip(self.alike_through, false)
     }
 
-    /// The partitions have changed since the messages died.
+    /// Asks about the whole queue, because its partitions have changed since the messages died.
     fn ask_whole(&mut self) -> MoveStep {
         let whole = self.whole.take().unwrap_or_default();
         self.ask_target(whole)
@@ -347,7 +350,8 @@ impl Mover {
         }
     }
 
-    /// Lets the move go on behind this message.
+    /// Leaves the messages up to `through` where they are, and lets the move go on behind them. `unwanted`: they have
+    /// another cause than the task takes, as opposed to being unable to move.
     fn skip(&mut self, through: u64, unwanted: bool) -> MoveStep {
         self.copies.clear();
         let mut record = RecordMove::new(&self.queue, self.task(), "", Vec::new());
@@ -368,6 +372,7 @@ impl Mover {
         if has_held || ends || text != self.last_error { self.settle(text, ends) } else { MoveStep::Retry }
     }
 
+    /// Removes the copied messages from the source, and records `error`, which is empty for none. `ends` ends the task.
     fn settle(&self, error: String, ends: bool) -> MoveStep {
         let ids = self.copies.iter().map(|(id, _)| *id).collect();
         ask(SettleMove { queue: self.queue.clone(), task: self.task(), ids, trouble: error, ends })

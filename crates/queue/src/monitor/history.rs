@@ -9,19 +9,19 @@ use trine_protocol::queue::{FinishedJob, JobState, QueueHistory, ShowHistory, Ta
 
 /// For how long the samples of traffic are kept.
 const KEPT_MS: u64 = 3_600_000;
-/// A longer name counts with the messages that have none.
+/// The longest name of a task. A message with a longer one counts as naming no task.
 const TASK_BYTES_MAX: usize = 200;
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Histories {
     by_name: BTreeMap<Arc<str>, History>,
-    /// How often any was used.
+    /// Counts the uses of all histories, and so tells which was used last.
     uses: u64,
     /// The task of each message whose task has figures.
     tasks: BTreeMap<Index, Arc<str>>,
 }
 
-/// The times are elapsed times.
+/// The history of one queue. Its times are elapsed times.
 #[derive(Clone, Debug, Default)]
 struct History {
     /// The value of [`Histories::uses`] when it was last used.
@@ -31,7 +31,7 @@ struct History {
     /// Oldest first. The name of the task is shared, so that no job allocates one.
     finished: VecDeque<(FinishedJob, Option<Arc<str>>)>,
     tasks: BTreeMap<Arc<str>, TaskFigures>,
-    /// The figures of the jobs that name no task, or one too many.
+    /// The figures of the jobs that name no task, or whose task came after the queue had `TASKS_MAX` others.
     others: TaskFigures,
 }
 

@@ -220,7 +220,8 @@ pub(crate) fn job_of_batch(batch: &EnqueueBatch, message: &BatchMessage) -> Subm
     let mut job = batch.single(message.clone());
     // The condition was checked once for the whole batch. It holds even if an earlier message has dropped the delivery.
     job.if_delivery = None;
-    // A batch may have larger headers than a single job, and only the presence of this one matters to the queue.
+    // A batch may have larger headers than the check of a single job allows. The queue only needs to know whether
+    // `AGAIN` is present, so the rest is dropped.
     job.headers.retain(|header| header.name == Header::AGAIN);
     for header in &mut job.headers {
         header.value.clear();

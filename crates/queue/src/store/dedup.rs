@@ -2,8 +2,10 @@
 //!
 //! An id is remembered in elapsed time, for the window of its queue, counted from the first message. It outlives the
 //! message and the queue, because a client may retry after both are gone. The ids are part of the snapshot.
-//! Those that a client makes up for its own retries are forgotten earlier: see `dedup_stream`. One that was sent
-//! with `dedup_ms` counts in log time.
+//! An id that was sent with `dedup_ms` counts in log time.
+//!
+//! The ids that a client makes up for its own retries form a *stream*, and are forgotten earlier: see `dedup_stream`.
+//! Each has a number and a *floor*, below which all sends of the stream have ended.
 //!
 //! # Caveats
 //! - An id that arrives in the first seconds after every replica was down counts in log time: the lag of elapsed time is
@@ -110,7 +112,7 @@ impl Dedup {
     /// Refuses a late copy of a send that its client has ended, because its id may be forgotten.
     pub(crate) fn check_not_ended(&self, queue: &str, id: &str) -> Result<(), Error> {
         let Some(StreamId { stream, number, .. }) = StreamId::parse(id) else { return Ok(()) };
-        // 'g' follows all hex digits.
+        // 'g' sorts after all hex digits, so this bound includes every id of the stream.
         let newest = self.of_stream(queue, stream, "g").next_back();
         let floor = newest.and_then(|(id, _)| StreamId::parse(id)).map_or("", |newest| newest.floor);
         if number < floor {

@@ -61,7 +61,8 @@ pub(crate) struct Marks {
     pub set_aside: bool,
     /// The longest time from the start of a delivery to its timeout, among those under this suspicion.
     pub crash_after_ms: u64,
-    /// The delivery in flight has run so much longer than that, that it is unlikely to be the cause.
+    /// The delivery in flight has run so much longer than `crash_after_ms` that it is unlikely to have caused the
+    /// crash.
     pub has_outlasted: bool,
     /// The sum of the delays of the declines in a row; 0 if the last delivery was not declined.
     pub declined_ms: u64,
@@ -88,7 +89,7 @@ impl Serialize for Marks {
 }
 
 impl Marks {
-    /// None unless the message has timed out.
+    /// How the message may share a consumer with others; None unless it has timed out.
     pub(crate) fn sharing(self) -> Option<Sharing> {
         match (self.suspicion, self.is_last_attempt) {
             (Suspicion::None, _) => None,

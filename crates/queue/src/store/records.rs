@@ -267,7 +267,7 @@ impl Store {
             queue.retrying.insert(id);
         }
         if delivery.suspicion() != Suspicion::None {
-            // `apply_restored_settings` finds the queue by this.
+            // `apply_restored_settings` recognizes a queue with timed-out messages by its having features.
             queue.features.get_or_insert_default();
         }
         if let Some(mark) = delivery.attempt() {

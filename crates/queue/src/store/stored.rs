@@ -118,7 +118,7 @@ pub(crate) fn message_key(kind: Kind, id: Index) -> Vec<u8> {
     [&[record::prefix::QUEUE, kind.letter()], id.to_be_bytes().as_slice()].concat()
 }
 
-/// The message that such a record belongs to.
+/// The id in a key that `message_key` has made.
 pub(crate) fn message_id(key: &[u8]) -> Result<Index, BadRecord> {
     let id = key.get(2..).and_then(|id| id.try_into().ok()).map(u64::from_be_bytes);
     id.filter(|id| *id > 0 && *id <= ID_MAX).ok_or_else(|| BadRecord::new(key, "no message's id"))
@@ -168,7 +168,7 @@ pub(crate) fn turn_key((queue, priority, tenant): &TurnKey) -> Vec<u8> {
     [vec![record::prefix::QUEUE, Kind::Turn.letter()], record::encode(&(&**queue, priority, tenant))].concat()
 }
 
-/// What such a key names.
+/// The parts of a key that `turn_key` has made.
 pub(crate) fn turn_entry(key: &[u8]) -> Result<TurnKey, BadRecord> {
     let (queue, priority, tenant): (String, _, _) = record::decode(key, &key[2..])?;
     Ok((queue.into(), priority, tenant))

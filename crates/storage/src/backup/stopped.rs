@@ -91,6 +91,8 @@ impl Stopped {
         &self.roster
     }
 
+    /// The term and index of the last entry of this node's replica. None if it has no data, or was removed from the
+    /// group.
     fn newness(&self, group: GroupId) -> Option<(u64, u64)> {
         let Identity { node, incarnation, joins, .. } = self.identity;
         self.groups.get(&group)?.newness(ReplicaId::of(node, incarnation, joins))
@@ -98,6 +100,7 @@ impl Stopped {
 
     /// The voters of a group, as far as this node knows.
     fn voters(&self, group: GroupId) -> BTreeSet<ReplicaId> {
+        // `false` leaves out the learners.
         let founders = || self.roster.placement(group, false).into_iter().collect();
         self.groups[&group].membership().map_or_else(founders, |members| members.all_voters())
     }

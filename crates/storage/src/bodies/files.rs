@@ -8,6 +8,8 @@
 //!   12  u64 log index, which is the message's id
 //! ```
 //! As in the log, a record is valid only where it was written, because the checksum covers its location.
+//!
+//! To *carry* a file is to copy its live bodies to the file that is being written, so that it can be removed.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

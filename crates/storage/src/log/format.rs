@@ -229,7 +229,7 @@ pub(super) fn put_header(buffer: &mut Vec<u8>, owner: &Owner, at: Position, kind
 
 /// Begins with the record's location, and so binds the record to it. `header` is without its last field, the checksum.
 fn checksum(owner: &Owner, segment: u64, offset: u64, header: &[u8], payload: &[u8]) -> u32 {
-    /// Bytes before the first whole word would cost an instruction each.
+    /// Aligned, because the CRC takes an instruction for each byte before the first whole word.
     #[repr(align(8))]
     struct Head([u8; 24 + RECORD_HEADER_BYTES - 4]);
     let Head(head) = &mut Head([0; 52]);

@@ -181,7 +181,8 @@ impl Recovery {
         Ok(())
     }
 
-    /// Applies one record.
+    /// Applies one record. `first`: it is the first of its segment. The `true` passed to a group's `Fold` makes it keep
+    /// the entries themselves, and not only their locations.
     fn fold(&mut self, segment: u64, record: &Record<'_>, first: bool) -> Result<(), String> {
         let location = RecordLocation { segment, offset: self.offset };
         if first != (record.kind == Kind::Base) {

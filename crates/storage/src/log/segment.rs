@@ -31,7 +31,8 @@ pub(super) fn end_of_data(segment: &[u8]) -> usize {
     let rest = &segment[..segment.len() - empty_bytes];
     rest.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1)
 }
-/// The largest round after which it does so. For larger ones, writing each block twice costs more than the metadata.
+/// Zeros are written ahead only after a *round* (the records of one sync) of up to this size. For larger rounds,
+/// writing each block twice costs more than the metadata.
 const SMALL_ROUND_BYTES_MAX: u64 = 16 * 1024;
 
 /// A payload of this length skips the buffer.
@@ -171,7 +172,7 @@ impl<M: Medium> Segment<M> {
         self.written + self.buffer.len() as u64
     }
 
-    /// Adds bytes. Many go to the operating system at once, because a system call costs less than their copy.
+    /// Adds bytes. A large payload skips the buffer, because a system call costs less than copying it.
     pub(super) fn append(&mut self, bytes: &[u8]) -> Result<(), StorageError> {
         if bytes.len() < UNBUFFERED_BYTES_MIN {
             self.buffer.extend_from_slice(bytes);

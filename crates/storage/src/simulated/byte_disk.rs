@@ -36,7 +36,7 @@ pub struct ByteDisk {
     state: Bodies<SimState, SimFiles>,
     identity: Identity,
     options: LogOptions,
-    /// Where the log ended at the last sync.
+    /// Where the log ended at the last sync: segment and offset.
     synced: (u64, u64),
     /// Everything before this position was durable, as a record synced later says.
     proven: (u64, u64),

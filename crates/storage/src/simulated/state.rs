@@ -73,7 +73,7 @@ impl Unsynced {
 pub(crate) struct SimState {
     durable: BTreeMap<GroupId, GroupState>,
     state: BTreeMap<GroupId, GroupState>,
-    /// Staged snapshot pieces. A crash takes it.
+    /// Staged snapshot pieces. A crash loses them.
     staged: BTreeMap<GroupId, BTreeMap<Vec<u8>, Bytes>>,
     /// Writes since the last sync.
     pending: Vec<Unsynced>,
@@ -121,7 +121,7 @@ impl SimState {
         if self.failed { Err(refused("write the state")) } else { Ok(()) }
     }
 
-    /// The first write that fails is pending all the same.
+    /// The first write that fails still joins `pending`, because a real write may reach the disk before its error.
     fn write(&mut self, write: Unsynced) -> Result<(), StorageError> {
         if !self.failed {
             write.apply(&mut self.state);

@@ -1,4 +1,4 @@
-//! The thread that writes the log.
+//! The thread that writes the log. It works in *rounds*: it appends the writes that wait, and syncs once for all.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex};
@@ -101,7 +101,7 @@ impl<L: LogStore + Send + 'static> LogWriter<L> {
     ///
     /// After each round, `completed` is called with the highest durable sequence of each group in it. Neither
     /// `completed` nor `fatal` may block. `micros` reads a monotonic clock. Snapshots go to `state` first. With
-    /// `loans`, their borrower writes some of the rounds.
+    /// `loans`, the log is at times lent to another thread, which then writes the rounds: see `loan`.
     ///
     /// # Errors
     /// If the operating system cannot start a thread.
@@ -218,7 +218,7 @@ impl<L: LogStore + Send + 'static> Worker<L> {
             match log.append(write) {
                 Err(error) if error.is_retryable() && !self.inbox.is_stopping() => {
                     std::thread::sleep(SPACE_RETRY);
-                    // It removes the segments that are no longer needed.
+                    // `idle` frees space by removing the segments that are no longer needed.
                     log.idle((self.micros)())?;
                 }
                 appended => return appended,
@@ -291,7 +291,7 @@ fn has_snapshot(write: &Write) -> bool {
     write.raft.as_ref().is_some_and(|raft| raft.snapshot.is_some())
 }
 
-/// The approximate size of a write's data in bytes.
+/// The approximate size of a write's data in bytes. The write and each of its records count 32 for their other fields.
 fn data_bytes(write: &Write) -> usize {
     let entries = write.raft.iter().flat_map(|raft| &raft.entries).map(|entry| entry.data.len() + 32);
     let journal = write.journal.iter().map(|record| match record {

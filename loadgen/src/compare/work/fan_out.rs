@@ -191,6 +191,7 @@ impl<S: Topics> FanOut<S> {
             while let Some(ended) = publishers.join_next().await {
                 ended.expect("no publisher panics")?;
             }
+            // All permits are back once the slowest consumer has acknowledged every message.
             drop(self.room.acquire_many(LAG_MAX).await);
             Ok(())
         };

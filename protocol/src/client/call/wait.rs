@@ -101,6 +101,7 @@ impl Call<'_> {
         let far = Duration::from_secs(10 * 365 * 86_400);
         self.until = begun + total.unwrap_or(far).min(far);
         let mut after = LeaseTime::now();
+        // Takes the wait back if this future is dropped. It is set once the acquire has a sequence in a session.
         let mut back = None;
         loop {
             let target = self.target();
@@ -182,7 +183,7 @@ impl Call<'_> {
         acquire: &Acquire,
         back: &mut Option<CancelOnDrop>,
     ) -> Result<Response, Failure> {
-        // Of this, one among several endpoints gets a half.
+        // Two slices, because `connection` gives an endpoint only half of the time if there are others to try.
         let until = self.until.min(clock::now() + 2 * slice);
         let connection = self.shared.connection(target, until).await.map_err(Failure::NotSent)?;
         if back.is_none() {

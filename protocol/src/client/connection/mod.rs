@@ -48,7 +48,8 @@ const GRACE: Duration = Duration::from_millis(100);
 /// For this long, all subscriptions on a connection share one status of its node.
 const STATUS_CACHED_FOR: Duration = Duration::from_millis(250);
 
-/// An offer of a session is valid for at least the session's timeout. The other half is left for retries.
+/// For how long a session that came with the greeting is taken up: half of its timeout. The offer is valid for at least
+/// the whole timeout, which leaves the other half for retries.
 const OFFERS_USED_FOR: Duration = Duration::from_millis(OFFERED_SESSION_MS as u64 / 2);
 
 /// Handles pushes.
@@ -75,9 +76,10 @@ pub(super) struct Connection {
     certificate_ends: Option<u64>,
     ids: AtomicU64,
     permits: Arc<Semaphore>,
-    /// For requests that may take long, in addition to the other permit.
+    /// A request that may take long needs one of these in addition to one of `permits`.
     long_permits: Arc<Semaphore>,
-    /// For watches, in addition to both, so that they leave slots to the waits for messages and locks.
+    /// A watch needs one of these in addition to the other two, so that watches leave slots to the waits for messages
+    /// and locks.
     watch_permits: Arc<Semaphore>,
     in_flight_max: usize,
     in_flight: Arc<InFlight>,

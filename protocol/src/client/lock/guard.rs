@@ -48,7 +48,8 @@ pub struct Guard {
     pub(in crate::client) key: Option<HeldKey>,
 }
 
-/// Releases what is left when the guard is dropped and its last reentry or release has been answered.
+/// Stands for the guard's *entries* into the lock: the acquire and each reentry. It releases those that are left once
+/// the guard is dropped and its last reentry or release has been answered.
 struct Entries {
     held: Arc<Held>,
     grant: Arc<Grant>,
@@ -320,7 +321,8 @@ impl Guard {
         answer::<Release>(self.call_counted(release.into(), -1, Some(under_way)).await?)
     }
 
-    /// Enters or leaves the lock in a task of its own, so that the count is right even if the caller drops this future.
+    /// Enters (`change` is 1) or leaves (-1) the lock in a task of its own, so that the count of entries is right even
+    /// if the caller drops this future.
     async fn call_counted(
         &self,
         request: Request,
@@ -380,7 +382,8 @@ impl Drop for Entries {
                 runtime.spawn(boxed(grant.release_rest(held.client.clone())));
             }
         } else if held.state().lost.is_none() {
-            // A session that is only late goes on, and keeps its locks.
+            // The deadline is not checked here: a session whose keep-alive is only late goes on, and would keep the
+            // lock.
             let release = grant.release.clone().into();
             runtime.spawn(boxed(async move {
                 for _ in 0..inside {

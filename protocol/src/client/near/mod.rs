@@ -103,6 +103,7 @@ struct Counts {
 
 /// A connection and its copies.
 struct Link {
+    /// The random id, never 0, by which the node knows this set of copies.
     copies: u64,
     endpoint: Arc<Endpoint>,
     connection: Connection,
@@ -180,7 +181,8 @@ impl Inner {
 
     /// Requests a value to keep. None if there was no usable answer.
     async fn fetch(self: &Arc<Self>, key: &str, until: Instant) -> Option<Got> {
-        // A move costs all copies, so the link leaves only a node that has failed, and only for one that has not.
+        // Changing nodes loses all copies, so the link leaves only a node that has failed, and only for one that has
+        // not.
         self.current.lock().take_if(|link| link.endpoint.health.is_avoided() && !self.best().health.is_avoided());
         self.current.lock().take_if(|link| !link.connection.is_usable());
         let link = self.link(until).await?;

@@ -48,6 +48,7 @@ struct Copy {
 #[derive(Debug)]
 struct Fetching {
     key: String,
+    /// A notice has arrived since the read began. The answer may be older than that write, so it is not kept.
     outdated: bool,
 }
 

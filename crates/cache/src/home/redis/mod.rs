@@ -258,7 +258,8 @@ impl Home {
         }
     }
 
-    /// The key may have been written in Redis.
+    /// The key may have been written in Redis. A fetch under way may have read the older value, so it is *poisoned*:
+    /// its answer is dropped, and the fetch repeated. Copies are compared with the value in Redis.
     fn suspect(&mut self, memory: &Memory, key: &str) {
         if let Some(Phase::Redis { poisoned }) = self.directory.phase_mut(key) {
             mark(Rare::FetchPoisoned);

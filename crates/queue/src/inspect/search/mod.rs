@@ -281,7 +281,7 @@ impl Scan {
         }
     }
 
-    /// Whether the answer would have all that it may with so many more.
+    /// Whether the answer would reach its maximum of messages or picks with `more` further ones.
     fn is_full(&self, more: usize) -> bool {
         let count_max = if self.request.count_max == 0 { BATCH_MAX } else { self.request.count_max };
         matches!(self.request.wants, Wanted::Messages | Wanted::Picks)

@@ -70,8 +70,9 @@ pub(super) struct MoveRunner {
     failure: String,
     /// The jobs of a task that their targets have rejected. A page may be read again, and they must not be sent again.
     rejected: BTreeSet<Index>,
-    /// Whether it has sent a batch. The first one goes to a full target too, because that may be full of the copies of these
-    /// very jobs, which the mover of feature level 4 has stored. It recognises those only for a time.
+    /// Whether it has sent a batch. The first one is sent even to a full target, which may be full of copies of these
+    /// very jobs that the mover of feature level 4 has stored. The target recognises them as duplicates only for a
+    /// time.
     has_sent: bool,
 }
 
@@ -225,7 +226,7 @@ impl MoveRunner {
         Next::Pause(pause_ms)
     }
 
-    /// Ends the scan that has the turn, or repeats it. Returns the pause for that.
+    /// Ends the scan that has the turn, or queues its repetition. Returns the pause before the next round.
     fn end_scan(&mut self) -> u64 {
         let Some(scan) = self.scans.pop_front() else { return 0 };
         self.scans.extend(scan.repeated());
@@ -289,7 +290,7 @@ impl MoveRunner {
         to: &str,
         first_bytes: usize,
     ) -> Result<usize, Stop> {
-        // Dead messages wait for a better target, but somebody watches a task.
+        // A refusal ends a task, because somebody waits for its result. Dead letters wait for a better target.
         let stop = |error: Error| match error.code.outcome() {
             Outcome::Refused if self.is_task() => Stop::Refused(error_text(&error)),
             _ => Stop::Blocked(error),
@@ -302,7 +303,8 @@ impl MoveRunner {
         if let Some(error) = target.error.as_ref().filter(may_be_changing) {
             return Err(Stop::Blocked(error.clone()));
         }
-        // The queue in which jobs have died has to confirm that: its name may be another queue's by now.
+        // Jobs go back to the queue in which they died only if it still sends its dead letters here: its name may be
+        // another queue's by now.
         if terms.task.to.is_empty() && target.dead_to != *source {
             return Err(Stop::Refused(SOME_STAY.to_owned()));
         }
@@ -319,7 +321,8 @@ impl MoveRunner {
         target.error.filter(|error| error.code != ErrorCode::TooLarge).map_or(Ok(target.room), |error| Err(stop(error)))
     }
 
-    /// Lets a destination wait from behind this id. Returns whether the scan that has the turn has to wait with it.
+    /// Lets the jobs for a destination wait; their scan resumes after the id `after`. If the move has other
+    /// destinations, this one gets a scan of its own. Returns whether the scan that has the turn has to wait.
     fn block(&mut self, terms: Option<&MoveTerms>, destination: &str, after: Index, error: &Error) -> bool {
         let has_many_destinations = self.is_task() && terms.is_none_or(|terms| terms.task.to.is_empty());
         let mut waiting = self.scans[0].clone();
