@@ -32,7 +32,7 @@ const SAMPLES_MAX = 30;
  * @property {number | ((data: T) => number)} [everyMs]
  * @property {(now: T, before: T, seconds: number) => Figures} [sample] Makes a sample of two answers in a row.
  * @property {(before: T | undefined, isAfterAction: boolean) => Promise<T>} [load] Takes the place of the route's request.
- * @property {boolean} [isHeld] Keeps the answer as it is, until an action.
+ * @property {boolean} [isHeld] Stops the polling, so that the answer changes only at `refresh`.
  */
 
 /** @type {Map<string, Source>} */
@@ -82,7 +82,7 @@ async function ask(source, isAfterAction = false) {
   if (round !== source.round) return;
   source.isAwaited = false;
   if (source.options.isHeld && !isAfterAction) {
-    // The user has chosen rows meanwhile, which must not move. The source is asked again as soon as it is let go.
+    // The user has chosen rows meanwhile, which must not move. The source is asked again as soon as `isHeld` ends.
     source.dueMs = 0;
     return;
   }
@@ -138,7 +138,7 @@ function unsettle() {
   delete document.body.dataset.settled;
 }
 
-/** Asks for everything now, after an action. */
+/** Asks for everything now. Call it after an action, which is any change that the user makes to the cluster. */
 export function refresh() {
   unsettle();
   for (const source of sources.values()) {

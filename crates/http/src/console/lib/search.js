@@ -64,7 +64,7 @@ export function listing(criteria, after, isHeld) {
     const begun = before?.goesOn && !isAfterAction ? before : undefined;
     const page = await find(criteria, begun?.next ?? after, PAGE - (begun?.messages.length ?? 0));
     const messages = [...(begun?.messages ?? []), ...page.messages];
-    // Large bodies fill an answer early, and are not worth a second one.
+    // If every examined message matched, a short answer was cut for its large bodies, and the rest is not worth a second request.
     const isFull = messages.length >= PAGE || page.isPeeked || page.messages.length === page.examined;
     return Object.assign(page, {
       messages,
@@ -87,7 +87,7 @@ export function listing(criteria, after, isHeld) {
 const earlier = (one, other) => (one && other ? Math.min(one, other) : (one ?? other));
 
 /**
- * The messages of a state that have a cause. That of a scheduled job is what it waits for in its steps.
+ * The messages of a state that have a cause. The cause of a scheduled job is what it waits for in its steps.
  * @param {string} queue
  * @param {State | undefined} state
  * @param {string} [cause] Without it, any.
@@ -103,6 +103,7 @@ export const withCause = (queue, state, cause) => ({ queue, state, cause, steps:
  */
 export function causes(queue, state, requestsMax = CAUSE_REQUESTS_MAX) {
   async function load() {
+    // Here `steps` counts the requests. The more a result has taken, the less often it is refreshed.
     const all = { ...(await call("queue/causes", withCause(queue, state))), steps: 1 };
     for (; all.next && all.steps < requestsMax; all.steps++) {
       const { groups, examined, next } = await call("queue/causes", { ...withCause(queue, state), after: all.next });
@@ -120,7 +121,7 @@ export function causes(queue, state, requestsMax = CAUSE_REQUESTS_MAX) {
 }
 
 /**
- * Counts the messages that match. A change with the selection leaves all others alone.
+ * Counts the messages that match. A change with the returned `selection` leaves all others alone.
  * @param {Criteria} criteria
  * @param {() => boolean} isWanted
  * @returns {Promise<{ messages: number, selection: Selected }>}

@@ -13,7 +13,7 @@ import { card } from "./basics.js";
 
 /** @typedef {[figure: string, label: string, tone: string]} ChartLine */
 
-/** An hour has more samples than a chart has pixels, so those of `pointMs` become one point. */
+/** An hour has more samples than a chart has pixels, so all samples within `pointMs` become one point. */
 const SPANS = [
   { name: "5m", title: "5 min", ms: 300_000, tickMs: 60_000, pointMs: 1 },
   { name: "1h", title: "1 h", ms: HOUR_MS, tickMs: 900_000, pointMs: 30_000 },
@@ -99,8 +99,8 @@ function merged(samples, names) {
  * @param {Series} series
  * @param {ChartLine[]} lines
  * @param {(value: number) => string} format
- * @param {number} topMin The end of the axis without data.
- * @param {number} topMax The end of an axis of shares.
+ * @param {number} topMin The vertical axis reaches at least this value, even without data.
+ * @param {number} topMax It reaches at most this value, for a share that cannot exceed the whole.
  */
 export function chart(title, aside, series, lines, format, topMin = 1, topMax = Infinity) {
   const span = spanOf(series);
@@ -158,7 +158,8 @@ export function chart(title, aside, series, lines, format, topMin = 1, topMax = 
 }
 
 /**
- * Where two lines are equal, the later one shows: the failures, if every message fails. One that is always 0 lies lowest.
+ * A later line covers an earlier one where both are equal, so the failures show if every message fails. Lines that are always 0 are drawn
+ * first, and cover no other.
  * @param {ChartLine[]} lines
  * @param {Sample[]} points
  */

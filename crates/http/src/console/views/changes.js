@@ -69,7 +69,7 @@ async function bury(named, selections) {
 
 /** @param {string} queue @param {string} shown The state that the question begins with. */
 export function purge(queue, shown) {
-  // The last one stands for all states.
+  // `undefined` stands for all states together.
   const states = [...STATE_NAMES, undefined];
   askAfter(
     `Purge ${queue}?`,

@@ -25,7 +25,7 @@ const STATES = {
   I: ["Invalid", "No copy"],
 };
 /**
- * The states between two others.
+ * The states of a line that waits for the home. The letters say from where to where, such as IS from Invalid to Shared.
  * @type {Record<string, string>}
  */
 const TRANSIENT = { IS: "Fetching", IS_I: "Fetching", IM: "Acquiring", SM: "Upgrading", MI: "Handing over" };
@@ -164,7 +164,7 @@ function memory(home) {
 /**
  * A bar with the states of one line over time. It is blank before the oldest change that the node remembers.
  * @param {Line} line
- * @param {number} passedMs
+ * @param {number} passedMs The age of the answer that has the line.
  */
 function lane({ node, state, changes }, passedMs) {
   // In percent of the bar. The last state has no next change, and reaches the end.

@@ -12,7 +12,7 @@ import { filter, pager, table } from "../parts/table.js";
 import { waits } from "./waits.js";
 
 const PAGE = 100;
-/** Locks in the picture. Each takes a request. */
+/** The most locks in the picture of who waits for whom. Each takes a request. */
 const PICTURED_MAX = 8;
 
 /**
@@ -69,7 +69,7 @@ function askToForce(lock, { holders, holders_total }) {
   );
 }
 
-/** @param {string} lock @param {string} kind */
+/** @param {string} lock @param {string} kind The button's classes in a table row; empty in a heading. */
 function forceButton(lock, kind) {
   const force = () =>
     askAfter(

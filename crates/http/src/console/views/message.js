@@ -30,7 +30,8 @@ const STATE_OF_JOB = { waiting: "ready", delayed: "scheduled", running: "in_flig
 const stageOf = (job) => JSON.stringify([job.state, job.message?.deliveries, openWaits(job).map(({ name }) => name)]);
 
 /**
- * A job's state has no body and no last failure, so a search brings those whenever it has changed. They stay when the job leaves.
+ * A job's state has no body and no last failure, so a search fetches them whenever `stageOf` changes. The page keeps them after the job has
+ * left its queue.
  * @param {string} queue
  * @param {number} id
  * @param {Job | undefined} before

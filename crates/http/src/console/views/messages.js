@@ -54,13 +54,14 @@ export function searchField() {
  * @param {string} queue
  * @param {State | undefined} state Without it, a search goes through all.
  * @param {Queue | undefined} shown
- * @param {State | undefined} narrower The state to which such a search can keep.
+ * @param {State | undefined} narrower The state to which a link offers to narrow a search.
  */
 export function messages(queue, state, shown, narrower) {
   const { after, cause, find } = here().query;
   const title = find ? "Found messages" : `${STATES[state ?? "ready"]} messages`;
   if (!may("queue:take", queue)) return card(title, null, forbidden(`queue:take ${queue}`, "these messages"));
   const by = chosenField();
+  // An id such as 41, or 41#2 with its partition. Up to 15 digits are exact as a number.
   const [, id] = find?.match(/^\s*([1-9]\d{0,14})(?:#\d+)?\s*$/) ?? [];
   if (find && by === "id" && !id) return card(title, null, empty("search", "That is no id", "An id is a number, such as 41."));
   const group = cause ? withCause(queue, state, cause) : { queue, state };

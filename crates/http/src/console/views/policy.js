@@ -16,8 +16,8 @@ import { ask, field } from "../parts/dialog.js";
  * How a setting is shown, and how a form has it: as one text for each control.
  * @typedef {object} Kind
  * @property {(value: any) => Child} show
- * @property {(value: any) => string[]} write Also gets undefined.
- * @property {(texts: string[], before: any) => unknown} read Empty texts stand for the default.
+ * @property {(value: any) => string[]} write Gets undefined for a setting that the queue lacks.
+ * @property {(texts: string[], before: any) => unknown} read Empty texts stand for the default. Only `WEIGHTS` uses `before`.
  * @property {(props: Props[], texts: string[]) => Tree} [control] By default one line of text.
  */
 
@@ -66,7 +66,7 @@ function choice(words, parse = String) {
   };
 }
 
-/** @param {string} word Stands before it. @param {Props} props @param {string} label @param {string} placeholder */
+/** @param {string} word Stands before the input. @param {Props} props @param {string} label @param {string} placeholder */
 const part = (word, props, label, placeholder) => h("span.parts", word, h("input", { ...props, "aria-label": label, placeholder }));
 
 /** @type {Kind} */
@@ -166,7 +166,7 @@ const SETTINGS = [
 ];
 
 /**
- * The defaults that matter to every queue. A node leaves them out.
+ * The defaults that the card shows although a node leaves them out of its answer, because they matter to every queue.
  * @type {Record<string, string>}
  */
 const USUAL = {

@@ -89,7 +89,7 @@ export function signalButton(queue, id, job) {
 const named = ([first, ...others]) => `'${first.name}'${others.length > 0 ? ` and ${others.length} more` : ""}`;
 
 /**
- * Asks first if the job waits in its steps, because this ends its sleeps for good, and none of its other waits.
+ * Asks first if the job waits in its steps, because running it now ends its sleeps for good, and none of its other waits.
  * @param {string} queue
  * @param {number} id
  * @param {State} state
@@ -111,7 +111,7 @@ async function runNow(queue, id, state) {
   return "";
 }
 
-/** @param {string} queue @param {number} id @param {State} state @param {string} kind `bare` shows only the icons. */
+/** @param {string} queue @param {number} id @param {State} state @param {string} kind As for `button`; empty in a heading. */
 export function jobButtons(queue, id, state, kind) {
   if (!may("queue:manage", queue)) return null;
   const isDead = state === "dead";

@@ -26,9 +26,9 @@ import { topicNames } from "./topics.js";
 
 /** The causes that stop a queue until somebody acts. */
 const STUCK = ["NoQuorum", "Paused", "Draining", "LimitReached", "NobodyAsks"];
-/** Those that a busy queue has between any two deliveries. */
+/** The causes that a busy queue has between any two deliveries. */
 const USUAL = ["NobodyAsks", "NothingReady", "Next", "Retrying"];
-/** Those that have a tile or a notice of their own. */
+/** The causes that have a tile or a notice of their own. */
 const SHOWN_ELSEWHERE = ["DeadMessages", "Failing", "Looping", "Loss"];
 const CAUSES_MAX = 6;
 
@@ -100,7 +100,8 @@ const upgradeNotice = () =>
   );
 
 /**
- * A node leaves out the periods without traffic. The last one is under way, and counts once half of it has passed.
+ * The rates of the last hour, with zeros for the periods without traffic, which a node leaves out. The last period is under way, and counts
+ * once half of it has passed.
  * @param {QueueTraffic | undefined} lastHour
  * @returns {Series}
  */
@@ -118,7 +119,13 @@ function traffic(lastHour) {
   return { everyMs: every_ms, samples };
 }
 
-/** @param {string} queue @param {Queue | undefined} data @param {Live<QueueTraffic> | false} lastHour @param {string} current */
+/**
+ * `lastHour` is false until the cluster's upgrade is complete. `current` names the chosen tile, and is empty for none.
+ * @param {string} queue
+ * @param {Queue | undefined} data
+ * @param {Live<QueueTraffic> | false} lastHour
+ * @param {string} current
+ */
 function tiles(queue, data, lastHour, current) {
   /** @param {string} name @param {string} title @param {number | undefined} number @param {Child} remark */
   const tile = (name, title, number, remark) =>
@@ -143,7 +150,7 @@ function tiles(queue, data, lastHour, current) {
   );
 }
 
-/** @param {Queue} data @param {State | false} state The one that a purge suggests, if the cluster can bound a purge. */
+/** @param {Queue} data @param {State | false} state The state that a purge suggests. False hides the purge, before an upgrade. */
 function actions({ queue, flow }, state) {
   return [
     may("queue:send", queue) && button("Send a test message", "send", () => sendTest(queue)),

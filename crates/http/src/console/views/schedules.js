@@ -75,7 +75,7 @@ function scheduleTable({ items, next }) {
   ];
 }
 
-/** @param {Schedule} line @param {string} kind */
+/** @param {Schedule} line @param {string} kind The buttons' classes in a table row; empty in a heading. */
 function buttons({ schedule, queue, paused }, kind) {
   const verb = paused ? "Resume" : "Pause";
   const run = () =>

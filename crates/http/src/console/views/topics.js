@@ -15,7 +15,7 @@ import { lossesOf, lossNotices } from "./losses.js";
 
 const PAGE = 50;
 
-/** The names of the first 1,000 topics that begin so. A list of queues does not tell which of them are topics. */
+/** The names of the first 1,000 topics with this prefix. A list of queues does not tell which of them are topics. */
 export const topicNames = (prefix = "") => live("topic/list", { prefix }, { everyMs: 15_000 }).data?.items.map(({ topic }) => topic) ?? [];
 
 /** @param {TopicLine} line */

@@ -95,7 +95,7 @@ function assignRows(boxes) {
   const firstFreeRowByColumn = [];
   /** @param {Box} box @param {number} top The first row of its chain. */
   function assign(box, top) {
-    // This too ends the recursion in a circle.
+    // A provisional row ends the recursion if a circle of waits leads back to this box.
     box.row = top;
     const sources = boxes.filter((other) => other.to.includes(box));
     for (const source of sources) {
