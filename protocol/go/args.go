@@ -195,6 +195,7 @@ func isWhole(argument json.RawMessage, members []member) bool {
 	return slices.ContainsFunc(members, func(m member) bool { return m.isIn(object) })
 }
 
+// fitsAsWhole tells whether one argument is the struct itself, and decodes into it without an unknown field.
 func fitsAsWhole[A any](argument json.RawMessage, t reflect.Type) bool {
 	return isWhole(argument, fieldsOf(t)) && decodeInto(argument, new(A), refuseUnknownFields) == nil
 }

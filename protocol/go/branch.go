@@ -41,7 +41,7 @@ type branch struct {
 	isInStep  bool
 	// halts is empty for as long as the branch may take steps.
 	halts []halt
-	// refusals counts how often it has asked for each step in vain.
+	// refusals counts how often it has asked for each step after it had to stop.
 	refusals map[string]int
 	// failures has the steps whose errors the branch has got.
 	failures map[stepID]bool
@@ -49,10 +49,11 @@ type branch struct {
 	unanswered map[stepID]bool
 	// abandonments has the waits that the branch has left behind, because All has failed.
 	abandonments map[abandonment]bool
-	// used has its steps, and agesMs the ages of their outcomes. Both include the branches that it has joined.
+	// used has the steps that the branch has taken, and agesMs the ages of their outcomes. Both include the branches
+	// that it has joined.
 	used   []stepID
 	agesMs []int64
-	// err is what the function of a child has returned. That counts only without a halt.
+	// err is what the branch's function has returned to All or First. It counts only if the branch has not halted.
 	err error
 }
 

@@ -54,7 +54,7 @@ type call struct {
 	overlapAfter time.Duration
 	// onRetry learns the outcome of each try that is repeated.
 	onRetry func(Outcome)
-	// asked gets a time before the try that has succeeded, from which a lease counts.
+	// asked receives the time just before the successful try was sent. A lease counts from there.
 	asked *instant
 }
 
@@ -208,7 +208,7 @@ func (f *flight) startTry(ctx context.Context) <-chan time.Time {
 	return f.client.clock.after(f.wait + overlapAfter)
 }
 
-// readReply decodes a reply into the answer, and leaves its node if another may do better.
+// readReply decodes a reply into the answer, and moves the client to the next node if that may do better.
 func (f *flight) readReply(r reply, answer any) *Error {
 	c := f.client
 	failure := r.read(f.request.Route(), answer)

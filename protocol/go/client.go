@@ -60,7 +60,8 @@ type Client struct {
 	nodes  []*node
 	// current is the node at which a call begins.
 	current atomic.Pointer[node]
-	// isUnsure is set from a failure until the current node has served a request.
+	// isUnsure makes calls search for a running node first. It is set from a failure until a node that was found has
+	// served a request.
 	isUnsure atomic.Bool
 	// wasServed is set once any request has succeeded.
 	wasServed     atomic.Bool

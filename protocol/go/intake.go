@@ -49,7 +49,7 @@ type intake struct {
 	succeeded chan *attempt
 	// running counts the jobs that may yet join a batch.
 	running atomic.Int64
-	// stuck counts the slots of abandoned handlers.
+	// stuck counts the slots of abandoned handlers: those that still run stopTime after their context has ended.
 	stuck atomic.Int64
 	// declineWarning keeps a flood of declines out of the log.
 	declineWarning throttle

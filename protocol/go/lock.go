@@ -122,7 +122,7 @@ func (l *Lock) holdAtLeast(ctx context.Context, atLeast time.Duration) (*Lock, e
 	return l, nil
 }
 
-// newHolderName makes each holder exclude the others of its process.
+// newHolderName returns a name that no other holder has, so that holders in one process exclude each other too.
 func newHolderName() string { return processName() + "-" + rand.Text() }
 
 // mayAskAgain tells whether a wait for a lock goes on after this error.

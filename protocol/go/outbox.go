@@ -18,7 +18,7 @@ import (
 	"trine.example/trine/internal/wire"
 )
 
-// The limits of a node. The relay would park a row beyond them, long after its sender has committed.
+// The limits of a node. A row beyond them would stay in the table with an error, long after its sender has committed.
 const (
 	bodyBytesMax    = 1 << 20
 	priorityMax     = 31

@@ -176,7 +176,8 @@ func First[T any](ctx context.Context, name string, branches ...Branch[T]) (labe
 	position := slices.Index(children, winner)
 	losers := slices.Delete(children, position, position+1)
 	label = branches[position].Label
-	// The label is stored before the join, so a failure of the winner does not count as handled by it.
+	// The label is stored before the join, or else that step would count as the handler's answer to a failure of the
+	// winner.
 	if err := parent.storeWinner(ctx, id, label, losers); err != nil {
 		return "", value, err
 	}
@@ -198,7 +199,8 @@ func checkBranches[T any](name string, branches []Branch[T]) error {
 	return nil
 }
 
-// storeWinner lets the losers no longer wake the job, and frees the names of their steps.
+// storeWinner stores the winner's label as a step. Before that, it frees the names of the losers' steps, and tells the
+// cluster not to wake the job for their waits. Those are not marked as abandoned, since no replay runs a loser.
 func (b *branch) storeWinner(ctx context.Context, id stepID, label string, losers []*branch) error {
 	var waits []stepID
 	for _, loser := range losers {

@@ -131,7 +131,7 @@ func (w *resultWaits) fetch(ctx context.Context, job JobRef, wait time.Duration)
 		case <-ctx.Done():
 			return Status{}, contextError(ctx)
 		}
-		// The jobs of a group that is down must not keep the connections from the others.
+		// Without a time limit, the jobs of a Raft group that is down would occupy all connections.
 		turn, cancel := context.WithTimeout(ctx, answerTime)
 		status, err := w.ask(turn, job, wait)
 		cancel()

@@ -25,9 +25,9 @@ const (
 	shortFailureBytes = 400
 	// linkBytesMax bounds each text and field of a wrapped error, so that a large one does not push out the others.
 	linkBytesMax = 400
-	// codeBytesMax takes its place for an error that does not fit otherwise.
+	// codeBytesMax bounds the fields of an error that is too large with linkBytesMax. It is enough for an error code.
 	codeBytesMax = 40
-	// linksMax also ends a chain that has a cycle.
+	// linksMax bounds the errors of a chain, and so also ends one that has a cycle.
 	linksMax = 32
 )
 

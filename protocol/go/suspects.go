@@ -1,7 +1,8 @@
 package trine
 
 // A job that crashes its process takes the jobs beside it along. All of them time out, and nothing tells which one was
-// at fault. So a node hands such jobs out apart from each other, until only the culprit keeps timing out.
+// at fault. So a node hands such jobs out apart from each other, until only the culprit keeps timing out. A suspect is
+// a job that has timed out twice in a row, or has timed out and is now in its last attempt.
 //
 // This file adds what a node cannot see: the other queues and partitions of the process, and the limits of its tasks.
 // It protects the jobs in their last attempt, which one more crash would make dead:
@@ -79,9 +80,10 @@ type suspects struct {
 	// lastAttempts has the jobs in their last attempt, except those in admitted. Each stays until the node has its
 	// report, even if that is a decline, because a crash before then would still kill it.
 	lastAttempts map[*attempt]struct{}
-	// startedInTurn has those of them beside which no suspect starts.
+	// startedInTurn has the last attempts that have started during a turn. No suspect starts while one of them runs.
 	startedInTurn map[*attempt]struct{}
-	// longerWait doubles with each wait that ends in a decline, or a stream of long jobs would starve the suspects.
+	// longerWait replaces lastAttemptsWait, and doubles whenever a suspect is declined after its wait. Otherwise a
+	// stream of long jobs would starve the suspects.
 	longerWait time.Duration
 	// round is nil while no suspect is admitted.
 	round *round
@@ -267,7 +269,7 @@ func (s *suspects) expectBack(a *attempt, delay time.Duration) {
 	}
 }
 
-// restSlot waits for the end of a round, but at most for slotRest.
+// restSlot keeps the slot of a declined last attempt empty until the round ends, but at most for slotRest.
 func (s *suspects) restSlot(ctx context.Context, during *round) {
 	began := s.clock.read()
 	s.await(ctx, func() bool { return s.round != during || s.clock.since(began) >= slotRest })
@@ -318,6 +320,7 @@ func (s *suspects) mustWaitForHeldBack(job *timedOutJob) bool {
 	}
 }
 
+// isTurn tells whether the held-back jobs have their turn, or had it until less than margin ago.
 func (s *suspects) isTurn(margin time.Duration) bool {
 	return s.clock.read().Before(s.turnEnd.Add(margin))
 }

@@ -168,7 +168,7 @@ func (t Topic) Show(ctx context.Context) (status TopicStatus, err error) {
 	return status, err
 }
 
-// Topics lists the topics whose names begin so, ordered by name.
+// Topics lists the topics whose names begin with the prefix, ordered by name.
 func (c *Client) Topics(ctx context.Context, prefix string) ([]TopicSummary, error) {
 	var topics []TopicSummary
 	request := wire.TopicList{Prefix: present(prefix)}

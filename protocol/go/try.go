@@ -21,7 +21,8 @@ import (
 	"time"
 )
 
-// answerBytesMax is above the 2 MiB of an answer in their longest form, and bounds what a wrong server can send.
+// answerBytesMax leaves room for the 2 MiB of data in an answer, however JSON escapes them. It bounds what a wrong
+// server can send.
 const answerBytesMax = 32 << 20
 
 // statusClientClosed is what some proxies answer for a request that they have passed on and then cancelled.
@@ -31,7 +32,7 @@ const statusClientClosed = 499
 // refusal only where the caller may have got the path wrong, or the node may be too old for it.
 const noSuchPath = `{"detail":"Not Found"}`
 
-// A reply is the end of one try.
+// A reply is the end of one try. isCancelled means that the call was cancelled, as opposed to timed out.
 type reply struct {
 	node   *node
 	asked  instant

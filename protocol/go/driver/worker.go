@@ -19,7 +19,7 @@ import (
 	"trine.example/trine"
 )
 
-// A script is the one argument of the tasks that play.
+// A script is the one argument of the tasks whose handler is play.
 type script = [1]order
 
 // labelled has the arguments by name of the tasks strict and lenient.

@@ -19,7 +19,7 @@ const COMPARE_TICKS = 8;
 /** Ends the requests even if no other node answers, because a new connection may fare better. */
 const SILENT_TICKS = 30;
 const PROBE_MS = 4_000;
-/** So long an answer shows that its node runs. */
+/** For this long after an answer, its node counts as running without a probe. */
 const FRESH_MS = 500;
 /** How long a search waits for one node before it also probes the next. */
 const HEAD_START_MS = 100;
@@ -156,7 +156,10 @@ export class Address {
     afterReading(TICK_MS, () => this.#tick()).unref();
   }
 
-  /** This node may answer, and fall quiet again, before another one answers its probe. So the mark goes on the silence that has asked. */
+  /**
+   * This node may answer, and fall quiet again, before another one answers its probe. So `isAlone` is set on the silence that sent the
+   * probes, and not on the current one.
+   */
   #probeOthers(silence: { isAlone: boolean }): void {
     for (const other of this.all) {
       if (other === this) continue;

@@ -17,14 +17,17 @@ import type { Routes } from "./wire.js";
 
 /** A node answers within 5 s and the request's wait. */
 const ANSWER_MS = 6_000;
-/** A round-robin balancer counts probes too. With a fixed limit, as many would come between any two tries, which could all hit one node. */
+/**
+ * A round-robin balancer counts probes too. With a fixed `ANSWER_MS`, the same number of probes would come between any two tries, which
+ * could then all hit one frozen node.
+ */
 const ANSWER_JITTER_MS = 2_000;
 /** The time for an answer that was under way when its request was aborted. */
 const LINGER_MS = 1_000;
 /** A try without an answer is joined by another after a time between these two. The first goes on, since the whole cluster may be slow. */
 const OVERLAP_MS_MIN = 100;
 const OVERLAP_MS_MAX = 2_000;
-/** Tries at a time. */
+/** The most tries of one call at a time. */
 const OVERLAPS_MAX = 8;
 /** The least number of tries without a pause, because one address may stand for three nodes. */
 const ROUND_MIN = 3;
@@ -178,7 +181,7 @@ export class Call<A> {
     return mayPostpone;
   }
 
-  /** Starts a try once the call has a slot. A wait needs none. */
+  /** Starts a try once the call has a slot. A long poll needs none. */
   #enter(): void {
     if (this.#isOver) return;
     if (this.#waitMs || this.#turn) {

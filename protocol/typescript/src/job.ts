@@ -72,7 +72,7 @@ export class Job<Data = unknown> {
     return isLast;
   }
 
-  /** @internal The worker reads this one, which promises the handler no retry. */
+  /** @internal For the worker. Unlike `isLastAttempt`, reading it does not set `expectsRetry`. */
   get beganAsLastAttempt(): boolean {
     return this.attempt >= this.maxAttempts;
   }

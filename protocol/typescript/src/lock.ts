@@ -122,7 +122,7 @@ export async function tryWithLock<T>(context: Context, lock: string, holder: Hol
   }
 }
 
-/** A name of its own makes each holder exclude the others of its process. */
+/** A name that no other holder has, so that holders in one process exclude each other too. */
 function newHolderName(): string {
   return `${hostname()}-${process.pid}-${randomUUID().slice(0, 13)}`;
 }
@@ -198,7 +198,7 @@ async function acquire({ nodes, unreleased }: Context, lock: string, wait: Wait,
 
       // A wait without a limit would hide a wrong address for ever.
       if (nodes.isMisdirected) throw error;
-      // The position in line may be reserved for the name, and would hold up a request under any other.
+      // The next request keeps the holder's name. The position in line may be reserved for it, and would hold up any other name.
       if (error.code === "LockTimeout") continue;
       if (error.code === "Deadlock") {
         // An earlier try under this name is still in line, and nobody would read its grant.

@@ -1,7 +1,8 @@
 // Waits for the ends of jobs on a bounded number of connections.
 //
-// The first few waits each have a request of their own, which is answered at once. All others share a few pollers. A poller takes up to 256
-// waits of one partition, asks `queue/ended` about them, and puts the unfinished ones back at the end of the line, so that none starves.
+// The first few waits each have a request of their own, which is answered as soon as the job ends. All others share a few pollers. A poller
+// takes up to 256 waits of one partition, asks `queue/ended` about them, and puts the unfinished ones back at the end of the line, so that
+// none starves.
 
 import { listen } from "./call.js";
 import { TIMER_MS_MAX } from "./check.js";

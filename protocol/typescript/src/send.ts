@@ -45,7 +45,7 @@ export interface Prepared {
 }
 
 function sent(answer: wire.Sent, { settings, dedupId }: Prepared): Sent {
-  // Without one of these, the job can be a duplicate only of a try whose answer was lost.
+  // Without a unique key or a `dedupId` of the program, the job can be a duplicate only of a try whose answer was lost.
   const hasOwnKey = (settings.options.unique ?? dedupId) !== undefined;
   return { id: idText(answer), duplicate: answer.duplicate && hasOwnKey };
 }
@@ -91,7 +91,10 @@ function messageOf({ text, settings, dedupId }: Prepared): wire.Message {
   return { body: { text }, dedup_id: dedupId, ...settings.fields };
 }
 
-/** Makes up the missing ids of messages at their first try. Ids from before a long wait for a slot would let the node forget nothing. */
+/**
+ * Makes up the missing ids of messages at their first try. An id that stayed open through a long wait for a slot would keep the node from
+ * forgetting later ones (see `dedup.ts`).
+ */
 export async function withIds<T>(
   context: Context,
   queue: string,

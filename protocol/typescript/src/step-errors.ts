@@ -14,7 +14,7 @@ export type ErrorClass = abstract new (...values: never[]) => Error;
 declare const DOMException: new (message: string, name: string) => Error;
 
 const STORED_BYTES_MAX = 4_096;
-/** The part of the stored bytes that a long message leaves to the rest. */
+/** The share of the stored bytes that `Details` may take. The message is cut to fit into the rest. */
 const DETAILS_SHARE = 0.73;
 const NAME_CHARS_MAX = 100;
 const CAUSES_MAX = 3;

@@ -1,5 +1,8 @@
 // Steers the flows of a handler around its steps, and decides when the job is put off. `step-runner.ts` takes each single step.
 //
+// A flow is a chain of the handler's code that awaits one thing after another. A branch is a flow that this file knows: the handler's own,
+// or a function of `all` or `first`. A halted branch takes no further step in this run.
+//
 // A step that has to wait ends its branch from outside, and its promise never settles. An exception would run the handler's `catch`,
 // which might swallow it, or undo the earlier steps.
 //
@@ -147,6 +150,7 @@ export class Steps {
     const refusal = this.#claim(caller, step);
     if (refusal) return refusal;
     const { history } = this.runner;
+    // This is 0 if steps may begin, the time to wait if the cluster has no room for them, and undefined after a fault.
     const roomMs = await history.load().catch((error) => this.runner.noteFault(error));
     if (roomMs !== 0) return this.#haltParent("job.first", caller, [{ why: "busy", step, waitMs: roomMs ?? 0 }]);
 
@@ -174,7 +178,7 @@ export class Steps {
       this.#refused.delete(id);
     }
     await history.ignore(halts.map((halt) => halt.step)).catch((error) => this.runner.noteFault(error));
-    // The label is stored before the join, so a failure of the winner does not count as handled by it.
+    // The label is stored before the join, or else that step would count as the handler's answer to a failure of the winner.
     this.#used.delete(stepId(step));
     await this.take(step, { result: encode(label) });
     parent.join(winner);

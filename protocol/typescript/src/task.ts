@@ -301,7 +301,7 @@ export class Task<Data = void, Result = void> {
     return Array.from(items, (data, index) => ({ settings, text: this.#encode(data), dedupId: dedupId && `${dedupId}:${index}` }));
   }
 
-  /** Shows a job once it has ended, or earlier. */
+  /** Waits a while for the end of a job, and returns its state. The job may still be unfinished. */
   async #awaitEnd(named: ReturnType<typeof which>, { waitEnd, callEnd, signal }: WaitLimits): Promise<wire.Job> {
     const { queue } = this;
     const { nodes, resultWaits } = this.context;

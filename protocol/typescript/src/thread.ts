@@ -88,6 +88,7 @@ function dropLock(id: number): void {
   locks.delete(id);
 }
 
+/** Whether this job's code is what the main thread runs right now. `activeJob` is memory that both threads share. */
 function hasEventLoop(job: HeldJob): boolean {
   return activeJob[ACTIVE_JOB.id] === job.id && activeJob[ACTIVE_JOB.threadId] === threadId;
 }
@@ -106,7 +107,7 @@ function watchTimeout({ id, timeoutMs, overdueMs, report, exitAfterMs }: Command
     if (isBlocker || isBlockedByProgram) job.intake.failOverdue(job, report);
     if (!isBlocker) return;
     warn(`${describeBlock(job)}; this process takes no jobs until it returns`);
-    // The running jobs stay until then. If each block restarted them, a long one might never end.
+    // The other running jobs stay until `giveUp`. If each block restarted them, a long one might never end.
     const mayExit = exitAfterMs !== Infinity;
     giveUpTimer ??= setTimeout(() => giveUp(job, { mayExit }), mayExit ? exitAfterMs : EVICT_MS);
   };

@@ -146,7 +146,7 @@ export class Trine {
     return new Topic(this.#context, name);
   }
 
-  /** Lists the topics whose names begin so, ordered by name. */
+  /** Lists the topics whose names begin with the prefix, ordered by name. */
   topics(prefix = "", options?: Abortable): Promise<TopicSummary[]> {
     return listTopics(this.#context.nodes, prefix, options?.signal);
   }

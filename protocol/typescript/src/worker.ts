@@ -25,9 +25,9 @@ export const DRAIN_MS_DEFAULT = 28_000;
 const REPORTS_MS = 10_000;
 /** For so long, the standard error gets no second error with the same code. */
 const REPEAT_LOG_MS = 10_000;
-/** For so long, it gets no second warning with the same reason. */
+/** For so long, the standard error gets no second warning with the same reason. */
 const REPEAT_WARNING_MS = 60_000;
-/** Nor more warnings than these, since a flood of jobs may each have a reason of its own. */
+/** The most warnings within `REPEAT_WARNING_MS`, since a flood of jobs may each have a reason of its own. */
 const WARNINGS_MAX = 20;
 const EXIT_IF_BLOCKED_MS = 60_000;
 
@@ -110,7 +110,7 @@ export class Worker {
   readonly #attempts = new Map<number, Attempt>();
   /** The attempts that the next microtask runs. */
   readonly #arrived: Attempt[] = [];
-  /** By the names of the queues. */
+  /** The memory by which both threads agree whether a job has started (`starts.ts`), by the name of each queue. */
   readonly #startCells = new Map<string, StartCells>();
   readonly #clock: Clock;
   readonly #timers: NodeJS.Timeout[] = [];
