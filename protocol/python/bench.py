@@ -46,6 +46,7 @@ Step = Callable[[], Awaitable[int]]
 
 class Figures:
     def __init__(self) -> None:
+        # By kind of work and by client: the wall time and the CPU time of one operation in each turn, in µs.
         self.turns: defaultdict[str, defaultdict[str, list[tuple[float, float]]]] = defaultdict(lambda: defaultdict(list))
 
     async def time(self, work: str, client: str, running: Awaitable[int]) -> int:
@@ -184,6 +185,7 @@ def work_off(command: list[str], environment: dict[str, str], left: Callable[[],
     psutil, marks = importlib.import_module("psutil"), []
     with subprocess.Popen([sys.executable, "-m", *command], cwd=Path(__file__).parent, env=environment) as worker:
         try:
+            # Each mark has the tasks left, the time and the CPU time. The first two bound the measurement; the last awaits the end.
             for goal in (count * 4 // 5, count // 20, 0):
                 while (now_left := left()) > goal:
                     assert worker.poll() is None, "the worker has ended"

@@ -31,12 +31,13 @@ import trine.celery  # noqa: F401
 from tests.own_nodes import OwnNodes
 
 REDIS_PORT = 6399
+# The rows of the report: the name of each task, and its label.
 ROWS = {"ignored": "without results", "stored": "with results"}
 TURN_S_MAX = 120
 
 
 def count() -> None:
-    """The size of the file is the number of tasks that have run."""
+    """The task. It appends one byte to a file, whose size is thus the number of tasks that have run."""
     with open(os.environ["BENCH_COUNTER"], "ab", buffering=0) as counter:
         counter.write(b".")
 
@@ -91,6 +92,7 @@ class System:
         return done
 
     def turn(self, row: str, tasks: int) -> dict[str, float]:
+        """Sends a backlog while the worker is paused, and lets it run. Returns tasks a second, CPU µs per task, and ms per `delay()`."""
         assert self._app.control.cancel_consumer("celery", reply=True, limit=1, timeout=30)
         os.truncate(self._counter, 0)
         delay_ms = send(self._app, row, tasks)

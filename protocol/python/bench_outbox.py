@@ -56,6 +56,7 @@ async def start(order: int) -> None:
     os.write(STARTS, b"%12d %18.6f\n" % (order, time.monotonic()))
 
 
+# The length of a line that `start` writes, so that the size of the file counts the started jobs.
 LINE_BYTES = 32
 ours, theirs = t.task(name="start")(start), app.task(name="start")(start)
 SEND: dict[str, Callable[[Any, int], object]] = {
@@ -65,7 +66,7 @@ SEND: dict[str, Callable[[Any, int], object]] = {
 
 
 def write(system: str, url: str, begin: float, seconds: float, rate: float) -> dict[int, float]:
-    """Returns the time of each commit, by order."""
+    """Commits `rate` orders a second, or for 0 as many as it can. Returns the time of each commit, by the id of its order."""
     commits: dict[int, float] = {}
     with psycopg.connect(url) as connection:
         time.sleep(max(0, begin - time.monotonic()))

@@ -85,7 +85,7 @@ def announce(job: trine.Job, label: str) -> Callable[..., None]:
 
 @functools.cache
 def tasks(queue: str) -> dict[str, trine.Task[Any, Any, Any]]:
-    """A program has each name once, so the tasks of another queue are another program on the same connections."""
+    """The tasks of a queue. A `Trine` takes each task name once, so any other queue gets a `Trine` that shares the connections."""
     program = t if queue == os.environ.get("DRIVER_QUEUE") else trine.Trine(t.caller)
     program.task(queue=queue, name="empty")(empty)
     program.task(queue=queue, name="echo", keep=HOUR)(echo)
@@ -124,6 +124,7 @@ async def perform(job: trine.Job, act: Fields, tell: Callable[..., None]) -> Any
                 with suppress(asyncio.CancelledError):
                     await asyncio.Event().wait()
         case "fail" if job.attempt < act.get("until", sys.maxsize):
+            # `cut` adds half a surrogate pair, which UTF-8 cannot encode.
             raise RuntimeError(act["text"] + ("\ud83d" if act.get("cut") else ""))
         case "reject":
             raise trine.Reject(act["text"])

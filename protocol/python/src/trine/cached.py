@@ -100,7 +100,7 @@ class Cached(Generic[P, R]):
         return value
 
     def _in_thread(self, key: str, run: Callable[[], object]) -> Any:
-        """The function runs in its caller's thread, which may have a database transaction."""
+        """As `_in_loop`, for a synchronous function. It runs in its caller's thread, which may have a database transaction."""
         got = self._near.reader.read_in_thread(key)
         if (value := self._load(got)) is not MISS:
             return value
@@ -135,14 +135,14 @@ class Cached(Generic[P, R]):
         return read(json.loads(stored), self._calls.result), stored
 
     async def _claim(self, filling: FillLease, key: str, unfit: wire.Got) -> wire.Got | None:
-        """Gets the fill lease, or the value that another caller has stored meanwhile."""
+        """Gets the fill lease, or the value that another caller has stored meanwhile. `unfit` is the read that `_load` found a miss."""
         if unfit.value is not None:
             # Only a missing key can be filled. Another caller may have replaced the unfit value since our read, so only that version goes.
             await self._delete(key, {"Version": unfit.version})
         return await filling.claim()
 
     async def _store(self, filling: FillLease, key: str, stored: bytes | None) -> None:
-        """The caller has its result even if this fails."""
+        """Stores a result under the fill lease. Errors other than `Lost` are only logged, so that the caller still gets its result."""
         if filling.token and stored is not None:
             put = wire.Put(key, stored, ttl_ms=self._ttl_ms, through=True, content_type=self._content_type)
             try:

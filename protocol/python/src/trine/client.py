@@ -50,7 +50,7 @@ A = TypeVar("A")
 FOREVER_S = 10 * 365 * 86_400.0
 # Time between two polls of the list of nodes, by which even an idle client follows nodes that move one after the other.
 FOLLOW_S = 5.0
-# Number of connections in which a load balancer has to lead to a node that takes part.
+# How often the client connects to a load balancer in search of a node that takes part in the cluster.
 BALANCER_ATTEMPTS_MAX = 8
 
 
@@ -77,11 +77,11 @@ class Caller(ABC):
     def __init__(self, name: str, deadline_s: float) -> None:
         self.name, self.deadline_s = name, deadline_s
         self.refused: dict[tuple[str, str], tuple[float, TrineError]] = {}
-        """The memory of `trine.jobs.offers`."""
+        """The commands that the cluster has refused lately, each with the time until which that holds. See `trine.jobs.offers`."""
         self.unreleased: dict[tuple[str, str], list[Grant]] = {}
         """The grants that the cluster may still have, by holder and lock. See `trine.locks`."""
         self.ephemeral_keys: dict[str, EphemeralKey] = {}
-        """Those that this client holds now. See `trine.ephemeral`."""
+        """The ephemeral keys that this client holds now. See `trine.ephemeral`."""
         self._background: set[asyncio.Task[Any]] = set()
 
     def call(
@@ -104,7 +104,7 @@ class Caller(ABC):
         task.add_done_callback(self._background.discard)
 
     async def settle(self) -> None:
-        """Waits until the cluster knows what the client of this event loop does not want any more."""
+        """Waits a limited time for the work of `spawn` in this event loop, such as giving back what a cancelled call has received."""
         until = time.monotonic() + WAIT_S_MAX + 1
         loop = asyncio.get_running_loop()
         while time.monotonic() < until:
@@ -156,7 +156,7 @@ class Client(Caller):
         self._starting = asyncio.Lock()
         # By group, and by whether the session is that of the acquires that wait.
         self.sessions: dict[tuple[int, bool], Session] = {}
-        # Also has those that take no new commands.
+        # All sessions that are kept alive, including those that have left `sessions` and take no new commands.
         self._kept: weakref.WeakSet[Session] = weakref.WeakSet()
         # By queue, the sends that are under way. See `trine.order`.
         self.lines: dict[str, Line] = {}
@@ -329,7 +329,7 @@ class Client(Caller):
             self.handovers.setdefault(group, Handover()).begin(lambda: self._try_successor(group), self.deadline_s)
 
     def _try_successor(self, group: int | None) -> bool:
-        """Returns False if only enqueues in flight prevent the change."""
+        """Changes to the group's new leader if that is connected. Returns False if only enqueues in flight prevent the change."""
         routes = self.routes
         successor = self.routes.successors.get(group)
         # Enqueues must not wait for a connection that may never come about.
@@ -366,7 +366,9 @@ class Client(Caller):
                 del self.routes.successors[group], self.routes.leaders[group]
 
     def _offer(self, group: int, connection: Connection) -> Offer | None:
-        """Only a group's first session comes from an offer. So none is taken twice, and a refused one is not followed by another."""
+        """The session that the node's welcome has offered, if it is wanted. Only a group's first session comes from an offer. So none is
+        taken twice, and a refused one is not followed by another.
+        """
         is_wanted = group not in self._had_session and self.settings.session_timeout_s * 1000 == OFFERED_TIMEOUT_MS
         return connection.offer(group) if is_wanted else None
 
@@ -504,7 +506,7 @@ class PerLoop(Caller):
 
     can_block = True
     detour: ClassVar[Callable[[PerLoop], Client] | None] = None
-    """Set by `trine.fixture`, which then owns the clients."""
+    """Supplies the client in place of `_clients`. `trine.fixture` sets it, to lead all calls to the node of a test."""
 
     def __init__(self, settings: Settings) -> None:
         super().__init__(settings.name, settings.deadline_s)

@@ -49,7 +49,7 @@ class Pending(NamedTuple):
 
 
 def arguments_of(call: object) -> Call:
-    """An element of `send_many`."""
+    """The positional and the keyword arguments of one element of `send_many`."""
     if not isinstance(call, (tuple, Mapping)):
         raise TypeError(f"a call is a tuple of arguments or a dictionary of them, such as (7,) or {{'user': 7}}, not {call!r:.100}")
     return (call, {}) if isinstance(call, tuple) else ((), call)

@@ -63,7 +63,9 @@ class EphemeralKey:
             self._caller.ephemeral_keys.pop(self._key, None)
 
     def lock_lost(self) -> None:
-        """Until a body has ended, writes still name the lost grant and are refused. Otherwise another task could make the key permanent."""
+        """Until the `with` block has ended, writes still name the lost grant and are refused. Otherwise another task could make the key
+        permanent.
+        """
         if not self._hold.has_body:
             self.forget()
         self.news.set()
@@ -135,7 +137,7 @@ class EphemeralKey:
 
 
 def forget_all() -> None:
-    """For a process whose clients are led to another cluster, which does not know their grants."""
+    """Forgets all ephemeral keys of the process, when its clients are led to another cluster, which does not know their grants."""
     for key in list(_ALL):
         key.forget()
 

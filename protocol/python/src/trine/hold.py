@@ -1,7 +1,7 @@
 """Keeps what a program holds for a limited time: a lock, a leadership, a job.
 
 The time is renewed after each third of it. When it is over, or the cluster reports the loss, the code that relies on it is cancelled, as it
-would be by a timeout.
+would be by a timeout. That code is the *body*: the asyncio task inside the `with` block.
 
     held -- renewed --> held
       '-- refused, or no answer until the time is over --> lost: the body gets a CancelledError, and its caller `Lost`
@@ -122,7 +122,7 @@ class Hold:
         self._certain_until = max(self._certain_until, certain_until(sent, self._lease_ms))
 
     def start(self, body: asyncio.Task[Any] | None, *, within_s: float = 1.0) -> None:
-        """Renews it from now on. `body` is cancelled when it is lost."""
+        """Renews it from now on. `body` is cancelled when it is lost. The task that renews and runs `watch` starts within `within_s`."""
         self.stop()
         self._body, self.has_body = body, body is not None
         self._earlier_cancellations = _cancelling(body)
@@ -212,7 +212,7 @@ HANDLING: ContextVar[BaseException | None] = ContextVar("trine_handling", defaul
 THREAD: ContextVar[str | None] = ContextVar("trine_thread", default=None)
 _task_numbers: WeakKeyDictionary[asyncio.Task[Any], int] = WeakKeyDictionary()
 _numbers = itertools.count(1)
-# The process with a random name: containers may have the same host name and process id, and processes fork.
+# The process id and a random name for it: containers may have the same host name and process id, and processes fork.
 _process = (0, "")
 
 

@@ -52,7 +52,8 @@ TEXTS: dict[type, str] = {
     bytes: r"""b['"].*['"]""",
     str: ".*",
 }
-# The text of these classes shows where it ends, even with such a character inside.
+# A separator that the text of each class may contain. Its form shows where it ends, so it needs no quoting even if that separator follows
+# its field.
 OWN_CHARACTERS: dict[type, str] = {int: "-", UUID: "-", date: "-", datetime: ":", time: ":"}
 
 
@@ -198,7 +199,9 @@ def _attributes(value: Any) -> dict[str, Any]:
 
 
 def _describe_or(text: str, part: object) -> str:
-    """The text of an argument stands for each field that has none, such as a lock, a connection or a cycle."""
+    """Describes one field of an argument. The argument's own `text` stands in for a field without a description, such as a lock, a
+    connection or a cycle.
+    """
     try:
         return _describe(part, 1)
     except TypeError:

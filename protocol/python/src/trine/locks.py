@@ -166,7 +166,8 @@ class Held:
         if self.grant.is_released:
             return True
         self.grant.stop()
-        # The release of a thread that was interrupted goes on.
+        # An interrupted thread may call this again while its first release is still on its way. If that one frees the lock, this one finds
+        # it gone, which is then no loss.
         self._may_be_released = self._may_be_released or self.grant.is_releasing
         try:
             self.grant.is_releasing = True
@@ -246,6 +247,7 @@ class Lock(Scoped[Held]):
     def __init__(self, caller: Caller, acquire: wire.Acquire, prepare: Callable[[Held], Awaitable[object]] | None = None) -> None:
         self._caller = caller
         self._acquire = acquire
+        # Runs between the grant and the body. If it fails, the lock is released.
         self._prepare = prepare
 
     async def acquire(self) -> Held:

@@ -67,7 +67,7 @@ class Host:
     def _note(self, found: list[SocketAddress] | Exception) -> None:
         if isinstance(found, list):
             in_use = self.addresses[:1]
-            self.addresses = sorted(found, key=lambda address: address not in in_use)  # That one stays first.
+            self.addresses = sorted(found, key=lambda address: address not in in_use)  # The address in use stays first.
         else:
             self.why_unknown = str(found)
             # The known addresses outlast a name server that is down, but not the removal of the name.

@@ -143,7 +143,7 @@ class IndexedParts(Parts):
         return reference
 
     async def finish(self, reference: bytes, owner: Any, ttl_ms: int = 0) -> None:
-        """Lets a sweep delete the parts as soon as the owner has lost the reference. If this fails, it waits for `WRITE_S_MAX`."""
+        """Lets a sweep delete the parts as soon as the owner has lost the reference. If this fails, the sweep waits for `WRITE_S_MAX`."""
         with suppress(TrineError):
             await self._put(self.entry_of(reference), _entry(reference, owner, is_finished=True), ttl_ms or wire.TTL_MS_MAX, "Present")
 
@@ -187,6 +187,7 @@ class IndexedParts(Parts):
                 return
 
     async def _is_overdue(self, entry: str) -> bool:
+        """Whether an unfinished entry is older than `WRITE_S_MAX`. It began with the longest time to live, so the rest tells its age."""
         left_s = await self._cache.ttl(entry)
         return left_s is not None and wire.TTL_MS_MAX / 1000 - left_s >= WRITE_S_MAX
 

@@ -52,7 +52,7 @@ class Peer(NamedTuple):
 
 
 class Sockets:
-    """Those of one connection. Any thread may call any method."""
+    """The sockets of one connection. Any thread may call any method."""
 
     def __init__(self, peer: Peer) -> None:
         self._free = [_Socket(peer) for _ in range(SOCKETS_MAX)]
@@ -203,6 +203,7 @@ class _Socket:
                 length, kind, request_id, _ = HEAD.unpack_from(read)
                 if not HEAD_BYTES <= length <= wire.FRAME_BYTES_MAX:
                     raise Malformed(f"a frame of {length} bytes")
+                # The length does not count its own four bytes.
                 if len(read) >= length + 4:
                     self._received = read[length + 4 :]
                     return kind, request_id, read[HEAD.size : length + 4]

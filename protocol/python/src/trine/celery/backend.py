@@ -41,7 +41,7 @@ CHORD_S_MIN = 30 * 86_400
 INTERVAL_S = 0.5
 # The option of a callback by which a member knows that its addition to the chord was postponed.
 ADDED_OPTION = "trine_added"
-# Where the ids of a chord's errbacks begin, after those of its callback.
+# Where the deduplication ids of a chord's errbacks begin, after those of its callback.
 FIRST_ERRBACK = 2**31
 
 
@@ -132,7 +132,7 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
                 raise
             if state in states.READY_STATES:
                 self.postponed.add("results", {"key": key, "value": value, "ended": time.time()}, error)
-            else:  # Later, it could replace a newer state.
+            else:  # If this state were postponed, it could replace a newer one.
                 LOG.warning("the state %s of task %s is not stored: %s", state, task_id, error)
         return result
 
@@ -244,8 +244,8 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
         self._change_chord(chord_id, {"added": str(result.id)})
         task = self.app.current_task
         if chord_id in self._unwritten and task and task.request.chord:
-            # The new member could finish first, and count in place of another. So it repeats the addition. Its signature has this very
-            # callback already, and the running task goes on with a copy.
+            # The new member could finish first, and count in place of another. So the option makes it repeat the postponed addition. Its
+            # signature already refers to this very callback, and the running task goes on with a copy.
             callback, task.request.chord = task.request.chord, dict(task.request.chord)
             callback["options"] = {**callback["options"], ADDED_OPTION: str(result.id)}
 

@@ -69,7 +69,9 @@ class Send(NamedTuple):
         return self._replace(message=message, body=message.encode())
 
     def job(self, queue: str, options: JobOptions) -> wire.Submit:
-        """For the next attempt. If that is too late to be sure, the copy is marked, and its receiver makes it a dead message."""
+        """The request for the next attempt. If an earlier one may have stored the message, and the cluster may have forgotten its id by
+        now, the copy is marked, and its receiver makes it a dead message.
+        """
         body = replace(self.message, may_be_second=True).encode() if self.doubt.outlasts(self.id.keep_s) else self.body
         return submission(queue, body, None, {**options, "dedup_id": self.id.text})
 
@@ -142,7 +144,7 @@ class Broker:
         return _bindings_in(await self._cache.get(self._bindings_key(exchange)))
 
     def try_publish(self, send: Send) -> bool:
-        """Runs in the caller's thread. Returns False if the message has to go through `publish`."""
+        """Sends a plain task from the caller's thread (see `shortcut`). Returns False if the message has to go through `publish`."""
         message = send.message
         is_plain_task = message.task and not message.exchange and not message.headers.get("eta")
         if not is_plain_task or is_large(send.body):
@@ -278,6 +280,7 @@ class Broker:
                     await queue.cancel(send_id)
 
     async def _waiting(self, queue: str, unique: str) -> wire.PeekedMessage | None:
+        """The message with this unique key if it is delayed or ready. A peek for one message after `id - 1` finds its body."""
         partition, job = await One(self.caller, queue, unique).show()
         if job.state not in ("Delayed", "Waiting"):
             return None

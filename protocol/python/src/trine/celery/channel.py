@@ -74,7 +74,7 @@ class Channel(base.StdChannel):  # type: ignore[misc]
 
     @property
     def intake(self) -> Intake | None:
-        """A forked process must leave its parent's deliveries alone."""
+        """The intake, if this process has opened it. A forked process must leave its parent's deliveries alone."""
         return self._intake if self._intake and self._intake.pid == os.getpid() else None
 
     def _open_intake(self) -> Intake:
@@ -261,7 +261,7 @@ class Channel(base.StdChannel):  # type: ignore[misc]
         self._settle(delivery_tag, "give back")
 
     def note_failure(self, delivery_tag: int, error: BaseException) -> None:
-        """It becomes the reason if the message is rejected."""
+        """Remembers a task's error, which becomes the reason if its message is rejected."""
         if delivery_tag in self._unacked:
             self._failures[delivery_tag] = f"{type(error).__name__}: {error}"
 

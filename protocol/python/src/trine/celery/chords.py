@@ -38,6 +38,8 @@ LATE_SIZE = "the postponed size"
 
 
 class Complete(NamedTuple):
+    """A chord whose members have all finished. `run` tells it from other runs under the same id."""
+
     run: str
     outcomes: list[bytes | None]
     has_failed_before: bool
@@ -54,7 +56,7 @@ class Chord:
         self._callback = f"{self._prefix}callback"
 
     async def begin(self) -> None:
-        """A program may run a chord again under the same id."""
+        """Deletes what a finished or failed run has left, because a program may run a chord again under the same id."""
         stored = await self._cache.get(self._state)
         if stored and (stored == DONE or json.loads(stored)["failed"]):
             await self._cache.delete_prefix(self._prefix)
@@ -135,7 +137,7 @@ class Chord:
                 return proposed
 
     async def _keys(self, kind: str) -> list[str]:
-        """Ids are quoted, so only the parts of a large value have a space after the prefix."""
+        """The chord's keys of one kind, without the parts of large values. Only those have a space, because ids are quoted."""
         return [key async for key in self._cache.keys(self._prefix + kind) if " " not in key.removeprefix(self._prefix)]
 
     async def keep_failed(self, ttl_s: float) -> Complete | None:
@@ -149,6 +151,7 @@ class Chord:
         if ttl_s:
             ttl_s = min(ttl_s, wire.TTL_MS_MAX // 1000)
             await together([partial(self._cache.expire, key, ttl_s) async for key in self._cache.keys(self._prefix)])
+        # A failed chord has no single sender, so this claim names no member.
         return await self._claim("", state["size"], await self._cache.read(self._state))
 
     async def remove(self) -> None:

@@ -69,7 +69,7 @@ class Gate(bootsteps.Step):  # type: ignore[misc]
                 self._restore_unstarted()
 
     def _add(self, request: Any) -> None:
-        """A timer may call this from its own thread."""
+        """Takes a task from Celery's consumer, to wait for a slot. A timer may call this from its own thread."""
         self._waiting.append(request)
         if self._is_stopping:
             self._give_back_waiting()
@@ -105,7 +105,7 @@ class Gate(bootsteps.Step):  # type: ignore[misc]
             elif not request.task.acks_late:
                 early.append(request)
             elif held.is_due(lease_time(), 2 / 3):
-                self._waiting.appendleft(request)  # Its renewal is overdue.
+                self._waiting.appendleft(request)  # Two thirds of its lease are over, so it waits for a renewal.
                 break
             else:
                 self._slots.start(request)
@@ -114,6 +114,7 @@ class Gate(bootsteps.Step):  # type: ignore[misc]
             self._channel.intake.ack_early([request.message.held for request in early])
 
     def _act_on_answer(self, request: Any) -> None:
+        """Starts a task, lets it wait again or gives it back, by the cluster's answer to its early acknowledgement."""
         self._acking_early.remove(request)
         answer = request.message.held.early_ack
         if answer == "committed" and self._consumer.pool.active:
@@ -148,6 +149,7 @@ class Gate(bootsteps.Step):  # type: ignore[misc]
             _give_back(request)
 
     def _unaccepted(self) -> list[Any]:
+        """The tasks that were handed to the pool, which has not reported their start yet."""
         return [request for request in self._slots.running if not (request.time_start or request.acknowledged)]
 
     def _finish_starts(self) -> None:

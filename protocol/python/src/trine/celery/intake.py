@@ -40,8 +40,9 @@ from .large import reference_in
 from .leases import Held, Leases, Outcome
 from .process import LOG, RETRY_S, WORKER, client_loop, lacks_room, through_outage
 
+# The inbox holds about so many seconds of work beyond the prefetch count. Those messages are *taken ahead*.
 AHEAD_S = 0.2
-# A worker that finishes fewer messages in that time takes none ahead.
+# A worker that finishes fewer messages in `AHEAD_S` takes none ahead.
 AHEAD_MIN = 10
 REFUSED_RETRY_S = 5.0
 
@@ -132,7 +133,9 @@ class Intake:
         return None
 
     def ack_early(self, messages: Sequence[Held]) -> None:
-        """Wakes kombu's thread when they have their `early_ack`. They count towards the prefetch until Celery settles them."""
+        """Acknowledges messages before their tasks start, and wakes kombu's thread when each has its `early_ack`. They count towards the
+        prefetch until Celery settles them.
+        """
         for held in messages:
             held.outcome, held.early_ack = "ack", None
         for part in by_queue(messages):
@@ -201,7 +204,7 @@ class Intake:
             self._wake()
 
     def _take_from_inbox(self, count: int) -> list[tuple[Consumer, Held]]:
-        """The newest first."""
+        """Removes up to `count` messages from the inbox, the newest first."""
         taken: list[tuple[Consumer, Held]] = []
         with suppress(IndexError):
             while len(taken) < count:
@@ -255,7 +258,8 @@ class Intake:
         taken = self._leases.add(await taker.get_many(count, wait_s, self._visibility_s, self._name))
         if taken and (not self._upkeep or self._upkeep.done()):
             self._upkeep = self._start(self._keep_up())
-        # The answer may have waited for a task that held the GIL, while the messages went to another worker.
+        # The answer may have waited for a task that held the GIL, while the messages went to another worker. So they go back if two thirds
+        # of a lease are over.
         now = lease_time()
         if any(held.is_due(now, 2 / 3) for held in taken):
             self._give_back(taken)

@@ -69,7 +69,7 @@ def _stub(body: bytes, reference: bytes) -> Envelope:
 
 
 def _with_fields(body: bytes, **fields: object) -> bytes:
-    """Changes the first line. Decoding the message would hold up the event loop with its decompression."""
+    """Changes fields in a message's first line, which is JSON. Decoding the message would hold up the event loop with its decompression."""
     line, _, payload = body.partition(b"\n")
     return json.dumps({**json.loads(line), **fields}).encode() + b"\n" + payload
 
@@ -93,7 +93,9 @@ class LargeMessages:
         self._parts = IndexedParts(caller, f"{prefix}celery-parts:", lambda owner, _: self._is_in_use(Owner(*owner)))
 
     async def send(self, owner: Owner, body: bytes, send_stub: Callable[[Envelope], Awaitable[None]]) -> None:
-        """Each attempt has parts of its own. Those of a duplicate are swept when the first message has gone."""
+        """Stores the parts of a body, and sends its stub. Each attempt has parts of its own. Those of a duplicate are swept when the first
+        message has gone.
+        """
         began = time.time()
         with _as_errors_of_send():
             # With Redis as main memory, only a key with a time to live stays in the log, where it is as durable as a message.
@@ -109,7 +111,7 @@ class LargeMessages:
         await self._parts.finish(reference, owner)
 
     async def _label(self, owner: Owner) -> str:
-        """Puts the parts into the stub's group, because a backup copies each group at another moment."""
+        """The tag that puts the parts into the stub's Raft group, because a backup copies each group at another moment."""
         partitions = Partitions(self._caller, owner.queue)
         return tag_of(partitions.address(owner.key, await partitions.read()), await self._caller.groups())
 

@@ -25,11 +25,14 @@ from .process import LOG, through_outage
 
 Outcome = Literal["ack", "give back", "requeue", "reject"]
 
+# The most finished tasks that `_note_too_late` remembers.
 TOO_LATE_MAX = 10_000
 
 
 @dataclass(eq=False)
 class Held(Lease):
+    """A delivery that this channel has received. `outcome` is what to tell the cluster, once that is decided."""
+
     body: bytes
     is_redelivered: bool
     outcome: Outcome | None = None
@@ -47,7 +50,7 @@ def _is_redriven(job: Job) -> bool:
     terms = job.claim.delivery.terms
     if terms and terms.forgiven:
         return True
-    # That header has a line `ID@QUEUE` for each queue or partition that the message has left.
+    # The header `trine:earlier` has a line `ID@QUEUE` for each queue or partition that the message has left.
     moves = [line for name, value in job.attributes.headers if name == "trine:earlier" for line in value.splitlines()]
     earlier_queues = [line.partition("@")[2] for line in moves]
     return _without_partition(job.queue) in map(_without_partition, earlier_queues)

@@ -93,7 +93,8 @@ class Sender:
         return self._run(partial(self._broker.targets, send)) if send.message.exchange else [send.message.routing_key]
 
     def _send(self, target: str, send: Send) -> bool:
-        """Returns False if the stream of its id has gone on, as it does when another process has made the send."""
+        """Returns False if the queue has stored a later id of the same stream (see `send_ids`), as when another process has made the send.
+        """
         if revoked := _revoked_by(send.message):
             self._run(partial(self._revoke, revoked))
         try:
@@ -128,7 +129,8 @@ class Sender:
         if job:
             if self._send(target, send._replace(id=SendId.of_job(job))):
                 return
-            # Later jobs have overtaken this one. Either another worker has finished it, and this raises, or it was dead for a while.
+            # Later jobs have overtaken this one. Either another worker has finished it, and `Extend` raises, or it was dead for a while,
+            # and the message is still to be sent.
             self._run(partial(self._broker.caller.call, wire.Extend(job.queue, wire.Receipt(job.id, job.token), job.claim.visibility_ms)))
         self._send(target, send)
 

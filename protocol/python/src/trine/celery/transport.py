@@ -34,6 +34,7 @@ A = TypeVar("A")
 
 # A project that has one of these options has numbered its priorities for Redis.
 REDIS_PRIORITY_OPTIONS = {"priority_steps", "queue_order_strategy"}
+# The feature level that the cluster needs.
 LEVEL_MIN = 5
 # The clusters that this process has reached.
 REACHED: set[Url] = set()
@@ -93,10 +94,10 @@ class Transport(base.Transport):  # type: ignore[misc]
         self.listens_to: dict[str, tuple[str, ...]] = {}
         """For each temporary queue, the kinds of exchange for which it is a listener. Tasks must not be copied to every worker by mistake."""
         self.filters: dict[str, dict[str, set[str]]] = {}
-        """Those of each listener, by its queue and exchange."""
+        """The routing key patterns of each listener, by its queue and exchange."""
         self.reply_queues: dict[str, str] = {}
         self.start_tasks: Callable[[], None] = lambda: None
-        """Set on the connection from which a worker takes its tasks."""
+        """Starts the waiting tasks. `Gate` sets it on the connection from which a worker takes its tasks."""
         self._channel_ids = itertools.count(1)
         self._waker: Waker | None = None
         self._hub: Any = None

@@ -157,7 +157,9 @@ class TrineChannelLayer(BaseChannelLayer):  # type: ignore[misc]
 
     @property
     def _here(self) -> _Process:
-        """A forked child starts without channels. It keeps its parent's objects, whose tasks would complain if they were collected."""
+        """The layer's state in this process. A forked child starts without channels. It keeps its parent's objects, whose tasks would
+        complain if they were collected.
+        """
         pid = os.getpid()
         if pid not in self._processes:
             topic = f"channels.{self.prefix}"

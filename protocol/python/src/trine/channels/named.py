@@ -34,7 +34,7 @@ class NamedChannels:
         self._mailboxes = mailboxes
         self._limits = mailboxes.limits
         self._queue_prefix = f"{topic}.channel-"
-        # With the tag, one request lists the members of a group.
+        # The tag `{members}` puts these keys into one Raft group, so one request lists the members of a channel group.
         self._key_prefix = f"{topic}.{{members}}/"
         self._fetching: dict[str, asyncio.Task[None]] = {}
         self._receivers: Counter[str] = Counter()

@@ -58,12 +58,14 @@ class Router:
         self._mailboxes = mailboxes
         self._starting: asyncio.Task[None] | None = None
         self._following: asyncio.Task[None] | None = None
+        # By ticket, the events that this process has published and waits to get back.
         self._awaited: dict[str, asyncio.Future[bool]] = {}
         self._detour: object = None
 
     @property
     def is_listening(self) -> bool:
-        # The pytest fixture gives each test a new node, while Channels keeps its layer.
+        # The pytest fixture gives each test a new node by a new `PerLoop.detour`, while Channels keeps its layer. A subscription on an
+        # earlier test's node does not count.
         return self._following is not None and not self._following.done() and self._detour is PerLoop.detour
 
     async def listen(self) -> None:

@@ -97,7 +97,7 @@ def _live(stored: bytes | None) -> bytes | None:
 
 
 def _seconds(timeout: Any, unit_s: float) -> Any:
-    """Leaves None and `DEFAULT_TIMEOUT` as they are."""
+    """A timeout in seconds, where a number counts units of `unit_s` seconds. None and `DEFAULT_TIMEOUT` stay as they are."""
     if isinstance(timeout, timedelta):
         return timeout.total_seconds()
     return timeout * unit_s if isinstance(timeout, (int, float)) else timeout
@@ -133,7 +133,7 @@ class TrineCache(BaseCache):  # type: ignore[misc]
     """`LOCATION` has the endpoints, and may end with a number such as `/1`, which keeps this cache apart from others. `OPTIONS` has the
     other arguments of `trine.connect`, and two of its own.
 
-    prefix: Begins all keys, in client_and_prefix of that number.
+    prefix: Begins all keys, in place of that number.
     IGNORE_EXCEPTIONS: While the cluster is unavailable, a read is a miss and a write is dropped, with a warning in the log.
 
     The default prefix is `django:`. `node1,node2,node3/2` has the prefix `django-2:`, and `/0` has the default. `clear` deletes every key
@@ -238,7 +238,7 @@ class TrineCache(BaseCache):  # type: ignore[misc]
                         return self._wait(partial(self._large.touch, name, stored, got.version, write.ttl_ms))
                     continue
                 if stored.isdigit():
-                    # An addition removes the mark as evictable, which a new time to live would keep.
+                    # Adding 0 protects the counter from eviction. A new time to live alone would leave it evictable.
                     self._add(name, 0)
                 if (existed := self._wait(partial(self._set_ttl, name, write.ttl_ms))) is not None:
                     return existed
@@ -496,6 +496,7 @@ class TrineCache(BaseCache):  # type: ignore[misc]
         return False
 
     def _near(self, name: str) -> bytes | None:
+        """The stored value, read through the client-side cache."""
         reader = self._t.near.reader
         if got := reader.hit(name):
             return _live(got.value)
@@ -545,7 +546,7 @@ class TrineCache(BaseCache):  # type: ignore[misc]
         return None if written is None else True
 
     def _request(self, name: str, stored: bytes | None, timeout: float | None = None, only_if: wire.Version | wire.OnlyIf = "Anything") -> KeyWrite:
-        """Deletes the key if there is no value or no time."""
+        """The request that stores a value, or that deletes the key if `stored` is None or the timeout is not positive."""
         seconds = self.default_timeout if timeout is DEFAULT_TIMEOUT else timeout
         if stored is None or (seconds is not None and seconds <= 0):
             return wire.Delete(name, condition(only_if), through=True)
@@ -553,7 +554,8 @@ class TrineCache(BaseCache):  # type: ignore[misc]
 
     async def _send(self, writes: Sequence[KeyWrite], evictable: bool = True) -> None:
         caller = self._t.caller
-        # A second `add` or `incr` would take the first one's write for another's.
+        # The writes of `add` and `incr` are not repeated. After a lost answer, the repetition would fail its condition because of the first
+        # attempt, and the caller would take that for another client's write.
         is_harmless = all(write.only_if in ("Anything", "Present") for write in writes)
         await repeated(lambda: write_each(caller, writes, evictable=evictable), caller.deadline_s if is_harmless else 0)
 
@@ -564,7 +566,7 @@ class TrineCache(BaseCache):  # type: ignore[misc]
             await self._send([write], evictable)
 
     def _write_if(self, only_if: wire.Version | wire.OnlyIf, name: str, stored: bytes | None, timeout: float | None = None, evictable: bool = True) -> bool:
-        """Returns whether the condition held."""
+        """Stores a value, or for None deletes the key, on a condition. Returns whether the condition held."""
 
         async def write() -> None:
             await self._send_one(self._request(name, stored, timeout, only_if), evictable)

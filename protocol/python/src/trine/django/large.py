@@ -29,9 +29,9 @@ from ..parts import WRITE_S_MAX, IndexedParts, compress, keys_of
 
 # How often a process that writes lists the large values, and how often it sweeps them.
 LIST_S, SWEEP_S = 5.0, 30.0
-# A node notes each denied listing in its audit log.
+# The pause after a denied listing, because a node notes each one in its audit log.
 FORBIDDEN_S = 3600.0
-# A process that only reads never replaces its labels by a listing.
+# The most labels (see `_label`) in `_seen`. Only a listing empties that set, and a process that only reads makes none.
 LABELS_MAX = 100_000
 
 
@@ -87,7 +87,7 @@ class LargeValues:
     async def put(self, put: wire.Put, send: Callable[[wire.Put], Awaitable[None]]) -> None:
         reference = b""
         try:
-            # The value's time begins only when all parts are there.
+            # The parts live for `WRITE_S_MAX` at first, and get the value's own time to live only when all are stored.
             reference = await self.parts.begin(_label(put.key), put.key, put.value, WRITE_S_MAX * 1000)
             await self.parts.expire(keys_of(reference), put.ttl_ms)
             await send(put._replace(value=reference))

@@ -43,7 +43,7 @@ PICKLE_PROTOCOL = 4
 
 
 def _base(name: str) -> Any:
-    """A program that comes from django-redis catches the exceptions of redis-py."""
+    """The exception of redis-py with this name, which a program that comes from django-redis catches, or else `ValueError`."""
     try:
         return getattr(importlib.import_module("redis.exceptions"), name)
     except ImportError:
@@ -82,7 +82,7 @@ class CacheLock:
         self.blocking_timeout = blocking_timeout
         self.local: Any = threading.local() if thread_local else SimpleNamespace()
         self.local.token = None
-        # By the stored token.
+        # The scopes of the `with` blocks that hold the lock, by their stored token.
         self._scopes: dict[bytes, Scope] = {}
 
     def __enter__(self) -> Self:
@@ -133,7 +133,7 @@ class CacheLock:
             try:
                 is_taken = await self._take(stored)
             except (asyncio.CancelledError, NotDone, Unknown):
-                if not given_token:  # The caller's thread may be interrupted again before it asks for this.
+                if not given_token:  # The caller's thread may be interrupted again before it calls `_abandon`.
                     self._start_clean_up(stored)
                 raise
             if is_taken and scope:

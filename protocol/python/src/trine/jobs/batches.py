@@ -38,7 +38,7 @@ def errors_of(refused: Sequence[wire.RefusedMessages]) -> dict[int, TrineError]:
 
 async def send_many(partitions: Partitions, messages: Sequence[Outgoing], *, atomic: bool = False) -> list[Sent]:
     """Sends messages in their order. The first error ends that. All messages of an atomic batch have the same options."""
-    # A node would refuse it only after the earlier parts are stored, and count from the start of its part.
+    # A node would refuse a large body only after the earlier parts are stored, and count its index from the start of its part.
     for index, message in enumerate(messages):
         if (size := len(message.job.enqueue.body)) > wire.VALUE_BYTES_MAX:
             raise TooLarge(f"message {index}: body has {size} bytes, {wire.VALUE_BYTES_MAX} are allowed")
@@ -124,6 +124,7 @@ async def _send_part(partitions: Partitions, part: dict[int, Outgoing], done: di
 
 
 async def _send_whole(partitions: Partitions, jobs: Sequence[wire.Submit], headers: Sequence[wire.Header], count: int) -> list[Sent]:
+    """Sends an atomic batch to the partition of its first message. `count` is the number of partitions."""
     queue = partitions.address(partition_key(jobs[0]), count)
     batch = _batch(queue, [job._replace(headers=headers) for job in jobs])
     return sent_of(queue, await partitions.caller.call(batch._replace(atomic=True)), len(jobs))

@@ -25,7 +25,8 @@ RESTARTS_MAX = 4
 NO_ID = 2**63
 
 PARTITIONED: WeakSet[Partitions] = WeakSet()
-"""Those that have met partitions. `trine.fixture` resets them: a new node would take the name of a partition for another queue."""
+"""The objects whose queue has had partitions. `trine.fixture` resets them: a new node would take the name of a partition for another queue.
+"""
 
 
 class Sent(wire.Enqueued):
@@ -87,14 +88,14 @@ class Partitions:
         return partition_names(self.queue, count) or [self.queue]
 
     def in_turn(self, count: int) -> list[str]:
-        """The same, starting with another one each time."""
+        """As `names`, but starting with the next partition at each call."""
         self._receive_turn += 1
         names = self.names(count)
         first = self._receive_turn % count
         return names[first:] + names[:first]
 
     def address(self, key: str | None, count: int) -> str:
-        """The queue or partition for a message with this `partition_key`."""
+        """The queue or partition for a message with this `partition_key`. None takes the partitions in turn, and "" takes the first."""
         if count == 1:
             return self.queue
         if key is None:
@@ -140,7 +141,8 @@ class Partitions:
 
     async def _count_after(self, refusal: TrineError, used: int) -> int:
         """The number of partitions to try next, after an attempt with `used` was refused."""
-        # A partition that refuses a key tells the number of its queue, which is not its own.
+        # If `self.queue` itself names a partition, its refusal of a key has the number of partitions of the whole queue, which does not
+        # apply to this name.
         is_ambiguous = used == 1 and partition(self.queue)[0] != self.queue
         if isinstance(refusal, QueuePartitioned) and not is_ambiguous:
             # After the refusal of a partition, the queue itself either accepts the command or tells the number.

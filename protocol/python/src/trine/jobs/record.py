@@ -5,6 +5,8 @@
 
 Only the present delivery may write it. Bookmark and result share the key, so that the one write of an acknowledgement replaces the one with
 the other. Any node serves it: a job must not depend on the node whose cache the program has chosen.
+
+A *bookmark* is the progress that a job saves for its later attempts.
 """
 
 from __future__ import annotations
@@ -29,7 +31,8 @@ BOOKMARK = "application/vnd.trine.bookmark+json"
 RESULT = "application/vnd.trine.result+json"
 # The header with the ids that a moved job has had, newest first.
 EARLIER_HEADER = "trine:earlier"
-# A queue has so many keys for tracebacks, so that a million dead jobs cannot fill the cache. The nodes read them by the same number.
+# A queue has so many keys for tracebacks, so that a million dead jobs cannot fill the cache. A job's id modulo this number chooses its key,
+# here and in the nodes.
 TRACEBACKS_MAX = 4_093
 TRACEBACK_S = 604_800
 # Where a cluster does not tell the end of a job, the pauses between two polls for its result double within these bounds.

@@ -92,7 +92,7 @@ class JobStatus(NamedTuple):
 
 
 async def show(caller: Caller, queue: str, which: wire.WhichJob, wait_s: float = 0, *, as_consumer: bool = False) -> wire.JobShown:
-    """Asks with either permission that allows it."""
+    """The state of a job, asked with the permission `queue:look`, or else with `queue:take`. `as_consumer` tries only the latter."""
     request = wire.ShowJob(queue, which, ms(wait_s), as_consumer)
     if not as_consumer:
         with suppress(Forbidden):

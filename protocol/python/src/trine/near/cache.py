@@ -69,7 +69,8 @@ class NearCache:
         # The reads in progress whose answers may still be kept.
         self._to_store: set[Fetch] = set()
         self._to_report: deque[tuple[int, str]] = deque()
-        # Of absences and of values, for the hit ratio. Two threads may count as one.
+        # For the hit ratio: the reads of copies that found no value, and those that found one. There is no lock, so simultaneous reads may
+        # count as one.
         self._reads = [0, 0]
         _ALL.add(self)
 

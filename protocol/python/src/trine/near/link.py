@@ -25,7 +25,8 @@ from .cache import Lease, NearCache
 RENEW_S = wire.COPY_LEASE_MS / 3000
 # The node notes each refusal, so the client remembers this many keys that it may not copy.
 FORBIDDEN_MAX = 4096
-# A cluster below feature level 4 refuses reports. For so long, the client reads so many keys of each report instead.
+# A cluster below feature level 4 refuses reports. For `REFUSED_S` after that, the client reads up to `READS_MAX` keys of each report
+# instead, which also shows that they are in use.
 REFUSED_S = 60.0
 READS_MAX = 16
 

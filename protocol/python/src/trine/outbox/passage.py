@@ -8,6 +8,9 @@ track of the fences.
 
 The relay holds a lock in each group, and each send depends on the lock of its group. So once a successor has all locks, nothing that
 an earlier relay has sent can arrive any more, and the fences are final.
+
+A *term* is the time in which one relay leads. To *park* a row is to leave it in the table with an error. See `history` for a *generation*,
+and `conflicts` for a *rerun*.
 """
 
 from __future__ import annotations

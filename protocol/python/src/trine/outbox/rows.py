@@ -53,7 +53,9 @@ class Receiver(NamedTuple):
 
 
 class Signal(NamedTuple):
-    """A signal for the job with a unique key. `value` is JSON. `passes_rerun`: it goes ahead of a row with that key."""
+    """A signal for the job with a unique key. `value` is JSON. `passes_rerun` means that it goes ahead of the row of another job with that
+    key.
+    """
 
     unique: str
     name: str

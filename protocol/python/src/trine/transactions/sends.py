@@ -62,7 +62,7 @@ class NotSent(Exception):
 
 @dataclass
 class Work:
-    """One send that waits for a commit."""
+    """One send that waits for a commit. For a signal, `jobs` is empty, and `signalled_key` is the unique key of its receiver."""
 
     task: str
     jobs: list[wire.Submit]

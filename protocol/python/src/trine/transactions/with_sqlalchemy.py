@@ -85,7 +85,7 @@ def _probe(connections: Iterable[Any]) -> None:
 
 
 def _is_autocommit(session: Any) -> bool:
-    """Whether that holds wherever the session may write. A replica in autocommit mode says nothing about its primary."""
+    """Whether autocommit is on wherever the session may write. A replica in autocommit mode says nothing about its primary."""
     connections = _connections(session.get_transaction())
     if session.in_nested_transaction() or not all(map(_commits_each_statement, connections)):
         return False
@@ -98,7 +98,7 @@ def _is_autocommit(session: Any) -> bool:
 
 
 def _commits_each_statement(bind: Any) -> bool:
-    """Takes an engine or a connection."""
+    """Whether an engine or a connection is in autocommit mode."""
     # With SQLite, it is usual to turn the driver's transactions off, and to send BEGIN from a listener.
     if bind.dialect.name == "sqlite" and list(bind.dispatch.begin):
         return False
@@ -151,6 +151,7 @@ class _Waiting:
         self._undo.callback(self._sqlalchemy.event.remove, target, name, listener)
 
     def follow_flushes(self) -> None:
+        """For autocommit mode: from now on, each flush marks the sends before it as committed."""
         session = self._transaction.session
 
         def note_flush(*_: object) -> None:
@@ -180,7 +181,9 @@ class _Waiting:
         return connection
 
     def _commit_connection(self, connection: Any, commit: Callable[[], None]) -> None:
-        """Probes only now, since the session's listeners and its last flush can still abort the transaction."""
+        """Checks that no transaction is aborted, and commits. The check comes only now, since the session's listeners and its last flush
+        can still abort the transaction.
+        """
         try:
             if self.work:
                 _probe(self._protected)

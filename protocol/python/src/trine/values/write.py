@@ -51,7 +51,9 @@ def write(value: object, kind: Kind, what: str) -> Any:
 
 
 def write_anyhow(value: object, kind: Kind, what: str) -> Any:
-    """Like `write`, for the result of work that is done: a value that would not arrive equal has its fields without its classes."""
+    """Like `write`, for the result of work that is done. A value that would not arrive equal is written as plain fields, without its
+    classes.
+    """
     try:
         return write(value, kind, what)
     except TypeError as refused:
@@ -59,7 +61,8 @@ def write_anyhow(value: object, kind: Kind, what: str) -> Any:
             plain = untagged(value)
         except Exception:  # noqa: BLE001 - the first error names the value
             raise refused from None
-    # The reader refuses this tag, and so takes no `Refund` for the `Charge` of the annotation.
+    # An object of a class that the annotation does not admit gets a tag, which the reader refuses. Otherwise the fields of a `Refund` could
+    # be read as the annotated `Charge`.
     is_other = state_of(value) is not None and not kind.admitting(type(value))
     return {TAG: name_of(type(value)), "value": plain} if is_other else plain
 

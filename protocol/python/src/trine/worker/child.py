@@ -117,7 +117,7 @@ class Child:
         return self.keeper.pass_on_suspects() if self.keeper else []
 
     async def start(self, arguments: Sequence[str], ready: dict[str, Any] | None, busy_elsewhere: int, *, cache_bytecode: bool) -> None:
-        """ready: The line of an earlier process. With it, the suspects can be renewed while this one loads its program."""
+        """ready: What an earlier process has sent as `ready`. With it, the suspects can be renewed while this one loads its program."""
         self._busy_elsewhere = busy_elsewhere
         if ready:
             self._create_keeper(ready)
@@ -190,7 +190,7 @@ class Child:
         return []
 
     def _death(self, code: int) -> str | None:
-        """Why the process has ended, in the form that `Keeper.settle` takes."""
+        """Why the process has ended, for `Keeper.settle`: empty if it was killed for a job's timeout, and None if no job is to blame."""
         if self._is_killed:
             return "" if self._is_killed_for_timeout else None
         if self.has_ended_in_order:
@@ -199,7 +199,9 @@ class Child:
 
     @staticmethod
     async def _return_unseen(keeper: Keeper) -> None:
-        """Looks twice: the process may have died with a request for jobs open, which a node answers only after the first look."""
+        """Gives back the jobs that were delivered to the process but are not in its journal. It looks twice: the process may have died with
+        a request for jobs open, which a node answers only after the first look.
+        """
         for pause_s in (JOURNAL_POLL_S, LATE_ANSWER_S):
             await asyncio.sleep(pause_s)
             await keeper.return_unseen(has_ended=True)

@@ -47,7 +47,7 @@ class Crons:
         self._prune = prune
         self._own = [own for own in t.program.crons.values() if own.queue in queues]
         self._locks: dict[str, Held] = {}
-        # By name, whether no other worker had this definition when this one started. False once that has had its effect.
+        # By name, whether no other worker had this definition when this one started. False once `_reconcile` has completed.
         self._is_first: dict[str, bool] = {}
         self._logged: set[tuple[str, ...]] = set()
 
@@ -74,7 +74,7 @@ class Crons:
                 await self._clock.within(asyncio.gather(*releases, return_exceptions=True), RELEASE_S)
 
     async def _reconcile(self, own: Defined, *, search: bool) -> None:
-        """Applies the table at the top of this module to one schedule."""
+        """Applies the table at the top of this module to one schedule. `search` looks in other queues even if it is up to date."""
         caller = self._t.caller
         if own.name not in self._is_first:
             self._is_first[own.name] = not await is_held(caller, own)

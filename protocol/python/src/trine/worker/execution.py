@@ -35,8 +35,8 @@ from .middleware import Layers
 from .reports import DONE, Declined, Verdict, not_stored
 from .threads import Threads
 
-# The helpers of the current execution. The execution itself would form a cycle with the context of its task, and only the garbage
-# collector could free a job.
+# The helpers of the current execution: the work that its function has passed to threads. Storing the execution itself would form a cycle
+# with the context of its task, and only the garbage collector could free a job.
 _HELPERS: contextvars.ContextVar[set[concurrent.futures.Future[Any]] | None] = contextvars.ContextVar("trine_helpers", default=None)
 # How often the worker checks whether an interrupted function has ended.
 END_POLL_S = 0.02
@@ -71,7 +71,7 @@ class Execution:
         self._thread: threading.Thread | None = None
         self._task: asyncio.Task[None] | None = None
         self._context = contextvars.copy_context()
-        # It is only in the copy, so it applies to the function and not to the report.
+        # The guard is only in the copied context, so it applies to the function and not to the report.
         self.guard = self._context.run(Guard, claim.check_unless_settled)
         # The work that an async function has passed to threads, and that its cancellation does not end.
         self._helpers: set[concurrent.futures.Future[Any]] = set()

@@ -82,7 +82,7 @@ class Pool:
         self._batch: set[Attempt] = set()
         # While this attempt runs, no other one starts.
         self._alone: Attempt | None = None
-        # The task that ends its head start.
+        # The task that ends the head start of `_alone`.
         self._head_start: asyncio.Task[None] | None = None
         self._started = 0
         # The scheduled call of `_refill`.
@@ -111,6 +111,7 @@ class Pool:
 
     @property
     def has_slot_for_replay(self) -> bool:
+        """Whether a replay may start, which is a job that an earlier process has left to this one."""
         # A process that takes no new jobs is told that all slots are busy. The supervisor has reserved those of its replays.
         slots = self.concurrency - self.busy_elsewhere
         return len(self._running) < (slots if slots > 0 else self.concurrency)
@@ -188,7 +189,7 @@ class Pool:
 
     @property
     def has_room_for_successor(self) -> bool:
-        """A predecessor occupies at least one slot until it has ended."""
+        """Whether there is a supervisor, and no retired process is left. One of those occupies at least one slot until it has ended."""
         return self.is_supervised() and not self.busy_elsewhere
 
     @property
@@ -258,7 +259,7 @@ class Pool:
             self._refill_handle = loop.call_soon(self._refill)
 
     def _send_results_if_lingering(self) -> None:
-        """A result waits for the next request for jobs, to share its sync, only if that is due now."""
+        """Sends the results now if the refill lingers. Otherwise they go with its request for jobs, and share one sync of the disk."""
         if isinstance(self._refill_handle, asyncio.TimerHandle):
             self.reporter.send_results()
 

@@ -146,7 +146,7 @@ def _cluster_settings(caller: PerLoop) -> dict[str, Any]:
 
 
 def adopt(worker: Worker, link: Link | None, main_thread: MainThread | None) -> None:
-    """Makes this process the worker's own."""
+    """Sets a worker up for a process that ends with it: gives it the main thread, the default executor and the shared journal."""
     pool = worker.pool
     pool.is_replaceable = True
     if main_thread:

@@ -337,6 +337,7 @@ def _interrupted_after(wait: Callable[[], Awaitable[None]]) -> Iterator[None]:
 
 
 def _groups(suspects: Iterable[Record]) -> list[list[Record]]:
+    """Splits the suspects into the groups that start together."""
     groups: list[list[Record]] = []
     for record in suspects:
         if groups and record.entry.joins_previous:

@@ -73,9 +73,9 @@ class Supervisor:
         self._grace = grace
         self._reload = reload
         self._children: set[Child] = set()
-        # By their settings, as JSON.
+        # The clients for the cluster, by their settings as JSON.
         self._clients: dict[str, PerLoop] = {}
-        # Of the processes that have ended, and of the jobs that the supervisor has reported.
+        # The counters of the processes that have ended, and of the jobs that the supervisor has reported.
         self._metrics = Metrics(0)
         # How often a stop was requested.
         self._stops = 0
@@ -243,6 +243,7 @@ class Supervisor:
         while suspects or deaths:
             child = Child(self._concurrency, suspects, self._connect, self._metrics)
             retired.children.add(child)
+            # The process is told that all slots are busy elsewhere, so it fetches no job.
             ending = await self._start(child, ready, self._concurrency, version_over, deaths)
             while not ending.done() and not child.is_retiring:
                 if child.is_idle:

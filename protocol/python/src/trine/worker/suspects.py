@@ -39,9 +39,11 @@ if TYPE_CHECKING:
 WAITING = "waiting for another job that may have crashed a worker"
 # A supervisor outlives most crashes, so with one, a suspect keeps last attempts away for only this long, plus the program's start-up time.
 GUARD_S = 5.0
-# Without one, it does so until the node clears it. The worker asks this often, and waits this long if the node is too old to tell.
+# Without a supervisor, the guard lasts until the node clears the suspect. The worker asks every `ASK_S`, and waits for `UNANSWERED_S` if
+# the node is too old to tell.
 ASK_S = 5.0
 UNANSWERED_S = 3_600.0
+# The longest turn that paused queues get before the next suspect.
 TURN_S_MAX = 30.0
 # A suspect waits this long, plus the start-up time, for the last attempts that are running.
 LAST_ATTEMPTS_WAIT_S = 10.0
@@ -208,7 +210,8 @@ async def _until_cleared(job: Job, clock: Clock) -> None:
 async def _put_off(job: Job, conflicts: list[Job], clock: Clock) -> None:
     """Returns a job for a while, without using an attempt."""
     caller = job.claim.caller
-    # A node that has delivered both jobs from one queue will do so again. Only one would run after each of the growing delays of a decline.
+    # A node that has delivered both jobs from one queue will do so again. After a decline, only one would run per growing delay, so such a
+    # job is snoozed for a fixed time instead.
     would_return_together = any(other.queue == job.queue for other in conflicts)
     decline = wire.Decline(job.queue, job.claim.receipt, WAITING, waits_for_suspect=True)
     with suppress(TrineError):

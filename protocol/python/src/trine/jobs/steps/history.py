@@ -125,7 +125,7 @@ class History:
         return self._note(answer.steps[0]).step
 
     async def reopen(self, key: Key) -> wire.StepLine | None:
-        """Gives a failed function one more attempt. Returns None if its failure is final."""
+        """Gives a failed function one more attempt, by failing it again under the highest limit. Returns None if its failure is final."""
         failed = self.outcome(key)
         if key.kind != "Run" or not failed or not self.stores_failures or self.is_handled(key):
             return None
@@ -182,6 +182,7 @@ class History:
     async def _update(self, name: str, change: wire.StepChange) -> wire.StepHistory:
         return await self._ask(name, wire.UpdateSteps(self.claim.queue, self.claim.receipt, change))
 
+    # `name` is that of the step which the request concerns, and empty if it concerns no single one.
     async def _ask(self, name: str, request: Request[A]) -> A:
         """Repeats the request, and never the work, for as long as the job is this worker's."""
         claim = self.claim

@@ -107,7 +107,8 @@ class Parallel:
         outer = self._outer
         self._steps.check_may_wait(outer, self._name)
         self._control.check_unwinding()
-        # The inner branches may compensate for that failure, so the steps that are still running have to end first.
+        # The inner branches may compensate for a failure that the outer one has caught, so the steps that are still running have to end
+        # first.
         if outer.failures:
             await self._steps.wait_for_steps(lambda run: run.branch is outer)
         self._control.check_not_halted(outer)

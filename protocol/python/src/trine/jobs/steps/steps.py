@@ -64,6 +64,7 @@ class Run:
         self.name = step.name if isinstance(step, Step) else step
         # 0 for as many as the job has.
         self.attempts = (step.attempts or 0) if isinstance(step, Step) else 0
+        # The keyword by which the function gets its idempotency key; empty for none.
         self.key_as = step.key_as if isinstance(step, Step) else ""
         self.key = Key("Run", self.name)
         # The type of the function's result.
@@ -254,7 +255,8 @@ class Steps:
 
     async def settle(self, branch: Branch, run: Run | None = None) -> None:
         """Makes final what has led a branch here, before its next step begins."""
-        # The branch's own task also waits for the steps that wait here, so that it compensates after them.
+        # After a failure, the branch's other steps have to end first. Another asyncio task waits only for those that have begun. The
+        # branch's own task also waits for those that are held up here, so that it compensates after them.
         if branch.task is not asyncio.current_task():
             await self.wait_for_steps(lambda other: other.branch is branch and other.has_begun and bool(branch.failures))
         elif branch.failures:
@@ -431,7 +433,7 @@ class Steps:
         text = write_failure(error)
         if self.history.failure_bytes >= FULL_FAILURES_BYTES and (short := write_failure(error, bytes_max=SHORT_FAILURE_BYTES)) != text:
             text = short
-            # This run must not decide by what a replay lacks.
+            # The task gets the shortened error now too, or it could decide by an attribute that a replay lacks.
             run.error = read_failure(parse_failure(text)).with_traceback(error.__traceback__)
         self.history.failure_bytes += len(text)
         return text

@@ -28,7 +28,7 @@ from .history import History, Key
 # The run goes on without the order if no step ends for this time: an earlier step may never come, for example after a deploy. It also does
 # once threads have held the turn this long in all, since slow work after their steps then runs one thread at a time.
 PATIENCE_SECONDS = 2.0
-# A future does not announce that it is being watched.
+# How often a waiting thread checks for its turn. Nothing announces that `as_completed` has begun to watch a future.
 POLL_SECONDS = 0.002
 
 

@@ -25,11 +25,12 @@ from . import mysql_writes
 REACH = 3
 # The values of libpq's `PQtransactionStatus`.
 _IN_TRANSACTION, _IN_ERROR = 2, 3
+# The id of the open transaction and a count of written rows. There is no row if the transaction has no id yet, as before its first write.
 _WRITES = """SELECT id, (SELECT sum(n_tup_ins + n_tup_upd + n_tup_del) FROM pg_stat_xact_user_tables)
 FROM txid_current_if_assigned() AS id WHERE id IS NOT NULL"""
-# The bit of MySQL's server status.
+# The bit of MySQL's server status that shows an open transaction.
 _MYSQL_IN_TRANSACTION = 1
-# In place of the writes, if only the last statement is known and that was none.
+# Stands in `Mark.writes` if the driver knows only the last statement, and that has written nothing.
 _LAST_WAS_READ = object()
 # The types in which no connection is looked for.
 _PLAIN = frozenset({str, int, float, bool, bytes, dict, list, tuple, type(None), type, type(sys)})
