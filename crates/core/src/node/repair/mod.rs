@@ -1,7 +1,9 @@
 //! What a node knows of the repairs of its replicas.
 //!
-//! A replica repairs a damaged body by itself, with a copy from another one (`bodies::repairs`). If the log or the state
-//! store is damaged, [`rebuild`] decides whether the node may start empty.
+//! | damaged | repair |
+//! | --- | --- |
+//! | a body | its replica gets a copy from another one (`bodies::repairs`), and reports a [`RepairStatus`] |
+//! | the log or the state store | [`rebuild`] decides whether the node may start empty |
 
 pub mod rebuild;
 
