@@ -414,6 +414,12 @@ A = TypeVar("A")
 C = ParamSpec("C")
 P = ParamSpec("P")
 R = TypeVar("R")
+
+# Each class is the twin of an async one, whose object it keeps in `_it`. Its methods use these helpers of twin.py and portal.py:
+# - `_wait` runs a coroutine on a background event loop, the portal, and blocks. `_send` stays in the caller's thread if it can.
+# - `_portal.finish` waits too, but its work runs to the end even if the caller is interrupted.
+# - `_wrap` turns an async object into its twin, and `bare` turns it back.
+# - `encoded`, `listed` and the methods named `*_here` run the user's serializers, generators and functions in the caller's thread.
 """
 TWINS = {
     "cache": ["Cache"],

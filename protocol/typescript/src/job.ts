@@ -68,6 +68,8 @@ export class Job<Data = unknown> {
   /** Whether a failure of this attempt makes the job dead. */
   get isLastAttempt(): boolean {
     const isLast = this.#begunSteps?.runner.isLastAttempt ?? this.beganAsLastAttempt;
+    // A handler may keep its clean-up for the last attempt. Once it has been told that another follows, the worker must not skip that
+    // attempt because a called job has failed for good.
     this.#expectsRetry ||= !isLast;
     return isLast;
   }
@@ -99,6 +101,7 @@ export class Job<Data = unknown> {
     return this.#lease.signal;
   }
 
+  // An overload without options lets a method be the callback of `map`, which passes an index in their place.
   /** Saves a value that `task.state` shows. */
   updateProgress(progress: unknown, options?: Abortable): Promise<void>;
   updateProgress(progress: unknown): Promise<void>;

@@ -69,7 +69,7 @@ export class StepHistory {
   key = "";
   /** False below feature level 5. */
   storesFailures = false;
-  /** This delivery has stored a new step, which makes it the job's first attempt. */
+  /** This delivery has stored a new step. Progress resets the job's attempts, so this one now counts as the first. */
   hasRenewedAttempts = false;
   readonly #steps = new Map<string, StoredStep>();
   /** The ids of the steps that are stored, or about to be. */
@@ -83,7 +83,7 @@ export class StepHistory {
     deadline: Infinity,
     onTry: (lastError) => {
       if (!lastError) return;
-      // A call ends at a queue that is draining, as at a full one.
+      // `job.call` fails if the queue of the called task is draining. Throwing here stops the retries.
       if (lastError.code === "QueueDraining") throw new TrineError(lastError.code, "refused", lastError.detail, lastError.hint);
       this.lease.check();
     },
@@ -127,8 +127,9 @@ export class StepHistory {
   }
 
   async store(step: StepName, fields: StepFields): Promise<StoredStep> {
-    // A call does not outlast a queue that is full, since that queue may be waiting for the caller.
+    // `job.call` fails if the queue of the called task is full. Waiting could deadlock, since that queue may be waiting for this job.
     const mayWaitForRoom = step.kind !== "call";
+    // A function's result is always new, even if its step is known from a failed attempt. Other steps are new only the first time.
     const isProgress = step.kind === "run" || !this.find(step);
     for (;;) {
       try {

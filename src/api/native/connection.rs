@@ -127,12 +127,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         &self.proof
     }
 
-    /// Reserves memory for both buffers and for `waiting_bytes` elsewhere. The first `FREE_BYTES` always succeed.
+    /// Reserves memory for both buffers and for the `kept_bytes` that the caller holds outside them, such as
+    /// unanswered requests and queued answers. The first `FREE_BYTES` always succeed.
     ///
     /// # Errors
     /// `Overloaded` if the memory of the node or the client is exhausted.
-    pub fn make_room(&mut self, waiting_bytes: usize) -> Result<(), Error> {
-        let bytes = self.incoming.len() + self.outgoing.len() - self.sent + waiting_bytes;
+    pub fn make_room(&mut self, kept_bytes: usize) -> Result<(), Error> {
+        let bytes = self.incoming.len() + self.outgoing.len() - self.sent + kept_bytes;
         self.share.resize(charged(bytes))
     }
 
@@ -195,11 +196,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     }
 
     /// Encodes an answer into the write buffer. Returns false, with the buffer unchanged, if the answer is too large
-    /// for a frame, or if there is no memory for it beside `waiting_bytes`.
-    pub(super) fn put_response(&mut self, id: u64, response: &Response, waiting_bytes: usize) -> bool {
+    /// for a frame, or if there is no memory for it beside the caller's `kept_bytes`.
+    pub(super) fn put_response(&mut self, id: u64, response: &Response, kept_bytes: usize) -> bool {
         let before = self.outgoing.len();
         let fits =
-            Frame::append_response(&mut self.outgoing, id, response).is_ok() && self.make_room(waiting_bytes).is_ok();
+            Frame::append_response(&mut self.outgoing, id, response).is_ok() && self.make_room(kept_bytes).is_ok();
         if !fits {
             self.outgoing.truncate(before);
             self.outgoing.shrink_to(before.max(FREE_BYTES));

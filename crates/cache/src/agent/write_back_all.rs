@@ -68,12 +68,13 @@ impl Agent {
         }
     }
 
-    /// Writes an owned line back, unless that is in progress. A line in MI is sent again anyway.
+    /// Writes an owned line back, unless that is in progress. A `Leaving` line needs nothing here: it repeats its
+    /// write-back until the home confirms that the ownership is over.
     fn write_back_now(&mut self, turn: &mut AgentTurn<'_>, key: &str) {
         let Some(State::Owned(owned)) = self.lines.state(key) else { return };
         if owned.value.value.is_none() {
-            // Main memory keeps no version of an absence by which to recognize it, so a deletion ends with its
-            // ownership.
+            // The key is deleted. Main memory keeps no version for a deleted key, so no version can show that it has
+            // the deletion. The node gives the line up instead, which hands the deletion over.
             return self.leave(turn, key, None);
         }
         let is_overdue = |sent_us: u64| turn.now_us >= sent_us + self.config.retry_us;

@@ -44,6 +44,7 @@ impl Engine {
         let mut work = std::mem::take(&mut self.new_work);
         work.extend(self.jobs.topics.take_woken());
         work.extend(self.jobs.steps.take_woken());
+        // The due moves are copied on write while `announced_moves` shares them, so any change gives a new pointer.
         if self.store.rules.uses_streams && !Arc::ptr_eq(&self.announced_moves, self.jobs.moves.due()) {
             self.announced_moves = Arc::clone(self.jobs.moves.due());
             work.extend(self.due_moves());

@@ -33,7 +33,8 @@ impl Delay {
         if delay_ms == u64::MAX { Self::UntilReleased } else { Self::Ms(delay_ms) }
     }
 
-    /// The same delay, shortened to `max_ms` if it is longer.
+    /// The same delay, shortened to `max_ms` if it is longer. `UntilReleased` counts as `u64::MAX` milliseconds, as on
+    /// the wire, so any lower limit turns it into a timed delay.
     pub(crate) fn at_most(self, max_ms: u64) -> Self {
         match self {
             Self::Ms(ms) => Self::Ms(ms.min(max_ms)),
@@ -218,7 +219,8 @@ impl<'a> NewJob<'a> {
 /// A job of a batch as a request of its own, for [`NewJob::decode`].
 pub(crate) fn job_of_batch(batch: &EnqueueBatch, message: &BatchMessage) -> Submit {
     let mut job = batch.single(message.clone());
-    // The condition was checked once for the whole batch. It holds even if an earlier message has dropped the delivery.
+    // `if_delivery` was checked once for the whole batch. A second check could fail halfway through, because storing
+    // an earlier message of the batch may have removed the job that it names.
     job.if_delivery = None;
     // A batch may have larger headers than the check of a single job allows. The queue only needs to know whether
     // `AGAIN` is present, so the rest is dropped.

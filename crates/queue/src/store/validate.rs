@@ -43,8 +43,11 @@ pub(crate) fn check_message(store: &Store, message: &NewMessage<'_>, policy: &Po
     check_wait(policy, "delay", delay_ms.max(until_date_ms))
 }
 
+/// Refuses a policy under which a message is too old before its first retry.
 fn check_back_off(policy: &Policy) -> Result<(), Error> {
-    let first_ms = if policy.max_deliveries == 1 { 0 } else { policy.back_off.wait_ms(0, 0, 1) };
+    // There is no message yet. Its id and token would only seed the jitter.
+    let (id, token, attempt) = (0, 0, 1);
+    let first_ms = if policy.max_deliveries == 1 { 0 } else { policy.back_off.wait_ms(id, token, attempt) };
     check_wait(policy, "back-off", first_ms.into())
 }
 

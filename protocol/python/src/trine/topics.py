@@ -131,6 +131,7 @@ class Topic:
         try:
             return await self._caller.call(wire.UnsubscribeQueue(self._name, queue))
         except Forbidden:
+            # A client without permission on the queue may still end the subscription if it has `queue:manage` on the topic.
             return await self._caller.call(wire.UnsubscribeQueue(self._name, queue, as_manager=True))
 
     def listen(self, *filters: str) -> Listener:

@@ -43,7 +43,8 @@ def condition(only_if: wire.Version | wire.OnlyIf) -> wire.OnlyIf:
 def write_to_wire(write: Write, if_token: wire.IfToken | None = None) -> wire.CacheWrite:
     match write:
         case Set(key, value, ttl, only_if, content_type):
-            return {"Put": wire.Put(key, to_bytes(value), condition(only_if), ms(ttl), True, content_type, 0, if_token)}
+            put = wire.Put(key, to_bytes(value), condition(only_if), ms(ttl), through=True, content_type=content_type, if_token=if_token)
+            return {"Put": put}
         case Add(key, by):
             return {"Add": wire.Add(key, by, through=True, if_token=if_token)}
         case Delete(key, only_if):
