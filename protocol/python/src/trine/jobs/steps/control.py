@@ -327,4 +327,8 @@ class Control:
         if not waits:
             name = self.root.halts[0].key.name
             return RuntimeError(f"an earlier run has left step '{name}' for an error that has not come again: raise it inside a step")
+        if self._history.may_ignore_late:
+            # That request may arrive after its repetition, when the task has taken the wait again. The job would then sleep through the end
+            # of the wait. So the next delivery takes the waits once more, and its new receipt fences the request off.
+            return Snooze(0)
         return Snooze(min(waits) / 1000)

@@ -57,6 +57,8 @@ class History:
         self.awaited: set[Key] = set()
         # Whether the job's function has halted at a wait, so that its snooze may be on its way.
         self.is_suspended = False
+        # Whether an `Ignore` or `Abandon` has had an unknown outcome, so that it may still arrive while this delivery lasts.
+        self.may_ignore_late = False
         # The size of the job's failures, with those that are on their way.
         self.failure_bytes = 0
         self._wait_ms = 0
@@ -203,9 +205,16 @@ class History:
                 # Before its first step, a job waits for room in its queue rather than in a worker.
                 if isinstance(error, QueueFull) and not self.idempotency_prefix:
                     raise
+                if isinstance(error, Unknown) and _stops_waiting(request):
+                    self.may_ignore_late = True
                 claim.hold.check()
                 backoff = backoff or Backoff()
                 await asyncio.sleep(max(backoff.next(), error.retry_after_ms / 1000))
+
+
+def _stops_waiting(request: object) -> bool:
+    change = request.change if isinstance(request, wire.UpdateSteps) else None
+    return isinstance(change, dict) and ("Ignore" in change or "Abandon" in change)
 
 
 def _abandoned_again(key: Key, use: int) -> str:
