@@ -22,7 +22,7 @@ use super::rows::{Kind, Load, Row};
 use super::slow_disk::{Check, check_queues};
 use super::systems::{Locks, Queues, Store, Topics};
 use super::work::{
-    self, Batches, Commits, Cycles, FanOut, Hits, KeyWrites, OwnWrites, Pipeline, SendToStart, SharedWrites,
+    self, BatchCycles, Commits, Cycles, FanOut, Hits, KeyWrites, OwnWrites, Pipeline, SendToStart, SharedWrites,
 };
 
 /// One run of one row on one system.
@@ -132,7 +132,7 @@ impl Contender {
             let system = system.clone();
             let queue = format!("compare-{run:x}");
             match row.kind {
-                Kind::Queue { batch } => work::run(system, Batches { queue, batch }, seconds, row),
+                Kind::Queue { batch } => work::run(system, BatchCycles { queue, batch }, seconds, row),
                 Kind::Pipeline => work::run(system, Pipeline::new(queue, row.clients), seconds, row),
                 Kind::SendToStart => work::run(system, SendToStart { queue }, seconds, row),
                 _ => work::run(system, Commits { queue }, seconds, row),

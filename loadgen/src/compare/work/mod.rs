@@ -18,7 +18,7 @@ mod store;
 pub(super) use fan_out::FanOut;
 pub(super) use key_writes::KeyWrites;
 pub(super) use lock::Cycles;
-pub(super) use queue::{Batches, Commits, Pipeline};
+pub(super) use queue::{BatchCycles, Commits, Pipeline};
 pub(super) use send_to_start::SendToStart;
 pub(super) use store::{Hits, OwnWrites, SharedWrites};
 

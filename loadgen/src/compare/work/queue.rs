@@ -22,12 +22,12 @@ const TAKE_MAX: usize = 64;
 const BACKLOG_MAX: usize = 1024;
 
 /// Each client publishes a batch, takes as many, and acknowledges them.
-pub(crate) struct Batches {
+pub(crate) struct BatchCycles {
     pub(crate) queue: String,
     pub(crate) batch: usize,
 }
 
-impl<S: Queues> Work<S, Batches> {
+impl<S: Queues> Work<S, BatchCycles> {
     async fn cycle(&self, connection: &S::Connection, worker: u64, round: u64) -> Result<(), Failure> {
         let batch = self.kind.batch as u64;
         let bodies = (0..batch).map(|number| value(worker, round * batch + number)).collect();
@@ -46,7 +46,7 @@ impl<S: Queues> Work<S, Batches> {
     }
 }
 
-impl<S: Queues> Workload for Work<S, Batches> {
+impl<S: Queues> Workload for Work<S, BatchCycles> {
     type Connection = S::Connection;
 
     async fn connect(&self, number: usize) -> Result<S::Connection, Failure> {
