@@ -228,6 +228,10 @@ class Spec(NamedTuple):
     """Its group, or the field that has it."""
     names: tuple[tuple[str, Path], ...] = ()
     """Otherwise the names that choose its group, each with its kind."""
+    sends_to: Path = ()
+    """The queue that it sends to."""
+    other_steps: tuple[str, ...] = ()
+    """The fields that make it more than a send."""
 
 
 SPECS: dict[type, Spec] = {'''
@@ -241,7 +245,10 @@ def specs(schema: Json) -> str:
         if isinstance(command["place"], list):
             names = [(name["service"].replace("cache", "key"), tuple(name["path"].split("."))) for name in command["place"]]
             routing = f"names={tuple(names)}"
-        lines.append(f"    wire.{command['name']}: Spec({command['answered_by']!r}, {command['writes']}, {wait}, {routing}),")
+        facts = f"{command['answered_by']!r}, {command['writes']}, {wait}, {routing}"
+        if sends := command["sends"]:
+            facts += f", sends_to={tuple(sends['queue'].split('.'))}, other_steps={tuple(sends['other_steps'])}"
+        lines.append(f"    wire.{command['name']}: Spec({facts}),")
     return "\n".join([*lines, "}", ""]).replace("'", '"')
 
 

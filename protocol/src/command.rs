@@ -1,7 +1,8 @@
 //! Every command in one table.
 //!
-//! A row has the code, the request, its answer, whether a client may repeat it, and the feature level that the cluster
-//! needs for it. Its section says who executes it. Facts that depend on a request's fields stand in its `Spec`.
+//! A row has the code, the request, its service, its answer, whether a client may repeat it, and the feature level that
+//! the cluster needs for it. Its section says who executes it. Facts that depend on a request's fields stand in its
+//! `Spec`, without which the row does not compile.
 //!
 //! Other crates expand the table with `rows!` and match on its sections with `requests!`, so the compiler names each
 //! handler that a new row lacks.
@@ -13,7 +14,7 @@ use crate::error::Error;
 use crate::handshake::offers::FullHeader;
 use crate::limits::REASON_BYTES_MAX;
 use crate::needs::Need;
-use crate::spec::{Effect, Routing, Spec};
+use crate::spec::{Effect, Routing, Sends, Spec};
 use crate::{cache, cluster, codec, lock, queue};
 
 /// The highest feature level whose commands and fields this version knows.
@@ -134,6 +135,20 @@ pub enum AnsweredBy {
     Log,
 }
 
+/// The part of Trine that a command belongs to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Service {
+    /// Sessions, nodes and backups.
+    Cluster,
+    /// Queues, jobs, schedules and topics.
+    Queue,
+    /// Locks and fences.
+    Lock,
+    /// The cache.
+    Cache,
+}
+
 /// A request with the type of its answer.
 pub trait Rpc: Into<Request> {
     /// The answer.
@@ -158,6 +173,10 @@ const fn by_code<const N: usize>(mut commands: [Command; N]) -> [Command; N] {
 
 /// `$d` is a dollar sign, for the macros that this one defines.
 macro_rules! commands {
+    (@service cluster) => { Service::Cluster };
+    (@service queue) => { Service::Queue };
+    (@service lock) => { Service::Lock };
+    (@service cache) => { Service::Cache };
     ($d:tt $($section:ident by $answered_by:ident {
         $($code:literal $name:ident: $module:ident -> $answer:ident $(as $stored:literal)?, $repeat:ident, level $level:literal;)*
     })*) => {
@@ -201,6 +220,9 @@ macro_rules! commands {
             /// The module that defines it: `cluster`, `queue`, `lock` or `cache`.
             pub const fn module(self) -> &'static str { match self { $(Self::$name => stringify!($module)),* } }
 
+            /// Its service.
+            pub const fn service(self) -> Service { match self { $(Self::$name => commands!(@service $module)),* } }
+
             /// The name of its answer's type.
             pub const fn answer_name(self) -> &'static str { match self { $(Self::$name => stringify!($answer)),* } }
 
@@ -240,6 +262,22 @@ macro_rules! commands {
             /// Its effects on a node and a group.
             #[doc(hidden)]
             pub fn effect(&self) -> Effect<'_> { match self { $(Self::$name(it) => it.effect()),* } }
+
+            /// See [`Spec::sends`].
+            #[doc(hidden)]
+            pub fn sends(&self) -> Sends<'_> { match self { $(Self::$name(it) => it.sends()),* } }
+
+            /// See [`Spec::begins_work`].
+            #[doc(hidden)]
+            pub fn begins_work(&self) -> bool { match self { $(Self::$name(it) => it.begins_work()),* } }
+
+            /// See [`Spec::frees_room`].
+            #[doc(hidden)]
+            pub fn frees_room(&self) -> bool { match self { $(Self::$name(it) => it.frees_room()),* } }
+
+            /// See [`Spec::applies_to_topic`].
+            #[doc(hidden)]
+            pub fn applies_to_topic(&self) -> bool { match self { $(Self::$name(it) => it.applies_to_topic()),* } }
 
             pub(crate) fn routing(&self) -> Routing { match self { $(Self::$name(it) => it.routing()),* } }
 

@@ -1,12 +1,13 @@
 //! The facts of a request that depend on its fields. Each request states all of them with `specs!`, beside its struct.
 //!
-//! Validation, permissions, the group, colocation and the limits on waiting requests follow from here. This module is for
-//! Trine's own crates, and may change in any release.
+//! Validation, permissions, the group, colocation and the limits on waiting requests follow from here. So does every
+//! rule for a class of requests, such as those that send: ask the request, and keep no list of commands. This module is
+//! for Trine's own crates, and may change in any release.
 
 use crate::error::Error;
 use crate::lock::IfToken;
 use crate::needs::{Action, Need};
-use crate::queue::Receipt;
+use crate::queue::{Enqueue, Receipt};
 
 /// The facts of one kind of request. Only the level has a default, so a new command decides each of the others.
 pub trait Spec {
@@ -21,6 +22,21 @@ pub trait Spec {
 
     /// The group that the request goes to.
     fn routing(&self) -> Routing;
+
+    /// Whether it sends messages.
+    fn sends(&self) -> Sends<'_>;
+
+    /// Whether it begins new work, which an unhealthy replica leaves to other nodes. That replica forwards all other
+    /// requests: a client with only its address must be able to keep its locks and finish its jobs, and an operator to
+    /// replace the node.
+    fn begins_work(&self) -> bool;
+
+    /// Whether it removes messages, values or other state. A node that is short of space serves it even if it also adds
+    /// something, because that is how many workers drain a queue.
+    fn frees_room(&self) -> bool;
+
+    /// Whether it may name a topic in place of a queue. A topic has no deliveries, partitions, unique jobs or joins.
+    fn applies_to_topic(&self) -> bool;
 
     /// Its effects on a node and a group.
     fn effect(&self) -> Effect<'_>;
@@ -42,6 +58,29 @@ pub enum Routing {
     Group(u32),
     /// None: the asked node answers the request, or splits it by group.
     Node,
+}
+
+/// Whether a request sends messages.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Sends<'a> {
+    /// It sends none.
+    Nothing,
+    /// It only sends to this queue, perhaps under a condition or a fence. A client keeps such requests in order.
+    Only(&'a str),
+    /// It has other steps too. These must not wait behind sends: an acknowledgement may free the room that those wait
+    /// for, and a lease would run out.
+    WithOtherSteps,
+}
+
+impl<'a> Sends<'a> {
+    /// For a request that may have an enqueue among its steps.
+    pub(crate) fn of_step(enqueue: Option<&'a Enqueue>, has_other_steps: bool) -> Self {
+        match enqueue {
+            None => Self::Nothing,
+            Some(_) if has_other_steps => Self::WithOtherSteps,
+            Some(enqueue) => Self::Only(&enqueue.queue),
+        }
+    }
 }
 
 /// The effects of a request that nodes and clients must know before it is executed.
@@ -161,6 +200,12 @@ macro_rules! specs {
         check: [$($check:expr),* $(,)?],
         needs: [$($need:expr),* $(,)?],
         routing: $routing:expr,
+        class: {
+            sends: $sends:expr,
+            begins_work: $begins_work:expr,
+            frees_room: $frees_room:expr,
+            applies_to_topic: $applies_to_topic:expr $(,)?
+        },
         effect: $effect:expr,
         $(level: $level:expr,)?
     })*) => {
@@ -169,7 +214,7 @@ macro_rules! specs {
             use $crate::limits::*;
             use $crate::needs::{Action::{self, CacheCopy, CacheLook, CacheRead, ClusterAccess, ClusterBackup, ClusterChange}, Need::*};
             use $crate::needs::Action::{LockForce, LockHold, LockLook, NodeMetrics, QueueLook, QueueManage, QueueSend, QueueTake};
-            use $crate::spec::{Effect, Growth, Needs, Routing::*, Settles};
+            use $crate::spec::{Effect, Growth, Needs, Routing::*, Sends, Settles};
             use $crate::validate::{self, at_most, count, in_range, name, not_empty};
 
             $(impl $request {
@@ -197,6 +242,26 @@ macro_rules! specs {
                 fn routing(&self) -> $crate::spec::Routing {
                     let Self { $($field),* } = self;
                     $routing
+                }
+
+                fn sends(&self) -> Sends<'_> {
+                    let Self { $($field),* } = self;
+                    $sends
+                }
+
+                fn begins_work(&self) -> bool {
+                    let Self { $($field),* } = self;
+                    $begins_work
+                }
+
+                fn frees_room(&self) -> bool {
+                    let Self { $($field),* } = self;
+                    $frees_room
+                }
+
+                fn applies_to_topic(&self) -> bool {
+                    let Self { $($field),* } = self;
+                    $applies_to_topic
                 }
 
                 fn effect(&self) -> Effect<'_> {

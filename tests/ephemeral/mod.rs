@@ -2,6 +2,7 @@
 
 mod clock;
 mod life;
+mod topics;
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};

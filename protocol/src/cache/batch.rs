@@ -132,6 +132,13 @@ specs! {
         ],
         needs: [Each(writes)],
         routing: if *atomic { Names } else { Node },
+        class: {
+            sends: Sends::Nothing,
+            // A batch spans groups, and its client would get a refusal for some of the keys, which it does not retry.
+            begins_work: false,
+            frees_room: writes.iter().all(|write| write.put().is_none()),
+            applies_to_topic: false,
+        },
         effect: Effect {
             payload_bytes: value_bytes(writes),
             grows: writes.iter().any(|write| write.put().is_some()).then_some(Growth::Other),

@@ -113,6 +113,7 @@ specs! {
         check: [validate::key(key), validate::copies(*copies)],
         needs: [On(CacheRead, key), On(CacheCopy, key)],
         routing: Names,
+        class: { sends: Sends::Nothing, begins_work: true, frees_room: false, applies_to_topic: false },
         effect: Effect::NONE,
     }
     // These two are about copies that the client has already.
@@ -120,6 +121,7 @@ specs! {
         check: [validate::copies(*copies)],
         needs: [Somewhere(CacheCopy)],
         routing: Group(*group),
+        class: { sends: Sends::Nothing, begins_work: true, frees_room: false, applies_to_topic: false },
         effect: Effect::NONE,
     }
     ReportCopies { group, copies, keys, found, missing } {
@@ -130,12 +132,14 @@ specs! {
         ],
         needs: [Somewhere(CacheCopy)],
         routing: Group(*group),
+        class: { sends: Sends::Nothing, begins_work: false, frees_room: false, applies_to_topic: false },
         effect: Effect::NONE,
     }
     DropCopies { group, copies, notice } {
         check: [validate::copies(*copies)],
         needs: [Somewhere(CacheCopy)],
         routing: Group(*group),
+        class: { sends: Sends::Nothing, begins_work: false, frees_room: false, applies_to_topic: false },
         effect: Effect::NONE,
     }
 }

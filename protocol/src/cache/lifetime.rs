@@ -101,12 +101,14 @@ specs! {
         check: [validate::key(key)],
         needs: [On(CacheRead, key)],
         routing: Names,
+        class: { sends: Sends::Nothing, begins_work: true, frees_room: false, applies_to_topic: false },
         effect: Effect::NONE,
     }
     SetTtl { key, ttl_ms, if_version, if_token } {
         check: [validate::key(key), in_range("ttl_ms", *ttl_ms, 0, TTL_MS_MAX), validate::if_token(if_token.as_ref())],
         needs: [On(Action::CacheWrite, key), if_token],
         routing: Names,
+        class: { sends: Sends::Nothing, begins_work: true, frees_room: false, applies_to_topic: false },
         effect: Effect { if_token: if_token.as_ref(), ..Effect::NONE },
     }
     PutEphemeral { key, value, ends_with, only_if, content_type } {
@@ -118,6 +120,7 @@ specs! {
         ],
         needs: [On(Action::CacheWrite, key), On(LockHold, &ends_with.lock)],
         routing: Names,
+        class: { sends: Sends::Nothing, begins_work: true, frees_room: false, applies_to_topic: false },
         effect: Effect {
             if_token: Some(ends_with),
             payload_bytes: value.len(),
@@ -129,6 +132,7 @@ specs! {
         check: [validate::key(key), in_range("wait_ms", *wait_ms, 0, WAIT_MS_MAX)],
         needs: [On(CacheRead, key)],
         routing: Names,
+        class: { sends: Sends::Nothing, begins_work: true, frees_room: false, applies_to_topic: false },
         effect: Effect { waits: true, ..Effect::NONE },
     }
 }

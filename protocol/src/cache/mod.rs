@@ -456,6 +456,7 @@ specs! {
         check: [validate::key(key)],
         needs: [On(CacheRead, key)],
         routing: Names,
+        class: { sends: Sends::Nothing, begins_work: true, frees_room: false, applies_to_topic: false },
         effect: Effect::NONE,
     }
     Put { key, value, only_if, ttl_ms, through, content_type, fill, if_token } {
@@ -468,6 +469,7 @@ specs! {
         ],
         needs: [On(Action::CacheWrite, key), if_token],
         routing: Names,
+        class: { sends: Sends::Nothing, begins_work: true, frees_room: false, applies_to_topic: false },
         effect: Effect {
             if_token: if_token.as_ref(),
             payload_bytes: value.len(),
@@ -479,6 +481,7 @@ specs! {
         check: [validate::key(key), validate::if_token(if_token.as_ref())],
         needs: [On(Action::CacheWrite, key), if_token],
         routing: Names,
+        class: { sends: Sends::Nothing, begins_work: true, frees_room: true, applies_to_topic: false },
         effect: Effect { if_token: if_token.as_ref(), ..Effect::NONE },
     }
     // The answer has the sum.
@@ -486,12 +489,14 @@ specs! {
         check: [validate::key(key), validate::if_token(if_token.as_ref())],
         needs: [On(CacheRead, key), On(Action::CacheWrite, key), if_token],
         routing: Names,
+        class: { sends: Sends::Nothing, begins_work: true, frees_room: false, applies_to_topic: false },
         effect: Effect { if_token: if_token.as_ref(), grows: Some(Growth::Other), ..Effect::NONE },
     }
     AddExpiring { key, by, ttl_ms, if_token } {
         check: [validate::key(key), in_range("ttl_ms", *ttl_ms, 1, TTL_MS_MAX), validate::if_token(if_token.as_ref())],
         needs: [On(CacheRead, key), On(Action::CacheWrite, key), if_token],
         routing: Names,
+        class: { sends: Sends::Nothing, begins_work: true, frees_room: false, applies_to_topic: false },
         effect: Effect { if_token: if_token.as_ref(), grows: Some(Growth::Other), ..Effect::NONE },
     }
     // A client that fills a key makes others wait for it.
@@ -499,12 +504,14 @@ specs! {
         check: [validate::key(key), in_range("lease_ms", *lease_ms, 1, FILL_MS_MAX)],
         needs: [On(CacheRead, key), On(Action::CacheWrite, key)],
         routing: Names,
+        class: { sends: Sends::Nothing, begins_work: true, frees_room: false, applies_to_topic: false },
         effect: Effect { waits: true, ..Effect::NONE },
     }
     MultiGet { keys } {
         check: [count("keys", keys, 1, MULTI_MAX), keys.iter().try_for_each(|key| validate::key(key))],
         needs: [(CacheRead, keys)],
         routing: Node,
+        class: { sends: Sends::Nothing, begins_work: true, frees_room: false, applies_to_topic: false },
         effect: Effect::NONE,
     }
     MultiPut { puts } {
@@ -515,6 +522,7 @@ specs! {
         ],
         needs: [puts.as_slice()],
         routing: Node,
+        class: { sends: Sends::Nothing, begins_work: true, frees_room: false, applies_to_topic: false },
         effect: Effect {
             payload_bytes: puts.iter().map(|put| put.value.len()).sum(),
             grows: Some(Growth::Other),
@@ -525,42 +533,49 @@ specs! {
         check: [at_most("prefix", prefix.len(), KEY_BYTES_MAX), at_most("after", after.len(), KEY_BYTES_MAX)],
         needs: [OnAll(CacheLook, prefix)],
         routing: Group(*group),
+        class: { sends: Sends::Nothing, begins_work: false, frees_room: false, applies_to_topic: false },
         effect: Effect::NONE,
     }
     EndFills { group, prefix, after } {
         check: [at_most("prefix", prefix.len(), KEY_BYTES_MAX), at_most("after", after.len(), KEY_BYTES_MAX)],
         needs: [OnAll(Action::CacheWrite, prefix), OnAll(CacheLook, prefix)],
         routing: Group(*group),
+        class: { sends: Sends::Nothing, begins_work: false, frees_room: false, applies_to_topic: false },
         effect: Effect::NONE,
     }
     DeletePrefix { prefix } {
         check: [not_empty("prefix", prefix), at_most("prefix", prefix.len(), KEY_BYTES_MAX)],
         needs: [OnAll(Action::CacheWrite, prefix)],
         routing: Node,
+        class: { sends: Sends::Nothing, begins_work: true, frees_room: true, applies_to_topic: false },
         effect: Effect::NONE,
     }
     WriteBack { key } {
         check: [validate::key(key)],
         needs: [On(Action::CacheWrite, key)],
         routing: Names,
+        class: { sends: Sends::Nothing, begins_work: true, frees_room: false, applies_to_topic: false },
         effect: Effect::NONE,
     }
     WriteBackAll { group } {
         check: [],
         needs: [OnAll(Action::CacheWrite, "")],
         routing: Group(*group),
+        class: { sends: Sends::Nothing, begins_work: true, frees_room: false, applies_to_topic: false },
         effect: Effect::NONE,
     }
     Explain { key } {
         check: [validate::key(key)],
         needs: [On(CacheLook, key)],
         routing: Names,
+        class: { sends: Sends::Nothing, begins_work: false, frees_room: false, applies_to_topic: false },
         effect: Effect::NONE,
     }
     Evacuate { group, node } {
         check: [name("node", node)],
         needs: [Somewhere(ClusterChange)],
         routing: Group(*group),
+        class: { sends: Sends::Nothing, begins_work: false, frees_room: false, applies_to_topic: false },
         effect: Effect::NONE,
     }
 }

@@ -89,12 +89,14 @@ specs! {
         check: [],
         needs: [Somewhere(NodeMetrics), with_keys.then_some(OnAll(CacheLook, ""))],
         routing: Group(*group),
+        class: { sends: Sends::Nothing, begins_work: false, frees_room: false, applies_to_topic: false },
         effect: Effect::NONE,
     }
     ReleaseKeys { group, node, nodes_version } {
         check: [name("node", node)],
         needs: [Somewhere(ClusterChange)],
         routing: Group(*group),
+        class: { sends: Sends::Nothing, begins_work: false, frees_room: false, applies_to_topic: false },
         effect: Effect::NONE,
     }
 }

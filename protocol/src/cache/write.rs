@@ -121,6 +121,12 @@ specs! {
         ],
         needs: [if_delivery.as_ref(), &**write],
         routing: Names,
+        class: {
+            sends: Sends::Nothing,
+            begins_work: true,
+            frees_room: write.spec().frees_room(),
+            applies_to_topic: false,
+        },
         effect: write.spec().effect(),
         level: match (keep_ttl, if_delivery) {
             (true, _) => KEEP_TTL_LEVEL,

@@ -29,7 +29,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::cluster::NodeStatus;
-use crate::command::{AnsweredBy, Command, Request};
+use crate::command::{AnsweredBy, Command, Repeat, Request};
 
 use super::clock;
 use super::endpoint::Endpoint;
@@ -125,9 +125,8 @@ pub(super) fn is_about_one_node(request: &Request) -> bool {
 
 /// Whether a request for the chosen node may leave a dirty line there.
 pub(super) fn may_write(request: &Request) -> bool {
-    use Command as C;
-    !is_about_one_node(request)
-        && !matches!(request.command(), C::Get | C::MultiGet | C::GetTtl | C::GetOrFill | C::WatchKey)
+    // Of the cache's requests, only the writes cannot be repeated.
+    request.repeat() == Repeat::Never
 }
 
 /// Whether the request goes to the chosen node, and not to a leader.

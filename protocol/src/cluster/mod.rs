@@ -482,12 +482,14 @@ specs! {
         ],
         needs: [Session],
         routing: Group(*group),
+        class: { sends: Sends::Nothing, begins_work: false, frees_room: false, applies_to_topic: false },
         effect: Effect::NONE,
     }
     KeepAlive { group } {
         check: [],
         needs: [Session],
         routing: Group(*group),
+        class: { sends: Sends::Nothing, begins_work: false, frees_room: false, applies_to_topic: false },
         effect: Effect::NONE,
     }
     // A client without any permission can still ask whether a node is there.
@@ -495,66 +497,77 @@ specs! {
         check: [],
         needs: [],
         routing: Node,
+        class: { sends: Sends::Nothing, begins_work: false, frees_room: false, applies_to_topic: false },
         effect: Effect::NONE,
     }
     Survey {} {
         check: [],
         needs: [],
         routing: Node,
+        class: { sends: Sends::Nothing, begins_work: false, frees_room: false, applies_to_topic: false },
         effect: Effect::NONE,
     }
     Examine {} {
         check: [],
         needs: [Somewhere(NodeMetrics)],
         routing: Node,
+        class: { sends: Sends::Nothing, begins_work: false, frees_room: false, applies_to_topic: false },
         effect: Effect::NONE,
     }
     NoteBackup { every_ms } {
         check: [],
         needs: [Somewhere(ClusterBackup)],
         routing: Node,
+        class: { sends: Sends::Nothing, begins_work: false, frees_room: false, applies_to_topic: false },
         effect: Effect::NONE,
     }
     HoldMoves { backup, first_group } {
         check: [],
         needs: [Somewhere(ClusterBackup)],
         routing: Node,
+        class: { sends: Sends::Nothing, begins_work: false, frees_room: false, applies_to_topic: false },
         effect: Effect::NONE,
     }
     Reshape { change, at_version } {
         check: [validate::reshaping(change)],
         needs: [Somewhere(ClusterChange)],
         routing: Group(0),
+        class: { sends: Sends::Nothing, begins_work: false, frees_room: false, applies_to_topic: false },
         effect: Effect::NONE,
     }
     Transfer { group, node } {
         check: [name("node", node)],
         needs: [Somewhere(ClusterChange)],
         routing: Group(*group),
+        class: { sends: Sends::Nothing, begins_work: false, frees_room: false, applies_to_topic: false },
         effect: Effect::NONE,
     }
     Backup { group } {
         check: [],
         needs: [Somewhere(ClusterBackup)],
         routing: Group(*group),
+        class: { sends: Sends::Nothing, begins_work: false, frees_room: false, applies_to_topic: false },
         effect: Effect::NONE,
     }
     BackupReplica { group, stale } {
         check: [],
         needs: [Somewhere(ClusterBackup)],
         routing: Group(*group),
+        class: { sends: Sends::Nothing, begins_work: false, frees_room: false, applies_to_topic: false },
         effect: Effect::NONE,
     }
     BackupRead { backup, part } {
         check: [],
         needs: [Somewhere(ClusterBackup)],
         routing: Node,
+        class: { sends: Sends::Nothing, begins_work: false, frees_room: false, applies_to_topic: false },
         effect: Effect::NONE,
     }
     ListRefusals {} {
         check: [],
         needs: [Somewhere(ClusterAccess)],
         routing: Node,
+        class: { sends: Sends::Nothing, begins_work: false, frees_room: false, applies_to_topic: false },
         effect: Effect::NONE,
     }
 }

@@ -101,12 +101,14 @@ specs! {
         check: [],
         needs: [],
         routing: Node,
+        class: { sends: Sends::Nothing, begins_work: false, frees_room: false, applies_to_topic: false },
         effect: Effect::NONE,
     }
     HoldPlacement { node, hold } {
         check: [node.as_ref().map_or(Ok(()), |node| name("node", node))],
         needs: [Somewhere(ClusterChange)],
         routing: Group(0),
+        class: { sends: Sends::Nothing, begins_work: false, frees_room: false, applies_to_topic: false },
         effect: Effect::NONE,
     }
 }

@@ -77,6 +77,7 @@ specs! {
         check: [],
         needs: [Somewhere(NodeMetrics)],
         routing: Node,
+        class: { sends: Sends::Nothing, begins_work: false, frees_room: false, applies_to_topic: false },
         effect: Effect::NONE,
     }
 }

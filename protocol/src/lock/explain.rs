@@ -186,6 +186,7 @@ specs! {
         check: [name("lock", lock)],
         needs: [On(LockLook, lock)],
         routing: Names,
+        class: { sends: Sends::Nothing, begins_work: false, frees_room: false, applies_to_topic: false },
         effect: Effect::NONE,
     }
     // A client may hold locks of any name.
@@ -193,18 +194,21 @@ specs! {
         check: [name("client", client)],
         needs: [OnAll(LockLook, "")],
         routing: Group(*group),
+        class: { sends: Sends::Nothing, begins_work: false, frees_room: false, applies_to_topic: false },
         effect: Effect::NONE,
     }
     ListLocks { group, prefix, after } {
         check: [at_most("prefix", prefix.len(), NAME_BYTES_MAX), at_most("after", after.len(), NAME_BYTES_MAX)],
         needs: [OnAll(LockLook, prefix)],
         routing: Group(*group),
+        class: { sends: Sends::Nothing, begins_work: false, frees_room: false, applies_to_topic: false },
         effect: Effect::NONE,
     }
     Observe { lock, seen } {
         check: [name("lock", lock)],
         needs: [On(LockLook, lock)],
         routing: Names,
+        class: { sends: Sends::Nothing, begins_work: false, frees_room: false, applies_to_topic: false },
         effect: Effect { waits: true, ..Effect::NONE },
     }
 }

@@ -105,24 +105,28 @@ specs! {
         check: [name("resource", resource), validate::token(*token), in_range("ttl_ms", *ttl_ms, 0, TTL_MS_MAX)],
         needs: [On(LockHold, resource)],
         routing: Names,
+        class: { sends: Sends::Nothing, begins_work: false, frees_room: false, applies_to_topic: false },
         effect: Effect::NONE,
     }
     Unfence { resource, token } {
         check: [name("resource", resource)],
         needs: [On(if *token == 0 { LockForce } else { LockHold }, resource)],
         routing: Names,
+        class: { sends: Sends::Nothing, begins_work: false, frees_room: true, applies_to_topic: false },
         effect: Effect::NONE,
     }
     UnfencePrefix { group, prefix } {
         check: [name("prefix", prefix)],
         needs: [OnAll(LockForce, prefix)],
         routing: Group(*group),
+        class: { sends: Sends::Nothing, begins_work: false, frees_room: true, applies_to_topic: false },
         effect: Effect::NONE,
     }
     ListFences { group, prefix, after } {
         check: [at_most("prefix", prefix.len(), NAME_BYTES_MAX), at_most("after", after.len(), NAME_BYTES_MAX)],
         needs: [OnAll(LockLook, prefix)],
         routing: Group(*group),
+        class: { sends: Sends::Nothing, begins_work: false, frees_room: false, applies_to_topic: false },
         effect: Effect::NONE,
     }
 }

@@ -391,24 +391,28 @@ specs! {
         ],
         needs: [On(LockHold, lock), (LockHold, also)],
         routing: Names,
+        class: { sends: Sends::Nothing, begins_work: true, frees_room: false, applies_to_topic: false },
         effect: Effect { waits: *wait_ms > 0, ..Effect::NONE },
     }
     AcquireInLine { acquire, keep_ms } {
         check: [acquire.check(), in_range("keep_ms", *keep_ms, 0, crate::limits::PLACE_MS_MAX)],
         needs: [&**acquire],
         routing: Names,
+        class: { sends: Sends::Nothing, begins_work: true, frees_room: false, applies_to_topic: false },
         effect: crate::spec::Spec::effect(&**acquire),
     }
     Release { lock, client, token, left, also } {
         check: [validate::locks(lock, also), name("client", client), at_most("left", left.len(), LEFT_BYTES_MAX)],
         needs: [On(LockHold, lock), (LockHold, also)],
         routing: Names,
+        class: { sends: Sends::Nothing, begins_work: false, frees_room: true, applies_to_topic: false },
         effect: Effect::NONE,
     }
     Renew { lock, client, token, lease_ms, also } {
         check: [validate::locks(lock, also), name("client", client), in_range("lease_ms", *lease_ms, 1, LEASE_MS_MAX)],
         needs: [On(LockHold, lock), (LockHold, also)],
         routing: Names,
+        class: { sends: Sends::Nothing, begins_work: false, frees_room: false, applies_to_topic: false },
         effect: Effect::NONE,
     }
     HoldAtLeast { lock, client, token, at_least_ms, also } {
@@ -419,42 +423,49 @@ specs! {
         ],
         needs: [On(LockHold, lock), (LockHold, also)],
         routing: Names,
+        class: { sends: Sends::Nothing, begins_work: false, frees_room: false, applies_to_topic: false },
         effect: Effect { has_spans: true, ..Effect::NONE },
     }
     KeepPlace { lock, client, keep_ms } {
         check: [name("lock", lock), name("client", client), in_range("keep_ms", *keep_ms, 0, crate::limits::PLACE_MS_MAX)],
         needs: [On(LockHold, lock)],
         routing: Names,
+        class: { sends: Sends::Nothing, begins_work: false, frees_room: false, applies_to_topic: false },
         effect: Effect::NONE,
     }
     Cancel { lock, sequence, client, give_back, also } {
         check: [validate::locks(lock, also), name("client", client)],
         needs: [On(LockHold, lock), (LockHold, also)],
         routing: Names,
+        class: { sends: Sends::Nothing, begins_work: false, frees_room: true, applies_to_topic: false },
         effect: Effect::NONE,
     }
     Inspect { lock } {
         check: [name("lock", lock)],
         needs: [On(LockLook, lock)],
         routing: Names,
+        class: { sends: Sends::Nothing, begins_work: false, frees_room: false, applies_to_topic: false },
         effect: Effect::NONE,
     }
     ForceRelease { lock } {
         check: [name("lock", lock)],
         needs: [On(LockForce, lock)],
         routing: Names,
+        class: { sends: Sends::Nothing, begins_work: false, frees_room: true, applies_to_topic: false },
         effect: Effect::NONE,
     }
     ForceReleaseSeen { lock, through_token } {
         check: [name("lock", lock), validate::token(*through_token)],
         needs: [On(LockForce, lock)],
         routing: Names,
+        class: { sends: Sends::Nothing, begins_work: false, frees_room: true, applies_to_topic: false },
         effect: Effect::NONE,
     }
     Fence { resource, token } {
         check: [name("resource", resource), validate::token(*token)],
         needs: [On(LockHold, resource)],
         routing: Names,
+        class: { sends: Sends::Nothing, begins_work: false, frees_room: false, applies_to_topic: false },
         effect: Effect::NONE,
     }
 }

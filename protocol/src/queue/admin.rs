@@ -156,6 +156,12 @@ specs! {
         check: [name("queue", queue), validate::policy(policy)],
         needs: [On(QueueManage, queue)],
         routing: Names,
+        class: {
+            sends: Sends::Nothing,
+            begins_work: false,
+            frees_room: false,
+            applies_to_topic: policy.partitions <= 1,
+        },
         effect: Effect { grows: Some(Growth::Other), ..Effect::NONE },
         level: policy.back_off.level(),
     }
@@ -163,18 +169,21 @@ specs! {
         check: [name("queue", queue)],
         needs: [On(QueueManage, queue)],
         routing: Names,
+        class: { sends: Sends::Nothing, begins_work: false, frees_room: true, applies_to_topic: false },
         effect: Effect::NONE,
     }
     SetFlow { queue, flow } {
         check: [name("queue", queue)],
         needs: [On(QueueManage, queue)],
         routing: Names,
+        class: { sends: Sends::Nothing, begins_work: false, frees_room: false, applies_to_topic: true },
         effect: Effect::NONE,
     }
     Purge { queue, state } {
         check: [name("queue", queue)],
         needs: [On(QueueManage, queue)],
         routing: Names,
+        class: { sends: Sends::Nothing, begins_work: false, frees_room: true, applies_to_topic: true },
         effect: Effect::NONE,
     }
     Redrive { queue, filter, count_max, per_second } {
@@ -185,6 +194,7 @@ specs! {
         ],
         needs: [On(QueueManage, queue)],
         routing: Names,
+        class: { sends: Sends::Nothing, begins_work: false, frees_room: false, applies_to_topic: true },
         effect: Effect { has_spans: *per_second > 0, ..Effect::NONE },
     }
 }

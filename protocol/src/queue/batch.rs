@@ -298,6 +298,16 @@ specs! {
         ],
         needs: [On(QueueSend, queue), if_token, if_delivery.as_ref(), messages],
         routing: Names,
+        class: {
+            sends: Sends::Only(queue),
+            // Only the node that leads a queue's group moves its messages, so a move cannot go to another node.
+            begins_work: if_delivery.is_none() && !messages.iter().all(BatchMessage::has_moved),
+            frees_room: false,
+            applies_to_topic: messages
+                .iter()
+                .filter_map(|message| message.job.as_deref())
+                .all(|job| job.unique.is_none() && job.join.is_none() && job.member.is_none()),
+        },
         effect: Effect {
             if_token: if_token.as_ref(),
             payload_bytes: payload_bytes(messages),
@@ -315,6 +325,7 @@ specs! {
         ],
         needs: [On(QueueTake, queue), if_token],
         routing: Names,
+        class: { sends: Sends::Nothing, begins_work: false, frees_room: true, applies_to_topic: false },
         effect: Effect { if_token: if_token.as_ref(), settles: Settles::Many(receipts), ..Effect::NONE },
     }
     AckAndDequeue { ack, dequeue } {
@@ -325,6 +336,7 @@ specs! {
         ],
         needs: [ack, dequeue],
         routing: Names,
+        class: { sends: Sends::Nothing, begins_work: false, frees_room: true, applies_to_topic: false },
         effect: crate::spec::Spec::effect(ack),
     }
 }

@@ -142,6 +142,7 @@ specs! {
         check: [name("queue", queue), in_range("visibility_ms", *visibility_ms, 0, VISIBILITY_MS_MAX)],
         needs: [On(QueueTake, queue)],
         routing: Names,
+        class: { sends: Sends::Nothing, begins_work: false, frees_room: false, applies_to_topic: false },
         effect: Effect::NONE,
     }
     Nack { queue, receipt, delay_ms, reason, reject, if_token } {
@@ -153,6 +154,7 @@ specs! {
         ],
         needs: [On(QueueTake, queue), if_token],
         routing: Names,
+        class: { sends: Sends::Nothing, begins_work: false, frees_room: false, applies_to_topic: false },
         effect: Effect { if_token: if_token.as_ref(), settles: Settles::One(*receipt), ..Effect::NONE },
         level: super::policy::level_of_wait(delay_ms.unwrap_or(0)),
     }
@@ -164,12 +166,14 @@ specs! {
         ],
         needs: [On(QueueTake, queue), if_token],
         routing: Names,
+        class: { sends: Sends::Nothing, begins_work: false, frees_room: true, applies_to_topic: false },
         effect: Effect { if_token: if_token.as_ref(), settles: Settles::Many(receipts), ..Effect::NONE },
     }
     GiveBack { queue, receipts } {
         check: [name("queue", queue), count("receipts", receipts, 1, BATCH_MAX as usize)],
         needs: [On(QueueTake, queue)],
         routing: Names,
+        class: { sends: Sends::Nothing, begins_work: false, frees_room: false, applies_to_topic: false },
         effect: Effect { settles: Settles::Many(receipts), ..Effect::NONE },
     }
 }

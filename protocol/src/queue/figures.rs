@@ -341,6 +341,7 @@ specs! {
         ],
         needs: [need_of(within.as_ref())],
         routing: Group(*group),
+        class: { sends: Sends::Nothing, begins_work: false, frees_room: false, applies_to_topic: false },
         effect: Effect::NONE,
         level: if matches!(by, RankBy::Retrying | RankBy::Scheduled) { 4 } else { 1 },
     }
@@ -348,6 +349,7 @@ specs! {
         check: [name("queue", queue)],
         needs: [On(QueueLook, queue)],
         routing: Names,
+        class: { sends: Sends::Nothing, begins_work: false, frees_room: false, applies_to_topic: true },
         effect: Effect::NONE,
     }
     // Its use is to peek at what it finds.
@@ -355,18 +357,21 @@ specs! {
         check: [name("queue", queue), note_fits(note.as_deref()), in_range("count_max", *count_max, 0, BATCH_MAX)],
         needs: [On(QueueTake, queue)],
         routing: Names,
+        class: { sends: Sends::Nothing, begins_work: false, frees_room: false, applies_to_topic: true },
         effect: Effect::NONE,
     }
     RedriveNoted { redrive, note } {
         check: [redrive.check(), note_fits(Some(note))],
         needs: [redrive],
         routing: Names,
+        class: { sends: Sends::Nothing, begins_work: false, frees_room: false, applies_to_topic: true },
         effect: crate::spec::Spec::effect(redrive),
     }
     ListConsumers { queue } {
         check: [name("queue", queue)],
         needs: [On(QueueLook, queue)],
         routing: Names,
+        class: { sends: Sends::Nothing, begins_work: false, frees_room: false, applies_to_topic: true },
         effect: Effect::NONE,
     }
 }

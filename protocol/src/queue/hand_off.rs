@@ -101,6 +101,12 @@ specs! {
             (ack.is_none() && enqueue.is_none() && lock.is_none()).then_some(Session),
         ],
         routing: Names,
+        class: {
+            sends: Sends::of_step(enqueue.as_ref(), ack.is_some() || lock.is_some()),
+            begins_work: enqueue.is_some() && ack.is_none() && lock.is_none(),
+            frees_room: ack.is_some(),
+            applies_to_topic: enqueue.is_some(),
+        },
         effect: Effect { settles: settles(ack.as_ref()), ..enqueue.as_ref().map_or(Effect::NONE, Spec::effect) },
         level: enqueue.as_ref().map_or(1, Spec::level),
     }

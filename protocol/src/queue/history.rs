@@ -187,6 +187,7 @@ specs! {
         check: [name("queue", queue)],
         needs: [On(if *jobs { QueueTake } else { QueueLook }, queue)],
         routing: Names,
+        class: { sends: Sends::Nothing, begins_work: false, frees_room: false, applies_to_topic: true },
         effect: Effect::NONE,
     }
 }

@@ -483,6 +483,12 @@ specs! {
         ],
         needs: [enqueue, if_delivery.as_ref(), member.as_ref().map(|member| On(QueueSend, &member.queue))],
         routing: Names,
+        class: {
+            sends: enqueue.sends(),
+            begins_work: if_delivery.is_none(),
+            frees_room: false,
+            applies_to_topic: unique.is_none() && join.is_none() && member.is_none(),
+        },
         effect: Effect { payload_bytes: enqueue.body.len() + Header::bytes(headers), ..enqueue.effect() },
         level: if runs_again(unique.as_ref(), headers) { 4 } else { Spec::level(enqueue) },
     }
@@ -490,24 +496,28 @@ specs! {
         check: [name("queue", queue), job.check(), in_range("wait_ms", *wait_ms, 0, WAIT_MS_MAX)],
         needs: [On(if *as_consumer { QueueTake } else { QueueLook }, queue)],
         routing: Names,
+        class: { sends: Sends::Nothing, begins_work: false, frees_room: false, applies_to_topic: true },
         effect: Effect { waits: *wait_ms > 0, ..Effect::NONE },
     }
     CancelJob { queue, job } {
         check: [name("queue", queue), job.check()],
         needs: [On(job.action(), queue)],
         routing: Names,
+        class: { sends: Sends::Nothing, begins_work: false, frees_room: true, applies_to_topic: true },
         effect: Effect::NONE,
     }
     RunJob { queue, job } {
         check: [name("queue", queue), job.check()],
         needs: [On(job.action(), queue)],
         routing: Names,
+        class: { sends: Sends::Nothing, begins_work: false, frees_room: false, applies_to_topic: true },
         effect: Effect::NONE,
     }
     ListMembers { queue, id, from } {
         check: [name("queue", queue)],
         needs: [On(QueueTake, queue)],
         routing: Names,
+        class: { sends: Sends::Nothing, begins_work: false, frees_room: false, applies_to_topic: false },
         effect: Effect::NONE,
     }
 }

@@ -58,6 +58,7 @@ specs! {
         check: [at_most("prefix", prefix.len(), NAME_BYTES_MAX), at_most("after", after.len(), NAME_BYTES_MAX)],
         needs: [OnAll(QueueLook, prefix)],
         routing: Group(*group),
+        class: { sends: Sends::Nothing, begins_work: false, frees_room: false, applies_to_topic: false },
         effect: Effect::NONE,
     }
 }

@@ -336,6 +336,7 @@ specs! {
         ],
         needs: [On(QueueSend, queue), if_token],
         routing: Names,
+        class: { sends: Sends::Only(queue), begins_work: true, frees_room: false, applies_to_topic: true },
         effect: Effect {
             if_token: if_token.as_ref(),
             payload_bytes: body.len(),
@@ -355,6 +356,13 @@ specs! {
         ],
         needs: [On(QueueTake, queue)],
         routing: Names,
+        class: {
+            sends: Sends::Nothing,
+            // A subscription is a loop of waiting dequeues on one node, and its client would not see a refusal.
+            begins_work: *wait_ms == 0,
+            frees_room: false,
+            applies_to_topic: false,
+        },
         effect: Effect { waits: *wait_ms > 0, ..Effect::NONE },
     }
     Ack { queue, which, if_token } {
@@ -365,6 +373,7 @@ specs! {
         ],
         needs: [On(QueueTake, queue), if_token],
         routing: Names,
+        class: { sends: Sends::Nothing, begins_work: false, frees_room: true, applies_to_topic: false },
         effect: Effect {
             if_token: if_token.as_ref(),
             payload_bytes: which.body_bytes(),

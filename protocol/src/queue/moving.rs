@@ -187,6 +187,7 @@ specs! {
         check: [name("queue", queue), in_range("count_max", *count_max, 1, BATCH_MAX)],
         needs: [On(QueueTake, queue)],
         routing: Names,
+        class: { sends: Sends::Nothing, begins_work: false, frees_room: false, applies_to_topic: false },
         effect: Effect::NONE,
     }
     RecordMove { queue, task, to, moved, stays_through, begins, unwanted } {
@@ -198,6 +199,7 @@ specs! {
         ],
         needs: [On(QueueManage, queue)],
         routing: Names,
+        class: { sends: Sends::Nothing, begins_work: false, frees_room: !moved.is_empty(), applies_to_topic: false },
         effect: Effect::NONE,
     }
 }

@@ -259,12 +259,14 @@ specs! {
         ],
         needs: [On(QueueManage, queue), On(QueueTake, queue), (!to.is_empty()).then_some(On(QueueSend, to))],
         routing: FirstName,
+        class: { sends: Sends::Nothing, begins_work: false, frees_room: false, applies_to_topic: false },
         effect: Effect { grows: Some(Growth::Other), ..Effect::NONE },
     }
     StartMoveByCause { start, cause } {
         check: [start.check(), at_most("cause", cause.len(), REASON_BYTES_MAX)],
         needs: [start],
         routing: FirstName,
+        class: { sends: Sends::Nothing, begins_work: false, frees_room: false, applies_to_topic: false },
         effect: crate::spec::Spec::effect(start),
     }
     StartMoveBySource { start, source, cause } {
@@ -275,12 +277,14 @@ specs! {
         ],
         needs: [start],
         routing: FirstName,
+        class: { sends: Sends::Nothing, begins_work: false, frees_room: false, applies_to_topic: false },
         effect: crate::spec::Spec::effect(start),
     }
     CancelMove { queue, task } {
         check: [name("queue", queue)],
         needs: [On(QueueManage, queue)],
         routing: Names,
+        class: { sends: Sends::Nothing, begins_work: false, frees_room: false, applies_to_topic: false },
         effect: Effect::NONE,
     }
     SettleMove { queue, task, ids, trouble, ends } {
@@ -291,12 +295,14 @@ specs! {
         ],
         needs: [On(QueueManage, queue)],
         routing: Names,
+        class: { sends: Sends::Nothing, begins_work: false, frees_room: !ids.is_empty(), applies_to_topic: false },
         effect: Effect::NONE,
     }
     ListSources { group, queue, after } {
         check: [name("queue", queue), at_most("after", after.len(), NAME_BYTES_MAX)],
         needs: [On(QueueLook, queue)],
         routing: Group(*group),
+        class: { sends: Sends::Nothing, begins_work: false, frees_room: false, applies_to_topic: false },
         effect: Effect::NONE,
     }
 }

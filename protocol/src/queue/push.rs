@@ -79,6 +79,7 @@ specs! {
         ],
         needs: [On(QueueTake, queue)],
         routing: Names,
+        class: { sends: Sends::Nothing, begins_work: false, frees_room: false, applies_to_topic: false },
         effect: Effect::NONE,
     }
     // These two only reach subscriptions of the same connection.
@@ -86,12 +87,14 @@ specs! {
         check: [],
         needs: [],
         routing: Node,
+        class: { sends: Sends::Nothing, begins_work: false, frees_room: false, applies_to_topic: false },
         effect: Effect::NONE,
     }
     Unsubscribe { subscription } {
         check: [],
         needs: [],
         routing: Node,
+        class: { sends: Sends::Nothing, begins_work: false, frees_room: false, applies_to_topic: false },
         effect: Effect::NONE,
     }
 }

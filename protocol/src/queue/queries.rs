@@ -328,24 +328,28 @@ specs! {
         check: [name("queue", queue), in_range("count_max", *count_max, 0, BATCH_MAX)],
         needs: [On(QueueTake, queue)],
         routing: Names,
+        class: { sends: Sends::Nothing, begins_work: false, frees_room: false, applies_to_topic: true },
         effect: Effect::NONE,
     }
     ListQueues { group, after } {
         check: [at_most("after", after.len(), NAME_BYTES_MAX)],
         needs: [OnAll(QueueLook, "")],
         routing: Group(*group),
+        class: { sends: Sends::Nothing, begins_work: false, frees_room: false, applies_to_topic: false },
         effect: Effect::NONE,
     }
     ShowQueue { queue } {
         check: [name("queue", queue)],
         needs: [On(QueueLook, queue)],
         routing: Names,
+        class: { sends: Sends::Nothing, begins_work: false, frees_room: false, applies_to_topic: true },
         effect: Effect::NONE,
     }
     ExplainQueue { queue, about } {
         check: [name("queue", queue), validate::about(about)],
         needs: [On(QueueLook, queue)],
         routing: Names,
+        class: { sends: Sends::Nothing, begins_work: false, frees_room: false, applies_to_topic: true },
         effect: Effect::NONE,
     }
 }

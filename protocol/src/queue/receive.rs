@@ -96,6 +96,7 @@ specs! {
         check: [dequeue.check(), at_most("attempt", attempt.len(), DEDUP_ID_BYTES_MAX)],
         needs: [dequeue],
         routing: Names,
+        class: { sends: Sends::Nothing, begins_work: true, frees_room: false, applies_to_topic: false },
         effect: crate::spec::Spec::effect(dequeue),
     }
     Retime { queue, timeouts } {
@@ -106,6 +107,7 @@ specs! {
         ],
         needs: [On(QueueTake, queue)],
         routing: Names,
+        class: { sends: Sends::Nothing, begins_work: false, frees_room: false, applies_to_topic: false },
         effect: Effect::NONE,
     }
 }

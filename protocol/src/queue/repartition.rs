@@ -74,6 +74,7 @@ specs! {
         // A step with an invented token could close a partition for good, so a permission for the queue is not enough.
         needs: [On(QueueManage, queue), Somewhere(ClusterChange)],
         routing: Names,
+        class: { sends: Sends::Nothing, begins_work: false, frees_room: false, applies_to_topic: false },
         effect: Effect::NONE,
     }
 }

@@ -344,6 +344,12 @@ specs! {
         check: [name("queue", queue), schedule_name(schedule), definition.check(queue, schedule)],
         needs: [On(QueueManage, queue), On(QueueSend, queue)],
         routing: Names,
+        class: {
+            sends: Sends::Nothing,
+            begins_work: false,
+            frees_room: false,
+            applies_to_topic: !definition.skip_if_unfinished,
+        },
         effect: Effect {
             payload_bytes: definition.body.len() + Header::bytes(&definition.headers),
             grows: Some(Growth::Other),
@@ -356,12 +362,24 @@ specs! {
         check: [put.check(), window.check()],
         needs: [put],
         routing: Names,
+        class: {
+            sends: Sends::Nothing,
+            begins_work: false,
+            frees_room: false,
+            applies_to_topic: put.applies_to_topic(),
+        },
         effect: Spec::effect(put),
     }
     ChangeSchedule { queue, schedule, change } {
         check: [name("queue", queue), schedule_name(schedule)],
         needs: [On(QueueManage, queue)],
         routing: Names,
+        class: {
+            sends: Sends::Nothing,
+            begins_work: false,
+            frees_room: *change == ScheduleChange::Remove,
+            applies_to_topic: true,
+        },
         effect: Effect { has_spans: true, ..Effect::NONE },
     }
     // It shows a body that senders write, and a run by hand needs no other permission.
@@ -369,6 +387,7 @@ specs! {
         check: [name("queue", queue), schedule_name(schedule)],
         needs: [On(QueueSend, queue)],
         routing: Names,
+        class: { sends: Sends::Nothing, begins_work: false, frees_room: false, applies_to_topic: true },
         effect: Effect::NONE,
     }
     ListSchedules { group, schedule, queue_prefix, after_schedule, after_queue } {
@@ -380,6 +399,7 @@ specs! {
         ],
         needs: [OnAll(QueueLook, queue_prefix)],
         routing: Group(*group),
+        class: { sends: Sends::Nothing, begins_work: false, frees_room: false, applies_to_topic: false },
         effect: Effect::NONE,
     }
 }

@@ -320,6 +320,7 @@ specs! {
             false => On(QueueLook, queue),
         }],
         routing: Names,
+        class: { sends: Sends::Nothing, begins_work: false, frees_room: false, applies_to_topic: true },
         effect: Effect::NONE,
         level: if filter.steps.is_some() { 5 } else { 4 },
     }
@@ -331,6 +332,12 @@ specs! {
         ],
         needs: [On(QueueManage, queue)],
         routing: Names,
+        class: {
+            sends: Sends::Nothing,
+            begins_work: false,
+            frees_room: retry.is_none() && !bury,
+            applies_to_topic: true,
+        },
         effect: Effect { has_spans: retry.is_some_and(|pace| pace.per_second > 0), ..Effect::NONE },
         level: if *bury { 5 } else { 4 },
     }

@@ -136,6 +136,13 @@ specs! {
         ],
         needs: [&**job, fence.as_ref()],
         routing: Names,
+        class: {
+            sends: job.sends(),
+            // A worker uses the reserve to pass on the outcome of a task that it has run.
+            begins_work: job.begins_work() && !uses_reserve,
+            frees_room: false,
+            applies_to_topic: job.applies_to_topic(),
+        },
         effect: job.effect(),
         level: job.level(),
     }

@@ -153,6 +153,12 @@ specs! {
         check: [validate::name("queue", queue), change.check()],
         needs: [On(QueueTake, queue)],
         routing: Names,
+        class: {
+            sends: Sends::Nothing,
+            begins_work: false,
+            frees_room: matches!(change, StepChange::Finish(_)),
+            applies_to_topic: false,
+        },
         effect: Effect { payload_bytes: change.payload_bytes(), ..Effect::NONE },
         level: if matches!(change, StepChange::LiftDefaultLimit) { 6 } else { 1 },
     }

@@ -223,6 +223,7 @@ specs! {
             if let StepAction::Call(job) = action { Some(On(QueueSend, &job.queue)) } else { None },
         ],
         routing: FirstName,
+        class: { sends: Sends::Nothing, begins_work: false, frees_room: false, applies_to_topic: false },
         // It does not count as growth: a job frees its room only by finishing its steps.
         effect: Effect { payload_bytes: action.value().len(), ..Effect::NONE },
     }
@@ -230,6 +231,7 @@ specs! {
         check: [validate::name("queue", queue), job.check(), check_step(name, value)],
         needs: [On(QueueSend, queue)],
         routing: Names,
+        class: { sends: Sends::Nothing, begins_work: false, frees_room: false, applies_to_topic: false },
         effect: Effect { payload_bytes: value.len(), ..Effect::NONE },
     }
 }

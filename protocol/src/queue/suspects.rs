@@ -155,12 +155,14 @@ specs! {
         check: [name("queue", queue), at_most("reason", reason.len(), REASON_BYTES_MAX)],
         needs: [On(QueueTake, queue)],
         routing: Names,
+        class: { sends: Sends::Nothing, begins_work: false, frees_room: false, applies_to_topic: false },
         effect: Effect { settles: Settles::One(*receipt), ..Effect::NONE },
     }
     ShowJobs { queue, ids, as_consumer } {
         check: [name("queue", queue), count("ids", ids, 1, BATCH_MAX as usize)],
         needs: [On(if *as_consumer { QueueTake } else { QueueLook }, queue)],
         routing: Names,
+        class: { sends: Sends::Nothing, begins_work: false, frees_room: false, applies_to_topic: true },
         effect: Effect::NONE,
     }
 }

@@ -147,6 +147,7 @@ specs! {
             dead_to(settings).map(|to| On(QueueSend, to)),
         ],
         routing: FirstName,
+        class: { sends: Sends::Nothing, begins_work: false, frees_room: false, applies_to_topic: true },
         // It can make room: it shortens the stay of dead messages, or lifts a rate.
         effect: Effect::NONE,
         level: settings.iter().map(Setting::level).fold(1, u32::max),
@@ -155,6 +156,7 @@ specs! {
         check: [name("queue", queue), in_range("delay_ms", *delay_ms, 0, TTL_MS_MAX)],
         needs: [On(QueueTake, queue)],
         routing: Names,
+        class: { sends: Sends::Nothing, begins_work: false, frees_room: false, applies_to_topic: false },
         effect: Effect { settles: Settles::One(*receipt), ..Effect::NONE },
     }
     Hold { queue, by, subject, for_ms } {
@@ -169,6 +171,7 @@ specs! {
         ],
         needs: [On(QueueTake, queue)],
         routing: Names,
+        class: { sends: Sends::Nothing, begins_work: false, frees_room: false, applies_to_topic: false },
         effect: Effect { grows: (*for_ms > 0).then_some(Growth::Other), ..Effect::NONE },
     }
     DeleteQueue { queue, if_queue, keeps_declaration } {
@@ -178,6 +181,7 @@ specs! {
         ],
         needs: [On(QueueManage, queue)],
         routing: Names,
+        class: { sends: Sends::Nothing, begins_work: false, frees_room: true, applies_to_topic: true },
         effect: Effect::NONE,
     }
 }

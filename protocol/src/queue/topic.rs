@@ -239,6 +239,7 @@ specs! {
         ],
         needs: [On(QueueManage, topic)],
         routing: Names,
+        class: { sends: Sends::Nothing, begins_work: false, frees_room: false, applies_to_topic: true },
         effect: Effect { grows: Some(Growth::Other), ..Effect::NONE },
     }
     // It does not count as growth, because a lease has to be renewed while a disk is nearly full too.
@@ -254,6 +255,7 @@ specs! {
         ],
         needs: [On(QueueTake, topic), On(QueueSend, queue), temporary.then_some(On(QueueTake, queue))],
         routing: FirstName,
+        class: { sends: Sends::Nothing, begins_work: false, frees_room: false, applies_to_topic: true },
         effect: Effect::NONE,
     }
     UnsubscribeQueue { topic, queue, as_manager } {
@@ -263,18 +265,21 @@ specs! {
             (!as_manager).then_some(On(QueueSend, queue)),
         ],
         routing: FirstName,
+        class: { sends: Sends::Nothing, begins_work: false, frees_room: true, applies_to_topic: true },
         effect: Effect::NONE,
     }
     ShowTopic { topic } {
         check: [name("topic", topic)],
         needs: [On(QueueLook, topic)],
         routing: Names,
+        class: { sends: Sends::Nothing, begins_work: false, frees_room: false, applies_to_topic: true },
         effect: Effect::NONE,
     }
     ListTopics { group, prefix, after } {
         check: [at_most("prefix", prefix.len(), NAME_BYTES_MAX), at_most("after", after.len(), NAME_BYTES_MAX)],
         needs: [OnAll(QueueLook, prefix)],
         routing: Group(*group),
+        class: { sends: Sends::Nothing, begins_work: false, frees_room: false, applies_to_topic: false },
         effect: Effect::NONE,
     }
 }

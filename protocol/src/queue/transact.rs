@@ -176,6 +176,12 @@ specs! {
         check: [job.check(), fence.check()],
         needs: [&**job, fence],
         routing: Names,
+        class: {
+            sends: job.sends(),
+            begins_work: job.begins_work(),
+            frees_room: false,
+            applies_to_topic: job.applies_to_topic(),
+        },
         effect: job.effect(),
     }
     Transact { if_delivery, ack, enqueue, headers, lock, fence, write } {
@@ -204,6 +210,13 @@ specs! {
                 && lock.is_none() && fence.is_none() && write.is_none()).then_some(Session),
         ],
         routing: Names,
+        class: {
+            sends: Sends::of_step(enqueue.as_deref(), ack.is_some() || lock.is_some() || write.is_some()),
+            // A write without a message is how a job stores its result.
+            begins_work: enqueue.is_some() && if_delivery.is_none() && ack.is_none() && lock.is_none(),
+            frees_room: ack.is_some() || (enqueue.is_none() && write.as_deref().is_some_and(|write| write.spec().frees_room())),
+            applies_to_topic: enqueue.is_some(),
+        },
         effect: {
             let sent = enqueue.as_deref().map_or(Effect::NONE, Spec::effect);
             let written = write.as_deref().map_or(Effect::NONE, |write| write.spec().effect());

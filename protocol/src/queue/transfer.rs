@@ -80,12 +80,19 @@ specs! {
         check: [batch.as_ref().map_or(Ok(()), |batch| count("messages", &batch.messages, 1, BATCH_MAX as usize))],
         needs: [Somewhere(ClusterChange)],
         routing: Group(*group),
+        class: {
+            sends: if batch.is_some() { Sends::WithOtherSteps } else { Sends::Nothing },
+            begins_work: false,
+            frees_room: false,
+            applies_to_topic: false,
+        },
         effect: batch.as_deref().map_or(Effect::NONE, Spec::effect),
     }
     ReadTransfer { group, query } {
         check: [],
         needs: [Somewhere(ClusterChange)],
         routing: Group(*group),
+        class: { sends: Sends::Nothing, begins_work: false, frees_room: false, applies_to_topic: false },
         effect: Effect::NONE,
     }
 }

@@ -59,9 +59,10 @@ fn commands() -> String {
             command.module().into(),
             format!("`{}`", command.answer_name()),
             format!("{:?}", command.repeat()),
+            crate::schema::probe::classes(*command).join(", "),
         ]
     };
-    table(&["code", "command", "about", "answer", "repeat"], Command::ALL.iter().map(row))
+    table(&["code", "command", "about", "answer", "repeat", "classes"], Command::ALL.iter().map(row))
 }
 
 fn pushes() -> String {

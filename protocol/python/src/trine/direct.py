@@ -11,7 +11,6 @@ import time
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
-from . import wire
 from .call import Call
 from .clock import lease_time
 from .connection import Connection, Failure, Request
@@ -20,6 +19,7 @@ from .requests import group_of
 from .routes import Endpoint
 from .session import Session
 from .sockets import Silent, Sockets, Unavailable
+from .specs import SPECS
 
 if TYPE_CHECKING:
     from .client import Client
@@ -68,8 +68,8 @@ def way_of(client: Client, request: Request[Any]) -> Way:
 
 def send(client: Client, request: Request[Any]) -> Any:
     """Returns the answer, or raises the error of the call. After `Unavailable`, nothing was sent."""
-    is_send = type(request) in (wire.Enqueue, wire.Submit, wire.EnqueueBatch) or (type(request) is wire.Transact and not request.write)
-    if not is_send:
+    # A send with a cache write has no session, and goes to the chosen node.
+    if not SPECS[type(request)].sends_to or getattr(request, "write", None):
         raise Unavailable
     way = way_of(client, request)
     for_lock_waits = False  # Acquires that wait have a separate session in each group.

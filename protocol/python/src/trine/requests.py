@@ -18,6 +18,9 @@ AGAIN_HEADER, AGAIN_LEVEL = "trine:again", 4
 # An older node would ignore `bury`, and so remove the messages.
 BURY_LEVEL = 5
 LIFT_LEVEL = 6
+# A send that waits in line may get the error of an earlier one. Celery, which sends `SendJob`, needs the queue's own answer: a queue
+# refuses no duplicate, so `QueueFull` proves that the job is not stored. The outbox, which sends `SubmitFenced`, orders its rows itself.
+OUTSIDE_ORDER = (wire.SendJob, wire.SubmitFenced)
 
 
 def _at(part: Any, path: Path) -> Iterator[Any]:
@@ -55,11 +58,16 @@ def group_of(ring: Ring, request: Any) -> int | None:
 
 def ordered_queue(request: object) -> str | None:
     """The queue of a request that only sends, and so keeps its place among the client's other sends."""
-    if type(request) is wire.Submit:
-        request = request.enqueue
-    elif type(request) is wire.Transact and not (request.ack or request.lock or request.fence or request.write):
-        request = request.enqueue  # This is how a message with headers is sent.
-    return request.queue if isinstance(request, (wire.Enqueue, wire.EnqueueBatch)) else None
+    spec = SPECS[type(request)]
+    if not spec.sends_to or type(request) in OUTSIDE_ORDER:
+        return None
+    for step in spec.other_steps:
+        if getattr(request, step):
+            return None
+    part = request
+    for field in spec.sends_to:
+        part = getattr(part, field, None)
+    return part if isinstance(part, str) else None
 
 
 def wait_ms_of(request: Any) -> int:

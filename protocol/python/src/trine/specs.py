@@ -18,6 +18,10 @@ class Spec(NamedTuple):
     """Its group, or the field that has it."""
     names: tuple[tuple[str, Path], ...] = ()
     """Otherwise the names that choose its group, each with its kind."""
+    sends_to: Path = ()
+    """The queue that it sends to."""
+    other_steps: tuple[str, ...] = ()
+    """The fields that make it more than a send."""
 
 
 SPECS: dict[type, Spec] = {
@@ -37,7 +41,7 @@ SPECS: dict[type, Spec] = {
     wire.ShowTimeline: Spec("Node", False, (), None),
     wire.ShowPlacement: Spec("Node", False, (), None),
     wire.HoldPlacement: Spec("Log", True, (), 0),
-    wire.Enqueue: Spec("Log", True, (), names=(("queue", ("queue",)), ("lock", ("if_token", "lock")))),
+    wire.Enqueue: Spec("Log", True, (), names=(("queue", ("queue",)), ("lock", ("if_token", "lock"))), sends_to=("queue",), other_steps=()),
     wire.Dequeue: Spec("Log", False, ("wait_ms",), names=(("queue", ("queue",)),)),
     wire.Ack: Spec("Log", True, (), names=(("queue", ("queue",)), ("lock", ("if_token", "lock")))),
     wire.Extend: Spec("Log", False, (), names=(("queue", ("queue",)),)),
@@ -52,14 +56,14 @@ SPECS: dict[type, Spec] = {
     wire.ListQueues: Spec("Leader", False, (), "group"),
     wire.ShowQueue: Spec("Leader", False, (), names=(("queue", ("queue",)),)),
     wire.ExplainQueue: Spec("Leader", False, (), names=(("queue", ("queue",)),)),
-    wire.HandOff: Spec("Log", True, (), names=(("queue", ("ack", "queue")), ("queue", ("enqueue", "queue")), ("lock", ("enqueue", "if_token", "lock")), ("lock", ("lock", "Release", "lock")), ("lock", ("lock", "Release", "also", "*")), ("lock", ("lock", "Renew", "lock")), ("lock", ("lock", "Renew", "also", "*")))),
+    wire.HandOff: Spec("Log", True, (), names=(("queue", ("ack", "queue")), ("queue", ("enqueue", "queue")), ("lock", ("enqueue", "if_token", "lock")), ("lock", ("lock", "Release", "lock")), ("lock", ("lock", "Release", "also", "*")), ("lock", ("lock", "Renew", "lock")), ("lock", ("lock", "Renew", "also", "*"))), sends_to=("enqueue", "queue"), other_steps=("ack", "lock")),
     wire.Subscribe: Spec("Connection", False, (), names=(("queue", ("queue",)),)),
     wire.Credit: Spec("Connection", False, (), None),
     wire.Unsubscribe: Spec("Connection", False, (), None),
     wire.GiveBack: Spec("Log", False, (), names=(("queue", ("queue",)),)),
-    wire.Transact: Spec("Log", True, (), names=(("queue", ("if_delivery", "queue")), ("queue", ("ack", "queue")), ("queue", ("enqueue", "queue")), ("lock", ("enqueue", "if_token", "lock")), ("lock", ("lock", "Release", "lock")), ("lock", ("lock", "Release", "also", "*")), ("lock", ("lock", "Renew", "lock")), ("lock", ("lock", "Renew", "also", "*")), ("lock", ("fence", "resource")), ("key", ("write", "Put", "key")), ("lock", ("write", "Put", "if_token", "lock")), ("key", ("write", "Delete", "key")), ("lock", ("write", "Delete", "if_token", "lock")), ("key", ("write", "Add", "key")), ("lock", ("write", "Add", "if_token", "lock")))),
+    wire.Transact: Spec("Log", True, (), names=(("queue", ("if_delivery", "queue")), ("queue", ("ack", "queue")), ("queue", ("enqueue", "queue")), ("lock", ("enqueue", "if_token", "lock")), ("lock", ("lock", "Release", "lock")), ("lock", ("lock", "Release", "also", "*")), ("lock", ("lock", "Renew", "lock")), ("lock", ("lock", "Renew", "also", "*")), ("lock", ("fence", "resource")), ("key", ("write", "Put", "key")), ("lock", ("write", "Put", "if_token", "lock")), ("key", ("write", "Delete", "key")), ("lock", ("write", "Delete", "if_token", "lock")), ("key", ("write", "Add", "key")), ("lock", ("write", "Add", "if_token", "lock"))), sends_to=("enqueue", "queue"), other_steps=("ack", "lock", "write")),
     wire.Repartition: Spec("Log", True, (), names=(("queue", ("queue",)),)),
-    wire.Submit: Spec("Log", True, (), names=(("queue", ("enqueue", "queue")), ("lock", ("enqueue", "if_token", "lock")), ("queue", ("if_delivery", "queue")), ("queue", ("member", "queue")))),
+    wire.Submit: Spec("Log", True, (), names=(("queue", ("enqueue", "queue")), ("lock", ("enqueue", "if_token", "lock")), ("queue", ("if_delivery", "queue")), ("queue", ("member", "queue"))), sends_to=("enqueue", "queue"), other_steps=()),
     wire.ShowJob: Spec("Leader", False, ("wait_ms",), names=(("queue", ("queue",)),)),
     wire.CancelJob: Spec("Log", True, (), names=(("queue", ("queue",)),)),
     wire.RunJob: Spec("Log", True, (), names=(("queue", ("queue",)),)),
@@ -72,7 +76,7 @@ SPECS: dict[type, Spec] = {
     wire.ChangeSchedule: Spec("Log", True, (), names=(("queue", ("queue",)),)),
     wire.ShowSchedule: Spec("Leader", False, (), names=(("queue", ("queue",)),)),
     wire.ListSchedules: Spec("Leader", False, (), "group"),
-    wire.EnqueueBatch: Spec("Log", True, (), names=(("queue", ("queue",)), ("queue", ("messages", "*", "job", "member", "queue")), ("lock", ("if_token", "lock")), ("queue", ("if_delivery", "queue")))),
+    wire.EnqueueBatch: Spec("Log", True, (), names=(("queue", ("queue",)), ("queue", ("messages", "*", "job", "member", "queue")), ("lock", ("if_token", "lock")), ("queue", ("if_delivery", "queue"))), sends_to=("queue",), other_steps=()),
     wire.AckBatch: Spec("Log", True, (), names=(("queue", ("queue",)), ("lock", ("if_token", "lock")))),
     wire.AckAndDequeue: Spec("Log", True, (), names=(("queue", ("ack", "queue")), ("lock", ("ack", "if_token", "lock")), ("queue", ("dequeue", "queue")))),
     wire.RankQueues: Spec("Leader", False, (), "group"),
@@ -94,9 +98,9 @@ SPECS: dict[type, Spec] = {
     wire.StartMoveByCause: Spec("Log", True, (), names=(("queue", ("start", "queue")),)),
     wire.TakeStep: Spec("Log", True, (), names=(("queue", ("queue",)),)),
     wire.Signal: Spec("Log", True, (), names=(("queue", ("queue",)),)),
-    wire.SubmitFenced: Spec("Log", True, (), names=(("queue", ("job", "enqueue", "queue")), ("lock", ("job", "enqueue", "if_token", "lock")), ("queue", ("job", "if_delivery", "queue")), ("queue", ("job", "member", "queue")), ("lock", ("fence", "resource")))),
+    wire.SubmitFenced: Spec("Log", True, (), names=(("queue", ("job", "enqueue", "queue")), ("lock", ("job", "enqueue", "if_token", "lock")), ("queue", ("job", "if_delivery", "queue")), ("queue", ("job", "member", "queue")), ("lock", ("fence", "resource"))), sends_to=("job", "enqueue", "queue"), other_steps=()),
     wire.PutScheduleWithin: Spec("Log", True, (), names=(("queue", ("put", "queue")),)),
-    wire.SendJob: Spec("Log", True, (), names=(("queue", ("job", "enqueue", "queue")), ("lock", ("job", "enqueue", "if_token", "lock")), ("queue", ("job", "if_delivery", "queue")), ("queue", ("job", "member", "queue")), ("lock", ("fence", "resource")))),
+    wire.SendJob: Spec("Log", True, (), names=(("queue", ("job", "enqueue", "queue")), ("lock", ("job", "enqueue", "if_token", "lock")), ("queue", ("job", "if_delivery", "queue")), ("queue", ("job", "member", "queue")), ("lock", ("fence", "resource"))), sends_to=("job", "enqueue", "queue"), other_steps=()),
     wire.Decline: Spec("Log", False, (), names=(("queue", ("queue",)),)),
     wire.ShowJobs: Spec("Leader", False, (), names=(("queue", ("queue",)),)),
     wire.StartMoveBySource: Spec("Log", True, (), names=(("queue", ("start", "queue")),)),

@@ -23,7 +23,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep_until, timeout_at};
 
-use crate::command::{AnsweredBy, Repeat, Request, Response};
+use crate::command::{AnsweredBy, Repeat, Request, Response, Service};
 use crate::error::{Error, ErrorCode, Outcome};
 use crate::handshake::offers::FullHeader;
 use crate::queue::{Enqueue, EnqueueBatch};
@@ -166,7 +166,7 @@ impl<'a> Call<'a> {
         let needs_handover = led_group.is_some_and(|group| {
             let uses_session = request.repeat() == Repeat::InSession && Purpose::of(request) == Purpose::Commands;
             // The change to the leader keeps only the order of enqueues, so other work on queues goes there at once.
-            let may_detour = ordered_queue(request).is_some() || request.command().module() != "queue";
+            let may_detour = ordered_queue(request).is_some() || request.command().service() != Service::Queue;
             let begins_detour = uses_session && shared.avoid_handshake(group, may_detour);
             !begins_detour && !shared.routes.follow_successor(group, &shared.order)
         });

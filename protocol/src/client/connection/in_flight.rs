@@ -17,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 use crate::client::clock;
 use crate::client::health::Health;
 use crate::client::mutex::Mutex;
-use crate::command::{Command, Request, Response};
+use crate::command::{Command, Request, Response, Service};
 use crate::error::{Error, ErrorCode};
 use crate::frame::Frame;
 use crate::handshake::offers::FullHeader;
@@ -165,7 +165,7 @@ impl InFlight {
     pub(super) fn has_queue_commands(&self) -> bool {
         self.requests.lock().waiting.values().any(|waiting| {
             let (_, long_permit) = &waiting.permits;
-            waiting.command.module() == "queue" && long_permit.is_none()
+            waiting.command.service() == Service::Queue && long_permit.is_none()
         })
     }
 

@@ -1,7 +1,7 @@
 //! The contract as data, made from the message types and the tables of the crate. `schema.json`, the tables of the
 //! pages and the Python package's messages all come from it.
 
-mod probe;
+pub(crate) mod probe;
 mod source;
 
 use std::sync::LazyLock;

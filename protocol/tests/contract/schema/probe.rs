@@ -3,7 +3,7 @@
 //! A sample is the smallest request that has one part, the focus, at a chosen size. The size of a number is its value,
 //! of a text or list its length, of an optional part or a flag 0 or 1, and of an enum the index of its case.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
 
 use serde_json::{Value, json};
@@ -13,6 +13,7 @@ use trine_protocol::limits::{
 };
 use trine_protocol::needs::{Action, Need};
 use trine_protocol::placement::Ring;
+use trine_protocol::spec::Sends;
 use trine_protocol::{Command, ErrorCode, Request};
 
 use super::{Case, Content, Field, Shape, Type, definition};
@@ -44,6 +45,7 @@ const MARK: u64 = 77;
 /// sizes, and the bounds of a field include all that either accepts.
 const SIZES: &[(&str, [u64; 2])] = &[
     ("BatchMessage.body", [0, 0]),
+    ("ChangeMessages.retry", [0, 0]),
     ("HandOff.enqueue", [1, 1]),
     ("Header.name", [TEXT_BYTES, 1]),
     ("Header.value", [0, 0]),
@@ -286,10 +288,40 @@ pub(super) fn facts(command: Command) -> serde_json::Map<String, Value> {
     let facts = [
         ("answered_by", json!(format!("{:?}", command.answered_by()))),
         ("writes", json!(writes(&usual))),
+        ("sends", sends(&probe)),
         ("place", routing(&probe, &usual)),
         ("wait", json!(wait.map(|(part, _)| part.path.join(".")))),
     ];
     facts.into_iter().map(|(name, fact)| (name.to_owned(), fact)).collect()
+}
+
+/// For a command that can be a mere send: the field with its queue, and the fields that make it more than a send.
+fn sends(probe: &Probe) -> Value {
+    let mut queue = None;
+    let mut other_steps = BTreeSet::new();
+    for (part, request) in probe.marked() {
+        match request.sends() {
+            Sends::Only(name) if name.len() as u64 == MARK => queue = Some(part.path.join(".")),
+            Sends::WithOtherSteps => other_steps.extend(part.path.first().copied()),
+            Sends::Only(_) | Sends::Nothing => {}
+        }
+    }
+    queue.map_or(Value::Null, |queue| json!({"queue": queue, "other_steps": other_steps}))
+}
+
+/// The classes that a command is in, with some of its fields or with all.
+pub(crate) fn classes(command: Command) -> Vec<&'static str> {
+    let probe = Probe::new(command);
+    // These sizes reach both values of a flag, and each case of a small enum.
+    let sized = probe.parts.iter().flat_map(|part| (0..4).map(move |size| (part, size)));
+    let samples: Vec<Request> = sized.filter_map(|(part, size)| probe.request(part, size, 0)).collect();
+    let classes = [
+        ("sends", samples.iter().any(|request| request.sends() != Sends::Nothing)),
+        ("begins work", samples.iter().any(Request::begins_work)),
+        ("frees room", samples.iter().any(Request::frees_room)),
+        ("topics", samples.iter().any(Request::applies_to_topic)),
+    ];
+    classes.into_iter().filter_map(|(name, is_in_class)| is_in_class.then_some(name)).collect()
 }
 
 fn writes(request: &Request) -> bool {

@@ -23,7 +23,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use trine_protocol::queue::{About, Cause, ExplainedQueue};
-use trine_protocol::spec::{Growth, Settles};
+use trine_protocol::spec::Growth;
 use trine_protocol::{Error, ErrorCode, Request};
 
 use crate::ids::NodeId;
@@ -69,8 +69,7 @@ impl Group {
             Some(Growth::Message) => ErrorCode::QueueFull,
             Some(Growth::Other) => ErrorCode::Overloaded,
         };
-        let acknowledges = effect.settles != Settles::Nothing;
-        if acknowledges && !self.shortages_of_group().any(|(_, shortage)| shortage.is_dire()) {
+        if request.frees_room() && !self.shortages_of_group().any(|(_, shortage)| shortage.is_dire()) {
             return Ok(());
         }
         // Such a job frees nothing by itself, so it must leave room for the requests that do.
