@@ -103,6 +103,9 @@ errors! {
 /// The hint of an error with the outcome `NotDone` that a session keeps as the answer to its sequence. No duplicate of
 /// the command is executed, and each gets this error again, so another attempt needs a new sequence.
 pub const STORED: &str = "stored";
+/// Begins the hint of such an error if it has a reason too. Clients up to 0.4.0 compare the whole hint with [`STORED`], so
+/// a frame has the reason in a field of its own: see [`FullError`].
+const STORED_WITH_REASON: &str = "stored ";
 
 /// An error as it is sent.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, thiserror::Error)]
@@ -119,7 +122,7 @@ pub struct Error {
     /// identity; with `TooLarge` the table that is full, if one is; with `Deadlock` the cycle;
     /// with `StaleToken` of a write or a fence the newer token; with `OwnerAway` and `NotWrittenHere` a node's name;
     /// with `VersionMismatch` and `ConditionFailed` the current version, if there is one; `stored` with an error of the
-    /// outcome `NotDone` that a session keeps; otherwise empty.
+    /// outcome `NotDone` that a session keeps; otherwise the error's reason, or empty.
     #[serde(default)]
     pub hint: String,
 }
@@ -137,15 +140,29 @@ impl Error {
         self
     }
 
-    /// Whether the hint is [`STORED`].
+    /// Whether it is marked as [`STORED`].
     pub fn is_stored(&self) -> bool {
-        self.code.outcome() == Outcome::NotDone && self.hint == STORED
+        self.code.outcome() == Outcome::NotDone && (self.hint == STORED || self.hint.starts_with(STORED_WITH_REASON))
     }
 
-    /// Removes the hint [`STORED`], which means nothing to a caller without the session.
+    /// Marks it as [`STORED`]. That replaces any hint but a reason.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_stored(self) -> Self {
+        match self.reason().filter(|reason| reason.name() == self.hint_without_stored()) {
+            Some(reason) => self.with_hint([STORED_WITH_REASON, reason.name()].concat()),
+            None => self.with_hint(STORED),
+        }
+    }
+
+    /// Removes the mark [`STORED`], which means nothing to a caller without the session.
     #[must_use]
     pub fn without_stored(self) -> Self {
-        if self.is_stored() { self.with_hint("") } else { self }
+        if self.is_stored() { Self { hint: self.hint_without_stored().to_owned(), ..self } } else { self }
+    }
+
+    pub(crate) fn hint_without_stored(&self) -> &str {
+        if self.is_stored() { self.hint.strip_prefix(STORED_WITH_REASON).unwrap_or_default() } else { &self.hint }
     }
 
     /// Adds the time after which to retry.
@@ -153,5 +170,36 @@ impl Error {
     pub fn retry_after(mut self, retry_after_ms: u32) -> Self {
         self.retry_after_ms = retry_after_ms;
         self
+    }
+}
+
+/// An [`Error`] with all the fields that it has as the body of a frame.
+#[derive(Serialize, Deserialize)]
+// Errors name it as the contract does.
+#[serde(rename = "Error")]
+pub(crate) struct FullError {
+    code: ErrorCode,
+    message: String,
+    #[serde(default)]
+    retry_after_ms: u32,
+    #[serde(default)]
+    hint: String,
+    /// The reason, if the hint is [`STORED`].
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    reason: String,
+}
+
+// No `From`: with a second source for `Error`, the compiler could not infer the error types of some programs.
+impl FullError {
+    pub(crate) fn of(error: &Error) -> Self {
+        let (hint, reason) = if error.is_stored() { (STORED, error.hint_without_stored()) } else { (&*error.hint, "") };
+        let Error { code, retry_after_ms, .. } = *error;
+        Self { code, message: error.message.clone(), retry_after_ms, hint: hint.into(), reason: reason.into() }
+    }
+
+    pub(crate) fn into_error(self) -> Error {
+        let Self { code, message, retry_after_ms, hint, reason } = self;
+        let error = Error { code, message, retry_after_ms, hint };
+        if error.is_stored() { error.with_hint(reason).with_stored() } else { error }
     }
 }

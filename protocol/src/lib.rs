@@ -20,9 +20,12 @@ pub mod lock;
 pub mod needs;
 #[cfg(feature = "client")]
 pub mod operations;
+#[doc(hidden)]
+pub mod phrases;
 pub mod placement;
 pub mod push;
 pub mod queue;
+mod reason;
 #[doc(hidden)]
 pub mod saved;
 #[doc(hidden)]
@@ -40,3 +43,4 @@ pub mod words;
 pub use command::{Command, Request, Response, Rpc};
 pub use error::{Error, ErrorCode};
 pub use push::Push;
+pub use reason::Reason;

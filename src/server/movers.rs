@@ -11,11 +11,11 @@ use tokio::sync::{Semaphore, watch};
 use trine_common::access::Access;
 use trine_common::clock;
 use trine_common::gateway::{CallOptions, Gateway};
-use trine_core::ledger::{Identity, is_over_quota};
+use trine_core::ledger::Identity;
 use trine_core::queue::{DueMoves, MoveStep, Mover};
 use trine_protocol::needs::{Action, Need::On};
 use trine_protocol::queue::EnqueueBatch;
-use trine_protocol::{Error, Request, Response};
+use trine_protocol::{Error, Request, Response, phrases};
 
 use super::move_holds::MoveHolds;
 
@@ -97,7 +97,7 @@ async fn send(
         Ok(Response::EnqueueBatch(stored)) => stored.refused.first().map(|refused| &refused.error),
         other => other.as_ref().err(),
     };
-    if refusal.is_some_and(is_over_quota) {
+    if refusal.is_some_and(phrases::is_over_quota) {
         access.note_refusal(identity, format!("move messages to queue '{target}' beyond its quota"));
     }
     result

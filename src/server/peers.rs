@@ -27,7 +27,7 @@ use trine_core::node::effect::Input;
 use trine_core::node::message::GroupMessage;
 use trine_core::node::start::{Introduction, Progress, Reaction};
 use trine_protocol::build::{Build, Life};
-use trine_protocol::{Error, ErrorCode};
+use trine_protocol::{Error, ErrorCode, phrases};
 use trine_storage::{DataDirectory, Outdated, StorageError};
 
 use crate::api::native::PeerHandler;
@@ -331,9 +331,7 @@ impl PeerHandler for NodePeers {
             // Only a refusal because of the cluster's feature level names a version.
             ErrorCode::UnsupportedVersion if !error.hint.is_empty() => (admissions.exits.fatal)(&error.message),
             // 0.1.0 and 0.1.1 report only in the message that they do not list this node.
-            ErrorCode::WrongCluster
-                if error.hint == has_data(by) || error.message.contains("is not among the other") =>
-            {
+            ErrorCode::WrongCluster if error.hint == has_data(by) || phrases::is_not_a_member(error) => {
                 admissions.hear_of_cluster_at(by);
             }
             _ => {}

@@ -8,6 +8,7 @@
 //! - No derived index depends on the rules, so nothing has to be rebuilt when a group reaches a new level.
 
 use trine_base::level;
+use trine_protocol::{Error, Reason};
 
 /// The rules for the entries of a group at one feature level. Each field says what happens if it is true.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -99,6 +100,12 @@ pub struct Rules {
     pub(crate) records_losses: bool,
     /// A temporary queue records none, which could push out those of other queues.
     pub(crate) ignores_temporary_losses: bool,
+    /// It records each send that a full table refuses for good, and not only one beyond a quota.
+    pub(crate) records_full_tables: bool,
+
+    // Errors.
+    /// An error has its [`Reason`].
+    gives_reasons: bool,
 
     // Settings.
     /// A declaration records when its queue was paused.
@@ -151,9 +158,17 @@ impl Rules {
             buries_aged_retries: from_level_5,
             records_losses: from_level_5,
             ignores_temporary_losses: from_level_6,
+            records_full_tables: from_level_6,
+            gives_reasons: from_level_6,
             records_pause_time: from_level_4,
             refuses_contradictions: from_level_4,
         }
+    }
+
+    /// Adds the reason of an error, unless an older replica would store that error without it.
+    #[cold]
+    pub(crate) fn with_reason(&self, error: Error, reason: Reason) -> Error {
+        if self.gives_reasons && reason.codes().contains(&error.code) { error.with_reason(reason) } else { error }
     }
 }
 

@@ -30,7 +30,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use crate::command::{Request, Response};
-use crate::error::{Error, ErrorCode, Outcome, STORED};
+use crate::error::{Error, ErrorCode, Outcome};
 use crate::operations::{has_room, mismatch};
 use crate::queue::{
     Ack, AckBatch, AckWhich, Acked, BatchMessage, Enqueue, EnqueueBatch, Enqueued, EnqueuedBatch, IfQueue,
@@ -82,7 +82,7 @@ impl Drop for Flight<'_> {
     }
 }
 
-/// The result of a call in a batch. An error that the session keeps has the hint [`STORED`].
+/// The result of a call in a batch. An error that the session keeps is marked so: see [`Error::is_stored`].
 pub(super) struct Batched(oneshot::Receiver<Result<Response, Error>>);
 
 impl Batched {
@@ -262,7 +262,7 @@ pub(super) fn each_result(batch: &Request, result: Result<Response, Error>) -> V
         Request::AckBatch(batch) => batch.receipts.len(),
         _ => return vec![result],
     };
-    let stored = |error: Error| if error.code.outcome() == Outcome::NotDone { error.with_hint(STORED) } else { error };
+    let stored = |error: Error| if error.code.outcome() == Outcome::NotDone { error.with_stored() } else { error };
     match (batch, result) {
         (_, Ok(Response::EnqueueBatch(done))) => {
             let enqueued = |Submitted { id, duplicate, .. }| {

@@ -190,7 +190,7 @@ fn decode_header(command: Command, decoder: &mut Decoder<'_>) -> Result<FullHead
                     "this {} needs feature level {level}, and the node reads up to {LEVEL_MAX}: upgrade the nodes",
                     name()
                 );
-                return Err(Error::new(ErrorCode::InvalidArgument, why));
+                return Err(Error::new(ErrorCode::InvalidArgument, why).with_reason(crate::Reason::NeedsLevel));
             }
         }
         _ => return Err(malformed(Malformed::new("a request is [header, message] or [level, header, message]"))),

@@ -31,7 +31,7 @@ use tokio_util::codec::{Decoder, Encoder};
 
 use crate::codec;
 use crate::command::{Request, RequestHeader, Response};
-use crate::error::{Error, ErrorCode};
+use crate::error::{Error, ErrorCode, FullError};
 use crate::handshake::offers::FullHeader;
 use crate::limits::{FRAME_BYTES_MAX, HANDSHAKE_BYTES_MAX};
 
@@ -109,7 +109,7 @@ impl Frame {
 
     /// The error for a request. `command` is the code as it arrived, known or not.
     pub fn error(id: u64, command: u16, error: &Error) -> Self {
-        Self { kind: Kind::Error, id, command, body: codec::encode(error) }
+        Self { kind: Kind::Error, id, command, body: codec::encode(&FullError::of(error)) }
     }
 
     /// The last frame before the sender closes the connection, with the reason.
@@ -142,7 +142,7 @@ impl Frame {
     /// # Errors
     /// `MalformedBody` if the body is not an error.
     pub fn decode_error(&self) -> Result<Error, Error> {
-        codec::decode("Error", &self.body)
+        codec::decode::<FullError>("Error", &self.body).map(FullError::into_error)
     }
 
     /// The whole frame as bytes.

@@ -201,7 +201,8 @@ async fn require_level_5(node: &dyn Call, queue: &str) -> Result<(), Error> {
         Err(error) if error.code == ErrorCode::UnknownCommand => Err(Error::new(
             ErrorCode::InvalidArgument,
             "this needs feature level 5: upgrade the nodes, and then the cluster",
-        )),
+        )
+        .with_reason(crate::Reason::NeedsLevel)),
         // Only a node that knows the command gives these, and it checks the level of the real request.
         Err(Error {
             code: ErrorCode::InvalidArgument | ErrorCode::Forbidden | ErrorCode::QueuePartitioned, ..

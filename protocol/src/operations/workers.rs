@@ -3,6 +3,7 @@
 use super::{Call, Found, Queue, ask, jobs, traceback_key};
 use crate::cache::{Delete, KeyWrite, Put, WriteKeys};
 use crate::error::{Error, ErrorCode};
+use crate::phrases::NO_RESULT;
 use crate::placement::{Ring, partition};
 use crate::queue::{
     ATTEMPTS_DEFAULT, BACK_OFF_DEFAULT, BackOff, Decline, Declined, Delivery, Header, JobPlace, JobState, MessageState,
@@ -117,7 +118,7 @@ async fn poll_called_job(node: &dyn Call, ring: &Ring, called: &JobPlace) -> Res
     let jobs::Job { queue, shown, result, .. } =
         jobs::await_job(node, ring, &called.queue, &called.id.into(), &|| 0).await?;
     let moved = shown.moves.and_then(|moves| moves.to).filter(|_| shown.state == JobState::Removed);
-    let why = || format!("job {} of queue '{}' has no result: {}", called.id, called.queue, shown.summary);
+    let why = || format!("job {} of queue '{}' {NO_RESULT}{}", called.id, called.queue, shown.summary);
     Ok(match (result, moved) {
         (Some(result), _) => StepAction::Called(String::from_utf8_lossy(&result).into()),
         (None, Some(moved_to)) => StepAction::Call(moved_to),

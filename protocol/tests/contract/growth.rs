@@ -46,11 +46,15 @@ fn a_field_more_at_the_end_is_skipped() {
         let leaves_out = |at: &usize| arrays.last() == Some(at) && elements(body, *at).len() < known;
         for at in arrays.iter().copied().filter(|at| !leaves_out(at)) {
             for (extra, more) in extras {
-                // A header leaves out `opens` while that is 0.
+                // A header leaves out `opens` while that is 0, and an error its reason while that is empty.
                 let is_header = sample.frame.kind == Kind::Request && arrays.first() == Some(&at);
-                let opens: &[u8] = if is_header { &[0] } else { &[] };
+                let omitted: &[u8] = match sample.frame.kind {
+                    Kind::Error | Kind::Goodbye => b"\xa0",
+                    _ if is_header => &[0],
+                    _ => &[],
+                };
                 let longer =
-                    with_elements(body, at, elements(body, at).len(), opens.len() + more, &[opens, extra].concat());
+                    with_elements(body, at, elements(body, at).len(), omitted.len() + more, &[omitted, extra].concat());
                 assert_eq!(read(&sample, longer).unwrap(), sample.says, "{} with {extra:x?}", sample.name);
                 tried += 1;
             }

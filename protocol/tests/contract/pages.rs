@@ -9,7 +9,7 @@ use std::sync::LazyLock;
 
 use trine_protocol::frame::Kind;
 use trine_protocol::placement::{Ring, hash, lock_placement_key, partition, placement_key};
-use trine_protocol::{Command, ErrorCode, Push, limits};
+use trine_protocol::{Command, ErrorCode, Push, Reason, limits, phrases};
 
 use super::golden::assert_file;
 use super::samples;
@@ -22,6 +22,7 @@ static PAGES: LazyLock<BTreeMap<&str, String>> = LazyLock::new(|| {
         ((README, "commands"), vec![commands()]),
         ((README, "pushes"), vec![pushes()]),
         ((README, "errors"), vec![errors()]),
+        ((README, "reasons"), vec![reasons()]),
         ((README, "limits"), vec![all_limits()]),
         ((README, "placement"), vec![placement()]),
     ]);
@@ -78,6 +79,15 @@ fn errors() -> String {
         vec![u16::from(*code).to_string(), format!("`{}`", code.name()), outcome, code.meaning().to_string()]
     };
     table(&["code", "error", "outcome", "meaning"], ErrorCode::ALL.iter().map(row))
+}
+
+fn reasons() -> String {
+    let row = |reason: &Reason| {
+        let codes = Vec::from_iter(reason.codes().iter().map(|code| format!("`{}`", code.name())));
+        let phrases = Vec::from_iter(phrases::of_reason(*reason).iter().map(|phrase| format!("\"{phrase}\"")));
+        vec![format!("`{}`", reason.name()), codes.join(", "), reason.meaning().to_string(), phrases.join(", ")]
+    };
+    table(&["reason", "of", "meaning", "phrases"], Reason::ALL.iter().map(row))
 }
 
 fn all_limits() -> String {

@@ -23,7 +23,7 @@ use trine_common::metrics::{self, Refused};
 use trine_common::tls::{Acceptor, FirstByte, PLAIN_REFUSED, Proof, Socket, Stream};
 use trine_protocol::frame::Frame;
 use trine_protocol::limits::HANDSHAKE_MS_MAX;
-use trine_protocol::{Error, ErrorCode};
+use trine_protocol::{Error, ErrorCode, Reason};
 
 use super::slot::too_many;
 use super::{Connection, ConnectionSlot, Permits, handshake};
@@ -116,7 +116,7 @@ async fn open(acceptor: &Acceptor, stream: TcpStream) -> Option<Connection<Socke
         FirstByte::Plain => return Some(plain(stream)),
         FirstByte::Gone => return None,
         FirstByte::Silent => (Stream::Plain(stream), handshake::too_late()),
-        FirstByte::Refused => (Stream::Plain(stream), refused(PLAIN_REFUSED)),
+        FirstByte::Refused => (Stream::Plain(stream), refused(PLAIN_REFUSED).with_reason(Reason::NeedsTls)),
         FirstByte::Tls => match tokio::time::timeout(within, acceptor.secure(stream)).await {
             Ok(Ok((stream, Ok(proof)))) => return Some(Connection::new(stream).proven_by(proof)),
             Ok(Ok((stream, Err(why)))) => (stream, refused(&why)),

@@ -30,6 +30,7 @@ mod tests;
 
 use std::collections::BTreeMap;
 
+use trine_protocol::phrases::OVER_QUOTA;
 use trine_protocol::{Error, ErrorCode};
 
 pub use payer::{Identity, Payer, Terms};
@@ -70,11 +71,6 @@ pub struct Ledger {
     columns: BTreeMap<Table, Column>,
     /// Who pays for the current entry. None between entries, and for an entry from below feature level 3.
     payer: Option<Payer>,
-}
-
-/// Whether [`Ledger::check_for`] has made this error for a quota, and not for the limit of a table.
-pub fn is_over_quota(error: &Error) -> bool {
-    error.message.contains(", and its quota of ")
 }
 
 impl Ledger {
@@ -144,7 +140,7 @@ impl Ledger {
                 true => format!("ask the administrator for space: others have {} of {max}", used.saturating_sub(own)),
                 false => format!("raise shares.{table} of [identity.{key}] in the access file"),
             };
-            format!("'{identity}' has {own} {things}, and its quota of {table} is {quota}: {way_out}, or {remedy}")
+            format!("'{identity}' has {own} {things}{OVER_QUOTA}{table} is {quota}: {way_out}, or {remedy}")
         } else {
             format!("there are {used} {things}, and the limit of {table} is {max}: {way_out}")
         };

@@ -89,7 +89,7 @@ impl From<Error> for Failure {
             (_, Outcome::NotDone) => Exit::NotDone,
             (_, Outcome::Unknown) => Exit::Unknown,
         };
-        let repeats_message = error.message.contains(&format!("'{}'", error.hint));
+        let repeats_message = error.reason().is_some() || error.message.contains(&format!("'{}'", error.hint));
         let hint = if error.hint.is_empty() || repeats_message { String::new() } else { format!(" ({})", error.hint) };
         Self::new(exit, format!("{error}{hint}"))
     }

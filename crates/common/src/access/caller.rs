@@ -12,7 +12,7 @@ use trine_core::node::session_id::Owner;
 use trine_protocol::cluster::RefusalsListed;
 use trine_protocol::needs::{Action, Need};
 use trine_protocol::saved::{compared, visible};
-use trine_protocol::{Error, ErrorCode, Request};
+use trine_protocol::{Error, ErrorCode, Reason, Request};
 
 use crate::config::Secret;
 use crate::gateway::inquiry::{ClientPermissions, Granted};
@@ -332,7 +332,8 @@ impl Access {
             let (what, why) = if in_clear { (LOGIN_IN_CLEAR, WRONG_OR_IN_CLEAR) } else { (LOGIN, WRONG) };
             self.refusals.note(ANYONE, what.to_owned(), !passes);
             if !passes {
-                return Err(Error::new(ErrorCode::Unauthenticated, why));
+                let error = Error::new(ErrorCode::Unauthenticated, why);
+                return Err(if in_clear { error.with_reason(Reason::NeedsTls) } else { error });
             }
         }
         let caller = owner.map_or(Caller::Anyone, |(name, token)| Caller::Token(name.into(), token));

@@ -50,7 +50,7 @@ answers! {
         code: choice("ErrorCode", &CODES), "The same for a program." => error.code.name();
         outcome: choice("Outcome", &["refused", "not_done", "unknown"]),
             "`not_done`: send it again. `unknown`: it may have been executed." => outcome_of(error.code);
-        hint?: TEXT, "The holder of the lock, the newer token or the current version.";
+        hint?: TEXT, "The holder of the lock, the newer token, the current version, or a reason such as `needs_level`.";
         retry_after_ms?: POSITIVE, "When a retry makes sense.";
         *faults?: FAULT.list(), "With 422: the first locations that break the schema.";
     };

@@ -5,7 +5,7 @@ use trine_base::ids::{At, Index};
 use trine_base::refusal::{check_name, invalid};
 use trine_protocol::limits::{BATCH_MAX, DEDUP_WINDOW_MS_DEFAULT};
 use trine_protocol::queue::{Enqueue, Flow, Overflow, Submitted};
-use trine_protocol::{Error, ErrorCode};
+use trine_protocol::{Error, ErrorCode, Reason};
 
 use crate::legacy::copy_ids;
 use crate::lifecycle::timers::DUE_MAX;
@@ -144,7 +144,8 @@ pub(crate) fn check_message(
             return Ok(Some(first));
         }
         if store.rules.forgets_ended_sends {
-            store.dedup.check_not_ended(message.queue, options.dedup_id)?;
+            let checked = store.dedup.check_not_ended(message.queue, options.dedup_id);
+            checked.map_err(|error| store.rules.with_reason(error, Reason::SendEnded))?;
         }
         store.dedup.check_room(&store.ledger, usize::from(!options.dedup_id.is_empty()))?;
         if options.dedup_ms > 0 {

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use trine_base::ids::Index;
 use trine_base::ledger::{Identity, Table};
 use trine_protocol::limits::ENDING_MS_DEFAULT;
+use trine_protocol::phrases;
 use trine_protocol::queue::JobState;
 
 use super::event::{Effects, JobEvent, JobRef, Part};
@@ -53,7 +54,7 @@ pub(crate) fn describe_end(state: JobState) -> &'static str {
         JobState::Cancelled => "it was cancelled",
         JobState::Replaced => "another job has replaced it",
         JobState::Removed => "it has expired, or was dropped or purged",
-        _ => "it is not in the queue: it never was, or it has ended and was not kept",
+        _ => phrases::UNKNOWN_JOB,
     }
 }
 

@@ -14,7 +14,7 @@ use trine_base::ids::Index;
 use trine_base::ledger::{Fill, Identity, Table, Usage};
 use trine_protocol::limits::HEADERS_BYTES_MAX;
 use trine_protocol::queue::Header;
-use trine_protocol::{Error, ErrorCode};
+use trine_protocol::{Error, ErrorCode, Reason};
 
 use super::Store;
 use super::bitmap::{bit_of, bucket_of, ids_of};
@@ -67,6 +67,11 @@ impl Store {
     }
 
     pub(crate) fn check_room_for_messages(&self, count: usize, bytes: usize) -> Result<(), Error> {
+        self.check_message_tables(count, bytes).map_err(|error| self.rules.with_reason(error, Reason::GroupFull))
+    }
+
+    #[inline]
+    fn check_message_tables(&self, count: usize, bytes: usize) -> Result<(), Error> {
         self.ledger.check_or(self.messages_fill(), count, || {
             let message = format!("the group holds {} messages, as many as it may", self.capacity.messages_max);
             Error::new(ErrorCode::QueueFull, message)

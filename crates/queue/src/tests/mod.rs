@@ -12,6 +12,7 @@ mod mover;
 mod pairs;
 mod passed_over;
 mod profile_steps;
+mod reasons;
 mod restore;
 mod script;
 mod search;

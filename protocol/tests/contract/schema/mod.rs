@@ -9,7 +9,7 @@ use std::sync::LazyLock;
 use serde::Serialize;
 use serde_json::{Value, json};
 use trine_protocol::frame::{Frame, Kind};
-use trine_protocol::{Command, ErrorCode, Push, limits};
+use trine_protocol::{Command, ErrorCode, Push, Reason, limits, phrases};
 
 use super::golden::assert_file;
 use source::Source;
@@ -194,12 +194,17 @@ fn the_schema_file_is_up_to_date() {
         let outcome = format!("{:?}", code.outcome());
         json!({"code": u16::from(*code), "name": code.name(), "outcome": outcome, "doc": code.meaning()})
     };
+    let reason = |reason: &Reason| {
+        let codes = Vec::from_iter(reason.codes().iter().map(|code| u16::from(*code)));
+        json!({"name": reason.name(), "codes": codes, "phrases": phrases::of_reason(*reason), "doc": reason.meaning()})
+    };
     let limit = |(name, value, doc): &(&str, u64, &str)| json!({"name": name, "value": value, "doc": doc});
     let schema = json!({
         "kinds": Kind::ALL.iter().map(kind).collect::<Value>(),
         "commands": Command::ALL.iter().map(command).collect::<Value>(),
         "pushes": Push::ALL.iter().map(push).collect::<Value>(),
         "errors": ErrorCode::ALL.iter().map(error).collect::<Value>(),
+        "reasons": Reason::ALL.iter().map(reason).collect::<Value>(),
         "limits": limits::ALL.iter().map(limit).collect::<Value>(),
         "settings": trine_protocol::queue::SETTING_ROWS,
         "bounds": probe::bounds(),

@@ -61,7 +61,7 @@ impl Group {
             "{} needs feature level {needed}, and the cluster has {level}: `trine cluster upgrade` raises it once every node runs Trine {} or later",
             request.command().name(),
             level::version_of(needed)
-        )))
+        )).with_reason(trine_protocol::Reason::NeedsLevel))
     }
 
     /// Like [`Self::check_level_of`], for a command that may have been executed through another node, which knows of a

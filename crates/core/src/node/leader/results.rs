@@ -141,7 +141,7 @@ pub(super) fn marked_if_stored(group: &Group, command: WriteId, error: Error) ->
     let stored = group.machine.sessions().result(command.session, command.sequence);
     let is_retryable = error.code.outcome() == error::Outcome::NotDone;
     if is_retryable && matches!(stored, Some(Err(stored)) if *stored == error) {
-        return error.with_hint(error::STORED);
+        return error.with_stored();
     }
     error
 }

@@ -7,9 +7,10 @@ const TOKEN = "trine-token";
 
 export class ApiError extends Error {
   /** @param {string} code The node's, or `NoAnswer`. @param {string} detail */
-  constructor(code, detail) {
+  constructor(code, detail, hint = "") {
     super(detail);
     this.code = code;
+    this.hint = hint;
   }
 }
 
@@ -22,7 +23,10 @@ export class TurnedAway extends ApiError {
 
 /** Whether a request needs a feature that the cluster gets only at the end of its upgrade. */
 export const needsUpgrade = (/** @type {unknown} */ error) =>
-  error instanceof ApiError && error.code === "InvalidArgument" && error.message.includes("needs feature level");
+  error instanceof ApiError &&
+  error.code === "InvalidArgument" &&
+  // Behind a load balancer, a node up to 0.4.0 may answer, which says it only in words.
+  (error.hint === "needs_level" || error.message.includes("needs feature level"));
 
 /** @type {WeakMap<object, number>} */
 const sizes = new WeakMap();
@@ -96,5 +100,5 @@ export async function call(route, request, bearer = token()) {
   if (response.ok) return answer;
   if (!answer.code && !answer.detail && turnsAway(response)) throw new TurnedAway();
   const doubt = answer.outcome === "unknown" ? " (it may have been done all the same)" : "";
-  throw new ApiError(answer.code ?? "NoAnswer", `${answer.detail ?? `status ${response.status}`}${doubt}`);
+  throw new ApiError(answer.code ?? "NoAnswer", `${answer.detail ?? `status ${response.status}`}${doubt}`, answer.hint);
 }

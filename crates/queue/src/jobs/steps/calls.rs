@@ -20,6 +20,7 @@ use std::ops::Bound::{Excluded, Unbounded};
 use serde::{Deserialize, Serialize};
 use trine_base::ids::Index;
 use trine_protocol::limits::{STEPS_BYTES_MAX, TTL_MS_MAX};
+use trine_protocol::phrases::{self, NO_RESULT};
 use trine_protocol::queue::{Cause, JobPlace, JobState, Receipt, StepAction, StepKind, StepState, TakeStep};
 
 use super::results::call_of;
@@ -30,9 +31,6 @@ use crate::jobs::tombstones::describe_end;
 use crate::request::transfer::{CallState, Interest, OpenCall, Work};
 use crate::store::Store;
 use crate::store::side_table::Row;
-
-/// With these words, workers make a job dead that has done its work.
-const UNSTORED_RESULT: [&str; 2] = ["ResultNotStored: ", "the result cannot be stored: "];
 
 /// The queue that a called job was sent to, and its unique key.
 pub(crate) type CallKey = (String, String);
@@ -85,7 +83,7 @@ impl Step {
                 self.due_ms = now_ms;
                 self.details.failure = Failure::TooLarge;
             }
-            CallState::Dead(why) if !self.has_failed() && UNSTORED_RESULT.iter().any(|words| why.contains(words)) => {
+            CallState::Dead(why) if !self.has_failed() && phrases::is_result_not_stored(why) => {
                 self.due_ms = now_ms;
                 self.details.failure = Failure::TooLarge;
                 return false;
@@ -114,10 +112,10 @@ impl Step {
 
     fn note_failure(&mut self, why: &str, room: usize, now_ms: u64) {
         let JobPlace { queue, id } = self.job.as_ref().expect("a watched call has its job");
-        self.value = format!("job {id} of queue '{queue}' has no result: {why}");
+        self.value = format!("job {id} of queue '{queue}' {NO_RESULT}{why}");
         // If hundreds of calls fail, their reasons must leave room for the steps that compensate them.
         if room < STEPS_BYTES_MAX / 4 {
-            self.value = if why.contains(" is dead") { "its job is dead" } else { "its job is gone" }.to_owned();
+            self.value = phrases::shortest_fate(why).to_owned();
         }
         self.due_ms = now_ms;
         self.since_ms = now_ms;
@@ -167,7 +165,7 @@ impl Steps {
         };
         let step = self.step(caller, position);
         let is_first_after_restore = step.details.seen_in < generation;
-        let never_was = matches!(state, CallState::Lost(why) if why == describe_end(JobState::Gone));
+        let never_was = matches!(state, CallState::Lost(why) if why == phrases::UNKNOWN_JOB);
         if is_first_after_restore && never_was && step.interest() == Interest::End {
             // `false`: there is no job to clean up after.
             self.stop_watching(store, caller, position, false);
@@ -266,7 +264,7 @@ impl Steps {
             }
             // For a job of this group, the step knows better.
             (StepAction::CallFailed(why), Some((call, _))) if self.watches.contains(&call) => {
-                let why = why.split_once("has no result: ").map_or(why.as_str(), |(_, why)| why);
+                let why = phrases::fate_in(why);
                 self.tell_caller(store, id, &call, &CallState::Dead(why.to_owned()));
             }
             // An older worker compensates without asking, so it must not get a failure that a redrive has undone since the

@@ -17,6 +17,7 @@
 
 use std::collections::BTreeMap;
 
+use trine_protocol::phrases::NOT_A_MEMBER;
 use trine_protocol::{Error, ErrorCode};
 
 use crate::bugs::{self, Bug};
@@ -127,7 +128,7 @@ impl Peers {
         }
         let listed = match listed {
             Some(listed) if node != own => listed,
-            _ => return Err(stranger(format!("{node} is not among the other members of this cluster"))),
+            _ => return Err(stranger(format!("{node} {NOT_A_MEMBER} members of this cluster"))),
         };
         let is_founder = listed.incarnation.is_none();
         if is_founder && heard.is_some_and(|heard| heard.joins) {

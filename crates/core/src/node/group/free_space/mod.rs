@@ -80,7 +80,7 @@ impl Group {
         }
         let Some(why) = self.why_full() else { return Ok(()) };
         let what = format!("{why}. Acknowledge, delete or purge something, or free more space there");
-        Err(Error::new(code, what).retry_after(RETRY_AFTER_MS))
+        Err(Error::new(code, what).with_reason(trine_protocol::Reason::ShortOfSpace).retry_after(RETRY_AFTER_MS))
     }
 
     /// Why the group refuses requests that make it grow; None if it accepts them.

@@ -53,6 +53,7 @@ fn what_grows_is_refused_and_what_makes_room_is_not() {
     assert_eq!((refused.code, refused.retry_after_ms), (ErrorCode::QueueFull, RETRY_AFTER_MS));
     let named = "node3 is short of space: the disk of /data has 12 of 400 MiB free, and 72 must stay free";
     assert!(refused.message.contains(named), "{refused}");
+    assert_eq!(refused.hint, "short_of_space");
     assert_eq!(replica.status(NOW).full, named);
     let hand_off = HandOff { enqueue: Some(enqueue()), ..HandOff::default() };
     assert_eq!(refusal(&mut replica, hand_off).map(|error| error.code), Some(ErrorCode::QueueFull));
