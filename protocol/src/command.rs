@@ -78,7 +78,10 @@ impl Request {
 
     /// Shortens a text that is only informative and over its limit, so that it does not fail the request.
     pub fn cut_notes(&mut self) {
-        if let Self::Nack(queue::Nack { reason, .. }) | Self::Decline(queue::Decline { reason, .. }) = self {
+        if let Self::Nack(queue::Nack { reason, .. })
+        | Self::Decline(queue::Decline { reason, .. })
+        | Self::UpdateSteps(queue::UpdateSteps { change: queue::StepChange::RejectUnstored(reason), .. }) = self
+        {
             let fits = |end: &usize| reason.is_char_boundary(*end);
             let end = (0..=REASON_BYTES_MAX.min(reason.len())).rev().find(fits).unwrap_or(0);
             reason.truncate(end);

@@ -180,9 +180,12 @@ impl Command {
             Self::Nack(nack) => (&nack.queue, slice::from_ref(&nack.receipt).into()),
             Self::Snooze(snooze) => (&snooze.queue, slice::from_ref(&snooze.receipt).into()),
             Self::Decline(decline) => (&decline.queue, slice::from_ref(&decline.receipt).into()),
-            Self::UpdateSteps(wire::UpdateSteps { queue, receipt, change: wire::StepChange::Finish(_), .. }) => {
-                (queue, slice::from_ref(receipt).into())
-            }
+            Self::UpdateSteps(wire::UpdateSteps {
+                queue,
+                receipt,
+                change: wire::StepChange::Finish(_) | wire::StepChange::RejectUnstored(_),
+                ..
+            }) => (queue, slice::from_ref(receipt).into()),
             Self::Retime(retime) => {
                 let released = retime.timeouts.iter().filter(|timeout| timeout.visibility_ms == 0);
                 (&retime.queue, released.map(|timeout| timeout.receipt).collect())

@@ -90,6 +90,8 @@ impl fmt::Display for Failure {
 pub(crate) enum Outcome {
     /// The handler succeeded. Holds its result if the worker has to store one.
     Done(Option<Bytes>),
+    /// The handler succeeded, but its result cannot be stored, for this reason.
+    Unstored(String),
     Failed(Fault),
     Rejected(Fault),
     /// The function of a step has failed, and runs again after this time. That uses none of the job's own attempts.

@@ -71,7 +71,8 @@ pub use schedules::{
 pub use search::{Changed, Cursor, History, Searched, bury, change, history, search};
 pub use topics::{delete_topic, publish, topics, unsubscribe_queue};
 pub use workers::{
-    Retries, call, decline, decline_with_delay, fail, finish_call, is_called, result_wanted_ms, signal, step, suspicion,
+    Retries, call, decline, decline_with_delay, fail, finish_call, is_called, reject_unstored, result_wanted_ms,
+    signal, step, suspicion,
 };
 
 /// Deliveries, and the name of the queue or partition that they are from.

@@ -3,12 +3,12 @@
 use super::{Call, Found, Queue, ask, jobs, traceback_key};
 use crate::cache::{Delete, KeyWrite, Put, WriteKeys};
 use crate::error::{Error, ErrorCode};
-use crate::phrases::NO_RESULT;
+use crate::phrases::{self, NO_RESULT, RESULT_NOT_STORED};
 use crate::placement::{Ring, partition};
 use crate::queue::{
     ATTEMPTS_DEFAULT, BACK_OFF_DEFAULT, BackOff, Decline, Declined, Delivery, Header, JobPlace, JobState, MessageState,
-    Nack, Nacked, QueueReceipt, ShowJob, ShowJobs, Signal, Signalled, Snooze, StepAction, StepChange, StepLine,
-    StepState, Submit, Suspicion, TakeStep, Unique, UpdateSteps, WhichJob,
+    Nack, Nacked, QueueReceipt, Receipt, ShowJob, ShowJobs, Signal, Signalled, Snooze, StepAction, StepChange,
+    StepLine, StepState, Submit, Suspicion, TakeStep, Unique, UpdateSteps, WhichJob,
 };
 use crate::validate;
 
@@ -232,19 +232,51 @@ pub async fn fail(
     }
     let key = traceback_key(ring, &nack.queue, id);
     let nacked = ask(node, nack).await?;
-    if nacked.state == MessageState::Dead && !traceback.is_empty() {
-        let half = TRACEBACK_BYTES_MAX / 2;
-        let value = match traceback.len() {
-            ..=TRACEBACK_BYTES_MAX => format!("{id} {token}\n{traceback}"),
-            bytes => {
-                let part = |range| String::from_utf8_lossy(&traceback.as_bytes()[range]);
-                format!("{id} {token}\n{}\n[...]\n{}", part(0..half), part(bytes - half..bytes))
-            }
-        };
-        let (value, content_type) = (value.into(), "text/plain".into());
-        let put = Put { key, value, content_type, ttl_ms: TRACEBACK_MS, through: true, ..Put::default() };
-        // The job is dead with its reason, also if the worker may not write to the cache.
-        let _ = ask(node, WriteKeys { writes: vec![KeyWrite::Put(put)], atomic: false, evictable: true }).await;
+    if nacked.state == MessageState::Dead {
+        store_traceback(node, key, Receipt { id, token }, traceback).await;
     }
     Ok(nacked)
+}
+
+/// Rejects a job that has done its work, but whose result cannot be stored. See [`StepChange::RejectUnstored`].
+///
+/// # Errors
+/// Those of `Nack`.
+pub async fn reject_unstored(
+    node: &dyn Call,
+    ring: &Ring,
+    of: &QueueReceipt,
+    why: &str,
+    traceback: &str,
+) -> Result<Nacked, Error> {
+    // Below feature level 6, only these words tell the queue.
+    let reason = if phrases::is_result_not_stored(why) { why.to_owned() } else { format!("{RESULT_NOT_STORED}{why}") };
+    match ask(node, UpdateSteps::new(&of.queue, of.receipt, StepChange::RejectUnstored(reason.clone()))).await {
+        Ok(_) => {}
+        Err(Error { code: ErrorCode::UnknownCommand | ErrorCode::InvalidArgument, .. }) => {
+            ask(node, Nack { queue: of.queue.clone(), receipt: of.receipt, reason, reject: true, ..Nack::default() })
+                .await?;
+        }
+        Err(error) => return Err(error),
+    }
+    store_traceback(node, traceback_key(ring, &of.queue, of.receipt.id), of.receipt, traceback).await;
+    Ok(Nacked { state: MessageState::Dead })
+}
+
+async fn store_traceback(node: &dyn Call, key: String, Receipt { id, token }: Receipt, traceback: &str) {
+    if traceback.is_empty() {
+        return;
+    }
+    let half = TRACEBACK_BYTES_MAX / 2;
+    let value = match traceback.len() {
+        ..=TRACEBACK_BYTES_MAX => format!("{id} {token}\n{traceback}"),
+        bytes => {
+            let part = |range| String::from_utf8_lossy(&traceback.as_bytes()[range]);
+            format!("{id} {token}\n{}\n[...]\n{}", part(0..half), part(bytes - half..bytes))
+        }
+    };
+    let (value, content_type) = (value.into(), "text/plain".into());
+    let put = Put { key, value, content_type, ttl_ms: TRACEBACK_MS, through: true, ..Put::default() };
+    // The job is dead with its reason, also if the worker may not write to the cache.
+    let _ = ask(node, WriteKeys { writes: vec![KeyWrite::Put(put)], atomic: false, evictable: true }).await;
 }

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::steps::check_step;
 use super::{BackOff, Receipt, StepKind, StepLine};
 use crate::error::Error;
-use crate::limits::{LIST_MAX, STEP_ERROR_BYTES_MAX, VALUE_BYTES_MAX};
+use crate::limits::{LIST_MAX, REASON_BYTES_MAX, STEP_ERROR_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::spec::specs;
 use crate::validate;
 
@@ -13,7 +13,7 @@ use crate::validate;
 pub const RESULT_TYPE: &str = "application/vnd.trine.result+json";
 
 /// Reads or changes the history of the job that a delivery belongs to. Outcomes other than failures are stored with
-/// [`super::TakeStep`]. Every change but `Finish` may be repeated. Needs feature level 5.
+/// [`super::TakeStep`]. Every change but `Finish` and `RejectUnstored` may be repeated. Needs feature level 5.
 ///
 /// Errors: those of [`super::TakeStep`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -50,6 +50,10 @@ pub enum StepChange {
     /// The worker applies its task's limit of attempts to this job, so the queue must not end it at the default of a
     /// Python task. A limit of the message or its queue stays. The job need not have steps. Needs feature level 6.
     LiftDefaultLimit,
+    /// Rejects a job that has done its work, but whose result cannot be stored. The text is the `reason` of a
+    /// [`super::Nack`]. A caller of the job does not take this for a failure, and so compensates nothing. Needs feature
+    /// level 6; below it, reject the job with a reason that begins with `the result cannot be stored: `.
+    RejectUnstored(String),
 }
 
 /// Names one step of a job.
@@ -135,12 +139,13 @@ impl StepChange {
                 steps.iter().try_for_each(|step| check_step(&step.name, ""))
             }
             Self::Finish(result) => validate::at_most("the result", result.len(), VALUE_BYTES_MAX),
+            Self::RejectUnstored(reason) => validate::at_most("reason", reason.len(), REASON_BYTES_MAX),
         }
     }
 
     fn payload_bytes(&self) -> usize {
         match self {
-            Self::Resume | Self::Handle(_) | Self::LiftDefaultLimit => 0,
+            Self::Resume | Self::Handle(_) | Self::LiftDefaultLimit | Self::RejectUnstored(_) => 0,
             Self::Fail(failure) => failure.error.len(),
             Self::Ignore(steps) | Self::Abandon(steps) => steps.iter().map(|step| step.name.len()).sum(),
             Self::Finish(result) => result.len(),
@@ -159,7 +164,10 @@ specs! {
             frees_room: matches!(change, StepChange::Finish(_)),
             applies_to_topic: false,
         },
-        effect: Effect { payload_bytes: change.payload_bytes(), ..Effect::NONE },
-        level: if matches!(change, StepChange::LiftDefaultLimit) { 6 } else { 1 },
+        effect: match change {
+            StepChange::RejectUnstored(_) => Effect { settles: Settles::One(*receipt), ..Effect::NONE },
+            _ => Effect { payload_bytes: change.payload_bytes(), ..Effect::NONE },
+        },
+        level: if matches!(change, StepChange::LiftDefaultLimit | StepChange::RejectUnstored(_)) { 6 } else { 1 },
     }
 }

@@ -2,7 +2,6 @@
 
 use bytes::Bytes;
 use trine_core::node::claim::Won;
-use trine_protocol::Error;
 use trine_protocol::limits::{
     BACK_OFF_MS_MAX, BATCH_MAX, CONSUMER_BYTES_MAX, HEADERS_MAX, VISIBILITY_MS_DEFAULT, VISIBILITY_MS_MAX, WAIT_MS_MAX,
 };
@@ -12,6 +11,7 @@ use trine_protocol::queue::{
     Ack, AckWhich, Attributes, CacheWrite, Decline, Declined, Delivery, DeliveryTerms, Dequeue, Extend, Extended, Nack,
     Nacked, QueueReceipt, Receipt, Suspicion,
 };
+use trine_protocol::{Error, ErrorCode};
 
 use crate::http::reply::Effect;
 use crate::receipt;
@@ -171,7 +171,7 @@ routes! {
     /// Returns a delivery to its queue, or makes its message a dead letter.
     changes "/v1/queue/nack" {
         example: r#"{"queue": "jobs", "receipt": "a-c", "delay_ms": 500}"#,
-        request: NackRequest(nack: Nack, defaults: Option<Retries>, traceback: String) {
+        request: NackRequest(nack: Nack, defaults: Option<Retries>, traceback: String, result_not_stored: bool) {
             queue: QUEUE;
             receipt: RECEIPT => nack.receipt = read_receipt(receipt, &mut nack.queue);
             delay_ms?: range(0, BACK_OFF_MS_MAX), "Until it is ready; by default its back-off.";
@@ -179,10 +179,15 @@ routes! {
             *traceback?: PROSE, "For `/v1/queue/state`, if the message is dead now. The node cuts a long one.";
             *defaults?: DEFAULTS, "The limits of the task. Each counts unless the message or its queue has one.";
             reject?: FLAG, "Makes it a dead letter at once.";
+            *result_not_stored?: FLAG,
+                "Rejects a job that has done its work, so that its caller compensates nothing. Not with `if_token`.";
             if_token?: IF_TOKEN;
         },
         answer: Nacked(nacked: Nacked) { state: STATES, "The state of the message now." },
-        execute: |caller| operations::fail(caller.node, &caller.ring()?, nack, defaults, &traceback).await?,
+        execute: |caller| match result_not_stored {
+            true => reject_unstored(caller, nack, &traceback).await?,
+            false => operations::fail(caller.node, &caller.ring()?, nack, defaults, &traceback).await?,
+        },
     }
 
     /// Returns a delivery for which no handler has begun, such as a job with an unknown task. It uses no attempt.
@@ -253,4 +258,15 @@ fn hand_out(
         (delivery, receipt, terms)
     };
     deliveries.into_iter().map(with_terms).collect()
+}
+
+async fn reject_unstored(caller: Caller<'_>, nack: Nack, traceback: &str) -> Result<Nacked, Error> {
+    if nack.if_token.is_some() {
+        return Err(Error::new(
+            ErrorCode::InvalidArgument,
+            "result_not_stored takes no if_token: leave one of them out",
+        ));
+    }
+    let delivery = QueueReceipt { queue: nack.queue, receipt: nack.receipt };
+    operations::reject_unstored(caller.node, &caller.ring()?, &delivery, &nack.reason, traceback).await
 }

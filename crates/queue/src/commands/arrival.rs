@@ -103,8 +103,11 @@ pub(super) fn store_copy(
 
     // Asked again, because `DropOldest` may have dropped the holder.
     let conflict = key_conflict(engine, queue, &copy, is_outdated);
-    let flags =
-        DeadFlags { outdated: is_outdated, cannot_move: conflict.is_some() || copy.is_last_move, given_up: false };
+    let flags = DeadFlags {
+        outdated: is_outdated,
+        cannot_move: conflict.is_some() || copy.is_last_move,
+        ..DeadFlags::default()
+    };
     if copy.unique_key.is_some() || copy.keep_ms > 0 || flags.cannot_move {
         let options = JobOptions { first_ms: at.log_ms, keep_ms: copy.keep_ms, flags, ..JobOptions::default() };
         engine.store.job_options.insert(id, options);
@@ -115,6 +118,9 @@ pub(super) fn store_copy(
     engine.jobs.moves.record_arrival(&engine.store, queue, id, copy.previous_ids);
     if let Some(steps) = copy.steps {
         engine.jobs.steps.adopt(&engine.store, id, steps, copy.step_details);
+    }
+    if copy.is_result_unstored {
+        engine.store.mark_result_unstored(id);
     }
     if copy.is_given_up {
         engine.give_up(id);

@@ -51,7 +51,7 @@ impl Handle for TakeStep {
 }
 
 impl Handle for UpdateSteps {
-    fn handle(&self, engine: &mut Engine, _: At, _: Progress) -> Result<StepHistory, Error> {
+    fn handle(&self, engine: &mut Engine, at: At, from: Progress) -> Result<StepHistory, Error> {
         self.check()?;
         let Self { queue, receipt, change, .. } = self;
         if let StepChange::Finish(result) = change {
@@ -84,6 +84,18 @@ impl Handle for UpdateSteps {
                 let is_abandoned = matches!(change, StepChange::Abandon(_));
                 steps.ignore(id, names, is_abandoned);
             }
+            StepChange::RejectUnstored(reason) => {
+                // The flag comes first, because a caller in this group learns of the death at once.
+                engine.store.mark_result_unstored(id);
+                let nack = Nack {
+                    queue: queue.clone(),
+                    receipt: *receipt,
+                    reason: reason.clone(),
+                    reject: true,
+                    ..Nack::default()
+                };
+                return nack.handle(engine, at, from).map(|_| history);
+            }
             _ => return Err(invalid("this node does not know the change: upgrade it")),
         }
         engine.store.clear_ttl(id);
@@ -108,7 +120,7 @@ fn settle_locally(engine: &mut Engine, id: Index, name: &str, ask: fn(&mut Engin
     let Some((call, called)) = engine.jobs.steps.watched_call(id, name) else { return };
     let state = ask(engine, &call, called);
     // A job of another group looks lost here, so `Lost` is left to the poll.
-    if matches!(state, CallState::Done { .. } | CallState::Dead(_) | CallState::GivenUp) {
+    if matches!(state, CallState::Done { .. } | CallState::Dead(_) | CallState::Unstored | CallState::GivenUp) {
         engine.jobs.steps.tell_running_caller(&engine.store, id, &call, &state);
     }
 }

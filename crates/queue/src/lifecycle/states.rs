@@ -217,10 +217,8 @@ impl Engine {
     /// Makes a dead message ready, now or after a wait. A join waits for its members again.
     pub(crate) fn revive(&mut self, at: At, slot: Slot, id: Index, wait_ms: u64) {
         self.emit(JobRef { id, slot }, JobEvent::Revived);
-        if self.store.job_options.get(&id).is_some_and(|options| options.flags.cannot_move || options.flags.given_up) {
-            self.store
-                .job_options
-                .update(&id, |options| (options.flags.cannot_move, options.flags.given_up) = (false, false));
+        if self.store.job_options.get(&id).is_some_and(|options| options.flags != options.flags.after_redrive()) {
+            self.store.job_options.update(&id, |options| options.flags = options.flags.after_redrive());
         }
         self.store.forget_excuses_and_declines(id);
         self.leave_state(slot, id);

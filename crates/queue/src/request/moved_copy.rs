@@ -53,6 +53,8 @@ pub(crate) struct MovedCopy<'a> {
     pub(crate) step_details: Vec<StepDetails>,
     /// Its caller has gone on without it.
     pub(crate) is_given_up: bool,
+    /// It is a dead letter that has done its work.
+    pub(crate) is_result_unstored: bool,
 }
 
 impl<'a> MovedCopy<'a> {
@@ -78,6 +80,7 @@ impl<'a> MovedCopy<'a> {
             steps: header(Header::STEPS).and_then(decode_steps),
             step_details: Vec::new(),
             is_given_up: false,
+            is_result_unstored: false,
         }
     }
 }

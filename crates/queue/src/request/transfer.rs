@@ -81,6 +81,9 @@ pub(crate) struct JobRecord {
     /// Its caller has gone on without it.
     #[serde(default)]
     pub(crate) is_given_up: bool,
+    /// It is dead only of its result. From feature level 6.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_result_unstored: bool,
 }
 
 /// What a target has done with a batch. It never changes its mind. Every job that it has not stored goes back.
@@ -219,6 +222,8 @@ pub(crate) enum CallState {
         cached_as: Option<Index>,
     },
     Dead(String),
+    /// It has done its work, and is dead because its result cannot be stored. From feature level 6.
+    Unstored,
     /// It is dead, and has just been marked so that no bulk retry runs it.
     GivenUp,
     Lost(String),
@@ -292,6 +297,9 @@ pub(crate) struct Outgoing {
     pub(crate) payer: Identity,
     pub(crate) step_details: Vec<StepDetails>,
     pub(crate) is_given_up: bool,
+    /// It is dead only of its result. From feature level 6.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_result_unstored: bool,
 }
 
 /// A queue as the target of a transfer.

@@ -1,6 +1,6 @@
 //! The options of a message that was sent as a job. The parts in `jobs` read them to learn which of them a job uses.
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 use trine_base::ids::Index;
 
 use super::side_table::Row;
@@ -31,8 +31,8 @@ pub(crate) struct MemberKey {
     pub(crate) index: u32,
 }
 
-/// Why a job stays where it is once it is dead, from feature level 4.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+/// What is special about a job once it is dead, from feature level 4.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 pub(crate) struct DeadFlags {
     /// A job with its unique key and `replace` was stored while this one was dead or ran. A redrive takes it only if
     /// it names its id.
@@ -41,11 +41,31 @@ pub(crate) struct DeadFlags {
     pub(crate) cannot_move: bool,
     /// A step has called it, and that job has gone on without it. A redrive takes it only if it names its id, and no move
     /// task takes it. From feature level 5.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[serde(default)]
     pub(crate) given_up: bool,
+    /// It has done its work, but its result cannot be stored. A redrive clears this. From feature level 6.
+    #[serde(default)]
+    pub(crate) result_unstored: bool,
+}
+
+/// Leaves out the newer flags while they are unset, so that an older replica writes the same record.
+impl Serialize for DeadFlags {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let flags = [self.outdated, self.cannot_move, self.given_up, self.result_unstored];
+        let count = match (self.given_up, self.result_unstored) {
+            (false, false) => 2,
+            (true, false) => 3,
+            (_, true) => 4,
+        };
+        flags[..count].serialize(serializer)
+    }
 }
 
 impl DeadFlags {
+    pub(crate) fn after_redrive(self) -> Self {
+        Self { outdated: self.outdated, ..Self::default() }
+    }
+
     fn is_default(&self) -> bool {
         *self == Self::default()
     }

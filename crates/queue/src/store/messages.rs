@@ -132,6 +132,17 @@ impl Store {
         self.job_options.get(&id).is_some_and(|options| options.flags.given_up)
     }
 
+    /// Whether a job has done its work, and is dead only because its result cannot be stored.
+    pub(crate) fn is_result_unstored(&self, id: Index) -> bool {
+        self.job_options.get(&id).is_some_and(|options| options.flags.result_unstored)
+    }
+
+    pub(crate) fn mark_result_unstored(&mut self, id: Index) {
+        let mut options = self.job_options.remove(&id).unwrap_or_default();
+        options.flags.result_unstored = true;
+        self.job_options.insert(id, options);
+    }
+
     fn excused_deliveries(&self, id: Index) -> u32 {
         self.excused.get(&id).map_or(0, |excused| excused.0)
     }

@@ -91,7 +91,12 @@ impl CallRunner {
             (Vec::new(), Vec::new(), Vec::new(), Vec::new());
         let mut to_retire = Vec::new();
         for ((call, why_moved), state) in calls.into_iter().zip(states) {
-            if call.may_be_resent && matches!(state, CallState::Done { .. } | CallState::Dead(_) | CallState::Lost(_)) {
+            if call.may_be_resent
+                && matches!(
+                    state,
+                    CallState::Done { .. } | CallState::Dead(_) | CallState::Unstored | CallState::Lost(_)
+                )
+            {
                 to_retire.push(call.clone());
             }
             match (state, call.interest) {
@@ -102,13 +107,15 @@ impl CallRunner {
                     to_release.push(call.key);
                     cached.extend(cached_as);
                 }
-                (CallState::Dead(_), Interest::GivingUp | Interest::CleanUp) => to_give_up.push(call),
+                (CallState::Dead(_) | CallState::Unstored, Interest::GivingUp | Interest::CleanUp) => {
+                    to_give_up.push(call)
+                }
                 (CallState::Unfinished, Interest::End) if self.is_first_pass => {
                     changes.push((call.key, CallState::Unfinished))
                 }
                 (CallState::Unknown, _)
                 | (CallState::Unfinished, Interest::End | Interest::CleanUp)
-                | (CallState::Dead(_), Interest::Redrive) => {}
+                | (CallState::Dead(_) | CallState::Unstored, Interest::Redrive) => {}
                 // Only the queue in which a dead letter has died knows why.
                 (CallState::Dead(why), _) if why.is_empty() => changes.push((call.key, CallState::Dead(why_moved))),
                 (state, _) => changes.push((call.key, state)),

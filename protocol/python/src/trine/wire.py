@@ -395,7 +395,7 @@ class Error(NamedTuple):
         identity; with TooLarge the table that is full, if one is; with Deadlock the cycle; with StaleToken of a write
         or a fence the newer token; with OwnerAway and NotWrittenHere a node's name; with VersionMismatch and
         ConditionFailed the current version, if there is one; stored with an error of the outcome NotDone that a session
-        keeps; otherwise empty.
+        keeps; otherwise the error's reason, or empty.
     """
 
     code: int
@@ -4494,7 +4494,7 @@ class Losses(NamedTuple):
 
 class UpdateSteps(NamedTuple):
     """Reads or changes the history of the job that a delivery belongs to. Outcomes other than failures are stored with
-    TakeStep. Every change but Finish may be repeated. Needs feature level 5.
+    TakeStep. Every change but Finish and RejectUnstored may be repeated. Needs feature level 5.
 
     queue: Name of the queue.
     receipt: The delivery.

@@ -291,6 +291,7 @@ impl Interruption {
                 _,
                 Some(
                     decided @ (Outcome::Rejected(_)
+                    | Outcome::Unstored(_)
                     | Outcome::Snoozed(_)
                     | Outcome::RetriesStep(..)
                     | Outcome::Declined(_)

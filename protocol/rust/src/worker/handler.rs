@@ -72,7 +72,6 @@ fn outcome_of_misfit(task: &str, misfit: Misfit) -> Outcome {
 fn outcome_with_result(output: &impl Serialize) -> Outcome {
     match to_json("the result", output) {
         Ok(json) => Outcome::Done(Some(json.into())),
-        // Another attempt would repeat the work, and fail in the same way.
-        Err(error) => Outcome::Rejected(Fault::new(error.to_string())),
+        Err(error) => Outcome::Unstored(error.to_string()),
     }
 }

@@ -36,6 +36,7 @@ impl Report<'_> {
                 until_answered(|| client.ack(queue, which.clone())).await.map(drop)
             }
             Outcome::Done(Some(result)) => self.store_result(result).await,
+            Outcome::Unstored(why) => self.reject_unstored(&why).await,
             Outcome::Failed(fault) => self.fail(fault, false).await,
             Outcome::Rejected(fault) => self.fail(fault, true).await,
             Outcome::RetriesStep(fault, delay) => {
@@ -63,12 +64,17 @@ impl Report<'_> {
             until_answered(|| self.client.ack_result(queue, *receipt, result.clone(), self.keep_ms)).await
         };
         match stored {
-            // Another attempt would repeat the work, and fail in the same way.
-            Err(error) if !is_void(&error) => {
-                self.fail(Fault::new(format!("the result cannot be stored: {error}")), true).await
-            }
+            Err(error) if !is_void(&error) => self.reject_unstored(&error.to_string()).await,
             stored => stored,
         }
+    }
+
+    /// Another attempt would repeat the work, and fail in the same way.
+    async fn reject_unstored(&self, why: &str) -> Result<(), Error> {
+        let Self { client, delivery, task, attempt, .. } = *self;
+        let (queue, job) = (&delivery.queue, delivery.receipt.id);
+        tracing::warn!(task, queue, job, attempt, reason = why, "the result of a job cannot be stored");
+        until_answered(|| operations::reject_unstored(client, client.ring(), delivery, why, "")).await.map(drop)
     }
 
     async fn decline(&self, decline: Decline) -> Result<Declined, Error> {

@@ -83,7 +83,7 @@ async fn what_the_cluster_cannot_take_ends_the_job_with_a_reason() {
     let job = LARGE.send(&node.client, &()).await.unwrap();
     assert!(node.death(&LARGE, &job).await.contains("the result cannot be stored"));
     let job = PAIRS.send(&node.client, &()).await.unwrap();
-    assert!(node.death(&PAIRS, &job).await.contains("cannot convert the result"));
+    assert!(node.death(&PAIRS, &job).await.contains("the result cannot be stored: cannot convert the result"));
     let job = ONCE.send(&node.client, &String::new()).await.unwrap();
     assert!(node.death(&ONCE, &job).await.contains("cannot snooze"));
     let job = Task::<u8>::new("once").max_attempts(1).send(&node.client, &7).await.unwrap();

@@ -120,6 +120,10 @@ pub(super) fn requests() -> Vec<(&'static str, Request)> {
         ("submit fenced", SubmitFenced::new(job(), fence.clone()).into()),
         ("take step", TakeStep::new(mail(), RECEIPT, "charge", StepAction::Run("true".into())).into()),
         ("update steps", UpdateSteps::new(mail(), RECEIPT, StepChange::Fail(StepFailure::new("ship", "{}"))).into()),
+        (
+            "update steps, unstored result",
+            UpdateSteps::new(mail(), RECEIPT, StepChange::RejectUnstored("NaN".into())).into(),
+        ),
         ("signal", Signal::new(mail(), WhichJob::Id(41), "approved", "true").into()),
         ("run job", RunJob { queue: mail(), job: WhichJob::Id(41) }.into()),
         ("list members", ListMembers { queue: mail(), id: 41, from: 1_000 }.into()),

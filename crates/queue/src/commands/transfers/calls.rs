@@ -32,6 +32,7 @@ pub(in crate::commands) fn state_of(engine: &Engine, call: &CallKey, id: Index) 
     let is_dead_letter = store.unique_key_of(id).is_none();
     match store.state_of(id) {
         StoredState::InTransit(_) => CallState::Unknown,
+        _ if store.is_result_unstored(id) => CallState::Unstored,
         _ if is_dead_letter => CallState::Dead(String::new()),
         StoredState::Queued(MessageState::Dead) => dead_call(store, id),
         StoredState::Queued(_) | StoredState::Gone => CallState::Unfinished,
@@ -57,7 +58,7 @@ pub(super) fn states_of(engine: &Engine, queue: &str, calls: Vec<OpenCall>) -> V
 
 /// Marks the job of a call so that no bulk retry runs it, if it is dead here. Otherwise the answer is `Unknown`.
 pub(in crate::commands) fn give_up(engine: &mut Engine, call: &CallKey, id: Index) -> CallState {
-    if !matches!(state_of(engine, call, id), CallState::Dead(_)) {
+    if !matches!(state_of(engine, call, id), CallState::Dead(_) | CallState::Unstored) {
         return CallState::Unknown;
     }
     let id = engine.jobs.moves.latest_id(&engine.store, &call.0, id);

@@ -186,6 +186,7 @@ fn jobs_of_batch(engine: &Engine, now: Instants, id: BatchId) -> Vec<Outgoing> {
             payer: store.sender_of(id),
             step_details: jobs.steps.details_of(id),
             is_given_up: store.is_given_up(id),
+            is_result_unstored: store.is_result_unstored(id),
         })
     };
     jobs.streams.batch(id).into_iter().flat_map(|batch| &batch.ids).filter_map(outgoing).collect()

@@ -98,6 +98,8 @@ fn store_job(
         steps: job.steps,
         step_details: job.step_details,
         is_given_up: job.is_given_up,
+        // Any other move lets the job run again.
+        is_result_unstored: job.is_result_unstored && kind == MoveKind::DeadLetters,
         ..MovedCopy::decode(&batch.queue, message, copy_kind)
     };
     let BatchMessage { body, headers, options, job } = message;

@@ -83,7 +83,10 @@ impl Step {
                 self.due_ms = now_ms;
                 self.details.failure = Failure::TooLarge;
             }
-            CallState::Dead(why) if !self.has_failed() && phrases::is_result_not_stored(why) => {
+            CallState::Dead(why) if phrases::is_result_not_stored(why) => {
+                return self.learn(&CallState::Unstored, room, now_ms);
+            }
+            CallState::Unstored if !self.has_failed() => {
                 self.due_ms = now_ms;
                 self.details.failure = Failure::TooLarge;
                 return false;
@@ -105,7 +108,11 @@ impl Step {
                 self.details.failure = Failure::Open;
                 return false;
             }
-            CallState::Dead(_) | CallState::GivenUp | CallState::Moved { .. } | CallState::Unknown => return false,
+            CallState::Dead(_)
+            | CallState::Unstored
+            | CallState::GivenUp
+            | CallState::Moved { .. }
+            | CallState::Unknown => return false,
         }
         true
     }
@@ -125,6 +132,9 @@ impl Step {
 
 /// The state of a called job that is dead in its queue.
 pub(crate) fn dead_call(store: &Store, id: Index) -> CallState {
+    if store.is_result_unstored(id) {
+        return CallState::Unstored;
+    }
     let dead = store.dead_letter(id);
     CallState::Dead(Cause::Dead { reason: dead.reason, note: dead.note.clone() }.to_string())
 }

@@ -374,6 +374,27 @@ fn a_job_that_is_dead_only_of_its_result_is_not_compensated() {
 }
 
 #[test]
+fn the_flag_of_an_unstored_result_needs_no_words_and_lasts_until_a_retry() {
+    for (mut group, receipt) in orders() {
+        // The caller looks only when the job is dead, and may have moved to its dead-letter queue.
+        let id = group.send_ship(receipt);
+        let called = group.take("shipping");
+        group.call(UpdateSteps::new("shipping", called, StepChange::RejectUnstored("NaN".into()))).unwrap();
+        group.settle();
+        let _ = group.try_step(receipt, "ship", StepAction::Call(JobPlace { queue: "shipping".into(), id }));
+        group.settle();
+        assert_eq!(group.try_step(receipt, "ship", StepAction::Calling), Err(ErrorCode::TooLarge));
+
+        group.end_attempt(receipt, true);
+        group.retry_all("shipping");
+        group.retry_all("q");
+        group.nack("shipping", true);
+        group.settle();
+        assert_eq!(group.resume().1.step.state, StepState::Failed);
+    }
+}
+
+#[test]
 fn a_stalled_worker_cannot_send_a_call_that_is_over() {
     for is_purged in [false, true] {
         let (mut group, stalled) = running();

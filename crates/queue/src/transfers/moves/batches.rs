@@ -44,10 +44,19 @@ fn pack(
     wall_ms: u64,
 ) -> (Vec<JobRecord>, Vec<BatchMessage>) {
     let kind = if of.kind == MoveKind::DeadLetters { CopyKind::DeadLetter } else { CopyKind::Task };
-    let pack_one = |Outgoing { mut moving, ttl_ms, at_ms, delay_ms, payer, step_details, is_given_up }: Outgoing| {
+    let pack_one = |outgoing: Outgoing| {
+        let Outgoing { mut moving, ttl_ms, at_ms, delay_ms, payer, step_details, is_given_up, is_result_unstored } =
+            outgoing;
         let MessageContent { id, body, headers } = contents.remove(&moving.message.id)?;
-        let record =
-            JobRecord { id, token: moving.message.token, payer, steps: moving.steps.take(), step_details, is_given_up };
+        let record = JobRecord {
+            id,
+            token: moving.message.token,
+            payer,
+            steps: moving.steps.take(),
+            step_details,
+            is_given_up,
+            is_result_unstored,
+        };
         moving.message.body = body;
         moving.message.attributes.headers = headers;
         let (mut message, past) = past::for_target(&of.queue, kind, moving, wall_ms);

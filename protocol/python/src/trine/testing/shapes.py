@@ -166,7 +166,7 @@ SHAPES: dict[str, Any] = {
     "StartMoveBySource": {"fields": {"start": "StartMove", "source": "text", "cause": {"optional": "text"}}},
     "Status": {"fields": {}},
     "StepAction": {"cases": {"Begin": None, "Run": "text", "Sleep": "u64", "Wait": "u64", "Call": "JobPlace", "Called": "text", "CallFailed": "text", "Calling": None, "CallLost": "text", "Late": None}},
-    "StepChange": {"cases": {"Resume": None, "Fail": "StepFailure", "Handle": "StepName", "Ignore": {"list": "StepName"}, "Abandon": {"list": "StepName"}, "Finish": "text", "LiftDefaultLimit": None}},
+    "StepChange": {"cases": {"Resume": None, "Fail": "StepFailure", "Handle": "StepName", "Ignore": {"list": "StepName"}, "Abandon": {"list": "StepName"}, "Finish": "text", "LiftDefaultLimit": None, "RejectUnstored": "text"}},
     "StepFailure": {"fields": {"name": "text", "error": "text", "attempts_max": "u32", "task_attempts_max": "u32", "task_back_off": "BackOff"}},
     "StepFilter": {"cases": {"Begun": None, "Waiting": None}},
     "StepKind": {"cases": {"Run": None, "Sleep": None, "Wait": None, "Call": None}},
