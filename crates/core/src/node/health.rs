@@ -25,7 +25,6 @@ use std::collections::VecDeque;
 
 use trine_protocol::cluster::KeepAlive;
 use trine_protocol::command::AnsweredBy;
-use trine_protocol::queue::BatchMessage;
 use trine_protocol::{Error, ErrorCode, Request};
 
 use crate::bugs::{self, Bug};
@@ -313,7 +312,7 @@ impl Health {
             Fault::CutOff => ErrorCode::NoLeader,
             // A leader hands over instead. A node without space stays behind until clients consume or purge messages.
             Fault::Behind if group.leads() || lacks_space => return Ok(()),
-            _ if !begins_work(request) => return Ok(()),
+            _ if !request.begins_work() => return Ok(()),
             Fault::Behind | Fault::DiskHangs => ErrorCode::NotReady,
         };
         let what = format!("{}. Try again, or ask another node", describe(group, fault));
@@ -370,22 +369,4 @@ fn describe(group: &Group, fault: Fault) -> String {
 /// Whether the request is about this node, and needs neither its leader nor its disk.
 fn is_answered_locally(request: &Request) -> bool {
     matches!(request, Request::Explain(_) | Request::DropCopies(_) | Request::ReportCopies(_))
-}
-
-/// Whether a request begins new work. A replica that can still reach its leader forwards all others: a client with only
-/// this address must be able to keep its locks and finish its jobs, and an operator to replace the node.
-fn begins_work(request: &Request) -> bool {
-    use Request::{Acquire, AcquireInLine, Dequeue, Enqueue, EnqueueBatch, Receive, Transact, WriteKeys};
-    match request {
-        // Only the node that leads a queue's group moves its messages, so a move cannot go to another node.
-        EnqueueBatch(batch) => !batch.messages.iter().all(BatchMessage::has_moved),
-        // A subscription is a loop of waiting dequeues on this node, and its client would not see a refusal.
-        Dequeue(dequeue) => dequeue.wait_ms == 0,
-        Enqueue(_) | Receive(_) | Acquire(_) | AcquireInLine(_) => true,
-        // This is how a job stores its result.
-        Transact(_) => false,
-        // A batch spans groups, and its client would get a refusal for some of the keys, which it does not retry.
-        WriteKeys(_) => false,
-        _ => request.answered_by() == AnsweredBy::Cache,
-    }
 }

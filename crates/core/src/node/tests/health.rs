@@ -1,7 +1,10 @@
 //! An unhealthy replica says so and lets its clients go. The simulator checks the pauses of whole clusters.
 
 use trine_protocol::cache::{Put, WriteKey};
-use trine_protocol::queue::{BatchMessage, CacheWrite, EnqueueBatch, ExplainQueue, MOVED_DEDUP_PREFIX, Transact};
+use trine_protocol::queue::{
+    BatchMessage, CacheWrite, EnqueueBatch, ExplainQueue, HandOff, MOVED_DEDUP_PREFIX, QueueReceipt, SendJob, Submit,
+    SubmitFenced, Transact,
+};
 
 use super::*;
 use crate::cache::{BusMessage, LeaseTag, ToHome, ToNode};
@@ -139,6 +142,33 @@ fn a_replica_that_falls_behind_forwards_the_messages_that_its_node_moves() {
     };
     assert_eq!(follower.replica.check_health(&batch("order-7".into())).unwrap_err().code, ErrorCode::NotReady);
     assert_eq!(follower.replica.check_health(&batch(format!("{MOVED_DEDUP_PREFIX}7"))), Ok(()));
+}
+
+/// Each command that can send one message on behalf of a delivery.
+fn sends(if_delivery: Option<QueueReceipt>) -> Vec<Request> {
+    let job = Submit { if_delivery: if_delivery.clone(), ..Submit::new(enqueue()) };
+    vec![
+        job.clone().into(),
+        SendJob::new(job.clone()).into(),
+        SubmitFenced::new(job, Default::default()).into(),
+        Transact { if_delivery: if_delivery.clone(), enqueue: Some(Box::new(enqueue())), ..Transact::default() }.into(),
+        HandOff { ack: if_delivery.clone(), enqueue: Some(enqueue()), lock: None }.into(),
+        EnqueueBatch { if_delivery, ..EnqueueBatch::new("q", [BatchMessage::default()]) }.into(),
+    ]
+}
+
+#[test]
+fn a_replica_that_falls_behind_refuses_every_send_but_those_of_a_running_job() {
+    let mut follower = Follower::new();
+    follower.run(2, 0);
+    follower.run(12, 93);
+    let refusal = |send: &Request| follower.replica.check_health(send).err().map(|error| error.code);
+    for send in sends(None) {
+        assert_eq!(refusal(&send), Some(ErrorCode::NotReady), "{send:?}");
+    }
+    for send in sends(Some(QueueReceipt::default())) {
+        assert_eq!(refusal(&send), None, "{send:?}");
+    }
 }
 
 #[test]
