@@ -4,7 +4,7 @@
 //! line, and later enqueues to that queue wait behind it. If a later one was in flight already and is taken, the earlier one returns its error.
 //!
 //! # Caveats
-//! - Only `Enqueue`, `EnqueueBatch`, `Submit` and `SendJob` take part, and only a stored error starts a line. A retry
+//! - Only requests that do nothing but send take part, and only a stored error starts a line. A retry
 //!   after another failure may still change the order.
 
 use std::collections::BTreeMap;

@@ -9,8 +9,8 @@ use trine_protocol::cluster::{Kept, SessionOpened};
 use trine_protocol::error::{Outcome, STORED};
 use trine_protocol::frame::Frame;
 use trine_protocol::limits::SESSION_WINDOW_MAX;
-use trine_protocol::lock::{Cancelled, Granted, Released};
-use trine_protocol::queue::{Enqueue, Enqueued};
+use trine_protocol::lock::{Cancelled, Fence, Granted, Released};
+use trine_protocol::queue::{Enqueue, Enqueued, HandOff, Header, QueueReceipt, Submit, SubmitFenced, Transact};
 use trine_protocol::{Command, Error, ErrorCode, Request, Response};
 
 use super::server::{Incoming, Manner, Server, config};
@@ -614,6 +614,40 @@ async fn a_later_enqueue_waits_for_one_that_is_repeated() {
         second
     });
     assert_eq!((first.unwrap().id, second), (1, Ok(2)));
+}
+
+/// Whether a request waits for an earlier enqueue to `q` that has found the queue full.
+async fn waits_in_line(later: Request) -> bool {
+    let mut server = Server::start(Manner::default()).await;
+    let client = Client::connect(config(&[&server])).await.unwrap();
+    let (_, has_waited) = tokio::join!(client.enqueue("q", "first"), async {
+        server.next().await.error(stored());
+        let again = server.next().await;
+        let (_, has_waited) = tokio::join!(client.call(later.clone()), async {
+            again.error(stored());
+            let next = server.next().await;
+            let has_waited = next.request != later;
+            next.fail(ErrorCode::Forbidden);
+            server.next().await.fail(ErrorCode::Forbidden);
+            has_waited
+        });
+        has_waited
+    });
+    has_waited
+}
+
+#[tokio::test]
+async fn no_send_overtakes_at_a_full_queue_unless_it_acknowledges() {
+    let message = Enqueue { queue: "q".into(), ..Enqueue::default() };
+    let headers = vec![Header::new("traceparent", "00")];
+    let with_headers = Transact { enqueue: Some(Box::new(message.clone())), headers, ..Transact::default() };
+    let fenced = SubmitFenced::new(Submit::new(message.clone()), Fence { resource: "{q}row".into(), token: 1 });
+    assert!(waits_in_line(with_headers.clone().into()).await);
+    assert!(waits_in_line(fenced.into()).await);
+    assert!(waits_in_line(HandOff { enqueue: Some(message), ..HandOff::default() }.into()).await);
+
+    let ack = Some(QueueReceipt { queue: "q".into(), ..QueueReceipt::default() });
+    assert!(!waits_in_line(Transact { ack, ..with_headers }.into()).await, "it frees the room that the others need");
 }
 
 #[tokio::test]

@@ -26,7 +26,7 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 use crate::command::{AnsweredBy, Repeat, Request, Response, Service};
 use crate::error::{Error, ErrorCode, Outcome};
 use crate::handshake::offers::FullHeader;
-use crate::queue::{Enqueue, EnqueueBatch};
+use crate::spec::Sends;
 
 use super::backoff::Backoff;
 use super::batching::{self, Batched};
@@ -128,11 +128,9 @@ pub(super) fn rebalance(routes: &Routes, target: &Endpoint, failure: &Failure) {
 
 /// The queue in whose order the request takes part.
 fn ordered_queue(request: &Request) -> Option<&str> {
-    match request {
-        Request::Enqueue(Enqueue { queue, .. }) | Request::EnqueueBatch(EnqueueBatch { queue, .. }) => Some(queue),
-        Request::Submit(submit) => Some(&submit.enqueue.queue),
-        Request::SendJob(send) => Some(&send.job.enqueue.queue),
-        _ => None,
+    match request.sends() {
+        Sends::Only(queue) => Some(queue),
+        Sends::Nothing | Sends::WithOtherSteps => None,
     }
 }
 
