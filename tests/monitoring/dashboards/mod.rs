@@ -4,6 +4,7 @@
 //! This file and [`rules`] check the files alone. [`live`] sends every query to a real Prometheus that scrapes a real
 //! cluster under load.
 
+mod commands;
 mod grafana;
 mod live;
 pub(crate) mod load;
