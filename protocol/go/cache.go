@@ -242,8 +242,7 @@ func (c Cache) Update(ctx context.Context, key string, opts *UpdateOpts, change 
 
 // explainKeepTTL adds advice if a node or a cluster is too old for keep_ttl, which the caller of Update has not named.
 func explainKeepTTL(err error, keepTTL bool) error {
-	isTooOld := strings.Contains(err.Error(), "/keep_ttl is unknown") || strings.Contains(err.Error(), "needs feature level 5")
-	if keepTTL && isTooOld {
+	if keepTTL && needsLevel(err) {
 		return fmt.Errorf("trine: Update cannot keep the time to live; upgrade the cluster, or give a TTL: %w", err)
 	}
 	return err

@@ -8,6 +8,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 	"time"
 )
 
@@ -48,7 +49,7 @@ type Error struct {
 	Code    Code
 	Detail  string
 	Outcome Outcome
-	// Hint is the holder of the lock, the newer token or the current version.
+	// Hint is the holder of the lock, the newer token, the current version, or a reason such as "needs_level".
 	Hint string
 	// RetryAfterMs is the pause that the node asks for.
 	RetryAfterMs int64 `json:"retry_after_ms"`
@@ -96,6 +97,17 @@ func isRefusal(err error, code Code) bool {
 func isNoSuchRoute(err error) bool {
 	var failure *Error
 	return errors.As(err, &failure) && (failure.isNoSuchRoute || failure.Code == "UnknownCommand")
+}
+
+// needsLevel tells whether a request has a field that is too new for the node or its cluster.
+func needsLevel(err error) bool {
+	var failure *Error
+	if !errors.As(err, &failure) || failure.Code != ErrInvalidArgument {
+		return false
+	}
+	// A node up to 0.4.0 says it only in words. No other code may read them.
+	isInWords := strings.Contains(failure.Detail, "needs feature level") || strings.Contains(failure.Detail, "/keep_ttl is unknown")
+	return failure.Hint == "needs_level" || isInWords
 }
 
 // contextError returns the error of a wait that its context has ended, with the cause if there is one.

@@ -5,7 +5,7 @@ import { checkOptions, ms, warnOnce } from "./check.js";
 import { after, left, type Moment, moment } from "./clock.js";
 import { type KeyConditions, keyConditions } from "./conditions.js";
 import { GUARDS, type Guards, guards } from "./context.js";
-import { hasCode, TrineError } from "./errors.js";
+import { hasCode, needsLevel, TrineError } from "./errors.js";
 import type { Abortable, Nodes } from "./http.js";
 import { decode, encode } from "./json.js";
 
@@ -225,10 +225,9 @@ export class Cache {
 
 /** Adds advice if a node or a cluster is too old for `keep_ttl`, which the caller of `update` has not named. */
 function explainKeepTtl(error: unknown): unknown {
-  const isTooOld = hasCode(error, "InvalidArgument") && /\/keep_ttl is unknown|needs feature level 5/.test(error.detail);
-  if (!isTooOld) return error;
+  if (!needsLevel(error)) return error;
   const advice = "cache.update cannot keep the time to live; upgrade the cluster, or give a ttl";
-  return new TrineError(error.code, error.outcome, `${advice}: ${error.detail}`);
+  return new TrineError(error.code, error.outcome, `${advice}: ${error.detail}`, error.hint);
 }
 
 /**

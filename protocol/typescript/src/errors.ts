@@ -72,3 +72,10 @@ export function hasCode(error: unknown, ...codes: string[]): error is TrineError
 export function isRefusal(error: unknown): error is TrineError & { outcome: "refused" } {
   return error instanceof TrineError && error.outcome === "refused";
 }
+
+/** Whether a request has a field that is too new for the node or its cluster. */
+export function needsLevel(error: unknown): error is TrineError {
+  if (!hasCode(error, "InvalidArgument")) return false;
+  // A node up to 0.4.0 says it only in words. No other code may read them.
+  return error.hint === "needs_level" || /needs feature level|\/keep_ttl is unknown/.test(error.detail);
+}
