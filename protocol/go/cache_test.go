@@ -172,10 +172,11 @@ func TestAnUpdateKeepsTheLifetimeAndTheContentType(t *testing.T) {
 
 func TestAnUpdateOnAnOlderClusterFailsUnlessItHasATTL(t *testing.T) {
 	b := setUp(t)
-	for _, detail := range []string{"/keep_ttl is unknown", "WriteKey needs feature level 5, and the cluster has 4"} {
+	hints := map[string]string{"/keep_ttl is unknown": "", "WriteKey needs feature level 5, and the cluster has 4": "", "reworded": "needs_level"}
+	for detail, hint := range hints {
 		client := b.through(func(w http.ResponseWriter, r *http.Request, node http.Handler) {
 			if peek(r)["keep_ttl"] != nil {
-				http.Error(w, `{"code": "InvalidArgument", "outcome": "refused", "detail": "`+detail+`"}`, http.StatusBadRequest)
+				http.Error(w, `{"code": "InvalidArgument", "outcome": "refused", "detail": "`+detail+`", "hint": "`+hint+`"}`, http.StatusBadRequest)
 				return
 			}
 			node.ServeHTTP(w, r)

@@ -27,6 +27,10 @@ const (
 	declineWarningTime = 10 * time.Second
 )
 
+// errUnstored marks a job that has done its work, so that its caller compensates nothing. A node up to 0.4.0 looks for
+// these very words.
+var errUnstored = errors.New("the result cannot be stored")
+
 // ackWithResult acknowledges the job and stores its result. It rejects a result that no retry could store.
 func (a *attempt) ackWithResult(result any, keep time.Duration) (err error) {
 	// The result's own MarshalJSON may panic.
@@ -36,7 +40,7 @@ func (a *attempt) ackWithResult(result any, keep time.Duration) (err error) {
 		err = a.reportResult(text, keep)
 	}
 	if err != nil {
-		return Reject(fmt.Errorf("the result cannot be stored: %w", err))
+		return Reject(fmt.Errorf("%w: %w", errUnstored, err))
 	}
 	return nil
 }
@@ -84,7 +88,7 @@ func (a *attempt) fail(err error) {
 		// For example, the delay is too long. The attempt fails with that reason.
 		err = refusal
 	}
-	a.nack(err, wire.QueueNack{Reject: present(isRejection(err)), Defaults: a.retryDefaults()})
+	a.nack(err, wire.QueueNack{Reject: present(isRejection(err)), ResultNotStored: errors.Is(err, errUnstored), Defaults: a.retryDefaults()})
 }
 
 // retryDefaults returns the settings of the task, which count unless the job or its queue has its own.
@@ -127,7 +131,9 @@ func (a *attempt) nack(err error, nack wire.QueueNack) {
 		refusal = a.report(nack)
 	}
 	if refusal != nil {
-		// The node refuses a setting of the task. Without any, the job still comes to an end, with its reason.
+		// The node refuses a setting of the task, or is too old for the flag. Without them, the job still comes to an end,
+		// with its reason.
+		nack.ResultNotStored = false
 		nack.Defaults = &wire.RetryDefaults{}
 		_ = a.report(nack)
 	}

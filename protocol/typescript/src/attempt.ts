@@ -15,7 +15,7 @@ import { LostError, Snooze, TimeoutError, UnrecoverableError } from "./errors.js
 import { Job } from "./job.js";
 import { decode, encode } from "./json.js";
 import { Lease } from "./lease.js";
-import { ACK, type EventOf, GIVE_BACK, type Report, type ThreadEvent, WAITS_FOR_SUSPECT } from "./messages.js";
+import { ACK, type EventOf, GIVE_BACK, type Report, type ThreadEvent, unstoredResult, WAITS_FOR_SUSPECT } from "./messages.js";
 import { attemptsOf, retries } from "./options.js";
 import { describe } from "./reasons.js";
 import { claim, type StartCells } from "./starts.js";
@@ -330,7 +330,8 @@ export class Attempt {
       const isCalled = CALLER_HEADER in this.#delivery.headers;
       return { result, report: isCalled ? { route: "finish-call", result: stored.value, fallback: ack } : ack };
     } catch (error) {
-      return this.#rejection(`the result cannot be stored: ${error}`);
+      const report = unstoredResult(error);
+      return { error: new UnrecoverableError(report.reason), report };
     }
   }
 

@@ -13,7 +13,7 @@ import { type Moment, moment, now } from "./clock.js";
 import { hasCode, TrineError } from "./errors.js";
 import type { CallOptions, Nodes, Request } from "./http.js";
 import { decode } from "./json.js";
-import { GIVE_BACK, type IntakeConfig, type Report, type ThreadEvent, WAITS_FOR_SUSPECT } from "./messages.js";
+import { GIVE_BACK, type IntakeConfig, type Report, type ThreadEvent, unstoredResult, WAITS_FOR_SUSPECT } from "./messages.js";
 import { Renewal } from "./renewal.js";
 import { useFreeRestart } from "./restarts.js";
 import { claim, offer } from "./starts.js";
@@ -398,6 +398,11 @@ export class Intake {
       void this.#sendReport(job, report.fallback, { mayBeDone: outcome === "unknown" });
       return;
     }
+    if (report.route === "nack" && report.result_not_stored) {
+      // An older node does not know the flag.
+      void this.#sendReport(job, { ...report, result_not_stored: undefined }, { mayBeDone: outcome === "unknown" });
+      return;
+    }
     const hasResult = "result" in report;
     if (!hasResult && report.route !== "snooze") {
       this.#settle(job, message);
@@ -409,7 +414,8 @@ export class Intake {
     this.#settle(job, reason);
     // The main thread has its event, and must not get a second one.
     const settled = { ...job, isHandedOver: false };
-    void this.#sendReport(settled, { route: "nack", reject: true, reason }, { mayBeDone: false });
+    const rejection: Report = hasResult ? unstoredResult(message) : { route: "nack", reject: true, reason };
+    void this.#sendReport(settled, rejection, { mayBeDone: false });
   }
 
   /** The report of a job is over. Until now its lease was renewed, so that a report that a silent node holds up is not too late. */

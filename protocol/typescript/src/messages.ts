@@ -23,6 +23,11 @@ export const ACK: Report = { route: "ack" };
 /** Returns a job to its queue without using an attempt. */
 export const GIVE_BACK: Report = { route: "snooze", delay_ms: 0 };
 
+/** Rejects a job that has done its work, so that its caller compensates nothing. A node up to 0.4.0 looks for these very words. */
+export function unstoredResult(why: unknown): ReportTo<"nack"> {
+  return { route: "nack", reason: `the result cannot be stored: ${why}`, reject: true, result_not_stored: true };
+}
+
 /** Declines a job that must not run beside another one of the process. */
 export const WAITS_FOR_SUSPECT: Report = {
   route: "decline",

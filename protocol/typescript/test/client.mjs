@@ -241,7 +241,7 @@ describe("a client", { concurrency: true, timeout: 3 * PATIENCE_MS }, () => {
     work({ concurrency: 1 });
     await until(async () => (await fine.state(jobs[0])).state === "done");
     await assert.rejects(broken.result(jobs[1], WAIT), /no such customer \[at client.mjs:\d+/);
-    await assert.rejects(kept.result(jobs[2], WAIT), /the result is refused: Forbidden/);
+    await assert.rejects(kept.result(jobs[2], WAIT), /the result cannot be stored: Forbidden/);
 
     // The first job fills the quota, and still finishes. The second waits for room without the only slot.
     const grows = admin.task("grows");

@@ -163,7 +163,7 @@ describe("a guest", { concurrency: true, timeout: 3 * PATIENCE_MS }, () => {
     let runs = 0;
     const large = task("large", () => ++runs && '"'.repeat(300_000));
     work();
-    await assert.rejects(large.result(await large.send(), WAIT), /dead: the result is refused: TooLarge.*413/);
+    await assert.rejects(large.result(await large.send(), WAIT), /dead: the result cannot be stored: TooLarge.*413/);
     assert.equal(runs, 1);
   });
 });

@@ -259,16 +259,26 @@ describe("a worker", { concurrency: true, timeout: 3 * PATIENCE_MS }, () => {
     const { task, work } = fixture(t);
     const [large, odd] = [task("large", () => "x".repeat(2 << 20)), task("odd", () => Number.NaN)];
     const events = work();
-    await assert.rejects(large.result(await large.send(), WAIT), /dead: the result is refused/);
+    await assert.rejects(large.result(await large.send(), WAIT), /dead: the result cannot be stored/);
     await assert.rejects(odd.result(await odd.send(), WAIT), /dead: the result cannot be stored/);
     assert.deepEqual(events.completed, []);
+  });
+
+  test("rejects such a result without its flag if the report with it is refused", async (t) => {
+    const proxy = await recorder(({ body }) => body.result_not_stored && 413);
+    const { task, work } = fixture(t, { urls: proxy.url });
+    const odd = task("odd", () => Number.NaN);
+    work();
+    await assert.rejects(odd.result(await odd.send(), WAIT), /dead: the result cannot be stored/);
+    const flags = proxy.to("queue/nack").map(({ body }) => body.result_not_stored);
+    assert.deepEqual(flags, [true, undefined]);
   });
 
   test("rejects a result on which a node would hang up", async (t) => {
     const { task, work } = fixture(t, { urls: await standIn((_, { headers }) => headers["content-length"] > 4 << 20 && "hang up") });
     const huge = task("huge", () => "x".repeat(4 << 20));
     work();
-    await assert.rejects(huge.result(await huge.send(), WAIT), /dead: the result is refused: TooLarge/);
+    await assert.rejects(huge.result(await huge.send(), WAIT), /dead: the result cannot be stored: TooLarge/);
   });
 
   test("names each job whose end no node has taken before the worker closes", async (t) => {

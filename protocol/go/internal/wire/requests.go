@@ -309,12 +309,13 @@ func (QueueLateStep) Route() string { return "queue/late-step" }
 
 type QueueNack struct {
 	QueueReceipt
-	Defaults  *RetryDefaults `json:"defaults,omitzero"`
-	DelayMs   *int64         `json:"delay_ms,omitzero"`
-	IfToken   *LockToken     `json:"if_token,omitzero"`
-	Reason    *string        `json:"reason,omitzero"`
-	Reject    *bool          `json:"reject,omitzero"`
-	Traceback *string        `json:"traceback,omitzero"`
+	Defaults        *RetryDefaults `json:"defaults,omitzero"`
+	DelayMs         *int64         `json:"delay_ms,omitzero"`
+	IfToken         *LockToken     `json:"if_token,omitzero"`
+	Reason          *string        `json:"reason,omitzero"`
+	Reject          *bool          `json:"reject,omitzero"`
+	ResultNotStored bool           `json:"result_not_stored,omitzero"`
+	Traceback       *string        `json:"traceback,omitzero"`
 }
 
 func (QueueNack) Route() string { return "queue/nack" }
