@@ -331,7 +331,10 @@ Each error of the contract is a class below the one for its outcome, so that `ex
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import cached_property
 from typing import Any, ClassVar
+
+from .phrases import has_phrase_of
 
 
 class TrineError(Exception):
@@ -347,6 +350,14 @@ class TrineError(Exception):
     def __init__(self, message: str, retry_after_ms: int = 0, hint: str = "") -> None:
         super().__init__(message, retry_after_ms, hint)
         self.message, self.retry_after_ms, self.hint = message, retry_after_ms, hint
+
+    @cached_property
+    def reason(self) -> str:
+        """A stable name for the cause, where the class leaves that open: a key of `REASONS`, or empty."""
+        possible = [reason for reason, codes in REASONS.items() if self.code in codes]
+        if self.hint in ("", "stored"):
+            return next((reason for reason in possible if has_phrase_of(reason, self.message)), "")
+        return self.hint if self.hint in possible else ""
 
     def __str__(self) -> str:
         return f"{self.message} ({type(self).__name__})"
@@ -375,7 +386,10 @@ def errors(schema: Json) -> str:
     for code, name, outcome, meaning in rows:
         lines += ["", f"class {name}({outcome}):", f'    """{meaning}"""', "", f"    code = {code}", ""]
     names = ", ".join(name for _, name, _, _ in rows)
-    lines += ["", "CODES: dict[int, type[TrineError]] = {"]
+    lines += ["", "# Each reason, with the codes of the errors that may have it.", "REASONS: dict[str, tuple[int, ...]] = {"]
+    for reason in schema["reasons"]:
+        lines += [f"    # {plain(reason['doc'])}", f'    "{reason["name"]}": {tuple(reason["codes"])},']
+    lines += ["}", "", "CODES: dict[int, type[TrineError]] = {"]
     lines += ["    kind.code: kind", "    for kind in (", wrapped(names + ",", "        "), "    )", "}", "", ""]
     lines += ["def error_of(error: Sequence[Any]) -> TrineError:", '    """The exception for an error of the wire. An unknown code counts as `Internal`."""']
     lines += ["    code, message, retry_after_ms, hint = error", "    return CODES.get(code, Internal)(message, retry_after_ms, hint)", ""]

@@ -255,7 +255,7 @@ class Call:
         if failure.how == "answered" and isinstance(error, NotDone) and error.hint == STORED:
             # No attempt was executed, and each further one under this sequence would get the same error.
             self.free_sequence()
-            self.maybe_done, failure = False, Failure("answered", type(error)(error.message, error.retry_after_ms))
+            self.maybe_done, failure = False, Failure("answered", type(error)(error.message, error.retry_after_ms, error.reason))
             if self.ticket:
                 self.ticket.refused(failure.error)
         if self.cache and self.roams and may_be_of_another_node(failure):

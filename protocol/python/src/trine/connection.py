@@ -29,6 +29,7 @@ from .background import may_work_when_idle
 from .clock import lease_time
 from .codec import HEAD, HEAD_BYTES, Malformed, integer, listed, optional, pack, packer, struct, unpack
 from .errors import (
+    REASONS,
     BadFrame,
     DeadlineExceeded,
     Internal,
@@ -42,6 +43,7 @@ from .errors import (
     error_of,
 )
 from .permits import Permits
+from .phrases import is_late_hello
 from .requests import level_of
 from .session import OFFER_S, Offer
 from .tls import DOMAIN, Tls, judge
@@ -155,10 +157,19 @@ def frame_of(pack_body: Callable[[object], bytes], request_id: int, header: tupl
     return HEAD.pack(HEAD_BYTES + len(body), wire.REQUEST, request_id, wire.COMMANDS[type(request)].code) + body
 
 
+def _error_in(raw: Any) -> TrineError:
+    """The error of a frame. If its hint is `stored`, its reason follows as a further field."""
+    fields = wire.READERS[wire.Error](raw)
+    error = error_of(fields)
+    if len(raw) > len(fields) and isinstance(reason := raw[len(fields)], str) and reason in REASONS:
+        error.reason = reason
+    return error
+
+
 def answer_of(request: Request[A], kind: int, body: bytes, address: str) -> A | TrineError:
     try:
         raw = unpack(body)
-        return request.answer(raw) if kind == wire.RESPONSE else error_of(wire.READERS[wire.Error](raw))
+        return request.answer(raw) if kind == wire.RESPONSE else _error_in(raw)
     except Malformed as error:
         return Internal(f"{address} answered with a malformed body: {error}")
 
@@ -221,14 +232,14 @@ class Connection(asyncio.BufferedProtocol):
         except BadFrame as error:
             connection.close()
             # A node up to version 0.4.0 answers a late hello so. In place of a TLS handshake, its words cannot be read.
-            if "no handshake within" in error.message or time.monotonic() >= until:
+            if is_late_hello(error.message) or time.monotonic() >= until:
                 raise Unreachable(f"no connection to {address}: the handshake took too long") from error
             raise
         except Unauthenticated as error:
             connection.close()
-            if tls or "TLS" not in error.message:
+            if tls or error.reason != "needs_tls":
                 raise
-            raise Unauthenticated(f"{error.message} (tls_dir of `connect`, or TRINE_TLS_DIR)") from error
+            raise Unauthenticated(f"{error.message} (tls_dir of `connect`, or TRINE_TLS_DIR)", hint=error.hint) from error
         except BaseException:
             connection.close()
             raise

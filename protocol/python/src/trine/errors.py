@@ -6,7 +6,10 @@ Each error of the contract is a class below the one for its outcome, so that `ex
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import cached_property
 from typing import Any, ClassVar
+
+from .phrases import has_phrase_of
 
 
 class TrineError(Exception):
@@ -22,6 +25,14 @@ class TrineError(Exception):
     def __init__(self, message: str, retry_after_ms: int = 0, hint: str = "") -> None:
         super().__init__(message, retry_after_ms, hint)
         self.message, self.retry_after_ms, self.hint = message, retry_after_ms, hint
+
+    @cached_property
+    def reason(self) -> str:
+        """A stable name for the cause, where the class leaves that open: a key of `REASONS`, or empty."""
+        possible = [reason for reason, codes in REASONS.items() if self.code in codes]
+        if self.hint in ("", "stored"):
+            return next((reason for reason in possible if has_phrase_of(reason, self.message)), "")
+        return self.hint if self.hint in possible else ""
 
     def __str__(self) -> str:
         return f"{self.message} ({type(self).__name__})"
@@ -336,6 +347,20 @@ class Internal(Unknown):
 
     code = 99
 
+
+# Each reason, with the codes of the errors that may have it.
+REASONS: dict[str, tuple[int, ...]] = {
+    # The request needs a higher feature level than the cluster or the node has.
+    "needs_level": (20,),
+    # A later id of the same stream has declared the send with this deduplication id as ended.
+    "send_ended": (20,),
+    # A node is short of disk space or memory. The queue was not asked, so the message may be a duplicate.
+    "short_of_space": (40, 33),
+    # The group, or the sender's quota in it, has no room for messages, whatever their queue.
+    "group_full": (40,),
+    # The client port requires TLS, or the node accepts tokens only with it.
+    "needs_tls": (6,),
+}
 
 CODES: dict[int, type[TrineError]] = {
     kind.code: kind

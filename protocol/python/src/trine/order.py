@@ -85,7 +85,7 @@ class Ticket:
         assert line.refused
         refused_at, error = line.refused
         if is_late or line.last_accepted > number:
-            raise type(error)(error.message, error.retry_after_ms) from None
+            raise type(error)(error.message, error.retry_after_ms, error.reason) from None
         is_crowded = time.monotonic() < refused_at + CROWDED_S
         if min(line.queued) != number:
             return False

@@ -17,7 +17,8 @@ from .specs import SPECS, Path
 AGAIN_HEADER, AGAIN_LEVEL = "trine:again", 4
 # An older node would ignore `bury`, and so remove the messages.
 BURY_LEVEL = 5
-LIFT_LEVEL = 6
+# An older node would take these cases of `wire.StepChange` for a malformed request.
+STEP_CHANGE_LEVELS = {"LiftDefaultLimit": 6, "RejectUnstored": 6}
 # A send that waits in line may get the error of an earlier one. Celery, which sends `SendJob`, needs the queue's own answer: a queue
 # refuses no duplicate, so `QueueFull` proves that the job is not stored. The outbox, which sends `SubmitFenced`, orders its rows itself.
 OUTSIDE_ORDER = (wire.SendJob, wire.SubmitFenced)
@@ -91,7 +92,9 @@ def level_of(request: object) -> int:
     if type(request) is wire.ChangeMessages:
         return BURY_LEVEL if request.bury else 0
     if type(request) is wire.UpdateSteps:
-        return LIFT_LEVEL if request.change == "LiftDefaultLimit" else 0
+        # A case with a value is a map with one entry, and a case without one is its name.
+        change = next(iter(request.change), "") if isinstance(request.change, Mapping) else str(request.change)
+        return STEP_CHANGE_LEVELS.get(change, 0)
     if type(request) is not wire.Amend:
         return 0
     cases = [case for setting in _at(request, ("settings", "*")) if isinstance(setting, Mapping) for case in setting]

@@ -87,8 +87,7 @@ _warn_of_wait = partial(_warn, "a write cannot be postponed, so its task is wait
 
 def _is_quota_of_messages(error: Exception) -> bool:
     """Whether the identity or the group is full, rather than one queue."""
-    phrases = ("quota of message", "limit of message", "the group holds")
-    return isinstance(error, QueueFull) and any(phrase in error.message for phrase in phrases)
+    return isinstance(error, QueueFull) and error.reason == "group_full"
 
 
 def _record_of(write: Write, since: float) -> bytes:

@@ -114,7 +114,7 @@ def lacks_room(error: Exception) -> bool:
 
 
 def is_at_reserve(error: TrineError) -> bool:
-    return "short of space" in error.message
+    return error.reason == "short_of_space"
 
 
 def run(caller: Caller, work: Callable[[], Awaitable[A]]) -> A:

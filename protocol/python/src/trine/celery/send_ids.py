@@ -109,7 +109,7 @@ def leave_open(send_id: SendId) -> None:
 
 def is_overtaken(error: InvalidArgument) -> bool:
     """Whether the queue has refused an id because its stream has gone on."""
-    return "of the stream of id" in error.message
+    return error.reason == "send_ended"
 
 
 def _text(stream: str, number: int) -> str:

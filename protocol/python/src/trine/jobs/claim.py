@@ -160,6 +160,15 @@ class Claim:
             self.is_cancelled = True
             self.hold.lose("it was cancelled")
 
+    async def reject_unstored(self, reason: str) -> bool:
+        """Rejects a job that has done its work, so that its caller compensates nothing. Returns False if the cluster is too old for that."""
+        request = wire.UpdateSteps(self.queue, self.receipt, {"RejectUnstored": cut(reason)})
+        if await unless_too_old(self.caller, "reject unstored", lambda: self.caller.call(request)) is None:
+            return False
+        self.reason = reason
+        self.end("rejected")
+        return True
+
     async def finish_call(self, result: str) -> bool:
         """Acknowledges a called job with its result. Returns False if it was called below feature level 5, so that its caller reads the record."""
         request = wire.UpdateSteps(self.queue, self.receipt, {"Finish": result})

@@ -22,7 +22,7 @@ REMEMBERED_MAX = 1000
 
 def is_too_old(error: BaseException) -> bool:
     """Whether the node or the feature level of its cluster lacks the command."""
-    return isinstance(error, UnknownCommand) or (isinstance(error, InvalidArgument) and "needs feature level" in error.message)
+    return isinstance(error, UnknownCommand) or (isinstance(error, InvalidArgument) and error.reason == "needs_level")
 
 
 async def if_offered(caller: Caller, what: tuple[str, str], call: Callable[[], Awaitable[A]], *, is_level_only: bool = False) -> A:

@@ -15,14 +15,13 @@ from ..client import Caller
 from ..errors import TrineError
 from ..jobs import Job
 from ..jobs.offers import if_offered
+from ..phrases import is_decline
 
 # By these words in a reason, any worker of the cluster recognises a job that has ended a process.
 DIED = "ProcessDied"
 REPLACED = ", and its process is replaced"
 # The outcome of an attempt whose visibility timeout has passed without a report.
 TIMED_OUT = "TimedOut"
-# How the reasons begin for which the workers of all languages decline a job. No function has run then.
-DECLINES = ("unknown task ", "unknown field ", "waiting for another job ")
 
 
 async def in_flight(caller: Caller, queue: str, job_id: int, token: int) -> wire.PeekedMessage | None:
@@ -54,7 +53,7 @@ async def earlier_outcomes(job: Job) -> list[str]:
             outcomes.append(str(*attempt.end.values()))
         else:
             outcomes.append(attempt.end)
-    attempts = [outcome for outcome in outcomes if not outcome.startswith(DECLINES)]
+    attempts = [outcome for outcome in outcomes if not is_decline(outcome)]
     # A message without limits has a history only from its first reason on, and a worker always gives a reason.
     return attempts or [TIMED_OUT] * min(job.attempt - 1, wire.HISTORY_MAX)
 

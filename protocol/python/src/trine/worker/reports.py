@@ -31,6 +31,7 @@ from ..jobs.acks import Unexplained, acknowledge
 from ..jobs.job import give_back_all
 from ..jobs.queue import Taker
 from ..jobs.reasons import describe, reason_of, traceback_of
+from ..phrases import RESULT_NOT_STORED
 from ..routes import Backoff
 from .clock import Clock
 from .journal import State
@@ -70,6 +71,8 @@ class Verdict(NamedTuple):
     snooze: Snooze | None = None
     is_assumed: bool = False
     """The answer to the report was lost, so a job that counts as returned may be dead."""
+    is_unstored: bool = False
+    """The function has returned, but its result cannot be stored."""
 
     @property
     def is_failure(self) -> bool:
@@ -86,7 +89,7 @@ SendReceipts = Callable[[list[wire.Receipt]], Awaitable[Exchanged]]
 
 
 def not_stored(error: BaseException) -> Verdict:
-    return Verdict(State.REJECTED, f"ResultNotStored: the task has run, but {describe(error)}")
+    return Verdict(State.REJECTED, f"{RESULT_NOT_STORED}the task has run, but {describe(error)}", is_unstored=True)
 
 
 class Reporter:
@@ -175,7 +178,9 @@ class Reporter:
         elif verdict.state is State.DONE:
             await job.ack()
         elif verdict.state is State.REJECTED:
-            await job.reject(verdict.reason)
+            is_rejected = verdict.is_unstored and await job.claim.reject_unstored(verdict.reason)
+            if not is_rejected:
+                await job.reject(verdict.reason)
         elif verdict.state is State.UNFINISHED:
             await give_back_all([job])
             job.claim.end("lost" if job.is_lost else "given back")

@@ -7,10 +7,10 @@ job's id, the next worker's send is a duplicate. Where the cluster does not pass
 from __future__ import annotations
 
 import asyncio
-import re
 
 from ... import wire
 from ...errors import QueueDraining, QueueFull
+from ...phrases import death_in
 from ...placement import partition
 from ...within import within
 from ..joins import CALLER_HEADER, Prepared
@@ -22,17 +22,14 @@ from .history import FULL_MS, History, Key
 
 # So long a send may wait for room in another queue.
 SEND_S = 1.0
-# The last worker's reason, in the words of a node or else in those of `record.dead`.
-_NOTE = re.compile(r"it is dead: [^,]*(?:, '(.*)')?$|' is dead: (.*)", re.DOTALL)
 
 
 def error_of_call(why: str) -> Exception:
-    if " is dead" not in why:
+    death = death_in(why)
+    if death is None:
         return NoResult(why)
-    # Version 0.3.0 has stored the name of the class too.
-    message = why.removesuffix(" (Dead)")
-    note = _NOTE.search(message)
-    return Dead(message, 0, (note[1] or note[2] or "") if note else "")
+    message, note = death
+    return Dead(message, 0, note)
 
 
 async def take_call(history: History, name: str, called: Prepared) -> wire.StepLine:

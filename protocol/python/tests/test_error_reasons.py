@@ -1,0 +1,55 @@
+"""An error has its reason from its hint, from the field after that, or else from the words of an older node."""
+
+from __future__ import annotations
+
+import json
+import unittest
+from pathlib import Path
+
+from trine import errors, phrases, wire
+from trine.codec import packer
+from trine.connection import answer_of
+
+from .cluster import OnNodes, needs_nodes, taken
+
+
+def reason_of(kind: type[errors.TrineError], message: str, *hint_and_reason: str) -> str:
+    error = answer_of(wire.Enqueue("q", b""), wire.ERROR, packer()((kind.code, message, 0, *hint_and_reason)), "node1")
+    assert isinstance(error, kind)
+    return error.reason
+
+
+class Reasons(unittest.TestCase):
+    def test_a_reason_needs_no_words(self) -> None:
+        self.assertEqual(reason_of(errors.QueueFull, "reworded", "short_of_space"), "short_of_space")
+        self.assertEqual(reason_of(errors.QueueFull, "reworded", "stored", "group_full"), "group_full")
+
+    def test_any_other_hint_is_no_reason(self) -> None:
+        self.assertEqual(reason_of(errors.LockHeld, "held", "group_full"), "")
+        self.assertEqual(reason_of(errors.QueueFull, "short of space", "of_a_newer_node"), "")
+
+    def test_the_words_of_an_older_node_are_those_of_the_contract(self) -> None:
+        reasons = json.loads((Path(__file__).parents[2] / "schema.json").read_text())["reasons"]
+        self.assertEqual(phrases.OF_REASON, {reason["name"]: tuple(reason["phrases"]) for reason in reasons if reason["phrases"]})
+        self.assertEqual(reason_of(errors.QueueFull, "the group holds 3 messages", "stored"), "group_full")
+        self.assertEqual(reason_of(errors.QueueFull, "queue 'q' is full", "stored"), "")
+
+
+@needs_nodes
+class OfNodes(OnNodes):
+    async def test_an_ended_send_has_its_reason_as_the_hint(self) -> None:
+        queue = self.t.queue(self.tag)
+        first, second = (f"trine:seq:00000000000000aa:{number:012x}:{number:012x}:00000000" for number in (1, 2))
+        await queue.send("second", dedup_id=second)
+        with self.assertRaises(errors.InvalidArgument) as raised:
+            await queue.send("first", dedup_id=first)
+        self.assertEqual((raised.exception.hint, raised.exception.reason), ("send_ended", "send_ended"))
+
+    async def test_a_rejection_can_flag_an_unstored_result(self) -> None:
+        queue = self.t.queue(self.tag)
+        await queue.send("job")
+        job = await taken(queue)
+        self.assertTrue(await job.claim.reject_unstored("NaN"))
+        (message,) = (await self.t.call(wire.Peek(self.tag, "Dead"))).messages
+        assert message.dead
+        self.assertEqual((message.dead.reason, message.dead.note), ("Rejected", "NaN"))
