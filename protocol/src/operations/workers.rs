@@ -223,8 +223,8 @@ pub async fn fail(
             .saturating_sub(terms.forgiven.saturating_add(terms.excused));
         nack.reject = terms.max_deliveries == 0 && (1..=attempt).contains(&max_deliveries);
         let allows_more = terms.max_deliveries == 0 && (max_deliveries == 0 || max_deliveries > ATTEMPTS_DEFAULT);
-        // One attempt early, because the default's last attempt may end in a crash.
-        if allows_more && attempt >= ATTEMPTS_DEFAULT - 1 {
+        // Well ahead, because the next attempts may end in crashes. Most jobs succeed sooner, and need no such request.
+        if allows_more && attempt >= ATTEMPTS_DEFAULT / 2 {
             lift_default_limit(node, &nack).await?;
         }
         let back_off_ms = terms.back_off_ms.unwrap_or_else(|| back_off.wait_ms(id, token, attempt));

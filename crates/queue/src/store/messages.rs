@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use trine_base::bugs::{self, Bug};
 use trine_base::ids::Index;
-use trine_protocol::queue::{Attempt, AttemptEnd, BackOff, DeadLetter, DeliveryTerms, MessageState};
+use trine_protocol::queue::{ATTEMPTS_DEFAULT, Attempt, AttemptEnd, BackOff, DeadLetter, DeliveryTerms, MessageState};
 
 use super::Store;
 use super::delivery::{BodyKey, Delivery};
@@ -195,6 +195,10 @@ impl Store {
             Some(back_off.wait_ms(id, delivery.token, delivery.count.saturating_sub(forgiven).saturating_sub(excused)))
         });
         let max_deliveries = match self.max_deliveries(queue, id) {
+            // The default would override the limit of a worker's task. So only its last attempt is told of it.
+            0 if self.has_default_limit(id) && self.default_attempts_exhausted(id) => {
+                ATTEMPTS_DEFAULT.saturating_add(excused)
+            }
             0 => 0,
             max => max.saturating_add(excused),
         };

@@ -12,7 +12,7 @@
 
 use serde::{Deserialize, Serialize};
 use trine_base::ids::Index;
-use trine_protocol::queue::{ATTEMPTS_DEFAULT, BACK_OFF_DEFAULT};
+use trine_protocol::queue::{ATTEMPTS_DEFAULT, BACK_OFF_DEFAULT, BackOff};
 
 use super::Store;
 use super::side_table::Row;
@@ -75,6 +75,24 @@ impl Store {
 
     pub(crate) fn has_default_limit(&self, id: Index) -> bool {
         self.task_defaults.get(&id) == Some(&TaskDefaults::BackOffAndLimit)
+    }
+
+    /// The limit and the back-off that a marked message falls back on; 0 and None for other messages.
+    pub(crate) fn default_retries(&self, id: Index) -> (u32, Option<BackOff>) {
+        match self.task_defaults.get(&id) {
+            None => (0, None),
+            Some(TaskDefaults::BackOff) => (0, Some(BACK_OFF_DEFAULT)),
+            Some(TaskDefaults::BackOffAndLimit) => (ATTEMPTS_DEFAULT, Some(BACK_OFF_DEFAULT)),
+        }
+    }
+
+    /// The limit and the back-off of a message as its sender has set them, defaults included. A copy for another group
+    /// needs these, because that group may not have reached feature level 6 yet.
+    pub(crate) fn retries_as_sent(&self, id: Index) -> (u32, Option<BackOff>) {
+        let (default_max, default_back_off) = self.default_retries(id);
+        let Some(own) = self.attributes.get(&id) else { return (default_max, default_back_off) };
+        let max = if own.max_deliveries > 0 { own.max_deliveries } else { default_max };
+        (max, own.back_off.or(default_back_off))
     }
 
     /// [`Store::max_deliveries`], or else the default of a marked message.

@@ -3,7 +3,7 @@
 use trine_base::ids::At;
 use trine_protocol::queue::{
     BACK_OFF_DEFAULT, BackOff, DECLINES_FREE_MS, DeadReason, Decline, Dequeue, Enqueue, EnqueueOptions, Extend,
-    MessageState, Nack, Receipt, StepChange, UpdateSteps,
+    MessageState, Nack, Receipt, StepChange, StepFailure, UpdateSteps,
 };
 
 use crate::{Answer, Command, Rules, State};
@@ -120,6 +120,7 @@ fn only_defaults_that_nobody_chose_leave_a_message() {
         let body = format!(r#"{{"task":"pay","sent_with_default":"{mark}"}}"#).into();
         let options = Some(Box::new(EnqueueOptions { max_deliveries, back_off, ..EnqueueOptions::default() }));
         queue.apply(&Command::Enqueue(Enqueue { queue: "q".into(), body, options, ..Enqueue::default() }));
+        assert_eq!(queue.state.engine.store.retries_as_sent(1), (max_deliveries, back_off), "for a copy");
         let attributes = queue.state.engine.store.attributes.get(&1);
         attributes.map(|attributes| (attributes.max_deliveries, attributes.back_off))
     };
@@ -167,4 +168,26 @@ fn a_long_job_with_endless_attempts_keeps_no_other_away_for_ever() {
         queue.apply(&Command::Extend(Extend { queue: "q".into(), receipt, visibility_ms: 0 }));
     }
     assert!(queue.take("ann").is_some());
+}
+
+#[test]
+fn a_consumer_is_told_of_the_default_limit_with_the_last_attempt() {
+    let mut queue = Queue::with(1, TASK_WITH_DEFAULTS);
+    let limits = [(); 10].map(|()| {
+        queue.at.log_ms += 600_000;
+        let dequeue = Dequeue { queue: "q".into(), ..Dequeue::default() };
+        let Answer::Delivered(messages) = queue.apply(&Command::Dequeue(dequeue)) else { panic!("another answer") };
+        messages[0].terms.as_ref().unwrap().max_deliveries
+    });
+    assert_eq!(limits, [0, 0, 0, 0, 0, 0, 0, 0, 0, 10]);
+}
+
+#[test]
+fn the_step_of_a_plain_consumer_has_the_default_back_off() {
+    let mut queue = Queue::with(1, TASK_WITH_DEFAULTS);
+    let receipt = queue.take("ann").unwrap();
+    let fail = UpdateSteps::new("q", receipt, StepChange::Fail(StepFailure::new("ship", "no carrier")));
+    let answer = queue.apply(&Command::UpdateSteps(fail)).into_response();
+    let Some(trine_protocol::Response::UpdateSteps(history)) = answer else { panic!("{answer:?}") };
+    assert!(history.steps[0].step.left_ms > 0, "{history:?}");
 }

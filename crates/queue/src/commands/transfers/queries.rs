@@ -165,14 +165,15 @@ fn jobs_of_batch(engine: &Engine, now: Instants, id: BatchId) -> Vec<Outgoing> {
     let outgoing = |&id: &Index| {
         let StoredState::InTransit(job @ InTransit { is_purged: false, .. }) = store.state_of(id) else { return None };
         let message = PeekedMessage { history: Vec::new(), ..store.peek_in_transit(now, id)? };
-        let attributes = store.attributes.get(&id).filter(|_| !bugs::has(Bug::MoveDropsLimits));
+        let (max_deliveries, back_off) =
+            if bugs::has(Bug::MoveDropsLimits) { (0, None) } else { store.retries_as_sent(id) };
         let dormant_max = jobs.moves.origins.dormant(id).map_or(0, |dormant| dormant.max_deliveries);
         // A dead letter has to last until somebody looks at it.
         let ttl_ms = if message.dead.is_some() { 0 } else { store.ttl_left_ms(now, id) };
         let moving = MovingMessage {
             message,
-            max_deliveries: attributes.map_or(0, |attributes| attributes.max_deliveries).max(dormant_max),
-            back_off: attributes.and_then(|attributes| attributes.back_off),
+            max_deliveries: max_deliveries.max(dormant_max),
+            back_off,
             keep_ms: store.job_options.get(&id).map_or(0, |options| options.keep_ms),
             unique: store.unique_key_of(id).unwrap_or_default().to_owned(),
             steps: jobs.steps.show(store, id, now.log_ms),
@@ -222,7 +223,9 @@ fn subscription_page(
 
 /// The options of a published message, with what is left of its delay and its time to live.
 fn options_of_copy(store: &Store, now: Instants, id: Index) -> Option<Box<EnqueueOptions>> {
-    let attributes = store.attributes.get(&id)?;
+    let (max_deliveries, back_off) = store.retries_as_sent(id);
+    let retries = EnqueueOptions { max_deliveries, back_off, ..EnqueueOptions::default() };
+    let Some(attributes) = store.attributes.get(&id) else { return back_off.is_some().then(|| Box::new(retries)) };
     let (at_ms, delay_ms) = date_and_delay(store, now, attributes.due());
     Some(Box::new(EnqueueOptions {
         priority: attributes.priority,
@@ -231,9 +234,7 @@ fn options_of_copy(store: &Store, now: Instants, id: Index) -> Option<Box<Enqueu
         at_ms,
         delay_ms,
         ttl_ms: store.ttl_left_ms(now, id),
-        max_deliveries: attributes.max_deliveries,
-        back_off: attributes.back_off,
-        ..EnqueueOptions::default()
+        ..retries
     }))
 }
 

@@ -20,7 +20,7 @@ use trine_base::refusal::invalid;
 use trine_protocol::Error;
 use trine_protocol::limits::BACK_OFF_MS_MAX;
 use trine_protocol::queue::{
-    ATTEMPTS_DEFAULT, Receipt, StepEntry, StepFailure, StepHistory, StepKind, StepName, StepState,
+    ATTEMPTS_DEFAULT, BackOff, Receipt, StepEntry, StepFailure, StepHistory, StepKind, StepName, StepState,
 };
 
 use super::step::{Failure, Step};
@@ -116,10 +116,15 @@ impl Steps {
         step.details.failed_by = token;
 
         let queue = store.queue_of(id);
+        // A plain consumer has no task, so the defaults of the job's sender stand in.
+        let (task_attempts_max, task_back_off) = match (failure.task_attempts_max, failure.task_back_off) {
+            (0, BackOff::None) => store.default_retries(id),
+            (attempts_max, back_off) => (attempts_max, Some(back_off)),
+        };
         // The first limit that is set counts: that of the step, of the job or its queue, or of the task.
-        let limits = [failure.attempts_max, store.max_deliveries(queue, id), failure.task_attempts_max];
+        let limits = [failure.attempts_max, store.max_deliveries(queue, id), task_attempts_max];
         let attempts_max = limits.into_iter().find(|limit| *limit > 0);
-        let back_off = store.back_off(queue, id).unwrap_or(failure.task_back_off);
+        let back_off = store.back_off(queue, id).or(task_back_off).unwrap_or(BackOff::None);
         step.due_ms = now_ms + u64::from(back_off.wait_ms(id, token, failures).min(BACK_OFF_MS_MAX));
         // Even without a limit the task gets to see the failure, because it may know another way.
         let is_last = failures >= attempts_max.unwrap_or(ATTEMPTS_DEFAULT);

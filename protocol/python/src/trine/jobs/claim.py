@@ -193,8 +193,8 @@ class Claim:
         default, terms = DEFAULTS["max_deliveries"], self.delivery.terms
         task_decides = self.limits is not None and not (terms and terms.max_deliveries)
         allows_more = self.attempts_max == 0 or self.attempts_max > default
-        # One attempt early, because the default's last attempt may end in a crash.
-        if task_decides and allows_more and self.delivery.deliveries >= default - 1:
+        # Well ahead, because the next attempts may end in crashes. Most jobs succeed sooner, and need no such request.
+        if task_decides and allows_more and self.delivery.deliveries >= default // 2:
             with suppress(Refused):  # An older cluster applies no default, and the report meets any other refusal too.
                 await self.caller.call(wire.UpdateSteps(self.queue, self.receipt, "LiftDefaultLimit"))
 
