@@ -14,8 +14,6 @@ use crate::validate;
 
 /// The delay of a job that waits for a suspect in a cluster without `Decline`. It is that of a first decline.
 const SUSPECT_SNOOZE_MS: u64 = 1_000;
-/// The header of a job that a step has called. Its value is `ID@QUEUE` of the caller.
-const CALLER_HEADER: &str = "trine-caller";
 /// How long a worker keeps the result of such a job: 30 days. The caller deletes the result when it has stored it.
 const CALLED_MS: u64 = 2_592_000_000;
 /// A caller whose called queue has no room tries again after this time.
@@ -46,12 +44,12 @@ impl Default for Retries {
 /// How long a worker has to keep the result of a delivery, if a step or a join waits for it.
 pub fn result_wanted_ms(delivery: &Delivery) -> Option<u64> {
     let of_join = delivery.header(MEMBER_HEADER).filter(|member| member.ends_with(MEMBER_KEEPS));
-    delivery.header(CALLER_HEADER).or(of_join).map(|_| CALLED_MS)
+    delivery.header(Header::CALLER).or(of_join).map(|_| CALLED_MS)
 }
 
 /// Whether a step has sent this job, which then has to end with [`finish_call`].
 pub fn is_called(delivery: &Delivery) -> bool {
-    delivery.header(CALLER_HEADER).is_some()
+    delivery.header(Header::CALLER).is_some()
 }
 
 /// Takes one step of a delivery's job.
@@ -98,8 +96,8 @@ pub async fn call(
     // The unique key covers a job that is unfinished, and the id one that has just ended.
     job.enqueue.options.get_or_insert_default().dedup_id.clone_from(&line.unique);
     job.unique = Some(Unique { key: line.unique.clone(), ..Unique::default() });
-    job.headers.retain(|header| header.name != CALLER_HEADER);
-    job.headers.push(Header::new(CALLER_HEADER, format!("{}@{}", of.receipt.id, of.queue)));
+    job.headers.retain(|header| header.name != Header::CALLER);
+    job.headers.push(Header::new(Header::CALLER, format!("{}@{}", of.receipt.id, of.queue)));
     let whole = |queue| partition(queue).map_or(queue, |(whole, _)| whole);
     match Queue::new(job.enqueue.queue.as_str()).submit(node, &job).await {
         Ok(sent) => step(node, of, name, StepAction::Call(JobPlace { queue: sent.queue, id: sent.submitted.id })).await,

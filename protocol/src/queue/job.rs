@@ -485,7 +485,8 @@ specs! {
         routing: Names,
         class: {
             sends: enqueue.sends(),
-            begins_work: if_delivery.is_none(),
+            // A running job needs its sends and its calls to finish.
+            begins_work: if_delivery.is_none() && Header::find(headers, Header::CALLER).is_none(),
             frees_room: false,
             applies_to_topic: unique.is_none() && join.is_none() && member.is_none(),
         },

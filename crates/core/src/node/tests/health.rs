@@ -2,8 +2,8 @@
 
 use trine_protocol::cache::{Put, WriteKey};
 use trine_protocol::queue::{
-    BatchMessage, CacheWrite, EnqueueBatch, ExplainQueue, HandOff, MOVED_DEDUP_PREFIX, QueueReceipt, SendJob, Submit,
-    SubmitFenced, Transact,
+    BatchMessage, CacheWrite, EnqueueBatch, ExplainQueue, HandOff, Header, MOVED_DEDUP_PREFIX, QueueReceipt, SendJob,
+    Submit, SubmitFenced, Transact,
 };
 
 use super::*;
@@ -166,6 +166,8 @@ fn a_replica_that_falls_behind_refuses_every_send_but_those_of_a_running_job() {
     for send in sends(None) {
         assert_eq!(refusal(&send), Some(ErrorCode::NotReady), "{send:?}");
     }
+    let call = Submit { headers: vec![Header::new("trine-caller", "7@q")], ..Submit::new(enqueue()) };
+    assert_eq!(refusal(&call.into()), None);
     for send in sends(Some(QueueReceipt::default())) {
         assert_eq!(refusal(&send), None, "{send:?}");
     }
