@@ -28,6 +28,10 @@ class Reasons(unittest.TestCase):
         self.assertEqual(reason_of(errors.LockHeld, "held", "group_full"), "")
         self.assertEqual(reason_of(errors.QueueFull, "short of space", "of_a_newer_node"), "")
 
+    def test_the_notes_that_workers_leave_each_other_are_as_released(self) -> None:
+        notes = (phrases.DIED, phrases.REPLACED, phrases.NOT_STORED, phrases.MOVING)
+        self.assertEqual(notes, ("ProcessDied", ", and its process is replaced", "[not stored] ", "[moving to the cache] "))
+
     def test_the_words_of_an_older_node_are_those_of_the_contract(self) -> None:
         reasons = json.loads((Path(__file__).parents[2] / "schema.json").read_text())["reasons"]
         self.assertEqual(phrases.OF_REASON, {reason["name"]: tuple(reason["phrases"]) for reason in reasons if reason["phrases"]})

@@ -5,6 +5,7 @@
 
 use serde::{Deserialize, Serialize};
 use trine_base::ledger::{Fill, Identity, Payer, Table};
+use trine_protocol::phrases::OVER_QUOTA;
 use trine_protocol::{Error, ErrorCode};
 
 use super::Store;
@@ -77,8 +78,8 @@ impl Store {
             return Ok(());
         }
         let why = format!(
-            "'{identity}' has {own} in this group and {excess} too many in the groups that its jobs have moved to, \
-             and its quota of {table} is {quota}: consume or purge its moved jobs, such as dead letters"
+            "'{identity}' has {own} in this group and {excess} too many in the groups that its jobs have moved to\
+             {OVER_QUOTA}{table} is {quota}: consume or purge its moved jobs, such as dead letters"
         );
         Err(Error::new(ErrorCode::QueueFull, why).retry_after(RETRY_AFTER_MS))
     }

@@ -1,4 +1,4 @@
-"""The phrases that must never be reworded, and the only code that looks for them.
+"""The phrases that must never be reworded, because programs decide by them.
 
 Nodes up to 0.4.0 tell some things only in words, and so do stored steps and the histories of jobs. For anything else, decide by the class
 of an error and by its `reason`. The node's side is `phrases.rs` in the Rust crate.
@@ -17,6 +17,12 @@ OF_REASON = {
 }
 # Below feature level 6, only these words tell a queue that a rejected job has done its work.
 RESULT_NOT_STORED = "ResultNotStored: "
+# By these words in a reason, any worker of the cluster recognises a job that has ended a process.
+DIED = "ProcessDied"
+REPLACED = ", and its process is replaced"
+# Notes of Celery's transport for the next delivery, in the reason with which a message is returned.
+NOT_STORED = "[not stored] "
+MOVING = "[moving to the cache] "
 # How the reasons begin for which the workers of all languages decline a job.
 _DECLINES = ("unknown task ", "unknown field ", "waiting for another job ")
 # The last worker's reason, in the words of a node or else in those of `record.dead`.

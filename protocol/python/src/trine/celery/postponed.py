@@ -41,6 +41,7 @@ from ..jobs import Job, Queue
 from ..jobs.partitions import Partitions
 from ..jobs.reasons import cut
 from ..jobs.sending import submission
+from ..phrases import MOVING, NOT_STORED
 from ..placement import Ring
 from .doubt import NEVER, Doubt, Outdated
 from .process import LOG, RETRY_S, WORKER, caller_of, is_at_reserve, lacks_room, run, run_unless_full, through_outage
@@ -68,9 +69,7 @@ TURN_S = 300
 ARRIVAL_S_MAX = 2 * TURN_S
 # How long others leave a key to the worker that has started its stopwatch.
 KEY_TURN_S = 20
-# Notes for the next delivery, in the reason with which a message is returned.
-NOT_STORED = "[not stored] "
-MOVING = "[moving to the cache] "
+# Like `NOT_STORED` and `MOVING`, a note for the next delivery in the reason with which a message is returned.
 IN_DOUBT = re.compile(r"\[in doubt from (\d+) to (\d+)\] ")
 
 _NEXT_WARNINGS: dict[str, float] = {}

@@ -31,10 +31,10 @@ from typing import IO, Any
 
 from ..client import Caller
 from ..clock import lease_time
+from ..phrases import DIED
 from ..within import within
 from .attempt import CLEAN_UP_S
 from .deaths import Death
-from .history import DIED
 from .journal import Entry, Journal, Record, State
 from .keeper import NOTICE_S, Keeper, is_overdue, occupies_slot
 from .logs import log_event

@@ -15,11 +15,8 @@ from ..client import Caller
 from ..errors import TrineError
 from ..jobs import Job
 from ..jobs.offers import if_offered
-from ..phrases import is_decline
+from ..phrases import DIED, REPLACED, is_decline
 
-# By these words in a reason, any worker of the cluster recognises a job that has ended a process.
-DIED = "ProcessDied"
-REPLACED = ", and its process is replaced"
 # The outcome of an attempt whose visibility timeout has passed without a report.
 TIMED_OUT = "TimedOut"
 
