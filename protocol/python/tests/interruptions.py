@@ -45,6 +45,12 @@ class Tracer:
     def __init__(self, at: int, is_traced: Callable[[FrameType], bool], act: Callable[[], object] = interrupt) -> None:
         self._at, self._is_traced, self._act = at, is_traced, act
         self.functions: list[str] = []
+        self._began = time.monotonic()
+
+    @property
+    def has_outlasted_lease(self) -> bool:
+        """If so, a lock may have ended between its grant and the next request of its entry, which the cluster then refuses."""
+        return time.monotonic() - self._began >= LEASE_S
 
     def start(self) -> None:
         sys._getframe().f_trace_opcodes = True  # Python 3.12 reports bytecodes only if a frame has asked for them before.
@@ -114,6 +120,9 @@ class Interrupting(unittest.TestCase):
                 self.errors.append(error)
             except trine.Lost:
                 pass  # The machine has stalled for a lease.
+            except trine.errors.LockNotHeld:
+                if not tracer.has_outlasted_lease:
+                    raise
             finally:
                 sys.settrace(None)
 

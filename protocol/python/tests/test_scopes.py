@@ -299,5 +299,8 @@ class Tasks(Interrupting):
                 self.errors.append(error)
             except trine.Lost:
                 pass  # The machine has stalled for a lease.
+            except trine.errors.LockNotHeld:
+                if not tracer.has_outlasted_lease:
+                    raise
             finally:
                 sys.settrace(None)
