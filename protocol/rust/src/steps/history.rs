@@ -112,7 +112,9 @@ impl Attempt {
         if history.stores_failures {
             waits.iter().for_each(|step| history.edit(step, |entry| entry.awaited = false));
             for batch in waits.chunks(LIST_MAX) {
+                lock(&self.steps.state).unanswered_updates += 1;
                 self.update_or_give_back(change(batch.to_vec())).await?;
+                lock(&self.steps.state).unanswered_updates -= 1;
             }
         }
         Ok(())

@@ -48,6 +48,8 @@ use history::{History, unless_full};
 pub use parallel::Branch;
 
 const VALUE: &str = "the value of a step";
+/// The longest snooze of a job that its waits may fail to wake.
+const SNOOZE_IN_DOUBT: Duration = Duration::from_secs(1);
 
 tokio::task_local! {
     /// Set while the function of a step is being polled. True in the last attempt of that function.
@@ -90,6 +92,8 @@ struct State {
     ending: Option<Outcome>,
     /// A new outcome has made this attempt the job's first one.
     has_renewed_attempts: bool,
+    /// How many requests to ignore or abandon waits have no answer, because the handler has dropped their future.
+    unanswered_updates: u32,
 }
 
 impl Attempt {
@@ -104,13 +108,18 @@ impl Attempt {
             // `GIVEN_BACK` is a placeholder. While `ending` is set, no task that the handler has spawned begins a step.
             return std::mem::replace(ending, Outcome::GIVEN_BACK);
         }
+        let is_in_doubt = lock(&self.steps.state).unanswered_updates > 0;
         let facts = branch.facts();
         match returned {
             Some(Outcome::Failed(fault)) if self.steps.is_final(&fault, facts.just_failed.as_ref()) => {
                 Outcome::Rejected(fault)
             }
             Some(outcome) => outcome,
-            None => outcome_of_halts(&facts.halts),
+            None => match outcome_of_halts(&facts.halts) {
+                // Such a request may arrive after the handler has taken its wait again, which would then not wake the job.
+                Outcome::Snoozed(delay) if is_in_doubt => Outcome::Snoozed(delay.min(SNOOZE_IN_DOUBT)),
+                outcome => outcome,
+            },
         }
     }
 }
