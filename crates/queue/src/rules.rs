@@ -105,7 +105,7 @@ pub struct Rules {
 
     // Errors.
     /// An error has its [`Reason`].
-    gives_reasons: bool,
+    pub(crate) gives_reasons: bool,
 
     // Settings.
     /// A declaration records when its queue was paused.
