@@ -8,6 +8,7 @@ from unittest.mock import patch
 
 from trine import errors, order, wire
 from trine.client import Client, Settings
+from trine.jobs import Queue
 
 from .cluster import until
 from .node import Asked, Node
@@ -23,7 +24,10 @@ class Order(unittest.IsolatedAsyncioTestCase):
         self.addAsyncCleanup(self.client.close)
         await self.send(b"0")
 
-    def answer(self, asked: Asked) -> wire.Enqueued:
+    def answer(self, asked: Asked) -> wire.Enqueued | wire.EnqueuedBatch:
+        if isinstance(asked.message, wire.EnqueueBatch):
+            full = wire.Error(errors.QueueFull.code, "full", 0, "")
+            return wire.EnqueuedBatch(first_id=1, matched=[], refused=[wire.RefusedMessages(0, len(asked.message.messages), full)])
         body = asked.message.body
         if self.refusals.get(body):
             self.refusals[body] -= 1
@@ -49,3 +53,16 @@ class Order(unittest.IsolatedAsyncioTestCase):
                 self.refusals, order.CROWDED_S = {}, crowded_s
                 await asyncio.gather(*early, *late)
                 self.assertEqual((self.taken, self.client.lines), ([b"1", b"2", b"3", b"4"], {}))
+
+    async def test_a_refused_message_of_a_batch_keeps_the_position_of_its_batch(self) -> None:
+        self.refusals = {b"1": 1000}
+        first = self.send(b"1")
+        await until(lambda: self.refusals[b"1"] < 999)
+        line = self.client.lines["orders"]
+        many = asyncio.create_task(Queue(self.client, "orders").send_many([b"2", b"3"]))
+        await until(lambda: len(line.queued) == 2)
+        last = self.send(b"4")
+        await until(lambda: len(line.queued) == 3)
+        self.refusals = {}
+        await asyncio.gather(first, many, last)
+        self.assertEqual((self.taken, self.client.lines), ([b"0", b"1", b"2", b"3", b"4"], {}))

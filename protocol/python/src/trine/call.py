@@ -60,7 +60,7 @@ from .errors import (
     Unreachable,
     WaitCancelled,
 )
-from .order import Ticket
+from .order import Ticket, take_ticket
 from .requests import group_of, ordered_queue, wait_ms_of, writes_of
 from .routes import Backoff, Endpoint
 from .session import Session
@@ -196,7 +196,7 @@ class Call:
             handover = self.client.handovers.get(self.group)
             if handover and not self.failed and not await handover.turn(self.remaining_s()):
                 raise NotLeader("the time ended during the change to a new leader")
-            self.ticket = Ticket(self.client.lines, queue, is_sent=bool(self.failed))
+            self.ticket = take_ticket(self.client.lines, queue, is_sent=bool(self.failed))
         ticket = self.ticket
         try:
             if self.failed:

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import asyncio
 import time
+from contextvars import ContextVar
 
 from .errors import TrineError
 from .within import within
@@ -67,6 +68,14 @@ class Ticket:
         line.refused, self.must_wait, self.may_be_stored = (time.monotonic(), error), True, False
         line.wake_first()
 
+    def come_back(self, lines: dict[str, Line], error: TrineError) -> bool:
+        """Enters the line again after `leave`, at the same position. Returns False if the queue has another line by now."""
+        if lines is not self._lines or lines.setdefault(self._queue, self._line) is not self._line:
+            return False
+        self._line.queued[self._number] = asyncio.Event()
+        self.refused(error)
+        return True
+
     async def turn(self, until: float) -> None:
         """Waits until the message may be sent. Raises the queue's last stored error if a later message has overtaken it, or the time is over."""
         wake = self._line.queued[self._number]
@@ -107,3 +116,28 @@ class Ticket:
         line.wake_first()
         if not line.in_flight and not line.queued:
             del self._lines[self._queue]
+
+
+class BatchPosition:
+    """The ticket of a batch. A refused message of the batch is repeated by a call of its own, which must not go behind later sends."""
+
+    def __init__(self, queue: str) -> None:
+        self.queue = queue
+        self.ticket: Ticket | None = None
+        # Set just before such a repetition.
+        self.refusal: TrineError | None = None
+
+
+# Set in the task that sends a batch.
+BATCH_POSITION: ContextVar[BatchPosition | None] = ContextVar("batch_position", default=None)
+
+
+def take_ticket(lines: dict[str, Line], queue: str, *, is_sent: bool) -> Ticket:
+    """A ticket at the end of the line, or for the repetition of a batch's message, the ticket of that batch."""
+    batch = BATCH_POSITION.get()
+    if batch is None or batch.queue != queue:
+        return Ticket(lines, queue, is_sent=is_sent)
+    refusal, batch.refusal = batch.refusal, None
+    if not (refusal and batch.ticket and batch.ticket.come_back(lines, refusal)):
+        batch.ticket = Ticket(lines, queue, is_sent=is_sent)
+    return batch.ticket

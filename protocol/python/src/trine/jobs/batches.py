@@ -13,6 +13,7 @@ from typing import NamedTuple, TypeVar
 
 from .. import tracing, wire
 from ..errors import NotColocated, NotDone, QueuePartitioned, TooLarge, TrineError, error_of
+from ..order import BATCH_POSITION, BatchPosition
 from .offers import unless_too_old
 from .options import JobOptions, headers_to_wire, own_headers, with_headers
 from .partitions import Partitions, Sent
@@ -91,6 +92,9 @@ async def _send_part(partitions: Partitions, part: dict[int, Outgoing], done: di
     """Adds the answer of each stored message to `done`, also if others fail."""
 
     async def to_partition(queue: str, indexes: list[int]) -> None:
+        # `gather` runs this in a task of its own, so the variable ends with it.
+        in_line = BatchPosition(queue)
+        BATCH_POSITION.set(in_line)
         call = partial(partitions.caller.call, _batch(queue, [part[index].job for index in indexes]))
         answer = await unless_too_old(partitions.caller, OFFER, call)
         if answer is None:
@@ -105,6 +109,7 @@ async def _send_part(partitions: Partitions, part: dict[int, Outgoing], done: di
             if is_overtaken or not isinstance(error, NotDone):
                 raise error
             index = indexes[position]
+            in_line.refusal = error
             done[index] = await send(partitions, *part[index])
 
     async def attempt(count: int) -> None:
