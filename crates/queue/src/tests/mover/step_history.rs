@@ -388,6 +388,10 @@ fn the_flag_of_an_unstored_result_needs_no_words_and_lasts_until_a_retry() {
         group.end_attempt(receipt, true);
         group.retry_all("shipping");
         group.retry_all("q");
+        // The first delivery after a retry reopens the call, and waits for it again.
+        let (receipt, _) = group.resume();
+        group.try_step(receipt, "ship", StepAction::Calling).unwrap();
+        group.suspend(receipt);
         group.nack("shipping", true);
         group.settle();
         assert_eq!(group.resume().1.step.state, StepState::Failed);
