@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import fcntl
 import os
+import signal
 from collections import Counter
 from unittest import mock
 
@@ -180,6 +181,10 @@ class Replacement(WithHarm):
         await self.start_neighbour(2)
         self.assertEqual(len({words[1] for words in self.notes("waits")}), 3)
         self.open_gate()
+        # The retired processes end now. A supervisor that is killed just then would leave their children behind, which hold our pipe.
+        process.send_signal(signal.SIGTERM)
+        process.send_signal(signal.SIGINT)
+        await asyncio.wait_for(process.communicate(), 60)
 
     async def test_the_node_tells_whether_a_running_job_is_a_suspect(self) -> None:
         queue = self.t.queue(self.queue)
