@@ -208,7 +208,7 @@ func (s *suspects) awaitLastAttempts(ctx context.Context, job *timedOutJob) bool
 		}
 		s.round.hasWaited = true
 		if len(s.startedInTurn) > 0 {
-			// A job that has waited for its turn is still running, so it is the suspect that gives way.
+			// A job that has waited for its turn is still running, so the suspect must not start.
 			s.longerWait = 2 * limit
 			return true
 		}

@@ -151,7 +151,7 @@ async function admitTimedOut(nodes: Nodes, candidate: Candidate, job: TimedOutJo
   if (signal.aborted) return undefined;
   ownRound.hasWaited = true;
   if (startedInTurn.size > 0) {
-    // A job that has waited for its turn is still running, so it is the suspect that gives way.
+    // A job that has waited for its turn is still running, so the suspect must not start.
     longerWaitMs = 2 * limitMs;
     return { getsTurn: true };
   }

@@ -26,7 +26,7 @@ use crate::eviction::S3Fifo;
 pub(super) struct Lines {
     /// The slots are boxed, because a B-tree reserves space for about twice as many values as it has.
     slots: BTreeMap<Arc<str>, Box<Slot>>,
-    /// When each slot is to be checked again.
+    /// The time of the next check of each slot.
     due: BTreeSet<(u64, String)>,
     /// The lines in the order in which they are to be evicted, with their bytes.
     order: S3Fifo,

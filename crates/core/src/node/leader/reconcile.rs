@@ -147,7 +147,7 @@ fn take_reconcile_step(group: &mut Group, step: &mut Step) -> Result<(), String>
     if answering <= wanted.len() / 2 {
         return Err(format!("a majority of the new voters to answer: {answering} of {} do", wanted.len()));
     }
-    // A leader that is to be removed hands over first, if one of the remaining voters is ready.
+    // If the change removes this leader and a remaining voter is ready, the leader hands over first.
     if !wanted.contains(&own) {
         let stays = |id: &&ReplicaId| current.voters.contains(id) && has_caught_up(id);
         if let Some(successor) = wanted.iter().find(stays) {
