@@ -487,6 +487,7 @@ commands! {
         0x040d Evacuate: cache -> Evacuated, Freely, level 1;
         0x041a ListOwnersAway: cache -> OwnersAway, Freely, level 5;
         0x041b ReleaseKeys: cache -> Evacuated, Freely, level 5;
+        0x041c LeaveRedis: cache -> LeaveProgress, Freely, level 6;
     }
     Cache by Cache {
         0x0401 Get: cache -> Got, Freely, level 1;

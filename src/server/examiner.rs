@@ -12,7 +12,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use trine_common::config::ServeConfig;
-use trine_common::gateway::vitals::{BACKUP_AGE_MS_DEFAULT, BackupAge, Machine, Recent, Repairs, Vitals};
+use trine_common::gateway::vitals::{BACKUP_AGE_MS_DEFAULT, BackupAge, Machine, Recent, RedisVitals, Repairs, Vitals};
 use trine_common::mutex::Mutex;
 use trine_common::tls::Tls;
 use trine_common::{clock, metrics};
@@ -88,7 +88,13 @@ impl Examiner {
         *self.machine.lock() = machine;
     }
 
-    pub(super) fn vitals(&self, storage: &StorageStats, copies_meant: u32, repairs: Repairs) -> Vitals {
+    pub(super) fn vitals(
+        &self,
+        storage: &StorageStats,
+        copies_meant: u32,
+        repairs: Repairs,
+        redis: Vec<RedisVitals>,
+    ) -> Vitals {
         let sync_us = SYNCS.lock().median();
         Vitals {
             machine: self.machine.lock().clone(),
@@ -102,6 +108,7 @@ impl Examiner {
             backup: self.backup(),
             copies_meant,
             repairs,
+            redis,
         }
     }
 

@@ -24,6 +24,7 @@ use trine_core::cache::{self, ByState};
 use trine_core::ids::{GroupId, NodeId, Now};
 use trine_core::ledger::{Table, Usage};
 use trine_core::node::Replica;
+use trine_core::node::redis::RedisReport;
 use trine_core::{lock, queue, raft};
 use trine_protocol::cluster::{GroupStatus, Role};
 
@@ -54,6 +55,7 @@ pub(super) struct Sample {
     copy_notices: u64,
     pub(super) usage: Vec<Usage>,
     pub(super) repair: Arc<RepairSample>,
+    pub(super) redis: Option<Arc<RedisReport>>,
 }
 
 impl Sample {
@@ -65,6 +67,7 @@ impl Sample {
             client_copies,
             copy_notices,
             usage: replica.usage(),
+            redis: replica.redis_report().map(Arc::new),
             repair: Arc::new(RepairSample::of(replica, now)),
             queues: Some(Arc::default()),
             ..Self::default()
@@ -132,6 +135,9 @@ const GAUGES: &[Series<f64>] = &[
     ("trine_cache_memory_bytes", &[], |sample| sample.cache_memory_bytes as f64),
     ("trine_cache_evictable_bytes", &[], |sample| sample.cache_evictable_bytes as f64),
     ("trine_cache_room_bytes", &[], |sample| sample.cache_room_bytes as f64),
+    ("trine_cache_redis_unreachable", &[], |sample| {
+        f64::from(sample.redis.as_ref().is_some_and(|redis| redis.outage.is_some()))
+    }),
     ("trine_cache_memory_resident_bytes", &[], |sample| sample.cache_memory_resident_bytes as f64),
     ("trine_cache_dirty_lines", &[], |sample| sample.cache.dirty_lines as f64),
     ("trine_cache_dirty_bytes", &[], |sample| sample.cache.dirty_bytes as f64),

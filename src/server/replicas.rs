@@ -15,6 +15,7 @@ use trine_core::node::placement::Planning;
 use trine_core::node::repair::ScrubTiming;
 use trine_core::node::start::Start;
 use trine_core::node::{Replica, Roster, Setup, Timing};
+use trine_protocol::placement::Ring;
 use trine_storage::{Recovered, StateDisk, read_records, redis};
 
 use crate::api::native::Outbox;
@@ -65,6 +66,7 @@ impl SharedResources {
         inboxes: &[Arc<Inbox>],
         stop: &CancellationToken,
     ) -> (JoinSet<()>, Vec<GroupHandle>) {
+        let ring = Arc::new(Ring::new(inboxes.len() as u32).expect("the start has checked the number of groups"));
         let mut tasks = JoinSet::new();
         let mut groups = Vec::new();
         for ((number, replica), inbox) in (0..).zip(replicas).zip(inboxes) {
@@ -92,7 +94,10 @@ impl SharedResources {
                 work,
                 last_move,
                 received_roster: self.received_roster.clone(),
-                main_memory: self.redis.clone().map(|server| main_memory::start(group, server, Arc::clone(inbox))),
+                main_memory: self
+                    .redis
+                    .clone()
+                    .map(|server| main_memory::start(group, Arc::clone(&ring), server, Arc::clone(inbox))),
                 meter: Meter::new(group),
                 queue_metrics: self.queue_metrics.clone(),
                 latencies: Latencies::default(),

@@ -317,6 +317,8 @@ bugs! {
         DroppedNoticeSwallowed,
         /// Main memory stays authoritative for a key with a time to live after the key is flushed to Redis.
         ExpiringKeyIgnoresRedis,
+        /// Values still move to Redis while the group is copying them out of it.
+        StoredWhileLeavingRedis,
         /// Copies that were made while a value was on its way to Redis are never compared with Redis.
         NoRefreshAfterFlush,
         /// A read fetches another program's write from Redis before its notice arrives, and older copies then count as

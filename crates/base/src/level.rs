@@ -112,6 +112,8 @@ pub const REPAIRS: u32 = 5;
 pub const OFFERED_SESSIONS: u32 = 5;
 /// From here on, a consumer may hold several suspects, and a declined message stays ready for other consumers.
 pub const QUEUE_RULES_V6: u32 = 6;
+/// From here on, the log decides the keys of coordination even with Redis as main memory, and a group can leave Redis.
+pub const REDIS_STAGES: u32 = Command::LeaveRedis.level();
 /// The level after the highest. Tests and the simulator rehearse an upgrade to it.
 pub const REHEARSAL: u32 = HIGHEST + 1;
 

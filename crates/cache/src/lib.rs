@@ -138,13 +138,14 @@ pub use config::{Config, LINE_OVERHEAD_BYTES};
 pub use eviction::Visits;
 pub use home::{
     Committed, Fetched, Home, HomeOut, HomeTurn, LeaderView, Lifetime, Proposal, RedisAnswer, RedisCall, RedisStatus,
-    Room, StoreRefusal,
+    Room, ScanPage, ScannedKey, StoreRefusal,
 };
 pub use journal::JournalRecord;
 pub use line::{ByState, Found, Line, LineChange, Lines};
+pub use memory::coordination::{LOCK_TOKEN_BYTES_MAX, may_be_lock_token};
 pub use memory::{
-    Applied, BLOB_BYTES_MIN, Batch, BatchDone, BlobRef, Cell, Command, Evictable, Lacking, MEMBER_PREFIX, Memory, Own,
-    Owner, REDIS_KEY, Summary, WriteBack, WriteDone,
+    Applied, BLOB_BYTES_MIN, Batch, BatchDone, BlobRef, Cell, Command, Evictable, Import, Lacking, MEMBER_PREFIX,
+    Memory, Own, Owner, REDIS_KEY, RedisStage, Summary, WriteBack, WriteDone,
 };
 pub use message::{BusMessage, LeaseTag, OwnerMark, Snooped, ToHome, ToNode, Versioned, WriteId};
 pub use mutation::{Combined, Expires, Mutation, MutationKind};

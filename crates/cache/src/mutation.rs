@@ -16,6 +16,7 @@ use trine_protocol::queue::LockStep;
 use trine_protocol::{Error, ErrorCode};
 
 use super::clocks::EPHEMERAL_BASE;
+use super::memory::coordination::{is_coordination, is_lock};
 use super::memory::expiry_of_grant;
 use super::message::Versioned;
 use super::steps::Steps;
@@ -197,6 +198,12 @@ impl Mutation {
         self.only_if != OnlyIf::Anything || is_addition || self.keeps_ttl()
     }
 
+    /// Whether it is a put that takes a lock, as Django's `cache.lock` does.
+    pub(crate) fn takes_lock(&self) -> bool {
+        let MutationKind::Put { value, content_type, .. } = &self.kind else { return false };
+        is_lock(value, content_type.as_bytes()) && self.only_if == OnlyIf::Absent
+    }
+
     /// Whether it is a put that asks to keep the key's time to live.
     pub fn keeps_ttl(&self) -> bool {
         matches!(self.kind, MutationKind::PutKeepingTtl { .. })
@@ -331,6 +338,12 @@ impl NewValue {
             Expires::Never | Expires::In(_) | Expires::SetTtl(_) => 0,
         };
         Versioned { version, value: self.value, content_type: self.content_type, expires_ms }
+    }
+
+    /// Whether coordination rests on a key with this value.
+    pub(crate) fn is_coordination(&self, key: &str) -> bool {
+        let expires_ms = if let Expires::At(expires_ms) = self.expires { expires_ms } else { 0 };
+        is_coordination(key, self.value.as_deref().unwrap_or_default(), self.content_type.as_bytes(), expires_ms)
     }
 
     /// Bytes that it takes in memory.

@@ -188,6 +188,7 @@ bank! {
     OnlyNewestReadAnswered 0 10 distant_nodes "Trine 0.1.0: no miss is answered above 120 ms of round trip";
     DroppedNoticeSwallowed 128 10 failing_redis "redis-rs 1.2: the error of a full channel of pushes is discarded";
     ExpiringKeyIgnoresRedis 2 10 shared_redis "Trine 0.1.0: a key that expires hides outside writes";
+    StoredWhileLeavingRedis 0 10 leaving_redis "Redis' SCAN: a key that arrives behind the cursor is not returned";
     NoRefreshAfterFlush 379 10 shared_redis "Trine 0.1.0: an outside write right after a store is never seen";
     ReadHidesOutsideWrite 35 10 shared_redis "Trine itself: a copy stays stale after another node has read the new value";
     OutsideVersionRepeats 0 10 shared_redis "Trine 0.1.0: a compare-and-swap overwrites what its caller never saw";
@@ -539,7 +540,24 @@ fn late_redis(swarm: &mut Swarm) {
     swarm.groups = 1;
     swarm.weights = [1, 1, 8];
     swarm.names_per_group = 1;
-    swarm.redis = Some(RedisFaults { late_per_mille: 200, late_us_max: 4_000_000, outage: None, reset: Some(700_000) });
+    swarm.redis = Some(RedisFaults {
+        late_per_mille: 200,
+        late_us_max: 4_000_000,
+        outage: None,
+        reset: Some(700_000),
+        is_left: false,
+    });
+}
+
+/// The operator leaves a slow Redis, so clients write while its keys are scanned.
+fn leaving_redis(swarm: &mut Swarm) {
+    swarm.groups = 1;
+    swarm.weights = [1, 1, 8];
+    swarm.redis =
+        Some(RedisFaults { late_per_mille: 500, late_us_max: 200_000, outage: None, reset: None, is_left: true });
+    swarm.full_memory = false;
+    swarm.hazards.outside_keys = 0;
+    swarm.hazards.redis_full_us = None;
 }
 
 /// Clients that keep copies of one key in their client-side caches.
@@ -709,7 +727,7 @@ fn shared_redis(swarm: &mut Swarm) {
     steady(swarm);
     swarm.weights = [0, 0, 1];
     swarm.think_us_max = 100_000;
-    swarm.redis = Some(RedisFaults { late_per_mille: 0, late_us_max: 0, outage: None, reset: None });
+    swarm.redis = Some(RedisFaults { late_per_mille: 0, late_us_max: 0, outage: None, reset: None, is_left: false });
     swarm.hazards.outside_keys = 25;
 }
 

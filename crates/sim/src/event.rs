@@ -54,6 +54,8 @@ pub(crate) enum Event {
     Near(NearEvent),
     /// Something happens to Redis, or to a message on its way there.
     Redis(RedisEvent),
+    /// The operator takes a step on the way back from Redis.
+    LeaveRedis,
     /// A fault strikes.
     Fault(Fault),
     /// A body may be damaged, and the rebuilds of damaged nodes go on.

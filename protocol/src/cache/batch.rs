@@ -13,7 +13,8 @@ use crate::spec::{Needs, Spec, specs};
 /// in their order. Below feature level 3 each write takes its own entry, and no value is evictable.
 ///
 /// Errors: with `atomic`, the error of the first write that fails, and nothing is written; `NotColocated`;
-/// `InvalidArgument` if a key is named twice, below feature level 3, or for a condition if Redis is main memory.
+/// `InvalidArgument` if a key is named twice, below feature level 3, or for a condition among several writes if
+/// Redis is main memory.
 #[derive(Clone, Debug, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct WriteKeys {
     /// 1 to [`crate::limits::MULTI_MAX`] writes, with values of [`crate::limits::MULTI_BYTES_MAX`] bytes in total.

@@ -9,6 +9,7 @@ mod batch;
 mod copies;
 mod lifetime;
 mod owners;
+mod redis;
 mod write;
 
 use std::fmt;
@@ -24,6 +25,7 @@ pub use batch::*;
 pub use copies::*;
 pub use lifetime::*;
 pub use owners::*;
+pub use redis::*;
 pub use write::*;
 
 /// State of a line in the cache of the asked node.

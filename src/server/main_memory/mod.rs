@@ -34,20 +34,24 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use tokio::sync::mpsc;
 use tokio::time::Sleep;
-use trine_common::clock;
-use trine_core::cache::{Fetched, Lifetime, RedisAnswer, RedisCall, StoreRefusal, Versioned};
+use trine_core::cache::RedisAnswer;
 use trine_core::ids::{GroupId, Term};
 use trine_core::node::effect::Input;
-use trine_core::node::redis::{MainMemory, MainMemoryEvent};
-use trine_protocol::cache::Version;
+use trine_core::node::redis::{MainMemory, MainMemoryEvent, RedisSettings};
+use trine_protocol::cache::ListKeys;
+use trine_protocol::placement::Ring;
 use trine_protocol::small_code::boxed;
-use trine_storage::redis::{Connection, Fence, MemoryError, Push, Server, Stored};
+use trine_storage::redis::{Connection, Fence, MemoryError, Push, Server};
 
 use super::inbox::Inbox;
 
+use calls::{Link, Performed, perform};
 use expiries::Expiries;
+use listings::{KeyChange, Listings};
 
+mod calls;
 mod expiries;
+mod listings;
 
 /// Pause between a failed or lost connection and the next attempt.
 const RETRY_AFTER: Duration = Duration::from_millis(200);
@@ -61,6 +65,8 @@ const PULSE_EVERY: Duration = Duration::from_millis(250);
 /// After this long without an answer to a pulse, reports from Redis may be getting lost.
 const SILENT_AFTER: Duration = Duration::from_secs(1);
 
+/// Pause between two checks of the settings, which an operator can change at any time.
+const SETTINGS_EVERY: Duration = Duration::from_secs(5);
 /// Pause between two scans for the leftovers of deleted values in Redis.
 const TIDY_EVERY: Duration = Duration::from_secs(1);
 
@@ -68,32 +74,30 @@ const TIDY_EVERY: Duration = Duration::from_secs(1);
 static CONNECTIONS: AtomicU64 = AtomicU64::new(0);
 
 /// Starts the task of one group, which exits when the sender is dropped.
-pub(super) fn start(group: GroupId, server: Server, inbox: Arc<Inbox>) -> mpsc::UnboundedSender<MainMemory> {
+pub(super) fn start(
+    group: GroupId,
+    ring: Arc<Ring>,
+    server: Server,
+    inbox: Arc<Inbox>,
+) -> mpsc::UnboundedSender<MainMemory> {
     let (sender, orders) = mpsc::unbounded_channel();
-    tokio::spawn(boxed(Task { group, server, inbox, orders, logged: String::new(), warned: Vec::new() }.run()));
+    let (logged, settings) = Default::default();
+    tokio::spawn(boxed(Task { group, ring, server, inbox, orders, logged, settings, listings: None }.run()));
     sender
-}
-
-type Calls = FuturesUnordered<Pin<Box<dyn Future<Output = Performed> + Send>>>;
-
-/// The result of a call.
-struct Performed {
-    answer: RedisAnswer,
-    /// For the connection's owner and the log; the answer has its text.
-    error: Option<MemoryError>,
-    /// When the value that was read expires in Redis, on the monotonic clock.
-    expires_us: Option<u64>,
 }
 
 struct Task {
     group: GroupId,
+    ring: Arc<Ring>,
     server: Server,
     inbox: Arc<Inbox>,
     orders: mpsc::UnboundedReceiver<MainMemory>,
     /// The last error that was logged; a repeated error is logged once.
     logged: String,
-    /// The last warnings about the configuration of Redis.
-    warned: Vec<String>,
+    /// The settings of Redis that were logged last.
+    settings: RedisSettings,
+    /// Those of the last connection of this term.
+    listings: Option<Arc<Listings>>,
 }
 
 /// Why a term is no longer served.
@@ -112,6 +116,7 @@ impl Task {
                 None => self.change(None).await,
                 Some(term) => self.serve(term).await,
             };
+            self.listings = None;
             match change {
                 Change::Serve(term) => served = term,
                 Change::Stop => return,
@@ -133,9 +138,10 @@ impl Task {
             match connected {
                 Ok((connection, fence)) => {
                     self.logged.clear();
-                    self.warn(&connection);
+                    let listings = Arc::clone(self.listings.insert(Arc::new(Listings::new())));
+                    let link = Link { connection, group: self.group, fence, ring: Arc::clone(&self.ring), listings };
                     self.report(term, MainMemoryEvent::Opened);
-                    if let Some(change) = self.converse(term, Arc::new(connection), fence, &mut pushes).await {
+                    if let Some(change) = self.converse(term, &link, &mut pushes).await {
                         return change;
                     }
                     self.report(term, MainMemoryEvent::Lost);
@@ -143,9 +149,7 @@ impl Task {
                 Err(error) => {
                     self.log(&error);
                     pause = retry_after(&error);
-                    if matches!(error, MemoryError::Refused(_)) {
-                        self.report(term, MainMemoryEvent::Refused(error.to_string()));
-                    }
+                    self.report(term, MainMemoryEvent::Failed(error.to_string()));
                 }
             }
             tokio::select! {
@@ -167,17 +171,36 @@ impl Task {
         }
     }
 
-    fn warn(&mut self, connection: &Connection) {
-        let warnings = &connection.durability.warnings;
-        for warning in warnings.iter().filter(|warning| !self.warned.contains(warning)) {
-            tracing::warn!(group = %self.group, "{warning}");
+    fn report_settings(&mut self, term: Term, settings: RedisSettings) {
+        for risk in settings.risks.iter().filter(|risk| !self.settings.risks.contains(risk)) {
+            tracing::warn!(group = %self.group, "{risk}");
         }
-        self.warned.clone_from(warnings);
+        for safe in settings.unchecked.iter().filter(|safe| !self.settings.unchecked.contains(safe)) {
+            tracing::warn!(group = %self.group, "cannot check whether Redis has {safe}");
+        }
+        self.settings.clone_from(&settings);
+        self.report(term, MainMemoryEvent::Settings(settings));
+    }
+
+    fn report_writes(&self, term: Term, link: &Link, mut keys: Vec<String>) {
+        keys.retain(|key| link.is_of_group(key));
+        keys.iter().for_each(|key| link.listings.note(key, KeyChange::Unknown));
+        if !keys.is_empty() {
+            self.report(term, MainMemoryEvent::Said(RedisAnswer::Outside(keys)));
+        }
+    }
+
+    fn list_without_redis(&self, term: Term, ticket: u64, list: &ListKeys) {
+        let page = self.listings.as_ref().and_then(|listings| listings.remembered_page(list));
+        self.report(term, MainMemoryEvent::Listed(ticket, page.ok_or_else(|| "Redis cannot be reached".to_owned())));
     }
 
     /// Waits for an order that changes which term is served.
     async fn change(&mut self, served: Option<Term>) -> Change {
         while let Some(order) = self.orders.recv().await {
+            if let MainMemory::List(term, ticket, list) = &order {
+                self.list_without_redis(*term, *ticket, list);
+            }
             let next = served_after(served, &order);
             if next != served {
                 return Change::Serve(next);
@@ -187,19 +210,14 @@ impl Task {
     }
 
     /// Serves one term over one connection. Returns None if the connection is lost.
-    async fn converse(
-        &mut self,
-        term: Term,
-        connection: Arc<Connection>,
-        fence: Fence,
-        pushes: &mut mpsc::Receiver<Push>,
-    ) -> Option<Change> {
-        let group = self.group;
-        let next_pulse = || Box::pin(pulse(Arc::clone(&connection), group, fence));
-        let mut calls = Calls::new();
+    async fn converse(&mut self, term: Term, link: &Link, pushes: &mut mpsc::Receiver<Push>) -> Option<Change> {
+        let next_pulse = || Box::pin(pulse(link));
+        let mut calls = FuturesUnordered::new();
+        let mut lists = FuturesUnordered::new();
+        let mut checking = Box::pin(settings_after(link, Duration::ZERO));
         let mut pulse = next_pulse();
         let mut patience = Box::pin(tokio::time::sleep(SILENT_AFTER));
-        let mut tidying = Box::pin(tidy(Arc::clone(&connection), group));
+        let mut tidying = Box::pin(tidy(&link.connection, link.group));
         let mut silent = false;
         let mut expiries = Expiries::default();
         loop {
@@ -207,8 +225,10 @@ impl Task {
             tokio::select! {
                 order = self.orders.recv() => match order {
                     None => return Some(Change::Stop),
-                    Some(MainMemory::Call(of, call)) if of == term => {
-                        calls.push(Box::pin(perform(Arc::clone(&connection), self.group, fence, call)));
+                    Some(MainMemory::Call(of, call)) if of == term => calls.push(perform(link, call)),
+                    Some(MainMemory::List(of, ticket, list)) if silent => self.list_without_redis(of, ticket, &list),
+                    Some(MainMemory::List(of, ticket, list)) if of == term => {
+                        lists.push(async move { (ticket, link.listings.page(link, &list).await) });
                     }
                     Some(order) => {
                         let next = served_after(Some(term), &order);
@@ -229,11 +249,19 @@ impl Task {
                         }
                     }
                 }
+                Some((ticket, page)) = lists.next(), if !lists.is_empty() => {
+                    self.report(term, MainMemoryEvent::Listed(ticket, page.map_err(|error| error.to_string())));
+                }
+                settings = &mut checking => {
+                    self.report_settings(term, settings);
+                    checking = Box::pin(settings_after(link, SETTINGS_EVERY));
+                }
                 reply = pulse_reply(&mut pulse, &mut patience, silent) => match reply {
                     Some(Ok(())) => {
                         if std::mem::take(&mut silent) {
                             self.report(term, MainMemoryEvent::Heard);
                         }
+                        link.listings.drop_unused();
                         pulse = next_pulse();
                         patience = Box::pin(tokio::time::sleep(SILENT_AFTER));
                     }
@@ -248,7 +276,7 @@ impl Task {
                     }
                 },
                 push = pushes.recv(), if has_room => match push {
-                    Some(Push::Outside(keys)) => self.report(term, MainMemoryEvent::Said(RedisAnswer::Outside(keys))),
+                    Some(Push::Outside(keys)) => self.report_writes(term, link, keys),
                     Some(Push::Emptied) => self.report(term, MainMemoryEvent::Said(RedisAnswer::All)),
                     Some(Push::Lost) | None => return None,
                 },
@@ -261,7 +289,7 @@ impl Task {
 
 /// The pause between an error and the next attempt.
 fn retry_after(error: &MemoryError) -> Duration {
-    if matches!(error, MemoryError::Refused(_)) { RETRY_REFUSED_AFTER } else { RETRY_AFTER }
+    if matches!(error, MemoryError::Refused(_) | MemoryError::Unusable(_)) { RETRY_REFUSED_AFTER } else { RETRY_AFTER }
 }
 
 /// The term to serve after an order.
@@ -269,7 +297,7 @@ fn served_after(served: Option<Term>, order: &MainMemory) -> Option<Term> {
     match order {
         MainMemory::Open(term) => Some(*term),
         MainMemory::Close => None,
-        MainMemory::Call(..) => served,
+        MainMemory::Call(..) | MainMemory::List(..) => served,
     }
 }
 
@@ -288,13 +316,18 @@ async fn connect(
 }
 
 /// Sends the next pulse, after a pause.
-async fn pulse(connection: Arc<Connection>, group: GroupId, fence: Fence) -> Result<(), MemoryError> {
+async fn pulse(link: &Link) -> Result<(), MemoryError> {
     tokio::time::sleep(PULSE_EVERY).await;
-    connection.pulse(group, fence).await
+    link.connection.pulse(link.group, link.fence).await
+}
+
+async fn settings_after(link: &Link, pause: Duration) -> RedisSettings {
+    tokio::time::sleep(pause).await;
+    link.connection.settings().await
 }
 
 /// Removes the leftovers in Redis of values that others have deleted, a few keys at a time. Never returns.
-async fn tidy(connection: Arc<Connection>, group: GroupId) {
+async fn tidy(connection: &Connection, group: GroupId) {
     // All groups have the same Redis, so group 0 does this for them all.
     if group.0 > 0 {
         std::future::pending::<()>().await;
@@ -327,48 +360,4 @@ async fn pulse_reply(
         alive = pulse => Some(alive),
         () = patience, if !silent => None,
     }
-}
-
-/// Whether the log removes this value before Redis does. That holds for every value with a time to live that Trine has
-/// written, unless another program has shortened it. Such values would only fill the table of [`Expiries`].
-/// `ends_in_log` is the version that the log will expire, and the milliseconds until then.
-fn log_ends_it_first(ends_in_log: Option<(Version, u64)>, version: Version, left_in_redis_ms: u64) -> bool {
-    ends_in_log.is_some_and(|(in_log, left_in_log_ms)| in_log == version && left_in_log_ms <= left_in_redis_ms)
-}
-
-/// Performs one call.
-async fn perform(connection: Arc<Connection>, group: GroupId, fence: Fence, call: RedisCall) -> Performed {
-    let mut expires_us = None;
-    let (answer, error) = match call {
-        RedisCall::Fetch { ticket, key, version, ends_in_log } => {
-            let read = connection.read(group, fence, &key, version).await;
-            let error = read.as_ref().err().cloned();
-            let result = read.map_err(|error| error.to_string()).map(|stored| {
-                let Stored { value, version, has_version, content_type, lifetime } = stored;
-                if let Lifetime::Left(left_ms) = lifetime
-                    && !log_ends_it_first(ends_in_log, version, left_ms)
-                {
-                    expires_us = Some(clock::mono_us().saturating_add(left_ms.saturating_mul(1_000)));
-                }
-                Fetched { value: Versioned { content_type, ..Versioned::new(version, value) }, has_version, lifetime }
-            });
-            (RedisAnswer::Fetched { ticket, key, result }, error)
-        }
-        RedisCall::Store { key, value, lifetime } => {
-            let bytes = value.value.as_ref().map(|bytes| (bytes, value.content_type.as_str()));
-            let written = connection.write(group, fence, &key, bytes, value.version, lifetime).await;
-            let error = written.as_ref().err().cloned();
-            let result = written.map_err(|error| match error {
-                MemoryError::Full(_) => StoreRefusal::Full,
-                _ => StoreRefusal::Key,
-            });
-            (RedisAnswer::Stored { key, version: value.version, result }, error)
-        }
-        RedisCall::Expire { ticket, key, version } => {
-            let expired = connection.expire(group, fence, &key, version).await;
-            let error = expired.as_ref().err().cloned();
-            (RedisAnswer::Expired { ticket, key, result: expired.map_err(|error| error.to_string()) }, error)
-        }
-    };
-    Performed { answer, error, expires_us }
 }

@@ -63,10 +63,14 @@ impl Router {
             began_us: clock::mono_us(),
             tally: Mutex::default(),
         };
-        let mut results = join_all((0..self.ring.groups()).map(|group| deletion.in_group(group))).await;
+        let level = self.node.standing.roster.borrow().level();
+        let mut results = deletion.in_groups(level >= level::ENDS_FILLS).await;
         // A key leaves the log only once Redis has it. With Redis first, a key could move there after the scan, and
         // leave the log before its group is listed.
-        if let Some(redis) = &self.node.redis {
+        if self.node.redis.is_some() && level >= level::REDIS_STAGES {
+            results.extend(deletion.in_groups(false).await);
+        } else if let Some(redis) = &self.node.redis {
+            // An older leader does not list the keys in Redis.
             let deleting = tokio::time::timeout(deletion.rest().deadline, deletion.in_redis(redis));
             results.push(deleting.await.unwrap_or_else(|_| Err(out_of_time())));
         }
@@ -89,10 +93,15 @@ impl Deletion<'_> {
         if self.rest().deadline > self.options.deadline / 10 { Ok(()) } else { Err(out_of_time()) }
     }
 
-    async fn in_group(&self, group: u32) -> Result<(), Error> {
+    /// With `ends_fills`, it deletes the keys that the log has or is about to get. Otherwise it deletes the listed keys.
+    async fn in_groups(&self, ends_fills: bool) -> Vec<Result<(), Error>> {
+        join_all((0..self.router.ring.groups()).map(|group| self.in_group(group, ends_fills))).await
+    }
+
+    async fn in_group(&self, group: u32, ends_fills: bool) -> Result<(), Error> {
         let mut after = String::new();
         loop {
-            match self.page(group, after.clone()).await {
+            match self.page(group, after.clone(), ends_fills).await {
                 Err(error) if error.code == ErrorCode::NotReady && self.check_time().is_ok() => {
                     tokio::time::sleep(Duration::from_millis(100)).await;
                 }
@@ -107,9 +116,9 @@ impl Deletion<'_> {
         }
     }
 
-    async fn page(&self, group: u32, after: String) -> Result<Keys, Error> {
+    async fn page(&self, group: u32, after: String, ends_fills: bool) -> Result<Keys, Error> {
         let (router, prefix) = (self.router, self.prefix.clone());
-        if router.node.standing.roster.borrow().level() < level::ENDS_FILLS {
+        if !ends_fills {
             return answer::<ListKeys>(router.execute(ListKeys { group, prefix, after }.into(), self.rest()).await?);
         }
         answer::<EndFills>(router.execute(EndFills { group, prefix, after }.into(), self.rest()).await?)

@@ -25,6 +25,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use trine_common::clock;
 use trine_common::gateway::inquiry::{Activity, Inquired, Question, Report};
+use trine_common::gateway::vitals::RedisVitals;
 use trine_common::gateway::{CallOptions, Gateway, Pushes};
 use trine_common::metrics::{self, Refused};
 use trine_core::cache::Versioned;
@@ -57,7 +58,7 @@ use super::standing::Standing;
 use super::{disk, hangs};
 
 use declare::Declaration;
-use writes::{Writes, keys_written};
+use writes::{Writes, all_written, keys_written};
 
 mod all_nodes;
 mod declare;
@@ -255,8 +256,15 @@ impl NodeGateway {
     fn activity(&self) -> Activity {
         let groups = self.router.groups.iter().map(|group| group.health.borrow().counts).collect();
         let NodeInfo { examiner, standing, .. } = &self.router.node;
-        let vitals = examiner.vitals(&self.router.storage, standing.copies_meant(), self.repairs());
+        let vitals = examiner.vitals(&self.router.storage, standing.copies_meant(), self.repairs(), self.redis());
         Activity { requests: metrics::node().answers(), groups, vitals, reads: Some(metrics::node().reads()) }
+    }
+
+    fn redis(&self) -> Vec<RedisVitals> {
+        let groups = (0..).zip(&self.router.groups);
+        groups
+            .filter_map(|(group, handle)| Some(RedisVitals::of(group, handle.health.borrow().redis.as_deref()?)))
+            .collect()
     }
 
     /// Adds a sample to the node's timeline.
@@ -486,13 +494,13 @@ impl Gateway for NodeGateway {
                 }
                 Err(error) => Call::refused(error),
             },
-            Request::WriteKeys(keys @ WriteKeys { atomic: true, .. }) => {
+            Request::WriteKeys(keys @ WriteKeys { atomic: true, .. }) if !self.router.is_single_for_redis(&keys) => {
                 Call::One(self.router.submit(keys.into(), &CallOptions { session: None, ..options.clone() }))
             }
             Request::WriteKeys(keys) => match keys.check() {
                 Ok(()) => {
                     let writes = self.router.submit_writes(keys.writes, keys.evictable, &options);
-                    Call::Writes(Box::new(writes), keys_written)
+                    Call::Writes(Box::new(writes), if keys.atomic { all_written } else { keys_written })
                 }
                 Err(error) => Call::refused(error),
             },

@@ -39,7 +39,24 @@ pub(super) fn keys_written(results: Vec<Result<Written, Error>>) -> Result<Respo
     }
 }
 
+/// The answer to an atomic `WriteKeys`, which fails as a whole.
+pub(super) fn all_written(results: Vec<Result<Written, Error>>) -> Result<Response, Error> {
+    match results.iter().find_map(|result| result.as_ref().err()) {
+        Some(error) => Err(error.clone()),
+        None => Ok(Response::WriteKeys(KeysWritten { results })),
+    }
+}
+
 impl Router {
+    /// Whether a batch is one write with a condition that may need Redis. That write is atomic by itself too.
+    pub(super) fn is_single_for_redis(&self, batch: &WriteKeys) -> bool {
+        matches!(batch.writes.as_slice(), [write] if self.may_need_redis(write))
+    }
+
+    fn may_need_redis(&self, write: &KeyWrite) -> bool {
+        self.node.redis.is_some() && write.only_if() != OnlyIf::Anything
+    }
+
     pub(super) fn submit_writes(&self, writes: Vec<KeyWrite>, evictable: bool, options: &CallOptions) -> Writes {
         let options = CallOptions { session: None, ..options.clone() };
         let later = writes.into_iter().enumerate().collect();
@@ -51,8 +68,7 @@ impl Router {
     fn goes_alone(&self, write: &KeyWrite) -> bool {
         // By itself, a write whose lock is in another group gets its error.
         let is_astray = |lock: &str| self.ring.group_of_lock(lock) != self.ring.group_of_key(write.key());
-        (self.node.redis.is_some() && write.only_if() != OnlyIf::Anything)
-            || write.if_token().is_some_and(|grant| is_astray(&grant.lock))
+        self.may_need_redis(write) || write.if_token().is_some_and(|grant| is_astray(&grant.lock))
     }
 }
 

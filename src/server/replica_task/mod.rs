@@ -36,7 +36,7 @@ use trine_core::ids::{GroupId, Index, Now, ReplicaId};
 use trine_core::ledger::Usage;
 use trine_core::node::effect::{Checkpoint, Effects, Fetch, Input, SnapshotIo, Write};
 use trine_core::node::placement::GroupReport;
-use trine_core::node::redis::MainMemory;
+use trine_core::node::redis::{MainMemory, RedisReport};
 use trine_core::node::{Replica, Roster};
 use trine_core::raft::{self, Raft};
 use trine_protocol::cluster::{GroupStatus, Role};
@@ -180,6 +180,8 @@ pub(super) struct GroupHealth {
     pub(super) counts: GroupCounts,
     /// The repairs at that measurement.
     pub(super) repair: Arc<RepairSample>,
+    /// The state of Redis at that measurement, if this node led then.
+    pub(super) redis: Option<Arc<RedisReport>>,
 }
 
 impl GroupHealth {
@@ -198,6 +200,7 @@ impl GroupHealth {
             queues: Arc::default(),
             counts: GroupCounts::default(),
             repair: Arc::default(),
+            redis: None,
         }
     }
 }
@@ -401,12 +404,15 @@ impl<D: Disk> Shell<D> {
         let usage = sample.as_ref().map(|sample| sample.usage.as_slice().into());
         let queues = sample.as_ref().and_then(|sample| sample.queues.clone());
         let mut repair = Arc::clone(&self.health.borrow().repair);
+        let mut redis = self.health.borrow().redis.clone();
         if let Some(sample) = &sample {
             sample.repair.log_changes(self.group, &repair);
             repair = Arc::clone(&sample.repair);
+            redis.clone_from(&sample.redis);
         }
         let health = GroupHealth {
             repair,
+            redis,
             counts: sample.as_ref().map_or_else(|| self.health.borrow().counts, |sample| sample.counts(now)),
             usage: usage.unwrap_or_else(|| Arc::clone(&self.health.borrow().usage)),
             queues: queues.unwrap_or_else(|| Arc::clone(&self.health.borrow().queues)),

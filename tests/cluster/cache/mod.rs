@@ -15,6 +15,8 @@
 //! | `owner` | a dirty line of a dead node is refused, and comes back with the node |
 //! | `redis` | with Redis as main memory, writes by other programs are seen by every node, and writes during an outage arrive later |
 //! | `redis_faults` | a Redis that is silent, a replica, full or written by others leaves no old copy and no unnoticed write |
+//! | `redis_leaving` | a cluster can stop using Redis, and keeps every value and its expiry |
+//! | `redis_limits` | Redis decides the users' keys, and nothing that coordination rests on |
 //! | `write_through` | by default a write survives the loss of its node, and the writes of a hot key share entries |
 
 mod eviction;
@@ -31,4 +33,6 @@ mod owner;
 mod prefixes;
 mod redis;
 mod redis_faults;
+mod redis_leaving;
+mod redis_limits;
 mod write_through;

@@ -1,15 +1,13 @@
 //! Redis as main memory, with a real `redis-server`.
 
-use std::time::Duration;
-
 use trine_protocol::ErrorCode;
 use trine_protocol::cache::{OnlyIf, Source};
 use trine_testkit::cluster::{Cluster, NODES};
-use trine_testkit::ports::LOCK_HTTP;
 use trine_testkit::redis::Redis;
 use trine_testkit::sandbox::Sandbox;
-use trine_testkit::{http, wait};
+use trine_testkit::wait;
 
+use super::redis_limits::reports;
 use crate::TRINE;
 
 /// The value that Redis has for a key of the cache.
@@ -17,7 +15,7 @@ fn value(redis: &Redis, key: &str) -> String {
     redis.cli(&["GET", &format!("db:main_memory:{key}")])
 }
 
-async fn reaches(redis: &Redis, key: &str, expected: &str) {
+pub(super) async fn reaches(redis: &Redis, key: &str, expected: &str) {
     let written_back = async || (value(redis, key) == expected).then_some(());
     wait::until("a value in Redis", wait::PATIENCE, written_back).await;
 }
@@ -124,18 +122,13 @@ async fn a_cluster_starts_without_its_redis_says_so_and_goes_on_when_it_comes() 
     let mut redis = Redis::stopped();
     let sandbox = Sandbox::new(TRINE);
     let _up = sandbox.up(&["--main-memory", &redis.url()]);
-    let refusal = wait::until("a node that says why it is not ready", Duration::from_secs(30), async || {
-        let answers = (1..=NODES).filter_map(|node| http::get(sandbox.address(LOCK_HTTP, node), "/readyz").ok());
-        answers.into_iter().find(|answer| answer.text().contains("Redis"))
-    })
-    .await;
-    assert_eq!(refusal.status, 503, "{refusal:?}");
+    sandbox.ready(&[1, 2, 3]).await;
+    reports(&sandbox, "doctor", "No value has gone to Redis yet").await;
     // Queue and lock need no Redis.
     let client = sandbox.patient_client(&[1]).await;
     client.enqueue("q", "message").await.unwrap();
-    redis.start();
-    sandbox.ready(&[1, 2, 3]).await;
     client.put("key", "value").await.unwrap();
+    redis.start();
     reaches(&redis, "key", "value").await;
 }
 

@@ -217,20 +217,10 @@ async fn a_right_that_redis_refuses_is_named_in_the_status_and_once_in_the_log()
     let mut cluster = Cluster::start_in(Sandbox::new(TRINE), &["--main-memory", &redis.url()]).await;
     let allowed = ["~db:main_memory:*", "~trine:cluster", "~trine:fence:*", "~trine:line:*"];
     assert_eq!(redis.cli(&[&["ACL", "SETUSER", "default", "resetkeys"], &allowed[..]].concat()), "OK");
-    for group in 0..GROUPS {
-        let named = async || {
-            for node in 1..=NODES {
-                if cluster.sandbox.group(node, group).await?.why_not_ready.contains("'trine:pulse'") {
-                    return Some(());
-                }
-            }
-            None
-        };
-        wait::until("the missing right in the status", wait::PATIENCE, named).await;
-    }
+    super::redis_limits::reports(&cluster.sandbox, "status", "'trine:pulse'").await;
     tokio::time::sleep(ASKED_AGAIN_AFTER).await;
     let logged = |node| cluster.node(node).printed().matches("'trine:pulse'").count();
     assert_eq!((1..=NODES).map(logged).sum::<usize>(), GROUPS as usize, "once for each group");
     assert_eq!(redis.cli(&["ACL", "SETUSER", "default", "allkeys"]), "OK");
-    cluster.sandbox.ready(&[1, 2, 3]).await;
+    cluster.sandbox.patient_client(&[1]).await.get("k").await.unwrap();
 }

@@ -29,6 +29,7 @@ use trine_protocol::cache::{KeyWrite, OnlyIf, WriteKeys};
 use super::directory::{BusRequest, Phase, RequestKind, Transaction};
 use super::evict::Fits;
 use super::{Home, HomeTurn, expiry};
+use crate::memory::coordination::is_coordination;
 use crate::memory::{Batch, BatchDone, size_of};
 use crate::message::WriteId;
 
@@ -111,6 +112,12 @@ impl Home {
         let mut waiting: Vec<Payer> = Vec::new();
         for (id, batch, payer) in std::mem::take(&mut self.batches.arrived) {
             let writes = &batch.request.writes;
+            if turn.memory.is_backed_by_redis() && !writes.iter().all(is_for_the_log) {
+                // Nothing is evicted, so the log checks the space.
+                let bytes_max = Some(self.bytes_max_for(true) as u64);
+                self.admit(turn, id, Batch { bytes_max, ..batch }, &payer);
+                continue;
+            }
             let growth = |write: &KeyWrite| turn.memory.growth(write.key(), size_of(write), &payer).more;
             if waiting.contains(&payer) && writes.iter().any(|write| growth(write) > 0) {
                 self.batches.arrived.push_back((id, batch, payer));
@@ -226,4 +233,9 @@ impl Home {
         }
         self.after_commit(turn);
     }
+}
+
+/// Whether a write adds no value that has to wait for Redis.
+fn is_for_the_log(write: &KeyWrite) -> bool {
+    write.put().is_none_or(|put| is_coordination(&put.key, &put.value, put.content_type.as_bytes(), 0))
 }

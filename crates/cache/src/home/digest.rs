@@ -19,10 +19,11 @@ impl Hash for Home {
             busy,
             fill_deadlines,
             redis,
+            stage,
             batches,
             eviction,
         } = self;
         (node, term, elected_us, last_transaction, eviction).hash(hasher);
-        (leases, directory, last_recalled, busy, fill_deadlines, redis, batches).hash(hasher);
+        (leases, directory, last_recalled, busy, fill_deadlines, redis, stage, batches).hash(hasher);
     }
 }

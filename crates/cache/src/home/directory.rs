@@ -77,6 +77,8 @@ pub(super) enum RequestKind {
     },
     /// The home's own: Redis may have another value than the copies.
     Refresh,
+    /// The home's own: the log takes the value over from Redis.
+    Import,
     /// The home's own: the directory needs room, or a value that is to be evicted has an owner.
     Recall,
     /// The home's own: this batch is about to write the key.
@@ -132,7 +134,7 @@ pub(super) enum Done {
     Wrote { write: WriteDone, owns: bool },
     /// The expired value is removed.
     Removed,
-    /// There was no command: the copies go, and nothing else.
+    /// The copies go, and the value stays as it is.
     Dropped,
 }
 

@@ -6,6 +6,8 @@
 //!   no two nodes disagree.
 //! - A request for a value that may have expired in an outage waits until the length of the outage is known.
 
+use std::collections::BTreeSet;
+
 use trine_base::bugs::{self, Bug};
 use trine_base::marks::{Rare, mark};
 use trine_protocol::cache::Keys;
@@ -14,7 +16,7 @@ use trine_protocol::{Error, ErrorCode};
 
 use super::directory::{BusRequest, RequestKind};
 use super::{Home, HomeTurn, RedisStatus};
-use crate::{Clocks, Memory};
+use crate::{Clocks, Memory, Summary};
 
 /// Keys that one tick begins to remove.
 const EXPIRIES_MAX: usize = 256;
@@ -31,7 +33,7 @@ const LIST_SCAN_MAX: usize = 131_072;
 /// Whether a request would see a value that has expired, or may have expired in an outage that is not counted yet.
 pub(super) fn would_read_expired(turn: &HomeTurn<'_>, key: &str, request: &BusRequest) -> bool {
     let reads_value = match &request.kind {
-        RequestKind::Read | RequestKind::FillLease { .. } => true,
+        RequestKind::Read | RequestKind::FillLease { .. } | RequestKind::Import => true,
         RequestKind::Write { mutation, .. } => mutation.depends_on_value(),
         // With Redis, a batch has no conditions.
         RequestKind::Hold(_) => !turn.memory.is_backed_by_redis(),
@@ -55,15 +57,36 @@ impl Memory {
     pub fn list(&self, prefix: &str, after: &str, now: Clocks) -> Result<Keys, Error> {
         let mut all = self.keys(prefix, after);
         let scanned = all.by_ref().take(LIST_SCAN_MAX);
-        let live = scanned.filter(|(_, cell)| !self.is_over(cell.expires_ms, now.including_uncounted_outage()));
+        let live = scanned.filter(|(key, cell)| self.is_listed(key, cell, now));
         let keys: Vec<String> = live.take(KEYS_MAX).map(|(key, _)| key.to_owned()).collect();
-        let more = all.next().is_some();
-        if more && keys.is_empty() {
-            let what = "the keys at this position of the list have expired, and are being removed: ask again";
-            return Err(Error::new(ErrorCode::Overloaded, what).retry_after(250));
-        }
-        Ok(Keys { keys, more })
+        page_of(keys, all.next().is_some())
     }
+
+    /// The same if Redis decides some of the keys. `in_redis` is its page at the same position.
+    pub fn list_with_redis(&self, prefix: &str, after: &str, now: Clocks, in_redis: &Keys) -> Keys {
+        let end = in_redis.keys.last().filter(|_| in_redis.more);
+        let cells = self.keys(prefix, after).take_while(|(key, _)| end.is_none_or(|end| *key <= end.as_str()));
+        let of_log = cells.filter(|(key, cell)| self.is_listed(key, cell, now) && self.is_authoritative(key));
+        let of_redis = in_redis.keys.iter().filter(|key| !self.is_authoritative(key) && !self.has_expired(key, now));
+        let all: BTreeSet<&str> =
+            of_log.map(|(key, _)| key).take(KEYS_MAX + 1).chain(of_redis.map(String::as_str)).collect();
+        let more = in_redis.more || all.len() > KEYS_MAX;
+        Keys { keys: all.into_iter().take(KEYS_MAX).map(str::to_owned).collect(), more }
+    }
+
+    fn is_listed(&self, key: &str, cell: &Summary, now: Clocks) -> bool {
+        let may_exist = cell.has_value || self.owner(key).is_some();
+        may_exist && !self.is_over(cell.expires_ms, now.including_uncounted_outage())
+    }
+}
+
+/// A client continues after the last key of a page, so only the last page may be empty.
+fn page_of(keys: Vec<String>, more: bool) -> Result<Keys, Error> {
+    if more && keys.is_empty() {
+        let what = "the keys at this position of the list have expired, and are being removed: ask again";
+        return Err(Error::new(ErrorCode::Overloaded, what).retry_after(250));
+    }
+    Ok(Keys { keys, more })
 }
 
 impl Home {

@@ -67,8 +67,8 @@ use std::collections::BTreeSet;
 use directory::{BusRequest, RequestKind, Sharer};
 use leases::Leases;
 use owner::SnoopAnswer;
-use redis::RedisTraffic;
-pub use redis::{Fetched, Lifetime, RedisAnswer, RedisCall, RedisStatus, StoreRefusal};
+pub use redis::{Fetched, Lifetime, RedisAnswer, RedisCall, RedisStatus, ScanPage, ScannedKey, StoreRefusal};
+use redis::{RedisTraffic, StageWork};
 use sharers::Directory;
 pub use space::Room;
 use trine_base::bugs::{self, Bug};
@@ -206,6 +206,7 @@ pub struct Home {
     /// When each fill lease expires, with its key.
     fill_deadlines: BTreeSet<(u64, String)>,
     redis: RedisTraffic,
+    stage: StageWork,
     batches: batch::PendingBatches,
     eviction: evict::Eviction,
 }
@@ -226,6 +227,7 @@ impl Home {
             busy: BTreeSet::new(),
             fill_deadlines: BTreeSet::new(),
             redis: RedisTraffic::default(),
+            stage: StageWork::default(),
             batches: batch::PendingBatches::default(),
             eviction: evict::Eviction::default(),
         }
@@ -282,6 +284,7 @@ impl Home {
         let ahead_ms = until_us.saturating_sub(leader.now_us).div_ceil(1_000);
         let until = leader.clocks.after(ahead_ms);
         leader.redis == RedisStatus::None
+            && !memory.is_backed_by_redis()
             && self.busy.is_empty()
             && self.fill_deadlines.first().is_none_or(|(due_us, _)| *due_us > until_us)
             && memory.expired(until).next().is_none()
@@ -330,12 +333,8 @@ impl Home {
         if !leader.settled {
             return Err(format!("{} has not applied the entries of earlier terms", self.node));
         }
-        if memory.is_backed_by_redis() && leader.redis == RedisStatus::None {
-            let what = "values of this group are in Redis, and this node was started without --main-memory";
-            return Err(what.to_owned());
-        }
-        if leader.redis == RedisStatus::Away {
-            return Err("Redis, which has the values, cannot be reached".to_owned());
+        if !self.knows_where_values_are(memory, leader) {
+            return Err(format!("{} is beginning to use Redis", self.node));
         }
         if !self.is_active(memory, leader) {
             return Err(format!("{} waits for the bus leases of the home before it", self.node));

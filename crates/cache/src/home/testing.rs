@@ -21,6 +21,7 @@ fn show_request(request: &BusRequest) -> String {
         RequestKind::Expire { .. } => "Expire",
         RequestKind::Refresh => "Refresh",
         RequestKind::Recall => "Recall",
+        RequestKind::Import => "Import",
         RequestKind::Hold(_) => "Hold",
     };
     format!("{kind} of {}", short_name(request.node))

@@ -21,7 +21,7 @@ use trine_protocol::{Error, ErrorCode};
 use super::directory::{BusRequest, Done, EndingOwnership, Phase, RequestKind, Sharer, Transaction};
 use super::write::was_refused;
 use super::{Committed, Home, HomeTurn, Proposal, expiry, fill_leases};
-use crate::memory::{Applied, Command, Memory, Owner, WriteDone};
+use crate::memory::{Applied, Command, Memory, Owner, RedisStage, WriteDone};
 use crate::message::ToNode;
 
 /// The outcome of a transaction's command in the log.
@@ -64,6 +64,7 @@ impl Verdict {
     fn of_command(key: &str, request: &BusRequest, applied: Applied, repeated: bool) -> Self {
         match (applied, &request.kind) {
             (Applied::Removed, _) if !repeated => Self::Done(Done::Removed),
+            (Applied::Noted, RequestKind::Import) => Self::Done(Done::Dropped),
             (Applied::WrittenBack, _) if !repeated => Self::WrittenBack,
             // An earlier duplicate was refused, when the key had another value. That stands.
             (Applied::Refused, RequestKind::Write { mutation, .. }) if repeated => {
@@ -193,7 +194,7 @@ impl Home {
                 self.refuse_write(turn, key, request, fill_leases::is_over(key));
             }
             // These requests are for keys without an owner. This key has one, so a later write has made them obsolete.
-            RequestKind::Expire { .. } | RequestKind::Refresh => {}
+            RequestKind::Expire { .. } | RequestKind::Refresh | RequestKind::Import => {}
             RequestKind::Read
             | RequestKind::Write { .. }
             | RequestKind::FillLease { .. }
@@ -203,20 +204,22 @@ impl Home {
     }
 
     fn start_unowned(&mut self, turn: &mut HomeTurn<'_>, key: &str, request: BusRequest) {
-        if self.needs_redis(turn.memory, key, &request) {
+        if self.needs_redis(turn, key, &request) {
             return self.fetch(turn, key, request);
         }
         match request.kind {
             RequestKind::WriteBack { epoch, .. } => {
                 turn.send(request.node, self.ownership_ended(turn.memory, key, epoch))
             }
-            RequestKind::Refresh | RequestKind::Recall => {}
+            RequestKind::Refresh => self.drop_copies_from_redis(turn, key, request),
+            RequestKind::Import => self.import(turn, key, request),
+            RequestKind::Recall => {}
             RequestKind::Hold(_) => self.hold(turn, key, request),
             RequestKind::Read => self.answer_read(turn, key, &request),
             RequestKind::FillLease { lease_ms } => self.request_fill_lease(turn, key, &request, lease_ms),
             RequestKind::Write { .. } => self.write(turn, key, request),
             // A value that Redis has is deleted there first. The request then starts again, with `left_redis`.
-            RequestKind::Expire { version, left_redis: false } if is_flushed(turn.memory, key, version) => {
+            RequestKind::Expire { version, left_redis: false } if is_reminder(turn.memory, key, version) => {
                 self.expire_in_redis(turn, key, request, version);
             }
             RequestKind::Expire { version, .. } => self.remove(turn, key, request, version),
@@ -248,7 +251,7 @@ impl Home {
         let mut has_changed_keys = false;
         let mut removed = 0;
         for (proposal, committed) in results {
-            if self.finish_standalone(&proposal.command) {
+            if self.finish_standalone(turn, &proposal.command) {
                 continue;
             }
             if matches!(committed, Committed::Applied(Applied::Removed)) {
@@ -267,6 +270,7 @@ impl Home {
     pub(super) fn after_commit(&mut self, turn: &mut HomeTurn<'_>) {
         if turn.memory.is_backed_by_redis() {
             self.store_unflushed(turn);
+            self.continue_scan(turn);
         }
         self.count_evicted(turn.memory);
         self.admit_batches(turn);
@@ -317,7 +321,7 @@ impl Home {
 
     /// A proposal did not get into the log. Its node asks again if it still wants an answer.
     pub fn rejected(&mut self, turn: &mut HomeTurn<'_>, proposal: &Proposal) {
-        if self.finish_standalone(&proposal.command) {
+        if self.finish_standalone(turn, &proposal.command) {
             return;
         }
         let Some(entry) = self.directory.get_mut(&proposal.key) else { return };
@@ -336,14 +340,19 @@ impl Home {
     }
 
     /// Finishes a command that belongs to no transaction. Returns false if it belongs to one.
-    fn finish_standalone(&mut self, command: &Command) -> bool {
+    fn finish_standalone(&mut self, turn: &mut HomeTurn<'_>, command: &Command) -> bool {
         match command {
             Command::Join { node, .. } => self.leases.finish_join(*node),
             Command::Release { node, .. } => self.leases.finish_release(*node),
             Command::Leave { node, .. } => self.leases.finish_leave(*node),
-            Command::UseRedis => self.redis.declaring = false,
+            Command::UseRedis => self.stage_change_ended(turn, RedisStage::AllKeys),
+            Command::ChangeRedisStage { to, .. } => self.stage_change_ended(turn, *to),
             Command::Flushed(flushed) => self.flushed(&flushed.key),
-            Command::Own(_) | Command::WriteBack(_) | Command::Remove(_) => return false,
+            Command::Own(_)
+            | Command::WriteBack(_)
+            | Command::Remove(_)
+            | Command::DropReminder(_)
+            | Command::Import(_) => return false,
         }
         true
     }
@@ -427,9 +436,9 @@ impl Home {
     }
 }
 
-/// Whether this version of the key has been stored in Redis.
-fn is_flushed(memory: &Memory, key: &str, version: Version) -> bool {
-    memory.is_backed_by_redis() && memory.cell(key).is_some_and(|cell| cell.flushed && cell.stored.version == version)
+/// Whether main memory has only a reminder of this version of the key.
+fn is_reminder(memory: &Memory, key: &str, version: Version) -> bool {
+    !memory.is_authoritative(key) && memory.version(key) == version
 }
 
 /// Tells a node that its write is done, and whether the node owns the key with it.

@@ -96,6 +96,7 @@ impl Transaction {
             RequestKind::Expire { .. } => "an expiry or an eviction",
             RequestKind::Hold(_) => "a batch of writes",
             RequestKind::Refresh => "a comparison with Redis",
+            RequestKind::Import => "a copy out of Redis",
             RequestKind::Recall => "a lack of room",
         };
         let node = self.request.node;

@@ -19,7 +19,7 @@ use trine_protocol::{Error, ErrorCode};
 use super::directory::{BusRequest, EndingOwnership, Phase, RequestKind};
 use super::evict::Fits;
 use super::{Home, HomeTurn, fill_leases};
-use crate::memory::{Command, Own, Remove};
+use crate::memory::{Command, Own, RedisStage, Remove};
 use crate::message::{FillAnswer, ToNode};
 use crate::mutation::{Expires, Mutation, MutationKind, NewValue};
 
@@ -114,6 +114,7 @@ impl Home {
             RequestKind::WriteBack { .. }
             | RequestKind::Expire { .. }
             | RequestKind::Refresh
+            | RequestKind::Import
             | RequestKind::Recall
             | RequestKind::Hold(_) => {
                 return;
@@ -125,11 +126,14 @@ impl Home {
 
     /// Removes an expired value. The copies go while the removal is on its way into the log.
     pub(super) fn remove(&mut self, turn: &mut HomeTurn<'_>, key: &str, request: BusRequest, version: Version) {
-        if turn.memory.stored(key).version != version {
+        if turn.memory.version(key) != version {
             return;
         }
+        // Redis may have a newer or a prolonged value by now, which a deletion in the log would hide.
+        let is_reminder = !turn.memory.is_authoritative(key) && turn.memory.redis_stage() != RedisStage::AllKeys;
+        let command = if is_reminder { Command::DropReminder } else { Command::Remove };
         let transaction = self.invalidate(turn, key, request, None);
-        turn.propose(key, transaction, Command::Remove(Remove { key: key.to_owned(), version }));
+        turn.propose(key, transaction, command(Remove { key: key.to_owned(), version }));
     }
 
     /// Does a write. The copies go while the ownership is on its way into the log.
@@ -155,10 +159,11 @@ impl Home {
         // main memory and leave no owner.
         let used = turn.memory.ledger.of(Table::CacheBytes, payer.identity());
         let used_after = used + growth.more as u64;
-        let is_nearly_full = match turn.memory.check_room(payer, growth, self.config.memory_bytes_max) {
+        let waits_for_redis = turn.memory.is_backed_by_redis() && !new.is_coordination(key);
+        let is_nearly_full = match turn.memory.check_room(payer, growth, self.bytes_max_for(waits_for_redis)) {
             Ok(fill) => payer.is_limited_in(Table::CacheBytes) && used_after > payer.quota(used, fill) / 5 * 4,
             // Main memory is above its bound, but eviction has freed space for this write.
-            Err(_) if fits == Fits::Now => true,
+            Err(_) if fits == Fits::Now && !waits_for_redis => true,
             Err(error) if error.code == ErrorCode::Overloaded => return self.refuse(turn, key, &request, error),
             Err(error) => return self.refuse_write(turn, key, request, error),
         };

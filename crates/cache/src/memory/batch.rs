@@ -108,7 +108,7 @@ impl Memory {
         match self.ledger.check_for(payer, fill, growth.more) {
             Ok(()) => Ok(fill),
             // Values leave main memory as soon as Redis has them, so a retry may succeed.
-            Err(error) if self.is_backed_by_redis() => {
+            Err(error) if self.redis.may_free_space() => {
                 Err(Error::new(ErrorCode::Overloaded, error.message).retry_after(1_000))
             }
             Err(error) => Err(error),

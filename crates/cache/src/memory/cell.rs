@@ -40,7 +40,7 @@ pub struct Cell {
     pub writer: NodeId,
     /// The node that may write the key.
     pub owner: Option<Owner>,
-    /// Redis has the value, if the group uses one. Main memory keeps it only to delete it there when it expires.
+    /// Redis has the value, if the group uses one. Unless coordination rests on the key, the cell is only a reminder.
     #[serde(default)]
     pub flushed: bool,
     /// Who pays for the key and its value.

@@ -10,7 +10,7 @@
 //!
 //! # Caveats
 //! - Large values from below level 3 are converted as the log goes on, a few at a time.
-//! - A group that uses Redis makes no blobs, because its values leave main memory soon.
+//! - A value on its way to Redis becomes no blob, because it leaves main memory soon.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -168,14 +168,14 @@ impl Memory {
     }
 
     /// Turns a cell's value into a blob if it is large, and leaves an empty value in the cell.
-    pub(super) fn extract_blob(&mut self, cell: &mut Cell) {
+    pub(super) fn extract_blob(&mut self, key: &str, cell: &mut Cell) {
         if self.files.may_pack {
             self.pack();
         }
-        let has_redis = self.is_backed_by_redis();
+        let leaves_soon = self.redis_stage().stores() && !self.decides_prefix(key);
         let Some(next) = &mut self.files.next else { return };
         let Some(value) = &mut cell.stored.value else { return };
-        if has_redis || !belongs_in_blob(value) {
+        if leaves_soon || !belongs_in_blob(value) {
             return;
         }
         cell.blob = Some(BlobRef { number: *next, bytes: value.len() as u64 });

@@ -13,10 +13,11 @@
 //! | `files` | blobs: large values, which are on disk only |
 //! | `expiry`, `ephemeral` | when values end: by time, or with the grant of a lock |
 //! | `evictable` | how much may be evicted |
-//! | `redis` | what Redis lacks |
+//! | `redis`, `coordination` | what Redis lacks, and which keys it does not decide |
 
 mod batch;
 mod cell;
+pub(crate) mod coordination;
 mod ephemeral;
 mod evictable;
 mod expiry;
@@ -40,13 +41,14 @@ pub use files::BLOB_BYTES_MIN;
 use files::{Files, PACKED_KEY};
 use packed::Packed;
 use redis::RedisBacking;
-pub use redis::{Lacking, REDIS_KEY};
+pub use redis::{Import, Lacking, REDIS_KEY, RedisStage};
 use serde::ser::SerializeStruct as _;
 use serde::{Deserialize, Serialize, Serializer};
 use slabs::Slabs;
 use table::{Cells, Entry};
 use trine_base::ids::{At, Incarnation, Index, NodeId};
 use trine_base::ledger::{Identity, Ledger, Payer, Table};
+use trine_base::level;
 use trine_base::record::{self, BadRecord, Change, prefix};
 use trine_protocol::cache::Version;
 use trine_protocol::lock::IfToken;
@@ -86,11 +88,32 @@ pub enum Command {
     },
     /// Removes an expired value. Void if the key has another value, or an owner.
     Remove(Remove),
-    /// From here on the group's values are in Redis.
+    /// Begins [`RedisStage::AllKeys`].
     #[serde(rename = "Behind")]
     UseRedis,
     /// Redis has this value of a key, or this absence. Void if the key has another one, or an owner.
     Flushed(Remove),
+    /// Moves on to another stage. Void if the group is not in the stage `from`.
+    ChangeRedisStage {
+        /// The stage that the home saw.
+        from: RedisStage,
+        /// The next one.
+        to: RedisStage,
+    },
+    /// Drops the reminder of a value that has expired in Redis, or was replaced or prolonged there.
+    DropReminder(Remove),
+    /// Takes a value over from Redis. Void if main memory decides the key already.
+    Import(Import),
+}
+
+impl Command {
+    /// The lowest feature level that has this kind of command.
+    pub fn level(&self) -> u32 {
+        match self {
+            Self::ChangeRedisStage { .. } | Self::DropReminder(_) | Self::Import(_) => level::REDIS_STAGES,
+            _ => level::FIRST,
+        }
+    }
 }
 
 /// The key prefix of the records that list the nodes on the bus.
@@ -364,6 +387,9 @@ impl Memory {
             Command::Remove(remove) => self.remove_expired(at.index, remove),
             Command::UseRedis => self.use_redis(),
             Command::Flushed(flushed) => self.flushed(flushed),
+            Command::ChangeRedisStage { from, to } => self.change_stage(*from, *to),
+            Command::DropReminder(reminder) => self.drop_reminder(reminder),
+            Command::Import(import) => self.import(import),
         }
     }
 
@@ -459,7 +485,7 @@ impl Memory {
 
     /// Sets a key's cell. The value is copied or becomes a blob, so it keeps no log entry alive beyond a checkpoint.
     fn put(&mut self, key: &str, mut cell: Cell) {
-        self.extract_blob(&mut cell);
+        self.extract_blob(key, &mut cell);
         // A deleted key without an owner leaves nothing: the version of its absence is the log's index. But Redis must
         // be told of it.
         if cell.stored.value.is_none() && cell.owner.is_none() && !self.is_backed_by_redis() {
@@ -496,7 +522,7 @@ impl Memory {
             self.files.removed(key, &old);
             self.bytes -= old.size();
             self.ledger.remove(Table::CacheBytes, &old.identity(), old.size());
-            if old.expires_ms > 0 && !old.is_flushed() {
+            if old.expires_ms > 0 && !self.redis.is_reminder(&old) {
                 self.expiring.remove(&(old.expires_ms, key.to_owned()));
             }
             self.redis.removed(key, &old, owner.is_some());
@@ -510,7 +536,7 @@ impl Memory {
             self.files.inserted(key, &new);
             self.bytes += new.size();
             self.ledger.add(Table::CacheBytes, &new.identity(), new.size());
-            if new.expires_ms > 0 && !new.is_flushed() {
+            if new.expires_ms > 0 && !self.redis.is_reminder(&new) {
                 self.expiring.insert((new.expires_ms, key.to_owned()));
             }
             self.redis.inserted(key, &new, owner.is_some());
@@ -565,10 +591,10 @@ impl Memory {
         }
     }
 
-    /// The version of [`Memory::stored`].
+    /// The version of [`Memory::stored`], or of the value in Redis that a reminder stands for.
     pub fn version(&self, key: &str) -> Version {
         match self.summary(key) {
-            Some(cell) if cell.has_value => cell.version,
+            Some(cell) if cell.has_value || cell.expires_ms > 0 => cell.version,
             _ => self.version_of_absence(),
         }
     }
@@ -650,9 +676,7 @@ impl Memory {
         let bad = |why: &str| BadRecord { key: key.to_vec(), why: why.to_owned() };
         let name = key.get(1..).and_then(|name| std::str::from_utf8(name).ok()).ok_or_else(|| bad("not UTF-8"))?;
         if key == REDIS_KEY {
-            self.use_redis();
-            // The record is on disk already.
-            self.redis.take_change();
+            self.restore_stage(value)?;
         } else if key == PACKED_KEY {
             self.files.restore(value)?;
         } else if key[0] == prefix::META {

@@ -20,6 +20,7 @@ use trine_base::ledger::Identity;
 use trine_protocol::cache::Version;
 
 use super::cell::{BlobRef, Cell, Owner, Summary};
+use super::coordination::is_coordination;
 use crate::message::Versioned;
 
 const VALUE: u8 = 1;
@@ -214,6 +215,10 @@ impl<'a> Parts<'a> {
 
     pub(super) fn is_flushed(&self) -> bool {
         self.flags & FLUSHED != 0
+    }
+
+    pub(super) fn is_coordination(&self) -> bool {
+        self.has_value() && is_coordination(text(self.key), self.value, self.content_type, self.expires_ms)
     }
 
     pub(super) fn identity(&self) -> Identity {

@@ -206,6 +206,7 @@ pub(super) fn command(command: &Command) -> String {
         Command::Release { node: who, .. } => format!("Release {}", node(*who)),
         Command::Remove(remove) => format!("Remove{} {}", of(&remove.key), version(remove.version)),
         Command::UseRedis => "Behind".into(),
+        Command::ChangeRedisStage { .. } | Command::DropReminder(_) | Command::Import(_) => format!("{command:?}"),
         Command::Flushed(flushed) => format!("Flushed{} {}", of(&flushed.key), version(flushed.version)),
         Command::Own(own) => {
             let replaces = own.replaces.map(|epoch| format!(" for {epoch}")).unwrap_or_default();

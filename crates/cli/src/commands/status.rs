@@ -33,7 +33,7 @@ pub(super) async fn run(args: StatusArgs) -> Result<Exit, Failure> {
     let client = args.client.connect().await?;
     let (asked, vitals) = tokio::join!(ask_each(&client, &args.client), examine(&client));
     let Asked { first, answers, expiries, through, .. } = asked?;
-    // A status needs no permission, so it leaves the repairs out for a client that may not read the vitals.
+    // A status needs no permission, so it leaves out Redis and the repairs for a client that may not read the vitals.
     let vitals = vitals.unwrap_or_default();
     let placement = findings::placement::show(&client).await;
     if args.client.json {
@@ -43,10 +43,10 @@ pub(super) async fn run(args: StatusArgs) -> Result<Exit, Failure> {
     } else {
         let near: String = limits::lines(&answers).iter().map(|line| format!("{line}\n")).collect();
         let near = if near.is_empty() { near } else { format!("\n{near}") };
-        let repairs = findings::repairs::findings(&vitals);
-        let repairs: String = repairs.iter().map(|repair| format!("\n{}\n", escaped(&repair.text))).collect();
+        let found = [findings::redis::state(&vitals), findings::repairs::findings(&vitals)].concat();
+        let found: String = found.iter().map(|finding| format!("\n{}\n", escaped(&finding.text))).collect();
         let notes = super::placement::notes(&placement)
-            + &repairs
+            + &found
             + &near
             + &relayed(&through)
             + &expiring(&expiries, clock::wall_seconds());
@@ -164,6 +164,7 @@ fn object(
         }
         if let Some(vitals) = vitals.get(&node.node) {
             object["repairs"] = json!(vitals.repairs);
+            object["redis"] = json!(vitals.redis);
         }
         if let Some(asker) = through.get(&node.node) {
             object["asked_through"] = asker.as_str().into();

@@ -135,6 +135,7 @@ pub(super) fn change_of(request: &Request) -> Option<Value> {
         Request::Transfer(transfer) => Some(json!(transfer)),
         Request::Evacuate(evacuate) => Some(json!(evacuate)),
         Request::ReleaseKeys(release) => Some(json!(release)),
+        Request::LeaveRedis(leave) => Some(json!(leave)),
         _ => None,
     }
 }

@@ -51,6 +51,7 @@ pub enum Check {
     Failures,
     Losses,
     CacheOwners,
+    Redis,
     Repairs,
     Measurements,
     Queues,

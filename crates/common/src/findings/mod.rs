@@ -29,6 +29,7 @@ pub mod majority;
 pub mod owners;
 pub mod placement;
 pub mod queues;
+pub mod redis;
 pub mod repairs;
 pub mod security;
 
@@ -69,6 +70,7 @@ pub fn judge(evidence: &Evidence<'_>, more: Vec<Finding>) -> Vec<Finding> {
     all.extend(links::findings(evidence));
     all.extend(machines::findings(evidence));
     all.extend(repairs::findings(evidence.vitals));
+    all.extend(redis::findings(evidence.vitals));
     all.extend(more);
     all.shared_sort_by_key(|finding| finding.severity);
     all

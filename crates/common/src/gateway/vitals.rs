@@ -6,6 +6,8 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use trine_core::cache::RedisStage;
+use trine_core::node::redis::RedisReport;
 
 /// The age at which a backup without a known interval is overdue: a day, and two hours to make the next one.
 pub const BACKUP_AGE_MS_DEFAULT: u64 = 26 * 3_600_000;
@@ -36,6 +38,33 @@ pub struct Vitals {
     pub copies_meant: u32,
     /// What the node is repairing. From version 0.4.0.
     pub repairs: Repairs,
+    /// Redis as main memory, for each group that the node leads. From version 0.5.0.
+    pub redis: Vec<RedisVitals>,
+}
+
+/// What a group's leader knows of Redis.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct RedisVitals {
+    /// The group.
+    pub group: u32,
+    /// How far the group has gone with Redis.
+    pub stage: RedisStage,
+    /// Why the leader cannot use Redis.
+    pub outage: Option<String>,
+    /// One sentence for each setting of Redis that can lose values.
+    pub risks: Vec<String>,
+    /// The safe settings of which Redis does not say whether it has them.
+    pub unchecked: Vec<String>,
+    /// The results of jobs that are still in Redis do not fit into the group.
+    pub import_lacks_room: bool,
+}
+
+impl RedisVitals {
+    pub fn of(group: u32, report: &RedisReport) -> Self {
+        let RedisReport { stage, outage, settings, import_lacks_room } = report.clone();
+        Self { group, stage, outage, risks: settings.risks, unchecked: settings.unchecked, import_lacks_room }
+    }
 }
 
 /// The repairs that are under way on one node.

@@ -219,6 +219,7 @@ table! {
     "trine_cache_memory_resident_bytes" Gauge "bytes" ["group"] "Bytes of the node's memory that the group's main memory takes, with its bookkeeping and without the large values in files.";
     "trine_cache_evictable_bytes" Gauge "bytes" ["group"] "Bytes of keys and values in the group's main memory that may be evicted.";
     "trine_cache_room_bytes" Gauge "bytes" ["group"] "Evictable bytes that fit into this node's memory and disk; at the leader, into those of every replica.";
+    "trine_cache_redis_unreachable" Gauge "boolean" ["group"] "1 while this node leads the group and cannot use the Redis that is its main memory.";
     "trine_cache_memory_max_bytes" Gauge "bytes" ["group"] "Bytes of keys and values that the group's main memory may hold: `--cache-mb`.";
     "trine_cache_evicted_values_total" Counter "values" ["group"] "Marked values that this node, as the group's leader, has evicted from a full main memory.";
     "trine_cache_client_copies" Gauge "copies" ["group"] "Copies of this node's lines that its clients may read without a request.";

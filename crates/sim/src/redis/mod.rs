@@ -13,13 +13,17 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use trine_core::bugs::{self, Bug};
-use trine_core::cache::{Fetched, Lacking, Lifetime, RedisAnswer, RedisCall, StoreRefusal, Versioned};
+use trine_core::cache::{
+    Fetched, Lacking, Lifetime, RedisAnswer, RedisCall, ScanPage, ScannedKey, StoreRefusal, Versioned,
+};
 use trine_core::ids::{GroupId, Term};
 use trine_core::node::effect::Input;
 use trine_core::node::redis::{MainMemory, MainMemoryEvent};
 use trine_core::random::Random;
-use trine_protocol::cache::Version;
+use trine_protocol::cache::{Keys, LeaveRedis, LeaveStep, Version};
 
+use crate::checker::Check;
+use crate::cluster::Cluster;
 use crate::event::Event;
 use crate::swarm::hazards::{NOTICE_DROPPED, REDIS_ERROR, REDIS_FULL};
 use crate::swarm::{Every, every};
@@ -30,6 +34,10 @@ use crate::world::{Phase, World};
 const RECONNECT_US: u64 = 200_000;
 /// The shortest and longest usual time of a message to Redis or back.
 const DELAY_US: (u64, u64) = (50, 2_000);
+/// The pages of one scan.
+const SCAN_PAGES: u64 = 4;
+/// The time between two requests of the operator who leaves Redis.
+const LEAVE_EVERY_US: u64 = 300_000;
 
 /// How Redis behaves.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -42,14 +50,20 @@ pub struct RedisFaults {
     pub outage: Every,
     /// A connection is lost.
     pub reset: Every,
+    /// An operator moves the values into the cluster in the second half of the run.
+    pub is_left: bool,
 }
 
 impl RedisFaults {
     /// Draws the faults of a seed.
     pub fn draw(random: &mut Random) -> Self {
+        let late_per_mille = *random.pick(&[0, 20, 100]);
+        let late_us_max = random.between(100_000, 6_000_000);
         Self {
-            late_per_mille: *random.pick(&[0, 20, 100]),
-            late_us_max: random.between(100_000, 6_000_000),
+            late_per_mille,
+            late_us_max,
+            // A draw of its own would change what the recorded seeds do.
+            is_left: late_us_max % 2 == 0,
             outage: every(random, 500, 1_500_000, 6_000_000),
             reset: every(random, 500, 200_000, 3_000_000),
         }
@@ -119,6 +133,20 @@ impl Redis {
         }
     }
 
+    fn keys(&self, group: GroupId) -> impl Iterator<Item = &String> {
+        self.values.keys().chain(self.foreign.keys()).filter(move |(of, _)| *of == group).map(|(_, key)| key)
+    }
+
+    /// A key's page depends on its name alone. So a scan misses a key that arrives behind its cursor, as in Redis.
+    fn scan(&self, group: GroupId, cursor: u64) -> ScanPage {
+        let on_page = self.keys(group).filter(|key| key.bytes().map(u64::from).sum::<u64>() % SCAN_PAGES == cursor);
+        let measured = on_page.map(|key| {
+            let value_bytes = self.value(group, key).map_or(0, Bytes::len);
+            ScannedKey { key: key.clone(), value_bytes, may_be_lock: false }
+        });
+        ScanPage { keys: measured.collect(), next: Some(cursor + 1).filter(|next| *next < SCAN_PAGES) }
+    }
+
     /// Ends an outage for good.
     pub(crate) fn heal(&mut self) {
         self.away = false;
@@ -148,6 +176,11 @@ pub(crate) fn schedule_faults(world: &mut World) {
     if let Some(at_us) = world.swarm.hazards.redis_full_us {
         world.schedule.at(at_us, Event::Redis(RedisEvent::Full));
     }
+    // The checks of shared keys and of a full Redis need a group that goes on using it.
+    let hazards = &world.swarm.hazards;
+    if faults.is_left && hazards.outside_keys == 0 && hazards.redis_full_us.is_none() {
+        world.schedule.at(world.options.faulty_us / 2, Event::LeaveRedis);
+    }
     for (every_us, is_outage) in [(faults.outage, true), (faults.reset, false)] {
         let Some(every_us) = every_us else { continue };
         let mut at_us = world.random.below(every_us);
@@ -157,6 +190,19 @@ pub(crate) fn schedule_faults(world: &mut World) {
             at_us += world.random.between(every_us / 2, every_us * 3 / 2).max(1);
         }
     }
+}
+
+/// The operator asks a group to leave Redis. The cache's checkers notice if that loses or changes a value.
+pub(crate) fn leave(cluster: &mut Cluster) -> Check {
+    let world = &mut cluster.world;
+    if world.phase != Phase::Faulty {
+        return Ok(());
+    }
+    world.schedule.after(LEAVE_EVERY_US, Event::LeaveRedis);
+    let groups: Vec<GroupId> = world.groups().collect();
+    let group = *world.random.pick(&groups);
+    let step = *world.random.pick(&[LeaveStep::Measure, LeaveStep::Copy]);
+    cluster.ask_any_node(group, LeaveRedis::new(group.0, step).into())
 }
 
 fn message_delay_us(world: &mut World) -> u64 {
@@ -199,6 +245,11 @@ impl Redis {
             match order {
                 MainMemory::Open(term) => self.connect(world, node_index, group, boot, term, 0),
                 MainMemory::Close => drop(self.connections.remove(&(node_index, group))),
+                MainMemory::List(term, ticket, list) => {
+                    let listed = self.keys(group).filter(|key| key.starts_with(&list.prefix) && **key > list.after);
+                    let page = Keys { keys: listed.cloned().collect(), more: false };
+                    notify_replica(world, node_index, group, boot, term, MainMemoryEvent::Listed(ticket, Ok(page)));
+                }
                 MainMemory::Call(term, call) => {
                     let open = self.connections.get(&(node_index, group)).copied();
                     // Like the server, which keeps no call for a connection that is not made yet.
@@ -292,6 +343,7 @@ impl Redis {
             RedisCall::Store { key, value, .. } if self.full && value.value.is_some() => {
                 RedisAnswer::Stored { key, version: value.version, result: Err(StoreRefusal::Full) }
             }
+            RedisCall::Scan { ticket, cursor } => RedisAnswer::Scanned { ticket, result: Ok(self.scan(group, cursor)) },
             RedisCall::Expire { ticket, key, version } => {
                 let entry = (group, key.clone());
                 if self.values.get(&entry).is_some_and(|value| value.version == version) {

@@ -122,6 +122,7 @@ impl Run {
                 cluster.ask(node_index, group, id, request, cluster.world.swarm.deadline_us)?
             }
             Event::Redis(event) => redis.handle(world, event),
+            Event::LeaveRedis => redis::leave(cluster)?,
 
             Event::Wake { client } => clients.wake(world, checkers, redis, client),
             Event::Resend { number } => clients.send(world, number),

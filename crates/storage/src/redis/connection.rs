@@ -16,12 +16,12 @@ use trine_protocol::cache::Version;
 use trine_protocol::codec;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::durability::durability;
 use super::errors::lost_or_refused;
 use super::pushes::{Outlet, Push};
-use super::{Durability, Fence, LINE_PREFIX, MemoryError, Scan, Stored, VALUE_PREFIX, scripts};
-use trine_core::cache::Lifetime;
+use super::{Fence, LINE_PREFIX, MemoryError, Scan, Stored, VALUE_PREFIX, scripts, settings};
+use trine_core::cache::{Lifetime, ScannedKey, may_be_lock_token};
 use trine_core::ids::GroupId;
+use trine_core::node::redis::RedisSettings;
 
 /// The time limit for connecting.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -45,8 +45,6 @@ pub struct Connection {
     inner: MultiplexedConnection,
     cluster: u64,
     pushes: Arc<Outlet>,
-    /// The guarantee of Redis' configuration.
-    pub durability: Durability,
 }
 
 /// The metadata stored beside a value.
@@ -60,8 +58,9 @@ struct Line {
     is_ephemeral: bool,
 }
 
-/// The value of a key, its encoded line, and the milliseconds until it expires, which are negative if it does not.
-type ValueAndLine = (Option<Vec<u8>>, Option<Vec<u8>>, i64);
+/// The value of a key, its encoded line, the milliseconds until it expires, which are negative if it does not, and
+/// whether another client has changed that expiry.
+type ValueAndLine = (Option<Vec<u8>>, Option<Vec<u8>>, i64, bool);
 
 impl Server {
     /// Parses a URL such as `redis://user:password@host:6379/0`, or `rediss://` for TLS, without connecting. With TLS,
@@ -101,7 +100,7 @@ impl Server {
     /// # Errors
     /// `Lost` if Redis cannot be reached in time; `Refused` if it does not accept this user.
     pub async fn scan(&self, prefix: &str) -> Result<Scan, MemoryError> {
-        Ok(Scan::new(self.dial(AsyncConnectionConfig::new()).await?, prefix))
+        Ok(Scan::new(self.dial(AsyncConnectionConfig::new()).await?, prefix, 0))
     }
 
     /// Boxed, so that the library's code for a connection is compiled in this crate and not in the caller's.
@@ -133,11 +132,11 @@ impl Server {
             Ok::<(), SendError>(())
         };
         let mut inner = self.dial(AsyncConnectionConfig::new().set_push_sender(sender)).await?;
+        settings::check_mode(&mut inner).await?;
         let mut tracking = redis::cmd("CLIENT");
         tracking.arg("TRACKING").arg("ON").arg("BCAST").arg("PREFIX").arg(VALUE_PREFIX).arg("NOLOOP");
         let _: Value = tracking.query_async(&mut inner).await.map_err(|error| lost_or_refused(&error, ""))?;
-        let durability = durability(&mut inner).await;
-        Ok(Connection { inner, cluster: self.cluster, pushes, durability })
+        Ok(Connection { inner, cluster: self.cluster, pushes })
     }
 }
 
@@ -148,6 +147,42 @@ impl Connection {
             return Err(MemoryError::Lost("it reports more changes than this node can take in".into()));
         }
         Ok(self.inner.clone())
+    }
+
+    /// Reads the settings of Redis that can lose values.
+    pub async fn settings(&self) -> RedisSettings {
+        settings::read(&mut self.inner.clone()).await
+    }
+
+    /// Lists the keys of all groups with a prefix, from this cursor on. The first page has the cursor 0.
+    pub fn scan(&self, prefix: &str, cursor: u64) -> Scan {
+        Scan::new(self.inner.clone(), prefix, cursor)
+    }
+
+    /// Those of the keys that have a value, in the same order, if the group's fence is still `fence`. Values of up to
+    /// `lock_bytes_max` are read to see whether they may be locks.
+    ///
+    /// # Errors
+    /// `Fenced`, `Lost`, `Refused`.
+    pub async fn measure(
+        &self,
+        group: GroupId,
+        fence: Fence,
+        keys: &[String],
+        lock_bytes_max: usize,
+    ) -> Result<Vec<ScannedKey>, MemoryError> {
+        let mut call = scripts::MEASURE.key(fence_key(group));
+        for key in keys {
+            call.key(value_key(key));
+        }
+        call.arg(fence.to_string()).arg(lock_bytes_max);
+        let found: Vec<(i64, Vec<u8>)> =
+            call.invoke_async(&mut self.open()?).await.map_err(|error| lost_or_refused(&error, ""))?;
+        let existing = keys.iter().zip(found).filter_map(|(key, (length, short_value))| {
+            let value_bytes = usize::try_from(length).ok()?;
+            Some(ScannedKey { key: key.clone(), value_bytes, may_be_lock: may_be_lock_token(&short_value) })
+        });
+        Ok(existing.collect())
     }
 
     /// Raises a group's fence. From then on, connections with a lower fence can neither read nor write.
@@ -182,26 +217,40 @@ impl Connection {
     /// # Errors
     /// `Fenced`, `NoString`, `Lost`, `Refused`.
     pub async fn read(&self, group: GroupId, fence: Fence, key: &str, version: Version) -> Result<Stored, MemoryError> {
-        let (value, encoded, left_ms) = self.read_both(group, fence, key).await?;
+        let (value, encoded, left_ms, is_retimed) = self.read_both(group, fence, key).await?;
         // Redis keeps a key through the millisecond of its expiry.
         let lifetime = u64::try_from(left_ms).map_or(Lifetime::Unlimited, |left_ms| Lifetime::Left(left_ms + 1));
         let Some(value) = value else {
             return Ok(Stored { value: None, version, has_version: false, content_type: String::new(), lifetime });
         };
-        if let Some(Line { version, content_type, is_ephemeral, .. }) = line_of(&value, encoded.as_deref()) {
-            let lifetime = if is_ephemeral { Lifetime::Ephemeral } else { lifetime };
-            return Ok(Stored { value: Some(value.into()), version, has_version: true, content_type, lifetime });
-        }
-        let mut call = scripts::LABEL.key(fence_key(group));
-        call.key(line_key(key)).key(value_key(key)).arg(fence.to_string()).arg(encoded.unwrap_or_default());
-        call.arg(Line::new(version, &value, "").encode());
-        let labelled: Result<bool, RedisError> = call.invoke_async(&mut self.open()?).await;
-        let has_version = match labelled.map_err(|error| lost_or_refused(&error, key)) {
-            Ok(labelled) => labelled,
-            Err(MemoryError::Full(_)) => false,
-            Err(other) => return Err(other),
+        let content_type = match line_of(&value, encoded.as_deref()) {
+            Some(Line { version, content_type, is_ephemeral, .. }) if is_ephemeral || !is_retimed => {
+                let lifetime = if is_ephemeral { Lifetime::Ephemeral } else { lifetime };
+                return Ok(Stored { value: Some(value.into()), version, has_version: true, content_type, lifetime });
+            }
+            Some(line) => line.content_type,
+            None => String::new(),
         };
-        Ok(Stored { value: Some(value.into()), version, has_version, content_type: String::new(), lifetime })
+        let has_version = self.label(group, fence, key, encoded, Line::new(version, &value, &content_type)).await?;
+        Ok(Stored { value: Some(value.into()), version, has_version, content_type, lifetime })
+    }
+
+    /// Replaces the line `old` with one that expires with the value. Returns whether Redis has stored it.
+    async fn label(
+        &self,
+        group: GroupId,
+        fence: Fence,
+        key: &str,
+        old: Option<Vec<u8>>,
+        new: Line,
+    ) -> Result<bool, MemoryError> {
+        let mut call = scripts::LABEL.key(fence_key(group));
+        call.key(line_key(key)).key(value_key(key)).arg(fence.to_string()).arg(old.unwrap_or_default());
+        call.arg(new.encode());
+        match call.invoke_async(&mut self.open()?).await.map_err(|error| lost_or_refused(&error, key)) {
+            Err(MemoryError::Full(_)) => Ok(false),
+            labelled => labelled,
+        }
     }
 
     async fn read_both(&self, group: GroupId, fence: Fence, key: &str) -> Result<ValueAndLine, MemoryError> {
@@ -210,19 +259,25 @@ impl Connection {
         call.invoke_async(&mut self.open()?).await.map_err(|error| lost_or_refused(&error, key))
     }
 
-    /// Deletes a key if the group's fence is still `fence` and the key still has the value of that version.
+    /// Deletes a key if the group's fence is still `fence` and the key still has the value and the expiry of that
+    /// version.
     ///
     /// # Errors
     /// `Fenced`, `Lost`, `Refused`.
     pub async fn expire(&self, group: GroupId, fence: Fence, key: &str, version: Version) -> Result<(), MemoryError> {
-        let (value, encoded, _) = match self.read_both(group, fence, key).await {
+        let (value, encoded, _, is_retimed) = match self.read_both(group, fence, key).await {
             // Another client has stored a value of another type there.
             Err(MemoryError::NoString(_)) => return Ok(()),
             read => read?,
         };
         let Some(value) = value else { return Ok(()) };
-        if line_of(&value, encoded.as_deref()).is_none_or(|line| line.version != version) {
+        let Some(line) = line_of(&value, encoded.as_deref()).filter(|line| line.version == version) else {
             return Ok(());
+        };
+        if is_retimed {
+            // The line has the content type, and is about to expire.
+            let version = Version { count: version.count + 1, ..version };
+            return self.label(group, fence, key, encoded, Line { version, ..line }).await.map(drop);
         }
         let mut call = scripts::DELETE_IF.key(fence_key(group));
         call.key(value_key(key)).key(line_key(key)).arg(fence.to_string()).arg(value);
@@ -286,7 +341,7 @@ fn line_of(value: &[u8], encoded: Option<&[u8]>) -> Option<Line> {
 
 impl std::fmt::Debug for Connection {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Connection").field("durability", &self.durability).finish()
+        f.debug_struct("Connection").finish_non_exhaustive()
     }
 }
 

@@ -3,6 +3,7 @@
 use redis::{ErrorKind, RedisError, ServerErrorKind};
 
 use super::MemoryError;
+use super::settings::{IS_CLUSTER, IS_SENTINEL};
 
 /// Answers of a server that is not the main memory now, although the connection holds: another one has taken over, its
 /// data is being loaded, or it takes no writes.
@@ -18,6 +19,14 @@ pub(super) fn lost_or_refused(error: &RedisError, key: &str) -> MemoryError {
     }
     if let Some(cluster) = after("TRINECLUSTER ") {
         return MemoryError::OtherCluster(cluster);
+    }
+    // With a database number in the URL, the connection fails before its mode can be checked.
+    let whole = error.to_string();
+    if whole.contains("SELECT is not allowed in cluster mode") {
+        return MemoryError::Unusable(IS_CLUSTER);
+    }
+    if whole.contains("unknown command") && whole.contains("SELECT") {
+        return MemoryError::Unusable(IS_SENTINEL);
     }
     if text.contains("WRONGTYPE") && !key.is_empty() {
         return MemoryError::NoString(key.to_owned());

@@ -25,20 +25,22 @@
 //! it a version, in a line of its own. Deleting a value directly in Redis leaves its line, so [`Connection::tidy`]
 //! looks for such lines.
 //!
+//! A value and its line get the same expiry. If they differ, another client has changed that of the value. This counts
+//! as a write, so the value gets a new version, and the log's reminder for the old one no longer applies.
+//!
 //! # Caveats
 //! - Client certificates are not supported.
-//! - Written values are only as durable as Redis is configured to make them; see [`Durability`].
+//! - Written values are only as durable as Redis is configured to make them; see [`Connection::settings`].
 //! - Only a single Redis works, or one behind a proxy that speaks RESP3. Redis Cluster does not, because a script uses
 //!   keys of several slots.
-//! - A Redis that evicts (`maxmemory-policy` other than `noeviction`) loses values for good. [`Durability`] warns about
-//!   it.
+//! - A Redis that evicts (`maxmemory-policy` other than `noeviction`) loses values for good.
 
 mod connection;
-mod durability;
 mod errors;
 mod pushes;
 mod scan;
 mod scripts;
+mod settings;
 #[cfg(test)]
 mod tests;
 
@@ -95,6 +97,9 @@ pub enum MemoryError {
         "this Redis is the main memory of cluster {0}: give each cluster its own Redis or its own database number; if that cluster no longer exists, delete the key 'trine:cluster'"
     )]
     OtherCluster(String),
+    /// The server is of a kind that cannot be main memory.
+    #[error("{0}")]
+    Unusable(&'static str),
     /// Redis has no memory left.
     #[error("Redis is full: {0}")]
     Full(String),
@@ -106,11 +111,4 @@ pub enum MemoryError {
     /// Any other error that Redis reported.
     #[error("Redis returned an error: {0}")]
     Refused(String),
-}
-
-/// Redis' durability, by its own configuration.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Durability {
-    /// One sentence for each setting that can lose written values; empty if there is none.
-    pub warnings: Vec<String>,
 }

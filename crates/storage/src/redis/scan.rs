@@ -18,7 +18,7 @@ pub struct Scan {
 }
 
 impl Scan {
-    pub(super) fn new(connection: MultiplexedConnection, prefix: &str) -> Self {
+    pub(super) fn new(connection: MultiplexedConnection, prefix: &str, cursor: u64) -> Self {
         let mut pattern = VALUE_PREFIX.to_owned();
         for character in prefix.chars() {
             if "\\*?[]".contains(character) {
@@ -27,7 +27,12 @@ impl Scan {
             pattern.push(character);
         }
         pattern.push('*');
-        Self { connection, pattern, cursor: Some(0) }
+        Self { connection, pattern, cursor: Some(cursor) }
+    }
+
+    /// The cursor of the next page; None after the last.
+    pub fn cursor(&self) -> Option<u64> {
+        self.cursor
     }
 
     /// The next keys, which may be none; None at the end. A name that another program has stored and that is no valid

@@ -50,11 +50,22 @@ const PULSE_LUA: &str = r"
     return redis.status_reply('OK')
 ";
 
-/// Reads a value, its line and its time to live. Keys: fence, value, line; argument: the expected fence.
-pub(super) static READ: LazyLock<Script> = LazyLock::new(|| fenced(READ_LUA));
+/// Sets `left` to the value's time to live, and `retimed` to whether the line has another one. Both were set by one
+/// script, during which the clock of Redis 6 moves on. A user without the permission for `PTTL` sees no expiry.
+const EXPIRIES_LUA: &str = r"
+    local function time_to_live(key)
+        local left = redis.pcall('PTTL', key)
+        return type(left) == 'number' and left or -1
+    end
+    local left, line_left = time_to_live(KEYS[2]), time_to_live(KEYS[3])
+    local retimed = (left < 0) ~= (line_left < 0) or math.abs(left - line_left) > 100
+";
+
+/// Reads a value, its line, its time to live, and whether another client has changed that. Keys: fence, value, line;
+/// argument: the expected fence.
+pub(super) static READ: LazyLock<Script> = LazyLock::new(|| fenced(&[EXPIRIES_LUA, READ_LUA].concat()));
 const READ_LUA: &str = r"
-    local value, left = redis.call('GET', KEYS[2]), redis.pcall('PTTL', KEYS[2])
-    return { value, redis.call('GET', KEYS[3]), type(left) == 'number' and left or -1 }
+    return { redis.call('GET', KEYS[2]), redis.call('GET', KEYS[3]), left, retimed and 1 or 0 }
 ";
 
 /// Puts a line beside a value that has none, unless the line has changed or the value is gone. If the value expires,
@@ -98,11 +109,11 @@ const DELETE_LUA: &str = r"
     return redis.status_reply('OK')
 ";
 
-/// Deletes a value and its line, unless the value has changed. Keys: fence, value, line; arguments: the expected fence
-/// and value.
-pub(super) static DELETE_IF: LazyLock<Script> = LazyLock::new(|| fenced(DELETE_IF_LUA));
+/// Deletes a value and its line, unless the value or its expiry has changed. Keys: fence, value, line; arguments: the
+/// expected fence and value.
+pub(super) static DELETE_IF: LazyLock<Script> = LazyLock::new(|| fenced(&[EXPIRIES_LUA, DELETE_IF_LUA].concat()));
 const DELETE_IF_LUA: &str = r"
-    if redis.call('GET', KEYS[2]) == ARGV[2] then
+    if redis.call('GET', KEYS[2]) == ARGV[2] and not retimed then
         redis.call('DEL', KEYS[2], KEYS[3])
     end
     return redis.status_reply('OK')
@@ -121,4 +132,25 @@ const TIDY_LUA: &str = r"
         end
     end
     return found[1]
+";
+
+/// Returns for each value its length, and its bytes if it is short. The length is -1 if the key has no string that this
+/// user may read. Keys: fence, values; arguments: the expected fence, the length up to which the bytes are wanted.
+///
+/// Trine does not ask for the permission for `STRLEN`, so `GET` stands in for it.
+pub(super) static MEASURE: LazyLock<Script> = LazyLock::new(|| fenced(MEASURE_LUA));
+const MEASURE_LUA: &str = r"
+    local short, found = tonumber(ARGV[2]), {}
+    for index = 2, #KEYS do
+        local length, bytes = redis.pcall('STRLEN', KEYS[index]), ''
+        if type(length) ~= 'number' or length <= short then
+            local value = redis.pcall('GET', KEYS[index])
+            length = type(value) == 'string' and #value or -1
+            if length >= 0 and length <= short then
+                bytes = value
+            end
+        end
+        found[index - 1] = { length, bytes }
+    end
+    return found
 ";

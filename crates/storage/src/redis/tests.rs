@@ -233,7 +233,7 @@ async fn stopped_server_is_reported_and_its_successor_has_its_values() {
 async fn each_redis_failure_has_its_own_error() {
     let redis = Redis::start();
     let (connection, _pushes) = redis.connect().await;
-    assert_eq!(connection.durability, Durability::default());
+    assert_eq!(connection.settings().await, Default::default());
     connection.raise(GROUP, fence(1, 1)).await.unwrap();
     redis.outside(&["RPUSH", "db:main_memory:list", "x"]).await;
     assert_eq!(connection.read(GROUP, fence(1, 1), "list", FRESH).await, Err(MemoryError::NoString("list".into())));
@@ -247,7 +247,7 @@ async fn each_redis_failure_has_its_own_error() {
         redis.outside(&["CONFIG", "SET", setting, other]).await;
     }
     let (warned, _pushes) = redis.connect().await;
-    assert_eq!(warned.durability.warnings.len(), 3, "{:?}", warned.durability);
+    assert_eq!(warned.settings().await.risks.len(), 3);
     redis.outside(&["SET", "trine:cluster", "0000000000000abc"]).await;
     let other = warned.raise(GROUP, fence(2, 1)).await;
     assert_eq!(other, Err(MemoryError::OtherCluster("0000000000000abc".into())));

@@ -90,6 +90,7 @@ const NOT_BY_REQUESTS: &[(&str, &str)] = &[
     ("crates/http/src/compat/field.rs", "the fields of a route"),
     ("src/server/disk.rs", "groups"),
     ("src/server/main_memory/expiries.rs", "the keys in Redis, up to 8 MiB"),
+    ("src/server/main_memory/listings.rs", "the listed keys in Redis, up to 64 MiB"),
     ("src/server/meter.rs", "nodes"),
     ("src/server/node_gateway/readiness.rs", "groups"),
     ("src/server/peers.rs", "nodes"),

@@ -8,9 +8,9 @@ use trine_protocol::cache::{
     Add, AddExpiring, Added, AllWrittenBack, CopiesDropped, CopiesGone, CopiesKept, CopiesReported, CopyGot, CopyLease,
     Delete, DeletePrefix, DeletedPrefix, DropCopies, EndFills, Evacuate, Evacuated, Explain, Explained, Filling, Get,
     GetCopy, GetOrFill, GetTtl, Got, HomeView, KeepCopies, KeyWatched, KeyWrite, KeyWritten, Keys, KeysWritten,
-    LineState, ListKeys, ListOwnersAway, MultiGet, MultiGot, MultiPut, MultiWritten, OnlyIf, OwnerAway, OwnersAway,
-    Put, PutEphemeral, ReleaseKeys, ReportCopies, SetTtl, Source, Transition, TtlGot, Version, WatchKey, WriteBack,
-    WriteBackAll, WriteKey, WriteKeys, Written, WrittenBack,
+    LeaveProgress, LeaveRedis, LeaveStep, LineState, ListKeys, ListOwnersAway, MultiGet, MultiGot, MultiPut,
+    MultiWritten, OnlyIf, OwnerAway, OwnersAway, Put, PutEphemeral, ReleaseKeys, ReportCopies, SetTtl, Source,
+    Transition, TtlGot, Version, WatchKey, WriteBack, WriteBackAll, WriteKey, WriteKeys, Written, WrittenBack,
 };
 use trine_protocol::cluster::{
     Backup, BackupBegun, BackupNoted, BackupPart, BackupRead, BackupReplica, BackupStands, ClusterEvent, ClusterSample,
@@ -436,6 +436,7 @@ answers! {
         ("answer to put ephemeral", Response::PutEphemeral(Written { version })),
         ("answer to list owners away", Response::ListOwnersAway(OwnersAway::new(vec![OwnerAway::new("node2", 7, vec!["a".into()])]))),
         ("answer to release keys", Response::ReleaseKeys(Evacuated { keys: 7 })),
+        ("answer to leave redis", Response::LeaveRedis(LeaveProgress::new(true, 7, 900))),
         ("answer to write key", Response::WriteKey(KeyWritten::new(Version { epoch: 7, count: 2 }, Some(3)))),
         ("answer to watch key", Response::WatchKey(KeyWatched { changed: None })),
         ("answer to drop copies", Response::DropCopies(CopiesDropped {})),
@@ -563,6 +564,9 @@ fn of_level_4(cache: RequestHeader) -> Vec<(&'static str, RequestHeader, Request
         ("put ephemeral", cache, put.into()),
         ("list owners away", cache, ListOwnersAway::new(2, true).into()),
         ("release keys", cache, ReleaseKeys::new(2, "node2", 41).into()),
+        ("leave redis: measure", cache, LeaveRedis::new(2, LeaveStep::Measure).into()),
+        ("leave redis: copy", cache, LeaveRedis::new(2, LeaveStep::Copy).into()),
+        ("leave redis: give up", cache, LeaveRedis::new(2, LeaveStep::GiveUp).into()),
         ("write key", cache, WriteKey::put(update).write_back().into()),
         (
             "write key that keeps the ttl",

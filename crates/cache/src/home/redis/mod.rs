@@ -2,7 +2,7 @@
 //!
 //! If the log has a value that Redis may lack, that counts; otherwise Redis' value does. So a read of a key that only
 //! Redis has waits in its transaction until Redis has answered. A write goes into the log first, as always, and then to
-//! Redis: see [`stores`].
+//! Redis: see [`stores`]. [`stages`] begins and ends the use of Redis, with the help of [`scan`].
 //!
 //! ```text
 //!   a read, or a conditional write ─▶ Fetch  ─▶ Redis' answer ─▶ as if main memory had that
@@ -28,20 +28,25 @@
 //! - If the log has a newer value of the key, or an owner, the outside write is overwritten.
 //! - A full Redis cannot keep the version of such a value. It lasts as long as there are copies then.
 
+mod scan;
+mod stages;
 mod stores;
 
+pub use scan::{ScanPage, ScannedKey};
+pub(super) use stages::StageWork;
 pub(super) use stores::RedisTraffic;
 use trine_base::bugs::{self, Bug};
 use trine_base::ids::NodeId;
 use trine_base::marks::{Rare, mark};
-use trine_protocol::cache::Version;
+use trine_protocol::cache::{LOCK_CONTENT_TYPE, Version};
 use trine_protocol::limits::TTL_MS_MAX;
 use trine_protocol::{Error, ErrorCode};
 
 use super::directory::{BusRequest, Done, Phase, RequestKind, Transaction};
 use super::{Home, HomeTurn, LeaderView};
 use crate::agent::checksum;
-use crate::memory::{Cell, Command, Memory};
+use crate::memory::coordination::may_be_lock_token;
+use crate::memory::{Cell, Memory, RedisStage};
 use crate::message::Versioned;
 
 /// Keys fetched from Redis at once.
@@ -80,12 +85,16 @@ pub enum RedisCall {
         /// The version of the value that has expired.
         version: Version,
     },
+    /// Read a page of the group's keys.
+    Scan {
+        /// Comes back with the answer.
+        ticket: u64,
+        /// 0 for the first page.
+        cursor: u64,
+    },
 }
 
 /// When a value in Redis ends.
-///
-/// The log decides that, and the home deletes the value then. Redis knows it too, because it can outlive the log: a
-/// cluster that is restored from a backup lacks the expiries that were set since.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Lifetime {
     /// Never.
@@ -147,6 +156,13 @@ pub enum RedisAnswer {
         /// Whether Redis does not have the value any more.
         result: Result<(), String>,
     },
+    /// Answer to a `Scan`.
+    Scanned {
+        /// Its number.
+        ticket: u64,
+        /// The page, or why there is none.
+        result: Result<ScanPage, String>,
+    },
     /// Another client, or this home, has written these keys.
     Outside(Vec<String>),
     /// Any key may have been written.
@@ -156,7 +172,7 @@ pub enum RedisAnswer {
 /// Whether the home can use Redis.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum RedisStatus {
-    /// The node was started without Redis: main memory has everything.
+    /// The node was started without Redis, or the group has left it.
     None,
     /// Redis cannot be reached, or its fence is not raised to this term yet.
     Away,
@@ -197,23 +213,16 @@ impl CopiedValue {
 }
 
 impl Home {
-    /// Whether the log and this node agree on whether values are in Redis.
+    /// False while this node has a Redis that the log has not heard of yet.
     pub(super) fn knows_where_values_are(&self, memory: &Memory, leader: LeaderView) -> bool {
-        memory.is_backed_by_redis() == (leader.redis != RedisStatus::None)
+        leader.redis == RedisStatus::None || memory.redis_stage() != RedisStage::Unused
     }
 
-    /// Tells the log that the group uses Redis, and then Redis what it lacks.
-    pub(super) fn tend_redis(&mut self, turn: &mut HomeTurn<'_>) {
-        if turn.leader.redis == RedisStatus::None || !turn.leader.may_act() || !turn.leader.settled {
-            return;
-        }
-        if turn.memory.is_backed_by_redis() {
-            return self.store_unflushed(turn);
-        }
-        if !self.redis.declaring {
-            self.redis.declaring = true;
-            turn.propose_standalone(Command::UseRedis);
-        }
+    /// The bound of main memory for a write. Values that wait for Redis leave an eighth of it free, so that jobs can
+    /// store their results in an outage.
+    pub(super) fn bytes_max_for(&self, waits_for_redis: bool) -> usize {
+        let bytes_max = self.config.memory_bytes_max;
+        if waits_for_redis { bytes_max - bytes_max / 8 } else { bytes_max }
     }
 
     /// Redis has answered, or reports a write.
@@ -222,6 +231,7 @@ impl Home {
             RedisAnswer::Fetched { ticket, key, result } => self.fetched(turn, &key, ticket, result),
             RedisAnswer::Stored { key, version, result } => self.stored(turn, key, version, result),
             RedisAnswer::Expired { ticket, key, result } => self.expired_in_redis(turn, &key, ticket, result.is_ok()),
+            RedisAnswer::Scanned { ticket, result } => self.scanned(turn, ticket, result),
             RedisAnswer::Outside(keys) => {
                 for key in keys {
                     self.suspect(turn.memory, &key);
@@ -236,6 +246,7 @@ impl Home {
     /// meantime.
     pub fn redis_reconnected(&mut self, turn: &mut HomeTurn<'_>) {
         self.redis.calls_lost();
+        self.stage.scan = None;
         self.suspect_all(turn);
     }
 
@@ -286,16 +297,25 @@ impl Home {
     }
 
     /// Whether a request depends on a value that only Redis has, and that was not fetched for it yet.
-    pub(super) fn needs_redis(&self, memory: &Memory, key: &str, request: &BusRequest) -> bool {
+    pub(super) fn needs_redis(&self, turn: &HomeTurn<'_>, key: &str, request: &BusRequest) -> bool {
+        let memory = turn.memory;
+        if memory.is_authoritative(key) {
+            return false;
+        }
         let reads = match &request.kind {
-            RequestKind::Read | RequestKind::FillLease { .. } | RequestKind::Refresh => true,
+            RequestKind::Read | RequestKind::FillLease { .. } | RequestKind::Refresh | RequestKind::Import => true,
+            // The log has every lock. Redis is asked only to spare a plain value with the lock's name.
+            RequestKind::Write { mutation, .. } if mutation.takes_lock() => {
+                let is_free = memory.redis_stage().log_decides_coordination() && memory.summary(key).is_none();
+                !is_free || turn.leader.redis == RedisStatus::Ready
+            }
             RequestKind::Write { mutation, .. } => mutation.depends_on_value(),
             RequestKind::WriteBack { .. } | RequestKind::Expire { .. } | RequestKind::Recall | RequestKind::Hold(_) => {
                 false
             }
         };
         let fetched = self.directory.get(key).is_some_and(|entry| entry.fetched.is_some());
-        reads && !fetched && !memory.is_authoritative(key)
+        reads && !fetched
     }
 
     /// Begins a transaction that fetches the key from Redis.
@@ -328,8 +348,11 @@ impl Home {
             // The key was written since the home asked.
             _ if matches!(phase, Phase::Redis { poisoned: true }) => self.fetch(turn, key, request),
             Err(why) => {
-                let what = format!("Redis does not give key '{key}': {why}");
-                self.fetch_failed(turn, key, request, away(what));
+                let error = away(format!("Redis does not give key '{key}': {why}"));
+                if let RequestKind::Import = request.kind {
+                    self.scan_failed(turn, error.clone());
+                }
+                self.fetch_failed(turn, key, request, error);
             }
             Ok(fetched) => {
                 let cell = turn.memory.cell(key);
@@ -374,6 +397,16 @@ impl Home {
         }
     }
 
+    /// Drops the copies of a value from Redis if main memory has begun to decide the key, and lacks that value.
+    pub(super) fn drop_copies_from_redis(&mut self, turn: &mut HomeTurn<'_>, key: &str, request: BusRequest) {
+        let Some(copied) = self.directory.get(key).and_then(|entry| entry.copied) else { return };
+        let stored = turn.memory.summary(key).filter(|cell| cell.has_value);
+        let is_current = stored.map_or(copied.is_absence(), |cell| cell.version == copied.version);
+        if !is_current {
+            self.drop_copies(turn, key, request);
+        }
+    }
+
     /// Begins a transaction that ends when every copy is dropped.
     pub(super) fn drop_copies(&mut self, turn: &mut HomeTurn<'_>, key: &str, request: BusRequest) {
         self.invalidate(turn, key, request, None);
@@ -403,11 +436,16 @@ fn away(what: String) -> Error {
 }
 
 /// Deletes an ephemeral value that the log does not know, and reports it as absent. Its grant was made after the backup
-/// that this cluster comes from, so nothing else would ever end it.
+/// that this cluster comes from, so nothing else would ever end it. The same goes for a released lock that is back
+/// because Redis has lost its last writes.
 fn without_orphan(turn: &mut HomeTurn<'_>, key: &str, ticket: u64, fetched: Fetched, cell: Option<&Cell>) -> Fetched {
     let version = fetched.value.version;
     let is_in_the_log = cell.is_some_and(|cell| cell.stored.version == version);
-    if fetched.lifetime != Lifetime::Ephemeral || is_in_the_log {
+    let Versioned { value, content_type, .. } = &fetched.value;
+    let is_lock = content_type == LOCK_CONTENT_TYPE && value.as_deref().is_some_and(may_be_lock_token);
+    let belongs_in_the_log =
+        fetched.lifetime == Lifetime::Ephemeral || (is_lock && turn.memory.redis_stage().log_decides_coordination());
+    if !belongs_in_the_log || is_in_the_log {
         return fetched;
     }
     // No transaction has the number 0, so the answer is ignored. If the deletion fails, the next read tries again.

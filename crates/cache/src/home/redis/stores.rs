@@ -32,8 +32,6 @@ pub(in crate::home) struct RedisTraffic {
     values: Walk,
     deletions: Walk,
     pub(super) fetches: usize,
-    /// `UseRedis` is on its way into the log.
-    pub(in crate::home) declaring: bool,
 }
 
 /// A walk through the keys that Redis lacks.
@@ -73,7 +71,8 @@ impl RedisTraffic {
 impl Home {
     /// Stores what Redis lacks, as much at once as is allowed.
     pub(in crate::home) fn store_unflushed(&mut self, turn: &mut HomeTurn<'_>) {
-        if turn.leader.redis != RedisStatus::Ready || !turn.leader.may_act() {
+        let stores = turn.memory.redis_stage().stores() || bugs::has(Bug::StoredWhileLeavingRedis);
+        if !stores || turn.leader.redis != RedisStatus::Ready || !turn.leader.may_act() {
             return;
         }
         for lacking in [Lacking::Deletion, Lacking::Value] {

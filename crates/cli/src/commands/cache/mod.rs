@@ -6,6 +6,7 @@
 //! - `ls` keeps all keys in memory, to sort them.
 //! - `ls` asks one group after the other, so its list is not of one instant.
 
+mod leave_redis;
 mod lifetime;
 
 use clap::{Args, Subcommand};
@@ -82,6 +83,8 @@ pub(super) enum CacheCommand {
         #[command(flatten)]
         client: ClientArgs,
     },
+    /// Copies the values from Redis into the cluster, which then stops using Redis for good.
+    LeaveRedis(leave_redis::LeaveRedisArgs),
     /// Deletes all keys that begin with a prefix.
     DeletePrefix {
         #[arg(value_parser = trine_common::config::prefix::argument)]
@@ -206,6 +209,7 @@ impl CacheCommand {
             }
             Self::Explain { key, client } => explain::explain(&client, &key).await,
             Self::Evacuate { node, accept_loss, client } => explain::evacuate(&client, &node, accept_loss).await,
+            Self::LeaveRedis(args) => leave_redis::run(args).await,
             Self::DeletePrefix { prefix, client } => {
                 let deleted = client.connect().await?.delete_prefix(prefix.as_str()).await?.deleted;
                 let object = json!({ "prefix": prefix, "deleted": deleted });

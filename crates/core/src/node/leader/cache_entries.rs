@@ -128,7 +128,10 @@ impl Leadership {
     fn add_to_batch(&mut self, group: &mut Group, step: &mut Step, proposal: Proposal) -> Option<Proposal> {
         let bytes = match &proposal.command {
             cache::Command::WriteBack(back) => back.key.len() + back.dirty.as_ref().map_or(0, |dirty| dirty.bytes()),
-            cache::Command::Remove(remove) | cache::Command::Flushed(remove) => remove.key.len(),
+            cache::Command::Remove(remove) | cache::Command::Flushed(remove) | cache::Command::DropReminder(remove) => {
+                remove.key.len()
+            }
+            cache::Command::Import(import) => import.key.len() + import.value.bytes(),
             _ => return Some(proposal),
         };
         if group.roster.level() < level::CACHE_BATCHES {

@@ -125,6 +125,8 @@ impl Leadership {
 
     /// Lets time pass for the home. `room_bytes` is how much of the evictable values fits on all replicas.
     pub(crate) fn tick_home(&mut self, group: &Group, step: &mut Step, room_bytes: Option<u64>) {
+        self.close_unused_redis(group, step);
+        self.home.describe_cluster(group.roster.level() >= level::REDIS_STAGES, group.roster.is_restored());
         self.home.set_bounds(group.setup.timing.cache.memory_bytes_max, room_bytes);
         self.with_home(group, step, |home, turn| home.tick(turn));
     }
@@ -146,7 +148,10 @@ impl Leadership {
     /// Why the home does not serve; None if it does.
     pub(crate) fn why_home_waits(&self, group: &Group, now: Now) -> Option<String> {
         let why = self.home.readiness(group.machine.memory(), self.leader_view(group, now)).err()?;
-        Some(self.redis.refusal.clone().unwrap_or(why))
+        match &self.redis.outage {
+            Some(outage) if !group.machine.memory().is_backed_by_redis() => Some(format!("{why}: {outage}")),
+            _ => Some(why),
+        }
     }
 
     pub(crate) fn evicted_values(&self) -> u64 {

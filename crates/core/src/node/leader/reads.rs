@@ -136,7 +136,8 @@ impl Leadership {
             Request::ListFences(list) => Ok(Response::ListFences(locks.list_fences(list, now.log_ms))),
             Request::Observe(observe) => return self.begin_observing(group, step, reply_to, payer, observe),
             Request::EndFills(end) => self.end_fills(group, step, end),
-            Request::ListKeys(list) => list_keys(group, step, list),
+            Request::ListKeys(list) if machine.memory().decides_prefix(&list.prefix) => list_keys(group, step, list),
+            Request::ListKeys(list) => return self.list_in_redis(group, step, ticket, reply_to, list),
             requests!(Queue, Lock, Log, Leader, Cache, Node, Connection) => Err(not_for_the_leader(&request)),
         };
         step.answer(reply_to, result.map(|response| for_level(group, response)));

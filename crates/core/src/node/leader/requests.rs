@@ -180,6 +180,9 @@ impl Leadership {
             Request::Transfer(transfer) => self.transfer(group, step, &transfer.node),
             Request::Evacuate(evacuate) => self.evacuate(group, step, &evacuate.node),
             Request::ReleaseKeys(release) => self.release_keys(group, step, &release),
+            Request::LeaveRedis(leave) => {
+                self.with_home(group, step, |home, turn| home.leave_redis(turn, leave.step)).map(Response::LeaveRedis)
+            }
             Request::ListOwnersAway(list) => self.list_owners_away(group, step, list.with_keys),
             Request::Dequeue(_) | Request::Receive(_) => {
                 return self.wait_for_messages(group, step, (from, id), &payer, request);

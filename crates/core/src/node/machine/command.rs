@@ -224,7 +224,8 @@ impl Command {
             Self::Move(..) => level::ADDRESS_CHANGES,
             Self::Fire(firing) if firing.payer.is_some() => level::QUEUE_RULES_V4,
             Self::Fire(_) => level::JOBS,
-            Self::Buses(_) => level::CACHE_BATCHES,
+            Self::Bus(command) => command.level(),
+            Self::Buses(commands) => commands.iter().map(cache::Command::level).fold(level::CACHE_BATCHES, u32::max),
             Self::PollFor(.., dequeue) => level::PROBES.max(dequeue.spec().level()),
             Self::PollReceive(receive) => Row::Receive.level().max(receive.level()),
             Self::Date(_) => level::WALL_CLOCK,
@@ -233,7 +234,7 @@ impl Command {
             Self::OpenSessionBy(..) => level::QUOTAS,
             Self::OpenSessionAs(..) => level::OWNED_SESSIONS,
             Self::OnceBeforeGap(once, _) => once.level().max(level::COUNTS_GAPS),
-            Self::Tick | Self::OpenSession | Self::OpenSessionFor(_) | Self::Bus(_) | Self::Poll(_) => level::FIRST,
+            Self::Tick | Self::OpenSession | Self::OpenSessionFor(_) | Self::Poll(_) => level::FIRST,
         }
     }
 }

@@ -9,6 +9,7 @@ use crate::lock;
 use crate::node::cluster::placement::GroupReport;
 use crate::node::leader::Leadership;
 use crate::node::membership::group_report;
+use crate::node::redis::RedisReport;
 use crate::node::repair::RepairStatus;
 use crate::node::repair::rebuild::ReplicaReport;
 use crate::node::replica::Replica;
@@ -140,6 +141,11 @@ impl Replica {
     /// The number of values that this node has evicted from main memory in its present term as the leader.
     pub fn evicted_values(&self) -> u64 {
         self.role.leadership().map_or(0, Leadership::evicted_values)
+    }
+
+    /// The state of Redis, if this node leads and Redis matters to the group.
+    pub fn redis_report(&self) -> Option<RedisReport> {
+        self.role.leadership()?.redis_report(&self.group)
     }
 
     /// Whether this node has a state of the group, even an outdated one.
