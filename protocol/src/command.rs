@@ -437,6 +437,7 @@ commands! {
         0x0103 KeepAlive: cluster -> Kept, Freely, level 1;
         0x0104 Reshape: cluster -> Reshaped, InSession, level 1;
         0x0110 HoldPlacement: cluster -> Reshaped, InSession, level 5;
+        0x0111 DrainNode: cluster -> Reshaped, InSession, level 6;
         0x0201 Enqueue: queue -> Enqueued, InSession, level 1;
         0x0202 Dequeue: queue -> Dequeued, InSession, level 1;
         0x0210 HandOff: queue -> HandedOff, InSession, level 1;

@@ -6,7 +6,8 @@
 //!
 //! # Invariants
 //! - Nothing acts on a roster before it is on disk: after a restart the node must not talk to nodes that it had left.
-//! - A node that the roster removes waits until it holds no replica of any group, drains, and exits with code 0.
+//! - A node that the roster removes serves until the roster lets it go and it holds no replica. It then writes its
+//!   cache back, and exits with code 0.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,6 +31,9 @@ use super::replicas::GroupHandle;
 
 /// Longest time for the homes of all groups to record that the leaving node owns nothing any more.
 const RELEASE_MAX: Duration = Duration::from_secs(10);
+
+/// The time between two checks whether a removed node still has a replica.
+const LEAVE_POLL_EVERY: Duration = Duration::from_millis(50);
 
 /// The pause between two lists for a dead node, and the time that each may take.
 const CALL_EVERY: Duration = Duration::from_secs(2);
@@ -139,17 +143,22 @@ impl RosterTask {
         }
     }
 
-    /// Waits until the roster removes this node and the node holds no replica, then cancels `left`.
+    /// Waits until the roster lets this node go and the node holds no replica, then cancels `left`.
     async fn leave(&self, mut stored: watch::Receiver<Roster>) {
-        if stored.wait_for(|roster| roster.takes_out(self.replica)).await.is_err() {
-            return;
-        }
-        tracing::info!("this node is being removed from the cluster: its replicas move to other nodes");
-        for group in &self.groups {
-            let is_unneeded = |health: &GroupHealth| health.status.role == Role::Outside || health.lacks_space;
-            if group.health.clone().wait_for(is_unneeded).await.is_err() {
+        loop {
+            let Ok(version) = stored.wait_for(|roster| roster.lets_go(self.replica)).await.map(|roster| roster.version)
+            else {
                 return;
+            };
+            // Before its first tick, a replica's health says `Outside` too, with version 0.
+            let is_unneeded = |group: &GroupHandle| {
+                let health = group.health.borrow();
+                health.roster_version >= version && (health.status.role == Role::Outside || health.lacks_space)
+            };
+            if self.groups.iter().all(is_unneeded) {
+                break;
             }
+            tokio::time::sleep(LEAVE_POLL_EVERY).await;
         }
         self.groups.iter().for_each(|group| group.inbox.put(Input::Drain));
         let released = async {
@@ -175,6 +184,12 @@ fn log_change(before: &Roster, after: &Roster) {
     let (Some(before), Some(after)) = (&before.table, &after.table) else { return };
     for node in after.dead.difference(&before.dead) {
         tracing::warn!("{node} counts as dead: its replicas go to spare nodes, if there are any");
+    }
+    for node in after.marks.nearly_full.difference(&before.marks.nearly_full) {
+        tracing::warn!("{node} is nearly full: its replicas go to nodes with room, if there are any");
+    }
+    for group in after.needs_room.difference(&before.needs_room) {
+        tracing::warn!("{group} cannot move, because no suitable node has enough free disk and memory");
     }
     if let Some(moving) = after.moving.filter(|_| after.moving != before.moving) {
         tracing::info!(reason = ?moving.reason, "{} moves from {} to {}", moving.group, moving.from, moving.to);

@@ -319,6 +319,14 @@ bugs! {
         ExpiringKeyIgnoresRedis,
         /// Values still move to Redis while the group is copying them out of it.
         StoredWhileLeavingRedis,
+        /// A replica moves to a node that has no room for it.
+        MoveIgnoresRoom,
+        /// A replica moves to a node on which it can hardly grow.
+        MoveIgnoresGrowth,
+        /// A node whose disk hangs counts as good for as long as it reports.
+        HangingNodeCountsAsGood,
+        /// A removed node is told to leave while it still has replicas.
+        DepartsWithItsReplicas,
         /// Copies that were made while a value was on its way to Redis are never compared with Redis.
         NoRefreshAfterFlush,
         /// A read fetches another program's write from Redis before its notice arrives, and older copies then count as

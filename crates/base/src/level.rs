@@ -114,6 +114,8 @@ pub const OFFERED_SESSIONS: u32 = 5;
 pub const QUEUE_RULES_V6: u32 = 6;
 /// From here on, the log decides the keys of coordination even with Redis as main memory, and a group can leave Redis.
 pub const REDIS_STAGES: u32 = Command::LeaveRedis.level();
+/// From here on, a removal can be taken back, and the placement table has marks for nodes that drain or are in trouble.
+pub const DRAINS: u32 = Command::DrainNode.level();
 /// The level after the highest. Tests and the simulator rehearse an upgrade to it.
 pub const REHEARSAL: u32 = HIGHEST + 1;
 

@@ -189,6 +189,10 @@ bank! {
     DroppedNoticeSwallowed 128 10 failing_redis "redis-rs 1.2: the error of a full channel of pushes is discarded";
     ExpiringKeyIgnoresRedis 2 10 shared_redis "Trine 0.1.0: a key that expires hides outside writes";
     StoredWhileLeavingRedis 0 10 leaving_redis "Redis' SCAN: a key that arrives behind the cursor is not returned";
+    MoveIgnoresRoom 0 10 unequal_machines "a rebalancing that counts replicas, and fills the smallest disk";
+    MoveIgnoresGrowth 0 10 unequal_machines "Trine 0.4.0: a repair fills a small node, and stops its other queues";
+    HangingNodeCountsAsGood 0 10 unequal_machines "Trine 0.4.0: a node whose disk hangs is never replaced";
+    DepartsWithItsReplicas 0 10 unequal_machines "Trine 0.4.0: a leaving node exits while it still votes";
     NoRefreshAfterFlush 379 10 shared_redis "Trine 0.1.0: an outside write right after a store is never seen";
     ReadHidesOutsideWrite 35 10 shared_redis "Trine itself: a copy stays stale after another node has read the new value";
     OutsideVersionRepeats 0 10 shared_redis "Trine 0.1.0: a compare-and-swap overwrites what its caller never saw";
@@ -547,6 +551,15 @@ fn late_redis(swarm: &mut Swarm) {
         reset: Some(700_000),
         is_left: false,
     });
+}
+
+/// Six nodes in three zones with disks of different sizes, and an operator who changes the nodes.
+fn unequal_machines(swarm: &mut Swarm) {
+    swarm.choose_zones(0, true);
+    (swarm.nodes, swarm.replicas, swarm.groups) = (6, 3, 3);
+    swarm.hazards.zones = Some(3);
+    swarm.hazards.unequal_machines = true;
+    swarm.process.churn = Some(3_000_000);
 }
 
 /// The operator leaves a slow Redis, so clients write while its keys are scanned.

@@ -74,7 +74,8 @@ pub struct Reshape {
 pub enum Reshaping {
     /// Adds a running node as a learner: it receives log entries but does not vote yet.
     Add(NewNode),
-    /// Lets the learner with this name vote and lead.
+    /// Lets the learner with this name vote and lead. From feature level 6, this also takes back the removal of a node
+    /// that has not left yet.
     Promote(String),
     /// Takes all replicas away from a node. Rejected if too few nodes would remain for the replicas, unless `force` is
     /// set.
@@ -113,7 +114,7 @@ pub struct NewNode {
     pub http: String,
 }
 
-/// Answer to [`Reshape`] and [`HoldPlacement`].
+/// Answer to [`Reshape`], [`HoldPlacement`] and [`DrainNode`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reshaped {
     /// Version of the list of nodes after the change; unchanged if the list already included it.

@@ -16,7 +16,7 @@ pub struct PlacementShown {
     /// `active`; `paused` by an operator; `inherited` from a version before 0.4.0, and not balanced yet; or `fixed`,
     /// below feature level 5. Later versions add states.
     pub state: String,
-    /// The nodes that may vote, ordered by name.
+    /// The nodes that may vote, also those that are being removed, ordered by name.
     pub nodes: Vec<PlacedNode>,
     /// All groups, ordered by number.
     pub groups: Vec<PlacedGroup>,
@@ -34,7 +34,7 @@ pub struct PlacedNode {
     pub node: String,
     /// Its zone; empty if it has none.
     pub zone: String,
-    /// Whether it has been silent for so long that its replicas go to other nodes.
+    /// Whether it has been silent, or its disk has hung, for so long that its replicas go to other nodes.
     pub dead: bool,
     /// Whether an operator has marked it as in maintenance.
     pub maintenance: bool,
@@ -42,6 +42,15 @@ pub struct PlacedNode {
     pub replicas: u32,
     /// The number of groups that it should lead.
     pub leads: u32,
+    /// Whether an operator is draining, removing or replacing it.
+    #[serde(default)]
+    pub draining: bool,
+    /// Whether it is above the upper watermark, and so gives replicas to nodes that have room.
+    #[serde(default)]
+    pub nearly_full: bool,
+    /// Why its drain cannot finish; empty if nothing is known to stand in the way.
+    #[serde(default)]
+    pub blocked_by: String,
 }
 
 /// The nodes of one group. A replica that is moving counts for its old node.
@@ -72,7 +81,8 @@ pub struct ReplicaMove {
     pub from_node: String,
     /// The node that gets it.
     pub to_node: String,
-    /// `repair` to restore a copy, `spread` to use more zones, or `balance`. Later versions add reasons.
+    /// `repair` to restore a copy, `room` to relieve a full node, `drain`, `spread` to use more zones, or `balance`.
+    /// Later versions add reasons.
     pub reason: String,
 }
 
@@ -96,7 +106,34 @@ impl HoldPlacement {
     }
 }
 
+/// Marks a node as draining, or removes that mark. Its replicas move to other nodes, and it stays a member. This is a
+/// command of group 0, sent in a session of that group. Needs feature level 6.
+///
+/// Errors: those of [`HoldPlacement`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct DrainNode {
+    /// Name of the node.
+    pub node: String,
+    /// True to begin the drain, and false to end it.
+    pub drain: bool,
+}
+
+impl DrainNode {
+    /// Begins or ends the drain of this node.
+    pub fn new(node: impl Into<String>, drain: bool) -> Self {
+        Self { node: node.into(), drain }
+    }
+}
+
 specs! {
+    DrainNode { node, drain } {
+        check: [name("node", node)],
+        needs: [Somewhere(ClusterChange)],
+        routing: Group(0),
+        class: { sends: Sends::Nothing, begins_work: false, frees_room: false, applies_to_topic: false },
+        effect: Effect::NONE,
+    }
     ShowPlacement {} {
         check: [],
         needs: [],

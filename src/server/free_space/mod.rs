@@ -43,7 +43,7 @@ use trine_core::cache::Room;
 use trine_core::ids::NodeId;
 use trine_core::node::effect::Input;
 use trine_core::node::free_space::{Shortage, Shortages};
-use trine_core::node::placement::Space;
+use trine_core::node::placement::Capacity;
 use trine_core::record;
 
 use super::budget::Budget;
@@ -98,8 +98,8 @@ pub(super) struct Gauge {
     /// The bounds of the cache that the replicas know.
     told: Option<(u32, Room)>,
     /// The space for a further group after the last measurement, and what the replica of group 0 knows of it.
-    spare: Space,
-    told_spare: Option<Space>,
+    spare: Capacity,
+    told_spare: Option<Capacity>,
     disk_is_short: bool,
     memory_is_short: bool,
 }
@@ -118,7 +118,7 @@ impl Gauge {
             cache_mb: Arc::clone(&config.cache_mb),
             room: room::of(&[], None, config.flags.groups),
             told: None,
-            spare: Space::default(),
+            spare: Capacity::default(),
             told_spare: None,
             disk_is_short: false,
             memory_is_short: false,
@@ -130,7 +130,7 @@ impl Gauge {
         let disk = disk(&self.data_dir, self.disk_reserve);
         let memory = self.memory.measure();
         self.room = room::of(&memory, disk.as_ref(), self.groups);
-        self.spare = room::for_new_group(&memory, disk.as_ref());
+        self.spare = room::capacity(&memory, disk.as_ref());
         let disk = disk.and_then(|disk| disk.shortage(self.disk_is_short));
         self.lines_bytes_max = self.relief.note(&memory);
         let memory = worst(memory.into_iter().filter_map(|memory| memory.shortage(self.memory_is_short)));

@@ -9,7 +9,7 @@
 //! | disk | what is free | a third to a half: files take up to twice their values |
 
 use trine_core::cache::Room;
-use trine_core::node::placement::Space;
+use trine_core::node::placement::{Capacity, Space};
 
 use super::Measured;
 
@@ -26,11 +26,15 @@ fn round_down(bytes: u64) -> u64 {
     bytes & u64::MAX << bytes.max(1).ilog2().saturating_sub(EXACT_BITS)
 }
 
-/// What a further group may take without making the node short.
-pub(super) fn for_new_group(memory: &[Measured], disk: Option<&Measured>) -> Space {
-    Space {
-        memory_bytes: memory.iter().map(spare).min().map_or(u64::MAX, round_down),
-        disk_bytes: disk.map(spare).map_or(u64::MAX, round_down),
+/// The node's room above its reserves, for the planner. Of several limits on memory, the tightest counts.
+pub(super) fn capacity(memory: &[Measured], disk: Option<&Measured>) -> Capacity {
+    let above_reserve =
+        |it: &Measured| (round_down(it.free.saturating_sub(it.reserve)), it.size.saturating_sub(it.reserve));
+    let (spare_memory, all_memory) = memory.iter().map(above_reserve).min().unwrap_or((u64::MAX, 0));
+    let (spare_disk, all_disk) = disk.map_or((u64::MAX, 0), above_reserve);
+    Capacity {
+        spare: Space { memory_bytes: spare_memory, disk_bytes: spare_disk },
+        size: Space { memory_bytes: all_memory, disk_bytes: all_disk },
     }
 }
 

@@ -75,7 +75,10 @@ impl Observation<'_> {
             let Some(listed) = self.roster.nodes.get(&pod.name) else {
                 return new.filter(|_| ordinal < pods && self.may_grow()).map(Reshaping::Add);
             };
-            if listed.standing == NodeStanding::Leaving {
+            let is_leaving = listed.standing == NodeStanding::Leaving;
+            // The set has grown again before the pod's removal was done.
+            let is_wanted_back = ordinal < pods && report.is_some() && !self.roster.has_departed(pod.name);
+            if is_leaving && !is_wanted_back {
                 let mut replicas = leaders.iter().flat_map(|view| view.voters.iter().chain(&view.learners));
                 let has_left = report.map_or(is_dead(pod.name), |report| report.pod == PodState::Left) || new.is_some();
                 return (has_left && replicas.all(|replica| node_of(replica) != node))
@@ -86,7 +89,7 @@ impl Observation<'_> {
             }
             match new.filter(|new| listed.incarnation.is_none_or(|listed| listed.0 != new.incarnation)) {
                 Some(by) => Some(Reshaping::Replace { node, by }),
-                None => (listed.standing == NodeStanding::Learner && report.is_some() && ordinal < pods)
+                None => (listed.standing != NodeStanding::Voter && report.is_some() && ordinal < pods)
                     .then_some(Reshaping::Promote(node)),
             }
         })
@@ -100,7 +103,11 @@ impl Observation<'_> {
             return None;
         }
         if self.is_surplus(self.set.ordinal, pods) || state == PodState::Left {
-            return Some("it hands its replicas over to the pods that stay".to_owned());
+            let shown = self.roster.show_placement(self.own().groups.len() as u32, self.roster.replicas);
+            let blocked = shown.nodes.iter().find(|node| node.node == self.own().node && !node.blocked_by.is_empty());
+            let detail =
+                blocked.map(|node| format!(", but {}: scale back before its grace period ends", node.blocked_by));
+            return Some(format!("it hands its replicas over to the pods that stay{}", detail.unwrap_or_default()));
         }
         let own = self.roster.replica(self.node())?.to_string();
         self.own().groups.iter().zip(&previous.groups).find_map(|(view, previous)| {
@@ -180,7 +187,7 @@ impl Observation<'_> {
 
 /// Why a node is not yet a full member; None if it votes wherever the list wants it to.
 pub(super) fn why_not_voting(roster: &Roster, node: NodeId, groups: &[GroupStatus]) -> Option<String> {
-    let Some(own) = roster.replica(node).filter(|_| roster.nodes[&node].standing == NodeStanding::Voter) else {
+    let Some(own) = roster.replica(node).filter(|_| roster.nodes[&node].standing != NodeStanding::Learner) else {
         return Some(format!("{node} is no voter of the cluster"));
     };
     let mut placed = groups.iter().filter(|view| roster.placement(GroupId(view.group), false).contains(&own));

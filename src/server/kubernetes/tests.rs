@@ -88,6 +88,17 @@ fn a_removed_node_is_forgotten_when_it_holds_nothing_and_has_left_or_is_dead() {
 }
 
 #[test]
+fn a_removal_is_taken_back_when_the_set_grows_again() {
+    let set = set(0);
+    let mut observed = healthy(&set, 5);
+    observed.roster.nodes.get_mut(&node(4)).unwrap().standing = NodeStanding::Leaving;
+    assert_eq!(observed.next_change(5, |_| false), None, "older nodes would refuse it");
+    observed.roster.raised = trine_core::node::roster::Raised::to(trine_core::level::DRAINS);
+    let changes = [0, 4, 5].map(|pods| observed.next_change(pods, |_| false));
+    assert_eq!(changes, [None, None, Some(Reshaping::Promote("node4".into()))]);
+}
+
+#[test]
 fn a_pod_stays_while_that_keeps_a_majority() {
     let set = set(0);
     let stays = |nodes, change: fn(&mut Observation<'_>)| {

@@ -219,7 +219,8 @@ async fn a_batch_of_keys_reaches_redis_and_its_conditions_see_what_only_redis_ha
     let absent = |key| put_if(key, "1", OnlyIf::Absent);
     let writes = vec![absent("{t}a"), put("{t}b", "1"), delete("{t}c"), absent("{t}d")];
     assert_eq!(each(&clients[0], writes).await, [Some(ErrorCode::ConditionFailed), None, None, None]);
-    assert_eq!(atomic(&clients[0], vec![absent("{t}e")]).await, Err(ErrorCode::InvalidArgument));
+    assert_eq!(atomic(&clients[0], vec![absent("{t}a")]).await, Err(ErrorCode::ConditionFailed));
+    assert_eq!(atomic(&clients[0], vec![absent("{t}e"), put("{t}d", "2")]).await, Err(ErrorCode::InvalidArgument));
     atomic(&clients[0], vec![put("{t}d", "2"), put("{t}e", "2")]).await.unwrap();
     assert_eq!(values(&clients[1], &keys).await, ["outside", "1", "-", "2", "2"]);
     let in_redis = || keys.map(|key| redis.cli(&["GET", &format!("db:main_memory:{key}")]));

@@ -6,6 +6,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use trine_protocol::client::Client;
+use trine_protocol::cluster::{NewNode, Reshape, Reshaping};
+use trine_protocol::operations::ask;
 use trine_testkit::clients::{bodies, drain};
 use trine_testkit::cluster::{Cluster, GROUPS};
 use trine_testkit::ports::CLIENT;
@@ -59,6 +61,30 @@ async fn vote_everywhere(sandbox: &Sandbox, nodes: &[usize]) {
         Some(())
     })
     .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leaving_node_keeps_its_votes_over_a_restart_and_can_be_taken_back() {
+    let mut cluster = Cluster::start(TRINE).await;
+    let client = cluster.sandbox.patient_client(&[1, 2]).await;
+    // The new node never starts, so nothing can move.
+    let [client_address, peer, http] = [4, 5, 6].map(|node| cluster.sandbox.address(CLIENT, node).to_string());
+    let by = NewNode { node: "node4".into(), incarnation: 7, client: client_address, peer, http };
+    ask(&client, Reshape { change: Reshaping::Replace { node: "node3".into(), by }, at_version: None }).await.unwrap();
+    let says_why =
+        async || operate(&cluster.sandbox, &[3], &["plan"]).printed.contains("node3 cannot be drained").then_some(());
+    wait::until("the reason", CHANGE_WITHIN, says_why).await;
+    cluster.node(3).kill();
+    cluster.restart(3);
+    cluster.sandbox.ready(&[1, 2, 3]).await;
+
+    operate_well(&cluster.sandbox, &[1, 2], &["promote", "node3"]);
+    operate_well(&cluster.sandbox, &[1, 2], &["remove", "node4"]);
+    let drain = operate(&cluster.sandbox, &[1, 2], &["drain", "node3", "--wait", "0"]);
+    assert!(drain.printed.contains("draining node3"), "{drain:?}");
+    operate_well(&cluster.sandbox, &[1, 2], &["drain", "node3", "--end"]);
+    cluster.node(1).kill();
+    cluster.sandbox.patient_client(&[3]).await.enqueue("q", "needs the vote of node3").await.unwrap();
 }
 
 /// `node4.00000000000000af` is 4.

@@ -176,7 +176,7 @@ impl World {
         let index = self.next;
         let refuse = |code| Err(Error::new(code, "refused by the fake"));
         Ok(match request {
-            Request::Reshape(_) | Request::HoldPlacement(_) | Request::Transfer(_) => {
+            Request::Reshape(_) | Request::HoldPlacement(_) | Request::DrainNode(_) | Request::Transfer(_) => {
                 return refuse(ErrorCode::InvalidArgument);
             }
             Request::Backup(_) | Request::BackupReplica(_) | Request::BackupRead(_) | Request::WriteBackAll(_) => {

@@ -16,9 +16,9 @@ use std::time::Duration;
 use clap::Args;
 use serde_json::json;
 use trine_common::clock;
-use trine_common::findings::{Answers, majority};
+use trine_common::findings::{Answers, majority, placement};
 use trine_protocol::client::Client;
-use trine_protocol::cluster::{NewNode, NodeStatus, Reshape, Reshaping, Role};
+use trine_protocol::cluster::{DrainNode, NewNode, NodeStanding, NodeStatus, PlacementShown, Reshape, Reshaping, Role};
 use trine_protocol::operations::ask;
 use trine_protocol::words::counted;
 use trine_protocol::{Error, ErrorCode};
@@ -26,6 +26,7 @@ use trine_protocol::{Error, ErrorCode};
 use crate::admin::directory_lock::DirectoryLock;
 use crate::admin::{damage, former_owner, nodes};
 use crate::terminal::client::ClientArgs;
+use crate::terminal::output::print_aside;
 use crate::terminal::{Exit, Failure};
 
 /// Attempts to make a change while others change the list of nodes too.
@@ -81,13 +82,29 @@ impl Wait {
         let version = self.reshape(&client, Reshaping::Promote(node.into())).await?;
         // The node gets its votes by the planner's moves.
         let reached = self.until(&client, version, &|answers| settled(answers, version, None)).await?;
-        let is_idle = trine_common::findings::placement::show(&client)
-            .await
-            .nodes
-            .iter()
-            .any(|it| it.node == node && it.replicas == 0);
+        let is_idle = placement::show(&client).await.nodes.iter().any(|it| it.node == node && it.replicas == 0);
         let detail = if is_idle { "it may vote, but has no replica yet: see `trine cluster plan`" } else { "it votes" };
         self.report(node, &reached, ["promoting", "promoted"], detail)
+    }
+
+    pub(crate) async fn drain(&self, nodes: &[String], end: bool) -> Result<Exit, Failure> {
+        let client = self.client.connect().await?;
+        let status = client.status().await?;
+        nodes.iter().try_for_each(|node| check_listed(&status, node))?;
+        let mut version = 0;
+        for node in nodes {
+            version = ask(&client, DrainNode::new(node, !end)).await?.version;
+        }
+        let names = nodes.join(", ");
+        if end {
+            let_followers_learn(&client, &self.client, version).await;
+            return self
+                .client
+                .answer(format!("ended the drain of {names}"), &json!({ "status": "in_service", "node": names }));
+        }
+        let are_empty = |answers: &Answers| nodes.iter().try_for_each(|node| has_left_groups(answers, node));
+        let reached = self.until(&client, version, &are_empty).await?;
+        self.report(&names, &reached, ["draining", "drained"], "no group has a replica there")
     }
 
     pub(crate) async fn remove(&self, node: &str, force: bool) -> Result<Exit, Failure> {
@@ -148,6 +165,11 @@ impl Wait {
             }
         };
         let new = by.node.clone();
+        // Below feature level 6, the cluster takes any unknown name for a repeated request.
+        let status = client.status().await?;
+        if !is_voter(&status, &new) {
+            check_listed(&status, node)?;
+        }
         let version = self.reshape(&client, Reshaping::Replace { node: node.into(), by }).await?;
         let reached = match new == node {
             true => self.until_released(&client, node, version, &|_| Ok(()), true).await?,
@@ -250,7 +272,13 @@ impl Wait {
             }
         };
         // The keys come first, because the command cannot be repeated once the node is forgotten.
-        let departure = self.until_released(client, node, version, &has_exited, false).await?;
+        let departure = tokio::select! {
+            departure = self.until_released(client, node, version, &has_exited, false) => departure?,
+            () = taken_back(client, node, version) => {
+                let line = format!("the removal of {node} was taken back, by an operator or because its StatefulSet has that pod");
+                return Err(Failure::refused(line));
+            }
+        };
         if matches!(departure.reached, Reached::End) {
             let version = self.reshape(client, Reshaping::Forget(node.into())).await?;
             let_followers_learn(client, &self.client, version).await;
@@ -298,10 +326,21 @@ impl Wait {
         done: &dyn Fn(&Answers) -> Result<(), String>,
     ) -> Result<Reached, Failure> {
         let mut all_know = true;
+        let mut told = Vec::new();
         let polled = poll(Duration::from_secs(self.wait), async || {
             let (_, answers) = nodes::ask(client, &self.client).await.map_err(|failure| failure.line)?;
             all_know = behind(&answers, version).is_none();
-            settled(&answers, version, planned_move(client).await).and_then(|()| done(&answers))
+            let shown = placement::show(client).await;
+            let Err(missing) = settled(&answers, version, planned_move(&shown)).and_then(|()| done(&answers)) else {
+                return Ok(());
+            };
+            // The wait goes on, because room may become free.
+            let Some(blocked) = placement::blocked_drains(&shown).next() else { return Err(missing) };
+            if !self.client.json && !told.contains(&blocked.text) {
+                print_aside(format!("{}; {}", blocked.text, blocked.advice));
+                told.push(blocked.text.clone());
+            }
+            Err(format!("{missing}; {}", blocked.text))
         });
         match polled.await {
             Ok(()) => {
@@ -351,6 +390,26 @@ impl Wait {
             }
         }
     }
+}
+
+/// Returns when a node that this version of the list has removed is a voter again.
+async fn taken_back(client: &Client, node: &str, version: u64) {
+    let has_voter = |status: NodeStatus| status.nodes_version > version && is_voter(&status, node);
+    while !client.status().await.is_ok_and(has_voter) {
+        tokio::time::sleep(POLL_EVERY).await;
+    }
+}
+
+fn is_voter(status: &NodeStatus, node: &str) -> bool {
+    status.nodes.iter().any(|listed| listed.node == node && listed.standing == NodeStanding::Voter)
+}
+
+fn check_listed(status: &NodeStatus, node: &str) -> Result<(), Failure> {
+    let names = Vec::from_iter(status.nodes.iter().map(|listed| listed.node.as_str()));
+    if names.contains(&node) {
+        return Ok(());
+    }
+    Err(Failure::refused(format!("there is no node {node}: expected one of {}", names.join(", "))))
 }
 
 /// The node that gave an answer at an address, if it may join the cluster of `first` or has joined it.
@@ -412,9 +471,8 @@ fn behind(answers: &Answers, version: u64) -> Option<&str> {
 }
 
 /// The group that the planner moves. A plan may take hours, and is no part of an operator's change.
-async fn planned_move(client: &Client) -> Option<u32> {
-    let shown = trine_common::findings::placement::show(client).await;
-    let moving = shown.moving?;
+fn planned_move(shown: &PlacementShown) -> Option<u32> {
+    let moving = shown.moving.as_ref()?;
     // Outside a repair, a copy is missing only because the operator has replaced its node.
     let awaits_replacement = moving.reason != "repair" && shown.groups.get(moving.group as usize)?.is_copying;
     (!awaits_replacement).then_some(moving.group)

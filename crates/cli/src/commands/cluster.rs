@@ -42,10 +42,21 @@ pub(super) enum ClusterCommand {
         #[command(flatten)]
         wait: Wait,
     },
-    /// Lets an added node vote and lead.
+    /// Lets an added node vote and lead, or takes back the removal of a node that has not left yet.
     Promote {
         /// Name of the node.
         node: String,
+        #[command(flatten)]
+        wait: Wait,
+    },
+    /// Moves all replicas off some nodes, which stay members.
+    Drain {
+        /// Names of the nodes.
+        #[arg(required = true)]
+        nodes: Vec<String>,
+        /// End the drain, so that the nodes get replicas again.
+        #[arg(long)]
+        end: bool,
         #[command(flatten)]
         wait: Wait,
     },
@@ -103,6 +114,7 @@ impl ClusterCommand {
             Self::Maintenance { node, end, client } => placement::hold(&client, Some(node), !end).await,
             Self::Add { address, promote, wait } => wait.add(&address, promote).await,
             Self::Promote { node, wait } => wait.promote(&node).await,
+            Self::Drain { nodes, end, wait } => wait.drain(&nodes, end).await,
             Self::Remove { node, force, wait } => wait.remove(&node, force).await,
             Self::Replace { node, address, data_dir, wait } => {
                 if let Some(directory) = data_dir {

@@ -42,12 +42,14 @@ pub(super) fn notes(shown: &PlacementShown) -> String {
 
 fn nodes(shown: &PlacementShown) -> String {
     let mut rows = vec![["node", "zone", "replicas", "leads", "state"].map(String::from).to_vec()];
-    for PlacedNode { node, zone, dead, maintenance, replicas, leads, .. } in &shown.nodes {
+    for placed @ PlacedNode { node, zone, replicas, leads, .. } in &shown.nodes {
         let zone = if zone.is_empty() { "-" } else { zone };
-        let state = match (dead, maintenance) {
-            (true, _) => "dead",
-            (false, true) => "in maintenance",
-            (false, false) => "in service",
+        let state = match placed {
+            PlacedNode { dead: true, .. } => "dead",
+            PlacedNode { draining: true, .. } => "draining",
+            PlacedNode { maintenance: true, .. } => "in maintenance",
+            PlacedNode { nearly_full: true, .. } => "nearly full",
+            _ => "in service",
         };
         rows.push(vec![node.clone(), zone.into(), replicas.to_string(), leads.to_string(), state.into()]);
     }

@@ -132,6 +132,7 @@ pub(super) fn change_of(request: &Request) -> Option<Value> {
     match request {
         Request::Reshape(reshape) => Some(json!(reshape.change)),
         Request::HoldPlacement(hold) => Some(json!(hold)),
+        Request::DrainNode(drain) => Some(json!(drain)),
         Request::Transfer(transfer) => Some(json!(transfer)),
         Request::Evacuate(evacuate) => Some(json!(evacuate)),
         Request::ReleaseKeys(release) => Some(json!(release)),

@@ -21,10 +21,13 @@ pub async fn show(node: &dyn Call) -> PlacementShown {
 pub fn findings(shown: &PlacementShown) -> Vec<Finding> {
     let mut all = Vec::from_iter(missing_copies(shown));
     all.extend(critical_zones(shown));
+    all.extend(blocked_drains(shown));
     all.extend(
         [
             lack_of_room(shown),
+            draining(shown),
             missing_zones(shown),
+            unknown_zones(shown),
             idle_nodes(shown),
             moving(shown),
             paused(shown),
@@ -105,8 +108,41 @@ fn missing_zones(shown: &PlacementShown) -> Option<Finding> {
     Some(Check::Zones.finds(Warning, text, "start these nodes with `--zone`"))
 }
 
+/// With as many nodes as copies, each group is wherever the nodes are. With more, the planner has to know.
+fn unknown_zones(shown: &PlacementShown) -> Option<Finding> {
+    let copies = shown.groups.iter().map(|group| group.voters.len()).max()?;
+    let nodes = shown.nodes.iter().filter(|node| !node.draining).count();
+    let is_exposed = copies > 1 && nodes > copies && shown.nodes.iter().all(|node| node.zone.is_empty());
+    let text = format!(
+        "no node has a zone, and each group is on {copies} of {nodes} nodes: the loss of one zone or rack may stop a group"
+    );
+    let advice = "start the nodes with `--zone`. If no two of them can fail together, give each a zone of its own";
+    is_exposed.then(|| Check::Zones.finds(Warning, text, advice))
+}
+
+/// Why the drains, removals and replacements cannot finish.
+pub fn blocked_drains(shown: &PlacementShown) -> impl Iterator<Item = Finding> {
+    shown.nodes.iter().filter(|node| !node.blocked_by.is_empty()).map(|PlacedNode { node, blocked_by, .. }| {
+        let advice =
+            format!("{MAKE_ROOM}. To undo it, run `trine cluster promote {node}` after a removal, `trine cluster drain {node} --end` after a drain, or scale back");
+        Check::Placement.finds(Warning, format!("{node} cannot be drained: {blocked_by}"), advice)
+    })
+}
+
+fn draining(shown: &PlacementShown) -> Option<Finding> {
+    let nodes = names(shown, |node| node.draining)?;
+    let stays = |voter: &&String| shown.nodes.iter().any(|node| node.node == **voter && !node.draining && !node.dead);
+    let exposed =
+        shown.groups.iter().filter(|group| group.voters.iter().filter(stays).count() * 2 <= group.voters.len());
+    let exposed = Vec::from_iter(exposed.map(|group| group.group));
+    let risk =
+        if exposed.is_empty() { String::new() } else { format!("; without them, {} would stop", groups(&exposed)) };
+    let advice = "keep them running until `trine cluster remove` or `trine cluster drain` has finished for them";
+    Some(Check::Placement.finds(Warning, format!("these nodes are draining: {nodes}{risk}"), advice))
+}
+
 fn idle_nodes(shown: &PlacementShown) -> Option<Finding> {
-    let idle = names(shown, |node| !node.dead && node.replicas == 0)?;
+    let idle = names(shown, |node| !node.dead && node.replicas == 0 && !node.draining)?;
     let advice = match shown.state.as_str() {
         "inherited" => "an upgrade moves no replica: run `trine cluster resume`",
         _ => remedy(shown, "there are too few groups for all nodes. Remove these nodes, or keep them as spares"),

@@ -44,10 +44,11 @@ impl Claim {
             GetOrFill(get) => Self::Fill { key: get.key.clone() },
             // A command that wins something is in one of the sections `Log` and `Cache`, so each of their rows decides
             // here.
-            OpenSession(_) | KeepAlive(_) | Reshape(_) | HoldPlacement(_) | Enqueue(_) | HandOff(_) | Transact(_)
-            | Renew(_) | Get(_) | Put(_) | Delete(_) | WriteBack(_) | WriteBackAll(_) | Add(_) | AddExpiring(_)
-            | MultiGet(_) | MultiPut(_) | WriteKeys(_) | DeletePrefix(_) | Explain(_) | GetCopy(_) | KeepCopies(_)
-            | DropCopies(_) | ReportCopies(_) | GetTtl(_) | SetTtl(_) | PutEphemeral(_) | WatchKey(_) | WriteKey(_) => {
+            OpenSession(_) | KeepAlive(_) | Reshape(_) | HoldPlacement(_) | DrainNode(_) | Enqueue(_) | HandOff(_)
+            | Transact(_) | Renew(_) | Get(_) | Put(_) | Delete(_) | WriteBack(_) | WriteBackAll(_) | Add(_)
+            | AddExpiring(_) | MultiGet(_) | MultiPut(_) | WriteKeys(_) | DeletePrefix(_) | Explain(_) | GetCopy(_)
+            | KeepCopies(_) | DropCopies(_) | ReportCopies(_) | GetTtl(_) | SetTtl(_) | PutEphemeral(_)
+            | WatchKey(_) | WriteKey(_) => {
                 return None;
             }
             requests!(Queue, Lock, Read, Leader, Node, Connection) => return None,

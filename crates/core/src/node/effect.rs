@@ -11,7 +11,7 @@ use crate::ids::{GroupId, Index, NodeId, Term};
 use crate::ledger::Payer;
 use crate::node::Roster;
 use crate::node::claim::Won;
-use crate::node::cluster::placement::{GroupReport, Space};
+use crate::node::cluster::placement::{Capacity, GroupReport};
 use crate::node::group::free_space::Shortages;
 use crate::node::message::GroupMessage;
 use crate::node::recovered::Records;
@@ -68,7 +68,7 @@ pub enum Input {
     /// For group 0: the [report](crate::node::Replica::group_report) of a replica on this node has changed.
     GroupReport { group: GroupId, report: Option<GroupReport> },
     /// For group 0: how much this node has left for further groups.
-    SpareSpace(Space),
+    SpareSpace(Capacity),
     /// Another node has connected, and reports its build.
     PeerBuild { node: NodeId, build: Build },
     /// Another node already has a cluster, so this node must not bootstrap one. If `lasts` is set, the objection stays

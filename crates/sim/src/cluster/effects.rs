@@ -119,6 +119,7 @@ impl Cluster {
             return Ok(());
         }
         self.world.note(|| format!("n{node_index} keeps list {}", roster.version));
+        self.checkers.placement.check_table(&self.world, &roster)?;
         self.world.nodes[node_index].roster = roster.clone();
         for group in self.world.groups() {
             self.handle(node_index, group, Input::Roster(Box::new(roster.clone())))?;

@@ -59,7 +59,7 @@ impl Versions {
     /// With `draws`, a seed may have two versions on its own. Without it, only a world that asks for them has.
     pub(crate) fn new(seed: u64, swarm: &Swarm, draws: bool) -> Self {
         let mut random = Random::new(seed ^ STREAM);
-        let drawn = random.chance(PER_MILLE) && draws;
+        let drawn = random.chance(PER_MILLE) && draws && !swarm.hazards.unequal_machines;
         let two = swarm.two_versions || drawn;
         let upgrades_moves = drawn && (swarm.progress || swarm.transfers) && swarm.mistakes.is_none();
         let upgrades_suspects = drawn && swarm.jobs && swarm.mistakes.is_none();

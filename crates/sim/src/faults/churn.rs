@@ -6,6 +6,7 @@
 //! ```text
 //!   add:     a node with an empty disk starts ──▶ Add ──▶ (every group settled) ──▶ Promote ──▶ (settled)
 //!   remove:  Remove ──▶ (no replica on it, nothing dirty or owned) it stops for good ──▶ Forget
+//!              └──▶ (the operator thinks again, or the drain is blocked) Promote ──▶ (settled)
 //!   replace: a node loses its disk and starts with a new incarnation ──▶ Replace ──▶ (settled)
 //! ```
 
@@ -26,7 +27,7 @@ use crate::world::node::{Node, addresses};
 use crate::world::{Phase, World};
 
 /// The names of the operator's tasks, as in [`Report::faults`](crate::Report).
-pub(crate) const TASKS: [&str; 3] = ["node added", "node removed", "node replaced"];
+pub(crate) const TASKS: [&str; 4] = ["node added", "node removed", "node replaced", "removal taken back"];
 
 /// The shortest and longest time between two steps of a task.
 const POLL_INTERVAL_US: (u64, u64) = (100_000, 400_000);
@@ -37,6 +38,8 @@ enum Task {
     Add(NodeIndex),
     Remove(NodeIndex),
     Replace(NodeIndex),
+    /// Takes a removal back.
+    Keep(NodeIndex),
 }
 
 /// The operator.
@@ -107,7 +110,7 @@ impl Operator {
                 cluster.stop(node_index, true);
                 careless.start_with_empty_disk(cluster, node_index)
             }
-            Task::Remove(_) => Ok(()),
+            Task::Remove(_) | Task::Keep(_) => Ok(()),
         }
     }
 
@@ -117,6 +120,7 @@ impl Operator {
             Task::Add(node_index) => (TASKS[0], node_index),
             Task::Remove(node_index) => (TASKS[1], node_index),
             Task::Replace(node_index) => (TASKS[2], node_index),
+            Task::Keep(node_index) => (TASKS[3], node_index),
         };
         world.count_fault(name);
         world.record(&[12, node_index as u64], || format!("operator: {task:?}"));
@@ -140,14 +144,26 @@ impl Operator {
 
     /// Sends the change that the roster still lacks, or ends the task.
     fn continue_task(&mut self, cluster: &mut Cluster, task: Task, roster: &Roster) -> Check {
-        let (Task::Add(node_index) | Task::Remove(node_index) | Task::Replace(node_index)) = task;
+        let (Task::Add(node_index) | Task::Remove(node_index) | Task::Replace(node_index) | Task::Keep(node_index)) =
+            task;
         if cluster.world.nodes[node_index].lives.is_old_copy {
             return Ok(());
         }
         let node = cluster.world.nodes[node_index].id;
         let listed = roster.nodes.get(&node).map(|listed| (listed.standing, listed.incarnation));
         let same_life = listed.is_some_and(|(_, life)| life == Some(cluster.world.nodes[node_index].incarnation));
-        let change = match (task, listed.map(|(standing, _)| standing)) {
+        let standing = listed.map(|(standing, _)| standing);
+        let is_reversible = standing == Some(NodeStanding::Leaving) && !roster.has_departed(node);
+        if is_reversible && task == Task::Remove(node_index) && thinks_again(&mut cluster.world, roster, node_index) {
+            self.begin_task(&mut cluster.world, Task::Keep(node_index));
+            return Ok(());
+        }
+        let change = match (task, standing) {
+            (Task::Keep(_), _) if is_reversible => Some(Reshaping::Promote(node.to_string())),
+            (Task::Keep(_), Some(NodeStanding::Leaving)) => {
+                self.task = Some(Task::Remove(node_index));
+                None
+            }
             (Task::Add(_), None) => Some(Reshaping::Add(new_node(&cluster.world, node_index))),
             (Task::Add(_), Some(NodeStanding::Learner)) if cluster.world.is_settled(roster) => {
                 Some(Reshaping::Promote(node.to_string()))
@@ -159,6 +175,7 @@ impl Operator {
             (Task::Remove(_), Some(NodeStanding::Leaving))
                 if cluster.world.phase != Phase::Faulty
                     && cluster.world.is_stranded(node_index)
+                    && roster.has_departed(node)
                     && cluster.world.is_settled(roster) =>
             {
                 cluster.stop(node_index, false);
@@ -172,7 +189,9 @@ impl Operator {
                 Some(Reshaping::Replace { node: node.to_string(), by: new_node(&cluster.world, node_index) })
             }
             (Task::Remove(_), None) => return self.finish(cluster, node_index, roster),
-            (Task::Add(_), Some(NodeStanding::Voter)) | (Task::Replace(_), _) if cluster.world.is_settled(roster) => {
+            (Task::Add(_) | Task::Keep(_), Some(NodeStanding::Voter)) | (Task::Replace(_), _)
+                if cluster.world.is_settled(roster) =>
+            {
                 return self.finish(cluster, node_index, roster);
             }
             _ => None,
@@ -188,6 +207,19 @@ impl Operator {
         // The seeds of the bank were found without this.
         if cluster.world.is_as_drawn() { release_keys(cluster, node_index, roster) } else { Ok(()) }
     }
+}
+
+/// Whether the operator takes a removal back: now and then, and whenever unequal machines block it.
+fn thinks_again(world: &mut World, roster: &Roster, node_index: NodeIndex) -> bool {
+    if world.nodes[node_index].absent {
+        return false;
+    }
+    if world.phase == Phase::Faulty {
+        // The seeds of the bank were found without this.
+        return world.is_as_drawn() && world.hazard_random.chance(100);
+    }
+    let shown = roster.show_placement(world.swarm.groups, roster.replicas);
+    world.swarm.hazards.unequal_machines && shown.nodes.iter().any(|node| !node.blocked_by.is_empty())
 }
 
 /// Schedules the operator's next task, if this seed has an operator.
@@ -230,7 +262,7 @@ fn new_node(world: &World, node_index: NodeIndex) -> NewNode {
 /// dirty cache line.
 fn stop_if_removed(cluster: &mut Cluster, node_index: NodeIndex) -> Check {
     let node = &cluster.world.nodes[node_index];
-    let leaving = node.roster.takes_out(ReplicaId::of(node.id, node.incarnation, node.joins));
+    let leaving = node.roster.lets_go(ReplicaId::of(node.id, node.incarnation, node.joins));
     if !leaving || !node.is_up() || node.paused.is_some() {
         return Ok(());
     }

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use trine_core::ids::{GroupId, NodeId};
 use trine_core::node::placement::Table;
 use trine_core::random::Random;
-use trine_protocol::cluster::HoldPlacement;
+use trine_protocol::cluster::{DrainNode, HoldPlacement};
 
 use super::choose_victim;
 use crate::checker::Check;
@@ -51,6 +51,7 @@ impl Swarm {
         self.nodes = *random.pick(&[4, 5, 6, 6, 7]);
         self.replicas = if self.nodes == 7 { self.replicas.max(3) } else { 3 };
         self.groups = self.groups.clamp(2, 3);
+        self.hazards.unequal_machines = random.chance(500);
         self.bounds.dead_after_us = DEAD_AFTER_US;
         self.bounds.calm_us = CALM_US;
         // These take further nodes away for good.
@@ -123,8 +124,12 @@ pub(crate) fn inject(cluster: &mut Cluster, fault: ZoneFault) -> Check {
             let random = &mut cluster.world.hazard_random;
             cluster.world.schedule.after(random.below(3_000_000), Event::ZoneFault(fault));
             let node = random.chance(500).then(|| cluster.world.nodes[victim].id.to_string());
-            let request = HoldPlacement::new(node, random.chance(500));
-            cluster.ask_any_node(GroupId(0), request.into())?;
+            let begins = random.chance(500);
+            let request = match node {
+                Some(node) if random.chance(500) => DrainNode::new(node, begins).into(),
+                node => HoldPlacement::new(node, begins).into(),
+            };
+            cluster.ask_any_node(GroupId(0), request)?;
         }
     }
     Ok(())
@@ -158,12 +163,15 @@ fn can_spare(world: &World, dying: &[NodeIndex]) -> bool {
     dying.len() <= 1 || (are_all_known && world.groups().all(is_minority))
 }
 
-/// The operator ends one hold of the table. Returns whether there was one.
+/// The operator ends one hold or drain of the table. Returns whether there was one.
 pub(crate) fn end_hold(cluster: &mut Cluster, table: &Table) -> Result<bool, String> {
     let is_held = table.is_paused || !table.maintenance.is_empty();
     if is_held {
         let node = table.maintenance.first().map(NodeId::to_string);
         cluster.ask_any_node(GroupId(0), HoldPlacement::new(node, false).into())?;
     }
-    Ok(is_held)
+    for node in &table.marks.draining {
+        cluster.ask_any_node(GroupId(0), DrainNode::new(node.as_str(), false).into())?;
+    }
+    Ok(is_held || !table.marks.draining.is_empty())
 }

@@ -77,6 +77,8 @@ pub struct Hazards {
     pub outage: Option<Outage>,
     /// The number of zones, in a seed in which nodes die for good and the planner is checked.
     pub zones: Option<usize>,
+    /// In such a seed, the nodes' disks differ in size, and one may hang.
+    pub unequal_machines: bool,
 }
 
 impl Swarm {

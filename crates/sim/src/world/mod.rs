@@ -11,6 +11,7 @@ pub(crate) mod clock;
 pub(crate) mod disk;
 pub(crate) mod kinds;
 pub(crate) mod lives;
+pub(crate) mod machines;
 mod members;
 pub(crate) mod network;
 pub(crate) mod node;

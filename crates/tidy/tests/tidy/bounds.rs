@@ -41,6 +41,7 @@ const BOUNDS: &[(&str, &[&str])] = &[
     ("crates/cache/src/memory/", &["memory_bytes_max"]),
     ("crates/cache/src/watches.rs", &["pending_max"]),
     ("crates/lock/src/", &["LOCKS_MAX", "WAITERS_MAX", "FENCES_MAX", "PREVIOUS_MAX"]),
+    ("crates/core/src/node/leader/redis.rs", &["LISTS_MAX"]),
     ("crates/core/src/node/leader/cache_entries.rs", &["BATCHES_MAX", "BATCH_BYTES_MAX", "BATCHED_MAX"]),
     ("crates/core/src/node/cache_node/eviction.rs", &["NODES_MAX"]),
     ("crates/core/src/node/bodies/values.rs", &["READING_BYTES_MAX"]),

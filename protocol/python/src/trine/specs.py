@@ -41,6 +41,7 @@ SPECS: dict[type, Spec] = {
     wire.ShowTimeline: Spec("Node", False, (), None),
     wire.ShowPlacement: Spec("Node", False, (), None),
     wire.HoldPlacement: Spec("Log", True, (), 0),
+    wire.DrainNode: Spec("Log", True, (), 0),
     wire.Enqueue: Spec("Log", True, (), names=(("queue", ("queue",)), ("lock", ("if_token", "lock"))), sends_to=("queue",), other_steps=()),
     wire.Dequeue: Spec("Log", False, ("wait_ms",), names=(("queue", ("queue",)),)),
     wire.Ack: Spec("Log", True, (), names=(("queue", ("queue",)), ("lock", ("if_token", "lock")))),
@@ -157,4 +158,5 @@ SPECS: dict[type, Spec] = {
     wire.WriteKey: Spec("Cache", True, (), names=(("key", ("write", "Put", "key")), ("lock", ("write", "Put", "if_token", "lock")), ("key", ("write", "Delete", "key")), ("lock", ("write", "Delete", "if_token", "lock")), ("key", ("write", "Add", "key")), ("lock", ("write", "Add", "if_token", "lock")), ("queue", ("if_delivery", "queue")))),
     wire.ListOwnersAway: Spec("Leader", False, (), "group"),
     wire.ReleaseKeys: Spec("Leader", True, (), "group"),
+    wire.LeaveRedis: Spec("Leader", True, (), "group"),
 }

@@ -275,6 +275,7 @@ Flow: TypeAlias = Literal["Open", "Paused", "Draining"]
 IfQueue: TypeAlias = str | Mapping[str, Any]
 JobState: TypeAlias = Literal["Waiting", "Delayed", "Running", "Dead", "Done", "Cancelled", "Replaced", "Removed", "Gone"]
 KeyWrite: TypeAlias = str | Mapping[str, Any]
+LeaveStep: TypeAlias = Literal["Measure", "Copy", "GiveUp"]
 LimitBy: TypeAlias = Literal["Queue", "Key", "Tenant"]
 LineState: TypeAlias = Literal["M", "E", "S", "I"]
 LockStep: TypeAlias = str | Mapping[str, Any]
@@ -639,7 +640,7 @@ class NewNode(NamedTuple):
 
 
 class Reshaped(NamedTuple):
-    """Answer to Reshape and HoldPlacement.
+    """Answer to Reshape, HoldPlacement and DrainNode.
 
     version: Version of the list of nodes after the change; unchanged if the list already included it.
     """
@@ -979,10 +980,13 @@ class PlacedNode(NamedTuple):
 
     node: Name of the node.
     zone: Its zone; empty if it has none.
-    dead: Whether it has been silent for so long that its replicas go to other nodes.
+    dead: Whether it has been silent, or its disk has hung, for so long that its replicas go to other nodes.
     maintenance: Whether an operator has marked it as in maintenance.
     replicas: The number of groups that it votes in.
     leads: The number of groups that it should lead.
+    draining: Whether an operator is draining, removing or replacing it.
+    nearly_full: Whether it is above the upper watermark, and so gives replicas to nodes that have room.
+    blocked_by: Why its drain cannot finish; empty if nothing is known to stand in the way.
     """
 
     node: str
@@ -991,6 +995,9 @@ class PlacedNode(NamedTuple):
     maintenance: bool
     replicas: int
     leads: int
+    draining: bool = False
+    nearly_full: bool = False
+    blocked_by: str = ""
 
 
 class PlacedGroup(NamedTuple):
@@ -1018,7 +1025,8 @@ class ReplicaMove(NamedTuple):
     group: The group's number.
     from_node: The node that gives the replica up.
     to_node: The node that gets it.
-    reason: repair to restore a copy, spread to use more zones, or balance. Later versions add reasons.
+    reason: repair to restore a copy, room to relieve a full node, drain, spread to use more zones, or balance. Later
+        versions add reasons.
     """
 
     group: int
@@ -1032,7 +1040,7 @@ class PlacementShown(NamedTuple):
 
     state: active; paused by an operator; inherited from a version before 0.4.0, and not balanced yet; or fixed, below
         feature level 5. Later versions add states.
-    nodes: The nodes that may vote, ordered by name.
+    nodes: The nodes that may vote, also those that are being removed, ordered by name.
     groups: All groups, ordered by number.
     moving: The move that is under way.
     planned: The moves that follow if all nodes that are not dead stay healthy.
@@ -1055,6 +1063,23 @@ class HoldPlacement(NamedTuple):
 
     node: str | None
     hold: bool
+
+    def answer(self, raw: object) -> Reshaped:
+        """Reads the answer to this command."""
+        answer: Reshaped = READERS[Reshaped](raw)
+        return answer
+
+
+class DrainNode(NamedTuple):
+    """Marks a node as draining, or removes that mark. Its replicas move to other nodes, and it stays a member. This is
+    a command of group 0, sent in a session of that group. Needs feature level 6.
+
+    node: Name of the node.
+    drain: True to begin the drain, and false to end it.
+    """
+
+    node: str
+    drain: bool
 
     def answer(self, raw: object) -> Reshaped:
         """Reads the answer to this command."""
@@ -5904,6 +5929,36 @@ class ReleaseKeys(NamedTuple):
         return answer
 
 
+class LeaveRedis(NamedTuple):
+    """Takes one step in moving a group's values from Redis to the nodes. The group's leader works in the background, so
+    repeat the request until the step is done. Needs feature level 6.
+
+    group: The group, 0 to groups - 1.
+    step: What to do.
+    """
+
+    group: int
+    step: LeaveStep
+
+    def answer(self, raw: object) -> LeaveProgress:
+        """Reads the answer to this command."""
+        answer: LeaveProgress = READERS[LeaveProgress](raw)
+        return answer
+
+
+class LeaveProgress(NamedTuple):
+    """Answer to LeaveRedis.
+
+    done: Whether the step is done.
+    keys: The keys that the group's current leader has measured or copied in this step.
+    bytes: The bytes of those keys and their values.
+    """
+
+    done: bool
+    keys: int
+    bytes: int
+
+
 class Pushed(NamedTuple):
     """Deliveries of a subscription, each hidden from others for its visibility timeout from now on, or its end.
 
@@ -5977,11 +6032,12 @@ READERS[ClusterSample] = struct(ClusterSample, integer, integer, integer, intege
 READERS[ClusterEvent] = struct(ClusterEvent, integer, text, text, text)
 READERS[Timeline] = struct(Timeline, integer, listed(READERS[ClusterSample]), listed(READERS[ClusterEvent]))
 READERS[ShowPlacement] = struct(ShowPlacement)
-READERS[PlacedNode] = struct(PlacedNode, text, text, boolean, boolean, integer, integer)
+READERS[PlacedNode] = struct(PlacedNode, text, text, boolean, boolean, integer, integer, boolean, boolean, text)
 READERS[PlacedGroup] = struct(PlacedGroup, integer, listed(text), integer, listed(text), boolean, boolean)
 READERS[ReplicaMove] = struct(ReplicaMove, integer, text, text, text)
 READERS[PlacementShown] = struct(PlacementShown, text, listed(READERS[PlacedNode]), listed(READERS[PlacedGroup]), optional(READERS[ReplicaMove]), listed(READERS[ReplicaMove]))
 READERS[HoldPlacement] = struct(HoldPlacement, optional(text), boolean)
+READERS[DrainNode] = struct(DrainNode, text, boolean)
 READERS[IfToken] = struct(IfToken, text, integer)
 READERS[EnqueueOptions] = struct(EnqueueOptions, integer, text, text, integer, integer, integer, text, integer, optional(case))
 READERS[Enqueue] = struct(Enqueue, text, data, optional(READERS[IfToken]), optional(READERS[EnqueueOptions]))
@@ -6289,6 +6345,8 @@ READERS[ListOwnersAway] = struct(ListOwnersAway, integer, boolean)
 READERS[OwnerAway] = struct(OwnerAway, text, integer, listed(text))
 READERS[OwnersAway] = struct(OwnersAway, listed(READERS[OwnerAway]))
 READERS[ReleaseKeys] = struct(ReleaseKeys, integer, text, integer)
+READERS[LeaveRedis] = struct(LeaveRedis, integer, case)
+READERS[LeaveProgress] = struct(LeaveProgress, boolean, integer, integer)
 READERS[Pushed] = struct(Pushed, integer, listed(READERS[Delivery]), optional(READERS[Error]))
 READERS[CopiesGone] = struct(CopiesGone, integer, integer, listed(text))
 
@@ -6319,6 +6377,7 @@ COMMANDS: dict[type, Command] = {
     ShowTimeline: Command(0x010e, "ShowTimeline", "cluster", "Freely"),
     ShowPlacement: Command(0x010f, "ShowPlacement", "cluster", "Freely"),
     HoldPlacement: Command(0x0110, "HoldPlacement", "cluster", "InSession"),
+    DrainNode: Command(0x0111, "DrainNode", "cluster", "InSession"),
     Enqueue: Command(0x0201, "Enqueue", "queue", "InSession"),
     Dequeue: Command(0x0202, "Dequeue", "queue", "InSession"),
     Ack: Command(0x0203, "Ack", "queue", "InSession"),
@@ -6435,4 +6494,5 @@ COMMANDS: dict[type, Command] = {
     WriteKey: Command(0x0419, "WriteKey", "cache", "Never"),
     ListOwnersAway: Command(0x041a, "ListOwnersAway", "cache", "Freely"),
     ReleaseKeys: Command(0x041b, "ReleaseKeys", "cache", "Freely"),
+    LeaveRedis: Command(0x041c, "LeaveRedis", "cache", "Freely"),
 }

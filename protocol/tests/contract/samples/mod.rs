@@ -14,8 +14,8 @@ use trine_protocol::cache::{
 };
 use trine_protocol::cluster::{
     Backup, BackupBegun, BackupNoted, BackupPart, BackupRead, BackupReplica, BackupStands, ClusterEvent, ClusterSample,
-    Examine, Examined, GroupStatus, HoldMoves, HoldPlacement, KeepAlive, Kept, ListRefusals, MovesHeld, NewNode,
-    NodeAddresses, NodeStanding, NodeStatus, NoteBackup, OlderNode, OpenSession, PlacedGroup, PlacedNode,
+    DrainNode, Examine, Examined, GroupStatus, HoldMoves, HoldPlacement, KeepAlive, Kept, ListRefusals, MovesHeld,
+    NewNode, NodeAddresses, NodeStanding, NodeStatus, NoteBackup, OlderNode, OpenSession, PlacedGroup, PlacedNode,
     PlacementShown, RefusalView, RefusalsListed, ReplicaMove, Reshape, Reshaped, Reshaping, Role, SessionOpened,
     ShowPlacement, ShowTimeline, Status, Survey, Surveyed, Timeline, Transfer, Transferring,
 };
@@ -305,6 +305,7 @@ fn of_the_cluster(none: RequestHeader, cache: RequestHeader) -> Vec<(&'static st
         ("hold placement", HEADER, HoldPlacement::new(Some("node2".into()), true).into()),
         ("show timeline", cache, ShowTimeline::new(1_800_000_000_000).into()),
         ("hold moves", cache, HoldMoves { backup: 1 << 40, first_group: 1 }.into()),
+        ("drain node", HEADER, DrainNode::new("node2", true).into()),
     ]
 }
 
@@ -398,6 +399,7 @@ answers! {
         ("answer to note backup", Response::NoteBackup(BackupNoted {})),
         ("answer to show placement", Response::ShowPlacement(placement())),
         ("answer to hold placement", Response::HoldPlacement(Reshaped { version: 12 })),
+        ("answer to drain node", Response::DrainNode(Reshaped { version: 12 })),
         ("answer to show timeline", Response::ShowTimeline(timeline())),
         ("answer to hold moves", Response::HoldMoves(MovesHeld { indexes: vec![41, 7, 39] })),
         ("answer to inspect", Response::Inspect(Inspected { client: "c1".into(), token: 99 })),

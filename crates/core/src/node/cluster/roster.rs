@@ -13,6 +13,9 @@
 //!                              Replace:  the new node       the old node
 //! ```
 //!
+//! A leaving node is a full member while the planner moves its replicas. Until it has *departed*, `Promote` takes its
+//! removal back.
+//!
 //! # Placement
 //! From feature level 5, a [table](super::placement) says which nodes hold which group. Below that level, and at a
 //! cluster's first start, the voters of group *g* are consecutive nodes in the order of their names, starting with the
@@ -228,6 +231,16 @@ impl Roster {
         self.replica(replica.node) == Some(replica) && self.nodes.get(&replica.node).is_some_and(leaves)
     }
 
+    /// Whether a removed node may exit, once its own replicas know that they are out.
+    pub fn lets_go(&self, replica: ReplicaId) -> bool {
+        self.takes_out(replica) && self.has_departed(replica.node)
+    }
+
+    /// Whether the removal of a leaving node can no longer be taken back. Below feature level 6, none can.
+    pub fn has_departed(&self, node: NodeId) -> bool {
+        self.level() < level::DRAINS || self.table.as_ref().is_some_and(|table| table.marks.departed.contains(&node))
+    }
+
     /// The replicas that should vote in a group, the future leader first. With `learners`, the list includes those that
     /// should copy the group without a vote.
     pub fn placement(&self, group: GroupId, learners: bool) -> Vec<ReplicaId> {
@@ -292,7 +305,7 @@ impl Roster {
             Reshaping::Forget(node) => next.forget(node)?,
             Reshaping::Upgrade(level) => next.raise(*level)?,
         }
-        if next.nodes == self.nodes && next.raised == self.raised {
+        if next.nodes == self.nodes && next.raised == self.raised && next.table == self.table {
             return Ok(self.version);
         }
         let same_nodes = self.table.as_ref().map_or(self.version, |table| table.reshaped_at)..=self.version;
@@ -349,10 +362,16 @@ impl Roster {
     }
 
     fn promote(&mut self, node: &NodeId) -> Result<(), Error> {
-        let listed = self.nodes.get_mut(node).expect("looked up before");
-        if listed.standing == NodeStanding::Leaving {
-            return Err(invalid(format!("{node} is being removed")));
+        if self.nodes[node].standing == NodeStanding::Leaving && self.has_departed(*node) {
+            // Sessions store this text, so it must stay as it is below feature level 6.
+            let advice = if self.level() < level::DRAINS {
+                ""
+            } else {
+                ", and has left: finish that with `trine cluster remove`, then add it with an empty data directory"
+            };
+            return Err(invalid(format!("{node} is being removed{advice}")));
         }
+        let listed = self.nodes.get_mut(node).expect("looked up before");
         listed.standing = NodeStanding::Voter;
         Ok(())
     }
@@ -385,12 +404,21 @@ impl Roster {
             self.nodes.insert(old, new);
             return Ok(());
         }
-        // If the request is repeated, the old node may have been forgotten already.
-        if let Ok(old) = known(&self.nodes, node) {
-            self.nodes.get_mut(&old).expect("looked up before").standing = NodeStanding::Leaving;
+        let has_drains = self.level() >= level::DRAINS;
+        let old = known(&self.nodes, node);
+        match &old {
+            Ok(old) => self.nodes.get_mut(old).expect("looked up before").standing = NodeStanding::Leaving,
+            // If the request is repeated, the old node may have been forgotten already. The new one votes by then.
+            Err(_)
+                if known(&self.nodes, &by.node).is_ok_and(|new| self.nodes[&new].standing == NodeStanding::Voter) => {}
+            Err(unknown) if has_drains => return Err(unknown.clone()),
+            Err(_) => {}
         }
         self.add(by, NodeStanding::Voter)?;
         let (new, _) = listed(by, NodeStanding::Voter)?;
+        if has_drains && let (Ok(old), Some(table)) = (old, &mut self.table) {
+            Arc::make_mut(table).marks.successors.insert(old, new);
+        }
         self.promote(&new)
     }
 

@@ -17,10 +17,8 @@ use crate::record;
 
 impl Leadership {
     pub(crate) fn hear_report(&mut self, group: &Group, from: NodeId, report: NodeReport, running_us: u64) {
-        let (roster, shortages, timing) = (&group.roster, &group.shortages, &group.setup.timing);
         if check_zone(&report.zone).is_ok() {
-            let facts = Facts { now_us: running_us, roster, shortages, timing };
-            self.supervisor.hear(facts, from, report);
+            self.supervisor.hear(running_us, &group.roster, from, report);
         }
     }
 
@@ -36,8 +34,9 @@ impl Leadership {
             return;
         }
         supervisor.due_us = running_us + timing.resend_us;
+        let facts = Facts { now_us: running_us, log_ms: group.raft.log_time_ms(step.now), roster, shortages, timing };
         let next = match &roster.table {
-            Some(table) => supervisor.decide(Facts { now_us: running_us, roster, shortages, timing }, table),
+            Some(table) => supervisor.decide(facts, table),
             None => first.map(|table| Table { is_inherited: true, ..table }),
         };
         if let Some(table) = next {

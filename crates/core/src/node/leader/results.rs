@@ -188,6 +188,7 @@ pub(super) fn response_to(group: &Group, result: Stored) -> Result<Response, Err
         }
         Answer::Lock(answer) => answer.into_response().ok_or_else(internal)?,
         Answer::Reshaped(version) => Response::Reshape(trine_protocol::cluster::Reshaped { version }),
+        Answer::DrainNoted(version) => Response::DrainNode(trine_protocol::cluster::Reshaped { version }),
         Answer::PlacementHeld(version) => Response::HoldPlacement(trine_protocol::cluster::Reshaped { version }),
         Answer::Kept => Response::KeepAlive(trine_protocol::cluster::Kept {}),
         Answer::Written(done) => Response::WriteKeys(done.into()),

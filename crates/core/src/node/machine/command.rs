@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize, Serializer};
 use trine_base::fingerprint::{self, Fingerprint};
-use trine_protocol::cluster::{HoldPlacement, Reshape, Reshaping};
+use trine_protocol::cluster::{DrainNode, HoldPlacement, Reshape, Reshaping};
 use trine_protocol::lock::Acquire;
 use trine_protocol::queue::{Dequeue, Enqueue, EnqueueBatch, EnqueueOptions, HandOff, Receive, Transact};
 use trine_protocol::spec::{Effect, Spec};
@@ -141,6 +141,8 @@ pub enum Operation {
     Write(cache::Batch),
     /// Stops or resumes the moves of replicas, in group 0.
     HoldPlacement(HoldPlacement),
+    /// Begins or ends the drain of a node.
+    DrainNode(DrainNode),
 }
 
 /// The result of a session's command. The session stores it, and returns it again if the command is repeated.
@@ -169,6 +171,8 @@ pub enum Answer {
     Written(cache::BatchDone),
     /// The list of nodes has this version after a hold.
     PlacementHeld(Index),
+    /// The same after a drain has begun or ended.
+    DrainNoted(Index),
 }
 
 /// The result of applying an entry.
@@ -286,6 +290,7 @@ impl Once {
             Operation::Queue(command) => command.row().level().max(command.spec().level()),
             Operation::Lock(command) => command.row().level().max(command.spec().level()),
             Operation::HoldPlacement(_) => level::PLACEMENT,
+            Operation::DrainNode(_) => level::DRAINS,
             Operation::Write(_) => level::CACHE_BATCHES,
             Operation::Own(own) if own.needs_level_5() => level::COMBINED_WRITES,
             Operation::Own(own) if !own.expires.is_of_first_level() => level::LIFETIMES,
@@ -315,6 +320,7 @@ impl Operation {
             Request::Transact(_) => None,
             Request::KeepAlive(_) => Some(Self::KeepAlive),
             Request::HoldPlacement(hold) => Some(Self::HoldPlacement(hold)),
+            Request::DrainNode(drain) => Some(Self::DrainNode(drain)),
             Request::Reshape(reshape) => Some(Self::Reshape(reshape)),
             Request::OpenSession(_) | Request::WriteKeys(_) | requests!(Read, Leader, Cache, Node, Connection) => None,
         }
@@ -359,6 +365,7 @@ impl Operation {
             Self::Lock(command) => command.fingerprint(),
             Self::KeepAlive => Fingerprint::of(Row::KeepAlive),
             Self::HoldPlacement(hold) => Fingerprint::of(Row::HoldPlacement).all(hold),
+            Self::DrainNode(drain) => Fingerprint::of(Row::DrainNode).all(drain),
             Self::Reshape(reshape) => Fingerprint::of(Row::Reshape).all(reshape),
             Self::HandOff(HandOff { ack, enqueue, lock }) => {
                 let steps = Fingerprint::of(Row::HandOff).all(ack).all(lock);
@@ -387,6 +394,7 @@ impl Operation {
             Self::Write(_) => matches!(answer, Answer::Written(_)),
             Self::KeepAlive => matches!(answer, Answer::Kept),
             Self::HoldPlacement(_) => matches!(answer, Answer::PlacementHeld(_)),
+            Self::DrainNode(_) => matches!(answer, Answer::DrainNoted(_)),
             Self::Reshape(_) => matches!(answer, Answer::Reshaped(_)),
             Self::HandOff(_) => matches!(answer, Answer::HandedOff { .. }),
             Self::Transact(_) => matches!(answer, Answer::Transacted(_)),
@@ -407,6 +415,7 @@ impl Operation {
             | Self::Lock(_)
             | Self::KeepAlive
             | Self::HoldPlacement(_)
+            | Self::DrainNode(_)
             | Self::Reshape(_)
             | Self::HandOff(_)
             | Self::Write(_) => None,
@@ -426,6 +435,7 @@ impl Operation {
             | Self::Lock(_)
             | Self::KeepAlive
             | Self::HoldPlacement(_)
+            | Self::DrainNode(_)
             | Self::Reshape(_)
             | Self::Write(_) => None,
         }
@@ -445,6 +455,7 @@ impl Operation {
             | Self::Lock(_)
             | Self::KeepAlive
             | Self::HoldPlacement(_)
+            | Self::DrainNode(_)
             | Self::Reshape(_)
             | Self::Write(_) => None,
         }
@@ -503,7 +514,7 @@ impl Operation {
                 let has_spans = batch.request.writes.iter().any(|write| write.put().is_some_and(|put| put.ttl_ms > 0));
                 Effect { has_spans, ..Effect::NONE }
             }
-            Self::KeepAlive | Self::HoldPlacement(_) | Self::Reshape(_) => Effect::NONE,
+            Self::KeepAlive | Self::HoldPlacement(_) | Self::DrainNode(_) | Self::Reshape(_) => Effect::NONE,
         }
     }
 }

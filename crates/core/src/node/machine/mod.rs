@@ -448,6 +448,11 @@ impl Machine {
                 self.changed.insert(ROSTER_KEY);
                 Ok(Answer::PlacementHeld(version))
             }
+            Operation::DrainNode(drain) => {
+                let version = self.roster.drain(at.index, drain)?;
+                self.changed.insert(ROSTER_KEY);
+                Ok(Answer::DrainNoted(version))
+            }
             Operation::HandOff(hand_off) => self.hand_off(at, by, hand_off),
             Operation::Transact(transact) => self.transact(at, by, transact, None).map(Answer::Transacted),
         }

@@ -6,15 +6,16 @@
 use std::collections::BTreeMap;
 
 use crate::ids::{GroupId, Term};
-use crate::node::cluster::placement::{GroupReport, Members, NodeReport, Space};
+use crate::level;
+use crate::node::cluster::placement::{Capacity, GroupReport, Members, NodeReport, Space};
 use crate::node::group::Group;
 use crate::node::handoff::ToLeader;
 use crate::node::membership::Membership;
 use crate::node::message::GroupMessage;
 use crate::node::step::Step;
 
-/// About what a message takes beside its body: more than a plain one, and less than a job with a unique key.
-const MESSAGE_BYTES: u64 = 128;
+/// About what a message takes beside its body: 35 bytes if it is plain, and 90 if it names a task.
+const MESSAGE_BYTES: u64 = 64;
 
 /// The reports of a node's replicas, in its replica of group 0.
 #[derive(Debug, Default)]
@@ -22,7 +23,7 @@ pub(super) struct Reporter {
     groups: BTreeMap<GroupId, GroupReport>,
     /// The term whose leader has been sent these reports, and when to repeat them.
     sent: Option<(Term, u64)>,
-    spare: Option<Space>,
+    capacity: Option<Capacity>,
 }
 
 impl Membership {
@@ -34,8 +35,8 @@ impl Membership {
         self.reporter.sent = None;
     }
 
-    pub(crate) fn note_spare_space(&mut self, spare: Space) {
-        self.reporter.spare = Some(spare);
+    pub(crate) fn note_spare_space(&mut self, capacity: Capacity) {
+        self.reporter.capacity = Some(capacity);
     }
 
     pub(super) fn send_report(&mut self, group: &Group, step: &mut Step) {
@@ -45,11 +46,12 @@ impl Membership {
             return;
         }
         self.reporter.sent = Some((term, now_us + group.setup.timing.resend_us));
-        let report = NodeReport {
-            zone: planning.zone.clone(),
-            groups: self.reporter.groups.clone(),
-            spare: self.reporter.spare,
+        let (spare, size) = match self.reporter.capacity {
+            Some(capacity) if group.roster.level() >= level::DRAINS => (Some(capacity.spare), Some(capacity.size)),
+            // Without the size, the planner knows no watermark.
+            capacity => (capacity.map(Capacity::spare_to_upper_mark), None),
         };
+        let report = NodeReport { zone: planning.zone.clone(), groups: self.reporter.groups.clone(), spare, size };
         if leader == group.setup.node {
             step.hand_off(ToLeader::Report(report));
         } else {
@@ -59,9 +61,17 @@ impl Membership {
 }
 
 /// This replica's part of its node's report. `lacks_copy` tells whether a body is damaged on all replicas.
-pub(crate) fn group_report(group: &Group, lacks_space: bool, lacks_copy: impl FnOnce() -> bool) -> Option<GroupReport> {
+pub(crate) fn group_report(
+    group: &Group,
+    lacks_space: bool,
+    disk_hangs: bool,
+    lacks_copy: impl FnOnce() -> bool,
+) -> Option<GroupReport> {
     group.roster.table.as_ref()?;
     if !group.leads() {
+        if disk_hangs && group.roster.level() >= level::DRAINS {
+            return Some(GroupReport::DiskHangs);
+        }
         return lacks_space.then_some(GroupReport::LacksSpace);
     }
     let raft = &group.raft;
@@ -88,8 +98,8 @@ fn size(group: &Group) -> Space {
     }
 }
 
-/// Rounds up by at most a quarter, or to a MiB, so that a report does not change with each message.
+/// Rounds up by at most 2 %, or to a MiB, so that a report does not change with each message.
 fn round_up(bytes: u64) -> u64 {
-    let unit = (bytes.next_power_of_two() / 8).max(1024 * 1024);
+    let unit = (bytes.next_power_of_two() / 128).max(1024 * 1024);
     bytes.max(1).next_multiple_of(unit)
 }

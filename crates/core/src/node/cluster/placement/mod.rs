@@ -10,39 +10,41 @@
 //! | module | job |
 //! | --- | --- |
 //! | `reports` | carries the reports to the leader of group 0, and proposes its decisions |
-//! | `supervisor` | decides from the reports who is dead, and when a move begins, ends or is given up |
-//! | `planner` | chooses the next move |
-//! | `obstacles` | tells whether a group fits on a node |
+//! | `supervisor` | decides from the reports when a move begins, ends or is given up |
+//! | `troubles` | times how long a node or a replica has not been steadily useful |
+//! | `planner`, `learners` | choose the next move, and what a new node copies ahead of its promotion |
+//! | `obstacles` | tells by two watermarks whether a group fits on a node |
 //! | `view` | describes the table and the plan for operators |
 //!
 //! # Invariants
 //! - An entry carries the whole new table, and is void unless the list still has the version that it was made for. No
 //!   replica runs the planner when it applies an entry, so versions with different planners can share a cluster.
 //! - No table can lose data: it only makes a leader change its group's membership through Raft.
-//! - The planner has one move under way. Only an operator's change of the nodes changes many groups at once.
-//!
-//! # Caveats
-//! - A new leader of group 0 does not know for how long a node has been silent, so that time starts again.
+//! - The planner has one move under way. Many groups change at once only if the number of copies changes.
 
+mod learners;
 mod obstacles;
 mod planner;
 pub(in crate::node) mod reports;
 pub(in crate::node) mod supervisor;
 #[cfg(test)]
 mod tests;
+mod troubles;
 mod view;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
-use trine_protocol::cluster::HoldPlacement;
+use trine_protocol::cluster::{DrainNode, HoldPlacement, NodeStanding};
 use trine_protocol::{Error, ErrorCode};
 
 use crate::ids::{GroupId, Index, NodeId};
 use crate::node::cluster::roster::{Roster, known};
 
+pub use obstacles::Capacity;
 pub use reports::{GroupReport, Members, NodeReport, Planning, Space};
+pub use troubles::Trouble;
 
 /// Longest name of a zone, in bytes: that of a label's value in Kubernetes.
 const ZONE_BYTES_MAX: usize = 63;
@@ -68,7 +70,7 @@ pub struct Table {
     pub learners: BTreeSet<(GroupId, NodeId)>,
     /// The zone of each node that has reported one.
     pub zones: BTreeMap<NodeId, String>,
-    /// The nodes that have been silent for too long.
+    /// The nodes that have been silent, or whose disks have hung, for too long.
     pub dead: BTreeSet<NodeId>,
     /// The nodes that keep their replicas however long they are away, and get no others.
     pub maintenance: BTreeSet<NodeId>,
@@ -86,6 +88,32 @@ pub struct Table {
     pub is_outdated: bool,
     /// The version of the list after an operator's last change. The planner's versions void no request of an operator.
     pub reshaped_at: Index,
+    /// Empty below feature level 6.
+    #[serde(default, skip_serializing_if = "Marks::is_empty")]
+    pub marks: Marks,
+}
+
+/// Further reasons for which replicas leave their nodes.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Marks {
+    /// The nodes that an operator drains without removing them. A leaving node is drained without this mark.
+    pub draining: BTreeSet<NodeId>,
+    /// The node that an operator has chosen to replace a leaving one.
+    pub successors: BTreeMap<NodeId, NodeId>,
+    /// The leaving nodes that no group needs any more. They exit, and cannot be promoted again.
+    pub departed: BTreeSet<NodeId>,
+    /// The nodes that have been above the upper watermark for a while.
+    pub nearly_full: BTreeSet<NodeId>,
+    /// The replicas that have not kept up for too long, although their nodes are not dead.
+    pub failed: BTreeSet<(GroupId, NodeId)>,
+    /// The log time at which each lasting trouble began, for the next leader.
+    pub troubles: Vec<(Trouble, u64)>,
+}
+
+impl Marks {
+    fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
 }
 
 /// The move of one replica.
@@ -104,8 +132,12 @@ pub struct Move {
 /// The purpose of a move, the most urgent first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Reason {
-    /// Restores a copy that was on a dead node.
+    /// Restores a copy that was on a dead node, or has failed.
     Repair,
+    /// Relieves a node that is nearly full. From feature level 6.
+    Room,
+    /// Empties a node for an operator. From feature level 6.
+    Drain,
     /// Spreads a group over more zones.
     Spread,
     /// Evens out the replicas of the nodes.
@@ -152,13 +184,37 @@ impl Roster {
         }
     }
 
+    /// Whether an operator wants the node's replicas elsewhere.
+    pub fn is_draining(&self, node: NodeId) -> bool {
+        self.is_leaving(node) || self.table.as_ref().is_some_and(|table| table.marks.draining.contains(&node))
+    }
+
+    fn is_leaving(&self, node: NodeId) -> bool {
+        self.nodes.get(&node).is_some_and(|listed| listed.standing == NodeStanding::Leaving)
+    }
+
+    /// The nodes that vote or still may.
+    fn non_learners(&self) -> impl Iterator<Item = NodeId> {
+        self.nodes.iter().filter(|(_, listed)| listed.standing != NodeStanding::Learner).map(|(node, _)| *node)
+    }
+
+    /// Applies the beginning or the end of a drain in the entry at `index`, and returns the list's version.
+    pub(crate) fn drain(&mut self, index: Index, request: &DrainNode) -> Result<Index, Error> {
+        let node = known(&self.nodes, &request.node)?;
+        if !request.drain && self.is_leaving(node) {
+            let message = format!("{node} is being removed: `trine cluster promote {node}` takes that back");
+            return Err(Error::new(ErrorCode::InvalidArgument, message));
+        }
+        let table = changeable(&mut self.table)?;
+        table.is_outdated |=
+            if request.drain { table.marks.draining.insert(node) } else { table.marks.draining.remove(&node) };
+        self.version = index;
+        Ok(index)
+    }
+
     /// Applies an operator's hold in the entry at `index`, and returns the list's version.
     pub(crate) fn hold(&mut self, index: Index, request: &HoldPlacement) -> Result<Index, Error> {
-        let Some(table) = &mut self.table else {
-            let message = "the cluster has no placement table yet: try again";
-            return Err(Error::new(ErrorCode::NotReady, message).retry_after(200));
-        };
-        let table = Arc::make_mut(table);
+        let table = changeable(&mut self.table)?;
         match &request.node {
             None => {
                 table.is_paused = request.hold;
@@ -188,8 +244,23 @@ impl Roster {
         }
         table.zones.retain(|node, _| self.nodes.contains_key(node));
         table.maintenance.retain(|node| self.nodes.contains_key(node));
-        table.dead.retain(|node| self.replica(*node) == before.replica(*node));
+        let is_same = |node: &NodeId| self.replica(*node) == before.replica(*node);
+        table.dead.retain(is_same);
+        let marks = &mut table.marks;
+        // A removal takes the place of the mark, so taking the removal back ends the drain too.
+        marks.draining.retain(|node| self.nodes.contains_key(node) && !self.is_leaving(*node));
+        marks.successors.retain(|node, _| self.is_leaving(*node));
+        marks.departed.retain(|node| self.is_leaving(*node));
+        marks.nearly_full.retain(is_same);
+        marks.failed.retain(|(_, node)| is_same(node));
+        marks.troubles.retain(|(trouble, _)| is_same(&trouble.node()));
         table.reshaped_at = self.version;
         self.table = Some(shared);
     }
+}
+
+fn changeable(table: &mut Option<Arc<Table>>) -> Result<&mut Table, Error> {
+    let missing =
+        || Error::new(ErrorCode::NotReady, "the cluster has no placement table yet: try again").retry_after(200);
+    table.as_mut().map(Arc::make_mut).ok_or_else(missing)
 }

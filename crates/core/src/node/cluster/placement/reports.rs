@@ -6,6 +6,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::{GroupId, ReplicaId, Term};
 
+use super::Capacity;
+
 /// What a node needs to take part in placement.
 #[derive(Clone, Debug)]
 pub struct Planning {
@@ -22,6 +24,15 @@ pub struct NodeReport {
     pub(crate) groups: BTreeMap<GroupId, GroupReport>,
     /// None if the node does not measure it.
     pub(crate) spare: Option<Space>,
+    /// See [`Capacity::size`]. From feature level 6.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) size: Option<Space>,
+}
+
+impl NodeReport {
+    pub(super) fn capacity(&self) -> Option<Capacity> {
+        Some(Capacity { spare: self.spare?, size: self.size.unwrap_or_default() })
+    }
 }
 
 /// What a group takes on a node, or what a node has left.
@@ -40,6 +51,8 @@ pub enum GroupReport {
     Leads(Box<Members>),
     /// The group does not fit on the replica's disk.
     LacksSpace,
+    /// The node's disk does not answer. From feature level 6.
+    DiskHangs,
 }
 
 /// The members of a group, as its leader sees them.
@@ -63,7 +76,7 @@ impl GroupReport {
     pub(super) fn members(&self) -> Option<&Members> {
         match self {
             Self::Leads(members) => Some(members),
-            Self::LacksSpace => None,
+            Self::LacksSpace | Self::DiskHangs => None,
         }
     }
 }

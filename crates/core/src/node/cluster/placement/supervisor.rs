@@ -5,25 +5,31 @@
 //! # Invariants
 //! - A group is repaired only while its leader reports a healthy majority. For any other move, all its voters must be
 //!   healthy.
-//! - A node is dead only if neither this leader nor that of another group has heard it for `dead_after_us`.
-//! - A node that has been away gets replicas again only after it has answered for `calm_us` without a break.
-//! - A move begins only if its group fits on the new node. A node that runs short makes all its groups refuse writes.
+//! - A node is dead only if its [trouble](super::troubles) has lasted for `dead_after_us`. It is not silent while the
+//!   leader of any group hears it.
+//! - A node that has been in trouble gets replicas again only when that has ended, or from a drain.
+//! - A node that runs short makes all its groups refuse writes. So a move is given up at the upper watermark, unless an
+//!   operator has chosen its target.
 //! - No move holds up the others for ever, and only a repair holds up a repair.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use trine_protocol::cluster::NodeStanding;
 
+use crate::bugs::{self, Bug};
 use crate::ids::{GroupId, Index, NodeId, ReplicaId};
+use crate::level;
 use crate::node::free_space::Shortages;
 use crate::node::{Roster, Timing};
 
+use super::learners::update_learners;
 use super::obstacles::Obstacles;
 use super::planner::{GroupState, NodeState, Planner};
-use super::{GroupReport, Members, Move, NodeReport, Reason, Table};
+use super::troubles::{Trouble, Troubles};
+use super::{Capacity, GroupReport, Marks, Members, Move, NodeReport, Reason, Table};
 
 /// A node is away after this long without a report. It sends six in that time.
-const AWAY_US: u64 = 3_000_000;
+pub(super) const AWAY_US: u64 = 3_000_000;
 /// A move that takes longer is given up, although its nodes answer. The time doubles whenever that happens, so that a
 /// large group on a slow link arrives in the end.
 const MOVE_US_MAX: u64 = 3_600_000_000;
@@ -32,7 +38,10 @@ const MOVE_US_MAX: u64 = 3_600_000_000;
 #[derive(Debug, Default)]
 pub(crate) struct Supervisor {
     nodes: BTreeMap<ReplicaId, Observed>,
+    troubles: Troubles,
     progress: Option<Progress>,
+    /// The moves that have just ended, and when. The nodes' reports of their room may be from before.
+    ended: Vec<(Move, u64)>,
     overdue_moves: u32,
     /// See [`Obstacles::failures`].
     failures: BTreeMap<GroupId, u32>,
@@ -49,9 +58,7 @@ struct Observed {
     reported_us: u64,
     /// When any leader has last heard the node.
     heard_us: u64,
-    /// From when the node counts as steady, if it keeps reporting.
-    steady_from_us: u64,
-    /// Until when it gets no replica, because a move to it has failed.
+    /// Until when it gets no replica, because a move to it or one of its replicas has failed.
     avoided_until_us: u64,
     /// The same for each group that has turned out not to fit.
     no_room_until_us: BTreeMap<GroupId, u64>,
@@ -70,6 +77,8 @@ struct Progress {
 #[derive(Clone, Copy)]
 pub(crate) struct Facts<'a> {
     pub(crate) now_us: u64,
+    /// The log time of group 0.
+    pub(crate) log_ms: u64,
     pub(crate) roster: &'a Roster,
     pub(crate) shortages: &'a Shortages,
     pub(crate) timing: &'a Timing,
@@ -80,23 +89,32 @@ impl Observed {
         self.report.as_ref().filter(|_| now_us < self.reported_us + AWAY_US)
     }
 
-    fn is_steady(&self, now_us: u64) -> bool {
-        self.recent_report(now_us).is_some() && now_us >= self.steady_from_us
+    fn hangs(&self) -> bool {
+        let mut groups = self.report.iter().flat_map(|report| report.groups.values());
+        groups.any(|group| *group == GroupReport::DiskHangs) && !bugs::has(Bug::HangingNodeCountsAsGood)
+    }
+
+    fn works(&self, now_us: u64) -> bool {
+        self.recent_report(now_us).is_some() && !self.hangs()
+    }
+
+    fn is_nearly_full(&self, now_us: u64) -> bool {
+        self.recent_report(now_us).and_then(NodeReport::capacity).is_some_and(Capacity::is_nearly_full)
+    }
+
+    fn lacks_space_for(&self, now_us: u64, group: GroupId) -> bool {
+        self.recent_report(now_us).is_some_and(|report| report.groups.get(&group) == Some(&GroupReport::LacksSpace))
     }
 }
 
 impl Supervisor {
     /// Takes the report of a node.
-    pub(crate) fn hear(&mut self, Facts { now_us, roster, timing, .. }: Facts<'_>, node: NodeId, report: NodeReport) {
+    pub(crate) fn hear(&mut self, now_us: u64, roster: &Roster, node: NodeId, report: NodeReport) {
         let Some(replica) = roster.replica(node) else { return };
         for follower in report.groups.values().filter_map(GroupReport::members).flat_map(|members| &members.answering) {
             self.nodes.entry(*follower).and_modify(|observed| observed.heard_us = now_us);
         }
         let observed = self.nodes.entry(replica).or_default();
-        let is_dead = roster.table.as_ref().is_some_and(|table| table.dead.contains(&node));
-        if observed.recent_report(now_us).is_none() && (is_dead || observed.report.is_some()) {
-            observed.steady_from_us = now_us + timing.calm_us;
-        }
         if observed.report.as_ref() != Some(&report) {
             self.due_us = now_us;
         }
@@ -110,18 +128,22 @@ impl Supervisor {
         if self.awaits_first_reports(facts, current) {
             return None;
         }
+        let has_marks = facts.roster.level() >= level::DRAINS;
         let mut table = current.clone();
+        self.ended.retain(|(_, ended_us)| facts.now_us < ended_us + AWAY_US);
         self.update_nodes(facts, &mut table);
+        self.update_replicas(facts, &mut table);
+        table.marks.troubles = self.troubles.lasting(facts, &table);
         self.follow_move(facts, &mut table);
-        let mut planner = self.planner(facts, &table);
+        let mut planner = self.planner(facts, &table, self.obstacles(facts, &table));
         let fitted = planner.voters();
         if fitted != table.voters {
-            // An operator's change has moved replicas, and these groups must finish that first.
+            // The number of copies has changed, and these groups must finish that first.
             table.moving.take_if(|moving| fitted[moving.group.0 as usize] != table.voters[moving.group.0 as usize]);
             table.voters = fitted;
-            planner = self.planner(facts, &table);
+            planner = self.planner(facts, &table, self.obstacles(facts, &table));
         }
-        if table.moving.is_none() && !table.is_paused {
+        if table.moving.is_none() {
             table.moving = planner.next_move();
             if table.moving.is_some() {
                 table.is_inherited = false;
@@ -129,17 +151,33 @@ impl Supervisor {
                 planner.balance_leaders();
             }
             table.voters = planner.voters();
-            table.needs_room = if table.moving.is_none() { planner.groups_without_room() } else { BTreeSet::new() };
         }
-        update_learners(facts.roster, self.obstacles(facts.now_us, &table), &mut table);
+        // Reservations may count a copy twice, which must not be reported as a lack of room.
+        let is_at_rest = table.moving.is_none() && self.ended.is_empty();
+        table.needs_room = self.planner(facts, &table, self.as_reported(facts, &table)).groups_without_room(is_at_rest);
+        update_learners(facts.roster, self.obstacles(facts, &table), &mut table);
         self.count_copies(facts, &mut table);
+        self.note_departures(facts, &mut table);
         table.is_outdated = false;
+        if !has_marks {
+            // Older nodes could not read these.
+            table.marks = Marks::default();
+            if let Some(moving) = table.moving.as_mut().filter(|moving| moving.reason <= Reason::Drain) {
+                moving.reason = Reason::Repair;
+            }
+        }
         (table != *current).then_some(table)
     }
 
     /// Whether a node has not had the time to report yet, because it or this leader is new.
     fn awaits_first_reports(&mut self, Facts { now_us, roster, .. }: Facts<'_>, table: &Table) -> bool {
-        self.nodes.retain(|replica, _| roster.replica(replica.node) == Some(*replica));
+        self.nodes.retain(|replica, _| {
+            let is_listed = roster.replica(replica.node) == Some(*replica);
+            if !is_listed {
+                self.troubles.retain(|trouble| trouble.node() != replica.node);
+            }
+            is_listed
+        });
         let mut awaits = false;
         for replica in roster.replicas() {
             let expected = Observed { reported_us: now_us, heard_us: now_us, ..Observed::default() };
@@ -150,47 +188,115 @@ impl Supervisor {
         awaits
     }
 
-    fn update_nodes(&self, Facts { now_us, timing, .. }: Facts<'_>, table: &mut Table) {
+    /// Updates the zones, and which nodes are dead or nearly full.
+    fn update_nodes(&mut self, facts: Facts<'_>, table: &mut Table) {
+        let Facts { now_us, timing, shortages, .. } = facts;
         for (ReplicaId { node, .. }, observed) in &self.nodes {
             if let Some(NodeReport { zone, .. }) = &observed.report {
                 let before =
                     if zone.is_empty() { table.zones.remove(node) } else { table.zones.insert(*node, zone.clone()) };
                 table.is_inherited &= before.unwrap_or_default() == *zone;
             }
-            if observed.is_steady(now_us) {
+            let is_held = table.maintenance.contains(node);
+            let useful_us = (!observed.hangs()).then_some(observed.heard_us);
+            let down_us = self.troubles.observe(facts, table, Trouble::Down(*node), useful_us);
+            if !self.troubles.has(Trouble::Down(*node)) {
                 table.dead.remove(node);
-            } else if now_us >= observed.heard_us + timing.dead_after_us && !table.maintenance.contains(node) {
+            } else if down_us >= Some(timing.dead_after_us) && !is_held {
                 table.dead.insert(*node);
+            }
+
+            // A full node is about to stop its groups, so they do not wait as long as for one that is down.
+            let is_full = observed.is_nearly_full(now_us) || shortages.contains_key(node);
+            let full_us = self.troubles.observe(facts, table, Trouble::Full(*node), (!is_full).then_some(now_us));
+            if !is_full || is_held {
+                table.marks.nearly_full.remove(node);
+            } else if full_us >= Some(timing.calm_us.min(timing.dead_after_us)) {
+                table.marks.nearly_full.insert(*node);
+            }
+        }
+    }
+
+    /// Updates [`Marks::failed`].
+    fn update_replicas(&mut self, facts: Facts<'_>, table: &mut Table) {
+        let Facts { now_us, roster, timing, .. } = facts;
+        let mut before_move = table.clone();
+        before_move.undo_move();
+        let is_voter = |group: GroupId, node: NodeId| before_move.voters[group.0 as usize].contains(&node);
+        self.troubles.retain(|trouble| !matches!(trouble, Trouble::Behind(group, node) if !is_voter(group, node)));
+        table.marks.failed.retain(|(group, node)| is_voter(*group, *node));
+        for (group, voters) in (0..).map(GroupId).zip(&before_move.voters) {
+            for id in voters.iter().filter_map(|voter| roster.replica(*voter)) {
+                let observed = &self.nodes[&id];
+                // Without a leader no replica keeps up, and a node that is down has a timer of its own.
+                let members = self.members(now_us, group).filter(|_| observed.works(now_us));
+                let is_behind = members.is_some_and(|members| {
+                    let gets_first_copy = members.answering.contains(&id) && !members.voters.contains(&id);
+                    observed.lacks_space_for(now_us, group) || !(members.caught_up.contains(&id) || gets_first_copy)
+                });
+                let behind_us = self.troubles.observe(
+                    facts,
+                    table,
+                    Trouble::Behind(group, id.node),
+                    (!is_behind).then_some(now_us),
+                );
+                if !is_behind || table.maintenance.contains(&id.node) {
+                    table.marks.failed.remove(&(group, id.node));
+                } else if behind_us >= Some(timing.dead_after_us) {
+                    table.marks.failed.insert((group, id.node));
+                    // With one replica fewer, the node would be the first choice for the next move.
+                    self.nodes.entry(id).or_default().avoided_until_us = now_us + timing.dead_after_us;
+                }
+            }
+        }
+    }
+
+    /// Lets a leaving node go once the leader of every group has done without it.
+    fn note_departures(&self, Facts { now_us, roster, .. }: Facts<'_>, table: &mut Table) {
+        for id in roster.replicas().into_iter().filter(|id| roster.takes_out(*id)) {
+            let is_without = |(group, voters): (u32, &Vec<NodeId>)| {
+                let members = self.members(now_us, GroupId(group));
+                !voters.contains(&id.node)
+                    && members.is_some_and(|members| !members.is_changing && !members.voters.contains(&id))
+            };
+            let is_source = table.moving.is_some_and(|moving| moving.from == id.node);
+            if (!is_source && (0..).zip(&table.voters).all(is_without)) || bugs::has(Bug::DepartsWithItsReplicas) {
+                table.marks.departed.insert(id.node);
             }
         }
     }
 
     /// Ends the move that is under way, if it is complete or has to be given up.
     fn follow_move(&mut self, facts: Facts<'_>, table: &mut Table) {
-        let Facts { now_us, roster, shortages, timing } = facts;
+        let Facts { now_us, roster, shortages, timing, .. } = facts;
         let earlier = self.progress.take();
         let Some(moving) = table.moving else { return };
-        let Some(target) = roster.replica(moving.to).filter(|target| !roster.takes_out(*target)) else {
+        let Some(target) = roster.replica(moving.to).filter(|target| !roster.is_draining(target.node)) else {
             return table.undo_move();
         };
         let members = self.members(now_us, moving.group);
         if members.is_some_and(|members| members.has_received(target, &roster.placement(moving.group, false))) {
             self.failures.remove(&moving.group);
+            self.ended.push((moving, now_us));
             table.moving = None;
             return;
         }
         let new = Progress { of: moving, began_us: now_us, connected_us: now_us };
         let mut progress = earlier.filter(|progress| progress.of == moving).unwrap_or(new);
-        if members.is_some_and(|members| members.answering.contains(&target)) {
+        if members.is_some_and(|members| members.answering.contains(&target)) && !self.nodes[&target].hangs() {
             progress.connected_us = now_us;
         }
         let is_stalled = now_us >= progress.connected_us + timing.calm_us;
         let is_overdue = now_us - progress.began_us >= MOVE_US_MAX << self.overdue_moves;
-        let report = self.nodes[&target].recent_report(now_us);
+        let observed = &self.nodes[&target];
+        let is_drain = roster.is_draining(moving.from);
+        let is_chosen = table.marks.successors.get(&moving.from) == Some(&moving.to);
         let lacks_space = shortages.contains_key(&moving.to)
-            || report.is_some_and(|report| report.groups.get(&moving.group) == Some(&GroupReport::LacksSpace));
+            || observed.lacks_space_for(now_us, moving.group)
+            || (observed.is_nearly_full(now_us) && !is_chosen);
         // A node that runs would be chosen again at once, and fail again.
-        let is_unsuitable = is_overdue || (is_stalled && report.is_some() && members.is_some());
+        let is_unsuitable = is_overdue || (is_stalled && observed.works(now_us) && members.is_some());
+        let is_taken_back = moving.reason == Reason::Drain && !is_drain;
         let is_blocked = members.is_some_and(|members| members.is_damaged) || table.maintenance.contains(&moving.to);
         if is_unsuitable || lacks_space {
             self.overdue_moves += u32::from(is_overdue);
@@ -198,15 +304,19 @@ impl Supervisor {
             *failures += 1;
             let observed = self.nodes.entry(target).or_default();
             if lacks_space {
-                // Each attempt may fill the node for a moment.
-                let pause_us = timing.dead_after_us.saturating_mul(u64::from(*failures));
+                // Each attempt may fill the node for a moment, so from now on the watermarks apply to a successor too.
+                if is_chosen {
+                    table.marks.successors.remove(&moving.from);
+                }
+                let first_pause_us = if is_drain { timing.calm_us } else { timing.dead_after_us };
+                let pause_us = first_pause_us.saturating_mul(u64::from(*failures));
                 observed.no_room_until_us.insert(moving.group, now_us.saturating_add(pause_us));
             } else {
                 observed.avoided_until_us = now_us + timing.dead_after_us;
             }
         }
-        let yields = moving.reason != Reason::Repair && !table.is_paused && self.planner(facts, table).can_repair();
-        if is_unsuitable || lacks_space || is_blocked || is_stalled || yields {
+        let yields = self.planner(facts, table, self.obstacles(facts, table)).has_more_urgent_than(moving);
+        if is_unsuitable || lacks_space || is_blocked || is_taken_back || is_stalled || yields {
             table.undo_move();
         } else {
             self.progress = Some(progress);
@@ -219,16 +329,16 @@ impl Supervisor {
         reports.filter_map(|report| report.groups.get(&group)?.members()).max_by_key(|members| members.term)
     }
 
-    fn planner(&self, Facts { now_us, roster, shortages, .. }: Facts<'_>, table: &Table) -> Planner {
+    fn planner(&self, Facts { now_us, roster, .. }: Facts<'_>, table: &Table, obstacles: Obstacles) -> Planner {
         let node_state = |node: &NodeId, observed: &Observed| {
-            let is_excluded =
-                table.maintenance.contains(node) || shortages.contains_key(node) || now_us < observed.avoided_until_us;
-            if table.dead.contains(node) && observed.recent_report(now_us).is_none() {
-                NodeState::Dead
-            } else if observed.is_steady(now_us) && !is_excluded {
-                NodeState::Available
-            } else {
+            if !observed.works(now_us) {
+                if table.dead.contains(node) { NodeState::Dead } else { NodeState::Unavailable }
+            } else if table.maintenance.contains(node) {
                 NodeState::Unavailable
+            } else if self.troubles.has(Trouble::Down(*node)) || now_us < observed.avoided_until_us {
+                NodeState::Unsteady
+            } else {
+                NodeState::Available
             }
         };
         let group_state = |(group, voters): (u32, &Vec<NodeId>)| {
@@ -236,7 +346,9 @@ impl Supervisor {
                 return GroupState::Down;
             };
             let wanted = Vec::from_iter(voters.iter().filter_map(|voter| roster.replica(*voter)));
-            let healthy = members.voters.intersection(&members.caught_up).count();
+            // In an idle group, a replica whose disk hangs has all entries.
+            let caught_up = members.voters.intersection(&members.caught_up);
+            let healthy = caught_up.filter(|id| !self.nodes.get(id).is_some_and(Observed::hangs)).count();
             let is_held = voters.iter().any(|voter| table.maintenance.contains(voter));
             if healthy == wanted.len() && members.has_voters(&wanted) && !is_held {
                 GroupState::Healthy
@@ -246,21 +358,34 @@ impl Supervisor {
                 GroupState::Down
             }
         };
-        let voters = self.nodes.iter().filter(|(id, _)| roster.nodes[&id.node].standing == NodeStanding::Voter);
+        let voters = self.nodes.iter().filter(|(id, _)| roster.nodes[&id.node].standing != NodeStanding::Learner);
         let nodes = Vec::from_iter(voters.map(|(id, observed)| (id.node, node_state(&id.node, observed))));
-        Planner::new(
-            table,
-            roster.replicas,
-            &nodes,
-            (0..).zip(&table.voters).map(group_state).collect(),
-            self.obstacles(now_us, table),
-        )
+        Planner::new(table, roster, &nodes, (0..).zip(&table.voters).map(group_state).collect(), obstacles)
     }
 
-    fn obstacles(&self, now_us: u64, table: &Table) -> Obstacles {
-        let mut obstacles = Obstacles { failures: self.failures.clone(), ..Obstacles::default() };
+    /// The obstacles, with room set aside for the copies that the nodes' reports may not include yet.
+    fn obstacles(&self, facts: Facts<'_>, table: &Table) -> Obstacles {
+        let mut obstacles = self.as_reported(facts, table);
+        for (Move { group, from, to, .. }, _) in &self.ended {
+            obstacles.housed.remove(&(*group, *to));
+            // A node that is short refuses writes, so it loses no time.
+            if !obstacles.short.contains(from) {
+                obstacles.relieved.insert(*from);
+            }
+        }
+        for group in (0..table.voters.len() as u32).map(GroupId) {
+            table.nodes_of(group, true).into_iter().for_each(|node| obstacles.reserve(group, node));
+        }
+        obstacles
+    }
+
+    fn as_reported(&self, Facts { now_us, shortages, .. }: Facts<'_>, table: &Table) -> Obstacles {
+        let short = shortages.keys().copied().collect();
+        let mut obstacles = Obstacles { short, failures: self.failures.clone(), ..Obstacles::default() };
         for (id, observed) in &self.nodes {
-            obstacles.spare.extend(observed.report.as_ref().and_then(|report| Some((id.node, report.spare?))));
+            obstacles
+                .capacities
+                .extend(observed.report.as_ref().and_then(|report| Some((id.node, report.capacity()?))));
             let failed = observed.no_room_until_us.iter().filter(|(_, until_us)| now_us < **until_us);
             obstacles.too_large.extend(failed.map(|(group, _)| (*group, id.node)));
         }
@@ -268,7 +393,6 @@ impl Supervisor {
             let Some(members) = self.members(now_us, group) else { continue };
             obstacles.sizes.insert(group, members.size);
             obstacles.housed.extend(members.voters.union(&members.caught_up).map(|id| (group, id.node)));
-            table.nodes_of(group, true).into_iter().for_each(|node| obstacles.reserve(group, node));
         }
         obstacles
     }
@@ -280,7 +404,12 @@ impl Supervisor {
             let will_return = |id: ReplicaId| {
                 roster.replica(id.node) == Some(id) && !roster.takes_out(id) && !table.dead.contains(&id.node)
             };
-            let copies = members.voters.iter().filter(|id| members.answering.contains(id) || will_return(**id)).count();
+            let is_useless = |id: &ReplicaId| {
+                let hangs = table.dead.contains(&id.node) && self.nodes.get(id).is_some_and(Observed::hangs);
+                hangs || table.marks.failed.contains(&(group, id.node))
+            };
+            let present = members.voters.iter().filter(|id| members.answering.contains(id) || will_return(**id));
+            let copies = present.filter(|id| !is_useless(id)).count();
             if copies < wanted.iter().filter(|node| !table.dead.contains(node)).count() {
                 table.copies.insert(group, copies as u32);
             } else {
@@ -288,36 +417,4 @@ impl Supervisor {
             }
         }
     }
-}
-
-/// Gives each node that waits for its promotion the groups that it would get as a voter. After the promotion it keeps
-/// these copies for as long as moves may use them.
-fn update_learners(roster: &Roster, mut obstacles: Obstacles, table: &mut Table) {
-    let standing = |node: &NodeId| roster.nodes.get(node).map_or(NodeStanding::Leaving, |listed| listed.standing);
-    let is_learner = |node: &NodeId| standing(node) == NodeStanding::Learner;
-    if table.is_outdated && roster.nodes.keys().any(is_learner) {
-        let staying = roster.names().into_iter().filter(|node| standing(node) != NodeStanding::Leaving);
-        let mut forecast = Planner::forecast(table, roster.replicas, staying);
-        forecast.run_to_rest();
-        table.learners.retain(|(_, node)| !is_learner(node));
-        for (group, voters) in (0..).map(GroupId).zip(forecast.voters()) {
-            for node in voters.into_iter().filter(is_learner) {
-                if obstacles.has_room(group, node) {
-                    obstacles.reserve(group, node);
-                    table.learners.insert((group, node));
-                }
-            }
-        }
-    }
-    if table.learners.is_empty() {
-        return;
-    }
-    let voters = roster.names().into_iter().filter(|node| standing(node) == NodeStanding::Voter);
-    let has_plan = Planner::forecast(table, roster.replicas, voters).next_move().is_some();
-    let may_move = has_plan || table.moving.is_some() || table.is_paused || table.is_inherited;
-    table.learners.retain(|(group, node)| match standing(node) {
-        NodeStanding::Learner => true,
-        NodeStanding::Voter => may_move && !table.voters[group.0 as usize].contains(node),
-        NodeStanding::Leaving => false,
-    });
 }

@@ -21,7 +21,8 @@ fn span(counts: impl Iterator<Item = usize> + Clone) -> usize {
 /// Runs the planner until it rests, checks the result, and returns the number of moves.
 fn settle(table: &mut Table, nodes: &[NodeId], are_zones_equal: bool) -> usize {
     let copies = table.voters[0].len();
-    let mut planner = Planner::forecast(table, copies as u32, nodes.iter().copied());
+    let mut planner =
+        Planner::forecast(table, &Roster { replicas: copies as u32, ..Roster::default() }, nodes.iter().copied());
     let moves_max = 2 * copies * table.voters.len();
     let moves = Vec::from_iter(std::iter::from_fn(|| planner.next_move()).take(moves_max));
     assert!(moves.len() < moves_max, "the planner does not come to rest");
@@ -96,6 +97,9 @@ struct World {
     slow: Vec<NodeId>,
     /// Nodes on which no group fits.
     full: Vec<NodeId>,
+    hanging: Vec<NodeId>,
+    /// The free part of a disk of 100 bytes, if that is not empty.
+    spare: BTreeMap<NodeId, u64>,
     zones: BTreeMap<NodeId, String>,
     /// Changes what the leader of group 0 reports.
     trouble: fn(&mut Members),
@@ -106,11 +110,12 @@ struct World {
 impl World {
     fn new(nodes: usize, groups: u32, is_inherited: bool) -> Self {
         let mut roster = roster::testing::of(&Vec::from_iter((1..=nodes).map(node)));
+        roster.raised = roster::Raised::to(crate::level::DRAINS);
         let table = Table { is_inherited, ..Table::by_names(&roster, groups) };
         let voters = table.voters.clone();
         roster.place(1, 0, &table.into());
-        let (supervisor, down, slow, full, zones, moves) = Default::default();
-        Self { roster, supervisor, now_us: 0, voters, down, slow, full, zones, moves, trouble: |_| {} }
+        let (supervisor, down, slow, full, hanging, spare, zones, moves) = Default::default();
+        Self { roster, supervisor, now_us: 0, voters, down, slow, full, hanging, spare, zones, moves, trouble: |_| {} }
     }
 
     fn table(&self) -> &Table {
@@ -133,10 +138,13 @@ impl World {
         let mut report = NodeReport {
             zone: self.zones.get(&from).cloned().unwrap_or_default(),
             groups: BTreeMap::new(),
-            spare: Some(Space { memory_bytes: 100, disk_bytes: 100 }),
+            spare: Some(Space { memory_bytes: 100, disk_bytes: self.spare.get(&from).copied().unwrap_or(100) }),
+            size: Some(Space { memory_bytes: 100, disk_bytes: 100 }),
         };
         for (group, voters) in (0..).map(GroupId).zip(&self.voters) {
-            if self.full.contains(&from) {
+            if self.hanging.contains(&from) {
+                report.groups.insert(group, GroupReport::DiskHangs);
+            } else if self.full.contains(&from) {
                 report.groups.insert(group, GroupReport::LacksSpace);
             } else if voters.iter().find(|voter| !self.down.contains(voter)) == Some(&from) {
                 let voters = BTreeSet::from_iter(voters.iter().filter_map(|voter| self.roster.replica(*voter)));
@@ -167,9 +175,10 @@ impl World {
                     self.voters[group].clone_from(wanted);
                 }
             }
-            let facts = Facts { now_us: self.now_us, roster: &self.roster, shortages, timing };
+            let facts =
+                Facts { now_us: self.now_us, log_ms: self.now_us / 1_000, roster: &self.roster, shortages, timing };
             for node in self.roster.names().into_iter().filter(|node| !self.down.contains(node)) {
-                self.supervisor.hear(facts, node, self.report_of(node));
+                self.supervisor.hear(self.now_us, &self.roster, node, self.report_of(node));
             }
             if let Some(next) = self.supervisor.decide(facts, &table) {
                 self.moves.extend(next.moving.filter(|_| next.moving != table.moving));
@@ -205,7 +214,7 @@ fn a_group_without_a_healthy_majority_is_not_repaired() {
     (world.down, world.slow) = (vec![node(3)], vec![node(2)]);
     world.run(700);
     assert_eq!(world.moves, []);
-    assert_eq!(world.roster.show_placement(1, 3).groups[0].missing_copies, 1);
+    assert_eq!(world.roster.show_placement(1, 3).groups[0].missing_copies, 2);
     world.slow.clear();
     world.run(2);
     assert_eq!(world.voters, [[1, 2, 4].map(node)]);
@@ -301,7 +310,7 @@ fn a_removal_is_carried_out_during_a_pause_and_during_a_move() {
         world.roster.apply(9, &Reshape { change, at_version: Some(1) }).unwrap();
         world.run(1);
         world.slow.clear();
-        world.run(2);
+        world.run(5);
         assert_eq!((world.held_by(removed), world.table().moving), (0, None));
         assert!(world.voters.iter().all(|voters| BTreeSet::from_iter(voters).len() == 3));
     }
@@ -367,4 +376,115 @@ fn a_removed_node_keeps_a_group_that_fits_nowhere_else() {
         assert_eq!(world.roster.show_placement(4, 3).groups[0].needs_room, held == 1);
         world.trouble = |_| {};
     }
+}
+
+fn removal(number: usize) -> Reshaping {
+    Reshaping::Remove { node: format!("node{number}"), force: false }
+}
+
+fn replacement(name: &str) -> Reshaping {
+    let [client, peer, http] = ["h:1", "h:2", "h:3"].map(String::from);
+    Reshaping::Replace { node: name.into(), by: NewNode { node: "node4".into(), incarnation: 7, client, peer, http } }
+}
+
+#[test]
+fn a_removal_can_be_taken_back_until_the_node_has_departed() {
+    let mut world = World { slow: vec![node(4)], ..World::new(4, 1, false) };
+    let promotion = || Reshaping::Promote("node3".into());
+    world.reshape(removal(3));
+    world.run(5);
+    assert!(world.table().moving.is_some() && !world.roster.has_departed(node(3)));
+    world.reshape(promotion());
+    world.run(1);
+    world.slow.clear();
+    world.run(5);
+    assert_eq!(world.voters, [[1, 2, 3].map(node)]);
+
+    world.reshape(removal(3));
+    world.run(5);
+    assert!(world.roster.has_departed(node(3)));
+    let refused = world.roster.apply(99, &Reshape { change: promotion(), at_version: None }).unwrap_err();
+    assert!(refused.message.contains("has left"), "{refused}");
+}
+
+#[test]
+fn a_drain_says_at_once_what_will_not_fit_and_keeps_the_node() {
+    let mut world = World { trouble: |it| it.size.disk_bytes = 95, ..World::new(4, 4, false) };
+    world.roster.drain(2, &DrainNode::new("node3", true)).unwrap();
+    world.run(1);
+    let shown = world.roster.show_placement(4, 3);
+    assert!(shown.moving.is_some());
+    assert_eq!(shown.nodes[2].blocked_by, "no other node has room for group 0");
+    world.trouble = |_| {};
+    world.run(10);
+    assert_eq!((world.held_by(3), world.roster.has_departed(node(3))), (0, false));
+    world.roster.drain(world.roster.version + 1, &DrainNode::new("node3", false)).unwrap();
+    world.run(10);
+    assert_eq!(world.held_by(3), 3);
+}
+
+#[test]
+fn a_replacement_is_attempted_whatever_the_sizes_say_and_needs_a_known_name() {
+    let mut world = World { trouble: |it| it.size.disk_bytes = 101, down: vec![node(3)], ..World::new(3, 1, false) };
+    assert!(world.roster.apply(2, &Reshape { change: replacement("node-3"), at_version: None }).is_err());
+    world.reshape(replacement("node3"));
+    world.run(5);
+    assert_eq!(world.voters, [[1, 2, 4].map(node)]);
+}
+
+#[test]
+fn a_full_node_sheds_a_group_only_to_a_node_on_which_that_can_grow() {
+    let mut world = World { spare: [(node(3), 9), (node(4), 40)].into(), ..World::new(4, 1, false) };
+    world.run(100);
+    assert!(world.moves.is_empty() && world.roster.show_placement(1, 3).groups[0].needs_room);
+    world.spare = [(node(3), 12), (node(4), 60)].into();
+    world.run(100);
+    assert_eq!(world.moves, [], "node3 is between the watermarks");
+    world.spare.insert(node(3), 9);
+    world.run(35);
+    assert_eq!(world.moves, [Move { group: GroupId(0), from: node(3), to: node(4), reason: Reason::Room }]);
+}
+
+#[test]
+fn a_useless_copy_is_replaced_in_time_although_it_flaps_and_the_leader_changes() {
+    let troubles: [fn(&mut World) -> &mut Vec<NodeId>; 3] =
+        [|it| &mut it.down, |it| &mut it.hanging, |it| &mut it.slow];
+    for trouble in troubles {
+        let mut world = World { hanging: vec![node(4)], ..World::new(5, 1, false) };
+        for minute in 0..11 {
+            assert_eq!(world.moves, [], "minute {minute}");
+            trouble(&mut world).push(node(3));
+            world.run(50);
+            trouble(&mut world).pop();
+            world.run(10);
+            world.supervisor = Supervisor::default();
+        }
+        assert_eq!(world.voters, [[1, 2, 5].map(node)]);
+    }
+}
+
+#[test]
+fn a_removal_below_level_6_writes_only_what_older_nodes_read() {
+    let mut world = World { down: vec![node(3)], ..World::new(4, 4, false) };
+    world.roster.raised = roster::Raised::to(crate::level::PLACEMENT);
+    world.reshape(removal(3));
+    world.run(60);
+    assert!(world.held_by(3) == 0 && world.moves.iter().all(|made| made.reason == Reason::Repair));
+    assert_eq!(crate::record::encode(world.table())[0], 0x9c, "an array of twelve fields");
+}
+
+#[test]
+fn a_successor_that_ran_out_of_space_is_not_filled_again() {
+    let mut world = World { trouble: |it| it.size.disk_bytes = 101, full: vec![node(4)], ..World::new(3, 1, false) };
+    world.reshape(replacement("node3"));
+    world.run(2_000);
+    assert_eq!(world.moves.len(), 1);
+}
+
+#[test]
+fn a_copy_goes_on_when_its_source_is_declared_dead() {
+    let mut world = World { down: vec![node(3)], slow: vec![node(4)], ..World::new(3, 3, false) };
+    world.reshape(replacement("node3"));
+    world.run(700);
+    assert_eq!(world.moves.len(), 1);
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use trine_protocol::cluster::{NodeStanding, PlacedGroup, PlacedNode, PlacementShown, ReplicaMove};
+use trine_protocol::cluster::{PlacedGroup, PlacedNode, PlacementShown, ReplicaMove};
 use trine_protocol::small_code::CollectByInsert;
 
 use crate::ids::{GroupId, NodeId};
@@ -14,18 +14,16 @@ use super::{Move, Reason, Table};
 impl Roster {
     /// The placement of a cluster with so many groups, each of which is meant to have so many copies.
     pub fn show_placement(&self, groups: u32, copies_meant: u32) -> PlacementShown {
-        let voters = self.nodes.iter().filter(|(_, listed)| listed.standing == NodeStanding::Voter);
-        let voters = voters.map(|(node, _)| *node);
         let mut shown = PlacementShown::default();
         shown.state = state(self.table.as_deref()).to_owned();
         if let Some(table) = &self.table {
             shown.moving = table.moving.map(show_move).map(Box::new);
-            let planned = Planner::forecast(table, self.replicas, voters.clone()).run_to_rest();
+            let planned = Planner::forecast(table, self, self.non_learners()).run_to_rest();
             shown.planned = planned.into_iter().map(show_move).collect();
         }
         let mut table = self.table.as_deref().cloned().unwrap_or_else(|| Table::by_names(self, groups));
         table.undo_move();
-        shown.nodes = voters.map(|node| show_node(&table, node)).collect();
+        shown.nodes = self.non_learners().map(|node| show_node(self, &table, &shown, node)).collect();
         shown.groups =
             (0..).zip(&table.voters).map(|(group, voters)| show_group(&table, group, voters, copies_meant)).collect();
         shown
@@ -48,14 +46,35 @@ fn show_move(Move { group, from, to, reason }: Move) -> ReplicaMove {
     shown.to_node = to.to_string();
     shown.reason = String::from(match reason {
         Reason::Repair => "repair",
+        Reason::Room => "room",
+        Reason::Drain => "drain",
         Reason::Spread => "spread",
         Reason::Balance => "balance",
     });
     shown
 }
 
-fn show_node(table: &Table, node: NodeId) -> PlacedNode {
+/// Why some replica will stay on a draining node, as things are.
+fn why_drain_is_blocked(table: &Table, plan: &PlacementShown, node: NodeId) -> Option<String> {
+    let is_from_node = |made: &ReplicaMove, group: u32| made.group == group && made.from_node == node.as_str();
+    let held = (0..).zip(&table.voters).filter(|(_, voters)| voters.contains(&node)).map(|(group, _)| group);
+    let waiting =
+        Vec::from_iter(held.filter(|group| !plan.moving.as_ref().is_some_and(|made| is_from_node(made, *group))));
+    if let Some(group) = waiting.iter().find(|group| table.needs_room.contains(&GroupId(**group))) {
+        return Some(format!("no other node has room for group {group}"));
+    }
+    let unplanned = waiting.iter().find(|group| !plan.planned.iter().any(|made| is_from_node(made, **group)));
+    let group = unplanned.or(waiting.first().filter(|_| plan.moving.is_none()))?;
+    Some(format!("group {group} needs a healthy majority, and a further node that is in service and has room"))
+}
+
+fn show_node(roster: &Roster, table: &Table, plan: &PlacementShown, node: NodeId) -> PlacedNode {
     let mut shown = PlacedNode::default();
+    shown.draining = roster.is_draining(node);
+    shown.nearly_full = table.marks.nearly_full.contains(&node);
+    if shown.draining && !table.is_outdated {
+        shown.blocked_by = why_drain_is_blocked(table, plan, node).unwrap_or_default();
+    }
     shown.node = node.to_string();
     shown.zone = table.zones.get(&node).cloned().unwrap_or_default();
     shown.dead = table.dead.contains(&node);

@@ -22,6 +22,7 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use trine_protocol::command::AnsweredBy;
 use trine_protocol::queue::{About, Cause, ExplainedQueue};
 use trine_protocol::spec::Growth;
 use trine_protocol::{Error, ErrorCode, Request};
@@ -69,6 +70,10 @@ impl Group {
             Some(Growth::Message) => ErrorCode::QueueFull,
             Some(Growth::Other) => ErrorCode::Overloaded,
         };
+        // A node that has shed the group only forwards the request, unless its own cache takes it.
+        if request.answered_by() != AnsweredBy::Cache && !self.shortages.keys().any(|node| self.is_held_by(*node)) {
+            return Ok(());
+        }
         if request.frees_room() && !self.shortages_of_group().any(|(_, shortage)| shortage.is_dire()) {
             return Ok(());
         }
@@ -117,18 +122,19 @@ impl Group {
         self.shortages_of_group().min_by_key(|(_, shortage)| !shortage.is_dire())
     }
 
+    fn is_held_by(&self, node: NodeId) -> bool {
+        if self.takes_part() {
+            let membership = self.raft.membership();
+            let mut replicas = membership.all_voters().into_iter().chain(membership.learners.iter().copied());
+            replicas.any(|replica| replica.node == node)
+        } else {
+            self.roster.placement(self.setup.group, true).iter().any(|replica| replica.node == node)
+        }
+    }
+
     fn shortages_of_group(&self) -> impl Iterator<Item = (NodeId, &Shortage)> {
-        let membership = self.raft.membership();
-        let holds_group = move |node: NodeId| {
-            if self.takes_part() {
-                let mut replicas = membership.all_voters().into_iter().chain(membership.learners.iter().copied());
-                replicas.any(|replica| replica.node == node)
-            } else {
-                self.roster.placement(self.setup.group, true).iter().any(|replica| replica.node == node)
-            }
-        };
         let short = self.shortages.iter().map(|(node, shortage)| (*node, shortage));
-        short.filter(move |(node, _)| *node == self.setup.node || holds_group(*node))
+        short.filter(move |(node, _)| *node == self.setup.node || self.is_held_by(*node))
     }
 }
 
