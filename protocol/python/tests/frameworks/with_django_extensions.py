@@ -7,6 +7,7 @@ import time
 import warnings
 from concurrent.futures import ThreadPoolExecutor
 from datetime import datetime, timedelta, timezone
+from functools import partial
 from types import SimpleNamespace
 from typing import Any
 from unittest.mock import patch
@@ -176,6 +177,14 @@ class Locks(WithCache):
         with patch.object(lock, "do_release", side_effect=errors.NoLeader("no majority")), self.assertRaises(errors.NoLeader), lock:
             self.assertTrue(lock.owned())
         self.assertTrue(lock.acquire())
+
+    async def test_its_key_stays_marked_as_a_lock_and_reads_like_any_other(self) -> None:
+        lock = self.cache.lock("lock", timeout=60)
+        for write in (partial(lock.acquire, token="mine"), partial(lock.extend, 1), partial(self.cache.touch, "lock", 90)):
+            self.assertTrue(write())
+            self.assertEqual((await self.t.cache.read(lock.name)).content_type, "application/x-trine-lock")
+            self.assertEqual(self.cache.get("lock"), b"mine")
+        lock.release()
 
     def test_it_is_not_evictable_and_outlasts_lost_answers(self) -> None:
         call, writes = self.cache._t.caller.call, list[wire.WriteKeys]()

@@ -40,6 +40,8 @@ if TYPE_CHECKING:
 WATCH_S = 1.0
 # All versions of Python have to store a token as the same bytes.
 PICKLE_PROTOCOL = 4
+# With Redis as main memory, the nodes keep a value of this type themselves, so that Redis cannot evict or lose it.
+CONTENT_TYPE = "application/x-trine-lock"
 
 
 def _base(name: str) -> Any:
@@ -221,7 +223,7 @@ class CacheLock:
         return None if was_cut_off else False
 
     async def _take(self, stored: bytes) -> bool:
-        is_taken = await self._write(wire.Put(self.name, stored, "Absent", ms(self.timeout or 0), through=True))
+        is_taken = await self._write(wire.Put(self.name, stored, "Absent", ms(self.timeout or 0), through=True, content_type=CONTENT_TYPE))
         return (await self._read()).value == stored if is_taken is None else is_taken
 
     async def _abandon(self, stored: bytes) -> None:
@@ -278,7 +280,7 @@ class CacheLock:
                 is_done = await self._write(wire.Delete(self.name, unchanged, through=True))
                 may_be_deleted = is_done is None
             else:
-                is_done = await self._write(wire.Put(self.name, stored, unchanged, ttl_ms, through=True))
+                is_done = await self._write(wire.Put(self.name, stored, unchanged, ttl_ms, through=True, content_type=CONTENT_TYPE))
             if is_done:
                 return
         if not may_be_deleted:
