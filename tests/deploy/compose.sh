@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Tests docker-compose.yml with a Docker engine: every node gets healthy, the walk-through works on the published ports, nodes
-# are restarted and killed, and all data is there after `down` and `up`.
+# Tests docker-compose.yml with a Docker engine: every node gets healthy, the walk-through works on the published ports, Redis
+# is stopped, nodes are restarted and killed, and all data is there after `down` and `up`.
 #
 #   tests/deploy/compose.sh [--bootstrap] [--keep]
 #
@@ -16,6 +16,7 @@ cd "$(dirname "$0")/../.."
 readonly PROJECT=trine-test
 readonly SKIPPED=77
 readonly HEALTHY_SECONDS_MAX=120
+readonly OUTAGE_SECONDS=60
 readonly NODES=(node1 node2 node3)
 
 bootstrap=0 keep=0
@@ -241,6 +242,48 @@ redis_is_main_memory() {
   done
 }
 
+a_job_stores_its_result() { # PORT RESULT
+  local url=http://localhost:$1/v1/queue id receipt
+  ask 200 POST "$url/send" '{"queue":"outage","body":{"text":"work"}}'
+  id=$(number id)
+  ask 200 POST "$url/receive" '{"queue":"outage","wait_ms":5000}'
+  receipt=$(grep -oE '"receipt":"[^"]+"' <<<"$answer")
+  ask 200 POST "$url/ack" "{\"queue\":\"outage\",$receipt,\"result\":{\"value\":{\"text\":\"$2\"}}}"
+  ask 200 POST "$url/result" "{\"queue\":\"outage\",\"job\":{\"id\":$id},\"encoding\":\"text\"}"
+  has "\"text\":\"$2\""
+}
+
+# No request is repeated, so a single error fails the step.
+jobs_and_locks_need_no_redis() {
+  compose stop redis
+  local port end=$((SECONDS + OUTAGE_SECONDS))
+  while ((SECONDS < end)); do
+    for port in 8000 8001 8002; do
+      ask 200 GET "http://localhost:$port/readyz"
+      a_job_stores_its_result "$port" "done on $port at $SECONDS"
+    done
+    acquire 200 outage holder 30
+    acquire 409 outage thief 30
+    release 200 outage holder
+    sleep 1
+  done
+  ask 503 GET 'http://localhost:7000/cache/read?key=outside'
+  ask 200 POST http://localhost:8000/v1/cluster/show '{"activity":true}'
+  has '"check":"redis"' 'unavailable'
+}
+
+keys_in_redis_come_back() {
+  compose start redis
+  local port deadline=$((SECONDS + HEALTHY_SECONDS_MAX))
+  for port in 7000 7001 7002; do
+    until read_from "$port" user:123 "$USER" && read_from "$port" outside '{"set":2}'; do
+      ((SECONDS < deadline)) || return 1
+      sleep 1
+    done
+  done
+  healthy redis
+}
+
 # Stores the data that must outlive all steps below. The lock's lease is longer than any run of this script.
 leave_data() {
   enqueue 8000 node1 'first to outlive'
@@ -399,6 +442,8 @@ step 'walk-through of the cache' walk_through_of_the_cache
 step 'walk-through of the lock' walk_through_of_the_lock
 step 'Redis writes to disk' redis_keeps_every_write
 step 'Redis is main memory' redis_is_main_memory
+step 'jobs and locks go on without Redis' jobs_and_locks_need_no_redis
+step 'the keys in Redis come back' keys_in_redis_come_back
 step 'data is left' leave_data
 step 'node2 is restarted' node2_restarts
 step 'node3 is killed and started' node3_is_killed

@@ -13,6 +13,8 @@ import trine
 import trine.testing
 
 ADDRESSES = os.environ.get("TRINE_ADDRESSES", "")
+# Set if those nodes have Redis as main memory. It names the program that a test starts for nodes of its own.
+REDIS_SERVER = os.environ.get("TRINE_TEST_REDIS", "")
 needs_nodes = unittest.skipUnless(ADDRESSES, "TRINE_ADDRESSES is not set: HOST:PORT of the nodes to test with, with commas")
 
 

@@ -11,7 +11,7 @@ import trine
 from trine import errors, wire
 from trine.placement import Ring
 
-from .cluster import OnMemory, OnNodes, eventually, needs_nodes
+from .cluster import REDIS_SERVER, OnMemory, OnNodes, eventually, needs_nodes
 
 
 class Queues(OnMemory):
@@ -356,7 +356,8 @@ class Cache(OnMemory):
     async def test_a_batch_of_keys_is_atomic_if_that_is_asked_for(self) -> None:
         cache, (a, b, c) = self.t.cache, (f"{self.tag}{name}" for name in "abc")
         await cache.set_many({a: "1", b: "1", c: "1"}, atomic=True, evictable=True)
-        with self.assertRaises(errors.ConditionFailed):
+        refuses_conditions = REDIS_SERVER and isinstance(self, OnNodes)
+        with self.assertRaises(errors.InvalidArgument if refuses_conditions else errors.ConditionFailed):
             await self.t.call(wire.WriteKeys([{"Delete": wire.Delete(a)}, {"Put": wire.Put(b, b"2", "Absent")}], atomic=True))
         with self.assertRaises(errors.NotColocated):
             await cache.delete_many([a, *(f"{self.tag[1:-1]}{number}" for number in range(50))], atomic=True)

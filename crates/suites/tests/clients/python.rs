@@ -9,6 +9,7 @@ use sha2::{Digest, Sha256};
 use trine_testkit::cluster::Cluster;
 use trine_testkit::paths::{root, trine};
 use trine_testkit::ports::{CLIENT, QUEUE_HTTP};
+use trine_testkit::redis::Redis;
 use trine_testkit::sandbox::Sandbox;
 use trine_testkit::{process, python, wait};
 
@@ -58,8 +59,8 @@ async fn a_client_written_from_the_contract_alone_works() {
     assert!(printed.contains("not as promised: "), "{printed}");
 }
 
-/// Runs tests of the package against these nodes, over TLS if there is a file with certificates.
-fn test_package(python: &Path, endpoints: &str, certificates: Option<&Path>, tests: &[&str]) {
+/// Runs tests of the package against these nodes, with the variable that tells them of TLS or Redis, if any.
+fn test_package(python: &Path, endpoints: &str, variable: Option<(&str, &Path)>, tests: &[&str]) {
     let package = python::package();
     let ended = process::command_with_default_signals(python)
         .args(["-B", "-m", "unittest"])
@@ -68,7 +69,7 @@ fn test_package(python: &Path, endpoints: &str, certificates: Option<&Path>, tes
         .env("PYTHONPATH", package.join("src"))
         .env("TRINE", trine())
         .env("TRINE_ADDRESSES", endpoints)
-        .envs(certificates.map(|file| ("TRINE_TLS_DIR", file)))
+        .envs(variable)
         .output()
         .expect("python3 starts");
     let printed = String::from_utf8_lossy(&ended.stderr);
@@ -103,7 +104,7 @@ async fn the_python_package_passes_its_tests_over_tls() {
         "tests.test_processes.Process.test_sigterm_lets_a_job_finish",
         "tests.test_processes.Process.test_what_takes_longer_is_given_back",
     ];
-    test_package(&python, &sandbox.endpoints(&[1, 2, 3]), Some(&certificates), &tests);
+    test_package(&python, &sandbox.endpoints(&[1, 2, 3]), Some(("TRINE_TLS_DIR", certificates.as_path())), &tests);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -127,6 +128,29 @@ async fn the_python_package_works_in_its_frameworks() {
     let cluster = Cluster::start_in(Sandbox::busy(trine()), &[]).await;
     let tests = ["discover", "-t", ".", "-s", "tests", "-p", "with_*.py"];
     test_package(&python, &cluster.sandbox.endpoints(&[1, 2, 3]), None, &tests);
+}
+
+/// Runs the test files that match the pattern, on a cluster with Redis as main memory.
+async fn test_package_on_redis(python: &Path, pattern: &str) {
+    let (sandbox, mut redis) = (Sandbox::busy(trine()), Redis::stopped());
+    redis.start();
+    let cluster = Cluster::start_in(sandbox, &["--main-memory", &redis.url()]).await;
+    let variable = ("TRINE_TEST_REDIS", Path::new("redis-server"));
+    let tests = ["discover", "-t", ".", "-s", "tests", "-p", pattern];
+    test_package(python, &cluster.sandbox.endpoints(&[1, 2, 3]), Some(variable), &tests);
+    assert!(!redis.cli(&["KEYS", "db:main_memory:*"]).is_empty(), "no value has reached Redis");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "redis: repeats the tests of the cache and the workers"]
+async fn the_python_package_works_with_redis_as_main_memory() {
+    test_package_on_redis(&python::with(&["msgpack"]), "test_*.py").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "redis: repeats the tests of Django, Channels, Celery and the other frameworks"]
+async fn the_python_frameworks_work_with_redis_as_main_memory() {
+    test_package_on_redis(&python::with(&["msgpack", "celery", "channels", "django"]), "with_*.py").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -180,13 +204,13 @@ fn with_own_nodes(python: &Path, arguments: &[&str]) {
 }
 
 #[test]
-#[ignore = "needs Postgres, and the drivers that .ci/python installs"]
+#[ignore = "slow: starts Postgres, nodes and relays many times"]
 fn the_python_package_sends_with_sql_transactions() {
     with_postgres(&["unittest", "discover", "-t", ".", "-s", "tests/outbox", "-p", "on_*.py"]);
 }
 
 #[test]
-#[ignore = "needs Postgres, and the drivers that .ci/python installs"]
+#[ignore = "slow: 2,000 transactions, and each fault once"]
 fn the_outbox_makes_one_job_of_each_row_while_everything_is_killed() {
     with_postgres(&["tests.outbox.trial", "--transactions", "2000", "--rounds", "1"]);
 }
@@ -198,7 +222,7 @@ fn a_hundred_thousand_transactions_and_their_jobs_match_one_to_one() {
 }
 
 #[test]
-#[ignore = "needs Python with msgpack"]
+#[ignore = "slow: 60 orders under faults"]
 fn orders_resume_at_their_steps_while_workers_and_leaders_fail() {
     with_own_nodes(&python::with(&["msgpack"]), &["tests.trial_steps", "--orders", "60", "--wave", "30"]);
 }

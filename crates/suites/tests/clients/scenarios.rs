@@ -36,7 +36,7 @@ fn every_client_outlasts_each_fault_of_one_node() {
 }
 
 #[test]
-#[ignore = "needs Python with msgpack, node, tsc and go"]
+#[ignore = "slow: 700 jobs, and each fault once"]
 fn jobs_cross_languages_while_nodes_and_workers_die() {
     passes("trial.py", &["--jobs", "700", "--rounds", "1"]);
 }

@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 import trine.sync
-from tests.cluster import ADDRESSES
+from tests.cluster import ADDRESSES, REDIS_SERVER
 from tests.frameworks import celery_app
 from trine.celery.process import caller_of
 from trine.celery.url import parse
@@ -118,6 +118,14 @@ class SecureNodes(ExitStack):
         self._addresses = {name: [self._reserve() for _ in range(3)] for name in self.NAMES}
         self.endpoints = ",".join(addresses[0] for addresses in self._addresses.values())
         self._processes: dict[str, subprocess.Popen[bytes]] = {}
+        self._main_memory = [f"--main-memory={self._start_redis()}"] if REDIS_SERVER else []
+
+    def _start_redis(self) -> str:
+        path = self._folder / "redis.sock"
+        command = [REDIS_SERVER, "--port", "0", "--unixsocket", str(path), "--save", ""]
+        self.callback(self.enter_context(subprocess.Popen(command, cwd=self._folder, stdout=subprocess.DEVNULL)).kill)
+        until(path.exists)
+        return f"redis+unix://{path}"
 
     def _reserve(self) -> str:
         """A socket that is bound and does not listen keeps others from getting the port, also while its node is down."""
@@ -134,7 +142,7 @@ class SecureNodes(ExitStack):
         for name in names:
             security = [f"--tls-dir={name}.pem", "--tls-peer=demand", "--tls-client=demand", "--access=access.toml"]
             command = [os.environ["TRINE"], "serve", f"--node={name}", f"--data-dir={name}", "--cluster-id=ce1e", *members, *security]
-            command += [f"--memory-reserve={reserve_mib}", f"--cache-mb={cache_mib}"]
+            command += [f"--memory-reserve={reserve_mib}", f"--cache-mb={cache_mib}", *self._main_memory]
             node = subprocess.Popen(command, cwd=self._folder, env={}, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
             self._processes[name] = self.enter_context(node)
             self.callback(node.kill)

@@ -37,6 +37,8 @@ from trine.portal import PORTAL
 from trine.wire import Nack, Receipt, SendJob, ShowQueue
 
 MIB = 1024 * 1024
+# Named like results, these keys fill the nodes even with Redis as main memory.
+FILLER = "celery-task-meta-fill"
 VISIBILITY_S = 3
 SHORT_VISIBILITY: dict[str, Any] = {"broker_transport_options": {"visibility_timeout": VISIBILITY_S}}
 # Nothing returns by its timeout during a test.
@@ -530,7 +532,7 @@ class SendsOfWorkers(OwnProject):
     def fill_cache(self, project: Project) -> None:
         with self.assertRaises(TooLarge):
             for number in range(5000):
-                project.t.cache.set(f"{project.prefix}{{sends}}{number}", b"x", through=True)
+                project.t.cache.set(f"{project.prefix}{FILLER}{{sends}}{number}", b"x", through=True)
 
     def test_a_task_leaves_a_full_cache(self) -> None:
         _, project = self.on_own_nodes("messages = 1, cache_bytes = 5000")
@@ -719,13 +721,13 @@ class WithoutRoom(OwnProject):
         for tag in tags.values():
             for number, size in enumerate([MIB, *(MIB >> shift for shift in range(21))]):
                 with suppress(TooLarge):
-                    project.t.cache.set(f"{project.prefix}fill{{{tag}}}{number}", bytes(size))
+                    project.t.cache.set(f"{project.prefix}{FILLER}{{{tag}}}{number}", bytes(size))
         last = project.send("note", "last", countdown=0.5)
         project.start("--queues=celery,new")
         project.await_run("last")
         project.await_empty()
         self.assertEqual(last.state, "PENDING")
-        project.t.cache.delete_prefix(f"{project.prefix}fill")
+        project.t.cache.delete_prefix(f"{project.prefix}{FILLER}")
         self.assert_results([*expected, (last, "last")])
         self.assertRaises(exceptions.TaskRevokedError, expired.get, WAIT_S)
 
