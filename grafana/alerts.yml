@@ -490,6 +490,14 @@ groups:
         annotations:
           summary: "{{ $labels.node }} cannot write back to group {{ $labels.group }}"
           description: "A value is missing from main memory for more than 5 seconds; half a second is normal. While the node is away nobody can read it."
+      - alert: TrineRedisUnreachable
+        # Only a leader reports it, so the window bridges a change of leader.
+        expr: 'max by (group) (max_over_time(trine_cache_redis_unreachable[30s])) == 1'
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "The leader of group {{ $labels.group }} cannot use Redis"
+          description: "The cache keys in Redis are unavailable. Nodes stay ready, and queues and locks work. `trine doctor` gives the reason."
       - alert: TrineBusLeaseLost
         expr: 'trine_bus_lease == 0'
         for: 30s

@@ -1811,6 +1811,34 @@ tests:
       - eval_time: 20m
         alertname: TrineCacheDirtyOld
         exp_alerts: []
+  - name: TrineRedisUnreachable fires
+    interval: 15s
+    # The leader changes, and one scrape finds none.
+    input_series:
+      - series: 'trine_cache_redis_unreachable{node="node1",group="0"}'
+        values: "0 1 1 0 0 0"
+      - series: 'trine_cache_redis_unreachable{node="node2",group="0"}'
+        values: "0 0 0 0 1 1"
+    alert_rule_test:
+      - eval_time: 75s
+        alertname: TrineRedisUnreachable
+        exp_alerts:
+          - exp_labels: { group: "0", severity: "critical" }
+            exp_annotations:
+              summary: "The leader of group 0 cannot use Redis"
+              description: "The cache keys in Redis are unavailable. Nodes stay ready, and queues and locks work. `trine doctor` gives the reason."
+  - name: TrineRedisUnreachable is quiet next to its threshold
+    interval: 15s
+    input_series:
+      - series: 'trine_cache_redis_unreachable{node="node1",group="0"}'
+        values: "0 1 1 0 0 0"
+    alert_rule_test:
+      - eval_time: 60s
+        alertname: TrineRedisUnreachable
+        exp_alerts: []
+      - eval_time: 75s
+        alertname: TrineRedisUnreachable
+        exp_alerts: []
   - name: TrineBusLeaseLost fires
     interval: 15s
     input_series:

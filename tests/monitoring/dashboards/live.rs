@@ -39,6 +39,7 @@ const QUIET: &[(&str, &str)] = &[
     ("Queues without metrics", "the run has few queues"),
     ("Evictions", "no group has more than 64 MiB of lines"),
     ("Values evicted", "no main memory of the run is full"),
+    ("Redis unreachable", "the nodes of the run use no Redis"),
     ("Copies in clients", "no client of the run keeps copies"),
     ("Notices to clients", "no client of the run keeps copies"),
     ("Proposals refused", "a command must reach a leader during a handover, or one whose followers hang"),
