@@ -99,7 +99,7 @@ backup:
       cpu: 100m
       memory: 256Mi
 
-# While `file` is set, no node runs, and one Job for each founder fills that founder's volume.
+# While `file` is set, no node runs, and one Job for each of the `replicas` pods fills that pod's volume.
 restore:
   # The PersistentVolumeClaim with the backup, and the backup's path in it.
   claim: ""
@@ -112,8 +112,10 @@ restore:
   extraArgs: []
 
 recover:
-  # The claim of the last node with data. While it is set, no node runs, and a Job runs `trine recover --accept-loss` on it.
+  # The claim of a node that still has data. While it is set, no node runs, and a Job runs `trine recover --accept-loss` on it.
   claim: ""
+  # The claims of all other nodes that still have data. Each group comes from its newest copy. One pod mounts them all.
+  from: []
   # The Job recovers only this cluster, and so only once. By default `clusterId`.
   clusterId: ""
   # More flags for `trine recover`.

@@ -29,6 +29,13 @@
 {{- if and .Values.restore.file .Values.recover.claim }}
 {{- fail "restore and recover each make a new cluster: set one of them" }}
 {{- end }}
+{{- with .Values.recover.from }}
+{{- if not $.Values.recover.claim }}
+{{- fail "recover.from needs recover.claim, the claim that gets the new cluster" }}
+{{- else if has $.Values.recover.claim . }}
+{{- fail (printf "recover.from lists only the other claims: take %s out of it" $.Values.recover.claim) }}
+{{- end }}
+{{- end }}
 
 {{- $ours := list "member" }}
 {{- range include "trine.variables" . | fromYaml | keys }}{{ $ours = append $ours (include "trine.flag" .) }}{{ end }}

@@ -1,7 +1,8 @@
 {{- if .Values.restore.file }}
 {{- $restore := .Values.restore }}
 {{- $name := include "trine.name" . }}
-{{- $ordinals := until (int .Values.founders) }}
+{{- /* The founders alone may lack the room. A restored node takes its members from its volume, and not from its flags. */}}
+{{- $ordinals := max .Values.replicas .Values.founders | int | until }}
 
 {{- /* All Jobs need one new id. As in `--restore-id new`, that is the seconds since 2020 and a random number. */}}
 {{- $seconds := now | unixEpoch }}
@@ -16,10 +17,14 @@
 {{- $random = list $.Release.Namespace $name (include "trine.clusterId" $) $restore.claim $restore.file | toJson | sha256sum | trunc 8 }}
 {{- end }}
 {{- $id := printf "--restore-id=%08x%s" (sub $seconds 1577836800) $random }}
-{{- /* A restore that has begun keeps its id. */}}
+{{- /* A restore that has begun keeps its id and its members. */}}
 {{- range $ordinals }}
 {{- $job := lookup "batch/v1" "Job" $.Release.Namespace (print $name "-restore-" .) }}
 {{- $id = toJson $job.spec | regexFind "--restore-id=[0-9a-f]{16}" | default $id }}
+{{- $members := regexFindAll "--member=" (toJson $job.spec) -1 | len }}
+{{- if and $job (ne $members (len $ordinals)) }}
+{{- fail (printf "the restore has begun with %d pods: set replicas=%d, and scale when the nodes run" $members $members) }}
+{{- end }}
 {{- end }}
 
 {{- range $ordinals }}
@@ -75,8 +80,8 @@ spec:
             - {{ $id }}
             - --node=node{{ . }}
             - --data-dir={{ (include "trine.variables" $ | fromYaml).TRINE_DATA_DIR }}
-            {{- range include "trine.founders" $ | splitList " " }}
-            - --member={{ . }}
+            {{- range $ordinals }}
+            - --member={{ include "trine.memberPattern" $ | replace "{}" (toString .) }}
             {{- end }}
             {{- with include "trine.given" (list $.Values.settings $.Values.extraEnv "replicas") | atoi }}
             - --replicas={{ . }}

@@ -60,6 +60,20 @@ data: {{- toYaml $fixed | nindent 2 }}
 {{- end }}
 {{- end }}
 
+{{- /* A Job that has failed, as after a rollback, says nothing about where the data is. */}}
+{{- if and $made (not $making) $.Values.replicas }}
+{{- $needed := 0 }}
+{{- range (lookup "batch/v1" "Job" $.Release.Namespace "").items }}
+{{- if and .status.succeeded (regexMatch (printf "^%s-(recover|restore-[0-9]+)$" $name) .metadata.name) }}
+{{- $filled := (first .spec.template.spec.volumes).persistentVolumeClaim.claimName }}
+{{- $needed = trimPrefix (printf "data-%s-" $name) $filled | atoi | add1 | max $needed }}
+{{- end }}
+{{- end }}
+{{- if lt (int $.Values.replicas) (int $needed) }}
+{{- fail (printf "the new cluster needs the volume of pod %d: set replicas=%d, and scale when the nodes run" (sub $needed 1) $needed) }}
+{{- end }}
+{{- end }}
+
 {{- $copies := get $fixed "settings.replicas" | int | default 3 }}
 {{- if and $.Values.replicas (lt (int $.Values.replicas) (min $copies $set.spec.replicas)) }}
 {{- fail (printf "a cluster does not shrink below its %d copies: keep replicas, or stop it with replicas=0" $copies) }}

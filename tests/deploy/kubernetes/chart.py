@@ -46,7 +46,7 @@ VARIANTS: dict[str, Object] = {
     },
     "own-issuer": {"tls": {"enabled": True, "certManager": {"issuerRef": {"kind": "ClusterIssuer", "name": "company"}}}},
     "own-secrets": {"tls": {"enabled": True, "certManager": {"enabled": False}}, "backup": {"enabled": True, "claim": "mine"}},
-    "recover": {**ALL, "recover": {"claim": "last"}},
+    "recover": {**ALL, "recover": {"claim": "last", "from": ["other", "0.copy"]}},
     "restore": {**ALL, "settings": {"replicas": 5}, "restore": {"claim": "backups", "file": "last", "identitySecret": "age"}},
 }
 # Values that it has to refuse, each with a part of the expected error.
@@ -67,6 +67,9 @@ MISTAKES: list[tuple[Object, str]] = [
     ({"settings": {"groups": 3, "GROUPS": 5}}, "are one flag"),
     ({"settings": {"trine-cluster-id": "1"}}, "the chart sets that flag"),
     (RESTORE | RECOVER, "set one of them"),
+    ({"recover": {"from": ["other"]}}, "needs recover.claim"),
+    ({"recover": {"claim": "last", "from": ["other", "last"]}}, "take last out"),
+    ({"recover": {"claim": "last", "from": ["other", "other"]}}, "recover.from"),
     ({"restore": RESTORE["restore"] | {"time": "2020-01-02T00:00:00Z"}}, "take restore out"),
     ({"restore": RESTORE["restore"] | {"time": "2120-01-02T00:00:00Z"}}, "set restore.time="),
     ({"replicas": 8, "tls": {"enabled": True}}, "raise tls.nodes to 8"),
@@ -144,6 +147,12 @@ def make_claim(name: str) -> None:
     """As the StatefulSet does, without annotations."""
     spec = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "20Gi"}}}
     apply(manifest("v1", "PersistentVolumeClaim", name, spec=spec))
+
+
+def complete_jobs() -> None:
+    """Does the part of the controller, which does not run."""
+    for job in get("jobs")["items"]:
+        kubectl(f'patch job {job["metadata"]["name"]} --subresource=status --patch={{"status":{{"succeeded":1}}}}')
 
 
 def sync(values: Object) -> None:
@@ -274,6 +283,45 @@ class Chart(unittest.TestCase):
         self.assertEqual(claims(), left)
         with self.assertRaisesRegex(Failed, "delete the claim data-trine-2"):
             helm("install trine", RESTORE)
+
+    def test_a_recovery_reads_each_further_claim(self) -> None:
+        others = ["data-trine-1", "data-trine-4"]
+        jobs = of_kind("Job", render({"recover": RECOVER["recover"] | {"from": others}}))
+        [pod] = [each["spec"] for each in pods(jobs)]
+        paths = {mount["name"]: mount["mountPath"] for mount in pod["containers"][0]["volumeMounts"]}
+        folders = {volume["persistentVolumeClaim"]["claimName"]: f"{paths[volume['name']]}/data" for volume in pod["volumes"]}
+        self.assertEqual(arguments("--data-dir", jobs), {folders["data-trine-0"]})
+        self.assertEqual(arguments("--from", jobs), {folders[claim] for claim in others})
+
+    def test_a_restore_fills_every_pod_and_at_least_the_founders(self) -> None:
+        for replicas, count in [(5, 5), (0, 3)]:
+            objects = render(RESTORE | {"replicas": replicas})
+            nodes = {f"node{ordinal}" for ordinal in range(count)}
+            self.assertEqual(arguments("--node", objects), nodes)
+            self.assertEqual(len(of_kind("PersistentVolumeClaim", objects)), count)
+            for job in of_kind("Job", objects):
+                self.assertEqual({member.split(",")[0] for member in arguments("--member", [job])}, nodes)
+
+    def test_a_restore_of_the_released_chart_keeps_its_members_and_then_grows(self) -> None:
+        enter_namespace("restored-earlier")
+        helm("install trine", RESTORE | {"replicas": 5}, self.released)
+        with self.assertRaisesRegex(Failed, "begun with 3 pods"):
+            helm("upgrade trine", RESTORE | {"replicas": 5})
+        complete_jobs()
+        helm("upgrade trine", {"clusterId": "2", "replicas": 5})
+
+    def test_a_new_cluster_starts_with_every_pod_that_has_its_data(self) -> None:
+        for name, values in [("restored", RESTORE), ("recovered", {"recover": {"claim": "data-trine-4"}})]:
+            with self.subTest(name):
+                enter_namespace(f"{name}-on-five")
+                helm("install trine", {**values, "replicas": 5})
+                complete_jobs()
+                with self.assertRaisesRegex(Failed, "set replicas=5"):
+                    helm("upgrade trine", {"clusterId": "2", "replicas": 4})
+                helm("upgrade trine", {"clusterId": "2", "replicas": 5})
+                helm("upgrade trine", {"clusterId": "2"})
+                run("helm", "rollback", "trine", "1")
+                helm("upgrade trine", {"clusterId": "2"})
 
     def test_no_tool_prunes_or_replaces_a_claim(self) -> None:
         found = {it["metadata"]["name"]: it["metadata"]["annotations"] for it in of_kind("PersistentVolumeClaim", render(BACKUP | RESTORE))}

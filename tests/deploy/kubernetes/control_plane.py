@@ -24,11 +24,11 @@ class Failed(Exception):
     """A command has ended with an error."""
 
 
-def run(*command: str | Path, feed: str = "") -> str:
+def run(*command: str | Path, feed: str = "", codes: tuple[int, ...] = (0,)) -> str:
     # helm and kubectl end soon, so collecting their garbage mostly wastes time.
     env = os.environ | {"GOGC": "400"}
     done = subprocess.run(command, input=feed, env=env, capture_output=True, text=True, timeout=WAIT_SECONDS_MAX, check=False)
-    if done.returncode != 0:
+    if done.returncode not in codes:
         raise Failed(f"{' '.join(map(str, command))}: code {done.returncode}\n{done.stdout}{done.stderr}")
     return done.stdout
 

@@ -81,8 +81,8 @@ class Machine(ControlPlane):
         )
         self.start("coredns")
         self.wait("names resolve", lambda: run("getent", "hosts", "kubernetes.default.svc.cluster.local"))
-        # No volume is used twice, and all scenarios together claim 26.
-        self.add_volumes(40)
+        # No volume is used twice, and all scenarios together claim fewer than 50.
+        self.add_volumes(60)
 
     def mount(self) -> None:
         """Gives the programs their usual paths without touching those of the host."""
@@ -95,6 +95,10 @@ class Machine(ControlPlane):
         for names, mount, _ in hierarchies():
             options = ["cgroup", "-o", names.replace("name=", "none,name=")] if names else ["cgroup2"]
             run("mount", "--mkdir", "-t", *options, "none", mount)
+            if "cpu" in names.split(","):
+                # All pods together would count as one thread of helm or kubectl, and lose their leases while those run.
+                (mount / "k8s.io").mkdir()
+                (mount / "k8s.io/cpu.shares").write_text("16384")
         for name in ["lib", "log"]:
             (self.folder / name).mkdir()
             run("mount", "--bind", self.folder / name, f"/var/{name}")

@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from control_plane import WAIT_SECONDS_MAX, Object, enter_namespace, get, helm, kubectl, run
+from control_plane import WAIT_SECONDS_MAX, Failed, Object, enter_namespace, get, helm, kubectl, run
 from machine import Machine
 
 NODES = "--selector=app.kubernetes.io/component=node"
@@ -38,6 +38,19 @@ def is_ready(pod: Object) -> bool:
 
 def trine(line: str, pod: int = 0) -> str:
     return kubectl(f"exec trine-{pod} -- trine {line}")
+
+
+def nodes() -> dict[str, Object]:
+    """The status of each node, also while one is not ready, as during a change of leaders."""
+    status = run("kubectl", "exec", "trine-0", "--", "trine", "status", "--json", codes=(0, 5))
+    if '"nodes"' not in status:
+        raise Failed(f"pod 0 gives no status: {status}")
+    return {node["node"]: node for node in json.loads(status)["nodes"]}
+
+
+def votes(node: Object) -> set[int]:
+    """The groups in which a node of `nodes` votes, by its own account."""
+    return {group["group"] for group in node.get("groups", []) if group["role"] in ("leader", "follower")}
 
 
 def groups() -> list[Object]:
@@ -80,10 +93,20 @@ class Release:
                 return False
             if [pod["metadata"]["labels"]["controller-revision-hash"] for pod in found] != [wanted["status"]["updateRevision"]] * count:
                 return False
-            nodes = [(node["node"], node["part"], node.get("ready")) for node in json.loads(trine("status --json"))["nodes"]]
-            return sorted(nodes) == [(f"node{ordinal}", "voter", True) for ordinal in range(count)]
+            parts = [(node["node"], node["part"], node.get("ready")) for node in json.loads(trine("status --json"))["nodes"]]
+            return sorted(parts) == [(f"node{ordinal}", "voter", True) for ordinal in range(count)]
 
         self.machine.wait(f"{count} nodes are ready", has_settled)
+
+    def wait_for_balance(self) -> None:
+        """Waits until the nodes have equal shares of the replicas, and no move is left."""
+
+        def is_balanced() -> bool:
+            plan = json.loads(trine("cluster plan --json"))
+            shares = [len(votes(node)) for node in nodes().values()]
+            return not plan["moving"] and not plan["planned"] and max(shares) - min(shares) <= 1 and sum(shares) == 3 * len(plan["groups"])
+
+        self.machine.wait("the replicas are balanced", is_balanced)
 
     def wait_for_no_pod(self) -> None:
         self.machine.wait("all pods have ended", lambda: not pods())
@@ -116,23 +139,28 @@ class Release:
         assert "failed" not in get(f"job {name}")["status"], log
         return log
 
+    def log_of_failed_job(self, name: str) -> str:
+        self.machine.wait(f"{name} has ended", lambda: get(f"job {name}")["status"].keys() & {"succeeded", "failed"})
+        log = kubectl(f"logs job/{name}")
+        assert "failed" in get(f"job {name}")["status"], log
+        return log
+
     def roll_back_in_vain(self, job: str, refusal: str) -> None:
         """Goes back to the revision with this Job, which must refuse, and then starts the nodes again."""
         run("helm", "rollback", "trine")
-        self.machine.wait(f"{job} has ended", lambda: get(f"job {job}")["status"].keys() & {"succeeded", "failed"})
-        log = kubectl(f"logs job/{job}")
-        assert "failed" in get(f"job {job}")["status"] and refusal in log, log
+        log = self.log_of_failed_job(job)
+        assert refusal in log, log
         self.wait_for_no_pod()
         self.set()
-        self.wait_for_nodes(3)
+        self.wait_for_nodes(self.values.get("replicas", 3))
 
     def uninstall(self) -> None:
         run("helm", "uninstall", "trine")
         self.wait_for_no_pod()
 
     @contextmanager
-    def load(self, *flags: str) -> Iterator[None]:
-        """Runs `mixed --verify` through the Service for clients."""
+    def load(self, *flags: str, may_fail: bool = True) -> Iterator[None]:
+        """Runs `mixed --verify` through the Service for clients. Without `may_fail`, every operation has to succeed."""
         arguments = f"mixed --verify --json --quiet --duration=120m --rate=20 --clients=6 --names=16 --endpoints={self.host}:4101"
         before = committed()
         with subprocess.Popen([self.loadgen, *arguments.split(), *flags], stdout=subprocess.PIPE, text=True) as process:
@@ -148,3 +176,4 @@ class Release:
         totals = {key: sum(each[key] for each in report["operations"].values()) for key in ["count", "failed", "unknown"]}
         print(f"  load: {totals} {report['checks']} {report['notes']}", flush=True)
         assert totals["count"] and report["checks"] and not any(report["checks"].values()) and not report["incomplete"], report
+        assert may_fail or totals["failed"] == totals["unknown"] == 0, report

@@ -1,6 +1,7 @@
 """Runs the Helm chart under a real kubelet. Start it with `.ci/run kubernetes`. A failed run keeps its logs."""
 
 import argparse
+import json
 import os
 import re
 import shutil
@@ -10,13 +11,14 @@ import tempfile
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
+from itertools import combinations
 from pathlib import Path
 
 import yaml
 from certificates import issue
 from control_plane import CHART, get, kubectl, of_kind, render, run
 from machine import Machine, run_apart
-from release import NODES, Release, curl, is_ready, listens, pods, trine, uids
+from release import NODES, Release, curl, is_ready, listens, nodes, pods, trine, uids, votes
 
 # Longer than a node takes to drain, and than a name leads to an old address.
 HOLD_SECONDS = 40
@@ -104,6 +106,54 @@ def back_up(release: Release, *recipients: str) -> Path:
         return file
 
 
+def reversal(release: Release) -> None:
+    """Takes a scale-down back half-way, and then finishes another. No client gets an error."""
+    with step("install with 12 groups"):
+        release.set(settings={"groups": 12})
+        release.wait_for_nodes(3)
+    founders = uids()
+    with release.load(may_fail=False):
+        with step("scale to 5"):
+            release.set(replicas=5)
+            release.wait_for_nodes(5, running_min=3)
+            release.wait_for_balance()
+        before, surplus = nodes(), ["node3", "node4"]
+
+        def is_half_way() -> bool:
+            now = nodes()
+            if any("groups" not in node for node in now.values()):
+                return False
+            left = [len(votes(now.get(name, {}))) for name in surplus]
+            assert all(left), f"a pod has handed everything over before the reversal: {now}"
+            had = sum(len(votes(before[name])) for name in surplus)
+            if sum(left) > had - 2 or any(now[name]["part"] != "leaving" for name in surplus):
+                return False
+            print(f"{sum(left)} of {had} replicas are still on the leaving pods, ", end="")
+            return True
+
+        with step("start back to 3"):
+            # Small groups would all have moved before Helm can reverse. So only node2 may take replicas. With 7 or more of the 12
+            # groups on each node, it shares one with each leaving node, and that replica has to stay.
+            for name in ["node0", "node1"]:
+                trine(f"cluster maintenance {name}")
+            release.set(replicas=3)
+            release.machine.wait("both pods are leaving, and have handed over a part", is_half_way)
+        with step("reverse to 5"):
+            release.set(replicas=5)
+            release.machine.wait("no node is leaving", lambda: all(node["part"] == "voter" for node in nodes().values()))
+            for name in ["node0", "node1"]:
+                trine(f"cluster maintenance {name} --end")
+            release.wait_for_nodes(5, running_min=3)
+            release.wait_for_balance()
+            for name, node in nodes().items():
+                assert node["incarnation"] == before[name]["incarnation"], f"{name} has left, and joined again empty"
+        with step("scale to 3"):
+            release.set(replicas=3)
+            release.wait_for_nodes(3, running_min=3)
+            release.wait_for_balance()
+    assert uids() == founders, "scaling has restarted a pod"
+
+
 def disaster(release: Release) -> None:
     """Keeps one message through wrong settings, the loss of a majority, a recovery and a restore."""
     with step("install without values"):
@@ -165,6 +215,66 @@ def disaster(release: Release) -> None:
     scale(release, 4)
 
 
+def wide(release: Release) -> None:
+    """Recovers, restores and shrinks five pods, of which none has every group."""
+    queues = [f"kept{number}" for number in range(20)]
+
+    def check_data(count: int) -> None:
+        release.wait_for_nodes(count)
+        release.wait_for_balance()
+        for queue in queues:
+            assert "precious" in trine(f"queue peek {queue}"), queue
+
+    with step("install 5 pods with 5 groups"):
+        release.set(replicas=5, settings={"groups": 5})
+        release.wait_for_nodes(5)
+        release.wait_for_balance()
+        for queue in queues:
+            trine(f"queue push {queue} precious")
+    file = back_up(release)
+    held = {name.replace("node", "data-trine-"): votes(node) for name, node in nodes().items()}
+    # The new cluster begins on a pod that is no founder, with as few further volumes as it takes.
+    claim = "data-trine-4"
+    own = held.pop(claim)
+    choices = (choice for count in (1, 2) for choice in combinations(held, count))
+    others = next(choice for choice in choices if len(own.union(*(held[other] for other in choice))) == 5)
+    with step("one volume is not enough for a recovery"):
+        release.uninstall()
+        kubectl(f"delete pvc {' '.join(held.keys() - others)}")
+        release.set(recover={"claim": claim})
+        assert "no replica of group" in release.log_of_failed_job("trine-recover")
+    with step(f"recover from {1 + len(others)} volumes"):
+        release.uninstall()
+        release.set(recover={"claim": claim, "from": others})
+        cluster_id = re.findall(CLUSTER_ID, release.log_of_job("trine-recover"))[0]
+        # A claim outlives its deletion while the pod of the Job exists.
+        kubectl("delete pod --selector=job-name=trine-recover")
+        kubectl(f"delete pvc {' '.join(others)}")
+        release.set(recover={}, clusterId=cluster_id, settings={"groups": 5, "join": True})
+        check_data(5)
+    with step("a rollback does not recover again"):
+        release.roll_back_in_vain("trine-recover", cluster_id)
+    with step("restore onto 5 pods"):
+        release.uninstall()
+        kubectl(f"delete pvc {NODES}")
+        release.set(restore={"claim": "trine-backup", "file": file.name}, settings={"groups": 5})
+        logs = "".join(release.log_of_job(f"trine-restore-{ordinal}") for ordinal in range(5))
+        [cluster_id] = set(re.findall(CLUSTER_ID, logs))
+        release.set(restore={}, clusterId=cluster_id)
+        check_data(5)
+    for ordinal in [0, 4]:
+        with step(f"restored pod {ordinal} loses its volume"):
+            release.lose_volumes(ordinal)
+            release.wait_for_nodes(5, running_min=4)
+            release.wait_for_balance()
+    with step("drain two pods, and then scale to 3"):
+        trine("cluster drain node3 node4 --wait 240")
+        shares = {node["node"]: node["replicas"] for node in json.loads(trine("cluster plan --json"))["nodes"]}
+        assert shares["node3"] == shares["node4"] == 0, shares
+        release.set(replicas=3)
+        check_data(3)
+
+
 def secure(release: Release) -> None:
     """A cluster with TLS, permissions and SQS keys."""
     folder = release.machine.folder
@@ -214,7 +324,7 @@ def trial(release: Release) -> None:
 
 
 def main() -> int:
-    scenarios = {each.__name__: each for each in [life, disaster, secure, trial]}
+    scenarios = {each.__name__: each for each in [life, reversal, disaster, wide, secure, trial]}
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("old", type=Path, help="trine of the last release")
     parser.add_argument("new", type=Path, help="trine of this version")
