@@ -25,6 +25,7 @@ class OrderedListener(Listener):
         held: dict[int, bytes] = {}
         # The highest id that has gone to the inbox. A repeated delivery up to it is a duplicate.
         newest = 0
+        had_gap = False
         while True:
             await self._emptied.wait()
             wait_s = HELD_POLL_S if held else POLL_S
@@ -32,7 +33,10 @@ class OrderedListener(Listener):
             deliveries = (await self._call_through_outage(dequeue, wait_s)).deliveries
             held.update((each.id, each.body) for each in deliveries if each.deliveries == 1 or each.id > newest)
             # Any further message in flight is from a lost answer, and may be older than these.
-            if held and await self._in_flight() == len(deliveries):
+            has_gap = bool(held) and await self._in_flight() != len(deliveries)
+            # The lost messages may have become ready just after this poll, so one more poll follows the end of a gap.
+            is_complete, had_gap = not (has_gap or had_gap), has_gap
+            if held and is_complete:
                 self._inbox.extend(TopicMessage(self._topic, "", body, {}) for _, body in sorted(held.items()))
                 newest = max(held)
                 held.clear()
