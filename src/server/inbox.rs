@@ -6,7 +6,7 @@
 //! | `StateRead` | one per checkpoint that asks for a snapshot | cannot happen |
 //! | `SnapshotIoDone` | one per effect that asks for it | cannot happen |
 //! | `Roster` | one: the newest | replaced |
-//! | `Objection`, `Shortages`, `LinesBytesMax`, `CacheBounds`, `SpareSpace` | one each: the newest | replaced |
+//! | `Objection`, `Shortages`, `LinesBytesMax`, `CacheBounds`, `SpareSpace`, `DiskHangs` | one each: the newest | replaced |
 //! | `PeerBuild` | one per node: the newest | replaced |
 //! | `GroupReport` | one per group: the newest | replaced |
 //! | `Fetched` | one per ticket that the replica issued | cannot happen |
@@ -59,6 +59,7 @@ struct Inputs {
     lines_bytes_max: Option<Input>,
     cache_bounds: Option<Input>,
     spare_space: Option<Input>,
+    disk_hangs: Option<Input>,
     main_memory: Vec<Input>,
     drain: Option<Input>,
     peers: VecDeque<(NodeId, GroupMessage, usize)>,
@@ -82,6 +83,7 @@ impl Inputs {
         taken.extend(self.lines_bytes_max.take());
         taken.extend(self.cache_bounds.take());
         taken.extend(self.spare_space.take());
+        taken.extend(self.disk_hangs.take());
         taken.append(&mut self.main_memory);
         taken.extend(self.drain.take());
     }
@@ -127,6 +129,7 @@ impl Inbox {
                 Input::LinesBytesMax(_) => inputs.lines_bytes_max = Some(input),
                 Input::CacheBounds { .. } => inputs.cache_bounds = Some(input),
                 Input::SpareSpace(_) => inputs.spare_space = Some(input),
+                Input::DiskHangs(_) => inputs.disk_hangs = Some(input),
                 Input::MainMemory { .. } => inputs.main_memory.push(input),
                 Input::Drain => inputs.drain = Some(input),
                 Input::Gone { .. } | Input::Undelivered(_) | Input::Advance { .. } => inputs.clients.push_back(input),

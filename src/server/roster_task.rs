@@ -16,6 +16,7 @@ use futures_util::future::join_all;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
+use trine_common::clock;
 use trine_common::gateway::inquiry::Question;
 use trine_core::ids::{GroupId, NodeId, ReplicaId};
 use trine_core::node::Roster;
@@ -25,6 +26,7 @@ use trine_protocol::small_code::boxed;
 
 use crate::api::native::{NodeIdentity, Outbox};
 
+use super::hangs;
 use super::peers::NodePeers;
 use super::replica_task::GroupHealth;
 use super::replicas::GroupHandle;
@@ -34,6 +36,9 @@ const RELEASE_MAX: Duration = Duration::from_secs(10);
 
 /// The time between two checks whether a removed node still has a replica.
 const LEAVE_POLL_EVERY: Duration = Duration::from_millis(50);
+
+/// The time between two checks whether the disk hangs.
+const HANGS_POLL_EVERY: Duration = Duration::from_secs(1);
 
 /// The pause between two lists for a dead node, and the time that each may take.
 const CALL_EVERY: Duration = Duration::from_secs(2);
@@ -69,7 +74,7 @@ impl RosterTask {
         };
         tokio::select! {
             () = self.close.cancelled() => {}
-            _ = async { tokio::join!(leaving, applying, noticing, reporting, calling) } => {}
+            _ = async { tokio::join!(leaving, applying, noticing, reporting, calling, self.pass_hangs()) } => {}
         }
     }
 
@@ -132,6 +137,18 @@ impl RosterTask {
             let Ok(report) = changed else { return };
             passed.clone_from(&report);
             self.groups[0].inbox.put(Input::GroupReport { group, report });
+        }
+    }
+
+    /// Tells the planner when the disk begins to hang, and when it recovers.
+    async fn pass_hangs(&self) {
+        let mut passed = false;
+        loop {
+            clock::sleep_to_multiple(HANGS_POLL_EVERY).await;
+            let hangs = hangs::complaint().is_some();
+            if std::mem::replace(&mut passed, hangs) != hangs {
+                self.groups[0].inbox.put(Input::DiskHangs(hangs));
+            }
         }
     }
 

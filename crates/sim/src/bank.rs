@@ -188,10 +188,10 @@ bank! {
     OnlyNewestReadAnswered 0 10 distant_nodes "Trine 0.1.0: no miss is answered above 120 ms of round trip";
     DroppedNoticeSwallowed 128 10 failing_redis "redis-rs 1.2: the error of a full channel of pushes is discarded";
     ExpiringKeyIgnoresRedis 2 10 shared_redis "Trine 0.1.0: a key that expires hides outside writes";
-    StoredWhileLeavingRedis 0 10 leaving_redis "Redis' SCAN: a key that arrives behind the cursor is not returned";
+    StoredWhileLeavingRedis 2 10 leaving_redis "Redis' SCAN: a key that arrives behind the cursor is not returned";
     MoveIgnoresRoom 0 10 unequal_machines "a rebalancing that counts replicas, and fills the smallest disk";
-    MoveIgnoresGrowth 0 10 unequal_machines "Trine 0.4.0: a repair fills a small node, and stops its other queues";
-    HangingNodeCountsAsGood 0 10 unequal_machines "Trine 0.4.0: a node whose disk hangs is never replaced";
+    MoveIgnoresGrowth 1 10 unequal_machines "Trine 0.4.0: a repair fills a small node, and stops its other queues";
+    HangingNodeCountsAsGood 2 10 unequal_machines "Trine 0.4.0: a node whose disk hangs is never replaced";
     DepartsWithItsReplicas 0 10 unequal_machines "Trine 0.4.0: a leaving node exits while it still votes";
     NoRefreshAfterFlush 379 10 shared_redis "Trine 0.1.0: an outside write right after a store is never seen";
     ReadHidesOutsideWrite 35 10 shared_redis "Trine itself: a copy stays stale after another node has read the new value";

@@ -94,6 +94,7 @@ fn a_removal_is_taken_back_when_the_set_grows_again() {
     observed.roster.nodes.get_mut(&node(4)).unwrap().standing = NodeStanding::Leaving;
     assert_eq!(observed.next_change(5, |_| false), None, "older nodes would refuse it");
     observed.roster.raised = trine_core::node::roster::Raised::to(trine_core::level::DRAINS);
+    observed.roster.table = Some(Arc::default());
     let changes = [0, 4, 5].map(|pods| observed.next_change(pods, |_| false));
     assert_eq!(changes, [None, None, Some(Reshaping::Promote("node4".into()))]);
 }

@@ -105,7 +105,7 @@ impl Replicated for Replica {
             released: self.agent().is_released(),
             lost_entries: self.lost_entries(),
             lacks_space: self.lacks_space(),
-            report: self.group_report(super::hangs::complaint().is_some()),
+            report: self.group_report(),
             is_cut_off: self.is_cut_off(),
             advances: self.advances(),
             ..GroupHealth::of(self.status(now))

@@ -69,6 +69,8 @@ pub enum Input {
     GroupReport { group: GroupId, report: Option<GroupReport> },
     /// For group 0: how much this node has left for further groups.
     SpareSpace(Capacity),
+    /// Whether this node's disk has stopped answering. For the replica of group 0.
+    DiskHangs(bool),
     /// Another node has connected, and reports its build.
     PeerBuild { node: NodeId, build: Build },
     /// Another node already has a cluster, so this node must not bootstrap one. If `lasts` is set, the objection stays

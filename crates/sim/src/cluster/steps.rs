@@ -1,6 +1,7 @@
 //! How inputs reach a replica, and one step of it.
 
 use trine_core::ids::{GroupId, Now};
+use trine_core::node::Replica;
 use trine_core::node::effect::Input;
 use trine_core::node::message::GroupMessage;
 use xxhash_rust::xxh64::xxh64;
@@ -35,6 +36,7 @@ impl Cluster {
         self.world.schedule.after(self.world.random.between(TICK_US.0, TICK_US.1), Event::Tick { node_index, boot });
         if let Some(capacity) = self.world.capacity(node_index) {
             self.handle(node_index, GroupId(0), Input::SpareSpace(capacity))?;
+            self.handle(node_index, GroupId(0), Input::DiskHangs(self.world.reports_hanging_disk(node_index)))?;
         }
         for group in self.world.groups() {
             let node = &self.world.nodes[node_index];
@@ -50,9 +52,8 @@ impl Cluster {
 
     /// Passes a replica's report to the node's replica of group 0, if it has changed.
     fn pass_report(&mut self, node_index: NodeIndex, group: GroupId) {
-        let disk_hangs = self.world.reports_hanging_disk(node_index);
         let node = &mut self.world.nodes[node_index];
-        let report = node.replicas.get(&group).and_then(|replica| replica.group_report(disk_hangs));
+        let report = node.replicas.get(&group).and_then(Replica::group_report);
         let passed = node.reports.entry(group).or_default();
         if *passed != report {
             passed.clone_from(&report);

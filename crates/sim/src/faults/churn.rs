@@ -188,7 +188,14 @@ impl Operator {
             (Task::Replace(_), _) if !same_life => {
                 Some(Reshaping::Replace { node: node.to_string(), by: new_node(&cluster.world, node_index) })
             }
-            (Task::Remove(_), None) => return self.finish(cluster, node_index, roster),
+            (Task::Remove(_) | Task::Keep(_), None) => {
+                // The planner has forgotten a node that was away, and the operator turns its machine off.
+                if !cluster.world.nodes[node_index].absent {
+                    cluster.stop(node_index, false);
+                    cluster.world.nodes[node_index].absent = true;
+                }
+                return self.finish(cluster, node_index, roster);
+            }
             (Task::Add(_) | Task::Keep(_), Some(NodeStanding::Voter)) | (Task::Replace(_), _)
                 if cluster.world.is_settled(roster) =>
             {

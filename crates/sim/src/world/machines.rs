@@ -42,7 +42,10 @@ impl World {
     pub(crate) fn capacity(&self, node_index: NodeIndex) -> Option<Capacity> {
         let disk_bytes = self.disk_bytes(node_index)?;
         let node = &self.nodes[node_index];
-        let has_state = |group: &GroupId| node.replicas.get(group).is_some_and(|replica| replica.has_state());
+        // After a restart, a replica may have its data in the log alone.
+        let has_state = |group: &GroupId| {
+            node.replicas.get(group).is_some_and(|replica| replica.has_state() || replica.raft().is_some())
+        };
         let used_bytes = self.groups().filter(has_state).count() as u64 * GROUP_BYTES;
         let space = |disk_bytes| Space { memory_bytes: LARGE_BYTES, disk_bytes };
         Some(Capacity { spare: space(disk_bytes.saturating_sub(used_bytes)), size: space(disk_bytes) })

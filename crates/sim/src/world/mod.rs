@@ -165,10 +165,11 @@ impl World {
         self.nodes[node_index].is_up() && self.nodes[node_index].paused.is_none()
     }
 
-    /// A node's settings for the planner. The seeds of the bank were found without a planner.
+    /// A node's settings for the planner. The bank's seeds for other bugs were found without one.
     pub(crate) fn planning(&self, node_index: NodeIndex) -> Option<Planning> {
         let zone = self.swarm.zone_of(node_index).map(|zone| format!("zone{zone}")).unwrap_or_default();
-        self.is_as_drawn().then_some(Planning { groups: self.swarm.groups, zone })
+        (self.is_as_drawn() || self.swarm.hazards.unequal_machines)
+            .then_some(Planning { groups: self.swarm.groups, zone })
     }
 
     /// Adds a line to the trace that is no event.

@@ -51,11 +51,20 @@ pub(super) async fn read(inner: &mut MultiplexedConnection) -> RedisSettings {
         }
     }
     settings.risks.extend(replication_warning(&info));
+    settings.risks.extend(memory_warning(&info));
     settings
 }
 
 fn field<'a>(info: &'a str, name: &str) -> Option<&'a str> {
     info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')).map(str::trim)
+}
+
+fn memory_warning(info: &str) -> Option<String> {
+    let bytes = |name| field(info, name)?.parse::<u64>().ok();
+    let max = bytes("maxmemory").filter(|max| *max > 0 && field(info, "maxmemory_policy") == Some("noeviction"))?;
+    let warning =
+        "Redis has used 95 % of its maxmemory: when it is full, new values fill the nodes, and then are refused";
+    (bytes("used_memory")? >= max - max / 20).then(|| warning.to_owned())
 }
 
 /// Warns of a failover, which loses what the new master had not received.
@@ -75,6 +84,14 @@ fn replication_warning(info: &str) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_full_redis_is_warned_of() {
+        let warns = |max: u32| {
+            memory_warning(&format!("used_memory:96\r\nmaxmemory:{max}\r\nmaxmemory_policy:noeviction\r\n")).is_some()
+        };
+        assert_eq!([0, 100, 200].map(warns), [false, true, false]);
+    }
 
     #[test]
     fn replicas_and_masters_are_warned_of() {

@@ -50,6 +50,8 @@ pub(super) async fn run(args: LeaveRedisArgs) -> Result<Exit, Failure> {
     }
     let copied =
         in_all_groups(&client, LeaveStep::Copy, &|so_far| report(format!("copied {}", amount(so_far)))).await?;
+    // A group that has changed its leader counts only what the last one has copied.
+    let copied = if found.keys > copied.keys { found } else { copied };
     let text =
         format!("copied {}; the cache does not use Redis, so remove --main-memory from the nodes", amount(copied));
     args.client.answer(text, &json!({ "keys": copied.keys, "bytes": copied.bytes }))

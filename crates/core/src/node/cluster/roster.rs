@@ -236,9 +236,9 @@ impl Roster {
         self.takes_out(replica) && self.has_departed(replica.node)
     }
 
-    /// Whether the removal of a leaving node can no longer be taken back. Below feature level 6, none can.
+    /// Whether the removal of a leaving node can no longer be taken back. That needs the table of feature level 6.
     pub fn has_departed(&self, node: NodeId) -> bool {
-        self.level() < level::DRAINS || self.table.as_ref().is_some_and(|table| table.marks.departed.contains(&node))
+        self.level() < level::DRAINS || self.table.as_ref().is_none_or(|table| table.marks.departed.contains(&node))
     }
 
     /// The replicas that should vote in a group, the future leader first. With `learners`, the list includes those that
@@ -299,6 +299,7 @@ impl Roster {
         match &reshape.change {
             Reshaping::Add(new) => next.add(new, NodeStanding::Learner)?,
             Reshaping::Promote(node) => next.promote(&known(&self.nodes, node)?)?,
+            Reshaping::Remove { node, .. } if self.has_forgotten(node) => {}
             Reshaping::Remove { node, force } => next.remove(&known(&self.nodes, node)?, *force)?,
             Reshaping::Replace { node, by } => next.replace(node, by)?,
             // Not looked up: the node may have been forgotten already.

@@ -38,7 +38,7 @@ impl Group {
     /// A node whose build is not known.
     pub(crate) fn common_level(&self) -> Result<u32, NodeId> {
         let mut common = self.setup.build.level_max;
-        for node in self.roster.names() {
+        for node in self.roster.names().into_iter().filter(|node| !self.roster.is_gone(*node)) {
             common = common.min(self.level_read_by(node).ok_or(node)?);
         }
         Ok(common)

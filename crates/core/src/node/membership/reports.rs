@@ -5,8 +5,9 @@
 
 use std::collections::BTreeMap;
 
-use crate::ids::{GroupId, Term};
+use crate::ids::{GroupId, NodeId, Term};
 use crate::level;
+use crate::node::cluster::placement::reports::Hardware;
 use crate::node::cluster::placement::{Capacity, GroupReport, Members, NodeReport, Space};
 use crate::node::group::Group;
 use crate::node::handoff::ToLeader;
@@ -24,6 +25,7 @@ pub(super) struct Reporter {
     /// The term whose leader has been sent these reports, and when to repeat them.
     sent: Option<(Term, u64)>,
     capacity: Option<Capacity>,
+    disk_hangs: bool,
 }
 
 impl Membership {
@@ -39,6 +41,10 @@ impl Membership {
         self.reporter.capacity = Some(capacity);
     }
 
+    pub(crate) fn note_disk(&mut self, hangs: bool) {
+        self.reporter.disk_hangs = hangs;
+    }
+
     pub(super) fn send_report(&mut self, group: &Group, step: &mut Step) {
         let (Some(planning), Some((leader, term))) = (&group.setup.planning, group.leader()) else { return };
         let now_us = step.now.mono_us;
@@ -46,12 +52,14 @@ impl Membership {
             return;
         }
         self.reporter.sent = Some((term, now_us + group.setup.timing.resend_us));
-        let (spare, size) = match self.reporter.capacity {
-            Some(capacity) if group.roster.level() >= level::DRAINS => (Some(capacity.spare), Some(capacity.size)),
+        let (spare, hardware) = match self.reporter.capacity {
+            Some(capacity) if group.roster.level() >= level::DRAINS => {
+                (Some(capacity.spare), Some(Hardware { size: capacity.size, disk_hangs: self.reporter.disk_hangs }))
+            }
             // Without the size, the planner knows no watermark.
             capacity => (capacity.map(Capacity::spare_to_upper_mark), None),
         };
-        let report = NodeReport { zone: planning.zone.clone(), groups: self.reporter.groups.clone(), spare, size };
+        let report = NodeReport { zone: planning.zone.clone(), groups: self.reporter.groups.clone(), spare, hardware };
         if leader == group.setup.node {
             step.hand_off(ToLeader::Report(report));
         } else {
@@ -61,24 +69,21 @@ impl Membership {
 }
 
 /// This replica's part of its node's report. `lacks_copy` tells whether a body is damaged on all replicas.
-pub(crate) fn group_report(
-    group: &Group,
-    lacks_space: bool,
-    disk_hangs: bool,
-    lacks_copy: impl FnOnce() -> bool,
-) -> Option<GroupReport> {
+pub(crate) fn group_report(group: &Group, lacks_space: bool, lacks_copy: impl FnOnce() -> bool) -> Option<GroupReport> {
     group.roster.table.as_ref()?;
     if !group.leads() {
-        if disk_hangs && group.roster.level() >= level::DRAINS {
-            return Some(GroupReport::DiskHangs);
-        }
         return lacks_space.then_some(GroupReport::LacksSpace);
     }
     let raft = &group.raft;
     let followers = raft.followers();
     let answering = followers.iter().filter(|follower| follower.active && !follower.lost);
     let caught_up = followers.iter().filter(|follower| group.has_caught_up(follower));
+    let roster = &group.roster;
+    let leaving =
+        roster.nodes.keys().copied().filter(|node| roster.level() >= level::DRAINS && roster.is_leaving(*node));
+    let owns_keys = |node: &NodeId| group.machine.memory().owners().any(|(_, owner)| owner.node == *node);
     Some(GroupReport::Leads(Box::new(Members {
+        leaving_owners: leaving.filter(owns_keys).collect(),
         term: raft.term(),
         size: size(group),
         is_damaged: lacks_copy(),

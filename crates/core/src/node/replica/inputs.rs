@@ -56,6 +56,7 @@ impl Replica {
                 self.membership.adopt_roster(&mut self.group, step, &roster);
             }
             Input::GroupReport { group, report } => self.membership.note_report(group, report),
+            Input::DiskHangs(hangs) => self.membership.note_disk(hangs),
             Input::SpareSpace(spare) => self.membership.note_spare_space(spare),
             Input::PeerBuild { node, build } => self.group.hear_build(node, build),
             Input::Objection { lasts } => self.membership.hear_objection(step.now, lasts),

@@ -200,8 +200,8 @@ impl Replica {
 
     /// This replica's part of its node's report. The caller passes each change to the node's replica of group 0, as
     /// [`Input::GroupReport`](crate::node::effect::Input::GroupReport).
-    pub fn group_report(&self, disk_hangs: bool) -> Option<GroupReport> {
-        group_report(&self.group, self.lacks_space(), disk_hangs, || self.bodies.repairs().lacks_copy())
+    pub fn group_report(&self) -> Option<GroupReport> {
+        group_report(&self.group, self.lacks_space(), || self.bodies.repairs().lacks_copy())
     }
 }
 

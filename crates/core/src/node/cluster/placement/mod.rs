@@ -102,6 +102,8 @@ pub struct Marks {
     pub successors: BTreeMap<NodeId, NodeId>,
     /// The leaving nodes that no group needs any more. They exit, and cannot be promoted again.
     pub departed: BTreeSet<NodeId>,
+    /// The departed nodes that the planner has taken off the list, the last one last. Their removal can still be repeated.
+    pub forgotten: Vec<NodeId>,
     /// The nodes that have been above the upper watermark for a while.
     pub nearly_full: BTreeSet<NodeId>,
     /// The replicas that have not kept up for too long, although their nodes are not dead.
@@ -181,6 +183,11 @@ impl Roster {
         if self.version == made_for {
             self.table = Some(Arc::clone(table));
             self.version = index;
+            if table.marks.forgotten.iter().any(|node| self.nodes.contains_key(node)) {
+                let before = self.clone();
+                self.nodes.retain(|node, _| !table.marks.forgotten.contains(node));
+                self.note_reshaping(&before);
+            }
         }
     }
 
@@ -189,8 +196,17 @@ impl Roster {
         self.is_leaving(node) || self.table.as_ref().is_some_and(|table| table.marks.draining.contains(&node))
     }
 
-    fn is_leaving(&self, node: NodeId) -> bool {
+    pub(crate) fn is_leaving(&self, node: NodeId) -> bool {
         self.nodes.get(&node).is_some_and(|listed| listed.standing == NodeStanding::Leaving)
+    }
+
+    /// Whether a node is being removed and will hardly return, so that an upgrade need not wait for it.
+    pub(crate) fn is_gone(&self, node: NodeId) -> bool {
+        self.is_leaving(node) && self.table.as_ref().is_some_and(|table| table.dead.contains(&node))
+    }
+
+    pub(super) fn has_forgotten(&self, name: &str) -> bool {
+        self.table.as_ref().is_some_and(|table| table.marks.forgotten.iter().any(|node| node.as_str() == name))
     }
 
     /// The nodes that vote or still may.
@@ -251,6 +267,7 @@ impl Roster {
         marks.draining.retain(|node| self.nodes.contains_key(node) && !self.is_leaving(*node));
         marks.successors.retain(|node, _| self.is_leaving(*node));
         marks.departed.retain(|node| self.is_leaving(*node));
+        marks.forgotten.retain(|node| !self.nodes.contains_key(node));
         marks.nearly_full.retain(is_same);
         marks.failed.retain(|(_, node)| is_same(node));
         marks.troubles.retain(|(trouble, _)| is_same(&trouble.node()));

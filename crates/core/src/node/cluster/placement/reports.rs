@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::ids::{GroupId, ReplicaId, Term};
+use crate::ids::{GroupId, NodeId, ReplicaId, Term};
 
 use super::Capacity;
 
@@ -24,14 +24,22 @@ pub struct NodeReport {
     pub(crate) groups: BTreeMap<GroupId, GroupReport>,
     /// None if the node does not measure it.
     pub(crate) spare: Option<Space>,
-    /// See [`Capacity::size`]. From feature level 6.
+    /// From feature level 6.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) size: Option<Space>,
+    pub(crate) hardware: Option<Hardware>,
+}
+
+/// The state of a node's machine.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Hardware {
+    /// See [`Capacity::size`].
+    pub(crate) size: Space,
+    pub(crate) disk_hangs: bool,
 }
 
 impl NodeReport {
     pub(super) fn capacity(&self) -> Option<Capacity> {
-        Some(Capacity { spare: self.spare?, size: self.size.unwrap_or_default() })
+        Some(Capacity { spare: self.spare?, size: self.hardware.unwrap_or_default().size })
     }
 }
 
@@ -51,8 +59,6 @@ pub enum GroupReport {
     Leads(Box<Members>),
     /// The group does not fit on the replica's disk.
     LacksSpace,
-    /// The node's disk does not answer. From feature level 6.
-    DiskHangs,
 }
 
 /// The members of a group, as its leader sees them.
@@ -70,13 +76,16 @@ pub struct Members {
     pub(crate) size: Space,
     /// A body has no intact copy, so no snapshot can be completed.
     pub(crate) is_damaged: bool,
+    /// The leaving nodes that still own cache keys. From feature level 6.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) leaving_owners: BTreeSet<NodeId>,
 }
 
 impl GroupReport {
     pub(super) fn members(&self) -> Option<&Members> {
         match self {
             Self::Leads(members) => Some(members),
-            Self::LacksSpace | Self::DiskHangs => None,
+            Self::LacksSpace => None,
         }
     }
 }

@@ -20,6 +20,7 @@ use crate::bugs::{self, Bug};
 use crate::ids::{GroupId, Index, NodeId, ReplicaId};
 use crate::level;
 use crate::node::free_space::Shortages;
+use crate::node::roster::NODES_MAX;
 use crate::node::{Roster, Timing};
 
 use super::learners::update_learners;
@@ -60,6 +61,8 @@ struct Observed {
     heard_us: u64,
     /// Until when it gets no replica, because a move to it or one of its replicas has failed.
     avoided_until_us: u64,
+    /// Since when no group has needed the node, if it is leaving.
+    unneeded_us: Option<u64>,
     /// The same for each group that has turned out not to fit.
     no_room_until_us: BTreeMap<GroupId, u64>,
 }
@@ -90,8 +93,8 @@ impl Observed {
     }
 
     fn hangs(&self) -> bool {
-        let mut groups = self.report.iter().flat_map(|report| report.groups.values());
-        groups.any(|group| *group == GroupReport::DiskHangs) && !bugs::has(Bug::HangingNodeCountsAsGood)
+        let hardware = self.report.as_ref().and_then(|report| report.hardware);
+        hardware.is_some_and(|hardware| hardware.disk_hangs) && !bugs::has(Bug::HangingNodeCountsAsGood)
     }
 
     fn works(&self, now_us: u64) -> bool {
@@ -115,6 +118,10 @@ impl Supervisor {
             self.nodes.entry(*follower).and_modify(|observed| observed.heard_us = now_us);
         }
         let observed = self.nodes.entry(replica).or_default();
+        if observed.report.is_none() {
+            // A node that has just joined may need a few seconds to connect. The table has a trouble that has lasted longer.
+            self.troubles.retain(|trouble| trouble != Trouble::Down(node));
+        }
         if observed.report.as_ref() != Some(&report) {
             self.due_us = now_us;
         }
@@ -251,8 +258,9 @@ impl Supervisor {
         }
     }
 
-    /// Lets a leaving node go once the leader of every group has done without it.
-    fn note_departures(&self, Facts { now_us, roster, .. }: Facts<'_>, table: &mut Table) {
+    /// Lets a leaving node go once the leader of every group has done without it, and forgets it when it has exited. Only
+    /// an operator gives up the cache writes of a node that has died instead.
+    fn note_departures(&mut self, Facts { now_us, roster, .. }: Facts<'_>, table: &mut Table) {
         for id in roster.replicas().into_iter().filter(|id| roster.takes_out(*id)) {
             let is_without = |(group, voters): (u32, &Vec<NodeId>)| {
                 let members = self.members(now_us, GroupId(group));
@@ -260,8 +268,26 @@ impl Supervisor {
                     && members.is_some_and(|members| !members.is_changing && !members.voters.contains(&id))
             };
             let is_source = table.moving.is_some_and(|moving| moving.from == id.node);
-            if (!is_source && (0..).zip(&table.voters).all(is_without)) || bugs::has(Bug::DepartsWithItsReplicas) {
-                table.marks.departed.insert(id.node);
+            let is_unneeded = !is_source && (0..).zip(&table.voters).all(is_without);
+            if !is_unneeded && !bugs::has(Bug::DepartsWithItsReplicas) {
+                continue;
+            }
+            table.marks.departed.insert(id.node);
+
+            let mut groups = (0..table.voters.len() as u32).filter_map(|group| self.members(now_us, GroupId(group)));
+            let owns_keys = groups.any(|members| members.leaving_owners.contains(&id.node));
+            let observed = self.nodes.entry(id).or_default();
+            // The wait also lets the leaders of the groups hear of the removal, and report its keys.
+            let quiet_since_us = observed.heard_us.max(*observed.unneeded_us.get_or_insert(now_us));
+            if owns_keys || now_us < quiet_since_us + AWAY_US {
+                continue;
+            }
+            // Below feature level 6, this is all that the table can say.
+            table.dead.insert(id.node);
+            let forgotten = &mut table.marks.forgotten;
+            forgotten.push(id.node);
+            if forgotten.len() > NODES_MAX {
+                forgotten.remove(0);
             }
         }
     }

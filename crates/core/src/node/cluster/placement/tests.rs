@@ -139,12 +139,13 @@ impl World {
             zone: self.zones.get(&from).cloned().unwrap_or_default(),
             groups: BTreeMap::new(),
             spare: Some(Space { memory_bytes: 100, disk_bytes: self.spare.get(&from).copied().unwrap_or(100) }),
-            size: Some(Space { memory_bytes: 100, disk_bytes: 100 }),
+            hardware: Some(reports::Hardware {
+                size: Space { memory_bytes: 100, disk_bytes: 100 },
+                disk_hangs: self.hanging.contains(&from),
+            }),
         };
         for (group, voters) in (0..).map(GroupId).zip(&self.voters) {
-            if self.hanging.contains(&from) {
-                report.groups.insert(group, GroupReport::DiskHangs);
-            } else if self.full.contains(&from) {
+            if self.full.contains(&from) {
                 report.groups.insert(group, GroupReport::LacksSpace);
             } else if voters.iter().find(|voter| !self.down.contains(voter)) == Some(&from) {
                 let voters = BTreeSet::from_iter(voters.iter().filter_map(|voter| self.roster.replica(*voter)));
@@ -470,6 +471,7 @@ fn a_removal_below_level_6_writes_only_what_older_nodes_read() {
     world.reshape(removal(3));
     world.run(60);
     assert!(world.held_by(3) == 0 && world.moves.iter().all(|made| made.reason == Reason::Repair));
+    assert!(world.roster.is_gone(node(3)));
     assert_eq!(crate::record::encode(world.table())[0], 0x9c, "an array of twelve fields");
 }
 
@@ -487,4 +489,29 @@ fn a_copy_goes_on_when_its_source_is_declared_dead() {
     world.reshape(replacement("node3"));
     world.run(700);
     assert_eq!(world.moves.len(), 1);
+}
+
+#[test]
+fn a_node_whose_first_report_is_late_gets_its_share_at_once() {
+    let mut world = World { down: vec![node(6)], ..World::new(6, 3, false) };
+    world.run(6);
+    world.down.clear();
+    world.run(5);
+    assert_eq!(world.held_by(6), 1);
+}
+
+#[test]
+fn a_removed_node_is_forgotten_once_it_has_exited_and_owns_no_key() {
+    let mut world = World { trouble: |it| it.leaving_owners = [node(3)].into(), ..World::new(4, 1, false) };
+    world.roster.raised = roster::Raised::to(crate::level::PLACEMENT);
+    world.reshape(removal(3));
+    world.run(10);
+    world.down = vec![node(3)];
+    world.reshape(Reshaping::Upgrade(crate::level::DRAINS));
+    world.run(10);
+    assert!(world.roster.is_leaving(node(3)));
+    world.trouble = |_| {};
+    world.run(2);
+    world.reshape(removal(3));
+    assert_eq!(world.roster.names(), [1, 2, 4].map(node));
 }
