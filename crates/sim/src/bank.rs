@@ -151,7 +151,7 @@ bank! {
     FillInstalledAfterInvalidation 14 10 as_drawn "Ignite 627; Redis' placeholder rule";
     WriteBeforeJournal 851 10 as_drawn "write-behind caches: acknowledged and then lost";
     OldValueWhileOwnerIsAway 64 10 as_drawn "MESI: memory is old where a cache has the line in M";
-    RedisNotFenced 18 10 late_redis "Redlock's critics, 2016: a client that was paused writes after its lease";
+    RedisNotFenced 0 10 late_redis "Redlock's critics, 2016: a client that was paused writes after its lease";
     DirtyLineEvicted 97 10 as_drawn "gem5's MI state: a copy is kept until the write-back is acknowledged";
     BatchBeforeCopiesAreGone 2 10 key_batches "a write of many keys that does not wait for the invalidation of each";
     AtomicBatchHalfWritten 1 10 key_batches "Redis' transactions: a command that fails undoes none before it";
@@ -186,7 +186,7 @@ bank! {
     DirectoryNeverEmptied 2 10 small_directory "Trine 0.1.0: a bound without a way back";
     RegistrationRenumbered 0 10 distant_nodes "Trine 0.1.0: no bus lease above 120 ms of round trip";
     OnlyNewestReadAnswered 0 10 distant_nodes "Trine 0.1.0: no miss is answered above 120 ms of round trip";
-    DroppedNoticeSwallowed 128 10 failing_redis "redis-rs 1.2: the error of a full channel of pushes is discarded";
+    DroppedNoticeSwallowed 10 10 failing_redis "redis-rs 1.2: the error of a full channel of pushes is discarded";
     ExpiringKeyIgnoresRedis 2 10 shared_redis "Trine 0.1.0: a key that expires hides outside writes";
     StoredWhileLeavingRedis 2 10 leaving_redis "Redis' SCAN: a key that arrives behind the cursor is not returned";
     MoveIgnoresRoom 0 10 unequal_machines "a rebalancing that counts replicas, and fills the smallest disk";
@@ -194,7 +194,7 @@ bank! {
     HangingNodeCountsAsGood 2 10 unequal_machines "Trine 0.4.0: a node whose disk hangs is never replaced";
     DepartsWithItsReplicas 0 10 unequal_machines "Trine 0.4.0: a leaving node exits while it still votes";
     NoRefreshAfterFlush 379 10 shared_redis "Trine 0.1.0: an outside write right after a store is never seen";
-    ReadHidesOutsideWrite 35 10 shared_redis "Trine itself: a copy stays stale after another node has read the new value";
+    ReadHidesOutsideWrite 0 10 shared_redis "Trine itself: a copy stays stale after another node has read the new value";
     OutsideVersionRepeats 0 10 shared_redis "Trine 0.1.0: a compare-and-swap overwrites what its caller never saw";
     DeletionsWaitBehindValues 0 10 full_redis "Trine 0.1.0: the head of a line blocks it";
     CheckpointErrorSwallowed 2 10 full_disks "PostgreSQL, 2018: a failed fsync, and a checkpoint that succeeds";

@@ -43,6 +43,7 @@ const QUIET: &[&str] = &[
     "trine_snapshots_installed_total",
     "trine_snapshot_left_bytes",
     "trine_damaged_bodies",
+    "trine_cache_redis_unreachable",
     "trine_repaired_bodies_total",
     "trine_scrubbed_bytes_total",
     "trine_rebuilding",

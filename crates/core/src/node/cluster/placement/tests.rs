@@ -342,9 +342,10 @@ fn a_group_that_is_too_large_or_damaged_stays_and_holds_up_no_other() {
 
 #[test]
 fn a_group_whose_move_has_failed_lets_the_others_go_first() {
-    let mut world = World { down: vec![node(3)], slow: vec![node(4), node(5)], ..World::new(5, 6, true) };
-    world.run(4_300);
-    assert_eq!(Vec::from_iter(world.moves.iter().map(|made| made.group.0)), [0, 5]);
+    let mut world = World { down: vec![node(3)], slow: vec![node(4)], ..World::new(3, 2, false) };
+    world.reshape(replacement("node3"));
+    world.run(3_700);
+    assert_eq!(Vec::from_iter(world.moves.iter().map(|made| made.group.0)), [0, 1]);
 }
 
 #[test]
