@@ -19,7 +19,7 @@ from trine.jobs.batches import errors_of
 from trine.testing.checks import accepted
 from trine.testing.known import KNOWN
 
-from .cluster import ADDRESSES, OnMemory, OnNodes, needs_nodes
+from .cluster import ADDRESSES, REDIS_SERVER, OnMemory, OnNodes, needs_nodes
 
 SEEDS = int(os.environ.get("TRINE_SEEDS", "8"))
 STEPS = 150
@@ -338,6 +338,9 @@ class SameRefusals(OnNodes):
             for _ in range(STEPS):
                 # Every other history is mostly of jobs.
                 request = player.draw_of_jobs() if seed % 2 and player.random.random() < 0.8 else player.draw()
+                if REDIS_SERVER and isinstance(request, wire.WriteKeys) and request.atomic:
+                    # With Redis, only an atomic batch of one write may have a condition.
+                    request = request._replace(writes=request.writes[:1])
                 result, answer = await outcome(t, request)
                 history.append((request, (result, player.note(request, answer))))
             return history

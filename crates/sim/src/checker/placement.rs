@@ -22,8 +22,8 @@ use crate::world::network::NodeIndex;
 
 /// A table is at rest if it outlasts all timers of the planner.
 const REST_US: u64 = DEAD_AFTER_US + 1_000_000;
-/// The pause after a move that has run out of space grows with each failure.
-const REST_WITHOUT_ROOM_US: u64 = 3 * REST_US;
+/// A full node sheds only after a time of its own, and the pause after a move without room grows with each failure.
+const REST_OF_UNEQUAL_US: u64 = 3 * REST_US;
 
 #[derive(Debug, Default)]
 pub(crate) struct PlacementChecker {
@@ -67,8 +67,9 @@ impl PlacementChecker {
     }
 
     /// Whether the table has been the same for long enough.
-    pub(crate) fn has_rested(&mut self, now_us: u64, table: &Arc<Table>, may_change: bool) -> Result<bool, String> {
-        let rest_us = if table.needs_room.is_empty() { REST_US } else { REST_WITHOUT_ROOM_US };
+    pub(crate) fn has_rested(&mut self, world: &World, table: &Arc<Table>, may_change: bool) -> Result<bool, String> {
+        let now_us = world.now_us();
+        let rest_us = if world.swarm.hazards.unequal_machines { REST_OF_UNEQUAL_US } else { REST_US };
         match &self.resting {
             Some((resting, since_us)) if resting == table => Ok(now_us >= since_us + rest_us),
             _ if may_change => {

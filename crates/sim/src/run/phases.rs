@@ -99,7 +99,7 @@ impl Run {
         }
         let Cluster { world, checkers, .. } = &mut self.cluster;
         let may_change = world.phase == Phase::Healing || has_two_versions;
-        Ok(checkers.placement.has_rested(world.now_us(), table, may_change)? && world.is_settled(&roster))
+        Ok(checkers.placement.has_rested(world, table, may_change)? && world.is_settled(&roster))
     }
 
     fn describe_open_work(&self) -> String {

@@ -571,7 +571,7 @@ class SendsOfWorkers(OwnProject):
             if freed == "quota":
                 project.queue.purge()
             else:
-                project.t.cache.delete_prefix(f"{project.prefix}{{sends}}")
+                project.t.cache.delete_prefix(f"{project.prefix}{FILLER}{{sends}}")
             self.repeat_next(project)
             project.app.connection().transport.sender.postponed._repeat_keys()
             self.assertEqual(sum('"second":false' in message.text for message in project.queue.peek()), 1)
