@@ -1,11 +1,11 @@
 //! Lists a group's keys in Redis in order.
 //!
-//! Redis can only scan all its keys, in no order. Clients read a list page by page, and a watch reads it twice a second.
-//! So the first request for a prefix scans Redis, and the names are kept as a *listing*. Redis reports every write, which
-//! adds a name, and each page is checked against Redis, which removes those that are gone.
+//! Redis can only scan all its keys, in no order. Clients read a list page by page, and a watch reads it twice a
+//! second. So the first request for a prefix scans Redis, and the names are kept as a *listing*. Redis reports every
+//! write, which adds a name, and each page is checked against Redis, which removes those that are gone.
 //!
-//! Only this node stores the group's values in Redis. So a listing stays true while Redis is away, apart from the writes
-//! of other programs, and a watch that is running goes on.
+//! Only this node stores the group's values in Redis. So a listing stays true while Redis is away, apart from the
+//! writes of other programs, and a watch that is running goes on.
 
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Unbounded};
@@ -215,8 +215,8 @@ impl Listings {
         listing
     }
 
-    /// Drops the listings that are idle or beyond the bounds. One that a request is using stays, because it must not miss
-    /// a change.
+    /// Drops the listings that are idle or beyond the bounds. One that a request is using stays, because it must not
+    /// miss a change.
     pub(super) fn drop_unused(&self) {
         let now_us = clock::mono_us();
         let mut all = self.all.lock();

@@ -93,7 +93,8 @@ impl Deletion<'_> {
         if self.rest().deadline > self.options.deadline / 10 { Ok(()) } else { Err(out_of_time()) }
     }
 
-    /// With `ends_fills`, it deletes the keys that the log has or is about to get. Otherwise it deletes the listed keys.
+    /// With `ends_fills`, it deletes the keys that the log has or is about to get. Otherwise it deletes the listed
+    /// keys.
     async fn in_groups(&self, ends_fills: bool) -> Vec<Result<(), Error>> {
         join_all((0..self.router.ring.groups()).map(|group| self.in_group(group, ends_fills))).await
     }

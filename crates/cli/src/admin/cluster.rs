@@ -275,7 +275,7 @@ impl Wait {
         let departure = tokio::select! {
             departure = self.until_released(client, node, version, &has_exited, false) => departure?,
             () = taken_back(client, node, version) => {
-                let line = format!("the removal of {node} was taken back, by an operator or because its StatefulSet has that pod");
+                let line = format!("the removal of {node} was taken back, by an operator or for its StatefulSet");
                 return Err(Failure::refused(line));
             }
         };

@@ -123,8 +123,10 @@ fn unknown_zones(shown: &PlacementShown) -> Option<Finding> {
 /// Why the drains, removals and replacements cannot finish.
 pub fn blocked_drains(shown: &PlacementShown) -> impl Iterator<Item = Finding> {
     shown.nodes.iter().filter(|node| !node.blocked_by.is_empty()).map(|PlacedNode { node, blocked_by, .. }| {
-        let advice =
-            format!("{MAKE_ROOM}. To undo it, run `trine cluster promote {node}` after a removal, `trine cluster drain {node} --end` after a drain, or scale back");
+        let advice = format!(
+            "{MAKE_ROOM}. To undo it, run `trine cluster promote {node}` after a removal, \
+             `trine cluster drain {node} --end` after a drain, or scale back"
+        );
         Check::Placement.finds(Warning, format!("{node} cannot be drained: {blocked_by}"), advice)
     })
 }

@@ -1,11 +1,11 @@
 //! Checks the planner, in the seeds with zones.
 //!
-//! - No automatic move puts a copy on a disk that hangs, that it fills, or on which it has far less room to grow than its
-//!   other copies. No node is told to leave while the table has a replica on it.
+//! - No automatic move puts a copy on a disk that hangs, that it fills, or on which it has far less room to grow than
+//!   its other copies. No node is told to leave while the table has a replica on it.
 //! - After the faults the planner comes to rest, and the table then stays as it is until the end of the run.
 //! - At rest, each group has all its copies on living nodes and in as many zones as possible. The nodes of one zone,
-//!   also those that have returned, differ by at most one replica. No node keeps a group that has moved away. With unequal
-//!   machines, a copy stays on a dead, hanging or overfull node only if no large one could take it.
+//!   also those that have returned, differ by at most one replica. No node keeps a group that has moved away. With
+//!   unequal machines, a copy stays on a dead, hanging or overfull node only if no large one could take it.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -25,6 +25,12 @@ pub(super) fn lost_or_refused(error: &RedisError, key: &str) -> MemoryError {
     if whole.contains("SELECT is not allowed in cluster mode") {
         return MemoryError::Unusable(IS_CLUSTER);
     }
+    // Valkey says this in cluster mode too.
+    if whole.contains("DB index is out of range") {
+        return MemoryError::Unusable(
+            "Redis has no database of this number: give --main-memory a lower one, on a single master and not Redis Cluster",
+        );
+    }
     if whole.contains("unknown command") && whole.contains("SELECT") {
         return MemoryError::Unusable(IS_SENTINEL);
     }

@@ -11,8 +11,8 @@ use crate::record;
 
 impl Membership {
     pub(crate) fn discard_if_moved_away(&mut self, group: &mut Group, step: &Step, is_writing: bool) {
-        // A node that is short of space makes its other groups refuse writes, so it does not wait. Neither does one that is
-        // nearly full, which would otherwise shed more groups than it has to.
+        // A node that is short of space makes its other groups refuse writes, so it does not wait. Neither does one
+        // that is nearly full, which would otherwise shed more groups than it has to.
         let node = group.setup.node;
         let is_nearly_full = group.roster.table.as_ref().is_some_and(|table| table.marks.nearly_full.contains(&node));
         let is_urgent = is_nearly_full || group.shortages.contains_key(&node);

@@ -102,7 +102,7 @@ pub struct Marks {
     pub successors: BTreeMap<NodeId, NodeId>,
     /// The leaving nodes that no group needs any more. They exit, and cannot be promoted again.
     pub departed: BTreeSet<NodeId>,
-    /// The departed nodes that the planner has taken off the list, the last one last. Their removal can still be repeated.
+    /// The departed nodes that the planner has taken off the list, oldest first. Their removal can still be repeated.
     pub forgotten: Vec<NodeId>,
     /// The nodes that have been above the upper watermark for a while.
     pub nearly_full: BTreeSet<NodeId>,

@@ -116,8 +116,8 @@ impl Obstacles {
             || (self.may_attempt(group, node) && self.capacities.get(&node).is_none_or(allows))
     }
 
-    /// Whether the group could grow on the node at least half as much as on the tightest of `others`. Otherwise its backlog
-    /// would fill that node first, and stop the node's other groups too.
+    /// Whether the group could grow on the node at least half as much as on the tightest of `others`. Otherwise its
+    /// backlog would fill that node first, and stop the node's other groups too.
     pub(super) fn lets_grow(&self, group: GroupId, node: NodeId, others: impl Iterator<Item = NodeId>) -> bool {
         let others = others.filter_map(|other| self.capacities.get(&other)).filter(|other| !other.is_nearly_full());
         let tightest = others.map(|other| other.spare).reduce(|one, other| one.zip(other, u64::min));

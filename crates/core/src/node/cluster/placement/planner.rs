@@ -314,7 +314,8 @@ impl Planner {
         }
     }
 
-    /// The next move of a replica that has to leave. For each reason, the group that keeps the fewest copies comes first.
+    /// The next move of a replica that has to leave. For each reason, the group that keeps the fewest copies comes
+    /// first.
     fn urgent(&self) -> Option<(Shift, Reason)> {
         let mut leaving = Vec::new();
         for group in (0..self.voters.len()).filter(|group| self.groups[*group] != GroupState::Down) {

@@ -119,7 +119,8 @@ impl Supervisor {
         }
         let observed = self.nodes.entry(replica).or_default();
         if observed.report.is_none() {
-            // A node that has just joined may need a few seconds to connect. The table has a trouble that has lasted longer.
+            // A node that has just joined may need a few seconds to connect. The table has a trouble that has lasted
+            // longer.
             self.troubles.retain(|trouble| trouble != Trouble::Down(node));
         }
         if observed.report.as_ref() != Some(&report) {
@@ -258,8 +259,8 @@ impl Supervisor {
         }
     }
 
-    /// Lets a leaving node go once the leader of every group has done without it, and forgets it when it has exited. Only
-    /// an operator gives up the cache writes of a node that has died instead.
+    /// Lets a leaving node go once the leader of every group has done without it, and forgets it when it has exited.
+    /// Only an operator gives up the cache writes of a node that has died instead.
     fn note_departures(&mut self, Facts { now_us, roster, .. }: Facts<'_>, table: &mut Table) {
         for id in roster.replicas().into_iter().filter(|id| roster.takes_out(*id)) {
             let is_without = |(group, voters): (u32, &Vec<NodeId>)| {

@@ -1,9 +1,9 @@
 //! One measure for dead, hanging and full nodes, and for replicas that do not keep up: how long they have not been
 //! steadily useful.
 //!
-//! A trouble begins when something has not been useful for [`AWAY_US`]. It ends only after `calm_us` without such a gap,
-//! so a node that comes and goes does not start the time again. Gaps are measured by the leader's running time, so its own
-//! pause causes none. The beginning is a log time, which the next leader can continue from.
+//! A trouble begins when something has not been useful for [`AWAY_US`]. It ends only after `calm_us` without such a
+//! gap, so a node that comes and goes does not start the time again. Gaps are measured by the leader's running time, so
+//! its own pause causes none. The beginning is a log time, which the next leader can continue from.
 
 use std::collections::BTreeMap;
 
