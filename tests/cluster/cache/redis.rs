@@ -100,7 +100,13 @@ async fn redis_may_be_away_and_what_is_written_meanwhile_is_there_when_it_is_bac
         })
         .await;
         assert_eq!(error.code, ErrorCode::MainMemoryAway, "{error}");
-        assert_eq!(clients[1].add("never-read", 1).await.unwrap_err().code, ErrorCode::MainMemoryAway);
+        let error = wait::until("the refusal of an addition", wait::PATIENCE, async || {
+            // The client retries until its deadline, which may cut the last attempt short.
+            Some(clients[1].add("never-read", 1).await.unwrap_err())
+                .filter(|error| error.code != ErrorCode::DeadlineExceeded)
+        })
+        .await;
+        assert_eq!(error.code, ErrorCode::MainMemoryAway, "{error}");
         redis.start();
         for count in 0..40 {
             reaches(&redis, &format!("new-{outage}-{count}"), &format!("{count}")).await;
