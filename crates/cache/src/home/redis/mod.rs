@@ -43,6 +43,7 @@ use trine_protocol::limits::TTL_MS_MAX;
 use trine_protocol::{Error, ErrorCode};
 
 use super::directory::{BusRequest, Done, Phase, RequestKind, Transaction};
+use super::expiry::would_read_expired;
 use super::{Home, HomeTurn, LeaderView};
 use crate::agent::checksum;
 use crate::memory::coordination::may_be_lock_token;
@@ -354,6 +355,8 @@ impl Home {
                 }
                 self.fetch_failed(turn, key, request, error);
             }
+            // The value has expired during the fetch, and a read that began after that may have joined the request.
+            Ok(_) if would_read_expired(turn, key, &request) => entry.waiting.push_front(request),
             Ok(fetched) => {
                 let cell = turn.memory.cell(key);
                 let fetched = without_orphan(turn, key, ticket, fetched, cell.as_ref());

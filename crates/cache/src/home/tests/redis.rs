@@ -268,3 +268,13 @@ fn a_copy_of_a_blob_is_not_taken_for_an_empty_one_once_redis_has_the_value() {
     let (said, _) = scene.says(ToHome::Audit { request: 3, key: "k".into(), tag }, true);
     assert_eq!(said, [ToNode::Audited { request: 3, tag, newest: version, checksum: None }]);
 }
+
+#[test]
+fn a_value_that_expires_during_its_fetch_is_not_served() {
+    let (mut scene, tag) = with_redis();
+    let version = lacking(&mut scene, "k", Some("v"), Expires::In(50));
+    is_flushed(&mut scene, version);
+    let (ticket, _) = reads_redis(&mut scene, 1, tag);
+    scene.clocks = Clocks::default().after(50);
+    assert_eq!(fetched(&mut scene, ticket, "v", version), []);
+}
