@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"net/http"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -184,10 +185,12 @@ func TestTheReportOfASuspectMakesTheNextOneWaitButNotDecline(t *testing.T) {
 func TestAnOlderNodeIsNotAskedAboutEveryRetry(t *testing.T) {
 	b := setUp(t)
 	var questions atomic.Int64
+	var receipts sync.Map
 	b.Client = b.through(func(w http.ResponseWriter, r *http.Request, node http.Handler) {
 		if r.URL.Path == "/v1/queue/suspicion" {
-			questions.Add(1)
-			peek(r)
+			if _, isRepeated := receipts.LoadOrStore(peek(r)["receipt"], true); !isRepeated {
+				questions.Add(1)
+			}
 			answerAsOldNode(w)
 			return
 		}
@@ -196,6 +199,6 @@ func TestAnOlderNodeIsNotAskedAboutEveryRetry(t *testing.T) {
 	task := Task[int, int]{MaxAttempts: 5, BackOff: BackOff{First: time.Millisecond}}
 	task = serve(b, task, WorkerConfig{}, func(context.Context, *Job[int]) (int, error) { return 0, fmt.Errorf("down") })
 	b.reach(must(task.Send(b.ctx, b.Client, 0, nil)), StateDead)
-	// One question may overlap with its own repetition, and four retries would ask four.
+	// Four retries would ask four questions.
 	b.equal(questions.Load() > 0 && questions.Load() < 4, true)
 }

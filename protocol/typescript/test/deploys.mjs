@@ -330,8 +330,8 @@ describe("a worker with suspects", { timeout: 3 * PATIENCE_MS }, () => {
     const failing = task("failing", () => assert.fail("down"), { attempts: 5, backoff: 1 });
     work();
     await assert.rejects(failing.result(await failing.send(), WAIT), { state: "dead" });
-    // One question may overlap with its own repetition, and four retries would ask four.
-    const questions = proxy.to("queue/suspicion").length;
+    // The tries of one question have the same receipt. Four retries would ask four questions.
+    const questions = new Set(proxy.to("queue/suspicion").map(({ body }) => body.receipt)).size;
     assert.ok(questions > 0 && questions < 4, `${questions} questions`);
   });
 });

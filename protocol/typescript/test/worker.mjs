@@ -271,7 +271,8 @@ describe("a worker", { concurrency: true, timeout: 3 * PATIENCE_MS }, () => {
     work();
     await assert.rejects(odd.result(await odd.send(), WAIT), /dead: the result cannot be stored/);
     const flags = proxy.to("queue/nack").map(({ body }) => body.result_not_stored);
-    assert.deepEqual(flags, [true, undefined]);
+    // A slow try is joined by another, so each report may come more than once.
+    assert.deepEqual([...new Set(flags)], [true, undefined]);
   });
 
   test("rejects a result on which a node would hang up", async (t) => {
