@@ -336,8 +336,9 @@ func (c Cache) Watch(ctx context.Context, key string) iter.Seq2[Entry, error] {
 	}
 }
 
-// WatchKeys yields the keys that begin with a prefix, and again whenever one appears or goes, until an error such as the
-// end of the context. It may skip a state, but never the latest. The prefix is literal, and may have up to 1,000 keys.
+// WatchKeys yields the keys that begin with a prefix, and again whenever one appears, goes, or is replaced or rewritten,
+// until an error such as the end of the context. So two lists in a row may be equal. Below feature level 6, only the
+// names are compared. It may skip a state, but never the latest. The prefix is literal, and may have up to 1,000 keys.
 // After the first answer, the watch outlasts any outage.
 func (c Cache) WatchKeys(ctx context.Context, prefix string) iter.Seq2[[]string, error] {
 	return func(yield func([]string, error) bool) {

@@ -240,7 +240,7 @@ func TestAStarInAPrefixIsNoWildcard(t *testing.T) {
 	b.equal(must(b.Cache.DeletePrefix(b.ctx, b.name)), int64(2))
 }
 
-func TestAWatchOfKeysYieldsOnlyNewSetsAndOutlastsACut(t *testing.T) {
+func TestAWatchOfKeysYieldsOnlyChangesAndOutlastsACut(t *testing.T) {
 	b := setUp(t)
 	var polls atomic.Int32
 	client := b.through(func(w http.ResponseWriter, r *http.Request, node http.Handler) {
@@ -266,6 +266,8 @@ func TestAWatchOfKeysYieldsOnlyNewSetsAndOutlastsACut(t *testing.T) {
 	}
 	expect()
 	must(b.Cache.Put(b.ctx, b.name+"a", nil, nil))
+	expect(b.name + "a")
+	must(b.Cache.Put(b.ctx, b.name+"a", []byte("rewritten"), nil))
 	expect(b.name + "a")
 	b.ok(b.Cache.Delete(b.ctx, b.name+"a", nil))
 	expect()

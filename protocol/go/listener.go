@@ -1,8 +1,8 @@
 package trine
 
 // This file lets a process hear a topic for as long as it runs. One goroutine renews the subscription of a temporary
-// queue, and the loop of the caller receives from that queue. If the subscription has lapsed in between, the caller
-// gets ErrGap.
+// queue, and the loop of the caller receives from that queue. If the subscription has lapsed in between, or the
+// cluster has ended it because the loop was too far behind, the caller gets ErrGap.
 
 import (
 	"context"
@@ -21,6 +21,8 @@ const (
 	listenerRenewal = 5 * time.Second
 	// listenerVisibility is the time after which the messages of a lost answer come again.
 	listenerVisibility = 10 * time.Second
+	// The cluster may end the subscription once a message has waited for listenerLate.
+	listenerLate = 2 * time.Second
 )
 
 // ErrGap means that a [Listener] may have missed messages, and is subscribed again. Reload whatever the messages keep
@@ -47,6 +49,10 @@ type Listener struct {
 	ctx    context.Context
 	end    context.CancelCauseFunc
 	hasGap atomic.Bool
+	// awaySince tells since when the loop has not been asking for messages, and is nil while it asks.
+	awaySince atomic.Pointer[instant]
+	// behindAt is the last time at which messages may have been piling up in the queue, if any.
+	behindAt atomic.Pointer[instant]
 	// received has the messages that are acknowledged and not yet yielded.
 	received []delivery
 	// unsubscribed is closed once unsubscribeErr is set.
@@ -73,6 +79,7 @@ func (t Topic) listen(ctx context.Context, interval time.Duration, filters []str
 		return nil, err
 	}
 	l.ctx, l.end = context.WithCancelCause(ctx)
+	l.awaySince.Store(l.now())
 	go l.keepSubscribed(asked)
 	return l, nil
 }
@@ -122,11 +129,38 @@ func (l *Listener) next() (TopicMessage, error) {
 	return TopicMessage{}, context.Cause(l.ctx)
 }
 
+func (l *Listener) now() *instant {
+	now := l.topic.client.clock.now()
+	return &now
+}
+
+func (l *Listener) isLate() bool {
+	since := l.awaySince.Load()
+	return since != nil && l.topic.client.clock.age(*since) >= listenerLate
+}
+
+func (l *Listener) wasBehind(since instant) bool {
+	if l.isLate() {
+		return true
+	}
+	clock, at := l.topic.client.clock, l.behindAt.Load()
+	// The cluster takes a moment to act on what it has seen.
+	return at != nil && clock.age(*at) <= clock.age(since)+listenerLate
+}
+
 func (l *Listener) receive() error {
 	client := l.topic.client
 	var answer struct{ Messages []delivery }
 	request := wire.QueueReceive{Queue: l.queue, CountMax: batchMax, WaitMs: ms(l.interval), VisibilityMs: ms(listenerVisibility)}
+	if l.isLate() {
+		l.behindAt.Store(l.now())
+	}
+	l.awaySince.Store(nil)
 	err := client.do(l.ctx, call{request: request, wait: l.interval, retryForever: true}, &answer)
+	l.awaySince.Store(l.now())
+	if len(answer.Messages) == batchMax {
+		l.behindAt.Store(l.now())
+	}
 	if err != nil || len(answer.Messages) == 0 {
 		return err
 	}
@@ -140,7 +174,7 @@ func (l *Listener) receive() error {
 	ack := wire.QueueAckBatch{Queue: l.queue, Receipts: receipts}
 	err = client.do(l.ctx, call{request: ack, retryForever: true}, nil)
 	if errors.Is(err, ErrNotInFlight) || errors.Is(err, ErrStaleReceipt) {
-		// An earlier try, or the end of a lease, has removed the messages.
+		// An earlier try, or the end of the subscription, has removed the messages.
 		return nil
 	}
 	return err
@@ -151,6 +185,7 @@ func (l *Listener) keepSubscribed(renewed instant) {
 	// Close must not cut a renewal short. The request could still be on its way, reach the node after the Unsubscribe
 	// below, and subscribe the queue again.
 	uncancelled := context.WithoutCancel(l.ctx)
+	hasLostAnswer := false
 	for {
 		l.topic.client.clock.sleep(l.ctx, l.interval)
 		if l.ctx.Err() != nil {
@@ -158,13 +193,17 @@ func (l *Listener) keepSubscribed(renewed instant) {
 		}
 		asked := l.topic.client.clock.now()
 		var answer struct{ Made bool }
-		err := l.topic.do(uncancelled, l.topic.subscribeRequest(l.queue, l.opts), &answer)
+		renewal := call{request: l.topic.subscribeRequest(l.queue, l.opts)}
+		mayBeDone := renewal.noteUnknown()
+		err := l.topic.client.do(uncancelled, renewal, &answer)
+		hasLostAnswer = hasLostAnswer || *mayBeDone || hasOutcome(err, Unknown)
 		if err == nil {
-			// After the end of the lease, a try whose answer was lost may have made the subscription again.
-			if answer.Made || l.topic.client.clock.age(renewed) >= listenerLease {
+			// If the subscription may have ended, a try whose answer was lost may have made it again.
+			hasLapsed := l.topic.client.clock.age(renewed) >= listenerLease
+			if answer.Made || hasLapsed || (hasLostAnswer && l.wasBehind(renewed)) {
 				l.hasGap.Store(true)
 			}
-			renewed = asked
+			renewed, hasLostAnswer = asked, false
 		} else if hasOutcome(err, Refused) {
 			l.end(err)
 		}

@@ -23,9 +23,20 @@ func (t Topic) do(ctx context.Context, request wire.Request, answer any) error {
 	return t.client.do(ctx, call{request: request}, answer)
 }
 
-// Declare creates the topic, unless it exists.
+// Declare creates the topic, unless it exists. Its settings stay.
 func (t Topic) Declare(ctx context.Context) error {
 	return t.do(ctx, wire.TopicDeclare{Topic: t.name}, nil)
+}
+
+// TopicOpts has the settings of a topic.
+type TopicOpts struct {
+	// RefuseUnrouted refuses a message that matches no subscription with [ErrInvalidArgument], instead of dropping it.
+	RefuseUnrouted bool
+}
+
+// DeclareWith creates the topic, unless it exists, and gives it these settings. It needs feature level 6.
+func (t Topic) DeclareWith(ctx context.Context, opts TopicOpts) error {
+	return t.do(ctx, wire.TopicDeclare{Topic: t.name, RefuseUnrouted: &opts.RefuseUnrouted}, nil)
 }
 
 // A Publication is a message for [Topic.PublishMany].
@@ -43,6 +54,8 @@ type Published struct {
 	ID uint64
 	// Duplicate means that the message is an earlier one with the same DedupID.
 	Duplicate bool
+	// Subscriptions counts the queues that get the message. With 0, it is dropped. It is -1 below feature level 6.
+	Subscriptions int
 }
 
 // Publish stores a [Publication] on a majority of the nodes. A lost answer does not double the message. The error is
@@ -80,17 +93,27 @@ func (t Topic) PublishMany(ctx context.Context, publications []Publication) ([]P
 			return nil, err
 		}
 	}
-	var answer struct{ Results []Published }
+	var answer struct {
+		Results []struct {
+			ID            uint64
+			Duplicate     bool
+			Subscriptions *int
+		}
+	}
 	if err := t.do(ctx, wire.TopicPublishBatch{Topic: t.name, Messages: messages}, &answer); err != nil {
 		return nil, err
 	}
+	published := make([]Published, len(publications))
 	for i, publication := range publications {
-		if orZero(publication.Opts).DedupID == "" {
-			// The message can be a duplicate only of a try whose answer was lost.
-			answer.Results[i].Duplicate = false
+		result := answer.Results[i]
+		// With a made-up id, the message can be a duplicate only of a try whose answer was lost.
+		hasOwnID := orZero(publication.Opts).DedupID != ""
+		published[i] = Published{ID: result.ID, Duplicate: result.Duplicate && hasOwnID, Subscriptions: -1}
+		if result.Subscriptions != nil {
+			published[i].Subscriptions = *result.Subscriptions
 		}
 	}
-	return answer.Results, nil
+	return published, nil
 }
 
 // Publish publishes a job, like [Topic.Publish]. The worker of each subscribed queue runs its own handler for the
@@ -124,8 +147,19 @@ func (t Topic) subscribeRequest(queue string, o SubscribeOpts) wire.TopicSubscri
 }
 
 // Subscribe gives a queue the messages that are published from now on, or replaces the options of its subscription.
+// A filter that seems to have another system's syntax is logged as a warning.
 func (t Topic) Subscribe(ctx context.Context, queue string, opts *SubscribeOpts) error {
-	return t.do(ctx, t.subscribeRequest(queue, orZero(opts)), nil)
+	o := orZero(opts)
+	var answer struct {
+		Made    bool
+		Warning string
+	}
+	err := t.do(ctx, t.subscribeRequest(queue, o), &answer)
+	isRenewal := o.Lease > 0 && !answer.Made
+	if answer.Warning != "" && !isRenewal {
+		t.client.config.Logger.Warn("trine: "+answer.Warning, "topic", t.name, "queue", queue)
+	}
+	return err
 }
 
 // Unsubscribe ends the subscription of a queue, if it has one, and drops the messages that are still on their way to it.
@@ -148,6 +182,10 @@ type TopicSummary struct {
 type TopicStatus struct {
 	TopicSummary
 	Subscriptions []Subscription
+	// RefuseUnrouted is as in [TopicOpts].
+	RefuseUnrouted bool `json:"refuse_unrouted"`
+	// Adopted counts the messages from before its declaration that it keeps for new subscriptions.
+	Adopted uint64
 }
 
 // A Subscription is a queue that gets the messages of a topic.

@@ -1,9 +1,12 @@
 package trine
 
 import (
+	"bytes"
 	"context"
+	"log/slog"
 	"net/http"
 	"net/http/httptest"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -58,4 +61,52 @@ func TestAListenerTellsOfAGapAndOfTheEndOfItsTopic(t *testing.T) {
 	b.equal(errs[:len(errs)-1], []error{ErrGap, nil})
 	b.is(errs[2], ErrNoSuchQueue)
 	b.ok(listener.Close())
+}
+
+func TestAPublisherLearnsThatNobodyGetsItsMessage(t *testing.T) {
+	b := setUp(t)
+	var logged bytes.Buffer
+	b.config.Logger = slog.New(slog.NewTextHandler(&logged, nil))
+	topic := b.Topic(b.name + "events")
+	b.ok(topic.DeclareWith(b.ctx, TopicOpts{RefuseUnrouted: true}))
+	b.ok(topic.Declare(b.ctx))
+	b.equal(must(topic.Show(b.ctx)).RefuseUnrouted, true)
+	for _, lease := range []time.Duration{0, time.Hour, time.Hour} {
+		b.ok(topic.Subscribe(b.ctx, b.name, &SubscribeOpts{Filters: []string{"paid", "order.>"}, Lease: lease}))
+	}
+	b.equal(strings.Count(logged.String(), "order.>"), 1)
+	b.equal(must(topic.Publish(b.ctx, "paid", nil, nil)).Subscriptions, 1)
+	b.is(errorOf(topic.Publish(b.ctx, "payed", nil, nil)), ErrInvalidArgument)
+	b.ok(topic.DeclareWith(b.ctx, TopicOpts{}))
+	b.equal(must(topic.Publish(b.ctx, "payed", nil, nil)).Subscriptions, 0)
+
+	olderNode := b.through(func(w http.ResponseWriter, r *http.Request, _ http.Handler) {
+		peek(r)
+		_, _ = w.Write([]byte(`{"results": [{"id": 7, "duplicate": false}]}`))
+	})
+	b.equal(must(olderNode.Topic(topic.name).Publish(b.ctx, "", nil, nil)), Published{ID: 7, Subscriptions: -1})
+}
+
+func TestAStuckListenerGetsAGapAlthoughTheAnswerThatTellsOfItIsLost(t *testing.T) {
+	b := setUp(t)
+	topic := b.Topic(b.name)
+	b.ok(topic.Declare(b.ctx))
+	losing := b.through(func(w http.ResponseWriter, r *http.Request, node http.Handler) {
+		answer := httptest.NewRecorder()
+		node.ServeHTTP(answer, r)
+		if strings.Contains(answer.Body.String(), `"made":true`) {
+			answer = httptest.NewRecorder()
+			answer.Code = http.StatusGatewayTimeout
+		}
+		w.WriteHeader(answer.Code)
+		_, _ = answer.Body.WriteTo(w)
+	})
+	listener := must(losing.Topic(b.name).listen(b.ctx, 50*time.Millisecond, nil))
+	defer listener.Close()
+	b.ok(b.Do(b.ctx, "queue/declare", fields{"queue": listener.Queue(), "policy": fields{"messages_max": 2}}, nil))
+	must(topic.PublishMany(b.ctx, make([]Publication, 5)))
+	b.until("the listener has a gap", listener.hasGap.Load)
+	b.is(errorOf(listener.next()), ErrGap)
+	must(topic.Publish(b.ctx, "new", nil, nil))
+	b.equal(must(listener.next()).RoutingKey, "new")
 }

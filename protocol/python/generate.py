@@ -425,6 +425,7 @@ from .locks import Leader
 from .near import NearStats
 from .portal import bare
 from .scope import scope_of
+from .topics import TopicStatus
 from .twin import TWINS, ScopedTwin, Twin, encoded, listed
 from .writes import Write
 

@@ -23,7 +23,7 @@ NAMES = {
     "jobs/options": ["Options", "JobOptions"],
     "jobs/job": ["Job"],
     "jobs/steps/functions": ["Step"],
-    "topics": ["Topic"],
+    "topics": ["Topic", "TopicStatus"],
     "listener": ["Listener", "TopicMessage", "Gap"],
     "schedules": ["Schedules"],
     "writes": ["Set", "Add", "Delete"],

@@ -23,6 +23,8 @@ def as_sent(value: Any) -> Any:
     requests = (wire.EnqueueBatch, wire.AckBatch, wire.Amend, wire.DeleteQueue, wire.ChangeMessages)
     others = (wire.JobShown, wire.ScheduleLine, wire.Runs, wire.QueueLimits, wire.MoveTask, wire.Delivery, wire.MovingMessage)
     with_steps = (wire.MessageFilter, wire.FoundMessage, wire.DeliveryTerms)
+    if isinstance(value, wire.DeclareTopic) and value.refuse_unrouted is None:
+        return (value.topic,)
     if isinstance(value, (*growing, *others, *requests, *with_steps)):
         counts = {wire.QueueLine: 2, wire.QueueShown: 2, wire.DeleteQueue: 2, wire.JobShown: 3, wire.ScheduleLine: 2}
         for _ in range(counts.get(type(value), 1)):
@@ -77,7 +79,7 @@ class Golden(unittest.TestCase):
         for sample in samples(file):
             if sample.name in ("peer", "push of a newer node"):
                 continue  # their bodies are nobody's business
-            if sample.name.endswith(("apply transfer", "read transfer")):
+            if sample.name.partition(":")[0].endswith(("apply transfer", "read transfer")):
                 continue  # only nodes send these
             with self.subTest(sample.name):
                 count += 1

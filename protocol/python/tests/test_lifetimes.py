@@ -91,16 +91,39 @@ class Lifetimes(OnNodes):
         await cache.set_many({f"{prefix}{number}": "" for number in range(1000)})
         self.assertEqual(len(await anext(members)), 1000)
         await cache.set(f"{prefix}x", "")
-        with self.assertRaisesRegex(errors.TooLarge, "more than 1,000 keys"):
+        with self.assertRaisesRegex(errors.TooLarge, "more than 1,?000 keys"):
             await anext(members)
         await cache.delete_prefix(prefix)
 
+    async def test_a_watcher_of_a_prefix_hears_of_a_replaced_member(self) -> None:
+        cache, key = self.t.cache, f"{self.tag}hosts/a"
+        members = cache.watch_keys(f"{self.tag}hosts/")
+        for address in ("old", "new"):
+            async with cache.ephemeral(key, address):
+                self.assertEqual(await asyncio.wait_for(anext(members), 60), [key])
+
 
 class Listings(WithNodes):
-    async def test_a_watcher_of_a_prefix_outlasts_failures_and_yields_only_changes(self) -> None:
+    async def test_a_watcher_of_a_prefix_outlasts_failures_and_yields_each_new_state(self) -> None:
+        steps: list[int | Exception] = [1, errors.Internal("a bug"), Cut(), 1, 2, errors.Forbidden("no")]
+
+        def answer(asked: Asked) -> wire.PrefixWatched:
+            if isinstance(step := steps.pop(0), Exception):
+                raise step
+            return wire.PrefixWatched([] if step == asked.message.seen else ["a"], step)
+
+        members = Cache(await self.client(await self.node("node1", 1, answer))).watch_keys("")
+        with patch("trine.cache.LISTING_S", 0):
+            self.assertEqual([await anext(members), await anext(members)], [["a"], ["a"]])
+            with self.assertRaises(errors.Forbidden):
+                await anext(members)
+
+    async def test_a_watcher_lists_the_keys_of_an_older_node_and_yields_only_changes(self) -> None:
         steps: list[list[str] | Exception] = [["a"], errors.Internal("a bug"), Cut(), ["a"], ["a", "b"], errors.Forbidden("no")]
 
         def answer(asked: Asked) -> wire.Keys:
+            if isinstance(asked.message, wire.WatchPrefix):
+                raise errors.UnknownCommand("unknown")
             step = [] if asked.message.group else steps.pop(0)
             if isinstance(step, Exception):
                 raise step

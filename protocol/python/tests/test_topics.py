@@ -3,14 +3,21 @@
 from __future__ import annotations
 
 import asyncio
+from typing import Any
 from unittest import mock
 
 import trine
 import trine.sync
-from trine import errors
+from trine import errors, wire
+from trine.requests import ordered_queue
 
-from .cluster import ADDRESSES, OnNodes, needs_nodes, taken
+from .cluster import ADDRESSES, OnNodes, eventually, needs_nodes, taken, until
 from .test_verbs import WithWorker
+
+
+async def body_or_gap(listener: trine.Listener, skipping: bytes | None = None) -> bytes | trine.Gap:
+    heard = (message if isinstance(message, trine.Gap) else message.body async for message in listener)
+    return await asyncio.wait_for(anext(each async for each in heard if each != skipping), 60)
 
 
 @needs_nodes
@@ -53,12 +60,93 @@ class Topics(OnNodes, WithWorker):
                 with self.assertRaises(errors.NoSuchQueue):
                     await asyncio.wait_for(anext(heard), 60)
 
+    async def test_a_publisher_learns_how_many_queues_get_its_message(self) -> None:
+        topic = self.t.topic(f"{self.tag}orders")
+        await topic.declare()
+        await topic.subscribe(self.queue.name, "paid")
+        paid, payed = await topic.publish_many([topic.prepare("", routing_key=key) for key in ("paid", "payed")])
+        self.assertEqual((paid.subscriptions, payed.subscriptions, paid), (1, 0, (paid.id, False, paid.reached)))
+
+        await topic.declare(refuse_unrouted=True)
+        await topic.declare()
+        shown = await topic.show()
+        self.assertEqual((shown.refuse_unrouted, shown), (True, (shown.line, shown.subscriptions)))
+        with self.assertRaises(errors.InvalidArgument) as refused:
+            await topic.publish("", routing_key="payed")
+        self.assertEqual(refused.exception.reason, "unrouted")
+        await topic.declare(refuse_unrouted=False)
+        self.assertEqual((await topic.publish("", routing_key="payed")).subscriptions, 0)
+
+    async def test_a_declared_queue_is_no_topic_and_an_undeclared_one_is_adopted(self) -> None:
+        await self.queue.declare()
+        with self.assertRaisesRegex(errors.NoSuchQueue, "but a queue"):
+            await self.t.topic(self.queue.name).publish("")
+        topic = self.t.topic(f"{self.tag}early")
+        await self.t.queue(topic.name).send("")
+        await topic.declare()
+        self.assertEqual((await topic.show()).adopted, 1)
+
+    async def test_an_older_cluster_gets_a_batch_which_has_the_same_place_among_the_sends(self) -> None:
+        topic, caller = self.t.topic(f"{self.tag}orders"), self.t.caller
+        await topic.declare()
+        with mock.patch.object(caller, "known_level", return_value=5), mock.patch.object(caller, "call", wraps=caller.call) as call:
+            self.assertIsNone((await topic.publish("")).subscriptions)
+        (batch,) = [each.args[0] for each in call.call_args_list]
+        self.assertEqual((batch.if_queue, ordered_queue(batch), ordered_queue(wire.Publish(batch))), ("Declared", topic.name, topic.name))
+
+    async def test_a_filter_in_another_syntax_gets_one_warning(self) -> None:
+        topic = self.t.topic(f"{self.tag}orders")
+        await topic.declare()
+        foreign = ["order.>", "order%", "order/+/paid", "paid,placed", "^order", "paid$", "a[bc]", "a\\d"]
+        with self.assertLogs("trine.topics") as logged:
+            for _ in range(2):
+                await topic.subscribe(self.queue.name, "order.*", "c++", "$SYS.#", "a>b", "a%20b", *foreign, lease=60)
+        self.assertEqual([line.split("'")[3] for line in logged.output], foreign)
+
+    async def test_a_stuck_listener_gets_a_gap_and_goes_on(self) -> None:
+        topic = self.t.topic(f"{self.tag}prices")
+        await topic.declare()
+
+        async def is_drained() -> bool:
+            return (await topic.show()).line.backlog == 0
+
+        with mock.patch("trine.listener.RENEW_S", 0.05):
+            async with topic.listen() as stuck, topic.listen() as healthy:
+                await self.t.queue(stuck.queue).declare(messages_max=2)
+                await topic.publish_many(["old"] * 5)
+                await eventually(is_drained)
+                self.assertEqual(await body_or_gap(stuck, skipping=b"old"), trine.Gap(topic.name))
+                await topic.publish("new")
+                self.assertEqual(await body_or_gap(stuck, skipping=b"old"), b"new")
+                self.assertEqual([await body_or_gap(healthy) for _ in range(6)], [b"old"] * 5 + [b"new"])
+
+    async def test_a_lost_answer_to_a_renewal_is_a_gap_only_for_a_listener_that_was_behind(self) -> None:
+        topic, real_call = self.t.topic(f"{self.tag}prices"), self.t.caller.call
+        await topic.declare()
+        # For each of the next renewals, whether its answer is lost.
+        losses: list[bool] = []
+
+        async def call(request: Any, *more: Any) -> Any:
+            answer = await real_call(request, *more)
+            if isinstance(request, wire.SubscribeQueue) and losses and losses.pop(0):
+                raise errors.OutcomeUnknown("cut off")
+            return answer
+
+        with mock.patch("trine.listener.RENEW_S", 0.05), mock.patch.object(self.t.caller, "call", call):
+            for late_s, expected in ((600, b"7"), (0, trine.Gap(topic.name))):
+                with mock.patch("trine.listener.LATE_S", late_s):
+                    async with topic.listen() as listener:
+                        losses.extend([True, False, False])
+                        await until(lambda: not losses)
+                        await topic.publish(7)
+                        self.assertEqual(await body_or_gap(listener), expected)
+
     def test_a_listener_without_await_unsubscribes_at_its_end(self) -> None:
         with trine.sync.connect(ADDRESSES) as t:
             topic = t.topic(f"{self.tag}prices")
             topic.declare()
             with topic.listen("tea") as listener:
-                topic.publish(1, routing_key="coffee")
+                self.assertEqual(topic.publish(1, routing_key="coffee").subscriptions, 0)
                 topic.publish_many([2, 3], routing_key="tea")
                 for price in (b"2", b"3"):
                     self.assertEqual(next(iter(listener))[:3], (topic.name, "tea", price))

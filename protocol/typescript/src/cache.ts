@@ -206,8 +206,9 @@ export class Cache {
   }
 
   /**
-   * Yields the keys that begin with a prefix, and again whenever one appears or goes. It may skip a state, but never the latest. The prefix
-   * is literal, and may have up to 1,000 keys. After the first answer, the watch outlasts any outage.
+   * Yields the keys that begin with a prefix, and again whenever one appears, goes, or is replaced or rewritten. So two lists in a row may
+   * be equal. Below feature level 6, only the names are compared. It may skip a state, but never the latest. The prefix is literal, and may
+   * have up to 1,000 keys. After the first answer, the watch outlasts any outage.
    */
   async *watchKeys(prefix: string, options: Abortable = {}): AsyncGenerator<string[], void, undefined> {
     checkOptions(options, "cache.watchKeys", ["signal"]);

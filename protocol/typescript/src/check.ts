@@ -15,10 +15,10 @@ export function checkOptions(options: object, what: string, names: readonly stri
 
 const warned = new Set<string>();
 
-/** Emits a warning, unless this process has had one with that code. */
-export function warnOnce(code: string, message: string): void {
-  if (warned.has(code)) return;
-  warned.add(code);
+/** Emits a warning, unless this process has had one with that key. */
+export function warnOnce(code: string, message: string, key = code): void {
+  if (warned.has(key)) return;
+  warned.add(key);
   process.emitWarning(message, { code });
 }
 

@@ -15,6 +15,16 @@ export type { JobRef } from "./refs.js";
 export type { SendOptions, Sent } from "./send.js";
 export type { StepOptions } from "./step-runner.js";
 export type { FieldOptions, Handler, JobStatus, OutboxOptions, ScheduleOptions, Task, TaskOptions } from "./task.js";
-export type { ListenOptions, PublishOptions, SubscribeOptions, Topic, TopicSubscription, TopicSummary } from "./topic.js";
+export type {
+  ListenOptions,
+  Published,
+  PublishOptions,
+  SubscribeOptions,
+  Topic,
+  TopicOptions,
+  TopicStatus,
+  TopicSubscription,
+  TopicSummary,
+} from "./topic.js";
 export { Trine, type TrineOptions } from "./trine.js";
 export type { Worker, WorkerEvents, WorkerOptions } from "./worker.js";

@@ -1,12 +1,13 @@
 // A subscription to a topic that lasts as long as its process: a temporary queue with a lease.
 //
-// A timer renews the subscription, and the program's loop receives from the queue. If the subscription has lapsed in between, the loop gets
-// a `Gap`.
+// A timer renews the subscription, and the program's loop receives from the queue. If the subscription has lapsed in between, or the
+// cluster has ended it because the loop was too far behind, the loop gets a `Gap`.
 
 import { randomBytes } from "node:crypto";
 import { listen } from "./call.js";
-import { after, left, moment } from "./clock.js";
-import { hasCode, isRefusal } from "./errors.js";
+import { warnOnce } from "./check.js";
+import { after, left, moment, now } from "./clock.js";
+import { hasCode, isRefusal, type TrineError } from "./errors.js";
 import type { Nodes, Request } from "./http.js";
 import { decode } from "./json.js";
 import { clearTimeout, setTimeout } from "./timers.js";
@@ -20,6 +21,8 @@ const POLL_MS = 5_000;
 /** The messages of a lost answer come again after this time. */
 const VISIBILITY_MS = 10_000;
 const RECEIVE_MAX = 256;
+/** The cluster may end the subscription once a message has waited for so long. */
+const LATE_MS = 2_000;
 
 export interface TopicMessage<Data> {
   gap: false;
@@ -51,6 +54,15 @@ function messageOf<Data>(topic: string, { body, headers }: Delivery): TopicMessa
   };
 }
 
+/**
+ * Subscribes a queue. A subscription with a lease is repeated all the time, so only the first warning about a topic's filters is emitted.
+ * @internal
+ */
+export async function subscribe(nodes: Nodes, request: Request<"topic/subscribe">, signal?: AbortSignal): Promise<void> {
+  const { warning } = await nodes.call("topic/subscribe", request, { signal });
+  if (warning) warnOnce("TRINE_FILTER_SYNTAX", `topic '${request.topic}': ${warning}`, `filters of ${request.topic}`);
+}
+
 export class Listener<Data = unknown> {
   /** The name of its temporary queue. */
   readonly queue: string;
@@ -58,6 +70,13 @@ export class Listener<Data = unknown> {
   /** Aborts at `close`, or with the refusal of a renewal. */
   readonly #ended = new AbortController();
   #leaseEnd = after(moment(), LEASE_MS);
+  #renewedAt = now();
+  /** Whether a try since the last answered renewal may have been executed. */
+  #hasLostAnswer = false;
+  /** Since when the loop has not been asking for messages; infinite while it asks. */
+  #awaySince = now();
+  /** The last time at which messages may have been piling up in the queue. */
+  #behindAt = -Infinity;
   #hasGap = false;
   #timer?: NodeJS.Timeout;
   #renewal?: Promise<void>;
@@ -76,7 +95,7 @@ export class Listener<Data = unknown> {
 
   /** @internal */
   async start(signal?: AbortSignal): Promise<void> {
-    await this.nodes.call("topic/subscribe", this.#subscription, { signal });
+    await subscribe(this.nodes, this.#subscription, signal);
     signal?.throwIfAborted();
     this.#unlisten = signal && listen(signal, () => void this.#closeQuietly());
     this.#renewLater();
@@ -117,14 +136,29 @@ export class Listener<Data = unknown> {
   /** @internal */
   async renew(): Promise<void> {
     const asked = moment();
+    const noteFailure = (error?: TrineError) => {
+      if (error?.outcome === "unknown") this.#hasLostAnswer = true;
+    };
     try {
-      const { made } = await this.nodes.call("topic/subscribe", this.#subscription);
-      // After the end of the lease, a try whose answer was lost may have made the subscription again.
-      if (made || left(this.#leaseEnd) <= 0) this.#hasGap = true;
+      const { made } = await this.nodes.call("topic/subscribe", this.#subscription, { onTry: noteFailure });
+      // If the subscription may have ended, a try whose answer was lost may have made it again.
+      if (made || left(this.#leaseEnd) <= 0 || (this.#hasLostAnswer && this.#wasBehind)) this.#hasGap = true;
       this.#leaseEnd = after(asked, LEASE_MS);
+      [this.#renewedAt] = asked;
+      this.#hasLostAnswer = false;
     } catch (error) {
+      noteFailure(error as TrineError);
       if (isRefusal(error)) this.#ended.abort(error);
     }
+  }
+
+  get #isLate(): boolean {
+    return now() - this.#awaySince >= LATE_MS;
+  }
+
+  get #wasBehind(): boolean {
+    // The cluster takes a moment to act on what it has seen.
+    return this.#isLate || this.#behindAt >= this.#renewedAt - LATE_MS;
   }
 
   #renewLater(): void {
@@ -138,11 +172,15 @@ export class Listener<Data = unknown> {
     const { nodes, queue } = this;
     const options = { signal: this.#ended.signal, deadline: Infinity };
     const request = { queue, count_max: RECEIVE_MAX, wait_ms: POLL_MS, visibility_ms: VISIBILITY_MS };
+    if (this.#isLate) this.#behindAt = now();
+    this.#awaySince = Infinity;
     const { messages } = await nodes.call("queue/receive", request, options);
+    this.#awaySince = now();
+    if (messages.length === RECEIVE_MAX) this.#behindAt = now();
     if (messages.length === 0) return messages;
     // No other process could take over a message, so its acknowledgement need not wait for the program.
     await nodes.call("queue/ack-batch", { queue, receipts: messages.map(({ receipt }) => receipt) }, options).catch((error) => {
-      // An earlier try, or the end of a lease, has removed the messages.
+      // An earlier try, or the end of the subscription, has removed the messages.
       if (!hasCode(error, "NotInFlight", "StaleReceipt")) throw error;
     });
     return messages;

@@ -5,13 +5,26 @@ import { checkOptions, ms } from "./check.js";
 import { type Context, traced } from "./context.js";
 import type { Abortable, Nodes } from "./http.js";
 import { encode } from "./json.js";
-import { Listener } from "./listener.js";
+import { Listener, subscribe } from "./listener.js";
 import { type JobOptions, MESSAGE_OPTIONS, message } from "./options.js";
 import { type Sent, withIds } from "./send.js";
 import type { Task } from "./task.js";
 import type * as wire from "./wire.js";
 
 const PUBLISH_OPTIONS = [...MESSAGE_OPTIONS, "at", "routingKey", "dedupId"];
+
+export interface TopicOptions extends Abortable {
+  /**
+   * Whether a message that matches no subscription is refused with `InvalidArgument`, instead of being dropped. If absent, the setting
+   * stays, which is false at first. Needs feature level 6.
+   */
+  refuseUnrouted?: boolean;
+}
+
+export interface Published extends Sent {
+  /** The number of queues that get the message. With 0, it is dropped. Absent below feature level 6. */
+  subscriptions?: number;
+}
 
 export interface PublishOptions extends Omit<JobOptions, "unique"> {
   /** Words between dots, which the filters of subscriptions match. */
@@ -55,6 +68,14 @@ export interface TopicSubscription {
   error?: string;
 }
 
+export interface TopicStatus extends TopicSummary {
+  subscriptions: TopicSubscription[];
+  /** As in `TopicOptions`. A node before version 0.5 tells neither this nor `adopted`. */
+  refuseUnrouted?: boolean;
+  /** The messages from before its declaration that it keeps for new subscriptions. */
+  adopted?: number;
+}
+
 function summary({ topic, subscriptions_total, blocked, backlog, backlog_max }: wire.TopicSummary): TopicSummary {
   return { name: topic, subscriptionCount: subscriptions_total, blocked, backlog, backlogMax: backlog_max };
 }
@@ -81,18 +102,19 @@ export class Topic<Data = unknown> {
   }
 
   /** Creates the topic, unless it exists. */
-  async declare(options?: Abortable): Promise<void> {
-    await this.context.nodes.call("topic/declare", { topic: this.name }, { signal: options?.signal });
+  async declare(options?: TopicOptions): Promise<void> {
+    const request = { topic: this.name, refuse_unrouted: options?.refuseUnrouted };
+    await this.context.nodes.call("topic/declare", request, { signal: options?.signal });
   }
 
   /** Publishes data as JSON. When this resolves, a majority of the nodes has it on disk. The topic has to be declared. */
-  async publish(data: Data, { signal, ...options }: PublishOptions & Abortable = {}): Promise<Sent> {
+  async publish(data: Data, { signal, ...options }: PublishOptions & Abortable = {}): Promise<Published> {
     const [sent] = await this.publishMany([{ ...options, data }], { signal });
-    return sent as Sent;
+    return sent as Published;
   }
 
   /** Publishes all messages or none: 256 at most, with 1 MiB in all. */
-  async publishMany(messages: Iterable<{ data: Data } & PublishOptions>, options: Abortable = {}): Promise<Sent[]> {
+  async publishMany(messages: Iterable<{ data: Data } & PublishOptions>, options: Abortable = {}): Promise<Published[]> {
     checkOptions(options, "publishMany", ["signal"]);
     const routed = Array.from(messages, ({ data, ...own }) => this.#routed({ body: encode(data), ...message(own) }, own));
     return routed.length === 0 ? [] : this.#publish(routed, options.signal);
@@ -103,16 +125,16 @@ export class Topic<Data = unknown> {
     task: Task<Args, Result>,
     data: Args,
     { signal, ...options }: PublishOptions & Abortable = {},
-  ): Promise<Sent> {
+  ): Promise<Published> {
     const [sent] = await this.#publish([this.#routed(task.pack(data, options), options)], signal);
-    return sent as Sent;
+    return sent as Published;
   }
 
   /** Gives a queue the messages that are published from now on, or replaces the options of its subscription. */
   async subscribe(queue: string, options: SubscribeOptions = {}): Promise<void> {
     checkOptions(options, "subscribe", ["filters", "lease", "temporary", "signal"]);
     const { filters, lease, temporary, signal } = options;
-    await this.context.nodes.call("topic/subscribe", { topic: this.name, queue, filters, lease_ms: ms(lease), temporary }, { signal });
+    await subscribe(this.context.nodes, { topic: this.name, queue, filters, lease_ms: ms(lease), temporary }, signal);
   }
 
   /** Ends the subscription of a queue, if it has one, and drops the messages that are still on their way to it. */
@@ -128,10 +150,10 @@ export class Topic<Data = unknown> {
     return listener;
   }
 
-  async show(options?: Abortable): Promise<TopicSummary & { subscriptions: TopicSubscription[] }> {
+  async show(options?: Abortable): Promise<TopicStatus> {
     const shown = await this.context.nodes.call("topic/show", { topic: this.name }, { signal: options?.signal });
     const subscriptions = shown.subscriptions.map(({ lease_left_ms, ...rest }) => ({ ...rest, leaseLeft: lease_left_ms }));
-    return { ...summary(shown), subscriptions };
+    return { ...summary(shown), subscriptions, refuseUnrouted: shown.refuse_unrouted, adopted: shown.adopted };
   }
 
   /** Removes the topic, if it exists, with its subscriptions and its backlog. */
@@ -149,12 +171,16 @@ export class Topic<Data = unknown> {
     return { ...packed, headers, routing_key: options.routingKey, dedup_id: options.dedupId };
   }
 
-  async #publish(messages: wire.RoutedMessage[], signal?: AbortSignal): Promise<Sent[]> {
+  async #publish(messages: wire.RoutedMessage[], signal?: AbortSignal): Promise<Published[]> {
     // With a made-up id, a message can be a duplicate only of a try whose answer was lost.
     const hasOwnId = messages.map(({ dedup_id }) => dedup_id !== undefined);
     const { results } = await withIds(this.context, this.name, messages, (onFirstTry) =>
       this.context.nodes.call("topic/publish-batch", { topic: this.name, messages }, { signal, onFirstTry }),
     );
-    return results.map(({ id, duplicate }, index) => ({ id: String(id), duplicate: duplicate && hasOwnId[index] === true }));
+    return results.map(({ id, duplicate, subscriptions }, index) => ({
+      id: String(id),
+      duplicate: duplicate && hasOwnId[index] === true,
+      ...(subscriptions !== undefined && { subscriptions }),
+    }));
   }
 }

@@ -192,7 +192,7 @@ describe("the cache", { concurrency: true, timeout: 3 * PATIENCE_MS }, () => {
     assert.equal(await trine.cache.deletePrefix(prefix), 2);
   });
 
-  test("yields only new sets of keys, and outlasts a cut", async (t) => {
+  test("yields only changes of keys, and outlasts a cut", async (t) => {
     const { trine, queue: prefix } = fixture(t);
     const faults = [(state) => ({ changed: false, state }), assert.fail];
     const { cache } = await proxied((_, { seen }, pass) => (seen && faults.length ? faults.shift()(seen) : pass()));
@@ -201,6 +201,8 @@ describe("the cache", { concurrency: true, timeout: 3 * PATIENCE_MS }, () => {
     assert.deepEqual((await watch.next()).value, []);
     const [appeared] = await Promise.all([watch.next(), trine.cache.set(`${prefix}a`, 1)]);
     assert.deepEqual(appeared.value, [`${prefix}a`]);
+    await trine.cache.set(`${prefix}a`, 2);
+    assert.deepEqual((await watch.next()).value, [`${prefix}a`]);
     await trine.cache.delete(`${prefix}a`);
     assert.deepEqual((await watch.next()).value, []);
     const waiting = watch.next();

@@ -3,7 +3,9 @@
 import assert from "node:assert/strict";
 import { json } from "node:stream/consumers";
 import { describe, test } from "node:test";
-import { fixture, PATIENCE_MS, standIn, until } from "./setup.mjs";
+import { fixture, PATIENCE_MS, recorder, standIn, until } from "./setup.mjs";
+
+const LOST = { code: "OutcomeUnknown", outcome: "unknown", detail: "no answer from the leader" };
 
 describe("a topic", { concurrency: true, timeout: 3 * PATIENCE_MS }, () => {
   test("gives a queue a matching task once, although an answer is lost", async (t) => {
@@ -29,6 +31,72 @@ describe("a topic", { concurrency: true, timeout: 3 * PATIENCE_MS }, () => {
     await until(() => billed.includes(3));
     assert.deepEqual(billed, [1, 3]);
     assert.equal((await trine.topics(queue))[0].subscriptionCount, 1);
+  });
+
+  test("counts the queues that get a message, can refuse one for none, and warns once of a foreign filter", async (t) => {
+    const { trine, queue } = fixture(t);
+    const topic = trine.topic(`${queue}.events`);
+    const warnings = [];
+    const note = ({ message }) => message.includes(topic.name) && warnings.push(message);
+    process.on("warning", note);
+    t.after(() => process.off("warning", note));
+    await topic.declare();
+    for (let count = 0; count < 2; count++) await topic.subscribe(queue, { filters: ["paid", "order.>"], lease: 600_000 });
+    const [paid, payed] = await topic.publishMany(["paid", "payed"].map((routingKey) => ({ data: 1, routingKey })));
+    assert.deepEqual([paid.subscriptions, payed.subscriptions, warnings.length], [1, 0, 1]);
+    await topic.declare({ refuseUnrouted: true });
+    await topic.declare();
+    const { refuseUnrouted, adopted } = await topic.show();
+    assert.deepEqual([refuseUnrouted, adopted], [true, 0]);
+    await assert.rejects(topic.publish(1, { routingKey: "payed" }), { code: "InvalidArgument" });
+  });
+
+  test("gives a stuck listener a gap, although the answer that tells of it is lost", async (t) => {
+    const { trine, queue } = fixture(t);
+    const topic = trine.topic(queue);
+    await topic.declare();
+    const losing = await recorder(async ({ route, body }) => {
+      if (route !== "topic/subscribe") return undefined;
+      const answer = await trine.request(route, body).catch(() => undefined);
+      return answer?.made === false ? answer : LOST;
+    });
+    const listener = await fixture(t, { urls: losing.url }).trine.topic(queue).listen();
+    t.after(() => listener.close());
+    await trine.request("queue/declare", { queue: listener.queue, policy: { messages_max: 2 } });
+    await topic.publishMany(Array(5).fill({ data: "old" }));
+    await until(async () => (await topic.show()).backlog === 0);
+    await listener.renew();
+    await topic.publish("new");
+    const heard = new Set();
+    for await (const message of listener) {
+      heard.add(message.gap ? "gap" : message.data);
+      if (heard.has("new")) break;
+    }
+    assert.deepEqual([...heard], ["gap", "new"]);
+  });
+
+  test("gives a listener that waits for messages no gap for a lost answer", async (t) => {
+    const faults = [];
+    const proxy = await recorder(({ route }) => route === "topic/subscribe" && faults.pop());
+    const { trine, queue } = fixture(t, { urls: proxy.url });
+    const topic = trine.topic(queue);
+    await topic.declare();
+    const listener = await topic.listen();
+    t.after(() => listener.close());
+    const messages = listener[Symbol.asyncIterator]();
+    const heard = Promise.all([messages.next(), messages.next()]);
+    // On a busy machine the start may have been slow, which counts until a renewal two seconds later.
+    await until(() => proxy.to("queue/receive").length > 1);
+    await listener.renew();
+    faults.push(LOST);
+    await listener.renew();
+    await topic.publish(1);
+    await until(() => proxy.to("queue/ack-batch").length);
+    await topic.publish(2);
+    assert.deepEqual(
+      (await heard).map(({ value }) => value.data),
+      [1, 2],
+    );
   });
 
   test("tells its listener of a gap and of its own end, and forgets one that has left its loop", async (t) => {

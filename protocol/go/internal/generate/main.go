@@ -38,7 +38,8 @@ var sentAsZero = []string{
 	"CacheDelete.if_exists", "CachePut.if_exists",
 	"JobRequest.partition", "QueueEnded.partition", "WhichJob.id",
 	"QueueNack.delay_ms", "QueueNack.reason", "QueueNack.reject", "QueueNack.traceback",
-	"QueueIgnoreSteps.abandon", "QueueResult.wait_ms", "QueueStep.sleep_ms", "TopicList.prefix",
+	"QueueIgnoreSteps.abandon", "QueueResult.wait_ms", "QueueStep.sleep_ms",
+	"TopicDeclare.refuse_unrouted", "TopicList.prefix",
 }
 
 // unsignedFields are uint64, as they are in the client's public types.

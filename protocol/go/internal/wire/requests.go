@@ -521,7 +521,8 @@ type StepName struct {
 }
 
 type TopicDeclare struct {
-	Topic string `json:"topic"`
+	RefuseUnrouted *bool  `json:"refuse_unrouted,omitzero"`
+	Topic          string `json:"topic"`
 }
 
 func (TopicDeclare) Route() string { return "topic/declare" }

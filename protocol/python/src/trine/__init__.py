@@ -54,7 +54,7 @@ from .locks import Election, Held, Leader, Lock, TryLock
 from .near import Near, NearStats
 from .schedules import Schedules
 from .tasks import Task
-from .topics import Topic
+from .topics import Topic, TopicStatus
 from .transactions import NotSent, Unsent
 from .writes import Add, Delete, Set
 
@@ -107,6 +107,7 @@ __all__ = [
     "Task",
     "Topic",
     "TopicMessage",
+    "TopicStatus",
     "Trine",
     "TrineError",
     "TryLock",

@@ -14,6 +14,7 @@ import math
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
 
 from . import wire
@@ -312,18 +313,24 @@ class Cache:
             yield got
 
     async def watch_keys(self, prefix: str) -> AsyncIterator[list[str]]:
-        """The sorted keys that begin so, now and whenever that list changes. It lists them twice a second, so it may miss a key that exists
-        only briefly. An outage does not end it. With more than 1,000 keys the error is `TooLarge`.
+        """The sorted keys that begin so, now and whenever one appears, goes, or is replaced or rewritten. So two lists in a row may be equal.
+        Below feature level 6, only the names are compared. The node checks twice a second, so it may miss a key that exists only briefly.
+        An outage does not end the watch. With more than 1,000 keys the error is `TooLarge`.
         """
         seen: list[str] | None = None
+        state: int | None = None
         while True:
+            wait_s = 0 if state is None else WATCH_S
+            watch = partial(self._caller.call, wire.WatchPrefix(prefix, state, ms(wait_s)), wait_s)
             try:
-                keys = await self._list_watched(prefix)
+                watched = await unless_too_old(self._caller, "watch prefix", watch)
+                keys = list(watched.keys) if watched else await self._list_watched(prefix)
             except (NotDone, Unknown):
                 pass
             else:
-                if keys != seen:
-                    seen = keys
+                has_changed = watched.state != state if watched else keys != seen
+                if has_changed:
+                    seen, state = keys, watched.state if watched else None
                     yield list(keys)
             await asyncio.sleep(LISTING_S)
 

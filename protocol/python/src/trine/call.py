@@ -72,6 +72,8 @@ if TYPE_CHECKING:
 
 # Another node's answer to these would mean something else. They concern one node's cache or connection, or a backup on its disk.
 ABOUT_ONE_NODE = {kind for kind, spec in SPECS.items() if spec.answered_by == "Connection"}
+# These wait, but take nothing that a cancelled call would have to give back.
+WAITING_READS = (wire.ShowJob, wire.WatchKey, wire.WatchPrefix)
 ABOUT_ONE_NODE |= {wire.WriteBack, wire.WriteBackAll, wire.Explain, wire.Backup, wire.BackupReplica, wire.BackupRead}
 ABOUT_ONE_NODE |= {wire.GetCopy, wire.KeepCopies, wire.DropCopies, wire.ReportCopies}
 # These go to the first endpoint, and not to a leader.
@@ -150,7 +152,7 @@ class Call:
             self.repeat, self.cache = "Never", self.chosen
         self.waits = type(request) is wire.Acquire and request.wait_ms > 0
         # A dequeue that waits has no session. It may be repeated: messages in a lost answer return by themselves.
-        self.is_poll = (wait_ms_of(request) > 0 and type(request) not in (wire.ShowJob, wire.WatchKey)) or type(request) is wire.GetOrFill
+        self.is_poll = (wait_ms_of(request) > 0 and type(request) not in WAITING_READS) or type(request) is wire.GetOrFill
         if self.is_poll:
             self.repeat = "Freely"
         self.group: int | None = None
@@ -288,7 +290,7 @@ class Call:
         endpoint = self.client.routes.for_waits(target) if self.is_poll else target
         if type(self.request) is wire.ShowJob and self.request.wait_ms:
             endpoint = self.client.routes.for_waits(target, "jobs")
-        elif type(self.request) is wire.WatchKey:
+        elif type(self.request) in (wire.WatchKey, wire.WatchPrefix):
             endpoint = self.client.routes.for_waits(target, "keys")
         connection = endpoint.latest
         # The node may have dropped a silent connection. A write that cannot be repeated would then end as unknown, so it checks first.

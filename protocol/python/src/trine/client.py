@@ -117,6 +117,10 @@ class Caller(ABC):
         """Makes the calls of `work`, or raises `Unreachable` at once if earlier ones have found no node. See `trine.outage`."""
         return await work()
 
+    async def known_level(self) -> int:
+        """The feature level that a node has told lately, or 0. The cluster may have a higher one by now."""
+        return 0
+
     @abstractmethod
     def _send(self, request: Request[A], wait_s: float, late: Callable[[A], None] | None, anywhere: bool) -> Coroutine[Any, Any, A]: ...
 
@@ -147,6 +151,8 @@ class Client(Caller):
         self.has_several_endpoints = len(settings.endpoints) > 1
         self.ring: Ring | None = None
         self.cluster_id = self._groups = 0
+        self.level = 0
+        self.follows_level = False
         self.routes = Routes(settings.endpoints, self._open)
         self.cache = self.routes.configured[0]
         self.substitutes = Substitutes()
@@ -242,6 +248,11 @@ class Client(Caller):
     async def groups(self) -> int:
         return (await self.start()).groups
 
+    async def known_level(self) -> int:
+        await self.start()
+        self.follows_level = True
+        return self.level
+
     async def link(self) -> Link | None:
         """The connection for the client-side cache, unless it cannot be opened now."""
         await self.start()
@@ -273,6 +284,7 @@ class Client(Caller):
             self.routes.leave_outsider(endpoint)
         else:
             self.routes.learn_all(status, endpoint)
+            self.level = max(self.level, status.level)
         if self._following is None and may_work_when_idle():
             self._follow_later()
         return status
@@ -297,7 +309,7 @@ class Client(Caller):
     def refresh_members(self) -> None:
         """Asks in the background where the nodes are and which are back, at most once a second."""
         self.routes.try_again()
-        if len(self.routes.members) > 1 and self.routes.may_refresh():
+        if (len(self.routes.members) > 1 or self.follows_level) and self.routes.may_refresh():
             self.spawn(self._ask_for_leaders())
 
     def refresh(self, group: int | None) -> None:
@@ -573,6 +585,15 @@ class PerLoop(Caller):
 
     async def groups(self) -> int:
         return await self._current().groups()
+
+    async def known_level(self) -> int:
+        if asyncio._get_running_loop() is not None:
+            return await self._current().known_level()
+        with suppress(Unavailable):
+            if (client := self.of_portal()).follows_level:
+                return client.level
+        level: int = PORTAL.wait(self.known_level())
+        return level
 
     def spawn(self, work: Coroutine[Any, Any, object]) -> None:
         self._current().spawn(work)

@@ -360,6 +360,8 @@ REASONS: dict[str, tuple[int, ...]] = {
     "group_full": (40,),
     # The client port requires TLS, or the node accepts tokens only with it.
     "needs_tls": (6,),
+    # No subscription matches the routing key, and the topic refuses such messages.
+    "unrouted": (20,),
 }
 
 CODES: dict[int, type[TrineError]] = {

@@ -17,6 +17,8 @@ from .specs import SPECS, Path
 AGAIN_HEADER, AGAIN_LEVEL = "trine:again", 4
 # An older node would ignore `bury`, and so remove the messages.
 BURY_LEVEL = 5
+# An older node would ignore `refuse_unrouted`, and so drop the messages.
+UNROUTED_LEVEL = 6
 # An older node would take these cases of `wire.StepChange` for a malformed request.
 STEP_CHANGE_LEVELS = {"LiftDefaultLimit": 6, "RejectUnstored": 6}
 # A send that waits in line may get the error of an earlier one. Celery, which sends `SendJob`, needs the queue's own answer: a queue
@@ -91,6 +93,8 @@ def level_of(request: object) -> int:
         return AGAIN_LEVEL if any(runs_again(getattr(job.job, "unique", None), job.headers) for job in jobs) else 0
     if type(request) is wire.ChangeMessages:
         return BURY_LEVEL if request.bury else 0
+    if type(request) is wire.DeclareTopic:
+        return 0 if request.refuse_unrouted is None else UNROUTED_LEVEL
     if type(request) is wire.UpdateSteps:
         # A case with a value is a map with one entry, and a case without one is its name.
         change = next(iter(request.change), "") if isinstance(request.change, Mapping) else str(request.change)

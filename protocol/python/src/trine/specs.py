@@ -112,6 +112,9 @@ SPECS: dict[type, Spec] = {
     wire.ListTopics: Spec("Leader", False, (), "group"),
     wire.ListLosses: Spec("Leader", False, (), "group"),
     wire.UpdateSteps: Spec("Log", True, (), names=(("queue", ("queue",)),)),
+    wire.Publish: Spec("Log", True, (), names=(("queue", ("batch", "queue")), ("queue", ("batch", "messages", "*", "job", "member", "queue")), ("lock", ("batch", "if_token", "lock")), ("queue", ("batch", "if_delivery", "queue"))), sends_to=("batch", "queue"), other_steps=()),
+    wire.DescribeTopic: Spec("Leader", False, (), names=(("queue", ("topic",)),)),
+    wire.ListFeeds: Spec("Leader", False, (), "group"),
     wire.Acquire: Spec("Log", False, (), names=(("lock", ("lock",)), ("lock", ("also", "*")))),
     wire.Release: Spec("Log", False, (), names=(("lock", ("lock",)), ("lock", ("also", "*")))),
     wire.Renew: Spec("Log", False, (), names=(("lock", ("lock",)), ("lock", ("also", "*")))),
@@ -159,4 +162,6 @@ SPECS: dict[type, Spec] = {
     wire.ListOwnersAway: Spec("Leader", False, (), "group"),
     wire.ReleaseKeys: Spec("Leader", True, (), "group"),
     wire.LeaveRedis: Spec("Leader", True, (), "group"),
+    wire.WatchPrefix: Spec("Node", False, ("wait_ms",), None),
+    wire.ReadVersions: Spec("Leader", False, (), "group"),
 }

@@ -27,6 +27,7 @@ from .locks import Leader
 from .near import NearStats
 from .portal import bare
 from .scope import scope_of
+from .topics import TopicStatus
 from .twin import TWINS, ScopedTwin, Twin, encoded, listed
 from .writes import Write
 
@@ -148,8 +149,9 @@ class Cache(Twin):
         return answer
 
     def watch_keys(self, prefix: str) -> Iterator[list[str]]:
-        """The sorted keys that begin so, now and whenever that list changes. It lists them twice a second, so it may miss a key that exists
-        only briefly. An outage does not end it. With more than 1,000 keys the error is `TooLarge`.
+        """The sorted keys that begin so, now and whenever one appears, goes, or is replaced or rewritten. So two lists in a row may be equal.
+        Below feature level 6, only the names are compared. The node checks twice a second, so it may miss a key that exists only briefly.
+        An outage does not end the watch. With more than 1,000 keys the error is `TooLarge`.
         """
         answer: Iterator[list[str]] = self._iterate(self._it.watch_keys(prefix))
         return answer
@@ -1091,15 +1093,20 @@ class Topic(Twin):
         answer: str = self._wrap(self._it.name)
         return answer
 
-    def declare(self) -> bool:
-        """Creates the topic, unless it exists. Returns whether it is new."""
-        answer: bool = self._wait(self._it.declare())
+    def declare(self, *, refuse_unrouted: bool | None=None) -> bool:
+        """Creates the topic, unless it exists. Returns whether it is new.
+
+        refuse_unrouted: Whether a message that matches no subscription raises `InvalidArgument` with the reason "unrouted", instead of
+            being dropped. None keeps the setting, which is False at first. Needs feature level 6.
+        """
+        answer: bool = self._wait(self._it.declare(refuse_unrouted=refuse_unrouted))
         return answer
 
     def publish(
         self, body: object, *, routing_key: str='', if_token: Held | None=None, if_delivery: Job | None=None, **options: Unpack[Options]
     ) -> Sent:
-        """Publishes a message, with the arguments of `Queue.send`. Raises `NoSuchQueue` unless the topic is declared.
+        """Publishes a message, with the arguments of `Queue.send`. Raises `NoSuchQueue` unless the topic is declared. The answer's
+        `subscriptions` tells how many queues get it.
 
         body: As for `Queue.send`, or the call of a task from `Task.prepare`.
         routing_key: Words between dots, which the filters of subscriptions match.
@@ -1125,7 +1132,7 @@ class Topic(Twin):
         """Gives a queue the messages that are published from now on, or replaces its subscription. Returns whether that is new.
 
         filters: The queue gets the messages whose routing key matches any of these, or all if there are none. The word `*` matches one word,
-            and `#` any number of words.
+            and `#` any number of words. A filter that seems to have another system's syntax is logged as a warning.
         lease: The subscription ends unless this call is repeated within this time; 0 for never.
         temporary: The messages of the queue are removed when the subscription ends. Its name has to begin with `TOPIC.listener-`.
         """
@@ -1142,9 +1149,9 @@ class Topic(Twin):
         answer: Listener = self._wrap(self._it.listen(*filters))
         return answer
 
-    def show(self) -> wire.TopicShown:
-        """The topic's summary in `line`, and its `subscriptions`, each with its `queue`, `filters`, `backlog` and `error`."""
-        answer: wire.TopicShown = self._wait(self._it.show())
+    def show(self) -> TopicStatus:
+        """The topic's summary, subscriptions and settings."""
+        answer: TopicStatus = self._wait(self._it.show())
         return answer
 
     def delete(self) -> bool:

@@ -8,8 +8,10 @@
 
 from __future__ import annotations
 
+import logging
+import re
 from collections.abc import Iterable, Mapping, Sequence
-from functools import partial
+from functools import lru_cache, partial
 from typing import TYPE_CHECKING
 
 from . import wire
@@ -19,12 +21,37 @@ from .errors import Forbidden, InvalidArgument, NoSuchQueue, TrineError
 from .hold import Duration, ms
 from .jobs import Job, JobOptions, Options, Prepared, Sent, checked, manage
 from .jobs.batches import Outgoing, errors_of, sent_of
+from .jobs.offers import unless_too_old
 from .jobs.options import headers_to_wire, with_headers
 from .listener import ROUTING_KEY_HEADER, Listener
 from .locks import Held, if_token_of
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
+
+LOG = logging.getLogger("trine.topics")
+# The one feature level that has topics, but not `wire.Publish`.
+UNCOUNTED_LEVEL = 5
+# The signs of another system's syntax in a filter, each with its advice. The node's side is `filter_warning` in the Rust crate.
+FOREIGN_SYNTAX = {
+    r"(^|[./])>([./]|$)|^%|%$": "'#' stands for any number of words",
+    r"(^|[./])\+([./]|$)": "dots separate the words, and '*' stands for one word",
+    r"[,|; ]": "give each alternative as a filter of its own",
+    r"[\\^\[(?]|\$$": "the only wildcards are the words '*' and '#'",
+}
+
+
+class TopicStatus(wire.TopicShown):
+    """A topic with its subscriptions and its settings.
+
+    line: Its summary.
+    subscriptions: Each has its `queue`, `filters`, `backlog` and `error`.
+    refuse_unrouted: Whether it refuses a message that matches no subscription.
+    adopted: The messages from before its declaration that it keeps for new subscriptions.
+    """
+
+    refuse_unrouted: bool = False
+    adopted: int = 0
 
 
 class Topic:
@@ -39,14 +66,19 @@ class Topic:
         """The name of the topic."""
         return self._name
 
-    async def declare(self) -> bool:
-        """Creates the topic, unless it exists. Returns whether it is new."""
-        return (await self._caller.call(wire.DeclareTopic(self._name))).made
+    async def declare(self, *, refuse_unrouted: bool | None = None) -> bool:
+        """Creates the topic, unless it exists. Returns whether it is new.
+
+        refuse_unrouted: Whether a message that matches no subscription raises `InvalidArgument` with the reason "unrouted", instead of
+            being dropped. None keeps the setting, which is False at first. Needs feature level 6.
+        """
+        return (await self._caller.call(wire.DeclareTopic(self._name, refuse_unrouted))).made
 
     async def publish(
         self, body: object, *, routing_key: str = "", if_token: Held | None = None, if_delivery: Job | None = None, **options: Unpack[Options]
     ) -> Sent:
-        """Publishes a message, with the arguments of `Queue.send`. Raises `NoSuchQueue` unless the topic is declared.
+        """Publishes a message, with the arguments of `Queue.send`. Raises `NoSuchQueue` unless the topic is declared. The answer's
+        `subscriptions` tells how many queues get it.
 
         body: As for `Queue.send`, or the call of a task from `Task.prepare`.
         routing_key: Words between dots, which the filters of subscriptions match.
@@ -92,24 +124,34 @@ class Topic:
 
     async def _publish(self, messages: Sequence[Prepared], if_token: Held | None, if_delivery: Job | None) -> list[Sent]:
         delivery = if_delivery.claim.named if if_delivery else None
-        batch = partial(wire.EnqueueBatch, self._name, atomic=True, if_token=if_token_of(if_token), if_delivery=delivery, if_queue="Declared")
+        batch = partial(wire.EnqueueBatch, self._name, atomic=True, if_token=if_token_of(if_token), if_delivery=delivery)
 
-        async def send(trace: Sequence[wire.Header]) -> wire.EnqueuedBatch:
-            return await self._caller.call(batch([_with_trace(message.outgoing, trace) for message in messages]))
+        async def send(trace: Sequence[wire.Header]) -> wire.PublishedBatch:
+            return await self._store(batch([_with_trace(message.outgoing, trace) for message in messages]))
 
+        answer = await with_headers(self._name, {}, send)
+        for error in errors_of(answer.batch.refused).values():
+            raise error
+        published = sent_of(self._name, answer.batch, len(messages))
+        for sent, count in zip(published, answer.subscriptions):
+            sent.subscriptions = count
+        return published
+
+    async def _store(self, batch: wire.EnqueueBatch) -> wire.PublishedBatch:
+        # Just trying `Publish` on an older cluster would let later messages overtake the refused one.
+        may_count = await self._caller.known_level() != UNCOUNTED_LEVEL
+        if may_count and (answer := await unless_too_old(self._caller, "publish", partial(self._caller.call, wire.Publish(batch)))):
+            return answer
         try:
-            answer = await with_headers(self._name, {}, send)
+            return wire.PublishedBatch(await self._caller.call(batch._replace(if_queue="Declared")), ())
         except NoSuchQueue as refusal:
             raise NoSuchQueue(f"there is no topic '{self._name}': declare it first") from refusal
-        for error in errors_of(answer.refused).values():
-            raise error
-        return sent_of(self._name, answer, len(messages))
 
     async def subscribe(self, queue: str, *filters: str, lease: Duration = 0, temporary: bool = False) -> bool:
         """Gives a queue the messages that are published from now on, or replaces its subscription. Returns whether that is new.
 
         filters: The queue gets the messages whose routing key matches any of these, or all if there are none. The word `*` matches one word,
-            and `#` any number of words.
+            and `#` any number of words. A filter that seems to have another system's syntax is logged as a warning.
         lease: The subscription ends unless this call is repeated within this time; 0 for never.
         temporary: The messages of the queue are removed when the subscription ends. Its name has to begin with `TOPIC.listener-`.
         """
@@ -117,6 +159,7 @@ class Topic:
         # which must not depend on another group, so it skips the check.
         if not lease and await self._is_known_topic(queue):
             raise InvalidArgument(f"'{queue}' is a topic, and only queues can subscribe: name a queue")
+        _warn_of_syntax(self._name, filters)
         return (await self._caller.call(wire.SubscribeQueue(self._name, queue, filters, ms(lease), temporary))).made
 
     async def _is_known_topic(self, name: str) -> bool:
@@ -136,11 +179,17 @@ class Topic:
 
     def listen(self, *filters: str) -> Listener:
         """A subscription of this process, for `async with`. The filters are those of `subscribe`."""
+        _warn_of_syntax(self._name, filters)
         return Listener(self._caller, self._name, filters)
 
-    async def show(self) -> wire.TopicShown:
-        """The topic's summary in `line`, and its `subscriptions`, each with its `queue`, `filters`, `backlog` and `error`."""
-        return await self._caller.call(wire.ShowTopic(self._name))
+    async def show(self) -> TopicStatus:
+        """The topic's summary, subscriptions and settings."""
+        described = await unless_too_old(self._caller, "describe topic", partial(self._caller.call, wire.DescribeTopic(self._name)))
+        if described is None:
+            return TopicStatus(*await self._caller.call(wire.ShowTopic(self._name)))
+        status = TopicStatus(*described.shown)
+        status.refuse_unrouted, status.adopted = described.refuse_unrouted, described.adopted
+        return status
 
     async def delete(self) -> bool:
         """Removes the topic with its subscriptions and its backlog, and returns whether it existed. A queue of this name stays."""
@@ -150,6 +199,20 @@ class Topic:
             return False
         await manage.delete(self._caller, self._name)
         return True
+
+
+def _warn_of_syntax(topic: str, filters: Sequence[str]) -> None:
+    for text in filters:
+        # The node refuses a filter that is no text.
+        advice = [advice for signs, advice in FOREIGN_SYNTAX.items() if isinstance(text, str) and re.search(signs, text)]
+        if advice:
+            _warn_once(f"topic '{topic}': the filter '{text}' seems to have another system's syntax, which counts as plain text: {advice[0]}")
+
+
+@lru_cache(maxsize=1000)
+def _warn_once(warning: str) -> None:
+    """A subscription with a lease is repeated all the time."""
+    LOG.warning("%s", warning)
 
 
 def _with_trace(message: Outgoing, trace: Sequence[wire.Header]) -> wire.BatchMessage:

@@ -182,6 +182,16 @@ TOPIC_FILTERS_MAX = 16
 TOPIC_FILTERS_BYTES_MAX = 1_024
 # Messages that wait in a topic for its queues, unless it has a messages_max; above it QueueFull.
 TOPIC_BACKLOG_DEFAULT = 1_000_000
+# Messages of an undeclared queue that a new topic of its name adopts; above it TooLarge.
+TOPIC_ADOPTED_MAX = 100_000
+# Milliseconds after its first subscription for which a topic gives its adopted messages to further ones.
+TOPIC_ADOPTED_MS = 600_000
+# Ready messages in the queue of a listener, which then takes no more.
+LISTENER_BEHIND_MAX = 100_000
+# The same for their bytes.
+LISTENER_BEHIND_BYTES_MAX = 268_435_456
+# A listener whose queue takes no more loses its subscription once a message has waited there for so many milliseconds.
+LISTENER_LATE_MS = 2_000
 # Bytes of a published message's routing key, and of a filter; above it TooLarge.
 ROUTING_KEY_BYTES_MAX = 255
 # Milliseconds for which a queue shows its last refusal or loss of each kind.
@@ -1964,7 +1974,7 @@ class FurtherCause(NamedTuple):
     """A cause in words. Later versions add kinds.
 
     kind: Rate, Held, InFlightMax, Snoozed, Join, Deleting, Moving, Schedule, DeadMessages, Priority, Turn, GaveWay,
-        Failing, Looping, Retrying, Suspect, Declined, Steps, Topic or Loss.
+        Failing, Looping, Retrying, Suspect, Declined, Steps, Topic, Feed or Loss.
     sentence: The sentence for people to read.
     ends_in_ms: Milliseconds until the cause ends; 0 if no time ends it.
     """
@@ -4291,9 +4301,12 @@ class DeclareTopic(NamedTuple):
     """Creates a topic, unless it exists. Topics and queues share their names. Needs feature level 5.
 
     topic: Name of the topic.
+    refuse_unrouted: Whether the topic refuses a message that matches no subscription, instead of dropping it. Nil keeps
+        the setting, which is false at first. Needs feature level 6.
     """
 
     topic: str
+    refuse_unrouted: bool | None = None
 
     def answer(self, raw: object) -> TopicDeclared:
         """Reads the answer to this command."""
@@ -4594,6 +4607,104 @@ class StepHistory(NamedTuple):
     blocks_key: bool
     steps: Sequence[StepEntry]
     wait_ms: int
+
+
+class Publish(NamedTuple):
+    """An EnqueueBatch that only a topic takes, and that tells how many queues get each message. Needs feature level 6.
+
+    batch: The messages, with the topic as their queue.
+    """
+
+    batch: EnqueueBatch
+
+    def answer(self, raw: object) -> PublishedBatch:
+        """Reads the answer to this command."""
+        answer: PublishedBatch = READERS[PublishedBatch](raw)
+        return answer
+
+
+class PublishedBatch(NamedTuple):
+    """Answer to Publish.
+
+    batch: The ids in the topic.
+    subscriptions: For each message, the number of subscriptions that match its routing key. With 0, nobody gets it. For
+        a duplicate, these are the subscriptions of now.
+    """
+
+    batch: EnqueuedBatch
+    subscriptions: Sequence[int]
+
+
+class DescribeTopic(NamedTuple):
+    """A ShowTopic that also tells the topic's settings. Needs feature level 6.
+
+    topic: Name of the topic.
+    """
+
+    topic: str
+
+    def answer(self, raw: object) -> TopicDescribed:
+        """Reads the answer to this command."""
+        answer: TopicDescribed = READERS[TopicDescribed](raw)
+        return answer
+
+
+class TopicDescribed(NamedTuple):
+    """Answer to DescribeTopic.
+
+    shown: The topic and its subscriptions.
+    refuse_unrouted: As in DeclareTopic.refuse_unrouted.
+    adopted: The messages from before its declaration that it keeps for new subscriptions.
+    """
+
+    shown: TopicShown
+    refuse_unrouted: bool
+    adopted: int
+
+
+class ListFeeds(NamedTuple):
+    """Lists the topics, queues and schedules of a group that send messages to one queue. Needs feature level 6.
+
+    group: The group.
+    queue: The queue that they feed.
+    dead_to: Its Profile.dead_to, by which a group finds a move of dead letters back to it.
+    """
+
+    group: int
+    queue: str
+    dead_to: str = ""
+
+    def answer(self, raw: object) -> Feeds:
+        """Reads the answer to this command."""
+        answer: Feeds = READERS[Feeds](raw)
+        return answer
+
+
+class Feed(NamedTuple):
+    """A source of a queue's messages.
+
+    kind: topic, dead_letters, move or schedule. Later versions add kinds.
+    name: The name of the topic, the queue or the schedule; empty if the client may not look at it.
+    waiting: The messages that wait there for the queue. A move back to several queues counts the messages for all of
+        them.
+    error: Why they do not arrive; empty if nothing holds them up.
+    """
+
+    kind: str
+    name: str
+    waiting: int
+    error: str
+
+
+class Feeds(NamedTuple):
+    """Answer to ListFeeds.
+
+    feeds: At most CAUSES_MAX, those with the most waiting messages first.
+    more: Whether there may be others.
+    """
+
+    feeds: Sequence[Feed]
+    more: bool
 
 
 class Acquire(NamedTuple):
@@ -5959,6 +6070,62 @@ class LeaveProgress(NamedTuple):
     bytes: int
 
 
+class WatchPrefix(NamedTuple):
+    """Waits until a key with a prefix appears, disappears or gets another version. The node checks twice a second.
+    Below feature level 6 it compares only the names.
+
+    prefix: The common start of the keys, of at most KEY_BYTES_MAX bytes.
+    seen: The PrefixWatched.state that the client knows, from any node. Nil gets the keys at once.
+    wait_ms: The longest wait in milliseconds, up to WAIT_MS_MAX. The wait ends before the deadline.
+    """
+
+    prefix: str
+    seen: int | None = None
+    wait_ms: int = 0
+
+    def answer(self, raw: object) -> PrefixWatched:
+        """Reads the answer to this command."""
+        answer: PrefixWatched = READERS[PrefixWatched](raw)
+        return answer
+
+
+class PrefixWatched(NamedTuple):
+    """Answer to WatchPrefix.
+
+    keys: All keys with the prefix, in order. Empty if state is the one that was seen.
+    state: A hash of the keys and their versions.
+    """
+
+    keys: Sequence[str]
+    state: int
+
+
+class ReadVersions(NamedTuple):
+    """A step of WatchPrefix, which the node takes by itself. Reads the versions of keys of one group from its main
+    memory, and takes no key from its owner. Needs feature level 6.
+
+    group: The group.
+    keys: 1 to MULTI_MAX.
+    """
+
+    group: int
+    keys: Sequence[str]
+
+    def answer(self, raw: object) -> VersionsRead:
+        """Reads the answer to this command."""
+        answer: VersionsRead = READERS[VersionsRead](raw)
+        return answer
+
+
+class VersionsRead(NamedTuple):
+    """Answer to ReadVersions.
+
+    versions: One for each key; nil if main memory has no value, or leaves the key to Redis.
+    """
+
+    versions: Sequence[Version | None]
+
+
 class Pushed(NamedTuple):
     """Deliveries of a subscription, each hidden from others for its visibility timeout from now on, or its end.
 
@@ -6237,7 +6404,7 @@ READERS[JobBrief] = struct(JobBrief, case, case)
 READERS[JobsShown] = struct(JobsShown, listed(READERS[JobBrief]))
 READERS[StartMoveBySource] = struct(StartMoveBySource, READERS[StartMove], text, optional(text))
 READERS[MoveBySourceStarted] = struct(MoveBySourceStarted, integer)
-READERS[DeclareTopic] = struct(DeclareTopic, text)
+READERS[DeclareTopic] = struct(DeclareTopic, text, optional(boolean))
 READERS[TopicDeclared] = struct(TopicDeclared, boolean)
 READERS[SubscribeQueue] = struct(SubscribeQueue, text, text, listed(text), integer, boolean)
 READERS[QueueSubscribed] = struct(QueueSubscribed, boolean)
@@ -6257,6 +6424,13 @@ READERS[StepFailure] = struct(StepFailure, text, text, integer, integer, case)
 READERS[StepName] = struct(StepName, case, text)
 READERS[StepEntry] = struct(StepEntry, READERS[StepLine], integer, boolean, boolean, boolean)
 READERS[StepHistory] = struct(StepHistory, text, boolean, listed(READERS[StepEntry]), integer)
+READERS[Publish] = struct(Publish, READERS[EnqueueBatch])
+READERS[PublishedBatch] = struct(PublishedBatch, READERS[EnqueuedBatch], listed(integer))
+READERS[DescribeTopic] = struct(DescribeTopic, text)
+READERS[TopicDescribed] = struct(TopicDescribed, READERS[TopicShown], boolean, integer)
+READERS[ListFeeds] = struct(ListFeeds, integer, text, text)
+READERS[Feed] = struct(Feed, text, text, integer, text)
+READERS[Feeds] = struct(Feeds, listed(READERS[Feed]), boolean)
 READERS[Acquire] = struct(Acquire, text, text, integer, case, integer, listed(text), integer, boolean, integer, data)
 READERS[Previous] = struct(Previous, text, case, text, integer, data)
 READERS[Granted] = struct(Granted, integer, integer, integer, listed(READERS[Previous]))
@@ -6347,6 +6521,10 @@ READERS[OwnersAway] = struct(OwnersAway, listed(READERS[OwnerAway]))
 READERS[ReleaseKeys] = struct(ReleaseKeys, integer, text, integer)
 READERS[LeaveRedis] = struct(LeaveRedis, integer, case)
 READERS[LeaveProgress] = struct(LeaveProgress, boolean, integer, integer)
+READERS[WatchPrefix] = struct(WatchPrefix, text, optional(integer), integer)
+READERS[PrefixWatched] = struct(PrefixWatched, listed(text), integer)
+READERS[ReadVersions] = struct(ReadVersions, integer, listed(text))
+READERS[VersionsRead] = struct(VersionsRead, listed(optional(READERS[Version])))
 READERS[Pushed] = struct(Pushed, integer, listed(READERS[Delivery]), optional(READERS[Error]))
 READERS[CopiesGone] = struct(CopiesGone, integer, integer, listed(text))
 
@@ -6448,6 +6626,9 @@ COMMANDS: dict[type, Command] = {
     ListTopics: Command(0x0257, "ListTopics", "queue", "Freely"),
     ListLosses: Command(0x0258, "ListLosses", "queue", "Freely"),
     UpdateSteps: Command(0x0259, "UpdateSteps", "queue", "InSession"),
+    Publish: Command(0x025a, "Publish", "queue", "InSession"),
+    DescribeTopic: Command(0x025b, "DescribeTopic", "queue", "Freely"),
+    ListFeeds: Command(0x025c, "ListFeeds", "queue", "Freely"),
     Acquire: Command(0x0301, "Acquire", "lock", "InSession"),
     Release: Command(0x0302, "Release", "lock", "InSession"),
     Renew: Command(0x0303, "Renew", "lock", "InSession"),
@@ -6495,4 +6676,6 @@ COMMANDS: dict[type, Command] = {
     ListOwnersAway: Command(0x041a, "ListOwnersAway", "cache", "Freely"),
     ReleaseKeys: Command(0x041b, "ReleaseKeys", "cache", "Freely"),
     LeaveRedis: Command(0x041c, "LeaveRedis", "cache", "Freely"),
+    WatchPrefix: Command(0x041d, "WatchPrefix", "cache", "Freely"),
+    ReadVersions: Command(0x041e, "ReadVersions", "cache", "Freely"),
 }

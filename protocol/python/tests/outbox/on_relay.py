@@ -217,6 +217,27 @@ class Obstacles(WithRelay):
         await self.emptied()
         self.assertEqual(await self.finish(), [0])
 
+    async def test_an_event_that_its_topic_refuses_as_unrouted_is_parked(self) -> None:
+        topic = self.t.topic("events")
+        await topic.declare(refuse_unrouted=True)
+        await topic.subscribe("q", "paid")
+        for routing_key in ("payed", "paid"):
+            self.write("events", routing_key, {"key": "k", "headers": {"trine:routing_key": routing_key}})
+        self.start()
+        await self.emptied()
+        self.assertEqual(self.rows(), ["payed"])
+        self.assertIn("subscription", self.column("SELECT error FROM trine_outbox")[0])
+        await topic.subscribe("q")
+        self.db.execute("UPDATE trine_outbox SET error = NULL")
+        await self.emptied()
+        arrived: list[str] = []
+        while len(arrived) < 2:
+            job = await self.t.queue("q").get(wait=60)
+            assert job
+            arrived.append(job.headers["trine:routing_key"])
+            await job.ack()
+        self.assertEqual(arrived, ["paid", "payed"])
+
     async def test_a_queue_that_takes_nothing_blocks_no_other_and_parks_nothing(self) -> None:
         await self.t.queue("full").declare(messages_max=1)
         await self.t.queue("full").send({"args": ["filler"]})

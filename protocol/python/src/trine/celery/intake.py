@@ -31,7 +31,7 @@ from ..clock import lease_time
 from ..errors import NoSuchQueue, Refused, TrineError
 from ..jobs.partitions import Partitions
 from ..jobs.queue import Taker
-from ..listener import Gap
+from ..listener import Gap, Listener
 from ..portal import PORTAL
 from ..topics import Topic
 from .broker import Broker
@@ -308,7 +308,8 @@ class Intake:
         while True:
             try:
                 await _ensure_declared(topic)
-                async with topic.listen(*filters) as listener:
+                # `topic.listen` would warn of some characters, which are plain text in AMQP too.
+                async with Listener(self._broker.caller, topic.name, filters) as listener:
                     if not subscribed.done():
                         subscribed.set_result(None)
                     async for message in listener:

@@ -8,7 +8,6 @@ flight.
 from __future__ import annotations
 
 from .. import wire
-from ..hold import ms
 from ..listener import POLL_S, Listener, TopicMessage
 
 # A lost answer delays messages by this time.
@@ -28,9 +27,7 @@ class OrderedListener(Listener):
         had_gap = False
         while True:
             await self._emptied.wait()
-            wait_s = HELD_POLL_S if held else POLL_S
-            dequeue = wire.Dequeue(self.queue, VISIBILITY_MS, wire.BATCH_MAX, ms(wait_s))
-            deliveries = (await self._call_through_outage(dequeue, wait_s)).deliveries
+            deliveries = await self._take(VISIBILITY_MS, HELD_POLL_S if held else POLL_S)
             held.update((each.id, each.body) for each in deliveries if each.deliveries == 1 or each.id > newest)
             # Any further message in flight is from a lost answer, and may be older than these.
             has_gap = bool(held) and await self._in_flight() != len(deliveries)

@@ -174,7 +174,7 @@ class Router:
         try:
             async for message in listener:
                 if isinstance(message, Gap):
-                    LOG.warning("this process was cut off from '%s', and its consumers may have missed messages", message.topic)
+                    LOG.warning("this process was cut off from '%s' or fell behind, and its consumers may have missed messages", message.topic)
                     continue
                 try:
                     known_fields = msgpack.unpackb(message.body)[: len(Event._fields)]

@@ -37,11 +37,13 @@ class Sent(wire.Enqueued):
     queue: The queue, or the partition of it.
     running: Whether the holder of its unique key is running, and so may have read its data before this `send`.
     replaced: The id of the job that it has replaced; 0 for none.
+    subscriptions: After `Topic.publish`, the number of queues that get it; with 0 it is dropped. None below feature level 6, and after a `send`.
     """
 
     queue: str
     running: bool = False
     replaced: int = 0
+    subscriptions: int | None = None
 
 
 def sent_to(queue: str, enqueued: wire.Enqueued) -> Sent:
