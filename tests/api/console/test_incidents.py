@@ -89,6 +89,42 @@ class Incidents(Browsing):
         self.confirm("now 1 message", "Unsubscribe")
         expect(self.main).to_contain_text("No subscriptions")
 
+    def test_a_topic_and_the_queue_that_it_feeds(self) -> None:
+        warnings = self.page.locator(".toast.warning")
+        self.node("queue/send", queue="sales", body={"text": "early"})
+        self.node("topic/declare", topic="sales")
+        self.addCleanup(self.node, "queue/delete", queue="ledger")
+        self.addCleanup(self.node, "topic/delete", topic="sales")
+        self.open("topics/sales")
+        expect(self.main).to_contain_text("kept for new subscriptions1")
+        self.button("Subscribe a queue").click()
+        self.dialog.get_by_label("Queue", exact=True).fill("ledger")
+        self.dialog.get_by_label("Filters").fill("paid\norder.>")
+        self.confirm("from now on", "Subscribe")
+        expect(warnings.last).to_contain_text("another system's syntax")
+        self.button("Publish").click()
+        self.confirm("gets a copy", "Publish")
+        expect(warnings.last).to_contain_text("nobody gets it")
+        self.node("topic/declare", topic="sales", refuse_unrouted=True)
+        expect(self.main).to_contain_text("no subscriptionis refused")
+
+        self.open("queues/sales")
+        self.button("Change the policy").click()
+        expect(self.dialog.locator(".field")).to_have_count(5)
+        self.dialog.get_by_label("Most messages").fill("100")
+        self.confirm("policy of sales", "Save")
+
+        self.node("queue/declare", queue="ledger", policy={"messages_max": 1})
+        self.node("topic/publish-batch", topic="sales", messages=[{"routing_key": "paid", "body": {"text": ""}}] * 3)
+        self.open("queues/ledger")
+        expect(self.rows("Fed by")).to_have_text(re.compile("^sales.*2$"))
+        self.assert_sound()
+        self.button("Pause").click()
+        self.confirm("Pause ledger?", "Pause")
+        expect(warnings.last).to_contain_text("go on arriving")
+        self.button("Purge").click()
+        self.confirm("More messages will still arrive", "Purge")
+
     def test_buried_jobs_go_back_to_one_source(self) -> None:
         self.node("queue/declare", queue="parked")
         for queue in ["mail", "pay"]:

@@ -4,6 +4,8 @@
 type Props = Record<string, any>;
 type Tree = { tag: string; props: Props; children: Child[] };
 type Child = Tree | string | number | boolean | null | undefined | Child[];
+/** What an action has done. */
+type Done = string | { text: string; warning?: string };
 
 type Figures = Record<string, number | undefined>;
 type Sample = { atMs: number; figures: Figures };
@@ -50,7 +52,15 @@ type State = "ready" | "in_flight" | "scheduled" | "retrying" | "dead";
 type Traffic = { sent: number; acknowledged: number; failed: number };
 type Counts = Record<Exclude<State, "scheduled"> | "delayed", number> &
   Traffic & { bytes: number; oldest_ready_ms: number; waiting: number };
-type QueueLine = Counts & { queue: string; declared: boolean; flow: string; failing?: Failing; looping?: Looping; paused_ms?: number };
+type QueueLine = Counts & {
+  queue: string;
+  kind: "queue" | "topic";
+  declared: boolean;
+  flow: string;
+  failing?: Failing;
+  looping?: Looping;
+  paused_ms?: number;
+};
 type Failing = { failed: number; attempts: number; for_ms: number; reason: string };
 type Looping = { id: number; attempts: number; for_ms: number; reason: string };
 type Move = {
@@ -64,7 +74,14 @@ type Move = {
   trouble?: string;
 };
 type Profile = { attributes: Record<string, string>; dead_to?: string; trouble?: string; moves: Move[] };
-type Queue = QueueLine & { policy?: Record<string, any>; limits?: Record<string, any>; profile?: Profile };
+type Feed = { kind: string; name?: string; waiting: number; error?: string; sentence: string };
+type Queue = QueueLine & {
+  feeds?: Feed[];
+  more_feeds?: boolean;
+  policy?: Record<string, any>;
+  limits?: Record<string, any>;
+  profile?: Profile;
+};
 type Ranking = Page<QueueLine> & { total: number; sums: Counts };
 type Cause = { queue: string; name: string; sentence: string };
 type QueueTraffic = { since_ms: number; now_ms: number; every_ms: number; samples: (Traffic & { at_ms: number })[] };
@@ -137,7 +154,7 @@ type Subscription = {
   backlog: number;
   error?: string;
 };
-type Topic = TopicLine & { subscriptions: Subscription[] };
+type Topic = TopicLine & { subscriptions: Subscription[]; refuse_unrouted: boolean; adopted: number };
 
 type Schedule = {
   schedule: string;
@@ -218,7 +235,7 @@ type Answers = {
   "queue/run": unknown;
   "queue/signal": { duplicate: boolean; late: boolean };
   "queue/cancel": unknown;
-  "queue/set-flow": unknown;
+  "queue/set-flow": { warning?: string };
   "queue/amend": unknown;
   "queue/remove": Changed;
   "queue/retry": Changed;
@@ -229,8 +246,8 @@ type Answers = {
   "topic/list": Page<TopicLine>;
   "topic/show": Topic;
   "topic/declare": unknown;
-  "topic/publish": { id: number };
-  "topic/subscribe": { made: boolean };
+  "topic/publish": { id: number; subscriptions?: number };
+  "topic/subscribe": { made: boolean; warning?: string };
   "topic/unsubscribe": { dropped: number };
   "schedule/list": Page<Schedule, { schedule: string; queue: string }>;
   "schedule/show": Schedule & { message: Content; upcoming: { at_ms: number }[]; catch_up?: string; skip_if_unfinished?: boolean };

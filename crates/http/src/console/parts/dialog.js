@@ -23,23 +23,27 @@ function showToasts(all) {
   patch(toasts, all);
 }
 
-/** @param {"good" | "bad"} tone @param {string} text */
+/** @param {"good" | "warning" | "bad"} tone @param {string} text */
 function toast(tone, text) {
   const own = h("div.toast", { key: nextKey++, class: tone }, icon(tone), h("span", text));
   showToasts([...shownToasts.slice(-2), own]);
-  setTimeout(() => showToasts(shownToasts.filter((other) => other !== own)), tone === "bad" ? 2 * TOAST_MS : TOAST_MS);
+  setTimeout(() => showToasts(shownToasts.filter((other) => other !== own)), tone === "good" ? TOAST_MS : 2 * TOAST_MS);
+}
+
+/** @param {Done} done */
+function report(done) {
+  const { text, warning = "" } = typeof done === "string" ? { text: done } : done;
+  if (warning) toast("warning", `${text} ${sentence(warning)}`);
+  else if (text) toast("good", text);
 }
 
 /**
  * Does what destroys nothing, and shows the result.
- * @param {() => Promise<string>} action Returns what it has done: nothing if it asks first.
+ * @param {() => Promise<Done>} action Returns what it has done: nothing if it asks first.
  */
 export function act(action) {
   action()
-    .then(
-      (text) => text && toast("good", text),
-      (error) => toast("bad", sentence(error.message)),
-    )
+    .then(report, (error) => toast("bad", sentence(error.message)))
     .finally(refresh);
 }
 
@@ -51,7 +55,7 @@ export const field = (label, control, hint) => h("label.field", h("span", label)
 /**
  * Asks before an action. An error leaves the question open.
  * @param {{ title: string, text: Child, fields?: Child, verb: string, destroys?: boolean }} question
- * @param {(values: Record<string, string>) => Promise<string>} action Gets the fields by name, and returns what it has done: nothing if it asks again.
+ * @param {(values: Record<string, string>) => Promise<Done>} action Gets the fields by name, and returns what it has done: nothing if it asks again.
  */
 export function ask({ title, text, fields, verb, destroys }, action) {
   const key = nextKey++;
@@ -82,7 +86,7 @@ export function ask({ title, text, fields, verb, destroys }, action) {
     draw(true);
     try {
       const done = await action(/** @type {Record<string, string>} */ (Object.fromEntries(new FormData(form))));
-      if (done) toast("good", done);
+      report(done);
       if (isOpen()) closeDialog();
     } catch (error) {
       const { message } = /** @type {Error} */ (error);

@@ -5,7 +5,7 @@
 // to make it dead. A job is half done if it has begun its steps.
 
 import { h } from "../lib/dom.js";
-import { count, counted } from "../lib/format.js";
+import { count, counted, sentence } from "../lib/format.js";
 import { STATE_NAMES, STATES } from "../lib/queues.js";
 import { changeAll, countAll, countHalfDone, selectionsOf } from "../lib/search.js";
 import { notice } from "../parts/basics.js";
@@ -67,8 +67,14 @@ async function bury(named, selections) {
   return `Buried ${counted(buried, "message")}.${spared(named, buried, "had changed or left meanwhile")}`;
 }
 
-/** @param {string} queue @param {string} shown The state that the question begins with. */
-export function purge(queue, shown) {
+/** @param {Feed[]} feeds */
+function underWayWarning(feeds) {
+  const sentences = feeds.filter(({ waiting }) => waiting > 0).map((feed) => sentence(feed.sentence));
+  return sentences.length > 0 && notice("warning", "More messages will still arrive. ", h("span.muted", sentences.join(" ")));
+}
+
+/** @param {Queue} data @param {string} shown The state that the question begins with. */
+export function purge({ queue, feeds = [] }, shown) {
   // `undefined` stands for all states together.
   const states = [...STATE_NAMES, undefined];
   askAfter(
@@ -84,7 +90,11 @@ export function purge(queue, shown) {
         {
           title: `Purge ${queue}?`,
           text: `This removes the messages for good. ${ONLY_THESE} So do the queue and its policy.`,
-          fields: [field("Remove", h("select", { name: "state" }, options)), halfDoneWarning(counts.at(-1)?.halfDone, " of this queue")],
+          fields: [
+            field("Remove", h("select", { name: "state" }, options)),
+            halfDoneWarning(counts.at(-1)?.halfDone, " of this queue"),
+            underWayWarning(feeds),
+          ],
           verb: "Purge",
           destroys: true,
         },

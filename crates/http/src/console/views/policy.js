@@ -165,6 +165,12 @@ const SETTINGS = [
   ["weights", "Weights of tenants", WEIGHTS],
 ];
 
+/** A topic refuses all other settings. */
+const OF_TOPICS = ["messages_max", "bytes_max", "age_ms_max", "overflow", "dedup_window_ms"];
+
+/** @param {Queue} shown */
+const settingsFor = ({ kind }) => SETTINGS.filter(([name]) => kind !== "topic" || OF_TOPICS.includes(name));
+
 /**
  * The defaults that the card shows although a node leaves them out of its answer, because they matter to every queue.
  * @type {Record<string, string>}
@@ -221,7 +227,7 @@ async function amend(queue, settings) {
 function edit(shown) {
   const { queue, declared } = shown;
   const before = settingsOf(shown);
-  const fields = SETTINGS.map(([name, title, { write, control }, placeholder]) => {
+  const fields = settingsFor(shown).map(([name, title, { write, control }, placeholder]) => {
     const texts = write(before[name]);
     const props = texts.map((value, index) => ({ name: `${name} ${index}`, value, placeholder, autocomplete: "off", spellcheck: "false" }));
     return field(title, control?.(props, texts) ?? h("input", props[0]));
@@ -234,7 +240,7 @@ function edit(shown) {
       verb: "Save",
     },
     async (values) => {
-      const changes = SETTINGS.flatMap(([name, title, { write, read }]) => {
+      const changes = settingsFor(shown).flatMap(([name, title, { write, read }]) => {
         const old = write(before[name]);
         const texts = old.map((_, index) => values[`${name} ${index}`]);
         try {
@@ -265,8 +271,9 @@ export function policy(state) {
     loaded(state, (shown) => {
       const values = settingsOf(shown);
       return [
-        facts(SETTINGS.map(([name, title, { show }]) => [title, values[name] === undefined ? USUAL[name] : show(values[name])])),
+        facts(settingsFor(shown).map(([name, title, { show }]) => [title, values[name] === undefined ? USUAL[name] : show(values[name])])),
         !shown.declared && h("p.remark", "The queue is not declared, so these are the defaults."),
+        shown.kind === "topic" && h("p.remark", "Attempts, rates and dead letters are settings of each subscribed queue."),
         !!values.max_deliveries && h("p.remark", "A message may bring its own limit of attempts."),
       ];
     }),

@@ -2,6 +2,7 @@
 
 import { call } from "../lib/api.js";
 import { h } from "../lib/dom.js";
+import { live } from "../lib/live.js";
 import { partitionName } from "../lib/queues.js";
 import { may } from "../lib/session.js";
 import { button } from "../parts/basics.js";
@@ -35,18 +36,18 @@ export function sendTest(queue) {
   );
 }
 
-/** @param {string} queue @param {"open" | "paused"} flow */
-export function setFlow(queue, flow) {
+/** @param {Queue} shown @param {"open" | "paused"} flow */
+export function setFlow({ queue, kind }, flow) {
   const change = async () => {
-    await call("queue/set-flow", { queue, flow });
-    return flow === "open" ? `Resumed ${queue}.` : `Paused ${queue}.`;
+    const { warning } = await call("queue/set-flow", { queue, flow });
+    return { text: flow === "open" ? `Resumed ${queue}.` : `Paused ${queue}.`, warning };
   };
   if (flow === "open") act(change);
   else
     ask(
       {
         title: `Pause ${queue}?`,
-        text: "Consumers get no further messages until you resume it. The queue still accepts new ones.",
+        text: `${kind === "topic" ? "Its queues" : "Consumers"} get no further messages until you resume it. It still accepts new ones.`,
         verb: "Pause",
       },
       change,
@@ -56,6 +57,7 @@ export function setFlow(queue, flow) {
 /** @param {string} queue @param {number} id @param {Job} job */
 export function signalButton(queue, id, job) {
   if (!may("queue:send", queue) || !(job.steps?.length || job.content?.task)) return null;
+  if (may("queue:look", queue) && live("queue/show", { queue }, { everyMs: 15_000 }).data?.kind === "topic") return null;
   const awaited = openWaits(job).filter(({ kind }) => kind === "wait");
   const nameProps = { name: "name", required: true, list: "signals", spellcheck: "false", autocapitalize: "off" };
   const question = {

@@ -22,7 +22,7 @@ import { lossesOf, lossNotices } from "./losses.js";
 import { messages, searchField } from "./messages.js";
 import { policy } from "./policy.js";
 import { sendTest, setFlow } from "./queue-actions.js";
-import { topicNames } from "./topics.js";
+import { publish } from "./topics.js";
 
 /** The causes that stop a queue until somebody acts. */
 const STUCK = ["NoQuorum", "Paused", "Draining", "LimitReached", "NobodyAsks"];
@@ -31,6 +31,11 @@ const USUAL = ["NobodyAsks", "NothingReady", "Next", "Retrying"];
 /** The causes that have a tile or a notice of their own. */
 const SHOWN_ELSEWHERE = ["DeadMessages", "Failing", "Looping", "Loss"];
 const CAUSES_MAX = 6;
+/**
+ * The list that has each kind of feed.
+ * @type {Record<string, string>}
+ */
+const FEED_LISTS = { topic: "topics", dead_letters: "queues", move: "queues" };
 
 /** @param {string} queue */
 export function queueView(queue) {
@@ -45,7 +50,7 @@ export function queueView(queue) {
   const isUpgraded = !needsUpgrade(lastHour.error);
   const series = traffic(lastHour.data);
   const sources = (may("queue:look", whole) && sourcesOf(queue).data?.queues) || [];
-  const isTopic = topicNames(queue).includes(queue);
+  const isTopic = data?.kind === "topic";
   const { query } = here();
   const showsFinished = isUpgraded && query.state === "finished";
   const state = showsFinished ? undefined : (STATE_NAMES.find((name) => name === query.state) ?? "ready");
@@ -85,6 +90,7 @@ export function queueView(queue) {
         "div.stack",
         isUpgraded && chart("Traffic", ["per second", spans(series)], series, TRAFFIC, short),
         !isTopic && consumers(queue),
+        data && feedsCard(data),
         policy(shown),
         attributes(data?.profile),
       ),
@@ -151,14 +157,16 @@ function tiles(queue, data, lastHour, current) {
 }
 
 /** @param {Queue} data @param {State | false} state The state that a purge suggests. False hides the purge, before an upgrade. */
-function actions({ queue, flow }, state) {
+function actions(data, state) {
+  const { queue, kind, flow } = data;
   return [
-    may("queue:send", queue) && button("Send a test message", "send", () => sendTest(queue)),
+    may("queue:send", queue) &&
+      (kind === "topic" ? button("Publish", "send", () => publish(queue)) : button("Send a test message", "send", () => sendTest(queue))),
     may("queue:manage", queue) && [
       flow === "open"
-        ? button("Pause", "pause", () => setFlow(queue, "paused"))
-        : button("Resume", "play", () => setFlow(queue, "open"), "primary"),
-      state && button("Purge", "remove", () => purge(queue, state), "danger"),
+        ? button("Pause", "pause", () => setFlow(data, "paused"))
+        : button("Resume", "play", () => setFlow(data, "open"), "primary"),
+      state && button("Purge", "remove", () => purge(data, state), "danger"),
     ],
   ];
 }
@@ -252,6 +260,33 @@ function consumers(queue) {
       1,
     ),
   );
+}
+
+/** @param {Queue} data */
+function feedsCard({ feeds = [], more_feeds, flow }) {
+  if (feeds.length === 0) return null;
+  /** @param {Feed} feed */
+  function source({ kind, name, error }) {
+    const title = name ? visible(name) : h("span.muted", "hidden from you");
+    const link = name && kind in FEED_LISTS && h("a.row", { href: href([FEED_LISTS[kind], name]) }, title);
+    return [
+      h("span.named", link || title, badge(kind.replaceAll("_", " "))),
+      error && h("small.failure", { title: error }, sentence(error)),
+    ];
+  }
+  return card("Fed by", null, [
+    table(
+      "Fed by",
+      [
+        { title: "Source", class: "main fills", cell: source },
+        { title: "Waiting", class: "number", cell: (feed) => figure(feed.waiting) },
+      ],
+      feeds,
+      (feed) => `${feed.kind} ${feed.name ?? feeds.indexOf(feed)}`,
+    ),
+    flow === "draining" && h("p.remark", "Messages wait at their source until the queue is open again."),
+    more_feeds && h("p.remark", "There may be more."),
+  ]);
 }
 
 /** @param {Profile} [profile] */

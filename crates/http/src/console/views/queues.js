@@ -10,7 +10,6 @@ import { may } from "../lib/session.js";
 import { badge, button, empty, figure, forbidden, heading, loaded } from "../parts/basics.js";
 import { filter, order, pager, table } from "../parts/table.js";
 import { sendTest } from "./queue-actions.js";
-import { topicNames } from "./topics.js";
 
 const PAGE = 50;
 
@@ -58,7 +57,7 @@ export function queuesView() {
           if (total === 0)
             return contains ? empty("search", "No queue matches", `No name contains “${contains}”. Case counts.`) : noQueues();
           return [
-            table("Queues", columns(state.samples, deadLetterQueues, topicNames()), items, (line) => line.queue),
+            table("Queues", columns(state.samples, deadLetterQueues), items, (line) => line.queue),
             pager(`${counted(total, "queue")} · ${bytes(sums.bytes)}`, next),
           ];
         },
@@ -79,8 +78,8 @@ function sample(now, before, seconds) {
   );
 }
 
-/** @param {Sample[]} samples @param {string[]} deadLetterQueues @param {string[]} topics @returns {import("../parts/table.js").Column<QueueLine>[]} */
-function columns(samples, deadLetterQueues, topics) {
+/** @param {Sample[]} samples @param {string[]} deadLetterQueues @returns {import("../parts/table.js").Column<QueueLine>[]} */
+function columns(samples, deadLetterQueues) {
   const perSecond = (/** @type {string} */ name) => {
     const value = samples.at(-1)?.figures[name];
     return h("span", { class: !value && "zero" }, value === undefined ? "–" : short(value));
@@ -89,12 +88,8 @@ function columns(samples, deadLetterQueues, topics) {
   const name = (line) =>
     h(
       "span.named",
-      h(
-        "a.row",
-        { href: topics.includes(line.queue) ? href(["topics", line.queue]) : queueHref(line), title: line.queue },
-        visible(line.queue),
-      ),
-      topics.includes(line.queue) && badge("topic"),
+      h("a.row", { href: line.kind === "topic" ? href(["topics", line.queue]) : queueHref(line), title: line.queue }, visible(line.queue)),
+      line.kind === "topic" && badge("topic"),
       line.flow !== "open" && badge(line.flow, "warning"),
       line.failing ? badge("failing", "bad") : line.looping && badge("looping", "bad"),
       deadLetterQueues.includes(line.queue) && badge("dead letters", "dead"),

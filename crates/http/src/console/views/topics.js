@@ -15,9 +15,6 @@ import { lossesOf, lossNotices } from "./losses.js";
 
 const PAGE = 50;
 
-/** The names of the first 1,000 topics with this prefix. A list of queues does not tell which of them are topics. */
-export const topicNames = (prefix = "") => live("topic/list", { prefix }, { everyMs: 15_000 }).data?.items.map(({ topic }) => topic) ?? [];
-
 /** @param {TopicLine} line */
 const badges = ({ blocked, backlog, backlog_max }) => [
   blocked > 0 && badge("blocked", "warning"),
@@ -83,19 +80,23 @@ export function topicView(topic) {
 }
 
 /** @param {Topic} shown */
-const backlogCard = ({ topic, backlog, backlog_max }) =>
+const backlogCard = ({ topic, backlog, backlog_max, refuse_unrouted, adopted }) =>
   card(
     "Backlog",
     h("a", { href: href(["queues", topic]) }, "Messages and limits"),
     facts([
       ["Messages that some queue has yet to get", count(backlog)],
       ["Publishers are refused at", count(backlog_max)],
+      ["A message that matches no subscription", refuse_unrouted ? "is refused" : "is dropped"],
+      ["Messages from before its declaration, kept for new subscriptions", adopted > 0 && count(adopted)],
     ]),
   );
 
 /** @param {Topic} shown */
-function subscriptionTable({ topic, subscriptions }) {
-  if (subscriptions.length === 0) return empty("topics", "No subscriptions", "The topic drops every message until a queue subscribes.");
+function subscriptionTable({ topic, subscriptions, refuse_unrouted }) {
+  const verb = refuse_unrouted ? "refuses" : "drops";
+  if (subscriptions.length === 0)
+    return empty("topics", "No subscriptions", `The topic ${verb} every new message until a queue subscribes.`);
   /** @param {Subscription} line */
   const name = ({ queue, temporary, error }) => [
     h(
@@ -135,14 +136,14 @@ function subscriptionTable({ topic, subscriptions }) {
 
 function declare() {
   const fields = field("Name", nameInput("topic", true));
-  ask({ title: "Declare a topic", text: "It needs a name that no queue has.", fields, verb: "Declare" }, async ({ topic }) => {
+  ask({ title: "Declare a topic", text: "It needs a name that no declared queue has.", fields, verb: "Declare" }, async ({ topic }) => {
     await call("topic/declare", { topic });
     return `Declared ${topic}.`;
   });
 }
 
 /** @param {string} topic */
-function publish(topic) {
+export function publish(topic) {
   ask(
     {
       title: `Publish a message to ${topic}`,
@@ -154,8 +155,9 @@ function publish(topic) {
       verb: "Publish",
     },
     async ({ routing_key, body }) => {
-      const { id } = await call("topic/publish", { topic, routing_key, body: { text: body } });
-      return `Published message ${id} to ${topic}.`;
+      const { id, subscriptions } = await call("topic/publish", { topic, routing_key, body: { text: body } });
+      const warning = subscriptions === 0 ? "no subscription matches its routing key, so nobody gets it" : undefined;
+      return { text: `Published message ${id} to ${topic}.`, warning };
     },
   );
 }
@@ -175,8 +177,8 @@ function subscribe(topic) {
     },
     async ({ queue, filters }) => {
       const lines = filters.split("\n").map((line) => line.trim());
-      const { made } = await call("topic/subscribe", { topic, queue, filters: lines.filter(Boolean) });
-      return made ? `Subscribed ${queue} to ${topic}.` : `Changed the subscription of ${queue}.`;
+      const { made, warning } = await call("topic/subscribe", { topic, queue, filters: lines.filter(Boolean) });
+      return { text: made ? `Subscribed ${queue} to ${topic}.` : `Changed the subscription of ${queue}.`, warning };
     },
   );
 }
