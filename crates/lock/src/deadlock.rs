@@ -19,7 +19,7 @@
 //!   [`super::stuck`].
 //!
 //! # Caveats
-//! - A client that neither holds a lock nor waits for another cannot close a cycle, and is not
+//! - A client that neither holds an awaited lock nor waits for another cannot close a cycle, and is not
 //!   searched for. For others the search takes time in proportion to the paths it follows.
 //! - A cycle across two groups is not detected. It ends when a lease expires.
 //! - A client that waits twice for the same semaphore, with another client between the two, is
@@ -38,6 +38,9 @@ use trine_protocol::{Error, ErrorCode};
 use super::client::{Client, STRANGER};
 use super::grant::{Grant, Lock, excludes};
 use super::state::State;
+
+/// For a client with more locks, looking at each could take longer than the search.
+const HELD_CHECKED_MAX: usize = 64;
 
 /// A cycle of clients, each of which waits for the next.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -87,12 +90,11 @@ impl State {
     /// The cycle that this waiter would close.
     pub(super) fn find_deadlock(&self, ticket: u64) -> Option<Cycle> {
         let client = self.waiters.get(ticket).client();
-        let holds_any = self
-            .by_client
-            .range((Arc::clone(&client.name), Arc::from(""))..)
-            .next()
-            .is_some_and(|(of, _)| *of == client.name);
-        if !holds_any && self.tickets_of(&client).nth(1).is_none() {
+        let following = self.by_client.range((Arc::clone(&client.name), Arc::from(""))..);
+        let mut held = following.take_while(|(of, _)| *of == client.name).map(|(_, name)| &self.locks[name]);
+        let is_awaited = held.by_ref().take(HELD_CHECKED_MAX).any(|lock| !lock.wait_queue.is_empty());
+        let may_block_others = is_awaited || held.next().is_some();
+        if !may_block_others && self.tickets_of(&client).nth(1).is_none() {
             return None;
         }
         let everybody = |_: &Client| true;

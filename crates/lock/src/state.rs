@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use trine_base::ids::At;
 use trine_base::ledger::{Fill, Identity, Ledger, Table, Usage};
-use trine_protocol::lock::{Acquire, Ending, Granted};
+use trine_protocol::lock::{Acquire, Ending, Granted, Mode};
 use trine_protocol::{Error, ErrorCode};
 
 use super::fence::KeptFence;
@@ -241,12 +241,16 @@ impl State {
     /// client, which may hold several permits.
     pub(super) fn is_token_used(&self, at: At, name: &str, client: &str) -> bool {
         let same = |grant: &Grant| grant.token == at.token() && *grant.client == *client;
-        let ended = self.used_token.0 == at.token() && self.used_token.1.contains(name);
-        ended
+        self.has_ended_under(at, name)
             || self
                 .locks
                 .get(name)
                 .is_some_and(|lock| lock.grants.iter().rev().take_while(|grant| grant.token == at.token()).any(same))
+    }
+
+    /// Whether a grant of this lock with the token of this entry has ended.
+    fn has_ended_under(&self, at: At, name: &str) -> bool {
+        self.used_token.0 == at.token() && self.used_token.1.contains(name)
     }
 
     fn record_end(&mut self, at: At, name: &Arc<str>, ending: Ending, grant: &Grant) {
@@ -279,9 +283,11 @@ impl State {
     /// Grants each changed lock to its first waiters, and continues with the locks that change as a
     /// result.
     pub(super) fn serve_waiters(&mut self, at: At, mut changed: BTreeSet<Arc<str>>) {
+        // A waiter for many locks is the first at each of them, and one check is enough until the next grant.
+        let mut checked = None;
         while let Some(name) = changed.pop_first() {
             while let Some(ticket) = self.locks.get(&name).and_then(|lock| lock.wait_queue.first().copied()) {
-                if !self.can_be_granted(at, ticket) {
+                if checked.replace(ticket) == Some(ticket) || !self.can_be_granted(at, ticket) {
                     break;
                 }
                 if self.waiters.get(ticket).confirms {
@@ -297,6 +303,14 @@ impl State {
     /// Whether a waiter could be granted a lock now, if it had no other waiters.
     pub(super) fn is_available(&self, at: At, name: &str, waiter: &Waiter) -> bool {
         let Acquire { mode, client, .. } = &waiter.acquire;
+        // One entry may grant thousands of sharers, which must not each be compared with all the others.
+        if *mode == Mode::Shared
+            && let Some((name, lock)) = self.locks.get_key_value(name)
+            && lock.grants.first().is_some_and(|grant| grant.mode == Mode::Shared)
+            && !self.by_client.contains(&(Arc::from(client.as_str()), Arc::clone(name)))
+        {
+            return lock.delayed_until_ms == 0 && !self.has_ended_under(at, name);
+        }
         let free = |lock: &Lock| lock.delayed_until_ms == 0 && lock.admits(*mode, client, &waiter.identity);
         !self.is_token_used(at, name, client) && self.locks.get(name).is_none_or(free)
     }
