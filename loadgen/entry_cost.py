@@ -237,6 +237,9 @@ def lock_search(node: Node) -> Action:
     """The search for a deadlock, when a client that holds a lock lines up behind 2,000 waiters for 64 locks."""
     line_up(node, WAITERS, "exclusive")
     node.call("lock/acquire", lock="other", client="last", lease_ms=600_000)
+    # A client is searched for only if somebody waits for it.
+    waiter = {"lock": "other", "client": "behind", "lease_ms": 600_000, "wait_ms": 600_000}
+    node.cleanup.callback(node.send("lock/acquire", waiter).close)
 
     def action() -> None:
         request = {**all_locks("last"), "lease_ms": 600_000, "wait_ms": 600_000}

@@ -64,6 +64,7 @@ impl Request {
         match self {
             Self::ShowJob(show) => show.wait_ms,
             Self::WatchKey(watch) => watch.wait_ms,
+            Self::WatchPrefix(watch) => watch.wait_ms,
             _ => self.dequeue().map_or(0, |dequeue| dequeue.wait_ms),
         }
     }
@@ -72,6 +73,15 @@ impl Request {
     pub fn dequeue(&self) -> Option<&queue::Dequeue> {
         match self {
             Self::Dequeue(dequeue) | Self::Receive(queue::Receive { dequeue, .. }) => Some(dequeue),
+            _ => None,
+        }
+    }
+
+    /// The messages of a batch or a publish.
+    #[doc(hidden)]
+    pub fn batch(&self) -> Option<&queue::EnqueueBatch> {
+        match self {
+            Self::EnqueueBatch(batch) | Self::Publish(queue::Publish { batch }) => Some(batch),
             _ => None,
         }
     }
@@ -416,6 +426,7 @@ commands! {
         0x0254 SubscribeQueue: queue -> QueueSubscribed, InSession, level 5;
         0x0255 UnsubscribeQueue: queue -> QueueUnsubscribed, InSession, level 5;
         0x0259 UpdateSteps: queue -> StepHistory, InSession, level 5;
+        0x025a Publish: queue -> PublishedBatch, InSession, level 6;
     }
     // The same for locks.
     Lock by Log {
@@ -473,6 +484,8 @@ commands! {
         0x0256 ShowTopic: queue -> TopicShown, Freely, level 5;
         0x0257 ListTopics: queue -> Topics, Freely, level 5;
         0x0258 ListLosses: queue -> Losses, Freely, level 5;
+        0x025b DescribeTopic: queue -> TopicDescribed, Freely, level 6;
+        0x025c ListFeeds: queue -> Feeds, Freely, level 6;
         0x0304 Inspect: lock -> Inspected, Freely, level 1;
         0x0308 ExplainLock: lock -> LockExplained, Freely, level 1;
         0x0309 ExplainClient: lock -> ClientExplained, Freely, level 1;
@@ -481,6 +494,7 @@ commands! {
         0x030f ListFences: lock -> FencePage, Freely, level 3;
         0x040a ListKeys: cache -> Keys, Freely, level 1;
         0x0413 EndFills: cache -> Keys, Freely, level 4;
+        0x041e ReadVersions: cache -> VersionsRead, Freely, level 6;
     }
     // Done by the leader at once.
     Leader by Leader {
@@ -524,6 +538,7 @@ commands! {
         0x010d HoldMoves: cluster -> MovesHeld, Freely, level 1;
         0x010e ShowTimeline: cluster -> Timeline, Freely, level 1;
         0x010f ShowPlacement: cluster -> PlacementShown, Freely, level 1;
+        0x041d WatchPrefix: cache -> PrefixWatched, Freely, level 1;
     }
     Connection by Connection {
         0x0211 Subscribe: queue -> Subscribed, Never, level 1;

@@ -94,6 +94,11 @@ limits! {
     TOPIC_FILTERS_MAX: usize = 16, "Filters of one subscription to a topic; above it `InvalidArgument`.";
     TOPIC_FILTERS_BYTES_MAX: usize = 1024, "Bytes of all filters of one subscription to a topic; above it `TooLarge`.";
     TOPIC_BACKLOG_DEFAULT: u64 = 1_000_000, "Messages that wait in a topic for its queues, unless it has a `messages_max`; above it `QueueFull`.";
+    TOPIC_ADOPTED_MAX: u64 = 100_000, "Messages of an undeclared queue that a new topic of its name adopts; above it `TooLarge`.";
+    TOPIC_ADOPTED_MS: u64 = 600_000, "Milliseconds after its first subscription for which a topic gives its adopted messages to further ones.";
+    LISTENER_BEHIND_MAX: u64 = 100_000, "Ready messages in the queue of a listener, which then takes no more.";
+    LISTENER_BEHIND_BYTES_MAX: u64 = 256 * 1024 * 1024, "The same for their bytes.";
+    LISTENER_LATE_MS: u64 = 2_000, "A listener whose queue takes no more loses its subscription once a message has waited there for so many milliseconds.";
     ROUTING_KEY_BYTES_MAX: usize = 255, "Bytes of a published message's routing key, and of a filter; above it `TooLarge`.";
     LOSS_SHOWN_MS: u64 = 3_600_000, "Milliseconds for which a queue shows its last refusal or loss of each kind.";
     BACK_OFF_MS_MAX: u32 = 3_888_000_000, "Longest back-off, or delay of a nack, in milliseconds, 45 days; above it `InvalidArgument`. More than 12 hours need feature level 4.";

@@ -30,6 +30,7 @@ pub const fn of_reason(reason: Reason) -> &'static [&'static str] {
         Reason::ShortOfSpace => &["short of space"],
         Reason::GroupFull => &["quota of message", "limit of message", "the group holds"],
         Reason::NeedsTls => &["TLS"],
+        Reason::Unrouted => &[],
     }
 }
 

@@ -40,6 +40,7 @@ reasons! {
     ShortOfSpace "short_of_space" [QueueFull, Overloaded] "A node is short of disk space or memory. The queue was not asked, so the message may be a duplicate.";
     GroupFull "group_full" [QueueFull] "The group, or the sender's quota in it, has no room for messages, whatever their queue.";
     NeedsTls "needs_tls" [Unauthenticated] "The client port requires TLS, or the node accepts tokens only with it.";
+    Unrouted "unrouted" [InvalidArgument] "No subscription matches the routing key, and the topic refuses such messages.";
 }
 
 impl Error {

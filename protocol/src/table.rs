@@ -104,6 +104,11 @@ impl Home {
 }
 
 impl Row {
+    /// Whether it has an effect on a topic, which holds messages but delivers none. A topic refuses all others.
+    pub fn applies_to_topic(&self) -> bool {
+        matches!(self.name, "messages_max" | "bytes_max" | "age_ms_max" | "overflow" | "dedup_window_ms")
+    }
+
     /// Its value in a queue.
     pub fn value(&self, policy: &Policy, limits: &QueueLimits) -> Value {
         (self.get)(policy, limits)

@@ -6,7 +6,7 @@ use rustix::process::Signal;
 use trine_testkit::wait;
 
 use super::jobs::Real;
-use super::{DONE, NOTHING};
+use super::{DONE, NOTHING, REFUSED};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
@@ -29,6 +29,8 @@ async fn a_topic_reaches_its_queues_and_a_listener_until_ctrl_c() {
     assert_eq!(node.trine("topic ls --json").await.json()["subscriptions_total"], 1);
     assert!(node.ok("topic show events").await.contains("order.* refund.#"));
 
+    assert!(node.ok("queue ls").await.contains("0 waiting, topic"));
+    node.trine("queue rm events -y").await.fails(REFUSED, &["is a topic", "trine topic rm"]);
     node.ok("topic unsubscribe events orders").await;
     node.trine("topic unsubscribe events orders").await.fails(NOTHING, &["not subscribed"]);
     node.ok("topic delete events").await;

@@ -18,7 +18,7 @@ fn for_topic(request: &Request, topic: &str) -> Option<Request> {
 }
 
 #[tokio::test]
-async fn a_topic_refuses_no_request_that_applies_to_it() {
+async fn a_topic_refuses_exactly_the_requests_that_do_not_apply_to_it() {
     let node = Node::start();
     let client = Client::connect(ClientConfig::new([node.address("client").to_string()])).await.unwrap();
     let mut requests = samples::requests();
@@ -26,14 +26,23 @@ async fn a_topic_refuses_no_request_that_applies_to_it() {
     requests.retain(|request| request.answered_by() != AnsweredBy::Connection && request.wait_ms() == 0);
 
     let mut refused = BTreeSet::new();
+    let mut accepted = BTreeSet::new();
     for (number, request) in requests.iter().enumerate() {
         let topic = format!("topic-{number}");
         let Some(request) = for_topic(request, &topic) else { continue };
         client.declare_topic(&topic).await.unwrap();
-        if client.call(request.clone()).await.is_err_and(|error| error.message.contains("is a topic")) {
+        let result = client.call(request.clone()).await;
+        if result.is_ok() && !request.applies_to_topic() && request.answered_by() == AnsweredBy::Log {
+            accepted.insert(request.command());
+        }
+        if result.is_err_and(|error| error.message.contains("is a topic")) {
             assert!(!request.applies_to_topic(), "{request:?}");
             refused.insert(request.command());
         }
     }
+    // These answer for each receipt, id or message by itself.
+    use Command::{AckBatch, AckMany, EnqueueBatch, GiveBack, RecordMove, Retime, SettleMove};
+    let of_lists = [AckBatch, AckMany, EnqueueBatch, GiveBack, RecordMove, Retime, SettleMove];
+    assert!(accepted.is_subset(&of_lists.into()), "{accepted:?}");
     assert!(refused.is_superset(&[Command::Dequeue, Command::Undeclare, Command::StartMove].into()), "{refused:?}");
 }

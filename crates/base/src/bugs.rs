@@ -118,6 +118,8 @@ bugs! {
         RepeatedBatchStored,
         /// A subscribed queue stores a message again that it has stored before.
         RepeatedPublishStored,
+        /// The copies of a topic need room in their quota, even if their queue has run empty.
+        SecondAdmission,
         /// A redrive runs a step again although its failure was handled.
         HandledFailureReopened,
         /// A bulk retry or a move runs a called job that its caller has given up.

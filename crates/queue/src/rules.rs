@@ -103,6 +103,20 @@ pub struct Rules {
     /// It records each send that a full table refuses for good, and not only one beyond a quota.
     pub(crate) records_full_tables: bool,
 
+    // Topics and schedules.
+    /// A topic refuses the settings and commands that have no effect on it.
+    pub(crate) topics_refuse_queue_settings: bool,
+    /// A new topic takes over the messages of an undeclared queue with its name.
+    pub(crate) topics_adopt_messages: bool,
+    /// The loss of a message that matches no subscription names its routing key.
+    pub(crate) names_unrouted_key: bool,
+    /// Transfers learn whether their target has run empty, and whether a listener is late.
+    pub(crate) tells_transfers_of_consumers: bool,
+    /// An entry expires or drops fewer messages if they have many subscriptions or steps.
+    pub(crate) weighs_removals: bool,
+    /// A schedule that is put before the log knows the wall clock begins at its put, and not at its first firing.
+    pub(crate) backdates_schedules: bool,
+
     // Errors.
     /// An error has its [`Reason`].
     pub(crate) gives_reasons: bool,
@@ -159,6 +173,12 @@ impl Rules {
             records_losses: from_level_5,
             ignores_temporary_losses: from_level_6,
             records_full_tables: from_level_6,
+            topics_refuse_queue_settings: from_level_6,
+            topics_adopt_messages: from_level_6,
+            names_unrouted_key: from_level_6,
+            tells_transfers_of_consumers: from_level_6,
+            weighs_removals: from_level_6,
+            backdates_schedules: from_level_6,
             gives_reasons: from_level_6,
             records_pause_time: from_level_4,
             refuses_contradictions: from_level_4,

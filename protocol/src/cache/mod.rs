@@ -9,6 +9,7 @@ mod batch;
 mod copies;
 mod lifetime;
 mod owners;
+mod prefix_watch;
 mod redis;
 mod write;
 
@@ -25,6 +26,7 @@ pub use batch::*;
 pub use copies::*;
 pub use lifetime::*;
 pub use owners::*;
+pub use prefix_watch::*;
 pub use redis::*;
 pub use write::*;
 

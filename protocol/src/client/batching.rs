@@ -34,7 +34,7 @@ use crate::error::{Error, ErrorCode, Outcome};
 use crate::operations::{has_room, mismatch};
 use crate::queue::{
     Ack, AckBatch, AckWhich, Acked, BatchMessage, Enqueue, EnqueueBatch, Enqueued, EnqueuedBatch, IfQueue,
-    MatchedMessage, Receipt, Submitted,
+    MatchedMessage, Publish, PublishedBatch, Receipt, Submitted,
 };
 use crate::small_code::boxed;
 
@@ -98,8 +98,7 @@ impl Batching {
         let (kind, queue) = match request {
             Request::Enqueue(Enqueue { queue, if_token: None, .. }) => (0, queue),
             Request::Ack(Ack { queue, which: AckWhich::Receipt { .. }, if_token: None }) => (1, queue),
-            Request::EnqueueBatch(batch) if single_publish(batch).is_some() => (2, &batch.queue),
-            _ => return None,
+            _ => (2, &single_publish(request)?.queue),
         };
         let counter = &self.flying[(xxhash_rust::xxh64::xxh64(queue.as_bytes(), 0) as usize ^ kind) % COUNTERS];
         Some(Flight { counter, has_company: counter.fetch_add(1, Relaxed) > 0 })
@@ -133,6 +132,7 @@ impl Flight<'_> {
             Request::EnqueueBatch(publish) => {
                 EnqueueBatch { if_queue: publish.if_queue, ..EnqueueBatch::new(&publish.queue, []) }.into()
             }
+            Request::Publish(publish) => Publish::new(EnqueueBatch::new(&publish.batch.queue, [])).into(),
             Request::Ack(ack) => AckBatch { queue: ack.queue.clone(), ..AckBatch::default() }.into(),
             _ => unreachable!("only these have a flight"),
         };
@@ -151,33 +151,27 @@ impl Flight<'_> {
     }
 }
 
-/// The message of a batch in the form that `operations::publish` gives a single one.
-fn single_publish(batch: &EnqueueBatch) -> Option<&BatchMessage> {
-    let EnqueueBatch {
-        messages,
-        atomic: true,
-        if_token: None,
-        if_delivery: None,
-        if_queue: Some(IfQueue::Declared),
-        ..
-    } = batch
-    else {
+/// The batch of a request in the form that `operations::publish` gives a single message.
+fn single_publish(request: &Request) -> Option<&EnqueueBatch> {
+    let batch = request.batch()?;
+    let EnqueueBatch { messages, atomic: true, if_token: None, if_delivery: None, if_queue, .. } = batch else {
         return None;
     };
-    messages.first().filter(|message| messages.len() == 1 && has_room(0, 0, message.payload_bytes()))
+    let usual_condition = if let Request::Publish(_) = request { None } else { Some(IfQueue::Declared) };
+    let is_single = matches!(&messages[..], [message] if has_room(0, 0, message.payload_bytes()));
+    (is_single && *if_queue == usual_condition).then_some(batch)
 }
 
-/// Turns the answer to an enqueue into that to a [`single_publish`].
-fn as_batch_of_one(response: Response) -> Response {
+/// Turns the answer to an enqueue into that to a [`single_publish`]. Only a [`Publish`] has counted `subscriptions`.
+fn as_batch_of_one(response: Response, subscriptions: Option<u32>) -> Response {
     let Response::Enqueue(Enqueued { id, duplicate, reached }) = response else { return response };
     let matched =
         duplicate.then(|| MatchedMessage { place: 0, submitted: Submitted { id, duplicate, ..Submitted::default() } });
-    Response::EnqueueBatch(EnqueuedBatch {
-        first_id: id,
-        matched: matched.into_iter().collect(),
-        refused: Vec::new(),
-        reached,
-    })
+    let batch = EnqueuedBatch { first_id: id, matched: matched.into_iter().collect(), refused: Vec::new(), reached };
+    match subscriptions {
+        Some(count) => Response::Publish(PublishedBatch::new(batch, vec![count])),
+        None => Response::EnqueueBatch(batch),
+    }
 }
 
 /// Sends the open batch of a group, if there is one.
@@ -207,11 +201,12 @@ impl Open {
                 batch.messages.push(enqueue.into());
             }
             (Request::EnqueueBatch(batch), Request::EnqueueBatch(publish))
+            | (Request::Publish(Publish { batch }), Request::Publish(Publish { batch: publish }))
                 if batch.queue == publish.queue && batch.if_queue == publish.if_queue =>
             {
                 let fits =
                     |message: &&BatchMessage| has_room(batch.messages.len(), self.bytes, message.payload_bytes());
-                let Some(message) = single_publish(publish).filter(fits) else { return false };
+                let Some(message) = publish.messages.first().filter(fits) else { return false };
                 self.bytes += message.payload_bytes();
                 batch.messages.push(message.clone());
             }
@@ -243,11 +238,21 @@ impl Open {
             };
             // The next calls of these callers then acknowledge this answer.
             drop(call);
-            let has_publishes = matches!(&batch, Request::EnqueueBatch(batch) if batch.if_queue.is_some());
+            let has_publishes =
+                matches!(batch, Request::Publish(_) | Request::EnqueueBatch(EnqueueBatch { if_queue: Some(_), .. }));
+            let (result, counts) = match result {
+                Ok(Response::Publish(done)) => (Ok(Response::EnqueueBatch(done.batch)), done.subscriptions),
+                result => (result, Vec::new()),
+            };
+            let mut counts = counts.into_iter();
             for (caller, result) in callers.into_iter().zip(each_result(&batch, result)) {
-                let _ = caller.send(if has_publishes { result.map(as_batch_of_one) } else { result });
+                let count = counts.next();
+                let as_publish = |response| as_batch_of_one(response, count);
+                let answer = if has_publishes { result.map(as_publish) } else { result };
+                let _ = caller.send(answer);
             }
         });
+
         let _in_runtime = runtime.enter();
         if sending.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending() {
             runtime.spawn(boxed(sending));
@@ -258,7 +263,7 @@ impl Open {
 /// The answers that the items of a batch would have got as commands of their own.
 pub(super) fn each_result(batch: &Request, result: Result<Response, Error>) -> Vec<Result<Response, Error>> {
     let count = match batch {
-        Request::EnqueueBatch(batch) => batch.messages.len(),
+        Request::EnqueueBatch(batch) | Request::Publish(Publish { batch }) => batch.messages.len(),
         Request::AckBatch(batch) => batch.receipts.len(),
         _ => return vec![result],
     };

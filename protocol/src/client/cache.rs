@@ -109,8 +109,8 @@ impl Client {
         }
     }
 
-    /// Waits until the keys with a prefix differ from `seen`, and returns them. Without `seen` it returns them at once.
-    /// The wait has no limit, and goes on while the cluster is away. See [`await_keys`] for how it works.
+    /// Waits until the keys with a prefix or their versions differ from `seen`, and returns the keys. Without `seen` it
+    /// returns them at once. The wait has no limit, and goes on while the cluster is away.
     ///
     /// # Errors
     /// If the cluster refuses the request; `TooLarge` if more than 1,000 keys have the prefix.

@@ -36,8 +36,8 @@ impl Call for Client {
         Box::pin(Client::call(self, request))
     }
 
-    fn has_batches(&self) -> bool {
-        self.shared.routes.has_batches()
+    fn level(&self) -> u32 {
+        self.shared.routes.level()
     }
 
     fn first_deliveries(&self, queues: Vec<String>, dequeue: Dequeue) -> BoxFuture<'_, Result<Option<Taken>, Error>> {

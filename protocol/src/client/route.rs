@@ -340,7 +340,12 @@ impl Routes {
 
     /// Whether the cluster is known to have the feature level of batches.
     pub(super) fn has_batches(&self) -> bool {
-        self.level.load(Ordering::Relaxed) >= Command::EnqueueBatch.level()
+        self.level() >= Command::EnqueueBatch.level()
+    }
+
+    /// The highest feature level that a node has reported.
+    pub(super) fn level(&self) -> u32 {
+        self.level.load(Ordering::Relaxed)
     }
 
     /// Whether to ask a node for the leaders now: the group's is unknown, and nobody has asked for a second.

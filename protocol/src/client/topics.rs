@@ -9,9 +9,9 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
-use super::{Client, clock};
-use crate::error::{Error, ErrorCode};
-use crate::operations::{self, Deleted, ask};
+use super::Client;
+use crate::error::{Error, ErrorCode, Outcome};
+use crate::operations::{self, Deleted, Publication, ask};
 use crate::queue::{
     BatchMessage, DeclareTopic, QueueSubscribed, QueueUnsubscribed, ShowTopic, Submitted, SubscribeQueue,
     TopicDeclared, TopicLine, TopicShown, UnsubscribeQueue,
@@ -61,17 +61,15 @@ async fn keep_subscribed(
     gaps: Arc<AtomicU64>,
     mut stopped: oneshot::Receiver<()>,
 ) -> Result<(), Error> {
-    let mut renewed_at = clock::now();
+    // A renewal whose answer is lost may have made the subscription again, after a lapse or after it fell behind.
+    let mut has_lost_answer = false;
     while tokio::time::timeout(RENEW_EVERY, &mut stopped).await.is_err() {
-        let asked_at = clock::now();
         let has_ended = match ask(&client, subscribe.clone()).await {
-            Ok(renewed) => {
-                // If the answer to a renewal is lost, that renewal may recreate the subscription unnoticed.
-                let may_have_lapsed = clock::now() - renewed_at > Duration::from_millis(LEASE_MS.into());
-                renewed_at = asked_at;
-                renewed.made || may_have_lapsed
+            Ok(renewed) => std::mem::take(&mut has_lost_answer) || renewed.made,
+            Err(error) => {
+                has_lost_answer |= error.code.outcome() == Outcome::Unknown;
+                matches!(error.code, ErrorCode::NoSuchQueue | ErrorCode::Forbidden)
             }
-            Err(error) => matches!(error.code, ErrorCode::NoSuchQueue | ErrorCode::Forbidden),
         };
         gaps.fetch_add(has_ended.into(), Ordering::Relaxed);
     }
@@ -104,7 +102,15 @@ impl Client {
         operations::publish(self, topic, messages).await
     }
 
-    /// Subscribes a queue to a topic.
+    /// The same, and tells how many queues get each message.
+    ///
+    /// # Errors
+    /// Those of [`operations::publish`].
+    pub async fn publish_counted(&self, topic: &str, messages: Vec<BatchMessage>) -> Result<Vec<Publication>, Error> {
+        operations::publish_counted(self, topic, messages).await
+    }
+
+    /// Subscribes a queue to a topic. [`crate::queue::filter_warning`] finds a filter in another system's syntax.
     ///
     /// # Errors
     /// Those of [`SubscribeQueue`]; `InvalidArgument` if the queue is a topic.

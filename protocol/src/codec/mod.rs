@@ -42,7 +42,7 @@ use serde::{Deserialize, Serialize, Serializer};
 use crate::command::{Command, LEVEL_MAX, Request, RequestHeader, Response};
 use crate::error::{Error, ErrorCode};
 use crate::handshake::offers::FullHeader;
-use crate::queue::EnqueueBatch;
+use crate::queue::{EnqueueBatch, Publish};
 
 use decoder::{Decoder, UnknownFields};
 use malformed::Malformed;
@@ -235,24 +235,28 @@ pub fn decode_request(code: u16, body: &[u8]) -> Result<(RequestHeader, Request)
 #[inline]
 pub fn decode_request_with_items(code: u16, body: &[u8]) -> Result<(FullHeader, Request, usize), Error> {
     match known(code)? {
-        Command::EnqueueBatch => decode_batch(body),
+        command @ (Command::EnqueueBatch | Command::Publish) => decode_batch(command, body),
         command => Request::decode_with_items(command, body),
     }
 }
 
 /// Copies the frame once, which costs less than a copy of each body.
 #[inline(never)]
-fn decode_batch(body: &[u8]) -> Result<(FullHeader, Request, usize), Error> {
+fn decode_batch(command: Command, body: &[u8]) -> Result<(FullHeader, Request, usize), Error> {
     let frame = Bytes::copy_from_slice(body);
     let (header, mut batch, items) = sliced::slicing(&frame, |body| {
-        decode_request_with(Command::EnqueueBatch, body, |decoder| EnqueueBatch::deserialize(decoder))
+        decode_request_with(command, body, |decoder| match command {
+            Command::Publish => Publish::deserialize(decoder).map(|publish| publish.batch),
+            _ => EnqueueBatch::deserialize(decoder),
+        })
     })?;
     let slices = batch.messages.iter().map(|message| &message.body).filter(|body| sliced::is_part(body, &frame));
     // A node counts the bytes of a request once, and the slices would keep all other bytes a second time.
     if frame.len() - slices.map(Bytes::len).sum::<usize>() > AROUND_BODY_BYTES_MAX * (batch.messages.len() + 8) {
         batch.messages.iter_mut().for_each(|message| message.body = Bytes::copy_from_slice(&message.body));
     }
-    Ok((header, batch.into(), items))
+    let request = if command == Command::Publish { Publish::new(batch).into() } else { batch.into() };
+    Ok((header, request, items))
 }
 
 /// Decodes the body of an answer by the code of its command.

@@ -20,7 +20,8 @@
 //! | `topics` | [`publish`], [`unsubscribe_queue`], [`topics()`], [`delete_topic`] |
 //! | `jobs` | [`show_job`], [`await_job`], [`cancel_job`], [`run_job`], [`join`], [`members`], [`hold`] |
 //! | `workers` | [`step`], [`call`], [`signal`], [`fail`], [`decline`], [`suspicion`] |
-//! | `cache` | [`write_key`], [`await_keys`] |
+//! | `cache` | [`write_key`] |
+//! | `prefix_watch` | [`await_keys`] |
 //! | `schedules` | [`put_schedule`], [`schedules()`], [`show_schedule`], [`run_schedule`], [`change_schedule`] |
 //!
 //! # Caveats
@@ -43,6 +44,7 @@ mod figures;
 mod jobs;
 mod manage;
 mod messages;
+mod prefix_watch;
 mod queries;
 mod schedules;
 mod search;
@@ -51,7 +53,7 @@ mod workers;
 
 pub(crate) use batches::has_room;
 pub use batches::{Acks, Each, ack_all};
-pub use cache::{KeySet, await_keys, write_key};
+pub use cache::write_key;
 pub use fences::{force_release, list_fences, unfence_prefix};
 pub use figures::{DeadGroups, TRACEBACKS_MAX, consumers, dead_groups, peek_dead, sources, traceback, traceback_key};
 pub use jobs::{
@@ -63,13 +65,17 @@ pub use manage::{
     redrive_noted, set_flow, start_move, undeclare,
 };
 pub use messages::{Executed, Queue, Received, Sent, execute, plain};
-pub use queries::{AnyCause, Explanation, Page, cause_name, explain, list, peek, show};
+pub use prefix_watch::{KeySet, await_keys, poll_prefix};
+pub use queries::{AnyCause, Explanation, Page, cause_name, explain, feeds, list, peek, show};
 pub use schedules::{
     Scheduled, change_schedule, put_schedule, put_schedule_within, run_schedule, schedule_page, schedules,
     show_schedule,
 };
 pub use search::{Changed, Cursor, History, Searched, bury, change, history, search};
-pub use topics::{delete_topic, publish, topics, unsubscribe_queue};
+pub use topics::{
+    Kind, Publication, delete_topic, describe_topic, kind_of, publish, publish_counted, topics, unsubscribe_queue,
+    with_kinds,
+};
 pub use workers::{
     Retries, call, decline, decline_with_delay, fail, finish_call, is_called, reject_unstored, result_wanted_ms,
     signal, step, suspicion,
@@ -85,7 +91,12 @@ pub trait Call: Sync {
 
     /// Whether the cluster is known to have the feature level of batches.
     fn has_batches(&self) -> bool {
-        false
+        self.level() >= Command::EnqueueBatch.level()
+    }
+
+    /// The feature level that the cluster is known to have at least.
+    fn level(&self) -> u32 {
+        1
     }
 
     /// Executes requests side by side, those of one group in their order, and returns the result of each.
@@ -164,6 +175,11 @@ pub async fn call_each(
     let requests: Vec<Request> = queues.iter().cloned().map(request).collect();
     requests.iter().try_for_each(Request::check)?;
     node.call_all(requests).await.into_iter().collect()
+}
+
+/// Whether a request has failed only because the node or the cluster is too old for it.
+fn is_too_new(error: &Error) -> bool {
+    error.code == ErrorCode::UnknownCommand || error.reason() == Some(crate::Reason::NeedsLevel)
 }
 
 async fn show_one(node: &dyn Call, queue: &str) -> Result<QueueShown, Error> {

@@ -1,13 +1,20 @@
 //! Reads queues and messages, and changes nothing.
 
+use std::time::Duration;
+
+use futures_util::future::join_all;
+
 use super::{Call, answer, ask, call_each, count_in_refusal, count_of, partition_count, partition_names, show_one};
 use crate::error::{Error, Outcome};
 use crate::placement::partition_name;
 use crate::queue::{
-    About, Cause, ExplainQueue, ExplainedQueue, FurtherCause, ListQueues, Peek, PeekedMessage, QueueLimits, QueueLine,
-    QueueShown, ShowQueue,
+    About, Cause, ExplainQueue, ExplainedQueue, Feeds, FurtherCause, ListFeeds, ListQueues, Peek, PeekedMessage,
+    QueueLimits, QueueLine, QueueShown, ShowQueue,
 };
 use crate::small_code::SharedSort;
+
+/// A group that is down delays the commands about the queues of other groups by this time.
+const FEEDS_PATIENCE: Duration = Duration::from_millis(500);
 
 /// A page of messages from one partition.
 #[derive(Clone, Debug, Default)]
@@ -91,6 +98,26 @@ pub async fn show(node: &dyn Call, queue: &str) -> Result<QueueShown, Error> {
         all.waiting = waiting;
     }
     Ok(shown)
+}
+
+/// Finds the topics, queues and schedules that send to a queue. [`Feeds::more`] is also set if a group has not told
+/// them within half a second, as below feature level 6.
+pub async fn feeds(node: &dyn Call, groups: u32, queue: &str) -> Feeds {
+    let dead_to = match tokio::time::timeout(FEEDS_PATIENCE, show_one(node, queue)).await {
+        Ok(Ok(shown)) => shown.profile.unwrap_or_default().dead_to,
+        Ok(Err(_)) | Err(_) => return Feeds { more: true, ..Feeds::default() },
+    };
+    let list = |group| tokio::time::timeout(FEEDS_PATIENCE, ask(node, ListFeeds::new(group, queue, &dead_to)));
+    let mut all = Feeds::default();
+    for result in join_all((0..groups).map(list)).await {
+        let Ok(Ok(of_group)) = result else {
+            all.more = true;
+            continue;
+        };
+        all.more |= of_group.more;
+        of_group.feeds.into_iter().for_each(|feed| all.add(feed));
+    }
+    all
 }
 
 /// Lists the queues of all groups by name. Each partition has a line of its own.

@@ -160,7 +160,7 @@ specs! {
             sends: Sends::Nothing,
             begins_work: false,
             frees_room: false,
-            applies_to_topic: policy.partitions <= 1,
+            applies_to_topic: policy.partitions <= 1 && super::QueueLimits::default().apply_to_topic(policy),
         },
         effect: Effect { grows: Some(Growth::Other), ..Effect::NONE },
         level: policy.back_off.level(),

@@ -10,6 +10,7 @@
 mod admin;
 mod batch;
 mod delivery;
+mod feeds;
 mod figures;
 mod hand_off;
 mod history;
@@ -43,6 +44,7 @@ use crate::spec::{Settles, specs};
 pub use admin::*;
 pub use batch::*;
 pub use delivery::*;
+pub use feeds::*;
 pub use figures::*;
 pub use hand_off::*;
 pub use history::*;

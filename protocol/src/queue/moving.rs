@@ -175,7 +175,9 @@ impl Request {
             Self::SubmitFenced(fenced) => drop(&mut fenced.job.headers),
             Self::SendJob(send) => drop(&mut send.job.headers),
             Self::Transact(transact) => drop(&mut transact.headers),
-            Self::EnqueueBatch(batch) => batch.messages.iter_mut().for_each(|message| drop(&mut message.headers)),
+            Self::EnqueueBatch(batch) | Self::Publish(super::Publish { batch }) => {
+                batch.messages.iter_mut().for_each(|message| drop(&mut message.headers))
+            }
             Self::PutSchedule(put) | Self::PutScheduleWithin(super::PutScheduleWithin { put, .. }) => {
                 drop(&mut put.definition.headers)
             }

@@ -260,7 +260,8 @@ specs! {
         needs: [On(QueueManage, queue), On(QueueTake, queue), (!to.is_empty()).then_some(On(QueueSend, to))],
         routing: FirstName,
         class: { sends: Sends::Nothing, begins_work: false, frees_room: false, applies_to_topic: false },
-        effect: Effect { grows: Some(Growth::Other), ..Effect::NONE },
+        // It does not count as growth, because running dead letters again is a way to free a full disk.
+        effect: Effect::NONE,
     }
     StartMoveByCause { start, cause } {
         check: [start.check(), at_most("cause", cause.len(), REASON_BYTES_MAX)],

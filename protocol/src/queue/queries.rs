@@ -220,7 +220,7 @@ pub struct ExplainedQueue {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FurtherCause {
     /// `Rate`, `Held`, `InFlightMax`, `Snoozed`, `Join`, `Deleting`, `Moving`, `Schedule`, `DeadMessages`, `Priority`,
-    /// `Turn`, `GaveWay`, `Failing`, `Looping`, `Retrying`, `Suspect`, `Declined`, `Steps`, `Topic` or `Loss`.
+    /// `Turn`, `GaveWay`, `Failing`, `Looping`, `Retrying`, `Suspect`, `Declined`, `Steps`, `Topic`, `Feed` or `Loss`.
     pub kind: String,
     /// The sentence for people to read.
     pub sentence: String,

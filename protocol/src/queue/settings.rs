@@ -194,6 +194,12 @@ impl QueueLimits {
         }
     }
 
+    /// Whether all that is set here and in this policy has an effect on a topic.
+    pub(super) fn apply_to_topic(&self, policy: &Policy) -> bool {
+        let mut rows = Home::Policy.rows().chain(Home::Limits.rows());
+        rows.all(|row| row.applies_to_topic() || !row.is_set(policy, self))
+    }
+
     /// Whether there is a rate or a maximum in flight.
     pub fn limit_deliveries(&self) -> bool {
         self.rate.is_some() || self.in_flight_max > 0
@@ -244,6 +250,13 @@ impl Setting {
             Some(weight) => weight.weight = new.weight,
             None => policy.weights.push(new.clone()),
         }
+    }
+
+    /// Whether a topic takes it.
+    pub(super) fn applies_to_topic(&self) -> bool {
+        let (mut policy, mut limits) = Default::default();
+        self.apply(&mut policy, &mut limits);
+        limits.apply_to_topic(&policy) && !matches!(self, Self::DeadTo(to) if !to.is_empty())
     }
 
     /// Whether its field is in the profile.

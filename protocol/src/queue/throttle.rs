@@ -147,7 +147,12 @@ specs! {
             dead_to(settings).map(|to| On(QueueSend, to)),
         ],
         routing: FirstName,
-        class: { sends: Sends::Nothing, begins_work: false, frees_room: false, applies_to_topic: true },
+        class: {
+            sends: Sends::Nothing,
+            begins_work: false,
+            frees_room: false,
+            applies_to_topic: settings.iter().all(Setting::applies_to_topic),
+        },
         // It can make room: it shortens the stay of dead messages, or lifts a rate.
         effect: Effect::NONE,
         level: settings.iter().map(Setting::level).fold(1, u32::max),

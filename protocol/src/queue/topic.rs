@@ -6,20 +6,28 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{BatchMessage, Header};
+use super::{BatchMessage, EnqueueBatch, EnqueuedBatch, Header};
 use crate::error::Error;
 use crate::limits::ROUTING_KEY_BYTES_MAX;
-use crate::spec::specs;
+use crate::spec::{Spec, specs};
 use crate::validate;
 
 /// Creates a topic, unless it exists. Topics and queues share their names. Needs feature level 5.
 ///
-/// Errors: `InvalidArgument` if a queue of this name is declared or has messages.
+/// From feature level 6, it adopts the messages of an undeclared queue of this name, and keeps them for its first
+/// subscriptions.
+///
+/// Errors: `InvalidArgument` if a queue of this name is declared, or has jobs that a topic cannot hold; `TooLarge` if it
+/// has more than [`crate::limits::TOPIC_ADOPTED_MAX`] messages.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct DeclareTopic {
     /// Name of the topic.
     pub topic: String,
+    /// Whether the topic refuses a message that matches no subscription, instead of dropping it. Nil keeps the setting,
+    /// which is false at first. Needs feature level 6.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub refuse_unrouted: Option<bool>,
 }
 
 /// Answer to [`DeclareTopic`].
@@ -27,6 +35,27 @@ pub struct DeclareTopic {
 pub struct TopicDeclared {
     /// False if the topic existed.
     pub made: bool,
+}
+
+/// An [`EnqueueBatch`] that only a topic takes, and that tells how many queues get each message. Needs feature level 6.
+///
+/// Errors: those of [`EnqueueBatch`]; `NoSuchQueue` if there is no such topic.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Publish {
+    /// The messages, with the topic as their queue.
+    pub batch: EnqueueBatch,
+}
+
+/// Answer to [`Publish`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct PublishedBatch {
+    /// The ids in the topic.
+    pub batch: EnqueuedBatch,
+    /// For each message, the number of subscriptions that match its routing key. With 0, nobody gets it. For a
+    /// duplicate, these are the subscriptions of now.
+    pub subscriptions: Vec<u32>,
 }
 
 /// Gives a queue the messages that are published to a topic from now on. If the queue is subscribed already, replaces
@@ -104,6 +133,28 @@ pub struct TopicShown {
     pub subscriptions: Vec<SubscriptionLine>,
 }
 
+/// A [`ShowTopic`] that also tells the topic's settings. Needs feature level 6.
+///
+/// Errors: `NoSuchQueue` if there is no such topic.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct DescribeTopic {
+    /// Name of the topic.
+    pub topic: String,
+}
+
+/// Answer to [`DescribeTopic`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct TopicDescribed {
+    /// The topic and its subscriptions.
+    pub shown: TopicShown,
+    /// As in [`DeclareTopic::refuse_unrouted`].
+    pub refuse_unrouted: bool,
+    /// The messages from before its declaration that it keeps for new subscriptions.
+    pub adopted: u64,
+}
+
 /// Lists the topics of a group, ordered by name. Needs feature level 5.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -179,7 +230,39 @@ impl BatchMessage {
 impl DeclareTopic {
     /// Declares this topic.
     pub fn new(topic: impl Into<String>) -> Self {
+        Self { topic: topic.into(), refuse_unrouted: None }
+    }
+
+    /// Sets whether the topic refuses a message that matches no subscription.
+    pub fn refuse_unrouted(self, refuses: bool) -> Self {
+        Self { refuse_unrouted: Some(refuses), ..self }
+    }
+}
+
+impl Publish {
+    /// Publishes this batch.
+    pub fn new(batch: EnqueueBatch) -> Self {
+        Self { batch }
+    }
+}
+
+impl PublishedBatch {
+    /// The answer for a batch whose messages match so many subscriptions.
+    pub fn new(batch: EnqueuedBatch, subscriptions: Vec<u32>) -> Self {
+        Self { batch, subscriptions }
+    }
+}
+
+impl DescribeTopic {
+    /// Asks for this topic.
+    pub fn new(topic: impl Into<String>) -> Self {
         Self { topic: topic.into() }
+    }
+}
+
+impl From<TopicShown> for TopicDescribed {
+    fn from(shown: TopicShown) -> Self {
+        Self { shown, ..Self::default() }
     }
 }
 
@@ -217,6 +300,28 @@ impl ListTopics {
     }
 }
 
+/// A warning about the first filter that seems to have the syntax of another system. Such a filter is valid, but
+/// matches only a routing key with that very text.
+pub fn filter_warning(filters: &[String]) -> Option<String> {
+    filters.iter().find_map(|filter| {
+        let has_word = |wanted: &str| filter.split(['.', '/']).any(|word| word == wanted);
+        let advice = if has_word(">") || filter.starts_with('%') || filter.ends_with('%') {
+            "'#' stands for any number of words"
+        } else if has_word("+") {
+            "dots separate the words, and '*' stands for one word"
+        } else if filter.contains([',', '|', ';', ' ']) {
+            "give each alternative as a filter of its own"
+        } else if filter.contains(['^', '\\', '[', '(', '?']) || filter.ends_with('$') {
+            "the only wildcards are the words '*' and '#'"
+        } else {
+            return None;
+        };
+        Some(format!(
+            "the filter '{filter}' seems to have another system's syntax, which counts as plain text: {advice}"
+        ))
+    })
+}
+
 fn check_filter(filter: &str) -> Result<(), Error> {
     validate::not_empty("a filter", filter)?;
     // `order*` would match only itself, and its subscriber would wait in vain.
@@ -229,7 +334,7 @@ fn check_filter(filter: &str) -> Result<(), Error> {
 }
 
 specs! {
-    DeclareTopic { topic } {
+    DeclareTopic { topic, refuse_unrouted } {
         check: [
             name("topic", topic),
             validate::holds(
@@ -241,6 +346,26 @@ specs! {
         routing: Names,
         class: { sends: Sends::Nothing, begins_work: false, frees_room: false, applies_to_topic: true },
         effect: Effect { grows: Some(Growth::Other), ..Effect::NONE },
+        level: if refuse_unrouted.is_some() { 6 } else { 1 },
+    }
+    Publish { batch } {
+        check: [batch.check()],
+        needs: [batch],
+        routing: Names,
+        class: {
+            sends: batch.sends(),
+            begins_work: batch.begins_work(),
+            frees_room: false,
+            applies_to_topic: batch.applies_to_topic(),
+        },
+        effect: Spec::effect(batch),
+    }
+    DescribeTopic { topic } {
+        check: [name("topic", topic)],
+        needs: [On(QueueLook, topic)],
+        routing: Names,
+        class: { sends: Sends::Nothing, begins_work: false, frees_room: false, applies_to_topic: true },
+        effect: Effect::NONE,
     }
     // It does not count as growth, because a lease has to be renewed while a disk is nearly full too.
     SubscribeQueue { topic, queue, filters, lease_ms, temporary } {

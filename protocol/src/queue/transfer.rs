@@ -19,6 +19,9 @@ pub struct ApplyTransfer {
     pub step: Bytes,
     /// The messages that the step stores, if any.
     pub batch: Option<Box<EnqueueBatch>>,
+    /// Their queue has run empty, so no quota and no reserve of space refuses them. Needs feature level 6.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_admitted: bool,
 }
 
 /// Answer to [`ApplyTransfer`].
@@ -63,7 +66,7 @@ pub struct MessageContent {
 impl ApplyTransfer {
     /// A step for a group.
     pub fn new(group: u32, step: impl Into<Bytes>, batch: Option<EnqueueBatch>) -> Self {
-        Self { group, step: step.into(), batch: batch.map(Box::new) }
+        Self { group, step: step.into(), batch: batch.map(Box::new), is_admitted: false }
     }
 }
 
@@ -76,17 +79,18 @@ impl ReadTransfer {
 
 specs! {
     // The messages were checked when they were sent. The headers that a transfer adds may exceed the limits for clients.
-    ApplyTransfer { group, step, batch } {
+    ApplyTransfer { group, step, batch, is_admitted } {
         check: [batch.as_ref().map_or(Ok(()), |batch| count("messages", &batch.messages, 1, BATCH_MAX as usize))],
         needs: [Somewhere(ClusterChange)],
         routing: Group(*group),
         class: {
             sends: if batch.is_some() { Sends::WithOtherSteps } else { Sends::Nothing },
             begins_work: false,
-            frees_room: false,
+            frees_room: *is_admitted,
             applies_to_topic: false,
         },
         effect: batch.as_deref().map_or(Effect::NONE, Spec::effect),
+        level: if *is_admitted { 6 } else { 1 },
     }
     ReadTransfer { group, query } {
         check: [],

@@ -34,7 +34,7 @@ use trine_core::node::Roster;
 use trine_core::node::claim::{Claim, Won, follows_client};
 use trine_core::node::effect::Input;
 use trine_protocol::cache::{
-    DeletePrefix, Explain, Filling, Got, KeyWrite, LineState, MultiWritten, Source, WriteKeys, Written,
+    DeletePrefix, Explain, Filling, Got, KeyWrite, LineState, MultiPut, MultiWritten, Source, WriteKeys, Written,
 };
 use trine_protocol::cluster::{BackupBegun, BackupRead, BackupReplica, GroupStatus, NodeStatus, RefusalsListed, Role};
 use trine_protocol::operations::{answer, mismatch};
@@ -311,6 +311,12 @@ impl Router {
         self.try_submit(request, options).unwrap_or_else(|error| Submitted::Answered(Err(error)))
     }
 
+    fn put_many(&self, multi: MultiPut, options: &CallOptions) -> Result<Call, Error> {
+        multi.check()?;
+        let writes = self.submit_writes(multi.puts.into_iter().map(KeyWrite::Put).collect(), false, options);
+        Ok(Call::Writes(Box::new(writes), |results| Ok(Response::MultiPut(MultiWritten { results }))))
+    }
+
     fn check_running(&self) -> Result<(), Error> {
         if self.shutting_down.load(Ordering::Relaxed) {
             metrics::node().refuse(Refused::ShuttingDown);
@@ -485,15 +491,11 @@ impl Gateway for NodeGateway {
             Request::HoldMoves(hold) => Call::AllNodes(Box::pin(self.clone().hold_moves(hold))),
             // A node with an access file answers in its authorizer.
             Request::ListRefusals(_) => Call::answered(Response::ListRefusals(RefusalsListed { refusals: Vec::new() })),
+            Request::WatchPrefix(_) => {
+                Call::refused(Error::new(ErrorCode::Internal, "the authorizer answers a watch of a prefix"))
+            }
             Request::MultiGet(get) => self.router.submit_reads(get, &options).map_or_else(Call::refused, Call::Reads),
-            Request::MultiPut(multi) => match multi.check() {
-                Ok(()) => {
-                    let writes = multi.puts.into_iter().map(KeyWrite::Put).collect();
-                    let writes = self.router.submit_writes(writes, false, &options);
-                    Call::Writes(Box::new(writes), |results| Ok(Response::MultiPut(MultiWritten { results })))
-                }
-                Err(error) => Call::refused(error),
-            },
+            Request::MultiPut(multi) => self.router.put_many(multi, &options).unwrap_or_else(Call::refused),
             Request::WriteKeys(keys @ WriteKeys { atomic: true, .. }) if !self.router.is_single_for_redis(&keys) => {
                 Call::One(self.router.submit(keys.into(), &CallOptions { session: None, ..options.clone() }))
             }
@@ -574,6 +576,10 @@ impl Gateway for NodeGateway {
 
     fn listen(&self, client: u64) -> Option<Pushes> {
         self.router.replies.push_clients.listen(client)
+    }
+
+    fn group_count(&self) -> u32 {
+        self.router.ring.groups()
     }
 
     fn level(&self) -> u32 {

@@ -187,5 +187,11 @@ fn a_watch_of_a_prefix_answers_when_its_keys_differ() {
         json!({ "changed": false, "keys": [], "state": first["state"] })
     );
     api.ok("cache/put", put("hosts/b", "1", json!({})));
-    assert_eq!(api.ok("cache/watch-keys", again)["keys"], json!(["hosts/a", "hosts/b"]));
+    let second = api.ok("cache/watch-keys", again);
+    assert_eq!(second["keys"], json!(["hosts/a", "hosts/b"]));
+
+    api.ok("cache/delete", json!({ "key": "hosts/a" }));
+    api.ok("cache/put", put("hosts/a", "2", json!({})));
+    let replaced = api.ok("cache/watch-keys", json!({ "prefix": "hosts/", "seen": second["state"], "wait_ms": 0 }));
+    assert_eq!(replaced["keys"], second["keys"]);
 }

@@ -54,3 +54,44 @@ fn a_topic_cannot_become_the_target_of_a_transfer() {
         api.refused(route, request, "InvalidArgument");
     }
 }
+
+#[test]
+fn a_publisher_learns_that_nobody_gets_its_message() {
+    let api = Api::start(1);
+    let topic = json!({ "topic": "events" });
+    let message = |key: &str| with(&topic, json!({ "routing_key": key, "body": { "text": key } }));
+    api.ok("topic/declare", topic.clone());
+    for (filter, is_foreign) in
+        [("order.>", true), ("a,b", true), ("a/+/b", true), ("^order", true), ("order.*", false)]
+    {
+        let subscribed = api.ok("topic/subscribe", with(&topic, json!({ "queue": "q", "filters": [filter] })));
+        assert_eq!(subscribed["warning"].is_string(), is_foreign, "{filter}");
+    }
+    assert_eq!(api.ok("topic/publish", message("order.paid"))["subscriptions"], 1);
+    assert_eq!(api.ok("topic/publish", message("oder.paid"))["subscriptions"], 0);
+
+    api.ok("topic/declare", with(&topic, json!({ "refuse_unrouted": true })));
+    assert_eq!(api.ok("topic/show", topic.clone())["refuse_unrouted"], true);
+    api.refused("topic/publish", message("oder.paid"), "InvalidArgument");
+    api.ok("topic/declare", with(&topic, json!({ "refuse_unrouted": false })));
+    api.ok("topic/publish", message("oder.paid"));
+}
+
+#[test]
+fn the_commands_about_a_queue_tell_what_is_on_its_way() {
+    let api = Api::start(1);
+    let queue = json!({ "queue": "billing" });
+    api.ok("queue/declare", queue.clone());
+    api.ok("topic/declare", json!({ "topic": "events" }));
+    api.ok("topic/subscribe", with(&queue, json!({ "topic": "events" })));
+    api.ok("queue/set-flow", json!({ "queue": "events", "flow": "paused" }));
+    api.ok("topic/publish", json!({ "topic": "events", "body": { "text": "17" } }));
+    for route in ["queue/list", "queue/rank"] {
+        assert_eq!(each(&api.ok(route, json!({}))["items"], "/kind"), json!(["queue", "topic"]));
+    }
+    assert_eq!(each(&api.ok("queue/show", queue.clone())["feeds"], "/waiting"), json!([1]));
+    for route in ["queue/explain", "queue/purge", "queue/delete"] {
+        let answer = api.ok(route, queue.clone()).to_string();
+        assert!(answer.contains("the topic 'events'") && !answer.contains("nothing is on its way"), "{answer}");
+    }
+}

@@ -175,3 +175,52 @@ async fn an_expiry_that_is_changed_in_redis_counts() {
     redis.cli(&["CONFIG", "SET", "maxmemory-policy", "volatile-lru"]);
     reports(&cluster.sandbox, "doctor", "Redis may evict values").await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs redis-server"]
+async fn a_lock_that_is_taken_in_an_outage_spares_a_value_of_its_name() {
+    let mut redis = Redis::stopped();
+    redis.start();
+    let cluster = cluster_on(&redis, &[]).await;
+    let client = cluster.sandbox.patient_client(&[1]).await;
+    let keys = ["{a}released", "{a}held", "{a}deleted"];
+    for key in keys {
+        client.put(key, "kept").await.unwrap();
+        is_only_in_redis(&cluster.sandbox, key).await;
+    }
+    redis.cli(&["SAVE"]);
+    redis.kill();
+    reports(&cluster.sandbox, "status", "the cache keys in Redis are unavailable").await;
+    for key in keys {
+        lock(&client, key).await.unwrap();
+        client.delete(key).await.unwrap();
+    }
+    lock(&client, "{a}held").await.unwrap();
+    client.delete("{a}deleted").await.unwrap();
+    client.put("{a}last", "written").await.unwrap();
+
+    redis.start();
+    reaches(&redis, "{a}last", "written").await;
+    assert_eq!(lock(&client, "{a}held").await, Err(ErrorCode::ConditionFailed));
+    client.delete("{a}held").await.unwrap();
+    for (key, value) in keys.into_iter().zip(["kept", "kept", ""]) {
+        is_only_in_redis(&cluster.sandbox, key).await;
+        assert_eq!(redis.cli(&["GET", &format!("db:main_memory:{key}")]), value, "{key}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs redis-server"]
+async fn a_prefix_watch_notices_a_key_that_is_replaced_in_redis() {
+    let mut redis = Redis::stopped();
+    redis.start();
+    let cluster = cluster_on(&redis, &[]).await;
+    let client = cluster.sandbox.patient_client(&[1]).await;
+    client.put("hosts/a", "old").await.unwrap();
+    let first = client.keys_changed("hosts/", None).await.unwrap();
+    is_only_in_redis(&cluster.sandbox, "hosts/a").await;
+    assert_eq!(client.keys_changed("hosts/", None).await.unwrap(), first);
+    redis.cli(&["SET", "db:main_memory:hosts/a", "new"]);
+    let changed = tokio::time::timeout(wait::PATIENCE, client.keys_changed("hosts/", Some(&first))).await;
+    assert_eq!(changed.unwrap().unwrap().keys, ["hosts/a"]);
+}

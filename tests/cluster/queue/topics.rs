@@ -2,7 +2,7 @@
 
 use futures_util::future::try_join_all;
 use trine_protocol::operations::{self, ask};
-use trine_protocol::queue::{About, Dequeue, Policy, SubscribeQueue};
+use trine_protocol::queue::{About, BatchMessage, Dequeue, Policy, SubscribeQueue};
 use trine_testkit::cluster::Cluster;
 use trine_testkit::wait;
 
@@ -20,7 +20,10 @@ async fn each_queue_gets_concurrent_publishes_in_the_order_of_their_ids_through_
     }
 
     let publish = async |number: u32| {
-        Ok::<_, trine_protocol::Error>((client.publish("events", "order.paid", number.to_string()).await?.id, number))
+        let message = BatchMessage::routed("order.paid", number.to_string());
+        let published = client.publish_counted("events", vec![message]).await?[0];
+        assert_eq!(published.subscriptions, Some(4));
+        Ok::<_, trine_protocol::Error>((published.submitted.id, number))
     };
     let leader = cluster.sandbox.leader(client.ring().group_of_queue("events") as _).await;
     let mut published = try_join_all((0..100).map(&publish)).await.unwrap();

@@ -18,6 +18,7 @@ use trine_protocol::{Error, ErrorCode};
 
 use super::directory::{BusRequest, EndingOwnership, Phase, RequestKind};
 use super::evict::Fits;
+use super::redis::takes_lock_unasked;
 use super::{Home, HomeTurn, fill_leases};
 use crate::memory::{Command, Own, RedisStage, Remove};
 use crate::message::{FillAnswer, ToNode};
@@ -186,6 +187,7 @@ impl Home {
             steps: mutation.steps.clone(),
             count: mutation.combined.earlier,
             stays_evictable: mutation.keeps_ttl(),
+            spares_redis: takes_lock_unasked(turn, key, mutation),
             payer: mutation.payer.clone(),
         };
         let transaction = self.invalidate(turn, key, request, ending);

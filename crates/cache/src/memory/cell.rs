@@ -52,6 +52,10 @@ pub struct Cell {
     /// The blob that holds a large value. Main memory sets this; a cell with a new value has None.
     #[serde(default)]
     pub blob: Option<BlobRef>,
+    /// It is a lock that was taken while Redis was away, or the end of such a lock. Redis may have a user's value with
+    /// the same name, so it is told of neither. From feature level 6.
+    #[serde(default)]
+    pub spares_redis: bool,
 }
 
 /// Refers to a blob: a large value that is in the state store's body files.
@@ -82,7 +86,16 @@ impl Cell {
     /// A cell without an owner or marks, which no identity pays for.
     pub fn new(stored: Versioned, writer: NodeId) -> Self {
         let identity = Identity::default();
-        Self { stored, writer, owner: None, flushed: false, identity, evictable: false, blob: None }
+        Self {
+            stored,
+            writer,
+            owner: None,
+            flushed: false,
+            identity,
+            evictable: false,
+            blob: None,
+            spares_redis: false,
+        }
     }
 
     /// The length of the value, wherever it is.
@@ -103,7 +116,9 @@ impl Cell {
 /// that does not have its default.
 impl Serialize for Cell {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let later = if self.blob.is_some() {
+        let later = if self.spares_redis {
+            4
+        } else if self.blob.is_some() {
             3
         } else if self.evictable {
             2
@@ -125,6 +140,9 @@ impl Serialize for Cell {
         }
         if later > 2 {
             fields.serialize_element(&self.blob)?;
+        }
+        if later > 3 {
+            fields.serialize_element(&self.spares_redis)?;
         }
         fields.end()
     }

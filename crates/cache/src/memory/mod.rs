@@ -165,6 +165,9 @@ pub struct Own {
     /// The value is evictable if the one that it replaces is. From feature level 5.
     #[serde(default)]
     pub stays_evictable: bool,
+    /// See [`Cell::spares_redis`].
+    #[serde(default)]
+    pub spares_redis: bool,
     /// Who pays for it. The entry has the payer beside the command.
     #[serde(skip)]
     pub payer: Payer,
@@ -173,9 +176,9 @@ pub struct Own {
 /// Leaves out the last fields while they have their defaults, for replicas that do not know them.
 impl Serialize for Own {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let has_newest_fields = self.needs_level_5();
-        let has_steps = has_newest_fields || self.steps.is_some();
-        let count = 12 + usize::from(has_steps) + 2 * usize::from(has_newest_fields);
+        let has_level_5_fields = self.needs_level_5() || self.spares_redis;
+        let has_steps = has_level_5_fields || self.steps.is_some();
+        let count = 12 + usize::from(has_steps) + 2 * usize::from(has_level_5_fields) + usize::from(self.spares_redis);
         let mut fields = serializer.serialize_struct("Own", count)?;
         fields.serialize_field("key", &self.key)?;
         fields.serialize_field("node", &self.node)?;
@@ -192,9 +195,12 @@ impl Serialize for Own {
         if has_steps {
             fields.serialize_field("steps", &self.steps)?;
         }
-        if has_newest_fields {
+        if has_level_5_fields {
             fields.serialize_field("count", &self.count)?;
             fields.serialize_field("stays_evictable", &self.stays_evictable)?;
+        }
+        if self.spares_redis {
+            fields.serialize_field("spares_redis", &true)?;
         }
         fields.end()
     }
@@ -262,6 +268,7 @@ impl Own {
             steps: None,
             count: 0,
             stays_evictable: false,
+            spares_redis: false,
             payer: Payer::default(),
         }
     }
@@ -435,7 +442,8 @@ impl Memory {
         };
         let evictable = own.stays_evictable && old.is_some_and(|old| old.summary().evictable);
         self.last_written = stored.version;
-        self.put(&own.key, Cell { owner, identity, evictable, ..Cell::new(stored, own.node) });
+        let spares_redis = own.spares_redis;
+        self.put(&own.key, Cell { owner, identity, evictable, spares_redis, ..Cell::new(stored, own.node) });
         if owns && sum.is_none() { Applied::Owned(index) } else { Applied::Wrote { index, sum } }
     }
 
@@ -485,6 +493,9 @@ impl Memory {
 
     /// Sets a key's cell. The value is copied or becomes a blob, so it keeps no log entry alive beyond a checkpoint.
     fn put(&mut self, key: &str, mut cell: Cell) {
+        if self.is_backed_by_redis() {
+            cell.spares_redis = self.spares_redis(key, &cell);
+        }
         self.extract_blob(key, &mut cell);
         // A deleted key without an owner leaves nothing: the version of its absence is the log's index. But Redis must
         // be told of it.

@@ -32,6 +32,8 @@ const FLUSHED: u8 = 1 << 5;
 const EVICTABLE: u8 = 1 << 6;
 /// The key has no cell any more, and nothing follows the flags.
 const TOMBSTONE: u8 = 1 << 7;
+/// The same bit in the flags of a cell, which other parts follow.
+const SPARES_REDIS: u8 = TOMBSTONE;
 
 /// From this length on, a reader shares the value's allocation and gets no copy.
 const SHARED_BYTES_MIN: usize = 256;
@@ -59,7 +61,7 @@ pub(super) struct Parts<'a> {
 
 impl Packed {
     pub(super) fn new(key: &str, cell: &Cell) -> Self {
-        let Cell { stored, writer, owner: _, flushed, identity, evictable, blob } = cell;
+        let Cell { stored, writer, owner: _, flushed, identity, evictable, blob, spares_redis } = cell;
         let flag = |flag: u8, is_set: bool| if is_set { flag } else { 0 };
         let flags = flag(VALUE, stored.value.is_some())
             | flag(BLOB, blob.is_some())
@@ -67,7 +69,8 @@ impl Packed {
             | flag(IDENTITY, !identity.is_nobody())
             | flag(EXPIRES, stored.expires_ms > 0)
             | flag(FLUSHED, *flushed)
-            | flag(EVICTABLE, *evictable);
+            | flag(EVICTABLE, *evictable)
+            | flag(SPARES_REDIS, *spares_redis);
         let mut bytes = Vec::with_capacity(HEADER_BYTES_MAX + key.len() + stored.bytes() + identity.as_str().len());
         put_bytes(&mut bytes, key.as_bytes());
         bytes.push(flags);
@@ -167,6 +170,7 @@ impl Packed {
             writer: text(parts.writer).parse().expect("it was a node's name"),
             owner,
             flushed: parts.is_flushed(),
+            spares_redis: parts.spares_redis(),
             identity: parts.identity(),
             evictable: parts.flags & EVICTABLE != 0,
             blob: parts.blob,
@@ -194,9 +198,7 @@ impl<'a> Parts<'a> {
         let rest = &mut rest;
         let key = take_bytes(rest)?;
         let flags = *rest.split_off_first()?;
-        if flags & TOMBSTONE != 0 {
-            return None;
-        }
+
         let version = Version { epoch: take_number(rest)?, count: take_number(rest)? };
         let writer = take_bytes(rest)?;
         let content_type = if flags & CONTENT_TYPE != 0 { take_bytes(rest)? } else { &[] };
@@ -215,6 +217,10 @@ impl<'a> Parts<'a> {
 
     pub(super) fn is_flushed(&self) -> bool {
         self.flags & FLUSHED != 0
+    }
+
+    pub(super) fn spares_redis(&self) -> bool {
+        self.flags & SPARES_REDIS != 0
     }
 
     pub(super) fn is_coordination(&self) -> bool {

@@ -17,7 +17,7 @@ use trine_base::ids::NodeId;
 use trine_base::record::{self, BadRecord, Change, prefix};
 use trine_protocol::cache::Version;
 
-use super::coordination::is_coordination_name;
+use super::coordination::{is_coordination_name, is_lock};
 use super::packed::Parts;
 use super::{Applied, Cell, Memory, Remove};
 use crate::message::Versioned;
@@ -198,6 +198,18 @@ impl Memory {
     pub fn decides_prefix(&self, prefix: &str) -> bool {
         let stage = self.redis.stage;
         !stage.uses_redis() || (stage.log_decides_coordination() && is_coordination_name(prefix))
+    }
+
+    /// Whether the next cell of a key is kept from Redis. The mark passes from a lock to its renewal, its release and the
+    /// next lock. Any other write is meant to replace what Redis has.
+    pub(super) fn spares_redis(&self, key: &str, new: &Cell) -> bool {
+        let Some(old) = self.cells.get(key).map(|packed| packed.parts()) else { return new.spares_redis };
+        let continues_lock = || match &new.stored.value {
+            _ if new.stored.version == old.version => true,
+            Some(value) => is_lock(value, new.stored.content_type.as_bytes()),
+            None => old.has_value(),
+        };
+        old.spares_redis() && continues_lock()
     }
 
     pub(super) fn use_redis(&mut self) -> Applied {

@@ -1,5 +1,7 @@
 //! `trine topic`: publishes to topics, and manages their subscriptions. `--json` prints the objects of the REST API.
 
+use std::time::Duration;
+
 use clap::builder::NonEmptyStringValueParser as NonEmpty;
 use clap::{Args, Subcommand};
 use futures_util::future::join_all;
@@ -8,10 +10,12 @@ use trine_common::text::duration;
 use trine_common::text::printable::escaped;
 use trine_http::v1::objects;
 use trine_protocol::client::{Client, Listener};
+use trine_protocol::error::Outcome;
 use trine_protocol::limits::{BATCH_MAX, LEASE_MS_MAX, SESSION_MS_MIN};
-use trine_protocol::operations::Queue;
+use trine_protocol::operations::{Queue, ask, describe_topic};
 use trine_protocol::queue::{
-    BatchMessage, Delivery, Dequeue, Header, SubscribeQueue, SubscriptionLine, TopicLine, TopicShown,
+    BatchMessage, DeclareTopic, Delivery, Dequeue, Header, SubscribeQueue, SubscriptionLine, TopicDescribed, TopicLine,
+    TopicShown, filter_warning,
 };
 use trine_protocol::words::counted;
 
@@ -25,12 +29,17 @@ use crate::terminal::{Exit, Failure, has_reader, layout, print, print_data, prin
 
 /// How long `listen` waits for messages before it checks its reader and its subscription again.
 const LISTEN_WAIT_MS: u32 = 1_000;
+/// Its pause between two attempts while the cluster is away.
+const OUTAGE_PAUSE: Duration = Duration::from_millis(250);
 
 #[derive(Debug, Subcommand)]
 pub(super) enum TopicCommand {
     /// Creates a topic, unless it exists. Topics and queues share their names.
     Declare {
         topic: String,
+        /// Refuse a message that matches no subscription, instead of dropping it. Without the flag, the setting stays.
+        #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+        refuse_unrouted: Option<bool>,
         #[command(flatten)]
         client: ClientArgs,
     },
@@ -106,6 +115,13 @@ pub(super) struct Filters {
     filters: Vec<String>,
 }
 
+impl Filters {
+    /// Prints and returns the warning about a filter in another system's syntax.
+    fn warn(&self) -> Option<String> {
+        filter_warning(&self.filters).inspect(|warning| print_error(warning))
+    }
+}
+
 #[derive(Debug, Args)]
 pub(super) struct PublishArgs {
     topic: String,
@@ -129,23 +145,24 @@ pub(super) struct PublishArgs {
 impl TopicCommand {
     pub(super) async fn run(self) -> Result<Exit, Failure> {
         match self {
-            Self::Declare { topic, client } => {
-                let declared = client.connect().await?.declare_topic(&topic).await?;
-                client.answer("declared", &objects::topic_declared(&declared))
-            }
+            Self::Declare { topic, refuse_unrouted, client } => declare(&client, &topic, refuse_unrouted).await,
             Self::Publish(args) => publish(*args).await,
             Self::Subscribe { topic, queue, only, lease, temporary, client } => {
                 let mut subscribe = SubscribeQueue::new(topic, queue);
+                let warning = only.warn();
                 subscribe.filters = only.filters;
                 subscribe.lease_ms = lease.unwrap_or(0);
                 subscribe.temporary = temporary;
                 let subscribed = client.connect().await?.subscribe_queue(subscribe).await?;
-                client.answer(if subscribed.made { "subscribed" } else { "updated" }, &objects::subscribed(&subscribed))
+                client.answer(
+                    if subscribed.made { "subscribed" } else { "updated" },
+                    &objects::subscribed(&(subscribed, warning)),
+                )
             }
             Self::Unsubscribe { topic, queue, client } => unsubscribe(&client, &topic, &queue).await,
-            Self::Listen { topic, only, count, client } => listen(&client, &topic, &only.filters, count).await,
+            Self::Listen { topic, only, count, client } => listen(&client, &topic, &only, count).await,
             Self::Show { topic, client } => {
-                let shown = client.connect().await?.show_topic(&topic).await?;
+                let shown = describe_topic(&client.connect().await?, &topic).await?;
                 client.answer_lines(describe(&shown), &objects::topic(&shown))
             }
             Self::Ls { prefix, client } => list(&client, &prefix.unwrap_or_default()).await,
@@ -154,12 +171,36 @@ impl TopicCommand {
     }
 }
 
+async fn declare(client: &ClientArgs, topic: &str, refuse_unrouted: Option<bool>) -> Result<Exit, Failure> {
+    let connected = client.connect().await?;
+    let mut request = DeclareTopic::new(topic);
+    request.refuse_unrouted = refuse_unrouted;
+    let declared = ask(&connected, request).await?;
+    if declared.made
+        && let Ok(described) = describe_topic(&connected, topic).await
+        && described.adopted > 0
+    {
+        print_error(&adopted_sentence(described.adopted));
+    }
+    client.answer("declared", &objects::topic_declared(&declared))
+}
+
+fn adopted_sentence(count: u64) -> String {
+    format!(
+        "the topic keeps {} from before its declaration for its first subscriptions",
+        counted(count, "message", "messages")
+    )
+}
+
 async fn publish(args: PublishArgs) -> Result<Exit, Failure> {
     let mut message = BatchMessage::routed(&args.routing_key.unwrap_or_default(), value_or_input(args.message)?);
     message.headers.extend(args.headers);
     message.options = args.options.to_wire(args.dedup_id);
-    let published = args.client.connect().await?.publish_batch(&args.topic, vec![message]).await?;
-    args.client.answer(published[0].id.to_string(), &objects::published(&published[0]))
+    let published = args.client.connect().await?.publish_counted(&args.topic, vec![message]).await?[0];
+    if published.subscriptions == Some(0) && !published.submitted.duplicate && !args.client.json {
+        print_error("no subscription matches the routing key, so nobody gets the message");
+    }
+    args.client.answer(published.submitted.id.to_string(), &objects::published(&published))
 }
 
 async fn unsubscribe(client: &ClientArgs, topic: &str, queue: &str) -> Result<Exit, Failure> {
@@ -179,7 +220,8 @@ fn summary(line: &TopicLine) -> String {
     format!("{subscriptions} and a backlog of {}", line.backlog)
 }
 
-fn describe(TopicShown { line, subscriptions }: &TopicShown) -> String {
+fn describe(topic: &TopicDescribed) -> String {
+    let TopicShown { line, subscriptions } = &topic.shown;
     let mut lines = vec![format!("{} has {} (at most {})", escaped(&line.topic), summary(line), line.backlog_max)];
     let row = |subscription: &SubscriptionLine| {
         [
@@ -198,6 +240,8 @@ fn describe(TopicShown { line, subscriptions }: &TopicShown) -> String {
     for blocked in subscriptions.iter().filter(|subscription| !subscription.error.is_empty()) {
         lines.push(format!("{} is blocked: {}", escaped(&blocked.queue), escaped(&blocked.error)));
     }
+    lines.extend(topic.refuse_unrouted.then(|| "it refuses a message that matches no subscription".to_owned()));
+    lines.extend((topic.adopted > 0).then(|| adopted_sentence(topic.adopted)));
     lines.join("\n")
 }
 
@@ -220,7 +264,7 @@ async fn delete(client: &ClientArgs, topic: &str, accept_loss: bool) -> Result<E
     if !accept_loss && !client.json && prompt::can_ask() {
         let line = connected.show_topic(topic).await?.line;
         let question = format!("Delete the topic '{}' with {}?", escaped(topic), summary(&line));
-        if line.subscriptions > 0 && !prompt::confirm(&question).await {
+        if (line.subscriptions > 0 || line.backlog > 0) && !prompt::confirm(&question).await {
             return Err(Failure::refused("nothing was deleted"));
         }
     }
@@ -232,12 +276,13 @@ async fn delete(client: &ClientArgs, topic: &str, accept_loss: bool) -> Result<E
     client.answer(format!("deleted {topic} with {messages}"), &objects::topic_deleted(&deleted))
 }
 
-async fn listen(client: &ClientArgs, topic: &str, filters: &[String], count: Option<u64>) -> Result<Exit, Failure> {
+async fn listen(client: &ClientArgs, topic: &str, only: &Filters, count: Option<u64>) -> Result<Exit, Failure> {
     let connected = client.connect().await?;
     let mut signals = StopSignals::new()?;
-    let listener = connected.listen(topic, &Vec::from_iter(filters.iter().map(String::as_str))).await?;
+    let listener = connected.listen(topic, &Vec::from_iter(only.filters.iter().map(String::as_str))).await?;
     // A script can wait for this line before it publishes.
     print_error(&format!("listening to '{topic}'"));
+    only.warn();
     let printed = tokio::select! {
         printed = print_messages(&connected, &listener, count.unwrap_or(u64::MAX), client.json) => printed,
         () = signals.recv() => Ok(()),
@@ -254,7 +299,14 @@ async fn print_messages(connected: &Client, listener: &Listener, mut left: u64, 
     let mut reported_gaps = 0;
     while left > 0 && has_reader() {
         dequeue.count_max = left.min(BATCH_MAX.into()) as u32;
-        let deliveries = queue.receive(connected, &dequeue).await?.deliveries;
+        let deliveries = match queue.receive(connected, &dequeue).await {
+            Ok(received) => received.deliveries,
+            Err(error) if error.code.outcome() == Outcome::Refused => return Err(error.into()),
+            Err(_) => {
+                tokio::time::sleep(OUTAGE_PAUSE).await;
+                continue;
+            }
+        };
         // Nobody else takes from this queue, so nothing is gained by holding the messages while a slow reader reads.
         // An acknowledgement that fails only repeats a line.
         join_all(deliveries.iter().map(|delivery| connected.ack(listener.queue(), delivery))).await;

@@ -18,7 +18,7 @@ use trine_protocol::handshake::offers::{Greeting, SessionOffer};
 use trine_protocol::needs::{Action, Need};
 use trine_protocol::operations::Call;
 use trine_protocol::placement::partition;
-use trine_protocol::queue::QueueNames;
+use trine_protocol::queue::{Feed, Feeds, QueueNames};
 use trine_protocol::{Command, Error, ErrorCode, Request, Response};
 
 use crate::clock;
@@ -29,6 +29,7 @@ use crate::mutex::Mutex;
 
 use super::account::{Account, Counted, Resource};
 use super::caller::{Admission, Caller};
+use super::composed;
 use super::file::Mode;
 use super::listing::{self, is_listing};
 use super::{Access, Rules};
@@ -111,6 +112,15 @@ impl Client {
             || self.access.allows(&self.admission.caller, &[Need::On(Action::QueueLook, queue)])
     }
 
+    /// Leaves only the kind and the count of each source that the client may not look at.
+    fn hide_sources(&self, feeds: &mut Feeds) {
+        for feed in feeds.feeds.iter_mut().filter(|feed| feed.kind != Feed::SCHEDULE && !self.may_look(&feed.name)) {
+            feed.name.clear();
+            // What follows the code of an error may name the source.
+            feed.error.truncate(feed.error.find(':').unwrap_or(feed.error.len()));
+        }
+    }
+
     /// Takes the quotas of other identities out of a status, which needs no permission.
     fn hide_quotas(&self, status: &mut NodeStatus) {
         if !self.access.administers(&self.admission.caller) {
@@ -175,10 +185,17 @@ impl Client {
             let listed = listing::sources(&node, list, |queue| self.may_look(queue));
             return Box::pin(listed).await.map(Response::ListSources);
         }
-        if matches!(request, Request::Status(_) | Request::Survey(_)) {
+        // The client may name any queue here.
+        if let Request::ListFeeds(list) = &mut request
+            && !self.may_look(&list.dead_to)
+        {
+            list.dead_to.clear();
+        }
+        if matches!(request, Request::Status(_) | Request::Survey(_) | Request::ListFeeds(_)) {
             let mut response = gateway.call(request, options).await?;
             match &mut response {
                 Response::Status(status) => self.hide_quotas(status),
+                Response::ListFeeds(feeds) => self.hide_sources(feeds),
                 Response::Survey(surveyed) => surveyed.nodes.iter_mut().for_each(|status| self.hide_quotas(status)),
                 _ => {}
             }
@@ -223,6 +240,19 @@ impl<G: Gateway> Call for WithOptions<'_, G> {
     }
 }
 
+/// The same with the permissions of an authorizer's client.
+struct AsClient<'a, G>(&'a Authorizer<G>, &'a CallOptions);
+
+impl<G: Gateway> Call for AsClient<'_, G> {
+    fn call(&self, request: Request) -> BoxFuture<'_, Result<Response, Error>> {
+        let Self(Authorizer { gateway, client, .. }, options) = *self;
+        match client {
+            None => Box::pin(gateway.call(request, options.clone())),
+            Some(client) => Box::pin(client.call(gateway, request, options.clone())),
+        }
+    }
+}
+
 /// Whether the audit log records the request although it was allowed.
 fn is_administration(need: &Need<'_>) -> bool {
     let (Need::Somewhere(action) | Need::On(action, _) | Need::OnAll(action, _)) = need else { return false };
@@ -234,6 +264,20 @@ fn is_administration(need: &Need<'_>) -> bool {
 impl<G: Gateway> Authorizer<G> {
     fn owner(&self) -> Owner {
         self.client.as_ref().map_or(Owner::Unknown, |client| client.admission.caller.owner())
+    }
+
+    async fn compose(&self, request: Request, mut options: CallOptions) -> Result<Response, Error> {
+        if let Some(client) = &self.client {
+            options.payer = client.access.payer(&client.admission.caller);
+        }
+        let node = composed::Node {
+            as_client: &AsClient(self, &options),
+            unchecked: &WithOptions(&self.gateway, &options),
+            groups: self.gateway.group_count(),
+            level: self.gateway.level(),
+            deadline: options.deadline,
+        };
+        node.answer(request).await
     }
 
     fn new_session_id(&self) -> Result<u64, Error> {
@@ -276,11 +320,13 @@ impl<G: Gateway> Gateway for Authorizer<G> {
         if !self.trusts_headers {
             request.drop_headers_of_cluster();
         }
-        match &self.client {
-            None => Either::Left(self.gateway.call(request, options)),
-            // Boxed, so that the future stays as small as it is without a file.
-            Some(client) => Either::Right(Either::Right(Box::pin(client.call(&self.gateway, request, options)))),
-        }
+        // Boxed, so that the future of a plain request stays as small as it is without a file.
+        let checked: BoxFuture<'_, _> = match &self.client {
+            _ if composed::is_composed(&request) => Box::pin(self.compose(request, options)),
+            None => return Either::Left(self.gateway.call(request, options)),
+            Some(client) => Box::pin(client.call(&self.gateway, request, options)),
+        };
+        Either::Right(Either::Right(checked))
     }
 
     fn hit(&self, request: &Request) -> Option<Response> {

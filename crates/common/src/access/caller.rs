@@ -261,7 +261,13 @@ impl Access {
     /// # Errors
     /// `Forbidden` unless the identity's permissions cover these needs now.
     pub fn acting_for(&self, identity: &str, needs: &[Need<'_>]) -> Result<Payer, Error> {
-        self.permit(&Caller::Certified(identity.into()), needs).map(|()| self.payer_of(identity))
+        let caller = Caller::Certified(identity.into());
+        for need in needs {
+            // A client's own refusal lists its permissions. This one is stored, and other identities see it.
+            let brief = |error: Error| Error { message: format!("'{identity}' may not {need}"), ..error };
+            self.permit(&caller, std::slice::from_ref(need)).map_err(brief)?;
+        }
+        Ok(self.payer_of(identity))
     }
 
     /// The terms of an identity; nobody's without an access file.

@@ -30,6 +30,7 @@
 mod account;
 mod authorizer;
 mod caller;
+mod composed;
 mod file;
 mod fill_leases;
 mod keys;

@@ -186,7 +186,7 @@ impl Survey {
         let unblock = "see which queue does not take them, and why, with `trine queue explain QUEUE`";
         self.judge(ProblemKind::Blocked, Check::Losses, "messages for other queues are stuck in", unblock);
         if let Some(names) = self.names(ProblemKind::Discarded) {
-            self.notes.push(format!("messages were discarded, as their settings say, by {names}"));
+            self.notes.push(format!("messages were discarded, by a setting or for want of a subscription, by {names}"));
         }
     }
 }

@@ -190,6 +190,10 @@ pub trait Gateway: Clone + Send + Sync + 'static {
     fn greeting(&self) -> Option<Greeting> {
         None
     }
+    /// The number of the cluster's groups.
+    fn group_count(&self) -> u32 {
+        self.status().groups.len() as u32
+    }
     /// The cluster's feature level, as far as this node knows.
     fn level(&self) -> u32 {
         self.status().level

@@ -8,6 +8,7 @@
 //! | `missing` | says that a name does not exist, and which one is nearest |
 
 pub mod duration;
+pub mod feeds;
 pub mod missing;
 pub mod printable;
 pub mod units;

@@ -182,8 +182,8 @@ impl Call for RestService {
         self.call_waiting(request, wait_ms)
     }
 
-    fn has_batches(&self) -> bool {
-        self.gateway.level() >= trine_core::level::BATCHES
+    fn level(&self) -> u32 {
+        self.gateway.level()
     }
 
     fn call_all(&self, requests: Vec<Request>) -> BoxFuture<'_, Vec<Result<Response, Error>>> {

@@ -179,7 +179,7 @@ routes! {
         },
     }
 
-    /// Waits until a key with a prefix appears or disappears. Answers at once if the keys differ already.
+    /// Waits until a key with a prefix appears, disappears or is written. Answers at once if the keys differ already.
     reads "/v1/cache/watch-keys" {
         example: r#"{"prefix": "user:", "wait_ms": 500}"#,
         request: WatchKeysRequest(prefix: String, seen: Option<String>, wait_ms: u32) {
@@ -191,7 +191,7 @@ routes! {
             changed: FLAG, "False if the keys were as seen at the end of the wait." => current.is_some();
             keys: KEY.list(), "All keys with the prefix, in order. Empty unless `changed`."
                 => current.as_ref().map(|current| current.keys.clone()).unwrap_or_default();
-            *state: KEYS_STATE, "Stands for these keys.";
+            *state: KEYS_STATE, "Stands for these keys and their versions.";
         },
         execute: |caller| watch_keys(caller, &prefix, seen.as_deref(), wait_ms).await?,
     }

@@ -3,7 +3,9 @@
 use trine_protocol::Error;
 use trine_protocol::limits::{NAME_BYTES_MAX, QUEUES_LISTED_MAX};
 use trine_protocol::operations::{self, DeadGroups};
-use trine_protocol::queue::{ConsumerLine, Consumers, DeadGroup, QueueRanking, RankBy, RankPlace, RankQueues};
+use trine_protocol::queue::{
+    ConsumerLine, Consumers, DeadGroup, QueueLine, QueueRanking, RankBy, RankPlace, RankQueues,
+};
 
 use super::common::OF_QUEUE;
 use super::form::{FLAG, Form, NUMBER, TEXT, plain, range, text};
@@ -63,14 +65,17 @@ routes! {
             *after?: CURSOR, "`next` of the page before, with the same order.";
             count_max = 100: range(1, QUEUES_LISTED_MAX as u32), "The most queues; by default 100.";
         },
-        answer: QueueRanking(ranking: QueueRanking, next: Option<Cursor>) {
-            items: QUEUE_SUMMARY.list(), "In their order."
-                => ranking.queues.iter().map(|ranked| &ranked.line).collect::<Vec<_>>();
+        answer: QueueRanking(ranking: QueueRanking, next: Option<Cursor>, items: Vec<(QueueLine, operations::Kind)>) {
+            *items: QUEUE_SUMMARY.list(), "In their order.";
             next?: NEXT => next.as_ref().map(Cursor::write);
             total: NUMBER, "How many queues match, on all pages.";
             sums: COUNTS, "Their sums, and the highest age.";
         },
-        execute: |caller| rank(caller, request, Cursor::read(&after)).await?,
+        execute: |caller| {
+            let (mut ranking, next) = rank(caller, request, Cursor::read(&after)).await?;
+            let lines = ranking.queues.drain(..).map(|ranked| ranked.line).collect();
+            (ranking, next, operations::with_kinds(caller.node, 0..caller.groups(), lines).await?)
+        },
     }
 
     /// Counts the newest 10,000 dead letters of each partition by reason and by the cause in their note.

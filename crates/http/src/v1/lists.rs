@@ -7,7 +7,7 @@ use trine_protocol::limits::{
     FENCES_LISTED_MAX, KEY_BYTES_MAX, KEYS_MAX, LOCKS_SHOWN_MAX, NAME_BYTES_MAX, QUEUES_LISTED_MAX,
 };
 use trine_protocol::lock::{FenceView, ListFences, ListLocks, LockView};
-use trine_protocol::operations::mismatch;
+use trine_protocol::operations::{mismatch, with_kinds};
 use trine_protocol::queue::ListQueues;
 use trine_protocol::{Error, Request, Response};
 
@@ -70,7 +70,7 @@ answers! {
 }
 
 routes! {
-    /// Lists the queues. Each partition is an item of its own.
+    /// Lists the queues and topics. Each partition is an item of its own.
     reads "/v1/queue/list" {
         example: r#"{"count_max": 100}"#,
         request: ListQueuesRequest(window: Window) { ..OF_NAMES },
@@ -119,7 +119,8 @@ pub(super) async fn page(
     // One group at a time, so that only one page is kept while the request waits.
     for group in 0..caller.groups() {
         memory.hold(items.iter().map(|(name, item): (&String, &Json)| name.len() + item.bytes()).sum())?;
-        more |= add(&mut items, caller.node.call(request(group, window.prefix.clone(), window.after.clone())).await?)?;
+        let response = caller.node.call(request(group, window.prefix.clone(), window.after.clone())).await?;
+        more |= add(caller, group, &mut items, response).await?;
         while items.len() > window.count_max {
             items.pop_last();
             more = true;
@@ -130,13 +131,19 @@ pub(super) async fn page(
 }
 
 /// Adds the page of one group, and returns whether the group has more.
-fn add(items: &mut BTreeMap<String, Json>, response: Response) -> Result<bool, Error> {
+async fn add(
+    caller: Caller<'_>,
+    group: u32,
+    items: &mut BTreeMap<String, Json>,
+    response: Response,
+) -> Result<bool, Error> {
     fn item<T>(name: &str, form: Shown<T>, value: &T) -> (String, Json) {
         (name.to_owned(), form.render(value, Encoding::Text))
     }
     match response {
         Response::ListQueues(page) => {
-            items.extend(page.queues.iter().map(|line| item(&line.queue, QUEUE_SUMMARY, line)));
+            let lines = with_kinds(caller.node, group..group + 1, page.queues).await?;
+            items.extend(lines.iter().map(|both @ (line, _)| item(&line.queue, QUEUE_SUMMARY, both)));
             Ok(page.more)
         }
         Response::ListTopics(page) => {

@@ -1,5 +1,6 @@
 //! Administers a whole queue, with all its partitions.
 
+use trine_common::text::feeds;
 use trine_common::text::missing::{if_no_queue, no_queue};
 use trine_protocol::limits::{BATCH_MAX, REDRIVE_MAX};
 use trine_protocol::operations::{self, Progress, Replaced};
@@ -61,8 +62,9 @@ routes! {
             *warning?: WARNING;
         },
         execute: |caller| {
-            let warning = if_no_queue(caller.node, caller.groups(), &set.queue).await;
-            (operations::set_flow(caller.node, &set.queue, set.flow).await?, warning)
+            let missing = if_no_queue(caller.node, caller.groups(), &set.queue).await;
+            let before = operations::set_flow(caller.node, &set.queue, set.flow).await?;
+            (before, feeds::of_flow(caller.node, caller.groups(), &set.queue, set.flow).await.or(missing))
         },
     }
 
@@ -97,8 +99,9 @@ routes! {
         request: PurgeRequest(purge: Purge) { queue: QUEUE; state?: STATES, "By default all states." },
         answer: PROGRESS,
         execute: |caller| {
+            let fed = feeds::of_emptying(caller.node, caller.groups(), &purge.queue).await;
             let progress = operations::purge(caller.node, &purge.queue, purge.state, &caller.has_time()).await?;
-            (progress, warning(caller, &purge.queue, progress).await)
+            (progress, fed.or(warning(caller, &purge.queue, progress).await))
         },
     }
 
@@ -108,9 +111,10 @@ routes! {
         request: OF_QUEUE(queue),
         answer: PROGRESS,
         execute: |caller| {
+            let fed = feeds::of_removal(caller.node, caller.groups(), &queue).await;
             let deleted = operations::delete(caller.node, &queue, &caller.has_time()).await?;
-            match deleted.existed {
-                true => (deleted.progress, None),
+            match deleted.existed || fed.is_some() {
+                true => (deleted.progress, fed),
                 false => (deleted.progress, Some(no_queue(caller.node, caller.groups(), &queue).await)),
             }
         },

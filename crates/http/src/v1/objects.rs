@@ -2,12 +2,12 @@
 
 use serde_json::Value;
 use trine_protocol::cluster::Timeline;
-use trine_protocol::operations::{Changed, Deleted, History, Searched};
-use trine_protocol::queue::{QueueSubscribed, QueueUnsubscribed, Submitted, TopicDeclared, TopicLine, TopicShown};
+use trine_protocol::operations::{Changed, Deleted, History, Publication, Searched};
+use trine_protocol::queue::{Feed, QueueSubscribed, QueueUnsubscribed, TopicDeclared, TopicDescribed, TopicLine};
 
 use super::form::Shown;
 use super::json::Encoding;
-use super::{history, search, topics};
+use super::{history, queries, search, topics};
 
 fn object<T>(form: Shown<T>, value: &T) -> Value {
     form.render(value, Encoding::Text).into_value()
@@ -30,10 +30,11 @@ objects! {
     traffic(History) = history::QUEUE_TRAFFIC;
     timeline(Timeline) = history::TIMELINE;
     topic_declared(TopicDeclared) = topics::DECLARED;
-    published(Submitted) = topics::PUBLISHED;
-    subscribed(QueueSubscribed) = topics::SUBSCRIBED;
+    published(Publication) = topics::PUBLISHED;
+    subscribed((QueueSubscribed, Option<String>)) = topics::SUBSCRIBED;
     unsubscribed(QueueUnsubscribed) = topics::UNSUBSCRIBED;
     topic_summary(TopicLine) = topics::TOPIC_SUMMARY;
-    topic(TopicShown) = topics::SHOWN;
+    topic(TopicDescribed) = topics::SHOWN;
+    feed(Feed) = queries::FEED;
     topic_deleted(Deleted) = topics::DELETED;
 }

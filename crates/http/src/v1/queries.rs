@@ -1,10 +1,10 @@
 //! Looks into a queue without changing it.
 
 use trine_protocol::limits::{BATCH_MAX, REASON_BYTES_MAX};
-use trine_protocol::operations::{self, Page};
+use trine_protocol::operations::{self, Kind, Page};
 use trine_protocol::queue::{
-    About, Attempt, AttemptEnd, DeadLetter, DeadReason, ExplainQueue, Failing, FindDead, Flow, Looping, MessageState,
-    Peek, PeekedMessage, QueueHealth, QueueLine, QueueShown, QueueTraffic,
+    About, Attempt, AttemptEnd, DeadLetter, DeadReason, ExplainQueue, Failing, Feed, Feeds, FindDead, Flow, Looping,
+    MessageState, Peek, PeekedMessage, QueueHealth, QueueLine, QueueShown, QueueTraffic,
 };
 use trine_protocol::{Error, ErrorCode};
 
@@ -32,16 +32,25 @@ words! {
         Expired => "expired",
         TooOld => "too_old",
     };
+    KINDS = QueueKind(Kind) { Queue => "queue", Topic => "topic" };
     pub(super) FLOWS = Flow(Flow) { Open => "open", Paused => "paused", Draining => "draining" };
 }
 
 answers! {
-    pub(super) QUEUE_SUMMARY = QueueSummary(line: QueueLine) {
+    pub(super) QUEUE_SUMMARY = QueueSummary(line: QueueLine, kind: Kind) {
         queue: QUEUE;
+        *kind: KINDS, "The messages of a topic are its backlog.";
         declared: FLAG, "Whether it was declared.";
         flow: FLOWS, "Whether it accepts and delivers messages.";
         ..COUNTS;
         ..HEALTH => line.health.as_deref().cloned().unwrap_or_default();
+    };
+    pub(super) FEED = Feed(feed: Feed) {
+        kind: TEXT, "`topic`, `dead_letters`, `move` or `schedule`.";
+        name?: TEXT, "The topic, queue or schedule, if you may look at it.";
+        waiting: NUMBER, "The messages that wait there for this queue.";
+        error?: TEXT, "Why they do not arrive.";
+        sentence: TEXT, "All of that, for people to read." => feed.to_string();
     };
     FAILING = Failing(failing: Failing) {
         failed: NUMBER, "The attempts that have failed.";
@@ -142,15 +151,19 @@ routes! {
     reads "/v1/queue/show" {
         example: r#"{"queue": "jobs"}"#,
         request: OF_QUEUE(queue),
-        answer: QueueShown(shown: QueueShown) {
-            ..QUEUE_SUMMARY => shown.line;
+        answer: QueueShown(shown: QueueShown, kind: Kind, feeds: Feeds) {
+            ..QUEUE_SUMMARY => (shown.line.clone(), *kind);
+            feeds: FEED.list(), "Up to 16 sources from which the cluster sends messages here." => feeds.feeds;
+            more_feeds: FLAG, "Whether there may be others, as in a group that does not answer." => feeds.more;
             policy?: SHOWN_POLICY, "Present if it is declared.";
             limits?: SHOWN_LIMITS, "Present if it has some.";
             profile?: PROFILE, "Present once it has had attributes, a dead-letter queue or a move.";
         },
         execute: |caller| {
             let shown = operations::show(caller.node, &queue).await?;
-            QueueShown { line: QueueLine { queue, ..shown.line }, ..shown }
+            let kind = operations::kind_of(caller.node, &shown.line).await?;
+            let feeds = operations::feeds(caller.node, caller.groups(), &queue).await;
+            (QueueShown { line: QueueLine { queue, ..shown.line }, ..shown }, kind, feeds)
         },
     }
 

@@ -3,10 +3,10 @@
 use trine_common::paging::Listing;
 use trine_protocol::Error;
 use trine_protocol::limits::{BATCH_MAX, LEASE_MS_MAX, ROUTING_KEY_BYTES_MAX, SESSION_MS_MIN, TOPIC_FILTERS_MAX};
-use trine_protocol::operations::{self, Deleted};
+use trine_protocol::operations::{self, Deleted, Publication};
 use trine_protocol::queue::{
-    BatchMessage, DeclareTopic, Header, ListTopics, QueueSubscribed, QueueUnsubscribed, ShowTopic, Submit, Submitted,
-    SubscribeQueue, SubscriptionLine, TopicDeclared, TopicLine, TopicShown,
+    BatchMessage, DeclareTopic, Header, ListTopics, QueueSubscribed, QueueUnsubscribed, ShowTopic, Submit,
+    SubscribeQueue, SubscriptionLine, TopicDeclared, TopicDescribed, TopicLine, filter_warning,
 };
 
 use super::common::{NAME, QUEUE};
@@ -31,12 +31,14 @@ requests! {
 
 answers! {
     pub(super) DECLARED = TopicDeclared(declared: TopicDeclared) { made: FLAG, "False if the topic existed." };
-    pub(super) PUBLISHED = Published(published: Submitted) {
-        id: NUMBER, "The message's id in the topic. Each copy gets another one in its queue.";
-        duplicate: FLAG, "Whether `id` is that of an earlier message with this `dedup_id`.";
+    pub(super) PUBLISHED = Published(published: Publication) {
+        id: NUMBER, "The message's id in the topic. Each copy gets another one in its queue." => published.submitted.id;
+        duplicate: FLAG, "Whether `id` is that of an earlier message with this `dedup_id`." => published.submitted.duplicate;
+        subscriptions?: NUMBER, "The number of queues that get it. With 0, it is dropped. From feature level 6.";
     };
-    pub(super) SUBSCRIBED = QueueSubscribed(subscribed: QueueSubscribed) {
+    pub(super) SUBSCRIBED = QueueSubscribed(subscribed: QueueSubscribed, warning: Option<String>) {
         made: FLAG, "False if it was subscribed already. After a renewal, true means that it may have missed messages.";
+        *warning?: TEXT, "Present if a filter seems to have the syntax of another system.";
     };
     pub(super) UNSUBSCRIBED = QueueUnsubscribed(unsubscribed: QueueUnsubscribed) {
         existed: FLAG, "False if the queue was not subscribed.";
@@ -58,9 +60,11 @@ answers! {
         backlog: NUMBER, "The messages that it has yet to get.";
         error?: TEXT, "Why it does not take the next one.";
     };
-    pub(super) SHOWN = TopicShown(shown: TopicShown) {
-        ..TOPIC_SUMMARY => shown.line;
-        subscriptions: SUBSCRIPTION.list(), "Ordered by queue.";
+    pub(super) SHOWN = TopicShown(topic: TopicDescribed) {
+        ..TOPIC_SUMMARY => topic.shown.line;
+        refuse_unrouted: FLAG, "Whether it refuses a message that matches no subscription.";
+        adopted: NUMBER, "The messages from before its declaration that it keeps for new subscriptions.";
+        subscriptions: SUBSCRIPTION.list(), "Ordered by queue." => topic.shown.subscriptions;
     };
     pub(super) DELETED = TopicDeleted(deleted: Deleted) {
         existed: FLAG, "False if there was no such topic.";
@@ -73,7 +77,10 @@ routes! {
     /// Creates a topic, unless it exists. Topics and queues share their names.
     changes "/v1/topic/declare" {
         example: r#"{"topic": "events"}"#,
-        request: DeclareTopicRequest(declare: DeclareTopic) { topic: TOPIC },
+        request: DeclareTopicRequest(declare: DeclareTopic) {
+            topic: TOPIC;
+            refuse_unrouted?: FLAG, "Whether to refuse a message that matches no subscription. If absent, the setting stays.";
+        },
         answer: DECLARED,
     }
 
@@ -89,7 +96,10 @@ routes! {
             temporary?: TEMPORARY;
         },
         answer: SUBSCRIBED,
-        execute: |caller| caller.ask(subscribe).await?,
+        execute: |caller| {
+            let warning = filter_warning(&subscribe.filters);
+            (caller.ask(subscribe).await?, warning)
+        },
     }
 
     /// Publishes a message, which each matching queue gets once. The answer comes when a majority has it on disk.
@@ -107,8 +117,8 @@ routes! {
             *topic: TOPIC;
             *messages: ROUTED.list_of(1, BATCH_MAX as usize), "Each has a routing key of its own.";
         },
-        answer: PublishedBatch(results: Vec<Submitted>) { *results: PUBLISHED.list(), "One for each message." },
-        execute: |caller| operations::publish(caller.node, &topic, batch_messages(caller, messages)?).await?,
+        answer: PublishedBatch(results: Vec<Publication>) { *results: PUBLISHED.list(), "One for each message." },
+        execute: |caller| operations::publish_counted(caller.node, &topic, batch_messages(caller, messages)?).await?,
     }
 
     /// Shows a topic with its subscriptions and their backlogs.
@@ -116,6 +126,7 @@ routes! {
         example: r#"{"topic": "events"}"#,
         request: ShowTopicRequest(show: ShowTopic) { topic: TOPIC },
         answer: SHOWN,
+        execute: |caller| operations::describe_topic(caller.node, &show.topic).await?,
     }
 
     /// Lists the topics.
@@ -153,7 +164,7 @@ fn set_routing_key(headers: &mut Vec<Header>, routing_key: String) {
     }
 }
 
-async fn publish(caller: Caller<'_>, topic: &str, message: BatchMessage) -> Result<Submitted, Error> {
-    let mut published = operations::publish(caller.node, topic, vec![message]).await?;
+async fn publish(caller: Caller<'_>, topic: &str, message: BatchMessage) -> Result<Publication, Error> {
+    let mut published = operations::publish_counted(caller.node, topic, vec![message]).await?;
     Ok(published.pop().expect("each message has a result"))
 }

@@ -265,6 +265,7 @@ impl Handle for Hold {
     fn handle(&self, engine: &mut Engine, at: At, _: Progress) -> Result<Held, Error> {
         self.check()?;
         let Hold { queue, by, subject, for_ms } = self;
+        engine.store.check_is_no_topic(queue, "a hold")?;
         let slot = engine.store.find_unpartitioned(queue)?;
         let is_fair = slot.is_some_and(|slot| engine.store.queues[slot].policy().fair);
         if *by == LimitBy::Tenant && *for_ms > 0 && !is_fair {

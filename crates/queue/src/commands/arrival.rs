@@ -19,7 +19,7 @@ use trine_protocol::{Error, ErrorCode};
 use super::enqueue::{check_message, find_duplicate, queue_full, store_message};
 use crate::jobs::event::JobRef;
 use crate::lifecycle::Engine;
-use crate::request::{CopyKind, MovedCopy, NewMessage, Via, dedup_id_of};
+use crate::request::{CopyKind, MovedCopy, NewMessage, dedup_id_of};
 use crate::store::Store;
 use crate::store::job_options::{DeadFlags, GIVEN_UP, JobOptions};
 use crate::store::queues::Queue;
@@ -72,7 +72,14 @@ pub(super) fn arrive(
     kind: CopyKind,
 ) -> Result<Submitted, Error> {
     let single = batch.single(wire.clone());
-    store_copy(engine, at, id, &single, Via::Client, MovedCopy::decode(&batch.queue, wire, kind))
+    store_copy(
+        engine,
+        at,
+        id,
+        &single,
+        NewMessage::decode(&single.enqueue),
+        MovedCopy::decode(&batch.queue, wire, kind),
+    )
 }
 
 /// Stores a job that has moved under this id, with all that it brings along.
@@ -81,10 +88,9 @@ pub(super) fn store_copy(
     at: At,
     id: Index,
     single: &Submit,
-    via: Via,
+    message: NewMessage<'_>,
     copy: MovedCopy<'_>,
 ) -> Result<Submitted, Error> {
-    let message = NewMessage::decode(&single.enqueue).via(via);
     let queue = message.queue;
     let is_outdated = copy
         .unique_key

@@ -28,7 +28,7 @@ use trine_protocol::{Error, ErrorCode, Request};
 use super::enqueue::{check_message, queue_full, store_message};
 use super::{Handle, arrival, submit};
 use crate::lifecycle::Engine;
-use crate::request::{CopyKind, NewJob, NewMessage, Progress, dedup_id_of, job_of_batch};
+use crate::request::{CopyKind, NewJob, NewMessage, Progress, Routes, dedup_id_of, job_of_batch, routing_key_in};
 use crate::store::payers::large_header_bytes;
 use crate::store::queues::Queue;
 use crate::store::{Store, dedup_stream};
@@ -39,7 +39,7 @@ const ID_OFFSET_MAX: u64 = 1 << 52;
 
 /// Refuses a batch before it gets into the log if its ids could become too high.
 pub(crate) fn check_ids_left(store: &Store, request: &Request) -> Result<(), Error> {
-    if matches!(request, Request::EnqueueBatch(_)) && store.id_offset() >= ID_OFFSET_MAX {
+    if request.batch().is_some() && store.id_offset() >= ID_OFFSET_MAX {
         return Err(invalid("the group has no ids left for batches: send single messages"));
     }
     Ok(())
@@ -48,36 +48,54 @@ pub(crate) fn check_ids_left(store: &Store, request: &Request) -> Result<(), Err
 impl Handle for EnqueueBatch {
     fn handle(&self, engine: &mut Engine, at: At, _: Progress) -> Result<EnqueuedBatch, Error> {
         self.check()?;
-        engine.store.check_condition(&self.queue, self.if_queue)?;
-        if let Some(delivery) = &self.if_delivery {
-            engine.check_delivery(delivery)?;
-        }
-        arrival::check_level(&engine.store, self)?;
-        arrival::check_task_drops_nothing(&engine.store, self)?;
-        let mut single = Single::new(&self.queue);
-        if self.atomic {
-            if let Err(error) = check_whole_batch(engine, self, &mut single) {
-                if error.code == ErrorCode::QueueFull {
-                    engine.store.counts.refused += self.messages.len() as u64;
-                }
-                engine.store.record_refusal(&self.queue, self.messages.len() as u64, &error);
-                return Err(error);
-            }
-            engine.store.ledger.waive_quotas();
-        }
-
-        let mut answer = EnqueuedBatch { first_id: engine.store.first_id(at), ..EnqueuedBatch::default() };
-        for (index, message) in (0..).zip(&self.messages) {
-            let id = answer.first_id + u64::from(index);
-            // The answer lists only the messages that were not simply stored under their ids.
-            match send_one(engine, at, id, self, message, &mut single) {
-                Ok(Submitted { duplicate: false, replaced: 0, .. }) => {}
-                Ok(submitted) => answer.matched.push(MatchedMessage { place: index, submitted }),
-                Err(error) => RefusedMessages::push(&mut answer.refused, index, error),
-            }
-        }
-        Ok(answer)
+        send(engine, at, self, &routes_of(engine, self))
     }
+}
+
+/// The subscriptions that want the messages of a batch. Empty unless it is for a topic.
+pub(super) fn routes_of<'a>(engine: &Engine, batch: &'a EnqueueBatch) -> Routes<'a> {
+    if !engine.store.is_topic(&batch.queue) {
+        return Routes::default();
+    }
+    engine.jobs.topics.routes(&batch.queue, &mut batch.messages.iter().map(|message| routing_key_in(&message.headers)))
+}
+
+/// Stores the messages of a valid batch.
+pub(super) fn send(
+    engine: &mut Engine,
+    at: At,
+    batch: &EnqueueBatch,
+    routes: &Routes<'_>,
+) -> Result<EnqueuedBatch, Error> {
+    engine.store.check_condition(&batch.queue, batch.if_queue)?;
+    if let Some(delivery) = &batch.if_delivery {
+        engine.check_delivery(delivery)?;
+    }
+    arrival::check_level(&engine.store, batch)?;
+    arrival::check_task_drops_nothing(&engine.store, batch)?;
+    let mut single = Single::new(&batch.queue);
+    if batch.atomic {
+        if let Err(error) = check_whole_batch(engine, batch, &mut single, routes) {
+            if error.code == ErrorCode::QueueFull {
+                engine.store.counts.refused += batch.messages.len() as u64;
+            }
+            engine.store.record_refusal(&batch.queue, batch.messages.len() as u64, &error);
+            return Err(error);
+        }
+        engine.store.ledger.waive_quotas();
+    }
+
+    let mut answer = EnqueuedBatch { first_id: engine.store.first_id(at), ..EnqueuedBatch::default() };
+    for (index, message) in (0..).zip(&batch.messages) {
+        let id = answer.first_id + u64::from(index);
+        // The answer lists only the messages that were not simply stored under their ids.
+        match send_one(engine, at, id, batch, message, &mut single, routes) {
+            Ok(Submitted { duplicate: false, replaced: 0, .. }) => {}
+            Ok(submitted) => answer.matched.push(MatchedMessage { place: index, submitted }),
+            Err(error) => RefusedMessages::push(&mut answer.refused, index, error),
+        }
+    }
+    Ok(answer)
 }
 
 /// One request that is reused for the plain messages of a batch, so that the queue's name is not copied for each.
@@ -103,7 +121,9 @@ fn send_one(
     batch: &EnqueueBatch,
     message: &BatchMessage,
     single: &mut Single,
+    routes: &Routes<'_>,
 ) -> Result<Submitted, Error> {
+    let route = routes.of(routing_key_in(&message.headers));
     let header_bytes = large_header_bytes(&message.headers);
     if header_bytes > 0 && engine.store.dedup.find(&batch.queue, dedup_id_of(message)).is_none() {
         engine.store.check_room_for_messages(0, message.payload_bytes())?;
@@ -111,9 +131,9 @@ fn send_one(
     let result = if let Some(kind) = CopyKind::of(message, &engine.store.rules) {
         arrival::arrive(engine, at, id, batch, message, kind)
     } else if message.job.is_some() {
-        send_job(engine, at, id, batch, message)
+        send_job(engine, at, id, batch, message, route)
     } else {
-        store_message(engine, at, id, &single.decode(message).checked(batch.atomic), None)
+        store_message(engine, at, id, &single.decode(message).checked(batch.atomic).with_route(route), None)
     };
     if header_bytes > 0 && engine.store.is_live(id) {
         engine.store.charge_headers(id, header_bytes);
@@ -127,11 +147,12 @@ fn send_job(
     id: Index,
     batch: &EnqueueBatch,
     message: &BatchMessage,
+    route: Option<&[u64]>,
 ) -> Result<Submitted, Error> {
     let request = job_of_batch(batch, message);
     let payer = engine.store.ledger.payer().clone();
     let result = NewJob::decode(&request, &engine.store.rules).and_then(|job| {
-        let message = job.message.with_headers(&message.headers).checked(batch.atomic);
+        let message = job.message.with_headers(&message.headers).checked(batch.atomic).with_route(route);
         submit::submit(engine, at, id, &NewJob { message, ..job })
     });
     // A job that replaces another one may waive the quotas, but only for itself.
@@ -140,7 +161,12 @@ fn send_job(
 }
 
 /// Checks that every message of a batch would be stored, or is a duplicate.
-fn check_whole_batch(engine: &Engine, batch: &EnqueueBatch, single: &mut Single) -> Result<(), Error> {
+fn check_whole_batch(
+    engine: &Engine,
+    batch: &EnqueueBatch,
+    single: &mut Single,
+    routes: &Routes<'_>,
+) -> Result<(), Error> {
     let store = &engine.store;
     if store.rules.forgets_ended_sends && dedup_stream::contradict(batch.messages.iter().map(dedup_id_of)) {
         return Err(invalid("an id of this atomic batch has a floor above the number of another: lower that floor"));
@@ -152,7 +178,8 @@ fn check_whole_batch(engine: &Engine, batch: &EnqueueBatch, single: &mut Single)
     let mut dedup_ids = BTreeSet::new();
     for message in &batch.messages {
         let dedup_id = dedup_id_of(message);
-        if dedup_ids.contains(dedup_id) || check_message(engine, &single.decode(message), None)?.is_some() {
+        let new = single.decode(message).with_route(routes.of(routing_key_in(&message.headers)));
+        if dedup_ids.contains(dedup_id) || check_message(engine, &new, None)?.is_some() {
             continue;
         }
         if message.job.is_some() && CopyKind::of(message, &store.rules).is_none() {

@@ -156,10 +156,12 @@ pub(crate) fn check_message(
     // The job of another identity frees nothing in the sender's quota.
     match replaces.filter(|old| store.sender_of(*old) == store.ledger.identity()) {
         Some(old) => store.check_room_for_messages(0, growth(store, message, old) as usize)?,
+        None if message.is_admitted => {}
         None => store.check_room_for_messages(1, message.body.len())?,
     }
     match store.queues.find(message.queue) {
         Some(slot) => check_queue_accepts(engine, slot, message, replaces)?,
+        None if message.is_admitted => {}
         None => store.check_room_for_queue()?,
     }
     Ok(None)
@@ -216,9 +218,7 @@ fn check_can_pass_on(engine: &Engine, slot: Slot, message: &NewMessage<'_>) -> R
     let store = &engine.store;
     let queue = &store.queues[slot];
     match message.via {
-        Via::Client | Via::Schedule if queue.is_topic() => {
-            engine.jobs.topics.check_publish(queue, message.routing_key(), message.is_checked)
-        }
+        Via::Client | Via::Schedule if queue.is_topic() => engine.jobs.topics.check_publish(store, queue, message),
         // No group could see a circle of topics, in which a message would multiply for ever.
         Via::Topic | Via::Move if queue.is_topic() => {
             Err(invalid(format!("'{}' is a topic, and messages move only to queues: name a queue", queue.name)))

@@ -96,6 +96,7 @@ pub(super) fn running_task<'a>(store: &'a Store, queue: &str, task: u64) -> Opti
 impl Handle for CancelMove {
     fn handle(&self, engine: &mut Engine, _: At, _: Progress) -> Result<MoveCancelled, Error> {
         let CancelMove { queue, task } = self;
+        engine.store.check_is_no_topic(queue, "a move")?;
         engine.store.check_condition(queue, Some(IfQueue::Declared))?;
         let Some(&MoveTask { moved, .. }) = running_task(&engine.store, queue, *task) else {
             return Err(Error::new(ErrorCode::NoSuchJob, format!("queue '{queue}' has no running move {task}")));

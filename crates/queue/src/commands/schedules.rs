@@ -59,7 +59,7 @@ pub(crate) fn fire(engine: &mut Engine, at: At, firing: &Firing) {
                 let reason = format!("'{schedule}' could not send in time");
                 engine.store.record_loss(queue, LossKind::ScheduleMissed, firing.missed, &reason);
             }
-            engine.jobs.schedules.record_firing(at.index, firing, sent);
+            engine.jobs.schedules.record_firing(at, firing, sent);
         }
         Err(error) => {
             counts.schedule_refused += 1;

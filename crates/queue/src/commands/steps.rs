@@ -172,6 +172,7 @@ fn reject_late_step(engine: &mut Engine, at: At, take: &TakeStep, from: Progress
 impl Handle for Signal {
     fn handle(&self, engine: &mut Engine, _: At, _: Progress) -> Result<Signalled, Error> {
         self.check()?;
+        engine.store.check_is_no_topic(&self.queue, "a signal")?;
         let (id, state) = engine.find_live_job(&self.queue, &self.job)?;
         check_keeps_signal(engine, id, state)?;
         let before = engine.jobs.steps.signal(&engine.store, id, &self.name, &self.value)?;

@@ -139,7 +139,7 @@ pub(super) fn submit(engine: &mut Engine, at: At, id: Index, job: &NewJob<'_>) -
 fn check_suits_queue(engine: &Engine, job: &NewJob<'_>) -> Result<(), Error> {
     let queue = job.message.queue;
     let depends_on_others = job.unique.is_some() || job.join.is_some() || job.member.is_some();
-    if depends_on_others && !engine.store.topics.is_empty() && engine.store.find_topic(queue).is_ok() {
+    if depends_on_others && engine.store.is_topic(queue) {
         return Err(invalid(format!(
             "'{queue}' is a topic, which has no unique jobs and no joins: use a dedup_id, or send to a queue"
         )));

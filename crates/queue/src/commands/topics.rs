@@ -1,37 +1,101 @@
 //! The commands for topics and their subscriptions. `jobs::topics` keeps them, and any send publishes.
 
-use trine_base::ids::At;
+use trine_base::ids::{At, Index};
 use trine_base::refusal::invalid;
-use trine_protocol::Error;
+use trine_protocol::limits::TOPIC_ADOPTED_MAX;
 use trine_protocol::placement::partition;
 use trine_protocol::queue::{
-    DeclareTopic, Flow, Policy, QueueSubscribed, QueueUnsubscribed, SubscribeQueue, TopicDeclared, UnsubscribeQueue,
+    DeclareTopic, Flow, Policy, Publish, PublishedBatch, QueueSubscribed, QueueUnsubscribed, SubscribeQueue,
+    TopicDeclared, UnsubscribeQueue,
 };
+use trine_protocol::{Error, ErrorCode};
 
-use super::Handle;
 use super::settings::{find_or_check_room, set_declaration};
+use super::{Handle, batch};
 use crate::lifecycle::Engine;
-use crate::request::Progress;
+use crate::request::{Progress, routing_key_in};
 use crate::store::declarations::IsTopic;
+use crate::store::queues::Queue;
 
 impl Handle for DeclareTopic {
-    fn handle(&self, engine: &mut Engine, _: At, _: Progress) -> Result<TopicDeclared, Error> {
+    fn handle(&self, engine: &mut Engine, at: At, _: Progress) -> Result<TopicDeclared, Error> {
         self.check()?;
-        let topic = &self.topic;
-        if engine.store.find_topic(topic).is_ok() {
-            return Ok(TopicDeclared { made: false });
+        let made = !engine.store.is_topic(&self.topic);
+        if made {
+            create(engine, at, &self.topic)?;
         }
-        engine.jobs.tasks.check_not_deleting(topic)?;
-        if find_or_check_room(&engine.store, topic)?.is_some() {
-            return Err(invalid(format!("'{topic}' is a queue: delete that, or give the topic another name")));
+        if let Some(refuses) = self.refuse_unrouted {
+            engine.store.topics.update(&self.topic, |settings| settings.refuses_unrouted = refuses);
         }
-        set_declaration(engine, topic, Policy::default(), Flow::Open, true);
-        let slot = engine.store.open_queue(topic);
-        engine.store.queues[slot].features_mut().is_topic = true;
-        engine.store.topics.insert(topic.clone(), IsTopic {});
-        // A consumer that waits under this name gets its error.
-        engine.order_tables.wake(slot);
-        Ok(TopicDeclared { made: true })
+        Ok(TopicDeclared { made })
+    }
+}
+
+fn create(engine: &mut Engine, at: At, topic: &str) -> Result<(), Error> {
+    engine.jobs.tasks.check_not_deleting(topic)?;
+    if let Some(queue) = find_or_check_room(&engine.store, topic)? {
+        let ids = messages_to_adopt(engine, queue)?;
+        engine.jobs.topics.adopt(at, topic, &ids);
+    }
+    set_declaration(engine, topic, Policy::default(), Flow::Open, true);
+    let slot = engine.store.open_queue(topic);
+    engine.store.queues[slot].features_mut().is_topic = true;
+    engine.store.topics.insert(topic.to_owned(), IsTopic::default());
+    // A consumer that waits under this name gets its error.
+    engine.order_tables.wake(slot);
+    Ok(())
+}
+
+/// All messages of a queue, if it may become a topic.
+fn messages_to_adopt(Engine { store, jobs, .. }: &Engine, queue: &Queue) -> Result<Vec<Index>, Error> {
+    let name = &queue.name;
+    if !store.rules.topics_adopt_messages {
+        return Err(invalid(format!("'{name}' is a queue: delete that, or give the topic another name")));
+    }
+    if queue.is_declared() {
+        return Err(invalid(format!(
+            "'{name}' is a queue: give the topic another name, or undeclare the queue to let the topic adopt its messages"
+        )));
+    }
+    if queue.len() > TOPIC_ADOPTED_MAX {
+        let why = format!(
+            "'{name}' is a queue with {} messages, and a topic adopts {TOPIC_ADOPTED_MAX}: move them to the queue that needs them",
+            queue.len()
+        );
+        return Err(Error::new(ErrorCode::TooLarge, why));
+    }
+    let ids = Vec::from_iter(std::iter::successors(queue.oldest(), |id| queue.after(*id)));
+    let is_job = |id: Index| {
+        let waits = queue.ready.contains(id) || queue.delayed.contains(&id);
+        let has_begun = store.delivery_of(id).is_some() || jobs.steps.has(id);
+        !waits || has_begun || store.unique_key_of(id).is_some() || jobs.joins.involves(store, id)
+    };
+    if let Some(id) = ids.iter().find(|id| is_job(**id)) {
+        return Err(invalid(format!(
+            "'{name}' is a queue, and a topic cannot adopt its job {id}, which has begun, is unique or belongs to a join: \
+             finish or cancel that job, or give the topic another name"
+        )));
+    }
+    if !queue.in_transit.is_empty() {
+        return Err(Error::new(ErrorCode::Overloaded, format!("jobs of queue '{name}' are still moving: try again")));
+    }
+    Ok(ids)
+}
+
+impl Handle for Publish {
+    fn handle(&self, engine: &mut Engine, at: At, _: Progress) -> Result<PublishedBatch, Error> {
+        self.check()?;
+        let topic = &self.batch.queue;
+        if engine.store.queues.get(topic).is_some_and(|queue| queue.is_declared() && !queue.is_topic()) {
+            let why = format!("there is no topic '{topic}', but a queue: send to it, or name a topic");
+            return Err(Error::new(ErrorCode::NoSuchQueue, why));
+        }
+        engine.store.find_topic(topic)?;
+        let routes = batch::routes_of(engine, &self.batch);
+        let stored = batch::send(engine, at, &self.batch, &routes)?;
+        let keys = self.batch.messages.iter().map(|message| routing_key_in(&message.headers));
+        let counts = keys.map(|key| routes.of(key).map_or(0, |ids| ids.len() as u32));
+        Ok(PublishedBatch::new(stored, counts.collect()))
     }
 }
 

@@ -6,6 +6,7 @@ use trine_base::bugs::{self, Bug};
 use trine_base::ids::Index;
 use trine_protocol::queue::{MessageState, Suspicion};
 
+use crate::jobs::event::Part;
 use crate::lifecycle::Engine;
 use crate::store::Store;
 use crate::store::attributes::Attributes;
@@ -26,7 +27,13 @@ struct QueueSums {
 
 pub(crate) fn check(engine: &Engine) {
     let store = &engine.store;
-    assert!(store.messages.len() <= store.capacity.messages_max, "{} messages", store.messages.len());
+    // A transfer to a queue that has run empty may exceed the capacity.
+    let has_had_transfers = engine.jobs.streams.has_rows();
+    assert!(
+        store.messages.len() <= store.capacity.messages_max || has_had_transfers,
+        "{} messages",
+        store.messages.len()
+    );
     assert_eq!(store.messages.iter().count(), store.messages.len(), "messages");
     let mut sums: BTreeMap<Slot, QueueSums> = BTreeMap::new();
     for (id, message) in store.messages.iter() {

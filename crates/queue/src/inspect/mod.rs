@@ -10,6 +10,7 @@
 
 pub(crate) mod census;
 pub(crate) mod explain;
+pub(crate) mod feeds;
 pub(crate) mod invariants;
 pub(crate) mod jobs;
 pub(crate) mod queries;

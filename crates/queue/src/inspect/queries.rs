@@ -4,7 +4,8 @@ use trine_base::ids::Index;
 use trine_protocol::Error;
 use trine_protocol::limits::QUEUES_LISTED_MAX;
 use trine_protocol::queue::{
-    ListLosses, ListTopics, Losses, Peek, PeekedMessage, QueueLine, QueueShown, QueueTraffic, TopicShown, Topics,
+    ListLosses, ListTopics, Losses, Peek, PeekedMessage, QueueLine, QueueShown, QueueTraffic, TopicDescribed,
+    TopicShown, Topics,
 };
 
 use crate::jobs::JobTotals;
@@ -157,6 +158,13 @@ pub(crate) fn show_topic(engine: &Engine, now: Instants, name: &str) -> Result<T
         line: engine.jobs.topics.line(topic),
         subscriptions: engine.jobs.topics.subscription_lines(name, now.log_ms),
     })
+}
+
+pub(crate) fn describe_topic(engine: &Engine, now: Instants, name: &str) -> Result<TopicDescribed, Error> {
+    let mut described = TopicDescribed::from(show_topic(engine, now, name)?);
+    described.refuse_unrouted = engine.store.refuses_unrouted(name);
+    described.adopted = engine.jobs.topics.adopted(name);
+    Ok(described)
 }
 
 pub(crate) fn list_topics(engine: &Engine, ListTopics { prefix, after, .. }: &ListTopics) -> Topics {

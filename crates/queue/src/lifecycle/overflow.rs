@@ -106,7 +106,7 @@ impl Engine {
             && let Some(name) = self.store.timers.overfull.first().cloned()
         {
             let slot = self.store.queues.find(&name).expect("a declared queue is there");
-            drops_left -= self.drop_oldest(slot, Room::default(), drops_left);
+            drops_left = drops_left.saturating_sub(self.drop_oldest(slot, Room::default(), drops_left));
             if next_to_drop(&self.store, slot, Room::default()).is_none() {
                 self.set_overfull(&name, false);
             }
@@ -124,17 +124,19 @@ impl Engine {
         }
     }
 
-    /// Drops up to `drops_max` messages to make this room. Returns how many it has dropped.
+    /// Drops up to `drops_max` messages to make this room. Returns for how many plain messages they count.
     fn drop_oldest(&mut self, slot: Slot, room: Room, drops_max: usize) -> usize {
         let mut dropped = 0;
-        while dropped < drops_max
+        let mut cost = 0;
+        while cost < drops_max
             && let Some(oldest) = next_to_drop(&self.store, slot, room)
         {
+            cost += self.removal_cost(oldest);
             self.remove_message(oldest, JobState::Removed);
             dropped += 1;
         }
         self.store.counts.dropped += dropped as u64;
         self.store.record_loss_in(slot, LossKind::Dropped, dropped as u64, "the queue is full, and drops its oldest");
-        dropped
+        cost
     }
 }

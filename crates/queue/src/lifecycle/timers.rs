@@ -9,6 +9,7 @@
 //!   redrive, the messages behind it can expire late, by at most the limit.
 
 use trine_base::bugs::{self, Bug};
+use trine_base::ids::Index;
 use trine_protocol::queue::{DeadReason, MessageState};
 
 use super::Engine;
@@ -17,6 +18,8 @@ use crate::time::{Clock, Instants};
 
 /// How many due things of one kind one entry handles, timeouts excepted.
 pub(crate) const DUE_MAX: usize = 10_000;
+/// So many subscriptions or steps of a message cost about as much as the rest of its removal.
+const ROWS_PER_REMOVAL: usize = 8;
 
 impl Engine {
     /// Starts an entry, and handles what is due at its times. Returns the number of deliveries that timed out.
@@ -75,6 +78,12 @@ impl Engine {
         due_ms.into_iter().flatten().min()
     }
 
+    /// For how many plain removals that of this message counts towards [`DUE_MAX`].
+    pub(super) fn removal_cost(&self, id: Index) -> usize {
+        let rows = self.jobs.topics.masks_near(id) + self.jobs.steps.count_of(id);
+        if self.store.rules.weighs_removals { 1 + rows / ROWS_PER_REMOVAL } else { 1 }
+    }
+
     /// Ends the deliveries and the back-offs whose time is over. Returns the number of those deliveries.
     fn end_timeouts(&mut self, now: Instants) -> usize {
         let mut timed_out = 0;
@@ -116,16 +125,18 @@ impl Engine {
             let queue = self.store.queue_of(id);
             let waits = queue.has(MessageState::Ready, id) || queue.has(MessageState::Delayed, id);
             if waits && !bugs::has(Bug::ExpiredDelivered) {
-                expired += 1;
+                expired += self.removal_cost(id);
                 self.expire_message(id, DeadReason::Expired, now.elapsed_ms);
             }
         }
     }
 
     fn expire_too_old(&mut self, now: Instants) {
-        for _ in 0..DUE_MAX {
+        let mut expired = 0;
+        while expired < DUE_MAX {
             let first = self.store.timers.ages.first();
             let Some(&(_, oldest)) = first.filter(|(due_ms, _)| *due_ms <= now.log_ms) else { break };
+            expired += self.removal_cost(oldest);
             self.expire_message(oldest, DeadReason::TooOld, now.elapsed_ms);
         }
     }

@@ -11,12 +11,13 @@
 //! | a receipt with the token `ANY_TOKEN` | [`Acknowledgement::any_delivery`] |
 //! | the first receipt is [`ONLY_UNREPEATED`] | [`UnseenDeliveries::only_unrepeated`] |
 //! | the prefix of a deduplication id, and the headers that a move writes | [`MovedCopy`] |
-//! | the header `trine:routing_key` | [`NewMessage::routing_key`] |
+//! | the header `trine:routing_key` | [`NewMessage::routing_key`], [`Routes`] |
 //! | the bytes of `ApplyTransfer` and `ReadTransfer` | [`transfer::Step`], [`transfer::Query`] |
 
 mod moved_copy;
 pub(crate) mod past;
 mod receipts;
+mod routes;
 mod send;
 pub(crate) mod step_details;
 pub(crate) mod transfer;
@@ -24,8 +25,9 @@ pub(crate) mod transfer;
 pub(crate) use moved_copy::{CopyKind, MovedCopy, TASK_PREFIX, steps_header};
 pub use receipts::ONLY_UNREPEATED;
 pub(crate) use receipts::{Acknowledgement, UnseenDeliveries};
+pub(crate) use routes::Routes;
 pub(crate) use send::{
-    Delay, MessageOptions, NewJob, NewMessage, UniqueKey, Via, check_body, dedup_id_of, job_of_batch,
+    Delay, MessageOptions, NewJob, NewMessage, UniqueKey, Via, check_body, dedup_id_of, job_of_batch, routing_key_in,
 };
 use serde::{Deserialize, Serialize};
 use trine_base::ids::Index;

@@ -99,6 +99,10 @@ pub(crate) struct NewMessage<'a> {
     pub(crate) via: Via,
     /// It belongs to an atomic batch that has passed its check, and so must not be refused.
     pub(crate) is_checked: bool,
+    /// A transfer brings it to a queue that has run empty, so it needs no room in any quota or in the group.
+    pub(crate) is_admitted: bool,
+    /// The subscriptions that want it, if it is for a topic and they were found for its whole batch.
+    pub(crate) route: Option<&'a [u64]>,
     pub(crate) headers: &'a [Header],
     wire: &'a Enqueue,
 }
@@ -112,6 +116,8 @@ impl<'a> NewMessage<'a> {
             options,
             via: Via::Client,
             is_checked: false,
+            is_admitted: false,
+            route: None,
             headers: &[],
             wire: enqueue,
         }
@@ -125,13 +131,21 @@ impl<'a> NewMessage<'a> {
         Self { is_checked, ..self }
     }
 
+    pub(crate) fn admitted(self, is_admitted: bool) -> Self {
+        Self { is_admitted, ..self }
+    }
+
+    pub(crate) fn with_route(self, route: Option<&'a [u64]>) -> Self {
+        Self { route, ..self }
+    }
+
     pub(crate) fn via(self, via: Via) -> Self {
         Self { via, ..self }
     }
 
     /// What the filters of a topic see; empty if it has none.
     pub(crate) fn routing_key(&self) -> &'a str {
-        Header::find(self.headers, Header::ROUTING_KEY).unwrap_or_default()
+        routing_key_in(self.headers)
     }
 
     /// Checks that every field is in range.
@@ -234,6 +248,11 @@ pub(crate) fn job_of_batch(batch: &EnqueueBatch, message: &BatchMessage) -> Subm
 /// The deduplication id of a message in a batch; empty if it has none.
 pub(crate) fn dedup_id_of(message: &BatchMessage) -> &str {
     message.options.as_ref().map_or("", |options| &options.dedup_id)
+}
+
+/// The routing key among these headers; empty if there is none.
+pub(crate) fn routing_key_in(headers: &[Header]) -> &str {
+    Header::find(headers, Header::ROUTING_KEY).unwrap_or_default()
 }
 
 pub(crate) fn check_body(body: &[u8]) -> Result<(), Error> {

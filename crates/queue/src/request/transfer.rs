@@ -126,7 +126,16 @@ pub(crate) enum Step {
     /// At the source: ends a move task, with an error if it has failed.
     EndTask { of: Move, version: u64, error: String },
     /// At a subscribed queue: stores the messages of the request. Gives [`Copied`].
-    Copy { from: u32, subscription: u64, numbers: Vec<PublishNumber> },
+    Copy {
+        from: u32,
+        subscription: u64,
+        numbers: Vec<PublishNumber>,
+        /// From feature level 6.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        to_listener: bool,
+    },
+    /// At the topic: ends the subscription of a listener that has fallen behind. From feature level 6.
+    EndListener { subscription: u64 },
     /// At the topic: a queue has all its messages up to this id, and may have refused the next one.
     Confirm { subscription: u64, through: Index, error: String },
     /// At a queue whose subscription has ended.
@@ -312,6 +321,23 @@ pub(crate) struct Target {
     pub(crate) error: Option<Error>,
     /// How many messages are worth sending; at least 1.
     pub(crate) room: usize,
+    /// From feature level 6.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) supply: Option<Supply>,
+}
+
+/// What a queue has for its consumers.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Supply {
+    /// They have run out of messages, so they can free no room until a transfer brings more.
+    pub(crate) has_run_empty: bool,
+    /// The age of the oldest ready message.
+    pub(crate) oldest_ready_ms: u64,
+    /// Its messages in all states, and their bytes.
+    pub(crate) messages: u64,
+    pub(crate) bytes: u64,
+    /// The capacity of its group, from which the default quota follows.
+    pub(crate) group_messages_max: u64,
 }
 
 /// A subscription, and the next messages that its queue has to get.
@@ -324,6 +350,17 @@ pub(crate) struct SubscriptionPage {
     pub(crate) last_error: String,
     pub(crate) messages: Vec<(PublishNumber, Option<Box<EnqueueOptions>>)>,
     pub(crate) more: bool,
+    /// From feature level 6.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) details: Option<PageDetails>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct PageDetails {
+    /// The subscription may be ended if it falls behind, because its client would learn of that.
+    pub(crate) is_listener: bool,
+    /// If the page has adopted messages: the last such id, and the filters that they have yet to pass.
+    pub(crate) adopted: Option<(Index, Vec<String>)>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

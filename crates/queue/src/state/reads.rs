@@ -6,11 +6,11 @@ use std::sync::Arc;
 use trine_base::ids::Index;
 use trine_base::ledger::{Identity, Payer, Usage};
 use trine_protocol::queue::{
-    About, Consumers, DeadCounted, DeadFound, Enqueue, ExplainedQueue, FindDead, JobShown, JobState, JobsShown,
-    ListLosses, ListMembers, ListSchedules, ListTopics, Losses, Members, MovePage, Peek, PeekMove, PeekedMessage,
-    PutSchedule, QueueHistory, QueueLine, QueueRanking, QueueReceipt, QueueShown, QueueTraffic, RankQueues,
-    ReadTransfer, Receipt, Receive, ScheduleShown, Schedules, SearchMessages, ShowHistory, ShowJobs, TopicShown,
-    Topics, WhichJob,
+    About, Consumers, DeadCounted, DeadFound, Enqueue, ExplainedQueue, Feeds, FindDead, JobShown, JobState, JobsShown,
+    ListFeeds, ListLosses, ListMembers, ListSchedules, ListTopics, Losses, Members, MovePage, Peek, PeekMove,
+    PeekedMessage, PutSchedule, QueueHistory, QueueLine, QueueRanking, QueueReceipt, QueueShown, QueueTraffic,
+    RankQueues, ReadTransfer, Receipt, Receive, ScheduleShown, Schedules, SearchMessages, ShowHistory, ShowJobs,
+    TopicDescribed, TopicShown, Topics, WhichJob,
 };
 use trine_protocol::{Error, Request};
 
@@ -19,7 +19,7 @@ use crate::commands::{batch, enqueue, receive, transfers};
 use crate::inspect::explain::{self, Waiters};
 use crate::inspect::queries::{self, Stats, Totals};
 use crate::inspect::search::{self, Scan};
-use crate::inspect::{census, invariants, jobs, rank};
+use crate::inspect::{census, feeds, invariants, jobs, rank};
 use crate::jobs::moves::DueMoves;
 use crate::jobs::schedules::{Firing, Permissions, ScheduleKey};
 use crate::request::NewMessage;
@@ -277,6 +277,16 @@ impl State {
     /// A topic with its subscriptions.
     pub fn show_topic(&self, now: Instants, topic: &str) -> Result<TopicShown, Error> {
         queries::show_topic(&self.engine, now, topic)
+    }
+
+    /// The same with its settings.
+    pub fn describe_topic(&self, now: Instants, topic: &str) -> Result<TopicDescribed, Error> {
+        queries::describe_topic(&self.engine, now, topic)
+    }
+
+    /// What this group sends to a queue.
+    pub fn list_feeds(&self, list: &ListFeeds) -> Feeds {
+        feeds::list(&self.engine, &list.queue, &list.dead_to)
     }
 
     /// Takes a step of a search. The wall clock is `wall_offset_ms` ahead of elapsed time.

@@ -44,8 +44,12 @@ impl Serialize for Declaration {
 }
 
 /// Marks a declared queue as a topic. `jobs::topics` has its subscriptions.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct IsTopic {}
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct IsTopic {
+    /// From feature level 6.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) refuses_unrouted: bool,
+}
 
 impl Row for IsTopic {
     const LETTER: u8 = b'T';
@@ -93,6 +97,26 @@ impl Store {
     pub(crate) fn find_topic(&self, topic: &str) -> Result<Slot, Error> {
         let slot = self.queues.find(topic).filter(|slot| self.queues[*slot].is_topic());
         slot.ok_or_else(|| Error::new(ErrorCode::NoSuchQueue, format!("there is no topic '{topic}': declare it first")))
+    }
+
+    /// Whether a name is that of a topic. This costs next to nothing in a group without topics.
+    pub(crate) fn is_topic(&self, name: &str) -> bool {
+        !self.topics.is_empty() && self.queues.get(name).is_some_and(|queue| queue.is_topic())
+    }
+
+    /// Whether a topic refuses the messages that match no subscription.
+    pub(crate) fn refuses_unrouted(&self, topic: &str) -> bool {
+        self.topics.find(|| topic.to_owned()).is_some_and(|settings| settings.refuses_unrouted)
+    }
+
+    /// Refuses a setting or a command that would have no effect, if this is a topic.
+    pub(crate) fn check_is_no_topic(&self, name: &str, what: &str) -> Result<(), Error> {
+        if self.rules.topics_refuse_queue_settings && self.is_topic(name) {
+            return Err(invalid(format!(
+                "'{name}' is a topic, on which {what} has no effect: name a subscribed queue"
+            )));
+        }
+        Ok(())
     }
 
     /// The number of a queue's partitions; 1 if it has none, or does not exist.

@@ -8,7 +8,7 @@ use trine_base::ledger::{Identity, Table};
 use trine_protocol::limits::LOSS_SHOWN_MS;
 use trine_protocol::queue::{Flow, Loss};
 use trine_protocol::words::{counted, span};
-use trine_protocol::{Error, ErrorCode, phrases};
+use trine_protocol::{Error, ErrorCode, Reason, phrases};
 
 use super::Store;
 use super::side_table::Row;
@@ -135,6 +135,7 @@ impl Store {
             ErrorCode::QueueFull | ErrorCode::Overloaded => true,
             // The code also stands for a deletion or a change of partitions, which clients wait for.
             ErrorCode::QueueDraining => self.queues.get(queue).is_some_and(|queue| queue.flow() == Flow::Draining),
+            ErrorCode::InvalidArgument if error.hint == Reason::Unrouted.name() => true,
             // Its hint names a table that is full. Without one, the message is too large.
             ErrorCode::TooLarge if self.rules.records_full_tables => !error.hint.is_empty(),
             _ => !self.rules.records_full_tables && phrases::is_over_quota(error),

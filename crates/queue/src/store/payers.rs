@@ -84,6 +84,19 @@ impl Store {
         Ok(())
     }
 
+    /// How many more messages and bytes the current entry may add.
+    pub(crate) fn quotas_left(&self) -> (u64, u64) {
+        let payer = self.ledger.payer();
+        let left = |fill: Fill| {
+            if payer.is_nobody() {
+                return fill.max.saturating_sub(fill.used);
+            }
+            let own = self.ledger.of(fill.table, payer.identity());
+            payer.quota(own, fill).saturating_sub(own)
+        };
+        (left(self.messages_fill()), left(self.bytes_fill()))
+    }
+
     pub(crate) fn check_room_for_queue(&self) -> Result<(), Error> {
         self.ledger.check_or(self.queues_fill(), 1, || {
             let message = format!("the group has {} queues, as many as it may", self.capacity.queues_max);

@@ -4,16 +4,25 @@
 
 use trine_base::refusal::{invalid, too_large};
 use trine_protocol::Error;
-use trine_protocol::queue::{Expired, Policy};
+use trine_protocol::queue::{Expired, Policy, QueueLimits};
+use trine_protocol::table::Home;
 use trine_protocol::words::span;
 
 use super::Store;
 use crate::request::{Delay, NewMessage, Via};
 
-/// Checks a new policy for a queue.
-pub(crate) fn check_policy(store: &Store, queue: &str, policy: &Policy) -> Result<(), Error> {
+/// Checks the new settings of a queue.
+pub(crate) fn check_settings(store: &Store, queue: &str, policy: &Policy, limits: &QueueLimits) -> Result<(), Error> {
     if policy.partitions > 1 && store.find_topic(queue).is_ok() {
         return Err(invalid(format!("'{queue}' is a topic, which has no partitions: give them to its queues")));
+    }
+    if let Some(topic) = store.queues.get(queue).filter(|queue| queue.is_topic()) {
+        for row in Home::Policy.rows().chain(Home::Limits.rows()).filter(|row| !row.applies_to_topic()) {
+            let is_changed = row.value(policy, limits) != row.value(topic.policy(), &topic.limits());
+            if is_changed && row.is_set(policy, limits) {
+                store.check_is_no_topic(queue, row.name)?;
+            }
+        }
     }
     // A queue that has such settings from an older version may keep them, because programs declare at each start.
     let is_grandfathered = store.declarations.get(queue).is_some_and(|old| check_back_off(&old.policy).is_err());

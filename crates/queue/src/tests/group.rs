@@ -79,6 +79,7 @@ impl Group {
         self.state.ledger().set_payer(None);
         let batch = match command {
             Command::EnqueueBatch(batch) => Some(batch),
+            Command::Publish(publish) => Some(publish.batch),
             Command::ApplyTransfer(transfer) => transfer.batch.map(|batch| *batch),
             _ => None,
         };
@@ -94,6 +95,7 @@ impl Group {
         let mut pauses = Vec::new();
         for work in self.state.due_work() {
             let mut stepper = Stepper::new(0, work, |_| 0, DATE_MS);
+            stepper.set_payer(self.payer.clone().unwrap_or_default());
             while let Some(request) = stepper.request().cloned() {
                 match stepper.answer(self.call(request)) {
                     Some(Next::Retry(6..)) => break,

@@ -12,7 +12,6 @@
 
 use std::collections::BTreeMap;
 
-use trine_base::ledger::Payer;
 use trine_protocol::Error;
 use trine_protocol::limits::BATCH_MAX;
 
@@ -136,7 +135,7 @@ impl CallRunner {
         }
         if !to_give_up.is_empty() {
             let step = Step::GiveUpCalls { queue: queue.clone(), calls: to_give_up.clone() };
-            let states: Vec<CallState> = there.apply(step, None, Payer::default()).await?;
+            let states: Vec<CallState> = there.apply(step).await?;
             let keys = to_give_up.into_iter().map(|call| call.key);
             changes.extend(keys.zip(states).filter(|(_, state)| *state == CallState::GivenUp));
         }

@@ -60,16 +60,24 @@ impl Link<'_> {
 
     /// Applies a step that has neither messages nor a result.
     pub(super) async fn tell(&self, step: Step) -> Result<(), Error> {
-        self.apply(step, None, Payer::default()).await
+        self.apply(step).await
     }
 
-    pub(super) async fn apply<T: DeserializeOwned>(
+    /// Applies a step that has no messages.
+    pub(super) async fn apply<T: DeserializeOwned>(&self, step: Step) -> Result<T, Error> {
+        self.deliver(step, None, Payer::default(), false).await
+    }
+
+    /// Applies a step at a target. `is_admitted` says that this has run empty.
+    pub(super) async fn deliver<T: DeserializeOwned>(
         &self,
         step: Step,
         messages: Option<EnqueueBatch>,
         payer: Payer,
+        is_admitted: bool,
     ) -> Result<T, Error> {
-        let request = ApplyTransfer::new(self.group, record::encode(&step), messages);
+        let mut request = ApplyTransfer::new(self.group, record::encode(&step), messages);
+        request.is_admitted = is_admitted;
         decode(&ApplyTransfer::answer(self.cluster.call(request.into(), payer).await?).ok_or_else(unreadable)?.result)
     }
 }

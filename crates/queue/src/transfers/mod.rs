@@ -29,6 +29,11 @@
 //!   Confirm: takes them out of the backlog <----
 //! ```
 //!
+//! # Admission
+//! Quotas and the reserve of space limit what enters the cluster. Work that is inside frees its room only by reaching a
+//! consumer, so a transfer that needed new room could wait for ever. Therefore a page for a target that has run empty is
+//! *admitted*: only that queue's own settings can refuse it.
+//!
 //! # Backups
 //! A backup copies one group after the other, so moves pause until it ends. Topics go on, and only their confirmations
 //! wait until the topic's group is copied. A restored topic then sends those messages again, and the numbers drop the

@@ -13,7 +13,7 @@ use trine_protocol::{Error, Request, Response};
 
 use super::{BoxFuture, Cluster, Next, Runner, Work};
 
-/// A cluster without an access file, whose requests wait for [`Stepper::answer`].
+/// A cluster that allows everything, whose requests wait for [`Stepper::answer`].
 struct Mailbox {
     group_of: fn(&str) -> u32,
     wall_ms: u64,
@@ -23,6 +23,7 @@ struct Mailbox {
 #[derive(Default)]
 struct Contents {
     awaits_backup: bool,
+    payer: Payer,
     request: Option<Request>,
     result: Option<Result<Response, Error>>,
     last_round: Option<Next>,
@@ -41,7 +42,7 @@ impl Cluster for Mailbox {
     }
 
     fn authorize(&self, _: &Identity, _: &[Need<'_>]) -> Result<Payer, Error> {
-        Ok(Payer::default())
+        Ok(self.open().payer.clone())
     }
 
     fn group_of(&self, queue: &str) -> u32 {
@@ -102,6 +103,11 @@ impl Stepper {
     /// Sets the answer to [`Cluster::awaits_backup`].
     pub fn set_awaits_backup(&self, awaits: bool) {
         self.mailbox.open().awaits_backup = awaits;
+    }
+
+    /// Sets the answer to [`Cluster::authorize`].
+    pub fn set_payer(&self, payer: Payer) {
+        self.mailbox.open().payer = payer;
     }
 
     fn run(&mut self) {

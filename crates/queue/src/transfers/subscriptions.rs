@@ -1,19 +1,24 @@
 //! Copies the messages of a topic to one subscribed queue.
 
 use trine_base::ids::Index;
-use trine_protocol::Error;
-use trine_protocol::limits::BATCH_MAX;
+use trine_base::ledger::{Fill, Payer, Table};
+use trine_protocol::limits::{BATCH_MAX, LISTENER_LATE_MS, VALUE_BYTES_MAX};
 use trine_protocol::needs::{Action, Need};
+use trine_protocol::operations::partition_names;
 use trine_protocol::queue::{BatchMessage, EnqueueBatch, Header, MessageContent};
+use trine_protocol::{Error, ErrorCode, Reason};
 
 use super::Next;
 use super::link::{Contents, Link, error_text, is_worth_recording};
-use crate::request::transfer::{Copied, Query, Step, SubscriptionPage};
+use crate::request::transfer::{Copied, Query, Step, SubscriptionPage, Supply, Target};
+use crate::request::{Routes, routing_key_in};
 
 /// The pause of a runner that has nothing to send but cannot end, because of a backup or a paused topic.
 const POLL_MS: u64 = 100;
 /// The confirmations of one round. With more than one, they catch up after a backup.
 const CONFIRMS_MAX: usize = 4;
+/// The retries after so many refusals in a row have taken at least [`LISTENER_LATE_MS`].
+const STUCK_AFTER: u32 = 9;
 
 #[derive(Debug)]
 pub(super) struct SubscriptionRunner {
@@ -27,11 +32,13 @@ pub(super) struct SubscriptionRunner {
     failures: u32,
     /// Whether the queue has lately refused a message.
     may_be_full: bool,
+    /// Whether the last refusal came from a group that is short of space.
+    is_short_of_space: bool,
 }
 
 impl SubscriptionRunner {
     pub(super) fn new(id: u64, queue: String) -> Self {
-        Self { id, queue, sent_through: 0, unconfirmed: 0, failures: 0, may_be_full: false }
+        Self { id, queue, sent_through: 0, unconfirmed: 0, failures: 0, may_be_full: false, is_short_of_space: false }
     }
 
     pub(super) async fn round(&mut self, link: &Link<'_>) -> Result<Next, Error> {
@@ -48,6 +55,12 @@ impl SubscriptionRunner {
         }
 
         let result = self.send(link, &page, contents).await;
+        if result.as_ref().is_err_and(|error| error.code == ErrorCode::QueueFull)
+            && self.is_late_listener(link, &page).await
+        {
+            link.tell(Step::EndListener { subscription }).await?;
+            return Ok(Next::Pause(0));
+        }
         self.failures = if result.is_ok() { 0 } else { self.failures.saturating_add(1) };
         let new_error = match result {
             Ok(()) => (!page.last_error.is_empty()).then(String::new),
@@ -81,37 +94,119 @@ impl SubscriptionRunner {
         })
     }
 
+    /// Whether the queue is that of a listener which does not keep up. Its backlog would fill the topic, and stop the
+    /// publishers.
+    async fn is_late_listener(&self, link: &Link<'_>, page: &SubscriptionPage) -> bool {
+        let is_late = |supply: Supply| {
+            let is_slow = !supply.has_run_empty && supply.oldest_ready_ms >= LISTENER_LATE_MS;
+            // It may also be full of messages that it has taken, and does not acknowledge.
+            let is_stuck = supply.messages > 0 && self.failures >= STUCK_AFTER;
+            is_slow || is_stuck
+        };
+        is_listener(page)
+            && link.probe(&self.queue, None, 0).await.is_ok_and(|target| target.supply.is_some_and(is_late))
+    }
+
     /// Sends the messages of a page. Fails if the queue has taken none of them.
     async fn send(&mut self, link: &Link<'_>, page: &SubscriptionPage, mut contents: Contents) -> Result<(), Error> {
-        let Some(first) = contents.values().next() else { return Ok(()) };
+        if page.messages.is_empty() {
+            return Ok(());
+        }
+        let first = contents
+            .values()
+            .next()
+            .ok_or_else(|| Error::new(ErrorCode::NotReady, "the next message cannot be read"))?;
         let needs = [Need::On(Action::QueueTake, &page.topic), Need::On(Action::QueueSend, &self.queue)];
         let payer = link.cluster.authorize(&page.identity, &needs)?;
         let mut room = page.messages.len();
+        let mut admitted = None;
         // A question costs no log entry, and a refused message would be written to disk each time.
         if self.may_be_full {
-            let target = link.probe(&self.queue, None, first.body.len()).await?;
-            target.error.map_or(Ok(()), Err)?;
-            room = target.room;
+            let mut target = link.probe(&self.queue, None, first.body.len()).await?;
+            target.error.take().map_or(Ok(()), Err)?;
+            // Delayed copies leave their queue empty, so page after page of them would use up the reserve.
+            let holds_a_page = target.supply.is_some_and(|supply| supply.bytes >= VALUE_BYTES_MAX as u64);
+            if !(self.is_short_of_space && holds_a_page && is_all_delayed(page, link.cluster.wall_ms())) {
+                admitted = self.admitted_room(link, &target, &payer).await;
+            }
+            room = target.room.min(admitted.unwrap_or(usize::MAX));
         }
 
+        let unwanted = unwanted_ids(page, &contents);
         let mut numbers = Vec::new();
         let mut messages = Vec::new();
-        for (number, options) in page.messages.iter().take(room) {
+        for (number, options) in page.messages.iter().filter(|(number, _)| !unwanted.contains(&number.id)).take(room) {
             // The next page lacks a message that was removed. Stopping here can never skip one that exists.
             let Some(MessageContent { body, mut headers, .. }) = contents.remove(&number.id) else { break };
             headers.push(Header::new(Header::TOPIC, page.topic.as_str()));
             numbers.push(*number);
             messages.push(BatchMessage { body, headers, options: options.clone(), job: None });
         }
-        let step = Step::Copy { from: link.group, subscription: self.id, numbers: numbers.clone() };
+        let step = Step::Copy {
+            from: link.group,
+            subscription: self.id,
+            numbers: numbers.clone(),
+            to_listener: is_listener(page),
+        };
         let batch = (!messages.is_empty()).then(|| EnqueueBatch::new(&self.queue, messages));
         // After an unknown outcome the queue may be full of these very messages, and only sending them again tells.
         self.may_be_full = false;
-        let Copied { count, error } = link.to(&self.queue).apply(step, batch, payer).await?;
-        self.may_be_full = error.is_some() || room < page.messages.len();
-        let Some(last) = numbers.iter().take(count).next_back() else { return error.map_or(Ok(()), Err) };
-        self.sent_through = last.id;
-        self.unconfirmed += count;
+        let Copied { count, error } = match link.to(&self.queue).deliver(step, batch, payer, admitted.is_some()).await {
+            // A group that is short of space lets no messages into its log.
+            Err(error) if error.code == ErrorCode::QueueFull => Copied { count: 0, error: Some(error) },
+            result => result?,
+        };
+        if let Some(error) = &error {
+            self.is_short_of_space = error.reason() == Some(Reason::ShortOfSpace);
+        }
+        self.may_be_full = error.is_some() || room < page.messages.len() || admitted.is_some();
+
+        let last_copied = numbers.iter().take(count).next_back().map(|number| number.id);
+        let is_done = |id: &Index| Some(*id) <= last_copied || unwanted.contains(id);
+        let done = Vec::from_iter(page.messages.iter().map(|(number, _)| number.id).take_while(is_done));
+        let Some(last) = done.last() else { return error.map_or(Ok(()), Err) };
+        self.sent_through = *last;
+        self.unconfirmed += done.len();
         Ok(())
     }
+
+    /// How many messages the queue gets even without room in the subscriber's quota or on disk. None unless it has run
+    /// empty, with all its partitions.
+    async fn admitted_room(&self, link: &Link<'_>, target: &Target, payer: &Payer) -> Option<usize> {
+        let mut room = room_beside_leftovers(target.supply?, payer)?;
+        for partition in partition_names(&self.queue, target.partitions) {
+            let supply = link.probe(&partition, None, 0).await.ok()?.supply?;
+            room = room.min(room_beside_leftovers(supply, payer)?);
+        }
+        Some(room)
+    }
+}
+
+/// A queue that has run empty may still hold dead and delayed messages. They must not pile up without a bound, so the
+/// queue is held to the quota as if it were its identity's only one.
+fn room_beside_leftovers(supply: Supply, payer: &Payer) -> Option<usize> {
+    let quota = |table, max| if payer.is_nobody() { max } else { payer.quota(0, Fill { table, used: 0, max }) };
+    let messages_left = quota(Table::Messages, supply.group_messages_max).saturating_sub(supply.messages);
+    let has_bytes_left = supply.bytes < quota(Table::MessageBytes, u64::MAX);
+    // With the one message that the queue may still have, that makes a page.
+    let page = u64::from(BATCH_MAX) - supply.messages.min(1);
+    (supply.has_run_empty && messages_left > 0 && has_bytes_left).then_some(messages_left.min(page) as usize)
+}
+
+fn is_all_delayed(page: &SubscriptionPage, wall_ms: u64) -> bool {
+    page.messages.iter().all(|(_, options)| options.as_ref().is_some_and(|it| it.delay_ms > 0 || it.at_ms > wall_ms))
+}
+
+fn is_listener(page: &SubscriptionPage) -> bool {
+    page.details.as_ref().is_some_and(|details| details.is_listener)
+}
+
+/// The adopted messages of a page that match no filter. All others were matched when they were published.
+fn unwanted_ids(page: &SubscriptionPage, contents: &Contents) -> Vec<Index> {
+    let Some((through, filters)) = page.details.as_ref().and_then(|details| details.adopted.as_ref()) else {
+        return Vec::new();
+    };
+    let adopted = contents.range(..=through).map(|(id, content)| (*id, routing_key_in(&content.headers)));
+    let routes = Routes::find(&mut adopted.clone().map(|(_, key)| key), &mut [(0, &filters[..])].into_iter());
+    adopted.filter(|(_, key)| routes.of(key).is_some_and(<[u64]>::is_empty)).map(|(id, _)| id).collect()
 }

@@ -2,7 +2,7 @@
 
 use trine_core::cache::Found;
 use trine_core::ids::GroupId;
-use trine_core::ledger::{Identity, Payer, Terms};
+use trine_core::ledger::{Identity, Payer, Table, Terms};
 use trine_core::level;
 use trine_core::node::effect::{Input, RequestId};
 use trine_protocol::cache::{Got, Source};
@@ -13,6 +13,7 @@ use super::Cluster;
 use crate::checker::{Check, work_queue};
 use crate::clients::flights::Sending;
 use crate::event::Event;
+use crate::workload::transfers;
 use crate::world::network::NodeIndex;
 use crate::world::trace::debug_short;
 use crate::world::{CLIENT_US, World};
@@ -137,8 +138,10 @@ fn keeping_its_position(world: &World, node_index: NodeIndex, group: GroupId, re
     }
 }
 
-/// In every third seed the clients have an identity, so that the ledgers count. It has no quotas.
+/// In every third seed the clients have an identity, so that the ledgers count. Only with topics does it have a quota.
 fn payer(world: &World) -> Payer {
-    let terms = || Terms { identity: Identity::named("team"), administers: true, ..Terms::default() };
+    let has_quota = world.swarm.transfers && !world.swarm.before_streams;
+    let shares = || Vec::from_iter(has_quota.then_some((Table::Messages as u8, transfers::quota(world.seed))));
+    let terms = || Terms { identity: Identity::named("team"), administers: true, shares: shares(), ..Terms::default() };
     if world.seed.is_multiple_of(3) { terms().into() } else { Payer::default() }
 }

@@ -305,7 +305,9 @@ impl Workload {
         let repair = match self.team.as_mut().zip(seen.progress.as_ref()) {
             Some((team, progress)) => team.finish(now_us, client, progress),
             // A cluster that has lost a node early may never reach the feature level for a repair.
-            None => transfers::open_targets(random, seen).filter(|_| seen.has_due_work()),
+            None if !seen.has_due_work() => None,
+            None => transfers::open_targets(random, seen)
+                .or_else(|| transfers::consume(random, seen).filter(|_| random.chance(500))),
         };
         repair.or_else(|| self.runners.as_mut()?.finish(now_us, client, seen))
     }

@@ -16,10 +16,10 @@ use trine_core::random::Random;
 use trine_protocol::placement::{partition, partition_of};
 use trine_protocol::queue::{
     About, Ack, AckWhich, Amend, BackOff, BatchJob, BatchMessage, CancelJob, CancelMove, ChangeMessages, Declare,
-    DeclareTopic, DeleteQueue, Dequeue, EnqueueBatch, EnqueueOptions, ExplainQueue, Flow, IfQueue, ListLosses,
-    ListTopics, MessageState, Nack, Policy, Purge, QueueShown, Receipt, Receive, Redrive, RetryPace, RunJob, SetFlow,
-    Setting, ShowJob, ShowTopic, Signal, StartMove, StartMoveByCause, StartMoveBySource, SubscribeQueue, Unique,
-    UnsubscribeQueue, WhichJob,
+    DeclareTopic, DeleteQueue, Dequeue, DescribeTopic, EnqueueBatch, EnqueueOptions, ExplainQueue, Flow, IfQueue,
+    ListFeeds, ListLosses, ListTopics, MessageState, Nack, Policy, Publish, Purge, QueueShown, Receipt, Receive,
+    Redrive, RetryPace, RunJob, SetFlow, Setting, ShowJob, ShowTopic, Signal, StartMove, StartMoveByCause,
+    StartMoveBySource, SubscribeQueue, Unique, UnsubscribeQueue, WhichJob,
 };
 use trine_protocol::{Request, Response};
 
@@ -56,6 +56,11 @@ const UNIQUE_KEYS: [&str; 3] = ["u0", "u1", "u2"];
 /// Senders stop at so many messages in all queues, which keeps each below the budget of an entry.
 const MESSAGES_MAX: usize = 60;
 
+/// The messages that an identity may have in each group. It is so small that a topic's backlog often takes all of it.
+pub(crate) fn quota(seed: u64) -> u64 {
+    [1, 2, 3, 6, 12][(seed % 5) as usize]
+}
+
 pub(crate) fn group_of(queue: &str) -> u32 {
     IN_SECOND_GROUP.contains(&queue).into()
 }
@@ -89,6 +94,9 @@ pub(super) fn name_in(request: &Request) -> Option<&str> {
         Request::StartMoveByCause(it) => &it.start.queue,
         Request::StartMoveBySource(it) => &it.start.queue,
         Request::DeclareTopic(it) => &it.topic,
+        Request::DescribeTopic(it) => &it.topic,
+        Request::Publish(it) => &it.batch.queue,
+        Request::ListFeeds(it) => &it.queue,
         Request::SubscribeQueue(it) => &it.topic,
         Request::UnsubscribeQueue(it) => &it.topic,
         Request::ShowTopic(it) => &it.topic,
@@ -135,6 +143,19 @@ pub(crate) fn open_targets(random: &mut Random, seen: &JobsChecker) -> Option<Dr
         has_limit.then(|| Amend::new(queue, vec![Setting::MessagesMax(0)]).into())
     };
     queues.into_iter().find_map(|queue| repair(random, seen, queue).or_else(|| lift_limit(queue))).map(routed)
+}
+
+/// The next request of the audit's consumers. They take only the queues that a topic has messages for, so all other
+/// messages go on filling the quota.
+pub(crate) fn consume(random: &mut Random, seen: &JobsChecker) -> Option<Drawn> {
+    let model = seen.transfers.as_ref()?;
+    let awaited_in = |wanted| move |queue: &str, state| state == Some(wanted) && model.is_owed(whole(queue));
+    if let Some((queue, job)) = model.find(random, awaited_in(MessageState::InFlight)) {
+        let which = AckWhich::Receipt { id: job.id, token: job.token };
+        return Some(routed(Ack { queue: queue.into(), which, if_token: None }.into()));
+    }
+    let (queue, _) = model.find(random, awaited_in(MessageState::Ready))?;
+    Some(routed(Dequeue { queue: queue.into(), ..Dequeue::default() }.into()))
 }
 
 fn amend(random: &mut Random, queue: &str) -> Request {
@@ -243,14 +264,17 @@ impl Users {
                 Amend { if_queue, ..Amend::new(topic, vec![Setting::MessagesMax(*random.pick(&[5, 20]))]) }.into()
             }
             15..17 => ListTopics::new(group_of(topic), topic).into(),
+            17..20 => DeclareTopic::new(topic).refuse_unrouted(random.chance(500)).into(),
             20.. if model.messages() < MESSAGES_MAX => {
                 let mut messages = Vec::new();
                 for _ in 0..random.between(1, 3) {
                     let routing_key = *random.pick(&ROUTING_KEYS);
                     messages.push(self.message(random, routing_key));
                 }
-                EnqueueBatch { if_queue, atomic: random.chance(700), ..EnqueueBatch::new(topic, messages) }.into()
+                let batch = EnqueueBatch { if_queue, atomic: random.chance(700), ..EnqueueBatch::new(topic, messages) };
+                if random.chance(500) { Publish::new(batch).into() } else { batch.into() }
             }
+            _ if random.chance(500) => DescribeTopic::new(topic).into(),
             _ => ShowTopic::new(topic).into(),
         }
     }
@@ -342,6 +366,7 @@ fn queue_request(random: &mut Random, name: &str) -> Request {
             SetFlow { queue, flow: *random.pick(&[Flow::Draining, Flow::Draining, Flow::Paused]) }.into()
         }
         60..75 if has_settings => DeleteQueue::new(queue).into(),
+        _ if random.chance(300) => ListFeeds::new(group_of(name), queue, DEAD_LETTER_QUEUES[0]).into(),
         _ if random.chance(500) => ListLosses::new(group_of(name), queue).into(),
         _ => ExplainQueue { queue, about: About::Queue }.into(),
     }

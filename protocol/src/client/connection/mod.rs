@@ -237,7 +237,9 @@ impl Connection {
         };
         // In this order: a long request that waits for a slot must not hold one that others could use.
         let _watch_permit = match request {
-            Request::WatchKey(_) => Some(take_permit(&self.watch_permits, until).await.ok_or_else(full)?),
+            Request::WatchKey(_) | Request::WatchPrefix(_) => {
+                Some(take_permit(&self.watch_permits, until).await.ok_or_else(full)?)
+            }
             _ => None,
         };
         let long_permit = match request.effect().waits {

@@ -9,8 +9,9 @@ use trine_protocol::cache::{
     Delete, DeletePrefix, DeletedPrefix, DropCopies, EndFills, Evacuate, Evacuated, Explain, Explained, Filling, Get,
     GetCopy, GetOrFill, GetTtl, Got, HomeView, KeepCopies, KeyWatched, KeyWrite, KeyWritten, Keys, KeysWritten,
     LeaveProgress, LeaveRedis, LeaveStep, LineState, ListKeys, ListOwnersAway, MultiGet, MultiGot, MultiPut,
-    MultiWritten, OnlyIf, OwnerAway, OwnersAway, Put, PutEphemeral, ReleaseKeys, ReportCopies, SetTtl, Source,
-    Transition, TtlGot, Version, WatchKey, WriteBack, WriteBackAll, WriteKey, WriteKeys, Written, WrittenBack,
+    MultiWritten, OnlyIf, OwnerAway, OwnersAway, PrefixWatched, Put, PutEphemeral, ReadVersions, ReleaseKeys,
+    ReportCopies, SetTtl, Source, Transition, TtlGot, Version, VersionsRead, WatchKey, WatchPrefix, WriteBack,
+    WriteBackAll, WriteKey, WriteKeys, Written, WrittenBack,
 };
 use trine_protocol::cluster::{
     Backup, BackupBegun, BackupNoted, BackupPart, BackupRead, BackupReplica, BackupStands, ClusterEvent, ClusterSample,
@@ -439,6 +440,8 @@ answers! {
         ("answer to list owners away", Response::ListOwnersAway(OwnersAway::new(vec![OwnerAway::new("node2", 7, vec!["a".into()])]))),
         ("answer to release keys", Response::ReleaseKeys(Evacuated { keys: 7 })),
         ("answer to leave redis", Response::LeaveRedis(LeaveProgress::new(true, 7, 900))),
+        ("answer to watch prefix", Response::WatchPrefix(PrefixWatched::new(vec!["hosts/a".into()], 77))),
+        ("answer to read versions", Response::ReadVersions(VersionsRead::new(vec![Some(Version::default()), None]))),
         ("answer to write key", Response::WriteKey(KeyWritten::new(Version { epoch: 7, count: 2 }, Some(3)))),
         ("answer to watch key", Response::WatchKey(KeyWatched { changed: None })),
         ("answer to drop copies", Response::DropCopies(CopiesDropped {})),
@@ -569,6 +572,8 @@ fn of_level_4(cache: RequestHeader) -> Vec<(&'static str, RequestHeader, Request
         ("leave redis: measure", cache, LeaveRedis::new(2, LeaveStep::Measure).into()),
         ("leave redis: copy", cache, LeaveRedis::new(2, LeaveStep::Copy).into()),
         ("leave redis: give up", cache, LeaveRedis::new(2, LeaveStep::GiveUp).into()),
+        ("watch prefix", cache, WatchPrefix::new("hosts/", Some(76), 0).into()),
+        ("read versions", cache, ReadVersions::new(2, vec!["hosts/a".into(), "hosts/b".into()]).into()),
         ("write key", cache, WriteKey::put(update).write_back().into()),
         (
             "write key that keeps the ttl",

@@ -21,6 +21,9 @@ pub(super) fn requests() -> Vec<(&'static str, Request)> {
     let arriving = EnqueueBatch::new("mail", [BatchMessage::new("one")]);
     let mut bury = ChangeMessages::new("mail", vec![Pick { id: 41, token: 45, state: MessageState::Delayed }], None);
     bury.bury = true;
+    let mut admitted = ApplyTransfer::new(2, "step", Some(arriving.clone()));
+    admitted.is_admitted = true;
+    let counted = Publish::new(EnqueueBatch { if_queue: None, ..publish.clone() });
     vec![
         ("declare topic", DeclareTopic::new("orders").into()),
         ("subscribe queue", SubscribeQueue::new("orders", "mail").into()),
@@ -34,6 +37,11 @@ pub(super) fn requests() -> Vec<(&'static str, Request)> {
         ("read transfer", ReadTransfer::new(2, "query").into()),
         ("list losses", list_losses.into()),
         ("change messages: bury", bury.into()),
+        ("declare topic: refuse unrouted", DeclareTopic::new("orders").refuse_unrouted(true).into()),
+        ("publish", counted.into()),
+        ("describe topic", DescribeTopic::new("orders").into()),
+        ("list feeds", ListFeeds::new(2, "mail", "failed").into()),
+        ("apply transfer: admitted", admitted.into()),
     ]
 }
 
@@ -54,6 +62,19 @@ fn shown() -> TopicShown {
     TopicShown { line: topic_line(), subscriptions: vec![subscription] }
 }
 
+fn described() -> TopicDescribed {
+    let mut described = TopicDescribed::from(shown());
+    described.refuse_unrouted = true;
+    described.adopted = 3;
+    described
+}
+
+fn feeds() -> Feeds {
+    let mut feeds = Feeds::default();
+    feeds.add(Feed::new(Feed::TOPIC, "orders", 9, "full"));
+    feeds
+}
+
 fn loss() -> Loss {
     Loss {
         queue: "mail".into(),
@@ -67,6 +88,7 @@ fn loss() -> Loss {
 
 answers! {
     let contents = vec![MessageContent { id: 41, body: "one".into(), headers: vec![Header::new("team", "billing")] }];
+    let published = PublishedBatch::new(EnqueuedBatch { first_id: 41, ..EnqueuedBatch::default() }, vec![2]);
     [
         ("answer to declare topic", Response::DeclareTopic(TopicDeclared { made: true })),
         ("answer to subscribe queue", Response::SubscribeQueue(QueueSubscribed { made: true })),
@@ -77,5 +99,8 @@ answers! {
         ("answer to apply transfer", Response::ApplyTransfer(TransferApplied { result: "result".into() })),
         ("answer to read transfer", Response::ReadTransfer(TransferRead { result: "result".into(), contents })),
         ("answer to list losses", Response::ListLosses(Losses { losses: vec![loss()], more: false })),
+        ("answer to publish", Response::Publish(published)),
+        ("answer to describe topic", Response::DescribeTopic(described())),
+        ("answer to list feeds", Response::ListFeeds(feeds())),
     ]
 }

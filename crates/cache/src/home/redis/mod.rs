@@ -49,6 +49,7 @@ use crate::agent::checksum;
 use crate::memory::coordination::may_be_lock_token;
 use crate::memory::{Cell, Memory, RedisStage};
 use crate::message::Versioned;
+use crate::mutation::Mutation;
 
 /// Keys fetched from Redis at once.
 pub(super) const FETCHES_MAX: usize = 4_096;
@@ -305,12 +306,9 @@ impl Home {
         }
         let reads = match &request.kind {
             RequestKind::Read | RequestKind::FillLease { .. } | RequestKind::Refresh | RequestKind::Import => true,
-            // The log has every lock. Redis is asked only to spare a plain value with the lock's name.
-            RequestKind::Write { mutation, .. } if mutation.takes_lock() => {
-                let is_free = memory.redis_stage().log_decides_coordination() && memory.summary(key).is_none();
-                !is_free || turn.leader.redis == RedisStatus::Ready
+            RequestKind::Write { mutation, .. } => {
+                mutation.depends_on_value() && !takes_lock_unasked(turn, key, mutation)
             }
-            RequestKind::Write { mutation, .. } => mutation.depends_on_value(),
             RequestKind::WriteBack { .. } | RequestKind::Expire { .. } | RequestKind::Recall | RequestKind::Hold(_) => {
                 false
             }
@@ -428,6 +426,14 @@ impl Home {
             _ => memory.stored(key),
         }
     }
+}
+
+/// Whether a write takes a free lock without asking Redis, which is away. The log has every lock, and Redis is asked only
+/// because it may have a plain value with the lock's name.
+pub(super) fn takes_lock_unasked(turn: &HomeTurn<'_>, key: &str, mutation: &Mutation) -> bool {
+    let memory = turn.memory;
+    let is_free = || memory.redis_stage().log_decides_coordination() && memory.summary(key).is_none();
+    turn.leader.redis != RedisStatus::Ready && !memory.decides_prefix(key) && mutation.takes_lock() && is_free()
 }
 
 fn refresh(node: NodeId) -> BusRequest {

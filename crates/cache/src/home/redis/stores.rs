@@ -115,7 +115,12 @@ impl Home {
             }
             let version = cell.stored.version;
             self.redis.walk(lacking).after = Some((version, key.clone()));
-            if !self.redis.is_under_way(key) {
+            if self.redis.is_under_way(key) {
+                continue;
+            }
+            if cell.spares_redis {
+                self.is_in_redis(turn, key.clone(), version);
+            } else {
                 self.redis.storing.insert(key.clone(), version);
                 let lifetime = lifetime_in_redis(turn, &cell.stored);
                 turn.out.redis.push(RedisCall::Store { key: key.clone(), value: cell.stored, lifetime });

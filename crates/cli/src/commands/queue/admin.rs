@@ -3,12 +3,14 @@
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser as NonEmpty;
 use serde_json::json;
-use trine_common::text::missing;
 use trine_common::text::printable::escaped;
+use trine_common::text::{feeds, missing};
+use trine_protocol::ErrorCode;
 use trine_protocol::client::Client;
+use trine_protocol::error::Outcome;
 use trine_protocol::limits::REDRIVE_MAX;
 use trine_protocol::operations::{self, Deleted};
-use trine_protocol::queue::{DeadReason, Flow, MessageState, Redrive, RedriveFilter};
+use trine_protocol::queue::{CancelMove, DeadReason, Flow, MessageState, Redrive, RedriveFilter};
 use trine_protocol::words::counted;
 
 use crate::terminal::client::{ClientArgs, one_of};
@@ -27,12 +29,42 @@ pub(super) async fn warn_if_missing(connected: &Client, queue: &str) {
     }
 }
 
-/// Asks whether the messages of a queue may be deleted, unless it has none.
-async fn confirm_removal(connected: &Client, queue: &str) -> Result<(), Failure> {
+/// Prints a warning about what is on its way to a queue, if there is one.
+pub(super) fn warn(warning: Option<String>) {
+    if let Some(warning) = warning {
+        print_error(&warning);
+    }
+}
+
+/// Refuses a topic, which looks like an empty queue, and whose subscriptions would go with it.
+async fn check_is_no_topic(connected: &Client, queue: &str) -> Result<(), Failure> {
+    let is_topic = match connected.show_topic(queue).await {
+        Ok(_) => true,
+        // An identity may manage a queue that it cannot look at. No move has the number 0, so this changes
+        // nothing, and only a topic finds it invalid.
+        Err(error) if error.code == ErrorCode::Forbidden => {
+            match connected.call(CancelMove { queue: queue.to_owned(), task: 0 }).await {
+                Err(error) if error.code.outcome() != Outcome::Refused => return Err(error.into()),
+                probe => probe.is_err_and(|error| error.code == ErrorCode::InvalidArgument && error.reason().is_none()),
+            }
+        }
+        Err(error) if error.code.outcome() == Outcome::Refused => false,
+        Err(error) => return Err(error.into()),
+    };
+    if is_topic {
+        return Err(Failure::refused(format!(
+            "'{queue}' is a topic, and its subscriptions would end with it: if you mean that, use `trine topic rm`"
+        )));
+    }
+    Ok(())
+}
+
+/// Asks whether a queue may be deleted, unless it has no messages and nothing feeds it.
+async fn confirm_removal(connected: &Client, queue: &str, is_fed: bool) -> Result<(), Failure> {
     let messages = match operations::show(connected, queue).await {
         Ok(shown) => {
             let count = shown.line.ready + shown.line.delayed + shown.line.in_flight + shown.line.dead;
-            if count == 0 {
+            if count == 0 && !is_fed {
                 return Ok(());
             }
             counted(count, "message", "messages")
@@ -48,8 +80,11 @@ async fn confirm_removal(connected: &Client, queue: &str) -> Result<(), Failure>
 
 pub(super) async fn remove(client: &ClientArgs, queue: &str, accept_loss: bool) -> Result<Exit, Failure> {
     let connected = client.connect().await?;
+    check_is_no_topic(&connected, queue).await?;
+    let fed = feeds::of_removal(&connected, connected.ring().groups(), queue).await;
+    warn(fed.clone());
     if !accept_loss && !client.json && prompt::can_ask() {
-        confirm_removal(&connected, queue).await?;
+        confirm_removal(&connected, queue, fed.is_some()).await?;
     }
     let Deleted { existed, progress } = connected.delete_queue(queue).await?;
     if !existed {
@@ -62,11 +97,6 @@ pub(super) async fn remove(client: &ClientArgs, queue: &str, accept_loss: bool) 
         );
         return Err(Failure::new(Exit::Incomplete, line));
     }
-    // Warns of schedules that still send to the queue, if this client may list them.
-    let schedules = connected.schedules(queue).await.unwrap_or_default();
-    for line in schedules.iter().filter(|line| line.queue == queue && !line.paused) {
-        print_error(&format!("the schedule '{}' still sends to this queue", line.schedule));
-    }
     let json = json!({ "status": "deleted", "queue": queue, "messages": messages });
     client.answer(format!("deleted {queue} with {}", counted(messages, "message", "messages")), &json)
 }
@@ -78,6 +108,7 @@ pub(super) async fn undeclare(client: &ClientArgs, queue: &str) -> Result<Exit, 
         let more = missing.map(|sentence| format!(": {sentence}")).unwrap_or_default();
         return Err(Failure::new(Exit::Nothing, format!("queue '{queue}' is not declared{more}")));
     }
+    warn(feeds::of_removal(&connected, connected.ring().groups(), queue).await);
     client.answer("undeclared", &json!({ "status": "undeclared", "queue": queue }))
 }
 
@@ -85,12 +116,14 @@ pub(super) async fn set_flow(client: &ClientArgs, queue: &str, flow: Flow) -> Re
     let connected = client.connect().await?;
     warn_if_missing(&connected, queue).await;
     operations::set_flow(&connected, queue, flow).await?;
+    warn(feeds::of_flow(&connected, connected.ring().groups(), queue, flow).await);
     let name = super::queries::flow_name(flow);
     client.answer(name, &json!({ "status": name, "queue": queue }))
 }
 
 pub(super) async fn purge(client: &ClientArgs, queue: &str, state: Option<MessageState>) -> Result<Exit, Failure> {
     let connected = client.connect().await?;
+    warn(feeds::of_emptying(&connected, connected.ring().groups(), queue).await);
     let all = operations::purge(&connected, queue, state, &|| true).await?.messages;
     if all == 0 {
         warn_if_missing(&connected, queue).await;

@@ -3,6 +3,7 @@
 use clap::Args;
 use serde_json::{Value, json};
 use trine_common::log_lines;
+use trine_common::text::feeds;
 use trine_common::text::printable::escaped;
 use trine_protocol::client::Client;
 use trine_protocol::operations::{ask, start_move};
@@ -115,6 +116,7 @@ impl MoveArgs {
         if let Some(why) = unfit_target(&connected, &to).await {
             return Err(Failure::refused(why));
         }
+        super::admin::warn(feeds::of_emptying(&connected, connected.ring().groups(), &queue).await);
         let start = StartMove { queue: queue.clone(), to, per_second };
         let task = match source {
             Some(source) => ask(&connected, StartMoveBySource::new(start, source, cause)).await?.task,

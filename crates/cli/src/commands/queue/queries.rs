@@ -1,7 +1,8 @@
 //! Commands that read queues and messages and change nothing.
 
 use serde_json::{Map, Value, json};
-use trine_protocol::operations::{self, AnyCause, Explanation, Page};
+use trine_http::v1::objects;
+use trine_protocol::operations::{self, AnyCause, Explanation, Kind, Page};
 use trine_protocol::queue::{About, Attempt, AttemptEnd, Cause, Flow, MessageState, Peek, PeekedMessage, QueueLine};
 
 pub(super) use trine_protocol::words::reason_name;
@@ -11,7 +12,7 @@ use trine_common::text::printable::escaped;
 use crate::commands::delivery::headers_json;
 use crate::terminal::client::{ClientArgs, merged, with_text};
 use crate::terminal::output::is_for_people;
-use crate::terminal::{Exit, Failure, print, print_data};
+use crate::terminal::{Exit, Failure, print, print_data, print_error};
 
 use super::admin::no_queue;
 use super::settings::{limits_json, limits_text, settings_json, settings_line};
@@ -34,9 +35,10 @@ pub(super) fn flow_name(flow: Flow) -> &'static str {
     }
 }
 
-fn line_json(line: &QueueLine) -> Value {
+fn line_json(line: &QueueLine, kind: Kind) -> Value {
     json!({
         "queue": line.queue,
+        "kind": if kind == Kind::Topic { "topic" } else { "queue" },
         "declared": line.declared,
         "flow": flow_name(line.flow),
         "ready": line.ready,
@@ -54,23 +56,25 @@ fn line_json(line: &QueueLine) -> Value {
     })
 }
 
-fn line_text(line: &QueueLine) -> String {
+fn line_text(line: &QueueLine, kind: Kind) -> String {
     let QueueLine { queue, ready, delayed, in_flight, dead, bytes, waiting, .. } = line;
     let flow = if line.flow == Flow::Open { String::new() } else { format!(", {}", flow_name(line.flow)) };
     let queue = escaped(queue);
+    let kind = if kind == Kind::Topic { ", topic" } else { "" };
     format!(
-        "{queue}\t{ready} ready, {in_flight} in flight, {delayed} delayed, {dead} dead, {bytes} bytes, {waiting} waiting{flow}\n"
+        "{queue}\t{ready} ready, {in_flight} in flight, {delayed} delayed, {dead} dead, {bytes} bytes, {waiting} waiting{kind}{flow}\n"
     )
 }
 
 pub(super) async fn list(client: &ClientArgs) -> Result<Exit, Failure> {
     let connected = client.connect().await?;
-    let lines = operations::list(&connected, connected.ring().groups()).await?;
+    let groups = connected.ring().groups();
+    let lines = operations::with_kinds(&connected, 0..groups, operations::list(&connected, groups).await?).await?;
     if is_for_people() && !client.json {
         return print(screen::list(&lines).as_bytes()).map(|()| Exit::Done);
     }
-    for line in &lines {
-        let text = if client.json { format!("{}\n", line_json(line)) } else { line_text(line) };
+    for (line, kind) in &lines {
+        let text = if client.json { format!("{}\n", line_json(line, *kind)) } else { line_text(line, *kind) };
         print(text.as_bytes())?;
     }
     Ok(Exit::Done)
@@ -79,11 +83,16 @@ pub(super) async fn list(client: &ClientArgs) -> Result<Exit, Failure> {
 pub(super) async fn show(client: &ClientArgs, queue: &str) -> Result<Exit, Failure> {
     let connected = client.connect().await?;
     let shown = operations::show(&connected, queue).await?;
+    let feeds = operations::feeds(&connected, connected.ring().groups(), queue).await;
     if shown.line.queue.is_empty() {
+        feeds.feeds.iter().for_each(|feed| print_error(&feed.to_string()));
         return Err(no_queue(&connected, queue).await);
     }
     let policy = shown.policy.as_ref().map(|policy| format!("{policy:?}"));
-    let mut json = line_json(&shown.line);
+    let kind = operations::kind_of(&connected, &shown.line).await?;
+    let mut json = line_json(&shown.line, kind);
+    json["feeds"] = feeds.feeds.iter().map(objects::feed).collect();
+    json["more_feeds"] = feeds.more.into();
     json["group"] = shown.group.into();
     json["policy"] = policy.into();
     json["policy_settings"] = shown.policy.as_deref().map(settings_json).into();
@@ -92,14 +101,15 @@ pub(super) async fn show(client: &ClientArgs, queue: &str) -> Result<Exit, Failu
         json["profile"] = profile::json(profile);
     }
     if is_for_people() {
-        return client.answer_lines(screen::show(&shown), &json);
+        return client.answer_lines(screen::show(&shown, kind, &feeds.feeds), &json);
     }
     let policy = shown.policy.as_deref().map_or_else(|| "not declared".to_owned(), settings_line);
-    let mut lines = vec![format!("{}group {}", line_text(&shown.line), shown.group), policy];
+    let mut lines = vec![format!("{}group {}", line_text(&shown.line, kind), shown.group), policy];
     lines.extend(shown.limits.map(limits_text));
     lines.extend(
         shown.profile.iter().flat_map(|profile| profile::facts(profile)).map(|(name, text)| format!("{name} {text}")),
     );
+    lines.extend(feeds.feeds.iter().map(|feed| escaped(&feed.to_string()).into_owned()));
     client.answer_lines(lines.join("\n"), &json)
 }
 

@@ -1,7 +1,8 @@
 //! What `ls`, `show` and `peek` print on a terminal. A pipe gets the lines of `queries`.
 
 use trine_common::text::printable::escaped;
-use trine_protocol::queue::{AttemptEnd, Flow, PeekedMessage, QueueLine, QueueShown};
+use trine_protocol::operations::Kind;
+use trine_protocol::queue::{AttemptEnd, Feed, Flow, PeekedMessage, QueueLine, QueueShown};
 
 use crate::terminal::human::{size, span};
 use crate::terminal::layout;
@@ -10,8 +11,10 @@ use super::history::id_text;
 use super::queries::{flow_name, reason_name};
 use super::settings::{self, limits_text};
 
-fn name(line: &QueueLine) -> String {
-    if line.flow == Flow::Open { line.queue.clone() } else { format!("{} ({})", line.queue, flow_name(line.flow)) }
+fn name(line: &QueueLine, kind: Kind) -> String {
+    let marks = [(kind == Kind::Topic).then_some("topic"), (line.flow != Flow::Open).then(|| flow_name(line.flow))];
+    let marks = Vec::from_iter(marks.into_iter().flatten());
+    if marks.is_empty() { line.queue.clone() } else { format!("{} ({})", line.queue, marks.join(", ")) }
 }
 
 /// The part of the delayed messages that is retrying, if there is one.
@@ -19,24 +22,28 @@ fn retrying(line: &QueueLine) -> String {
     if line.retrying() > 0 { format!(" ({} retrying)", line.retrying()) } else { String::new() }
 }
 
-pub(super) fn list(lines: &[QueueLine]) -> String {
+pub(super) fn list(lines: &[(QueueLine, Kind)]) -> String {
     if lines.is_empty() {
         return "no queues; `trine queue push QUEUE MESSAGE` makes one\n".to_owned();
     }
-    let row = |line: &QueueLine| {
+    let row = |(line, kind): &(QueueLine, Kind)| {
         let [ready, in_flight, dead] = [line.ready, line.in_flight, line.dead].map(|count| count.to_string());
         let delayed = format!("{}{}", line.delayed, retrying(line));
         let oldest = if line.ready > 0 { span(line.oldest_ready_ms) } else { "-".to_owned() };
-        [name(line), ready, in_flight, delayed, dead, oldest, size(line.bytes), line.waiting.to_string()]
+        [name(line, *kind), ready, in_flight, delayed, dead, oldest, size(line.bytes), line.waiting.to_string()]
     };
     let heading = ["QUEUE", "READY", "IN FLIGHT", "DELAYED", "DEAD", "OLDEST", "SIZE", "IDLE CONSUMERS"];
     layout::headed(heading, lines.iter().map(row))
 }
 
-pub(super) fn show(QueueShown { line, group, policy, limits, profile }: &QueueShown) -> String {
+pub(super) fn show(
+    QueueShown { line, group, policy, limits, profile }: &QueueShown,
+    kind: Kind,
+    feeds: &[Feed],
+) -> String {
     let QueueLine { ready, in_flight, delayed, dead, .. } = line;
     let mut facts = vec![
-        ("queue", format!("{}, in group {group}", escaped(&name(line)))),
+        ("queue", format!("{}, in group {group}", escaped(&name(line, kind)))),
         ("messages", format!("{ready} ready, {in_flight} in flight, {delayed} delayed{}, {dead} dead", retrying(line))),
         ("size", size(line.bytes)),
     ];
@@ -49,6 +56,7 @@ pub(super) fn show(QueueShown { line, group, policy, limits, profile }: &QueueSh
             .map(|failing| ("failing", escaped(&format!("for {}, {failing}", span(failing.for_ms))).into_owned())),
     );
     facts.extend(health.looping.map(|looping| ("looping", escaped(&looping.to_string()).into_owned())));
+    facts.extend(feeds.iter().map(|feed| ("source", escaped(&feed.to_string()).into_owned())));
     facts.push(("idle consumers", line.waiting.to_string()));
     facts.push(("policy", if policy.is_some() { "declared" } else { "not declared" }.to_owned()));
     let line = |(name, value): (&str, String)| format!("{name:21}{value}");

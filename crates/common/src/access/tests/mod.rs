@@ -55,6 +55,14 @@ impl Gateway for Behind {
         panic!("nobody asks in these tests")
     }
 
+    fn group_count(&self) -> u32 {
+        1
+    }
+
+    fn level(&self) -> u32 {
+        trine_core::level::HIGHEST
+    }
+
     fn readiness(&self) -> Result<(), String> {
         Ok(())
     }

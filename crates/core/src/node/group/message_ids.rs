@@ -171,7 +171,8 @@ fn messages_in(entry: &Entry) -> Option<Vec<Message<'_>>> {
     #[derive(Deserialize)]
     enum OfQueue<'a> {
         EnqueueBatch(#[serde(borrow)] Messages<'a>),
-        ApplyTransfer(IgnoredAny, IgnoredAny, #[serde(borrow)] Option<Messages<'a>>),
+        ApplyTransfer(IgnoredAny, IgnoredAny, #[serde(borrow)] Option<Messages<'a>>, #[serde(default)] IgnoredAny),
+        Publish(#[serde(borrow)] (Messages<'a>,)),
     }
     #[derive(Deserialize)]
     struct Messages<'a> {
@@ -186,8 +187,8 @@ fn messages_in(entry: &Entry) -> Option<Vec<Message<'_>>> {
     }
     let (Command::Once(once) | Command::OnceBeforeGap(once, _)) = codec::decode_stored(&entry.data).ok()?;
     match once.operation {
-        Operation::Queue(OfQueue::EnqueueBatch(batch)) => Some(batch.messages),
-        Operation::Queue(OfQueue::ApplyTransfer(_, _, batch)) => Some(batch?.messages),
+        Operation::Queue(OfQueue::EnqueueBatch(batch) | OfQueue::Publish((batch,))) => Some(batch.messages),
+        Operation::Queue(OfQueue::ApplyTransfer(_, _, batch, _)) => Some(batch?.messages),
     }
 }
 
@@ -201,7 +202,9 @@ struct Message<'a> {
 
 #[cfg(test)]
 mod tests {
-    use trine_protocol::queue::{ApplyTransfer, BatchJob, BatchMessage, Enqueue, EnqueueBatch, EnqueueOptions, Header};
+    use trine_protocol::queue::{
+        ApplyTransfer, BatchJob, BatchMessage, Enqueue, EnqueueBatch, EnqueueOptions, Header, Publish,
+    };
 
     use super::*;
     use crate::node::machine::command::Sent;
@@ -211,7 +214,7 @@ mod tests {
     /// A log of single messages and batches in every form, and the content of each id from 1 on.
     fn log() -> (Vec<Entry>, Vec<Content>) {
         let (mut entries, mut contents) = (Vec::new(), Vec::<Content>::new());
-        for (index, count) in (1..).zip([0, 3, 0, 0, 1, 256, 2, 0]) {
+        for (index, count) in (1..).zip([0, 3, 0, 0, 1, 256, 2, 4, 5, 0]) {
             let message = |id: usize| BatchMessage {
                 body: "x".repeat(id - 1).into(),
                 headers: Vec::from_iter((count > 0 && id.is_multiple_of(3)).then(|| Header::new("id", id.to_string()))),
@@ -222,8 +225,11 @@ mod tests {
             contents.extend(messages.iter().map(|it| Content { body: it.body.clone(), headers: it.headers.clone() }));
             let command = match count {
                 0 => queue::Command::Enqueue(Enqueue { body: messages[0].body.clone(), ..Enqueue::default() }),
-                256 => {
-                    queue::Command::ApplyTransfer(ApplyTransfer::new(0, "step", Some(EnqueueBatch::new("q", messages))))
+                4 => queue::Command::Publish(Publish::new(EnqueueBatch::new("t", messages))),
+                5 | 256 => {
+                    let mut transfer = ApplyTransfer::new(0, "step", Some(EnqueueBatch::new("q", messages)));
+                    transfer.is_admitted = count == 5;
+                    queue::Command::ApplyTransfer(transfer)
                 }
                 _ => queue::Command::EnqueueBatch(EnqueueBatch::new("q", messages)),
             };
@@ -249,7 +255,7 @@ mod tests {
             machine.apply(entry, Command::read(entry, u32::MAX).unwrap().as_ref());
             last_ids.push(machine.last_id());
         }
-        assert_eq!(last_ids, [0, 1, 4, 5, 6, 7, 263, 265, 266]);
+        assert_eq!(last_ids, [0, 1, 4, 5, 6, 7, 263, 265, 269, 274, 275]);
         let mut running = MessageIds::new(&machine, entries.iter());
         for base in 0..=entries.len() {
             running.compact(base as Index);

@@ -6,7 +6,9 @@
 use std::collections::BTreeSet;
 
 use trine_base::refusal::invalid;
-use trine_protocol::cache::{EndFills, Evacuated, Explained, ListKeys, OwnersAway, ReleaseKeys};
+use trine_protocol::cache::{
+    EndFills, Evacuated, Explained, ListKeys, OwnersAway, ReadVersions, ReleaseKeys, VersionsRead,
+};
 use trine_protocol::cluster::NodeStanding;
 use trine_protocol::small_code::CollectByInsert;
 use trine_protocol::{Error, ErrorCode, Response};
@@ -164,6 +166,15 @@ pub(super) fn list_keys(group: &Group, step: &Step, list: &ListKeys) -> Result<R
     // the list is made at time 0, when nothing has expired.
     let now = if group.roster.level() >= level::EXACT_EXPIRY { group.clocks(step.now) } else { Default::default() };
     group.machine.memory().list(&list.prefix, &list.after, now).map(Response::ListKeys)
+}
+
+pub(super) fn read_versions(group: &Group, read: &ReadVersions) -> Response {
+    let memory = group.machine.memory();
+    let version_of = |key: &String| {
+        let cell = memory.summary(key).filter(|cell| cell.has_value && memory.is_authoritative(key))?;
+        Some(cell.version)
+    };
+    Response::ReadVersions(VersionsRead::new(read.keys.iter().map(version_of).collect()))
 }
 
 /// Tells the nodes without a replica that the home is here now, because they get no heartbeats.

@@ -9,7 +9,8 @@ use trine_protocol::cluster::BackupBegun;
 use trine_protocol::limits::QUEUES_LISTED_MAX;
 use trine_protocol::lock::{Inspected, LockExplained, Observe, Observed};
 use trine_protocol::queue::{
-    About, ExplainQueue, ListSchedules, Peek, Peeked, PeekedMessage, QueueLine, Queues, ShowHistory, Sources,
+    About, ExplainQueue, ListSchedules, Peek, Peeked, PeekedMessage, QueueLine, Queues, ShowHistory, ShowSchedule,
+    Sources,
 };
 use trine_protocol::{Error, ErrorCode, Request, Response, requests};
 
@@ -18,7 +19,7 @@ use crate::level;
 use crate::node::answer::{ReplyTo, WithoutBodies};
 use crate::node::group::Group;
 use crate::node::leader::Leadership;
-use crate::node::leader::home::list_keys;
+use crate::node::leader::home::{list_keys, read_versions};
 use crate::node::leader::lock_waits::Observer;
 use crate::node::leader::schedules::wall_clock_ms;
 use crate::node::step::Step;
@@ -98,16 +99,15 @@ impl Leadership {
                 return answer_or_refuse(step, reply_to, scan.map(|scan| WithoutBodies::Searched(scan.into())));
             }
             Request::ShowTopic(show) => queues.show_topic(now, &show.topic).map(Response::ShowTopic),
+            Request::DescribeTopic(show) => queues.describe_topic(now, &show.topic).map(Response::DescribeTopic),
+            Request::ListFeeds(list) => Ok(Response::ListFeeds(queues.list_feeds(list))),
             Request::ListTopics(list) => Ok(Response::ListTopics(queues.list_topics(list))),
             Request::ListLosses(list) => Ok(Response::ListLosses(queues.list_losses(now, list))),
             Request::ShowHistory(show) => show_history(group, step, show),
             Request::ShowJob(show) => return self.show_job(group, step, reply_to, &payer, show),
             Request::ShowJobs(show) => queues.show_jobs(show).map(Response::ShowJobs),
             Request::ListMembers(list) => queues.list_members(list).map(Response::ListMembers),
-            Request::ShowSchedule(show) => {
-                let key = (show.schedule.clone(), show.queue.clone());
-                queues.show_schedule(&key, wall_clock_ms(group, step)).map(Response::ShowSchedule)
-            }
+            Request::ShowSchedule(show) => show_schedule(group, step, show),
             Request::ListSchedules(list) => Ok(list_schedules(group, list, &payer)),
             Request::ListSources(list) => {
                 let (queues, more) = page(queues.sources(&list.queue, &list.after), QUEUES_LISTED_MAX);
@@ -135,6 +135,7 @@ impl Leadership {
             }
             Request::ListFences(list) => Ok(Response::ListFences(locks.list_fences(list, now.log_ms))),
             Request::Observe(observe) => return self.begin_observing(group, step, reply_to, payer, observe),
+            Request::ReadVersions(read) => Ok(read_versions(group, read)),
             Request::EndFills(end) => self.end_fills(group, step, end),
             Request::ListKeys(list) if machine.memory().decides_prefix(&list.prefix) => list_keys(group, step, list),
             Request::ListKeys(list) => return self.list_in_redis(group, step, ticket, reply_to, list),
@@ -224,6 +225,11 @@ fn show_history(group: &Group, step: &Step, show: &ShowHistory) -> Result<Respon
         *elapsed_ms = elapsed_ms.saturating_add_signed(ahead_ms);
     }
     Ok(Response::ShowHistory(history))
+}
+
+fn show_schedule(group: &Group, step: &Step, show: &ShowSchedule) -> Result<Response, Error> {
+    let key = (show.schedule.clone(), show.queue.clone());
+    group.machine.queue().show_schedule(&key, wall_clock_ms(group, step)).map(Response::ShowSchedule)
 }
 
 fn list_schedules(group: &Group, list: &ListSchedules, payer: &Payer) -> Response {

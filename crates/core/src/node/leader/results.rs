@@ -177,6 +177,10 @@ pub(super) fn response_to(group: &Group, result: Stored) -> Result<Response, Err
             let reached = enqueue_answer(group, batch.first_id, false).reached;
             Response::EnqueueBatch(EnqueuedBatch { reached, ..batch })
         }
+        Answer::Queue(queue::Answer::PublishedBatch(mut published)) => {
+            published.batch.reached = enqueue_answer(group, published.batch.first_id, false).reached;
+            Response::Publish(published)
+        }
         Answer::Queue(answer) => answer.into_response().ok_or_else(internal)?,
         Answer::HandedOff { acked, enqueued } => {
             let enqueued = enqueued.map(|(id, duplicate)| enqueue_answer(group, id, duplicate));

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize, Serializer};
 use trine_base::fingerprint::{self, Fingerprint};
 use trine_protocol::cluster::{DrainNode, HoldPlacement, Reshape, Reshaping};
 use trine_protocol::lock::Acquire;
-use trine_protocol::queue::{Dequeue, Enqueue, EnqueueBatch, EnqueueOptions, HandOff, Receive, Transact};
+use trine_protocol::queue::{Dequeue, Enqueue, EnqueueBatch, EnqueueOptions, HandOff, Publish, Receive, Transact};
 use trine_protocol::spec::{Effect, Spec};
 use trine_protocol::{Command as Row, Error, Request, requests};
 
@@ -292,6 +292,7 @@ impl Once {
             Operation::HoldPlacement(_) => level::PLACEMENT,
             Operation::DrainNode(_) => level::DRAINS,
             Operation::Write(_) => level::CACHE_BATCHES,
+            Operation::Own(own) if own.spares_redis => level::REDIS_STAGES,
             Operation::Own(own) if own.needs_level_5() => level::COMBINED_WRITES,
             Operation::Own(own) if !own.expires.is_of_first_level() => level::LIFETIMES,
             Operation::Transact(_) | Operation::Own(cache::Own { steps: Some(_), .. }) => level::TRANSACTS,
@@ -461,12 +462,17 @@ impl Operation {
         }
     }
 
-    /// The batch of messages that it enqueues.
+    /// The batch of messages that it enqueues. `message_ids` has to read each such command too.
     pub(crate) fn batch(&self) -> Option<&EnqueueBatch> {
         if let Self::Queue(queue::Command::ApplyTransfer(transfer)) = self {
             return transfer.batch.as_deref();
         }
-        if let Self::Queue(queue::Command::EnqueueBatch(batch)) = self { Some(batch) } else { None }
+        if let Self::Queue(queue::Command::EnqueueBatch(batch) | queue::Command::Publish(Publish { batch, .. })) = self
+        {
+            Some(batch)
+        } else {
+            None
+        }
     }
 
     /// Whether it removes messages whose copies another queue has stored, below feature level 5.
@@ -481,7 +487,8 @@ impl Operation {
             let messages = transfer.batch.iter_mut().flat_map(|batch| &mut batch.messages);
             return messages.filter_map(|message| message.options.as_deref_mut()).collect();
         }
-        if let Self::Queue(queue::Command::EnqueueBatch(batch)) = self {
+        if let Self::Queue(queue::Command::EnqueueBatch(batch) | queue::Command::Publish(Publish { batch, .. })) = self
+        {
             return batch.messages.iter_mut().filter_map(|message| message.options.as_deref_mut()).collect();
         }
         Vec::from_iter(self.enqueue_mut().and_then(|enqueue| enqueue.options.as_deref_mut()))
@@ -489,10 +496,11 @@ impl Operation {
 
     /// Whether its answer can be much larger than the others.
     pub(crate) fn has_large_answer(&self) -> bool {
-        use queue::Command::{AckAndDequeue, AckBatch, Dequeue, EnqueueBatch, Receive, Retime};
+        use queue::Command::{AckAndDequeue, AckBatch, Dequeue, EnqueueBatch, Publish, Receive, Retime};
         matches!(
             self,
-            Self::Queue(Dequeue(_) | EnqueueBatch(_) | AckBatch(_) | AckAndDequeue(_) | Receive(_) | Retime(_))
+            Self::Queue(Dequeue(_) | AckBatch(_) | AckAndDequeue(_) | Receive(_) | Retime(_))
+                | Self::Queue(EnqueueBatch(_) | Publish(_))
                 | Self::Lock(lock::Command::Acquire(_) | lock::Command::AcquireInLine(_))
         )
     }

@@ -29,7 +29,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use trine_protocol::handshake::offers::OFFERED_SESSION_MS;
-use trine_protocol::queue::{AckedMany, GivenBack, RefusedMessages};
+use trine_protocol::queue::{AckedMany, GivenBack, PublishedBatch, RefusedMessages};
 use trine_protocol::{Error, ErrorCode};
 
 use crate::bugs::{self, Bug};
@@ -148,6 +148,9 @@ fn bytes_of(result: &Stored) -> usize {
         Ok(Answer::Queue(queue::Answer::Delivered(messages))) => delivered(messages),
         Ok(Answer::Queue(queue::Answer::EnqueuedBatch(batch))) => {
             batch.matched.len() * ITEM_BYTES + errors(&batch.refused)
+        }
+        Ok(Answer::Queue(queue::Answer::PublishedBatch(PublishedBatch { batch, subscriptions, .. }))) => {
+            batch.matched.len() * ITEM_BYTES + errors(&batch.refused) + size_of_val(&subscriptions[..])
         }
         Ok(Answer::Queue(queue::Answer::Received(received))) => {
             delivered(&received.messages) + received.dates.len() * ITEM_BYTES

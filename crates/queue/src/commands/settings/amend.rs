@@ -29,7 +29,7 @@ impl Handle for Amend {
         let flow = queue.map(Queue::flow).unwrap_or_default();
         let (policy, limits) = amended_settings(queue, &self.settings);
         limits.check(&policy)?;
-        validate::check_policy(store, name, &policy)?;
+        validate::check_settings(store, name, &policy, &limits)?;
         let profile = amended_profile(store, at, self)?;
 
         let slot = engine.store.open_queue(name);
@@ -69,6 +69,9 @@ fn amended_profile(store: &Store, at: At, amend: &Amend) -> Result<Option<Stored
     draft.profile.version = store.first_id(at);
     draft.profile.changed_ms = store.time.read(Clock::Wall, at.into());
     for setting in &amend.settings {
+        if matches!(setting, Setting::DeadTo(to) if !to.is_empty() && *to != draft.profile.dead_to) {
+            store.check_is_no_topic(&amend.queue, "dead_to")?;
+        }
         setting.apply_to_profile(&mut draft.profile);
         if matches!(setting, Setting::DeadTo(_)) {
             draft.dead_payer = store.ledger.identity();

@@ -39,7 +39,7 @@ pub(crate) fn declare(engine: &mut Engine, declare: &Declare, gradual: bool) -> 
     if let Some(queue) = queue {
         queue.limits().check(policy)?;
     }
-    validate::check_policy(store, name, policy)?;
+    validate::check_settings(store, name, policy, &queue.map(Queue::limits).unwrap_or_default())?;
     check_partitions(store, name, policy.partitions)?;
     let flow = queue.map_or(Flow::Open, Queue::flow);
 

@@ -78,6 +78,7 @@ fn remove_declaration(engine: &mut Engine, name: &str) -> bool {
     set_profile(engine, &name, None);
     engine.jobs.streams.forget_task(&name);
     if engine.store.topics.remove(&name.to_string()).is_some() {
+        engine.jobs.topics.end_adoption(&name);
         for key in Vec::from_iter(engine.jobs.topics.of_topic(&name).map(|(key, _)| key.clone())) {
             engine.unsubscribe(&key);
         }

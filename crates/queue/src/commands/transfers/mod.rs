@@ -28,7 +28,8 @@ impl Handle for ApplyTransfer {
         self.check()?;
         let step = record::decode(&[], &self.step).map_err(|_| invalid("this is no step of a transfer"))?;
         let no_messages = EnqueueBatch::default();
-        let messages = self.batch.as_deref().unwrap_or(&no_messages);
+        let messages =
+            target::Page { batch: self.batch.as_deref().unwrap_or(&no_messages), is_admitted: self.is_admitted };
         let mut result = encode(&());
         match step {
             Step::Depart { batch, version } => result = encode(&source::depart(engine, at, batch, version)),
@@ -38,9 +39,10 @@ impl Handle for ApplyTransfer {
             Step::Settle { id, verdict, other_group } => source::settle(engine, id, &verdict, other_group),
             Step::Report { of, error } => source::report(engine, &of, &error),
             Step::EndTask { of, version, error } => source::end_task(engine, &of, version, error),
-            Step::Copy { from, subscription, numbers } => {
-                result = encode(&target::copy(engine, at, (from, subscription), &numbers, messages))
+            Step::Copy { from, subscription, numbers, to_listener } => {
+                result = encode(&target::copy(engine, at, (from, subscription), &numbers, messages, to_listener))
             }
+            Step::EndListener { subscription } => source::end_listener(engine, subscription),
             Step::Confirm { subscription, through, error } => source::confirm(engine, subscription, through, &error),
             Step::Close { from, subscription, temporary_queue } => {
                 let was_open = engine.jobs.streams.close(at, from, subscription);

@@ -17,7 +17,7 @@ use trine_protocol::small_code::SharedSort;
 use super::{calls, source, target};
 use crate::lifecycle::Engine;
 use crate::request::transfer::{
-    Batch, BatchId, Candidate, Located, Move, MoveKind, MovePage, Outgoing, Query, SubscriptionPage,
+    Batch, BatchId, Candidate, Located, Move, MoveKind, MovePage, Outgoing, PageDetails, Query, SubscriptionPage,
 };
 use crate::store::Store;
 use crate::store::StoredState;
@@ -40,7 +40,7 @@ pub(crate) fn answer(engine: &Engine, now: Instants, read: &ReadTransfer) -> Res
             encode(&outgoing)
         }
         Query::Target { queue, kind, body_bytes } => {
-            encode(&target::describe(engine, &queue, kind, body_bytes as usize))
+            encode(&target::describe(engine, now, &queue, kind, body_bytes as usize))
         }
         Query::Subscription { id, after, count_max } => {
             let page = subscription_page(engine, now, id, after, Room::new(count_max));
@@ -58,9 +58,9 @@ pub(crate) fn answer(engine: &Engine, now: Instants, read: &ReadTransfer) -> Res
             let further_groups = Vec::from_iter(store.excess_elsewhere(payer.identity()).map(|(group, _)| group));
             encode(&(store.excess_of(&payer), further_groups))
         }
-        Query::IsTarget { queue } => {
-            encode(&(jobs.topics.has_subscriber(&queue) || store.profiles.sources(&queue, "").next().is_some()))
-        }
+        Query::IsTarget { queue } => encode(
+            &(jobs.topics.of_queue(&queue).next().is_some() || store.profiles.sources(&queue, "").next().is_some()),
+        ),
         Query::OpenCalls { queue, after } => {
             encode(&Vec::from_iter(jobs.steps.open_calls(store, &queue, after).take(BATCH_MAX as usize)))
         }
@@ -216,7 +216,13 @@ fn subscription_page(
             page.more = true;
             break;
         }
-        page.messages.push((jobs.topics.number_of(id), options_of_copy(store, now, id)));
+        page.messages.push((jobs.topics.number_of(subscription, id), options_of_copy(store, now, id)));
+    }
+    if store.rules.tells_transfers_of_consumers {
+        let is_on_page = |through: &Index| page.messages.first().is_some_and(|(first, _)| first.id <= *through);
+        let adopted =
+            subscription.adopted_through.filter(is_on_page).map(|through| (through, subscription.filters.clone()));
+        page.details = Some(PageDetails { is_listener: subscription.is_listener(), adopted });
     }
     Some(page)
 }

@@ -20,6 +20,7 @@ use trine_protocol::small_code::CollectByInsert;
 use crate::commands::moves::{keep_dead_letter, running_task, set_held};
 use crate::lifecycle::Engine;
 use crate::request::transfer::{Batch, BatchId, Move, MoveKind, MoveTerms, Verdict, Work};
+use crate::store::losses::LossKind;
 
 /// Where a move takes its jobs. None if it takes no more.
 pub(super) fn terms_of(engine: &Engine, of: &Move) -> Option<MoveTerms> {
@@ -183,6 +184,17 @@ pub(super) fn confirm(engine: &mut Engine, id: u64, through: Index, error: &str)
     for id in engine.jobs.topics.confirm(&key, &ids, error) {
         engine.remove_message(id, JobState::Done);
     }
+}
+
+/// Ends the subscription of a listener that has fallen behind. Its next renewal subscribes again, and shows the gap.
+pub(super) fn end_listener(engine: &mut Engine, id: u64) {
+    let Some((key, _)) = engine.jobs.topics.find(id).filter(|(_, subscription)| subscription.is_listener()) else {
+        return;
+    };
+    let key @ (topic, queue) = &key.clone();
+    let backlog = engine.unsubscribe(key).unwrap_or(0);
+    let reason = format!("the listener '{queue}' has fallen behind, and gets a gap");
+    engine.store.record_loss(topic, LossKind::Dropped, backlog, &reason);
 }
 
 /// Drops the traces in these rows whose jobs are `gone` from the target, or have come back and are gone here.

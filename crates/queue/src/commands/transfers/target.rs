@@ -8,20 +8,29 @@ use trine_base::bugs::{self, Bug};
 use trine_base::ids::{At, Index};
 use trine_base::ledger::{Payer, Terms};
 use trine_base::refusal::invalid;
-use trine_protocol::limits::{BATCH_MAX, VALUE_BYTES_MAX};
+use trine_protocol::limits::{BATCH_MAX, LISTENER_BEHIND_BYTES_MAX, LISTENER_BEHIND_MAX, VALUE_BYTES_MAX};
 use trine_protocol::queue::{BatchMessage, Enqueue, EnqueueBatch, Header, IfQueue, MOVED_DEDUP_PREFIX, Overflow};
 use trine_protocol::{Error, ErrorCode};
 
 use crate::commands::arrival::{check_drops_nothing, store_copy};
 use crate::commands::batch::Single;
-use crate::commands::enqueue::{check_message, find_duplicate, store_message};
+use crate::commands::enqueue::{check_message, find_duplicate, queue_full, store_message};
 use crate::jobs::moves::origins::Dormant;
 use crate::legacy::copy_ids;
 use crate::lifecycle::Engine;
-use crate::request::transfer::{BatchId, Copied, JobRecord, Move, MoveKind, PublishNumber, Target, Verdict};
+use crate::request::transfer::{BatchId, Copied, JobRecord, Move, MoveKind, PublishNumber, Supply, Target, Verdict};
 use crate::request::{CopyKind, MovedCopy, NewMessage, Via};
 use crate::store::Store;
 use crate::store::payers::large_header_bytes;
+use crate::time::Instants;
+
+/// The messages of one step.
+#[derive(Clone, Copy)]
+pub(super) struct Page<'a> {
+    pub(super) batch: &'a EnqueueBatch,
+    /// As in `NewMessage::is_admitted`.
+    pub(super) is_admitted: bool,
+}
 
 /// Stores the jobs of a batch from a group in their order, up to the first one that has to wait.
 pub(super) fn arrive(
@@ -30,8 +39,9 @@ pub(super) fn arrive(
     (from, id): (u32, BatchId),
     of: &Move,
     jobs: Vec<JobRecord>,
-    batch: &EnqueueBatch,
+    page: Page<'_>,
 ) -> Verdict {
+    let batch = page.batch;
     if let Some(verdict) =
         engine.jobs.streams.earlier_verdict(from, id).filter(|_| !bugs::has(Bug::RepeatedBatchStored))
     {
@@ -46,7 +56,7 @@ pub(super) fn arrive(
             verdict.stored.push((old_id, copy));
             continue;
         }
-        let Err(error) = store_job(engine, at, new_id, of.kind, job, (batch, message)) else {
+        let Err(error) = store_job(engine, at, new_id, of.kind, job, page, message) else {
             verdict.stored.push((old_id, new_id));
             continue;
         };
@@ -86,7 +96,8 @@ fn store_job(
     id: Index,
     kind: MoveKind,
     job: JobRecord,
-    (batch, message): (&EnqueueBatch, &BatchMessage),
+    Page { batch, is_admitted }: Page<'_>,
+    message: &BatchMessage,
 ) -> Result<(), Error> {
     check_takes_moves(&engine.store, &batch.queue, kind, message.body.len())?;
     // The sender goes on paying, and no quota refuses what the cluster has accepted before.
@@ -116,7 +127,8 @@ fn store_job(
     if let Some(options) = single.enqueue.options.as_mut().filter(|_| is_at_end) {
         dormant.max_deliveries = std::mem::take(&mut options.max_deliveries);
     }
-    store_copy(engine, at, id, &single, via(Some(kind)), copy)?;
+    let new = NewMessage::decode(&single.enqueue).via(via(Some(kind))).admitted(is_admitted);
+    store_copy(engine, at, id, &single, new, copy)?;
     if is_at_end {
         engine.store.lift_default_limit(id);
     }
@@ -155,7 +167,8 @@ pub(super) fn copy(
     at: At,
     (from, subscription): (u32, u64),
     numbers: &[PublishNumber],
-    batch: &EnqueueBatch,
+    Page { batch, is_admitted }: Page<'_>,
+    to_listener: bool,
 ) -> Copied {
     // The late copy of a former leader would stay in a temporary queue for ever, or follow those of the next subscription.
     if engine.jobs.streams.is_closed(at, from, subscription) {
@@ -167,7 +180,10 @@ pub(super) fn copy(
     let mut single = Single::new(&batch.queue);
     for ((id, message), number) in (engine.store.first_id(at)..).zip(&batch.messages).zip(numbers) {
         if *number > highest || bugs::has(Bug::RepeatedPublishStored) {
-            if let Err(error) = store_message(engine, at, id, &single.decode(message).via(Via::Topic), None) {
+            let new = single.decode(message).via(Via::Topic).admitted(is_admitted && !bugs::has(Bug::SecondAdmission));
+            let keeps_up =
+                if to_listener && !is_admitted { check_keeps_up(&engine.store, &batch.queue) } else { Ok(()) };
+            if let Err(error) = keeps_up.and_then(|()| store_message(engine, at, id, &new, None)) {
                 copied.error = Some(error);
                 break;
             }
@@ -182,12 +198,49 @@ pub(super) fn copy(
     copied
 }
 
+/// Refuses a copy for a listener that is far behind, or that holds more than is left of its quota. So the longest
+/// queue stops first, and any number of them leave room for the other work of their identity.
+fn check_keeps_up(store: &Store, listener: &str) -> Result<(), Error> {
+    let Some(queue) = store.queues.get(listener).filter(|queue| queue.ready.len() > 0) else { return Ok(()) };
+    let (messages_left, bytes_left) = store.quotas_left();
+    let behind = queue.ready.len();
+    if behind >= messages_left.min(LISTENER_BEHIND_MAX) || queue.bytes >= bytes_left.min(LISTENER_BEHIND_BYTES_MAX) {
+        return Err(queue_full(format!("the listener is {behind} messages behind")));
+    }
+    Ok(())
+}
+
+fn supply_of(store: &Store, now: Instants, name: &str) -> Supply {
+    let group_messages_max = store.capacity.messages_max as u64;
+    let Some(queue) = store.queues.get(name) else {
+        return Supply { has_run_empty: true, group_messages_max, ..Supply::default() };
+    };
+    // A blocked transfer tries a single message first, and the rest of its page has to be able to follow.
+    let has_next_to_nothing = queue.ready.len() <= 1;
+    let waits_for_delayed_keys = queue.deliverable() == 0 && queue.in_flight == 0;
+    let age_ms = |id| now.log_ms.saturating_sub(store.messages[id].enqueued_ms);
+    Supply {
+        has_run_empty: (has_next_to_nothing || waits_for_delayed_keys) && queue.in_transit.is_empty(),
+        oldest_ready_ms: queue.ready.first().map_or(0, age_ms),
+        messages: queue.len(),
+        bytes: queue.bytes,
+        group_messages_max,
+    }
+}
+
 /// Tells whether a queue would take a body from a move, or for None from a topic.
-pub(super) fn describe(engine: &Engine, name: &str, kind: Option<MoveKind>, body_bytes: usize) -> Target {
+pub(super) fn describe(
+    engine: &Engine,
+    now: Instants,
+    name: &str,
+    kind: Option<MoveKind>,
+    body_bytes: usize,
+) -> Target {
     let store = &engine.store;
     let body = vec![0; body_bytes.min(VALUE_BYTES_MAX)].into();
     let enqueue = Enqueue { queue: name.to_owned(), body, ..Enqueue::default() };
-    let message = NewMessage::decode(&enqueue).via(via(kind));
+    let supply = store.rules.tells_transfers_of_consumers.then(|| supply_of(store, now, name));
+    let message = NewMessage::decode(&enqueue).via(via(kind)).admitted(supply.is_some_and(|it| it.has_run_empty));
     let checked = kind.map_or(Ok(()), |kind| check_takes_moves(store, name, kind, body_bytes));
     let error = checked.and_then(|()| check_message(engine, &message, None)).err();
 
@@ -203,5 +256,6 @@ pub(super) fn describe(engine: &Engine, name: &str, kind: Option<MoveKind>, body
         dead_to: store.profiles.get(name).map(|profile| profile.dead_to.clone()).unwrap_or_default(),
         error,
         room: room.unwrap_or(u64::MAX).clamp(1, BATCH_MAX.into()) as usize,
+        supply,
     }
 }

@@ -1,7 +1,7 @@
 //! Explains topics, and the jobs that are on their way to other queues.
 
 use trine_protocol::limits::CAUSES_MAX;
-use trine_protocol::queue::{FurtherCause, SubscriptionLine};
+use trine_protocol::queue::{FurtherCause, SubscriptionLine, filter_warning};
 use trine_protocol::small_code::SharedSort;
 use trine_protocol::words::counted;
 
@@ -12,11 +12,24 @@ fn messages_wait(count: u64) -> String {
 }
 
 impl Explainer<'_> {
-    /// The queues for which a topic holds messages, the blocked ones first, and then by falling backlog.
     pub(super) fn topic_causes(self) -> Vec<FurtherCause> {
+        let topics = &self.jobs.topics;
+        let mut causes = self.backlog_causes();
+        if let adopted @ 1.. = topics.adopted(&self.queue.name) {
+            let sentence = format!("{} from before its declaration for new subscriptions", messages_wait(adopted));
+            causes.push(cause("Topic", sentence));
+        }
+        let warning = topics.of_topic(&self.queue.name).find_map(|(_, it)| filter_warning(&it.filters));
+        causes.extend(warning.map(|warning| cause("Topic", warning)));
+        causes
+    }
+
+    /// The queues for which a topic holds messages, the blocked ones first, and then by falling backlog.
+    fn backlog_causes(self) -> Vec<FurtherCause> {
         let mut subscriptions = self.jobs.topics.subscription_lines(&self.queue.name, self.now.log_ms);
         if subscriptions.is_empty() {
-            return vec![cause("Topic", "it is a topic without subscriptions, so it drops every message")];
+            let verb = if self.store.refuses_unrouted(&self.queue.name) { "refuses" } else { "drops" };
+            return vec![cause("Topic", format!("it is a topic without subscriptions, so it {verb} every message"))];
         }
         let count = counted(subscriptions.len() as u64, "subscription", "subscriptions");
         subscriptions.retain(|subscription| subscription.backlog > 0);

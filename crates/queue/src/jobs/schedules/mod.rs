@@ -25,8 +25,8 @@ mod schedule;
 use std::ops::Bound;
 
 pub use calendar::Calendar;
-use schedule::StoredSchedule;
 pub use schedule::{Firing, ScheduleKey};
+use schedule::{StoredSchedule, Undated};
 use trine_base::ids::{At, Index};
 use trine_base::ledger::{Fill, Identity, Payer, Table, Terms, Usage};
 use trine_base::refusal::invalid;
@@ -39,7 +39,8 @@ use trine_protocol::queue::{
 use trine_protocol::{Error, ErrorCode};
 
 use super::event::{Effects, JobEvent, JobRef, Part};
-use crate::request::NewMessage;
+use super::topics::check_routing_key;
+use crate::request::{NewMessage, routing_key_in};
 use crate::store::side_table::{Records, Row, SideTable};
 use crate::store::{Store, validate};
 
@@ -66,11 +67,6 @@ pub(crate) struct Schedules {
     table: SideTable<ScheduleKey, StoredSchedule>,
     /// The sum of the sizes of their messages.
     bytes: usize,
-}
-
-/// The wall-clock time of an entry. None if the log does not know it, or elapsed time has yet to include an outage.
-fn known_wall_ms(store: &Store, at: At) -> Option<u64> {
-    if store.time.outage_is_uncounted { None } else { store.time.known_wall_ms(at.into()) }
 }
 
 /// The queue that gets the messages of a schedule, or its first partition: only that one is sure to be in this group.
@@ -140,6 +136,11 @@ impl Schedules {
             validate::check_message(store, &NewMessage::decode(&latest_job.enqueue), queue.policy())?;
         }
 
+        let may_be_topic = store.queues.get(&put.queue).is_none_or(|queue| queue.is_topic() || !queue.is_declared());
+        if changed && may_be_topic && store.rules.topics_refuse_queue_settings {
+            check_routing_key(routing_key_in(&put.definition.headers))?;
+        }
+
         let mut new = old.cloned().unwrap_or_default();
         // A new end keeps the next fire time, unless that changes whether the schedule is over.
         let is_retimed = new.definition.timing != put.definition.timing
@@ -151,7 +152,7 @@ impl Schedules {
         new.window = window;
         self.check_quota(old, &new)?;
         if is_retimed {
-            new.restart(known_wall_ms(store, at));
+            new.restart(store, at);
         }
         self.bytes = self.bytes - old.map_or(0, StoredSchedule::bytes) + new.bytes();
         self.table.insert(key, new);
@@ -191,7 +192,7 @@ impl Schedules {
             self.table.update(key, |schedule| {
                 schedule.paused = paused;
                 schedule.revision = at.index;
-                schedule.restart(known_wall_ms(store, at));
+                schedule.restart(store, at);
             });
         }
         Ok(was_paused)
@@ -204,7 +205,7 @@ impl Schedules {
     }
 
     /// Moves a schedule on to its next fire time. `sent` is the firing's job, if it had one.
-    pub(crate) fn record_firing(&mut self, index: Index, firing: &Firing, sent: Option<Submitted>) {
+    pub(crate) fn record_firing(&mut self, at: At, firing: &Firing, sent: Option<Submitted>) {
         self.table.update(&firing.key, |schedule| {
             let runs = &mut schedule.runs;
             match sent {
@@ -219,12 +220,17 @@ impl Schedules {
             }
             runs.missed += firing.missed;
             runs.trouble.clear();
+            schedule.revision = at.index;
+            schedule.retry_ms = 0;
+            if let Undated::Since(restart_ms) = std::mem::take(&mut schedule.undated) {
+                // This firing has the present wall-clock time. The next one finds the first fire time after the restart.
+                let restart_wall_ms = firing.through_ms.saturating_sub(at.log_ms.saturating_sub(restart_ms));
+                schedule.through_ms = schedule.through_ms.clamp(restart_wall_ms, firing.through_ms);
+                return;
+            }
             runs.ended = schedule.window.is_over_at(firing.next_ms);
-            schedule.revision = index;
-            schedule.is_undated = false;
             schedule.through_ms = firing.through_ms;
             schedule.next_ms = firing.next_ms;
-            schedule.retry_ms = 0;
         });
     }
 
@@ -329,12 +335,16 @@ impl Schedules {
         firing.payer = has_new_quotas.then_some(payer);
     }
 
-    /// The first schedule of a queue or of its first partition that cannot send: its name, and its last error.
-    pub(crate) fn first_refused(&self, queue: &str) -> Option<(&str, &str)> {
-        let sends_here = |target: &str| target == queue || queue.strip_suffix("#0") == Some(target);
-        let mut refused = self.table.iter().filter(|(_, schedule)| !schedule.runs.trouble.is_empty());
-        let ((name, _), schedule) = refused.find(|((_, target), _)| sends_here(target))?;
-        Some((name, &schedule.runs.trouble))
+    /// The schedules that go on sending to a queue or to its first partition: the name of each, and its last error.
+    pub(crate) fn of_queue<'a>(&'a self, queue: &'a str) -> impl Iterator<Item = (&'a str, &'a str)> {
+        let sends_here = move |target: &str| target == queue || queue.strip_suffix("#0") == Some(target);
+        let active = self.table.iter().filter(move |((_, target), it)| sends_here(target) && it.due_ms().is_some());
+        active.map(|((name, _), schedule)| (name.as_str(), schedule.runs.trouble.as_str()))
+    }
+
+    /// The first of those that cannot send.
+    pub(crate) fn first_refused<'a>(&'a self, queue: &'a str) -> Option<(&'a str, &'a str)> {
+        self.of_queue(queue).find(|(_, error)| !error.is_empty())
     }
 
     pub(crate) fn show(&self, key: &ScheduleKey, now_ms: u64) -> Result<ScheduleShown, Error> {
@@ -452,6 +462,7 @@ impl Part for Schedules {
 
 #[cfg(test)]
 mod tests {
+    use trine_base::record;
     use trine_protocol::queue::Timing;
 
     use super::*;
@@ -462,20 +473,44 @@ mod tests {
         ("tick".into(), "q".into())
     }
 
+    fn at(index: Index, log_ms: u64) -> At {
+        At { index, log_ms, elapsed_ms: log_ms + 1, generation: 0, token_floor: 0 }
+    }
+
+    fn put_every(store: &Store, every_ms: u64) -> Schedules {
+        let definition = Schedule { timing: Timing { every_ms, ..Timing::default() }, ..Schedule::default() };
+        let (schedule, queue) = key();
+        let put = PutSchedule { queue, schedule, definition: Box::new(definition) };
+        let mut schedules = Schedules::default();
+        schedules.put(store, at(1, 0), &put, ScheduleWindow::default()).unwrap();
+        schedules
+    }
+
+    #[test]
+    fn a_schedule_that_is_put_before_the_wall_clock_is_known_sends_every_fire_time_since() {
+        let store = Store::default();
+        let mut schedules = put_every(&store, 1_000);
+        let stored = schedules.find(&key()).unwrap();
+        assert_eq!(record::decode::<StoredSchedule>(&[], &record::encode(stored)).unwrap(), *stored);
+        // The put was 2.5 s ago.
+        let now_ms = 13_100;
+        let mut sent = Vec::new();
+        while schedules.due(now_ms).next().is_some() {
+            let firing = schedules.plan(&store, &key(), now_ms, now_ms).unwrap();
+            sent.extend(firing.job.as_ref().map(|_| firing.through_ms));
+            schedules.record_firing(at(2, 2_500), &firing, None);
+        }
+        assert_eq!(sent, [11_000, 12_000, 13_000]);
+    }
+
     /// A schedule for every minute, whose next fire time is the first minute.
     fn every_minute() -> (Store, Schedules) {
         let mut store = Store::default();
         store.time.wall_offset_ms = Some(0);
-        let definition =
-            Schedule { timing: Timing { every_ms: MINUTE_MS, ..Timing::default() }, ..Schedule::default() };
-        let (schedule, queue) = key();
-        let put = PutSchedule { queue, schedule, definition: Box::new(definition) };
-        let at = At { index: 1, log_ms: 0, elapsed_ms: 1, generation: 0, token_floor: 0 };
-        let mut schedules = Schedules::default();
-        schedules.put(&store, at, &put, ScheduleWindow::default()).unwrap();
+        let mut schedules = put_every(&store, MINUTE_MS);
         let first = schedules.plan(&store, &key(), 1, 0).unwrap();
         assert_eq!(first.job, None, "the first firing only computes the fire time");
-        schedules.record_firing(2, &first, None);
+        schedules.record_firing(at(2, 0), &first, None);
         assert_eq!(schedules.next_wall_ms(), Some(MINUTE_MS));
         (store, schedules)
     }
@@ -485,7 +520,7 @@ mod tests {
         let (store, mut schedules) = every_minute();
         let firing = schedules.plan(&store, &key(), MINUTE_MS, 0).unwrap();
         assert!(firing.job.is_some() && schedules.payer_of(&firing).is_some());
-        schedules.record_firing(3, &firing, Some(Submitted::default()));
+        schedules.record_firing(at(3, 0), &firing, Some(Submitted::default()));
         assert_eq!(schedules.payer_of(&firing), None);
         assert_eq!(schedules.next_wall_ms(), Some(2 * MINUTE_MS));
     }

@@ -2,10 +2,11 @@
 
 use serde::{Deserialize, Serialize};
 use trine_base::bugs::{self, Bug};
-use trine_base::ids::Index;
+use trine_base::ids::{At, Index};
 use trine_base::ledger::{Identity, Payer, Table};
 use trine_protocol::queue::{Header, Runs, Schedule, ScheduleLine, ScheduleWindow, Submit};
 
+use crate::store::Store;
 use crate::store::side_table::Row;
 
 /// If the wall clock is set back by more than this, the fire times come again. Otherwise a clock that was a year ahead
@@ -23,8 +24,7 @@ pub(super) struct StoredSchedule {
     pub(super) revision: Index,
     /// No fire time up to this one is sent any more.
     pub(super) through_ms: u64,
-    /// The log did not know the wall clock at its last restart, so no fire time before the next firing is missed.
-    pub(super) is_undated: bool,
+    pub(super) undated: Undated,
     /// The first fire time after `through_ms`; 0 until a leader has computed it.
     pub(super) next_ms: u64,
     /// When to try again after an error.
@@ -35,6 +35,22 @@ pub(super) struct StoredSchedule {
     pub(super) payer: Payer,
     #[serde(default, skip_serializing_if = "ScheduleWindow::is_open")]
     pub(super) window: ScheduleWindow,
+}
+
+/// Whether the log did not know the wall clock at a schedule's last restart, so that its next firing has to date it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(untagged)]
+pub(super) enum Undated {
+    /// It is true only below feature level 6, where the schedule then begins at that firing.
+    Flag(bool),
+    /// The log time of the restart.
+    Since(u64),
+}
+
+impl Default for Undated {
+    fn default() -> Self {
+        Self::Flag(false)
+    }
 }
 
 impl Row for StoredSchedule {
@@ -61,11 +77,16 @@ impl StoredSchedule {
     }
 
     /// Goes on with the first fire time after now, which a leader has yet to compute.
-    pub(super) fn restart(&mut self, now_ms: Option<u64>) {
+    pub(super) fn restart(&mut self, store: &Store, at: At) {
+        // Elapsed time may have yet to include an outage.
+        let now_ms = store.time.known_wall_ms(at.into()).filter(|_| !store.time.outage_is_uncounted);
         self.through_ms = self.through_ms.max(now_ms.unwrap_or(0));
         self.next_ms = 0;
         self.retry_ms = 0;
-        self.is_undated = now_ms.is_none();
+        self.undated = match now_ms {
+            None if store.rules.backdates_schedules => Undated::Since(at.log_ms),
+            _ => Undated::Flag(now_ms.is_none()),
+        };
         self.runs.trouble.clear();
         self.runs.ended = false;
     }
@@ -83,7 +104,8 @@ impl StoredSchedule {
 
     /// The time after which its next fire time comes.
     pub(super) fn after_ms(&self, now_ms: u64) -> u64 {
-        let starts_now = self.is_set_back(now_ms) || (self.is_undated && self.through_ms < now_ms);
+        let is_undated = self.undated != Undated::default();
+        let starts_now = self.is_set_back(now_ms) || (is_undated && self.through_ms < now_ms);
         if starts_now { now_ms } else { self.through_ms }
     }
 

@@ -133,6 +133,10 @@ impl Steps {
         self.by_job.get(&id).map_or(0, |list| list.bytes)
     }
 
+    pub(crate) fn count_of(&self, id: Index) -> usize {
+        self.by_job.get(&id).map_or(0, |list| list.steps.len())
+    }
+
     fn of_job(&self, id: Index) -> impl Iterator<Item = &Step> {
         self.by_job.get(&id).into_iter().flat_map(|list| &list.steps)
     }

@@ -48,6 +48,11 @@ impl Backlog {
         self.by_subscription.keys().copied()
     }
 
+    /// The number of subscriptions that wait for this message or its neighbours.
+    pub(super) fn masks_near(&self, id: Index) -> usize {
+        self.buckets.get(&bucket_of(id)).map_or(0, |bucket| bucket.masks.len())
+    }
+
     pub(super) fn number_of(&self, id: Index) -> PublishNumber {
         PublishNumber { token: self.buckets.get(&bucket_of(id)).map_or(0, |bucket| bucket.token), id }
     }
@@ -81,13 +86,16 @@ impl Backlog {
         unwanted
     }
 
-    /// Ends all waits for a message that leaves its topic.
-    pub(super) fn remove(&mut self, id: Index) {
-        let Some(bucket) = self.buckets.get(&bucket_of(id)) else { return };
+    /// Ends all waits for a message that leaves its topic. Returns the subscriptions that have waited only for it.
+    pub(super) fn remove(&mut self, id: Index) -> Vec<u64> {
+        let Some(bucket) = self.buckets.get(&bucket_of(id)) else { return Vec::new() };
         let waiting = bucket.masks.iter().filter(|(_, mask)| *mask & bit_of(id) != 0);
-        for subscription in Vec::from_iter(waiting.map(|(subscription, _)| *subscription)) {
-            self.clear(subscription, bucket_of(id), bit_of(id));
+        let mut subscriptions = Vec::from_iter(waiting.map(|(subscription, _)| *subscription));
+        for subscription in &subscriptions {
+            self.clear(*subscription, bucket_of(id), bit_of(id));
         }
+        subscriptions.retain(|subscription| self.of(*subscription).is_none());
+        subscriptions
     }
 
     /// The subscription must wait for all these messages of the bucket.

@@ -10,24 +10,28 @@
 //! - The messages in topics are exactly those in the backlog.
 //! - A subscription that has ended keeps its row until its queue knows. Its backlog goes a few messages at a time.
 
+mod adoption;
 mod backlog;
-mod filter;
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
+use adoption::is_keeper;
 use backlog::Backlog;
+
 use serde::{Deserialize, Serialize};
 use trine_base::ids::{At, Index};
 use trine_base::ledger::{Fill, Identity, Table, Usage};
-use trine_base::refusal::too_large;
+use trine_base::refusal::{invalid, too_large};
 use trine_protocol::limits::{ROUTING_KEY_BYTES_MAX, TOPIC_BACKLOG_DEFAULT, TOPIC_SUBSCRIPTIONS_MAX};
 use trine_protocol::queue::{SubscribeQueue, SubscriptionLine, TopicLine};
 use trine_protocol::small_code::CollectByInsert;
-use trine_protocol::{Error, ErrorCode};
+use trine_protocol::{Error, ErrorCode, Reason};
 
 use super::event::{Effect, Effects, JobEvent, JobRef, Part};
 use super::tasks::RETRY_AFTER_MS;
 use crate::request::transfer::{PublishNumber, Work};
+use crate::request::{NewMessage, Routes};
 use crate::store::Store;
 use crate::store::bitmap::Bitmap;
 use crate::store::queues::Queue;
@@ -52,7 +56,7 @@ pub(crate) type SubscriptionKey = (String, String);
 pub(crate) struct Subscription {
     /// The token of the entry that has made it.
     pub(crate) id: u64,
-    filters: Vec<String>,
+    pub(crate) filters: Vec<String>,
     /// Who has subscribed last. It needs the permissions, and pays for the copies.
     pub(crate) identity: Identity,
     /// The log time at which its lease ends.
@@ -61,6 +65,19 @@ pub(crate) struct Subscription {
     pub(crate) has_ended: bool,
     delivered: u64,
     pub(crate) last_error: String,
+    /// Its messages up to this id are adopted ones, to which its filters have yet to be applied. From feature level 6.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) adopted_through: Option<Index>,
+    /// Only of a keeper: the queues that it has given its messages to.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    served: Vec<String>,
+}
+
+impl Subscription {
+    /// Whether its client renews it, and so learns of its end.
+    pub(crate) fn is_listener(&self) -> bool {
+        self.temporary && self.until_ms.is_some()
+    }
 }
 
 impl Row for Subscription {
@@ -87,6 +104,13 @@ pub(crate) struct Topics {
     woken: BTreeSet<u64>,
 }
 
+pub(crate) fn check_routing_key(key: &str) -> Result<(), Error> {
+    if key.len() > ROUTING_KEY_BYTES_MAX {
+        return Err(too_large("routing key", key.len(), ROUTING_KEY_BYTES_MAX));
+    }
+    Ok(())
+}
+
 /// Reading.
 impl Topics {
     pub(crate) fn find(&self, id: u64) -> Option<(&SubscriptionKey, &Subscription)> {
@@ -100,12 +124,31 @@ impl Topics {
         topic: &'a str,
     ) -> impl Iterator<Item = (&'a SubscriptionKey, &'a Subscription)> {
         let following = self.subscriptions.range((topic.to_owned(), String::new())..);
-        following.take_while(move |((name, _), _)| name == topic).filter(|(_, subscription)| !subscription.has_ended)
+        let all = following.take_while(move |((name, _), _)| name == topic);
+        all.filter(|(key, subscription)| !subscription.has_ended && !is_keeper(key))
     }
 
-    /// Whether a queue is subscribed to any topic. This scans all subscriptions.
-    pub(crate) fn has_subscriber(&self, queue: &str) -> bool {
-        self.subscriptions.iter().any(|((_, subscriber), subscription)| subscriber == queue && !subscription.has_ended)
+    /// The subscriptions of a queue, each with its topic. This scans all subscriptions.
+    pub(crate) fn of_queue<'a>(&'a self, queue: &'a str) -> impl Iterator<Item = (&'a str, &'a Subscription)> {
+        let current = self.subscriptions.iter().filter(move |((_, name), it)| name == queue && !it.has_ended);
+        current.map(|((topic, _), subscription)| (topic.as_str(), subscription))
+    }
+
+    /// The subscriptions of a topic that want each of these routing keys.
+    pub(crate) fn routes<'k>(&self, topic: &str, keys: &mut dyn Iterator<Item = &'k str>) -> Routes<'k> {
+        Routes::find(keys, &mut self.of_topic(topic).map(|(_, it)| (it.id, &it.filters[..])))
+    }
+
+    fn route_of<'a>(&self, message: &NewMessage<'a>) -> Cow<'a, [u64]> {
+        message.route.map(Cow::Borrowed).unwrap_or_else(|| {
+            let key = message.routing_key();
+            self.routes(message.queue, &mut [key].into_iter()).of(key).unwrap_or_default().to_vec().into()
+        })
+    }
+
+    /// The number of backlogs that the removal of a message has to look at.
+    pub(crate) fn masks_near(&self, id: Index) -> usize {
+        self.backlog.masks_near(id)
     }
 
     /// The messages after this id that a subscription has yet to get.
@@ -114,11 +157,16 @@ impl Topics {
         std::iter::successors(next(&after), next)
     }
 
-    pub(crate) fn number_of(&self, id: Index) -> PublishNumber {
-        self.backlog.number_of(id)
+    pub(crate) fn number_of(&self, subscription: &Subscription, id: Index) -> PublishNumber {
+        // Adopted messages come first, and the tokens of their buckets need not rise with their ids.
+        if Some(id) <= subscription.adopted_through {
+            PublishNumber { token: 0, id }
+        } else {
+            self.backlog.number_of(id)
+        }
     }
 
-    fn backlog_of(&self, subscription: u64) -> u64 {
+    pub(crate) fn backlog_of(&self, subscription: u64) -> u64 {
         self.backlog.of(subscription).map_or(0, Bitmap::len)
     }
 
@@ -153,13 +201,20 @@ impl Topics {
         (topic.policy().messages_max == 0).then_some(TOPIC_BACKLOG_DEFAULT)
     }
 
-    /// Checks that a topic takes a message. An atomic batch `is_checked` against the limit before its first message.
-    pub(crate) fn check_publish(&self, topic: &Queue, routing_key: &str, is_checked: bool) -> Result<(), Error> {
-        if routing_key.len() > ROUTING_KEY_BYTES_MAX {
-            return Err(too_large("routing key", routing_key.len(), ROUTING_KEY_BYTES_MAX));
+    /// Checks that a topic takes a message. An atomic batch is checked against the limit before its first message.
+    pub(crate) fn check_publish(&self, store: &Store, topic: &Queue, message: &NewMessage<'_>) -> Result<(), Error> {
+        let routing_key = message.routing_key();
+        check_routing_key(routing_key)?;
+        let may_be_unrouted = message.route.is_none_or(<[u64]>::is_empty);
+        if may_be_unrouted && store.refuses_unrouted(&topic.name) && self.route_of(message).is_empty() {
+            let why = format!(
+                "the routing key '{routing_key}' matches no subscription of topic '{}': correct the key, or subscribe a queue",
+                topic.name
+            );
+            return Err(invalid(why).with_reason(Reason::Unrouted));
         }
 
-        let Some(max) = self.default_limit(topic).filter(|max| topic.len() >= *max && !is_checked) else {
+        let Some(max) = self.default_limit(topic).filter(|max| topic.len() >= *max && !message.is_checked) else {
             return Ok(());
         };
         let slowest = self.of_topic(&topic.name).max_by_key(|(_, subscription)| self.backlog_of(subscription.id));
@@ -172,7 +227,7 @@ impl Topics {
     }
 
     fn work(&self, id: u64) -> Option<Work> {
-        let (_, queue) = self.by_id.get(&id)?;
+        let (_, queue) = self.by_id.get(&id).filter(|key| !is_keeper(key))?;
         Some(Work::Subscription { id, queue: queue.clone() })
     }
 
@@ -216,7 +271,10 @@ impl Topics {
         if old.is_none_or(|old| old.identity != identity) {
             self.subscriptions.ledger.check_for(store.ledger.payer(), self.fill(), 1)?;
         }
-        let old = old.cloned().unwrap_or_else(|| Subscription { id: at.token(), ..Subscription::default() });
+        let mut old = old.cloned().unwrap_or_else(|| Subscription { id: at.token(), ..Subscription::default() });
+        if made && !temporary {
+            old.adopted_through = self.offer_adopted(at, &key, old.id)?;
+        }
         let until_ms = (*lease_ms > 0).then(|| at.log_ms + u64::from(*lease_ms));
         self.by_id.insert(old.id, key.clone());
         let new = Subscription { filters: filters.clone(), identity, until_ms, temporary: *temporary, ..old };
@@ -247,17 +305,15 @@ impl Topics {
     }
 
     /// Adds a new message of a topic to the backlog of each subscription that wants it. Returns whether any does.
-    pub(crate) fn publish(&mut self, at: At, topic: &str, id: Index, routing_key: &str) -> bool {
-        let wants =
-            |filters: &[String]| filters.is_empty() || filters.iter().any(|it| filter::matches(it, routing_key));
-        let ids = Vec::from_iter(self.of_topic(topic).filter(|(_, it)| wants(&it.filters)).map(|(_, it)| it.id));
+    pub(crate) fn publish(&mut self, at: At, id: Index, message: &NewMessage<'_>) -> bool {
+        let ids = self.route_of(message);
         if ids.is_empty() {
             self.backlog.add(at.token(), id, &[NO_SUBSCRIPTION]);
             self.abandoned.insert(NO_SUBSCRIPTION);
             return false;
         }
         self.backlog.add(at.token(), id, &ids);
-        self.woken.extend(ids);
+        self.woken.extend(ids.iter());
         true
     }
 
@@ -273,8 +329,9 @@ impl Topics {
 
     #[inline(never)]
     fn message_left(&mut self, id: Index) {
-        self.backlog.remove(id);
-        self.abandoned.retain(|subscription| self.backlog.of(*subscription).is_some());
+        for subscription in self.backlog.remove(id) {
+            self.abandoned.remove(&subscription);
+        }
     }
 }
 
@@ -309,7 +366,10 @@ impl Part for Topics {
                 self.abandoned.remove(&subscription);
             }
         }
-        effects.extend(self.subscriptions.first_due(store.time.now.log_ms).map(Effect::Unsubscribe));
+        match self.subscriptions.first_due(store.time.now.log_ms) {
+            Some(key) if is_keeper(&key) => self.end_adoption(&key.0),
+            due => effects.extend(due.map(Effect::Unsubscribe)),
+        }
         effects
     }
 

@@ -1,5 +1,6 @@
 //! Moves between real queues, which are restored before every request: by the rounds of a [`Mover`], and in streams.
 
+mod admission;
 mod jobs;
 mod step_history;
 mod steps;

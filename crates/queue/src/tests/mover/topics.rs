@@ -1,14 +1,17 @@
 //! The rules of topics that need no faults. `tests::transfers` has the others.
 
 use trine_base::record::encode;
+use trine_protocol::limits::TOPIC_ADOPTED_MS;
+use trine_protocol::{Reason, Rpc};
 
 use super::jobs::unique;
 use super::*;
 use crate::commands::dequeue;
+use crate::jobs::event::Part;
 use crate::request::transfer::{PublishNumber, Step};
 
 /// The topic `t`, with these subscribed queues.
-fn topic_with(queues: &[&str]) -> Group {
+pub(super) fn topic_with(queues: &[&str]) -> Group {
     let mut group = Group::default();
     group.call(DeclareTopic::new("t")).unwrap();
     for queue in queues {
@@ -17,7 +20,7 @@ fn topic_with(queues: &[&str]) -> Group {
     group
 }
 
-fn listener() -> SubscribeQueue {
+pub(super) fn listener() -> SubscribeQueue {
     let mut subscribe = SubscribeQueue::new("t", "t.listener-1");
     (subscribe.lease_ms, subscribe.temporary) = (1_000, true);
     subscribe
@@ -113,12 +116,17 @@ fn the_limits_of_a_partitioned_queue_are_those_of_each_partition() {
 #[test]
 fn a_topic_refuses_what_only_a_queue_can_do() {
     let mut group = topic_with(&[]);
-    group.send("q", "a");
+    group.declare("q", Policy::default());
     let mut misnamed = listener();
     misnamed.queue = "q".into();
     let timing = Timing { every_ms: 1_000, ..Timing::default() };
     let definition = Box::new(Schedule { timing, skip_if_unfinished: true, ..Schedule::default() });
-    let refused: [trine_protocol::Request; 8] = [
+    let refused: [trine_protocol::Request; 13] = [
+        Declare { queue: "t".into(), policy: Policy { max_deliveries: 2, ..Policy::default() } }.into(),
+        Amend::new("t", vec![Setting::InFlightMax(1)]).into(),
+        Amend::new("t", vec![Setting::DeadTo("q".into())]).into(),
+        Hold { queue: "t".into(), for_ms: 1_000, ..Hold::default() }.into(),
+        CancelMove { queue: "t".into(), task: 0 }.into(),
         PutSchedule { queue: "t".into(), schedule: "s".into(), definition }.into(),
         DeclareTopic::new("q").into(),
         misnamed.into(),
@@ -197,8 +205,116 @@ fn a_late_copy_does_not_revive_the_queue_of_a_listener() {
     let queue = listener().queue;
     let close = Step::Close { from: 0, subscription: 7, temporary_queue: Some(queue.clone()) };
     group.call(ApplyTransfer::new(0, encode(&close), None)).unwrap();
-    let copy = Step::Copy { from: 0, subscription: 7, numbers: vec![PublishNumber { token: 1, id: 1 }] };
+    let copy =
+        Step::Copy { from: 0, subscription: 7, numbers: vec![PublishNumber { token: 1, id: 1 }], to_listener: true };
     let batch = EnqueueBatch::new(&queue, [BatchMessage::new("a")]);
     group.call(ApplyTransfer::new(0, encode(&copy), Some(batch))).unwrap();
     assert!(group.state.is_empty());
+}
+
+fn publish(group: &mut Group, topic: &str, keys: &[&str]) -> Result<Vec<u32>, Error> {
+    let messages = keys.iter().map(|key| BatchMessage::routed(key, key.to_string()));
+    let response = group.call(Publish::new(EnqueueBatch { atomic: true, ..EnqueueBatch::new(topic, messages) }))?;
+    Ok(Publish::answer(response).unwrap().subscriptions)
+}
+
+#[test]
+fn a_publisher_learns_how_many_queues_get_each_message_or_is_refused() {
+    let mut group = topic_with(&[]);
+    group.call(SubscribeQueue::new("t", "one").filter("a").filter("a.#")).unwrap();
+    group.call(SubscribeQueue::new("t", "two").filter("a").filter("b")).unwrap();
+    assert_eq!(publish(&mut group, "t", &["a", "x", "b"]), Ok(vec![2, 0, 1]));
+
+    group.call(DeclareTopic::new("t").refuse_unrouted(true)).unwrap();
+    group.call(DeclareTopic::new("t")).unwrap();
+    assert_eq!(publish(&mut group, "t", &["a", "x"]).unwrap_err().reason(), Some(Reason::Unrouted));
+    let send = Submit::new(Enqueue { queue: "t".into(), ..Enqueue::default() });
+    assert_eq!(group.call(send).unwrap_err().reason(), Some(Reason::Unrouted));
+    group.run();
+    assert_eq!(group.letters(["one", "two"]), ["a", "ab"]);
+    assert_eq!(group.losses(), ["t refused 3", "t unrouted 1"]);
+
+    group.declare("q", Policy::default());
+    assert_eq!(publish(&mut group, "q", &["a"]).unwrap_err().code, ErrorCode::NoSuchQueue);
+}
+
+#[test]
+fn a_topic_keeps_early_messages_for_the_subscriptions_of_its_deploy() {
+    let mut group = topic_with(&["other"]);
+    let early = |key: &str| BatchMessage::routed(key, key.to_owned());
+    group.call(EnqueueBatch::new("new", [early("a")])).unwrap();
+    // More than a page matches no filter, and the last bucket of ids has an older token than the first.
+    for _ in 0..2 {
+        group.call(EnqueueBatch::new("new", vec![early("x"); 256])).unwrap();
+    }
+    group.send("t", "o");
+    group.call(EnqueueBatch::new("new", ["a", "b"].map(early))).unwrap();
+    group.call(DeclareTopic::new("new")).unwrap();
+    group.pass(2 * TOPIC_ADOPTED_MS);
+
+    group.call(SubscribeQueue::new("new", "first").filter("a").filter("c")).unwrap();
+    group.run();
+    group.call(UnsubscribeQueue::new("new", "first")).unwrap();
+    group.run();
+    group.call(SubscribeQueue::new("new", "first")).unwrap();
+    group.pass(TOPIC_ADOPTED_MS - 1);
+    group.call(SubscribeQueue::new("new", "second").filter("b").filter("c")).unwrap();
+    group.pass(1);
+    group.call(SubscribeQueue::new("new", "late")).unwrap();
+    assert_eq!(publish(&mut group, "new", &["c"]), Ok(vec![3]));
+    group.run();
+    assert_eq!(group.letters(["first", "second", "late", "new"]), ["aac", "bc", "c", ""]);
+}
+
+#[test]
+fn a_topic_adopts_no_unique_job_and_its_deletion_ends_the_adoption() {
+    let mut group = Group::default();
+    group.submit("jobs", "a", unique("k"));
+    assert!(group.call(DeclareTopic::new("jobs")).unwrap_err().message.contains("cannot adopt"));
+    group.send("t", "a");
+    group.call(DeclareTopic::new("t")).unwrap();
+    assert_eq!(group.state.engine.jobs.topics.adopted("t"), 1);
+    group.call(DeleteQueue::new("t")).unwrap();
+    assert!(!group.state.engine.jobs.topics.has_rows());
+}
+
+#[test]
+fn a_schedule_needs_a_routing_key_that_its_topic_takes() {
+    let headers = vec![Header::new(Header::ROUTING_KEY, "a".repeat(256))];
+    let timing = Timing { every_ms: 1_000, ..Timing::default() };
+    let definition = Box::new(Schedule { timing, headers, ..Schedule::default() });
+    let put = PutSchedule { queue: "t".into(), schedule: "s".into(), definition };
+    assert_eq!(topic_with(&[]).call(put).unwrap_err().code, ErrorCode::TooLarge);
+}
+
+#[test]
+fn an_entry_expires_fewer_messages_if_many_subscriptions_wait_for_them() {
+    let mut group = topic_with(&[]);
+    for number in 0..400 {
+        group.execute(SubscribeQueue::new("t", format!("q{number}")).into()).unwrap();
+    }
+    group.send_with("t", &"a".repeat(256), EnqueueOptions { ttl_ms: 1, ..EnqueueOptions::default() });
+    group.now_ms += 1;
+    group.next_entry();
+    assert!((1..256).contains(&group.state.len()));
+    group.now_ms += 1;
+    group.next_entry();
+    assert!(group.state.is_empty());
+}
+
+#[test]
+fn a_group_lists_what_it_sends_to_a_queue() {
+    let mut group = topic_with(&["q"]);
+    for queue in ["q", "failed"] {
+        group.declare(queue, Policy::default());
+    }
+    group.send("t", "abc");
+    group.send("failed", "ab");
+    group.start("failed", "", 0);
+    group.send("source", "a");
+    group.kill("source", "q");
+    let feeds = [(Feed::TOPIC, "t", 3), (Feed::MOVE, "failed", 2), (Feed::DEAD_LETTERS, "source", 1)];
+    let expected = feeds.map(|(kind, name, waiting)| Feed::new(kind, name, waiting, ""));
+    assert_eq!(group.state.list_feeds(&ListFeeds::new(0, "q", "failed")).feeds, expected);
+    assert_eq!(group.state.list_feeds(&ListFeeds::new(0, "other", "")).feeds, []);
 }

@@ -15,6 +15,7 @@ pub(super) async fn send(
     id: BatchId,
     to: &str,
     known: Option<&mut Contents>,
+    is_admitted: bool,
 ) -> Result<Verdict, Error> {
     // Only now can the jobs no longer change, so their records are read after they have departed.
     let query = Query::Batch { id, with_contents: known.is_none() };
@@ -24,11 +25,11 @@ pub(super) async fn send(
     let target = link.to(to);
     let arrive = |jobs| Step::Arrive { from: link.group, id, of: of.clone(), jobs };
     let messages = (!messages.is_empty()).then(|| EnqueueBatch::new(to, messages));
-    let verdict: Verdict = match target.apply(arrive(jobs), messages, Payer::default()).await {
+    let verdict: Verdict = match target.deliver(arrive(jobs), messages, Payer::default(), is_admitted).await {
         // A group that is short of disk space lets no messages into its log. The batch still needs a verdict, so that
         // its jobs can go back, and gets one without them.
         Err(error) if error.code == ErrorCode::QueueFull => {
-            Verdict { error: Some(error), ..target.apply(arrive(Vec::new()), None, Payer::default()).await? }
+            Verdict { error: Some(error), ..target.apply(arrive(Vec::new())).await? }
         }
         result => result?,
     };

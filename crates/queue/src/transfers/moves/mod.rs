@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use scans::Scan;
 use trine_base::ids::Index;
-use trine_base::ledger::Payer;
+
 use trine_protocol::error::Outcome;
 use trine_protocol::limits::BATCH_MAX;
 use trine_protocol::needs::{Action, Need};
@@ -23,7 +23,9 @@ use trine_protocol::{Error, ErrorCode};
 use super::Next;
 use super::link::{Contents, Link, error_text, is_worth_recording};
 use super::targets::Route;
-use crate::request::transfer::{Batch, BatchId, Candidate, Move, MoveKind, MovePage, MoveTerms, Query, Step, Verdict};
+use crate::request::transfer::{
+    Batch, BatchId, Candidate, Move, MoveKind, MovePage, MoveTerms, Query, Step, Target, Verdict,
+};
 
 /// The error of a move that has had to leave jobs behind.
 const SOME_STAY: &str = "some jobs stay: they belong to joins, were given up by their callers, are too large for the target, \
@@ -150,7 +152,7 @@ impl MoveRunner {
 
     /// Ends a batch whose round has failed, or that a former leader has left.
     async fn resume_batch(&mut self, link: &Link<'_>, id: BatchId, batch: &Batch, terms: Option<&MoveTerms>) -> Next {
-        match self.send_batch(link, id, &batch.to, None).await {
+        match self.send_batch(link, id, &batch.to, None, false).await {
             // Some of its jobs may have gone back behind the scan.
             Ok(_) => self.scans[0] = self.scans[0].restarted(),
             Err(error) => {
@@ -168,8 +170,9 @@ impl MoveRunner {
         id: BatchId,
         to: &str,
         known: Option<&mut Contents>,
+        is_admitted: bool,
     ) -> Result<Verdict, Error> {
-        let verdict = batches::send(link, &self.of, id, to, known).await?;
+        let verdict = batches::send(link, &self.of, id, to, known, is_admitted).await?;
         self.version += u64::from(self.is_task());
         self.moved += verdict.stored.len() as u64;
         self.has_sent = true;
@@ -258,19 +261,21 @@ impl MoveRunner {
                 continue;
             }
             let count = ids.len();
-            match self.room_at(link, terms, &route, &to, contents[&ids[0]].body.len()).await {
-                Ok(room) => ids.truncate(room),
+            let target = match self.probe_target(link, terms, &route, &to, contents[&ids[0]].body.len()).await {
+                Ok(target) => target,
                 // The other partitions may have room.
                 Err(blocked @ Stop::Blocked(_)) => {
                     result = Err(blocked);
                     continue;
                 }
                 Err(stop) => return Err(stop),
-            }
+            };
+            ids.truncate(target.room);
+            let is_admitted = target.supply.is_some_and(|supply| supply.has_run_empty);
             let batch = Batch { of: self.of.clone(), destination: destination.to_owned(), to: to.clone(), ids };
-            let departed: Option<BatchId> =
-                link.apply(Step::Depart { batch, version: self.version }, None, Payer::default()).await?;
-            let verdict = self.send_batch(link, departed.ok_or(Stop::Unfinished)?, &to, Some(contents)).await?;
+            let departed: Option<BatchId> = link.apply(Step::Depart { batch, version: self.version }).await?;
+            let verdict =
+                self.send_batch(link, departed.ok_or(Stop::Unfinished)?, &to, Some(contents), is_admitted).await?;
             if let Some(error) = verdict.error.filter(|_| verdict.stored.is_empty()) {
                 return Err(Stop::Blocked(error));
             }
@@ -281,15 +286,15 @@ impl MoveRunner {
         result
     }
 
-    /// How many jobs to send to a queue. Asking first keeps them in their own queue while it would refuse them.
-    async fn room_at(
+    /// Asks a queue how many jobs it takes. That keeps them in their own queue while it would refuse them.
+    async fn probe_target(
         &self,
         link: &Link<'_>,
         terms: &MoveTerms,
         route: &Route,
         to: &str,
         first_bytes: usize,
-    ) -> Result<usize, Stop> {
+    ) -> Result<Target, Stop> {
         // A refusal ends a task, because somebody waits for its result. Dead letters wait for a better target.
         let stop = |error: Error| match error.code.outcome() {
             Outcome::Refused if self.is_task() => Stop::Refused(error_text(&error)),
@@ -315,10 +320,13 @@ impl MoveRunner {
         ];
         link.cluster.authorize(&terms.identity, &needs).map_err(stop)?;
         if !self.has_sent && target.error.as_ref().is_none_or(|error| error.code == ErrorCode::QueueFull) {
-            return Ok(usize::MAX);
+            return Ok(Target { room: usize::MAX, ..target });
         }
         // A body that is too large gets its own verdict, and holds up no other.
-        target.error.filter(|error| error.code != ErrorCode::TooLarge).map_or(Ok(target.room), |error| Err(stop(error)))
+        match target.error {
+            Some(error) if error.code != ErrorCode::TooLarge => Err(stop(error)),
+            _ => Ok(target),
+        }
     }
 
     /// Lets the jobs for a destination wait; their scan resumes after the id `after`. If the move has other

@@ -10,6 +10,7 @@
 //! - A job that is purged in transit does not come back. A task that completes has left nothing behind.
 //! - Each subscribed queue gets each matching message once and in order (`topics`).
 //! - When the audit has opened all targets and no work is due, everything has arrived.
+//! - With producers stopped and consumers running, that work ends, even if the backlog takes the whole quota.
 //!
 //! # Caveats
 //! - Below feature level 5 a move may double a job. There the checks are that none is lost, and that after the upgrade
@@ -27,7 +28,8 @@ use trine_core::raft::Entry;
 use trine_core::random::Random;
 use trine_protocol::limits::DEDUP_WINDOW_MS_DEFAULT;
 use trine_protocol::queue::{
-    BatchMessage, JobPlace, JobShown, MessageState, MoveState, Pick, Profile, StartMove, WhichJob,
+    BatchMessage, JobPlace, JobShown, MessageState, MoveState, Pick, Profile, Publish, PublishedBatch, StartMove,
+    WhichJob,
 };
 use trine_protocol::{ErrorCode, Response};
 
@@ -74,15 +76,29 @@ impl TransfersChecker {
         self.topics.find(topic, queue).is_some()
     }
 
-    /// Draws a message by its queue and its state, which is None in transit. If none fits, names one that is not there.
-    pub(crate) fn pick(&self, random: &mut Random, fits: impl Fn(Name, Option<MessageState>) -> bool) -> (Name, Pick) {
+    /// Whether a topic has yet to bring a message to this queue.
+    pub(crate) fn is_owed(&self, queue: &str) -> bool {
+        self.topics.owed().any(|(owed_to, _)| owed_to == queue)
+    }
+
+    /// Draws a message by its queue and its state, which is None in transit.
+    pub(crate) fn find(
+        &self,
+        random: &mut Random,
+        fits: impl Fn(Name, Option<MessageState>) -> bool,
+    ) -> Option<(Name, Pick)> {
         let fitting = self.messages.iter().filter(|(_, it)| fits(it.queue, it.transit.is_none().then_some(it.state)));
         let fitting = Vec::from_iter(fitting);
         if fitting.is_empty() {
-            return (QUEUES[0], Pick { id: 1, token: 0, state: MessageState::Ready });
+            return None;
         }
         let (&(_, id), message) = *random.pick(&fitting);
-        (message.queue, Pick { id, token: message.token, state: message.state })
+        Some((message.queue, Pick { id, token: message.token, state: message.state }))
+    }
+
+    /// The same, but if none fits, names one that is not there.
+    pub(crate) fn pick(&self, random: &mut Random, fits: impl Fn(Name, Option<MessageState>) -> bool) -> (Name, Pick) {
+        self.find(random, fits).unwrap_or((QUEUES[0], Pick { id: 1, token: 0, state: MessageState::Ready }))
     }
 }
 
@@ -94,6 +110,9 @@ impl TransfersChecker {
         match &applied.event {
             Event::Queue(command, answer) => {
                 self.topics.judge(entry.log_ms, command, answer)?;
+                if let Command::ApplyTransfer(_) = **command {
+                    self.topics.follow_listeners(group, state, &mut self.reached);
+                }
                 self.judge(group, entry, (command, answer), state)?;
             }
             // A queue with partitions purges what is on its way to them before it refuses the command.
@@ -116,7 +135,8 @@ impl TransfersChecker {
 
     fn judge(&mut self, group: GroupId, entry: &Entry, executed: (&Command, &Answer), state: &State) -> Check {
         match executed {
-            (Command::EnqueueBatch(batch), Answer::EnqueuedBatch(got)) => {
+            (Command::EnqueueBatch(batch), Answer::EnqueuedBatch(got))
+            | (Command::Publish(Publish { batch, .. }), Answer::PublishedBatch(PublishedBatch { batch: got, .. })) => {
                 let Some(queue) = name_of(&batch.queue) else { return Ok(()) };
                 newly_stored(batch, got).for_each(|(id, sent)| self.enqueued(queue, (group, id), entry, sent));
             }

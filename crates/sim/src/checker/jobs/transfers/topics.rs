@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use trine_core::ids::GroupId;
-use trine_core::queue::{Answer, Command, State};
+use trine_core::queue::{Answer, Command, Instants, State};
 use trine_protocol::queue::{BatchMessage, Header, SubscribeQueue};
 
 use super::{GlobalId, Name};
@@ -22,7 +22,8 @@ struct Subscription {
 }
 
 impl Subscription {
-    fn wants(&self, routing_key: &str) -> bool {
+    fn wants(&self, message: &BatchMessage) -> bool {
+        let routing_key = Header::find(&message.headers, Header::ROUTING_KEY).unwrap_or_default();
         let matches = |own: &String| FILTERS.iter().any(|(filter, keys)| filter == own && keys.contains(&routing_key));
         self.terms.filters.is_empty() || self.terms.filters.iter().any(matches)
     }
@@ -71,6 +72,16 @@ impl Topics {
         }
     }
 
+    /// The leader may end the subscription of a listener that is behind. Its next renewal must then report the gap.
+    pub(super) fn follow_listeners(&mut self, group: GroupId, state: &State, reached: &mut Reached) {
+        let listeners = self.subscriptions.iter_mut().filter(|it| !it.has_ended && it.terms.temporary);
+        for it in listeners.filter(|it| group_of(&it.terms.topic) == group.0) {
+            let shown = state.show_topic(Instants::default(), &it.terms.topic).unwrap_or_default();
+            it.has_ended = shown.subscriptions.iter().all(|line| line.queue != it.terms.queue);
+            reached.note("listener that falls behind", it.has_ended);
+        }
+    }
+
     pub(super) fn judge(&mut self, log_ms: u64, command: &Command, answer: &Answer) -> Check {
         match (command, answer) {
             (Command::SubscribeQueue(terms), Answer::QueueSubscribed(got)) => {
@@ -90,6 +101,16 @@ impl Topics {
                     self.subscriptions[number].has_ended = true;
                 }
             }
+            (Command::Publish(publish), Answer::PublishedBatch(got)) => {
+                let current =
+                    self.subscriptions.iter().filter(|it| !it.has_ended && it.terms.topic == publish.batch.queue);
+                let count = |message| current.clone().filter(|it| it.wants(message)).count() as u32;
+                same(
+                    "the matching subscriptions",
+                    &got.subscriptions,
+                    &publish.batch.messages.iter().map(count).collect(),
+                )?;
+            }
             (Command::DeleteQueue(delete), _) => {
                 self.subscriptions.iter_mut().for_each(|it| it.has_ended |= it.terms.topic == delete.queue);
             }
@@ -102,9 +123,8 @@ impl Topics {
     }
 
     pub(super) fn publish(&mut self, topic: Name, global_id: GlobalId, message: &BatchMessage) {
-        let routing_key = Header::find(&message.headers, Header::ROUTING_KEY).unwrap_or_default();
         for it in &mut self.subscriptions {
-            if !it.has_ended && it.terms.topic == topic && it.wants(routing_key) {
+            if !it.has_ended && it.terms.topic == topic && it.wants(message) {
                 it.owed.push_back(global_id);
             }
         }
