@@ -1,5 +1,6 @@
 //! `trine topic`: publishes to topics, and manages their subscriptions. `--json` prints the objects of the REST API.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use clap::builder::NonEmptyStringValueParser as NonEmpty;
@@ -14,8 +15,8 @@ use trine_protocol::error::Outcome;
 use trine_protocol::limits::{BATCH_MAX, LEASE_MS_MAX, SESSION_MS_MIN};
 use trine_protocol::operations::{Queue, ask, describe_topic};
 use trine_protocol::queue::{
-    BatchMessage, DeclareTopic, Delivery, Dequeue, Header, SubscribeQueue, SubscriptionLine, TopicDescribed, TopicLine,
-    TopicShown, filter_warning,
+    BatchMessage, DeclareTopic, Delivery, Dequeue, Flow, Header, ShowQueue, SubscribeQueue, SubscriptionLine,
+    TopicDescribed, TopicLine, TopicShown, filter_warning,
 };
 use trine_protocol::words::counted;
 
@@ -29,6 +30,8 @@ use crate::terminal::{Exit, Failure, has_reader, layout, print, print_data, prin
 
 /// How long `listen` waits for messages before it checks its reader and its subscription again.
 const LISTEN_WAIT_MS: u32 = 1_000;
+/// The messages of a lost answer come again after this time.
+const LISTEN_VISIBILITY_MS: u32 = 10_000;
 /// Its pause between two attempts while the cluster is away.
 const OUTAGE_PAUSE: Duration = Duration::from_millis(250);
 
@@ -161,10 +164,7 @@ impl TopicCommand {
             }
             Self::Unsubscribe { topic, queue, client } => unsubscribe(&client, &topic, &queue).await,
             Self::Listen { topic, only, count, client } => listen(&client, &topic, &only, count).await,
-            Self::Show { topic, client } => {
-                let shown = describe_topic(&client.connect().await?, &topic).await?;
-                client.answer_lines(describe(&shown), &objects::topic(&shown))
-            }
+            Self::Show { topic, client } => show(&client, &topic).await,
             Self::Ls { prefix, client } => list(&client, &prefix.unwrap_or_default()).await,
             Self::Delete { topic, accept_loss, client } => delete(&client, &topic, accept_loss).await,
         }
@@ -213,6 +213,16 @@ async fn unsubscribe(client: &ClientArgs, topic: &str, queue: &str) -> Result<Ex
         dropped => format!("unsubscribed, and dropped {}", counted(dropped, "message", "messages")),
     };
     client.answer(text, &objects::unsubscribed(&ended))
+}
+
+async fn show(client: &ClientArgs, topic: &str) -> Result<Exit, Failure> {
+    let connected = client.connect().await?;
+    let described = describe_topic(&connected, topic).await?;
+    let mut text = describe(&described);
+    if ask(&connected, ShowQueue { queue: topic.to_owned() }).await?.line.flow == Flow::Paused {
+        text += "\nit is paused, so it makes no copies";
+    }
+    client.answer_lines(text, &objects::topic(&described))
 }
 
 fn summary(line: &TopicLine) -> String {
@@ -295,8 +305,15 @@ async fn listen(client: &ClientArgs, topic: &str, only: &Filters, count: Option<
 /// Returns after `left` messages, or when standard output has lost its reader.
 async fn print_messages(connected: &Client, listener: &Listener, mut left: u64, is_json: bool) -> Result<(), Failure> {
     let queue = Queue::new(listener.queue());
-    let mut dequeue = Dequeue { queue: listener.queue().to_owned(), wait_ms: LISTEN_WAIT_MS, ..Dequeue::default() };
+    let mut dequeue = Dequeue {
+        queue: listener.queue().to_owned(),
+        wait_ms: LISTEN_WAIT_MS,
+        visibility_ms: LISTEN_VISIBILITY_MS,
+        ..Dequeue::default()
+    };
     let mut reported_gaps = 0;
+    // The messages that are printed, and come again because their acknowledgement has failed.
+    let mut unacknowledged = BTreeSet::new();
     while left > 0 && has_reader() {
         dequeue.count_max = left.min(BATCH_MAX.into()) as u32;
         let deliveries = match queue.receive(connected, &dequeue).await {
@@ -308,18 +325,24 @@ async fn print_messages(connected: &Client, listener: &Listener, mut left: u64, 
             }
         };
         // Nobody else takes from this queue, so nothing is gained by holding the messages while a slow reader reads.
-        // An acknowledgement that fails only repeats a line.
-        join_all(deliveries.iter().map(|delivery| connected.ack(listener.queue(), delivery))).await;
+        let acks = join_all(deliveries.iter().map(|delivery| connected.ack(listener.queue(), delivery))).await;
         if listener.gaps() > reported_gaps {
             reported_gaps = listener.gaps();
             print_error("the subscription was interrupted, so messages may be missing");
         }
-        for delivery in &deliveries {
+        for (delivery, ack) in deliveries.iter().zip(acks) {
+            let is_printed = unacknowledged.remove(&delivery.id);
+            if ack.is_err() {
+                unacknowledged.insert(delivery.id);
+            }
+            if is_printed {
+                continue;
+            }
+            left -= 1;
             if !print_data(&message_line(delivery, is_json), is_json)? {
                 return Ok(());
             }
         }
-        left -= deliveries.len() as u64;
     }
     Ok(())
 }

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use trine_protocol::cache::WatchPrefix;
 use trine_protocol::operations::{self, Call, ask};
-use trine_protocol::placement::partition;
 use trine_protocol::queue::{About, Cause, ExplainQueue, ExplainedQueue, Feed, Feeds, FurtherCause};
 use trine_protocol::{Command, Error, Request, Response};
 
@@ -23,14 +22,10 @@ pub(super) struct Node<'a> {
 
 /// Whether a request is for [`Node::answer`].
 pub(super) fn is_composed(request: &Request) -> bool {
-    match request {
-        Request::WatchPrefix(_) => true,
-        // Clients ask every partition, and the first one tells what feeds them all.
-        Request::ExplainQueue(ExplainQueue { queue, about: About::Queue | About::Consumer(_) }) => {
-            partition(queue).is_none_or(|(_, number)| number == 0)
-        }
-        _ => false,
-    }
+    matches!(
+        request,
+        Request::WatchPrefix(_) | Request::ExplainQueue(ExplainQueue { about: About::Queue | About::Consumer(_), .. })
+    )
 }
 
 impl Node<'_> {

@@ -39,7 +39,7 @@ pub(in crate::commands) enum LifetimeCommand {
     },
     /// Prints the version and the value of a key, or `absent`, and again after each change.
     Watch(WatchArgs),
-    /// Prints the keys that begin with a prefix on one line, and again whenever a key appears or disappears.
+    /// Prints the keys that begin with a prefix on one line, and again whenever a key appears, disappears or is written.
     WatchKeys {
         #[arg(value_parser = trine_common::config::prefix::argument)]
         prefix: String,
