@@ -103,7 +103,7 @@ bank! {
     RemovedWithoutCopy 5 10 old_moves "dead letters that are sent without a confirmation";
     RepeatedBatchStored 2 10 transfers "Trine itself: a retry beside a move doubles a batch of jobs";
     RepeatedPublishStored 3 10 transfers "transactional outbox: a relay that restarts sends its last messages again";
-    SecondAdmission 0 60 transfers "Trine itself: a topic that holds the whole quota never makes a copy";
+    SecondAdmission 0 30 transfers "Trine itself: a topic that holds the whole quota never makes a copy";
     HandledFailureReopened 2 10 workflows "Trine itself: an order is charged, refunded, and then shipped";
     GivenUpCallRetried 7 10 workflows "Trine itself: a routine redrive ships an order that was refunded";
     DedupOutlivesDeletion 2 10 moves "a queue that is made again confirms a message and drops it";

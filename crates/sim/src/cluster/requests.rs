@@ -89,7 +89,13 @@ impl Cluster {
         self.handle(
             node_index,
             group,
-            Input::Request { id, session, deadline_us, payer: payer(&self.world), request: Box::new(request) },
+            Input::Request {
+                id,
+                session,
+                deadline_us,
+                payer: payer(&self.world, &request),
+                request: Box::new(request),
+            },
         )
     }
 
@@ -138,10 +144,17 @@ fn keeping_its_position(world: &World, node_index: NodeIndex, group: GroupId, re
     }
 }
 
-/// In every third seed the clients have an identity, so that the ledgers count. Only with topics does it have a quota.
-fn payer(world: &World) -> Payer {
-    let has_quota = world.swarm.transfers && !world.swarm.before_streams;
-    let shares = || Vec::from_iter(has_quota.then_some((Table::Messages as u8, transfers::quota(world.seed))));
-    let terms = || Terms { identity: Identity::named("team"), administers: true, shares: shares(), ..Terms::default() };
-    if world.seed.is_multiple_of(3) { terms().into() } else { Payer::default() }
+/// In every third seed the clients have an identity, so that the ledgers count. Only that of the workload of transfers
+/// has a quota, because the other checkers have to explain each refusal.
+fn payer(world: &World, request: &Request) -> Payer {
+    if !world.seed.is_multiple_of(3) {
+        return Payer::default();
+    }
+    let mut terms = Terms { identity: Identity::named("team"), administers: true, ..Terms::default() };
+    let is_of_transfers = transfers::is_named(request) || matches!(request, Request::ApplyTransfer(_));
+    if world.swarm.transfers && !world.swarm.before_streams && is_of_transfers {
+        terms.identity = Identity::named("shop");
+        terms.shares.push((Table::Messages as u8, transfers::quota(world.seed)));
+    }
+    terms.into()
 }

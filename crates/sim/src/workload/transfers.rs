@@ -149,12 +149,12 @@ pub(crate) fn open_targets(random: &mut Random, seen: &JobsChecker) -> Option<Dr
 /// messages go on filling the quota.
 pub(crate) fn consume(random: &mut Random, seen: &JobsChecker) -> Option<Drawn> {
     let model = seen.transfers.as_ref()?;
-    let awaited_in = |wanted| move |queue: &str, state| state == Some(wanted) && model.is_owed(whole(queue));
-    if let Some((queue, job)) = model.find(random, awaited_in(MessageState::InFlight)) {
+    if let Some((queue, job)) = model.find(random, |_, state| state == Some(MessageState::InFlight)) {
         let which = AckWhich::Receipt { id: job.id, token: job.token };
         return Some(routed(Ack { queue: queue.into(), which, if_token: None }.into()));
     }
-    let (queue, _) = model.find(random, awaited_in(MessageState::Ready))?;
+    let (queue, _) =
+        model.find(random, |queue, state| state == Some(MessageState::Ready) && model.is_owed(whole(queue)))?;
     Some(routed(Dequeue { queue: queue.into(), ..Dequeue::default() }.into()))
 }
 
