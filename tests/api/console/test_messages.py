@@ -155,7 +155,7 @@ class Messages(Browsing):
         self.open("")
         expect(self.main.get_by_role("link", name=re.compile(r"^Dead \d+ 42 as dead letters"))).to_be_visible()
         self.main.get_by_role("link", name=re.compile("^lost.*the bank is down")).click()
-        expect(self.main.get_by_role("link", name=source)).to_have_attribute("href", f"#/queues/{quote(source)}")
+        expect(self.main.get_by_role("link", name=source).first).to_have_attribute("href", f"#/queues/{quote(source)}")
         self.main.get_by_role("button", name="Send back 2 messages").click()
         self.confirm("Send 2 messages of lost back?", "Send back")
         expect(self.main).to_contain_text("2 messages went back.")
