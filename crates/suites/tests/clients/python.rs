@@ -108,7 +108,7 @@ async fn the_python_package_passes_its_tests_over_tls() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs Postgres, and the frameworks that .ci/python installs"]
+#[ignore = "slow: needs Postgres, and the frameworks that .ci/python installs"]
 async fn the_python_package_works_in_its_frameworks() {
     let modules = [
         "msgpack",
