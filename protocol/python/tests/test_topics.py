@@ -120,26 +120,27 @@ class Topics(OnNodes, WithWorker):
                 self.assertEqual(await body_or_gap(stuck, skipping=b"old"), b"new")
                 self.assertEqual([await body_or_gap(healthy) for _ in range(6)], [b"old"] * 5 + [b"new"])
 
-    async def test_a_lost_answer_to_a_renewal_is_a_gap_only_for_a_listener_that_was_behind(self) -> None:
+    async def test_a_lost_answer_to_a_renewal_hides_no_gap(self) -> None:
         topic, real_call = self.t.topic(f"{self.tag}prices"), self.t.caller.call
         await topic.declare()
-        # For each of the next renewals, whether its answer is lost.
-        losses: list[bool] = []
+        # For each request, whether it has made the subscription.
+        made: list[bool] = []
 
         async def call(request: Any, *more: Any) -> Any:
             answer = await real_call(request, *more)
-            if isinstance(request, wire.SubscribeQueue) and losses and losses.pop(0):
-                raise errors.OutcomeUnknown("cut off")
+            if isinstance(request, wire.SubscribeQueue):
+                made.append(answer.made)
+                if answer.made and len(made) > 1:
+                    raise errors.OutcomeUnknown("cut off")
             return answer
 
         with mock.patch("trine.listener.RENEW_S", 0.05), mock.patch.object(self.t.caller, "call", call):
-            for late_s, expected in ((600, b"7"), (0, trine.Gap(topic.name))):
-                with mock.patch("trine.listener.LATE_S", late_s):
-                    async with topic.listen() as listener:
-                        losses.extend([True, False, False])
-                        await until(lambda: not losses)
-                        await topic.publish(7)
-                        self.assertEqual(await body_or_gap(listener), expected)
+            async with topic.listen() as listener:
+                heard = asyncio.create_task(body_or_gap(listener))
+                await topic.unsubscribe(listener.queue)
+                await until(lambda: made.count(True) == 2 and not made[-1])
+                await topic.publish(7)
+                self.assertEqual((await heard, await body_or_gap(listener)), (trine.Gap(topic.name), b"7"))
 
     def test_a_listener_without_await_unsubscribes_at_its_end(self) -> None:
         with trine.sync.connect(ADDRESSES) as t:

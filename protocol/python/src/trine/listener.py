@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import asyncio
 import json
-import math
 import secrets
 from collections import deque
 from collections.abc import AsyncIterator, Sequence
@@ -40,7 +39,6 @@ RENEW_S = 5.0
 POLL_S = 5.0
 # The messages of a lost answer come again after this time.
 VISIBILITY_MS = 10_000
-LATE_S = wire.LISTENER_LATE_MS / 1000
 
 
 class TopicMessage(NamedTuple):
@@ -81,10 +79,6 @@ class Listener(Scoped[None]):
         self._closed = asyncio.Event()
         # The task that renews, and then the one that receives.
         self._tasks: list[asyncio.Task[None]] = []
-        # Since when it has not been asking for messages; infinite while it asks.
-        self._away_since = lease_time()
-        # The last time at which messages may have been piling up in its queue.
-        self._behind_at = -math.inf
 
     @property
     def queue(self) -> str:
@@ -163,9 +157,10 @@ class Listener(Scoped[None]):
             except (NotDone, Unknown) as error:
                 has_lost_answer = has_lost_answer or isinstance(error, Unknown)
                 continue
-            # If the subscription may have ended, a renewal whose answer was lost may have made it again.
             has_lapsed = lease_time() >= certain_until(renewed, LEASE_MS)
-            if answer.made or has_lapsed or (has_lost_answer and self._was_behind(renewed)):
+            # A renewal whose answer was lost may have made the subscription again. Even a listener that keeps up cannot rule that out,
+            # because its quota or an operator may have ended it.
+            if answer.made or has_lapsed or has_lost_answer:
                 self._add_gap()
             renewed, has_lost_answer = asked, False
 
@@ -175,21 +170,8 @@ class Listener(Scoped[None]):
             self._inbox.append(Gap(self._topic))
             self._changed.set()
 
-    def _is_late(self) -> bool:
-        return lease_time() - self._away_since >= LATE_S
-
-    def _was_behind(self, since: float) -> bool:
-        # The cluster takes a moment to act on what it has seen.
-        return self._is_late() or self._behind_at >= since - LATE_S
-
     async def _take(self, visibility_ms: int, wait_s: float) -> Sequence[wire.Delivery]:
-        if self._is_late():
-            self._behind_at = lease_time()
-        self._away_since = math.inf
         answer = await self._call_through_outage(wire.Dequeue(self.queue, visibility_ms, wire.BATCH_MAX, ms(wait_s)), wait_s)
-        self._away_since = lease_time()
-        if len(answer.deliveries) == wire.BATCH_MAX:
-            self._behind_at = lease_time()
         return answer.deliveries
 
     async def _receive(self) -> None:
