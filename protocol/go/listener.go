@@ -2,7 +2,8 @@ package trine
 
 // This file lets a process hear a topic for as long as it runs. One goroutine renews the subscription of a temporary
 // queue, and the loop of the caller receives from that queue. If the subscription has lapsed in between, or the
-// cluster has ended it because the loop was too far behind, the caller gets ErrGap.
+// cluster has ended it because the loop was too far behind, the caller gets ErrGap. Only the answer to a renewal
+// tells of that, so a lost answer counts as a gap too.
 
 import (
 	"context"
@@ -21,8 +22,6 @@ const (
 	listenerRenewal = 5 * time.Second
 	// listenerVisibility is the time after which the messages of a lost answer come again.
 	listenerVisibility = 10 * time.Second
-	// The cluster may end the subscription once a message has waited for listenerLate.
-	listenerLate = 2 * time.Second
 )
 
 // ErrGap means that a [Listener] may have missed messages, and is subscribed again. Reload whatever the messages keep
@@ -49,10 +48,6 @@ type Listener struct {
 	ctx    context.Context
 	end    context.CancelCauseFunc
 	hasGap atomic.Bool
-	// awaySince tells since when the loop has not been asking for messages, and is nil while it asks.
-	awaySince atomic.Pointer[instant]
-	// behindAt is the last time at which messages may have been piling up in the queue, if any.
-	behindAt atomic.Pointer[instant]
 	// received has the messages that are acknowledged and not yet yielded.
 	received []delivery
 	// unsubscribed is closed once unsubscribeErr is set.
@@ -79,7 +74,6 @@ func (t Topic) listen(ctx context.Context, interval time.Duration, filters []str
 		return nil, err
 	}
 	l.ctx, l.end = context.WithCancelCause(ctx)
-	l.awaySince.Store(l.now())
 	go l.keepSubscribed(asked)
 	return l, nil
 }
@@ -129,38 +123,11 @@ func (l *Listener) next() (TopicMessage, error) {
 	return TopicMessage{}, context.Cause(l.ctx)
 }
 
-func (l *Listener) now() *instant {
-	now := l.topic.client.clock.now()
-	return &now
-}
-
-func (l *Listener) isLate() bool {
-	since := l.awaySince.Load()
-	return since != nil && l.topic.client.clock.age(*since) >= listenerLate
-}
-
-func (l *Listener) wasBehind(since instant) bool {
-	if l.isLate() {
-		return true
-	}
-	clock, at := l.topic.client.clock, l.behindAt.Load()
-	// The cluster takes a moment to act on what it has seen.
-	return at != nil && clock.age(*at) <= clock.age(since)+listenerLate
-}
-
 func (l *Listener) receive() error {
 	client := l.topic.client
 	var answer struct{ Messages []delivery }
 	request := wire.QueueReceive{Queue: l.queue, CountMax: batchMax, WaitMs: ms(l.interval), VisibilityMs: ms(listenerVisibility)}
-	if l.isLate() {
-		l.behindAt.Store(l.now())
-	}
-	l.awaySince.Store(nil)
 	err := client.do(l.ctx, call{request: request, wait: l.interval, retryForever: true}, &answer)
-	l.awaySince.Store(l.now())
-	if len(answer.Messages) == batchMax {
-		l.behindAt.Store(l.now())
-	}
 	if err != nil || len(answer.Messages) == 0 {
 		return err
 	}
@@ -198,9 +165,10 @@ func (l *Listener) keepSubscribed(renewed instant) {
 		err := l.topic.client.do(uncancelled, renewal, &answer)
 		hasLostAnswer = hasLostAnswer || *mayBeDone || hasOutcome(err, Unknown)
 		if err == nil {
-			// If the subscription may have ended, a try whose answer was lost may have made it again.
+			// A try whose answer was lost may have made the subscription again. Even a listener that keeps up cannot rule
+			// that out, because an operator can end a subscription too.
 			hasLapsed := l.topic.client.clock.age(renewed) >= listenerLease
-			if answer.Made || hasLapsed || (hasLostAnswer && l.wasBehind(renewed)) {
+			if answer.Made || hasLapsed || hasLostAnswer {
 				l.hasGap.Store(true)
 			}
 			renewed, hasLostAnswer = asked, false

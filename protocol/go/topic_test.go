@@ -87,11 +87,9 @@ func TestAPublisherLearnsThatNobodyGetsItsMessage(t *testing.T) {
 	b.equal(must(olderNode.Topic(topic.name).Publish(b.ctx, "", nil, nil)), Published{ID: 7, Subscriptions: -1})
 }
 
-func TestAStuckListenerGetsAGapAlthoughTheAnswerThatTellsOfItIsLost(t *testing.T) {
-	b := setUp(t)
-	topic := b.Topic(b.name)
-	b.ok(topic.Declare(b.ctx))
-	losing := b.through(func(w http.ResponseWriter, r *http.Request, node http.Handler) {
+// losingMade returns a client that never gets the answer to a request which has made a subscription.
+func (b *bench) losingMade() *Client {
+	return b.through(func(w http.ResponseWriter, r *http.Request, node http.Handler) {
 		answer := httptest.NewRecorder()
 		node.ServeHTTP(answer, r)
 		if strings.Contains(answer.Body.String(), `"made":true`) {
@@ -101,7 +99,23 @@ func TestAStuckListenerGetsAGapAlthoughTheAnswerThatTellsOfItIsLost(t *testing.T
 		w.WriteHeader(answer.Code)
 		_, _ = answer.Body.WriteTo(w)
 	})
-	listener := must(losing.Topic(b.name).listen(b.ctx, 50*time.Millisecond, nil))
+}
+
+func TestAWaitingListenerGetsAGapAlthoughTheAnswerThatTellsOfItIsLost(t *testing.T) {
+	b := setUp(t)
+	topic := b.Topic(b.name)
+	b.ok(topic.Declare(b.ctx))
+	listener := must(b.losingMade().Topic(b.name).listen(b.ctx, 50*time.Millisecond, nil))
+	defer listener.Close()
+	b.ok(topic.Unsubscribe(b.ctx, listener.Queue()))
+	b.is(errorOf(listener.next()), ErrGap)
+}
+
+func TestAStuckListenerGetsAGapAlthoughTheAnswerThatTellsOfItIsLost(t *testing.T) {
+	b := setUp(t)
+	topic := b.Topic(b.name)
+	b.ok(topic.Declare(b.ctx))
+	listener := must(b.losingMade().Topic(b.name).listen(b.ctx, 50*time.Millisecond, nil))
 	defer listener.Close()
 	b.ok(b.Do(b.ctx, "queue/declare", fields{"queue": listener.Queue(), "policy": fields{"messages_max": 2}}, nil))
 	must(topic.PublishMany(b.ctx, make([]Publication, 5)))

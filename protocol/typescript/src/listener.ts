@@ -1,12 +1,13 @@
 // A subscription to a topic that lasts as long as its process: a temporary queue with a lease.
 //
 // A timer renews the subscription, and the program's loop receives from the queue. If the subscription has lapsed in between, or the
-// cluster has ended it because the loop was too far behind, the loop gets a `Gap`.
+// cluster has ended it because the loop was too far behind, the loop gets a `Gap`. Only the answer to a renewal tells of that, so a lost
+// answer counts as a gap too.
 
 import { randomBytes } from "node:crypto";
 import { listen } from "./call.js";
 import { warnOnce } from "./check.js";
-import { after, left, moment, now } from "./clock.js";
+import { after, left, moment } from "./clock.js";
 import { hasCode, isRefusal, type TrineError } from "./errors.js";
 import type { Nodes, Request } from "./http.js";
 import { decode } from "./json.js";
@@ -21,8 +22,6 @@ const POLL_MS = 5_000;
 /** The messages of a lost answer come again after this time. */
 const VISIBILITY_MS = 10_000;
 const RECEIVE_MAX = 256;
-/** The cluster may end the subscription once a message has waited for so long. */
-const LATE_MS = 2_000;
 
 export interface TopicMessage<Data> {
   gap: false;
@@ -70,13 +69,8 @@ export class Listener<Data = unknown> {
   /** Aborts at `close`, or with the refusal of a renewal. */
   readonly #ended = new AbortController();
   #leaseEnd = after(moment(), LEASE_MS);
-  #renewedAt = now();
   /** Whether a try since the last answered renewal may have been executed. */
   #hasLostAnswer = false;
-  /** Since when the loop has not been asking for messages; infinite while it asks. */
-  #awaySince = now();
-  /** The last time at which messages may have been piling up in the queue. */
-  #behindAt = -Infinity;
   #hasGap = false;
   #timer?: NodeJS.Timeout;
   #renewal?: Promise<void>;
@@ -141,24 +135,15 @@ export class Listener<Data = unknown> {
     };
     try {
       const { made } = await this.nodes.call("topic/subscribe", this.#subscription, { onTry: noteFailure });
-      // If the subscription may have ended, a try whose answer was lost may have made it again.
-      if (made || left(this.#leaseEnd) <= 0 || (this.#hasLostAnswer && this.#wasBehind)) this.#hasGap = true;
+      // A try whose answer was lost may have made the subscription again. Even a listener that keeps up cannot rule that out, because an
+      // operator can end a subscription too.
+      if (made || left(this.#leaseEnd) <= 0 || this.#hasLostAnswer) this.#hasGap = true;
       this.#leaseEnd = after(asked, LEASE_MS);
-      [this.#renewedAt] = asked;
       this.#hasLostAnswer = false;
     } catch (error) {
       noteFailure(error as TrineError);
       if (isRefusal(error)) this.#ended.abort(error);
     }
-  }
-
-  get #isLate(): boolean {
-    return now() - this.#awaySince >= LATE_MS;
-  }
-
-  get #wasBehind(): boolean {
-    // The cluster takes a moment to act on what it has seen.
-    return this.#isLate || this.#behindAt >= this.#renewedAt - LATE_MS;
   }
 
   #renewLater(): void {
@@ -172,11 +157,7 @@ export class Listener<Data = unknown> {
     const { nodes, queue } = this;
     const options = { signal: this.#ended.signal, deadline: Infinity };
     const request = { queue, count_max: RECEIVE_MAX, wait_ms: POLL_MS, visibility_ms: VISIBILITY_MS };
-    if (this.#isLate) this.#behindAt = now();
-    this.#awaySince = Infinity;
     const { messages } = await nodes.call("queue/receive", request, options);
-    this.#awaySince = now();
-    if (messages.length === RECEIVE_MAX) this.#behindAt = now();
     if (messages.length === 0) return messages;
     // No other process could take over a message, so its acknowledgement need not wait for the program.
     await nodes.call("queue/ack-batch", { queue, receipts: messages.map(({ receipt }) => receipt) }, options).catch((error) => {

@@ -6,6 +6,16 @@ import { describe, test } from "node:test";
 import { fixture, PATIENCE_MS, recorder, standIn, until } from "./setup.mjs";
 
 const LOST = { code: "OutcomeUnknown", outcome: "unknown", detail: "no answer from the leader" };
+const NOT_DONE = { code: "NoLeader", outcome: "not_done", detail: "no leader" };
+
+/** A proxy that loses the answer to each request which has made a subscription. */
+function losingMade(trine) {
+  return recorder(async ({ route, body }) => {
+    if (route !== "topic/subscribe") return undefined;
+    const answer = await trine.request(route, body).catch(() => undefined);
+    return answer?.made === false ? answer : LOST;
+  });
+}
 
 describe("a topic", { concurrency: true, timeout: 3 * PATIENCE_MS }, () => {
   test("gives a queue a matching task once, although an answer is lost", async (t) => {
@@ -55,11 +65,7 @@ describe("a topic", { concurrency: true, timeout: 3 * PATIENCE_MS }, () => {
     const { trine, queue } = fixture(t);
     const topic = trine.topic(queue);
     await topic.declare();
-    const losing = await recorder(async ({ route, body }) => {
-      if (route !== "topic/subscribe") return undefined;
-      const answer = await trine.request(route, body).catch(() => undefined);
-      return answer?.made === false ? answer : LOST;
-    });
+    const losing = await losingMade(trine);
     const listener = await fixture(t, { urls: losing.url }).trine.topic(queue).listen();
     t.after(() => listener.close());
     await trine.request("queue/declare", { queue: listener.queue, policy: { messages_max: 2 } });
@@ -75,7 +81,21 @@ describe("a topic", { concurrency: true, timeout: 3 * PATIENCE_MS }, () => {
     assert.deepEqual([...heard], ["gap", "new"]);
   });
 
-  test("gives a listener that waits for messages no gap for a lost answer", async (t) => {
+  test("gives a listener that is not behind a gap, although the answer that tells of it is lost", async (t) => {
+    const { trine, queue } = fixture(t);
+    const topic = trine.topic(queue);
+    await topic.declare();
+    const losing = await losingMade(trine);
+    const listener = await fixture(t, { urls: losing.url }).trine.topic(queue).listen();
+    t.after(() => listener.close());
+    await topic.unsubscribe(listener.queue);
+    await topic.publish("missed");
+    await listener.renew();
+    await topic.publish("new");
+    assert.equal((await listener[Symbol.asyncIterator]().next()).value.gap, true);
+  });
+
+  test("gives a listener no gap for a renewal that was certainly not executed", async (t) => {
     const faults = [];
     const proxy = await recorder(({ route }) => route === "topic/subscribe" && faults.pop());
     const { trine, queue } = fixture(t, { urls: proxy.url });
@@ -85,10 +105,7 @@ describe("a topic", { concurrency: true, timeout: 3 * PATIENCE_MS }, () => {
     t.after(() => listener.close());
     const messages = listener[Symbol.asyncIterator]();
     const heard = Promise.all([messages.next(), messages.next()]);
-    // On a busy machine the start may have been slow, which counts until a renewal two seconds later.
-    await until(() => proxy.to("queue/receive").length > 1);
-    await listener.renew();
-    faults.push(LOST);
+    faults.push(NOT_DONE);
     await listener.renew();
     await topic.publish(1);
     await until(() => proxy.to("queue/ack-batch").length);
