@@ -12,6 +12,7 @@ import { closeDialog } from "./parts/dialog.js";
 import { empty, heading } from "./parts/basics.js";
 import { shell } from "./parts/shell.js";
 import { cacheView } from "./views/cache.js";
+import { jobsView } from "./views/jobs.js";
 import { locksView, lockView } from "./views/locks.js";
 import { messageView } from "./views/message.js";
 import { nodeView } from "./views/nodes.js";
@@ -20,7 +21,9 @@ import { queueView } from "./views/queue.js";
 import { queuesView } from "./views/queues.js";
 import { schedulesView, scheduleView } from "./views/schedules.js";
 import { signInView } from "./views/sign-in.js";
+import { taskView } from "./views/task.js";
 import { topicsView, topicView } from "./views/topics.js";
+import { workersView } from "./views/workers.js";
 
 const app = /** @type {HTMLElement} */ (document.getElementById("app"));
 
@@ -36,6 +39,10 @@ function view([section, name, part]) {
     case "queues":
       if (!part) return name ? queueView(name) : queuesView();
       return /^[1-9]\d*$/.test(part) ? messageView(name, Number(part)) : noPage();
+    case "jobs":
+      return name && part ? taskView(name, part) : jobsView();
+    case "workers":
+      return workersView();
     case "topics":
       return name ? topicView(name) : topicsView();
     case "schedules":

@@ -85,8 +85,24 @@ type Queue = QueueLine & {
 type Ranking = Page<QueueLine> & { total: number; sums: Counts };
 type Cause = { queue: string; name: string; sentence: string };
 type QueueTraffic = { since_ms: number; now_ms: number; every_ms: number; samples: (Traffic & { at_ms: number })[] };
-type FinishedJob = Sent & { task?: string; outcome: string; attempts: number; duration_ms?: number; age_ms: number; ended_ms: number };
-type TaskFigures = { task?: string; done: number; failed: number; dead: number; mean_ms?: number; longest_ms?: number };
+type FinishedJob = Sent & {
+  task?: string;
+  outcome: string;
+  task_outcome?: string;
+  attempts: number;
+  duration_ms?: number;
+  age_ms: number;
+  ended_ms: number;
+};
+type TaskFigures = {
+  task?: string;
+  done: number;
+  failed: number;
+  dead: number;
+  acknowledged?: number;
+  mean_ms?: number;
+  longest_ms?: number;
+};
 type Attempt = { end: string; reason?: string; consumer?: string; ended_ms: number };
 /** What has happened to a message so far. */
 type Course = {
@@ -123,7 +139,7 @@ type Step = {
   age_ms: number;
   value?: Data;
   left_ms?: number;
-  job?: { queue: string; id: number };
+  job?: JobLink;
   reason?: string;
 };
 type Job = {
@@ -136,12 +152,66 @@ type Job = {
   traceback?: string;
   steps?: Step[];
   join?: { members: number; done: number; dead: number };
-  moved_to?: { queue: string; id: number };
+  moved_to?: JobLink;
   /** The console adds this from a search. */
   content?: Found;
 };
 type Changed = { messages: number; next?: string };
 type Sent = { id: number; partition?: number };
+
+type JobLink = { queue: string; id: number };
+type JobFilter = Partial<Record<"queue" | "unique" | "task" | "state" | "text" | "schedule", string>> & {
+  ids?: number[];
+  since_ms?: number;
+  until_ms?: number;
+};
+type JobSummary = JobLink & {
+  task?: string;
+  state: string;
+  arguments?: string;
+  error?: string;
+  unique?: string;
+  key?: string;
+  tenant?: string;
+  task_id?: string;
+  schedule?: string;
+  trace_id?: string;
+  sent_ms?: number;
+  ended_ms?: number;
+  attempt_count: number;
+  parent?: JobLink;
+  parent_task_id?: string;
+  moved_to?: JobLink;
+  given_up?: boolean;
+  recorded: boolean;
+  withheld: string[];
+};
+type Period = { began_ms?: number; ended_ms?: number };
+type AttemptRecord = Period & { worker?: string; outcome: string; error?: string; traceback?: string };
+type StepRecord = Period & { name: string; kind: string; state: string; value?: string; failures?: number; job?: JobLink };
+type JobRecord = JobSummary & {
+  summary: string;
+  result?: string;
+  attempts: AttemptRecord[];
+  steps: StepRecord[];
+  children: JobLink[];
+  earlier: JobLink[];
+};
+type JobShown = { job?: JobRecord; complete_since_ms: number };
+/** A page of jobs. lib/jobs.js adds the time of its requests so far, and whether it `goesOn` with another. */
+type JobListing = { jobs: JobSummary[]; next?: string; complete_since_ms: number; tookMs: number; goesOn: boolean };
+type TaskSample = { at_ms: number; done: number; failed: number; duration_ms?: number; wait_ms?: number };
+type WorkerProcess = {
+  instance: string;
+  name: string;
+  version: string;
+  identity?: string;
+  queues: string[];
+  concurrency?: number;
+  uptime_ms: number;
+  silent_ms: number;
+  running: (JobLink & { task?: string; for_ms: number })[];
+};
 
 type Loss = { queue: string; kind: string; expected: boolean; sentence: string };
 type TopicLine = { topic: string; subscriptions_total: number; blocked: number; backlog: number; backlog_max: number };
@@ -243,6 +313,11 @@ type Answers = {
   "queue/losses": { losses: Loss[] };
   "queue/start-move": unknown;
   "queue/cancel-move": { moved: number };
+  "job/search": JobListing;
+  "job/show": JobShown;
+  "job/tasks": { since_ms: number; now_ms: number; every_ms: number; tasks: { task: string; samples: TaskSample[] }[] };
+  "job/retention": { keep_ms: number; messages: boolean; values: boolean };
+  "job/workers": { workers: WorkerProcess[]; more: boolean };
   "topic/list": Page<TopicLine>;
   "topic/show": Topic;
   "topic/declare": unknown;

@@ -30,6 +30,7 @@ const SAMPLES_MAX = 30;
  * @typedef {object} Options
  * @property {string} [slot] Requests with the same slot replace each other, and the old answer shows until the new one comes.
  * @property {number | ((data: T) => number)} [everyMs]
+ * @property {number} [retryMs] The shortest pause after an error.
  * @property {(now: T, before: T, seconds: number) => Figures} [sample] Makes a sample of two answers in a row.
  * @property {(before: T | undefined, isAfterAction: boolean) => Promise<T>} [load] Takes the place of the route's request.
  * @property {boolean} [isHeld] Stops the polling, so that the answer changes only at `refresh`.
@@ -88,7 +89,7 @@ async function ask(source, isAfterAction = false) {
   }
   if (result.error) keepError(state, result.error);
   else keepAnswer(source, result.data);
-  const pauseMsMin = result.error ? EVERY_MS : sizeOf(result.data) / CHARACTERS_PER_MS;
+  const pauseMsMin = result.error ? (source.options.retryMs ?? EVERY_MS) : sizeOf(result.data) / CHARACTERS_PER_MS;
   source.dueMs = Date.now() + Math.max(intervalMs(source), pauseMsMin);
   redraw();
 }

@@ -178,16 +178,18 @@ function inDrawingOrder(lines, points) {
 function curve([name, , tone], points, { x, y, gapMs }) {
   const known = points.filter(({ figures }) => figures[name] !== undefined);
   let stroke = "";
+  let dots = "";
   let area = "";
   for (const stretch of runs(known, (before, point) => point.atMs - before.atMs < gapMs)) {
     const coordinates = stretch.map(({ atMs, figures }) => `${x(atMs).toFixed(2)},${y(figures[name] ?? 0).toFixed(2)}`);
     // The empty segment `h0` makes a lone point show as a dot.
     const path = `M${coordinates.join("L")}h0`;
-    stroke += path;
+    if (stretch.length > 1) stroke += path;
+    else dots += path;
     // The area goes on down to the axis, and back along it.
     area += `${path}V100H${x(stretch[0].atMs).toFixed(2)}z`;
   }
-  return h("g", { class: tone }, h("path.area", { d: area }), h("path.line", { d: stroke }));
+  return h("g", { class: tone }, h("path.area", { d: area }), h("path.line", { d: stroke }), dots && h("path.line.lone", { d: dots }));
 }
 
 /** @param {ChartLine[]} lines @param {Sample | undefined} sample @param {(value: number) => string} format */

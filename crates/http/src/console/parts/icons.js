@@ -6,6 +6,8 @@ const CIRCLE = "M12 3a9 9 0 1 0 0 18 9 9 0 0 0 0-18";
 const PATHS = {
   overview: "M3 12h4l2.5-7 5 14 2.5-7h4",
   queues: "M4 5h16v4H4zM4 14h16M4 19h16",
+  jobs: "M4 7l1.8 1.8L9 5.5M4 16l1.8 1.8L9 14.5M13 7.5h7M13 16.5h7",
+  workers: "M4 5h16v6H4zM4 13h16v6H4zM7.5 8v.1M7.5 16v.1",
   topics: "M3 12h18M7 12c5 0 3-7 8-7h6M7 12c5 0 3 7 8 7h6",
   schedules: `${CIRCLE}M12 7.5V12l3 2`,
   locks: "M6 11h12a1 1 0 0 1 1 1v7a1 1 0 0 1-1 1H6a1 1 0 0 1-1-1v-7a1 1 0 0 1 1-1M8 11V8a4 4 0 0 1 8 0v3",

@@ -14,6 +14,8 @@ const THEME = "trine-theme";
 const SECTIONS = [
   ["", "Overview", "overview"],
   ["queues", "Queues", "queues"],
+  ["jobs", "Jobs", "jobs"],
+  ["workers", "Workers", "workers"],
   ["topics", "Topics", "topics"],
   ["schedules", "Schedules", "schedules"],
   ["locks", "Locks", "locks"],

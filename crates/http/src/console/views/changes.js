@@ -6,10 +6,12 @@
 
 import { h } from "../lib/dom.js";
 import { count, counted, sentence } from "../lib/format.js";
-import { STATE_NAMES, STATES } from "../lib/queues.js";
+import { isGivenUp } from "../lib/jobs.js";
+import { partitionName, STATE_NAMES, STATES } from "../lib/queues.js";
 import { changeAll, countAll, countHalfDone, selectionsOf } from "../lib/search.js";
 import { notice } from "../parts/basics.js";
 import { ask, askAfter, field } from "../parts/dialog.js";
+import { givenUpWarning } from "../parts/jobs.js";
 
 const ONLY_THESE = "A message that comes or changes its state from now on stays.";
 const BURIED = "They become dead, so they make no further attempt until you retry them.";
@@ -58,7 +60,7 @@ async function remove(queue, named, selections) {
 async function retry(named, selections, rate) {
   const retried = await changeAll("queue/retry", selections, Number(rate) || undefined);
   const pace = rate ? `, ${rate} a second` : "";
-  return `Retrying ${counted(retried, "message")}${pace}.${spared(named, retried, "had changed meanwhile or cannot be retried")}`;
+  return `Retrying ${counted(retried, "message")}${pace}.${spared(named, retried, "had changed, had been given up by a caller, or cannot be retried")}`;
 }
 
 /** @param {number} named @param {Selected[]} selections */
@@ -135,7 +137,10 @@ export function retryGroup(queue, state, cause) {
       ask(
         {
           title: `Retry ${messagesIn(messages, state)} of ${queue}?`,
-          text: state === "dead" ? "They become ready with fresh attempts." : "They become ready without the rest of their back-off.",
+          text:
+            state === "dead"
+              ? "They become ready with fresh attempts. A job that its caller has given up stays dead."
+              : "They become ready without the rest of their back-off.",
           fields: [ofCause(cause), rateField("All at once")],
           verb: "Retry",
         },
@@ -157,8 +162,10 @@ export function buryGroup(queue, cause) {
 }
 
 /** @param {Found[]} rows */
-const ids = (rows) =>
-  h("code.quoted", rows.map(({ id, partition }) => (partition === undefined ? id : `${id} in #${partition}`)).join(", "));
+const idList = (rows) => rows.map(({ id, partition }) => (partition === undefined ? id : `${id} in #${partition}`)).join(", ");
+
+/** @param {Found[]} rows */
+const ids = (rows) => h("code.quoted", idList(rows));
 
 /** @param {string} queue @param {Found[]} rows @param {() => void} done */
 export function deleteChosen(queue, rows, done) {
@@ -175,16 +182,33 @@ export function deleteChosen(queue, rows, done) {
   );
 }
 
+/**
+ * A retry that names ids also runs the jobs that were given up, which any other spares.
+ * @param {string} queue
+ * @param {Found[]} rows
+ * @param {() => boolean} isWanted
+ */
+async function givenUpAmong(queue, rows, isWanted) {
+  const givenUp = [];
+  for (const row of rows.filter(({ state }) => state === "dead")) {
+    const answer = isWanted() && (await isGivenUp({ queue: partitionName(queue, row.partition), id: row.id }));
+    if (answer === undefined) return givenUpWarning("The console cannot tell whether a caller has given any of them up.");
+    if (answer) givenUp.push(row);
+  }
+  return givenUp.length > 0 && givenUpWarning(`Given up by a caller: ${idList(givenUp)}.`);
+}
+
 /** @param {string} queue @param {Found[]} rows @param {() => void} done */
 export function retryChosen(queue, rows, done) {
-  ask(
-    {
-      title: `Retry ${counted(rows.length, "message")} of ${queue}?`,
-      text: "Those with these ids become ready.",
-      fields: ids(rows),
-      verb: "Retry",
+  const title = `Retry ${counted(rows.length, "message")} of ${queue}?`;
+  const text = "Those with these ids become ready.";
+  askAfter(
+    title,
+    (isWanted) => givenUpAmong(queue, rows, isWanted),
+    (warning) => {
+      const question = { title, text, fields: [ids(rows), warning], verb: warning ? "Retry anyway" : "Retry", destroys: !!warning };
+      ask(question, () => retry(rows.length, selectionsOf(queue, rows)).finally(done));
     },
-    () => retry(rows.length, selectionsOf(queue, rows)).finally(done),
   );
 }
 

@@ -2,17 +2,22 @@
 
 import { h } from "../lib/dom.js";
 import { clock, count, duration, visible } from "../lib/format.js";
+import { jobName, retention } from "../lib/jobs.js";
 import { live } from "../lib/live.js";
 import { partitionName } from "../lib/queues.js";
 import { href } from "../lib/route.js";
 import { may } from "../lib/session.js";
-import { badge, card, empty, figure, forbidden, loaded, moment } from "../parts/basics.js";
+import { card, empty, figure, forbidden, loaded, moment } from "../parts/basics.js";
+import { outcome } from "../parts/jobs.js";
 import { table } from "../parts/table.js";
 
 export const finishedJobs = (/** @type {string} */ queue) => live("queue/finished", { queue }, { everyMs: 3_000 });
 
-/** @param {string} word How a job has ended. */
-export const outcome = (word) => badge(word, { done: "good", dead: "dead" }[word]);
+/**
+ * Celery acknowledges a task whether or not it succeeds, so its worker's report goes first.
+ * @param {FinishedJob} job
+ */
+export const endOf = (job) => job.task_outcome ?? job.outcome;
 
 const time = (/** @type {number | undefined} */ ms) => (ms === undefined ? h("span.zero", "–") : duration(ms));
 
@@ -20,11 +25,12 @@ const time = (/** @type {number | undefined} */ ms) => (ms === undefined ? h("sp
 export function finished(queue) {
   if (!may("queue:take", queue)) return card("Last jobs", null, forbidden(`queue:take ${queue}`, "these jobs"));
   const state = finishedJobs(queue);
+  const hasHistory = !!retention(queue).data;
   return [
-    !!state.data?.tasks.length && card("Tasks", `since ${clock(state.data.since_ms)}`, taskTable(queue, state.data.tasks)),
+    !!state.data?.tasks.length && card("Tasks", `since ${clock(state.data.since_ms)}`, taskTable(queue, state.data.tasks, hasHistory)),
     card(
       "Last jobs",
-      "newest first",
+      ["newest first", hasHistory && h("a", { href: href(["jobs"], { queue, state: "finished" }) }, "Search the history")],
       loaded(
         state,
         (data) =>
@@ -37,12 +43,14 @@ export function finished(queue) {
   ];
 }
 
-/** @param {string} queue @param {TaskFigures[]} rows */
-function taskTable(queue, rows) {
+/** @param {string} queue @param {TaskFigures[]} rows @param {boolean} hasCharts */
+function taskTable(queue, rows, hasCharts) {
+  const address = (/** @type {string} */ task) =>
+    hasCharts ? href(["jobs", queue, task]) : href(["queues", queue], { by: "task", find: task });
+  /** @type {import("../parts/table.js").Column<TaskFigures>} */
+  const unreported = { title: "Acknowledged", class: "number", cell: (row) => figure(row.acknowledged ?? 0) };
   const name = (/** @type {TaskFigures} */ { task }) =>
-    task
-      ? h("a.row", { href: href(["queues", queue], { by: "task", find: task }), title: task }, visible(task))
-      : h("span.muted", "Other messages");
+    task ? h("a.row", { href: address(task), title: task }, visible(task)) : h("span.muted", "Other messages");
   return table(
     "Tasks",
     [
@@ -50,6 +58,7 @@ function taskTable(queue, rows) {
       { title: "Done", class: "number", cell: (row) => figure(row.done) },
       { title: "Failed", class: "number", cell: (row) => figure(row.failed, "retrying") },
       { title: "Dead", class: "number", cell: (row) => figure(row.dead, "dead") },
+      ...(rows.some((row) => row.acknowledged) ? [unreported] : []),
       { title: "Mean", class: "number", cell: (row) => time(row.mean_ms) },
       { title: "Longest", class: "number wide", cell: (row) => time(row.longest_ms) },
     ],
@@ -60,14 +69,14 @@ function taskTable(queue, rows) {
 
 /** @param {string} queue @param {FinishedJob[]} rows */
 function jobTable(queue, rows) {
-  const link = (/** @type {FinishedJob} */ { id, partition }) =>
-    h("a.row", { href: href(["queues", partitionName(queue, partition), id]), "aria-label": `Message ${id}` }, id);
+  const link = (/** @type {FinishedJob} */ { id, partition, task }) =>
+    h("a.row", { href: href(["queues", partitionName(queue, partition), id]), "aria-label": jobName({ id, task }) }, id);
   return table(
     "Last jobs",
     [
       { title: "Id", cell: link },
       { title: "Task", class: "main fills", cell: ({ task }) => (task ? visible(task) : h("span.zero", "–")) },
-      { title: "Outcome", cell: (job) => outcome(job.outcome) },
+      { title: "Outcome", cell: (job) => outcome(endOf(job)) },
       { title: "Attempts", class: "number wide", cell: (job) => count(job.attempts) },
       { title: "Ran for", class: "number wide", cell: (job) => time(job.duration_ms) },
       { title: "Ended", class: "number", cell: (job) => moment(job.ended_ms) },

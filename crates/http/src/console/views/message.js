@@ -1,21 +1,26 @@
-// One message: its state and why, its body, its steps, its attempts and its traceback.
+// One job or message: its state and why, its body, its steps, its attempts and its traceback.
 //
 // `queue/state` tells most of that, and a search adds the `content`. If the job has left its queue, the list of the last finished jobs may
-// still say how it has `ended`.
+// still say how it has `ended`. The history adds its `record`, but the page has to work without one: plain messages usually have none, and
+// neither has any job below feature level 6.
 
-import { call } from "../lib/api.js";
+import { call, needsUpgrade } from "../lib/api.js";
 import { h } from "../lib/dom.js";
-import { age, count, duration, sentence, visible } from "../lib/format.js";
+import { age, count, duration, instant, sentence, visible } from "../lib/format.js";
+import { jobHref, jobName, jobRecord } from "../lib/jobs.js";
 import { live, msSinceAnswer } from "../lib/live.js";
-import { REASONS, STATES } from "../lib/queues.js";
+import { REASONS, STATES, wholeName } from "../lib/queues.js";
 import { href } from "../lib/route.js";
 import { find } from "../lib/search.js";
 import { may } from "../lib/session.js";
 import { badge, card, facts, forbidden, heading, loaded, moment, notice, sinceWhen } from "../parts/basics.js";
 import { block, show } from "../parts/data.js";
-import { finishedJobs, outcome } from "./finished.js";
+import { completeness, givenUpWarning, outcome } from "../parts/jobs.js";
+import { endOf, finishedJobs } from "./finished.js";
 import { jobButtons, signalButton } from "./queue-actions.js";
+import { celeryLink, relativesCard, withheldRemark } from "./record.js";
 import { dueIn, openWaits, steps } from "./steps.js";
+import { timelineCard } from "./timeline.js";
 
 /**
  * The state of the message of a job that is in its queue.
@@ -53,31 +58,50 @@ export function messageView(queue, id) {
   const isRetrying = jobState === "delayed" && shown.data?.content?.state === "retrying";
   // Undefined once the job has left its queue.
   const state = isRetrying ? "retrying" : STATE_OF_JOB[jobState ?? ""];
-  const ended = jobState && !state && may("queue:take", queue) ? finishedJobs(queue).data?.jobs.find((job) => job.id === id) : undefined;
+  const history = shown.data && may("queue:look", queue) ? jobRecord({ queue, id }, `${id} ${queue}`, stageOf(shown.data)) : undefined;
+  const record = history?.data?.job;
+  // Until the history answers, the page would say of a finished job that it may never have existed.
+  const awaitsHistory = !state && history && !history.data && !history.error;
+  const ended =
+    jobState && !state && !awaitsHistory && !record?.recorded && may("queue:take", queue)
+      ? finishedJobs(queue).data?.jobs.find((job) => job.id === id)
+      : undefined;
   const looping = state && may("queue:look", queue) ? live("queue/show", { queue }).data?.looping : undefined;
+  const task = shown.data?.content?.task ?? record?.task ?? ended?.task;
+  const end = record?.recorded ? record.state : ended && jobState === "gone" ? endOf(ended) : jobState;
   return [
-    heading(`Message ${id}`, {
+    heading(jobName({ id, task }), {
+      about: task && visible(task),
       trail: [
         ["Queues", "#/queues"],
         [queue, href(["queues", queue], { state })],
       ],
-      badges: jobState && (state ? badge(STATES[state], state) : outcome(jobState === "gone" && ended ? ended.outcome : jobState)),
-      actions: state && shown.data && !shown.data.moved_to && [signalButton(queue, id, shown.data), jobButtons(queue, id, state, "")],
+      badges: state ? badge(STATES[state], state) : end && !awaitsHistory && outcome(end),
+      actions: state &&
+        shown.data &&
+        !shown.data.moved_to && [signalButton(queue, id, shown.data), jobButtons(queue, { id, task }, state, "")],
     }),
     loaded(
-      shown,
+      awaitsHistory ? { ...shown, data: undefined } : shown,
       (job) => [
         looping?.id === id &&
           notice("bad", "It fails again and again. ", h("span.muted", "It has no limit of attempts."), h("p", h("code", looping.reason))),
-        stateNotice(job, ended),
+        !state && record?.recorded ? endNotice(record) : stateNotice(job, ended, history?.data),
+        state && record?.given_up && givenUpWarning("Its caller has given this job up."),
+        history?.error && historyTrouble(history.error),
         state &&
           state !== "dead" &&
           job.content?.failure &&
           lastFailure(job.content.failure, state === "retrying" ? {} : job.content.headers),
         h(
           "div.split",
-          h("div.stack", contentCards(queue, job, msSinceAnswer(shown))),
-          h("div.stack", card("Details", null, details(queue, job, ended, msSinceAnswer(shown))), job.content && headersCard(job.content)),
+          h("div.stack", contentCards(queue, job, record?.recorded ? record : undefined, msSinceAnswer(shown))),
+          h(
+            "div.stack",
+            card("Details", null, details(queue, job, ended, record, msSinceAnswer(shown)), record && withheldRemark(record)),
+            record && relativesCard(record),
+            job.content && headersCard(job.content),
+          ),
         ),
       ],
       6,
@@ -85,18 +109,29 @@ export function messageView(queue, id) {
   ];
 }
 
-/** @param {string} queue @param {Job} job @param {number} passedMs The age of that answer. */
-function contentCards(queue, job, passedMs) {
+/** @param {string} queue @param {Job} job @param {JobRecord | undefined} record @param {number} passedMs The age of the answer `job`. */
+function contentCards(queue, job, record, passedMs) {
+  // The history cuts long texts, so what the queue still has goes first.
+  const result = job.result ?? (record?.result && { text: record.result });
+  const isInTimeline = record?.attempts.some(({ traceback }) => traceback?.trim() === job.traceback?.trim());
   return [
-    job.traceback && card("Traceback", null, block(job.traceback)),
-    job.content
-      ? dataCard("Body", job.content.body)
-      : !may("queue:take", queue) && card("Body", null, forbidden(`queue:take ${queue}`, "bodies")),
+    job.traceback && !isInTimeline && card("Traceback", null, block(job.traceback)),
+    record && timelineCard(record, !job.steps?.length),
+    bodyCard(queue, job, record),
     !!job.steps?.length && steps(job.steps, passedMs),
     job.progress && dataCard("Progress", job.progress),
-    job.result && dataCard("Result", job.result),
-    !!job.message?.history.length && attempts(job.message),
+    result && dataCard("Result", result),
+    !record?.attempts.length && !!job.message?.history.length && attempts(job.message),
   ];
+}
+
+/** @param {string} queue @param {Job} job @param {JobRecord | undefined} record */
+function bodyCard(queue, { content }, record) {
+  if (!may("queue:take", queue)) return card("Body", null, forbidden(`queue:take ${queue}`, "bodies"));
+  if (content) return dataCard("Body", content.body);
+  if (!record) return null;
+  const title = record.task ? "Arguments" : "Body";
+  return record.arguments ? dataCard(title, { text: record.arguments }) : card(title, null, h("p.remark", "The history has none."));
 }
 
 /** @param {string} title @param {Data} content */
@@ -112,18 +147,32 @@ export function headersCard(content) {
   );
 }
 
-/** @param {Job} job @param {FinishedJob | undefined} ended */
-function stateNotice({ state, summary, message, moved_to }, ended) {
+/** @param {JobLink | undefined} target */
+const movedTo = (target) => target && h("p", "It has moved to ", h("a", { href: jobHref(target) }, visible(target.queue)), ".");
+
+/** @param {JobRecord} record */
+function endNotice({ state, summary, error, moved_to }) {
+  if (state === "done") return notice("good", sentence(summary));
+  const tone = state === "failed" || state === "dead" ? "bad" : "info";
+  return notice(tone, sentence(summary), error && !summary.includes(error) && h("p", h("code", error)), movedTo(moved_to));
+}
+
+/** @param {import("../lib/api.js").ApiError} error */
+const historyTrouble = (error) =>
+  !needsUpgrade(error) && error.code !== "NoAnswer" && notice("warning", "Its history cannot be read now. ", sentence(error.message));
+
+/** @param {Job} job @param {FinishedJob | undefined} ended @param {JobShown | undefined} history */
+function stateNotice({ state, summary, message, moved_to }, ended, history) {
   const dead = message?.dead;
-  const moved =
-    moved_to && h("p", "It has moved to ", h("a", { href: href(["queues", moved_to.queue, moved_to.id]) }, visible(moved_to.queue)), ".");
+  const moved = movedTo(moved_to);
   if (dead) {
     const limit = dead.reason === "max_deliveries" && h("span.muted", " A message's own limit goes before that of its queue.");
     return notice("bad", `${REASONS[dead.reason] ?? dead.reason}.`, limit, dead.note && h("p", h("code", dead.note)), moved);
   }
   if (state !== "gone") return notice(state === "done" ? "good" : "info", sentence(summary), moved);
   const fate = ended ? "Its details are from the list of the last jobs." : "It was acknowledged or removed, or it never existed.";
-  return notice(ended?.outcome === "done" ? "good" : "info", "The message is not in its queue. ", moved || fate);
+  const extent = history && !ended && h("p.muted", "It has no record. ", completeness(history.complete_since_ms));
+  return notice(ended && endOf(ended) === "done" ? "good" : "info", "The message is not in its queue. ", moved || [fate, extent]);
 }
 
 /** @param {Failure} failure @param {Record<string, string>} headers Those of a dead letter name the message that has died. */
@@ -137,25 +186,39 @@ function lastFailure({ reason, at_ms }, headers) {
   return notice("warning", title, h("span.muted", "That queue keeps its ", link, "."), h("p", h("code", reason)));
 }
 
-/** @param {string} queue @param {Job} job @param {FinishedJob | undefined} ended @param {number} passedMs */
-function details(queue, { state, message, content, unique, join }, ended, passedMs) {
+/**
+ * @param {string} queue
+ * @param {Job} job
+ * @param {FinishedJob | undefined} ended
+ * @param {JobRecord | undefined} record
+ * @param {number} passedMs
+ */
+function details(queue, { state, message, content, unique, join }, ended, record, passedMs) {
+  const task = content?.task ?? record?.task ?? ended?.task;
+  const { sent_ms, ended_ms, schedule } = record ?? {};
+  const endedMs = message ? undefined : (ended_ms ?? ended?.ended_ms);
+  const stayMs = sent_ms && endedMs ? endedMs - sent_ms : ended?.age_ms;
   const wait = state === "delayed" ? content?.wait : undefined;
   return facts([
     ["Queue", h("a", { href: href(["queues", queue]) }, queue)],
-    ["Task", content?.task ?? ended?.task],
+    ["Task", task && record ? h("a", { href: href(["jobs", wholeName(queue), task]) }, visible(task)) : task],
+    ["Schedule", schedule && h("a", { href: href(["schedules", queue, schedule]) }, visible(schedule))],
+    ["Sent", sent_ms && instant(sent_ms)],
     // The age of a job starts over whenever it wakes.
     wait ? ["Waiting", sinceWhen(wait.since_ms)] : ["Age", message && age(message.age_ms + passedMs)],
     ["Died", message?.dead && moment(message.dead.since_ms)],
-    ["Ended", ended && moment(ended.ended_ms)],
-    ["Time in the queue", ended && duration(ended.age_ms)],
+    ["Ended", endedMs && moment(endedMs)],
+    ["Time in the queue", stayMs !== undefined && duration(stayMs)],
     ["Last attempt ran for", ended?.duration_ms !== undefined && duration(ended.duration_ms)],
     [state === "running" ? "Times out in" : "Due in", message && dueIn({ ...message, wait }, passedMs)],
-    ["Attempts", message?.deliveries ?? ended?.attempts],
+    ["Attempts", record?.recorded ? record.attempt_count : (message?.deliveries ?? ended?.attempts)],
     ["Consumer", message?.consumer],
     ["Priority", content?.priority],
-    ["Key", content?.key],
-    ["Tenant", content?.tenant],
-    ["Unique key", unique],
+    ["Key", content?.key ?? record?.key],
+    ["Tenant", content?.tenant ?? record?.tenant],
+    ["Unique key", unique ?? record?.unique],
+    ["Celery id", celeryLink(record?.task_id)],
+    ["Trace id", record?.trace_id && h("code", record.trace_id)],
     ["Members", join && `${count(join.done)} of ${count(join.members)} done, ${count(join.dead)} dead`],
   ]);
 }
@@ -174,7 +237,7 @@ function attempts({ history }) {
             "li",
             h(
               "div",
-              h("strong", end === "timed_out" ? "Timed out" : "Returned"),
+              h("strong", end === "timed_out" ? "Timed out" : "Failed"),
               consumer && h("span.muted", ` · ${consumer}`),
               moment(ended_ms),
             ),

@@ -4,6 +4,7 @@
 
 import { h } from "../lib/dom.js";
 import { age, count, counted, visible } from "../lib/format.js";
+import { jobName, retention } from "../lib/jobs.js";
 import { redraw, msSinceAnswer } from "../lib/live.js";
 import { canRetry, partitionName, STATES } from "../lib/queues.js";
 import { here, href, replace, withQuery } from "../lib/route.js";
@@ -107,7 +108,9 @@ function scopeLink(state, narrower) {
 /** @param {string} queue @param {State | undefined} state @param {Queue | undefined} shown @param {boolean} isSearch */
 function noMessages(queue, state, shown, isSearch) {
   if (isSearch || !state) {
-    const link = h("a", { href: href(["queues", queue], { state: "finished" }) }, "finished");
+    const { by, find } = here().query;
+    const address = retention(queue).data ? href(["jobs"], { queue, by, find }) : href(["queues", queue], { state: "finished" });
+    const link = h("a", { href: address }, "finished");
     return empty("search", "No message matches", ["The job may have ", link, "."]);
   }
   const target = state === "dead" && shown?.profile?.dead_to;
@@ -159,7 +162,11 @@ function checkboxes(all) {
     };
     return h("label", h("input", { type: "checkbox", "aria-label": label, checked, onchange }));
   }
-  return { title: checkbox("Choose all on this page", all), class: "choice", cell: (row) => checkbox(`Choose message ${row.id}`, [row]) };
+  return {
+    title: checkbox("Choose all on this page", all),
+    class: "choice",
+    cell: (row) => checkbox(`Choose ${jobName(row).toLowerCase()}`, [row]),
+  };
 }
 
 /**
@@ -176,7 +183,7 @@ function columns(queue, state, passedMs) {
       cell: (message) =>
         h(
           "a.row",
-          { href: href(["queues", queueOf(message), message.id]), "aria-label": `Message ${message.id}` },
+          { href: href(["queues", queueOf(message), message.id]), "aria-label": jobName(message) },
           partitionName(String(message.id), message.partition),
         ),
     },
@@ -192,7 +199,7 @@ function columns(queue, state, passedMs) {
     },
     { title: "Attempts", class: "number wide", cell: (message) => count(message.deliveries) },
     { ...stateColumn(state, passedMs), class: "number" },
-    { title: "Actions", class: "buttons wide", cell: (message) => jobButtons(queueOf(message), message.id, message.state, "small bare") },
+    { title: "Actions", class: "buttons wide", cell: (message) => jobButtons(queueOf(message), message, message.state, "small bare") },
   ];
 }
 

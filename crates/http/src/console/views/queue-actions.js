@@ -2,12 +2,14 @@
 
 import { call } from "../lib/api.js";
 import { h } from "../lib/dom.js";
+import { isGivenUp, jobName } from "../lib/jobs.js";
 import { live } from "../lib/live.js";
 import { partitionName } from "../lib/queues.js";
 import { may } from "../lib/session.js";
 import { button } from "../parts/basics.js";
 import { parsed } from "../parts/data.js";
 import { act, ask, askAfter, field } from "../parts/dialog.js";
+import { givenUpWarning } from "../parts/jobs.js";
 import { halfDoneWarning } from "./changes.js";
 import { openWaits } from "./steps.js";
 
@@ -61,7 +63,7 @@ export function signalButton(queue, id, job) {
   const awaited = openWaits(job).filter(({ kind }) => kind === "wait");
   const nameProps = { name: "name", required: true, list: "signals", spellcheck: "false", autocapitalize: "off" };
   const question = {
-    title: `Send a signal to message ${id}`,
+    title: `Send a signal to job ${id}`,
     text: "The job gets the value at its wait with this name, now or later. Only the first signal of a name counts.",
     fields: [
       field("Name", h("input", { ...nameProps, value: awaited.at(-1)?.name })),
@@ -79,7 +81,7 @@ export function signalButton(queue, id, job) {
     if (parsed(text) === undefined) throw new Error('the value is not JSON: put a text in double quotes, as in "Ann"');
     const { duplicate, late } = await call("queue/signal", { queue, job: { id }, name, value: { text } });
     if (duplicate || late) throw new Error(`the signal has no effect: ${late ? "its wait has timed out" : "the job has one of this name"}`);
-    return `Sent the signal '${name}' to message ${id}.`;
+    return `Sent the signal '${name}' to job ${id}.`;
   };
   return button("Send signal", "send", () => ask(question, send));
 }
@@ -91,14 +93,27 @@ export function signalButton(queue, id, job) {
 const named = ([first, ...others]) => `'${first.name}'${others.length > 0 ? ` and ${others.length} more` : ""}`;
 
 /**
- * Asks first if the job waits in its steps, because running it now ends its sleeps for good, and none of its other waits.
+ * Asks first if the job waits in its steps, because running it now ends its sleeps for good, and none of its other waits. Also asks if its
+ * caller has given it up.
  * @param {string} queue
- * @param {number} id
+ * @param {{ id: number, task?: string }} job
  * @param {State} state
  */
-async function runNow(queue, id, state) {
+async function runNow(queue, job, state) {
+  const { id } = job;
   const request = { queue, job: { id } };
-  const run = (/** @type {string} */ outcome) => call("queue/run", request).then(() => `Message ${id} ${outcome}.`);
+  const run = (/** @type {string} */ outcome) => call("queue/run", request).then(() => `${jobName(job)} ${outcome}.`);
+  // The page may be seconds old, and a job that it shows as retrying may have died and been given up since.
+  const givenUp = await isGivenUp({ queue, id });
+  if (givenUp !== false) {
+    const fields = givenUpWarning(
+      givenUp ? "Its caller has given this job up." : "The console cannot tell whether a caller has given this job up.",
+    );
+    ask({ title: `Retry job ${id} of ${queue}?`, text: "It becomes ready.", fields, verb: "Retry anyway", destroys: true }, () =>
+      run("is ready"),
+    );
+    return "";
+  }
   const waits = state === "scheduled" ? openWaits(await call("queue/state", request)) : [];
   if (waits.length === 0) return run("is ready");
   const sleeps = waits.filter(({ kind }) => kind === "sleep");
@@ -108,41 +123,48 @@ async function runNow(queue, id, state) {
     endsSleep ? `This ends its sleep ${named(sleeps)} early, so the steps after it run now.` : "The job will run and then wait again.",
     others.length > 0 && ` This does not end its wait in ${named(others)}, which needs a signal or the end of a called job.`,
   ];
-  const question = { title: `Run message ${id} now?`, text, verb: endsSleep ? "End the sleep" : "Run it anyway", destroys: endsSleep };
+  const question = { title: `Run job ${id} now?`, text, verb: endsSleep ? "End the sleep" : "Run it anyway", destroys: endsSleep };
   ask(question, () => run(endsSleep ? "no longer sleeps" : "will run and then wait again"));
   return "";
 }
 
-/** @param {string} queue @param {number} id @param {State} state @param {string} kind As for `button`; empty in a heading. */
-export function jobButtons(queue, id, state, kind) {
+/**
+ * @param {string} queue
+ * @param {{ id: number, task?: string }} job
+ * @param {State} state
+ * @param {string} kind As for `button`; empty in a heading.
+ */
+export function jobButtons(queue, job, state, kind) {
   if (!may("queue:manage", queue)) return null;
+  const { id } = job;
+  const noun = job.task ? "job" : "message";
   const isDead = state === "dead";
   const runVerb = isDead ? "Retry" : "Run now";
   const removeVerb = isDead ? "Delete" : "Cancel";
-  const ready = () => act(() => runNow(queue, id, state));
-  const title = `${removeVerb} message ${id} of ${queue}?`;
+  const ready = () => act(() => runNow(queue, job, state));
+  const title = `${removeVerb} ${noun} ${id} of ${queue}?`;
   const cancel = () => askAfter(title, () => call("queue/state", { queue, job: { id } }), askToCancel);
   const askToCancel = (/** @type {Job} */ { steps }) =>
     ask(
       {
         title,
         fields: halfDoneWarning(steps?.length ? 1 : 0),
-        text: `This removes the message for good.${state === "in_flight" ? " Its consumer can no longer acknowledge it." : ""}`,
-        verb: `${removeVerb} the message`,
+        text: `This removes the ${noun} for good.${state === "in_flight" ? " Its consumer can no longer acknowledge it." : ""}`,
+        verb: `${removeVerb} the ${noun}`,
         destroys: true,
       },
       async () => {
         if (isDead) {
           // Somebody may have retried the job while the user read the question, and a cancel would remove it in any state.
           const current = await call("queue/state", { queue, job: { id } });
-          if (current.state !== "dead") throw new Error("the message has changed: it is no longer dead, and stays");
+          if (current.state !== "dead") throw new Error(`the ${noun} has changed: it is no longer dead, and stays`);
         }
         await call("queue/cancel", { queue, job: { id } });
-        return `Removed message ${id}.`;
+        return `Removed ${noun} ${id}.`;
       },
     );
   // In a table, each row has these buttons, so a screen reader needs the id.
-  const label = (/** @type {string} */ verb) => (kind ? `${verb}: message ${id}` : undefined);
+  const label = (/** @type {string} */ verb) => (kind ? `${verb}: ${noun} ${id}` : undefined);
   return [
     state !== "ready" && state !== "in_flight" && button(runVerb, isDead ? "retry" : "play", ready, kind || "primary", label(runVerb)),
     button(removeVerb, isDead ? "remove" : "cancel", cancel, `${kind} danger`, label(removeVerb)),

@@ -152,7 +152,7 @@ function tiles(queue, data, lastHour, current) {
     "nav.tiles.six",
     { "aria-label": "Messages by state" },
     STATE_NAMES.map((name) => tile(name, STATES[name], data && countOf(data, name), remarks[name])),
-    lastHour && tile("finished", "Finished", done, "done, last hour"),
+    lastHour && tile("finished", "Finished", done, "in the last hour"),
   );
 }
 
@@ -238,7 +238,7 @@ function explanation(queue, shown, { samples }, isDeadLetterQueue) {
 function consumers(queue) {
   return card(
     "Consumers",
-    null,
+    h("a", { href: href(["workers"], { queue: wholeName(queue) }) }, "Show workers"),
     loaded(
       live("queue/consumers", { queue }),
       ({ items, more }) => {

@@ -3,16 +3,19 @@
 import { call } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { count, counted, duration, instant, sentence, visible } from "../lib/format.js";
+import { foundJobs, jobHref, jobRecord, retention } from "../lib/jobs.js";
 import { live } from "../lib/live.js";
 import { here, href } from "../lib/route.js";
 import { may } from "../lib/session.js";
 import { badge, button, card, empty, facts, figure, forbidden, heading, loaded, moment, notice } from "../parts/basics.js";
 import { parsed } from "../parts/data.js";
 import { act, ask } from "../parts/dialog.js";
+import { jobList, outcome } from "../parts/jobs.js";
 import { filter, pager, table } from "../parts/table.js";
 import { dataCard, headersCard } from "./message.js";
 
 const PAGE = 50;
+const RUNS_PAGE = 10;
 
 /** @param {Schedule} line */
 const timing = ({ cron, zone, every_ms = 0 }) =>
@@ -27,6 +30,20 @@ const badges = ({ paused, ended, trouble }) => [
 const nextRun = ({ paused, next_ms }) => (next_ms && !paused ? moment(next_ms) : h("span.zero", "–"));
 /** @param {Schedule} line */
 const lastRun = ({ last_ms }) => (last_ms ? moment(last_ms) : h("span.zero", "never"));
+
+/** @param {Schedule} line */
+function lastOutcome({ queue, schedule, last_id }) {
+  const job = last_id && retention().data && jobRecord({ queue, id: last_id }, JSON.stringify([queue, schedule])).data?.job;
+  return job ? h("a", { href: jobHref(job), title: job.error }, outcome(job.state)) : h("span.zero", "–");
+}
+
+/** @param {string} queue @param {string} schedule */
+function lastRuns(queue, schedule) {
+  const found = may("queue:look", queue) && foundJobs({ queue, schedule, after: here().query.after }, RUNS_PAGE, true);
+  const none = () => h("p.remark", "The history has none. It keeps plain messages only if their queue asks for that.");
+  const search = h("a", { href: href(["jobs"], { queue, schedule }) }, "Search them");
+  return found && card("Last runs", search, jobList("Last runs", found, none, ["Queue", "Attempts"]));
+}
 
 export function schedulesView() {
   if (!may("queue:look")) return [heading("Schedules"), h("section.card", forbidden("queue:look", "schedules"))];
@@ -64,7 +81,8 @@ function scheduleTable({ items, next }) {
         { title: "Queue", class: "wide", cell: ({ queue }) => h("a", { href: href(["queues", queue]) }, queue) },
         { title: "When", class: "wide", cell: timing },
         { title: "Next run", class: "number", cell: nextRun },
-        { title: "Last run", class: "number", cell: lastRun },
+        { title: "Last run", class: "number wide", cell: lastRun },
+        { title: "Outcome", cell: lastOutcome },
         { title: "Sent", class: "number wide", cell: (line) => figure(line.sent) },
         { title: "Actions", class: "buttons wide", cell: (line) => buttons(line, "small bare") },
       ],
@@ -118,6 +136,7 @@ export function scheduleView(queue, schedule) {
           "div.split",
           h(
             "div.stack",
+            lastRuns(queue, schedule),
             card(
               "Next runs",
               "in your time zone",

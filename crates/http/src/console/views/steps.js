@@ -3,9 +3,10 @@
 import { h } from "../lib/dom.js";
 import { age, count, counted, visible } from "../lib/format.js";
 import { redraw } from "../lib/live.js";
-import { here, href } from "../lib/route.js";
+import { here } from "../lib/route.js";
 import { badge, card } from "../parts/basics.js";
 import { parsed, preview, show } from "../parts/data.js";
+import { jobLink } from "../parts/jobs.js";
 import { filter, pager } from "../parts/table.js";
 
 const PAGE = 25;
@@ -86,7 +87,7 @@ function row({ name, kind, state, value, left_ms, age_ms, job, reason }, passedM
       kind === "run" && state === "waiting" ? badge("retrying", "retrying") : badge(state.replace("_", " "), TONES[state]),
       h("span.muted.when", time, hasEnd && [", ", left(kind, left_ms - passedMs)]),
     ),
-    job && h("p", h("a", { href: href(["queues", job.queue, job.id]) }, `Message ${job.id} of ${visible(job.queue)}`)),
+    job && h("p", jobLink(job)),
     reason && h("p", h("code", failureText(reason))),
     value && stored(value, `${here().path} ${key}`),
   );
@@ -96,7 +97,7 @@ function row({ name, kind, state, value, left_ms, age_ms, job, reason }, passedM
  * Workers store an error as JSON, with details that only a replay needs.
  * @param {string} reason
  */
-function failureText(reason) {
+export function failureText(reason) {
   const { type, message } = parsed(reason) ?? {};
   return typeof type === "string" && typeof message === "string" ? `${type}: ${message}` : reason;
 }
@@ -105,7 +106,7 @@ function failureText(reason) {
 const left = (kind, ms) => (ms <= 0 ? "due" : `${ENDINGS[kind]} in ${age(ms)}`);
 
 /** @param {Data} value @param {string} id */
-function stored(value, id) {
+export function stored(value, id) {
   // A value is no message, so one with a member `task` does not read as a call.
   const line = h("code", value.text?.slice(0, LINE_MAX) ?? preview(value));
   if (value.text !== undefined && value.text.length <= SHORT_MAX) return h("p", line);
