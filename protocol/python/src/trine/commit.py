@@ -113,7 +113,7 @@ class Binding:
     def _messages(self, calls: Iterable[Call]) -> list[Outgoing]:
         before_write()
         # The insert into the outbox is the span of the send. A send after the commit gets its span then.
-        trace = tracing.sending(self._partitions.queue) if self._driver else nullcontext(tracing.headers())
+        trace = tracing.sending(self._partitions.queue, self._task) if self._driver else nullcontext(tracing.headers())
         with trace as of_trace:
             return [_complete(self._message(*call), of_trace) for call in calls]
 

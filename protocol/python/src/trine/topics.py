@@ -129,7 +129,7 @@ class Topic:
         async def send(trace: Sequence[wire.Header]) -> wire.PublishedBatch:
             return await self._store(batch([_with_trace(message.outgoing, trace) for message in messages]))
 
-        answer = await with_headers(self._name, {}, send)
+        answer = await with_headers(self._name, (message.outgoing.job.enqueue.body for message in messages), {}, send)
         for error in errors_of(answer.batch.refused).values():
             raise error
         published = sent_of(self._name, answer.batch, len(messages))

@@ -3,19 +3,25 @@
 If the program has set a tracer provider of OpenTelemetry, sending and processing are spans. The first attempt is a child of the sender's
 span. A later one may come hours afterwards, so it begins a trace of its own with a link. Without a provider, the headers `traceparent` and
 `tracestate` are passed on as they came.
+
+A span is named after its task, or after its queue if the message is no task. The function of a step is a span inside that of its job.
 """
 
 from __future__ import annotations
 
 import functools
 import importlib
+import json
+import re
 import sys
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from typing import Any
 
 HEADERS = ("traceparent", "tracestate")
+# How the body of a task begins. Parsing all of a large body would take too long, and a plain message may have a field `task` too.
+_TASK = re.compile(rb'\{"task": ?("(?:[^"\\]|\\.){1,512}"), ?"(?:args|kwargs)":')
 _INHERITED: ContextVar[Mapping[str, str] | None] = ContextVar("trine_trace", default=None)
 
 
@@ -25,6 +31,13 @@ class _Telemetry:
         self.context = importlib.import_module("opentelemetry.context")
         self.propagate = importlib.import_module("opentelemetry.propagate")
         self.tracer = provider.get_tracer("trine")
+
+    def fail(self, span: Any, error: BaseException | None, failure: str) -> None:
+        if error is not None:
+            with suppress(Exception):  # Its `__str__` may fail.
+                span.record_exception(error)
+        span.set_attribute("error.type", failure.partition(":")[0] if error is None else _type_of(error))
+        span.set_status(self.trace.StatusCode.ERROR, failure)
 
 
 @functools.lru_cache(maxsize=1)
@@ -39,12 +52,23 @@ def _telemetry() -> _Telemetry | None:
     return _telemetry_of(provider()) if provider else None
 
 
-def _attributes(operation: str, queue: str) -> dict[str, str]:
+def task_of(bodies: Iterable[bytes]) -> str:
+    """The task of these messages, for their span. It is empty unless there are spans, and all messages have the same task."""
+    if _telemetry() is None:
+        return ""
+    names = {found[1] if (found := _TASK.match(body)) else b'""' for body in bodies}
+    with suppress(ValueError):
+        return str(json.loads(names.pop())) if len(names) == 1 else ""
+    return ""
+
+
+def _attributes(operation: str, queue: str, task: str) -> dict[str, str]:
     return {
         "messaging.system": "trine",
         "messaging.operation.name": operation,
         "messaging.operation.type": operation,
         "messaging.destination.name": queue,
+        **({"messaging.trine.task": task} if task else {}),
     }
 
 
@@ -67,17 +91,35 @@ def headers() -> dict[str, str]:
 
 
 @contextmanager
-def sending(queue: str) -> Iterator[dict[str, str]]:
+def sending(queue: str, task: str = "") -> Iterator[dict[str, str]]:
     """Surrounds an enqueue, and gives the headers for its message."""
     telemetry = _telemetry()
     if telemetry is None:
         yield headers()
         return
-    with telemetry.tracer.start_as_current_span(f"send {queue}", kind=telemetry.trace.SpanKind.PRODUCER, attributes=_attributes("send", queue)) as span:
+    attributes = _attributes("send", queue, task)
+    with telemetry.tracer.start_as_current_span(f"send {task or queue}", kind=telemetry.trace.SpanKind.PRODUCER, attributes=attributes) as span:
         try:
             yield headers()
         except Exception as error:
             span.set_attribute("error.type", _type_of(error))
+            raise
+
+
+@contextmanager
+def step(name: str, harmless: type[Exception]) -> Iterator[None]:
+    """Surrounds the function of a step. An exception of the class `harmless` is no failure."""
+    telemetry = _telemetry()
+    if telemetry is None:
+        yield
+        return
+    attributes = {"messaging.trine.step": name}
+    with telemetry.tracer.start_as_current_span(f"step {name}", attributes=attributes, record_exception=False, set_status_on_exception=False) as span:
+        try:
+            yield
+        except Exception as error:
+            if not isinstance(error, harmless):
+                telemetry.fail(span, error, type(error).__name__)
             raise
 
 
@@ -87,7 +129,7 @@ class Processing:
     `trine.sync` begins and ends it in different contexts. So `end` sets the earlier values again, because a reset would be refused.
     """
 
-    def __init__(self, queue: str, job_id: int, attempt: int, received: Mapping[str, str]) -> None:
+    def __init__(self, queue: str, job_id: int, attempt: int, received: Mapping[str, str], task: str = "") -> None:
         self._inherited = _INHERITED.get()
         _INHERITED.set({name: received[name] for name in HEADERS if name in received})
         self._telemetry = telemetry = _telemetry()
@@ -99,8 +141,8 @@ class Processing:
         links = [trace.Link(sender)] if attempt > 1 and sender.is_valid else []
         if links:
             parent = trace.set_span_in_context(trace.INVALID_SPAN, parent)
-        attributes = {**_attributes("process", queue), "messaging.message.id": str(job_id), "messaging.trine.attempt": attempt}
-        self._span = telemetry.tracer.start_span(f"process {queue}", parent, trace.SpanKind.CONSUMER, attributes, links)
+        attributes = {**_attributes("process", queue, task), "messaging.message.id": str(job_id), "messaging.trine.attempt": attempt}
+        self._span = telemetry.tracer.start_span(f"process {task or queue}", parent, trace.SpanKind.CONSUMER, attributes, links)
         self._before = telemetry.context.get_current()
         telemetry.context.attach(trace.set_span_in_context(self._span, parent))
 
@@ -111,9 +153,5 @@ class Processing:
             return
         self._telemetry.context.attach(self._before)
         if failure:
-            if error is not None:
-                with suppress(Exception):  # Its `__str__` may fail.
-                    self._span.record_exception(error)
-            self._span.set_attribute("error.type", failure.partition(":")[0] if error is None else _type_of(error))
-            self._span.set_status(self._telemetry.trace.StatusCode.ERROR, failure)
+            self._telemetry.fail(self._span, error, failure)
         self._span.end()

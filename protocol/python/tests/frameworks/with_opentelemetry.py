@@ -8,11 +8,12 @@ from unittest.mock import patch
 import trine.sync
 from trine import errors
 
-from ..cluster import OnNodes, needs_nodes, taken
+from ..cluster import OnNodes, needs_nodes, taken, until
+from ..test_verbs import WithWorker
 
 
 @needs_nodes
-class OpenTelemetry(OnNodes):
+class OpenTelemetry(OnNodes, WithWorker):
     def setUp(self) -> None:
         modules = ("trace", "trace.export", "trace.export.in_memory_span_exporter")
         sdk, export, memory = (importlib.import_module(f"opentelemetry.sdk.{name}") for name in modules)
@@ -38,6 +39,33 @@ class OpenTelemetry(OnNodes):
         self.assertEqual([span.parent.span_id for span in (send, first, query)], [span.context.span_id for span in (request, send, second)])
         self.assertEqual((first.status.is_ok, second.status.is_ok, second.parent), (False, True, None))
         self.assertEqual([link.context.span_id for link in second.links], [send.context.span_id])
+
+    async def test_spans_name_their_task_and_a_replayed_step_has_none(self) -> None:
+        def charge(attempt: int) -> float:
+            return 1 / (attempt - 1)
+
+        @self.t.task(queue=self.queue.name, name='in "loop"', back_off=0.001)
+        async def in_loop(job: trine.Job) -> None:
+            await job.step("reserve", lambda: self.tracer.start_span("query").end())
+            await job.step("charge", charge, job.attempt)
+
+        @self.t.task(queue=self.queue.name, name="in thread", back_off=0.001)
+        def in_thread(job: trine.sync.Job) -> None:
+            job.step("reserve", lambda: self.tracer.start_span("query").end())
+            job.step("charge", charge, job.attempt)
+
+        self.work()
+        for task in (in_loop, in_thread):
+            self.exporter.clear()
+            await task.send()
+            await until(lambda: len(self.exporter.get_finished_spans()) >= 7)
+            spans = sorted(self.exporter.get_finished_spans(), key=lambda span: span.start_time)
+            process = f"process {task.name}"
+            self.assertEqual([span.name for span in spans], [f"send {task.name}", process, "step reserve", "query", "step charge", process, "step charge"])
+            _, first, reserve, query, failed, second, charged = spans
+            self.assertEqual([span.parent for span in (reserve, query, failed, charged)], [span.context for span in (first, reserve, first, second)])
+            self.assertEqual((failed.attributes["error.type"], charged.status.is_ok), ("ZeroDivisionError", True))
+            self.assertEqual((first.attributes["messaging.trine.task"], first.attributes["messaging.destination.name"]), (task.name, self.queue.name))
 
     async def test_failed_spans_name_the_type_of_their_error(self) -> None:
         queue = self.t.queue(self.tag)

@@ -46,7 +46,8 @@ async def send_many(partitions: Partitions, messages: Sequence[Outgoing], *, ato
     if atomic and messages:
         job, options = messages[0]
         whole = partial(_send_whole, partitions, [message.job for message in messages])
-        return await with_headers(job.enqueue.queue, options, lambda headers: partitions.follow(partial(whole, headers)))
+        bodies = (message.job.enqueue.body for message in messages)
+        return await with_headers(job.enqueue.queue, bodies, options, lambda headers: partitions.follow(partial(whole, headers)))
     done: dict[int, Sent] = {}
     # A traced message has a span of its own, and goes without its trace if that does not fit.
     if not tracing.is_on():

@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING
 from ..errors import Lost, NotInFlight, Refused, StaleReceipt, TrineError
 from ..guards import Guard
 from ..scope import Scope
-from ..tracing import Processing
+from ..tracing import Processing, task_of
 from .claim import give_back
 from .endings import Reject, Snooze
 from .reasons import reason_of
@@ -41,7 +41,7 @@ class Block:
         scope.own(self._abandon, claim.visibility_ms / 1000)
         claim.hold.start(asyncio.current_task())
         claim.task = claim.task or asyncio.current_task()
-        self._processing = Processing(job.queue, job.id, job.attempt, job.headers)
+        self._processing = Processing(job.queue, job.id, job.attempt, job.headers, task_of([job.body]))
         scope.leave = partial(self._leave, scope.guard(claim.check_unless_settled))
         if scope.is_in_stack:
             scope.drop_frames = self._drop_tracebacks

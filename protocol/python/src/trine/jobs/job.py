@@ -345,7 +345,7 @@ class Job(Scoped[None]):
             enqueued = await self._hand_off(addressed, headers, written, release, if_delivery)
             return enqueued and sent_to(addressed.queue, enqueued)
 
-        enqueued = await with_headers(queue, options, lambda headers: partitions.follow(partial(attempt, headers)))
+        enqueued = await with_headers(queue, [enqueue.body], options, lambda headers: partitions.follow(partial(attempt, headers)))
         assert enqueued
         self.claim.drop_bookmark()
         return enqueued

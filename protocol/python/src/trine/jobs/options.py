@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from datetime import datetime
 from typing import TypedDict, TypeVar, cast
@@ -133,10 +133,10 @@ def own_headers(options: Options) -> Mapping[str, str]:
     return {**own, AGAIN_HEADER: "1"} if options.get("again") and options.get("unique") else own
 
 
-async def with_headers(queue: str, options: Options, send: Callable[[Sequence[wire.Header]], Awaitable[A]]) -> A:
+async def with_headers(queue: str, bodies: Iterable[bytes], options: Options, send: Callable[[Sequence[wire.Header]], Awaitable[A]]) -> A:
     """Sends a message with its own headers and those of the current trace."""
     own = own_headers(options)
-    with tracing.sending(queue) as of_trace:
+    with tracing.sending(queue, tracing.task_of(bodies)) as of_trace:
         if of_trace and "traceparent" not in own:
             without_baggage = {name: of_trace[name] for name in tracing.HEADERS if name in of_trace}
             choices = [of_trace]

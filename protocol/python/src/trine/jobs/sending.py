@@ -69,7 +69,7 @@ def partition_key(job: wire.Submit) -> str | None:
 async def send(partitions: Partitions, job: wire.Submit, options: JobOptions) -> Sent:
     attempt = partial(_attempt, partitions, job)
     if "headers" in options or "again" in options or tracing.is_on():
-        return await with_headers(job.enqueue.queue, options, lambda headers: partitions.follow(partial(attempt, headers)))
+        return await with_headers(job.enqueue.queue, [job.enqueue.body], options, lambda headers: partitions.follow(partial(attempt, headers)))
     return await partitions.follow(partial(attempt, job.headers))
 
 

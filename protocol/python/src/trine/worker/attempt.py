@@ -194,7 +194,7 @@ class Attempt:
 
         # Headers travel in a delivery's attributes, which most jobs lack.
         headers = job.headers if job.claim.delivery.attributes else {}
-        processing = tracing.Processing(job.queue, job.id, job.attempt, headers)
+        processing = tracing.Processing(job.queue, job.id, job.attempt, headers, self._label)
         try:
             if tracing.is_on():
                 self._add_trace_id()

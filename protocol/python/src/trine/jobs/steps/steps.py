@@ -22,7 +22,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Any, NoReturn
 
-from ... import wire
+from ... import tracing, wire
 from ...errors import Lost, TrineError
 from ...values import Kind, encode, read_stored, write_anyhow
 from ...values.hints import ANY
@@ -103,9 +103,10 @@ class Steps:
                 writes = await writes_of_asyncpg(marks) if marks and self._is_alone() else None
                 outside = INSIDE.set(run)
                 try:
-                    value = function(*args, **self._with_key(run, kwargs))
-                    while inspect.isawaitable(value):
-                        value = await value
+                    with tracing.step(run.name, harmless=Snooze):
+                        value = function(*args, **self._with_key(run, kwargs))
+                        while inspect.isawaitable(value):
+                            value = await value
                 except Exception as error:  # noqa: BLE001 - whatever a step raises
                     run.error = error
                 finally:
@@ -137,9 +138,10 @@ class Steps:
                 marks = self.control.uncommitted.before(function, args, kwargs)
                 outside = INSIDE.set(run)
                 try:
-                    value = function(*args, **self._with_key(run, kwargs))
-                    if inspect.isawaitable(value):
-                        value = wait(value)
+                    with tracing.step(run.name, harmless=Snooze):
+                        value = function(*args, **self._with_key(run, kwargs))
+                        if inspect.isawaitable(value):
+                            value = wait(value)
                 except Exception as error:  # noqa: BLE001 - whatever a step raises
                     run.error = error
                 finally:
