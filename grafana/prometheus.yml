@@ -16,3 +16,8 @@ scrape_configs:
         labels: { node: node2 }
       - targets: ["node3:8002"]
         labels: { node: node3 }
+  # For the row of tasks, add each `trine-worker --metrics HOST:PORT`. The job needs its own name, because the alerts
+  # take every target of the job `trine` for a node.
+  # - job_name: trine-workers
+  #   static_configs:
+  #     - targets: ["worker1:9100"]

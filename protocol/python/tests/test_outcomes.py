@@ -55,7 +55,7 @@ class WithWorker(IsolatedAsyncioTestCase):
 
         def counted() -> dict[str, int]:
             samples = self.worker.metrics.samples
-            return {" ".join(name.split('"')[1::2]).strip(): int(samples[name]) for name in samples if name.startswith("jobs_total")}
+            return {" ".join(name.split('"')[1::2]).strip(): int(samples[name]) for name in samples if samples[name] and name.startswith("jobs_total")}
 
         await until(lambda: sum(counted().values()) >= count)
         return counted()

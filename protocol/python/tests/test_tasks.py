@@ -143,7 +143,7 @@ class Tasks(unittest.IsolatedAsyncioTestCase):
         worker = Worker(t)
         with mock.patch.object(t.caller, "call", failing):
             running = asyncio.create_task(worker.run())
-            await until(lambda: any(name.startswith("jobs_total") for name in worker.metrics.samples))
+            await until(lambda: any(count for name, count in worker.metrics.samples.items() if name.startswith("jobs_total")))
             worker.stop()
             await running
         self.assertEqual((runs, failures, worker.metrics.samples.get('jobs_total{task="charge",outcome="done"}')), ([1], [], 1))

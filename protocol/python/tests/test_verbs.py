@@ -51,7 +51,7 @@ class WithWorker(OnMemory):
     @staticmethod
     async def outcomes(worker: Worker, count: int) -> dict[str, int]:
         def counted() -> dict[str, int]:
-            return {name.split('"')[3]: int(value) for name, value in worker.metrics.samples.items() if name.startswith("jobs_total")}
+            return {name.split('"')[3]: int(value) for name, value in worker.metrics.samples.items() if value and name.startswith("jobs_total")}
 
         await until(lambda: sum(counted().values()) >= count)
         return counted()

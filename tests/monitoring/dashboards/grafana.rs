@@ -18,6 +18,15 @@ pub(crate) struct Panel {
     pub(crate) json: Value,
 }
 
+impl Panel {
+    /// Whether it shows the metrics of Python workers, and none of a node. `protocol/python/tests/dashboard.py` runs
+    /// the queries of these panels.
+    pub(crate) fn is_of_workers(&self) -> bool {
+        let metrics: Vec<&str> = self.queries.iter().flat_map(|query| metrics_of(query)).collect();
+        !metrics.is_empty() && metrics.iter().all(|name| name.starts_with("trine_worker_"))
+    }
+}
+
 /// A path of the repository.
 pub(crate) fn path(relative: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join(relative)

@@ -124,11 +124,11 @@ struct Missing {
 }
 
 impl Missing {
-    /// Every query of the panels, and every selector of the alerts: the expression of an alert has an answer only if
-    /// something is wrong.
+    /// Every query of the nodes' panels, and every selector of the alerts: the expression of an alert has an answer
+    /// only if something is wrong.
     fn all() -> Self {
         let mut missing = Self::default();
-        for panel in panels() {
+        for panel in panels().into_iter().filter(|panel| !panel.is_of_workers()) {
             let name = format!("'{}' of {}", panel.title, panel.dashboard);
             for query in panel.queries {
                 let query = filled(&query, RATE_INTERVAL);

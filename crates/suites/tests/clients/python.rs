@@ -203,6 +203,14 @@ fn with_own_nodes(python: &Path, arguments: &[&str]) {
     println!("{printed}");
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs prometheus, and Python with msgpack"]
+async fn a_real_prometheus_answers_the_panels_of_python_workers() {
+    let python = python::with(&["msgpack"]);
+    let cluster = Cluster::start_in(Sandbox::busy(trine()), &[]).await;
+    test_package(&python, &cluster.sandbox.endpoints(&[1, 2, 3]), None, &["tests.dashboard"]);
+}
+
 #[test]
 #[ignore = "slow: starts Postgres, nodes and relays many times"]
 fn the_python_package_sends_with_sql_transactions() {

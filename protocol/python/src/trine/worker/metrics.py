@@ -54,6 +54,11 @@ class Metrics:
     def add(self, name: str, by: float = 1, /, **labels: str) -> None:
         self.samples[series(name, **labels)] += by
 
+    def expect(self, task: str) -> None:
+        """Begins the main counters of a task at 0. Prometheus sees no increase in a new series, and would miss the first failure."""
+        for outcome in ("done", "failed", "dead", "rejected"):
+            self.add("jobs_total", 0, task=task, outcome=outcome)
+
     def ended(self, task: str, outcome: str, seconds: float) -> None:
         samples = self.samples
         names = _series_of_job(task, outcome)

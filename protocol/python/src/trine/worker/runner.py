@@ -22,7 +22,7 @@ from ..clock import lease_time
 from ..errors import NotDone, TrineError, Unknown
 from ..jobs import Job, give_back
 from ..jobs.job import give_back_all
-from ..jobs.reasons import describe
+from ..jobs.reasons import cut, describe
 from ..jobs.state import show
 from ..placement import partition
 from ..portal import Portal
@@ -34,7 +34,7 @@ from .clock import Clock
 from .crons import Crons
 from .history import peek_delivery
 from .intake import Intake
-from .journal import Entry, Record, State
+from .journal import TASK_BYTES_MAX, Entry, Record, State
 from .logs import log_event
 from .pool import Pool
 
@@ -87,6 +87,9 @@ class Worker:
         self._crons = Crons(t, self.queues, self._clock, prune=prune_schedules)
         self.pool = Pool(t, concurrency, max_jobs, max_memory, self._clock)
         self.metrics = self.pool.metrics
+        for task in t.tasks.values():
+            if task.settings.queue in self.queues:
+                self.metrics.expect(cut(task.name, TASK_BYTES_MAX))
         self._asked_to_stop = asyncio.Event()
 
     @property
