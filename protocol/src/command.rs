@@ -427,6 +427,9 @@ commands! {
         0x0255 UnsubscribeQueue: queue -> QueueUnsubscribed, InSession, level 5;
         0x0259 UpdateSteps: queue -> StepHistory, InSession, level 5;
         0x025a Publish: queue -> PublishedBatch, InSession, level 6;
+        0x0260 SetRetention: queue -> RetentionSet, InSession, level 6;
+        0x0261 EraseHistory: queue -> HistoryErased, InSession, level 6;
+        0x0262 ReportAttempts: queue -> AttemptsReported, InSession, level 6;
     }
     // The same for locks.
     Lock by Log {
@@ -486,6 +489,8 @@ commands! {
         0x0258 ListLosses: queue -> Losses, Freely, level 5;
         0x025b DescribeTopic: queue -> TopicDescribed, Freely, level 6;
         0x025c ListFeeds: queue -> Feeds, Freely, level 6;
+        0x0263 ShowRetention: queue -> Retention, Freely, level 6;
+        0x0264 ShowTasks: queue -> TasksShown, Freely, level 6;
         0x0304 Inspect: lock -> Inspected, Freely, level 1;
         0x0308 ExplainLock: lock -> LockExplained, Freely, level 1;
         0x0309 ExplainClient: lock -> ClientExplained, Freely, level 1;
@@ -539,6 +544,10 @@ commands! {
         0x010e ShowTimeline: cluster -> Timeline, Freely, level 1;
         0x010f ShowPlacement: cluster -> PlacementShown, Freely, level 1;
         0x041d WatchPrefix: cache -> PrefixWatched, Freely, level 1;
+        0x0265 SearchJobs: queue -> JobsFound, Freely, level 6;
+        0x0266 ShowJobRecord: queue -> JobRecordShown, Freely, level 6;
+        0x0267 AnnounceWorker: queue -> WorkerAnnounced, Freely, level 1;
+        0x0268 ListWorkers: queue -> Workers, Freely, level 1;
     }
     Connection by Connection {
         0x0211 Subscribe: queue -> Subscribed, Never, level 1;

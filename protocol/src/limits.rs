@@ -101,6 +101,13 @@ limits! {
     LISTENER_LATE_MS: u64 = 2_000, "A listener whose queue takes no more loses its subscription once a message has waited there for so many milliseconds.";
     ROUTING_KEY_BYTES_MAX: usize = 255, "Bytes of a published message's routing key, and of a filter; above it `TooLarge`.";
     LOSS_SHOWN_MS: u64 = 3_600_000, "Milliseconds for which a queue shows its last refusal or loss of each kind.";
+    RECORDED_BYTES_MAX: usize = 8 * 1024, "Bytes of the arguments, the result or a traceback in the history of a job; longer ones are cut. In a report, above it `TooLarge`.";
+    RECORDED_ATTEMPTS_MAX: usize = 50, "Attempts in the record of a job; those in the middle are left out.";
+    REPORTS_MAX: usize = 32, "Reports on attempts in one request; above it `InvalidArgument`.";
+    JOBS_FOUND_MAX: u32 = 100, "Jobs in one page of a search; above it `InvalidArgument`.";
+    TASK_SAMPLE_MS: u64 = 60_000, "Milliseconds of one sample of a task's figures.";
+    WORKER_ITEMS_MAX: usize = 100, "Queues, and running jobs, in the announcement of a worker; above it `InvalidArgument`.";
+    WORKER_LISTED_MS: u64 = 20_000, "Milliseconds for which a worker is listed after its announcement.";
     BACK_OFF_MS_MAX: u32 = 3_888_000_000, "Longest back-off, or delay of a nack, in milliseconds, 45 days; above it `InvalidArgument`. More than 12 hours need feature level 4.";
     RATE_COUNT_MAX: u32 = 100_000, "Deliveries in one period of a rate; above it `InvalidArgument`.";
     RATE_PERIOD_MS_MIN: u32 = 1_000, "Shortest period of a rate in milliseconds; below it `InvalidArgument`. A leader checks its timers every 20 ms.";

@@ -22,6 +22,7 @@ mod error;
 mod examiner;
 mod free_space;
 mod hangs;
+mod history;
 mod inbox;
 pub(crate) mod kubernetes;
 mod latencies;
@@ -52,6 +53,7 @@ mod start;
 mod systemd;
 mod timeline;
 mod transfers;
+mod workers;
 
 pub(crate) use ephemeral::EphemeralNode;
 pub use error::ServeError;

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::future::{BoxFuture, FutureExt, join_all};
 use tokio::sync::{Mutex, Semaphore};
 use trine_common::clock;
 use trine_common::gateway::inquiry::{Question, Report};
@@ -26,7 +26,7 @@ const ANSWER_MAX: Duration = Duration::from_secs(1);
 /// Concurrent surveys about keys. Each opens a connection to every node; one more is refused with `Overloaded`.
 /// The note or the hold of a backup counts as one, and waits for its turn.
 const KEY_SURVEYS_MAX: usize = 4;
-/// Concurrent surveys for timelines; one more waits. They have their own, so that open consoles hold up no backup.
+/// Concurrent surveys for timelines, workers and jobs; one more waits. They have their own, so that open consoles hold up no backup.
 const TIMELINES_MAX: usize = 8;
 
 /// The last survey of a question that is the same for all clients. The next one holds its lock.
@@ -81,7 +81,7 @@ impl Others {
                 let _permit = self.key_surveys.acquire().await;
                 return Ok(self.ask(own, question).await);
             }
-            Question::Timeline(_) => {
+            Question::Timeline(_) | Question::Workers(_) | Question::Jobs(_) => {
                 let _permit = self.timelines.acquire().await;
                 return Ok(self.ask(own, question).await);
             }
@@ -98,6 +98,16 @@ impl Others {
             *last = Round { began_us, reports: self.ask(own, question).await };
         }
         Ok(last.reports.clone())
+    }
+
+    /// Asks each other node, for a caller that may not need all answers. It keeps the turn while it waits for them.
+    pub(super) async fn search<'a>(
+        &'a self,
+        own: &'a NodeIdentity,
+        question: &'a Question,
+    ) -> (impl Sized + 'a, Vec<BoxFuture<'a, Option<Report>>>) {
+        let turn = self.timelines.acquire().await;
+        (turn, self.outbox.inquire(own, question).into_iter().map(FutureExt::boxed).collect())
     }
 
     async fn ask(&self, own: &NodeIdentity, question: &Question) -> Vec<Report> {

@@ -23,6 +23,7 @@ use crate::api::native::Outbox;
 use super::budget::Budget;
 use super::disk::NodeDisk;
 use super::error::ServeError;
+use super::history::NodeHistory;
 use super::inbox::Inbox;
 use super::latencies::Latencies;
 use super::lines::SharedLines;
@@ -49,6 +50,7 @@ pub(super) struct SharedResources {
     pub(super) replies: Arc<ReplyTable>,
     pub(super) outbox: Outbox,
     pub(super) disk: Arc<NodeDisk>,
+    pub(super) history: Arc<NodeHistory>,
     /// Gets each roster that is newer than the last one.
     pub(super) received_roster: watch::Sender<Roster>,
     /// The main memory of the cache, if the nodes do not keep it.
@@ -90,6 +92,7 @@ impl SharedResources {
                 outbox: self.outbox.clone(),
                 disk: Arc::clone(&self.disk),
                 health: health_sender,
+                history: Arc::clone(&self.history),
                 moves,
                 work,
                 last_move,

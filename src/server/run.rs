@@ -46,6 +46,7 @@ use super::disk::Writers;
 use super::error::ServeError;
 use super::examiner::Examiner;
 use super::free_space::{self, FreeSpace};
+use super::history::NodeHistory;
 use super::inbox::Inbox;
 use super::kubernetes::Pod;
 use super::lines::SharedLines;
@@ -174,6 +175,7 @@ pub(super) struct Node {
     replica_tasks: JoinSet<()>,
     /// The threads that write to the disk.
     writers: Writers,
+    history: Arc<NodeHistory>,
     /// Connections with clients.
     client_tasks: TaskTracker,
     /// Connections with other nodes, and the tasks that run as long as they do.
@@ -224,6 +226,7 @@ impl Node {
             replies: Arc::default(),
             outbox: Outbox::over(Dialer::new(tls, config.tls_peer)),
             disk: Arc::new(writers.disk()),
+            history: NodeHistory::of(config, cluster_id ^ incarnation.0),
             received_roster: received_sender,
             redis: redis.clone(),
             queue_metrics: config.flags.queue_metrics.clone(),
@@ -240,8 +243,8 @@ impl Node {
         let examiner = Examiner::new(config, tls, &arrivals, &shared.outbox);
         let zone = config.flags.zone.clone().unwrap_or_default();
         let standing = Arc::new(Standing::new(start, stored_roster.subscribe(), groups.clone(), zone));
-        let (own, stands) = (Arc::clone(&identity), Arc::clone(&standing));
-        let info = NodeInfo { identity: own, standing: stands, protection, others, examiner, redis };
+        let (own, stands, history) = (Arc::clone(&identity), Arc::clone(&standing), Arc::clone(&shared.history));
+        let info = NodeInfo { identity: own, standing: stands, protection, others, examiner, history, redis };
         let ring = Ring::new(config.flags.groups).expect("the number of groups was checked");
         let backups = Some(writers.backups());
         let mut node = Self {
@@ -250,6 +253,7 @@ impl Node {
             groups,
             replica_tasks,
             writers,
+            history: shared.history,
             client_tasks: TaskTracker::new(),
             peer_tasks: TaskTracker::new(),
             stages,
@@ -286,10 +290,11 @@ impl Node {
         Ok(node)
     }
 
-    /// Starts to measure the free space of this node, and to report it to the other nodes.
+    /// Starts to measure the free space of this node, to report it to the other nodes, and to keep the history within it.
     fn watch_free_space(&self, config: &ServeConfig, inboxes: Vec<Arc<Inbox>>) -> Arc<FreeSpace> {
         let space = Arc::new(FreeSpace::new(config.flags.node, inboxes));
-        let mut gauge = free_space::Gauge::new(config);
+        let mut gauge = free_space::Gauge::new(config, Arc::clone(&self.history));
+        self.peer_tasks.spawn(boxed(Arc::clone(&self.history).run(self.stages.close_peers.clone())));
         free_space::begin(&space, &mut gauge);
         self.peer_tasks.spawn(boxed(free_space::watch(Arc::clone(&space), gauge, self.stages.close_peers.clone())));
         space
@@ -440,6 +445,8 @@ impl Node {
             () = flushed => {}
             () = &mut limit => die("the disk has not taken the last writes: it is full or hangs. Nothing acknowledged is lost"),
         }
+        let history = self.history;
+        self.peer_tasks.spawn_blocking(move || history.close());
         self.stages.close_peers.cancel();
         self.peer_tasks.close();
         tokio::select! {

@@ -15,7 +15,7 @@
 //!   scheduling         which message is next            monitor   history and health, for people
 //!   jobs               the parts: unique keys, rates, joins, steps, schedules, ...
 //!   store              messages, queues and their records
-//!   request, time, rules
+//!   request, time, rules, history
 //! ```
 //!
 //! `legacy` has what only old logs need. [`transfers`] is a client of the queue, which takes jobs to other ones.
@@ -90,6 +90,7 @@
 mod answer;
 mod command;
 mod commands;
+pub mod history;
 mod inspect;
 mod jobs;
 mod legacy;

@@ -126,6 +126,8 @@ pub struct Rules {
     pub(crate) records_pause_time: bool,
     /// Settings and options are refused if together they could only lose the message.
     pub(crate) refuses_contradictions: bool,
+    /// Replicas record the history of jobs, and count the tasks of Celery as their workers report them.
+    pub(crate) keeps_history: bool,
 }
 
 impl Rules {
@@ -149,6 +151,7 @@ impl Rules {
             suspects_share_window: from_level_6,
             declined_stay_ready: from_level_6,
             aside_frees_key: from_level_6,
+            keeps_history: from_level_6,
             applies_task_defaults: from_level_6,
             forgets_ended_sends: from_level_5,
             refunds_rate: from_level_4,

@@ -227,6 +227,7 @@ impl DataDirectory {
         let name = name.strip_suffix(".new").unwrap_or(name);
         let files = [
             last_backup::FILE,
+            crate::history::FOLDER,
             "founding",
             "identity",
             "lives",
@@ -577,7 +578,7 @@ mod tests {
         let mut roster = Roster::default();
         open.keep_roster(&roster).unwrap();
         assert_eq!(format(), 1, "the first release reads it");
-        roster.raised = Some(trine_core::node::roster::Raised { level: 2, version: "0.1.1".into() });
+        roster.raised = Some(trine_core::node::roster::Raised { level: 2, version: "0.1.1".into(), founded_at: None });
         open.keep_roster(&roster).unwrap();
         assert_eq!(format(), 2);
         drop(open);

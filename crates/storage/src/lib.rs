@@ -39,6 +39,7 @@ pub mod bodies;
 mod fetch;
 mod files;
 mod fold;
+pub mod history;
 pub mod identity;
 mod keys;
 mod last_backup;

@@ -137,6 +137,8 @@ pub(super) fn end(path: &Path) -> Result<(), StorageError> {
 /// Moves what a node keeps to the folder of the copy. Everything else stays, because a node may not be able to move it:
 /// the root of a file system has a `lost+found`, for example.
 pub(super) fn move_aside(path: &Path, copy: &str) -> Result<(), StorageError> {
+    // No erasure would reach a copy of the history. The next start deletes what is left of it.
+    let _ = std::fs::remove_dir_all(path.join(crate::history::FOLDER));
     let folder = path.join(copy);
     for name in CONTENT {
         let source = path.join(name);

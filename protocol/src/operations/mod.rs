@@ -19,6 +19,7 @@
 //! | `search` | [`search()`], [`change`], [`bury`], [`history`] |
 //! | `topics` | [`publish`], [`unsubscribe_queue`], [`topics()`], [`delete_topic`] |
 //! | `jobs` | [`show_job`], [`await_job`], [`cancel_job`], [`run_job`], [`join`], [`members`], [`hold`] |
+//! | `job_history` | [`finished`], [`tasks`], [`set_retention`], [`erase_job`], [`erase_queue`] |
 //! | `workers` | [`step`], [`call`], [`signal`], [`fail`], [`decline`], [`suspicion`] |
 //! | `cache` | [`write_key`] |
 //! | `prefix_watch` | [`await_keys`] |
@@ -41,6 +42,7 @@ mod batches;
 mod cache;
 mod fences;
 mod figures;
+mod job_history;
 mod jobs;
 mod manage;
 mod messages;
@@ -56,6 +58,7 @@ pub use batches::{Acks, Each, ack_all};
 pub use cache::write_key;
 pub use fences::{force_release, list_fences, unfence_prefix};
 pub use figures::{DeadGroups, TRACEBACKS_MAX, consumers, dead_groups, peek_dead, sources, traceback, traceback_key};
+pub use job_history::{Finished, erase_job, erase_queue, finished, set_retention, tasks};
 pub use jobs::{
     Found, Job, Joined, MemberPage, PROGRESS_MS_DEFAULT, PROGRESS_TYPE, RESULT_MS_DEFAULT, RESULT_TYPE, await_job,
     cancel_job, hold, join, members, progress_steps, result_steps, run_job, show_job,

@@ -1,14 +1,16 @@
 //! What a worker does in several commands: a step that calls another job, and the reports on a delivery.
 
-use super::{Call, Found, Queue, ask, jobs, traceback_key};
+use super::{Call, Found, Queue, answer, ask, jobs, traceback_key};
 use crate::cache::{Delete, KeyWrite, Put, WriteKeys};
+use crate::command::{Command, Request, Response};
 use crate::error::{Error, ErrorCode};
+use crate::limits::RECORDED_BYTES_MAX;
 use crate::phrases::{self, NO_RESULT, RESULT_NOT_STORED};
 use crate::placement::{Ring, partition};
 use crate::queue::{
-    ATTEMPTS_DEFAULT, BACK_OFF_DEFAULT, BackOff, Decline, Declined, Delivery, Header, JobPlace, JobState, MessageState,
-    Nack, Nacked, QueueReceipt, Receipt, ShowJob, ShowJobs, Signal, Signalled, Snooze, StepAction, StepChange,
-    StepLine, StepState, Submit, Suspicion, TakeStep, Unique, UpdateSteps, WhichJob,
+    ATTEMPTS_DEFAULT, AttemptReport, BACK_OFF_DEFAULT, BackOff, Decline, Declined, Delivery, Header, JobPlace,
+    JobState, MessageState, Nack, Nacked, QueueReceipt, Receipt, ReportAttempts, ShowJob, ShowJobs, Signal, Signalled,
+    Snooze, StepAction, StepChange, StepLine, StepState, Submit, Suspicion, TakeStep, Unique, UpdateSteps, WhichJob,
 };
 use crate::validate;
 
@@ -21,8 +23,6 @@ const FULL_MS: u64 = 5_000;
 /// The header of a join's member that Python has sent. It ends with `MEMBER_KEEPS` if the join wants the result.
 const MEMBER_HEADER: &str = "trine-member";
 const MEMBER_KEEPS: &str = ".keep";
-/// Bytes of a stored traceback. A longer one loses its middle.
-const TRACEBACK_BYTES_MAX: usize = 8_192;
 /// How long a traceback stays: a week.
 const TRACEBACK_MS: u64 = 604_800_000;
 
@@ -229,7 +229,8 @@ pub async fn fail(
         nack.delay_ms = nack.delay_ms.or(Some(back_off_ms));
     }
     let key = traceback_key(ring, &nack.queue, id);
-    let nacked = ask(node, nack).await?;
+    let of = QueueReceipt { queue: nack.queue.clone(), receipt: nack.receipt };
+    let nacked = answer::<Nack>(with_traceback(node, nack.into(), &of, traceback).await?)?;
     if nacked.state == MessageState::Dead {
         store_traceback(node, key, Receipt { id, token }, traceback).await;
     }
@@ -249,7 +250,8 @@ pub async fn reject_unstored(
 ) -> Result<Nacked, Error> {
     // Below feature level 6, only these words tell the queue.
     let reason = if phrases::is_result_not_stored(why) { why.to_owned() } else { format!("{RESULT_NOT_STORED}{why}") };
-    match ask(node, UpdateSteps::new(&of.queue, of.receipt, StepChange::RejectUnstored(reason.clone()))).await {
+    let reject = UpdateSteps::new(&of.queue, of.receipt, StepChange::RejectUnstored(reason.clone()));
+    match with_traceback(node, reject.into(), of, traceback).await {
         Ok(_) => {}
         Err(Error { code: ErrorCode::UnknownCommand | ErrorCode::InvalidArgument, .. }) => {
             ask(node, Nack { queue: of.queue.clone(), receipt: of.receipt, reason, reject: true, ..Nack::default() })
@@ -261,18 +263,32 @@ pub async fn reject_unstored(
     Ok(Nacked { state: MessageState::Dead })
 }
 
+/// Ends a delivery, and adds its traceback to the history. Both go together, so that they can share a sync.
+async fn with_traceback(node: &dyn Call, end: Request, of: &QueueReceipt, traceback: &str) -> Result<Response, Error> {
+    if traceback.is_empty() || node.level() < Command::ReportAttempts.level() {
+        return node.call(end).await;
+    }
+    let report = ReportAttempts::new(&of.queue, vec![AttemptReport::new(of.receipt, shortened(traceback))]);
+    let (_, ended) = futures_util::future::join(node.call(report.into()), node.call(end)).await;
+    ended
+}
+
+/// A traceback that is too long loses its middle.
+fn shortened(traceback: &str) -> String {
+    if traceback.len() <= RECORDED_BYTES_MAX {
+        return traceback.to_owned();
+    }
+    // Leaves room for the mark, and for the replacements of characters that are cut.
+    let half = RECORDED_BYTES_MAX / 2 - 8;
+    let part = |range| String::from_utf8_lossy(&traceback.as_bytes()[range]);
+    format!("{}\n[...]\n{}", part(0..half), part(traceback.len() - half..traceback.len()))
+}
+
 async fn store_traceback(node: &dyn Call, key: String, Receipt { id, token }: Receipt, traceback: &str) {
     if traceback.is_empty() {
         return;
     }
-    let half = TRACEBACK_BYTES_MAX / 2;
-    let value = match traceback.len() {
-        ..=TRACEBACK_BYTES_MAX => format!("{id} {token}\n{traceback}"),
-        bytes => {
-            let part = |range| String::from_utf8_lossy(&traceback.as_bytes()[range]);
-            format!("{id} {token}\n{}\n[...]\n{}", part(0..half), part(bytes - half..bytes))
-        }
-    };
+    let value = format!("{id} {token}\n{}", shortened(traceback));
     let (value, content_type) = (value.into(), "text/plain".into());
     let put = Put { key, value, content_type, ttl_ms: TRACEBACK_MS, through: true, ..Put::default() };
     // The job is dead with its reason, also if the worker may not write to the cache.

@@ -15,6 +15,8 @@ mod figures;
 mod hand_off;
 mod history;
 mod job;
+mod job_history;
+mod job_record;
 mod losses;
 mod moving;
 mod policy;
@@ -34,6 +36,7 @@ mod throttle;
 mod topic;
 mod transact;
 mod transfer;
+mod workers;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -49,6 +52,8 @@ pub use figures::*;
 pub use hand_off::*;
 pub use history::*;
 pub use job::*;
+pub use job_history::*;
+pub use job_record::*;
 pub use losses::*;
 pub use moving::*;
 pub use policy::*;
@@ -68,6 +73,7 @@ pub use throttle::*;
 pub use topic::*;
 pub use transact::*;
 pub use transfer::*;
+pub use workers::*;
 
 /// Appends a message to a queue, and creates the queue if necessary. The answer comes once a majority of the group has
 /// the message on disk.

@@ -152,7 +152,7 @@ impl Header {
     /// The steps of a job on its way to another queue. No answer shows this header.
     pub const STEPS: &str = "trine:steps";
     /// Marks a job that a step has called. Its value is `ID@QUEUE` of the caller.
-    pub(crate) const CALLER: &str = "trine-caller";
+    pub const CALLER: &str = "trine-caller";
     /// The identity that has sent a message over SQS.
     pub const SQS_SENDER: &str = "sqs:sender";
 

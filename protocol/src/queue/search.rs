@@ -35,6 +35,10 @@ pub struct SearchMessages {
     /// Maximum number of messages or picks, 1 to [`crate::limits::BATCH_MAX`]; 0 means that limit.
     #[serde(default)]
     pub count_max: u32,
+    /// The search may skip the jobs that were sent from this time on and whose arguments are in the history. In
+    /// milliseconds since 1970. Needs feature level 6.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub recorded_since_ms: Option<u64>,
 }
 
 /// Selects the messages that meet all criteria. An empty one selects any.
@@ -303,7 +307,7 @@ impl CauseGroup {
 
 specs! {
     // A text or a task tells what is in a body.
-    SearchMessages { queue, filter, wants, after, as_of, count_max } {
+    SearchMessages { queue, filter, wants, after, as_of, count_max, recorded_since_ms } {
         check: [
             name("queue", queue),
             count("ids", &filter.ids, 0, BATCH_MAX as usize),
@@ -322,7 +326,7 @@ specs! {
         routing: Names,
         class: { sends: Sends::Nothing, begins_work: false, frees_room: false, applies_to_topic: true },
         effect: Effect::NONE,
-        level: if filter.steps.is_some() { 5 } else { 4 },
+        level: if recorded_since_ms.is_some() { 6 } else if filter.steps.is_some() { 5 } else { 4 },
     }
     ChangeMessages { queue, picks, retry, bury } {
         check: [

@@ -127,6 +127,9 @@ pub struct JobBrief {
     pub state: JobState,
     /// Whether its deliveries have timed out. `None` once the running one has lasted long enough to clear it.
     pub suspicion: Suspicion,
+    /// It is dead, and its caller has gone on without it. From feature level 6.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub given_up: bool,
 }
 
 impl Declined {
@@ -146,7 +149,7 @@ impl JobsShown {
 impl JobBrief {
     /// A job in this state.
     pub fn new(state: JobState, suspicion: Suspicion) -> Self {
-        Self { state, suspicion }
+        Self { state, suspicion, given_up: false }
     }
 }
 

@@ -47,6 +47,7 @@ use trine_core::node::placement::Capacity;
 use trine_core::record;
 
 use super::budget::Budget;
+use super::history::NodeHistory;
 use super::inbox::Inbox;
 use memory::MemoryReader;
 use relief::Relief;
@@ -86,6 +87,7 @@ impl Measured {
 pub(super) struct Gauge {
     data_dir: PathBuf,
     disk_reserve: u64,
+    history: Arc<NodeHistory>,
     memory: MemoryReader,
     relief: Relief,
     /// Bytes that the cache's lines of each group may take after the last measurement; None if the limit is not
@@ -105,12 +107,13 @@ pub(super) struct Gauge {
 }
 
 impl Gauge {
-    pub(super) fn new(config: &ServeConfig) -> Self {
+    pub(super) fn new(config: &ServeConfig, history: Arc<NodeHistory>) -> Self {
         let data_dir = config.flags.data_dir.canonicalize().unwrap_or_else(|_| config.flags.data_dir.clone());
         let budget = Budget::of(config);
         Self {
             data_dir,
             disk_reserve: budget.disk_reserve(),
+            history,
             memory: MemoryReader::new(config.flags.memory_reserve_mb),
             relief: Relief::new(budget.lines_bytes_max(), config.flags.groups),
             lines_bytes_max: None,
@@ -129,8 +132,12 @@ impl Gauge {
     fn measure(&mut self) -> Option<Shortage> {
         let disk = disk(&self.data_dir, self.disk_reserve);
         let memory = self.memory.measure();
-        self.room = room::of(&memory, disk.as_ref(), self.groups);
-        self.spare = room::capacity(&memory, disk.as_ref());
+        // The history goes first, so its bytes are free for values and for further groups.
+        let usable = disk
+            .clone()
+            .map(|disk| Measured { free: disk.free + self.history.give_way(disk.free, disk.reserve), ..disk });
+        self.room = room::of(&memory, usable.as_ref(), self.groups);
+        self.spare = room::capacity(&memory, usable.as_ref());
         let disk = disk.and_then(|disk| disk.shortage(self.disk_is_short));
         self.lines_bytes_max = self.relief.note(&memory);
         let memory = worst(memory.into_iter().filter_map(|memory| memory.shortage(self.memory_is_short)));

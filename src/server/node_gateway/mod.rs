@@ -47,6 +47,7 @@ use crate::api::native::NodeIdentity;
 
 use super::backup::{BackupSource, Backups};
 use super::examiner::Examiner;
+use super::history::NodeHistory;
 use super::lines::SharedLines;
 use super::move_holds::MoveHolds;
 use super::others::Others;
@@ -55,6 +56,7 @@ use super::replicas::GroupHandle;
 use super::reply_table::{RETRY_AFTER_MS, ReplyHandle, ReplyTable};
 use super::security::Protection;
 use super::standing::Standing;
+use super::workers::WorkerList;
 use super::{disk, hangs};
 
 use declare::Declaration;
@@ -64,6 +66,7 @@ mod all_nodes;
 mod declare;
 mod delete_prefix;
 mod hit_ratio;
+mod jobs;
 mod losses;
 mod moved_jobs;
 mod multi;
@@ -87,6 +90,7 @@ pub(super) struct NodeInfo {
     pub(super) protection: Protection,
     pub(super) others: Others,
     pub(super) examiner: Arc<Examiner>,
+    pub(super) history: Arc<NodeHistory>,
     /// The cache's main memory, if that is Redis.
     pub(super) redis: Option<redis::Server>,
 }
@@ -105,6 +109,7 @@ struct Router {
     quotas: QuotaMetrics,
     shutting_down: AtomicBool,
     outages: trine_common::mutex::Mutex<readiness::Outages>,
+    workers: trine_common::mutex::Mutex<WorkerList>,
 }
 
 /// The gateway of a running node. Clones lead to the same node.
@@ -177,6 +182,7 @@ impl NodeGateway {
             quotas: QuotaMetrics::default(),
             shutting_down: AtomicBool::new(false),
             outages: Default::default(),
+            workers: Default::default(),
         };
         Self { router: Arc::new(router) }
     }
@@ -224,6 +230,8 @@ impl NodeGateway {
         let mut report = Report { pod: self.router.node.standing.pod_state(), ..Report::from(self.status()) };
         match question {
             Question::Status => {}
+            Question::Jobs(query) => report.jobs = Some(self.own_jobs(*query).await),
+            Question::Workers(scope) => report.jobs = Some(self.own_workers(&scope)),
             Question::Rebuild => report.rebuild = self.rebuild_evidence(),
             Question::Readmit(readmit) => self.readmit(readmit).await,
             Question::Roster(from, roster) => self.hear_roster(&report.status, from, roster),
@@ -491,8 +499,9 @@ impl Gateway for NodeGateway {
             Request::HoldMoves(hold) => Call::AllNodes(Box::pin(self.clone().hold_moves(hold))),
             // A node with an access file answers in its authorizer.
             Request::ListRefusals(_) => Call::answered(Response::ListRefusals(RefusalsListed { refusals: Vec::new() })),
-            Request::WatchPrefix(_) => {
-                Call::refused(Error::new(ErrorCode::Internal, "the authorizer answers a watch of a prefix"))
+            Request::AnnounceWorker(announce) => Call::One(Submitted::Answered(self.announce(announce, &options))),
+            Request::WatchPrefix(_) | Request::SearchJobs(_) | Request::ShowJobRecord(_) | Request::ListWorkers(_) => {
+                Call::refused(Error::new(ErrorCode::Internal, "the authorizer answers this command"))
             }
             Request::MultiGet(get) => self.router.submit_reads(get, &options).map_or_else(Call::refused, Call::Reads),
             Request::MultiPut(multi) => self.router.put_many(multi, &options).unwrap_or_else(Call::refused),
@@ -608,6 +617,9 @@ impl Gateway for NodeGateway {
     }
 
     fn inquire(&self, question: Question) -> BoxFuture<'_, Result<Inquired, Error>> {
+        if let Question::Jobs(query) = question {
+            return Box::pin(self.find_jobs(query));
+        }
         let NodeInfo { others, identity, .. } = &self.router.node;
         Box::pin(async move {
             let (own, rest) = tokio::join!(self.clone().report(question.clone()), others.survey(identity, &question));

@@ -67,6 +67,7 @@ fn bench_with(roster: Roster) -> Bench {
         protection: Protection::default(),
         others: Others::new(crate::api::native::peer::Arrivals::default(), crate::api::native::Outbox::default()),
         examiner: Arc::default(),
+        history: crate::server::history::NodeHistory::new(Default::default(), 0, 0, 0),
         redis: None,
     };
     let gateway =

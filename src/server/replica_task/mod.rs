@@ -43,6 +43,7 @@ use trine_protocol::cluster::{GroupStatus, Role};
 
 use crate::api::native::Outbox;
 
+use super::history::NodeHistory;
 use super::inbox::Inbox;
 use super::latencies::Latencies;
 use super::lines::SharedLines;
@@ -78,6 +79,7 @@ pub(super) trait Replicated: Send + 'static {
         None
     }
     fn announce_work(&mut self, _: &WorkList) {}
+    fn feed_history(&mut self, _: &NodeHistory, _: GroupId, _checkpoints: bool) {}
     fn last_move(&self) -> Index {
         0
     }
@@ -116,6 +118,10 @@ impl Replicated for Replica {
         let queues = self.machine()?.queue();
         let due = queues.due_moves();
         (!queues.uses_streams() && !due.is_empty() && self.commit_of_leader().is_some()).then(|| Arc::clone(due))
+    }
+
+    fn feed_history(&mut self, history: &NodeHistory, group: GroupId, checkpoints: bool) {
+        history.take_from(group, self, checkpoints);
     }
 
     fn announce_work(&mut self, list: &WorkList) {
@@ -218,6 +224,7 @@ pub(super) struct Shell<D> {
     /// instead.
     pub(super) moves: watch::Sender<Due>,
     pub(super) work: Arc<WorkList>,
+    pub(super) history: Arc<NodeHistory>,
     /// [`Replica::last_move`]. It is stored before any answer or checkpoint shows that entry.
     pub(super) last_move: Arc<AtomicU64>,
     /// The newest roster that any replica of this node has received.
@@ -233,6 +240,7 @@ pub(super) struct Shell<D> {
 
 /// Runs a replica until `stop`.
 pub(super) async fn run<R: Replicated, D: Disk>(mut replica: R, mut shell: Shell<D>, stop: CancellationToken) {
+    replica.feed_history(&shell.history, shell.group, false);
     // All replicas of a node tick at the same instants, so that their messages to a peer share frames.
     let mut tick_us = clock::next_multiple_us(clock::mono_us(), TICK_US);
     let mut tick = pin!(clock::sleep_until(tick_us));
@@ -313,6 +321,7 @@ impl<D: Disk> Shell<D> {
             }
             latencies.note_effects(clock::mono_us(), handles, &effects, replica.commit_of_leader());
             self.last_move.store(replica.last_move(), Ordering::Release);
+            replica.feed_history(&self.history, self.group, !effects.checkpoint.is_empty());
             self.perform(effects).await;
             if pauses != outlived {
                 self.outlive_pauses(pauses);

@@ -109,6 +109,7 @@ fn start(script: impl FnOnce(&Arc<ReplyTable>, &Arc<SharedLines>) -> Vec<Effects
     let disk = Arc::new(RecordingDisk { lines: Arc::clone(&lines), replies: Arc::clone(&replies), peer, log });
     let (sender, health) = watch::channel(not_started(GROUP));
     let shell = Shell {
+        history: crate::server::history::NodeHistory::new(Default::default(), 0, 0, 0),
         group: GROUP,
         inbox: Arc::clone(&inbox),
         lines,

@@ -10,7 +10,7 @@ use clap::Command;
 type Group = (&'static str, &'static [&'static str]);
 
 const ROOT_GROUPS: &[Group] = &[
-    ("Common commands", &["up", "status", "queue", "topic", "schedule", "lock", "cache"]),
+    ("Common commands", &["up", "status", "queue", "job", "topic", "schedule", "lock", "cache"]),
     ("Cluster commands", &["serve", "doctor", "health", "cluster", "config"]),
     ("Backup commands", &["backup", "restore", "recover"]),
     ("Security commands", &["cert", "access"]),

@@ -16,6 +16,7 @@ mod generate;
 mod health;
 mod help;
 mod hints;
+mod job;
 mod lock;
 mod placement;
 mod queue;
@@ -78,6 +79,9 @@ enum Command {
     /// Sends, receives and inspects messages and background jobs, and manages queues.
     #[command(subcommand)]
     Queue(queue::QueueCommand),
+    /// Finds jobs in all queues, also finished ones, and shows what became of them.
+    #[command(subcommand)]
+    Job(job::JobCommand),
     /// Publishes messages to several queues at once.
     #[command(subcommand)]
     Topic(topic::TopicCommand),
@@ -164,6 +168,7 @@ pub fn main(server: &dyn Server) -> ExitCode {
         Command::Config(command) => command.run(server),
         Command::Cache(command) => in_one_thread(Box::pin(command.run())),
         Command::Queue(command) => in_one_thread(Box::pin(command.run())),
+        Command::Job(command) => in_one_thread(Box::pin(command.run())),
         Command::Topic(command) => in_one_thread(Box::pin(command.run())),
         Command::Schedule(command) => in_one_thread(Box::pin(command.run())),
         Command::Lock(command) => in_one_thread(Box::pin(command.run())),

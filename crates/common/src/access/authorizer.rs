@@ -280,6 +280,24 @@ impl<G: Gateway> Authorizer<G> {
         node.answer(request).await
     }
 
+    async fn find_jobs(&self, request: Request, mut options: CallOptions) -> Result<Response, Error> {
+        request.check()?;
+        self.permit(&request.needs())?;
+        let mut _counted = None;
+        if let Some(client) = &self.client {
+            options.payer = client.access.payer(&client.admission.caller);
+            let count = |(account, _): &(Arc<Account>, Counted)| client.access.count(account, Resource::Request);
+            _counted = client.account.as_ref().map(count).transpose()?;
+        }
+        let finder = super::jobs::Finder {
+            node: &WithOptions(&self.gateway, &options),
+            inquire: &|question| self.gateway.inquire(question),
+            ring: trine_protocol::placement::Ring::new(self.gateway.group_count())?,
+            granted: self.client_permissions().granted,
+        };
+        finder.answer(request, options.deadline).await
+    }
+
     fn new_session_id(&self) -> Result<u64, Error> {
         let random =
             getrandom::u64().map_err(|error| Error::new(ErrorCode::Internal, format!("no random number: {error}")))?;
@@ -322,6 +340,7 @@ impl<G: Gateway> Gateway for Authorizer<G> {
         }
         // Boxed, so that the future of a plain request stays as small as it is without a file.
         let checked: BoxFuture<'_, _> = match &self.client {
+            _ if super::jobs::is_about_jobs(&request) => Box::pin(self.find_jobs(request, options)),
             _ if composed::is_composed(&request) => Box::pin(self.compose(request, options)),
             None => return Either::Left(self.gateway.call(request, options)),
             Some(client) => Box::pin(client.call(&self.gateway, request, options)),

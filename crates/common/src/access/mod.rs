@@ -33,6 +33,7 @@ mod caller;
 mod composed;
 mod file;
 mod fill_leases;
+mod jobs;
 mod keys;
 mod listing;
 mod permission;

@@ -175,6 +175,10 @@ pub struct ServeArgs {
     /// same on every node. Evictable values are also evicted before a node runs out of memory or disk.
     #[arg(long, env = "TRINE_CACHE_MB", value_name = "MIB", default_value_t = CACHE_MB_DEFAULT, value_parser = clap::value_parser!(u32).range(1..))]
     pub cache_mb: u32,
+    /// MiB of disk for the history of jobs on this node. Beyond it, the largest queue loses its oldest jobs. History also
+    /// gives way before the disk is full.
+    #[arg(long, env = "TRINE_HISTORY_MB", value_name = "MIB", default_value_t = 4_096)]
+    pub history_mb: u32,
     /// MiB of memory for caches and buffers; None for as much as fits.
     #[arg(
         long,

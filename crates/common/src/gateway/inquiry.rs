@@ -9,12 +9,17 @@ use serde::{Deserialize, Serialize};
 use trine_core::ids::NodeId;
 use trine_core::node::Roster;
 use trine_core::node::repair::rebuild::{Readmit, ReplicaReport};
+use trine_core::queue::history::{Part, Query, Scope};
 use trine_protocol::cache::Explained;
 use trine_protocol::cluster::{ClusterEvent, HoldMoves, NodeStatus, NoteBackup};
 use trine_protocol::codec;
 use trine_protocol::needs::{Action, Need};
+use trine_protocol::queue::ListedWorker;
 
 use super::vitals::Vitals;
+
+/// Bytes of the workers in one report, and in one answer to a client.
+pub const WORKERS_LISTED_BYTES_MAX: usize = 2 << 20;
 
 /// A question to every node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -37,6 +42,10 @@ pub enum Question {
     Readmit(Readmit),
     /// The status, after a node that was away has considered this list from a node that has joined since. From version 0.4.0.
     Roster(NodeId, Box<Roster>),
+    /// The status, and the jobs in the node's history. From version 0.5.0.
+    Jobs(Box<Query>),
+    /// The status, and the workers of these queues that have announced themselves to the node. From version 0.5.0.
+    Workers(Scope),
 }
 
 impl Question {
@@ -46,6 +55,7 @@ impl Question {
             Self::Status => Vec::new(),
             Self::Activity | Self::Timeline(_) => vec![Need::Somewhere(Action::NodeMetrics)],
             Self::Rebuild | Self::Readmit(_) | Self::Roster(..) => vec![Need::Somewhere(Action::ClusterChange)],
+            Self::Jobs(_) | Self::Workers(_) => vec![Need::Somewhere(Action::ClusterBackup)],
             Self::Line(key) => vec![Need::On(Action::CacheLook, key)],
             Self::Note(_) | Self::Hold(_) => vec![Need::Somewhere(Action::ClusterBackup)],
         }
@@ -79,6 +89,20 @@ pub struct Report {
     /// Present for [`Question::Rebuild`], if the node belongs to a cluster.
     #[serde(default)]
     pub rebuild: Option<RebuildEvidence>,
+    /// Present for [`Question::Jobs`] and [`Question::Workers`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub jobs: Option<JobsReport>,
+}
+
+/// What one node knows of jobs and their workers.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct JobsReport {
+    /// One for each asked group whose replica on the node is up to date.
+    pub parts: Vec<Part>,
+    /// Each with whether it has stopped, which overrides an older announcement to another node.
+    pub workers: Vec<(ListedWorker, bool)>,
+    /// Whether the node has more workers than fit a report.
+    pub has_more_workers: bool,
 }
 
 /// One node's part of the evidence for a rebuild.
@@ -120,7 +144,7 @@ impl Report {
 
 impl From<NodeStatus> for Report {
     fn from(status: NodeStatus) -> Self {
-        Self { status, activity: None, line: None, pod: PodState::Running, timeline: None, rebuild: None }
+        Self { status, activity: None, line: None, pod: PodState::Running, timeline: None, rebuild: None, jobs: None }
     }
 }
 

@@ -2,7 +2,7 @@
 
 use trine_protocol::cluster::{ClusterEvent, ClusterSample, ShowTimeline, Timeline};
 use trine_protocol::limits::TRAFFIC_SAMPLE_MS;
-use trine_protocol::operations::{self, History};
+use trine_protocol::operations::{self, Finished, History};
 use trine_protocol::queue::{FinishedJob, TaskFigures, TrafficSample};
 
 use super::common::{ID, OF_QUEUE, PARTITION};
@@ -17,27 +17,29 @@ const ACKNOWLEDGED: Form = NUMBER.about("Messages that were acknowledged.");
 const FAILED: Form = NUMBER.about("Deliveries that were nacked or timed out.");
 
 answers! {
-    JOB = FinishedJob(job: FinishedJob, partition: Option<u32>) {
+    JOB = FinishedJob(job: FinishedJob, partition: Option<u32>, task_outcome: Option<String>) {
         id: ID;
         *partition?: PARTITION;
         task?: TEXT, "Its task.";
         outcome: STATE, "How it has ended." => job.outcome.name();
+        *task_outcome?: TEXT, "For a task of Celery: `done`, `failed`, `retried`, `cancelled`, or else `acknowledged`.";
         attempts: NUMBER, "Its deliveries.";
         duration_ms?: NUMBER, "Of the attempt that has ended it, from its delivery on.";
         age_ms: NUMBER, "Its time in the queue.";
         ended_ms: WALL_MS;
     };
-    TASK = TaskFigures(figures: TaskFigures) {
+    TASK = TaskFigures(figures: TaskFigures, acknowledged: u64) {
         task?: TEXT, "Absent for the messages without a known task.";
         done: NUMBER, "Jobs that are done.";
+        *acknowledged?: NUMBER, "Tasks of Celery whose outcome no worker has reported.";
         failed: FAILED;
         dead: NUMBER, "Jobs that have died.";
         mean_ms?: NUMBER, "The mean duration of an attempt." => figures.mean_ms();
         longest_ms?: NUMBER, "The longest." => figures.mean_ms().map(|_| figures.longest_ms);
     };
-    pub(super) FINISHED = FinishedJobs(history: History) {
+    pub(super) FINISHED = FinishedJobs(finished: Finished) {
         since_ms: SINCE_MS;
-        jobs: JOB.list(), "Up to 100, newest first." => history.finished;
+        jobs: JOB.list(), "Up to 100, newest first.";
         tasks: TASK.list(), "Ordered by name.";
     };
     TRAFFIC = TrafficSample(sample: TrafficSample) {
@@ -84,7 +86,7 @@ routes! {
         example: r#"{"queue": "jobs"}"#,
         request: OF_QUEUE(queue),
         answer: FINISHED,
-        execute: |caller| operations::history(caller.node, &queue, true).await?,
+        execute: |caller| operations::finished(caller.node, &queue).await?,
     }
 
     /// Returns the traffic of a queue in the last hour.

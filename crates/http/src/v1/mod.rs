@@ -1,4 +1,4 @@
-//! The complete API: `/v1/queue/...`, `/v1/topic/...`, `/v1/schedule/...`, `/v1/lock/...`, `/v1/cache/...`,
+//! The complete API: `/v1/queue/...`, `/v1/job/...`, `/v1/topic/...`, `/v1/schedule/...`, `/v1/lock/...`, `/v1/cache/...`,
 //! `/v1/transact`, `/v1/cluster/show`, `/v1/access/show` and `/v1/clock/advance`.
 //!
 //! Every route is a `POST` of one JSON object, and is answered with one. Both are declared over the structs that hold
@@ -35,6 +35,7 @@ mod figures;
 mod form;
 mod history;
 mod input;
+mod job_history;
 mod jobs;
 mod json;
 mod lists;
@@ -54,6 +55,7 @@ mod steps;
 mod topics;
 mod trace;
 mod transact;
+mod workers;
 
 use std::sync::OnceLock;
 
@@ -97,6 +99,8 @@ const TABLE: &[&[Route]] = &[
     steps::ROUTES,
     manage::ROUTES,
     profile::ROUTES,
+    job_history::ROUTES,
+    workers::ROUTES,
     topics::ROUTES,
     schedules::ROUTES,
     locks::ROUTES,

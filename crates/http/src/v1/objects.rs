@@ -2,12 +2,15 @@
 
 use serde_json::Value;
 use trine_protocol::cluster::Timeline;
-use trine_protocol::operations::{Changed, Deleted, History, Publication, Searched};
-use trine_protocol::queue::{Feed, QueueSubscribed, QueueUnsubscribed, TopicDeclared, TopicDescribed, TopicLine};
+use trine_protocol::operations::{Changed, Deleted, Finished, History, Publication, Searched};
+use trine_protocol::queue::{
+    Feed, JobPlace, JobRecordShown, JobsFound, QueueSubscribed, QueueUnsubscribed, Retention, TopicDeclared,
+    TopicDescribed, TopicLine, Workers,
+};
 
 use super::form::Shown;
 use super::json::Encoding;
-use super::{history, queries, search, topics};
+use super::{history, job_history, queries, search, topics, workers};
 
 fn object<T>(form: Shown<T>, value: &T) -> Value {
     form.render(value, Encoding::Text).into_value()
@@ -26,7 +29,12 @@ objects! {
     causes(Searched) = search::CAUSES;
     counted(Searched) = search::COUNTED;
     changed(Changed) = search::CHANGED;
-    finished(History) = history::FINISHED;
+    finished(Finished) = history::FINISHED;
+    jobs_found(JobsFound) = job_history::FOUND;
+    job_record(JobRecordShown) = job_history::SHOWN;
+    retention(Retention) = job_history::RETENTION;
+    erased(Vec<JobPlace>) = job_history::ERASED;
+    workers(Workers) = workers::WORKERS;
     traffic(History) = history::QUEUE_TRAFFIC;
     timeline(Timeline) = history::TIMELINE;
     topic_declared(TopicDeclared) = topics::DECLARED;

@@ -18,10 +18,10 @@ use super::send::MESSAGE;
 use super::trace;
 
 const NAME: Form = nonempty(STEP_NAME_BYTES_MAX);
-const STATE: Form = choice("StepState", &["waiting", "done", "timed_out", "failed"]);
+pub(super) const STATE: Form = choice("StepState", &["waiting", "done", "timed_out", "failed"]);
 
 words! {
-    KIND = StepKind(StepKind) { Run => "run", Sleep => "sleep", Wait => "wait", Call => "call", };
+    pub(super) KIND = StepKind(StepKind) { Run => "run", Sleep => "sleep", Wait => "wait", Call => "call", };
 }
 
 /// A step as a request names it.

@@ -122,6 +122,7 @@ pub(super) fn store_copy(
         take_unique_key(engine, at, id, key, conflict);
     }
     engine.jobs.moves.record_arrival(&engine.store, queue, id, copy.previous_ids);
+    engine.record_job(id);
     if let Some(steps) = copy.steps {
         engine.jobs.steps.adopt(&engine.store, id, steps, copy.step_details);
     }

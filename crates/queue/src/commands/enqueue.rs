@@ -90,6 +90,7 @@ pub(crate) fn store_message(
             store.messages.restart_age(id, at.log_ms.saturating_add(delay_ms));
         }
     }
+    engine.record_sent(id, message);
     engine.order().count_message(slot, id);
     engine.make_ready_at(slot, id, due);
     if engine.store.queues[slot].passes_messages_on() {

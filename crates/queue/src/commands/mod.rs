@@ -23,6 +23,7 @@ mod decline;
 pub(crate) mod dequeue;
 pub(crate) mod enqueue;
 mod give_back;
+mod history;
 mod moves;
 mod nack;
 pub(crate) mod receive;

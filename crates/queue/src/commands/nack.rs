@@ -19,6 +19,7 @@ use trine_protocol::queue::{
 };
 
 use super::Handle;
+use crate::history::What;
 use crate::jobs::event::{JobEvent, JobRef};
 use crate::jobs::keys::LimitKey;
 use crate::lifecycle::Engine;
@@ -101,6 +102,10 @@ impl Handle for Nack {
 pub(super) fn record_failure(engine: &mut Engine, at: At, slot: Slot, id: Index, reason: &str) {
     end_with_reason(engine, at, slot, id, reason);
     engine.store.counts.given_back += 1;
+    engine.record(id, |engine| What::Failed {
+        token: engine.store.queues[slot].deliveries[id].token,
+        reason: reason.to_owned(),
+    });
     engine.monitor.failed(&mut engine.store, slot, id, if reason.is_empty() { NO_REASON } else { reason });
 }
 

@@ -13,6 +13,7 @@ use trine_protocol::{Error, ErrorCode};
 
 use super::transfers::calls;
 use super::{Handle, ack};
+use crate::history::What;
 use crate::jobs::steps::calls::CallKey;
 use crate::jobs::tasks::RETRY_AFTER_MS;
 use crate::lifecycle::Engine;
@@ -38,7 +39,11 @@ impl Handle for TakeStep {
             StepAction::Call(job) => find_unfinished(engine, job),
             _ => None,
         };
+        let position = engine.jobs.steps.count_of(id);
         engine.jobs.steps.take(&engine.store, self, local_callee)?;
+        if engine.jobs.steps.count_of(id) > position && !matches!(self.action, StepAction::Run(_)) {
+            engine.record(id, |_| What::StepBegan(position));
+        }
         if matches!(self.action, StepAction::Call(_)) {
             // A restore begins a new generation, and may lack the called job. This tells that case from a removal.
             engine.jobs.steps.note_seen(id, &self.name, at.generation);
@@ -135,6 +140,7 @@ fn finish_called_job(engine: &mut Engine, queue: &str, receipt: Receipt, result:
             receipt.id
         )));
     }
+    engine.record_result(receipt.id, result.as_bytes());
     ack::finish(engine, Acknowledgement { receipt, any_delivery: false });
     Ok(())
 }

@@ -133,6 +133,7 @@ pub(super) fn submit(engine: &mut Engine, at: At, id: Index, job: &NewJob<'_>) -
         engine.jobs.joins.add_member(&engine.store, member_key(member), id);
     }
     store_job_options(engine, stored_job, job, first_ms);
+    engine.record_job(id);
     Ok(Submitted { id, replaced: succession.replaces.unwrap_or(0), ..Submitted::default() })
 }
 

@@ -89,7 +89,10 @@ pub(crate) fn show_many(engine: &Engine, show: &ShowJobs) -> Result<JobsShown, E
                 Some(delivery) => delivery.suspicion(),
                 None => Suspicion::None,
             };
-            JobBrief::new(state, suspicion)
+            let mut brief = JobBrief::new(state, suspicion);
+            brief.given_up =
+                store.rules.keeps_history && store.job_options.get(&id).is_some_and(|it| it.flags.given_up);
+            brief
         }
         Ok((_, state)) => JobBrief::new(state, Suspicion::None),
         // The job has moved, or is in transit.

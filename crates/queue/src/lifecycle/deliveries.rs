@@ -20,6 +20,7 @@ use trine_protocol::queue::{Attempt, AttemptEnd, DeadReason};
 
 use super::Engine;
 use crate::answer::DeliveredMessage;
+use crate::history::What;
 use crate::jobs::event::{JobEvent, JobRef};
 use crate::store::delivery::{BodyKey, Delivery, DeliveryDetails, Marks};
 use crate::store::peek::TIMED_OUT;
@@ -41,6 +42,7 @@ impl Engine {
         self.order().charge_tenant(slot, id);
         let queue = &mut self.store.queues[slot];
         let previous = queue.deliveries.get(id);
+        let is_first = previous.is_none();
         let mut marks = previous.map_or_else(Marks::default, Delivery::marks);
         if !is_isolated {
             marks = Marks { declined_ms: marks.declined_ms, ..Marks::default() };
@@ -60,6 +62,10 @@ impl Engine {
         }
         let began_ms = NonZeroU32::new(at.log_ms as u32);
         let delivery = Delivery { token: at.token(), deadline_ms: Some(deadline_ms), count, began_ms, details };
+        self.record(id, |_| What::Delivered { token: at.token(), worker: consumer.to_owned() });
+        if is_first {
+            self.monitor.begun(&self.store, id);
+        }
         self.put_in_flight(slot, id, delivery);
         self.store.delivered_message(&self.store.queues[slot], id, at.token(), count)
     }
@@ -115,6 +121,7 @@ impl Engine {
 
     /// [`Engine::void_delivery`] for a delivery that does not count towards the maximum.
     pub(crate) fn undo_delivery(&mut self, slot: Slot, id: Index) -> &mut DeliveryDetails {
+        self.record(id, |engine| What::Waited { token: engine.store.queues[slot].deliveries[id].token });
         let delivery = self.void_delivery(slot, id);
         delivery.count -= 1;
         delivery.details.get_or_insert_default()
@@ -154,6 +161,7 @@ impl Engine {
         }
         self.leave_flight(slot, id);
         self.store.counts.timed_out += 1;
+        self.record(id, |_| What::TimedOut { token: attempt.token });
         self.monitor.failed(&mut self.store, slot, id, TIMED_OUT);
         self.store.record_attempt(id, attempt);
         if let Some(details) = self.store.queues[slot].deliveries.get_mut(id).and_then(|it| it.details.as_mut()) {

@@ -14,6 +14,7 @@
 //! | `tasks` | works on the background tasks |
 //! | `transit`, `work` | a job leaves for another queue; what the leader has to do for that |
 //! | `lookup` | finds the job or the delivery that a command names |
+//! | `recording` | notes the events for the history of jobs |
 //! | `records` | writes all tables as records, and restores them |
 //!
 //! # Invariants
@@ -23,6 +24,7 @@ mod deliveries;
 mod events;
 pub(crate) mod lookup;
 pub(crate) mod overflow;
+mod recording;
 mod records;
 mod states;
 mod tasks;
@@ -52,6 +54,7 @@ pub(crate) struct Engine {
     pub(crate) jobs: Jobs,
     pub(crate) order_tables: OrderTables,
     pub(crate) monitor: Monitor,
+    pub(crate) recorder: recording::Recorder,
 
     // Output for the replica.
     /// The jobs that have died or left their queue in the current entry.

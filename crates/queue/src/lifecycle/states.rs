@@ -5,9 +5,10 @@
 //! deadline that never comes, until another job lets it go on.
 
 use trine_base::ids::{At, Index};
-use trine_protocol::queue::{AttemptEnd, DeadLetter, DeadReason, Expired, JobState, MessageState};
+use trine_protocol::queue::{AttemptEnd, Cause, DeadLetter, DeadReason, Expired, JobState, MessageState};
 
 use super::Engine;
+use crate::history::What;
 use crate::jobs::event::{JobEvent, JobRef};
 use crate::jobs::held_slots::HeldSlot;
 use crate::jobs::keys::HeldSlotKey;
@@ -84,6 +85,7 @@ impl Engine {
             note.clone_from(nack_reason);
         }
         let has_just_failed = last_attempt.is_some_and(|attempt| attempt.ended_ms == elapsed_ms);
+        self.record_end(id, JobState::Dead, || Cause::Dead { reason, note: note.clone() }.to_string());
         self.monitor.ended(&mut self.store, slot, id, JobState::Dead, has_just_failed);
         self.monitor.changes.note(id);
         self.enter_dead(slot, id, DeadLetter { reason, note, since_ms: elapsed_ms });
@@ -216,6 +218,7 @@ impl Engine {
 
     /// Makes a dead message ready, now or after a wait. A join waits for its members again.
     pub(crate) fn revive(&mut self, at: At, slot: Slot, id: Index, wait_ms: u64) {
+        self.record(id, |_| What::Revived);
         self.emit(JobRef { id, slot }, JobEvent::Revived);
         if self.store.job_options.get(&id).is_some_and(|options| options.flags != options.flags.after_redrive()) {
             self.store.job_options.update(&id, |options| options.flags = options.flags.after_redrive());
@@ -262,7 +265,7 @@ impl Engine {
             self.leave_state(slot, id);
             self.bury(id, reason, String::new(), elapsed_ms);
         } else {
-            self.remove_message(id, JobState::Removed);
+            self.remove_because(id, JobState::Removed, why);
         }
     }
 
@@ -290,6 +293,12 @@ impl Engine {
 impl Engine {
     /// Removes a message for good, and its queue if that is now empty and was not declared.
     pub(crate) fn remove_message(&mut self, id: Index, end: JobState) {
+        self.remove_because(id, end, "");
+    }
+
+    /// The same with a reason for the job's history, where `end` does not say enough.
+    fn remove_because(&mut self, id: Index, end: JobState, why: &str) {
+        self.record_end(id, end, || why.to_owned());
         let message = self.store.messages[id];
         let slot = message.slot;
         let was_dead = self.store.queues[slot].dead.contains(&id);

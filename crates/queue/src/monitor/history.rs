@@ -5,12 +5,19 @@ use std::sync::Arc;
 
 use trine_base::ids::Index;
 use trine_protocol::limits::{FINISHED_MAX, HISTORIES_MAX, TASKS_MAX, TRAFFIC_SAMPLE_MS};
-use trine_protocol::queue::{FinishedJob, JobState, QueueHistory, ShowHistory, TaskFigures, TrafficSample};
+use trine_protocol::queue::{
+    AttemptReport, FinishedJob, JobState, QueueHistory, Receipt, ShowHistory, TaskFigures, TasksShown, TrafficSample,
+};
+
+use super::tasks::{Task, count_attempt};
+use crate::history::body::{is_of_celery, task_of};
 
 /// For how long the samples of traffic are kept.
-const KEPT_MS: u64 = 3_600_000;
-/// The longest name of a task. A message with a longer one counts as naming no task.
-const TASK_BYTES_MAX: usize = 200;
+pub(super) const KEPT_MS: u64 = 3_600_000;
+/// Reports of Celery that a queue remembers. They come in another order than the ends of their jobs.
+const REPORTS_KEPT_MAX: usize = 2 * FINISHED_MAX;
+/// Tasks of Celery beyond `TASKS_MAX` count under this name, because plain messages are done when they are acknowledged.
+const OTHER_CELERY_TASKS: &str = "(other Celery tasks)";
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Histories {
@@ -30,7 +37,9 @@ struct History {
     samples: VecDeque<TrafficSample>,
     /// Oldest first. The name of the task is shared, so that no job allocates one.
     finished: VecDeque<(FinishedJob, Option<Arc<str>>)>,
-    tasks: BTreeMap<Arc<str>, TaskFigures>,
+    tasks: BTreeMap<Arc<str>, Task>,
+    /// The last counted attempts of Celery's tasks, oldest first. One that the queue has seen fail has no outcome.
+    reports: VecDeque<(Arc<str>, AttemptReport)>,
     /// The figures of the jobs that name no task, or whose task came after the queue had `TASKS_MAX` others.
     others: TaskFigures,
 }
@@ -59,13 +68,13 @@ impl Histories {
 
     /// The task of a message, if that is known.
     pub(crate) fn task(&self, id: Index) -> Option<&str> {
-        self.tasks.get(&id).map(|task| &**task)
+        self.tasks.get(&id).map(|task| &**task).filter(|task| *task != OTHER_CELERY_TASKS)
     }
 
     /// Remembers the task that a message's body names, if it names one.
-    pub(super) fn learn_task(&mut self, queue: &Arc<str>, id: Index, body: &[u8], now_ms: u64) {
+    pub(super) fn learn_task(&mut self, queue: &Arc<str>, id: Index, body: &[u8], now_ms: u64, has_reports: bool) {
         let Some(name) = task_of(body) else { return };
-        if let Some(task) = self.with(queue, now_ms, |history| history.task(name)) {
+        if let Some(task) = self.with(queue, now_ms, |history| history.task(&name, has_reports && is_of_celery(body))) {
             self.tasks.insert(id, task);
         }
     }
@@ -78,11 +87,39 @@ impl Histories {
         self.with(queue, now_ms, |history| history.sample(now_ms).sent += 1);
     }
 
-    pub(super) fn count_failure(&mut self, queue: &Arc<str>, id: Index, duration_ms: Option<u32>, now_ms: u64) {
-        let task = self.tasks.get(&id).cloned();
+    pub(super) fn count_wait(&mut self, queue: &str, id: Index, waited_ms: u64, now_ms: u64) {
+        if let Some(task) = self.by_name.get_mut(queue).and_then(|history| history.tasks.get_mut(self.tasks.get(&id)?))
+        {
+            task.count_wait(waited_ms, now_ms);
+        }
+    }
+
+    pub(super) fn count_failure(&mut self, queue: &Arc<str>, receipt: Receipt, duration_ms: Option<u32>, now_ms: u64) {
+        let name = self.tasks.get(&receipt.id).cloned();
         self.with(queue, now_ms, |history| {
             history.sample(now_ms).failed += 1;
-            history.figures(task.as_ref(), duration_ms).failed += 1;
+            match name.and_then(|name| Some((history.tasks.get_mut(&name)?, name))) {
+                Some((task, name)) if task.is_of_celery => {
+                    history.count_once(name, AttemptReport::new(receipt, ""), now_ms)
+                }
+                Some((task, _)) => task.count_attempt(false, duration_ms, now_ms),
+                None => count_attempt(&mut history.others, false, duration_ms),
+            }
+        });
+    }
+
+    /// Counts how a task of Celery has ended.
+    pub(crate) fn count_report(&mut self, queue: &Arc<str>, report: &AttemptReport, now_ms: u64) {
+        if report.outcome.is_empty() || report.task.is_empty() {
+            return;
+        }
+        let mut brief = AttemptReport::new(report.receipt, "");
+        brief.outcome.clone_from(&report.outcome);
+        brief.duration_ms = report.duration_ms;
+        self.with(queue, now_ms, |history| {
+            if let Some(name) = history.task(&report.task, true) {
+                history.count_once(name, brief, now_ms);
+            }
         });
     }
 
@@ -94,16 +131,36 @@ impl Histories {
         self.with(queue, job.ended_ms, |history| {
             if job.outcome == JobState::Done {
                 history.sample(job.ended_ms).acknowledged += 1;
-                history.figures(task.as_ref(), job.duration_ms).done += 1;
-            } else if is_dead {
+            }
+            match (task.as_ref().and_then(|task| history.tasks.get_mut(task)), job.outcome) {
+                (Some(task), JobState::Done) if task.is_of_celery => task.unreported += 1,
+                (Some(task), JobState::Done) => task.count_attempt(true, job.duration_ms, job.ended_ms),
+                (None, JobState::Done) => count_attempt(&mut history.others, true, job.duration_ms),
                 // The duration of its last attempt was counted with that failure.
-                history.figures(task.as_ref(), None).dead += 1;
+                (Some(task), JobState::Dead) => task.figures.dead += 1,
+                (None, JobState::Dead) => history.others.dead += 1,
+                _ => {}
             }
             if history.finished.len() == FINISHED_MAX {
                 history.finished.pop_front();
             }
             history.finished.push_back((job, task));
         });
+    }
+
+    pub(crate) fn show_tasks(&self, now_ms: u64, queue: &str) -> TasksShown {
+        let history = self.by_name.get(queue);
+        let mut shown = TasksShown::default();
+        shown.now_ms = now_ms;
+        shown.since_ms = history.map_or(now_ms, |history| history.since_ms);
+        let Some(history) = history else { return shown };
+        for (name, task) in &history.tasks {
+            let mut traffic = task.show(name, now_ms);
+            let own = history.reports.iter().filter(|(task, report)| task == name && !report.outcome.is_empty());
+            traffic.reports.extend(own.map(|(_, report)| report.clone()));
+            shown.tasks.push(traffic);
+        }
+        shown
     }
 
     /// Answers a [`ShowHistory`] at this elapsed time.
@@ -119,7 +176,7 @@ impl Histories {
         for (job, task) in history.finished.iter().rev() {
             shown.finished.push(FinishedJob { task: task.as_deref().unwrap_or_default().to_owned(), ..job.clone() });
         }
-        for (task, figures) in &history.tasks {
+        for (task, Task { figures, .. }) in &history.tasks {
             shown.tasks.push(TaskFigures { task: task.to_string(), ..figures.clone() });
         }
         if history.others != TaskFigures::default() {
@@ -142,74 +199,47 @@ impl History {
     }
 
     /// The shared name of a task; None if the queue has too many others.
-    fn task(&mut self, name: &str) -> Option<Arc<str>> {
-        if self.tasks.len() < TASKS_MAX && !self.tasks.contains_key(name) {
-            self.tasks.insert(name.into(), TaskFigures::default());
+    fn task(&mut self, name: &str, is_of_celery: bool) -> Option<Arc<str>> {
+        if let Some((known, task)) = self.tasks.get_key_value(name)
+            && task.is_of_celery == is_of_celery
+        {
+            return Some(Arc::clone(known));
         }
-        self.tasks.get_key_value(name).map(|(name, _)| Arc::clone(name))
+        let has_room = self.tasks.len() < TASKS_MAX || self.tasks.contains_key(name);
+        let name: Arc<str> = if has_room { name } else { is_of_celery.then_some(OTHER_CELERY_TASKS)? }.into();
+        self.tasks.entry(Arc::clone(&name)).or_default().is_of_celery = is_of_celery;
+        Some(name)
     }
 
-    /// The figures of a task, after they have counted the duration of an attempt.
-    fn figures(&mut self, task: Option<&Arc<str>>, duration_ms: Option<u32>) -> &mut TaskFigures {
-        let figures = task.and_then(|task| self.tasks.get_mut(task)).unwrap_or(&mut self.others);
-        if let Some(ms) = duration_ms {
-            figures.timed += 1;
-            figures.total_ms += u64::from(ms);
-            figures.longest_ms = figures.longest_ms.max(ms);
+    /// Counts an attempt of Celery, which its worker may both reject and report, in any order.
+    fn count_once(&mut self, name: Arc<str>, report: AttemptReport, now_ms: u64) {
+        let Some(task) = self.tasks.get_mut(&name) else { return };
+        let is_reported = !report.outcome.is_empty();
+        if let Some((_, known)) = self.reports.iter_mut().rfind(|(_, known)| known.receipt == report.receipt) {
+            if !is_reported && !known.outcome.is_empty() {
+                // No acknowledgement will follow that report.
+                known.outcome.clear();
+                task.unreported += 1;
+            }
+            // A delivery that has timed out can still succeed.
+            if report.outcome != "done" || !known.outcome.is_empty() {
+                return;
+            }
         }
-        figures
+        task.unreported -= i64::from(is_reported);
+        if report.outcome != "cancelled" {
+            task.count_attempt(report.outcome == "done", is_reported.then_some(report.duration_ms), now_ms);
+        }
+        if self.reports.len() == REPORTS_KEPT_MAX {
+            self.reports.pop_front();
+        }
+        self.reports.push_back((name, report));
     }
-}
-
-/// The member `task` of a JSON object, if that is its first or its last one. Every replica asks this of every body, so
-/// nothing is parsed.
-pub(crate) fn task_of(body: &[u8]) -> Option<&str> {
-    let members = body.strip_prefix(b"{")?.trim_ascii();
-    let name = task_at_start(members).or_else(|| task_at_end(members))?;
-    // A name with an escape would have to be parsed.
-    if name.is_empty() || name.contains(&b'\\') {
-        return None;
-    }
-    std::str::from_utf8(name).ok()
-}
-
-/// NAME, if the text begins with `"task": "NAME"`.
-fn task_at_start(members: &[u8]) -> Option<&[u8]> {
-    let value = members.strip_prefix(b"\"task\"")?.trim_ascii_start().strip_prefix(b":")?;
-    let text = value.trim_ascii_start().strip_prefix(b"\"")?;
-    let length = text.iter().take(TASK_BYTES_MAX + 1).position(|byte| *byte == b'"')?;
-    Some(&text[..length])
-}
-
-/// NAME, if the text ends with `"task": "NAME"}`.
-fn task_at_end(members: &[u8]) -> Option<&[u8]> {
-    let text = members.strip_suffix(b"}")?.trim_ascii_end().strip_suffix(b"\"")?;
-    let length = text.iter().rev().take(TASK_BYTES_MAX + 1).position(|byte| *byte == b'"')?;
-    let (before, name) = text.split_at(text.len() - length);
-    let key = before.strip_suffix(b"\"")?.trim_ascii_end().strip_suffix(b":")?.trim_ascii_end();
-    key.ends_with(b"\"task\"").then_some(name)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_task_is_the_first_or_the_last_member_of_an_object() {
-        for (body, task) in [
-            (r#"{"task":"app:greet","args":[]}"#, Some("app:greet")),
-            ("{\n  \"task\" : \"größe\"\n}\n", Some("größe")),
-            (r#"{"args": [1], "task": "mail"}"#, Some("mail")),
-            (r#"{"args": {"task": "inner"}}"#, None),
-            (r#"{"subtask": "mail"}"#, None),
-            (r#"{"task": "a\"b"}"#, None),
-            (r#"{"task": 7}"#, None),
-            (r#"{"task": ""#, None),
-            (r#""task": "mail"}"#, None),
-        ] {
-            assert_eq!(task_of(body.as_bytes()), task, "{body}");
-        }
-    }
 
     #[test]
     fn the_queues_that_were_used_last_keep_an_hour_of_samples() {

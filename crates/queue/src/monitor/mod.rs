@@ -2,7 +2,8 @@
 //!
 //! | module | remembers |
 //! | --- | --- |
-//! | `history` | the last jobs, the figures of each task, and an hour of traffic |
+//! | `history` | the last jobs, and an hour of traffic |
+//! | `tasks` | the figures of each task |
 //! | `health` | whether a queue fails |
 //! | `changes` | when each message last changed its state, for searches |
 //!
@@ -17,11 +18,12 @@
 pub(crate) mod changes;
 pub(crate) mod health;
 pub(crate) mod history;
+mod tasks;
 
 use changes::Changes;
 use history::Histories;
 use trine_base::ids::Index;
-use trine_protocol::queue::{FinishedJob, JobState};
+use trine_protocol::queue::{FinishedJob, JobState, Receipt};
 
 use crate::store::Store;
 use crate::store::table::Slot;
@@ -40,13 +42,29 @@ impl Monitor {
         let queue = &mut store.queues[slot];
         queue.traffic.sent += 1;
         self.histories.count_sent(&queue.name, now_ms);
-        self.histories.learn_task(&queue.name, id, body, now_ms);
+        self.histories.learn_task(&queue.name, id, body, now_ms, store.rules.keeps_history);
     }
 
     /// Learns the task of a message that was sent before this replica's start, from the body of its delivery.
     pub(crate) fn learn_task(&mut self, store: &Store, id: Index, body: &[u8]) {
         if self.changes.was_restored(id) && self.histories.task(id).is_none() && store.is_live(id) {
-            self.histories.learn_task(&store.queue_of(id).name, id, body, store.time.now.elapsed_ms);
+            self.histories.learn_task(
+                &store.queue_of(id).name,
+                id,
+                body,
+                store.time.now.elapsed_ms,
+                store.rules.keeps_history,
+            );
+        }
+    }
+
+    /// Notes the first delivery of a message.
+    #[inline]
+    pub(crate) fn begun(&mut self, store: &Store, id: Index) {
+        if self.histories.task(id).is_some() {
+            let Instants { log_ms, elapsed_ms } = store.time.now;
+            let waited_ms = log_ms.saturating_sub(store.messages[id].enqueued_ms);
+            self.histories.count_wait(&store.queue_of(id).name, id, waited_ms, elapsed_ms);
         }
     }
 
@@ -56,7 +74,8 @@ impl Monitor {
         let queue = &mut store.queues[slot];
         let duration_ms = queue.deliveries.get(id).and_then(|delivery| delivery.age_ms(now.log_ms));
         queue.traffic.failed += 1;
-        self.histories.count_failure(&queue.name, id, duration_ms, now.elapsed_ms);
+        let token = queue.deliveries.get(id).map_or(0, |delivery| delivery.token);
+        self.histories.count_failure(&queue.name, Receipt { id, token }, duration_ms, now.elapsed_ms);
         health::count_failure(store, slot, id, reason);
     }
 

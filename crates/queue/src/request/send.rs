@@ -123,6 +123,11 @@ impl<'a> NewMessage<'a> {
         }
     }
 
+    /// The body, without a copy.
+    pub(crate) fn shared_body(&self) -> bytes::Bytes {
+        self.wire.body.clone()
+    }
+
     pub(crate) fn with_headers(self, headers: &'a [Header]) -> Self {
         Self { headers, ..self }
     }

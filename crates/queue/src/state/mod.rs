@@ -6,6 +6,7 @@
 //! - The same calls in the same order give the same answers and the same records on every replica.
 //! - A state that was restored from its records continues like the one that wrote them.
 
+mod history;
 mod reads;
 
 use std::collections::BTreeSet;
@@ -36,6 +37,9 @@ pub struct State {
 impl State {
     /// Sets the rules for the following entries.
     pub fn set_rules(&mut self, rules: Rules) {
+        if rules.keeps_history && !self.engine.store.rules.keeps_history {
+            self.engine.record_beginning();
+        }
         self.engine.store.rules = rules;
     }
 
@@ -123,6 +127,7 @@ impl State {
     /// `result` is what the same entry writes to the job's record. If a step has called the job, it is kept for that too.
     pub fn acknowledge(&mut self, receipt: Receipt, result: Option<&[u8]>) -> Index {
         if let Some(result) = result {
+            self.engine.record_result(receipt.id, result);
             let is_cached = true;
             self.engine.jobs.keep_result(&self.engine.store, receipt.id, result, is_cached);
         }

@@ -16,6 +16,7 @@
 //! | `dedup`, `payers` | the deduplication ids, and who pays for each message and queue |
 //! | `transit`, `excess` | the jobs on their way to other queues, and the quotas that they exceed there |
 //! | `counts`, `attempts`, `idle`, `losses` | figures for people who watch the queues |
+//! | `history_rules` | what the history of jobs keeps, and what was erased |
 //! | `tracked`, `side_table` | maps that know which of their records have changed |
 //! | `stored`, `records` | the format of the records; writing and restoring them |
 
@@ -30,6 +31,7 @@ pub(crate) mod dedup;
 pub(crate) mod dedup_stream;
 pub(crate) mod delivery;
 pub(crate) mod excess;
+pub(crate) mod history_rules;
 mod idle;
 pub(crate) mod isolation;
 pub(crate) mod job_options;
@@ -137,6 +139,9 @@ pub(crate) struct Store {
     /// By queue and name.
     pub(crate) consumers: SideTable<(String, String), consumers::Consumer>,
     losses: SideTable<(String, LossKind), LossRun>,
+    pub(crate) retentions: SideTable<String, crate::history::retention::Chosen>,
+    /// By their entries.
+    pub(crate) erasures: SideTable<Index, crate::history::Erasure>,
 
     // Derived indexes, kept up to date so that nothing has to be searched.
     pub(crate) timers: Timers,

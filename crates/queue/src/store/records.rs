@@ -110,7 +110,7 @@ impl Store {
         records
     }
 
-    pub(crate) fn side_tables(&self) -> [&dyn Records; 12] {
+    pub(crate) fn side_tables(&self) -> [&dyn Records; 14] {
         [
             &self.job_options,
             &self.large_headers,
@@ -124,10 +124,12 @@ impl Store {
             &self.task_defaults,
             &self.hidden,
             &self.consumers,
+            &self.retentions,
+            &self.erasures,
         ]
     }
 
-    pub(crate) fn side_tables_mut(&mut self) -> [&mut dyn Records; 12] {
+    pub(crate) fn side_tables_mut(&mut self) -> [&mut dyn Records; 14] {
         [
             &mut self.job_options,
             &mut self.large_headers,
@@ -141,6 +143,8 @@ impl Store {
             &mut self.task_defaults,
             &mut self.hidden,
             &mut self.consumers,
+            &mut self.retentions,
+            &mut self.erasures,
         ]
     }
 

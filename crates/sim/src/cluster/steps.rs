@@ -117,6 +117,10 @@ impl Cluster {
         };
         let before = Summary::of(replica);
         let effects = replica.handle_all(inputs);
+        // Only some nodes record, so the comparison of replicas shows that recording changes no state.
+        if node_index % 2 == 0 {
+            drop(replica.take_history());
+        }
         let step = ReplicaStep { node_index, group, before, after: Summary::of(replica) };
 
         if let Some(leader) = self.checkers.stepped(&self.world, &step, &effects)? {

@@ -15,11 +15,12 @@ use trine_core::queue::Instants;
 use trine_core::random::Random;
 use trine_protocol::placement::{partition, partition_of};
 use trine_protocol::queue::{
-    About, Ack, AckWhich, Amend, BackOff, BatchJob, BatchMessage, CancelJob, CancelMove, ChangeMessages, Declare,
-    DeclareTopic, DeleteQueue, Dequeue, DescribeTopic, EnqueueBatch, EnqueueOptions, ExplainQueue, Flow, IfQueue,
-    ListFeeds, ListLosses, ListTopics, MessageState, Nack, Policy, Publish, Purge, QueueShown, Receipt, Receive,
-    Redrive, RetryPace, RunJob, SetFlow, Setting, ShowJob, ShowTopic, Signal, StartMove, StartMoveByCause,
-    StartMoveBySource, SubscribeQueue, Unique, UnsubscribeQueue, WhichJob,
+    About, Ack, AckWhich, Amend, AttemptReport, BackOff, BatchJob, BatchMessage, CancelJob, CancelMove, ChangeMessages,
+    Declare, DeclareTopic, DeleteQueue, Dequeue, DescribeTopic, EnqueueBatch, EnqueueOptions, EraseHistory,
+    ExplainQueue, Flow, IfQueue, ListFeeds, ListLosses, ListTopics, MessageState, Nack, Policy, Publish, Purge,
+    QueueShown, Receipt, Receive, Redrive, ReportAttempts, RetryPace, RunJob, SetFlow, SetRetention, Setting, ShowJob,
+    ShowRetention, ShowTasks, ShowTopic, Signal, StartMove, StartMoveByCause, StartMoveBySource, SubscribeQueue,
+    Unique, UnsubscribeQueue, WhichJob,
 };
 use trine_protocol::{Request, Response};
 
@@ -368,6 +369,29 @@ fn queue_request(random: &mut Random, name: &str) -> Request {
         60..75 if has_settings => DeleteQueue::new(queue).into(),
         _ if random.chance(300) => ListFeeds::new(group_of(name), queue, DEAD_LETTER_QUEUES[0]).into(),
         _ if random.chance(500) => ListLosses::new(group_of(name), queue).into(),
+        _ if random.chance(500) => history_request(random, name),
         _ => ExplainQueue { queue, about: About::Queue }.into(),
+    }
+}
+
+/// A request about the history of jobs, which must change no job.
+fn history_request(random: &mut Random, queue: &str) -> Request {
+    match random.below(6) {
+        0 => {
+            let mut set = SetRetention::default();
+            set.group = group_of(queue);
+            set.queue = queue.to_owned();
+            set.messages = Some(random.chance(800));
+            set.values = Some(random.chance(500));
+            set.into()
+        }
+        1 => EraseHistory::queue(queue, group_of(queue)).into(),
+        2 => EraseHistory::job(queue, random.below(200)).into(),
+        3 => {
+            let receipt = Receipt { id: random.below(200), token: 1 };
+            ReportAttempts::new(queue, vec![AttemptReport::new(receipt, "line 3")]).into()
+        }
+        4 => ShowRetention::new(group_of(queue), queue).into(),
+        _ => ShowTasks::new(queue).into(),
     }
 }

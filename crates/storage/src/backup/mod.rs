@@ -122,7 +122,7 @@ impl Header {
 ///
 /// # Errors
 /// One line that names the version to install.
-pub fn check_level(Raised { level, version }: &Raised) -> Result<(), String> {
+pub fn check_level(Raised { level, version, .. }: &Raised) -> Result<(), String> {
     if *level <= level::HIGHEST {
         return Ok(());
     }

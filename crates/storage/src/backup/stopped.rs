@@ -148,7 +148,7 @@ pub fn write<W: Cut>(nodes: &[Stopped], out: W, now_ms: u64, warn: fn(&str)) -> 
     // The tail of a log may raise the level beyond that of the stored list of nodes.
     let raised = |node: &Stopped| node.groups.values().map(Recovered::level_in_log).fold(node.roster.level(), u32::max);
     let level = nodes.iter().map(raised).fold(level::FIRST, u32::max);
-    let level = Raised { level, version: level::version_of(level).to_owned() };
+    let level = Raised { level, version: level::version_of(level).to_owned(), founded_at: None };
     let header = Header::new(first.identity.cluster.unwrap_or_default(), first.identity.groups, now_ms, level);
     let mut writer = Writer::begin(out, &header).map_err(unwritable)?;
     let (mut groups, mut surveys, mut stale) = (Vec::new(), Vec::new(), Vec::new());

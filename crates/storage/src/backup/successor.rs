@@ -169,7 +169,7 @@ mod tests {
         (survey.generation, survey.token_floor, survey.id_offset) = (generation, token_floor, 7);
         let surveys = [survey];
         let summary = Summary::of(&groups, &surveys, Vec::new(), Vec::new());
-        let header = Header::new(1, 1, NOW_MS, Raised { level: 3, version: String::new() });
+        let header = Header::new(1, 1, NOW_MS, Raised { level: 3, version: String::new(), founded_at: None });
         let backup = Verified { header, groups, summary, bytes: 0, digest: [0; 32] };
         let wishes = Wishes { id: Some(RestoreId::new(now_ms, 5)), above_token };
         let new = Successor::new((&backup, &surveys), &Roster::default(), wishes, Some(now_ms))?;

@@ -136,7 +136,7 @@ fn clusters_restored_from_different_files_have_different_ids() {
 #[test]
 fn a_backup_names_its_level_unless_an_older_version_must_read_it() {
     let written = |level: u32, version: &str| {
-        let header = Header::new(7, 0, 0, Raised { level, version: version.into() });
+        let header = Header::new(7, 0, 0, Raised { level, version: version.into(), founded_at: None });
         let summary = Summary { stale: vec![0], ..summary() };
         Writer::begin(Vec::new(), &header).unwrap().finish(&summary).unwrap().0
     };

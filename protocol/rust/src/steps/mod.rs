@@ -248,7 +248,10 @@ impl Job {
     {
         let of = Function { name: name.to_owned(), attempts_max: attempts };
         let mut location = None;
-        let code = |key| async { function(key).await.inspect_err(|failure| location = failure.location()) };
+        let code = |key| {
+            let running = async { function(key).await.inspect_err(|failure| location = failure.location()) };
+            tracing::Instrument::instrument(running, tracing::info_span!("step", step = name))
+        };
         let line = self.take(&of.step(), self.run_function(&of, code)).await?;
         if line.state != StepState::Failed {
             // The first stored value wins, so the handler gets that of the answer.

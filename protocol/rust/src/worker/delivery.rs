@@ -176,6 +176,7 @@ impl Work<'_> {
             panic_location: Default::default(),
         });
         let (task, queue, id) = (handler.task.name, &self.receipt.queue, self.delivery.id);
+        let _listed = service.presence.list(self.receipt, task);
         let span = tracing::info_span!("job", task, queue, id, attempt = attempt.number);
         let running = handler.clone().run(body, attempt.clone(), self.keep_ms() > 0).instrument(span);
         let start = Arc::new(Start::default());

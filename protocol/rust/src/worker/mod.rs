@@ -22,6 +22,7 @@ mod handler;
 mod intake;
 mod lease;
 mod panics;
+mod presence;
 mod report;
 mod service;
 mod signals;

@@ -16,6 +16,7 @@ use super::Worker;
 use super::declines::DeclineLog;
 use super::delivery::CLEAN_UP_TIME;
 use super::intake::{Handlers, Intake};
+use super::presence::Presence;
 use crate::error::Error;
 use crate::retry::until_answered;
 
@@ -47,6 +48,7 @@ pub(super) struct Service {
     /// The handlers that block a thread although they were stopped.
     pub(super) stuck: AtomicUsize,
     pub(super) declines: DeclineLog,
+    pub(super) presence: Presence,
     error: Mutex<Option<Error>>,
 }
 
@@ -107,6 +109,7 @@ pub(super) async fn serve(
     for handler in worker.handlers {
         queues.entry(handler.task.queue.to_string()).or_default().insert(handler.task.name, handler);
     }
+    let concurrency_of = |queue: &String| worker.queue_concurrency.get(queue).copied().unwrap_or(worker.concurrency);
     let service = Arc::new(Service {
         client,
         client_of_handlers: worker.client,
@@ -116,14 +119,18 @@ pub(super) async fn serve(
         work: TaskTracker::new(),
         stuck: AtomicUsize::new(0),
         declines: DeclineLog::default(),
+        presence: Presence::new(queues.keys().cloned(), queues.keys().map(concurrency_of).sum()),
         error: Mutex::new(None),
     });
     for (queue, handlers) in queues {
-        let concurrency = worker.queue_concurrency.get(&queue).copied().unwrap_or(worker.concurrency);
+        let concurrency = concurrency_of(&queue);
         Intake::start(service.clone(), queue, handlers, concurrency);
     }
-    service.stopping.cancelled().await;
-    service.drain(worker.grace).await;
+    let working = async {
+        service.stopping.cancelled().await;
+        service.drain(worker.grace).await;
+    };
+    service.presence.during(&service.client, working).await;
     service.result()
 }
 

@@ -29,6 +29,7 @@ use trine_protocol::{Command, Error, ErrorCode, Push, Request, Response, codec};
 
 mod batches;
 mod figures;
+mod history;
 mod jobs;
 mod locks;
 mod profiles;
@@ -68,6 +69,7 @@ const _: () = {
             || has(batches::ANSWERED, *command)
             || has(profiles::ANSWERED, *command)
             || has(topics::ANSWERED, *command)
+            || has(history::ANSWERED, *command)
             || has(jobs::ANSWERED, *command);
         assert!(has_sample, "{}", command.name());
         commands = rest;
@@ -105,6 +107,7 @@ pub(crate) fn all() -> Vec<Sample> {
         batches::responses(),
         profiles::responses(),
         topics::responses(),
+        history::responses(),
     ]
     .concat()
     {
@@ -317,6 +320,7 @@ fn of_queues() -> impl Iterator<Item = (&'static str, RequestHeader, Request)> {
         .chain(batches::requests())
         .chain(profiles::requests())
         .chain(topics::requests())
+        .chain(history::requests())
         .map(|(name, request)| (name, HEADER, request))
 }
 

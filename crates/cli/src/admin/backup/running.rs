@@ -121,7 +121,7 @@ async fn passes(
 fn level_of(status: &NodeStatus) -> Raised {
     let level = status.level.max(level::FIRST);
     let version = if level > level::HIGHEST { &status.version } else { level::version_of(level) };
-    Raised { level, version: version.to_owned() }
+    Raised { level, version: version.to_owned(), founded_at: None }
 }
 
 /// A backup in progress.

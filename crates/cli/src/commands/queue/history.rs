@@ -39,18 +39,19 @@ pub(super) fn id_text(id: u64, partition: Option<u32>) -> String {
     partition.map_or_else(|| id.to_string(), |number| format!("{id}#{number}"))
 }
 
-fn or_dash(text: &str) -> String {
+pub(in crate::commands) fn or_dash(text: &str) -> String {
     if text.is_empty() { "-" } else { text }.to_owned()
 }
 
-fn job_row((job, partition): &(FinishedJob, Option<u32>)) -> [String; 6] {
-    let (id, outcome) = (id_text(job.id, *partition), job.outcome.name().to_owned());
+fn job_row((job, partition, reported): &(FinishedJob, Option<u32>, Option<String>)) -> [String; 6] {
+    let (id, outcome) = (id_text(job.id, *partition), reported.as_deref().unwrap_or(job.outcome.name()).to_owned());
     let duration = or_dash(&job.duration_ms.map(|ms| span(ms.into())).unwrap_or_default());
     [id, outcome, job.attempts.to_string(), duration, ago(job.ended_ms), or_dash(&job.task)]
 }
 
-fn task_row(figures: &TaskFigures) -> [String; 6] {
+fn task_row((figures, acknowledged): &(TaskFigures, u64)) -> [String; 6] {
     let [done, failed, dead] = [figures.done, figures.failed, figures.dead].map(|count| count.to_string());
+    let done = if *acknowledged == 0 { done } else { format!("{done} (and {acknowledged} acknowledged)") };
     let times = [figures.mean_ms(), figures.mean_ms().map(|_| figures.longest_ms.into())];
     let [mean, longest] = times.map(|ms| or_dash(&ms.map(span).unwrap_or_default()));
     [or_dash(&figures.task), done, failed, dead, mean, longest]
@@ -64,18 +65,22 @@ impl HistoryCommand {
     pub(super) async fn run(self) -> Result<Exit, Failure> {
         let (Self::Finished { queue, client, .. } | Self::Traffic { queue, client }) = &self;
         let connected = client.connect().await?;
-        let mut history = operations::history(&connected, queue, matches!(self, Self::Finished { .. })).await?;
-        if history.since_ms == history.now_ms {
-            warn_if_missing(&connected, queue).await;
-        }
         let Self::Finished { count, .. } = self else {
+            let history = operations::history(&connected, queue, false).await?;
+            if history.since_ms == history.now_ms {
+                warn_if_missing(&connected, queue).await;
+            }
             let table =
                 layout::headed(["FROM", "SENT", "ACKNOWLEDGED", "FAILED"], history.samples.iter().map(sample_row));
             return client.answer_lines(table.trim_end(), &objects::traffic(&history));
         };
-        history.finished.truncate(count);
+        let mut history = operations::finished(&connected, queue).await?;
+        if history.since_ms == history.now_ms {
+            warn_if_missing(&connected, queue).await;
+        }
+        history.jobs.truncate(count);
         let jobs = ["ID", "OUTCOME", "ATTEMPTS", "TOOK", "ENDED", "TASK"];
-        let jobs = layout::headed(jobs, history.finished.iter().map(job_row));
+        let jobs = layout::headed(jobs, history.jobs.iter().map(job_row));
         let tasks = ["TASK", "DONE", "FAILED ATTEMPTS", "DEAD", "MEAN", "LONGEST"];
         let tasks = layout::headed(tasks, history.tasks.iter().map(task_row));
         client.answer_lines(

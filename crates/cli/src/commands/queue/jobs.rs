@@ -111,7 +111,7 @@ pub(crate) enum JobCommand {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Id(pub(super) u64, pub(super) Option<u32>);
 
-pub(super) fn id(text: &str) -> Result<Id, String> {
+pub(in crate::commands) fn id(text: &str) -> Result<Id, String> {
     let (id, number) = partition(text).map_or((text, None), |(id, number)| (id, Some(number)));
     let wrong = |_| format!("'{text}' is not an id, such as 21, or 21#1 in a partition; a key needs --unique");
     Ok(Id(id.parse().map_err(wrong)?, number))
@@ -123,6 +123,10 @@ fn json_text(text: &str) -> Result<String, String> {
 }
 
 impl Id {
+    pub(in crate::commands) fn place(self, queue: &str) -> trine_protocol::queue::JobPlace {
+        trine_protocol::queue::JobPlace { queue: self.with_partition(queue), id: self.0 }
+    }
+
     fn text(self) -> String {
         self.with_partition(&self.0.to_string())
     }

@@ -9,8 +9,8 @@
 
 mod admin;
 mod flags;
-mod history;
-mod jobs;
+pub(super) mod history;
+pub(super) mod jobs;
 mod messages;
 mod policy;
 mod profile;

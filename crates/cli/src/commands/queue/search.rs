@@ -11,7 +11,8 @@ use trine_protocol::client::Client;
 use trine_protocol::limits::BATCH_MAX;
 use trine_protocol::operations::{self, Changed, Cursor, Searched};
 use trine_protocol::queue::{
-    CauseGroup, FoundMessage, JobState, MessageFilter, SearchMessages, SearchState, StepFilter, Wanted,
+    CauseGroup, FoundMessage, JobFilter, JobState, MessageFilter, SearchJobs, SearchMessages, SearchState, StepFilter,
+    Wanted,
 };
 use trine_protocol::words::counted;
 
@@ -95,9 +96,9 @@ pub(in crate::commands) enum SearchCommand {
 pub(in crate::commands) struct Chosen {
     queue: String,
     /// Only messages in this state. `delayed` is `scheduled` and `retrying` together. `waiting` means `ready`, and
-    /// `running` means `in-flight`.
-    #[arg(long, value_parser = one_of(&STATES))]
-    state: Option<SearchState>,
+    /// `running` means `in-flight`. Only `search` takes `finished`, and then answers like `trine job search`.
+    #[arg(long, value_parser = states())]
+    state: Option<State>,
     /// Only the message with this id, such as 21, or 21#1 in a partition; may be repeated.
     #[arg(long = "id", value_name = "ID", value_parser = id)]
     ids: Vec<Id>,
@@ -126,6 +127,17 @@ pub(in crate::commands) struct Chosen {
     client: ClientArgs,
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum State {
+    Queued(SearchState),
+    Finished,
+}
+
+fn states() -> clap::builder::ValueParser {
+    let queued = STATES.map(|(word, state)| (word, State::Queued(state)));
+    one_of(&[&queued[..], &[("finished", State::Finished)]].concat())
+}
+
 fn cursor(text: &str) -> Result<Cursor, String> {
     Cursor::read(text).ok_or_else(|| "expected what an earlier command has printed, such as 0_12.11.0.0".to_owned())
 }
@@ -133,6 +145,9 @@ fn cursor(text: &str) -> Result<Cursor, String> {
 impl SearchCommand {
     pub(super) async fn run(self) -> Result<Exit, Failure> {
         match self {
+            Self::Search { chosen, count, after: None, within } if chosen.state == Some(State::Finished) => {
+                chosen.list_finished(count, within).await
+            }
             Self::Search { chosen, count, after, within } => {
                 chosen.list(count, after.unwrap_or_default(), within).await
             }
@@ -161,7 +176,7 @@ impl Chosen {
     pub(super) fn in_state(queue: String, state: impl Into<Option<SearchState>>, client: ClientArgs) -> Self {
         Self {
             queue,
-            state: state.into(),
+            state: state.into().map(State::Queued),
             ids: Vec::new(),
             unique: None,
             task: None,
@@ -197,11 +212,12 @@ impl Chosen {
 
     /// Selects the dead messages, unless a state is given.
     fn of_dead(self) -> Self {
-        Self { state: self.state.or(Some(SearchState::Dead)), ..self }
+        Self { state: self.state.or(Some(State::Queued(SearchState::Dead))), ..self }
     }
 
     fn filter(&self) -> MessageFilter {
-        let mut filter = MessageFilter::of(self.state);
+        let mut filter =
+            MessageFilter::of(if let Some(State::Queued(state)) = self.state { Some(state) } else { None });
         filter.steps = self.steps;
         filter.ids = self.ids.iter().map(|id| id.0).collect();
         let texts = [&self.unique, &self.task, &self.key, &self.tenant, &self.text, &self.cause];
@@ -212,6 +228,11 @@ impl Chosen {
 
     /// The queue, or the partition that the ids name.
     fn target(&self) -> Result<String, Failure> {
+        if self.state == Some(State::Finished) {
+            return Err(Failure::usage(
+                "finished jobs are in the history, and not in their queue: use `trine job search` or `trine job erase`",
+            ));
+        }
         match self.ids.first() {
             Some(first) if self.ids.iter().any(|id| id.1 != first.1) => {
                 Err(Failure::usage("the ids have to be of one partition: use a command for each"))
@@ -256,6 +277,21 @@ impl Chosen {
         exit
     }
 
+    async fn list_finished(self, count: u32, within_ms: u64) -> Result<Exit, Failure> {
+        if self.key.is_some() || self.tenant.is_some() || self.cause.is_some() || self.steps.is_some() {
+            return Err(Failure::usage(
+                "finished jobs are found by --id, --unique, --task and --text: leave the other criteria out",
+            ));
+        }
+        let chosen = Self { state: None, ..self };
+        let MessageFilter { ids, unique, task, text, .. } = chosen.filter();
+        let mut filter = JobFilter::default();
+        (filter.ids, filter.unique, filter.task, filter.text) = (ids, unique, task, text);
+        filter.queue = chosen.target()?;
+        filter.state = "finished".to_owned();
+        crate::commands::job::search::list(SearchJobs::new(filter, count), within_ms, &chosen.client).await
+    }
+
     async fn causes(&self) -> Result<Exit, Failure> {
         let searched = self.search_all(Wanted::Causes, None).await?;
         if searched.causes.is_empty() && self.steps == Some(StepFilter::Waiting) {
@@ -290,7 +326,7 @@ impl Chosen {
     }
 
     async fn bury(mut self, as_of: Cursor) -> Result<Exit, Failure> {
-        self.state.get_or_insert(SearchState::Retrying);
+        self.state.get_or_insert(State::Queued(SearchState::Retrying));
         let connected = self.client.connect().await?;
         let changed = operations::bury(&connected, &self.target()?, self.filter(), as_of, &|| true).await?;
         self.report(&connected, "buried", &changed).await

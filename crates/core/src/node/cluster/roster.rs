@@ -169,6 +169,9 @@ pub struct Raised {
     pub level: u32,
     /// The first version that reads it, for nodes that do not know the level.
     pub version: String,
+    /// The level at which the cluster was created, if that was 6 or higher. A restored cluster has none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub founded_at: Option<u32>,
 }
 
 impl Raised {
@@ -177,7 +180,7 @@ impl Raised {
         if level <= level::FIRST {
             return None;
         }
-        Some(Self { level, version: level::version_of(level).to_owned() })
+        Some(Self { level, version: level::version_of(level).to_owned(), founded_at: None })
     }
 }
 
@@ -185,6 +188,11 @@ impl Roster {
     /// The cluster's feature level.
     pub fn level(&self) -> u32 {
         self.raised.as_ref().map_or(level::FIRST, |raised| raised.level)
+    }
+
+    /// Whether the cluster has had a history of jobs from its start.
+    pub fn began_with_history(&self) -> bool {
+        self.raised.as_ref().is_some_and(|raised| raised.founded_at.is_some())
     }
 
     /// The first version that reads the cluster's feature level.
@@ -327,7 +335,8 @@ impl Roster {
         }
         if to > level {
             mark(Rare::LevelRaised);
-            self.raised = Raised::to(to);
+            let founded_at = self.raised.as_ref().and_then(|raised| raised.founded_at);
+            self.raised = Raised::to(to).map(|raised| Raised { founded_at, ..raised });
         }
         Ok(())
     }

@@ -43,6 +43,9 @@ impl Group {
 
     /// Applies an entry with this command.
     pub(crate) fn apply(&mut self, entry: &Entry, command: Option<&Command>) -> Outcome {
+        if self.records_history {
+            self.keep_recording();
+        }
         let outcome = self.machine.apply(entry, command);
         if let Some(Command::Date(ahead_ms)) = command {
             self.raft.set_wall_offset(*ahead_ms);
@@ -56,6 +59,14 @@ impl Group {
             }
         }
         outcome
+    }
+
+    /// Lets the current machine record the history of jobs, and returns its last entry.
+    pub(crate) fn keep_recording(&mut self) -> crate::queue::history::Point {
+        let applied = self.machine.applied();
+        let applied = crate::queue::history::Point { index: applied.index, at_ms: applied.elapsed_ms };
+        self.machine.queue.keep_recording(applied, self.roster.began_with_history());
+        applied
     }
 
     /// Continues with the machine that was restored from a snapshot.

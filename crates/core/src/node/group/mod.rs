@@ -57,6 +57,8 @@ pub(crate) struct Group {
     pub(crate) message_ids: MessageIds,
     /// The last applied entry that may have moved messages to another queue.
     pub(crate) last_move: Index,
+    /// Whether somebody takes the events for the history of jobs.
+    pub(crate) records_history: bool,
     /// The machine is outdated, and a snapshot is about to replace it.
     pub(crate) is_restoring: bool,
     /// Numbers the fetches, and the reads that wait until a majority has confirmed the leader.
@@ -123,6 +125,7 @@ impl Group {
             leader_search: LeaderSearch::default(),
             draining_since_us: None,
             fatal: None,
+            records_history: false,
         })
     }
 

@@ -103,6 +103,8 @@ impl Leadership {
             Request::ListFeeds(list) => Ok(Response::ListFeeds(queues.list_feeds(list))),
             Request::ListTopics(list) => Ok(Response::ListTopics(queues.list_topics(list))),
             Request::ListLosses(list) => Ok(Response::ListLosses(queues.list_losses(now, list))),
+            Request::ShowTasks(show) => show_tasks(group, step, &show.queue),
+            Request::ShowRetention(show) => Ok(show_retention(group, &show.queue)),
             Request::ShowHistory(show) => show_history(group, step, show),
             Request::ShowJob(show) => return self.show_job(group, step, reply_to, &payer, show),
             Request::ShowJobs(show) => queues.show_jobs(show).map(Response::ShowJobs),
@@ -225,6 +227,22 @@ fn show_history(group: &Group, step: &Step, show: &ShowHistory) -> Result<Respon
         *elapsed_ms = elapsed_ms.saturating_add_signed(ahead_ms);
     }
     Ok(Response::ShowHistory(history))
+}
+
+fn show_tasks(group: &Group, step: &Step, queue: &str) -> Result<Response, Error> {
+    let mut shown = group.machine.queue().tasks(instants(group, step), queue)?;
+    let samples = shown.tasks.iter_mut().flat_map(|task| &mut task.samples).map(|sample| &mut sample.at_ms);
+    let ahead_ms = wall_offset_ms(group, step);
+    for elapsed_ms in samples.chain([&mut shown.since_ms, &mut shown.now_ms]) {
+        *elapsed_ms = elapsed_ms.saturating_add_signed(ahead_ms);
+    }
+    Ok(Response::ShowTasks(shown))
+}
+
+fn show_retention(group: &Group, queue: &str) -> Response {
+    let mut retention = group.machine.queue().retention(queue, group.roster.began_with_history());
+    retention.index = group.machine.applied().index;
+    Response::ShowRetention(retention)
 }
 
 fn show_schedule(group: &Group, step: &Step, show: &ShowSchedule) -> Result<Response, Error> {

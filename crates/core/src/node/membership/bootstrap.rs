@@ -140,7 +140,8 @@ fn first_nodes(group: &Group, now: Now) -> Roster {
     let is_whole = absent_founders(group).is_empty();
     // An absent founder may run an older version. Only the floor justifies shutting that version out.
     if is_whole || level >= level::TOKEN_FLOOR {
-        roster.raised = Raised::to(level);
+        let founded_at = (level >= level::QUEUE_RULES_V6).then_some(level);
+        roster.raised = Raised::to(level).map(|raised| Raised { founded_at, ..raised });
     }
     if !is_whole && level >= level::TOKEN_FLOOR && !bugs::has(Bug::TokensBeginAgain) {
         let seconds = match now.wall_ms.saturating_sub(EPOCH_MS) / 1_000 {

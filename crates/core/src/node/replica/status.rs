@@ -39,6 +39,24 @@ impl Replica {
         self.group.machine.queue.take_new_work()
     }
 
+    /// What was recorded for the history of jobs since the last call. The first call begins the recording.
+    pub fn take_history(&mut self) -> Option<crate::queue::history::Batch> {
+        self.group.records_history = true;
+        let applied = self.group.keep_recording();
+        let mut batch = self.group.machine.queue.take_recorded(applied)?;
+        // A node that has given the group up hears of no further erasure.
+        if let Some(start) = batch.start.as_mut().filter(|_| self.group.machine.is_discarded) {
+            start.forgotten_index = Index::MAX;
+        }
+        Some(batch)
+    }
+
+    /// Records nothing until the next [`Replica::take_history`], which leaves a gap.
+    pub fn pause_history(&mut self) {
+        self.group.records_history = false;
+        self.group.machine.queue.stop_recording();
+    }
+
     /// The newest list of nodes that this node knows.
     pub fn roster(&self) -> &Roster {
         &self.group.roster

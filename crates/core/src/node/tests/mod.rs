@@ -387,7 +387,7 @@ fn a_wall_clock_time_becomes_a_delay_while_the_log_lacks_the_offset() {
 #[test]
 fn a_command_is_recognised_although_the_leader_converts_its_times_anew() {
     let mut alone = Alone::unsettled(Recovered::default(), 7_000_000);
-    alone.replica.group.roster.raised = Some(roster::Raised { level: 3, version: String::new() });
+    alone.replica.group.roster.raised = Some(roster::Raised { level: 3, version: String::new(), founded_at: None });
     let options = EnqueueOptions { at_ms: alone.now.wall_ms + 5_000, ..EnqueueOptions::default() };
     let enqueue = Enqueue { queue: "q".into(), options: Some(Box::new(options)), ..Enqueue::default() };
     let once = Once::new(7, 1, 1, Operation::Queue(queue::Command::Enqueue(enqueue)));
@@ -418,7 +418,7 @@ fn a_delay_that_begins_right_after_every_replica_was_down_is_marked() {
     let priority = EnqueueOptions { priority: 1, ..EnqueueOptions::default() };
     for (level, options, expected) in [(1, &id, 0), (2, &id, 1), (2, &delay, 1), (2, &priority, 0)] {
         let mut alone = after_an_outage();
-        alone.replica.group.roster.raised = Some(roster::Raised { level, version: String::new() });
+        alone.replica.group.roster.raised = Some(roster::Raised { level, version: String::new(), founded_at: None });
         alone.hanging = Some(Vec::new());
         let now_ms = alone.now.wall_ms;
         let options = Some(Box::new(options.clone()));
@@ -435,7 +435,7 @@ fn a_delay_that_begins_right_after_every_replica_was_down_is_marked() {
 #[test]
 fn at_the_first_level_a_delay_is_longer_by_the_time_that_every_replica_was_down() {
     let mut alone = after_an_outage();
-    alone.replica.group.roster.raised = Some(roster::Raised { level: 1, version: String::new() });
+    alone.replica.group.roster.raised = Some(roster::Raised { level: 1, version: String::new(), founded_at: None });
     let now_ms = alone.now.wall_ms;
     let options = EnqueueOptions { delay_ms: 60_000, ttl_ms: 90_000, ..EnqueueOptions::default() };
     assert_eq!(times_in_log(&mut alone, options), (now_ms + 60_000, now_ms + 90_000, 0));

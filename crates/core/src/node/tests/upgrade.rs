@@ -115,7 +115,7 @@ fn the_level_does_not_rise_above_what_every_node_reads() {
 fn a_node_that_hears_of_a_level_above_its_own_stops() {
     let mut replica = follower(level::this_build(false));
     let nodes: Vec<NodeId> = (1..=3).map(NodeId::numbered).collect();
-    let raised = Some(roster::Raised { level: 9, version: "7.0.0".into() });
+    let raised = Some(roster::Raised { level: 9, version: "7.0.0".into(), founded_at: None });
     let list = Roster { version: 4, raised, ..roster::testing::of(&nodes) };
     let from = NodeId::numbered(1);
     let effects = replica.handle(NOW, Input::Peer { from, message: Box::new(GroupMessage::Roster(Box::new(list))) });

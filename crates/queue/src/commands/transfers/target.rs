@@ -127,7 +127,7 @@ fn store_job(
     if let Some(options) = single.enqueue.options.as_mut().filter(|_| is_at_end) {
         dormant.max_deliveries = std::mem::take(&mut options.max_deliveries);
     }
-    let new = NewMessage::decode(&single.enqueue).via(via(Some(kind))).admitted(is_admitted);
+    let new = NewMessage::decode(&single.enqueue).with_headers(headers).via(via(Some(kind))).admitted(is_admitted);
     store_copy(engine, at, id, &single, new, copy)?;
     if is_at_end {
         engine.store.lift_default_limit(id);

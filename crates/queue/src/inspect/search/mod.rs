@@ -22,8 +22,8 @@ use trine_protocol::queue::{
 };
 use trine_protocol::small_code::SharedSort;
 
+use crate::history::body::task_of;
 use crate::lifecycle::Engine;
-use crate::monitor::history::task_of;
 use crate::store::peek::Failure;
 use crate::store::queues::Queue;
 use crate::time::Instants;
@@ -148,6 +148,9 @@ impl Scan {
         let Engine { store, monitor, .. } = engine;
         let SearchMessages { filter, wants, as_of, .. } = &self.request;
         let id = cursor.id;
+        if self.is_in_history(engine, id) {
+            return 0;
+        }
         let token = queue.deliveries.get(id).map_or(0, |delivery| delivery.token);
         // Tokens grow with the log, so that of a message's last delivery or other change tells when that was.
         let last_change = token.max(monitor.changes.token_of(id));
@@ -201,6 +204,13 @@ impl Scan {
         store.answer_bytes(id)
     }
 
+    /// Whether the client has searched this job in the history already.
+    fn is_in_history(&self, engine: &Engine, id: Index) -> bool {
+        let Some(since_ms) = self.request.recorded_since_ms else { return false };
+        let age_ms = self.now.log_ms.saturating_sub(engine.store.messages[id].enqueued_ms);
+        engine.recorder.searchable.contains(id) && self.wall_ms(self.now.elapsed_ms).saturating_sub(age_ms) > since_ms
+    }
+
     /// Whether the cause of a message is what it waits for, and not its failure.
     fn is_about_waits(&self) -> bool {
         self.request.filter.steps == Some(StepFilter::Waiting)
@@ -229,7 +239,7 @@ impl Scan {
             let arrived_ms = self.now.elapsed_ms.saturating_sub(message.age_ms);
             found.failure = Some(self.to_wire(Failure { reason, elapsed_ms: arrived_ms }));
         }
-        found.task = task_of(&message.body).unwrap_or_default().to_owned();
+        found.task = task_of(&message.body).unwrap_or_default().into_owned();
         found
     }
 

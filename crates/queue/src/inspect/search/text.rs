@@ -2,6 +2,8 @@
 
 use trine_protocol::queue::{AttemptEnd, FoundMessage, Header};
 
+use crate::history::body::unescaped;
+
 /// Whether the body, a key, a header or the reason of a failure contains `needle`, which is in lower case.
 pub(super) fn has_text(found: &FoundMessage, needle: &str) -> bool {
     let FoundMessage { message, unique, failure, .. } = found;
@@ -22,25 +24,4 @@ pub(super) fn has_text(found: &FoundMessage, needle: &str) -> bool {
 fn contains(text: &str, needle: &str) -> bool {
     let has_needle = |text: &str| text.to_lowercase().contains(needle);
     has_needle(text) || (text.contains('\\') && has_needle(&unescaped(text)))
-}
-
-/// A text without the escapes of JSON. An escape that is broken stays.
-fn unescaped(text: &str) -> String {
-    // UTF-16, because JSON writes a character outside of the basic plane as two escapes.
-    let mut units = Vec::new();
-    let mut rest = text;
-    while let Some((plain, escape)) = rest.split_once('\\') {
-        let hex = escape.strip_prefix('u').and_then(|digits| u16::from_str_radix(digits.get(..4)?, 16).ok());
-        let (unit, length) = match (hex, escape.bytes().next()) {
-            (Some(unit), _) => (unit, 5),
-            (_, Some(b'n')) => (b'\n'.into(), 1),
-            (_, Some(b't')) => (b'\t'.into(), 1),
-            (_, Some(byte @ (b'"' | b'/' | b'\\'))) => (byte.into(), 1),
-            _ => (b'\\'.into(), 0),
-        };
-        units.extend(plain.encode_utf16());
-        units.push(unit);
-        rest = &escape[length..];
-    }
-    String::from_utf16_lossy(&units) + rest
 }

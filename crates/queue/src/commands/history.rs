@@ -1,0 +1,93 @@
+//! The commands for the history of jobs. None of them changes a job.
+
+use std::sync::Arc;
+
+use trine_base::ids::At;
+use trine_protocol::queue::{
+    AttemptsReported, EraseHistory, HistoryErased, ReportAttempts, RetentionSet, SetRetention,
+};
+use trine_protocol::{Error, ErrorCode};
+
+use super::Handle;
+use crate::history::Erasure;
+use crate::history::retention::Chosen;
+use crate::lifecycle::Engine;
+use crate::request::Progress;
+use crate::store::Store;
+use crate::store::history_rules::RETENTIONS_MAX;
+
+impl Handle for SetRetention {
+    fn handle(&self, engine: &mut Engine, at: At, _: Progress) -> Result<RetentionSet, Error> {
+        self.check()?;
+        let store = &mut engine.store;
+        // The log does not say whether the cluster is new, so this assumes that it has kept no values unasked.
+        let before = store.retentions(false);
+        let old = before.chosen.get(&self.queue);
+        let kept = old.filter(|_| !self.reset).cloned().unwrap_or_default();
+        let turns_on = |new: Option<bool>, was_on: bool| new == Some(true) && !was_on;
+        let was = before.of(&self.queue);
+        let keeps_more = turns_on(self.messages, was.messages) || turns_on(self.values, was.values);
+        let chosen = Chosen {
+            keep_ms: self.keep_ms.or(kept.keep_ms),
+            messages: self.messages.or(kept.messages),
+            values: self.values.or(kept.values),
+            complete_since_ms: if keeps_more {
+                at.elapsed_ms
+            } else {
+                before.complete_since_ms(&self.queue, at.elapsed_ms)
+            },
+            identity: store.ledger.identity(),
+        };
+        let is_of_queue = !self.queue.is_empty();
+        if is_of_queue && (chosen.keep_ms, chosen.messages, chosen.values) == (None, None, None) {
+            store.retentions.remove(&self.queue);
+        } else {
+            if is_of_queue && old.is_none() {
+                check_room(store)?;
+            }
+            store.retentions.insert(self.queue.clone(), chosen);
+        }
+        engine.record_retentions();
+        Ok(RetentionSet::default())
+    }
+}
+
+fn check_room(store: &Store) -> Result<(), Error> {
+    let identity = store.ledger.identity();
+    let own = store.retentions.iter().filter(|(_, chosen)| chosen.identity == identity).count();
+    let share = RETENTIONS_MAX / 4;
+    if store.retentions.len() < RETENTIONS_MAX && (identity.is_nobody() || own < share) {
+        return Ok(());
+    }
+    let why = format!(
+        "at most {RETENTIONS_MAX} queues have a retention of their own, and {share} of one identity: reset one, or change the default"
+    );
+    Err(Error::new(ErrorCode::TooLarge, why))
+}
+
+impl Handle for EraseHistory {
+    fn handle(&self, engine: &mut Engine, at: At, _: Progress) -> Result<HistoryErased, Error> {
+        self.check()?;
+        let newest = engine.store.first_id(at);
+        let (first, last) = match self.id {
+            Some(id) => engine.store.find_unpartitioned(&self.queue).map(|_| (id, id.min(newest)))?,
+            None => (0, newest),
+        };
+        let erasure = Erasure { index: at.index, queue: self.queue.clone(), first, last };
+        engine.record_erasure(&erasure);
+        engine.store.remember_erasure(erasure);
+        Ok(HistoryErased::default())
+    }
+}
+
+impl Handle for ReportAttempts {
+    fn handle(&self, engine: &mut Engine, at: At, _: Progress) -> Result<AttemptsReported, Error> {
+        self.check()?;
+        let queue = Arc::from(self.queue.as_str());
+        for report in &self.reports {
+            engine.monitor.histories.count_report(&queue, report, at.elapsed_ms);
+            engine.record_report(&queue, report);
+        }
+        Ok(AttemptsReported::default())
+    }
+}

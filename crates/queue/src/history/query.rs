@@ -1,0 +1,180 @@
+//! A question to the histories of replicas, and the merge of their answers. Both travel between nodes, so new fields go
+//! last. Times are wall-clock times, because they compare between groups.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use trine_base::ids::Index;
+use trine_protocol::limits::REASON_BYTES_MAX;
+use trine_protocol::placement::partition;
+use trine_protocol::queue::{JobFilter, JobRecord};
+
+use super::body::cut;
+
+/// A set of queues, each with its partitions.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Scope {
+    pub names: Vec<String>,
+    pub prefixes: Vec<String>,
+}
+
+/// The place of a job in a search, which goes from the highest to the lowest.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Position {
+    pub sent_ms: u64,
+    pub queue: String,
+    pub id: Index,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Query {
+    /// The groups to search, each with the entry that a replica must have applied. So it knows every earlier erasure.
+    pub groups: Vec<(u32, Index)>,
+    pub scope: Scope,
+    /// Its text is in lower case.
+    pub filter: JobFilter,
+    /// Only jobs below this position.
+    pub before: Option<Position>,
+    pub count_max: usize,
+    /// Whether whole records are wanted, and not those of [`abridge`].
+    pub is_whole: bool,
+}
+
+/// A time in which a replica may have missed events.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Gap {
+    pub from_ms: u64,
+    pub to_ms: u64,
+}
+
+/// The answer of one replica.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Part {
+    pub group: u32,
+    /// The highest matches.
+    pub jobs: Vec<JobRecord>,
+    /// Jobs that were sent at this time or earlier have yet to be searched.
+    pub unsearched_ms: Option<u64>,
+    /// From when the limits of age and bytes have left all jobs. Other replicas have about the same limits.
+    pub kept_since_ms: u64,
+    /// The gaps since then, which other replicas may not have.
+    pub gaps: Vec<Gap>,
+}
+
+/// The answer of all groups.
+#[derive(Clone, Debug, Default)]
+pub struct Merged {
+    pub jobs: Vec<JobRecord>,
+    /// The `before` of the next page.
+    pub next: Option<Position>,
+    pub complete_since_ms: u64,
+}
+
+impl Scope {
+    pub fn all() -> Self {
+        Self { names: Vec::new(), prefixes: vec![String::new()] }
+    }
+
+    pub fn one(queue: &str) -> Self {
+        Self { names: vec![queue.to_owned()], prefixes: Vec::new() }
+    }
+
+    pub fn has(&self, queue: &str) -> bool {
+        let whole = partition(queue).map_or(queue, |(whole, _)| whole);
+        self.prefixes.iter().any(|prefix| queue.starts_with(prefix))
+            || self.names.iter().any(|name| name == queue || name == whole)
+    }
+}
+
+impl Position {
+    pub fn of(job: &JobRecord) -> Self {
+        Self { sent_ms: job.sent_ms, queue: job.queue.clone(), id: job.id }
+    }
+}
+
+pub fn is_unfinished(state: &str) -> bool {
+    matches!(state, "waiting" | "delayed" | "running")
+}
+
+impl Query {
+    /// Whether a job meets the filter. The history does not tell the states of unfinished jobs apart.
+    pub fn matches(&self, job: &JobRecord) -> bool {
+        let filter = &self.filter;
+        let meets = |criterion: &str, value: &str| criterion.is_empty() || criterion == value;
+        (filter.ids.is_empty() || filter.ids.contains(&job.id))
+            && (meets(&filter.unique, &job.unique) || filter.unique == job.task_id)
+            && meets(&filter.task, &job.task)
+            && meets(&filter.schedule, &job.schedule)
+            && (filter.accepts_state(&job.state) || (is_unfinished(&filter.state) && is_unfinished(&job.state)))
+            && job.sent_ms >= filter.since_ms
+            && (filter.until_ms == 0 || job.sent_ms < filter.until_ms)
+            && (filter.text.is_empty() || has_text(job, &filter.text))
+    }
+}
+
+fn has_text(job: &JobRecord, needle: &str) -> bool {
+    let errors = job.attempts.iter().map(|attempt| &attempt.error);
+    let mut texts = [&job.arguments, &job.unique, &job.key, &job.tenant, &job.error].into_iter().chain(errors);
+    // A random id contains many short texts, so it counts only as a whole.
+    [&job.task_id, &job.trace_id].iter().any(|id| id.eq_ignore_ascii_case(needle))
+        || texts.any(|text| text.to_lowercase().contains(needle))
+}
+
+/// Leaves what a list shows of a job.
+pub fn abridge(job: &mut JobRecord) {
+    job.arguments = cut(&job.arguments, REASON_BYTES_MAX);
+    job.result = String::new();
+    job.attempts = Vec::new();
+    job.steps = Vec::new();
+    job.children = Vec::new();
+    job.earlier = Vec::new();
+}
+
+/// Makes one page of the answers of any number of replicas for each group.
+pub fn merge(parts: Vec<Part>, count_max: usize) -> Merged {
+    let complete_since_ms = parts.iter().map(|part| complete_since_ms(&parts, part.group)).max().unwrap_or(0);
+    let unsearched_ms = parts.iter().filter_map(|part| part.unsearched_ms).max();
+    // Of two records of a job, the one that knows more.
+    let knowledge = |job: &JobRecord| (job.ended_ms, job.moved_to.is_some(), job.attempts.len(), job.attempt_count);
+    let mut by_position = BTreeMap::new();
+    for job in parts.into_iter().flat_map(|part| part.jobs).filter(|job| Some(job.sent_ms) > unsearched_ms) {
+        let position = Position::of(&job);
+        if by_position.get(&position).is_none_or(|known| knowledge(known) < knowledge(&job)) {
+            by_position.insert(position, job);
+        }
+    }
+    let jobs = Vec::from_iter(by_position.into_values().rev().take(count_max));
+    let next = match jobs.last() {
+        Some(last) if jobs.len() == count_max => Some(Position::of(last)),
+        _ => unsearched_ms.map(|ms| Position { sent_ms: ms + 1, ..Position::default() }),
+    };
+    Merged { jobs, next, complete_since_ms }
+}
+
+/// The last moment that every replica of a group lacks. That is always the end of what one of them lacks.
+fn complete_since_ms(parts: &[Part], group: u32) -> u64 {
+    let replicas = || parts.iter().filter(|part| part.group == group);
+    let lacks = |part: &Part, ms: u64| {
+        ms <= part.kept_since_ms || part.gaps.iter().any(|gap| (gap.from_ms..=gap.to_ms).contains(&ms))
+    };
+    let ends = replicas().flat_map(|part| part.gaps.iter().map(|gap| gap.to_ms).chain([part.kept_since_ms]));
+    ends.filter(|ms| replicas().all(|part| lacks(part, *ms))).max().unwrap_or(0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn replicas_fill_the_gaps_of_each_other() {
+        let part = |group, from_ms, to_ms| Part {
+            group,
+            kept_since_ms: 5,
+            gaps: vec![Gap { from_ms, to_ms }],
+            ..Part::default()
+        };
+        assert_eq!(merge(vec![part(0, 10, 20), part(0, 30, 40)], 1).complete_since_ms, 5);
+        assert_eq!(merge(vec![part(0, 10, 35), part(0, 30, 40)], 1).complete_since_ms, 35);
+        assert_eq!(merge(vec![part(0, 10, 20), part(1, 30, 40)], 1).complete_since_ms, 40);
+    }
+}

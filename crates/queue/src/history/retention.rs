@@ -1,0 +1,54 @@
+//! Which jobs are recorded, and for how long. A queue's own setting beats the cluster's, and that the built-in one.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use trine_base::ledger::Identity;
+use trine_protocol::placement::partition;
+use trine_protocol::queue::Retention;
+
+const KEEP_MS_DEFAULT: u64 = 86_400_000;
+
+/// What somebody has set for one queue, or for all.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Chosen {
+    pub(crate) keep_ms: Option<u64>,
+    pub(crate) messages: Option<bool>,
+    pub(crate) values: Option<bool>,
+    /// Earlier settings have kept less of the jobs that were sent before this elapsed time.
+    pub(crate) complete_since_ms: u64,
+    pub(crate) identity: Identity,
+}
+
+/// The settings of a group.
+#[derive(Clone, Debug, Default)]
+pub struct Retentions {
+    /// By queue. The cluster's setting has the empty name.
+    pub(crate) chosen: BTreeMap<String, Chosen>,
+    /// Whether the cluster has had a history from its start. Any other one keeps values only if it is told to, because
+    /// its users rely on arguments being gone with their jobs.
+    pub(crate) is_new_cluster: bool,
+}
+
+impl Retentions {
+    fn chosen_for(&self, queue: &str) -> impl Iterator<Item = &Chosen> + Clone {
+        let whole = partition(queue).map_or(queue, |(whole, _)| whole);
+        self.chosen.get(whole).into_iter().chain(self.chosen.get(""))
+    }
+
+    /// What counts for a queue or a partition.
+    pub fn of(&self, queue: &str) -> Retention {
+        let mut chosen = self.chosen_for(queue);
+        let mut retention = Retention::default();
+        retention.keep_ms = chosen.clone().find_map(|it| it.keep_ms).unwrap_or(KEEP_MS_DEFAULT);
+        retention.messages = chosen.clone().find_map(|it| it.messages).unwrap_or(false);
+        retention.values = chosen.find_map(|it| it.values).unwrap_or(self.is_new_cluster);
+        retention
+    }
+
+    /// From when the settings have kept all jobs of a queue until now.
+    pub fn complete_since_ms(&self, queue: &str, now_ms: u64) -> u64 {
+        let oldest_ms = now_ms.saturating_sub(self.of(queue).keep_ms);
+        self.chosen_for(queue).map(|it| it.complete_since_ms).fold(oldest_ms, u64::max)
+    }
+}

@@ -1,0 +1,173 @@
+//! Answers a query from the segments of one group, newest first. It works on a copy of their list, so appends go on.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use memchr::memmem::Finder;
+use trine_core::ids::Index;
+use trine_core::queue::history::{Gap, Part, Position, Query, abridge};
+use trine_protocol::queue::{JobFilter, JobRecord};
+
+use super::format::{self, Contents};
+use super::group::{Folder, GroupHistory, KEYS, Segment, has_expired};
+
+/// A search that is ready to read its files.
+#[derive(Debug)]
+pub struct Search {
+    folder: Folder,
+    /// Those that may have a match, by the time of their last job, newest first.
+    candidates: Vec<Candidate>,
+    now_ms: u64,
+    wall_offset_ms: i64,
+    part: Part,
+    found: BTreeMap<Position, JobRecord>,
+}
+
+#[derive(Debug)]
+struct Candidate {
+    queue: Arc<str>,
+    keep_ms: u64,
+    segment: Segment,
+    /// When its jobs were sent, by the wall clock.
+    sent: Gap,
+}
+
+impl GroupHistory {
+    /// Prepares a search. This reads no file.
+    pub fn search(&self, group: u32, query: &Query, wall_ms: u64) -> Search {
+        let Query { scope, filter, before, .. } = query;
+        let retentions = self.retentions.clone().unwrap_or_default();
+        let now_ms = self.now_ms(wall_ms);
+        let wall = |elapsed_ms: u64| elapsed_ms.saturating_add_signed(self.wall_offset_ms);
+        let latest_ms = before.as_ref().map_or(u64::MAX, |before| before.sent_ms).min(filter.until_ms.wrapping_sub(1));
+
+        let mut kept_since_ms = retentions.complete_since_ms(&filter.queue, now_ms).max(self.coverage.since_ms);
+        let mut keep_ms_max = retentions.of(&filter.queue).keep_ms;
+        let mut candidates = Vec::new();
+        for (queue, segments) in self.queues.iter().filter(|(queue, _)| scope.has(queue)) {
+            let keep_ms = retentions.of(queue).keep_ms;
+            keep_ms_max = keep_ms_max.max(keep_ms);
+            kept_since_ms = kept_since_ms.max(retentions.complete_since_ms(queue, now_ms));
+            let with_ids =
+                Vec::from_iter(filter.ids.iter().filter_map(|id| Some(*segments.range(..=id).next_back()?.0)));
+            for segment in segments.values().filter(|it| filter.ids.is_empty() || with_ids.contains(&it.first_id)) {
+                let sent = Gap { from_ms: wall(segment.first_ms), to_ms: wall(self.last_ms(segment)) };
+                if sent.to_ms >= filter.since_ms && sent.from_ms <= latest_ms && query.count_max > 0 {
+                    candidates.push(Candidate { queue: Arc::clone(queue), keep_ms, segment: segment.clone(), sent });
+                }
+            }
+        }
+        candidates.sort_by_key(|candidate| Reverse(candidate.sent.to_ms));
+        let evictions = self.coverage.evicted_ms.iter().filter(|(queue, _)| scope.has(queue));
+        let kept_since_ms = wall(evictions.map(|(_, sent_ms)| *sent_ms).fold(kept_since_ms, u64::max));
+        // A job that is named may have waited for longer than any that has ended is kept.
+        let is_lookup = !filter.ids.is_empty() || !filter.unique.is_empty();
+        let gaps = self.coverage.gaps.iter().filter(|gap| is_lookup || gap.to_ms + keep_ms_max >= now_ms);
+        let gaps = gaps.map(|gap| Gap { from_ms: wall(gap.from_ms), to_ms: wall(gap.to_ms) }).collect();
+        Search {
+            folder: self.folder.clone(),
+            candidates,
+            now_ms,
+            wall_offset_ms: self.wall_offset_ms,
+            part: Part { group, kept_since_ms, gaps, ..Part::default() },
+            found: BTreeMap::new(),
+        }
+    }
+}
+
+impl Search {
+    /// Reads segments until the page is full, or `has_time` says no. It always reads those that reach the query's
+    /// position, or the next page would begin at the same place.
+    pub fn run(mut self, query: &Query, has_time: &dyn Fn() -> bool) -> Part {
+        let clue = clue_of(&query.filter);
+        let start_ms = query.before.as_ref().map_or(u64::MAX, |before| before.sent_ms);
+        for candidate in std::mem::take(&mut self.candidates) {
+            let last_ms = candidate.sent.to_ms;
+            if self.lowest_of_full_page(query).is_some_and(|lowest| lowest.sent_ms > last_ms) {
+                break;
+            }
+            if last_ms + 1 < start_ms && !has_time() {
+                self.part.unsearched_ms = Some(last_ms);
+                break;
+            }
+            if self.may_have_key(&candidate.segment, &query.filter.unique) {
+                self.read(&candidate, query, &clue);
+            }
+        }
+        Part { jobs: self.found.into_values().collect(), ..self.part }
+    }
+
+    fn lowest_of_full_page(&self, query: &Query) -> Option<&Position> {
+        self.found.keys().next().filter(|_| self.found.len() >= query.count_max)
+    }
+
+    fn may_have_key(&self, segment: &Segment, key: &str) -> bool {
+        if key.is_empty() || !segment.has_keys {
+            return true;
+        }
+        let file = std::fs::read(self.folder.file(segment.first_id, KEYS)).unwrap_or_default();
+        let has_key = |hashes| memchr::memmem::find(hashes, &format::key_hash(key)).is_some();
+        format::first_block(&file, self.folder.seed).is_none_or(has_key)
+    }
+
+    fn read(&mut self, Candidate { queue, keep_ms, segment, sent }: &Candidate, query: &Query, clue: &str) {
+        let file = self.folder.read(segment);
+        let contents = Contents::of(&file, segment.bytes, self.folder.seed);
+        if contents.is_damaged {
+            self.part.gaps.push(*sent);
+        }
+        let wanted = match query.filter.ids.as_slice() {
+            [] if clue.is_empty() => None,
+            [] => Some(jobs_with(&contents, clue)),
+            ids => Some(ids.iter().copied().collect()),
+        };
+        for (_, life) in contents.lives(queue, &|id| wanted.as_ref().is_none_or(|wanted| wanted.contains(&id))) {
+            if has_expired(&life, *keep_ms, self.now_ms) {
+                continue;
+            }
+            let mut job = life.into_record(self.wall_offset_ms);
+            if !query.matches(&job) {
+                continue;
+            }
+            let position = Position::of(&job);
+            if query.before.as_ref().is_some_and(|before| position >= *before) {
+                continue;
+            }
+            if self.lowest_of_full_page(query).is_some_and(|lowest| position < *lowest) {
+                return;
+            }
+            if !query.is_whole {
+                abridge(&mut job);
+            }
+            self.found.insert(position, job);
+            if self.found.len() > query.count_max {
+                self.found.pop_first();
+            }
+        }
+    }
+}
+
+/// A text that some event of every match has, apart from the case of ASCII letters. It may be empty.
+fn clue_of(filter: &JobFilter) -> String {
+    // Other letters change their bytes with their case. The error of a timeout is in no event.
+    let has_case = |letter: char| !letter.is_ascii() && (letter.is_lowercase() || !letter.is_alphanumeric());
+    let of_text =
+        filter.text.split(has_case).max_by_key(|piece| piece.len()).filter(|piece| !"timed out".contains(piece));
+    let by_rarity = [&filter.unique, of_text.unwrap_or_default(), &filter.schedule, &filter.task];
+    by_rarity.into_iter().find(|clue| !clue.is_empty()).unwrap_or_default().to_ascii_lowercase()
+}
+
+fn jobs_with(contents: &Contents<'_>, clue: &str) -> BTreeSet<Index> {
+    let finder = Finder::new(clue);
+    let mut jobs = BTreeSet::new();
+    let mut lower = Vec::new();
+    for event in &contents.events {
+        lower.clear();
+        lower.extend(event.bytes.iter().map(u8::to_ascii_lowercase));
+        if finder.find(&lower).is_some() {
+            jobs.insert(event.id);
+        }
+    }
+    jobs
+}

@@ -1,0 +1,210 @@
+use std::fs;
+use std::path::PathBuf;
+
+use tempfile::TempDir;
+use trine_core::ledger::Identity;
+use trine_core::queue::history::*;
+use trine_protocol::queue::{JobRecord, JobState};
+
+use super::History;
+
+const HOUR_MS: u64 = 3_600_000;
+/// Job N is sent in entry N, at this time plus N / 3.
+const START_MS: u64 = 1_000 * HOUR_MS;
+
+struct Node {
+    directory: TempDir,
+    history: History,
+    now_ms: u64,
+}
+
+fn point(id: u64) -> Point {
+    Point { index: id, at_ms: START_MS + id / 3 }
+}
+
+fn event(queue: &str, id: u64, what: What) -> Event {
+    Event { queue: queue.into(), id, at_ms: point(id).at_ms, what }
+}
+
+/// A job that fails once, and is then done. The first letter of its queue is its sender.
+fn job(queue: &str, id: u64) -> Vec<Event> {
+    let body = format!(r#"{{"task":"ship","args":["Order <{id}>","M\u00dcLLER"]}}"#);
+    let sender = Identity::named(&queue[..1]);
+    let sent = Sent { has_values: true, unique: format!("key-{id}"), sender, ..Sent::new(body.into(), &[]) };
+    let life = [
+        What::Sent(sent.into()),
+        What::Delivered { token: 1, worker: "w".into() },
+        What::Failed { token: 1, reason: "no carrier".into() },
+        What::Delivered { token: 2, worker: "w".into() },
+        What::Ended { state: JobState::Done, attempts: 2, ending: None },
+    ];
+    life.map(|what| event(queue, id, what)).into()
+}
+
+fn batch(events: Vec<Event>, through: u64) -> Batch {
+    Batch { events, through: point(through), retentions: Some(Default::default()), ..Batch::default() }
+}
+
+fn query(text: &str) -> Query {
+    let mut query = Query { scope: Scope::all(), count_max: 100, is_whole: true, ..Query::default() };
+    query.filter.text = text.into();
+    query
+}
+
+fn ids(jobs: &[JobRecord]) -> Vec<u64> {
+    jobs.iter().map(|job| job.id).collect()
+}
+
+impl Node {
+    fn new() -> Self {
+        let directory = TempDir::new().unwrap();
+        Self { history: History::open(directory.path(), 1, 7), directory, now_ms: START_MS }
+    }
+
+    fn write(&mut self, batch: Batch) {
+        self.history.groups[0].write(batch, true);
+    }
+
+    fn run(&mut self, queue: &str, ids: std::ops::RangeInclusive<u64>) {
+        self.write(batch(ids.clone().flat_map(|id| job(queue, id)).collect(), *ids.end()));
+    }
+
+    fn restart(&mut self, after: u64, erasures: Vec<Erasure>) {
+        self.history = History::open(self.directory.path(), 1, 7);
+        let start = Some(Start { after: point(after), forgotten_index: 0 });
+        self.write(Batch { start, erasures, ..batch(Vec::new(), after) });
+    }
+
+    fn page(&self, query: &Query, has_time: bool) -> Merged {
+        merge(vec![self.history.groups[0].search(0, query, self.now_ms).run(query, &|| has_time)], query.count_max)
+    }
+
+    fn find(&self, text: &str) -> Merged {
+        self.page(&query(text), true)
+    }
+
+    fn files(&self) -> Vec<PathBuf> {
+        fs::read_dir(self.directory.path().join("history/0")).unwrap().map(|entry| entry.unwrap().path()).collect()
+    }
+
+    fn has_bytes(&self, text: &str) -> bool {
+        self.files().iter().any(|path| memchr::memmem::find(&fs::read(path).unwrap(), text.as_bytes()).is_some())
+    }
+}
+
+#[test]
+fn pages_have_each_job_once_however_little_time_there_is() {
+    let mut node = Node::new();
+    (1..=60).for_each(|id| node.run(&format!("q{}-{}", id / 20, id % 4), id..=id));
+    for (count_max, has_time) in [(1, true), (7, true), (7, false), (100, false)] {
+        let mut query = Query { count_max, ..query("müller") };
+        let mut found = Vec::new();
+        loop {
+            let page = node.page(&query, has_time);
+            found.extend(page.jobs.iter().map(Position::of));
+            query.before = page.next;
+            if query.before.is_none() {
+                break;
+            }
+        }
+        assert_eq!(found.len(), 60);
+        assert!(found.is_sorted_by(|newer, older| newer > older));
+    }
+}
+
+#[test]
+fn a_key_is_found_in_a_full_segment_with_or_without_its_index() {
+    let mut node = Node::new();
+    node.run("q", 1..=4_100);
+    node.history.groups[0].upkeep(START_MS, 0);
+    let mut by_key = query("");
+    by_key.filter.unique = "key-17".into();
+    assert_eq!(ids(&node.page(&by_key, true).jobs), [17]);
+    let index = node.files().into_iter().find(|path| path.ends_with("1.keys")).unwrap();
+    fs::write(index, "damage").unwrap();
+    assert_eq!(ids(&node.page(&by_key, true).jobs), [17]);
+}
+
+#[test]
+fn entries_that_are_applied_again_change_no_record() {
+    let mut node = Node::new();
+    node.run("q", 1..=9);
+    let before = node.find("");
+    node.history.groups[0].close();
+    node.restart(4, Vec::new());
+    node.run("q", 5..=9);
+    let after = node.find("");
+    assert_eq!((after.jobs, after.complete_since_ms), (before.jobs, before.complete_since_ms));
+}
+
+#[test]
+fn a_crash_leaves_a_gap_up_to_the_checkpoint() {
+    let mut node = Node::new();
+    node.run("q", 1..=9);
+    node.restart(30, Vec::new());
+    assert_eq!((node.find("").jobs.len(), node.find("").complete_since_ms), (9, point(30).at_ms));
+}
+
+#[test]
+fn damage_anywhere_costs_only_jobs_that_the_answer_does_not_vouch_for() {
+    let mut node = Node::new();
+    (1..=3).for_each(|id| node.run("q", id * 9..=id * 9));
+    node.history.groups[0].close();
+    let intact = node.find("").jobs;
+    let files = Vec::from_iter(node.files().into_iter().map(|path| (fs::read(&path).unwrap(), path)));
+    for (bytes, path) in &files {
+        for at in 0..bytes.len() {
+            files.iter().for_each(|(bytes, path)| fs::write(path, bytes).unwrap());
+            let mut damaged = bytes.clone();
+            damaged[at] ^= 0x55;
+            fs::write(path, damaged).unwrap();
+            node.restart(27, Vec::new());
+            node.run("q", 40..=40);
+            let found = node.find("");
+            assert_eq!(found.jobs[0].id, 40);
+            assert!(found.jobs[1..].iter().all(|job| intact.contains(job)));
+            assert!(intact.iter().all(|job| found.jobs.contains(job) || job.sent_ms <= found.complete_since_ms));
+            node.files().iter().for_each(|path| fs::remove_file(path).unwrap());
+        }
+    }
+}
+
+#[test]
+fn an_erasure_deletes_the_bytes_also_on_a_replica_that_was_away() {
+    let mut node = Node::new();
+    node.run("q#1", 1..=3);
+    node.run("other", 4..=4);
+    let erasure = |index, queue: &str, first, last| vec![Erasure { index, queue: queue.into(), first, last }];
+    node.write(Batch { erasures: erasure(5, "q#1", 2, 2), ..batch(Vec::new(), 5) });
+    assert!(!node.has_bytes("<2>") && node.has_bytes("<1>") && node.has_bytes("<3>"));
+    node.restart(20, erasure(9, "q", 0, 9));
+    assert_eq!(ids(&node.find("").jobs), [4]);
+    assert!(!node.has_bytes("<1>"));
+    node.write(Batch { start: Some(Start { after: point(90), forgotten_index: 50 }), ..batch(Vec::new(), 90) });
+    assert_eq!((node.history.bytes(), node.find("").complete_since_ms), (0, point(90).at_ms));
+}
+
+#[test]
+fn a_job_expires_a_day_after_its_end_however_long_it_has_waited() {
+    let mut node = Node::new();
+    node.run("q", 1..=1);
+    node.write(batch(job("q", 2)[..1].to_vec(), 2));
+    node.now_ms += 25 * HOUR_MS;
+    assert_eq!(ids(&node.find("").jobs), [2]);
+    assert_eq!(node.history.groups[0].upkeep(node.now_ms, 0), [("q".into(), 2)]);
+    assert!(!node.has_bytes("<1>") && node.has_bytes("<2>"));
+    node.write(batch(vec![event("q", 2, What::Missing)], 3));
+    node.history.groups[0].upkeep(node.now_ms + 2 * HOUR_MS, 0);
+    assert_eq!(node.history.bytes(), 0);
+}
+
+#[test]
+fn a_flood_in_many_queues_pushes_out_only_its_own_history() {
+    let mut node = Node::new();
+    node.run("shop", 1..=200);
+    (201..=300).for_each(|id| node.run(&format!("flood{id}"), id..=id));
+    node.history.evict(256 * 1024, true);
+    let of_shop = node.page(&Query { scope: Scope::one("shop"), ..query("<1>") }, true);
+    assert!(ids(&of_shop.jobs) == [1] && of_shop.complete_since_ms < START_MS);
+    assert!(node.files().len() <= 16 && node.find("").complete_since_ms > START_MS);
+}
