@@ -145,6 +145,8 @@ func (a *attempt) run() outcome {
 	if err := a.checkStart(); err != nil {
 		return outcome{err: err}
 	}
+	a.in.announcer.add(a)
+	defer a.in.announcer.remove(a)
 
 	// The handler's context ends with the lease, with the grace period, at the timeout, or by a step.
 	ctx, interrupt := context.WithCancelCause(WithTrace(a.lease.ctx, a.Headers))

@@ -47,6 +47,9 @@ type Config struct {
 	Logger *slog.Logger
 	// InjectTrace writes the traceparent and tracestate of a context into the headers of a job that is sent.
 	InjectTrace func(ctx context.Context, headers map[string]string)
+	// StartSpan begins a span around each send of a task, and around the function of each [Step] that is not replayed.
+	// It returns a child of the context, and a function that ends the span with the error of the work, if any.
+	StartSpan func(ctx context.Context, span Span) (context.Context, func(error))
 }
 
 // A Client is the connection to a cluster. Any number of goroutines may share one.

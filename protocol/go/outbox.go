@@ -54,9 +54,11 @@ func (exec execFunc[Tag]) ExecContext(ctx context.Context, query string, args ..
 // SendTx writes a job to the table trine_outbox, as a part of the caller's transaction. After the commit, a relay sends
 // it exactly once; after a rollback there is no job. The job has no ID yet, so give it a unique key to find it later.
 //
-// No node is asked. The client only supplies [Config.InjectTrace]. [SendOpts.If] is not supported.
+// No node is asked. The client only supplies its hooks for traces. [SendOpts.If] is not supported.
 // A [*sql.DB] is refused, because it would write the row outside the transaction. For pgx, see [TxOf].
-func (t Task[A, R]) SendTx(ctx context.Context, c *Client, tx Tx, args A, opts *SendOpts) error {
+func (t Task[A, R]) SendTx(ctx context.Context, c *Client, tx Tx, args A, opts *SendOpts) (err error) {
+	ctx, endSpan := c.startSpan(ctx, Span{Task: t.Name, Queue: t.queue()})
+	defer endSpan(&err)
 	row, err := t.outboxRow(args, c.withTrace(ctx, orZero(opts)))
 	if err != nil {
 		return err
@@ -67,6 +69,8 @@ func (t Task[A, R]) SendTx(ctx context.Context, c *Client, tx Tx, args A, opts *
 // SendManyTx is like [Task.SendTx] for each of the arguments, in few statements. Nothing is written if one of the jobs
 // is invalid. [SendOpts.DedupID] gets each job's position as a suffix.
 func (t Task[A, R]) SendManyTx(ctx context.Context, c *Client, tx Tx, args []A, opts *SendOpts) (err error) {
+	ctx, endSpan := c.startSpan(ctx, Span{Task: t.Name, Queue: t.queue()})
+	defer endSpan(&err)
 	o := c.withTrace(ctx, orZero(opts))
 	rows := make([]outboxRow, len(args))
 	for i := range args {

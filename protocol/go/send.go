@@ -21,8 +21,13 @@ const (
 )
 
 // Send stores a job on a majority of the nodes. A lost answer does not double the job.
-func (t Task[A, R]) Send(ctx context.Context, c *Client, args A, opts *SendOpts) (Sent, error) {
-	o := orZero(opts)
+func (t Task[A, R]) Send(ctx context.Context, c *Client, args A, opts *SendOpts) (_ Sent, err error) {
+	ctx, endSpan := c.startSpan(ctx, Span{Task: t.Name, Queue: t.queue()})
+	defer endSpan(&err)
+	return t.send(ctx, c, args, orZero(opts))
+}
+
+func (t Task[A, R]) send(ctx context.Context, c *Client, args A, o SendOpts) (Sent, error) {
 	request, err := t.sendRequest(args, o)
 	if err != nil {
 		return Sent{}, err
@@ -72,7 +77,9 @@ func (t Task[A, R]) partitionWith(guard Guard) int {
 // argument has no form in JSON. After another error, the jobs whose ID is not 0 are stored, and others may be.
 // [SendOpts.DedupID] gets each job's position as a suffix, so that a repeated call stores only the missing jobs.
 // Jobs with [SendOpts.If] are sent one by one too.
-func (t Task[A, R]) SendMany(ctx context.Context, c *Client, args []A, opts *SendOpts) ([]Sent, error) {
+func (t Task[A, R]) SendMany(ctx context.Context, c *Client, args []A, opts *SendOpts) (_ []Sent, err error) {
+	ctx, endSpan := c.startSpan(ctx, Span{Task: t.Name, Queue: t.queue()})
+	defer endSpan(&err)
 	o := orZero(opts)
 	messages := make([]wire.Message, len(args))
 	for i := range args {
@@ -88,9 +95,7 @@ func (t Task[A, R]) SendMany(ctx context.Context, c *Client, args []A, opts *Sen
 	needsSingleSends := t.Unique != nil || o.Unique != "" || o.Replace || o.Again || o.If != nil
 	if needsSingleSends {
 		for i := range args {
-			own := o.at(i)
-			var err error
-			sent[i], err = t.Send(ctx, c, args[i], &own)
+			sent[i], err = t.send(ctx, c, args[i], o.at(i))
 			if err != nil {
 				return sent, err
 			}

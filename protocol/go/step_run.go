@@ -234,9 +234,17 @@ func (b *branch) runFunction(ctx context.Context, id stepID, act action) (step, 
 	if act.maxAttempts == 0 && s.history.find(id).Failures+1 >= b.attempt.ownAttempts() {
 		s.locked(func() { s.inLastAttempt[id] = true })
 	}
+	job := b.attempt.job
+	inSpan, endSpan := job.client.startSpan(ctx, Span{Task: job.Task, Queue: job.Queue, Step: id.name})
 	b.isInStep = true
-	text, err := act.run(context.WithValue(ctx, stepKey{}, s.history.key+":"+id.name))
+	text, err := act.run(context.WithValue(inSpan, stepKey{}, s.history.key+":"+id.name))
 	b.isInStep = false
+	// The span ends after the outcome is stored, so that a panic of the tracer cannot make the function run again.
+	spanErr := err
+	if isSnooze(err) {
+		spanErr = nil
+	}
+	defer endSpan(&spanErr)
 	if cause := b.interruption(ctx); cause != nil {
 		// Whatever the function has returned, it has perhaps only given up.
 		return step{}, nil, cause

@@ -118,7 +118,9 @@ func (t Topic) PublishMany(ctx context.Context, publications []Publication) ([]P
 
 // Publish publishes a job, like [Topic.Publish]. The worker of each subscribed queue runs its own handler for the
 // task's name.
-func (t Task[A, R]) Publish(ctx context.Context, topic Topic, routingKey string, args A, opts *SendOpts) (Published, error) {
+func (t Task[A, R]) Publish(ctx context.Context, topic Topic, routingKey string, args A, opts *SendOpts) (_ Published, err error) {
+	ctx, endSpan := topic.client.startSpan(ctx, Span{Task: t.Name, Queue: topic.name})
+	defer endSpan(&err)
 	if t.Unique != nil {
 		return Published{}, invalid("task %q is unique, and a topic has no unique jobs; to drop repeats, set DedupID", t.Name)
 	}

@@ -144,6 +144,8 @@ type workerRun struct {
 	busy sync.WaitGroup
 	// idle closes when the worker has stopped and nothing is busy.
 	idle chan struct{}
+	// announcer keeps the worker and its running jobs in the list of workers.
+	announcer *announcer
 }
 
 // Run works until the context ends, and then drains: running jobs have the grace period to finish. After that their
@@ -156,7 +158,8 @@ func (w *Worker) Run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	run := &workerRun{Worker: w, idle: make(chan struct{})}
+	run := &workerRun{Worker: w, idle: make(chan struct{}), announcer: startAnnouncer(w.client, queues)}
+	defer run.announcer.leave()
 	run.taking, run.stop = context.WithCancelCause(ctx)
 	// Handlers and reports outlive ctx during the drain, but keep its values.
 	var interruptHandlers, abandonReports context.CancelCauseFunc

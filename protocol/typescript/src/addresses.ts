@@ -27,7 +27,7 @@ const HEAD_START_MS = 100;
 const IDLE_MS = 30_000;
 
 /** A proxy answers with 5xx for a node that is down. */
-function showsRunningNode(response: http.IncomingMessage): boolean {
+export function showsRunningNode(response: http.IncomingMessage): boolean {
   return (response.statusCode ?? 0) < 500;
 }
 

@@ -330,7 +330,7 @@ export class Attempt {
       const isCalled = CALLER_HEADER in this.#delivery.headers;
       return { result, report: isCalled ? { route: "finish-call", result: stored.value, fallback: ack } : ack };
     } catch (error) {
-      const report = unstoredResult(error);
+      const report = { ...unstoredResult(error), traceback: describe(error).traceback };
       return { error: new UnrecoverableError(report.reason), report };
     }
   }

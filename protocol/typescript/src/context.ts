@@ -3,7 +3,9 @@
 import { AsyncLocalStorage } from "node:async_hooks";
 import type { BackgroundThread } from "./background.js";
 import type { Branch } from "./branch.js";
+import { warnOnce } from "./check.js";
 import type { DedupIds } from "./dedup.js";
+import { Snooze } from "./errors.js";
 import type { Nodes, Request } from "./http.js";
 import type { Job } from "./job.js";
 import type { ResultWaits } from "./results.js";
@@ -15,6 +17,21 @@ export interface Tracing {
   inject?(headers: Record<string, string>): void;
   /** Surrounds an attempt. It has to call `run`, which rejects if the attempt fails. */
   around?(job: Job<unknown>, run: () => Promise<void>): Promise<unknown>;
+  /**
+   * Surrounds each send of a task, and the function of each step that is not replayed. It should call `run`, which rejects if that work
+   * fails. Whatever the hook does, the work runs once and keeps its own outcome.
+   */
+  aroundSpan?(span: Span, run: () => Promise<void>): Promise<unknown>;
+}
+
+export interface Span {
+  /** `send TASK` or `step NAME`. */
+  name: string;
+  task: string;
+  /** The queue of the job, or the topic to which it is published. */
+  queue: string;
+  /** The name of the step; absent for a send. */
+  step?: string;
 }
 
 export interface Context {
@@ -75,4 +92,32 @@ export function traced({ tracing }: Context, own?: Record<string, string>): Reco
   }
   if (!own && Object.keys(headers).length === 0) return undefined;
   return { ...headers, ...own };
+}
+
+/** Runs work inside `tracing.aroundSpan`. A fault of the tracer must not count as that of a step, which a handler would compensate. */
+export function inSpan<T>({ tracing }: Context, of: Omit<Span, "name">, work: () => T | Promise<T>): T | Promise<T> {
+  if (!tracing.aroundSpan) return work();
+  const name = of.step === undefined ? `send ${of.task}` : `step ${of.step}`;
+  return new Promise<T>((resolve) => {
+    let ended: Promise<void> | undefined;
+    const runOnce = () => {
+      if (ended) return ended;
+      const outcome = (async () => work())();
+      resolve(outcome);
+      ended = outcome.then(() => {}, throwUnlessSnooze);
+      // The tracer may ignore the promise, whose rejection must not end the process.
+      ended.catch(() => {});
+      return ended;
+    };
+    const afterHook = () => {
+      if (!ended) warnOnce("TRINE_TRACING", "tracing.aroundSpan has ended without calling its function");
+      void runOnce();
+    };
+    const hook = async () => tracing.aroundSpan?.({ name, ...of }, runOnce);
+    hook().then(afterHook, afterHook);
+  });
+}
+
+function throwUnlessSnooze(error: unknown): void {
+  if (!(error instanceof Snooze)) throw error;
 }

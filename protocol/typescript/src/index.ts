@@ -1,7 +1,7 @@
 // The public API. A program makes a `Trine`, and gets tasks, workers, queues and topics from it, so most classes are exported only as types.
 
 export type { AddOptions, Cache, Conditions, DeleteOptions, FillOptions, Keeping, SetOptions, UpdateOptions, WriteMode } from "./cache.js";
-export type { Guards, Tracing } from "./context.js";
+export type { Guards, Span, Tracing } from "./context.js";
 export { type DateText, type Stored, toDate } from "./dates.js";
 export { JobError, LostError, type Outcome, Snooze, SuspendedError, TimeoutError, TrineError, UnrecoverableError } from "./errors.js";
 export type { Abortable } from "./http.js";

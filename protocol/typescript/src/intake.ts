@@ -36,6 +36,9 @@ export interface HeldJob {
   delivery: Delivery;
   intake: Intake;
   renewal: Renewal;
+  heldSince: number;
+  /** The name of its task, once an announcement has needed that. */
+  task?: string;
   /** Fires if the main thread has not ended the attempt long after its timeout. */
   overdueTimer?: NodeJS.Timeout;
   /** The main thread knows of the job. */
@@ -64,6 +67,16 @@ export const mainThread = {
   holdsSuspect: (): boolean => false,
 };
 let lastId = 0;
+
+/** Is empty for a body that is no task, which the main thread rejects. */
+export function taskOf({ body }: Delivery): string {
+  try {
+    const { task } = decode<{ task: unknown }>(body);
+    return typeof task === "string" ? task : "";
+  } catch {
+    return "";
+  }
+}
 
 export class Intake {
   /** Slots that have no job, and that no request has reserved. */
@@ -297,7 +310,7 @@ export class Intake {
       onLost: (why) => this.#onLost(job, why),
     });
     lastId++;
-    const job: HeldJob = { id: lastId, cell: this.#freeCells.pop() as number, delivery, intake: this, renewal };
+    const job: HeldJob = { id: lastId, cell: this.#freeCells.pop() as number, delivery, intake: this, renewal, heldSince: now() };
     heldJobs.set(job.id, job);
 
     // An older node does not tell the visibility timeout, without which no lease can be renewed in time.
@@ -334,13 +347,8 @@ export class Intake {
     return delivery.max_attempts ?? (this.#attemptsOfTask(delivery) ?? Infinity) + (delivery.excused ?? 0);
   }
 
-  #attemptsOfTask({ body }: Delivery): number | undefined {
-    try {
-      return this.config.attempts.get(decode<{ task: string }>(body).task);
-    } catch {
-      // The main thread rejects a body that is no task.
-      return undefined;
-    }
+  #attemptsOfTask(delivery: Delivery): number | undefined {
+    return this.config.attempts.get(taskOf(delivery));
   }
 
   #onLost(job: HeldJob, why: string): void {
@@ -373,7 +381,9 @@ export class Intake {
     this.#reportsInFlight++;
     // All of a report but its route and its fallback goes on the wire. Not every kind has a fallback, hence the default.
     const { route, fallback: _, ...fields } = { fallback: undefined, ...report };
-    const request = { queue: this.config.queue, receipt: job.delivery.receipt, ...fields };
+    // A failure that no code has thrown has no stack. Its traceback is then the whole reason, of which a node keeps only the start.
+    const traceback = report.route === "nack" ? { traceback: report.traceback || report.reason } : undefined;
+    const request = { queue: this.config.queue, receipt: job.delivery.receipt, ...fields, ...traceback };
     try {
       const answer = await this.nodes.call(`queue/${route}`, request, { deadline: Infinity });
       job.delayMs = (answer as { delay_ms?: number }).delay_ms;

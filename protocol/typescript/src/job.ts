@@ -2,7 +2,7 @@
 // steps only check their arguments, and leave the rest to `steps.ts`.
 
 import { checkInteger, checkOptions, ms } from "./check.js";
-import { type Context, traced } from "./context.js";
+import { type Context, inSpan, traced } from "./context.js";
 import { JobError, TimeoutError } from "./errors.js";
 import type { Abortable } from "./http.js";
 import { decode, encode } from "./json.js";
@@ -131,7 +131,8 @@ export class Job<Data = unknown> {
     const { attempts, errors = [] } = options;
     checkInteger("attempts", attempts, 1, 2 ** 32 - 1);
     if (!Array.isArray(errors) || errors.some((item) => !item?.prototype)) throw new TypeError("errors is a list of classes");
-    const step = await this.#steps().take({ kind: "run", name }, { run, attempts, errors });
+    const runInSpan = (key: string) => inSpan(this.#context, { task: this.name, queue: this.queue, step: name }, () => run(key));
+    const step = await this.#steps().take({ kind: "run", name }, { run: runInSpan, attempts, errors });
     return step.value as T;
   }
 

@@ -3,7 +3,7 @@
 import { inspect } from "node:util";
 import { checkInteger, checkOptions, ms, TIMER_MS_MAX, unixMs } from "./check.js";
 import { now } from "./clock.js";
-import { type Context, GUARDS, traced } from "./context.js";
+import { type Context, GUARDS, inSpan, traced } from "./context.js";
 import { hasCode, JobError, TimeoutError } from "./errors.js";
 import { checkFields, type FieldOf, unknownFields } from "./fields.js";
 import type { Abortable } from "./http.js";
@@ -126,7 +126,7 @@ export class Task<Data = void, Result = void> {
    * If your program defines `BigInt.prototype.toJSON`, that applies to your own data, but not to the client's ids and tokens.
    */
   async send(data: Data, options: SendOptions = {}): Promise<Sent> {
-    return this.#sender.send(this.#prepare(data, options, SEND_OPTIONS));
+    return this.#inSpan(() => this.#sender.send(this.#prepare(data, options, SEND_OPTIONS)));
   }
 
   /**
@@ -136,7 +136,7 @@ export class Task<Data = void, Result = void> {
    * missing.
    */
   async sendMany(items: Iterable<Data>, options: SendOptions | ((data: Data) => SendOptions) = {}): Promise<Sent[]> {
-    return this.#sender.sendMany(this.#prepareMany(items, options, SEND_OPTIONS));
+    return this.#inSpan(() => this.#sender.sendMany(this.#prepareMany(items, options, SEND_OPTIONS)));
   }
 
   /**
@@ -146,7 +146,7 @@ export class Task<Data = void, Result = void> {
    * transaction; that of `pg` is refused. The options are those of `send`, except for `ifToken`, `ifDelivery` and `signal`.
    */
   async sendTx(connection: SqlConnection, data: Data, options: OutboxOptions = {}): Promise<void> {
-    await insertJobs(connection, this.queue, [this.#prepare(data, options, OUTBOX_OPTIONS)], this.options.keep);
+    await this.#inSpan(() => insertJobs(connection, this.queue, [this.#prepare(data, options, OUTBOX_OPTIONS)], this.options.keep));
   }
 
   /** Like `sendTx`, for many jobs in their order. */
@@ -155,7 +155,7 @@ export class Task<Data = void, Result = void> {
     items: Iterable<Data>,
     options: OutboxOptions | ((data: Data) => OutboxOptions) = {},
   ): Promise<void> {
-    await insertJobs(connection, this.queue, this.#prepareMany(items, options, OUTBOX_OPTIONS), this.options.keep);
+    await this.#inSpan(() => insertJobs(connection, this.queue, this.#prepareMany(items, options, OUTBOX_OPTIONS), this.options.keep));
   }
 
   /** Like `signal`, but through the outbox. The relay delivers it after a job that `sendTx` has written earlier. */
@@ -264,6 +264,10 @@ export class Task<Data = void, Result = void> {
     const [firstNamed] = Object.keys(kwargs);
     if (firstNamed === undefined) return { data: args[0] };
     return args.length ? { extra: firstNamed } : { data: kwargs };
+  }
+
+  #inSpan<T>(send: () => Promise<T>): T | Promise<T> {
+    return inSpan(this.context, { task: this.name, queue: this.queue }, send);
   }
 
   #encode(data: Data): string {

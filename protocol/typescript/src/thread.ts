@@ -5,6 +5,7 @@
 // running jobs and ends the process. The option `exitIfBlocked` in `worker.ts` has the times.
 
 import { type MessagePort, threadId, workerData } from "node:worker_threads";
+import { Announcer } from "./announcer.js";
 import { endProcess, warn } from "./blocked.js";
 import { TIMER_MS_MAX } from "./check.js";
 import { now } from "./clock.js";
@@ -36,6 +37,8 @@ mainThread.holdsSuspect = () => Atomics.load(suspectFlag, 0) === 1;
 const nodes = new Nodes(connection);
 const outbox = new Outbox<ThreadEvent>((events) => port.postMessage(packEvents(events)));
 const intakes = new Set<Intake>();
+/** By the ids of their workers. */
+const announcers = new Map<number, Announcer>();
 const locks = new Map<number, Renewal>();
 /** Is set while a job that has timed out blocks the event loop. */
 let giveUpTimer: NodeJS.Timeout | undefined;
@@ -60,10 +63,19 @@ function evictJobs(): void {
 
 function startIntake(config: IntakeConfig): void {
   const intake = new Intake(nodes, config, (event) => {
-    if (event.type === "stopped") intakes.delete(intake);
-    outbox.add(event);
+    if (event.type === "stopped") void endIntake(intake).then(() => outbox.add(event));
+    else outbox.add(event);
   });
   intakes.add(intake);
+}
+
+/** The process may exit once the main thread knows that a worker's last intake has stopped, so the worker leaves the list before. */
+async function endIntake(intake: Intake): Promise<void> {
+  const { worker } = intake.config;
+  intakes.delete(intake);
+  if ([...intakes].some(({ config }) => config.worker === worker)) return;
+  await announcers.get(worker)?.leave();
+  announcers.delete(worker);
 }
 
 function stopWorker(worker: number): void {
@@ -141,6 +153,9 @@ function execute(command: Command): void {
   switch (command.type) {
     case "startIntake":
       startIntake(command.config);
+      break;
+    case "announceWorker":
+      announcers.set(command.worker, new Announcer(nodes, command));
       break;
     case "stopWorker":
       stopWorker(command.worker);

@@ -2,7 +2,7 @@
 
 import { inspect } from "node:util";
 import { checkOptions, ms } from "./check.js";
-import { type Context, traced } from "./context.js";
+import { type Context, inSpan, traced } from "./context.js";
 import type { Abortable, Nodes } from "./http.js";
 import { encode } from "./json.js";
 import { Listener, subscribe } from "./listener.js";
@@ -126,7 +126,8 @@ export class Topic<Data = unknown> {
     data: Args,
     { signal, ...options }: PublishOptions & Abortable = {},
   ): Promise<Published> {
-    const [sent] = await this.#publish([this.#routed(task.pack(data, options), options)], signal);
+    const publish = () => this.#publish([this.#routed(task.pack(data, options), options)], signal);
+    const [sent] = await inSpan(this.context, { task: task.name, queue: this.name }, publish);
     return sent as Published;
   }
 

@@ -169,6 +169,7 @@ export class Worker {
       const config = { worker: this.#id, queue, concurrency, consumer, visibility, attempts, startCells };
       this.#thread.outbox.add({ type: "startIntake", config });
     }
+    this.#thread.outbox.add({ type: "announceWorker", worker: this.#id, consumer, queues: [...queues], concurrency });
   }
 
   /**
@@ -259,7 +260,7 @@ export class Worker {
       this.#thread.leases.delete(id);
       this.#attempts.delete(id);
       attempt.onReported(event.delayMs);
-      if (!event.isWithdrawn) this.#announce(attempt, event);
+      if (!event.isWithdrawn) this.#emitEnd(attempt, event);
     });
     if (delivered.isDeclined) {
       attempt.endAsDeclined();
@@ -277,7 +278,7 @@ export class Worker {
   }
 
   /** Tells the program how an attempt has ended, once its report is over. A snooze has no event. */
-  #announce({ job, verdict, lease }: Attempt, { refusal, hasFallenBack }: EventOf<"reported">): void {
+  #emitEnd({ job, verdict, lease }: Attempt, { refusal, hasFallenBack }: EventOf<"reported">): void {
     const isAccepted = refusal === undefined;
     const report = hasFallenBack && verdict?.report.route === "decline" ? verdict.report.fallback : verdict?.report;
     if (isAccepted && (report?.route === "ack" || report?.route === "finish-call")) {

@@ -7,6 +7,7 @@ import "./client.mjs";
 import "./deploys.mjs";
 import "./failover.mjs";
 import "./guest.mjs";
+import "./history.mjs";
 import "./jobs.mjs";
 import "./step-failures.mjs";
 import "./steps.mjs";

@@ -39,7 +39,7 @@ describe("a client", { concurrency: true, timeout: 3 * PATIENCE_MS }, () => {
     assert.equal(proxy.seen[0].route, "queue/send");
     const { completed } = work({ concurrency: 1 });
     await until(() => completed.length === 3);
-    const routes = proxy.seen.map(({ route }) => route).filter((route) => route !== "queue/send");
+    const routes = proxy.seen.map(({ route }) => route).filter((route) => route !== "queue/send" && route !== "job/announce-worker");
     assert.deepEqual(routes.slice(0, 4), ["queue/receive", ...Array(3).fill("queue/ack-and-receive")]);
   });
 

@@ -114,9 +114,11 @@ describe("a guest", { concurrency: true, timeout: 3 * PATIENCE_MS }, () => {
     const { trine, queue, task, work } = fixture(t, { urls: proxy.url });
     task("note", () => {});
     const { worker } = work();
-    await until(() => proxy.open.size);
+    // A worker does not wait for a slow answer to its last announcement, which can win no job.
+    const open = () => [...proxy.open].filter(({ route }) => route !== "job/announce-worker");
+    await until(() => open().length);
     await worker.close();
-    assert.deepEqual([...proxy.open], []);
+    assert.deepEqual(open(), []);
 
     const waiters = async () => (await trine.request("lock/explain", { lock: queue })).waiters_total;
     await fixture(t).trine.withLock(queue, async () => {

@@ -2,6 +2,13 @@
 
 package wire
 
+type AnnouncedJob struct {
+	ForMs int64  `json:"for_ms,omitzero"`
+	ID    uint64 `json:"id"`
+	Queue string `json:"queue"`
+	Task  string `json:"task,omitzero"`
+}
+
 type BackOff struct {
 	Exponential *ExponentialBackOff `json:"exponential,omitzero"`
 	FixedMs     int64               `json:"fixed_ms,omitzero"`
@@ -99,6 +106,19 @@ type ExponentialBackOff struct {
 	JitterPercent int   `json:"jitter_percent,omitzero"`
 	MaxMs         int64 `json:"max_ms"`
 }
+
+type JobAnnounceWorker struct {
+	Concurrency int64          `json:"concurrency,omitzero"`
+	Instance    string         `json:"instance"`
+	Name        string         `json:"name"`
+	Queues      []string       `json:"queues"`
+	Running     []AnnouncedJob `json:"running,omitzero"`
+	Stopped     bool           `json:"stopped,omitzero"`
+	UptimeMs    int64          `json:"uptime_ms,omitzero"`
+	Version     string         `json:"version"`
+}
+
+func (JobAnnounceWorker) Route() string { return "job/announce-worker" }
 
 type JobRequest struct {
 	Job       WhichJob `json:"job"`
