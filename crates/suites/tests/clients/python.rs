@@ -262,6 +262,14 @@ async fn a_celery_task_starts_only_while_its_worker_owns_it() {
     test_package(&python, &cluster.sandbox.endpoints(&[1, 2, 3]), None, &["tests.frameworks.celery_pools"]);
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: each end of a task in each of Celery's five pools"]
+async fn the_history_learns_how_a_celery_task_has_ended() {
+    let python = python::with(&["msgpack", "celery", "eventlet", "gevent"]);
+    let cluster = Cluster::start_in(Sandbox::busy(trine()), &[]).await;
+    test_package(&python, &cluster.sandbox.endpoints(&[1, 2, 3]), None, &["tests.frameworks.celery_outcomes"]);
+}
+
 #[test]
 #[ignore = "long: five faults of 25 s against Celery with beat, on Trine and on redis-server"]
 fn celery_stops_loses_and_doubles_no_more_than_on_redis() {

@@ -42,6 +42,10 @@ class Message(kombu.Message):  # type: ignore[misc]
     envelope: Envelope
     held: Held | None = None
     """None for a broadcast, and for a message that needs no acknowledgement."""
+    has_outcome = False
+    """Whether the end of its task has been noted for the history."""
+    is_retried = False
+    """Whether Celery has sent its task again."""
     _decode_error: Exception | None = None
 
     def decode(self) -> Any:

@@ -24,16 +24,19 @@ from celery.exceptions import WorkerShutdown  # type: ignore[import-untyped]
 from celery.worker import state  # type: ignore[import-untyped]
 
 from ..clock import lease_time
+from ..portal import PORTAL
+from ..reporting import Activity, Reporting
+from . import outcomes
 from .keeper import CHECK_S
 from .leases import Held
-from .process import LOG
+from .process import LOG, client_loop
 from .slots import Slots
 
 # How long a warm shutdown waits for the pool to accept a task, beyond the time in which a new process has to come up.
 ACCEPT_S = 10.0
 
 
-class Gate(bootsteps.Step):  # type: ignore[misc]
+class Gate(bootsteps.StartStopStep):  # type: ignore[misc]
     """A step of the consumer. It runs in the consumer's thread, and has no locks because a signal handler stops it."""
 
     def __init__(self, consumer: Any, **options: object) -> None:
@@ -47,6 +50,8 @@ class Gate(bootsteps.Step):  # type: ignore[misc]
         # The finished tasks whose acknowledgement is not committed yet.
         self._acking_late: list[Held] = []
         self._is_stopping = False
+        self._reporting = Reporting(consumer.app.connection_for_read().transport.broker.caller, consumer.hostname, "python-celery")
+        outcomes.watch_events()
         self._loop, consumer.loop = consumer.loop, self._consume
         consumer.on_task_request = self._add
         # The solo pool does not return to the loop before its task has ended.
@@ -57,6 +62,8 @@ class Gate(bootsteps.Step):  # type: ignore[misc]
         self._channel, self._is_stopping = self._consumer.task_consumer.channel, False
         transport = self._channel.connection
         transport.start_tasks, self._slots.wake = self._advance, transport.waker.wake
+        transport.report = self._reporting.add
+        client_loop().call_soon_threadsafe(self._reporting.start, self._activity)
         with _deferring_reset(self._consumer.hub):
             try:
                 self._loop(*args)
@@ -67,6 +74,13 @@ class Gate(bootsteps.Step):  # type: ignore[misc]
             finally:
                 self._stop_taking()
                 self._restore_unstarted()
+
+    def _activity(self) -> Activity:
+        """Runs in the client's thread, and so works on copies."""
+        transport, task_consumer = self._channel.connection, self._consumer.task_consumer
+        names = [queue.name for queue in task_consumer.queues] if task_consumer else []
+        queues = [transport.broker.url.prefix + name for name in names if name not in transport.filters]
+        return Activity(queues, self._slots.size, filter(None, map(outcomes.running_job, list(self._slots.running))))
 
     def _add(self, request: Any) -> None:
         """Takes a task from Celery's consumer, to wait for a slot. A timer may call this from its own thread."""
@@ -131,6 +145,10 @@ class Gate(bootsteps.Step):  # type: ignore[misc]
             return None
 
     # Stopping.
+
+    def shutdown(self, _consumer: Any) -> None:
+        """Celery calls this after its pool has stopped, in a cold shutdown too."""
+        PORTAL.wait(self._reporting.stop())
 
     def _stop_taking(self, **_: object) -> None:
         self._is_stopping = True

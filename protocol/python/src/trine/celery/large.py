@@ -36,6 +36,8 @@ SHARED = "shared"
 SWEEP_S = 30.0
 # What a stub needs in order to be routed, delayed, revoked and found. Anything else could make it too large.
 STUB_FIELDS = ("task", "id", "eta", "priority", "correlation_id", "reply_to")
+# The headers that the history of jobs shows. A stub has their start.
+SHOWN_HEADERS = ("argsrepr", "kwargsrepr", "parent_id")
 
 
 class Owner(NamedTuple):
@@ -65,7 +67,8 @@ def _stub(body: bytes, reference: bytes) -> Envelope:
 
     message = Envelope.decode(_with_fields(body[: body.index(b"\n")], deflated=False))
     stub = replace(message, payload=reference, content_type=CONTENT_TYPE, content_encoding="binary")
-    return replace(stub, headers=needed(message.headers), properties=needed(message.properties))
+    shown = {name: text[: wire.RECORDED_BYTES_MAX] for name in SHOWN_HEADERS if isinstance(text := message.headers.get(name), str)}
+    return replace(stub, headers=needed(message.headers) | shown, properties=needed(message.properties))
 
 
 def _with_fields(body: bytes, **fields: object) -> bytes:

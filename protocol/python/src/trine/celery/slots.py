@@ -14,6 +14,8 @@ from typing import Any
 from celery.concurrency import thread  # type: ignore[import-untyped]
 from celery.exceptions import TaskRevokedError  # type: ignore[import-untyped]
 
+from . import outcomes
+
 # How often to look for tasks whose end the pool will not report.
 SWEEP_S = 1.0
 
@@ -33,13 +35,17 @@ class Slots:
         self._apply, pool.apply_async = pool.apply_async, self._apply_and_watch
 
     @property
-    def free(self) -> int:
+    def size(self) -> int:
         pool = self._pool
         if not pool.active:
             return 0
         # Before Celery 5.7, gevent's `num_processes` counts the busy greenlets.
         size: int = pool._pool.size if pool.is_green else pool.num_processes  # noqa: SLF001
-        return size - len(self.running)
+        return size
+
+    @property
+    def free(self) -> int:
+        return max(self.size - len(self.running), 0)
 
     def start(self, request: Any) -> None:
         self.running.add(request)
@@ -92,8 +98,9 @@ class Slots:
         options["timeout_callback"] = on_timeout
         for name in ("callback", "error_callback"):
             options[name] = watched(options[name], self._end)
+        outcomes.watch_callbacks(request, options)
         if self._pool.is_green or isinstance(self._pool, thread.TaskPool):
             # These pools make no callback after an exception. And before Celery 5.7, an acknowledgement does not wake the consumer.
-            target = watched(target, None)
+            target = watched(outcomes.watch_target(request, target), None)
             options["accept_callback"] = watched(options["accept_callback"], lambda _: self.wake())
         return self._apply(target, *args, **options)

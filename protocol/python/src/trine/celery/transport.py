@@ -98,6 +98,8 @@ class Transport(base.Transport):  # type: ignore[misc]
         self.reply_queues: dict[str, str] = {}
         self.start_tasks: Callable[[], None] = lambda: None
         """Starts the waiting tasks. `Gate` sets it on the connection from which a worker takes its tasks."""
+        self.report: Callable[[str, wire.AttemptReport], None] = lambda _queue, _report: None
+        """Takes the outcome of a task. `Gate` sets this too."""
         self._channel_ids = itertools.count(1)
         self._waker: Waker | None = None
         self._hub: Any = None

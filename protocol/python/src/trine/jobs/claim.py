@@ -54,6 +54,8 @@ class Claim:
         self.outcome = ""
         # What a `nack`, a `reject` or a `decline` has told the cluster.
         self.reason = ""
+        # In a worker, the traceback of the last step that has failed in this delivery.
+        self.step_traceback = ""
         self.is_cancelled = False
         # The worker has stopped the function, for its timeout, its loss or a shutdown.
         self.is_interrupted = False

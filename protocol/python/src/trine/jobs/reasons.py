@@ -11,7 +11,7 @@ import itertools
 import os
 import sysconfig
 import traceback
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from types import FrameType
 
 from .. import wire
@@ -64,8 +64,22 @@ def reason_of(error: BaseException) -> str:
 
 
 def traceback_of(error: BaseException) -> str:
-    """The traceback as Python prints it. A long one loses its middle: the first cause is at its start, and the exception at its end."""
-    whole = "".join(traceback.format_exception(error)).encode(errors="backslashreplace")
+    """The traceback as Python prints it."""
+    try:
+        return cut_traceback("".join(traceback.format_exception(error)))
+    except Exception:  # noqa: BLE001 - Python reads attributes of the exception, whose `__getattr__` may raise anything
+        return traceback_at(describe(error), list(traceback.walk_tb(error.__traceback__))[::-1])
+
+
+def traceback_at(text: str, innermost_first: Sequence[tuple[FrameType, int]]) -> str:
+    """A traceback with these frames, and the text in place of an exception."""
+    lines = traceback.StackSummary.extract(reversed(innermost_first)).format()
+    return cut_traceback(f"Traceback (most recent call last):\n{''.join(lines)}{text}\n")
+
+
+def cut_traceback(text: str) -> str:
+    """A long traceback loses its middle: the first cause is at its start, and the exception at its end."""
+    whole = text.encode(errors="backslashreplace")
     if len(whole) > TRACEBACK_BYTES_MAX:
         gap = b"\n[...]\n"
         half = (TRACEBACK_BYTES_MAX - len(gap)) // 2

@@ -20,7 +20,7 @@ import logging
 import math
 from typing import TYPE_CHECKING, Any
 
-from .. import tracing
+from .. import tracing, wire
 from ..errors import Lost
 from ..guards import unguarded
 from ..hold import Duration
@@ -28,7 +28,7 @@ from ..jobs import Job
 from ..jobs.job import give_back_all
 from ..jobs.joins import CALLER_HEADER, MEMBER_KEEP_S
 from ..jobs.limits import DEFAULTS, Limits
-from ..jobs.reasons import cut, describe, with_frames
+from ..jobs.reasons import cut, describe, traceback_at, traceback_of, with_frames
 from ..sync import Job as SyncJob
 from ..tasks import Task
 from ..values import UnknownField, UnknownMember
@@ -101,11 +101,12 @@ class Attempt:
         self._task: Task[Any, Any, Any] | None = None
         self._message: Any = None
         self._execution: Execution | None = None
-        self._begun = self._clock.now()
+        self.begun = self._clock.now()
         # If this is set before `run` gets to the function, the function is not called.
         self.verdict: Verdict | None = None
         self._renewal = Renewal.NOT_BEGUN
         self._is_reported = False
+        self._is_traceback_reported = False
         self._parse_message()
 
         # Only the names of known tasks are labels of metrics: anybody may send others.
@@ -199,7 +200,7 @@ class Attempt:
             if tracing.is_on():
                 self._add_trace_id()
             if self._task and not self.verdict:
-                self._begun = self._clock.now()
+                self.begun = self._clock.now()
                 report = await self._execute(self._task)
                 if report is Report.AFTER_THE_WORKER:
                     return report
@@ -223,7 +224,8 @@ class Attempt:
         with unguarded():  # The work is done, even if the worker runs in the body of a lock that is lost by now.
             outcome, self.verdict = await reporter.report(self.job, self.verdict, batched=batched)
         self._is_reported = True
-        seconds = self._clock.now() - self._begun
+        self._report_traceback(self.verdict)
+        seconds = self._clock.now() - self.begun
         log_fields = self._log_fields
         if self.job.claim.reason:  # The function may have called `reject` or `nack` itself.
             log_fields = {**log_fields, "error": self.job.claim.reason}
@@ -236,6 +238,16 @@ class Attempt:
         if reason is not None:
             task_name = self._task.name if self._task else self._log_fields.get("task", "")
             deaths.announce(self.job, task_name, reason, self.verdict.error)
+
+    def _report_traceback(self, verdict: Verdict) -> None:
+        """Gives the history the traceback of the failure, or else that of a step whose failure the function has caught."""
+        if self._is_traceback_reported or verdict.state is State.DECLINED:
+            return
+        claim = self.job.claim
+        traceback = (verdict.traceback or claim.step_traceback) if verdict.error is None else traceback_of(verdict.error)
+        if traceback:
+            self._is_traceback_reported = True
+            self._pool.reporting.add(claim.queue, wire.AttemptReport(claim.receipt, traceback))
 
     async def _prepare(self) -> Report | None:
         """Keeps the job apart from others, as far as earlier crashes call for that. Returns None unless it has left this process."""
@@ -382,8 +394,11 @@ class Attempt:
 
     def _on_timeout(self) -> None:
         assert self._execution and self._timeout_s is not None
-        reason = with_frames(timeout_reason(self._timeout_s), self._execution.frames())
-        self._execution.interrupt(Verdict(State.OVERDUE, reason))
+        text, frames = timeout_reason(self._timeout_s), list(self._execution.frames())
+        verdict = Verdict(State.OVERDUE, with_frames(text, frames), traceback=traceback_at(text, frames))
+        if self._execution.interrupt(verdict):
+            # The outcome may be left to the supervisor, which knows only its reason.
+            self._report_traceback(verdict)
 
     def _on_lost(self) -> None:
         # A thread goes on, and its guard stops its writes. After an interruption, the process would have to be replaced.

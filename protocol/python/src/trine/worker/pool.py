@@ -21,6 +21,7 @@ from ..app import Trine
 from ..jobs import Job
 from ..jobs.reasons import cut
 from ..portal import Portal
+from ..reporting import Reporting, elapsed_ms
 from .attempt import Attempt, Report
 from .clock import Clock
 from .deaths import Deaths
@@ -67,6 +68,7 @@ class Pool:
         self.start_up_s = 0.0
 
         self.reporter = Reporter(t.caller, self.metrics, clock)
+        self.reporting = Reporting(t.caller, self.consumer, "python")
         self.threads = Threads()
         self.suspects = Suspects(self)
         self.deaths = Deaths(t.caller, t.program.dead_hooks, clock)
@@ -195,6 +197,10 @@ class Pool:
     @property
     def has_running_jobs(self) -> bool:
         return bool(self._running)
+
+    def running_jobs(self) -> list[wire.RunningJob]:
+        now = self.clock.now()
+        return [wire.RunningJob(each.job.queue, each.job.id, each.entry.task, elapsed_ms(now - each.begun)) for each in self._running]
 
     def is_only_job(self, attempt: Attempt) -> bool:
         return all(other is attempt for other in self._running)

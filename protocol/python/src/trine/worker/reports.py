@@ -73,6 +73,8 @@ class Verdict(NamedTuple):
     """The answer to the report was lost, so a job that counts as returned may be dead."""
     is_unstored: bool = False
     """The function has returned, but its result cannot be stored."""
+    traceback: str = ""
+    """For a failure that is no exception of the function."""
 
     @property
     def is_failure(self) -> bool:
@@ -89,7 +91,7 @@ SendReceipts = Callable[[list[wire.Receipt]], Awaitable[Exchanged]]
 
 
 def not_stored(error: BaseException) -> Verdict:
-    return Verdict(State.REJECTED, f"{RESULT_NOT_STORED}the task has run, but {describe(error)}", is_unstored=True)
+    return Verdict(State.REJECTED, f"{RESULT_NOT_STORED}the task has run, but {describe(error)}", is_unstored=True, traceback=traceback_of(error))
 
 
 class Reporter:

@@ -26,6 +26,7 @@ from ..jobs.reasons import cut, describe
 from ..jobs.state import show
 from ..placement import partition
 from ..portal import Portal
+from ..reporting import Activity
 from ..routes import Backoff
 from ..threads import in_own_thread
 from . import deadlines
@@ -124,6 +125,7 @@ class Worker:
                 await self._run()
         finally:
             self._stop_renewals()
+            self.pool.reporting.cancel()
 
     async def _default_drain(self) -> None:
         """Returns when the time for the whole drain is over. An explicit grace period sets no such limit."""
@@ -146,6 +148,7 @@ class Worker:
         self.pool.tell_supervisor(started=True)
         log_event("started", queues=self.queues, concurrency=self.pool.concurrency, tasks=sorted(self._t.tasks))
         taking = asyncio.create_task(self._take())
+        self.pool.reporting.start(lambda: Activity(self.queues, self.pool.concurrency, self.pool.running_jobs()))
         stopping = asyncio.create_task(self.pool.stopping.wait())
         try:
             either: list[asyncio.Task[Any]] = [taking, stopping]
@@ -157,6 +160,7 @@ class Worker:
             taking.cancel()
             await asyncio.gather(stopping, taking, return_exceptions=True)
             await self._finish()
+            await self.pool.reporting.stop()
             self.pool.threads.close()
             await self.pool.threads.bring_loop_back()
             self.pool.tell_supervisor(ends_within=self._grace)

@@ -30,6 +30,7 @@ from ..claim import Claim
 from ..endings import Reject, Snooze
 from ..joins import Prepared
 from ..limits import DEFAULTS
+from ..reasons import traceback_of
 from .calls import error_of_call, take_call
 from .control import Branch, Control, Halt, Raised, Suspended, Why, is_suspension
 from .failures import StepFailed, parse_failure, read_failure, write_failure
@@ -418,6 +419,8 @@ class Steps:
         if isinstance(error, Snooze) or claim.is_interrupted or claim.outcome or is_cancelled:
             raise error
         claim.hold.check()
+        if is_in_worker:
+            claim.step_traceback = traceback_of(error)
         if self.history.stores_failures:
             attempts = 1 if isinstance(error, Reject) else run.attempts
             line = await self.history.fail(run.name, self._write_failure(run, error), attempts)
