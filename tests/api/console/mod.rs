@@ -40,6 +40,12 @@ async fn the_console_finds_messages_and_changes_only_those_that_it_names() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs Chromium, and the Playwright that .ci/python installs"]
+async fn the_console_tells_what_became_of_a_job() {
+    browse(&Sandbox::busy(TRINE), &[], "test_jobs").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Chromium, and the Playwright that .ci/python installs"]
 async fn the_console_shows_the_cause_and_the_start_of_an_incident() {
     browse(&Sandbox::busy(TRINE), &[], "test_incidents").await;
 }

@@ -34,6 +34,8 @@ def views(node: Node) -> dict[str, str]:
         "letters": "queues/refunds-failed",
         "search": "queues/mail?find=invoice",
         "finished": "queues/mail?state=finished",
+        "jobs": "jobs",
+        "task": "jobs/mail/mail:send_receipt",
         "node": "nodes/node2",
         "message": f"queues/mail/{dead}",
         "binary": f"queues/uploads/{binary}",

@@ -143,8 +143,8 @@ class Messages(Browsing):
         expect(self.rows("Tasks").locator("td")).to_contain_text(["<b>bill\\u{202e}", "1", "1", "1"])
         expect(self.rows("Last jobs")).to_contain_text(["done", "dead"])
         self.assert_sound()
-        self.main.get_by_role("link", name=f"Message {job}").click()
-        for text in ["not in its queue", "<b>bill", "Last attempt ran for"]:
+        self.main.get_by_role("link", name=f"Job {job}").click()
+        for text in ["Attempt 1done", "<b>bill", "Time in the queue"]:
             expect(self.main).to_contain_text(text)
 
     def test_a_dead_letter_queue_counts_as_dead_shows_its_causes_and_sends_messages_back(self) -> None:
@@ -284,7 +284,7 @@ class Messages(Browsing):
         rows.locator("summary").click()
         expect(rows.locator("pre")).to_contain_text(f'"id": {2**63},')
         self.assert_sound()
-        rows.get_by_role("link", name=f"Message {called['id']} of parcels/#?").click()
+        rows.get_by_role("link", name=f"Job {called['id']} of parcels/#?").click()
         expect(self.main.locator("pre")).to_have_text("a parcel")
 
     def suspend(self, queue: str, name: str, **wait: object) -> int:

@@ -14,6 +14,8 @@ class Tokens(Browsing):
 
     def test_a_token_that_may_only_look_gets_no_bodies_and_no_buttons(self) -> None:
         job = self.bury("mail", "no such address", "a secret body")
+        done = self.node("queue/send", queue="bills", body={"json": {"task": "bill", "args": ["a secret body"]}})["id"]
+        self.node("queue/ack", queue="bills", receipt=self.node.take("bills")["receipt"])
         self.node("lock/acquire", lock="ledger", client="migration", lease_ms=600_000)
         self.node("cache/put", key="price", value={"text": "19.90"}, through=True)
         self.open("queues/mail?state=dead")
@@ -29,6 +31,9 @@ class Tokens(Browsing):
             ("queues/mail?find=secret", "viewer may not see these messages"),
             ("nodes/node2", "viewer may not see events"),
             (f"queues/mail/{job}", "viewer may not see bodies"),
+            (f"queues/bills/{done}", "Your permissions do not cover its arguments"),
+            ("jobs/bills/bill", "viewer may not see this task"),
+            ("workers", "No workers"),
             ("locks", "migration"),
             ("cache/price", "Main memory"),
             ("", "node:metrics"),
@@ -38,6 +43,9 @@ class Tokens(Browsing):
             self.expect_loaded()
             self.expect_absent("button, input[type=checkbox]")
             expect(self.main).not_to_contain_text("a secret body")
+        self.open("jobs")
+        expect(self.rows("Latest jobs")).to_contain_text(["bills"])
+        expect(self.main).not_to_contain_text("a secret body")
         settled(self.page).get_by_role("button", name="Sign out viewer").click()
         expect(self.main.get_by_label("Access token")).to_be_visible()
 

@@ -99,6 +99,9 @@ export async function call(route, request, bearer = token()) {
   }
   if (response.ok) return answer;
   if (!answer.code && !answer.detail && turnsAway(response)) throw new TurnedAway();
+  // Behind a load balancer, a node up to 0.4.0 may answer, which lacks these routes.
+  if (response.status === 404 && !answer.code && route.startsWith("job/"))
+    throw new ApiError("InvalidArgument", "this node has not been upgraded yet", "needs_level");
   const doubt = answer.outcome === "unknown" ? " (it may have been done all the same)" : "";
   throw new ApiError(answer.code ?? "NoAnswer", `${answer.detail ?? `status ${response.status}`}${doubt}`, answer.hint);
 }

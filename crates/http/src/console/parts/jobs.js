@@ -47,9 +47,13 @@ export const givenUpWarning = (title) =>
   );
 
 /** @param {JobSummary} job */
-function description({ task, arguments: values, error, unique }) {
+function description({ task, arguments: values, error, unique, state }) {
   const text = values ?? unique;
-  return [task && [h("strong", visible(task)), " "], text && h("code", text), error && h("small.failure", error)];
+  return [
+    task && [h("strong", visible(task)), " "],
+    text && h("code", text),
+    error && h("small.failure", state === "done" && "Earlier: ", error),
+  ];
 }
 
 /** @type {import("./table.js").Column<JobSummary>[]} */

@@ -27,6 +27,9 @@ function chosenField() {
   return names.find((name) => name === here().query.by) ?? names[0];
 }
 
+// A field keeps what was typed while it has the focus, so after "Back" it would show another search than the results.
+addEventListener("hashchange", () => document.forms.namedItem("finder")?.reset());
+
 export function jobsView() {
   if (!may("queue:look")) return [heading("Jobs"), h("section.card", forbidden("queue:look", "jobs"))];
   return [heading("Jobs"), searchForm(), results()];
@@ -112,7 +115,7 @@ function searchForm() {
   );
   return h(
     "form.card.finder",
-    { role: "search", onsubmit: submit },
+    { name: "finder", role: "search", onsubmit: submit },
     h(
       "div.search",
       h("label.filter", icon("search"), h("input", { ...box, "aria-label": "Find a job" }), h("kbd", { "aria-hidden": "true" }, "/")),

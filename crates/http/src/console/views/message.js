@@ -151,7 +151,10 @@ export function headersCard(content) {
 const movedTo = (target) => target && h("p", "It has moved to ", h("a", { href: jobHref(target) }, visible(target.queue)), ".");
 
 /** @param {JobRecord} record */
-function endNotice({ state, summary, error, moved_to }) {
+function endNotice({ state, summary, error, moved_to, steps }) {
+  // A refunded order is done too, and must not look like one that was shipped.
+  const failed = steps.find((step) => step.state === "failed");
+  if (state === "done" && failed) return notice("info", sentence(summary), ` It went on after its step '${failed.name}' had failed.`);
   if (state === "done") return notice("good", sentence(summary));
   const tone = state === "failed" || state === "dead" ? "bad" : "info";
   return notice(tone, sentence(summary), error && !summary.includes(error) && h("p", h("code", error)), movedTo(moved_to));

@@ -40,7 +40,9 @@ export function taskView(queue, task) {
  * @returns {Series}
  */
 function seriesOf({ since_ms, now_ms, every_ms, tasks }, task) {
-  const known = new Map(tasks.find((line) => line.task === task)?.samples.map(({ at_ms, ...figures }) => [at_ms, figures]));
+  // A sample's time may be a millisecond off its minute.
+  const minuteOf = (/** @type {number} */ ms) => Math.round(ms / every_ms) * every_ms;
+  const known = new Map(tasks.find((line) => line.task === task)?.samples.map(({ at_ms, ...figures }) => [minuteOf(at_ms), figures]));
   const firstMs = Math.max(Math.min(since_ms || now_ms, ...known.keys()), now_ms - HOUR_MS);
   const samples = [];
   for (let atMs = firstMs - (firstMs % every_ms); atMs <= now_ms; atMs += every_ms) {
@@ -56,8 +58,8 @@ const time = (/** @type {number} */ ms) => (ms < 60_000 ? latency(ms * 1_000) : 
 const charts = (series) =>
   h(
     "div.columns.task",
-    chart("Rate", "jobs in each minute", series, [["done", "Done", "good"]], short, 2),
-    chart("Failures", "attempts in each minute", series, [["failed", "Failed", "dead"]], short, 2),
+    chart("Rate", "jobs per minute, the last one so far", series, [["done", "Done", "good"]], short, 2),
+    chart("Failures", "attempts per minute, the last one so far", series, [["failed", "Failed", "dead"]], short, 2),
     chart("Wait", "from the send to the first attempt", series, [["wait_ms", "Mean", "ready"]], time, 2),
     chart("Duration", "of an attempt", series, [["duration_ms", "Mean", "in_flight"]], time, 2),
   );

@@ -1,0 +1,187 @@
+"""The history of jobs: the search in all queues, a job's timeline, tasks, runs of schedules, and workers."""
+
+import re
+from functools import partial
+
+from browsing import MARKUP, Browsing
+from nodes import Json
+from playwright.sync_api import Route, expect
+from shop import task
+
+HOLD_MS = 600_000
+
+
+class Jobs(Browsing):
+    def search(self, text: str) -> None:
+        self.main.get_by_role("searchbox").fill(text)
+        self.page.keyboard.press("Enter")
+
+    def finish(self, queue: str, name: str, **more: object) -> int:
+        job = self.node("queue/send", queue=queue, **task(name), **more)["id"]
+        self.node("queue/ack", queue=queue, receipt=self.node.take(queue)["receipt"])
+        return int(job)
+
+    def refund(self, queue: str, order: str) -> tuple[int, int]:
+        """Runs an order that fails once, and is refunded because its shipment dies. Returns the order's job and the shipment's."""
+        shipping = f"{queue}-shipping"
+
+        def deliver(name: str) -> partial[Json]:
+            return partial(self.node, queue=name, receipt=self.node.take(name, consumer="<b>web1", visibility_ms=HOLD_MS)["receipt"])
+
+        job = self.node("queue/send", queue=queue, **task("fulfil", order=order, note=MARKUP))["id"]
+        deliver(queue)("queue/nack", reason=f"Declined: {MARKUP}", traceback=f"line 7 of {MARKUP}", delay_ms=0)
+        ask = deliver(queue)
+        ask("queue/resume-steps")
+        called = ask("queue/step", name="ship", call={"queue": shipping, **task("ship", order=order)})
+        ask("queue/snooze", delay_ms=called["left_ms"])
+        deliver(shipping)("queue/nack", reason="no carrier", reject=True)
+        ask = deliver(queue)
+        while not (step := ask("queue/handle-step", kind="call", name="ship"))["handled"]:
+            ask("queue/snooze", delay_ms=step["left_ms"])
+            ask = deliver(queue)
+        ask("queue/step", name="refund", result={"json": "<b>19.90"})
+        ask("queue/ack")
+        return job, called["job"]["id"]
+
+    def test_an_order_number_leads_to_the_failed_attempt_and_the_refund(self) -> None:
+        job, shipment = self.refund("orders", "A-4711")
+        self.open("jobs")
+        self.search("a-4711")
+        expect(self.rows("Found jobs")).to_have_count(2)
+        expect(self.main).to_contain_text("The history is complete")
+        self.assert_sound()
+        self.rows("Found jobs").filter(has_text="fulfil").get_by_role("link").click()
+        expect(self.page).to_have_title(f"Job {job} · Trine")
+        expect(self.main).to_contain_text("It went on after its step 'ship' had failed.")
+        entries = self.main.get_by_role("list", name="Timeline").get_by_role("listitem")
+        expect(entries).to_contain_text(["Attempt 1failed<b>web1", "Attempt 2waited", "shipfailed", re.compile("refunddone.*<b>19.90")])
+        entries.get_by_text("Traceback").click()
+        expect(entries.first.locator("code, pre")).to_have_text([f"Declined: {MARKUP}", f"line 7 of {MARKUP}"])
+        expect(self.main.locator("pre", has_text="A-4711")).to_contain_text("<img src=x")
+        self.assert_sound()
+        entries.get_by_role("link", name=f"Job {shipment} of orders-shipping").click()
+        expect(self.main).to_contain_text("Its caller has given this job up.")
+        expect(self.main.get_by_role("link", name=f"Job {job} of orders", exact=True)).to_be_visible()
+
+    def test_each_retry_of_a_job_that_was_given_up_asks_first(self) -> None:
+        _, job = self.refund("gifts", "B-1")
+        self.open(f"queues/gifts-shipping/{job}")
+        self.button("Retry").click()
+        self.confirm("Its caller has given this job up.", "Go back")
+        self.open("queues/gifts-shipping?state=dead")
+        self.main.get_by_label(f"Choose job {job}").check()
+        self.button("Retry 1 chosen").click()
+        self.confirm(f"Given up by a caller: {job}.", "Go back")
+        self.button(f"Retry: job {job}").click()
+        self.confirm("Its caller has given this job up.", "Go back")
+        self.page.route(re.compile("/v1/(job/show|queue/explain)$"), lambda route: route.abort())
+        self.button(f"Retry: job {job}").click()
+        self.assertEqual(self.node("queue/show", queue="gifts-shipping")["dead"], 1)
+        self.confirm("cannot tell whether", "Retry anyway")
+        self.assertEqual(self.node("queue/show", queue="gifts-shipping")["ready"], 1)
+
+    def test_a_finished_job_is_found_by_its_names_its_state_and_its_time(self) -> None:
+        job = self.finish("mail", "greet", unique={"key": "u-7"})
+        for by, text in [("id", str(job)), ("unique", "u-7"), ("task", "greet")]:
+            self.open(f"jobs?queue=mail&by={by}&find=99999")
+            expect(self.main).to_contain_text("No job matches")
+            self.search(text)
+            expect(self.rows("Found jobs")).to_contain_text(["greet"])
+        for state, text in [("Dead", "No job matches"), ("Done", "maildone")]:
+            self.main.get_by_role("combobox", name="State").select_option(label=state)
+            expect(self.main).to_contain_text(text)
+        self.main.get_by_label("Sent before").fill("2020-01-01T12:00")
+        self.button("Search").click()
+        expect(self.main).to_contain_text("No job matches")
+
+    def test_a_search_goes_through_empty_pages_and_only_its_user_repeats_it(self) -> None:
+        self.finish("stack", "needle")
+        found = self.node("job/search", task="needle")["jobs"]
+        cursors: list[str] = []
+
+        def search(route: Route) -> None:
+            cursors.append(after := (route.request.post_data_json or {}).get("after", ""))
+            route.fulfill(json={"complete_since_ms": 1, **({"jobs": found} if after == "xx" else {"jobs": [], "next": f"{after}x"})})
+
+        self.page.route("**/v1/job/search", search)
+        self.page.clock.install()
+        self.open("jobs?find=needle")
+        expect(self.rows("Found jobs")).to_contain_text(["needle"])
+        with self.page.expect_response("**/v1/access/show"):
+            self.page.clock.fast_forward("30:00")
+        self.assertEqual(cursors, ["", "x", "xx"])
+        self.button("Search").click()
+        expect(self.rows("Found jobs")).to_contain_text(["needle"])
+        self.assertEqual(cursors, ["", "x", "xx"] * 2)
+
+    def test_a_job_that_has_moved_is_linked_in_both_directions(self) -> None:
+        self.node("queue/declare", queue="lost")
+        self.node("queue/amend", queue="left", settings={"dead_to": "lost"})
+        job = self.bury("left", "no luck", '{"task":"pay"}')
+        letter = self.node.take("lost")["id"]
+        self.open(f"queues/lost/{letter}")
+        self.main.get_by_role("link", name=f"Job {job} of left").click()
+        expect(self.main).to_contain_text(f"Moved toJob {letter} of lost")
+
+    def test_a_task_has_charts(self) -> None:
+        self.finish("bills", "<b>bill/?")
+        answer = self.node("job/tasks", queue="bills")
+        answer["tasks"][0]["samples"][-1]["at_ms"] -= 1
+        self.page.route("**/v1/job/tasks", lambda route: route.fulfill(json=answer))
+        self.open("queues/bills?state=finished")
+        self.rows("Tasks").get_by_role("link").click()
+        expect(self.main.locator("h1, h2")).to_have_text(["<b>bill/?", "Rate", "Failures", "Wait", "Duration", "Latest jobs"])
+        expect(self.main.locator(".plot .in_flight .lone")).to_have_count(1)
+        expect(self.rows("Latest jobs")).to_contain_text(["done"])
+
+    def test_celery_tasks_have_the_outcome_that_their_worker_has_reported(self) -> None:
+        for _ in range(2):
+            self.finish("celery", "invoice")
+        # Only the native protocol takes a worker's report.
+        answer = self.node("queue/finished", queue="celery")
+        for job, outcome in zip(answer["jobs"], ["failed", "acknowledged"], strict=True):
+            job["task_outcome"] = outcome
+        answer["tasks"][0] |= {"done": 0, "failed": 1, "acknowledged": 1}
+        self.page.route("**/v1/queue/finished", lambda route: route.fulfill(json=answer))
+        self.open("queues/celery?state=finished")
+        expect(self.rows("Last jobs").locator(".badge:not(.good)")).to_have_text(["failed", "acknowledged"])
+        expect(self.rows("Tasks").locator("td")).to_contain_text(["invoice", "0", "1", "0", "1"])
+
+    def test_a_schedule_shows_how_its_runs_have_ended(self) -> None:
+        self.node("schedule/put", schedule="report", queue="exports", every_ms=1_000, skip_if_unfinished=True, message=task("export"))
+        receipt = self.node.take("exports", visibility_ms=HOLD_MS)["receipt"]
+        self.node("schedule/pause", schedule="report", queue="exports")
+        self.node("queue/nack", queue="exports", receipt=receipt, reason="the disk is full", reject=True)
+        self.open("schedules")
+        expect(self.rows("Schedules").get_by_role("link", name="dead")).to_be_visible()
+        self.main.get_by_role("link", name="report").click()
+        expect(self.rows("Last runs")).to_contain_text(["the disk is fulldead"])
+
+    def test_a_worker_is_listed_with_its_queues_its_version_and_its_jobs(self) -> None:
+        running = [{"queue": "images", "id": 7, "task": "<b>resize", "for_ms": 90_000}]
+        self.open("workers")
+        expect(self.main).to_contain_text("No workers")
+        self.node("job/announce-worker", instance="5f3a", name=MARKUP, version="go 0.5.0", queues=["images"], concurrency=4, running=running)
+        self.main.get_by_role("searchbox").fill("images")
+        expect(self.rows("Workers").locator("td")).to_contain_text([f"{MARKUP} go 0.5.0", "images", "Job 7 <b>resize · 1 min", "1 of 4"])
+        expect(self.main.get_by_role("link", name="Job 7")).to_have_attribute("href", "#/queues/images/7")
+        self.assert_sound()
+
+    def test_below_level_6_jobs_have_their_pages_and_a_retry_still_asks(self) -> None:
+        job, shipment = self.refund("early", "C-1")
+        refusal = {"code": "InvalidArgument", "hint": "needs_level", "detail": "this needs feature level 6"}
+        self.page.route("**/v1/job/*", lambda route: route.fulfill(status=409, json=refusal))
+        # A node of 0.4.0 answers like this.
+        self.page.route("**/v1/job/workers", lambda route: route.fulfill(status=404, json={"detail": "Not Found"}))
+        for address, text in [
+            ("workers", "trine cluster upgrade"),
+            ("jobs", "trine cluster upgrade"),
+            ("queues/early?state=finished", "fulfil"),
+            (f"queues/early/{job}", "Last attempt ran for"),
+            (f"queues/early-shipping/{shipment}", "no carrier"),
+        ]:
+            self.open(address)
+            expect(self.main).to_contain_text(text)
+            expect(self.main).not_to_contain_text("feature level")
+        self.button("Retry").click()
+        self.confirm("Its caller has given this job up.", "Go back")
