@@ -23,9 +23,10 @@ def as_sent(value: Any) -> Any:
     requests = (wire.EnqueueBatch, wire.AckBatch, wire.Amend, wire.DeleteQueue, wire.ChangeMessages)
     others = (wire.JobShown, wire.ScheduleLine, wire.Runs, wire.QueueLimits, wire.MoveTask, wire.Delivery, wire.MovingMessage)
     with_steps = (wire.MessageFilter, wire.FoundMessage, wire.DeliveryTerms)
+    with_history = (wire.SearchMessages, wire.JobBrief)
     if isinstance(value, wire.DeclareTopic) and value.refuse_unrouted is None:
         return (value.topic,)
-    if isinstance(value, (*growing, *others, *requests, *with_steps)):
+    if isinstance(value, (*growing, *others, *requests, *with_steps, *with_history)):
         counts = {wire.QueueLine: 2, wire.QueueShown: 2, wire.DeleteQueue: 2, wire.JobShown: 3, wire.ScheduleLine: 2}
         for _ in range(counts.get(type(value), 1)):
             value = value if value[-1] else value[:-1]
