@@ -221,8 +221,9 @@ impl NodeHistory {
         let is_paged = query.filter.ids.is_empty() || query.filter.queue.is_empty();
         for (group, _) in &query.groups {
             let search = self.written().groups[*group as usize].search(*group, query, clock::wall_ms());
-            let until_us = clock::mono_us() + SEARCH_US_MAX / query.groups.len() as u64;
-            parts.push(search.run(query, &|| !is_paged || clock::mono_us() < until_us));
+            // The time counts from the first segment that the search may leave out, or the others could use it all.
+            let until_us = std::cell::LazyCell::new(|| clock::mono_us() + SEARCH_US_MAX / query.groups.len() as u64);
+            parts.push(search.run(query, &|| !is_paged || clock::mono_us() < *until_us));
         }
         // With many groups, a page from each would not fit a frame.
         let mut positions = Vec::from_iter(parts.iter().flat_map(|part| &part.jobs).map(Position::of));

@@ -5,6 +5,8 @@ use std::time::Duration;
 use futures_util::future::try_join_all;
 use trine_protocol::client::Client;
 use trine_protocol::error::ErrorCode;
+use trine_protocol::operations;
+use trine_protocol::queue::{SearchJobs, SetRetention};
 
 use crate::torture::ledger::{Broken, Standing};
 use crate::torture::load::{self, HOLDER, KEYS, LEASE_MS, LOCKS, QUEUES, Shared};
@@ -36,6 +38,17 @@ async fn ask<T>(
         answer => Some(answer),
     })
     .await
+}
+
+/// Lets the node keep a history of all messages, and checks that it can search what the last cut has left of that.
+pub(crate) async fn history(client: &Client) -> Result<(), Broken> {
+    let mut set = SetRetention::default();
+    set.messages = Some(true);
+    let search = async || {
+        operations::set_retention(client, client.ring().groups(), &set).await?;
+        operations::ask(client, SearchJobs::new(Default::default(), 1)).await
+    };
+    ask("a search", search).await.map(drop).map_err(|error| format!("the history cannot be searched: {error}"))
 }
 
 /// Checks all keys and locks.

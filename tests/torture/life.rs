@@ -69,6 +69,7 @@ impl Life {
         let client = self.setup.client(0).await;
         check::keys_and_locks(&client, &self.ledger).await?;
         self.report.started(listens, started.elapsed());
+        check::history(&client).await?;
         let load = Load::start(&client, &self.ledger, random.chance(60), Duration::ZERO);
         tokio::time::sleep(Duration::from_micros(random.below(LOAD_MS_MAX * 1000))).await;
         let killed = node.kill().await;

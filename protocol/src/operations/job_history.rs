@@ -5,6 +5,7 @@ use super::{Call, History, ask, history, is_too_new};
 use crate::command::Request;
 use crate::error::Error;
 use crate::limits::TASK_SAMPLE_MS;
+use crate::placement::Ring;
 use crate::queue::{
     EraseHistory, FinishedJob, JobPlace, JobState, Retention, SetRetention, ShowJobRecord, ShowRetention, ShowTasks,
     TaskFigures, TaskSample, TaskTraffic, TasksShown,
@@ -91,8 +92,17 @@ fn add_sample(sums: &mut Vec<TaskSample>, sample: &TaskSample) {
     sum.waited_ms += sample.waited_ms;
 }
 
-async fn in_each_group(node: &dyn Call, groups: u32, request: &(dyn Fn(u32) -> Request + Sync)) -> Result<(), Error> {
-    node.call_all((0..groups).map(request).collect()).await.into_iter().try_for_each(|result| result.map(drop))
+async fn in_each_group(
+    node: &dyn Call,
+    groups: u32,
+    queue: &str,
+    request: &(dyn Fn(u32) -> Request + Sync),
+) -> Result<(), Error> {
+    // Only that group knows whether the name is a topic's, and refuses.
+    let own = Ring::new(groups)?.group_of_queue(queue);
+    node.call(request(own)).await?;
+    let others = (0..groups).filter(|group| *group != own).map(request).collect();
+    node.call_all(others).await.into_iter().try_for_each(|result| result.map(drop))
 }
 
 /// Changes what all groups keep, and returns the result. Repeat it if it fails.
@@ -102,7 +112,7 @@ async fn in_each_group(node: &dyn Call, groups: u32, request: &(dyn Fn(u32) -> R
 pub async fn set_retention(node: &dyn Call, groups: u32, set: &SetRetention) -> Result<Retention, Error> {
     // A client that may not see the result gets its refusal before anything changes.
     ask(node, ShowRetention::new(0, &set.queue)).await?;
-    in_each_group(node, groups, &|group| SetRetention { group, ..set.clone() }.into()).await?;
+    in_each_group(node, groups, &set.queue, &|group| SetRetention { group, ..set.clone() }.into()).await?;
     ask(node, ShowRetention::new(0, &set.queue)).await
 }
 
@@ -111,7 +121,7 @@ pub async fn set_retention(node: &dyn Call, groups: u32, set: &SetRetention) -> 
 /// # Errors
 /// Those of `EraseHistory`.
 pub async fn erase_queue(node: &dyn Call, groups: u32, queue: &str) -> Result<(), Error> {
-    in_each_group(node, groups, &|group| EraseHistory::queue(queue, group).into()).await
+    in_each_group(node, groups, queue, &|group| EraseHistory::queue(queue, group).into()).await
 }
 
 /// Erases the history of a job in each queue that it has moved through, and returns the places where it was found.

@@ -67,7 +67,7 @@ pub struct Retention {
 
 /// Erases the history of one job, or that of a queue in one group. Needs feature level 6.
 ///
-/// Errors: `QueuePartitioned` for an id without its partition.
+/// Errors: `QueuePartitioned` for an id without its partition; `InvalidArgument` if that job is still in its queue.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct EraseHistory {
@@ -255,7 +255,7 @@ specs! {
         ],
         needs: [if queue.is_empty() { Somewhere(ClusterChange) } else { On(QueueManage, queue) }],
         routing: Group(*group),
-        class: { sends: Sends::Nothing, begins_work: false, frees_room: false, applies_to_topic: true },
+        class: { sends: Sends::Nothing, begins_work: false, frees_room: false, applies_to_topic: false },
         effect: Effect::NONE,
     }
     ShowRetention { group, queue } {
@@ -269,7 +269,7 @@ specs! {
         check: [name("queue", queue)],
         needs: [On(QueueManage, queue)],
         routing: if id.is_some() { Names } else { Group(*group) },
-        class: { sends: Sends::Nothing, begins_work: false, frees_room: true, applies_to_topic: true },
+        class: { sends: Sends::Nothing, begins_work: false, frees_room: true, applies_to_topic: false },
         effect: Effect::NONE,
     }
     ReportAttempts { queue, reports } {

@@ -38,6 +38,7 @@ pub(crate) fn head(bytes: &[u8], at: usize) -> (Type, usize, usize) {
             (Type::Bytes, start, length)
         }
         0x90..=0x9f => (Type::Array(usize::from(first & 0x0f)), at + 1, 0),
+        0xdc => (Type::Array(number(bytes, at + 1, 2)), at + 3, 0),
         0x80..=0x8f => (Type::Map(usize::from(first & 0x0f)), at + 1, 0),
         other => panic!("the contract uses no value that starts with {other:#04x}"),
     }
@@ -68,8 +69,9 @@ pub(crate) fn elements(bytes: &[u8], at: usize) -> Vec<Range<usize>> {
 /// The same array with its elements from `keep` on replaced by these bytes, `more` of them.
 pub(crate) fn with_elements(bytes: &[u8], at: usize, keep: usize, more: usize, elements_more: &[u8]) -> Vec<u8> {
     let ranges = elements(bytes, at);
-    let cut = if keep == 0 { at + 1 } else { ranges[keep - 1].end };
+    let (_, start, _) = head(bytes, at);
+    let cut = if keep == 0 { start } else { ranges[keep - 1].end };
     let count = u8::try_from(keep + more).unwrap();
-    assert!(count < 16, "a short array is one byte long");
-    [&bytes[..at], &[0x90 | count], &bytes[at + 1..cut], elements_more, &bytes[end(bytes, at)..]].concat()
+    let marker = if count < 16 { vec![0x90 | count] } else { vec![0xdc, 0, count] };
+    [&bytes[..at], &marker, &bytes[start..cut], elements_more, &bytes[end(bytes, at)..]].concat()
 }

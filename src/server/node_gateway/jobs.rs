@@ -8,7 +8,7 @@ use futures_util::stream::FuturesUnordered;
 use trine_common::clock;
 use trine_common::gateway::CallOptions;
 use trine_common::gateway::inquiry::{Inquired, JobsReport, Question, Report};
-use trine_core::queue::history::{Part, Query, Scope};
+use trine_core::queue::history::{Query, Scope};
 use trine_protocol::cluster::Role;
 use trine_protocol::queue::{AnnounceWorker, WorkerAnnounced};
 use trine_protocol::{Error, Response};
@@ -19,10 +19,16 @@ use super::{NodeGateway, NodeInfo};
 const OWN_ANSWER_MAX: Duration = Duration::from_secs(1);
 const ANSWERS_MAX: Duration = Duration::from_secs(2);
 
-/// Whether the reports have such a part for every group of a query.
-fn covers(reports: &[Report], query: &Query, is_enough: fn(&Part) -> bool) -> bool {
-    let parts = || reports.iter().flat_map(|report| &report.jobs).flat_map(|jobs| &jobs.parts);
-    query.groups.iter().all(|(group, _)| parts().any(|part| part.group == *group && is_enough(part)))
+/// How long it waits for further answers once each group has two. They rarely have the same gap.
+const THIRD_ANSWER_MAX: Duration = Duration::from_millis(100);
+
+/// Whether the reports have, for every group of a query, a part without a gap, or else so many parts.
+fn covers(reports: &[Report], query: &Query, count: usize) -> bool {
+    query.groups.iter().all(|(group, _)| {
+        let parts = reports.iter().flat_map(|report| &report.jobs).flat_map(|jobs| &jobs.parts);
+        let mut own = parts.filter(|part| part.group == *group);
+        own.clone().count() >= count || own.any(|part| part.gaps.is_empty())
+    })
 }
 
 impl NodeGateway {
@@ -47,7 +53,7 @@ impl NodeGateway {
     pub(super) async fn find_jobs(&self, query: Box<Query>) -> Result<Inquired, Error> {
         let NodeInfo { others, identity, .. } = &self.router.node;
         let question = Question::Jobs(query.clone());
-        let is_whole = |reports: &[Report]| covers(reports, &query, |part| part.gaps.is_empty());
+        let is_whole = |reports: &[Report]| covers(reports, &query, usize::MAX);
         let mut answers = FuturesUnordered::<futures_util::future::BoxFuture<'_, _>>::new();
         answers.push(Box::pin(async { Some(self.clone().report(question.clone()).await) }));
         let mut reports =
@@ -62,7 +68,8 @@ impl NodeGateway {
                         Some(report) => reports.extend(report),
                         None => break,
                     },
-                    () = &mut patience, if covers(&reports, &query, |_| true) => break,
+                    () = &mut patience, if covers(&reports, &query, 1) => break,
+                    () = tokio::time::sleep(THIRD_ANSWER_MAX), if covers(&reports, &query, 2) => break,
                 }
             }
         }

@@ -5,6 +5,7 @@ mod cluster;
 mod figures;
 mod gone;
 mod input;
+mod job_history;
 mod jobs;
 mod locks;
 mod losses;

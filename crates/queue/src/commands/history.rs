@@ -20,6 +20,7 @@ impl Handle for SetRetention {
     fn handle(&self, engine: &mut Engine, at: At, _: Progress) -> Result<RetentionSet, Error> {
         self.check()?;
         let store = &mut engine.store;
+        store.check_is_no_topic(&self.queue, "a retention")?;
         // The log does not say whether the cluster is new, so this assumes that it has kept no values unasked.
         let before = store.retentions(false);
         let old = before.chosen.get(&self.queue);
@@ -38,15 +39,15 @@ impl Handle for SetRetention {
             },
             identity: store.ledger.identity(),
         };
-        let is_of_queue = !self.queue.is_empty();
-        if is_of_queue && (chosen.keep_ms, chosen.messages, chosen.values) == (None, None, None) {
-            store.retentions.remove(&self.queue);
-        } else {
-            if is_of_queue && old.is_none() {
-                check_room(store)?;
+        if !self.queue.is_empty() && old.is_none() && check_room(store).is_err() {
+            // A row without settings only tells from when its queue is complete.
+            let is_unset = |it: &Chosen| (it.keep_ms, it.messages, it.values) == (None, None, None);
+            for (queue, _) in before.chosen.iter().filter(|(_, chosen)| is_unset(chosen)) {
+                store.retentions.remove(queue);
             }
-            store.retentions.insert(self.queue.clone(), chosen);
+            check_room(store)?;
         }
+        store.retentions.insert(self.queue.clone(), chosen);
         engine.record_retentions();
         Ok(RetentionSet::default())
     }
@@ -68,8 +69,17 @@ fn check_room(store: &Store) -> Result<(), Error> {
 impl Handle for EraseHistory {
     fn handle(&self, engine: &mut Engine, at: At, _: Progress) -> Result<HistoryErased, Error> {
         self.check()?;
+        engine.store.check_is_no_topic(&self.queue, "erasing the history")?;
         let newest = engine.store.first_id(at);
         let (first, last) = match self.id {
+            // Its arguments would still be there, and would be recorded again if it moved.
+            Some(id) if engine.store.is_live(id) && *engine.store.queue_of(id).name == *self.queue => {
+                let why = format!(
+                    "job {id} is still in queue '{}': cancel it or let it finish, and then erase it",
+                    self.queue
+                );
+                return Err(Error::new(ErrorCode::InvalidArgument, why));
+            }
             Some(id) => engine.store.find_unpartitioned(&self.queue).map(|_| (id, id.min(newest)))?,
             None => (0, newest),
         };

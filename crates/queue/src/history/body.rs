@@ -75,7 +75,7 @@ impl<'a> CeleryLine<'a> {
         }
         let value = <&RawValue>::deserialize(&mut serde_json::Deserializer::from_str(rest)).map_or("", RawValue::get);
         match between(value, '"', '"') {
-            Some(text) => readable(text),
+            Some(text) => cut(&unescaped(text), RECORDED_BYTES_MAX),
             None => value.parse::<i64>().map(|number| number.to_string()).unwrap_or_default(),
         }
     }
@@ -124,13 +124,15 @@ fn listed(positional: &str, named: &str) -> String {
     }
 }
 
-/// The start of some JSON, without escapes. So a search for "Müller" need not know how the sender has written it.
+/// The start of some JSON, in which only quotes and backslashes stay escaped. So a search for "Müller" need not know how
+/// the sender has written it.
 fn readable(json: &str) -> String {
-    if json.contains('\\') {
-        cut(&unescaped(&cut(json, ESCAPE_BYTES_MAX * RECORDED_BYTES_MAX)), RECORDED_BYTES_MAX)
-    } else {
-        cut(json, RECORDED_BYTES_MAX)
+    if !json.contains('\\') {
+        return cut(json, RECORDED_BYTES_MAX);
     }
+    let between_backslashes = |part: &str| Vec::from_iter(part.split(r#"\""#).map(unescaped)).join(r#"\""#);
+    let start = cut(json, ESCAPE_BYTES_MAX * RECORDED_BYTES_MAX);
+    cut(&Vec::from_iter(start.split(r"\\").map(between_backslashes)).join(r"\\"), RECORDED_BYTES_MAX)
 }
 
 /// At most so many bytes of a text, and `…` if it had more.

@@ -9,7 +9,7 @@ use trine_protocol::limits::REASON_BYTES_MAX;
 use trine_protocol::placement::partition;
 use trine_protocol::queue::{JobFilter, JobRecord};
 
-use super::body::cut;
+use super::body::{cut, unescaped};
 
 /// A set of queues, each with its partitions.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -118,6 +118,7 @@ fn has_text(job: &JobRecord, needle: &str) -> bool {
     // A random id contains many short texts, so it counts only as a whole.
     [&job.task_id, &job.trace_id].iter().any(|id| id.eq_ignore_ascii_case(needle))
         || texts.any(|text| text.to_lowercase().contains(needle))
+        || (job.arguments.contains('\\') && unescaped(&job.arguments).to_lowercase().contains(needle))
 }
 
 /// Leaves what a list shows of a job.
@@ -131,11 +132,23 @@ pub fn abridge(job: &mut JobRecord) {
 }
 
 /// Makes one page of the answers of any number of replicas for each group.
-pub fn merge(parts: Vec<Part>, count_max: usize) -> Merged {
+pub fn merge(mut parts: Vec<Part>, count_max: usize) -> Merged {
+    // A replica with a gap may have missed how a job has ended, so it counts only if all have one.
+    let whole_groups = Vec::from_iter(parts.iter().filter(|part| part.gaps.is_empty()).map(|part| part.group));
+    parts.retain(|part| part.gaps.is_empty() || !whole_groups.contains(&part.group));
     let complete_since_ms = parts.iter().map(|part| complete_since_ms(&parts, part.group)).max().unwrap_or(0);
     let unsearched_ms = parts.iter().filter_map(|part| part.unsearched_ms).max();
     // Of two records of a job, the one that knows more.
-    let knowledge = |job: &JobRecord| (job.ended_ms, job.moved_to.is_some(), job.attempts.len(), job.attempt_count);
+    let knowledge = |job: &JobRecord| {
+        (
+            job.ended_ms != 0,
+            job.state != "acknowledged",
+            job.ended_ms,
+            job.moved_to.is_some(),
+            job.attempts.len(),
+            job.attempt_count,
+        )
+    };
     let mut by_position = BTreeMap::new();
     for job in parts.into_iter().flat_map(|part| part.jobs).filter(|job| Some(job.sent_ms) > unsearched_ms) {
         let position = Position::of(&job);

@@ -24,7 +24,7 @@ pub(crate) struct Recorder {
     first_id: Index,
     /// The later jobs that have a history, while they are in their queues.
     recorded: Bitmap,
-    /// Those of them whose whole arguments are kept.
+    /// Those of them whose whole arguments are surely kept, so that a search of their queue can skip them.
     pub(crate) searchable: Bitmap,
 }
 
@@ -190,7 +190,7 @@ impl Engine {
             for (line, details) in shown.steps.into_iter().zip(jobs.steps.details_of(id)) {
                 let mut step = step_record(line, store.time.now.elapsed_ms);
                 step.failures = details.failures;
-                if !has_values {
+                if !has_values || step.job.as_ref().is_some_and(|called| !self.queue_keeps_values(&called.queue)) {
                     step.value.clear();
                 }
                 ending.steps.push(step);
@@ -207,7 +207,8 @@ impl Engine {
         let ending = (ending != Ending::default()).then(|| Box::new(ending));
         self.record(id, |_| What::Ended { state, attempts, ending });
         if state != JobState::Dead {
-            self.recorder.forget(id);
+            self.recorder.recorded.remove(id);
+            self.recorder.searchable.remove(id);
         }
     }
 
@@ -215,21 +216,15 @@ impl Engine {
         if self.recorder.retentions.is_some() {
             self.recorder.batch.erasures.push(erasure.clone());
         }
-        if self.store.is_live(erasure.first) && erasure.covers(&self.store.queue_of(erasure.first).name) {
-            self.recorder.forget(erasure.first);
+        if erasure.first < erasure.last {
+            self.recorder.searchable = Bitmap::default();
         }
     }
 
     pub(crate) fn record_retentions(&mut self) {
+        self.recorder.searchable = Bitmap::default();
         if let Some(known) = &mut self.recorder.retentions {
             *known = Arc::new(self.store.retentions(known.is_new_cluster));
         }
-    }
-}
-
-impl Recorder {
-    fn forget(&mut self, id: Index) {
-        self.recorded.remove(id);
-        self.searchable.remove(id);
     }
 }

@@ -21,6 +21,8 @@ pub(super) struct Coverage {
     pub(super) gaps: Vec<Gap>,
     /// When the last evicted job of each queue was sent.
     pub(super) evicted_ms: BTreeMap<String, u64>,
+    /// The bytes of all segments if the node has stopped in order; otherwise 0.
+    pub(super) closed_bytes: u64,
 }
 
 impl Coverage {

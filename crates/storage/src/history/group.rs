@@ -183,6 +183,9 @@ impl GroupHistory {
             segment.has_keys = names.remove(&format!("{first_id}.{KEYS}"));
             group.queues.entry(queue.into()).or_default().insert(first_id, segment);
         }
+        if group.bytes() < std::mem::take(&mut group.coverage.closed_bytes) {
+            group.coverage.add_gap(0, group.written.at_ms);
+        }
         for leftover in names.iter().filter(|name| *name != COVERAGE_FILE) {
             let _ = fs::remove_file(group.folder.path.join(leftover));
         }
@@ -198,6 +201,10 @@ impl GroupHistory {
 
     pub(super) fn segments(&self) -> impl Iterator<Item = (&Arc<str>, &Segment)> {
         self.queues.iter().flat_map(|(queue, segments)| segments.values().map(move |segment| (queue, segment)))
+    }
+
+    pub(super) fn bytes(&self) -> u64 {
+        self.segments().map(|(_, segment)| segment.bytes).sum()
     }
 
     /// The elapsed time. An idle group has no entries that would tell it.
@@ -410,6 +417,7 @@ impl GroupHistory {
         if self.retentions.is_none() {
             return;
         }
+        self.coverage.closed_bytes = self.bytes();
         let recent = self.segments().filter(|(_, segment)| segment.written_index > self.coverage.durable.index);
         let files = Vec::from_iter(recent.map(|(_, segment)| self.folder.file(segment.first_id, JOBS)));
         let folder = Some(self.folder.path.clone()).filter(|path| path.exists());

@@ -55,6 +55,6 @@ impl History {
 
     /// The bytes of all segments.
     pub fn bytes(&self) -> u64 {
-        self.groups.iter().flat_map(GroupHistory::segments).map(|(_, segment)| segment.bytes).sum()
+        self.groups.iter().map(GroupHistory::bytes).sum()
     }
 }

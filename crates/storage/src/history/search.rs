@@ -42,13 +42,13 @@ impl GroupHistory {
         let wall = |elapsed_ms: u64| elapsed_ms.saturating_add_signed(self.wall_offset_ms);
         let latest_ms = before.as_ref().map_or(u64::MAX, |before| before.sent_ms).min(filter.until_ms.wrapping_sub(1));
 
-        let mut kept_since_ms = retentions.complete_since_ms(&filter.queue, now_ms).max(self.coverage.since_ms);
+        let kept_since_ms = retentions.complete_since_ms(&filter.queue, now_ms).max(self.coverage.since_ms);
         let mut keep_ms_max = retentions.of(&filter.queue).keep_ms;
         let mut candidates = Vec::new();
         for (queue, segments) in self.queues.iter().filter(|(queue, _)| scope.has(queue)) {
             let keep_ms = retentions.of(queue).keep_ms;
             keep_ms_max = keep_ms_max.max(keep_ms);
-            kept_since_ms = kept_since_ms.max(retentions.complete_since_ms(queue, now_ms));
+
             let with_ids =
                 Vec::from_iter(filter.ids.iter().filter_map(|id| Some(*segments.range(..=id).next_back()?.0)));
             for segment in segments.values().filter(|it| filter.ids.is_empty() || with_ids.contains(&it.first_id)) {
@@ -150,10 +150,16 @@ impl Search {
 
 /// A text that some event of every match has, apart from the case of ASCII letters. It may be empty.
 fn clue_of(filter: &JobFilter) -> String {
-    // Other letters change their bytes with their case. The error of a timeout is in no event.
-    let has_case = |letter: char| !letter.is_ascii() && (letter.is_lowercase() || !letter.is_alphanumeric());
+    // Other letters change their bytes with their case, and JSON escapes some. The error of a timeout is in no event.
+    let varies = |letter: char| {
+        if letter.is_ascii() {
+            matches!(letter, '"' | '\\')
+        } else {
+            letter.is_lowercase() || !letter.is_alphanumeric()
+        }
+    };
     let of_text =
-        filter.text.split(has_case).max_by_key(|piece| piece.len()).filter(|piece| !"timed out".contains(piece));
+        filter.text.split(varies).max_by_key(|piece| piece.len()).filter(|piece| !"timed out".contains(piece));
     let by_rarity = [&filter.unique, of_text.unwrap_or_default(), &filter.schedule, &filter.task];
     by_rarity.into_iter().find(|clue| !clue.is_empty()).unwrap_or_default().to_ascii_lowercase()
 }

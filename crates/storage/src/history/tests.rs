@@ -208,3 +208,13 @@ fn a_flood_in_many_queues_pushes_out_only_its_own_history() {
     assert!(ids(&of_shop.jobs) == [1] && of_shop.complete_since_ms < START_MS);
     assert!(node.files().len() <= 16 && node.find("").complete_since_ms > START_MS);
 }
+
+#[test]
+fn a_file_that_was_deleted_while_the_node_was_stopped_leaves_a_gap() {
+    let mut node = Node::new();
+    node.run("q", 1..=9);
+    node.history.groups[0].close();
+    fs::remove_file(node.directory.path().join("history/0/1.jobs")).unwrap();
+    node.restart(9, Vec::new());
+    assert_eq!(node.find("").complete_since_ms, point(9).at_ms);
+}

@@ -18,6 +18,8 @@ const BOUNDS: &[(&str, &[&str])] = &[
     ("crates/http/src/sqs/queue.rs", &["KNOWN_QUEUES_MAX"]),
     ("crates/http/src/http/unknown.rs", &["NAMES_MAX"]),
     ("src/server/backup/", &["BACKUPS_MAX", "CHANGED_BYTES_MAX"]),
+    ("src/server/workers.rs", &["ANNOUNCED_BYTES_MAX"]),
+    ("crates/queue/src/history/", &["RETENTIONS_MAX", "ERASURES_MAX", "PENDING_BYTES_MAX"]),
     ("src/server/inbox.rs", &["REQUESTS_MAX"]),
     ("src/server/latencies/", &["COMMITS_MAX"]),
     ("src/server/move_holds.rs", &["HOLDS_MAX"]),

@@ -196,6 +196,21 @@ LISTENER_LATE_MS = 2_000
 ROUTING_KEY_BYTES_MAX = 255
 # Milliseconds for which a queue shows its last refusal or loss of each kind.
 LOSS_SHOWN_MS = 3_600_000
+# Bytes of the arguments, the result or a traceback in the history of a job; longer ones are cut. In a report, above it
+# TooLarge.
+RECORDED_BYTES_MAX = 8_192
+# Attempts in the record of a job; those in the middle are left out.
+RECORDED_ATTEMPTS_MAX = 50
+# Reports on attempts in one request; above it InvalidArgument.
+REPORTS_MAX = 32
+# Jobs in one page of a search; above it InvalidArgument.
+JOBS_FOUND_MAX = 100
+# Milliseconds of one sample of a task's figures.
+TASK_SAMPLE_MS = 60_000
+# Queues, and running jobs, in the announcement of a worker; above it InvalidArgument.
+WORKER_ITEMS_MAX = 100
+# Milliseconds for which a worker is listed after its announcement.
+WORKER_LISTED_MS = 20_000
 # Longest back-off, or delay of a nack, in milliseconds, 45 days; above it InvalidArgument. More than 12 hours need
 # feature level 4.
 BACK_OFF_MS_MAX = 3_888_000_000
@@ -3455,6 +3470,8 @@ class SearchMessages(NamedTuple):
     after: next of the answer before; nil at first.
     as_of: Only messages that have been in their state since this moment of an earlier answer; nil for all.
     count_max: Maximum number of messages or picks, 1 to BATCH_MAX; 0 means that limit.
+    recorded_since_ms: The search may skip the jobs that were sent from this time on and whose arguments are in the
+        history. In milliseconds since 1970. Needs feature level 6.
     """
 
     queue: str
@@ -3463,6 +3480,7 @@ class SearchMessages(NamedTuple):
     after: SearchPlace | None = None
     as_of: Moment | None = None
     count_max: int = 0
+    recorded_since_ms: int | None = None
 
     def answer(self, raw: object) -> MessagesFound:
         """Reads the answer to this command."""
@@ -4255,10 +4273,12 @@ class JobBrief(NamedTuple):
 
     state: Its state. A job that has moved to another queue is Removed.
     suspicion: Whether its deliveries have timed out. None once the running one has lasted long enough to clear it.
+    given_up: It is dead, and its caller has gone on without it. From feature level 6.
     """
 
     state: JobState
     suspicion: Suspicion
+    given_up: bool = False
 
 
 class JobsShown(NamedTuple):
@@ -4704,6 +4724,487 @@ class Feeds(NamedTuple):
     """
 
     feeds: Sequence[Feed]
+    more: bool
+
+
+class SetRetention(NamedTuple):
+    """Changes what one group keeps of the jobs of a queue, or of all queues without a setting of their own. Send it to
+    every group, because partitions and moved jobs may be in any. Needs feature level 6.
+
+    group: The group.
+    queue: Name of the queue; empty for the cluster's default, which needs the permission cluster:change.
+    keep_ms: Sets Retention.keep_ms, up to TTL_MS_MAX.
+    messages: Sets Retention.messages.
+    values: Sets Retention.values.
+    reset: First removes the earlier settings.
+    """
+
+    group: int
+    queue: str = ""
+    keep_ms: int | None = None
+    messages: bool | None = None
+    values: bool | None = None
+    reset: bool = False
+
+    def answer(self, raw: object) -> RetentionSet:
+        """Reads the answer to this command."""
+        answer: RetentionSet = READERS[RetentionSet](raw)
+        return answer
+
+
+class RetentionSet(NamedTuple):
+    """Answer to SetRetention."""
+
+
+class EraseHistory(NamedTuple):
+    """Erases the history of one job, or that of a queue in one group. Needs feature level 6.
+
+    queue: Name of the queue. Without an id, this includes its partitions.
+    id: The job; nil for all that were sent so far.
+    group: The group, if there is no id.
+    """
+
+    queue: str
+    id: int | None
+    group: int = 0
+
+    def answer(self, raw: object) -> HistoryErased:
+        """Reads the answer to this command."""
+        answer: HistoryErased = READERS[HistoryErased](raw)
+        return answer
+
+
+class HistoryErased(NamedTuple):
+    """Answer to EraseHistory."""
+
+
+class AttemptReport(NamedTuple):
+    """A worker's report on one delivery.
+
+    receipt: The delivery.
+    traceback: The traceback of its failure, at most RECORDED_BYTES_MAX bytes.
+    outcome: How a Celery task has ended: done, failed, retried or cancelled. For other jobs the queue knows that, so
+        this and the following fields are empty.
+    task: The task's name.
+    error: Its error, at most REASON_BYTES_MAX bytes.
+    result: Its result, at most RECORDED_BYTES_MAX bytes.
+    duration_ms: How long it has run, in milliseconds.
+    ago_ms: Milliseconds between its end and this request.
+    """
+
+    receipt: Receipt
+    traceback: str = ""
+    outcome: str = ""
+    task: str = ""
+    error: str = ""
+    result: str = ""
+    duration_ms: int = 0
+    ago_ms: int = 0
+
+
+class ReportAttempts(NamedTuple):
+    """Adds to the history what only a worker knows of its deliveries. It changes no job, and may come before or after
+    the end of a delivery. Needs feature level 6.
+
+    queue: Name of the queue or partition.
+    reports: 1 to REPORTS_MAX.
+    """
+
+    queue: str
+    reports: Sequence[AttemptReport]
+
+    def answer(self, raw: object) -> AttemptsReported:
+        """Reads the answer to this command."""
+        answer: AttemptsReported = READERS[AttemptsReported](raw)
+        return answer
+
+
+class AttemptsReported(NamedTuple):
+    """Answer to ReportAttempts."""
+
+
+class ShowRetention(NamedTuple):
+    """Returns what a group keeps of the jobs of a queue. Needs feature level 6.
+
+    group: The group.
+    queue: Name of the queue; empty for the cluster's default.
+    """
+
+    group: int
+    queue: str = ""
+
+    def answer(self, raw: object) -> Retention:
+        """Reads the answer to this command."""
+        answer: Retention = READERS[Retention](raw)
+        return answer
+
+
+class Retention(NamedTuple):
+    """Answer to ShowRetention.
+
+    keep_ms: How long a job is kept after it has left its queue, in milliseconds; 0 for no history.
+    messages: Whether plain messages are kept too, and not only the jobs of tasks.
+    values: Whether arguments, results and the values of steps are kept.
+    index: The last log entry that the group has applied. A replica's history is up to date once it has this entry.
+    """
+
+    keep_ms: int
+    messages: bool
+    values: bool
+    index: int  # type: ignore[assignment]
+
+
+class ShowTasks(NamedTuple):
+    """Returns the last hour of each task of a queue. Like ShowHistory, it knows what the leader has seen since its
+    start. Needs feature level 6.
+
+    queue: Name of the queue.
+    """
+
+    queue: str
+
+    def answer(self, raw: object) -> TasksShown:
+        """Reads the answer to this command."""
+        answer: TasksShown = READERS[TasksShown](raw)
+        return answer
+
+
+class TaskSample(NamedTuple):
+    """What the jobs of one task have done in TASK_SAMPLE_MS.
+
+    at_ms: The start of the period, in milliseconds since 1970.
+    done: Jobs that are done.
+    failed: Attempts that have failed.
+    timed: Attempts whose duration is known.
+    total_ms: The sum of those durations, in milliseconds.
+    begun: Jobs that have begun their first attempt.
+    waited_ms: The sum of their waits since they were sent, in milliseconds.
+    """
+
+    at_ms: int
+    done: int
+    failed: int
+    timed: int
+    total_ms: int
+    begun: int
+    waited_ms: int
+
+
+class TaskTraffic(NamedTuple):
+    """What the jobs of one task have done lately.
+
+    task: The task.
+    is_celery: Whether it is a task of Celery, whose acknowledgement says nothing of its outcome.
+    acknowledged: Its acknowledged jobs whose outcome nobody has reported.
+    samples: Oldest first. A period without traffic has none.
+    reports: The reports on those of its jobs that ShowHistory lists, with only their outcomes and durations.
+    """
+
+    task: str
+    is_celery: bool
+    acknowledged: int
+    samples: Sequence[TaskSample]
+    reports: Sequence[AttemptReport]
+
+
+class TasksShown(NamedTuple):
+    """Answer to ShowTasks.
+
+    since_ms: The time from which the leader knows the queue, in milliseconds since 1970.
+    now_ms: The time of the answer.
+    tasks: Ordered by name.
+    """
+
+    since_ms: int
+    now_ms: int
+    tasks: Sequence[TaskTraffic]
+
+
+class JobFilter(NamedTuple):
+    """Selects the jobs that meet all criteria. An empty one selects any.
+
+    queue: Their queue with all its partitions, or one partition.
+    ids: Their ids, at most JOBS_FOUND_MAX.
+    unique: Their unique key, or their Celery task id.
+    task: Their task.
+    state: A JobRecord.state, or finished for all but waiting, delayed and running.
+    text: A text in their arguments, errors or keys, in any case.
+    schedule: The schedule that has sent them.
+    since_ms: They were sent at this time or later, in milliseconds since 1970.
+    until_ms: They were sent before this time.
+    """
+
+    queue: str = ""
+    ids: Sequence[int] = ()
+    unique: str = ""
+    task: str = ""
+    state: str = ""
+    text: str = ""
+    schedule: str = ""
+    since_ms: int = 0
+    until_ms: int = 0
+
+
+class SearchJobs(NamedTuple):
+    """Finds waiting, running and finished jobs in the queues that the client may see. Jobs with a history come first,
+    newest first, and then the other messages of each queue. One request does a bounded amount of work, so a page may be
+    empty although more follow. Needs feature level 6.
+
+    filter: The jobs to find.
+    after: next of the answer before; empty at first.
+    count_max: Maximum number of jobs, 1 to JOBS_FOUND_MAX; 0 means that limit.
+    """
+
+    filter: JobFilter = JobFilter("", (), "", "", "", "", "", 0, 0)
+    after: str = ""
+    count_max: int = 0
+
+    def answer(self, raw: object) -> JobsFound:
+        """Reads the answer to this command."""
+        answer: JobsFound = READERS[JobsFound](raw)
+        return answer
+
+
+class AttemptRecord(NamedTuple):
+    """One delivery of a job.
+
+    worker: The consumer's name.
+    began_ms: When it was delivered, or when Celery began the task.
+    ended_ms: When it has ended.
+    outcome: running, failed, timed_out, waited if it has ended in a wait or was returned, or else the state in which it
+        has left the job.
+    error: The reason of its failure.
+    traceback: The traceback of that failure.
+    """
+
+    worker: str
+    began_ms: int
+    ended_ms: int
+    outcome: str
+    error: str
+    traceback: str
+
+
+class StepRecord(NamedTuple):
+    """One step of a job.
+
+    name: Its name.
+    kind: Its kind.
+    state: Its state.
+    value: The start of its result or its failure.
+    began_ms: When it has begun. A function counts from the step before it, or from the start of its attempt.
+    ended_ms: When it has ended.
+    failures: How often its function has failed.
+    job: The job that it has called.
+    """
+
+    name: str
+    kind: StepKind
+    state: StepState
+    value: str
+    began_ms: int
+    ended_ms: int
+    failures: int
+    job: JobPlace | None
+
+
+class JobRecord(NamedTuple):
+    """The life of a job in one queue. Times are milliseconds since 1970. What is unknown is 0 or empty. A text is cut
+    at RECORDED_BYTES_MAX bytes, and then ends with ….
+
+    queue: Its queue or partition.
+    id: Its id.
+    task: Its task.
+    state: waiting, delayed, running, dead, done, cancelled, replaced, removed, moved, or gone if its end is unknown. A
+        Celery task is acknowledged until its worker reports done, failed, retried or cancelled.
+    summary: Why it is in this state, for people to read.
+    arguments: The arguments of a task, or the body of another message.
+    result: The result that it has stored or reported.
+    error: Its last error.
+    unique: Its unique key.
+    key: Its ordering key.
+    tenant: Its tenant.
+    task_id: Its Celery task id.
+    parent_task_id: The id of the Celery task that has sent it.
+    schedule: The schedule that has sent it.
+    trace_id: The id of its trace.
+    sent_ms: When it was sent.
+    ended_ms: When it has ended.
+    attempt_count: The number of its attempts. One that ends in a wait does not count.
+    attempts: Oldest first: the first and the last ones, at most RECORDED_ATTEMPTS_MAX.
+    steps: Its steps.
+    parent: The job that has called it, or the join of which it is a member.
+    children: The jobs that it has called, and the first members of its join.
+    earlier: Where it was before it moved here.
+    moved_to: Where it has moved to.
+    given_up: It is dead, and its caller has gone on without it. A retry would do work that the caller may have
+        compensated.
+    recorded: Whether the history has it. Otherwise this is only what its queue knows.
+    withheld: The parts that the client may not read: arguments (with the task and the values of steps), result and
+        tracebacks.
+    """
+
+    queue: str
+    id: int
+    task: str
+    state: str
+    summary: str
+    arguments: str
+    result: str
+    error: str
+    unique: str
+    key: str
+    tenant: str
+    task_id: str
+    parent_task_id: str
+    schedule: str
+    trace_id: str
+    sent_ms: int
+    ended_ms: int
+    attempt_count: int
+    attempts: Sequence[AttemptRecord]
+    steps: Sequence[StepRecord]
+    parent: JobPlace | None
+    children: Sequence[JobPlace]
+    earlier: Sequence[JobPlace]
+    moved_to: JobPlace | None
+    given_up: bool
+    recorded: bool
+    withheld: Sequence[str]
+
+
+class JobsFound(NamedTuple):
+    """Answer to SearchJobs.
+
+    jobs: The jobs, without their results, attempts, steps and children, and with only the start of their arguments.
+    next: Where to go on; empty at the end.
+    complete_since_ms: The history is complete for the jobs that were sent from this time on, in milliseconds since
+        1970.
+    """
+
+    jobs: Sequence[JobRecord]
+    next: str
+    complete_since_ms: int
+
+
+class ShowJobRecord(NamedTuple):
+    """Returns all that is known of one job. Needs feature level 6.
+
+    queue: Name of the queue or partition.
+    id: The job's id.
+    """
+
+    queue: str
+    id: int
+
+    def answer(self, raw: object) -> JobRecordShown:
+        """Reads the answer to this command."""
+        answer: JobRecordShown = READERS[JobRecordShown](raw)
+        return answer
+
+
+class JobRecordShown(NamedTuple):
+    """Answer to ShowJobRecord.
+
+    job: Nil if the job is neither in its queue nor in the history.
+    complete_since_ms: As in JobsFound.complete_since_ms.
+    """
+
+    job: JobRecord | None
+    complete_since_ms: int
+
+
+class RunningJob(NamedTuple):
+    """A job that a worker runs.
+
+    queue: Its queue or partition.
+    id: Its id.
+    task: Its task; empty if it has none, or if the client may not read the queue's messages.
+    for_ms: For how many milliseconds it has run.
+    """
+
+    queue: str
+    id: int
+    task: str = ""
+    for_ms: int = 0
+
+
+class WorkerProcess(NamedTuple):
+    """A worker as it describes itself. Each text has at most NAME_BYTES_MAX bytes.
+
+    instance: A random text that it has chosen at its start, because two workers may have one name.
+    name: The name under which it consumes.
+    version: Its library and that library's version, such as python 0.5.0.
+    queues: Its queues, 1 to WORKER_ITEMS_MAX.
+    concurrency: How many jobs it can run at once; 0 if that is unknown.
+    uptime_ms: Milliseconds since its start.
+    running: The jobs that it runs: the oldest WORKER_ITEMS_MAX.
+    """
+
+    instance: str
+    name: str
+    version: str
+    queues: Sequence[str]
+    concurrency: int = 0
+    uptime_ms: int = 0
+    running: Sequence[RunningJob] = ()
+
+
+class AnnounceWorker(NamedTuple):
+    """Lists a worker for WORKER_LISTED_MS. A worker sends this to any node every five seconds, and ignores every error.
+
+    worker: The worker.
+    stopped: It has stopped, and leaves the list.
+    """
+
+    worker: WorkerProcess
+    stopped: bool = False
+
+    def answer(self, raw: object) -> WorkerAnnounced:
+        """Reads the answer to this command."""
+        answer: WorkerAnnounced = READERS[WorkerAnnounced](raw)
+        return answer
+
+
+class WorkerAnnounced(NamedTuple):
+    """Answer to AnnounceWorker."""
+
+
+class ListWorkers(NamedTuple):
+    """Lists the workers of the queues that the client may look at, from all nodes that answer.
+
+    queue: Only the workers of this queue; empty for all.
+    """
+
+    queue: str = ""
+
+    def answer(self, raw: object) -> Workers:
+        """Reads the answer to this command."""
+        answer: Workers = READERS[Workers](raw)
+        return answer
+
+
+class ListedWorker(NamedTuple):
+    """A worker in the list.
+
+    worker: Its last announcement.
+    identity: Its name in the access file; empty without one.
+    silent_ms: Milliseconds since that announcement.
+    """
+
+    worker: WorkerProcess
+    identity: str
+    silent_ms: int
+
+
+class Workers(NamedTuple):
+    """Answer to ListWorkers.
+
+    workers: Ordered by name.
+    more: Whether there are more than fit an answer. Name a queue to see those.
+    """
+
+    workers: Sequence[ListedWorker]
     more: bool
 
 
@@ -6350,7 +6851,7 @@ READERS[Consumers] = struct(Consumers, listed(READERS[ConsumerLine]), boolean)
 READERS[MessageFilter] = struct(MessageFilter, optional(case), listed(integer), text, text, text, text, text, text, optional(case))
 READERS[SearchPlace] = struct(SearchPlace, integer, integer)
 READERS[Moment] = struct(Moment, integer, integer)
-READERS[SearchMessages] = struct(SearchMessages, text, READERS[MessageFilter], case, optional(READERS[SearchPlace]), optional(READERS[Moment]), integer)
+READERS[SearchMessages] = struct(SearchMessages, text, READERS[MessageFilter], case, optional(READERS[SearchPlace]), optional(READERS[Moment]), integer, optional(integer))
 READERS[MessageFailure] = struct(MessageFailure, text, integer)
 READERS[StepWait] = struct(StepWait, text, text, integer)
 READERS[FoundMessage] = struct(FoundMessage, READERS[PeekedMessage], READERS[SearchPlace], boolean, text, text, optional(READERS[MessageFailure]), optional(READERS[StepWait]))
@@ -6400,7 +6901,7 @@ READERS[JobSent] = struct(JobSent, READERS[Submitted])
 READERS[Decline] = struct(Decline, text, READERS[Receipt], text, boolean)
 READERS[Declined] = struct(Declined, case, integer, boolean)
 READERS[ShowJobs] = struct(ShowJobs, text, listed(integer), boolean)
-READERS[JobBrief] = struct(JobBrief, case, case)
+READERS[JobBrief] = struct(JobBrief, case, case, boolean)
 READERS[JobsShown] = struct(JobsShown, listed(READERS[JobBrief]))
 READERS[StartMoveBySource] = struct(StartMoveBySource, READERS[StartMove], text, optional(text))
 READERS[MoveBySourceStarted] = struct(MoveBySourceStarted, integer)
@@ -6431,6 +6932,34 @@ READERS[TopicDescribed] = struct(TopicDescribed, READERS[TopicShown], boolean, i
 READERS[ListFeeds] = struct(ListFeeds, integer, text, text)
 READERS[Feed] = struct(Feed, text, text, integer, text)
 READERS[Feeds] = struct(Feeds, listed(READERS[Feed]), boolean)
+READERS[SetRetention] = struct(SetRetention, integer, text, optional(integer), optional(boolean), optional(boolean), boolean)
+READERS[RetentionSet] = struct(RetentionSet)
+READERS[EraseHistory] = struct(EraseHistory, text, optional(integer), integer)
+READERS[HistoryErased] = struct(HistoryErased)
+READERS[AttemptReport] = struct(AttemptReport, READERS[Receipt], text, text, text, text, text, integer, integer)
+READERS[ReportAttempts] = struct(ReportAttempts, text, listed(READERS[AttemptReport]))
+READERS[AttemptsReported] = struct(AttemptsReported)
+READERS[ShowRetention] = struct(ShowRetention, integer, text)
+READERS[Retention] = struct(Retention, integer, boolean, boolean, integer)
+READERS[ShowTasks] = struct(ShowTasks, text)
+READERS[TaskSample] = struct(TaskSample, integer, integer, integer, integer, integer, integer, integer)
+READERS[TaskTraffic] = struct(TaskTraffic, text, boolean, integer, listed(READERS[TaskSample]), listed(READERS[AttemptReport]))
+READERS[TasksShown] = struct(TasksShown, integer, integer, listed(READERS[TaskTraffic]))
+READERS[JobFilter] = struct(JobFilter, text, listed(integer), text, text, text, text, text, integer, integer)
+READERS[SearchJobs] = struct(SearchJobs, READERS[JobFilter], text, integer)
+READERS[AttemptRecord] = struct(AttemptRecord, text, integer, integer, text, text, text)
+READERS[StepRecord] = struct(StepRecord, text, case, case, text, integer, integer, integer, optional(READERS[JobPlace]))
+READERS[JobRecord] = struct(JobRecord, text, integer, text, text, text, text, text, text, text, text, text, text, text, text, text, integer, integer, integer, listed(READERS[AttemptRecord]), listed(READERS[StepRecord]), optional(READERS[JobPlace]), listed(READERS[JobPlace]), listed(READERS[JobPlace]), optional(READERS[JobPlace]), boolean, boolean, listed(text))
+READERS[JobsFound] = struct(JobsFound, listed(READERS[JobRecord]), text, integer)
+READERS[ShowJobRecord] = struct(ShowJobRecord, text, integer)
+READERS[JobRecordShown] = struct(JobRecordShown, optional(READERS[JobRecord]), integer)
+READERS[RunningJob] = struct(RunningJob, text, integer, text, integer)
+READERS[WorkerProcess] = struct(WorkerProcess, text, text, text, listed(text), integer, integer, listed(READERS[RunningJob]))
+READERS[AnnounceWorker] = struct(AnnounceWorker, READERS[WorkerProcess], boolean)
+READERS[WorkerAnnounced] = struct(WorkerAnnounced)
+READERS[ListWorkers] = struct(ListWorkers, text)
+READERS[ListedWorker] = struct(ListedWorker, READERS[WorkerProcess], text, integer)
+READERS[Workers] = struct(Workers, listed(READERS[ListedWorker]), boolean)
 READERS[Acquire] = struct(Acquire, text, text, integer, case, integer, listed(text), integer, boolean, integer, data)
 READERS[Previous] = struct(Previous, text, case, text, integer, data)
 READERS[Granted] = struct(Granted, integer, integer, integer, listed(READERS[Previous]))
@@ -6629,6 +7158,15 @@ COMMANDS: dict[type, Command] = {
     Publish: Command(0x025a, "Publish", "queue", "InSession"),
     DescribeTopic: Command(0x025b, "DescribeTopic", "queue", "Freely"),
     ListFeeds: Command(0x025c, "ListFeeds", "queue", "Freely"),
+    SetRetention: Command(0x0260, "SetRetention", "queue", "InSession"),
+    EraseHistory: Command(0x0261, "EraseHistory", "queue", "InSession"),
+    ReportAttempts: Command(0x0262, "ReportAttempts", "queue", "InSession"),
+    ShowRetention: Command(0x0263, "ShowRetention", "queue", "Freely"),
+    ShowTasks: Command(0x0264, "ShowTasks", "queue", "Freely"),
+    SearchJobs: Command(0x0265, "SearchJobs", "queue", "Freely"),
+    ShowJobRecord: Command(0x0266, "ShowJobRecord", "queue", "Freely"),
+    AnnounceWorker: Command(0x0267, "AnnounceWorker", "queue", "Freely"),
+    ListWorkers: Command(0x0268, "ListWorkers", "queue", "Freely"),
     Acquire: Command(0x0301, "Acquire", "lock", "InSession"),
     Release: Command(0x0302, "Release", "lock", "InSession"),
     Renew: Command(0x0303, "Renew", "lock", "InSession"),

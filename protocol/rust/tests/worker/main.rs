@@ -3,6 +3,7 @@
 mod blocking;
 mod compensation;
 mod endings;
+mod history;
 mod json;
 mod outbox;
 mod page;

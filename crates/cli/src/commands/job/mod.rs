@@ -42,7 +42,7 @@ pub(super) enum JobCommand {
     },
     /// Shows or changes what the history keeps, for one queue or for all without a setting of their own.
     Retention(RetentionArgs),
-    /// Erases the history of a job or of a queue, on all nodes. The jobs themselves stay.
+    /// Erases the history of a finished job or of a queue, on all nodes.
     #[command(group(ArgGroup::new("jobs").required(true).args(["id", "all"])))]
     Erase {
         /// Name of the queue.

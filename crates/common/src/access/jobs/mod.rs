@@ -113,10 +113,15 @@ impl Finder<'_> {
             job.withheld.push("arguments".to_owned());
         }
         let readable = self.scope(Action::CacheRead);
-        // Celery keeps both under a key of its own, which has the same prefix as its queues.
+        // Celery keeps both under a key of its own, which has the same prefix as its queues. Where that prefix
+        // ends is unknown, so the queue has to be the client's own too.
         let has_celery_key = |(end, _)| readable.has(&format!("{}celery-task-meta-{}", &job.queue[..end], job.task_id));
         let may_read = |key: String| {
-            if job.task_id.is_empty() { readable.has(&key) } else { job.queue.char_indices().any(has_celery_key) }
+            if job.task_id.is_empty() {
+                readable.has(&key)
+            } else {
+                may_take && job.queue.char_indices().any(has_celery_key)
+            }
         };
         if !may_read(self.ring.record_key(&job.queue, job.id)) {
             job.result.clear();

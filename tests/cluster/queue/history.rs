@@ -1,0 +1,84 @@
+//! The history of jobs through kills, restarts, damage and an upgrade.
+
+use rustix::process::Signal;
+use trine_protocol::client::Client;
+use trine_protocol::operations::{self, ask};
+use trine_protocol::queue::{AckMany, Dequeue, JobFilter, JobsFound, SearchJobs, SetRetention};
+use trine_testkit::cluster::{Cluster, GROUPS, others};
+use trine_testkit::sandbox::Sandbox;
+use trine_testkit::wait::{self, PATIENCE};
+
+const TRINE: &str = env!("CARGO_BIN_EXE_trine");
+
+async fn finish(client: &Client, order: u32) {
+    client.enqueue("orders", format!(r#"{{"task":"ship","args":[{order}]}}"#)).await.unwrap();
+    let taken = ask(client, Dequeue { queue: "orders".into(), ..Dequeue::default() }).await.unwrap();
+    let receipts = vec![taken.deliveries[0].receipt()];
+    ask(client, AckMany { queue: "orders".into(), receipts, if_token: None }).await.unwrap();
+}
+
+async fn search(sandbox: &Sandbox, node: usize) -> JobsFound {
+    let client = sandbox.client(node).await;
+    wait::until("a search", PATIENCE, async || ask(&client, SearchJobs::new(JobFilter::default(), 0)).await.ok()).await
+}
+
+fn orders(found: &JobsFound) -> Vec<&str> {
+    found.jobs.iter().map(|job| job.arguments.as_str()).collect()
+}
+
+#[tokio::test]
+async fn the_history_outlives_its_leader_a_restart_and_damaged_files() {
+    let mut cluster = Cluster::start(TRINE).await;
+    let client = cluster.sandbox.patient_client(&[1, 2, 3]).await;
+    let group = client.ring().group_of_queue("orders");
+    finish(&client, 17).await;
+    let leader = cluster.sandbox.leader(group).await;
+    cluster.node(leader).kill();
+    finish(&client, 18).await;
+    let before = search(&cluster.sandbox, others(leader)[0]).await;
+    assert_eq!(orders(&before), ["18", "17"]);
+
+    for node in others(leader) {
+        search(&cluster.sandbox, node).await;
+    }
+    others(leader).into_iter().for_each(|node| cluster.node(node).signal(Signal::TERM));
+    others(leader).into_iter().for_each(|node| assert!(cluster.node(node).exit_within(PATIENCE).success()));
+    for file in std::fs::read_dir(cluster.sandbox.data(others(leader)[0]).join(format!("history/{group}"))).unwrap() {
+        std::fs::write(file.unwrap().path(), "damage").unwrap();
+    }
+    (1..=3).for_each(|node| cluster.restart(node));
+    cluster.sandbox.ready(&[1, 2, 3]).await;
+    for node in 1..=3 {
+        let found = search(&cluster.sandbox, node).await;
+        assert_eq!(orders(&found), ["18", "17"]);
+        assert!(found.complete_since_ms <= found.jobs[1].sent_ms, "{found:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_node_without_history_asks_the_others() {
+    let sandbox = Sandbox::new(TRINE);
+    let _nodes = [sandbox.serve(1, &["--history-mb=0"]), sandbox.serve(2, &[]), sandbox.serve(3, &[])];
+    sandbox.ready(&[1, 2, 3]).await;
+    finish(&sandbox.patient_client(&[1]).await, 17).await;
+    assert_eq!(orders(&search(&sandbox, 1).await), ["17"]);
+}
+
+#[tokio::test]
+async fn an_upgraded_cluster_keeps_arguments_only_once_it_is_told_to() {
+    let cluster = Cluster::start_in(Sandbox::new(TRINE), &["--no-auto-upgrade"]).await;
+    let sandbox = &cluster.sandbox;
+    let client = sandbox.patient_client(&[1, 2, 3]).await;
+    finish(&client, 16).await;
+    assert!(!sandbox.data(1).join("history").exists());
+    sandbox.run(["cluster", "upgrade", "--endpoints", &sandbox.endpoints(&[1])]);
+    for node in 1..=3 {
+        search(sandbox, node).await;
+    }
+    finish(&client, 17).await;
+    let mut set = SetRetention::default();
+    set.values = Some(true);
+    operations::set_retention(&client, GROUPS, &set).await.unwrap();
+    finish(&client, 18).await;
+    assert_eq!(orders(&search(sandbox, 1).await), ["18", ""]);
+}
