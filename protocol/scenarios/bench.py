@@ -2,6 +2,7 @@
 
 The languages take turns. In a turn, one worker process starts, and then empties a queue that was filled while it was paused.
 With `--against`, the workers of another checkout take turns too, on the same nodes, each right before or after its counterpart.
+With `--history`, the counterpart is the same worker on a queue that keeps no history.
 """
 
 from __future__ import annotations
@@ -37,6 +38,8 @@ async def empty_the_queue(nodes: Cluster, queue: str, jobs: int) -> float:
 async def turn(nodes: Cluster, launcher: Launcher, program: str, queue: str, options: argparse.Namespace) -> float:
     """Starts one worker, and returns its jobs a second."""
     await nodes.do("queue/declare", queue=queue)
+    if options.history and program not in BUILDS:
+        await nodes.do("job/set-retention", queue=queue, keep_ms=0)
     nodes.first = await nodes.leader()
     worker = await launcher.start(program, queue, nodes.environment(), "worker", queue, options.concurrency, GRACE_MS)
     await empty_the_queue(nodes, queue, options.jobs // 10)  # The start and the warming up do not count.
@@ -63,6 +66,8 @@ async def main(options: argparse.Namespace, folder: Path) -> bool:
     programs = await build(languages, folder, "fast")
     if options.against:
         programs |= await build_from(options.against, languages, folder / "before")
+    if options.history:
+        programs |= {before(language): programs[language] for language in languages}
     rates: dict[str, list[float]] = {program: [] for program in programs}
     async with cluster(folder / "nodes") as nodes, drivers(programs, folder) as launcher:
         for number in range(options.rounds):
@@ -83,5 +88,7 @@ if __name__ == "__main__":
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--concurrency", type=int, default=32)
     parser.add_argument("--language", action="append", choices=BUILDS, help="only this language; may be repeated")
-    parser.add_argument("--against", type=Path, metavar="CHECKOUT", help="also measure the workers of this checkout, such as a release")
+    counterpart = parser.add_mutually_exclusive_group()
+    counterpart.add_argument("--history", action="store_true", help="also measure each worker without a history")
+    counterpart.add_argument("--against", type=Path, metavar="CHECKOUT", help="also measure the workers of this checkout, such as a release")
     run_in_temporary_folder(partial(main, parser.parse_args()))

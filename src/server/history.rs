@@ -150,12 +150,13 @@ impl NodeHistory {
         files
     }
 
-    /// Returns an error of a file, if there was one. Blocks.
+    /// Returns why history was lost, if any was. Blocks.
     fn upkeep(&self) -> Option<std::io::Error> {
         let mut files = self.written();
         let allowed = self.allowed_bytes();
+        let is_short = allowed < self.bytes_max && allowed < files.bytes();
         files.evict(allowed, allowed == self.bytes_max && allowed > 0);
-        let mut error = None;
+        let mut error = is_short.then(|| std::io::Error::other("its disk is nearly full"));
         for (group, feed) in files.groups.iter_mut().zip(&self.feeds) {
             let unfinished = group.upkeep(clock::wall_ms(), clock::mono_us() / 1_000);
             if !unfinished.is_empty() {

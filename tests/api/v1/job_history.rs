@@ -124,7 +124,9 @@ fn retention_and_erasure_follow_a_job_to_its_dead_letter_queue() {
     api.ok("job/erase-all", json!({ "queue": "events" }));
     finish(&api, "events", "new");
     assert_eq!(each(&search(&api, json!({})), "/arguments"), json!(["new"]));
-    api.ok("job/set-retention", json!({ "keep_ms": 0 }));
+    api.ok("job/set-retention", json!({ "keep_ms": 1 }));
+    api.until("job/search", json!({}), "jobs", json!([]));
+    api.ok("job/set-retention", json!({ "reset": true }));
     assert_eq!(search(&api, json!({})), json!([]));
 }
 

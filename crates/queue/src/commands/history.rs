@@ -37,6 +37,7 @@ impl Handle for SetRetention {
             } else {
                 before.complete_since_ms(&self.queue, at.elapsed_ms)
             },
+            expired_ms: at.elapsed_ms.saturating_sub(before.age_ms_max(&self.queue, at.elapsed_ms)),
             identity: store.ledger.identity(),
         };
         if !self.queue.is_empty() && old.is_none() && check_room(store).is_err() {

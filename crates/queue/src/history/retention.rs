@@ -17,6 +17,8 @@ pub(crate) struct Chosen {
     pub(crate) values: Option<bool>,
     /// Earlier settings have kept less of the jobs that were sent before this elapsed time.
     pub(crate) complete_since_ms: u64,
+    /// The jobs that left before this elapsed time have expired under earlier settings.
+    pub(crate) expired_ms: u64,
     pub(crate) identity: Identity,
 }
 
@@ -44,6 +46,18 @@ impl Retentions {
         retention.messages = chosen.clone().find_map(|it| it.messages).unwrap_or(false);
         retention.values = chosen.find_map(|it| it.values).unwrap_or(self.is_new_cluster);
         retention
+    }
+
+    /// How long ago a job may have left, and still be shown. A longer retention brings no expired job back.
+    pub fn age_ms_max(&self, queue: &str, now_ms: u64) -> u64 {
+        let mut age_ms_max = self.of(queue).keep_ms;
+        for chosen in self.chosen_for(queue) {
+            age_ms_max = age_ms_max.min(now_ms.saturating_sub(chosen.expired_ms).max(1));
+            if chosen.keep_ms.is_some() {
+                break;
+            }
+        }
+        age_ms_max
     }
 
     /// From when the settings have kept all jobs of a queue until now.

@@ -152,7 +152,9 @@ fn payer(world: &World, request: &Request) -> Payer {
     }
     let mut terms = Terms { identity: Identity::named("team"), administers: true, ..Terms::default() };
     let is_of_transfers = transfers::is_named(request) || matches!(request, Request::ApplyTransfer(_));
-    if world.swarm.transfers && !world.swarm.before_streams && is_of_transfers {
+    // Below this level, transfers wait at a quota, and some clusters never reach it.
+    let drains_at_quota = world.nodes.iter().any(|node| node.roster.level() >= trine_core::level::QUEUE_RULES_V6);
+    if world.swarm.transfers && drains_at_quota && is_of_transfers {
         terms.identity = Identity::named("shop");
         terms.shares.push((Table::Messages as u8, transfers::quota(world.seed)));
     }

@@ -378,7 +378,7 @@ impl GroupHistory {
     fn expire(&mut self, retentions: &Retentions, now_ms: u64) -> Vec<Unfinished> {
         let mut due = Vec::new();
         for (queue, segments) in &mut self.queues {
-            let keep_ms = retentions.of(queue).keep_ms;
+            let keep_ms = retentions.age_ms_max(queue, now_ms);
             // Most jobs end within a minute, and then the whole segment can go without a rewrite.
             let is_due = |it: &&mut Segment| {
                 keep_ms == 0

@@ -46,7 +46,7 @@ impl GroupHistory {
         let mut keep_ms_max = retentions.of(&filter.queue).keep_ms;
         let mut candidates = Vec::new();
         for (queue, segments) in self.queues.iter().filter(|(queue, _)| scope.has(queue)) {
-            let keep_ms = retentions.of(queue).keep_ms;
+            let keep_ms = retentions.age_ms_max(queue, now_ms);
             keep_ms_max = keep_ms_max.max(keep_ms);
 
             let with_ids =

@@ -1,4 +1,8 @@
 //! `trine job`: the history of jobs, and the list of workers.
+//!
+//! # Caveats
+//! - A change of the retention, or the erasure of a queue, goes to each group. If it fails, some groups may have it
+//!   already, and the command has to be repeated.
 
 mod record;
 pub(super) mod search;

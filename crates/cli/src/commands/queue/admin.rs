@@ -181,7 +181,7 @@ impl RedriveArgs {
         {
             let dead = shown.line.dead;
             let why = "a job stays dead while another one holds its unique key, as does a join that has lost a member. \
-                       A job that a newer edit has outdated, or whose caller has gone on without it, needs --id";
+                       A job that a newer edit has outdated needs --id, as does one whose caller has gone on without it";
             print_error(&format!("{dead} still dead: {why}"));
         }
         let more = if redriven.more { ", and there are more" } else { "" };

@@ -58,7 +58,6 @@ impl Leadership {
         let now = instants(group, step);
         let Some(Read { reply_to, payer, request }) = self.reads.remove(&ticket) else { return };
         let dequeues = &self.dequeues;
-        let group_id = group.setup.group.0;
         let machine = &group.machine;
         let queues = machine.queue();
         let locks = machine.lock();
@@ -78,7 +77,7 @@ impl Leadership {
                 let mut shown = queues.show(now, &show.queue);
                 // The line of a queue that does not exist has no name.
                 shown.line = complete(&show.queue, shown.line);
-                shown.group = group_id;
+                shown.group = group.setup.group.0;
                 Ok(Response::ShowQueue(shown))
             }
             Request::ExplainQueue(explain) => {
@@ -127,7 +126,7 @@ impl Leadership {
             }
             Request::ExplainLock(explain) => {
                 let explained = locks.explain_lock(&payer, &explain.lock, now.log_ms);
-                Ok(Response::ExplainLock(LockExplained { group: group_id, ..explained }))
+                Ok(Response::ExplainLock(LockExplained { group: group.setup.group.0, ..explained }))
             }
             Request::ExplainClient(explain) => {
                 Ok(Response::ExplainClient(locks.explain_client(&payer, &explain.client, now.log_ms)))
