@@ -29,7 +29,13 @@ async fn a_topic_refuses_exactly_the_requests_that_do_not_apply_to_it() {
     let mut accepted = BTreeSet::new();
     for (number, request) in requests.iter().enumerate() {
         let topic = format!("topic-{number}");
-        let Some(request) = for_topic(request, &topic) else { continue };
+        let Some(mut request) = for_topic(request, &topic) else { continue };
+        // These go to every group, and only the topic's own knows it.
+        match &mut request {
+            Request::SetRetention(set) => set.group = client.ring().group_of_queue(&topic),
+            Request::EraseHistory(erase) => erase.group = client.ring().group_of_queue(&topic),
+            _ => {}
+        }
         client.declare_topic(&topic).await.unwrap();
         let result = client.call(request.clone()).await;
         if result.is_ok() && !request.applies_to_topic() && request.answered_by() == AnsweredBy::Log {
@@ -41,8 +47,8 @@ async fn a_topic_refuses_exactly_the_requests_that_do_not_apply_to_it() {
         }
     }
     // These answer for each receipt, id or message by itself.
-    use Command::{AckBatch, AckMany, EnqueueBatch, GiveBack, RecordMove, Retime, SettleMove};
-    let of_lists = [AckBatch, AckMany, EnqueueBatch, GiveBack, RecordMove, Retime, SettleMove];
+    use Command::{AckBatch, AckMany, EnqueueBatch, GiveBack, RecordMove, ReportAttempts, Retime, SettleMove};
+    let of_lists = [AckBatch, AckMany, EnqueueBatch, GiveBack, RecordMove, ReportAttempts, Retime, SettleMove];
     // This only prepares a declaration, which the topic then refuses.
     accepted.remove(&Command::Repartition);
     assert!(accepted.is_subset(&of_lists.into()), "{accepted:?}");

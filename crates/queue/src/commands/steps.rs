@@ -41,7 +41,9 @@ impl Handle for TakeStep {
         };
         let position = engine.jobs.steps.count_of(id);
         engine.jobs.steps.take(&engine.store, self, local_callee)?;
-        if engine.jobs.steps.count_of(id) > position && !matches!(self.action, StepAction::Run(_)) {
+        if matches!(self.action, StepAction::Run(_)) {
+            engine.record(id, |_| What::StepRan(self.name.clone()));
+        } else if engine.jobs.steps.count_of(id) > position {
             engine.record(id, |_| What::StepBegan(position));
         }
         if matches!(self.action, StepAction::Call(_)) {

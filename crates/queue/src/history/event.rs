@@ -46,6 +46,8 @@ pub enum What {
     },
     /// The step at this position has begun to wait.
     StepBegan(usize),
+    /// The function with this name has returned. The queue dates that in log time, which leaves an outage out.
+    StepRan(String),
     Result(String),
     Reported(Box<AttemptReport>),
     /// It has died, or left its queue. Most jobs need no [`Ending`].

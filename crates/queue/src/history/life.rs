@@ -30,6 +30,8 @@ pub struct Life {
     reports: BTreeMap<u64, (u64, AttemptReport)>,
     /// By position.
     steps_began_ms: BTreeMap<usize, u64>,
+    /// By name.
+    functions_ended_ms: BTreeMap<String, u64>,
     /// When it has left its queue.
     pub left_ms: Option<u64>,
     /// The time of its last event.
@@ -83,6 +85,9 @@ impl Life {
                 self.record.attempt_count = self.record.attempt_count.saturating_sub(1);
             }
             What::StepBegan(position) => drop(self.steps_began_ms.insert(position, at_ms)),
+            What::StepRan(name) => {
+                self.functions_ended_ms.entry(name).or_insert(at_ms);
+            }
             What::Result(result) => self.record.result = result,
             What::Reported(report) => drop(self.reports.insert(report.receipt.token, (at_ms, *report))),
             What::Ended { state, attempts, ending } => {
@@ -163,8 +168,9 @@ impl Life {
             return;
         }
         // A worker of Celery takes tasks long before it begins them.
-        attempt.ended_ms = at_ms.saturating_sub(report.ago_ms.into()).max(attempt.began_ms);
-        attempt.began_ms = attempt.ended_ms.saturating_sub(report.duration_ms.into()).max(attempt.began_ms);
+        let duration_ms = u64::from(report.duration_ms);
+        attempt.began_ms = at_ms.saturating_sub(u64::from(report.ago_ms) + duration_ms).max(attempt.began_ms);
+        attempt.ended_ms = attempt.began_ms + duration_ms;
         attempt.error = report.error;
         attempt.outcome.clone_from(&report.outcome);
         if is_last && self.record.state == ACKNOWLEDGED {
@@ -190,6 +196,9 @@ impl Life {
         let mut steps = std::mem::take(&mut record.steps);
         for (position, step) in steps.iter_mut().enumerate() {
             step.began_ms = self.steps_began_ms.get(&position).copied().unwrap_or(0);
+            if let Some(ended_ms) = self.functions_ended_ms.get(&step.name).filter(|_| step.kind == StepKind::Run) {
+                step.ended_ms = *ended_ms;
+            }
         }
         if !self.has_values {
             record.result.clear();

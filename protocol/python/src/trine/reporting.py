@@ -23,7 +23,7 @@ from .background import detached
 from .client import Caller
 from .connection import Request
 from .errors import NotDone, Overloaded, QueueFull, TrineError
-from .jobs.offers import if_offered
+from .jobs.offers import LEVEL_S, if_offered, is_too_old
 from .jobs.reasons import cut
 from .within import within
 
@@ -134,6 +134,10 @@ class Reporting:
         error = await self._try(queue, wire.ReportAttempts(queue, reports))
         if isinstance(error, (QueueFull, Overloaded)):
             self._paused_until[queue] = time.monotonic() + NO_ROOM_PAUSE_S
+        elif error and is_too_old(error) and not self._stopping.is_set():
+            # That refusal may be a remembered one, from before the level has risen.
+            self._waiting.extend(waiting for waiting in batch if now - waiting.ended_at <= LEVEL_S)
+            await self._pause(GATHER_S)
         elif isinstance(error, NotDone) and not self._stopping.is_set():
             # After an unknown outcome, a second report could count a task twice.
             self._waiting.extend(batch)
