@@ -1,5 +1,7 @@
 //! `trine job`: the history of jobs, and the list of workers.
 //!
+//! The node puts searches and records together, so this only pages through them and prints them.
+//!
 //! # Caveats
 //! - A change of the retention, or the erasure of a queue, goes to each group. If it fails, some groups may have it
 //!   already, and the command has to be repeated.

@@ -17,6 +17,7 @@ use trine_protocol::{Command, Error, ErrorCode, Request, Response};
 use trine_testkit::samples::{self, permissions};
 
 use crate::config::Secret;
+use crate::gateway::inquiry::{Inquired, Question};
 use crate::gateway::{CallOptions, Credentials, Gateway, Pushes};
 use crate::tls::Proof;
 
@@ -55,6 +56,10 @@ impl Gateway for Behind {
         panic!("nobody asks in these tests")
     }
 
+    fn inquire(&self, _: Question) -> futures_util::future::BoxFuture<'_, Result<Inquired, Error>> {
+        Box::pin(async { Err(Error::new(ErrorCode::NotReady, "the question came through")) })
+    }
+
     fn group_count(&self) -> u32 {
         1
     }
@@ -85,6 +90,9 @@ fn access(mode: &str, may: &[String]) -> Arc<Access> {
 
 /// The error of the node behind the authorizer, or of the authorizer.
 fn call(authorizer: &Authorizer<Behind>, request: Request) -> ErrorCode {
+    // A search for jobs sets a timer for its deadline.
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
+    let _timers = runtime.enter();
     match authorizer.call(request, CallOptions::default()).now_or_never().expect("it does not wait") {
         Err(error) => error.code,
         // The authorizer answers this request itself.
