@@ -37,7 +37,7 @@ fn every_route_takes_its_example_and_nothing_beside_it() {
             "rank",
             "dead-reasons",
             "tasks",
-            "retention",
+            "/retention",
             "workers",
             "losses",
             "consumers",
