@@ -3,7 +3,7 @@
 
     python3 loadgen/history.py target/release/trine --jobs 1000000 10000000
 
-Each job has a unique key and two arguments. Lookups and the search ask for the oldest job. Figures are medians.
+Each job is a Celery task with two arguments, whose id is its key. Lookups and the search ask for the oldest job. Figures are medians.
 """
 
 from __future__ import annotations
@@ -47,11 +47,12 @@ def start(binary: str, folder: str) -> subprocess.Popen[bytes]:
     raise SystemExit("the node has ended")
 
 
+def body_of(order: int) -> str:
+    return f'{{"task":"app.ship","headers":{{"id":"order:{order}","argsrepr":"({order}, user{order}@example.org)"}}}}\n[]'
+
+
 def finish_batch(first: int) -> None:
-    messages = [
-        {"body": {"text": f'{{"task":"app:ship","args":[{order},"user{order}@example.org"]}}'}, "unique": {"key": f"order:{order}"}}
-        for order in range(first, first + BATCH)
-    ]
+    messages = [{"body": {"text": body_of(order)}} for order in range(first, first + BATCH)]
     post("queue/send-batch", {"queue": "orders", "messages": messages})
     taken = post("queue/receive", {"queue": "orders", "count_max": BATCH, "consumer": "web1:4711"})["messages"]
     post("queue/ack-batch", {"queue": "orders", "receipts": [message["receipt"] for message in taken]})
