@@ -39,7 +39,7 @@ async fn the_console_finds_messages_and_changes_only_those_that_it_names() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs Chromium, and the Playwright that .ci/python installs"]
+#[ignore = "slow: needs Chromium, and the Playwright that .ci/python installs"]
 async fn the_console_tells_what_became_of_a_job() {
     browse(&Sandbox::busy(TRINE), &[], "test_jobs").await;
 }

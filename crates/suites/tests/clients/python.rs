@@ -204,7 +204,7 @@ fn with_own_nodes(python: &Path, arguments: &[&str]) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs prometheus, and Python with msgpack"]
+#[ignore = "slow: needs prometheus, and Python with msgpack"]
 async fn a_real_prometheus_answers_the_panels_of_python_workers() {
     let python = python::with(&["msgpack"]);
     let cluster = Cluster::start_in(Sandbox::busy(trine()), &[]).await;
