@@ -95,7 +95,9 @@ def memory_mib(node: subprocess.Popen[bytes]) -> int:
 
 def report_searches() -> None:
     oldest = find(unique="order:0")["id"]
-    print(f"  by id {timed(lambda: find(ids=[oldest], queue='orders'), 9):.1f} ms, by key {timed(lambda: find(unique='order:0'), 9):.1f} ms")
+    print(
+        f"  by id {timed(lambda: find(ids=[oldest], queue='orders'), 9):.1f} ms, by key {timed(lambda: find(unique='order:0'), 9):.1f} ms"
+    )
     print("  no search for", sends_during(lambda: time.sleep(1)))
     print("  text search in", sends_during(lambda: find(text="User0@example.org")), flush=True)
 
@@ -117,7 +119,9 @@ def main() -> None:
                 node = start(options.trine, folder)
                 restart_s = time.perf_counter() - began
                 disk_mib = sum(path.stat().st_size for path in Path(folder).glob("history/*/*.*")) >> 20
-                print(f"{jobs:,} jobs in {disk_mib} MiB: memory {loaded_mib} MiB, and {memory_mib(node)} MiB after a restart of {restart_s:.2f} s")
+                print(
+                    f"{jobs:,} jobs in {disk_mib} MiB: memory {loaded_mib} MiB, and {memory_mib(node)} MiB after a restart of {restart_s:.2f} s"
+                )
                 report_searches()
         finally:
             node.kill()
