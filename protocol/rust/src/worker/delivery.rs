@@ -19,6 +19,7 @@ use super::handler::Handler;
 use super::intake::{Intake, Slots};
 use super::lease::Lease;
 use super::panics;
+use super::permissions;
 use super::report::Report;
 use super::start::Start;
 use super::suspects::{self, Admission};
@@ -144,7 +145,20 @@ impl Work<'_> {
         if self.terms.max_deliveries == 0 && self.attempt_number() > self.attempts_max() {
             return Outcome::Rejected(Fault::new("WorkerLost: the worker of the last attempt has never reported"));
         }
-        let stopping = &self.intake.service.stopping;
+        let service = &self.intake.service;
+        // The result of a called job goes to its caller's steps, and not to the cache.
+        if self.keep_ms() > 0 && !operations::is_called(&self.delivery) {
+            let need = permissions::on_records("write", service.client.ring(), &self.receipt.queue);
+            let is_missing = tokio::select! {
+                biased;
+                is_missing = service.lacks(&need) => is_missing,
+                _ = &mut loss => return Outcome::GIVEN_BACK,
+            };
+            if is_missing {
+                return Outcome::Declined(format!("the worker may not store the result: it needs \"{need}\""));
+            }
+        }
+        let stopping = &service.stopping;
         let (attempt, is_last) = (self.attempt_number(), self.is_last_attempt());
         let may_start = tokio::select! {
             biased;
@@ -252,6 +266,7 @@ impl Work<'_> {
             tracing::warn!(queue = self.receipt.queue, job = self.delivery.id, reason, "the worker declines a job");
         }
         let report = Report {
+            service: &self.intake.service,
             client: &self.intake.service.client,
             delivery: self.receipt,
             task: self.handler.map_or("", |handler| handler.task.name),

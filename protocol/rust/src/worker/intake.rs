@@ -21,6 +21,7 @@ use trine_protocol::queue::{Dequeue, QueueReceipt};
 
 use super::delivery;
 use super::handler::Handler;
+use super::permissions::{self, RECHECK_AFTER};
 use super::service::{CONSUMER, Service};
 use crate::clock;
 use crate::error::Error;
@@ -99,8 +100,13 @@ impl Intake {
     async fn poll_until_stopped(self: Arc<Self>) {
         let service = &self.service;
         let free = Arc::new(Semaphore::new(self.concurrency));
+        let permission = permissions::to_take(&self.queue);
         let mut is_in_outage = false;
         while let Some(Ok(mut slots)) = service.stopping.run_until_cancelled(free.clone().acquire_owned()).await {
+            if service.lacks(&permission).await || service.stopping.is_cancelled() {
+                service.stopping.run_until_cancelled(sleep(RECHECK_AFTER)).await;
+                continue;
+            }
             let more = free.available_permits().min(BATCH_MAX as usize - 1);
             if let Ok(more) = free.clone().try_acquire_many_owned(more as u32) {
                 slots.merge(more);
@@ -111,19 +117,29 @@ impl Intake {
                     is_in_outage = false;
                     self.start_jobs(received, slots, asked);
                 }
-                // The number of partitions may be changing.
-                Err(error) if is_refusal(&error) && error.code != ErrorCode::QueuePartitioned => {
-                    return service.stop_with(error.into());
-                }
                 Err(error) => {
+                    let Some(pause) = self.pause_after_failed_poll(&error).await else {
+                        return service.stop_with(error.into());
+                    };
                     if !is_in_outage {
                         tracing::warn!(queue = self.queue, %error, "the worker cannot take jobs, and keeps trying");
                     }
                     is_in_outage = true;
-                    service.stopping.run_until_cancelled(sleep(pause_after(&error))).await;
+                    service.stopping.run_until_cancelled(sleep(pause)).await;
                 }
             }
         }
+    }
+
+    /// None if the error ends the worker.
+    async fn pause_after_failed_poll(&self, error: &trine_protocol::Error) -> Option<Duration> {
+        // The other queues may still be permitted. Nor do all nodes get a new access file at the same moment.
+        if error.code == ErrorCode::Forbidden {
+            self.service.check_permissions().await;
+            return self.service.permissions.can_be_checked().then_some(RECHECK_AFTER);
+        }
+        // The number of partitions may be changing.
+        (!is_refusal(error) || error.code == ErrorCode::QueuePartitioned).then(|| pause_after(error))
     }
 
     /// Gives a slot to each job, and frees the rest. Their leases count from `asked`.

@@ -22,6 +22,7 @@ mod handler;
 mod intake;
 mod lease;
 mod panics;
+mod permissions;
 mod presence;
 mod report;
 mod service;
@@ -138,7 +139,8 @@ impl Worker {
     ///
     /// # Errors
     /// `InvalidArgument` for a wrong setting. After a drain, [`Error::Stuck`] if a handler still blocks its thread, or
-    /// else the cluster's refusal of the worker. An outage is no error.
+    /// else the cluster's refusal of the worker, such as `Forbidden` if its permissions allow none of its tasks. An
+    /// outage is no error.
     pub async fn run_until(self, stop: impl Future) -> Result<(), Error> {
         self.check()?;
         self.work(stop, CancellationToken::new(), None).await

@@ -10,6 +10,7 @@ use trine_protocol::limits::WORKER_ITEMS_MAX;
 use trine_protocol::operations::ask;
 use trine_protocol::queue::{AnnounceWorker, QueueReceipt, RunningJob, WorkerProcess};
 
+use super::permissions::Permissions;
 use super::service::CONSUMER;
 use crate::clock::{self, ms};
 
@@ -56,11 +57,13 @@ impl Presence {
         Listed(self, key)
     }
 
-    fn announcement(&self, stopped: bool) -> AnnounceWorker {
+    fn announcement(&self, permissions: &Permissions, stopped: bool) -> AnnounceWorker {
         let now = clock::now();
         let mut announce = AnnounceWorker::default();
         announce.stopped = stopped;
         announce.worker = self.worker.clone();
+        // One queue without permission would get the whole announcement refused.
+        announce.worker.queues.retain(|queue| permissions.may_take(queue));
         announce.worker.uptime_ms = ms(now - self.started);
         for ((began, id, queue), task) in self.running().iter().take(WORKER_ITEMS_MAX) {
             let mut job = RunningJob::default();
@@ -74,10 +77,10 @@ impl Presence {
     }
 
     /// Announces the worker for as long as `work` lasts.
-    pub(super) async fn during(&self, client: &Client, work: impl Future<Output = ()>) {
+    pub(super) async fn during(&self, client: &Client, permissions: &Permissions, work: impl Future<Output = ()>) {
         let announcing = async {
             loop {
-                let _ = ask(client, self.announcement(false)).await;
+                let _ = ask(client, self.announcement(permissions, false)).await;
                 sleep(ANNOUNCE_EVERY).await;
             }
         };
@@ -85,6 +88,6 @@ impl Presence {
             () = work => {}
             () = announcing => {}
         }
-        let _ = timeout(GOODBYE_MAX, ask(client, self.announcement(true))).await;
+        let _ = timeout(GOODBYE_MAX, ask(client, self.announcement(permissions, true))).await;
     }
 }

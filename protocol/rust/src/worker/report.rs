@@ -8,12 +8,14 @@ use trine_protocol::operations::{self, Retries};
 use trine_protocol::queue::{AckWhich, Decline, Declined, Nack, QueueReceipt};
 use trine_protocol::{Error, ErrorCode};
 
+use super::service::Service;
 use super::suspects::Admission;
 use crate::clock::ms;
 use crate::failure::{Fault, Outcome};
 use crate::retry::until_answered;
 
 pub(super) struct Report<'a> {
+    pub(super) service: &'a Service,
     pub(super) client: &'a Client,
     pub(super) delivery: &'a QueueReceipt,
     /// Empty if the worker does not have the task.
@@ -63,6 +65,10 @@ impl Report<'_> {
         } else {
             until_answered(|| self.client.ack_result(queue, *receipt, result.clone(), self.keep_ms)).await
         };
+        if stored.as_ref().is_err_and(|error| error.code == ErrorCode::Forbidden) {
+            // Otherwise jobs would keep dying until the next regular check.
+            self.service.check_permissions().await;
+        }
         match stored {
             Err(error) if !is_void(&error) => self.reject_unstored(&error.to_string()).await,
             stored => stored,

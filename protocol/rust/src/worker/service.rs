@@ -16,6 +16,7 @@ use super::Worker;
 use super::declines::DeclineLog;
 use super::delivery::CLEAN_UP_TIME;
 use super::intake::{Handlers, Intake};
+use super::permissions::Permissions;
 use super::presence::Presence;
 use crate::error::Error;
 use crate::retry::until_answered;
@@ -48,6 +49,7 @@ pub(super) struct Service {
     /// The handlers that block a thread although they were stopped.
     pub(super) stuck: AtomicUsize,
     pub(super) declines: DeclineLog,
+    pub(super) permissions: Permissions,
     pub(super) presence: Presence,
     error: Mutex<Option<Error>>,
 }
@@ -111,6 +113,7 @@ pub(super) async fn serve(
     }
     let concurrency_of = |queue: &String| worker.queue_concurrency.get(queue).copied().unwrap_or(worker.concurrency);
     let service = Arc::new(Service {
+        permissions: Permissions::new(client.ring(), &queues),
         client,
         client_of_handlers: worker.client,
         runtime_of_handlers,
@@ -127,10 +130,10 @@ pub(super) async fn serve(
         Intake::start(service.clone(), queue, handlers, concurrency);
     }
     let working = async {
-        service.stopping.cancelled().await;
+        service.check_permissions_until_stopped().await;
         service.drain(worker.grace).await;
     };
-    service.presence.during(&service.client, working).await;
+    service.presence.during(&service.client, &service.permissions, working).await;
     service.result()
 }
 

@@ -7,6 +7,7 @@ mod history;
 mod json;
 mod outbox;
 mod page;
+mod permissions;
 mod schedules;
 mod sending;
 mod steps;
