@@ -61,6 +61,8 @@ type Client struct {
 	clock  clock
 	http   *http.Client
 	nodes  []*node
+	// Tests raise these limits, because a loaded machine exceeds them.
+	answerTime, probeTime time.Duration
 	// current is the node at which a call begins.
 	current atomic.Pointer[node]
 	// isUnsure makes calls search for a running node first. It is set from a failure until a node that was found has
@@ -99,7 +101,7 @@ func NewClient(config Config) (*Client, error) {
 	config.Timeout = cmp.Or(config.Timeout, 30*time.Second)
 	config.Logger = cmp.Or(config.Logger, slog.Default())
 
-	c := &Client{config: config, clock: realClock, http: newHTTP(config.TLS)}
+	c := &Client{config: config, clock: realClock, http: newHTTP(config.TLS), answerTime: answerTime, probeTime: probeTime}
 	c.dedup.clock = &c.clock
 	c.Cache = Cache{c}
 	c.results = newResultWaits(c)

@@ -65,7 +65,7 @@ func (c *Client) probe(n *node) *probe {
 	if n.lastProbe != nil && c.clock.age(n.lastProbe.sent) < watchTick {
 		return n.lastProbe
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), probeTime)
+	ctx, cancel := context.WithTimeout(context.Background(), c.probeTime)
 	p := &probe{sent: c.clock.now(), done: ctx.Done()}
 	n.lastProbe = p
 	go func() {
@@ -82,7 +82,7 @@ func (c *Client) findRunning(ctx context.Context, first *node) *node {
 	if len(c.nodes) == 1 || c.isFresh(first) {
 		return first
 	}
-	limit := shareOfDeadline(ctx, probeTime)
+	limit := shareOfDeadline(ctx, c.probeTime)
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	// A probe that fails sends nil.

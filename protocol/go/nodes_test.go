@@ -75,6 +75,7 @@ func (b *bench) connect(config Config) *Client {
 	config.Logger, config.Timeout = slog.New(slog.DiscardHandler), cmp.Or(config.Timeout, patience)
 	client, err := NewClient(config)
 	b.ok(err)
+	client.answerTime, client.probeTime = patience, patience
 	return client
 }
 

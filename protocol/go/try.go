@@ -48,7 +48,7 @@ func (f *flight) try(callCtx context.Context, n *node) reply {
 	// A round-robin balancer counts probes too. With a fixed limit, the same number of them would come between any two
 	// tries, which could then all go to the same frozen node.
 	jitter := rand.N(2*time.Second) - time.Second
-	ctx, cancel := context.WithTimeout(callCtx, f.wait+answerTime+jitter)
+	ctx, cancel := context.WithTimeout(callCtx, f.wait+f.client.answerTime+jitter)
 	defer cancel()
 	ctx, unwatch := f.client.untilSilent(ctx, n)
 	defer unwatch()

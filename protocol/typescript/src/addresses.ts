@@ -7,9 +7,9 @@ import * as http from "node:http";
 import * as https from "node:https";
 import { urlToHttpOptions } from "node:url";
 import { after, left, type Moment, moment, now } from "./clock.js";
-import { afterReading } from "./exchange.js";
+import { afterReading, giveUpAfter } from "./exchange.js";
 import type { Connection } from "./http.js";
-import { clearTimeout, setImmediate } from "./timers.js";
+import { clearTimeout, patience, setImmediate } from "./timers.js";
 
 const TICK_MS = 200;
 /** The silence between two probes. */
@@ -127,7 +127,7 @@ export class Address {
         if (failed === length) resolve(this);
         else void askNext();
       };
-      const giveUpTimer = afterReading(Math.min(limitMs, PROBE_MS), () => resolve(this));
+      const giveUpTimer = giveUpAfter(Math.min(limitMs, PROBE_MS), () => resolve(this));
       timers.push(giveUpTimer.unref());
       void askNext();
     });
@@ -141,7 +141,7 @@ export class Address {
   #tick(): void {
     this.#silence ??= { ticks: 0, isAlone: false };
     const silence = this.#silence;
-    if (silence.isAlone || silence.ticks >= SILENT_TICKS) {
+    if (silence.isAlone || silence.ticks >= Math.max(SILENT_TICKS, patience.ms / TICK_MS)) {
       for (const onSilent of this.#outstanding) onSilent();
       this.#outstanding.clear();
     }
@@ -176,7 +176,7 @@ export class Address {
       const request = this.open("GET", "/healthz");
       request.end();
       // A probe does not keep the process alive.
-      const limit = afterReading(PROBE_MS, () => request.destroy()).unref();
+      const limit = giveUpAfter(PROBE_MS, () => request.destroy()).unref();
       request.on("socket", (socket) => socket.unref());
       request.on("error", reject);
       request.on("close", () => clearTimeout(limit));

@@ -11,7 +11,7 @@ import { type Command, Outbox, type ThreadEvent } from "./messages.js";
 import { type PackedEvents, packCommands, unpackEvents } from "./packing.js";
 import { suspectFlag } from "./suspects.js";
 import { source } from "./thread-source.js";
-import { clearTimeout, setTimeout } from "./timers.js";
+import { clearTimeout, patience, setTimeout } from "./timers.js";
 import { readTlsDefaults } from "./tls.js";
 
 /** An unused thread ends after this time. */
@@ -52,7 +52,7 @@ export class BackgroundThread {
       // The program's loaders and agents stay out of the thread, whether it names them in its flags or in NODE_OPTIONS.
       execArgv: [],
       env,
-      workerData: { connection, port: threadPort, activeJob, suspectFlag, tlsDefaults },
+      workerData: { connection, port: threadPort, activeJob, suspectFlag, tlsDefaults, patienceMs: patience.ms },
       transferList: [threadPort],
     });
     this.id = this.#thread.threadId;

@@ -5,7 +5,7 @@ import type { Address } from "./addresses.js";
 import { TrineError } from "./errors.js";
 import { parse } from "./json.js";
 import { ROUTES } from "./routes.js";
-import { clearTimeout, realClock, setImmediate } from "./timers.js";
+import { clearTimeout, patience, realClock, setImmediate } from "./timers.js";
 import type { Failure } from "./wire.js";
 
 const CONNECT_MS = 3_000;
@@ -17,6 +17,11 @@ const NO_SUCH_PATH = '{"detail":"Not Found"}';
 /** After a blocked event loop, timers fire before the answers are read that have come meanwhile. This one lets them be read. */
 export function afterReading(ms: number, call: () => void, clock = realClock): NodeJS.Timeout {
   return clock.setTimeout(() => setImmediate(call), ms);
+}
+
+/** Limits the wait for a connection, a probe or an answer. */
+export function giveUpAfter(ms: number, giveUp: () => void): NodeJS.Timeout {
+  return afterReading(Math.max(ms, patience.ms), giveUp);
 }
 
 export interface Exchange {
@@ -34,7 +39,7 @@ export function post(address: Address, route: string, body: string, limitMs: num
   const giveUp = (why: string) => {
     if (!isOver) request.destroy(new Error(why));
   };
-  const timers = [afterReading(limitMs, () => giveUp(`no answer in ${limitMs} ms`))];
+  const timers = [giveUpAfter(limitMs, () => giveUp(`no answer in ${limitMs} ms`))];
   const unwatch = address.watch(() => giveUp("the node is silent"));
 
   // The request counts as sent once it has a connection. Until then, a failure certainly has no effect.
@@ -46,7 +51,7 @@ export function post(address: Address, route: string, body: string, limitMs: num
       markSent();
       return;
     }
-    const connectTimer = afterReading(CONNECT_MS, () => {
+    const connectTimer = giveUpAfter(CONNECT_MS, () => {
       if (socket.connecting) giveUp("no connection");
     });
     timers.push(connectTimer);

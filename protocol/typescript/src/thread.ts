@@ -15,6 +15,7 @@ import { ACTIVE_JOB, type Command, type CommandOf, type IntakeConfig, Outbox, ty
 import { type PackedCommands, packEvents, unpackCommands } from "./packing.js";
 import { Renewal } from "./renewal.js";
 import { COUNT_MS } from "./restarts.js";
+import { patience } from "./timers.js";
 import { applyTlsDefaults, type TlsDefaults } from "./tls.js";
 import { TICK_MS, Watchdog } from "./watchdog.js";
 
@@ -29,9 +30,11 @@ interface Setup {
   activeJob: Float64Array;
   suspectFlag: Int32Array;
   tlsDefaults?: TlsDefaults;
+  patienceMs: number;
 }
 
-const { connection, port, activeJob, suspectFlag, tlsDefaults } = workerData as Setup;
+const { connection, port, activeJob, suspectFlag, tlsDefaults, patienceMs } = workerData as Setup;
+patience.ms = patienceMs;
 if (tlsDefaults) applyTlsDefaults(tlsDefaults);
 mainThread.holdsSuspect = () => Atomics.load(suspectFlag, 0) === 1;
 const nodes = new Nodes(connection);

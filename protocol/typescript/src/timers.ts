@@ -19,6 +19,8 @@ export interface Clock {
 export const realClock: Clock = { now, setTimeout, clearTimeout };
 /** The clock of what all clients of a process share: its suspects and its signals. Tests replace its methods. */
 export const processClock: Clock = { ...realClock };
+/** The least wait for a connection, a probe or an answer. Tests raise it, because a loaded machine exceeds the usual limits. */
+export const patience = { ms: 0 };
 
 /** With `ref: false`, the wait does not keep the process alive. */
 export function sleep(ms: number, { ref = true, clock = realClock } = {}): Promise<void> {

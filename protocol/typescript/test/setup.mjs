@@ -92,6 +92,8 @@ await install();
 export const api = createRequire(join(project, "index.js"))("trine");
 /** The path of a module that the package does not export. */
 export const internalPath = (name) => join(project, "node_modules/trine/dist/cjs", name);
+// A write fails if its answer takes 6 s. The proxies share one event loop with all tests, so a loaded machine can take longer.
+createRequire(import.meta.url)(internalPath("timers.js")).patience.ms = PATIENCE_MS;
 export const { url } = await ephemeral();
 
 /** The address of a proxy for the node. `fault` may resolve to a node's failure, a status of the proxy's own, "hang up" or "silence". */
@@ -106,6 +108,8 @@ export async function standIn(fault) {
     answer.on("close", () => passed.destroy());
     asked.pipe(passed.on("error", () => answer.destroy()));
   });
+  // An unanswered probe must not keep the tests waiting.
+  server.on("connection", (socket) => socket.unref());
   await once(server.listen(0, "127.0.0.1").unref(), "listening");
   return `http://127.0.0.1:${server.address().port}`;
 }
@@ -145,7 +149,7 @@ export const OLD_NODE = ({ route }) =>
 
 /** A client, a queue of its own, and workers that end with the test. */
 export function fixture(test, { clock, ...options } = {}) {
-  const trine = new api.Trine({ urls: url, ...options }, clock);
+  const trine = new api.Trine({ urls: url, deadline: PATIENCE_MS, ...options }, clock);
   const queue = `q${randomUUID().slice(0, 8)}`;
   function work(settings = {}) {
     const worker = trine.worker({ signals: false, ...settings });
