@@ -543,6 +543,7 @@ commands! {
         0x010d HoldMoves: cluster -> MovesHeld, Freely, level 1;
         0x010e ShowTimeline: cluster -> Timeline, Freely, level 1;
         0x010f ShowPlacement: cluster -> PlacementShown, Freely, level 1;
+        0x0112 CheckPermissions: cluster -> PermissionsChecked, Freely, level 1;
         0x041d WatchPrefix: cache -> PrefixWatched, Freely, level 1;
         0x0265 SearchJobs: queue -> JobsFound, Freely, level 6;
         0x0266 ShowJobRecord: queue -> JobRecordShown, Freely, level 6;

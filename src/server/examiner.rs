@@ -109,6 +109,7 @@ impl Examiner {
             copies_meant,
             repairs,
             redis,
+            ..Vitals::default()
         }
     }
 

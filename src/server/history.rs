@@ -116,7 +116,7 @@ impl NodeHistory {
 
     /// Notes the free bytes of the disk, and returns the bytes that the history would give up. It leaves half as much
     /// again as the reserve, so that it is gone before any request is refused.
-    pub(super) fn give_way(&self, free: u64, reserve: u64) -> u64 {
+    pub(super) fn make_room(&self, free: u64, reserve: u64) -> u64 {
         let stored = self.stored_bytes.load(Relaxed);
         let room = (stored + free).saturating_sub(reserve.saturating_add(reserve / 2));
         self.room_bytes.store(room, Relaxed);

@@ -8,6 +8,7 @@ use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 use trine_common::access::Access;
 use trine_common::config::{ServeConfig, TlsMode};
+use trine_common::gateway::vitals::ClientTroubles;
 use trine_common::metrics;
 use trine_common::tls::{Port, Tls};
 use trine_core::ledger::Payer;
@@ -59,6 +60,10 @@ impl Protection {
     /// The terms of an identity in the access file.
     pub(super) fn payer_of(&self, identity: &str) -> Payer {
         self.access.as_ref().map(|access| access.payer_of(identity)).unwrap_or_default()
+    }
+
+    pub(super) fn client_troubles(&self) -> ClientTroubles {
+        self.access.as_ref().map(|access| access.client_troubles()).unwrap_or_default()
     }
 
     pub(super) fn status(&self) -> Security {

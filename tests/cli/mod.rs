@@ -22,6 +22,7 @@ use trine_testkit::process;
 use crate::support::fake::Fake;
 
 mod generated;
+mod init;
 mod jobs;
 mod nodes;
 mod pipes;

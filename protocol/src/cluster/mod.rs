@@ -6,6 +6,7 @@
 //! `timeline` has the last hour of the cluster. Each node keeps its own part in memory, so that part is lost with a
 //! restart.
 
+mod permissions;
 mod placement;
 mod timeline;
 
@@ -15,6 +16,7 @@ use serde::{Deserialize, Serialize};
 use crate::build::Build;
 use crate::spec::specs;
 
+pub use permissions::*;
 pub use placement::*;
 pub use timeline::*;
 

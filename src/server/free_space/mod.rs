@@ -135,7 +135,7 @@ impl Gauge {
         // The history goes first, so its bytes are free for values and for further groups.
         let usable = disk
             .clone()
-            .map(|disk| Measured { free: disk.free + self.history.give_way(disk.free, disk.reserve), ..disk });
+            .map(|disk| Measured { free: disk.free + self.history.make_room(disk.free, disk.reserve), ..disk });
         self.room = room::of(&memory, usable.as_ref(), self.groups);
         self.spare = room::capacity(&memory, usable.as_ref());
         let disk = disk.and_then(|disk| disk.shortage(self.disk_is_short));

@@ -263,8 +263,9 @@ impl NodeGateway {
 
     fn activity(&self) -> Activity {
         let groups = self.router.groups.iter().map(|group| group.health.borrow().counts).collect();
-        let NodeInfo { examiner, standing, .. } = &self.router.node;
-        let vitals = examiner.vitals(&self.router.storage, standing.copies_meant(), self.repairs(), self.redis());
+        let NodeInfo { examiner, standing, protection, .. } = &self.router.node;
+        let mut vitals = examiner.vitals(&self.router.storage, standing.copies_meant(), self.repairs(), self.redis());
+        vitals.clients = protection.client_troubles();
         Activity { requests: metrics::node().answers(), groups, vitals, reads: Some(metrics::node().reads()) }
     }
 
@@ -500,7 +501,11 @@ impl Gateway for NodeGateway {
             // A node with an access file answers in its authorizer.
             Request::ListRefusals(_) => Call::answered(Response::ListRefusals(RefusalsListed { refusals: Vec::new() })),
             Request::AnnounceWorker(announce) => Call::One(Submitted::Answered(self.announce(announce, &options))),
-            Request::WatchPrefix(_) | Request::SearchJobs(_) | Request::ShowJobRecord(_) | Request::ListWorkers(_) => {
+            Request::WatchPrefix(_)
+            | Request::SearchJobs(_)
+            | Request::ShowJobRecord(_)
+            | Request::ListWorkers(_)
+            | Request::CheckPermissions(_) => {
                 Call::refused(Error::new(ErrorCode::Internal, "the authorizer answers this command"))
             }
             Request::MultiGet(get) => self.router.submit_reads(get, &options).map_or_else(Call::refused, Call::Reads),

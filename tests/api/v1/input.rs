@@ -14,7 +14,7 @@ use super::{Api, with};
 fn every_route_takes_its_example_and_nothing_beside_it() {
     let api = Api::start(1);
     let paths = api.description["paths"].as_object().unwrap().iter().filter(|(_, verbs)| is_v1(&verbs["post"]));
-    assert_eq!(paths.clone().count(), 111);
+    assert_eq!(paths.clone().count(), 112);
     api.ok("queue/declare", json!({ "queue": "failed" }));
     for (path, verbs) in paths {
         let route = path.strip_prefix("/v1/").unwrap();
@@ -24,6 +24,7 @@ fn every_route_takes_its_example_and_nothing_beside_it() {
         let reads = [
             "peek",
             "show",
+            "check",
             "explain",
             "list",
             "list-fences",

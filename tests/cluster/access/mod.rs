@@ -7,6 +7,7 @@
 //! | `sizes` | every command and route at its largest and beyond leaves a node within its memory; the audit log counts a flood |
 //! | `strangers` | 20,000 hostile connections take no more memory than the node states, and neither clients nor nodes suffer |
 //! | `tls` | a cluster that requires TLS works with certificates from `trine cert`, and refuses others with the reason |
+//! | `troubles` | the doctor and the console name a client that keeps being refused, or whose certificate ends soon |
 
 mod permissions;
 mod quotas;
@@ -14,3 +15,4 @@ mod revoked;
 mod sizes;
 mod strangers;
 mod tls;
+mod troubles;

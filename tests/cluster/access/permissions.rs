@@ -330,6 +330,7 @@ const ROUTES: &[(&str, &[&str])] = &[
     ("/v1/cluster/show", &["node:metrics"]),
     ("/v1/cluster/timeline", &["node:metrics"]),
     ("/v1/access/show", &[]),
+    ("/v1/access/check", &[]),
     ("/v1/clock/advance", &[]),
     ("/v1/transact", &["queue:send jobs", "cache:write {jobs}result"]),
 ];

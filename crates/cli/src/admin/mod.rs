@@ -3,6 +3,7 @@
 //! | module | program |
 //! | --- | --- |
 //! | `up`, `ephemeral` | a cluster on this machine; the flags of a node for tests |
+//! | `init` | writes the files of a cluster on several machines |
 //! | `cluster` | adds, removes and upgrades nodes |
 //! | `settings`, `log` | a node's settings file and its log |
 //! | `backup`, `restore`, `recover`, `damage` | backups, and the ways out of a disaster |
@@ -18,6 +19,7 @@ pub mod directory_lock;
 pub(crate) mod doctor;
 pub mod ephemeral;
 pub(crate) mod former_owner;
+pub(crate) mod init;
 pub(crate) mod lock_run;
 pub mod log;
 pub(crate) mod nodes;

@@ -11,7 +11,7 @@ type Group = (&'static str, &'static [&'static str]);
 
 const ROOT_GROUPS: &[Group] = &[
     ("Common commands", &["up", "status", "queue", "job", "topic", "schedule", "lock", "cache"]),
-    ("Cluster commands", &["serve", "doctor", "health", "cluster", "config"]),
+    ("Cluster commands", &["init", "serve", "doctor", "health", "cluster", "config"]),
     ("Backup commands", &["backup", "restore", "recover"]),
     ("Security commands", &["cert", "access"]),
     ("Other commands", &["completions"]),

@@ -37,7 +37,7 @@ use trine_common::process::execute_again;
 use trine_common::{log_lines, runtime};
 
 use crate::admin::ephemeral::EphemeralArgs;
-use crate::admin::{backup, cert, doctor, recover, restore, settings, up};
+use crate::admin::{backup, cert, doctor, init, recover, restore, settings, up};
 use crate::server::Server;
 use crate::terminal::{EXIT_CODES, Exit, Failure, output, print_error, variables};
 
@@ -68,6 +68,8 @@ impl Arguments {
 enum Command {
     /// Starts a cluster on this machine, with one process per node.
     Up(up::UpArgs),
+    /// Writes all files of a secured cluster on several machines.
+    Init(init::InitArgs),
     /// Runs one node of a cluster.
     Serve(Box<trine_common::config::ServeArgs>),
     /// Checks settings files.
@@ -164,6 +166,7 @@ pub fn main(server: &dyn Server) -> ExitCode {
     };
     let outcome = match arguments.command.unwrap_or(Command::Up(arguments.up)) {
         Command::Up(args) => in_one_thread(Box::pin(up::run(args))),
+        Command::Init(args) => init::run(&args),
         Command::Serve(args) => server.serve(*args),
         Command::Config(command) => command.run(server),
         Command::Cache(command) => in_one_thread(Box::pin(command.run())),

@@ -22,8 +22,10 @@ use trine_protocol::queue::{Feed, Feeds, QueueNames};
 use trine_protocol::{Command, Error, ErrorCode, Request, Response};
 
 use crate::clock;
+use crate::findings::Measured;
 use crate::gateway::inquiry::{ClientPermissions, Inquired, Question};
 use crate::gateway::request_memory::RequestMemory;
+use crate::gateway::vitals::{ClientTroubles, Vitals};
 use crate::gateway::{CallOptions, Credentials, Gateway, OwnMemory, Pushes, check_sizes};
 use crate::mutex::Mutex;
 
@@ -32,7 +34,7 @@ use super::caller::{Admission, Caller};
 use super::composed;
 use super::file::Mode;
 use super::listing::{self, is_listing};
-use super::{Access, Rules};
+use super::{Access, Rules, troubles};
 
 /// A request that still waits after this time costs its node only memory, so it no longer counts as in flight.
 const WAITS_AFTER: Duration = Duration::from_millis(50);
@@ -129,6 +131,20 @@ impl Client {
         }
     }
 
+    /// Takes the names of other clients out of a node's vitals, which need only `node:metrics`.
+    fn hide_troubles(&self, vitals: &mut Vitals) {
+        if !self.access.allows(&self.admission.caller, &[Need::Somewhere(Action::ClusterAccess)]) {
+            vitals.clients = ClientTroubles::default();
+        }
+    }
+
+    /// The same for the JSON of all nodes' vitals.
+    fn hide_troubles_in(&self, json: &mut String) {
+        let mut measured: Measured = serde_json::from_str(json).unwrap_or_default();
+        measured.values_mut().for_each(|vitals| self.hide_troubles(vitals));
+        *json = serde_json::to_string(&measured).unwrap_or_default();
+    }
+
     /// Counts the fill lease in an answer, and takes it back if the identity has used up its quota.
     fn count_fill(&self, gateway: &impl Gateway, request: &Request, response: Response) -> Result<Response, Error> {
         if let (Request::GetOrFill(get), Response::GetOrFill(filling), Some((account, _))) =
@@ -191,10 +207,11 @@ impl Client {
         {
             list.dead_to.clear();
         }
-        if matches!(request, Request::Status(_) | Request::Survey(_) | Request::ListFeeds(_)) {
+        if matches!(request, Request::Status(_) | Request::Survey(_) | Request::ListFeeds(_) | Request::Examine(_)) {
             let mut response = gateway.call(request, options).await?;
             match &mut response {
                 Response::Status(status) => self.hide_quotas(status),
+                Response::Examine(examined) => self.hide_troubles_in(&mut examined.vitals),
                 Response::ListFeeds(feeds) => self.hide_sources(feeds),
                 Response::Survey(surveyed) => surveyed.nodes.iter_mut().for_each(|status| self.hide_quotas(status)),
                 _ => {}
@@ -335,6 +352,11 @@ impl<G: Gateway> Gateway for Authorizer<G> {
         if let Err(error) = check_is_for_clients(&request).and_then(|()| self.check_session(&request, &mut options)) {
             return Either::Right(Either::Left(ready(Err(error))));
         }
+        if let Request::CheckPermissions(check) = &request {
+            let client = self.client.as_ref().map(|client| (&*client.access, &client.admission.caller));
+            let checked = troubles::check_permissions(client, check).map(Response::CheckPermissions);
+            return Either::Right(Either::Left(ready(checked)));
+        }
         if !self.trusts_headers {
             request.drop_headers_of_cluster();
         }
@@ -463,7 +485,10 @@ impl<G: Gateway> Gateway for Authorizer<G> {
         Box::pin(async move {
             client.permit(&question.needs())?;
             let mut inquired = self.gateway.inquire(question).await?;
-            inquired.reports.iter_mut().for_each(|report| client.hide_quotas(&mut report.status));
+            for report in &mut inquired.reports {
+                client.hide_quotas(&mut report.status);
+                report.activity.iter_mut().for_each(|activity| client.hide_troubles(&mut activity.vitals));
+            }
             Ok(inquired)
         })
     }

@@ -26,6 +26,7 @@ use super::file::{ANYONE, Mode, administers, missing, refusal, without_names};
 use super::fill_leases::FillLeases;
 use super::listing::Visible;
 use super::refusals::{Refusals, change_of};
+use super::troubles::ExpiryLog;
 use super::{Digest, Key, Keys, Permission, Rules};
 
 const LOG_TARGET: &str = "trine::access::caller";
@@ -118,7 +119,7 @@ pub struct Access {
     listed: Listed,
     accounts: Accounts,
     pub(super) fill_leases: FillLeases,
-    refusals: Arc<Refusals>,
+    pub(super) refusals: Arc<Refusals>,
 }
 
 impl Access {
@@ -214,6 +215,7 @@ impl Access {
         self.listed.replace(rules.lists.clone());
         self.accounts.change(|identity| rules.limits(identity));
         self.rules.send_replace(Arc::new(rules));
+        self.refusals.forget_recent();
     }
 
     pub(super) fn replace_keys(&self, keys: Keys) {
@@ -530,8 +532,10 @@ fn permissions<'a>(rules: &'a Rules, caller: &Caller) -> &'a [Permission] {
 /// Reads the access file again whenever it changes, if there is one, and writes the audit log, until `close`.
 pub async fn follow(access: Arc<Access>, close: CancellationToken) {
     let mut seen = (None, None);
+    let mut expiries = ExpiryLog::default();
     while close.run_until_cancelled(crate::clock::sleep_to_multiple(POLL_INTERVAL)).await.is_some() {
         access.refusals.write(false);
+        expiries.tick(&access);
         if !access.has_file() {
             continue;
         }

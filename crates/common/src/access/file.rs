@@ -16,10 +16,10 @@ use crate::config::read_saved;
 use crate::tls::Lists;
 
 use super::account::Limits;
-use super::{Digest, Keys, Permission, token};
+use super::{Digest, Keys, Permission, role, token};
 
 /// The identity of unauthenticated clients.
-pub(super) const ANYONE: &str = "anyone";
+pub(crate) const ANYONE: &str = "anyone";
 /// Most bytes of an access file: room for thousands of identities.
 const FILE_BYTES_MAX: u64 = 1024 * 1024;
 /// Permissions that a refusal shows.
@@ -72,12 +72,34 @@ struct WrittenIdentity {
     certificates: Vec<Spanned<String>>,
     #[serde(default)]
     may: Vec<Spanned<String>>,
+    #[serde(default)]
+    roles: Vec<Spanned<String>>,
     connections_max: Option<Spanned<usize>>,
     requests_max: Option<Spanned<usize>>,
     bytes_max: Option<Spanned<usize>>,
     #[serde(default)]
     shares: WrittenQuotas,
     fence_ttl_ms: Option<Spanned<u64>>,
+}
+
+impl WrittenIdentity {
+    /// The permissions of `may`, and then those of the roles.
+    fn permissions(&self) -> Result<Vec<Permission>, Mistake> {
+        let mistake = |line: &Spanned<String>, why: String| match token::stands_in(line.get_ref()) {
+            true => {
+                (line.span().start, "a token stands among the permissions: its digest belongs in `tokens`".to_owned())
+            }
+            false => (line.span().start, why),
+        };
+        let mut permissions = Vec::new();
+        for line in &self.may {
+            permissions.push(line.get_ref().parse().map_err(|why| mistake(line, why))?);
+        }
+        for line in &self.roles {
+            permissions.extend(role::permissions(line.get_ref()).map_err(|why| mistake(line, why))?);
+        }
+        Ok(permissions)
+    }
 }
 
 impl Written {
@@ -194,7 +216,7 @@ impl Rules {
         let mut owners: Vec<(Digest, String)> = Vec::new();
         for (name, identity) in written.identity {
             check_name(&name)?;
-            let mut known = Identity::default();
+            let mut known = Identity { may: identity.permissions().map_err(at_line)?, ..Identity::default() };
             for token in identity.tokens {
                 let wrong = |why: String| at_line((token.span().start, why));
                 let digest: Digest = token.get_ref().parse().map_err(wrong)?;
@@ -206,14 +228,6 @@ impl Rules {
                 }
                 owners.push((digest.clone(), name.clone()));
                 known.tokens.push(digest);
-            }
-            for permission in identity.may {
-                let wrong = |why: String| at_line((permission.span().start, why));
-                let without_token = |why: String| match token::stands_in(permission.get_ref()) {
-                    true => "a token stands among the permissions: its digest belongs in `tokens`".to_owned(),
-                    false => why,
-                };
-                known.may.push(permission.get_ref().parse().map_err(|why| wrong(without_token(why)))?);
             }
             let limit = |given: Option<Spanned<usize>>, default| match given {
                 Some(zero) if *zero.get_ref() == 0 => {

@@ -11,7 +11,8 @@
 //! Without an access file, only ports that require TLS have an authorizer, which passes every authenticated client.
 //!
 //! A **caller** is the result of authenticating a client, an **identity** is a name in the access file, and a
-//! **permission** allows it some actions on some names. A **token** here is an access token, never a fencing token. The
+//! **permission** allows it some actions on some names. A **role** stands for several permissions.
+//! A **token** here is an access token, never a fencing token. The
 //! needs of a request are in [`trine_protocol::needs`].
 //!
 //! # Invariants
@@ -39,10 +40,13 @@ mod listing;
 mod permission;
 mod ranking;
 mod refusals;
+mod role;
 mod token;
+mod troubles;
 
 pub use authorizer::Authorizer;
 pub use caller::{Access, follow};
+pub(crate) use file::ANYONE;
 pub use file::{Rules, missing, refusal};
 pub use keys::{Key, Keys};
 pub use permission::Permission;

@@ -40,8 +40,12 @@ impl Names {
         if name.len() > bytes_max {
             return Err(format!("nothing has a name of {} bytes: {bytes_max} are allowed", name.len()));
         }
-        let name = name.to_owned();
-        Ok(if text.ends_with('*') { Self::Beginning(name) } else { Self::One(name) })
+        Ok(Self::of(text))
+    }
+
+    fn of(text: &str) -> Self {
+        let name = prefix::start(text).to_owned();
+        if text.ends_with('*') { Self::Beginning(name) } else { Self::One(name) }
     }
 
     /// The first of the names, in their order.
@@ -116,6 +120,17 @@ impl FromStr for Permission {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
+        Self::parse(text, Names::parse)
+    }
+}
+
+impl Permission {
+    /// Reads a permission that a client asks about. Its name may be any text, as that of a queue may.
+    pub(super) fn asked(text: &str) -> Result<Self, String> {
+        Self::parse(text, |_, name| Ok(Names::of(name)))
+    }
+
+    fn parse(text: &str, read_names: fn(&str, &str) -> Result<Names, String>) -> Result<Self, String> {
         let (what, name) = text.split_once(' ').map_or((text, None), |(what, name)| (what, Some(name)));
         let Some((service, listed)) = what.split_once(':') else {
             return Err(format!(
@@ -130,7 +145,7 @@ impl FromStr for Permission {
             return Err(format!("'{service}' is no service: expected queue, lock, cache, cluster or node"));
         };
         let names = match name {
-            Some(name) if first.has_names() => Names::parse(service, name)?,
+            Some(name) if first.has_names() => read_names(service, name)?,
             Some(_) => return Err(format!("'{text}' has a name, but {service}:{listed} is about no names")),
             None if first.has_names() => {
                 return Err(format!(

@@ -24,6 +24,7 @@ use trine_protocol::small_code::SharedSort;
 use trine_protocol::tls::Name;
 
 use crate::clock;
+use crate::gateway::vitals::RecentRefusals;
 use crate::mutex::Mutex;
 use crate::text::printable::{cut, escaped_json};
 use crate::tls::{Owner, Witness};
@@ -44,6 +45,8 @@ const EVENT_BYTES: usize = 192;
 /// Refusals in one listing.
 const LISTED_MAX: usize = 128;
 const MINUTE_MS: u64 = 60_000;
+/// After this time without a refusal, the earlier ones no longer count as recent.
+const RECENT_MS: u64 = 10 * MINUTE_MS;
 
 /// Equal refusals within one minute.
 #[derive(Debug)]
@@ -62,6 +65,7 @@ struct Quota {
     refusals_bytes: usize,
     /// Refusals that newer ones displaced before they were written.
     refusals_suppressed: u64,
+    recent: Option<RecentRefusals>,
     /// The minute of the next two fields.
     actions_minute: u64,
     actions_bytes: usize,
@@ -103,6 +107,16 @@ impl Refusals {
 
     pub(super) fn list(&self) -> Vec<RefusalView> {
         self.0.lock().list()
+    }
+
+    /// The identities that were refused lately.
+    pub(super) fn recent(&self) -> BTreeMap<String, RecentRefusals> {
+        self.0.lock().recent(clock::wall_ms())
+    }
+
+    /// Starts the counts of [`Refusals::recent`] over, so that a finding ends when its permission is added.
+    pub(super) fn forget_recent(&self) {
+        self.0.lock().of.values_mut().for_each(|quota| quota.recent = None);
     }
 
     /// Keeps the lock, so that the numbers are in order. The log never waits for its reader.
@@ -164,6 +178,10 @@ impl Quotas {
         let minute = now_ms / MINUTE_MS;
         let (quota, identity) = self.quota(minute, identity);
         let need = cut(need, NEED_BYTES_MAX);
+        if refused {
+            let times = quota.recent(now_ms).map_or(0, |recent| recent.times) + 1;
+            quota.recent = Some(RecentRefusals { times, last_ms: now_ms, need: need.to_string() });
+        }
         let is_same = |Refusal { view, is_written, .. }: &&mut Refusal| {
             !is_written && view.at_ms / MINUTE_MS == minute && view.refused == refused && view.need == need
         };
@@ -238,6 +256,12 @@ impl Quotas {
         events
     }
 
+    fn recent(&self, now_ms: u64) -> BTreeMap<String, RecentRefusals> {
+        let recent =
+            self.of.iter().filter_map(|(identity, quota)| Some((identity.clone(), quota.recent(now_ms)?.clone())));
+        recent.collect()
+    }
+
     /// The newest refusals, oldest first. The identities take turns, so that each is listed.
     fn list(&self) -> Vec<RefusalView> {
         let mut ranked: Vec<(usize, &Refusal)> =
@@ -250,6 +274,10 @@ impl Quotas {
 }
 
 impl Quota {
+    fn recent(&self, now_ms: u64) -> Option<&RecentRefusals> {
+        self.recent.as_ref().filter(|recent| now_ms.abs_diff(recent.last_ms) < RECENT_MS)
+    }
+
     /// Whether the quota has nothing to write and nothing to limit.
     fn is_idle(&self, minute: u64) -> bool {
         self.refusals.iter().rev().all(|refusal| refusal.is_written)
@@ -274,6 +302,21 @@ mod tests {
 
     fn sum(events: &[Value], identity: &str, member: &str) -> u64 {
         events.iter().filter(|event| event["identity"] == identity).filter_map(|event| event[member].as_u64()).sum()
+    }
+
+    #[test]
+    fn refusals_are_recent_until_a_long_pause() {
+        let mut quotas = Quotas::default();
+        quotas.refuse(0, "observed", "a", false);
+        quotas.refuse(0, "shop", "a", true);
+        quotas.refuse(RECENT_MS - 1, "shop", "b", true);
+        assert_eq!(
+            Vec::from_iter(quotas.recent(RECENT_MS - 1).into_values().map(|recent| (recent.times, recent.need))),
+            [(2, "b".to_owned())]
+        );
+        assert!(quotas.recent(2 * RECENT_MS).is_empty());
+        quotas.refuse(2 * RECENT_MS, "shop", "c", true);
+        assert_eq!(quotas.recent(2 * RECENT_MS)["shop"].times, 1);
     }
 
     #[test]

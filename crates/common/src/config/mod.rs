@@ -175,8 +175,8 @@ pub struct ServeArgs {
     /// same on every node. Evictable values are also evicted before a node runs out of memory or disk.
     #[arg(long, env = "TRINE_CACHE_MB", value_name = "MIB", default_value_t = CACHE_MB_DEFAULT, value_parser = clap::value_parser!(u32).range(1..))]
     pub cache_mb: u32,
-    /// MiB of disk for the history of jobs on this node. Beyond it, the largest queue loses its oldest jobs. History also
-    /// gives way before the disk is full.
+    /// MiB of disk for the history of jobs on this node. Beyond it, the largest queue loses its oldest jobs. History
+    /// is also deleted before the disk is full.
     #[arg(long, env = "TRINE_HISTORY_MB", value_name = "MIB", default_value_t = 4_096)]
     pub history_mb: u32,
     /// MiB of memory for caches and buffers; None for as much as fits.
@@ -615,7 +615,7 @@ pub fn parse_flags<P: clap::Parser>(
     P::from_arg_matches(&command.try_get_matches_from(words)?)
 }
 
-fn parse_zone(text: &str) -> Result<String, String> {
+pub fn parse_zone(text: &str) -> Result<String, String> {
     check_zone(text).map(|()| text.to_owned())
 }
 

@@ -55,6 +55,7 @@ pub enum Check {
     Repairs,
     Measurements,
     Queues,
+    Refusals,
 }
 
 impl Check {

@@ -19,6 +19,7 @@ use crate::gateway::vitals::Vitals;
 
 pub use finding::{Check, Finding, Severity};
 
+pub mod clients;
 mod cluster;
 mod finding;
 pub mod limits;
@@ -71,6 +72,7 @@ pub fn judge(evidence: &Evidence<'_>, more: Vec<Finding>) -> Vec<Finding> {
     all.extend(machines::findings(evidence));
     all.extend(repairs::findings(evidence.vitals));
     all.extend(redis::findings(evidence.vitals));
+    all.extend(clients::findings(evidence.vitals));
     all.extend(more);
     all.shared_sort_by_key(|finding| finding.severity);
     all

@@ -1,7 +1,7 @@
 //! What a node measures of its machine and its links, for the rules in `findings`.
 //!
-//! These types travel between nodes, and as JSON to `trine doctor`, so new fields come last. They hold no secret, and no
-//! name of a queue, a key, a lock or a client.
+//! These types travel between nodes, and as JSON to `trine doctor`, so new fields come last. They hold no secret. Only
+//! [`ClientTroubles`] has names of queues, keys, locks or clients.
 
 use std::collections::BTreeMap;
 
@@ -40,6 +40,30 @@ pub struct Vitals {
     pub repairs: Repairs,
     /// Redis as main memory, for each group that the node leads. From version 0.5.0.
     pub redis: Vec<RedisVitals>,
+    /// Empty for a client without the permission `cluster:access`. From version 0.5.0.
+    pub clients: ClientTroubles,
+}
+
+/// The clients of a node that need attention, by their identities.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ClientTroubles {
+    /// Those that were refused lately.
+    pub refused: BTreeMap<String, RecentRefusals>,
+    /// The first expiry among each one's certificates, in seconds since 1970, if that is soon.
+    pub certificates: BTreeMap<String, u64>,
+}
+
+/// An identity's refusals since its last long pause, or since the last change of the access file.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct RecentRefusals {
+    /// Their number.
+    pub times: u64,
+    /// The time of the last one, in milliseconds since 1970.
+    pub last_ms: u64,
+    /// What the last one was for.
+    pub need: String,
 }
 
 /// What a group's leader knows of Redis.

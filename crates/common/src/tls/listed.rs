@@ -23,7 +23,14 @@ use trine_protocol::tls::{Certificate, Certificates, Name, Side};
 use trine_protocol::{Error, ErrorCode};
 
 use crate::clock;
+use crate::findings::machines::CERTIFICATE_DAYS_MIN;
 use crate::mutex::Mutex;
+
+const DAY_SECONDS: u64 = 86_400;
+/// How long a certificate counts as in use after its last handshake. A nightly job connects once in this time.
+const IN_USE_SECONDS: u64 = 2 * DAY_SECONDS;
+/// Identities of which a node reports that their certificates end soon.
+const EXPIRING_MAX: usize = 256;
 
 /// The lists of one access file.
 #[derive(Clone, Debug, Default)]
@@ -45,6 +52,8 @@ pub struct Owner {
     pub title: String,
     /// The [`key_digest`] of the certificate.
     pub key: String,
+    /// The expiry of the certificate, in seconds since 1970.
+    ends: u64,
     /// The DNS name by which the lists know the owner, if the certificate has no Trine identity.
     listed_as: Option<String>,
     /// The certificate's subject, if that is the client's name with capitals.
@@ -95,7 +104,7 @@ impl Lists {
         if let Some(spelled) = spelled.as_ref().filter(|spelled| self.capitalised.contains(*spelled)) {
             name = Name::Client(spelled.clone());
         }
-        Ok(Owner { name, title, key: key_digest(leaf)?, listed_as, spelled })
+        Ok(Owner { name, title, key: key_digest(leaf)?, ends: certificate.ends, listed_as, spelled })
     }
 
     /// The entry for a certificate without a Trine identity.
@@ -150,6 +159,18 @@ struct Registry {
     /// One entry for each [`Pass`], by its number.
     open: BTreeMap<u64, Arc<Open>>,
     passes: u64,
+    /// The last connection of each client whose certificate ends soon, even if it is closed.
+    expiring: BTreeMap<String, Arc<Open>>,
+}
+
+impl Registry {
+    fn note_expiry(&mut self, open: &Arc<Open>) {
+        let Name::Client(identity) = &open.owner.name else { return };
+        self.expiring.remove(identity);
+        if open.ends_soon(open.admitted) && self.expiring.len() < EXPIRING_MAX {
+            self.expiring.insert(identity.clone(), Arc::clone(open));
+        }
+    }
 }
 
 #[derive(Debug)]
@@ -166,6 +187,10 @@ struct Open {
 }
 
 impl Open {
+    fn ends_soon(&self, now: u64) -> bool {
+        self.owner.ends < now + CERTIFICATE_DAYS_MIN * DAY_SECONDS
+    }
+
     fn withdraw(&self, why: String) {
         self.withdrawal.get_or_init(|| why);
         self.task.wake();
@@ -204,6 +229,22 @@ impl Listed {
         registry.lists = Arc::new(lists);
     }
 
+    /// For each client whose certificate is in use and ends soon: that end. Times are seconds since 1970.
+    pub fn expiring(&self, now: u64) -> BTreeMap<String, u64> {
+        let mut registry = self.registry.lock();
+        registry.expiring.retain(|_, last| now < last.admitted + IN_USE_SECONDS);
+        let mut first_ends = BTreeMap::new();
+        for open in registry.open.values().chain(registry.expiring.values()).filter(|open| open.ends_soon(now)) {
+            let Name::Client(identity) = &open.owner.name else { continue };
+            let is_first =
+                first_ends.get(identity).map_or(first_ends.len() < EXPIRING_MAX, |first| open.owner.ends < *first);
+            if is_first {
+                first_ends.insert(identity.clone(), open.owner.ends);
+            }
+        }
+        first_ends
+    }
+
     /// Closes the connections whose certificates none of these CAs has signed. Blocks.
     pub(super) fn trust_only(&self, own: &Certificates) {
         let all: Vec<Arc<Open>> = self.registry.lock().open.values().cloned().collect();
@@ -232,6 +273,7 @@ impl Listed {
         registry.lists.check(&owner).inspect_err(|why| refused(Some(&owner), why))?;
         let (admitted, task) = (clock::wall_seconds(), AtomicWaker::new());
         let open = Arc::new(Open { owner, chain, side, admitted, withdrawal: OnceLock::new(), task });
+        registry.note_expiry(&open);
         registry.passes += 1;
         let number = registry.passes;
         registry.open.insert(number, Arc::clone(&open));

@@ -8,7 +8,8 @@ use trine_common::findings::{self, Answers, Evidence, Finding, Severity, queues}
 use trine_common::gateway::inquiry::{ClientPermissions, Granted, GroupCounts, Inquired, Question, Report};
 use trine_common::metrics::REQUEST_SECONDS;
 use trine_protocol::cache::{Explain, Explained, HomeView, Transition};
-use trine_protocol::cluster::{GroupStatus, NodeAddresses, PlacementShown};
+use trine_protocol::cluster::{CheckPermissions, GroupStatus, NodeAddresses, PermissionsChecked, PlacementShown};
+use trine_protocol::limits::PERMISSIONS_CHECKED_MAX;
 use trine_protocol::{Error, ErrorCode, Request};
 
 use super::cache::KEY;
@@ -219,6 +220,22 @@ routes! {
                 => permissions.granted.iter().flatten().collect::<Vec<_>>();
         },
         execute: |caller| caller.node.gateway().client_permissions(),
+    }
+
+    /// Tells the client which of these permissions it lacks. Workers ask at their start.
+    reads "/v1/access/check" {
+        example: r#"{"needs": ["queue:take jobs"], "wants": ["cache:write {jobs}:job:*"]}"#,
+        request: CheckAccessRequest(check: CheckPermissions) {
+            needs?: TEXT.list_of(0, PERMISSIONS_CHECKED_MAX),
+                "As in an access file. Each missing one is recorded as a refusal.";
+            wants?: TEXT.list_of(0, PERMISSIONS_CHECKED_MAX),
+                "Those that the client can do without. These are not recorded.";
+        },
+        answer: AccessChecked(checked: PermissionsChecked) {
+            identity: TEXT, "Its name; empty if the node authenticates nobody.";
+            missing: TEXT.list(), "The lines of both lists for which the node would refuse a request.";
+            warnings: TEXT.list(), "Sentences for the client's log, such as that its certificate ends soon.";
+        },
     }
 }
 

@@ -1,5 +1,5 @@
 //! The complete API: `/v1/queue/...`, `/v1/job/...`, `/v1/topic/...`, `/v1/schedule/...`, `/v1/lock/...`, `/v1/cache/...`,
-//! `/v1/transact`, `/v1/cluster/show`, `/v1/access/show` and `/v1/clock/advance`.
+//! `/v1/transact`, `/v1/cluster/show`, `/v1/access/*` and `/v1/clock/advance`.
 //!
 //! Every route is a `POST` of one JSON object, and is answered with one. Both are declared over the structs that hold
 //! their values, with one row for each member (`declare`). From the rows follow the reader, the writer, and the shape

@@ -88,7 +88,7 @@ impl Engine {
         self.recorder.batch.events.push(Event { queue, id, at_ms: self.store.time.now.elapsed_ms, what });
     }
 
-    /// Begins the history of a message that was just stored, if it is to have one.
+    /// Begins the history of a message that was just stored, unless its queue keeps none for it.
     #[inline]
     pub(crate) fn record_sent(&mut self, id: Index, message: &NewMessage<'_>) {
         let Some(retentions) = self.recorder.retentions.as_ref().filter(|_| self.store.rules.keeps_history) else {

@@ -14,11 +14,12 @@ use trine_protocol::cache::{
     WriteBackAll, WriteKey, WriteKeys, Written, WrittenBack,
 };
 use trine_protocol::cluster::{
-    Backup, BackupBegun, BackupNoted, BackupPart, BackupRead, BackupReplica, BackupStands, ClusterEvent, ClusterSample,
-    DrainNode, Examine, Examined, GroupStatus, HoldMoves, HoldPlacement, KeepAlive, Kept, ListRefusals, MovesHeld,
-    NewNode, NodeAddresses, NodeStanding, NodeStatus, NoteBackup, OlderNode, OpenSession, PlacedGroup, PlacedNode,
-    PlacementShown, RefusalView, RefusalsListed, ReplicaMove, Reshape, Reshaped, Reshaping, Role, SessionOpened,
-    ShowPlacement, ShowTimeline, Status, Survey, Surveyed, Timeline, Transfer, Transferring,
+    Backup, BackupBegun, BackupNoted, BackupPart, BackupRead, BackupReplica, BackupStands, CheckPermissions,
+    ClusterEvent, ClusterSample, DrainNode, Examine, Examined, GroupStatus, HoldMoves, HoldPlacement, KeepAlive, Kept,
+    ListRefusals, MovesHeld, NewNode, NodeAddresses, NodeStanding, NodeStatus, NoteBackup, OlderNode, OpenSession,
+    PermissionsChecked, PlacedGroup, PlacedNode, PlacementShown, RefusalView, RefusalsListed, ReplicaMove, Reshape,
+    Reshaped, Reshaping, Role, SessionOpened, ShowPlacement, ShowTimeline, Status, Survey, Surveyed, Timeline,
+    Transfer, Transferring,
 };
 use trine_protocol::command::RequestHeader;
 use trine_protocol::frame::{Frame, FrameCodec, Kind};
@@ -310,6 +311,11 @@ fn of_the_cluster(none: RequestHeader, cache: RequestHeader) -> Vec<(&'static st
         ("show timeline", cache, ShowTimeline::new(1_800_000_000_000).into()),
         ("hold moves", cache, HoldMoves { backup: 1 << 40, first_group: 1 }.into()),
         ("drain node", HEADER, DrainNode::new("node2", true).into()),
+        (
+            "check permissions",
+            cache,
+            CheckPermissions { needs: vec!["queue:take pay".into()], wants: vec!["queue:look pay".into()] }.into(),
+        ),
     ]
 }
 
@@ -405,6 +411,7 @@ answers! {
         ("answer to show placement", Response::ShowPlacement(placement())),
         ("answer to hold placement", Response::HoldPlacement(Reshaped { version: 12 })),
         ("answer to drain node", Response::DrainNode(Reshaped { version: 12 })),
+("answer to check permissions", Response::CheckPermissions(permissions_checked())),
         ("answer to show timeline", Response::ShowTimeline(timeline())),
         ("answer to hold moves", Response::HoldMoves(MovesHeld { indexes: vec![41, 7, 39] })),
         ("answer to inspect", Response::Inspect(Inspected { client: "c1".into(), token: 99 })),
@@ -606,4 +613,12 @@ fn timeline() -> Timeline {
     let samples = vec![ClusterSample { at_ms, sent: 20, queue: 60, median_us: 900, ..ClusterSample::default() }];
     let events = vec![ClusterEvent { at_ms, kind: "start".into(), node: "node2".into(), sentence }];
     Timeline { every_ms: 5_000, samples, events }
+}
+
+fn permissions_checked() -> PermissionsChecked {
+    PermissionsChecked {
+        identity: "shop".into(),
+        missing: vec!["queue:take pay".into()],
+        warnings: vec!["a certificate ends soon".into()],
+    }
 }

@@ -26,19 +26,19 @@ const MISSING: &str = "Make a CA with `trine cert authority`, or name yours with
 const FOREIGN: &str = "this is not a CA that `trine cert authority` has made";
 
 /// A CA that can sign.
-pub(super) struct CertificateAuthority {
+pub(crate) struct CertificateAuthority {
     pub(super) cluster: String,
     /// The expiry, in seconds since 1970.
     pub(super) ends: u64,
     pub(super) issuer: Issuer<'static, KeyPair>,
     /// The CA's certificate, in PEM.
-    pub(super) certificate: String,
+    pub(crate) certificate: String,
     /// The link and the previous CA's certificate, in PEM; empty for a first CA.
     pub(super) previous: String,
 }
 
 impl CertificateAuthority {
-    pub(super) fn read(path: &Path) -> Result<Self, Failure> {
+    pub(crate) fn read(path: &Path) -> Result<Self, Failure> {
         let read = || match fs::read(path) {
             Err(error) if error.kind() == ErrorKind::NotFound => Err(format!("{error}. {MISSING}").into()),
             bytes => Self::parse(&saved::pem(bytes?)),
@@ -66,7 +66,7 @@ impl CertificateAuthority {
     }
 
     /// The file of a cluster's first CA.
-    pub(super) fn first(cluster: &str, days: u32) -> Result<String, rcgen::Error> {
+    pub(crate) fn first(cluster: &str, days: u32) -> Result<String, rcgen::Error> {
         let key = KeyPair::generate()?;
         let mut params = first_of(cluster);
         set_dates(&mut params, in_days(days));

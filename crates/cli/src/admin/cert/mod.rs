@@ -18,21 +18,24 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use rcgen::{CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, KeyPair, KeyUsagePurpose};
+use rcgen::{CertificateParams, DistinguishedName, DnType};
 use tokio::io::AsyncWriteExt;
 use tokio_rustls::rustls::pki_types::CertificateDer;
 use trine_common::access::Rules;
 use trine_common::clock;
-use trine_common::tls::{Lists, Owner, key_digest};
+use trine_common::tls::{Lists, Owner};
 use trine_core::ids::NodeId;
 use trine_protocol::client::addresses;
-use trine_protocol::tls::{Certificate, Certificates, DOMAIN, Files, Name, Side, Tls, date};
+use trine_protocol::tls::{Certificate, Certificates, Files, Name, Side, Tls, date};
 
 use crate::terminal::{Exit, Failure, print_prose};
 
-use authority::CertificateAuthority;
+pub(super) use authority::CertificateAuthority;
+use sign::Signed;
+pub(super) use sign::Subject;
 
 mod authority;
+mod sign;
 
 /// How far a certificate is backdated, for machines whose clocks are behind.
 const BEGINS_EARLIER: Duration = Duration::from_secs(3_600);
@@ -40,7 +43,7 @@ const BEGINS_EARLIER: Duration = Duration::from_secs(3_600);
 const ANSWER_MAX: Duration = Duration::from_secs(5);
 const DAY_SECONDS: u64 = 86_400;
 /// Days for which a CA is valid.
-const CA_DAYS: u32 = 3_650;
+pub(super) const CA_DAYS: u32 = 3_650;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum CertCommand {
@@ -121,8 +124,8 @@ impl CertCommand {
                 write(&out, &text.map_err(failed("cannot make the CA"))?)?;
                 print_prose(&format!("{}: the CA of cluster {cluster}\n", out.display()))?;
             }
-            Self::Node { name, hosts, signing } => print_prose(&signing.node(name.as_str(), hosts)?)?,
-            Self::Client { name, signing } => print_prose(&signing.client(&name)?)?,
+            Self::Node { name, hosts, signing } => print_prose(&signing.make(Subject::Node(name.as_str(), &hosts))?)?,
+            Self::Client { name, signing } => print_prose(&signing.make(Subject::Client(&name))?)?,
             Self::Show { what, tls_dir, access } => {
                 let rules = access.as_deref().map(Rules::read).transpose().map_err(failed("--access"))?;
                 print_prose(&show(&what, tls_dir.as_deref(), &rules.unwrap_or_default().lists).await?)?;
@@ -150,64 +153,33 @@ pub(crate) fn make_missing<'a>(directory: &Path, nodes: impl Iterator<Item = &'a
     };
     let client = directory.join("client.pem");
     if !client.exists() {
-        signing(&client).client("client")?;
+        signing(&client).make(Subject::Client("client"))?;
     }
     for node in nodes {
         let file = directory.join(format!("{node}.pem"));
         if !file.exists() {
-            signing(&file).node(node, Vec::new())?;
+            signing(&file).make(Subject::Node(node, &[]))?;
         }
     }
     Ok(())
 }
 
 impl SigningArgs {
-    /// Makes the certificate of a node. Returns the report to print.
-    fn node(self, name: &str, hosts: Vec<String>) -> Result<String, Failure> {
-        let both = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-        let own = ["localhost", "127.0.0.1", "::1"].map(str::to_owned);
-        let names = |cluster: &str| -> Vec<String> {
-            let of_cluster = [format!("{name}.{cluster}.{DOMAIN}"), format!("{cluster}.{DOMAIN}")];
-            of_cluster.into_iter().chain(own).chain(hosts).collect()
-        };
-        self.make(name, names, both)
-    }
-
-    /// Makes the certificate of a client. Returns the report to print.
-    fn client(self, name: &str) -> Result<String, Failure> {
-        let names = |cluster: &str| vec![format!("{}.client.{cluster}.{DOMAIN}", name.to_ascii_lowercase())];
-        self.make(name, names, vec![ExtendedKeyUsagePurpose::ClientAuth])
-    }
-
-    /// Makes a certificate with the names that it has in the CA's cluster, and writes it.
-    fn make(
-        self,
-        subject: &str,
-        names: impl FnOnce(&str) -> Vec<String>,
-        usages: Vec<ExtendedKeyUsagePurpose>,
-    ) -> Result<String, Failure> {
-        let ca = CertificateAuthority::read(&self.authority)?;
-        let cluster = &ca.cluster;
-        let ends = in_days(self.days).min(ca.ends);
-        let signed = || {
-            let own = KeyPair::generate()?;
-            let mut params = CertificateParams::new(names(cluster))?;
-            params.distinguished_name = common_name(subject);
-            params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-            params.extended_key_usages = usages;
-            params.use_authority_key_identifier_extension = true;
-            set_dates(&mut params, ends);
-            Ok::<_, rcgen::Error>((params.signed_by(&own, &ca.issuer)?, own.serialize_pem()))
-        };
-        let (certificate, own_key) = signed().map_err(failed("cannot make the certificate"))?;
-        let key = key_digest(certificate.der()).map_err(failed("cannot make the certificate"))?;
-        let previous = if self.drop_previous { "" } else { &ca.previous };
-        let out = self.out.unwrap_or_else(|| format!("{subject}.pem").into());
-        write(&out, &(certificate.pem() + &own_key + previous + &ca.certificate))?;
-        if self.drop_previous && !ca.previous.is_empty() {
+    /// Makes a certificate with a new key, and writes it. Returns the report to print.
+    fn make(self, subject: Subject<'_>) -> Result<String, Failure> {
+        let mut ca = CertificateAuthority::read(&self.authority)?;
+        let drops_previous = self.drop_previous && !ca.previous.is_empty();
+        if drops_previous {
+            ca.previous.clear();
+        }
+        let Signed { text, key, ends } = ca.sign(subject, None, self.days)?;
+        let name = subject.name();
+        let out = self.out.unwrap_or_else(|| format!("{name}.pem").into());
+        write(&out, &text)?;
+        if drops_previous {
             forget_previous(&self.authority, &ca)?;
         }
-        Ok(format!("{}: {subject} of cluster {cluster}, until {}\nkey {key}\n", out.display(), date(ends)))
+        Ok(format!("{}: {name} of cluster {}, until {}\nkey {key}\n", out.display(), ca.cluster, date(ends)))
     }
 }
 
@@ -296,12 +268,12 @@ fn describe(lists: &Lists, judge: &Certificates, chain: &[CertificateDer<'_>], s
     Ok(lines)
 }
 
-fn failed<E: Display>(what: &str) -> impl Fn(E) -> Failure {
+pub(super) fn failed<E: Display>(what: &str) -> impl Fn(E) -> Failure {
     move |error: E| Failure::failed(format!("{what}: {error}"))
 }
 
 /// Parses one part of a DNS name.
-fn label(text: &str) -> Result<String, String> {
+pub(super) fn label(text: &str) -> Result<String, String> {
     let allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
     match (1..=63).contains(&text.len()) && text.bytes().all(allowed) && !text.starts_with('-') && !text.ends_with('-')
     {

@@ -24,7 +24,7 @@ pub(super) struct Visit {
     pub(super) queues: usize,
     /// The worst first.
     pub(super) findings: Vec<Finding>,
-    /// The losses that somebody has asked for. They change neither the verdict nor the exit code.
+    /// The losses that somebody has asked for, and notes on clients. They change neither the verdict nor the exit code.
     pub(super) notes: Vec<String>,
 }
 
@@ -37,12 +37,18 @@ impl Visit {
         asked.answers.entry(asked.first.node.clone()).or_insert_with(|| Ok(asked.first.clone()));
         excuse_hidden_nodes(&mut asked);
         let Asked { answers, clients, mut expiries, .. } = asked;
-        let (vitals, mut more) = measure(&answers, &clients).await;
+        let (mut vitals, mut more) = measure(&answers, &clients).await;
         let queues::Survey { queues, findings: of_queues, mut notes, .. } =
             queues::examine(&client, &answers, args.message_age.unwrap_or(queues::AGE_MS_DEFAULT)).await;
         more.extend(of_queues);
         // A key can be a secret, such as the id of a session, and a bundle goes to other people.
         more.extend(owners::examine(&client, &answers, args.bundle.is_none()).await);
+        if args.bundle.is_some() {
+            for refused in vitals.values_mut().flat_map(|vitals| vitals.clients.refused.values_mut()) {
+                let name_at = refused.need.find(" '").unwrap_or(refused.need.len());
+                refused.need.truncate(name_at);
+            }
+        }
 
         // A handshake shows the certificate of a node that gives no vitals.
         expiries.retain(|node, _| !vitals.contains_key(node));
@@ -58,6 +64,8 @@ impl Visit {
         if args.skip.contains(&Check::Losses) {
             notes.clear();
         }
+        let on_clients = findings::clients::notes(&vitals, now).into_iter();
+        notes.extend(on_clients.filter(|(check, _)| !args.skip.contains(check)).map(|(_, note)| note));
         Ok(Self { answers, vitals, queues, findings, notes })
     }
 

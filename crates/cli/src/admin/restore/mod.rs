@@ -157,14 +157,7 @@ fn restore(args: &RestoreArgs, checked: &Checked) -> Result<Exit, Failure> {
     let nodes = if args.node.is_some() { args.members.len() } else { nodes.into() };
     restore.warn(&old, nodes, replicas);
     owner::advise(&args.data_dir);
-    for Missing { node, keys, .. } in &backup.summary.missing {
-        print_error(&format!(
-            "the backup lacks the last cache writes of {node}: the newest value of up to {keys} keys"
-        ));
-    }
-    if let Some(stale) = stale(&backup.summary) {
-        print_error(&stale);
-    }
+    warn_of_gaps(checked);
     if id.is_none() {
         print_error("without --restore-id, another restore of this file makes a cluster with the same id");
     }
@@ -183,6 +176,18 @@ fn restore(args: &RestoreArgs, checked: &Checked) -> Result<Exit, Failure> {
         "replicas": replicas,
     });
     print_answer(args.json, &line, &object)
+}
+
+/// Says what an incomplete backup lacks.
+pub(crate) fn warn_of_gaps(Checked { backup, .. }: &Checked) {
+    for Missing { node, keys, .. } in &backup.summary.missing {
+        print_error(&format!(
+            "the backup lacks the last cache writes of {node}: the newest value of up to {keys} keys"
+        ));
+    }
+    if let Some(stale) = stale(&backup.summary) {
+        print_error(&stale);
+    }
 }
 
 /// The replicas of an old cluster; the default if its list of nodes is missing.

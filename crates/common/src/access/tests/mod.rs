@@ -95,8 +95,8 @@ fn call(authorizer: &Authorizer<Behind>, request: Request) -> ErrorCode {
     let _timers = runtime.enter();
     match authorizer.call(request, CallOptions::default()).now_or_never().expect("it does not wait") {
         Err(error) => error.code,
-        // The authorizer answers this request itself.
-        Ok(Response::ListRefusals(_)) => ErrorCode::NotReady,
+        // The authorizer answers these requests itself.
+        Ok(Response::ListRefusals(_) | Response::CheckPermissions(_)) => ErrorCode::NotReady,
         Ok(other) => panic!("{other:?}"),
     }
 }
@@ -126,7 +126,14 @@ fn each_command_passes_with_exactly_what_it_needs() {
         let behind = Behind::default();
         let open = Authorizer::new(behind.clone(), Some(access("enforce", &permissions)));
         assert_eq!(call(&open, request.clone()), ErrorCode::NotReady, "{request:?} with {permissions:?}");
-        let free = [Command::Status, Command::Survey, Command::ShowPlacement, Command::Credit, Command::Unsubscribe];
+        let free = [
+            Command::Status,
+            Command::Survey,
+            Command::CheckPermissions,
+            Command::ShowPlacement,
+            Command::Credit,
+            Command::Unsubscribe,
+        ];
         assert_eq!(permissions.is_empty(), free.contains(&request.command()), "{request:?}");
         behind.came.lock().unwrap().clear();
         for left_out in 0..permissions.len() {

@@ -1,0 +1,147 @@
+//! The directory that `trine init` writes to. It tells a generated file from an edited one by a journal of digests.
+//!
+//! A digest enters the journal before its file is replaced, so an interrupted run leaves nothing that looks edited.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, File, Permissions};
+use std::io::{self, ErrorKind, Read, Write};
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+
+use rustix::fs::{FlockOperation, flock};
+use trine_common::access::Digest;
+use trine_protocol::saved;
+
+use crate::admin::cert::failed;
+use crate::terminal::Failure;
+
+const JOURNAL: &str = "operator/.generated";
+
+/// Files are named by their paths below the root, such as `node1/trine.toml`.
+pub(super) struct Folder {
+    root: PathBuf,
+    /// Locked, so that two runs take turns.
+    journal: File,
+    /// The digests of each file's generated versions, the newest last.
+    generated: BTreeMap<String, Vec<String>>,
+    /// The files that this run has changed.
+    pub(super) written: BTreeSet<String>,
+    /// The edited files that have a newer version beside them.
+    pub(super) conflicts: BTreeSet<String>,
+}
+
+impl Folder {
+    pub(super) fn open(root: &Path) -> Result<Self, Failure> {
+        let open = || -> io::Result<Self> {
+            fs::create_dir_all(root.join("operator"))?;
+            let mut journal = File::options().read(true).append(true).create(true).open(root.join(JOURNAL))?;
+            flock(&journal, FlockOperation::LockExclusive)?;
+            let mut lines = String::new();
+            journal.read_to_string(&mut lines)?;
+            let mut generated = BTreeMap::<_, Vec<_>>::new();
+            for (digest, file) in lines.lines().filter_map(|line| line.split_once(' ')) {
+                generated.entry(file.to_owned()).or_default().push(digest.to_owned());
+            }
+            Ok(Self {
+                root: root.canonicalize()?,
+                journal,
+                generated,
+                written: BTreeSet::new(),
+                conflicts: BTreeSet::new(),
+            })
+        };
+        open().map_err(failed(&format!("--out {}", root.display())))
+    }
+
+    /// The absolute path of a file.
+    pub(super) fn path(&self, file: &str) -> PathBuf {
+        self.root.join(file)
+    }
+
+    pub(super) fn has_written_before(&self) -> bool {
+        !self.generated.is_empty()
+    }
+
+    /// Whether this run has written to a subfolder.
+    pub(super) fn has_changed(&self, subfolder: &str) -> bool {
+        self.written.iter().any(|file| Path::new(file).starts_with(subfolder))
+    }
+
+    /// The error for a file that cannot be made again.
+    pub(super) fn missing(&self, file: &str, why: &str) -> Failure {
+        Failure::refused(format!("{} is missing: put it back, because {why}", self.path(file).display()))
+    }
+
+    /// Reads a file as any editor saves it. None if it does not exist.
+    pub(super) fn read_text(&self, file: &str) -> Result<Option<String>, Failure> {
+        let path = self.path(file);
+        let what = format!("cannot read {}", path.display());
+        match fs::read(&path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+            bytes => String::from_utf8(saved::decoded(bytes.map_err(failed(&what))?)).map(Some).map_err(failed(&what)),
+        }
+    }
+
+    /// Writes a file unless it exists. Returns its text.
+    pub(super) fn create(&mut self, file: &str, text: &str) -> Result<String, Failure> {
+        match self.read_text(file)? {
+            Some(existing) => Ok(existing),
+            None => self.replace(file, text).map(|()| text.to_owned()),
+        }
+    }
+
+    /// Brings a generated file up to date. If it was edited, a new version goes beside it, as `FILE.new`.
+    pub(super) fn generate(&mut self, file: &str, text: &str) -> Result<(), Failure> {
+        let digest_of = |text: &str| Digest::of(text.as_bytes()).to_string();
+        let digest = digest_of(text);
+        let versions = self.generated.get(file).map_or(&[][..], Vec::as_slice);
+        let is_new_version = versions.last() != Some(&digest);
+        let is_edited =
+            self.read_text(file)?.is_some_and(|found| found != text && !versions.contains(&digest_of(&found)));
+        if is_new_version {
+            if is_edited {
+                self.replace(&format!("{file}.new"), text)?;
+            }
+            // The line break comes first, so that it also ends a line that a crash has cut short.
+            write!(self.journal, "\n{digest} {file}")
+                .and_then(|()| self.journal.sync_data())
+                .map_err(failed(JOURNAL))?;
+        }
+        if !is_edited {
+            self.replace(file, text)?;
+        }
+        self.note_conflict(file);
+        Ok(())
+    }
+
+    /// Reports a file for as long as its newer version has not been merged.
+    pub(super) fn note_conflict(&mut self, file: &str) {
+        if self.path(&format!("{file}.new")).exists() {
+            self.conflicts.insert(file.to_owned());
+        }
+    }
+
+    /// Replaces a file atomically. Only its owner can read it, and run it if it is a script.
+    pub(super) fn replace(&mut self, file: &str, text: &str) -> Result<(), Failure> {
+        if self.read_text(file)?.as_deref() == Some(text) {
+            return Ok(());
+        }
+        // A symbolic link stays one.
+        let path = self.path(file).canonicalize().unwrap_or_else(|_| self.path(file));
+        let directory = path.parent().unwrap_or(&self.root);
+        let write = || -> io::Result<()> {
+            fs::create_dir_all(directory)?;
+            let mut new = tempfile::NamedTempFile::new_in(directory)?;
+            new.write_all(text.as_bytes())?;
+            if text.starts_with("#!") {
+                new.as_file().set_permissions(Permissions::from_mode(0o700))?;
+            }
+            new.as_file().sync_all()?;
+            new.persist(&path)?;
+            File::open(directory)?.sync_all()
+        };
+        write().map_err(failed(&format!("cannot write {}", path.display())))?;
+        self.written.insert(file.to_owned());
+        Ok(())
+    }
+}

@@ -1,0 +1,169 @@
+//! `trine init`: writes a folder for each machine of a secured cluster, and one for its operator.
+//!
+//! The flags change the [`plan`], which the operator's folder keeps. [`render`] then derives every file from the plan,
+//! so a first run and a later one do the same. [`folder`] decides whether a file may be written.
+//!
+//! # Invariants
+//! - No host is contacted, and no name is resolved.
+//! - No key and no edit is ever overwritten. A renewed certificate has its old key.
+//! - The CA's key and the key that decrypts backups are only in the operator's folder.
+//! - Repeating a run that was interrupted completes it.
+
+mod access;
+mod folder;
+mod plan;
+mod render;
+mod restore;
+
+use std::path::PathBuf;
+
+use age::secrecy::ExposeSecret;
+use clap::Args;
+use serde_json::json;
+use trine_common::config::MEMBERS_MAX;
+use trine_common::text::printable::escaped;
+
+use super::cert::{CA_DAYS, CertificateAuthority, failed};
+use crate::terminal::{Exit, Failure, print, print_error, print_json};
+
+use folder::Folder;
+use plan::{Host, Plan};
+
+const AUTHORITY: &str = "operator/authority.pem";
+const BACKUP_KEY: &str = "operator/backup.key";
+
+const EXAMPLES: &str = "Examples:
+  trine init --host db1.example,a --host db2.example,b --host db3.example,c --app shop
+  trine init --host db4.example,a     # add a node
+  trine init --app billing            # add an application
+  trine init --renew                  # renew all certificates";
+
+#[derive(Debug, Args)]
+#[command(after_help = EXAMPLES)]
+pub(crate) struct InitArgs {
+    /// Name or IP address of a node's machine, and its zone; repeat it for each node.
+    #[arg(long = "host", value_name = "HOST[,ZONE]")]
+    hosts: Vec<Host>,
+    /// Name of an application. Its queues, locks and keys begin with this name and a dot. May be repeated.
+    #[arg(long = "app", value_name = "NAME", value_parser = plan::application_name)]
+    applications: Vec<String>,
+    /// Command with which systemd starts that application's worker in /srv/NAME; by default, 'trine-worker app:t'.
+    #[arg(long, value_name = "COMMAND", requires = "applications", value_parser = plan::worker_command)]
+    worker: Option<String>,
+    /// Most nodes that you expect the cluster to have; by default, those of the first run. This decides the number of
+    /// groups, which is final.
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=MEMBERS_MAX as i64))]
+    max_nodes: Option<u8>,
+    /// Leave this node out of all lists of addresses, after `trine cluster remove`; may be repeated.
+    #[arg(long, value_name = "NODE")]
+    forget: Vec<String>,
+    /// Renew the certificates of all nodes and clients. They keep their keys.
+    #[arg(long)]
+    renew: bool,
+    /// Days until new and renewed certificates expire.
+    #[arg(long, default_value_t = 365, value_parser = clap::value_parser!(u32).range(1..=36_500))]
+    days: u32,
+    /// Make the nodes' folders those of a new cluster, with the data of this backup: a file, or a directory for its
+    /// newest one.
+    #[arg(long, value_name = "BACKUP")]
+    restore: Option<PathBuf>,
+    /// Directory for the folders.
+    #[arg(long, default_value = "trine-cluster", value_name = "DIR")]
+    out: PathBuf,
+    /// Print one JSON object.
+    #[arg(long)]
+    json: bool,
+}
+
+pub(crate) fn run(args: &InitArgs) -> Result<Exit, Failure> {
+    super::keep_from_others();
+    if !args.out.exists() {
+        // Wrong flags must not leave a directory behind.
+        Plan::first(args)?;
+    }
+    let mut folder = Folder::open(&args.out)?;
+    let before = Plan::read(&folder)?;
+    let mut plan = match &before {
+        Some(before) => before.clone().changed(args)?,
+        None => Plan::first(args)?,
+    };
+    if before.is_none() {
+        plan.backup_recipient = make_keys(&mut folder)?;
+    }
+    if !folder.path(AUTHORITY).exists() {
+        return Err(folder.missing(AUTHORITY, "the nodes trust no other CA"));
+    }
+    let authority = CertificateAuthority::read(&folder.path(AUTHORITY))?;
+    let access = access::update(&mut folder, before.as_ref(), &plan)?;
+    if let Some(backup) = &args.restore {
+        restore::run(&folder, &mut plan, backup)?;
+    }
+    plan.save(&mut folder)?;
+    render::Renderer { args, plan: &plan, authority, folder: &mut folder }.write_all(&access)?;
+    report(args, &folder, before.as_ref(), &plan)
+}
+
+/// Makes the CA and the key for backups, unless they exist. Returns the public key for backups.
+#[expect(deprecated, reason = "every version of the program `age` reads X25519 keys")]
+fn make_keys(folder: &mut Folder) -> Result<String, Failure> {
+    let authority = CertificateAuthority::first("main", CA_DAYS).map_err(failed("cannot make the CA"))?;
+    folder.create(AUTHORITY, &authority)?;
+    let new_key = age::x25519::Identity::generate().to_string();
+    let file = folder.create(BACKUP_KEY, &format!("{}\n", new_key.expose_secret()))?;
+    let key = file.lines().find_map(|line| line.trim().parse::<age::x25519::Identity>().ok());
+    let key = key.ok_or_else(|| Failure::failed(format!("{BACKUP_KEY}: expected a line AGE-SECRET-KEY-1...")))?;
+    Ok(key.to_public().to_string())
+}
+
+fn report(args: &InitArgs, folder: &Folder, before: Option<&Plan>, plan: &Plan) -> Result<Exit, Failure> {
+    let out = args.out.display().to_string();
+    let steps = next_steps(&render::shell_word(&out), folder, before, plan);
+    let Plan { cluster_id, groups, .. } = plan;
+    if args.json {
+        let Folder { written, conflicts, .. } = folder;
+        print_json(
+            &json!({ "cluster_id": cluster_id, "groups": groups, "written": written, "conflicts": conflicts, "next": steps }),
+        )?;
+    } else {
+        let mut lines = vec![format!("{out}: cluster {cluster_id}; files written: {}", folder.written.len())];
+        if before.is_none() {
+            lines.push(format!(
+                "It has {groups} groups, enough for {groups} nodes. This is final from the first start on."
+            ));
+            lines.push(format!("Keep a safe copy of {out}/operator: only it has the keys of the CA and the backups."));
+        }
+        for name in &args.applications {
+            lines.push(format!("The names of {name}'s queues, locks and keys must begin with '{name}.'."));
+        }
+        if !steps.is_empty() {
+            lines.extend([String::new(), "Next:".to_owned()]);
+            lines.extend(steps.iter().map(|step| format!("  {step}")));
+        }
+        lines.iter().try_for_each(|line| print(format!("{}\n", escaped(line)).as_bytes()))?;
+    }
+    plan.weaknesses().iter().for_each(|weakness| print_error(&format!("warning: {weakness}")));
+    for file in &folder.conflicts {
+        print_error(&format!("{out}/{file} was edited, and is unchanged: merge {file}.new into it, and delete that"));
+    }
+    Ok(if folder.conflicts.is_empty() { Exit::Done } else { Exit::Incomplete })
+}
+
+/// The commands that put this run's changes into effect.
+fn next_steps(out: &str, folder: &Folder, before: Option<&Plan>, plan: &Plan) -> Vec<String> {
+    let deploy =
+        |name: &str, host: &str| folder.has_changed(name).then(|| format!("{out}/operator/deploy {name} {host}"));
+    let mut steps = Vec::from_iter(plan.nodes.iter().filter_map(|node| deploy(&node.name, &node.host)));
+    if folder.written.contains("operator/env") {
+        steps.push(format!(". {out}/operator/env"));
+    }
+    let is_new = |name: &str| before.is_some_and(|before| before.nodes.iter().all(|old| old.name != name));
+    for node in plan.nodes.iter().filter(|node| node.joins && is_new(&node.name)) {
+        steps.push(format!("trine cluster add {} --promote", node.address(plan::CLIENT_PORT)));
+    }
+    let others = plan.applications.keys().map(String::as_str).chain(["backup", "prometheus"]);
+    steps.extend(others.filter_map(|name| deploy(name, "HOST")));
+    if !steps.is_empty() {
+        steps.push("trine doctor".to_owned());
+    }
+    steps
+}

@@ -1,0 +1,165 @@
+//! The files of `trine init`. A test in tests/deploy installs and runs them.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::path::PathBuf;
+
+use serde_json::json;
+use tempfile::TempDir;
+use trine_testkit::process::command;
+
+use super::{DONE, Ended, FAILED, REFUSED, USAGE};
+use crate::TRINE;
+
+const INCOMPLETE: i32 = 7;
+const FIRST: &str = "init --host db1.example,a --host 192.0.2.2,b --host 2001:db8::3,c --app shop --max-nodes 5";
+
+struct Laptop(TempDir);
+
+impl Laptop {
+    fn with_a_cluster() -> Self {
+        let laptop = Self(tempfile::tempdir().unwrap());
+        let first = laptop.done(FIRST);
+        assert!(
+            first.text().contains("12 groups") && first.text().contains("final") && first.errors.is_empty(),
+            "{first:?}"
+        );
+        laptop
+    }
+
+    fn run(&self, line: &str) -> Ended {
+        let output = command(TRINE).current_dir(&self.0).args(line.split(' ')).output().unwrap();
+        Ended {
+            code: output.status.code().unwrap(),
+            out: output.stdout,
+            errors: String::from_utf8(output.stderr).unwrap(),
+        }
+    }
+
+    #[track_caller]
+    fn done(&self, line: &str) -> Ended {
+        let ended = self.run(line);
+        assert_eq!(ended.code, DONE, "{line}: {}", ended.errors);
+        ended
+    }
+
+    fn path(&self, file: &str) -> PathBuf {
+        self.0.path().join("trine-cluster").join(file)
+    }
+
+    fn read(&self, file: &str) -> String {
+        fs::read_to_string(self.path(file)).unwrap()
+    }
+
+    fn append(&self, file: &str, text: &str) {
+        fs::write(self.path(file), self.read(file) + text).unwrap();
+    }
+
+    fn files(&self) -> BTreeMap<String, String> {
+        let entries = |path| fs::read_dir(path).into_iter().flatten().map(|entry| entry.unwrap().path());
+        let names = entries(self.path(""))
+            .flat_map(entries)
+            .map(|path| path.strip_prefix(self.path("")).unwrap().display().to_string());
+        names.map(|name| (name.clone(), self.read(&name))).collect()
+    }
+}
+
+fn private_key(file: &str) -> &str {
+    file.split("PRIVATE KEY-----").nth(1).unwrap()
+}
+
+#[test]
+fn every_node_accepts_its_folder_and_only_the_operator_has_the_two_keys() {
+    let laptop = Laptop::with_a_cluster();
+    assert!(laptop.done("init --host db4.example,a").text().contains("trine cluster add db4.example:4101 --promote"));
+    for node in 1..=4 {
+        laptop.done(&format!("config check trine-cluster/node{node}/trine.toml"));
+        assert_eq!(laptop.read(&format!("node{node}/trine.toml")).contains("join = true"), node == 4);
+    }
+    let files = laptop.files();
+    assert!(
+        files["node1/trine.service"].contains("TRINE_CONFIG=")
+            && !files["node1/trine.service"].contains("EnvironmentFile")
+    );
+    for secret in [
+        private_key(&files["operator/authority.pem"]),
+        files["operator/backup.key"].trim(),
+        files["operator/console.token"].trim(),
+    ] {
+        assert_eq!(files.values().filter(|text| text.contains(secret)).count(), 1);
+    }
+    for file in files.keys() {
+        assert_eq!(fs::metadata(laptop.path(file)).unwrap().permissions().mode() & 0o077, 0, "{file}");
+    }
+    assert_eq!(laptop.run(&format!("{FIRST} --json")).json()["written"], json!([]));
+    assert_eq!(laptop.files(), files);
+
+    laptop.done("init --forget node4 --host db5.example,a");
+    assert!(laptop.read("node5/trine.toml").contains("db5") && !laptop.read("prometheus/nodes.json").contains("db4"));
+    assert_eq!(laptop.read("node1/trine.toml"), files["node1/trine.toml"]);
+}
+
+#[test]
+fn a_renewal_changes_every_certificate_and_no_key() {
+    let laptop = Laptop::with_a_cluster();
+    let before = laptop.files();
+    laptop.done("init --renew --days 700");
+    for (file, old) in before.iter().filter(|(file, _)| !file.ends_with(".generated")) {
+        let is_certificate = file.ends_with(".pem") && file != "operator/authority.pem";
+        assert_eq!(laptop.read(file) != *old, is_certificate, "{file}");
+        if is_certificate {
+            assert_eq!(private_key(&laptop.read(file)), private_key(old), "{file}");
+            laptop.done(&format!("cert show trine-cluster/{file} --tls-dir trine-cluster/node1/node.pem"));
+        }
+    }
+}
+
+#[test]
+fn an_edit_stays_and_a_conflict_is_reported_until_it_is_merged() {
+    let laptop = Laptop::with_a_cluster();
+    laptop.append("node1/trine.toml", "memory-mb = 2048\n");
+    laptop.append("operator/access.toml", "[identity.support]\r\nroles = ['viewer *'] # no line break");
+    laptop.done("init --app billing");
+    let access = laptop.read("node2/access.toml");
+    assert!(access.contains("viewer *") && access.contains("worker billing.*"), "{access}");
+
+    let edited = laptop.read("node1/trine.toml");
+    assert!(edited.contains("memory-mb"));
+    for line in ["init --host db1.example,d", "init"] {
+        let ended = laptop.run(line);
+        assert!(ended.code == INCOMPLETE && ended.errors.contains("trine.toml.new"), "{ended:?}");
+        assert_eq!(laptop.read("node1/trine.toml"), edited);
+    }
+    assert!(laptop.read("node1/trine.toml.new").contains(r#"zone = "d""#));
+    fs::remove_file(laptop.path("node1/trine.toml.new")).unwrap();
+    laptop.done("init");
+}
+
+#[test]
+fn a_mistake_changes_nothing() {
+    let laptop = Laptop::with_a_cluster();
+    let before = laptop.files();
+    for (flags, code, words) in [
+        ("--host db4.example", USAGE, "needs a zone"),
+        ("--host db4.example:4101,a", USAGE, "without a port"),
+        ("--host a,b,c", USAGE, "repeat --host"),
+        ("--host x,a --host X.,b", USAGE, "twice"),
+        ("--app shop.eu", USAGE, "a-z"),
+        ("--app node1", USAGE, "taken"),
+        ("--forget db1.example", USAGE, "such as node1"),
+        ("--max-nodes 20", REFUSED, "final"),
+        ("--renew --out elsewhere", USAGE, "no cluster yet"),
+        ("--restore trine-cluster/operator/env", FAILED, "env"),
+    ] {
+        let ended = laptop.run(&format!("init {flags}"));
+        assert!(ended.code == code && ended.errors.contains(words), "{flags}: {ended:?}");
+    }
+    assert!(!laptop.0.path().join("elsewhere").exists());
+    for file in ["operator/authority.pem", "operator/cluster.json", "operator/access.toml"] {
+        fs::remove_file(laptop.path(file)).unwrap();
+        laptop.run(FIRST).fails(REFUSED, &[file, "put it back"]);
+        fs::write(laptop.path(file), &before[file]).unwrap();
+    }
+    assert_eq!(laptop.files(), before);
+}
