@@ -106,7 +106,6 @@ limits! {
     REPORTS_MAX: usize = 32, "Reports on attempts in one request; above it `InvalidArgument`.";
     JOBS_FOUND_MAX: u32 = 100, "Jobs in one page of a search; above it `InvalidArgument`.";
     TASK_SAMPLE_MS: u64 = 60_000, "Milliseconds of one sample of a task's figures.";
-    PERMISSIONS_CHECKED_MAX: usize = 1_024, "Permissions in each list of one check; above it `InvalidArgument`.";
     WORKER_ITEMS_MAX: usize = 100, "Queues, and running jobs, in the announcement of a worker; above it `InvalidArgument`.";
     WORKER_LISTED_MS: u64 = 20_000, "Milliseconds for which a worker is listed after its announcement.";
     BACK_OFF_MS_MAX: u32 = 3_888_000_000, "Longest back-off, or delay of a nack, in milliseconds, 45 days; above it `InvalidArgument`. More than 12 hours need feature level 4.";

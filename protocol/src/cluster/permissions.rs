@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::error::Error;
-use crate::limits::{KEY_BYTES_MAX, PERMISSIONS_CHECKED_MAX};
+use crate::limits::{KEY_BYTES_MAX, LIST_MAX};
 use crate::spec::specs;
 use crate::validate::{at_most, count};
 
@@ -36,7 +36,7 @@ pub struct PermissionsChecked {
 }
 
 fn check_lines(field: &'static str, lines: &[String]) -> Result<(), Error> {
-    count(field, lines, 0, PERMISSIONS_CHECKED_MAX)?;
+    count(field, lines, 0, LIST_MAX)?;
     lines.iter().try_for_each(|line| at_most(field, line.len(), LINE_BYTES_MAX))
 }
 

@@ -9,7 +9,7 @@ use trine_common::gateway::inquiry::{ClientPermissions, Granted, GroupCounts, In
 use trine_common::metrics::REQUEST_SECONDS;
 use trine_protocol::cache::{Explain, Explained, HomeView, Transition};
 use trine_protocol::cluster::{CheckPermissions, GroupStatus, NodeAddresses, PermissionsChecked, PlacementShown};
-use trine_protocol::limits::PERMISSIONS_CHECKED_MAX;
+use trine_protocol::limits::LIST_MAX;
 use trine_protocol::{Error, ErrorCode, Request};
 
 use super::cache::KEY;
@@ -226,9 +226,9 @@ routes! {
     reads "/v1/access/check" {
         example: r#"{"needs": ["queue:take jobs"], "wants": ["cache:write {jobs}:job:*"]}"#,
         request: CheckAccessRequest(check: CheckPermissions) {
-            needs?: TEXT.list_of(0, PERMISSIONS_CHECKED_MAX),
+            needs?: TEXT.list_of(0, LIST_MAX),
                 "As in an access file. Each missing one is recorded as a refusal.";
-            wants?: TEXT.list_of(0, PERMISSIONS_CHECKED_MAX),
+            wants?: TEXT.list_of(0, LIST_MAX),
                 "Those that the client can do without. These are not recorded.";
         },
         answer: AccessChecked(checked: PermissionsChecked) {

@@ -42,6 +42,7 @@ SPECS: dict[type, Spec] = {
     wire.ShowPlacement: Spec("Node", False, (), None),
     wire.HoldPlacement: Spec("Log", True, (), 0),
     wire.DrainNode: Spec("Log", True, (), 0),
+    wire.CheckPermissions: Spec("Node", False, (), None),
     wire.Enqueue: Spec("Log", True, (), names=(("queue", ("queue",)), ("lock", ("if_token", "lock"))), sends_to=("queue",), other_steps=()),
     wire.Dequeue: Spec("Log", False, ("wait_ms",), names=(("queue", ("queue",)),)),
     wire.Ack: Spec("Log", True, (), names=(("queue", ("queue",)), ("lock", ("if_token", "lock")))),

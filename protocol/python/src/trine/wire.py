@@ -1112,6 +1112,36 @@ class DrainNode(NamedTuple):
         return answer
 
 
+class CheckPermissions(NamedTuple):
+    """Compares permissions with those that the asked node's access file gives the client. Each is written as in that
+    file, such as queue:take pay, but a star before the end is a part of the name.
+
+    needs: Permissions without which some work stays undone. Each missing one is recorded as a refusal.
+    wants: Permissions that the client can do without. These are not recorded.
+    """
+
+    needs: Sequence[str] = ()
+    wants: Sequence[str] = ()
+
+    def answer(self, raw: object) -> PermissionsChecked:
+        """Reads the answer to this command."""
+        answer: PermissionsChecked = READERS[PermissionsChecked](raw)
+        return answer
+
+
+class PermissionsChecked(NamedTuple):
+    """Answer to CheckPermissions.
+
+    identity: The client's name in the access file; empty if the node authenticates nobody.
+    missing: The lines of both lists for which the node would refuse a request.
+    warnings: Sentences for the client's log, such as that a certificate of its identity ends soon.
+    """
+
+    identity: str
+    missing: Sequence[str]
+    warnings: Sequence[str]
+
+
 class IfToken(NamedTuple):
     """A condition for a write to a queue or the cache: this grant must be active when the write is applied. Otherwise
     nothing is done, and the error is StaleToken if there has been a later grant, or LockNotHeld.
@@ -6706,6 +6736,8 @@ READERS[ReplicaMove] = struct(ReplicaMove, integer, text, text, text)
 READERS[PlacementShown] = struct(PlacementShown, text, listed(READERS[PlacedNode]), listed(READERS[PlacedGroup]), optional(READERS[ReplicaMove]), listed(READERS[ReplicaMove]))
 READERS[HoldPlacement] = struct(HoldPlacement, optional(text), boolean)
 READERS[DrainNode] = struct(DrainNode, text, boolean)
+READERS[CheckPermissions] = struct(CheckPermissions, listed(text), listed(text))
+READERS[PermissionsChecked] = struct(PermissionsChecked, text, listed(text), listed(text))
 READERS[IfToken] = struct(IfToken, text, integer)
 READERS[EnqueueOptions] = struct(EnqueueOptions, integer, text, text, integer, integer, integer, text, integer, optional(case))
 READERS[Enqueue] = struct(Enqueue, text, data, optional(READERS[IfToken]), optional(READERS[EnqueueOptions]))
@@ -7085,6 +7117,7 @@ COMMANDS: dict[type, Command] = {
     ShowPlacement: Command(0x010f, "ShowPlacement", "cluster", "Freely"),
     HoldPlacement: Command(0x0110, "HoldPlacement", "cluster", "InSession"),
     DrainNode: Command(0x0111, "DrainNode", "cluster", "InSession"),
+    CheckPermissions: Command(0x0112, "CheckPermissions", "cluster", "Freely"),
     Enqueue: Command(0x0201, "Enqueue", "queue", "InSession"),
     Dequeue: Command(0x0202, "Dequeue", "queue", "InSession"),
     Ack: Command(0x0203, "Ack", "queue", "InSession"),
