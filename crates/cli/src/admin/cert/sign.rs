@@ -59,6 +59,8 @@ impl CertificateAuthority {
             };
             let mut params = CertificateParams::new(subject.dns_names(&self.cluster))?;
             params.distinguished_name = common_name(subject.name());
+            // The default is derived from the key, and Firefox refuses a renewed certificate with the old number.
+            params.serial_number = Some(getrandom::u64().map_err(|error| error.to_string())?.into());
             params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
             params.extended_key_usages = match subject {
                 Subject::Node(..) => vec![ServerAuth, ClientAuth],
