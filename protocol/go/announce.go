@@ -43,6 +43,8 @@ type announcer struct {
 	began  time.Time
 	// worker has the fields that never change.
 	worker wire.JobAnnounceWorker
+	// isForbidden tells the queues to leave out, because one of them would get the whole announcement refused.
+	isForbidden func(queue string) bool
 	// stopped closes when the worker has stopped, and left after the last announcement.
 	stopped, left chan struct{}
 
@@ -57,7 +59,7 @@ type runningJob struct {
 }
 
 // startAnnouncer takes the concurrency of each queue.
-func startAnnouncer(client *Client, queues map[string]int) *announcer {
+func startAnnouncer(client *Client, queues map[string]int, isForbidden func(queue string) bool) *announcer {
 	names := slices.Sorted(maps.Keys(queues))
 	var concurrency int64
 	for _, slots := range queues {
@@ -74,9 +76,10 @@ func startAnnouncer(client *Client, queues map[string]int) *announcer {
 			Queues:      names[:min(len(names), announcedItemsMax)],
 			Concurrency: min(concurrency, math.MaxUint32),
 		},
-		stopped: make(chan struct{}),
-		left:    make(chan struct{}),
-		running: map[*attempt]runningJob{},
+		isForbidden: isForbidden,
+		stopped:     make(chan struct{}),
+		left:        make(chan struct{}),
+		running:     map[*attempt]runningJob{},
 	}
 	go an.loop()
 	return an
@@ -130,6 +133,7 @@ func (an *announcer) describe() wire.JobAnnounceWorker {
 	slices.SortFunc(jobs, func(one, other runningJob) int { return one.began.Compare(other.began) })
 
 	worker := an.worker
+	worker.Queues = slices.DeleteFunc(slices.Clone(worker.Queues), an.isForbidden)
 	worker.UptimeMs = ms(an.client.clock.since(an.began))
 	for _, job := range jobs[:min(len(jobs), announcedItemsMax)] {
 		announced := wire.AnnouncedJob{Queue: job.Queue, ID: job.ID, ForMs: ms(an.client.clock.since(job.began))}

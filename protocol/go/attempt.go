@@ -178,6 +178,9 @@ func (a *attempt) checkStart() error {
 	if !nodeHasLimit && a.Attempt > a.job.MaxAttempts {
 		return Reject(errors.New("WorkerLost: the worker of the last attempt has never reported"))
 	}
+	if err := a.checkPermissions(); err != nil {
+		return err
+	}
 	if err := a.isolate(); err != nil {
 		return err
 	}
@@ -186,6 +189,23 @@ func (a *attempt) checkStart() error {
 		return Snooze(0)
 	}
 	return a.lease.check()
+}
+
+// checkPermissions declines a job whose result could not be stored.
+func (a *attempt) checkPermissions() error {
+	// The result of a called job goes to its caller's steps, and not to the cache.
+	_, isCalled := a.Headers[callerHeader]
+	if isKept := a.handler.keep > 0 || a.KeepMs > 0; isCalled || !isKept {
+		// A worker that has started during an outage may not have had its first check.
+		a.in.permissions.require(permissionToTake(a.job.Queue))
+		return nil
+	}
+	need := permissionToStore(a.job.Queue, a.job.Partition)
+	a.in.permissions.require(need)
+	if a.in.permissions.isMissing(need) {
+		return declined(fmt.Sprintf("the worker may not store the result: it needs %q", need))
+	}
+	return nil
 }
 
 // awaitHandler runs the handler in a goroutine of its own, which nothing can end. A handler that ignores its context is

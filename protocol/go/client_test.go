@@ -103,7 +103,6 @@ func TestAWorkerNeedsOnlyTheCAAndQueueTake(t *testing.T) {
 	urls, own := []string{address}, filepath.Join(folder, "admin.pem")
 	b.Client = b.connect(Config{URLs: urls, TLS: must(LoadTLS(own))})
 	task := Task[string, int]{Name: "task", Queue: b.name, MaxAttempts: 2, BackOff: BackOff{First: time.Millisecond}}
-	keeping := Task[string, int]{Name: "keeping", Queue: b.name, Keep: time.Hour}
 	passing, failing := must(task.Send(b.ctx, b.Client, "", nil)), must(task.Send(b.ctx, b.Client, "down", nil))
 	b.has(errorOf(b.connect(Config{URLs: urls}).Cache.Get(b.ctx, b.name)).Error(), "certificate")
 
@@ -119,9 +118,7 @@ func TestAWorkerNeedsOnlyTheCAAndQueueTake(t *testing.T) {
 		return Step(ctx, "one", func(context.Context) (int, error) { return 1, nil })
 	}
 	task.Handle(worker, handle)
-	keeping.Handle(worker, handle)
 	b.start(worker)
 	b.reach(passing, StateGone)
 	b.equal(b.reach(failing, StateDead).Reason, "down")
-	b.has(b.reach(must(keeping.Send(b.ctx, b.Client, "", nil)), StateDead).Reason, "Forbidden")
 }

@@ -68,7 +68,7 @@ func TestAnAnnouncementPassesAFailingNodeAndLeavesTheClientWhereItIs(t *testing.
 	b := setUp(t)
 	failing := b.standIn(func(w http.ResponseWriter, _ *http.Request, _ http.Handler) { w.WriteHeader(http.StatusBadGateway) })
 	client := b.connect(Config{URLs: []string{failing, nodeURL}})
-	defer startAnnouncer(client, map[string]int{b.name: 1}).leave()
+	defer startAnnouncer(client, map[string]int{b.name: 1}, func(string) bool { return false }).leave()
 	b.until("the worker is listed", func() bool { return len(b.listedWorkers()) == 1 })
 	b.equal(client.current.Load().url, failing)
 	b.equal(client.isUnsure.Load() || client.nodes[0].mayBeDown.Load() || client.nodes[1].heard.Load() != nil, false)

@@ -5,6 +5,7 @@ package trine
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"sync/atomic"
 	"time"
@@ -111,12 +112,20 @@ func (in *intake) awaitAbandoned(returned <-chan outcome) {
 func (in *intake) pollLoop() {
 	defer in.busy.Done()
 	for in.taking.Err() == nil {
+		if in.permissions.forbidsTaking(in.queue) {
+			in.client.clock.sleep(in.taking, recheckInterval)
+			continue
+		}
 		slots := in.acquireSlots()
 		if slots == 0 {
 			return
 		}
 		deliveries, asked, err := in.poll(slots)
-		if err != nil {
+		if errors.Is(err, ErrForbidden) && in.permissions.refresh() {
+			// The other queues may still be permitted. Nor do all nodes get a new access file at the same moment.
+			in.client.config.Logger.Warn("trine: the worker cannot take jobs, and keeps trying", "queue", in.queue, "error", err)
+			in.client.clock.sleep(in.taking, recheckInterval)
+		} else if err != nil {
 			in.stop(err)
 			return
 		}

@@ -39,6 +39,10 @@ func (a *attempt) ackWithResult(result any, keep time.Duration) (err error) {
 	if err == nil {
 		err = a.reportResult(text, keep)
 	}
+	if errors.Is(err, ErrForbidden) {
+		// Otherwise jobs would keep dying until the next regular check.
+		a.in.permissions.refresh()
+	}
 	if err != nil {
 		return Reject(fmt.Errorf("%w: %w", errUnstored, err))
 	}

@@ -5,7 +5,7 @@ package trine
 
 // newRoutes are those that nodes of version 0.3 lack, so that their 404 is a refusal and no outage.
 var newRoutes = []string{
-	"queue/decline", "queue/suspicion", "queue/ended",
+	"access/check", "queue/decline", "queue/suspicion", "queue/ended",
 	"queue/resume-steps", "queue/fail-step", "queue/handle-step", "queue/ignore-steps", "queue/finish-call",
 	"topic/declare", "topic/publish-batch", "topic/subscribe", "topic/unsubscribe", "topic/show", "topic/list", "topic/delete",
 }
@@ -18,6 +18,7 @@ var routes = map[string]struct {
 	// wins something, such as a job, and one that could overwrite a later write.
 	mayOverlap bool
 }{
+	"access/check":          {"missing", true},
 	"queue/send":            {"id", true},
 	"queue/send-batch":      {"results", true},
 	"queue/receive":         {"messages", false},

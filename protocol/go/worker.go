@@ -145,22 +145,26 @@ type workerRun struct {
 	// idle closes when the worker has stopped and nothing is busy.
 	idle chan struct{}
 	// announcer keeps the worker and its running jobs in the list of workers.
-	announcer *announcer
+	announcer   *announcer
+	permissions *permissions
 }
 
 // Run works until the context ends, and then drains: running jobs have the grace period to finish. After that their
 // contexts end, and they go back to their queues without using an attempt.
 //
-// Run outlasts any outage. It returns an error if the cluster refuses the worker, if handlers that never return fill
-// the slots of a queue, or if a job could not be reported in the drain.
+// Run outlasts any outage. It returns an error if the cluster refuses the worker, if its permissions allow none of its
+// tasks, if handlers that never return fill the slots of a queue, or if a job could not be reported in the drain.
 func (w *Worker) Run(ctx context.Context) error {
 	queues, err := w.queues()
 	if err != nil {
 		return err
 	}
-	run := &workerRun{Worker: w, idle: make(chan struct{}), announcer: startAnnouncer(w.client, queues)}
-	defer run.announcer.leave()
+	run := &workerRun{Worker: w, idle: make(chan struct{})}
 	run.taking, run.stop = context.WithCancelCause(ctx)
+	run.permissions = newPermissions(run, queues)
+	run.permissions.start()
+	run.announcer = startAnnouncer(w.client, queues, run.permissions.forbidsTaking)
+	defer run.announcer.leave()
 	// Handlers and reports outlive ctx during the drain, but keep its values.
 	var interruptHandlers, abandonReports context.CancelCauseFunc
 	run.working, interruptHandlers = context.WithCancelCause(context.WithoutCancel(ctx))

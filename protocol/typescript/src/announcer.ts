@@ -62,7 +62,7 @@ export class Announcer {
 
   constructor(
     private readonly nodes: Nodes,
-    private readonly config: CommandOf<"announceWorker">,
+    public config: CommandOf<"serveQueues">,
   ) {
     for (const { url } of nodes.addresses) this.#addresses.push(new Address(url, nodes.connection, this.#addresses));
     this.#left = this.#loop();

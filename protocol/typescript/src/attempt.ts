@@ -1,6 +1,6 @@
 // One delivery in a worker: finds its task, runs the handler within its time, and decides the report.
 //
-// `run` leads through `#prepare`, the admission of `suspects.ts`, `#start` and `#execute`. Every path ends in `#end`, which hands the report
+// `run` leads through `#prepare`, `#admit` (see `suspects.ts`), `#start` and `#execute`. Every path ends in `#end`, which hands the report
 // to the background thread. A timeout, a lost lease or a drain calls `interrupt`, which aborts the handler's signal. If the handler does
 // not return, or a step has to wait, `#abandon` ends the attempt without it.
 //
@@ -17,6 +17,7 @@ import { decode, encode } from "./json.js";
 import { Lease } from "./lease.js";
 import { ACK, type EventOf, GIVE_BACK, type Report, type ThreadEvent, unstoredResult, WAITS_FOR_SUSPECT } from "./messages.js";
 import { attemptsOf, retries } from "./options.js";
+import { type Permissions, permissionToStore, permissionToTake } from "./permissions.js";
 import { describe } from "./reasons.js";
 import { claim, type StartCells } from "./starts.js";
 import { StepHistory } from "./step-history.js";
@@ -33,6 +34,8 @@ const CALLER_HEADER = "trine-caller";
 export const NOTICE_MS = 5_000;
 /** After that time too, the background thread takes the event loop for blocked. */
 const BLOCKED_MS = 2_000;
+/** The delay of a job that waits for a permission, if the cluster cannot decline it. */
+const UNPERMITTED_MS = 1_000;
 /** Leaves room for the advice in a reason. */
 const NAME_CHARS_MAX = 100;
 
@@ -103,12 +106,38 @@ export class Attempt {
   }
 
   /** The usual path makes no promise of its own. Each one runs the async hooks, which cost more than the rest of a short job. */
-  run(): void {
+  run(permissions: Permissions): void {
     const refusal = this.#prepare();
-    if (refusal) this.#end(refusal);
-    else if (this.lease.reason || this.#isReported) this.#end(GIVEN_BACK);
+    if (refusal) {
+      this.#end(refusal);
+      return;
+    }
+    const { queue, receipt } = this.job;
+    // The result of a called job goes to its caller's steps, and not to the cache.
+    const usesCache = this.#keepMs > 0 && !(CALLER_HEADER in this.#delivery.headers);
+    const need = usesCache ? permissionToStore(queue, receipt) : permissionToTake(queue);
+    const goOn = () => {
+      if (!usesCache || !permissions.isMissing(need)) return this.#admit();
+      const reason = `the worker may not store the result: it needs "${need}"`;
+      this.#end(this.#decline(reason, this.#failure(new Snooze(UNPERMITTED_MS))));
+    };
+    if (permissions.isChecked(need)) {
+      goOn();
+    } else {
+      this.#admission = new AbortController();
+      void permissions.require(need).then(goOn);
+    }
+  }
+
+  #admit(): void {
+    if (this.lease.reason || this.#isReported || this.#admission?.signal.aborted) this.#end(GIVEN_BACK);
     else if (admitAtOnce(this.job)) this.#start();
     else void this.#startWhenAdmitted();
+  }
+
+  /** Both the task and the sender can ask to keep the result. */
+  get #keepMs(): number {
+    return Math.max(this.#task?.options.keep ?? 0, this.#delivery.keep_ms ?? 0);
   }
 
   async #startWhenAdmitted(): Promise<void> {
@@ -321,8 +350,7 @@ export class Attempt {
   }
 
   #success(result: unknown): Verdict {
-    // Both the task and the sender can ask to keep the result.
-    const keepMs = Math.max(this.#task?.options.keep ?? 0, this.#delivery.keep_ms ?? 0);
+    const keepMs = this.#keepMs;
     if (!keepMs) return { result, report: ACK };
     try {
       const stored = { value: encode(result), keep_ms: keepMs };

@@ -79,6 +79,8 @@ export function taskOf({ body }: Delivery): string {
 }
 
 export class Intake {
+  /** The main thread sets this from its checks of the permissions. */
+  mayTake = false;
   /** Slots that have no job, and that no request has reserved. */
   #freeSlots: number;
   readonly #freeCells: number[];
@@ -192,7 +194,7 @@ export class Intake {
 
   /** How many jobs the next request asks for. */
   #jobsWanted(): number {
-    return this.#acceptsJobs ? Math.min(this.#freeSlots, BATCH_MAX) : 0;
+    return this.mayTake && this.#acceptsJobs ? Math.min(this.#freeSlots, BATCH_MAX) : 0;
   }
 
   /** Reserves slots for one request, and fills them with the jobs that it brings. */
@@ -218,7 +220,9 @@ export class Intake {
       } else if (!this.#isStopping) {
         throw error;
       }
-      this.stop();
+      // The main thread decides whether a missing permission ends the worker.
+      if (hasCode(error, "Forbidden")) this.mayTake = false;
+      else this.stop();
     }
     this.#freeSlots += reserved - deliveries.length;
     for (const delivery of deliveries) this.#hold(delivery, asked);

@@ -55,8 +55,8 @@ export interface IntakeConfig {
 /** From the main thread to the background thread. */
 export type Command =
   | { type: "startIntake"; config: IntakeConfig }
-  /** Lists a worker until its last intake has stopped. `concurrency` is that of each queue. */
-  | { type: "announceWorker"; worker: number; consumer: string; queues: string[]; concurrency: number }
+  /** Lets the intakes of only these queues take jobs, and lists the worker with them. `concurrency` is that of each queue. */
+  | { type: "serveQueues"; worker: number; consumer: string; queues: string[]; concurrency: number }
   | { type: "stopWorker"; worker: number }
   /** Starts to renew the lease of a lock, which counts from `asked`. */
   | { type: "holdLock"; id: number; renew: Request<"lock/renew">; asked: Moment }

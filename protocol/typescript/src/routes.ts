@@ -15,6 +15,7 @@ export interface Traits<Member = string> {
 }
 
 export const ROUTES: { [R in keyof Routes]?: Traits<keyof Routes[R]["answer"]> } = {
+  "access/check": { member: "missing", mayOverlap: true, isNew: true },
   "queue/send": { member: "id", mayOverlap: true },
   "queue/send-batch": { member: "results", mayOverlap: true },
   "queue/receive": { member: "messages", wins: true },

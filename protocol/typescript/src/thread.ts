@@ -81,6 +81,14 @@ async function endIntake(intake: Intake): Promise<void> {
   announcers.delete(worker);
 }
 
+function serveQueues(command: CommandOf<"serveQueues">): void {
+  const own = [...intakes].filter(({ config }) => config.worker === command.worker);
+  for (const intake of own) intake.mayTake = command.queues.includes(intake.config.queue);
+  const announcer = announcers.get(command.worker);
+  if (announcer) announcer.config = command;
+  else if (own.length > 0) announcers.set(command.worker, new Announcer(nodes, command));
+}
+
 function stopWorker(worker: number): void {
   for (const intake of intakes) {
     if (intake.config.worker === worker) intake.stop();
@@ -157,8 +165,8 @@ function execute(command: Command): void {
     case "startIntake":
       startIntake(command.config);
       break;
-    case "announceWorker":
-      announcers.set(command.worker, new Announcer(nodes, command));
+    case "serveQueues":
+      serveQueues(command);
       break;
     case "stopWorker":
       stopWorker(command.worker);

@@ -32,6 +32,7 @@ export interface Routes {
   "queue/decline": { request: DeclineRequest; answer: Declined };
   "queue/suspicion": { request: SuspicionRequest; answer: SuspicionShown };
   "queue/ended": { request: JobsEndedRequest; answer: JobsEnded };
+  "access/check": { request: CheckAccessRequest; answer: AccessChecked };
   "job/announce-worker": { request: AnnounceWorkerRequest; answer: WorkerAnnounced };
   "topic/declare": { request: DeclareTopicRequest; answer: TopicDeclared };
   "topic/publish-batch": { request: PublishBatchRequest; answer: PublishedBatch };
@@ -59,6 +60,7 @@ export interface Routes {
   "cache/watch-keys": { request: WatchKeysRequest; answer: KeysWatched };
 }
 
+export type AccessChecked = { identity: string; missing: string[]; warnings: string[] };
 export type AckAndReceiveRequest = { queue: string; receipts: string[]; atomic?: boolean; if_token?: LockToken; count_max?: number; wait_ms?: number; visibility_ms?: number; consumer?: string; encoding?: Encoding };
 export type AckBatchRequest = { queue: string; receipts: string[]; atomic?: boolean; if_token?: LockToken };
 export type AckRequest = { queue: string; receipt: string; if_token?: LockToken; result?: JobResult };
@@ -75,6 +77,7 @@ export type Attempt = { end: string; reason?: string; consumer?: string; ended_m
 export type BackOff = { fixed_ms?: number; linear?: LinearBackOff; exponential?: ExponentialBackOff };
 export type CallStep = { queue: string; body: Data; headers?: Record<string, string>; priority?: number; key?: string; tenant?: string; delay_ms?: number; at_ms?: number; ttl_ms?: number; dedup_id?: string; max_deliveries?: number; back_off?: BackOff };
 export type CatchUp = "one" | "skip";
+export type CheckAccessRequest = { needs?: string[]; wants?: string[] };
 export type Data = { text?: string; json?: unknown; base64?: string };
 export type DeadLetter = { reason: string; note?: string; since_ms: number };
 export type DeclareRequest = { queue: string; policy?: Policy; limits?: Limits };

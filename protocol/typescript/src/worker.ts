@@ -12,6 +12,7 @@ import type { Context } from "./context.js";
 import { LostError, TrineError } from "./errors.js";
 import type { Job } from "./job.js";
 import type { EventOf, ThreadEvent } from "./messages.js";
+import { Permissions } from "./permissions.js";
 import { closeOnSignals, programHandlesSignals, stopClosingOnSignals } from "./signals.js";
 import { newStartCells, type StartCells } from "./starts.js";
 import { consumerName } from "./suspects.js";
@@ -98,7 +99,7 @@ function chooseQueues(tasks: ReadonlyMap<string, Task<unknown, unknown>>, option
 
 export class Worker {
   /**
-   * Resolves after a drain. Rejects if the cluster refuses the worker, as for a missing permission.
+   * Resolves after a drain. Rejects if the cluster refuses the worker, or if its permissions allow none of its tasks.
    *
    * A drain takes up to 2 seconds for an idle worker, whose poll has to end, and at most 15 seconds more than the grace period. If the
    * worker could not report a job's outcome to any node by then, it emits an `error` event for that job, which may run again.
@@ -115,6 +116,7 @@ export class Worker {
   readonly #clock: Clock;
   readonly #timers: NodeJS.Timeout[] = [];
   readonly #thread: BackgroundThread;
+  readonly #permissions: Permissions;
   readonly #id: number;
   readonly #grace?: number;
   /** The program may add its listeners for signals after the worker has started. */
@@ -169,7 +171,10 @@ export class Worker {
       const config = { worker: this.#id, queue, concurrency, consumer, visibility, attempts, startCells };
       this.#thread.outbox.add({ type: "startIntake", config });
     }
-    this.#thread.outbox.add({ type: "announceWorker", worker: this.#id, consumer, queues: [...queues], concurrency });
+    this.#permissions = new Permissions(context.nodes.connection, [...queues], [...tasks.values()], {
+      onQueues: (permitted) => this.#thread.outbox.add({ type: "serveQueues", worker: this.#id, consumer, queues: permitted, concurrency }),
+      onRefusal: (error) => this.#closeWith(error),
+    });
   }
 
   /**
@@ -196,6 +201,7 @@ export class Worker {
     if (!this.#isClosing) {
       this.#thread.sendNow({ type: "stopWorker", worker: this.#id });
       this.#isClosing = true;
+      this.#permissions.stop();
       for (const attempt of this.#attempts.values()) attempt.stopWaiting();
       if (this.#grace === undefined) this.#timers.push(this.#clock.setTimeout(this.#finish, DRAIN_MS_DEFAULT));
     }
@@ -242,7 +248,20 @@ export class Worker {
       this.#emitError(new TrineError(code, "not_done", detail));
       return;
     }
-    this.#refusal ??= new TrineError(code, "refused", detail);
+    const refusal = new TrineError(code, "refused", detail);
+    if (code === "Forbidden") void this.#onForbiddenPoll(refusal);
+    else this.#closeWith(refusal);
+  }
+
+  /** The other queues may still be permitted. Nor do all nodes get a new access file at the same moment. */
+  async #onForbiddenPoll(refusal: TrineError): Promise<void> {
+    const canCheck = await this.#permissions.refresh();
+    if (!canCheck) this.#closeWith(refusal);
+    else if (!this.#isClosing) this.#emitError(refusal);
+  }
+
+  #closeWith(refusal: TrineError): void {
+    this.#refusal ??= refusal;
     void this.close();
   }
 
@@ -260,6 +279,8 @@ export class Worker {
       this.#thread.leases.delete(id);
       this.#attempts.delete(id);
       attempt.onReported(event.delayMs);
+      // If a permission was taken away, jobs would otherwise keep dying until the next regular check.
+      if (event.refusal) void this.#permissions.refresh();
       if (!event.isWithdrawn) this.#emitEnd(attempt, event);
     });
     if (delivered.isDeclined) {
@@ -274,7 +295,7 @@ export class Worker {
   }
 
   #runArrived(): void {
-    for (const attempt of this.#arrived.splice(0)) attempt.run();
+    for (const attempt of this.#arrived.splice(0)) attempt.run(this.#permissions);
   }
 
   /** Tells the program how an attempt has ended, once its report is over. A snooze has no event. */

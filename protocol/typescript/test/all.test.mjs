@@ -9,6 +9,7 @@ import "./failover.mjs";
 import "./guest.mjs";
 import "./history.mjs";
 import "./jobs.mjs";
+import "./permissions.mjs";
 import "./step-failures.mjs";
 import "./steps.mjs";
 import "./topics.mjs";

@@ -39,7 +39,7 @@ describe("a client", { concurrency: true, timeout: 3 * PATIENCE_MS }, () => {
     assert.equal(proxy.seen[0].route, "queue/send");
     const { completed } = work({ concurrency: 1 });
     await until(() => completed.length === 3);
-    const routes = proxy.seen.map(({ route }) => route).filter((route) => route !== "queue/send" && route !== "job/announce-worker");
+    const routes = proxy.seen.map(({ route }) => route).filter((route) => route !== "queue/send" && route.startsWith("queue/"));
     assert.deepEqual(routes.slice(0, 4), ["queue/receive", ...Array(3).fill("queue/ack-and-receive")]);
   });
 
@@ -222,17 +222,16 @@ describe("a client", { concurrency: true, timeout: 3 * PATIENCE_MS }, () => {
     start(program, `serve ${flags} --data-dir secure/data --tls-dir secure/node1.pem --access secure/access.toml`.split(" "));
     const urls = `https://${http}`;
     const admin = fixture(t, { urls, tls: join(cwd, "admin.pem"), deadline: PATIENCE_MS });
-    const [fine, broken, kept] = ["fine", "broken", "kept"].map((name) => admin.task(name, undefined, { attempts: 1 }));
+    const [fine, broken] = ["fine", "broken"].map((name) => admin.task(name, undefined, { attempts: 1 }));
     // A new cluster takes a moment to reach its feature level.
     await until(() => fine.state("1").catch(() => false));
-    const jobs = [await fine.send(), await broken.send(), await kept.send()];
+    const jobs = [await fine.send(), await broken.send()];
     await assert.rejects(new Trine({ urls }).cache.get("a"), { code: "Tls" });
 
     const ca = /-----BEGIN CERTIFICATE[^-]*-----[^-]*-----END CERTIFICATE-----\s*$/.exec(readFileSync(join(cwd, "admin.pem"), "utf8"))[0];
     const { trine, work } = fixture(t, { urls, tls: { ca }, token: "taker" });
     trine.task("fine", { queue: admin.queue }, (job) => job.step("one", () => 1));
     trine.task("broken", { queue: admin.queue }, () => assert.fail("no such customer"));
-    trine.task("kept", { queue: admin.queue, keep: 1_000 }, () => 1);
     trine.task("grows", { queue: admin.queue }, async (job) => {
       await job.step("load", () => "x".repeat(3_000));
       await job.wait("go");
@@ -241,7 +240,6 @@ describe("a client", { concurrency: true, timeout: 3 * PATIENCE_MS }, () => {
     work({ concurrency: 1 });
     await until(async () => (await fine.state(jobs[0])).state === "done");
     await assert.rejects(broken.result(jobs[1], WAIT), /no such customer \[at client.mjs:\d+/);
-    await assert.rejects(kept.result(jobs[2], WAIT), /the result cannot be stored: Forbidden/);
 
     // The first job fills the quota, and still finishes. The second waits for room without the only slot.
     const grows = admin.task("grows");

@@ -2,6 +2,13 @@
 
 package wire
 
+type AccessCheck struct {
+	Needs []string `json:"needs,omitzero"`
+	Wants []string `json:"wants,omitzero"`
+}
+
+func (AccessCheck) Route() string { return "access/check" }
+
 type AnnouncedJob struct {
 	ForMs int64  `json:"for_ms,omitzero"`
 	ID    uint64 `json:"id"`

@@ -1,0 +1,176 @@
+// Asks the cluster which permissions a worker lacks, so that no job does its work and then dies for one.
+//
+// A *need* is a permission without which some jobs have to wait. A *want* is one that the worker can do without. Both are lines of the
+// access file. If a check fails, the worker goes on with what it knew before.
+
+import { pause } from "./call.js";
+import { now } from "./clock.js";
+import { hasCode, isRefusal, TrineError } from "./errors.js";
+import { type Answer, type Connection, Nodes } from "./http.js";
+import type { Task } from "./task.js";
+import { patience } from "./timers.js";
+
+/** The time between two checks while a need is missing, and otherwise. */
+const RECHECK_MS = 2_000;
+const INTERVAL_MS = 60_000;
+/** Limits one check, because a proxy may pass only the routes that it knows. */
+const CHECK_MS = 10_000;
+/** How long the first poll waits for a check. After that, the first job waits in its place. */
+const FIRST_CHECK_MS = 1_000;
+/** The limit of a node on each list of a request. */
+const LINES_MAX = 256;
+
+export function permissionToTake(queue: string): string {
+  return `queue:take ${queue}`;
+}
+
+/** Covers the results, progress and tracebacks of a queue, or of the partition with whose number a receipt ends. */
+export function permissionToStore(queue: string, receipt = ""): string {
+  const partition = /^(.+)#([1-5]?\d|6[0-3])$/s.exec(queue);
+  const whole = partition?.[1] ?? queue;
+  const number = partition?.[2] ?? receipt.split("#")[1] ?? "0";
+  const tag = /^[^{]*\{([^}]+)\}/.exec(whole)?.[1] ?? whole;
+  if (number === "0" && !tag.includes("}")) return `cache:write {${tag}}:job:*`;
+  // The rest of this tag depends on the cluster's groups.
+  return `cache:write {${tag.replaceAll("}", ")")}#${number}.*`;
+}
+
+function listOf(items: string[], separator: string): string {
+  return [...new Set(items)].sort().join(separator);
+}
+
+interface Listeners {
+  /** Gets the queues that the worker may take from, as far as it knows. */
+  onQueues(queues: string[]): void;
+  onRefusal(error: TrineError): void;
+}
+
+export class Permissions {
+  /** Not those of the program, behind whose calls a check would have to wait. */
+  readonly #nodes: Nodes;
+  readonly #stopped = new AbortController();
+  readonly #needsOfTasks: string[][] = [];
+  /** Those of the tasks, and those that jobs have added. */
+  readonly #needs: Set<string>;
+  readonly #wants: string[] = [];
+  /** The needs for whose check no job has to wait. */
+  readonly #checked = new Set<string>();
+  #missing = new Set<string>();
+  /** The node has refused the check itself, as an older one does. */
+  #isRefused = false;
+  #dueAt = 0;
+  #lastCheck = Promise.resolve();
+  #isCheckWaiting = false;
+  #loggedAdvice = "";
+  readonly #loggedWarnings = new Set<string>();
+
+  constructor(
+    connection: Connection,
+    private readonly queues: string[],
+    tasks: Task<unknown, unknown>[],
+    private readonly listeners: Listeners,
+  ) {
+    this.#nodes = new Nodes(connection);
+    for (const queue of queues) {
+      const [take, write] = [permissionToTake(queue), permissionToStore(queue)];
+      this.#wants.push(write);
+      const own = tasks.filter((task) => task.handler && task.queue === queue);
+      for (const task of own) this.#needsOfTasks.push(task.options.keep ? [take, write] : [take]);
+      // In a queue of no task, such as a dead-letter queue, only the jobs tell what else is needed.
+      if (own.length === 0) this.#needsOfTasks.push([take]);
+    }
+    this.#needs = new Set(this.#needsOfTasks.flat());
+    void this.#loop();
+  }
+
+  stop(): void {
+    this.#stopped.abort();
+    for (const address of this.#nodes.addresses) address.closeIdle();
+  }
+
+  isChecked(need: string): boolean {
+    return this.#checked.has(need);
+  }
+
+  isMissing(line: string): boolean {
+    return this.#missing.has(line);
+  }
+
+  /** Adds the need of a job, and waits for its first check. */
+  async require(need: string): Promise<void> {
+    this.#needs.add(need);
+    await this.refresh();
+    // The cluster delivers jobs, so if the check has failed, it would probably fail for the next job too.
+    this.#checked.add(need);
+  }
+
+  /** Waits for a new check, and returns false if the node has refused it. Callers that wait together share a request. */
+  async refresh(): Promise<boolean> {
+    if (!this.#isCheckWaiting) this.#lastCheck = this.#lastCheck.then(() => this.#check());
+    this.#isCheckWaiting = true;
+    await this.#lastCheck;
+    return !this.#isRefused;
+  }
+
+  async #loop(): Promise<void> {
+    const { signal } = this.#stopped;
+    const rest = (ms: number) => pause(ms, signal).catch(() => {});
+    await Promise.race([this.refresh(), rest(FIRST_CHECK_MS)]);
+    while (!signal.aborted) {
+      // Even without a change, because an intake whose poll was forbidden waits for this.
+      this.listeners.onQueues(this.queues.filter((queue) => !this.isMissing(permissionToTake(queue))));
+      await rest(RECHECK_MS);
+      const hasAllNeeds = [...this.#needs].every((need) => this.isChecked(need) && !this.isMissing(need));
+      if (!hasAllNeeds || now() >= this.#dueAt) await this.refresh();
+    }
+  }
+
+  async #check(): Promise<void> {
+    this.#isCheckWaiting = false;
+    this.#dueAt = now() + INTERVAL_MS;
+    const needs = [...this.#needs];
+    let answer: Answer<"access/check"> | undefined;
+    try {
+      answer = await this.#ask(needs, this.#wants);
+    } catch (error) {
+      if (!isRefusal(error) && !hasCode(error, "UnknownCommand")) return;
+    }
+    this.#isRefused = !answer;
+    this.#missing = new Set(answer?.missing);
+    for (const need of needs) this.#checked.add(need);
+    if (answer) this.#report(answer);
+  }
+
+  async #ask(needs: string[], wants: string[]): Promise<Answer<"access/check">> {
+    const options = { deadline: Math.max(CHECK_MS, patience.ms), signal: this.#stopped.signal };
+    const answer = await this.#nodes.call("access/check", { needs: needs.slice(0, LINES_MAX), wants: wants.slice(0, LINES_MAX) }, options);
+    if (Math.max(needs.length, wants.length) <= LINES_MAX) return answer;
+    const rest = await this.#ask(needs.slice(LINES_MAX), wants.slice(LINES_MAX));
+    return { ...answer, missing: [...answer.missing, ...rest.missing] };
+  }
+
+  /** Logs what is new, and stops a worker that can run no task. */
+  #report({ identity, missing, warnings }: Answer<"access/check">): void {
+    for (const warning of warnings) {
+      if (!this.#loggedWarnings.has(warning)) console.warn("trine: warning: %s", warning);
+      this.#loggedWarnings.add(warning);
+    }
+    // One line covers the other partitions too.
+    const lines = missing.map((line) => JSON.stringify(line.replace(/#\d+\.\*$/, "#*")));
+    const effects = missing.map((line) => this.#effectOfMissing(line));
+    const remedy = `add to 'may' of [identity.${identity}]: ${listOf(lines, ", ")}`;
+    const advice = `missing permissions: ${remedy} (until then, ${listOf(effects, "; ")})`;
+    if (this.#needsOfTasks.every((needs) => needs.some((need) => this.isMissing(need)))) {
+      this.listeners.onRefusal(new TrineError("Forbidden", "refused", `the worker can run none of its tasks: ${advice}`));
+    } else if (missing.length > 0 && advice !== this.#loggedAdvice) {
+      console.warn("trine: warning: %s", advice);
+    }
+    this.#loggedAdvice = advice;
+  }
+
+  #effectOfMissing(line: string): string {
+    if (line.startsWith("queue:take")) return "the jobs of those queues wait";
+    if (this.#needs.has(line)) return "jobs whose result is to be stored wait";
+    return "progress and tracebacks are not stored";
+  }
+}
