@@ -150,7 +150,9 @@ fn take_reconcile_step(group: &mut Group, step: &mut Step) -> Result<(), String>
     // If the change removes this leader and a remaining voter is ready, the leader hands over first.
     if !wanted.contains(&own) {
         let stays = |id: &&ReplicaId| current.voters.contains(id) && has_caught_up(id);
-        if let Some(successor) = wanted.iter().find(stays) {
+        // A voter whose disk hangs still answers, and counts as caught up for a while. But it has fewer entries.
+        let lag = |id: &&ReplicaId| last_index.saturating_sub(followers.get(id).map_or(0, |follower| follower.matched));
+        if let Some(successor) = wanted.iter().filter(stays).min_by_key(lag) {
             group.raft.transfer_to(step.now, successor.node);
             return Err(format!("{successor} to take over the lead"));
         }

@@ -35,7 +35,7 @@ pub(super) fn update_learners(roster: &Roster, mut obstacles: Obstacles, table: 
     let has_plan = Planner::forecast(table, roster, roster.non_learners()).next_move().is_some();
     let may_move = has_plan || table.moving.is_some() || table.is_paused || table.is_inherited;
     table.learners.retain(|(group, node)| match standing(node) {
-        _ if roster.is_draining(*node) => false,
+        _ if roster.is_draining(*node) || table.marks.nearly_full.contains(node) => false,
         NodeStanding::Learner => true,
         NodeStanding::Voter => may_move && !table.voters[group.0 as usize].contains(node),
         NodeStanding::Leaving => false,

@@ -119,7 +119,10 @@ impl Obstacles {
     /// Whether the group could grow on the node at least half as much as on the tightest of `others`. Otherwise its
     /// backlog would fill that node first, and stop the node's other groups too.
     pub(super) fn lets_grow(&self, group: GroupId, node: NodeId, others: impl Iterator<Item = NodeId>) -> bool {
-        let others = others.filter_map(|other| self.capacities.get(&other)).filter(|other| !other.is_nearly_full());
+        let others = Vec::from_iter(others.filter_map(|other| self.capacities.get(&other)));
+        // A copy on a nearly full node is about to move, so it counts only if there is no other.
+        let are_all_full = others.iter().all(|other| other.is_nearly_full());
+        let others = others.iter().filter(|other| are_all_full || !other.is_nearly_full());
         let tightest = others.map(|other| other.spare).reduce(|one, other| one.zip(other, u64::min));
         let Some((tightest, capacity)) = tightest.zip(self.capacities.get(&node)) else { return true };
         let growth = tightest.zip(GROWTH_MAX, |spare, max| (spare / 2).min(max));

@@ -217,7 +217,8 @@ impl Planner {
     }
 
     /// Whether the shift's target may take the replica.
-    fn allows(&self, Shift { group, from, to }: Shift, reason: Reason) -> bool {
+    fn allows(&self, shift: Shift, reason: Reason) -> bool {
+        let Shift { group, from, to } = shift;
         let (source, target, group_id) = (&self.nodes[from], &self.nodes[to], GroupId(group as u32));
         let worst_state = if source.is_draining { NodeState::Unsteady } else { NodeState::Available };
         if target.state > worst_state || self.voters[group].contains(&to) || self.is_bad(group, to) {
@@ -229,11 +230,15 @@ impl Planner {
         if source.is_draining {
             return self.obstacles.has_room(group_id, target.id, Reason::Drain);
         }
-        let others = self.staying(group, Some(from)).map(|voter| self.nodes[voter].id);
         // A forecast knows no sizes, and would shed the replica again.
         (reason == Reason::Repair || !target.is_nearly_full)
             && self.obstacles.has_room(group_id, target.id, reason)
-            && self.obstacles.lets_grow(group_id, target.id, others)
+            && self.lets_grow(shift)
+    }
+
+    fn lets_grow(&self, Shift { group, from, to }: Shift) -> bool {
+        let others = self.staying(group, Some(from)).map(|voter| self.nodes[voter].id);
+        self.obstacles.lets_grow(GroupId(group as u32), self.nodes[to].id, others)
     }
 
     fn failures(&self, group: usize) -> u32 {
@@ -268,7 +273,10 @@ impl Planner {
         let shifts = (0..self.nodes.len()).map(|to| Shift { group, from, to });
         shifts.filter(|shift| self.allows(*shift, reason)).min_by_key(|shift| {
             let Node { id, state, replicas, .. } = self.nodes[shift.to];
-            (state, self.neighbours(group, shift.to, Some(from)), self.nodes[from].successor != Some(id), replicas)
+            let is_chosen = self.nodes[from].successor == Some(id);
+            // Only a drain may go to such a node.
+            let is_too_small = !is_chosen && !self.lets_grow(*shift);
+            (state, is_too_small, self.neighbours(group, shift.to, Some(from)), !is_chosen, replicas)
         })
     }
 

@@ -278,9 +278,12 @@ impl Supervisor {
             let mut groups = (0..table.voters.len() as u32).filter_map(|group| self.members(now_us, GroupId(group)));
             let owns_keys = groups.any(|members| members.leaving_owners.contains(&id.node));
             let observed = self.nodes.entry(id).or_default();
-            // The wait also lets the leaders of the groups hear of the removal, and report its keys.
-            let quiet_since_us = observed.heard_us.max(*observed.unneeded_us.get_or_insert(now_us));
-            if owns_keys || now_us < quiet_since_us + AWAY_US {
+            // The leaders of the groups need time to hear of the removal, and report its keys only from level 6.
+            let are_keys_reported =
+                roster.level() < level::DRAINS || now_us >= *observed.unneeded_us.get_or_insert(now_us) + AWAY_US;
+            // A node whose disk hangs cannot store the list, and so never exits by itself.
+            let has_stopped = observed.hangs() || now_us >= observed.heard_us + AWAY_US;
+            if owns_keys || !are_keys_reported || !has_stopped {
                 continue;
             }
             // Below feature level 6, this is all that the table can say.

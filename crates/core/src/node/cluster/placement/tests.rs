@@ -516,3 +516,59 @@ fn a_removed_node_is_forgotten_once_it_has_exited_and_owns_no_key() {
     world.reshape(removal(3));
     assert_eq!(world.roster.names(), [1, 2, 4].map(node));
 }
+
+#[test]
+fn a_drain_fills_a_small_node_only_as_a_last_resort() {
+    for (large_is_down, target) in [(false, 5), (true, 4)] {
+        let mut world = World { spare: [(node(4), 30)].into(), ..World::new(5, 1, false) };
+        world.down.extend(large_is_down.then(|| node(5)));
+        world.reshape(removal(3));
+        world.run(10);
+        assert_eq!(world.voters, [[1, 2, target].map(node)]);
+    }
+}
+
+#[test]
+fn copies_that_are_nearly_full_still_count_for_the_room_to_grow() {
+    let capacity = |memory_bytes, disk_bytes| Capacity {
+        spare: Space { memory_bytes, disk_bytes },
+        size: Space { memory_bytes: 100, disk_bytes },
+    };
+    let capacities = [(node(1), capacity(5, 1_000)), (node(2), capacity(100, 10)), (node(3), capacity(100, 1_000))];
+    let obstacles = obstacles::Obstacles { capacities: capacities.into(), ..Default::default() };
+    let lets_grow = |target| obstacles.lets_grow(GroupId(0), node(target), [node(1)].into_iter());
+    assert_eq!([lets_grow(2), lets_grow(3)], [false, true]);
+}
+
+#[test]
+fn a_learner_that_is_nearly_full_gives_up_its_copies() {
+    let mut world = World::new(3, 12, false);
+    let [client, peer, http] = ["h:1", "h:2", "h:3"].map(String::from);
+    world.reshape(Reshaping::Add(NewNode { node: "node4".into(), incarnation: 7, client, peer, http }));
+    world.run(5);
+    assert!(!world.table().learners.is_empty());
+    world.spare.insert(node(4), 5);
+    world.run(35);
+    assert!(world.table().learners.is_empty());
+}
+
+#[test]
+fn a_removed_node_whose_disk_hangs_is_forgotten_although_it_cannot_exit() {
+    let mut world = World { hanging: vec![node(3)], ..World::new(4, 1, false) };
+    world.reshape(removal(3));
+    world.run(10);
+    assert_eq!(world.roster.names(), [1, 2, 4].map(node));
+}
+
+#[test]
+fn a_rise_to_level_6_waits_for_the_leaders_to_report_the_keys_of_a_removed_node() {
+    let mut world = World { down: vec![node(3)], ..World::new(4, 1, false) };
+    world.roster.raised = roster::Raised::to(crate::level::PLACEMENT);
+    world.reshape(removal(3));
+    world.run(20);
+    world.reshape(Reshaping::Upgrade(crate::level::DRAINS));
+    world.run(1);
+    world.trouble = |it| it.leaving_owners = [node(3)].into();
+    world.run(10);
+    assert!(world.roster.is_leaving(node(3)));
+}
