@@ -281,11 +281,8 @@ specs! {
         needs: [On(QueueTake, queue)],
         routing: Names,
         class: { sends: Sends::Nothing, begins_work: false, frees_room: false, applies_to_topic: false },
-        effect: Effect {
-            payload_bytes: reports.iter().map(AttemptReport::bytes).sum(),
-            grows: Some(Growth::Other),
-            ..Effect::NONE
-        },
+        // The history drops what it has no room for. A refusal would hold up the workers that make room.
+        effect: Effect { payload_bytes: reports.iter().map(AttemptReport::bytes).sum(), ..Effect::NONE },
     }
     // The name of a task is a part of a body.
     ShowTasks { queue } {

@@ -246,6 +246,9 @@ impl GroupHistory {
         }
         if start.after.index > self.written.index {
             self.coverage.add_gap(self.written.at_ms, start.after.at_ms);
+        } else if start.after.index > 0 {
+            // The replay writes erased jobs again, so their erasures no longer count as performed.
+            self.written = start.after;
         }
     }
 

@@ -43,12 +43,9 @@ impl GroupHistory {
         let latest_ms = before.as_ref().map_or(u64::MAX, |before| before.sent_ms).min(filter.until_ms.wrapping_sub(1));
 
         let kept_since_ms = retentions.complete_since_ms(&filter.queue, now_ms).max(self.coverage.since_ms);
-        let mut keep_ms_max = retentions.of(&filter.queue).keep_ms;
         let mut candidates = Vec::new();
         for (queue, segments) in self.queues.iter().filter(|(queue, _)| scope.has(queue)) {
             let keep_ms = retentions.age_ms_max(queue, now_ms);
-            keep_ms_max = keep_ms_max.max(keep_ms);
-
             let with_ids =
                 Vec::from_iter(filter.ids.iter().filter_map(|id| Some(*segments.range(..=id).next_back()?.0)));
             for segment in segments.values().filter(|it| filter.ids.is_empty() || with_ids.contains(&it.first_id)) {
@@ -61,10 +58,9 @@ impl GroupHistory {
         candidates.sort_by_key(|candidate| Reverse(candidate.sent.to_ms));
         let evictions = self.coverage.evicted_ms.iter().filter(|(queue, _)| scope.has(queue));
         let kept_since_ms = wall(evictions.map(|(_, sent_ms)| *sent_ms).fold(kept_since_ms, u64::max));
-        // A job that is named may have waited for longer than any that has ended is kept.
-        let is_lookup = !filter.ids.is_empty() || !filter.unique.is_empty();
-        let gaps = self.coverage.gaps.iter().filter(|gap| is_lookup || gap.to_ms + keep_ms_max >= now_ms);
-        let gaps = gaps.map(|gap| Gap { from_ms: wall(gap.from_ms), to_ms: wall(gap.to_ms) }).collect();
+        // Old gaps count too, because a job that was sent in one may have only just ended.
+        let gaps =
+            self.coverage.gaps.iter().map(|gap| Gap { from_ms: wall(gap.from_ms), to_ms: wall(gap.to_ms) }).collect();
         Search {
             folder: self.folder.clone(),
             candidates,

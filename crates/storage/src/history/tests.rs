@@ -218,3 +218,25 @@ fn a_file_that_was_deleted_while_the_node_was_stopped_leaves_a_gap() {
     node.restart(9, Vec::new());
     assert_eq!(node.find("").complete_since_ms, point(9).at_ms);
 }
+
+#[test]
+fn an_old_gap_still_counts_because_a_job_from_then_may_have_only_just_ended() {
+    let mut node = Node::new();
+    node.restart(30, Vec::new());
+    node.now_ms += 100 * HOUR_MS;
+    let part = node.history.groups[0].search(0, &query("4711"), node.now_ms).run(&query("4711"), &|| true);
+    assert_eq!(part.gaps.len(), 1);
+}
+
+#[test]
+fn a_replay_that_is_interrupted_before_an_erasure_does_not_bring_the_job_back() {
+    let mut node = Node::new();
+    let erasures = vec![Erasure { index: 5, queue: "q".into(), first: 2, last: 2 }];
+    node.run("q", 1..=3);
+    node.write(Batch { erasures: erasures.clone(), ..batch(Vec::new(), 5) });
+    node.history.groups[0].close();
+    node.restart(1, Vec::new());
+    node.run("q", 2..=3);
+    node.write(Batch { start: Some(Start { after: point(9), forgotten_index: 0 }), erasures, ..batch(Vec::new(), 9) });
+    assert!(!node.has_bytes("<2>") && node.has_bytes("<3>"));
+}

@@ -22,7 +22,7 @@ from . import wire
 from .background import detached
 from .client import Caller
 from .connection import Request
-from .errors import NotDone, Overloaded, QueueFull, TrineError
+from .errors import NotDone, TrineError
 from .jobs.offers import LEVEL_S, if_offered, is_too_old
 from .jobs.reasons import cut
 from .within import within
@@ -37,8 +37,6 @@ GATHER_S = 0.1
 WAITING_MAX = 4096
 # The reports that are sent at the same time. Their requests share a sync, and leave room for those of the jobs.
 ROUND_MAX = 8 * wire.REPORTS_MAX
-# The client repeats a request that finds no room, which meanwhile holds back the window of the session that the jobs use too.
-NO_ROOM_PAUSE_S = 30.0
 # How long the last reports may delay the end of a worker.
 STOP_S = 1.0
 
@@ -69,8 +67,6 @@ class Reporting:
         self._caller = caller
         self._announced = wire.WorkerProcess(secrets.token_hex(8), cut(name, wire.CONSUMER_BYTES_MAX), f"{library} {VERSION}", ())
         self._waiting: deque[_Waiting] = deque(maxlen=WAITING_MAX)
-        # By queue: until when its reports are dropped.
-        self._paused_until: dict[str, float] = {}
         self._loop: asyncio.AbstractEventLoop | None = None
         self._has_news = asyncio.Event()
         self._stopping = asyncio.Event()
@@ -128,13 +124,9 @@ class Reporting:
 
     async def _send(self, batch: list[_Waiting]) -> None:
         queue, now = batch[0].queue, time.monotonic()
-        if now < self._paused_until.get(queue, now):
-            return
         reports = [waiting.report._replace(ago_ms=elapsed_ms(now - waiting.ended_at)) for waiting in batch]
         error = await self._try(queue, wire.ReportAttempts(queue, reports))
-        if isinstance(error, (QueueFull, Overloaded)):
-            self._paused_until[queue] = time.monotonic() + NO_ROOM_PAUSE_S
-        elif error and is_too_old(error) and not self._stopping.is_set():
+        if error and is_too_old(error) and not self._stopping.is_set():
             # That refusal may be a remembered one, from before the level has risen.
             self._waiting.extend(waiting for waiting in batch if now - waiting.ended_at <= LEVEL_S)
             await self._pause(GATHER_S)

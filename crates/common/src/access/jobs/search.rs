@@ -8,6 +8,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde::{Deserialize, Serialize};
 use trine_core::queue::history::{Position, Query, Scope, abridge, is_unfinished};
 use trine_protocol::limits::JOBS_FOUND_MAX;
+use trine_protocol::needs::Action;
 use trine_protocol::operations::{self, ask, partition_count, partition_names};
 use trine_protocol::queue::{
     JobFilter, JobRecord, JobsFound, MessageFilter, SearchJobs, SearchMessages, SearchPlace, SearchState, Wanted,
@@ -62,7 +63,7 @@ fn message_filter(filter: &JobFilter) -> Option<MessageFilter> {
     messages.ids.clone_from(&filter.ids);
     messages.unique.clone_from(&filter.unique);
     messages.task.clone_from(&filter.task);
-    messages.text.clone_from(if filter.text.is_empty() { &filter.schedule } else { &filter.text });
+    messages.text.clone_from(&filter.text);
     Some(messages)
 }
 
@@ -133,7 +134,12 @@ impl Finder<'_> {
         let (first, place) = cursor.in_queues.take().unwrap_or_default();
         let mut step = SearchMessages::new("", filter, Wanted::Messages);
         step.recorded_since_ms = (!lists_a_state(&query.filter)).then_some(cursor.complete_since_ms);
+        let readable = self.scope(Action::QueueTake);
         for queue in queues.split_off(&first) {
+            if query.filter.text.is_empty() {
+                // A schedule's name narrows the search as a text, which would tell something about the bodies.
+                step.filter.text = if readable.has(&queue) { query.filter.schedule.clone() } else { String::new() };
+            }
             step.after = place.filter(|_| queue == first);
             step.queue = queue;
             loop {

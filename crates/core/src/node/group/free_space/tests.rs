@@ -2,8 +2,8 @@
 
 use trine_protocol::cache::{Delete, Get, Put};
 use trine_protocol::queue::{
-    Ack, AckWhich, CacheWrite, Declare, Dequeue, Enqueue, HandOff, Purge, QueueReceipt, Receipt, SendJob, Submit,
-    Transact,
+    Ack, AckWhich, AttemptReport, CacheWrite, Declare, Dequeue, Enqueue, HandOff, Purge, QueueReceipt, Receipt,
+    ReportAttempts, SendJob, Submit, Transact,
 };
 
 use super::*;
@@ -71,6 +71,9 @@ fn what_grows_is_refused_and_what_makes_room_is_not() {
         None
     );
     assert_eq!(refusal(&mut replica, Purge { queue: "q".into(), ..Purge::default() }), None);
+    // A refused report would hold up the worker that drains the queue.
+    let report = AttemptReport::new(Receipt { id: 1, token: 2 }, "line 3");
+    assert!(!refuses_for_space(refusal(&mut replica, ReportAttempts::new("q", vec![report]))));
     replica.handle(NOW, short(&[]));
     assert_eq!(refusal(&mut replica, enqueue()), None);
     assert_eq!(replica.status(NOW).full, "");
