@@ -212,7 +212,6 @@ impl Transfers {
             Work::Subscription { .. } | Work::Calls { .. } => Some(self.holds.begin_copy(self.group).await),
             Work::Traces { .. } | Work::Quota { .. } => None,
         };
-        // Boxed, so that the runners that only wait take little memory.
         let next = runner.round(self).await;
         (runner, work, next)
     }

@@ -22,7 +22,7 @@ use tokio_util::codec::Decoder;
 use tokio_util::io::poll_read_buf;
 use trine_common::gateway::request_memory::{self, FREE_BYTES, RequestMemory};
 use trine_common::tls::Proof;
-use trine_protocol::frame::{Frame, FrameCodec, FrameError, HEADER_BYTES, LENGTH_BYTES};
+use trine_protocol::frame::{Frame, FrameCodec, FrameError, HEADER_BYTES, Kind, LENGTH_BYTES};
 use trine_protocol::{Error, Response};
 
 use super::ConnectionSlot;
@@ -31,6 +31,9 @@ use super::ConnectionSlot;
 const READ_BYTES: usize = 16 * 1024;
 /// An empty buffer that one large frame has grown beyond this size is freed.
 const RETAINED_BYTES_MAX: usize = 256 * 1024;
+/// Between nodes, it is freed only after so many small frames in a row. Under load, large frames keep coming, and a new
+/// buffer for each would cost copies and page faults. When the load ends, heartbeats use up this number.
+const SMALL_FRAMES_BEFORE_FREEING: u8 = 32;
 /// Memory is reserved in steps of this size, so that most frames need no reservation.
 const STEP_BYTES: usize = 16 * 1024;
 /// How long the closing side waits for the other side to read the last error, before it closes the socket.
@@ -69,6 +72,8 @@ pub struct Connection<S> {
     slot: Option<ConnectionSlot>,
     /// Whether the stream holds bytes that its socket has not taken yet. Only TLS does.
     unflushed: bool,
+    /// The small frames that must still pass before large buffers are freed. Always 0 with a client.
+    frames_before_freeing: u8,
     /// The error that the next poll reports.
     failure: Option<io::Error>,
 }
@@ -93,6 +98,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             proof: Proof::Nothing,
             slot: None,
             unflushed: false,
+            frames_before_freeing: 0,
             failure: None,
         }
     }
@@ -174,10 +180,25 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     pub fn take_frame(&mut self) -> Result<Option<Frame>, FrameError> {
         self.skip();
         let frame = if self.to_skip > 0 { Ok(None) } else { self.codec.decode(&mut self.incoming) };
-        if self.incoming.is_empty() && self.incoming.capacity() > RETAINED_BYTES_MAX {
+        if let Ok(Some(frame)) = &frame {
+            self.note_frame(frame.kind, frame.body.len());
+        }
+        if self.incoming.is_empty() && self.should_free(self.incoming.capacity()) {
             self.incoming = BytesMut::new();
         }
         frame
+    }
+
+    fn note_frame(&mut self, kind: Kind, bytes: usize) {
+        self.frames_before_freeing = match kind == Kind::Peer && bytes > READ_BYTES {
+            true => SMALL_FRAMES_BEFORE_FREEING,
+            false => self.frames_before_freeing.saturating_sub(1),
+        };
+    }
+
+    /// Whether to free an empty buffer of this size.
+    fn should_free(&self, capacity: usize) -> bool {
+        capacity > RETAINED_BYTES_MAX && self.frames_before_freeing == 0
     }
 
     /// Appends a frame to the write buffer.
@@ -192,7 +213,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     pub(super) fn put_peer(&mut self, body: impl FnOnce(&mut Vec<u8>)) -> Result<usize, FrameError> {
         let before = self.outgoing.len();
         Frame::append_peer(&mut self.outgoing, body)?;
-        Ok(self.outgoing.len() - before)
+        let bytes = self.outgoing.len() - before;
+        self.note_frame(Kind::Peer, bytes);
+        Ok(bytes)
     }
 
     /// Encodes an answer into the write buffer. Returns false, with the buffer unchanged, if the answer is too large
@@ -248,7 +271,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 Poll::Pending => break,
             }
         }
-        if self.outgoing.is_empty() && self.outgoing.capacity() > RETAINED_BYTES_MAX {
+        if self.outgoing.is_empty() && self.should_free(self.outgoing.capacity()) {
             self.outgoing = Vec::new();
         }
         let was_unflushed = self.unflushed;
@@ -345,6 +368,21 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn a_peers_large_buffer_lasts_as_long_as_large_frames_come() {
+        let mut connection = Connection::new(tokio::io::empty());
+        let mut capacity_after = async |bytes| {
+            connection.put_peer(|body| body.extend(vec![0; bytes])).unwrap();
+            connection.flush().await.unwrap();
+            connection.outgoing.capacity()
+        };
+        capacity_after(2 * RETAINED_BYTES_MAX).await;
+        for _ in 1..SMALL_FRAMES_BEFORE_FREEING {
+            assert!(capacity_after(1).await > RETAINED_BYTES_MAX);
+        }
+        assert_eq!(capacity_after(1).await, 0);
+    }
 
     #[tokio::test]
     async fn bytes_that_left_before_an_error_are_reported() {

@@ -133,11 +133,12 @@ impl SubscriptionRunner {
         }
 
         let unwanted = unwanted_ids(page, &contents);
-        let mut numbers = Vec::new();
-        let mut messages = Vec::new();
+        let mut numbers = Vec::with_capacity(room);
+        let mut messages = Vec::with_capacity(room);
         for (number, options) in page.messages.iter().filter(|(number, _)| !unwanted.contains(&number.id)).take(room) {
             // The next page lacks a message that was removed. Stopping here can never skip one that exists.
             let Some(MessageContent { body, mut headers, .. }) = contents.remove(&number.id) else { break };
+            headers.reserve_exact(1);
             headers.push(Header::new(Header::TOPIC, page.topic.as_str()));
             numbers.push(*number);
             messages.push(BatchMessage { body, headers, options: options.clone(), job: None });
