@@ -104,7 +104,8 @@ fn every_node_accepts_its_folder_and_only_the_operator_has_the_two_keys() {
 fn a_renewal_changes_every_certificate_and_no_key() {
     let laptop = Laptop::with_a_cluster();
     let before = laptop.files();
-    laptop.done("init --renew --days 700");
+    fs::write(laptop.path("node1/node.pem"), before["node1/node.pem"].replace('\n', "\r\n")).unwrap();
+    assert!(laptop.done("init --renew --days 700").text().contains("deploy shop WEB_HOST producer"));
     for (file, old) in before.iter().filter(|(file, _)| !file.ends_with(".generated")) {
         let is_certificate = file.ends_with(".pem") && file != "operator/authority.pem";
         assert_eq!(laptop.read(file) != *old, is_certificate, "{file}");
@@ -146,6 +147,8 @@ fn a_mistake_changes_nothing() {
         ("--host a,b,c", USAGE, "repeat --host"),
         ("--host x,a --host X.,b", USAGE, "twice"),
         ("--app shop.eu", USAGE, "a-z"),
+        ("--host x.example,y.example", USAGE, "repeat --host"),
+        ("--app trine-backup", USAGE, "taken"),
         ("--app node1", USAGE, "taken"),
         ("--forget db1.example", USAGE, "such as node1"),
         ("--max-nodes 20", REFUSED, "final"),
@@ -162,4 +165,26 @@ fn a_mistake_changes_nothing() {
         fs::write(laptop.path(file), &before[file]).unwrap();
     }
     assert_eq!(laptop.files(), before);
+}
+
+#[test]
+fn a_wrong_file_is_named() {
+    let laptop = Laptop::with_a_cluster();
+    laptop.append("node2/access.toml", "[identity.local]");
+    fs::remove_file(laptop.path("operator/backup.key")).unwrap();
+    let warnings = laptop.done("init").errors;
+    assert!(warnings.contains("node2/access.toml") && warnings.contains("backup.key"), "{warnings}");
+
+    fs::write(laptop.path("shop/worker.pem"), &laptop.read("shop/worker.pem")[..300]).unwrap();
+    laptop.run("init").fails(FAILED, &["delete shop/worker.pem"]);
+    fs::remove_file(laptop.path("shop/worker.pem")).unwrap();
+
+    let replace_authority = |flags: &str| {
+        laptop.done(&format!("cert authority --out trine-cluster/other.pem{flags}"));
+        fs::rename(laptop.path("other.pem"), laptop.path("operator/authority.pem")).unwrap();
+    };
+    replace_authority(" --next trine-cluster/operator/authority.pem");
+    laptop.done("init --renew");
+    replace_authority("");
+    laptop.run("init --renew").fails(REFUSED, &["not the CA"]);
 }

@@ -475,6 +475,10 @@ impl BackupSource for BackedUpNode {
     }
 }
 
+fn of_the_authorizer() -> Error {
+    Error::new(ErrorCode::Internal, "the authorizer answers this command")
+}
+
 impl Gateway for NodeGateway {
     // Not an `async fn`: the code before the `async` block runs when `call` is called, and that decides the order.
     #[deny(clippy::wildcard_enum_match_arm)]
@@ -505,9 +509,7 @@ impl Gateway for NodeGateway {
             | Request::SearchJobs(_)
             | Request::ShowJobRecord(_)
             | Request::ListWorkers(_)
-            | Request::CheckPermissions(_) => {
-                Call::refused(Error::new(ErrorCode::Internal, "the authorizer answers this command"))
-            }
+            | Request::CheckPermissions(_) => Call::refused(of_the_authorizer()),
             Request::MultiGet(get) => self.router.submit_reads(get, &options).map_or_else(Call::refused, Call::Reads),
             Request::MultiPut(multi) => self.router.put_many(multi, &options).unwrap_or_else(Call::refused),
             Request::WriteKeys(keys @ WriteKeys { atomic: true, .. }) if !self.router.is_single_for_redis(&keys) => {

@@ -91,6 +91,11 @@ class Guards:
         self.trine("cache put colour green")
         self.changes_nothing(f"trine init --out trial --restore trial.bak; {DEPLOY}", OTHER_DATA)
         assert self.trine("cache get colour") == "green"
+        # The operator can still keep the old cluster.
+        self.laptop.run("mv trial/node1/data restored; mv trial/operator/cluster.json restored.json")
+        self.laptop.run(f"cp trial/operator/cluster-*.json trial/operator/cluster.json; trine init --out trial; {DEPLOY}")
+        assert self.trine("cache get colour") == "green"
+        self.laptop.run("mv restored trial/node1/data; mv restored.json trial/operator/cluster.json; trine init --out trial")
         self.host.run("systemctl stop trine; rm /var/lib/trine/identity")
         self.changes_nothing(DEPLOY, "is not empty")
         self.host.run("mv /var/lib/trine /var/lib/trine.old")

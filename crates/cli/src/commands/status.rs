@@ -9,11 +9,11 @@ use std::collections::BTreeMap;
 use clap::Args;
 use serde_json::{Value, json};
 use trine_common::clock;
-use trine_common::findings::machines::CERTIFICATE_DAYS_MIN;
 use trine_common::findings::{
     self, Answers, Measured, limits, majority, role, security, standing, upgrade, why_not_ready,
 };
 use trine_common::text::printable::escaped;
+use trine_common::tls::CERTIFICATE_DAYS_MIN;
 use trine_protocol::cluster::NodeStatus;
 use trine_protocol::tls::date;
 

@@ -1,5 +1,6 @@
 //! The authorizer in front of a node, which passes the requests that the client's permissions cover.
 
+use std::collections::BTreeMap;
 use std::future::ready;
 use std::pin::pin;
 use std::sync::Arc;
@@ -22,7 +23,6 @@ use trine_protocol::queue::{Feed, Feeds, QueueNames};
 use trine_protocol::{Command, Error, ErrorCode, Request, Response};
 
 use crate::clock;
-use crate::findings::Measured;
 use crate::gateway::inquiry::{ClientPermissions, Inquired, Question};
 use crate::gateway::request_memory::RequestMemory;
 use crate::gateway::vitals::{ClientTroubles, Vitals};
@@ -140,7 +140,7 @@ impl Client {
 
     /// The same for the JSON of all nodes' vitals.
     fn hide_troubles_in(&self, json: &mut String) {
-        let mut measured: Measured = serde_json::from_str(json).unwrap_or_default();
+        let mut measured: BTreeMap<String, Vitals> = serde_json::from_str(json).unwrap_or_default();
         measured.values_mut().for_each(|vitals| self.hide_troubles(vitals));
         *json = serde_json::to_string(&measured).unwrap_or_default();
     }
@@ -354,7 +354,8 @@ impl<G: Gateway> Gateway for Authorizer<G> {
         }
         if let Request::CheckPermissions(check) = &request {
             let client = self.client.as_ref().map(|client| (&*client.access, &client.admission.caller));
-            let checked = troubles::check_permissions(client, check).map(Response::CheckPermissions);
+            let checked =
+                troubles::check_permissions(client, check, self.gateway.group_count()).map(Response::CheckPermissions);
             return Either::Right(Either::Left(ready(checked)));
         }
         if !self.trusts_headers {

@@ -51,6 +51,7 @@ pub use file::{Rules, missing, refusal};
 pub use keys::{Key, Keys};
 pub use permission::Permission;
 pub use token::{Digest, new_token, without_tokens};
+pub(crate) use troubles::expiry;
 
 #[cfg(test)]
 mod tests;

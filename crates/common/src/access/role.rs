@@ -22,6 +22,11 @@ pub(super) fn permissions(line: &str) -> Result<Vec<Permission>, String> {
     if pattern.is_empty() {
         return Err(format!("'{role}' does not say of what: add a prefix, as in '{role} shop.*', or a name, or '*'"));
     }
+    if pattern.contains('{') {
+        return Err(format!(
+            "'{pattern}' has a tag: name it without braces, because a role on 'shop' covers '{{shop}}*'"
+        ));
+    }
     let mut permissions = Vec::new();
     for names in with_tags(pattern) {
         for actions in *granted {
@@ -78,6 +83,7 @@ mod tests {
         for (line, words) in [
             ("wroker a*", "expected producer, worker"),
             ("worker", "'worker shop.*'"),
+            ("worker {a}*", "without braces"),
             ("worker a*b", "before its end"),
         ] {
             let error = permissions(line).unwrap_err();

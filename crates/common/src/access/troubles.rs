@@ -1,12 +1,14 @@
 //! Shows a client's troubles before they stop its work: permissions that it lacks, and a certificate that ends soon.
 
+use std::cell::LazyCell;
 use std::collections::BTreeSet;
 
 use trine_protocol::cluster::{CheckPermissions, PermissionsChecked};
+use trine_protocol::placement::{Ring, partition};
+use trine_protocol::tls::date;
 use trine_protocol::{Error, ErrorCode};
 
 use crate::clock;
-use crate::findings::clients::expiry;
 use crate::gateway::vitals::ClientTroubles;
 
 use super::caller::Caller;
@@ -30,9 +32,10 @@ impl Access {
 pub(super) fn check_permissions(
     client: Option<(&Access, &Caller)>,
     check: &CheckPermissions,
+    groups: u32,
 ) -> Result<PermissionsChecked, Error> {
     check.check()?;
-    let (needs, wants) = (parsed(&check.needs)?, parsed(&check.wants)?);
+    let (needs, wants) = (parsed(&check.needs, groups)?, parsed(&check.wants, groups)?);
     let Some((access, caller)) = client else { return Ok(PermissionsChecked::default()) };
     let identity = caller.name();
     let is_enforced = access.rules().mode == Mode::Enforce;
@@ -50,9 +53,26 @@ pub(super) fn check_permissions(
     })
 }
 
-fn parsed(lines: &[String]) -> Result<Vec<(&str, Permission)>, Error> {
+fn parsed(lines: &[String], groups: u32) -> Result<Vec<(&str, Permission)>, Error> {
     let invalid = |why: String| Error::new(ErrorCode::InvalidArgument, why);
-    lines.iter().map(|line| Ok((line.as_str(), Permission::asked(line).map_err(invalid)?))).collect()
+    let ring = LazyCell::new(|| Ring::new(groups).ok());
+    let read = |line: &str| Permission::asked(narrowed(line, &ring).as_deref().unwrap_or(line));
+    lines.iter().map(|line| Ok((line.as_str(), read(line).map_err(invalid)?))).collect()
+}
+
+/// Narrows `{mail#1.*` to the results of that partition. A client over HTTP does not know the rest of their tag.
+fn narrowed(line: &str, ring: &LazyCell<Option<Ring>, impl FnOnce() -> Option<Ring>>) -> Option<String> {
+    let queue = line.strip_prefix("cache:write {")?.strip_suffix(".*")?;
+    partition(queue).filter(|(_, number)| *number > 0)?;
+    let key = ring.as_ref()?.record_key(queue, 0);
+    Some(format!("cache:write {}*", key.strip_suffix('0')?))
+}
+
+/// The sentence on a client's certificate that ends soon.
+pub(crate) fn expiry(identity: &str, ends: u64, now: u64) -> String {
+    let verb = if ends < now { "ended" } else { "ends" };
+    let advice = "renew it, and restart each process that has the old one";
+    format!("'{identity}' has connected with a certificate that {verb} on {}: {advice}", date(ends))
 }
 
 /// Logs each client whose certificate ends soon, once a day.
@@ -78,5 +98,19 @@ impl ExpiryLog {
                 self.logged_today.insert(identity);
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_exact_permission_for_a_partitions_results_is_enough() {
+        let exact = format!("cache:write {}", Ring::new(3).unwrap().record_key("pay#1", 0).replace(":0", ":*"));
+        let lines = ["cache:write {pay#1.*".to_owned(), "cache:write {pay.*".to_owned()];
+        let asked = parsed(&lines, 3).unwrap();
+        assert_eq!(asked[0], (lines[0].as_str(), exact.parse().unwrap()));
+        assert_eq!(asked[1].1, lines[1].parse().unwrap());
     }
 }

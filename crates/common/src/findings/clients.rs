@@ -2,9 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use trine_protocol::tls::date;
-
-use crate::access::ANYONE;
+use crate::access::{ANYONE, expiry};
 use crate::gateway::vitals::RecentRefusals;
 
 use super::{Check, Finding, Measured, Severity};
@@ -30,15 +28,6 @@ pub fn notes(vitals: &Measured, now: u64) -> Vec<(Check, String)> {
         first_ends.into_iter().map(|(identity, ends)| (Check::Certificates, expiry(identity, ends, now)));
     let unauthenticated = refused(vitals).remove(ANYONE).map(|text| (Check::Refusals, text));
     certificates.chain(unauthenticated).collect()
-}
-
-/// The sentence on a client's certificate that ends soon.
-pub fn expiry(identity: &str, ends: u64, now: u64) -> String {
-    let verb = if ends < now { "ended" } else { "ends" };
-    format!(
-        "'{identity}' has connected with a certificate that {verb} on {}: renew it, and restart the client",
-        date(ends)
-    )
 }
 
 /// A sentence for each identity that the nodes together keep refusing.

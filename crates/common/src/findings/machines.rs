@@ -6,6 +6,7 @@ use trine_protocol::tls::date;
 
 use crate::gateway::vitals::{BACKUP_AGE_MS_DEFAULT, Machine, Vitals};
 use crate::text::units::{size, span};
+use crate::tls::CERTIFICATE_DAYS_MIN;
 
 use super::Severity::{Problem, Warning};
 use super::{Check, Evidence, Finding};
@@ -14,8 +15,6 @@ use super::{Check, Evidence, Finding};
 const SYNC_MS_MAX: u64 = 100;
 /// Below this limit a node cannot keep all the descriptors for itself that it plans for.
 const OPEN_FILES_MIN: u64 = 4_096;
-/// A certificate gets a warning if it expires in fewer days than this.
-pub const CERTIFICATE_DAYS_MIN: u64 = 30;
 /// The same for a public one. Those are renewed at 30 days, which must not warn each time.
 const PUBLIC_DAYS_MIN: u64 = 14;
 /// With fewer days than this, the warning becomes a problem.
@@ -87,7 +86,7 @@ fn file_system(node: &str, number: u32, is_local: bool) -> Option<Finding> {
 
 /// Judges a certificate of the cluster's own CA.
 pub fn certificate(owner: &str, ends: u64, now: u64) -> Option<Finding> {
-    let advice = "make a new one, as `trine cert` does, and put it in the old one's place. No node has to restart";
+    let advice = "make a new one with `trine init --renew` or `trine cert`, and put it in the old one's place. No node has to restart";
     expiry(&format!("the certificate of {owner}"), ends, now, CERTIFICATE_DAYS_MIN, advice)
 }
 

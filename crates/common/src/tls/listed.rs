@@ -23,9 +23,10 @@ use trine_protocol::tls::{Certificate, Certificates, Name, Side};
 use trine_protocol::{Error, ErrorCode};
 
 use crate::clock;
-use crate::findings::machines::CERTIFICATE_DAYS_MIN;
 use crate::mutex::Mutex;
 
+/// A certificate with fewer days left ends soon.
+pub const CERTIFICATE_DAYS_MIN: u64 = 30;
 const DAY_SECONDS: u64 = 86_400;
 /// How long a certificate counts as in use after its last handshake. A nightly job connects once in this time.
 const IN_USE_SECONDS: u64 = 2 * DAY_SECONDS;

@@ -47,7 +47,7 @@ pub use dialer::Dialer;
 pub use stream::{Secured, Socket, Stream};
 
 pub use acceptor::{FirstByte, PLAIN_REFUSED};
-pub use listed::{Listed, Lists, Owner, Pass, Witness, key_digest, withdrawal};
+pub use listed::{CERTIFICATE_DAYS_MIN, Listed, Lists, Owner, Pass, Witness, key_digest, withdrawal};
 pub use proof::Proof;
 pub use public::Public;
 

@@ -90,7 +90,7 @@ pub(super) const LAYERS: &[Layers] = &[
             ("paging", &[]),
             ("log_lines", &["text"]),
             ("process", &["log_lines"]),
-            ("findings", &["gateway", "text", "paging"]),
+            ("findings", &["gateway", "text", "paging", "access", "tls"]),
             ("tls", &["config", "metrics", "mutex", "clock"]),
             ("gateway", &["clock", "tls", "metrics", "mutex"]),
             ("access", &["gateway", "metrics", "mutex", "clock", "config", "tls", "text", "paging"]),

@@ -65,6 +65,14 @@ impl CertificateAuthority {
         Ok(Self { cluster: cluster.to_owned(), ends: about.ends, issuer, certificate, previous })
     }
 
+    /// Whether a PEM text has the certificate of this CA or of the previous one.
+    pub(crate) fn continues(&self, text: &str) -> bool {
+        let own = self.certificate.clone() + &self.previous;
+        let text = saved::pem(text.as_bytes().to_vec());
+        let first = CertificateDer::from_pem_slice(text.as_bytes());
+        first.is_ok_and(|first| CertificateDer::pem_slice_iter(own.as_bytes()).flatten().any(|own| own == first))
+    }
+
     /// The file of a cluster's first CA.
     pub(crate) fn first(cluster: &str, days: u32) -> Result<String, rcgen::Error> {
         let key = KeyPair::generate()?;

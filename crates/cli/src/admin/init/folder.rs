@@ -30,6 +30,12 @@ pub(super) struct Folder {
     pub(super) conflicts: BTreeSet<String>,
 }
 
+/// Ignores the ends of lines, which editors and Git change by themselves.
+fn digest_of(text: &str) -> String {
+    let lines = Vec::from_iter(text.trim_end().lines().map(str::trim_end));
+    Digest::of(lines.join("\n").as_bytes()).to_string()
+}
+
 impl Folder {
     pub(super) fn open(root: &Path) -> Result<Self, Failure> {
         let open = || -> io::Result<Self> {
@@ -39,7 +45,7 @@ impl Folder {
             let mut lines = String::new();
             journal.read_to_string(&mut lines)?;
             let mut generated = BTreeMap::<_, Vec<_>>::new();
-            for (digest, file) in lines.lines().filter_map(|line| line.split_once(' ')) {
+            for (digest, file) in lines.lines().filter_map(|line| line.trim().split_once(' ')) {
                 generated.entry(file.to_owned()).or_default().push(digest.to_owned());
             }
             Ok(Self {
@@ -69,7 +75,7 @@ impl Folder {
 
     /// The error for a file that cannot be made again.
     pub(super) fn missing(&self, file: &str, why: &str) -> Failure {
-        Failure::refused(format!("{} is missing: put it back, because {why}", self.path(file).display()))
+        Failure::refused(format!("{} is missing or empty: put it back, because {why}", self.path(file).display()))
     }
 
     /// Reads a file as any editor saves it. None if it does not exist.
@@ -92,7 +98,6 @@ impl Folder {
 
     /// Brings a generated file up to date. If it was edited, a new version goes beside it, as `FILE.new`.
     pub(super) fn generate(&mut self, file: &str, text: &str) -> Result<(), Failure> {
-        let digest_of = |text: &str| Digest::of(text.as_bytes()).to_string();
         let digest = digest_of(text);
         let versions = self.generated.get(file).map_or(&[][..], Vec::as_slice);
         let is_new_version = versions.last() != Some(&digest);
@@ -123,7 +128,7 @@ impl Folder {
 
     /// Replaces a file atomically. Only its owner can read it, and run it if it is a script.
     pub(super) fn replace(&mut self, file: &str, text: &str) -> Result<(), Failure> {
-        if self.read_text(file)?.as_deref() == Some(text) {
+        if fs::read(self.path(file)).is_ok_and(|bytes| bytes == text.as_bytes()) {
             return Ok(());
         }
         // A symbolic link stays one.

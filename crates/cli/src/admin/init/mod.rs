@@ -94,13 +94,34 @@ pub(crate) fn run(args: &InitArgs) -> Result<Exit, Failure> {
         return Err(folder.missing(AUTHORITY, "the nodes trust no other CA"));
     }
     let authority = CertificateAuthority::read(&folder.path(AUTHORITY))?;
+    if folder.read_text("operator/ca.crt")?.is_some_and(|trusted| !authority.continues(&trusted)) {
+        let remedy = "put the right one back, or delete ca.crt if the nodes already trust this one";
+        return Err(Failure::refused(format!("{AUTHORITY} is not the CA of operator/ca.crt: {remedy}")));
+    }
     let access = access::update(&mut folder, before.as_ref(), &plan)?;
     if let Some(backup) = &args.restore {
         restore::run(&folder, &mut plan, backup)?;
+        // The old cluster may still run, and the operator may decide to keep it.
+        before.iter().try_for_each(|before| before.save_copy(&mut folder))?;
     }
     plan.save(&mut folder)?;
     render::Renderer { args, plan: &plan, authority, folder: &mut folder }.write_all(&access)?;
+    warn(&folder, &plan, &access)?;
     report(args, &folder, before.as_ref(), &plan)
+}
+
+fn warn(folder: &Folder, plan: &Plan, access: &str) -> Result<(), Failure> {
+    let mut warnings = plan.weaknesses();
+    for copy in plan.nodes.iter().map(|node| format!("{}/access.toml", node.name)) {
+        if folder.read_text(&copy)?.as_deref() != Some(access) {
+            warnings.push(format!("{copy} is only a copy: move its edit to operator/access.toml, and delete it"));
+        }
+    }
+    if !folder.path(BACKUP_KEY).exists() {
+        warnings.push(format!("{BACKUP_KEY} is not here, and no backup can be restored without it"));
+    }
+    warnings.iter().for_each(|warning| print_error(&format!("warning: {warning}")));
+    Ok(())
 }
 
 /// Makes the CA and the key for backups, unless they exist. Returns the public key for backups.
@@ -117,7 +138,7 @@ fn make_keys(folder: &mut Folder) -> Result<String, Failure> {
 
 fn report(args: &InitArgs, folder: &Folder, before: Option<&Plan>, plan: &Plan) -> Result<Exit, Failure> {
     let out = args.out.display().to_string();
-    let steps = next_steps(&render::shell_word(&out), folder, before, plan);
+    let steps = next_steps(args, folder, before, plan);
     let Plan { cluster_id, groups, .. } = plan;
     if args.json {
         let Folder { written, conflicts, .. } = folder;
@@ -141,18 +162,26 @@ fn report(args: &InitArgs, folder: &Folder, before: Option<&Plan>, plan: &Plan) 
         }
         lines.iter().try_for_each(|line| print(format!("{}\n", escaped(line)).as_bytes()))?;
     }
-    plan.weaknesses().iter().for_each(|weakness| print_error(&format!("warning: {weakness}")));
     for file in &folder.conflicts {
-        print_error(&format!("{out}/{file} was edited, and is unchanged: merge {file}.new into it, and delete that"));
+        print_error(&format!(
+            "{out}/{file} was edited, and is unchanged: take what you need from {file}.new, and delete that"
+        ));
     }
     Ok(if folder.conflicts.is_empty() { Exit::Done } else { Exit::Incomplete })
 }
 
 /// The commands that put this run's changes into effect.
-fn next_steps(out: &str, folder: &Folder, before: Option<&Plan>, plan: &Plan) -> Vec<String> {
-    let deploy =
-        |name: &str, host: &str| folder.has_changed(name).then(|| format!("{out}/operator/deploy {name} {host}"));
-    let mut steps = Vec::from_iter(plan.nodes.iter().filter_map(|node| deploy(&node.name, &node.host)));
+fn next_steps(args: &InitArgs, folder: &Folder, before: Option<&Plan>, plan: &Plan) -> Vec<String> {
+    let out = render::shell_word(&args.out.display().to_string());
+    // A restore changes no file of a client, but each has to restart.
+    let restores = args.restore.is_some();
+    let deploy = |name: &str, host: &str| {
+        (restores || folder.has_changed(name)).then(|| format!("{out}/operator/deploy {name} {host}"))
+    };
+    let mut steps = Vec::from_iter(
+        restores.then(|| "# on every node: stop trine.service, and move /var/lib/trine away".to_owned()),
+    );
+    steps.extend(plan.nodes.iter().filter_map(|node| deploy(&node.name, &node.host)));
     if folder.written.contains("operator/env") {
         steps.push(format!(". {out}/operator/env"));
     }
@@ -160,8 +189,10 @@ fn next_steps(out: &str, folder: &Folder, before: Option<&Plan>, plan: &Plan) ->
     for node in plan.nodes.iter().filter(|node| node.joins && is_new(&node.name)) {
         steps.push(format!("trine cluster add {} --promote", node.address(plan::CLIENT_PORT)));
     }
-    let others = plan.applications.keys().map(String::as_str).chain(["backup", "prometheus"]);
-    steps.extend(others.filter_map(|name| deploy(name, "HOST")));
+    for name in plan.applications.keys() {
+        steps.extend(["WORKER_HOST", "WEB_HOST producer"].into_iter().filter_map(|host| deploy(name, host)));
+    }
+    steps.extend(["backup", "prometheus"].into_iter().filter_map(|name| deploy(name, "HOST")));
     if !steps.is_empty() {
         steps.push("trine doctor".to_owned());
     }

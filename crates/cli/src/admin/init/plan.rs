@@ -62,8 +62,12 @@ impl FromStr for Host {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let (name, zone) = text.split_once(',').unwrap_or((text, ""));
-        if zone.contains(',') {
-            return Err("expected one host and its zone, such as db1.example,a: repeat --host for each node".to_owned());
+        // `db1.example,db2.example` is meant as two hosts.
+        if zone.contains([',', '.']) {
+            return Err(
+                "expected one host and a zone without dots, such as db1.example,a: repeat --host for each node"
+                    .to_owned(),
+            );
         }
         let zone = Some(parse_zone(zone.trim())?).filter(|zone| !zone.is_empty());
         Ok(Self { name: host_name(name.trim())?, zone })
@@ -84,8 +88,8 @@ fn host_name(text: &str) -> Result<String, String> {
 
 /// A name has no dot, so one application's prefix never begins another's.
 pub(super) fn application_name(text: &str) -> Result<String, String> {
-    if RESERVED.contains(&text) || node_number(text).is_some() {
-        return Err(format!("this name is taken: choose another, such as {text}-app"));
+    if RESERVED.contains(&text) || text.starts_with("trine-") || node_number(text).is_some() {
+        return Err(format!("this name is taken: choose another, such as app-{text}"));
     }
     let begins_with_a_letter = text.starts_with(|first: char| first.is_ascii_lowercase());
     if !begins_with_a_letter || text.len() > APPLICATION_BYTES_MAX || label(&text.replace('_', "-")).is_err() {
@@ -262,6 +266,15 @@ impl Plan {
     }
 
     pub(super) fn save(&self, folder: &mut Folder) -> Result<(), Failure> {
-        folder.replace(FILE, &format!("{:#}\n", serde_json::json!(self)))
+        folder.replace(FILE, &self.text())
+    }
+
+    /// Saves the plan under a name that has its cluster's id.
+    pub(super) fn save_copy(&self, folder: &mut Folder) -> Result<(), Failure> {
+        folder.replace(&format!("operator/cluster-{}.json", self.cluster_id), &self.text())
+    }
+
+    fn text(&self) -> String {
+        format!("{:#}\n", serde_json::json!(self))
     }
 }

@@ -4,6 +4,7 @@ use std::net::IpAddr;
 use std::slice;
 
 use serde_json::json;
+use trine_protocol::tls::Files;
 
 use crate::admin::cert::{CertificateAuthority, Subject};
 use crate::terminal::Failure;
@@ -158,6 +159,10 @@ impl Renderer<'_> {
     /// Makes a certificate that is missing, and with `--renew` renews one that exists.
     fn certificate(&mut self, file: &str, subject: Subject<'_>) -> Result<(), Failure> {
         let old = self.folder.read_text(file)?;
+        if old.is_some() {
+            let usable = Files::read(&self.folder.path(file)).and_then(|files| files.certificates());
+            usable.map_err(|why| Failure::failed(format!("{why}. To get a new key and certificate, delete {file}")))?;
+        }
         if old.is_some() && !self.args.renew {
             self.folder.note_conflict(file);
             return Ok(());

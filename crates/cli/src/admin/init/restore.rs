@@ -23,7 +23,7 @@ pub(super) fn run(folder: &Folder, plan: &mut Plan, backup: &Path) -> Result<(),
     if let Some(data) = members.iter().map(data_of).find(|data| data.exists()) {
         let data = data.display();
         return Err(Failure::refused(format!(
-            "{data} is from an earlier restore: deploy it, or delete `data` in each node's folder"
+            "{data} is from an earlier restore: to begin again, delete `data` in each node's folder"
         )));
     }
     if !folder.path(BACKUP_KEY).exists() {

@@ -29,6 +29,12 @@ if [ -e "$folder/trine.toml" ] && grep -qF "\"host\": \"$name\"" operator/cluste
   grep -qF -e "${folder##*/},$name:" -e "${folder##*/},[$name]:" "$folder/trine.toml" || fail "$name is the machine of another node"
 fi
 
+if [ -e "$folder/trine.toml" ]; then
+  grep -qF "\"name\": \"${folder##*/}\"" operator/cluster.json || fail "$folder is no longer a node of this cluster"
+  # Otherwise a revocation would seem to be deployed.
+  cmp -s operator/access.toml "$folder/access.toml" || fail "$folder/access.toml differs from operator/access.toml: run \`trine init\` first"
+fi
+
 archive=$(mktemp operator/.deploy.XXXXXX)
 trap 'rm -f "$archive"' EXIT
 trap 'exit 1' HUP INT TERM

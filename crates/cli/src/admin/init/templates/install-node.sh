@@ -17,6 +17,9 @@ differs() {
   [ "${found:-null}" != null ] && [ "$found" != "$3" ]
 }
 
+if [ -d data ] && { [ -e data/restoring ] || [ ! -s data/identity ] || differs data cluster "$(printf %u "0x$(setting cluster-id)")"; }; then
+  fail "the restore was interrupted: delete \`data\` in each node's folder, and repeat \`trine init --restore\`"
+fi
 # The unit prefers /var/lib/trine to `data-dir` as long as a node's data is there.
 for place in "$state" /var/lib/trine; do
   if [ -e "$place/restoring" ]; then continue; fi
