@@ -24,7 +24,8 @@ REPLACED = ", and its process is replaced"
 NOT_STORED = "[not stored] "
 MOVING = "[moving to the cache] "
 # How the reasons begin for which the workers of all languages decline a job.
-_DECLINES = ("unknown task ", "unknown field ", "waiting for another job ")
+MISSING_PERMISSION = "the worker may not store the result: "
+_DECLINES = ("unknown task ", "unknown field ", "waiting for another job ", MISSING_PERMISSION)
 # The last worker's reason, in the words of a node or else in those of `record.dead`.
 _NOTE = re.compile(r"it is dead: [^,]*(?:, '(.*)')?$|' is dead: (.*)", re.DOTALL)
 

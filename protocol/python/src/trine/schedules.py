@@ -14,6 +14,7 @@ import hashlib
 from collections.abc import Sequence
 from contextlib import suppress
 from datetime import datetime
+from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
 from . import wire
@@ -26,7 +27,10 @@ from .jobs.job import FIRE_TIME_HEADER, SCHEDULE_HEADER
 from .jobs.offers import if_offered
 from .jobs.options import headers_to_wire
 from .jobs.partitions import Partitions
+from .jobs.reasons import cut
 from .jobs.sending import SCHEDULE_KEY_PREFIX, send
+from .permissions import permitted
+from .placement import placement_key
 
 if TYPE_CHECKING:
     from .app import Program
@@ -53,10 +57,18 @@ class Defined(NamedTuple):
         return (await caller.call(request)).put
 
     @property
-    def lock(self) -> str:
-        """The lock that all workers with this very definition share."""
-        digest = hashlib.sha256(packer()(self.request)).hexdigest()
-        return f"schedules/{digest[:32]}"
+    def locks(self) -> tuple[str, str]:
+        """The names of the lock that all workers with this very definition share.
+
+        Workers of 0.4.0 know only the first. No role covers that one, because its prefix is the same for all applications.
+        """
+        digest = hashlib.sha256(packer()(self.request)).hexdigest()[:32]
+        end = f"}}:schedule:{digest}"
+        return f"schedules/{digest}", cut("{" + placement_key("queue", self.queue), wire.NAME_BYTES_MAX - len(end)) + end
+
+    async def permitted_locks(self, caller: Caller, action: str) -> Sequence[str]:
+        names = await permitted(caller, f"lock:{action}", self.locks)
+        return self.locks[:1] if names is None else names
 
 
 def window_of(start: datetime | None, end: datetime | None, jitter: Duration) -> wire.ScheduleWindow:
@@ -251,5 +263,7 @@ async def stored(caller: Caller, queue: str, name: str) -> Defined | None:
 async def is_held(caller: Caller, defined: Defined) -> bool:
     """Whether a worker with this definition runs, as far as this client may know."""
     with suppress(Forbidden):
-        return bool((await if_offered(caller, ("", "inspect"), lambda: caller.call(wire.Inspect(defined.lock)))).token)
+        for lock in await defined.permitted_locks(caller, "look"):
+            if (await if_offered(caller, ("", "inspect"), partial(caller.call, wire.Inspect(lock)))).token:
+                return True
     return False

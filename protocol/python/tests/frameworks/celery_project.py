@@ -38,11 +38,11 @@ def until(condition: Callable[[], A]) -> A:
 
 
 class Project(ExitStack):
-    def __init__(self, addresses: str = ADDRESSES, token: str = "", tls_dir: str = "", query: str = "", **settings: Any) -> None:
+    def __init__(self, addresses: str = ADDRESSES, token: str = "", tls_dir: str = "", query: str = "", prefix: str = "", **settings: Any) -> None:
         super().__init__()
         self.folder = Path(self.enter_context(tempfile.TemporaryDirectory()))
         (self.folder / "runs").touch()
-        self.prefix = f"celery-{uuid.uuid4().hex[:8]}."
+        self.prefix = prefix or f"celery-{uuid.uuid4().hex[:8]}."
         self.url = f"trine://{token and f':{token}@'}{addresses.replace(',', '/')}?prefix={self.prefix}{tls_dir and f'&tls_dir={tls_dir}'}{query}"
         self._settings = {"broker_url": self.url, "result_backend": self.url, "folder": str(self.folder), **settings}
         self.callback(lambda: PORTAL.wait(caller_of(parse(self.url)).close()))

@@ -7,6 +7,7 @@ Installing the package registers the scheme: see `celery_trine`. So does importi
     transport --> channel --> sender --> broker       sending: routes a message to its queues
                           --> intake --> leases       receiving: fetches messages, renews them, and reports their outcomes
     gate --> slots                                    starts a task only while the worker owns its message
+         --> permissions                              and only if it may store the result
          --> outcomes                                 tells the history how each task has ended
     backend --> store, chords                         results, in the cache
     postponed                                         a worker's sends and results that have found no room

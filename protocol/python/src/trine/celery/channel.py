@@ -264,6 +264,11 @@ class Channel(base.StdChannel):  # type: ignore[misc]
         """Returns a message to its place in the queue, without using an attempt."""
         self._settle(delivery_tag, "give back")
 
+    def decline(self, delivery_tag: int, reason: str) -> None:
+        """Leaves a message to other workers for a while, without using an attempt."""
+        self._failures[delivery_tag] = reason
+        self._settle(delivery_tag, "decline")
+
     def note_failure(self, delivery_tag: int, error: BaseException) -> None:
         """Remembers a task's error, which becomes the reason if its message is rejected."""
         if delivery_tag in self._unacked:

@@ -2,7 +2,8 @@
 
     received --> ETA, rate limit --> waiting --free slot--+-- acknowledgement committed --+--> pool
                                         |                 '-- `acks_late`: valid lease ---'
-                                        '--> given back, if the message is lost or the worker stops
+                                        +--> given back, if the message is lost or the worker stops
+                                        '--> declined, if the worker may not store its result
 
 By itself, Celery acknowledges after the start, and never learns of a refusal. Waiting tasks are reserved in Celery's sense, so `inspect`,
 `revoke` and the autoscaler see them.
@@ -24,11 +25,13 @@ from celery.exceptions import WorkerShutdown  # type: ignore[import-untyped]
 from celery.worker import state  # type: ignore[import-untyped]
 
 from ..clock import lease_time
+from ..permissions import decline_reason
 from ..portal import PORTAL
 from ..reporting import Activity, Reporting
 from . import outcomes
 from .keeper import CHECK_S
 from .leases import Held
+from .permissions import Permissions
 from .process import LOG, client_loop
 from .slots import Slots
 
@@ -52,10 +55,18 @@ class Gate(bootsteps.StartStopStep):  # type: ignore[misc]
         self._is_stopping = False
         self._reporting = Reporting(consumer.app.connection_for_read().transport.broker.caller, consumer.hostname, "python-celery")
         outcomes.watch_events()
+        self._permissions = Permissions(consumer.app)
+        self._connect, consumer.connect = consumer.connect, self._connect_and_check
         self._loop, consumer.loop = consumer.loop, self._consume
         consumer.on_task_request = self._add
         # The solo pool does not return to the loop before its task has ended.
         signals.worker_shutting_down.connect(self._stop_taking)
+
+    def _connect_and_check(self) -> Any:
+        """The check precedes the consumer's other steps, which would end it at the first permission that they lack."""
+        connection = self._connect()
+        PORTAL.wait(self._permissions.start())
+        return connection
 
     def _consume(self, *args: object) -> None:
         """Wraps the consumer's loop, so that no message stays behind when that ends."""
@@ -80,6 +91,7 @@ class Gate(bootsteps.StartStopStep):  # type: ignore[misc]
         transport, task_consumer = self._channel.connection, self._consumer.task_consumer
         names = [queue.name for queue in task_consumer.queues] if task_consumer else []
         queues = [transport.broker.url.prefix + name for name in names if name not in transport.filters]
+        queues = list(filter(self._permissions.may_take, queues))
         return Activity(queues, self._slots.size, filter(None, map(outcomes.running_job, list(self._slots.running))))
 
     def _add(self, request: Any) -> None:
@@ -116,6 +128,12 @@ class Gate(bootsteps.StartStopStep):  # type: ignore[misc]
                 self._slots.start(request)
             elif held.is_lost or request.message.channel.closed:  # A timer may have kept it through a restart of the consumer.
                 _give_back(request)
+            elif self._permissions.is_undecided(request):
+                self._waiting.appendleft(request)
+                break
+            elif line := self._permissions.missing_for(request):
+                request.message.channel.decline(request.message.delivery_tag, decline_reason(line))
+                state.task_ready(request)
             elif not request.task.acks_late:
                 early.append(request)
             elif held.is_due(lease_time(), 2 / 3):
@@ -148,6 +166,7 @@ class Gate(bootsteps.StartStopStep):  # type: ignore[misc]
 
     def shutdown(self, _consumer: Any) -> None:
         """Celery calls this after its pool has stopped, in a cold shutdown too."""
+        PORTAL.wait(self._permissions.stop())
         PORTAL.wait(self._reporting.stop())
 
     def _stop_taking(self, **_: object) -> None:

@@ -23,7 +23,7 @@ from .early_acks import Answer, acknowledge
 from .keeper import Keeper, Lease, by_queue, renew
 from .process import LOG, through_outage
 
-Outcome = Literal["ack", "give back", "requeue", "reject"]
+Outcome = Literal["ack", "give back", "decline", "requeue", "reject"]
 
 # The most finished tasks that `_note_too_late` remembers.
 TOO_LATE_MAX = 10_000
@@ -156,6 +156,9 @@ class Leases:
         else:
             for held in part:
                 try:
-                    await self._caller.call(wire.Nack(queue, held.receipt, None, cut(held.reason), outcome == "reject"))
+                    if outcome == "decline":
+                        await self._caller.call(wire.Decline(queue, held.receipt, cut(held.reason)))
+                    else:
+                        await self._caller.call(wire.Nack(queue, held.receipt, None, cut(held.reason), outcome == "reject"))
                 except (NotInFlight, StaleReceipt) as error:
                     LOG.info("message %d of '%s' is not this worker's any more: %s", held.id, queue, error)

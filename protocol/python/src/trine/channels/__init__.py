@@ -66,6 +66,7 @@ class TrineChannelLayer(BaseChannelLayer):  # type: ignore[misc]
     group_expiry: Seconds after which a channel leaves a group, unless it belongs to a consumer that still receives; by default 86,400.
     capacity: The unread messages that a channel holds; by default 100.
     channel_capacity: Other capacities, by patterns of channel names, such as `{"thumbnails*": 1000}`.
+    topic: Replaces `channels.PREFIX`, with which the names of all the layer's queues and keys begin.
     options: The other arguments of `trine.connect`.
 
     A consumer that has received in the last second has room for 1,024 messages beyond its capacity, because messages arrive in batches.
@@ -81,6 +82,8 @@ class TrineChannelLayer(BaseChannelLayer):  # type: ignore[misc]
         group_expiry: float = 86_400,
         capacity: int = 100,
         channel_capacity: Mapping[str | re.Pattern[str], int] | None = None,
+        *,
+        topic: str = "",
         **options: Any,
     ) -> None:
         super().__init__(expiry=expiry, capacity=capacity)
@@ -90,12 +93,14 @@ class TrineChannelLayer(BaseChannelLayer):  # type: ignore[misc]
         for name, number in numbers + [("channel_capacity", number) for _, number in self.channel_capacity]:
             if not isinstance(number, (int, float)) or not number > 0:
                 raise ImproperlyConfigured(f"the {name} of a TrineChannelLayer is a number above 0, not {number!r}")
-        if not isinstance(prefix, str) or not re.fullmatch(r"[\w.:-]{0,100}", prefix, re.ASCII):
-            raise ImproperlyConfigured(f"the prefix of a TrineChannelLayer has up to 100 letters, digits and any of `_.:-`, unlike {prefix!r}")
+        for name, text in (("prefix", prefix), ("topic", topic)):
+            if not isinstance(text, str) or not re.fullmatch(r"[\w.:-]{0,100}", text, re.ASCII):
+                raise ImproperlyConfigured(f"the {name} of a TrineChannelLayer has up to 100 letters, digits and any of `_.:-`, unlike {text!r}")
+        self._topic = topic
         try:
             self._t = connect(_endpoints(hosts), **{"cache_any": True, **options})
         except (TypeError, ValueError) as error:
-            own = "`hosts`, `prefix`, `expiry`, `group_expiry`, `capacity`, `channel_capacity`"
+            own = "`hosts`, `prefix`, `topic`, `expiry`, `group_expiry`, `capacity`, `channel_capacity`"
             raise ImproperlyConfigured(f"the CONFIG of a TrineChannelLayer has {own} and the arguments of `trine.connect`: {error}") from error
         self._processes: dict[int, _Process] = {}
 
@@ -162,7 +167,7 @@ class TrineChannelLayer(BaseChannelLayer):  # type: ignore[misc]
         """
         pid = os.getpid()
         if pid not in self._processes:
-            topic = f"channels.{self.prefix}"
+            topic = self._topic or f"channels.{self.prefix}"
             longest_s = wire.TTL_MS_MAX / 1000
             mailboxes = Mailboxes(Limits(min(self.expiry, longest_s), min(self.group_expiry, longest_s), self.get_capacity))
             self._processes.setdefault(pid, _Process(mailboxes, Router(self._t, topic, mailboxes), NamedChannels(self._t, topic, mailboxes)))

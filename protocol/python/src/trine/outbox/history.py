@@ -34,10 +34,12 @@ from .rows import RowKey
 REMEMBERED_ROWS = 100_000
 # With 72 bits, a new row is mistaken for a remembered one once in 10^16 rows.
 DIGEST_BYTES, DIGEST_LENGTH = 9, 12
-# As many as fit into the name of a fence.
+# As many as fit into the name of a fence, unless its tag has a long prefix.
 DIGESTS_PER_FENCE = 36
 # A relay that leads only briefly leaves few rows. They keep their own fences until there are enough to fill those of a summary.
 SUMMARY_ROWS_MIN = 256
+# The size of the summaries that are made of another history.
+TAKEN_OVER_ROWS = 2048
 SUMMARY = "sent."
 # Only the name of a summary's fence matters, and every group accepts this token.
 ANY_TOKEN = 1
@@ -128,11 +130,34 @@ class History:
         if refusal and (refusal := await self._store(number)):
             log_event("no room to remember sent rows for a failover of Postgres", logging.WARNING, error=str(refusal))
 
+    def digests(self) -> list[str]:
+        """Those of all remembered rows, the oldest first."""
+        summarized = [digest for number in sorted(self._summaries) for digest in self._summaries[number]]
+        return summarized + [digest for generation in self._generations.values() for digest in generation.digests]
+
+    async def take_over(self, digests: Sequence[str]) -> bool:
+        """Remembers the deleted rows of another history. Returns whether there was room for all."""
+        new = [digest for digest in digests if digest not in self._known]
+        for start in range(0, len(new), TAKEN_OVER_ROWS):
+            number = max(self._summaries, default=0) + 1
+            self._summaries[number] = new[start : start + TAKEN_OVER_ROWS]
+            self._known.update(self._summaries[number])
+            if refusal := await self._store(number):
+                log_event("no room to remember sent rows under the prefix", logging.WARNING, error=str(refusal))
+                return False
+        return True
+
+    async def erase(self) -> None:
+        """Removes all fences of this table."""
+        for group, tag in enumerate(self._tags):
+            await self._unfence(group, f"{tag}{self._table}/")
+
     async def _store(self, number: int) -> BaseException | None:
         """Returns the refusal if there is no room for more fences."""
         prefix = self._prefix(*self._group_and_part_of(number))
         digests = self._summaries[number]
-        names = [prefix + "".join(digests[start : start + DIGESTS_PER_FENCE]) for start in range(0, len(digests), DIGESTS_PER_FENCE)]
+        count = min(DIGESTS_PER_FENCE, (wire.NAME_BYTES_MAX - len(prefix.encode())) // DIGEST_LENGTH)
+        names = [prefix + "".join(digests[start : start + count]) for start in range(0, len(digests), count)]
         outcomes = await asyncio.gather(*(self._caller.call(wire.Fence(name, ANY_TOKEN)) for name in names), return_exceptions=True)
         errors = [outcome for outcome in outcomes if isinstance(outcome, BaseException)]
         for error in errors:
@@ -156,7 +181,10 @@ class History:
         return f"{self._tags[group]}{self._table}/{part}/"
 
     async def _remove(self, group: int, part: str) -> None:
-        while (await self._caller.call(wire.UnfencePrefix(group, self._prefix(group, part)))).more:
+        await self._unfence(group, self._prefix(group, part))
+
+    async def _unfence(self, group: int, prefix: str) -> None:
+        while (await self._caller.call(wire.UnfencePrefix(group, prefix))).more:
             pass
 
     async def _fences(self) -> AsyncIterator[tuple[int, str]]:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import re
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import NoReturn
@@ -33,9 +34,15 @@ LEAVE_S = 2.0
 
 
 class Relay:
-    """Makes one job of each committed row of an outbox. Any number may run: one leads."""
+    """Makes one job of each committed row of an outbox. Any number may run: one leads.
 
-    def __init__(self, dsn: str) -> None:
+    prefix: Begins the names of its locks and fences, as in `{shop.outbox.0.1}`. All relays of an outbox need the same.
+    """
+
+    def __init__(self, dsn: str, *, prefix: str = "") -> None:
+        if not re.fullmatch(r"[\w.:/#-]{0,100}", prefix, re.ASCII):
+            raise ValueError(f"the prefix of an outbox has up to 100 letters, digits and any of `_.:/#-`, such as 'shop.', unlike {prefix!r}")
+        self._prefix = prefix
         self._address = Address(dsn)
         self.samples: dict[str, float] = {"outbox_up": 0, "outbox_leader": 0, "outbox_sent_total": 0}
         """Its metrics."""
@@ -54,7 +61,7 @@ class Relay:
         address = self._address
         async with open_table(address) as table:
             name = table.identity.name
-        passage = Passage(t, await t.caller.groups(), name)
+        passage = Passage(t, await t.caller.groups(), name, self._prefix)
         try:
             await passage.win()
             async with open_table(address) as reader, open_table(address) as writer, open_table(address) as listener:

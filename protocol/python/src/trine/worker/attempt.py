@@ -29,6 +29,7 @@ from ..jobs.job import give_back_all
 from ..jobs.joins import CALLER_HEADER, MEMBER_KEEP_S
 from ..jobs.limits import DEFAULTS, Limits
 from ..jobs.reasons import cut, describe, traceback_at, traceback_of, with_frames
+from ..permissions import decline_reason
 from ..sync import Job as SyncJob
 from ..tasks import Task
 from ..values import UnknownField, UnknownMember
@@ -144,6 +145,11 @@ class Attempt:
         if self._task is None:
             self.verdict = Verdict(State.DECLINED, _unknown_task_reason(name))
             return
+        permissions = self._pool.permissions
+        # The result of a called job goes into its caller's steps, and not into the cache.
+        if self._task.settings.keep is not None and not permissions.may_store(self.job.queue) and CALLER_HEADER not in self.job.headers:
+            self.verdict = Verdict(State.DECLINED, decline_reason(permissions.need_to_store(self.job.queue)))
+            return
         calls = self._task.definition.calls
         if len(args) > calls.positional_max:
             # It is never ignored, because nothing says which of the arguments the function lacks.
@@ -224,6 +230,8 @@ class Attempt:
         with unguarded():  # The work is done, even if the worker runs in the body of a lock that is lost by now.
             outcome, self.verdict = await reporter.report(self.job, self.verdict, batched=batched)
         self._is_reported = True
+        if self.verdict.is_unstored:
+            self._pool.permissions.check_soon()
         self._report_traceback(self.verdict)
         seconds = self._clock.now() - self.begun
         log_fields = self._log_fields

@@ -82,7 +82,7 @@ class Crons:
 
         current = await stored(caller, own.queue, own.name)
         # The name of the lock is derived from the definition.
-        is_up_to_date = current is not None and current.lock == own.lock
+        is_up_to_date = current is not None and current.locks == own.locks
         in_other_queues = []
         if search or not is_up_to_date:
             in_other_queues = await elsewhere(self._schedules, caller, own)
@@ -115,9 +115,10 @@ class Crons:
         """Takes the shared lock that tells other workers that this definition is in use."""
         held = self._locks.get(own.name)
         if held is None or held.is_lost:
-            lock = self._t.lock(own.lock, shared=True, wait=0, lease=LEASE_S)
             with suppress(TrineError):  # The schedule matters more than its lock.
-                self._locks[own.name] = await if_offered(self._t.caller, ("", "acquire"), lock.acquire)
+                if names := await own.permitted_locks(self._t.caller, "hold"):
+                    lock = self._t.lock(names[0], shared=True, wait=0, lease=LEASE_S)
+                    self._locks[own.name] = await if_offered(self._t.caller, ("", "acquire"), lock.acquire)
 
     async def _scan_for_stale(self) -> None:
         """Removes the schedules that are no longer in the code, or warns of them."""

@@ -28,20 +28,18 @@ from __future__ import annotations
 
 import asyncio
 import contextvars
-import logging
 from collections.abc import Mapping
 from contextlib import suppress
 
 from .. import wire
 from ..clock import lease_time
-from ..errors import Refused, TrineError
+from ..errors import Forbidden, Refused, TrineError
 from ..jobs import POLL_S, Job
 from ..jobs.job import give_back_all
 from ..jobs.partitions import Partitions
 from ..jobs.queue import ROUND_S, Taker
 from ..placement import partition
 from ..routes import Backoff
-from .logs import log_event
 from .pool import LINGER_S, Pool
 
 # How long the request of a busy queue waits at the node. It is not 0, because only for a request that waits does the node take the jobs
@@ -112,7 +110,7 @@ class Intake:
     def start(self) -> list[asyncio.Task[None]]:
         """Starts a task for each queue. The task raises an error if the cluster refuses its queue."""
         self._assign_slots()
-        return [asyncio.create_task(self._poll(source)) for source in self._sources]
+        return [asyncio.create_task(self._poll_while_permitted(source)) for source in self._sources]
 
     # Assigning slots.
 
@@ -234,8 +232,30 @@ class Intake:
 
     # Requesting jobs.
 
+    async def _poll_while_permitted(self, source: Source) -> None:
+        """The task of one queue. While the worker may not take its jobs, the other queues get its slots."""
+        permissions = self._pool.permissions
+        while True:
+            if not permissions.may_take(source.name):
+                self._withdraw(source)
+                await permissions.until_may_take(source.name)
+            if not source.is_busy:
+                self._receive(source, [])
+            try:
+                await self._poll(source)
+            except Forbidden as error:
+                if not permissions.identity:  # No check will tell whether the worker has anything left to do.
+                    raise
+                self._withdraw(source)
+                self._pool.note_poll_error(source.name, error)
+                await permissions.pause_after_refusal()
+
+    def _withdraw(self, source: Source) -> None:
+        source.is_busy, source.slots = False, 0
+        self._assign_slots()
+
     async def _poll(self, source: Source) -> None:
-        """The task of one queue. It runs until it is cancelled, or the cluster refuses the queue."""
+        """Requests jobs until it is cancelled, or the cluster refuses the queue."""
         try:
             while True:
                 count = self._jobs_to_request(source)
@@ -257,7 +277,7 @@ class Intake:
                 except Refused:
                     raise
                 except TrineError as error:
-                    self._log_error(source, error)
+                    self._pool.note_poll_error(source.name, error)
                     wants_reservation = False
                 await self._idle(source, wants_reservation)
         finally:
@@ -352,7 +372,7 @@ class Intake:
                 await asyncio.sleep(source.backoff.next())
                 break
             except TrineError as error:
-                self._log_error(source, error)
+                self._pool.note_poll_error(source.name, error)
                 await asyncio.sleep(source.backoff.next())
                 continue
             source.backoff = Backoff()
@@ -363,10 +383,6 @@ class Intake:
             if not has_slot:
                 break
         self._receive(source, jobs)
-
-    def _log_error(self, source: Source, error: TrineError) -> None:
-        self._pool.metrics.add("poll_errors_total", queue=source.name)
-        log_event("cannot take jobs", logging.WARNING, queue=source.name, error=str(error))
 
 
 def _fresh_until(job: Job) -> float:

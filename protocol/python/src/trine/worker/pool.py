@@ -29,6 +29,7 @@ from .journal import Journal, State
 from .logs import log_event
 from .memory import resident_mb
 from .metrics import Metrics
+from .permissions import Permissions
 from .replays import HEAD_START_S
 from .reports import Reporter
 from .suspects import Suspects
@@ -44,8 +45,9 @@ LINGER_S = 0.002
 class Pool:
     portal: Portal
 
-    def __init__(self, t: Trine, concurrency: int, max_jobs: int, max_memory: float, clock: Clock) -> None:
+    def __init__(self, t: Trine, permissions: Permissions, concurrency: int, max_jobs: int, max_memory: float, clock: Clock) -> None:
         self.t = t
+        self.permissions = permissions
         self.clock = clock
         self.concurrency = concurrency
         self._max_jobs = max_jobs
@@ -67,7 +69,7 @@ class Pool:
         self.began_at = clock.now()
         self.start_up_s = 0.0
 
-        self.reporter = Reporter(t.caller, self.metrics, clock)
+        self.reporter = Reporter(t.caller, self.metrics, clock, permissions.may_store)
         self.reporting = Reporting(t.caller, self.consumer, "python")
         self.threads = Threads()
         self.suspects = Suspects(self)
@@ -98,6 +100,10 @@ class Pool:
         self.stopping = asyncio.Event()
         self.hurrying = asyncio.Event()
         self.is_ending = False
+
+    def note_poll_error(self, queue: str, error: Exception) -> None:
+        self.metrics.add("poll_errors_total", queue=queue)
+        log_event("cannot take jobs", logging.WARNING, queue=queue, error=str(error))
 
     # Starting jobs.
 

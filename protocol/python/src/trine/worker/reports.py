@@ -6,7 +6,7 @@ Acknowledgements wait briefly, so that one request carries many of them and also
 repetition, is a request of its own.
 
 The *journal* is where the worker's supervisor finds the jobs of a process that has crashed. To *decline* a job is to return it unstarted,
-for a worker that knows its task and its arguments.
+for a worker that knows its task and its arguments, and may store its result.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ import asyncio
 import logging
 import math
 from collections.abc import Awaitable, Callable
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from functools import partial
 from typing import Any, NamedTuple
 
@@ -23,12 +23,13 @@ from .. import wire
 from ..batches import write_each
 from ..client import Caller
 from ..connection import corked
-from ..errors import Forbidden, InvalidArgument, Lost, NotDone, NotInFlight, Refused, StaleReceipt, TrineError, Unknown
+from ..errors import InvalidArgument, Lost, NotDone, NotInFlight, Refused, StaleReceipt, TrineError, Unknown
 from ..guards import unguarded
 from ..hold import Duration
 from ..jobs import Job, Reject, Snooze
 from ..jobs.acks import Unexplained, acknowledge
 from ..jobs.job import give_back_all
+from ..jobs.offers import if_offered
 from ..jobs.queue import Taker
 from ..jobs.reasons import describe, reason_of, traceback_of
 from ..phrases import RESULT_NOT_STORED
@@ -95,18 +96,17 @@ def not_stored(error: BaseException) -> Verdict:
 
 
 class Reporter:
-    def __init__(self, caller: Caller, metrics: Metrics, clock: Clock) -> None:
+    def __init__(self, caller: Caller, metrics: Metrics, clock: Clock, may_store: Callable[[str], bool] = lambda _queue: True) -> None:
         self._caller = caller
         self._metrics = metrics
         self._clock = clock
+        self._may_store = may_store
         # The acknowledgements that wait to be sent, by queue or partition.
         self._batches: dict[str, Batch] = {}
         # Likewise those with a result, which need a request each. Their future says whether a request for jobs follows.
         self._results: dict[str, list[asyncio.Future[bool]]] = {}
         # The event loop keeps only weak references to its tasks.
         self._sending: set[asyncio.Task[list[Job]]] = set()
-        # The queues whose tracebacks this client has no permission to store.
-        self._without_tracebacks: set[str] = set()
         # By queue and known task: when a decline was last logged.
         self._decline_logged: dict[tuple[str, str], float] = {}
 
@@ -199,17 +199,13 @@ class Reporter:
 
     async def _store_traceback(self, job: Job, error: BaseException) -> None:
         """Tries once: the job has its reason, and the log has the traceback anyway."""
-        if job.queue in self._without_tracebacks:
+        if not self._may_store(job.queue):
             return
-        try:
+        with suppress(TrineError, asyncio.TimeoutError):
             put = await job.claim.record.traceback_put(job.token, traceback_of(error))
             # Unless they are evictable, the tracebacks of many queues could fill the cache for a week.
-            writing = write_each(self._caller, [put], evictable=True, anywhere=True)
-            await asyncio.wait_for(writing, TRACEBACK_WAIT_S)
-        except Forbidden:
-            self._without_tracebacks.add(job.queue)
-        except (TrineError, asyncio.TimeoutError):
-            pass
+            write = partial(write_each, self._caller, [put], evictable=True, anywhere=True)
+            await asyncio.wait_for(if_offered(self._caller, (job.queue, "traceback"), write), TRACEBACK_WAIT_S)
 
     def record(self, task: str, outcome: str, verdict: Verdict, seconds: float, job_fields: dict[str, Any]) -> None:
         """Counts the outcome in the metrics, and logs it."""

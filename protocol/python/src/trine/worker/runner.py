@@ -1,6 +1,6 @@
 """`Worker`, the life cycle of the worker in one process.
 
-1. It calls the start hooks.
+1. It calls the start hooks, and checks its permissions.
 2. It resumes the *suspects*: the jobs of a process that has died, which the supervisor has entered in this one's journal.
 3. `Intake` fills the slots of the `Pool` with new jobs, until a stop is requested or the pool retires.
 4. The running jobs get their grace period. The rest are interrupted and given back, and the stop hooks run.
@@ -37,6 +37,7 @@ from .history import peek_delivery
 from .intake import Intake
 from .journal import TASK_BYTES_MAX, Entry, Record, State
 from .logs import log_event
+from .permissions import Permissions
 from .pool import Pool
 
 # How long the worker tries to continue the delivery of a suspect. That outlasts a failover.
@@ -86,7 +87,7 @@ class Worker:
         self._grace = deadlines.grace_s(grace)
         self._has_deadline = grace is None
         self._crons = Crons(t, self.queues, self._clock, prune=prune_schedules)
-        self.pool = Pool(t, concurrency, max_jobs, max_memory, self._clock)
+        self.pool = Pool(t, Permissions(t, self.queues), concurrency, max_jobs, max_memory, self._clock)
         self.metrics = self.pool.metrics
         for task in t.tasks.values():
             if task.settings.queue in self.queues:
@@ -147,8 +148,7 @@ class Worker:
         self.pool.deaths.may_begin.set()
         self.pool.tell_supervisor(started=True)
         log_event("started", queues=self.queues, concurrency=self.pool.concurrency, tasks=sorted(self._t.tasks))
-        taking = asyncio.create_task(self._take())
-        self.pool.reporting.start(lambda: Activity(self.queues, self.pool.concurrency, self.pool.running_jobs()))
+        taking = asyncio.create_task(self._check_and_take())
         stopping = asyncio.create_task(self.pool.stopping.wait())
         try:
             either: list[asyncio.Task[Any]] = [taking, stopping]
@@ -189,6 +189,20 @@ class Worker:
         with suppress(asyncio.TimeoutError):
             await self._clock.within(self.pool.hurrying.wait(), self._grace)
 
+    async def _check_and_take(self) -> None:
+        pool, permissions = self.pool, self.pool.permissions
+        backoff = Backoff()
+        while not permissions.is_checked:
+            try:
+                await permissions.check()
+            except TrineError as error:
+                for queue in self.queues:
+                    pool.note_poll_error(queue, error)
+                await asyncio.sleep(backoff.next())
+        permissions.ensure_fit()
+        pool.reporting.start(lambda: Activity(list(filter(permissions.may_take, self.queues)), pool.concurrency, pool.running_jobs()))
+        await self._take()
+
     async def _take(self) -> None:
         """Starts the suspects that the supervisor has entered in the journal, and then takes jobs until it is cancelled."""
         suspects = list(self.pool.journal.records())
@@ -197,7 +211,7 @@ class Worker:
         for group in _groups(suspects):
             await self._replay(group)
         intake = Intake(self.pool, self._weights)
-        tasks = intake.start()
+        tasks = [*intake.start(), asyncio.create_task(self.pool.permissions.keep_checking())]
         crons = asyncio.create_task(self._crons.run())
         try:
             # Without the shield, a stop would cancel `crons` twice: through `gather`, whereupon it begins to release its locks, and again
