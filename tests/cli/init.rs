@@ -188,3 +188,23 @@ fn a_wrong_file_is_named() {
     replace_authority("");
     laptop.run("init --renew").fails(REFUSED, &["not the CA"]);
 }
+
+#[test]
+fn files_that_windows_has_saved_keep_their_text_and_work_on_linux() {
+    let laptop = Laptop::with_a_cluster();
+    laptop.append("shop/worker.env", "EDIT=1\n");
+    let before = laptop.files();
+    for file in ["node1/install", "shop/worker.env", "operator/cluster.json", "operator/access.toml"] {
+        fs::write(laptop.path(file), format!("\u{feff}{}", before[file].replace('\n', "\r\n"))).unwrap();
+    }
+    laptop.done("init");
+    assert_eq!(laptop.files(), before);
+}
+
+#[test]
+fn a_renewal_beyond_the_end_of_the_ca_warns() {
+    let laptop = Laptop::with_a_cluster();
+    laptop.done("cert authority --next trine-cluster/operator/authority.pem --days 10 --out trine-cluster/next.pem");
+    fs::rename(laptop.path("next.pem"), laptop.path("operator/authority.pem")).unwrap();
+    assert!(laptop.done("init --renew").errors.contains("end with the CA"));
+}

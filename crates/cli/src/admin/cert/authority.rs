@@ -65,6 +65,13 @@ impl CertificateAuthority {
         Ok(Self { cluster: cluster.to_owned(), ends: about.ends, issuer, certificate, previous })
     }
 
+    /// A warning if the CA ends before a certificate for so many days would.
+    pub(crate) fn early_end(&self, days: u32) -> Option<String> {
+        let advice = "replace the CA with `trine cert authority --next`";
+        (self.ends < in_days(days))
+            .then(|| format!("the certificates end with the CA, on {}: {advice}", date(self.ends)))
+    }
+
     /// Whether a PEM text has the certificate of this CA or of the previous one.
     pub(crate) fn continues(&self, text: &str) -> bool {
         let own = self.certificate.clone() + &self.previous;

@@ -78,14 +78,16 @@ impl Folder {
         Failure::refused(format!("{} is missing or empty: put it back, because {why}", self.path(file).display()))
     }
 
-    /// Reads a file as any editor saves it. None if it does not exist.
+    /// Reads a file as any editor saves it, without a byte order mark or carriage returns. None if it does not exist.
     pub(super) fn read_text(&self, file: &str) -> Result<Option<String>, Failure> {
         let path = self.path(file);
         let what = format!("cannot read {}", path.display());
-        match fs::read(&path) {
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-            bytes => String::from_utf8(saved::decoded(bytes.map_err(failed(&what))?)).map(Some).map_err(failed(&what)),
-        }
+        let bytes = match fs::read(&path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+            bytes => saved::decoded(bytes.map_err(failed(&what))?),
+        };
+        let text = String::from_utf8(bytes).map_err(|_| Failure::failed(format!("{what}: save it as UTF-8")))?;
+        Ok(Some(text.trim_start_matches('\u{feff}').replace("\r\n", "\n")))
     }
 
     /// Writes a file unless it exists. Returns its text.
@@ -101,10 +103,9 @@ impl Folder {
         let digest = digest_of(text);
         let versions = self.generated.get(file).map_or(&[][..], Vec::as_slice);
         let is_new_version = versions.last() != Some(&digest);
-        let is_edited =
-            self.read_text(file)?.is_some_and(|found| found != text && !versions.contains(&digest_of(&found)));
+        let edited = self.read_text(file)?.filter(|found| found != text && !versions.contains(&digest_of(found)));
         if is_new_version {
-            if is_edited {
+            if edited.is_some() {
                 self.replace(&format!("{file}.new"), text)?;
             }
             // The line break comes first, so that it also ends a line that a crash has cut short.
@@ -112,9 +113,8 @@ impl Folder {
                 .and_then(|()| self.journal.sync_data())
                 .map_err(failed(JOURNAL))?;
         }
-        if !is_edited {
-            self.replace(file, text)?;
-        }
+        // An edit stays, but in a form that a shell can run.
+        self.replace(file, edited.as_deref().unwrap_or(text))?;
         self.note_conflict(file);
         Ok(())
     }

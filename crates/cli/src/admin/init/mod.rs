@@ -105,13 +105,15 @@ pub(crate) fn run(args: &InitArgs) -> Result<Exit, Failure> {
         before.iter().try_for_each(|before| before.save_copy(&mut folder))?;
     }
     plan.save(&mut folder)?;
+    let early_end = authority.early_end(args.days);
     render::Renderer { args, plan: &plan, authority, folder: &mut folder }.write_all(&access)?;
-    warn(&folder, &plan, &access)?;
+    warn(&folder, &plan, &access, early_end)?;
     report(args, &folder, before.as_ref(), &plan)
 }
 
-fn warn(folder: &Folder, plan: &Plan, access: &str) -> Result<(), Failure> {
+fn warn(folder: &Folder, plan: &Plan, access: &str, early_end: Option<String>) -> Result<(), Failure> {
     let mut warnings = plan.weaknesses();
+    warnings.extend(early_end);
     for copy in plan.nodes.iter().map(|node| format!("{}/access.toml", node.name)) {
         if folder.read_text(&copy)?.as_deref() != Some(access) {
             warnings.push(format!("{copy} is only a copy: move its edit to operator/access.toml, and delete it"));
