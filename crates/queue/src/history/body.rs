@@ -84,7 +84,9 @@ impl<'a> CeleryLine<'a> {
     pub(super) fn arguments(&self) -> String {
         let positional = self.header("argsrepr");
         let items = between(&positional, '(', ')').or_else(|| between(&positional, '[', ']')).unwrap_or(&positional);
-        cut(&listed(items.trim_end_matches(','), &self.header("kwargsrepr")), RECORDED_BYTES_MAX)
+        let all = listed(items.trim_end_matches(','), &self.header("kwargsrepr"));
+        // Celery escapes an apostrophe, and nobody searches for `O\'Brien`.
+        cut(&all.replace(r"\'", "'"), RECORDED_BYTES_MAX)
     }
 }
 
@@ -111,6 +113,15 @@ pub(crate) fn text_of(bytes: &[u8]) -> String {
     let text = String::from_utf8_lossy(&bytes[..bytes.len().min(ESCAPE_BYTES_MAX * (RECORDED_BYTES_MAX + 1))]);
     let is_json = text.starts_with(['{', '[', '"']);
     if is_json { readable(&text) } else { cut(&text, RECORDED_BYTES_MAX) }
+}
+
+/// `TYPE: MESSAGE` of a step's failure, which workers store as JSON. Its end may have been cut off.
+pub(super) fn failure_of(value: &str) -> String {
+    let parts = value.strip_prefix(r#"{"type":""#).and_then(|rest| rest.split_once(r#"","message":""#));
+    let Some((kind, rest)) = parts else { return text_of(value.as_bytes()) };
+    let before_data = rest.split_once(r#"","data":"#).map(|(message, _)| message);
+    let message = before_data.or_else(|| rest.strip_suffix(r#""}"#)).unwrap_or(rest);
+    unescaped(&format!("{kind}: {message}"))
 }
 
 fn between(text: &str, open: char, close: char) -> Option<&str> {
@@ -193,6 +204,7 @@ mod tests {
         let uuid = r#"{"__type__":"uuid","__value__":{"hex":"0123456789abcdef0123456789abcdef"}}"#;
         for (headers, id, arguments) in [
             (r#""id":"a-1","argsrepr":"(17,)","kwargsrepr":"{'to': 'M\u00fcller'}""#, "a-1", "17, {'to': 'Müller'}"),
+            (r#""id":"b","argsrepr":"('O\\'Brien',)""#, "b", "'O'Brien'"),
             (r#""rate":NaN,"id":7,"argsrepr":"<hidden>","kwargsrepr":"{}""#, "7", "<hidden>"),
             (&format!(r#""id":{uuid},"argsrepr":[1]"#), "01234567-89ab-cdef-0123-456789abcdef", ""),
         ] {
@@ -201,6 +213,18 @@ mod tests {
             assert_eq!((line.header("id"), line.arguments()), (id.to_owned(), arguments.to_owned()));
         }
         assert!(!is_of_celery(br#"{"task":"fetch","headers":{"accept":"*"}}"#));
+    }
+
+    #[test]
+    fn a_failure_shows_its_type_and_its_message() {
+        for (stored, shown) in [
+            (r#"{"type":"Late","message":"by \"2\"","data":{"classes":["#, r#"Late: by "2""#),
+            (r#"{"type":"Late","message":"M\u00fcller"}"#, "Late: Müller"),
+            (r#"{"type":"Late","message":"by 2…"#, "Late: by 2…"),
+            ("no carrier", "no carrier"),
+        ] {
+            assert_eq!(failure_of(stored), shown);
+        }
     }
 
     #[test]

@@ -8,7 +8,7 @@ use trine_protocol::queue::{
     AttemptRecord, AttemptReport, JobRecord, JobState, StepKind, StepLine, StepRecord, StepState,
 };
 
-use super::body::{cut, text_of};
+use super::body::{cut, failure_of, text_of};
 use super::{Ending, Sent, What};
 
 const RUNNING: &str = "running";
@@ -255,7 +255,8 @@ pub fn step_record(line: StepLine, now_ms: u64) -> StepRecord {
     step.state = if has_failed { StepState::Failed } else { line.state };
     step.name = line.name;
     step.kind = line.kind;
-    step.value = text_of(cut(&line.value, REASON_BYTES_MAX).as_bytes());
+    let value = cut(&line.value, REASON_BYTES_MAX);
+    step.value = if step.state == StepState::Failed { failure_of(&value) } else { text_of(value.as_bytes()) };
     step.job = line.job;
     step
 }

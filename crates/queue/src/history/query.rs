@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use trine_base::ids::Index;
 use trine_protocol::limits::REASON_BYTES_MAX;
 use trine_protocol::placement::partition;
-use trine_protocol::queue::{JobFilter, JobRecord};
+use trine_protocol::queue::{JobFilter, JobRecord, StepState};
 
 use super::body::{cut, unescaped};
 
@@ -113,7 +113,8 @@ impl Query {
 }
 
 fn has_text(job: &JobRecord, needle: &str) -> bool {
-    let errors = job.attempts.iter().map(|attempt| &attempt.error);
+    let failed_steps = job.steps.iter().filter(|step| step.state == StepState::Failed);
+    let errors = job.attempts.iter().map(|attempt| &attempt.error).chain(failed_steps.map(|step| &step.value));
     let mut texts = [&job.arguments, &job.unique, &job.key, &job.tenant, &job.error].into_iter().chain(errors);
     // A random id contains many short texts, so it counts only as a whole.
     [&job.task_id, &job.trace_id].iter().any(|id| id.eq_ignore_ascii_case(needle))
@@ -177,6 +178,17 @@ fn complete_since_ms(parts: &[Part], group: u32) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_error_of_a_step_is_found_although_the_job_has_caught_it() {
+        let mut job = JobRecord::default();
+        job.steps.push(Default::default());
+        job.steps[0].value = "No carrier".into();
+        for (state, is_found) in [(StepState::Failed, true), (StepState::Done, false)] {
+            job.steps[0].state = state;
+            assert_eq!(has_text(&job, "carrier"), is_found);
+        }
+    }
 
     #[test]
     fn replicas_fill_the_gaps_of_each_other() {
