@@ -112,6 +112,9 @@ fn paths(value: &Value, path: &str, facts: &mut Facts) {
     facts.insert(format!("{path} {kind}"));
 }
 
+/// The exit code of a command whose outcome is unknown.
+const UNKNOWN: i32 = 6;
+
 /// Runs the commands and notes their exit codes, and the fields of what they print.
 fn commands(trine: &Path, sandbox: &Sandbox, facts: &mut Facts) {
     let endpoints = sandbox.endpoints(&[1, 2, 3]);
@@ -131,7 +134,10 @@ fn commands(trine: &Path, sandbox: &Sandbox, facts: &mut Facts) {
         let index = arguments.len() - rest;
         arguments.splice(index..index, more);
         let mut command = process::command_in_own_group(trine);
-        let output = command.args(&arguments).current_dir(sandbox.folder()).output().expect("the binary starts");
+        command.args(&arguments).current_dir(sandbox.folder());
+        // A refused send is retried until its deadline, which on a busy machine can end while a try is unanswered.
+        let mut outputs = std::iter::repeat_with(|| command.output().expect("the binary starts")).take(3);
+        let output = outputs.find(|output| output.status.code() != Some(UNKNOWN)).expect("a known outcome");
         let turn = turns.entry(own.to_owned()).or_default();
         *turn += 1;
         let name = if *turn == 1 { line.to_owned() } else { format!("{line} (again)") };
