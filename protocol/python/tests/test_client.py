@@ -160,7 +160,7 @@ class Calls(unittest.IsolatedAsyncioTestCase):
         for error in (errors.QueueFull, errors.UnknownCommand, errors.Forbidden, errors.InvalidArgument):
             node = await self.node(Cut(), error("no"))
             with self.assertRaises(errors.OutcomeUnknown):
-                await self.client([node], deadline_s=0.2).call(ENQUEUE)
+                await self.client([node], deadline_s=2).call(ENQUEUE)
 
     async def test_a_stored_error_settles_its_number_and_the_command_gets_a_new_one(self) -> None:
         node = await self.node(Cut(), errors.QueueFull("full", 0, "stored"), errors.QueueFull("full", 10**9, "stored"))

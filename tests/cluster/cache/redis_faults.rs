@@ -202,7 +202,11 @@ async fn a_value_that_somebody_set_in_redis_is_seen_by_every_conditional_write()
 
     // Something of another type holds up nobody else.
     assert_eq!(redis.cli(&["RPUSH", "db:main_memory:list", "x"]), "1");
-    assert_eq!(clients[0].get("list").await.unwrap_err().code, ErrorCode::MainMemoryAway);
+    // The client retries until its deadline, which may cut the last attempt short.
+    let refusal = async || {
+        Some(clients[0].get("list").await.unwrap_err().code).filter(|code| *code != ErrorCode::DeadlineExceeded)
+    };
+    assert_eq!(wait::until("the refusal of a list", wait::PATIENCE, refusal).await, ErrorCode::MainMemoryAway);
     clients[0].put("list", "a string").await.unwrap();
     clients[0].put("beside", "value").await.unwrap();
     reaches(&redis, "beside", "value").await;

@@ -17,9 +17,12 @@ async fn finish(client: &Client, order: u32) {
     ask(client, AckMany { queue: "orders".into(), receipts, if_token: None }).await.unwrap();
 }
 
+/// Names the queue, because after a short outage the groups' times can differ by more than these tests take.
 async fn search(sandbox: &Sandbox, node: usize) -> JobsFound {
     let client = sandbox.client(node).await;
-    wait::until("a search", PATIENCE, async || ask(&client, SearchJobs::new(JobFilter::default(), 0)).await.ok()).await
+    let mut filter = JobFilter::default();
+    filter.queue = "orders".into();
+    wait::until("a search", PATIENCE, async || ask(&client, SearchJobs::new(filter.clone(), 0)).await.ok()).await
 }
 
 fn orders(found: &JobsFound) -> Vec<&str> {
