@@ -80,8 +80,10 @@ class Command(WithDatabase):
 
     async def test_the_page_is_true(self) -> None:
         page = PAGE.read_text(encoding="utf-8")
-        schema, insert, grant, release = re.findall(r"^```sql\n(.*?)^```", page, re.MULTILINE | re.DOTALL)
+        schema, insert, grant, prefix, release = re.findall(r"^```sql\n(.*?)^```", page, re.MULTILINE | re.DOTALL)
         self.assertEqual(schema, trine.outbox.SCHEMA)
+        self.assertEqual(prefix, trine.outbox.prefix_sql("shop.") + ";\n")
+        self.db.execute(prefix)
         self.db.execute("CREATE TABLE orders (id serial, item text); CREATE ROLE relay LOGIN")
         guide = (PAGE.parents[1] / "guides/outbox.md").read_text(encoding="utf-8")
         example = re.findall(r"^```python\n(.*?)^```", guide, re.MULTILINE | re.DOTALL)[0]

@@ -36,8 +36,8 @@ class WithRelay(WithDatabase):
         await self.stop()
         await super().asyncTearDown()
 
-    def start(self, url: str = "", prefix: str = "") -> Relay:
-        relay = Relay(url or self.url, prefix=prefix)
+    def start(self, url: str = "") -> Relay:
+        relay = Relay(url or self.url)
         self.clients.append(trine.connect(deadline=2))
         self.running.append(asyncio.create_task(relay.run(self.clients[-1])))
         return relay

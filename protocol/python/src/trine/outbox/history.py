@@ -38,8 +38,6 @@ DIGEST_BYTES, DIGEST_LENGTH = 9, 12
 DIGESTS_PER_FENCE = 36
 # A relay that leads only briefly leaves few rows. They keep their own fences until there are enough to fill those of a summary.
 SUMMARY_ROWS_MIN = 256
-# The size of the summaries that are made of another history.
-TAKEN_OVER_ROWS = 2048
 SUMMARY = "sent."
 # Only the name of a summary's fence matters, and every group accepts this token.
 ANY_TOKEN = 1
@@ -129,28 +127,6 @@ class History:
         # If the fences were used up, only those removals could make room.
         if refusal and (refusal := await self._store(number)):
             log_event("no room to remember sent rows for a failover of Postgres", logging.WARNING, error=str(refusal))
-
-    def digests(self) -> list[str]:
-        """Those of all remembered rows, the oldest first."""
-        summarized = [digest for number in sorted(self._summaries) for digest in self._summaries[number]]
-        return summarized + [digest for generation in self._generations.values() for digest in generation.digests]
-
-    async def take_over(self, digests: Sequence[str]) -> bool:
-        """Remembers the deleted rows of another history. Returns whether there was room for all."""
-        new = [digest for digest in digests if digest not in self._known]
-        for start in range(0, len(new), TAKEN_OVER_ROWS):
-            number = max(self._summaries, default=0) + 1
-            self._summaries[number] = new[start : start + TAKEN_OVER_ROWS]
-            self._known.update(self._summaries[number])
-            if refusal := await self._store(number):
-                log_event("no room to remember sent rows under the prefix", logging.WARNING, error=str(refusal))
-                return False
-        return True
-
-    async def erase(self) -> None:
-        """Removes all fences of this table."""
-        for group, tag in enumerate(self._tags):
-            await self._unfence(group, f"{tag}{self._table}/")
 
     async def _store(self, number: int) -> BaseException | None:
         """Returns the refusal if there is no room for more fences."""

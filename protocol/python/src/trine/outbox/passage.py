@@ -9,8 +9,7 @@ track of the fences.
 The relay holds a lock in each group, and each send depends on the lock of its group. So once a successor has all locks, nothing that
 an earlier relay has sent can arrive any more, and the fences are final.
 
-The names of the locks and fences may begin with a prefix. While a relay with a prefix is permitted the names without one too, it succeeds
-the relays that use those: it also holds their locks, and takes over their fences.
+The names of the locks and fences begin with the table's prefix, if it has one.
 
 A *term* is the time in which one relay leads. To *park* a row is to leave it in the table with an error. See `history` for a *generation*,
 and `conflicts` for a *rerun*.
@@ -20,7 +19,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import suppress
 
 from .. import wire
 from ..app import Trine
@@ -40,7 +38,6 @@ from ..jobs.offers import is_too_old
 from ..jobs.partitions import Partitions
 from ..jobs.sending import partition_key
 from ..locks import Held, if_token_of
-from ..permissions import permitted
 from ..placement import Ring
 from . import signals
 from .conflicts import Conflict, conflict_of, is_plain
@@ -80,43 +77,24 @@ class Passage:
         self._caller = t.caller
         self._ring = Ring(groups)
         self._table = table
-        self._prefix = prefix
         self._tags = list(_tags(self._ring, prefix))
         self.history = History(t.caller, self._tags, table)
         self._locks: list[Held] = []
-        # Those of the relays without a prefix, if this one succeeds them.
-        self.former_history: History | None = None
-        self._former_locks: list[Held] = []
         self._partitions: dict[str, Partitions] = {}
 
     async def win(self) -> None:
         """Waits until this relay leads. The first lock is the election."""
         # A lock whose release has failed is still held under the name of the last term.
         holder = f"{self._caller.name}/{new_generation()}"
-        former_tags = await self._former_tags() if self._prefix else []
-        for tags, locks in ((former_tags, self._former_locks), (self._tags, self._locks)):
-            for tag in tags:
-                locks.append(await self._t.lock(tag + self._table, lease=LEASE_S, holder=holder).acquire())
-        if former_tags:
-            self.former_history = History(self._caller, former_tags, self._table)
-
-    async def _former_tags(self) -> list[str]:
-        """The tags without a prefix, if this relay may use them."""
-        tags = list(_tags(self._ring, ""))
-        election = tags[0] + self._table
-        names = await permitted(self._caller, "lock:hold,look,force", [election])
-        if names is None:  # An old node tells it only by a refusal.
-            with suppress(Forbidden):
-                await self._caller.call(wire.Inspect(election))
-                return tags
-        return tags if names else []
+        for tag in self._tags:
+            self._locks.append(await self._t.lock(tag + self._table, lease=LEASE_S, holder=holder).acquire())
 
     def check(self) -> None:
-        for held in (*self._locks, *self._former_locks):
+        for held in self._locks:
             held.check()
 
     async def leave(self) -> None:
-        await asyncio.gather(*(held.release() for held in (*self._locks, *self._former_locks)), return_exceptions=True)
+        await asyncio.gather(*(held.release() for held in self._locks), return_exceptions=True)
 
     async def signal(self, row: Row, signal: Signal, generation: str, table: Table, parked: Sequence[ParkedJob]) -> None:
         await signals.deliver(self._caller, table, row, signal, parked, self.check)

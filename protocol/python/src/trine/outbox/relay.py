@@ -8,18 +8,17 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import re
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import NoReturn
 
 from ..app import Trine
-from ..errors import TrineError
+from ..errors import Forbidden, TrineError
 from ..jobs.reasons import describe
 from ..portal import bare
 from ..within import within
 from ..worker.logs import log_event
-from .connection import Address, Error
+from .connection import Address, Error, Unusable
 from .passage import Passage
 from .table import explain, open_table
 from .term import Term
@@ -34,15 +33,9 @@ LEAVE_S = 2.0
 
 
 class Relay:
-    """Makes one job of each committed row of an outbox. Any number may run: one leads.
+    """Makes one job of each committed row of an outbox. Any number may run: one leads."""
 
-    prefix: Begins the names of its locks and fences, as in `{shop.outbox.0.1}`. All relays of an outbox need the same.
-    """
-
-    def __init__(self, dsn: str, *, prefix: str = "") -> None:
-        if not re.fullmatch(r"[\w.:/#-]{0,100}", prefix, re.ASCII):
-            raise ValueError(f"the prefix of an outbox has up to 100 letters, digits and any of `_.:/#-`, such as 'shop.', unlike {prefix!r}")
-        self._prefix = prefix
+    def __init__(self, dsn: str) -> None:
         self._address = Address(dsn)
         self.samples: dict[str, float] = {"outbox_up": 0, "outbox_leader": 0, "outbox_sent_total": 0}
         """Its metrics."""
@@ -60,13 +53,13 @@ class Relay:
     async def _win_and_lead(self, t: Trine) -> None:
         address = self._address
         async with open_table(address) as table:
-            name = table.identity.name
-        passage = Passage(t, await t.caller.groups(), name, self._prefix)
+            name, prefix = table.identity.name, table.identity.prefix
+        passage = Passage(t, await t.caller.groups(), name, prefix)
         try:
-            await passage.win()
+            await _win(passage, prefix)
             async with open_table(address) as reader, open_table(address) as writer, open_table(address) as listener:
-                # The address may lead to another database by now.
-                if writer.identity.name == name and reader.identity == writer.identity == listener.identity:
+                # The address may lead to another database by now, or the table may have another prefix.
+                if (writer.identity.name, writer.identity.prefix) == (name, prefix) and reader.identity == writer.identity == listener.identity:
                     self.samples["outbox_leader"] = 1
                     await Term(passage, reader, writer, listener, self.samples).run()
         finally:
@@ -84,6 +77,16 @@ class Relay:
                     await table.check()
         finally:
             self.samples["outbox_up"] = 0
+
+
+async def _win(passage: Passage, prefix: str) -> None:
+    try:
+        await passage.win()
+    except Forbidden as error:
+        raise Unusable(
+            f"grant the relay `lock:hold,look,force {{{prefix}outbox.*`, or give the table a prefix that the relay's role covers, "
+            f"with the statement of `trine.outbox.prefix_sql('shop.')` for `worker shop.*`: {error}"
+        ) from None
 
 
 async def _for_ever(event: str, work: Callable[[], Awaitable[None]]) -> NoReturn:

@@ -93,7 +93,8 @@ class Signal(NamedTuple):
 Message = wire.Submit | Signal
 
 
-COLUMNS = f"""id, uuid::text, queue,
+# The fields of a `Row` after its key.
+CONTENT = f"""queue,
     CASE WHEN octet_length(body) <= {wire.VALUE_BYTES_MAX} THEN body END AS body,
     CASE WHEN octet_length(options::text) <= {OPTIONS_BYTES_MAX} THEN options::text END AS options"""
 

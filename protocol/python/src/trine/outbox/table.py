@@ -1,7 +1,8 @@
 """The SQL with which the relay reads, deletes and parks the rows of the outbox. `term` decides when.
 
 A row *waits* while its `error` is null, and is *parked* once the cluster has refused it for good. `sent` in a statement are the ids of the
-rows that are sent and not yet deleted.
+rows that are sent and not yet deleted. `$uuid` is the column with the UUIDs, by the name that it had when the connection was opened. So
+each statement that reads rows fails once the table has another prefix.
 
 `TAKE` is the ordinary poll. The `TAKE_SIGNAL...` statements run only for a queue that takes no jobs for now. They find the signals in its
 backlog, which may be all that can make room there.
@@ -14,19 +15,20 @@ from __future__ import annotations
 
 import json
 import logging
+import re
 import time
 from collections.abc import AsyncIterator, Collection, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from datetime import datetime
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import psycopg
 
 from .. import wire
 from ..worker.logs import log_event
-from . import ASLEEP, TABLE
+from . import ASLEEP, PREFIX_PATTERN, TABLE, UUID_COLUMN
 from .connection import Address, Connection, Error, Unusable
-from .rows import COLUMNS, Receiver, Row, RowKey
+from .rows import CONTENT, Receiver, Row, RowKey
 
 # What one poll takes of each queue, of a queue that has just refused rows for now, and of all bodies.
 ROWS_OF_QUEUE_MAX, ROWS_OF_SLOW_QUEUE_MAX, BYTES_MAX = 256, 16, 16 * wire.VALUE_BYTES_MAX
@@ -36,6 +38,7 @@ REDIAL_S = 60.0
 # What one row can do to a statement that reads it, for example with a byte that has no form in UTF-8.
 UNREADABLE = (psycopg.DataError, psycopg.errors.ProgramLimitExceeded)
 
+COLUMNS = f"id, $uuid::text AS uuid, {CONTENT}"
 # `queues` skips through the index to list the distinct queues, and each gives its first rows, until their bodies reach `BYTES_MAX`.
 # Ids commit out of order, so there is no cursor. The index is read queue by queue, so no backlog is in the way of another queue.
 # With `=` in place of BETWEEN, the planner may walk the primary key through such a backlog.
@@ -58,13 +61,13 @@ HAS_SIGNALS = f"EXISTS (SELECT FROM {TABLE} WHERE error IS NULL AND queue = %(qu
 # The signals of a queue that have no earlier row of a job with their unique key.
 TAKE_SIGNALS = f"""
 SELECT id, uuid::text FROM (
-    SELECT id, uuid, bool_and(options ? 'signal') OVER (PARTITION BY {UNIQUE_KEY} ORDER BY id) AS is_free
+    SELECT id, $uuid AS uuid, bool_and(options ? 'signal') OVER (PARTITION BY {UNIQUE_KEY} ORDER BY id) AS is_free
     FROM {TABLE} WHERE error IS NULL AND queue = %(queue)s AND options ?| ARRAY['signal', 'unique']
 ) AS keyed
 WHERE is_free AND id NOT IN (SELECT unnest(%(sent)s::bigint[])) AND {HAS_SIGNALS}
 ORDER BY id LIMIT {ROWS_OF_QUEUE_MAX}"""
 TAKE_SIGNALS_OF_KEYS = f"""
-SELECT id, uuid::text FROM {TABLE}
+SELECT id, $uuid::text FROM {TABLE}
 WHERE error IS NULL AND queue = %(queue)s AND options -> 'signal' ->> 'unique' = ANY (%(keys)s::text[]) AND id NOT IN (SELECT unnest(%(sent)s::bigint[]))
 ORDER BY id LIMIT {ROWS_OF_QUEUE_MAX}"""
 # Whether a job's row is dropped if another job holds its unique key.
@@ -77,7 +80,7 @@ IS_PLAIN = """NOT (options @> '{"unique": {"replace": true}}' OR options @> '{"u
 #   before they are cut to a page, which tells whether another page follows.
 TAKE_SIGNALLED = f"""
 WITH waiting AS (
-    SELECT id, uuid, octet_length(body) AS size, {UNIQUE_KEY} AS unique_key, options ? 'signal' AS is_signal,
+    SELECT id, $uuid AS uuid, octet_length(body) AS size, {UNIQUE_KEY} AS unique_key, options ? 'signal' AS is_signal,
         options ->> 'key' <> '' AND row_number() OVER (PARTITION BY options ->> 'key' ORDER BY id) > 1 AS is_behind
     FROM {TABLE} WHERE error IS NULL AND queue = %(queue)s AND id NOT IN (SELECT unnest(%(sent)s::bigint[]))
 ), keyed AS (
@@ -95,12 +98,13 @@ SELECT min(id), {UNIQUE_KEY}, {IS_PLAIN} FROM {TABLE}
 WHERE error IS NOT NULL AND queue = %(queue)s AND NOT options ? 'signal' AND {UNIQUE_KEY} = ANY (%(keys)s::text[]) GROUP BY 2, 3"""
 # Matches rows by `RowKey`. The ids use the index. `IS TRUE` makes Postgres look the UUIDs up in a hash table. A bare IN would become a
 # join, which is a nested loop if the planner takes the table for empty.
-HAS_KEY = "id = ANY (%(ids)s::bigint[]) AND (uuid::text IN (SELECT unnest(%(uuids)s::text[]))) IS TRUE"
+HAS_KEY = "id = ANY (%(ids)s::bigint[]) AND ($uuid::text IN (SELECT unnest(%(uuids)s::text[]))) IS TRUE"
 CLEAR_RECEIVER = "options = options #- ARRAY['signal', 'receiver']"
-# The two fields of `Identity`, and then whether the database is read-only, the role may write, and row-level security applies.
+# What makes an `Identity`, and then whether the database is read-only, the role may write, and row-level security applies.
 CHECK = f"""
 SELECT left(encode(sha256(convert_to(concat_ws('/', system_identifier, current_database(), relnamespace::regnamespace), 'UTF8')), 'hex'), 16),
     pg_postmaster_start_time(),
+    ARRAY({UUID_COLUMN})::text[],
     current_setting('transaction_read_only')::bool,
     has_table_privilege(oid, 'DELETE') AND has_column_privilege(oid, 'error', 'UPDATE'),
     row_security_active(oid)
@@ -117,6 +121,7 @@ SELECT coalesce((SELECT extract(epoch FROM clock_timestamp() - created_at) FROM 
     (SELECT count(*) FROM {TABLE} WHERE error IS NOT NULL)"""
 # How a relay of 0.3.0 begins the error of a signal.
 SIGNAL_UNKNOWN = "`options` has no member 'signal'"
+NEW_PREFIX = "the prefix of the outbox has changed, so the relay starts over"
 
 
 class Identity(NamedTuple):
@@ -124,6 +129,11 @@ class Identity(NamedTuple):
 
     name: str
     started: datetime
+    uuid_column: str
+
+    @property
+    def prefix(self) -> str:
+        return self.uuid_column.partition(":")[2]
 
 
 class ParkedJob(NamedTuple):
@@ -145,6 +155,8 @@ class SignalledPage(NamedTuple):
 def explain(error: Error) -> str:
     if isinstance(error, psycopg.errors.UndefinedTable):
         return f"there is no table {TABLE}: create it with `trine.outbox.SCHEMA`"
+    if isinstance(error, psycopg.errors.UndefinedColumn) and "uuid" in (error.diag.message_primary or ""):
+        return NEW_PREFIX
     return str(error).partition("\n")[0]
 
 
@@ -161,14 +173,16 @@ def _keys(rows: Collection[RowKey]) -> dict[str, object]:
 
 async def _identify(connection: Connection) -> Identity:
     """Fails if a relay would miss rows here, or could not delete them."""
-    ((name, started, is_read_only, may_write, has_row_security),) = await connection.run(CHECK)
+    ((name, started, columns, is_read_only, may_write, has_row_security),) = await connection.run(CHECK)
     if is_read_only:
         raise Unusable("the database is read-only: the address of the outbox must lead to the primary")
     if not may_write:
         raise Unusable(f"permission denied for table {TABLE}: grant SELECT, UPDATE and DELETE to the relay's role")
     if has_row_security and await connection.run(POLICIES) != [(True,)] * 3:
         raise Unusable(f"row-level security may hide rows of {TABLE}: give the relay's role a policy `FOR ALL USING (true)` and no restrictive one")
-    return Identity(name, started)
+    if len(columns) != 1 or not re.fullmatch(f"uuid:?{PREFIX_PATTERN}", columns[0]):
+        raise Unusable(f'{TABLE} needs one column that is named uuid, or with a prefix such as "uuid:shop.", but it has {columns}')
+    return Identity(name, started, columns[0])
 
 
 @asynccontextmanager
@@ -182,14 +196,19 @@ class Table:
 
     def __init__(self, connection: Connection, identity: Identity) -> None:
         self._connection = connection
-        self._run = connection.run
         self.identity = identity
         self.is_pooled = connection.is_pooled
         self._dialled_at = time.monotonic()
 
+    async def _run(self, sql: str, values: Mapping[str, object] | None = None) -> list[Any]:
+        return await self._connection.run(sql.replace("$uuid", f'"{self.identity.uuid_column}"'), values)
+
     async def check(self) -> None:
         """Fails if the table has become unusable, or the application writes elsewhere by now. Polls would just find no rows."""
-        if await _identify(self._connection) != self.identity or await self._has_address_moved():
+        identity = await _identify(self._connection)
+        if identity.prefix != self.identity.prefix:
+            raise Unusable(NEW_PREFIX)
+        if identity != self.identity or await self._has_address_moved():
             raise Unusable("the address of the outbox now leads to another server")
 
     async def _has_address_moved(self) -> bool:
@@ -251,7 +270,7 @@ class Table:
 
     async def oldest(self, count: int) -> AsyncIterator[list[RowKey]]:
         """In pages, because the work on all of them at once would keep the event loop from renewing leases."""
-        sql = f"SELECT id, uuid::text FROM {TABLE} WHERE id > %(after)s ORDER BY id LIMIT {PAGE_ROWS}"
+        sql = f"SELECT id, $uuid::text FROM {TABLE} WHERE id > %(after)s ORDER BY id LIMIT {PAGE_ROWS}"
         after = 0
         while count > 0 and (page := await self._run(sql, {"after": after})):
             yield page

@@ -166,15 +166,9 @@ class Term:
 
     async def run(self) -> NoReturn:
         sent_before = await self._passage.history.load(self._reader.oldest(REMEMBERED_ROWS))
-        former = self._passage.former_history
-        if former:
-            sent_before += await former.load(self._reader.oldest(REMEMBERED_ROWS))
         deleted = 0
         for start in range(0, len(sent_before), ROWS_MAX):
             deleted += await self._writer.delete(sent_before[start : start + ROWS_MAX])
-        if former and await self._passage.history.take_over(former.digests()):
-            await former.erase()
-            log_event("the outbox needs no names outside its prefix any more")
         await self._passage.history.compact(in_use=())
         await self._writer.release_signals()
         await self._reader.prepare_to_take()

@@ -65,14 +65,7 @@ def configure(t: Trine, endpoints: str, credentials_file: str, tls_dir: str) -> 
 
 
 async def work(
-    t: Trine,
-    *,
-    metrics: str = "",
-    outbox: str = "",
-    outbox_prefix: str = "",
-    supervisor: Link | None = None,
-    main_thread: MainThread | None = None,
-    **settings: Any,
+    t: Trine, *, metrics: str = "", outbox: str = "", supervisor: Link | None = None, main_thread: MainThread | None = None, **settings: Any
 ) -> bool:
     """Runs a worker until a signal, in a process that ends with it. Returns whether a task is left that cannot be stopped."""
     _refuse_green_threads(t)
@@ -80,7 +73,7 @@ async def work(
     adopt(worker, supervisor, main_thread)
     if supervisor is None:
         with draining_on_signals(worker.stop, settings.get("grace")):
-            async with t, Relaying(outbox, outbox_prefix, t) as relaying, serving(metrics, lambda: worker.metrics.samples | relaying.samples):
+            async with t, Relaying(outbox, t) as relaying, serving(metrics, lambda: worker.metrics.samples | relaying.samples):
                 await worker.run()
     else:
         async with t:
@@ -108,7 +101,7 @@ async def _supervise(arguments: Sequence[str], options: argparse.Namespace) -> i
     with draining_on_signals(supervisor.stop, options.grace):
         # The relay runs in the supervisor, where no task can hold it up, and so a host has only one.
         async with (
-            Relaying(options.outbox, options.outbox_prefix, supervisor.cluster) as relaying,
+            Relaying(options.outbox, supervisor.cluster) as relaying,
             serving(options.metrics, lambda: supervisor.samples() | relaying.samples),
         ):
             return await supervisor.run()
@@ -119,7 +112,7 @@ async def _only_relay(options: argparse.Namespace) -> int:
     stopping = asyncio.Event()
     configure(t, options.endpoints, options.credentials_file, options.tls_dir)
     with draining_on_signals(stopping.set, options.grace):
-        async with Relaying(options.outbox, options.outbox_prefix, t) as relaying, serving(options.metrics, lambda: relaying.samples):
+        async with Relaying(options.outbox, t) as relaying, serving(options.metrics, lambda: relaying.samples):
             await stopping.wait()
     return 0
 
@@ -142,7 +135,6 @@ def make_parser() -> argparse.ArgumentParser:
     parser.add_argument("--max-memory", type=float, default=0, metavar="MIB", help="replace a process that has this much after a job [default: never]")
     parser.add_argument("--prune-schedules", action="store_true", help="remove the schedules that have left the code, and not only warn of them")
     parser.add_argument("--outbox", metavar="DSN", help="relay the outbox of this Postgres database, also without a program [default: $TRINE_OUTBOX]")
-    parser.add_argument("--outbox-prefix", metavar="TEXT", help="begins the relay's locks, such as shop. [default: $TRINE_OUTBOX_PREFIX]")
     parser.add_argument("--reload", action="store_true", help="start again when a Python file below the current directory changes")
     parser.add_argument("--metrics", default="", metavar="HOST:PORT", help="serve /metrics for Prometheus, summed over the processes")
     parser.add_argument("--grace", type=float, metavar="SECONDS", help="time to finish after SIGTERM [default: 20, and the worker exits within 30]")
@@ -194,8 +186,6 @@ def _parse(parser: argparse.ArgumentParser, arguments: Sequence[str]) -> argpars
     options = parser.parse_args(arguments)
     if options.outbox is None:
         options.outbox = os.environ.get("TRINE_OUTBOX", "")
-    if options.outbox_prefix is None:
-        options.outbox_prefix = os.environ.get("TRINE_OUTBOX_PREFIX", "")
     if not options.program and not options.outbox:
         parser.error("the following arguments are required: MODULE:NAME, or --outbox")
     minimums = {"processes": 1, "concurrency": 1, "grace": 0, "max_jobs": 0, "max_memory": 0}
@@ -229,7 +219,6 @@ def _work_here(parser: argparse.ArgumentParser, options: argparse.Namespace, lin
             t,
             metrics=options.metrics,
             outbox=options.outbox,
-            outbox_prefix=options.outbox_prefix,
             supervisor=link,
             main_thread=main_thread,
             queues=options.queue,

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 class Relaying:
     """Relays while the body of `async with` runs, unless `dsn` is empty."""
 
-    def __init__(self, dsn: str, prefix: str, cluster: Trine | Awaitable[Caller]) -> None:
+    def __init__(self, dsn: str, cluster: Trine | Awaitable[Caller]) -> None:
         self._cluster = cluster
         self._relay = None
         self._running: asyncio.Task[None] | None = None
@@ -25,7 +25,7 @@ class Relaying:
                 from ..outbox.relay import Relay
             except ImportError as error:
                 raise ValueError(f"the relay of an outbox needs psycopg 3, which the extra `trine[outbox]` installs: {error}") from error
-            self._relay = Relay(dsn, prefix=prefix)
+            self._relay = Relay(dsn)
         # The values of the relay's metrics, which it updates in place.
         self.samples = self._relay.samples if self._relay else {}
 
