@@ -365,7 +365,13 @@ impl Roster {
         let others = self.nodes.iter().filter(|(name, _)| **name != node);
         for (name, listed) in others {
             if let Some(address) = addresses(new).intersection(&addresses(listed)).next() {
-                return Err(invalid(format!("{address} is an address of {name}")));
+                // Sessions store this text, so it must stay as it is below feature level 6.
+                let advice = if self.level() < level::DRAINS {
+                    String::new()
+                } else {
+                    format!(": use other addresses, or call the new node {name} and run `trine cluster replace {name}`")
+                };
+                return Err(invalid(format!("{address} is an address of {name}{advice}")));
             }
         }
         Ok(())
@@ -586,6 +592,14 @@ mod tests {
         assert_eq!(roster.apply(11, &remove("node3", true)), Ok(11));
         assert_eq!(roster.apply(12, &remove("node2", true)), Ok(12));
         assert!(roster.apply(13, &remove("node1", true)).unwrap_err().message.contains("the last node"));
+    }
+
+    #[test]
+    fn a_new_name_on_a_listed_address_is_told_the_way_out() {
+        let mut roster = Roster { raised: Raised::to(level::DRAINS), ..roster(3) };
+        let by = NewNode { node: "node4".into(), ..new(3, 7) };
+        let error = roster.apply(10, &any(Reshaping::Replace { node: "node3".into(), by })).unwrap_err();
+        assert!(error.message.contains("call the new node node3"), "{error}");
     }
 
     #[test]

@@ -28,6 +28,9 @@ use crate::node::cluster::roster::{Addresses, Listed, NODES_MAX};
 use super::introduction::{Introduction, Progress, Shape};
 use super::{Known, MadeBy, Start};
 
+/// For the log of a node that was down while it was removed, and so did not exit.
+const AFTER_REMOVAL: &str = ", because it was removed. Stop it. To use it again, add it with an empty data directory";
+
 /// This node's reaction to a peer's introduction. Each line tells the operator what to do.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reaction {
@@ -128,7 +131,10 @@ impl Peers {
         }
         let listed = match listed {
             Some(listed) if node != own => listed,
-            _ => return Err(stranger(format!("{node} {NOT_A_MEMBER} members of this cluster"))),
+            _ => {
+                let advice = if roster.has_forgotten(node.as_str()) { AFTER_REMOVAL } else { "" };
+                return Err(stranger(format!("{node} {NOT_A_MEMBER} members of this cluster{advice}")));
+            }
         };
         let is_founder = listed.incarnation.is_none();
         if is_founder && heard.is_some_and(|heard| heard.joins) {

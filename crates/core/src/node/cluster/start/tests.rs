@@ -3,6 +3,7 @@
 use trine_protocol::ErrorCode;
 
 use super::*;
+use crate::node::cluster::placement::Table;
 use crate::node::cluster::roster::testing::of;
 use crate::raft::{Entry, SnapshotMeta};
 use crate::record;
@@ -98,6 +99,17 @@ fn no_flag_of_a_later_start_changes_who_votes() {
         assert!(start.ignored.len() == 1 && start.ignored[0].contains(line), "{:?}", start.ignored);
     }
     assert_eq!(first.restart(members(&[1, 2, 3]), None).ignored, [""; 0]);
+}
+
+#[test]
+fn a_node_that_was_removed_while_it_was_down_is_told_so() {
+    let [mut first, _, third] = bootstrapped([(1, 11), (2, 12), (3, 13)]);
+    let mut table = Table::default();
+    table.marks.forgotten.push(node(3));
+    let roster = Roster { version: 9, table: Some(table.into()), ..members(&[1, 2]) };
+    let heard = third.says(&first);
+    let error = first.peers.admit((node(3), Incarnation(13)), Some(&heard), &roster).unwrap_err();
+    assert!(error.message.contains("it was removed"), "{error}");
 }
 
 #[test]
