@@ -1,7 +1,8 @@
 //! Checks the planner, in the seeds with zones.
 //!
-//! - No automatic move puts a copy on a disk that hangs, that it fills, or on which it has far less room to grow than
-//!   its other copies. No node is told to leave while the table has a replica on it.
+//! - No move lowers the good copies of its group, or puts a copy on a disk that hangs or that it fills. No automatic one
+//!   goes to a disk with far less room to grow than the other copies have.
+//! - No node is told to leave while the table has a replica on it.
 //! - After the faults the planner comes to rest, and the table then stays as it is until the end of the run.
 //! - At rest, each group has all its copies on living nodes and in as many zones as possible. The nodes of one zone,
 //!   also those that have returned, differ by at most one replica. No node keeps a group that has moved away. With
@@ -50,7 +51,15 @@ impl PlacementChecker {
         let have_room = others.all(|other| {
             world.has_large_disk(index(*other)) && !roster.is_draining(*other) && !table.dead.contains(other)
         });
-        if world.reports_hanging_disk(target) {
+        // The planner cannot know of a death before its timer has run out, so the table says which nodes are dead.
+        let is_good = |node: NodeId| {
+            let has_failed = table.dead.contains(&node) || table.marks.failed.contains(&(moving.group, node));
+            let is_full = table.marks.nearly_full.contains(&node) || is_overfull(world, table, index(node));
+            !has_failed && !is_full && !world.reports_hanging_disk(index(node))
+        };
+        if is_good(moving.from) && !is_good(moving.to) {
+            Err(format!("{moving:?} lowers the group's good copies"))
+        } else if world.reports_hanging_disk(target) {
             Err(format!("{moving:?} goes to a disk that hangs"))
         } else if is_overfull(world, table, target) {
             Err(format!("{moving:?} fills its target, whose groups would refuse writes"))
