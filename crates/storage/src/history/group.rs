@@ -176,7 +176,7 @@ impl GroupHistory {
         for first_id in ids {
             let Some((queue, mut segment)) = group.folder.load(first_id) else {
                 // Nothing says which jobs it had.
-                group.coverage.add_gap(0, group.written.at_ms);
+                group.note_damage(0, group.written.at_ms);
                 continue;
             };
             names.remove(&format!("{first_id}.{JOBS}"));
@@ -184,7 +184,7 @@ impl GroupHistory {
             group.queues.entry(queue.into()).or_default().insert(first_id, segment);
         }
         if group.bytes() < std::mem::take(&mut group.coverage.closed_bytes) {
-            group.coverage.add_gap(0, group.written.at_ms);
+            group.note_damage(0, group.written.at_ms);
         }
         for leftover in names.iter().filter(|name| *name != COVERAGE_FILE) {
             let _ = fs::remove_file(group.folder.path.join(leftover));
@@ -301,6 +301,11 @@ impl GroupHistory {
         segments.insert(id, Segment { filling: Some((1, id)), ..first });
     }
 
+    fn note_damage(&mut self, from_ms: u64, to_ms: u64) {
+        self.coverage.add_gap(from_ms, to_ms);
+        self.error = Some(io::Error::other(format!("a file in {} is damaged or missing", self.folder.path.display())));
+    }
+
     /// Deletes a segment that cannot be written. That also frees room, if the disk is full.
     fn give_up(&mut self, queue: &str, first_id: Index, error: io::Error) {
         self.error = Some(error);
@@ -343,7 +348,7 @@ impl GroupHistory {
         let kept = BTreeSet::from_iter(lives.filter(|(id, life)| keeps(*id, life)).map(|(id, _)| id));
         let events = Vec::from_iter(contents.events.iter().filter(|it| kept.contains(&it.id)).map(|it| it.bytes));
         if contents.is_damaged {
-            self.coverage.add_gap(segment.first_ms, self.last_ms(&segment));
+            self.note_damage(segment.first_ms, self.last_ms(&segment));
         }
         if events.is_empty() {
             self.remove(queue, first_id);

@@ -217,6 +217,7 @@ fn a_file_that_was_deleted_while_the_node_was_stopped_leaves_a_gap() {
     fs::remove_file(node.directory.path().join("history/0/1.jobs")).unwrap();
     node.restart(9, Vec::new());
     assert_eq!(node.find("").complete_since_ms, point(9).at_ms);
+    assert!(node.history.groups[0].error.take().unwrap().to_string().contains("damaged or missing"));
 }
 
 #[test]
