@@ -3,6 +3,7 @@
 mod enforce_tls;
 mod program;
 mod release;
+mod removal;
 mod replicas;
 mod stored;
 
