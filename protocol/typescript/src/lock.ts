@@ -251,13 +251,16 @@ async function releaseGrant({ nodes, unreleased }: Context, grant: Grant, until:
   // The lease ends by itself, so a cluster that does not answer must not hold up the caller for longer.
   const deadline = Math.max(Math.min(left(until), nodes.connection.deadline), RELEASE_MS_MIN);
   let tries = 0;
-  const onTry = () => {
+  // The failures of the tries that certainly had no effect. A try that joins a slow one sees the last failure again.
+  const notDone = new Set<TrineError>();
+  const onTry = (lastError?: TrineError) => {
     tries++;
+    if (lastError?.outcome === "not_done") notDone.add(lastError);
   };
   try {
     const { was_held } = await nodes.call("lock/release", request, { deadline, onTry });
-    // After a repetition, an earlier try may have freed the lock.
-    return was_held || tries > 1;
+    // After a repetition, another try may have freed the lock.
+    return was_held || tries - notDone.size > 1;
   } catch (error) {
     if (isRefusal(error)) return false;
     unreleased.add(request);
