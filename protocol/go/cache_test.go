@@ -11,6 +11,7 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"strconv"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -91,7 +92,7 @@ func TestConditionsThatCannotHoldTogetherAreRefused(t *testing.T) {
 }
 
 func TestEachOfManyContendingUpdatesCountsOnce(t *testing.T) {
-	b := setUp(t)
+	b := setUpLong(t)
 	const callers = 64
 	sums := make(chan string)
 	for range callers {
@@ -209,18 +210,20 @@ func TestAnUpdateIsGuardedByAJobOrALock(t *testing.T) {
 
 func TestEachWriteCanAskForWriteBack(t *testing.T) {
 	b := setUp(t)
-	var writeBacks atomic.Int32
+	// A write that the node has not done is repeated, so this notes routes and counts no requests.
+	var writeBacks sync.Map
 	client := b.through(func(w http.ResponseWriter, r *http.Request, node http.Handler) {
-		if peek(r)["write_back"] == true {
-			writeBacks.Add(1)
-		}
+		writeBacks.Store(r.URL.Path, peek(r)["write_back"])
 		node.ServeHTTP(w, r)
 	})
 	opts := &WriteOpts{WriteBack: true}
 	must(client.Cache.Put(b.ctx, b.name, []byte("1"), opts))
 	b.equal(must(client.Cache.Add(b.ctx, b.name, 1, opts)), int64(2))
 	b.ok(client.Cache.Delete(b.ctx, b.name, opts))
-	b.equal(writeBacks.Load(), int32(3))
+	for _, route := range []string{"put", "add", "delete"} {
+		asked, _ := writeBacks.Load("/v1/cache/" + route)
+		b.equal(asked, true)
+	}
 	for _, opts := range []*WriteOpts{{WriteBack: true, Through: true}, {KeepTTL: true, TTL: time.Hour}} {
 		b.is(errorOf(b.Cache.Put(b.ctx, b.name, nil, opts)), ErrInvalidArgument)
 	}

@@ -63,6 +63,7 @@ type Client struct {
 	nodes  []*node
 	// Tests raise these limits, because a loaded machine exceeds them.
 	answerTime, probeTime time.Duration
+	silentTicks           int
 	// current is the node at which a call begins.
 	current atomic.Pointer[node]
 	// isUnsure makes calls search for a running node first. It is set from a failure until a node that was found has
@@ -101,7 +102,8 @@ func NewClient(config Config) (*Client, error) {
 	config.Timeout = cmp.Or(config.Timeout, 30*time.Second)
 	config.Logger = cmp.Or(config.Logger, slog.Default())
 
-	c := &Client{config: config, clock: realClock, http: newHTTP(config.TLS), answerTime: answerTime, probeTime: probeTime}
+	c := &Client{config: config, clock: realClock, http: newHTTP(config.TLS)}
+	c.answerTime, c.probeTime, c.silentTicks = answerTime, probeTime, silentTicks
 	c.dedup.clock = &c.clock
 	c.Cache = Cache{c}
 	c.results = newResultWaits(c)

@@ -96,9 +96,18 @@ func TestKindsOfLocks(t *testing.T) {
 	b.is(errorOf(try("read", LockOpts{})), ErrLockHeld)
 	b.is(errorOf(try("permits", LockOpts{Permits: 2})), ErrLockHeld)
 
-	forced := must(try("forced", LockOpts{}))
-	b.ok(b.Do(b.ctx, "lock/force-release", fields{"lock": forced.Name}, nil))
-	b.is(forced.Release(b.ctx), ErrLost)
+	b.until("a release reports a forced one", func() bool {
+		forced := must(try("forced", LockOpts{}))
+		b.ok(b.Do(b.ctx, "lock/force-release", fields{"lock": forced.Name}, nil))
+		began := time.Now()
+		err := forced.Release(b.ctx)
+		// A slow release is sent again, and then its own first try may be what has freed the lock.
+		if err == nil && time.Since(began) >= overlapTimeMax {
+			return false
+		}
+		b.is(err, ErrLost)
+		return true
+	})
 
 	released := must(try("released", LockOpts{}))
 	b.ok(released.Release(b.ctx))

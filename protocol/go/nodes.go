@@ -156,7 +156,7 @@ func (c *Client) watch(n *node) {
 			others = nil
 		}
 		hasOtherAnswered := slices.ContainsFunc(others, func(p *probe) bool { return p.isAnswered.Load() })
-		isSilent := quietTicks >= silentTicks || hasOtherAnswered
+		isSilent := quietTicks >= c.silentTicks || hasOtherAnswered
 		if n.endWatch(isSilent) {
 			return
 		}

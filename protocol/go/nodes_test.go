@@ -59,9 +59,14 @@ type bench struct {
 	name string
 }
 
-func setUp(t *testing.T) *bench {
+func setUp(t *testing.T) *bench { return setUpFor(t, patience) }
+
+// setUpLong is for a test that makes hundreds of requests one after the other. A loaded machine takes minutes for those.
+func setUpLong(t *testing.T) *bench { return setUpFor(t, 4*patience) }
+
+func setUpFor(t *testing.T, limit time.Duration) *bench {
 	t.Parallel()
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), limit)
 	t.Cleanup(cancel)
 	b := &bench{T: t, ctx: ctx, name: "{" + rand.Text() + "}"}
 	b.Client = b.connect(Config{})
@@ -75,7 +80,7 @@ func (b *bench) connect(config Config) *Client {
 	config.Logger, config.Timeout = slog.New(slog.DiscardHandler), cmp.Or(config.Timeout, patience)
 	client, err := NewClient(config)
 	b.ok(err)
-	client.answerTime, client.probeTime = patience, patience
+	client.answerTime, client.probeTime, client.silentTicks = patience, patience, int(patience/watchTick)
 	return client
 }
 

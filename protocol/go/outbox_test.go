@@ -9,6 +9,7 @@ import (
 	"errors"
 	"os"
 	"os/exec"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -20,7 +21,10 @@ var _ Tx = (*sql.Tx)(nil)
 func (b *bench) withRelay() func(context.Context, string, ...any) (string, error) {
 	python := cmp.Or(os.Getenv("TRINE_TEST_PYTHON"), "../../target/python/bin/python3")
 	command := exec.Command(python, "-B", "-m", "tests.outbox.statements")
-	command.Dir, command.Stderr = "../python", os.Stderr
+	var log strings.Builder
+	command.Dir, command.Stderr = "../python", &log
+	// The relay shares the log, and would keep Wait from returning if it outlived its parent.
+	command.WaitDelay = patience
 	// Postgres may run as another user, who can enter only the default folder for temporary files.
 	command.Env = append(os.Environ(), "PYTHONPATH=src", "TRINE_ENDPOINTS="+nodeEndpoint, "TMPDIR=")
 	input, output := must(command.StdinPipe()), bufio.NewScanner(must(command.StdoutPipe()))
@@ -28,6 +32,9 @@ func (b *bench) withRelay() func(context.Context, string, ...any) (string, error
 	b.Cleanup(func() {
 		input.Close()
 		_ = command.Wait()
+		if b.Failed() {
+			b.Logf("the log of the relay:\n%s", &log)
+		}
 	})
 	return func(_ context.Context, statement string, parameters ...any) (string, error) {
 		if json.NewEncoder(input).Encode([]any{statement, parameters}) != nil || !output.Scan() {
@@ -38,7 +45,7 @@ func (b *bench) withRelay() func(context.Context, string, ...any) (string, error
 }
 
 func TestTheRelayMakesAJobOfACommittedRowAndNoneOfARolledBackOne(t *testing.T) {
-	b := setUp(t)
+	b := setUpLong(t)
 	execute := b.withRelay()
 	tx := TxOf(execute)
 	started := make(chan *Job[greeting], 1000)
@@ -69,13 +76,19 @@ func TestTheRelayMakesAJobOfACommittedRowAndNoneOfARolledBackOne(t *testing.T) {
 	b.equal(must(b.Queue(b.name).Counts(b.ctx)), Counts{})
 	b.ok(errorOf(execute(b.ctx, "COMMIT")))
 
-	first := next(b, started)
-	b.equal(first.Args, awkward)
+	var jobs []*Job[greeting]
+	for range 1 + len(many) {
+		jobs = append(jobs, next(b, started))
+	}
+	// A delayed job does not block its key, so any number of the others may overtake the first one.
+	position := slices.IndexFunc(jobs, func(job *Job[greeting]) bool { return job.Args == awkward })
+	b.equal(position >= 0, true)
+	first := jobs[position]
 	b.equal([]any{first.MaxAttempts, first.Headers["lang"], first.Headers["traceparent"]}, []any{5, "en", parent})
 	b.equal(must(task.Result(b.ctx, b.Client, first)), 7)
 	b.equal(all.Headers, map[string]string{"lang": "en"})
-	for _, wanted := range many {
-		b.equal(next(b, started).Args, wanted)
+	for i, job := range slices.Delete(jobs, position, position+1) {
+		b.equal(job.Args, many[i])
 	}
 	b.until("the outbox is empty", func() bool { return must(execute(b.ctx, "SELECT id FROM trine_outbox")) == "0" })
 	b.until("the queue is empty", func() bool { return must(b.Queue(b.name).Counts(b.ctx)) == Counts{} })

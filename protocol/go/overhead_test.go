@@ -7,12 +7,13 @@ import (
 	"testing"
 )
 
-// recorded returns a new client, and the routes of its first requests. A worker's announcements and checks are left out.
+// recorded returns a new client, and the routes of its first requests. Those that a worker makes by the clock are left
+// out: its announcements, its checks, and the extension of a job that a slow machine has held for 2 seconds.
 func (b *bench) recorded() (*Client, <-chan string) {
 	routes := make(chan string, 100)
 	return b.through(func(w http.ResponseWriter, r *http.Request, node http.Handler) {
 		route, isCall := strings.CutPrefix(r.URL.Path, "/v1/")
-		if isCall && !isAnnouncement(r) && route != "access/check" && len(routes) < cap(routes) {
+		if isCall && !isAnnouncement(r) && route != "access/check" && route != "queue/extend" && len(routes) < cap(routes) {
 			routes <- route
 		}
 		node.ServeHTTP(w, r)

@@ -341,8 +341,13 @@ func TestABulkRetryLeavesACallThatWasGivenUp(t *testing.T) {
 func TestEachCallCostsOneRequestAndNoCacheKey(t *testing.T) {
 	const calls = 12
 	b, requests := setUp(t), new(effects)
+	var seen sync.Map
 	b.Client = b.through(func(w http.ResponseWriter, r *http.Request, node http.Handler) {
-		requests.note(r.URL.Path + ";")
+		// A slow request is sent again, with the same receipt.
+		request := peek(r)
+		if _, isRepeated := seen.LoadOrStore(fmt.Sprint(r.URL.Path, request["receipt"], " ", request["name"]), true); !isRepeated {
+			requests.note(r.URL.Path + ";")
+		}
 		node.ServeHTTP(w, r)
 	})
 	double := b.callee(b.name+"double", func(job *Job[int]) (int, error) {
@@ -363,8 +368,7 @@ func TestEachCallCostsOneRequestAndNoCacheKey(t *testing.T) {
 	}
 	b.reach(b.flow(func(ctx context.Context) error { return All(ctx, branches...) }), StateDone)
 	b.equal(results[7].Load(), int64(14))
-	// A slow request is sent again.
-	b.equal(strings.Count(requests.String(), "/step;") <= 2*calls, true)
+	b.equal(strings.Count(requests.String(), "/step;"), calls)
 	b.equal(strings.Count(requests.String(), "/finish-call;") >= calls-1, true)
 }
 
@@ -457,7 +461,7 @@ func TestAnOldNodeGetsCompensationOnlyInTheLastAttempt(t *testing.T) {
 }
 
 func TestSnoozesAfterAFinalFailureEndUntilARedrive(t *testing.T) {
-	b, e := setUp(t), new(effects)
+	b, e := setUpLong(t), new(effects)
 	var polls atomic.Int64
 	job := b.flow(func(ctx context.Context) error {
 		if e.saga(Reject(errDown))(ctx) != nil && polls.Add(1) < 105 {
@@ -496,7 +500,7 @@ func TestAReplayMayNotSkipACompensationThatHasBegun(t *testing.T) {
 }
 
 func TestManyLargeFailuresLeaveRoomForTheirCompensation(t *testing.T) {
-	b, e := setUp(t), new(effects)
+	b, e := setUpLong(t), new(effects)
 	large := Reject(&fs.PathError{Op: "ship", Path: strings.Repeat("x", 9000), Err: io.EOF})
 	lastErrs := make(chan error, 2)
 	b.reach(b.flow(func(ctx context.Context) (err error) {

@@ -24,8 +24,7 @@ func (b *bench) has(text, part string) {
 
 func TestEachFailureLeavesItsReason(t *testing.T) {
 	b := setUp(t)
-	failing := Task[string, any]{MaxAttempts: 1, Timeout: time.Second}
-	task := serve(b, failing, WorkerConfig{}, func(ctx context.Context, job *Job[string]) (any, error) {
+	fail := func(ctx context.Context, job *Job[string]) (any, error) {
 		switch job.Args {
 		case "panic":
 			panic("no such customer")
@@ -40,12 +39,23 @@ func TestEachFailureLeavesItsReason(t *testing.T) {
 			return strings.Repeat("x", 1<<20), nil
 		}
 		return math.NaN(), nil
-	})
+	}
+	// Only one of the tasks has a timeout, which on a slow machine would replace the other reasons.
+	untimed := Task[string, any]{Name: "untimed", Queue: b.name, MaxAttempts: 1, Keep: time.Hour}
+	timed := Task[string, any]{Name: "timed", Queue: b.name, MaxAttempts: 1, Keep: time.Hour, Timeout: time.Millisecond}
+	worker := NewWorker(b.Client, WorkerConfig{})
+	untimed.Handle(worker, fail)
+	timed.Handle(worker, fail)
+	b.start(worker)
 	reasons := map[string]string{
 		"panic": "panic: no such customer", "exit": "Goexit", "timeout": "timeout", "long": "long",
 		"large": "cannot be stored", "nan": "cannot be stored",
 	}
 	for how, reason := range reasons {
+		task := untimed
+		if how == "timeout" {
+			task = timed
+		}
 		var dead *JobError
 		b.equal(errors.As(errorOf(task.Result(b.ctx, b.Client, must(task.Send(b.ctx, b.Client, how, nil)))), &dead), true)
 		b.has(dead.Reason, reason)

@@ -5,14 +5,15 @@ import { once } from "node:events";
 import { createServer } from "node:http";
 import { json } from "node:stream/consumers";
 import { describe, test } from "node:test";
-import { api, fixture, PATIENCE_MS, run, url, WAIT } from "./setup.mjs";
+import { api, BE_PATIENT, fixture, LONG_LEASE, PATIENCE_MS, run, url, WAIT } from "./setup.mjs";
 
 const FAILED = { code: "ConditionFailed", outcome: "refused" };
 const increment = (n = 0) => n + 1;
 
 /** Runs statements in a process of their own, and returns the codes of its warnings. */
 async function warningsOf(key, statements) {
-  const source = `const trine = new (require("trine").Trine)(), { cache } = trine, key = "${key}", value = { text: "1" };
+  const source = `${BE_PATIENT}
+    const trine = new (require("trine").Trine)(), { cache } = trine, key = "${key}", value = { text: "1" };
     process.on("warning", ({ code }) => console.log(code));
     (async () => { ${statements} })();`;
   const printed = await run(process.execPath, ["-e", source], { env: { TRINE_URLS: url } });
@@ -32,7 +33,7 @@ async function proxied(serve) {
     }
   });
   await once(server.listen(0, "127.0.0.1").unref(), "listening");
-  return new api.Trine({ urls: `http://127.0.0.1:${server.address().port}` });
+  return new api.Trine({ urls: `http://127.0.0.1:${server.address().port}`, deadline: PATIENCE_MS });
 }
 
 describe("the cache", { concurrency: true, timeout: 3 * PATIENCE_MS }, () => {
@@ -130,7 +131,7 @@ describe("the cache", { concurrency: true, timeout: 3 * PATIENCE_MS }, () => {
     await trine.cache.update(key, increment, { ttl: 5 * HOUR_MS });
     assert.equal(await hoursLeft(), 5);
 
-    await trine.withLock(key, async (token) => {
+    async function updateEphemeral(token) {
       await trine.request("cache/put-ephemeral", {
         key,
         value: { text: "1" },
@@ -140,7 +141,8 @@ describe("the cache", { concurrency: true, timeout: 3 * PATIENCE_MS }, () => {
       assert.equal(await trine.cache.update(key, increment), 2);
       assert.equal((await trine.request("cache/ttl", { key })).ephemeral, true);
       assert.equal((await trine.request("cache/get", { key })).entry.content_type, "text/plain");
-    });
+    }
+    await trine.withLock(key, updateEphemeral, LONG_LEASE);
   });
 
   test("fails an update on an older cluster, unless it has a ttl", async (t) => {
@@ -166,7 +168,7 @@ describe("the cache", { concurrency: true, timeout: 3 * PATIENCE_MS }, () => {
     });
     work();
     assert.equal(await twice.result(await twice.send(), WAIT), 2);
-    const ifToken = await trine.withLock(key, (token) => ({ lock: key, token }));
+    const ifToken = await trine.withLock(key, (token) => ({ lock: key, token }), LONG_LEASE);
     for (const ended of [{ ifDelivery }, { ifToken }])
       await assert.rejects(trine.cache.update(key, increment, ended), { outcome: "refused" });
     assert.equal(await trine.cache.get(key), 2);
@@ -174,12 +176,13 @@ describe("the cache", { concurrency: true, timeout: 3 * PATIENCE_MS }, () => {
 
   test("lets each write ask for write-back", async (t) => {
     const { queue: key } = fixture(t);
-    const asked = [];
-    const { cache } = await proxied((_, body, pass) => asked.push(body.write_back) && pass());
+    // A write that the node has not done is repeated, so this notes routes and counts no requests.
+    const asked = new Map();
+    const { cache } = await proxied((route, body, pass) => asked.set(route, body.write_back) && pass());
     await cache.set(key, 1, { writeBack: true });
     assert.equal(await cache.add(key, 1, { writeBack: true }), 2);
     await cache.delete(key, { writeBack: true });
-    assert.deepEqual(asked, [true, true, true]);
+    assert.deepEqual([...asked.values()], [true, true, true]);
     await assert.rejects(cache.set(key, 1, { writeBack: true, through: true }), { code: "InvalidArgument" });
     await assert.rejects(cache.set(key, 1, { keepTtl: true, ttl: 1 }), { code: "InvalidArgument" });
   });

@@ -7,7 +7,23 @@ import { mkdirSync, readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { json } from "node:stream/consumers";
 import { describe, test } from "node:test";
-import { api, ephemeral, fixture, PATIENCE_MS, program, project, recorder, run, standIn, start, until, url, WAIT } from "./setup.mjs";
+import {
+  api,
+  ephemeral,
+  fixture,
+  LONG_LEASE,
+  PATIENCE_MS,
+  program,
+  project,
+  recorder,
+  run,
+  standIn,
+  start,
+  unlessSlow,
+  until,
+  url,
+  WAIT,
+} from "./setup.mjs";
 
 const { Trine, LostError } = api;
 
@@ -32,15 +48,19 @@ const settled = (call) => call().catch((error) => (error.outcome === "unknown" ?
 
 describe("a client", { concurrency: true, timeout: 3 * PATIENCE_MS }, () => {
   test("needs one request for its first send, and one for each job of a backlog", async (t) => {
-    const proxy = await recorder();
-    const { task, work } = fixture(t, { urls: proxy.url });
-    const short = task("short", () => {}, { keep: undefined });
-    for (let count = 0; count < 3; count++) await short.send();
-    assert.equal(proxy.seen[0].route, "queue/send");
-    const { completed } = work({ concurrency: 1 });
-    await until(() => completed.length === 3);
-    const routes = proxy.seen.map(({ route }) => route).filter((route) => route !== "queue/send" && route.startsWith("queue/"));
-    assert.deepEqual(routes.slice(0, 4), ["queue/receive", ...Array(3).fill("queue/ack-and-receive")]);
+    // A worker whose event loop is blocked stops asking for jobs, and gives back those that it cannot start.
+    await unlessSlow(async () => {
+      const proxy = await recorder();
+      const { task, work } = fixture(t, { urls: proxy.url });
+      const short = task("short", () => {}, { keep: undefined });
+      for (let count = 0; count < 3; count++) await short.send();
+      assert.equal(proxy.seen[0].route, "queue/send");
+      const { completed } = work({ concurrency: 1 });
+      await until(() => completed.length === 3);
+      // A job is extended once it has been held for 2 seconds.
+      const routes = proxy.seen.map(({ route }) => route).filter((route) => /^queue\/(?!send$|extend$)/.test(route));
+      assert.deepEqual(routes.slice(0, 4), ["queue/receive", ...Array(3).fill("queue/ack-and-receive")]);
+    });
   });
 
   test("names a bad setting", async (t) => {
@@ -90,7 +110,8 @@ describe("a client", { concurrency: true, timeout: 3 * PATIENCE_MS }, () => {
     const seen = [];
     const note = task("note", (job) => void seen.push(job.data.n), { keep: undefined });
     const items = Array.from({ length: 300 }, (_, n) => ({ n, padding: n < 5 ? '"'.repeat(400_000) : "" }));
-    const sent = await note.sendMany([...items, { n: 10 }], ({ n }) => ({ unique: n === 10 ? queue : undefined }));
+    // Without an ordering key, a job that a blocked event loop gives back would run last.
+    const sent = await note.sendMany([...items, { n: 10 }], ({ n }) => ({ key: "all", unique: n === 10 ? queue : undefined }));
     assert.deepEqual(sent.pop(), { id: sent[10].id, duplicate: true });
     work({ concurrency: 1 });
     await until(() => seen.length === items.length);
@@ -124,21 +145,48 @@ describe("a client", { concurrency: true, timeout: 3 * PATIENCE_MS }, () => {
     assert.equal(await trine.cache.getOrFill(queue, () => 1, { signal: AbortSignal.timeout(PATIENCE_MS) }), 1);
   });
 
-  test("ends a wait for a lock at its limit or its signal, and reports a forced release", async (t) => {
+  test("ends a wait for a lock at its limit or its signal", async (t) => {
     const { trine, queue } = fixture(t);
     const waiters = async () => (await trine.request("lock/explain", { lock: queue })).waiters_total;
-    const holding = trine.withLock(queue, async () => {
+    async function waitInVain() {
       await assert.rejects(trine.withLock(queue, assert.fail, { wait: 0 }), { code: "LockHeld" });
-      await assert.rejects(trine.withLock(queue, assert.fail, { wait: 50 }), { code: "LockTimeout" });
+      // A node that answers seconds after the limit is not waited for, and the error then says so.
+      await unlessSlow(() => assert.rejects(trine.withLock(queue, assert.fail, { wait: 50 }), { code: "LockTimeout" }));
       const stop = new AbortController();
       const waiting = trine.withLock(queue, assert.fail, { signal: stop.signal });
       await until(waiters);
       stop.abort(new Error("enough"));
       await assert.rejects(waiting, /enough/);
       await until(async () => (await waiters()) === 0);
-      await trine.request("lock/force-release", { lock: queue });
+    }
+    await trine.withLock(queue, waitInVain, LONG_LEASE);
+  });
+
+  for (const [when, fault] of [
+    ["at its own release", undefined],
+    ["although its own release is turned away at first", { code: "NoLeader", outcome: "not_done", detail: "no leader" }],
+  ]) {
+    test(`reports a forced release ${when}`, async (t) => {
+      // A slow release is sent again, and then its own first try may be what has freed the lock.
+      await unlessSlow(async () => {
+        const faults = [fault];
+        const { trine, queue } = fixture(t, { urls: await standIn((path) => path === "/v1/lock/release" && faults.shift()) });
+        const force = () => trine.request("lock/force-release", { lock: queue });
+        await assert.rejects(trine.withLock(queue, force, LONG_LEASE), LostError);
+      });
     });
-    await assert.rejects(holding, LostError);
+  }
+
+  test("reports no loss if the answer to its release is lost", async (t) => {
+    const { trine, queue } = fixture(t);
+    let hasLost = false;
+    const urls = await standIn(async (path, asked) => {
+      if (hasLost || path !== "/v1/lock/release") return undefined;
+      hasLost = true;
+      await trine.request("lock/release", await json(asked));
+      return "hang up";
+    });
+    assert.equal(await fixture(t, { urls }).trine.withLock(queue, () => 7, LONG_LEASE), 7);
   });
 
   test("skips a function during the minimum hold time of its lock", async (t) => {

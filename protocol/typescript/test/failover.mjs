@@ -1,10 +1,11 @@
 // Bad nodes, proxies, deadlines and signals.
 
 import assert from "node:assert/strict";
+import { createRequire } from "node:module";
 import { json } from "node:stream/consumers";
 import { describe, test } from "node:test";
 import { testClock } from "./clock.cjs";
-import { fixture, PATIENCE_MS, run, standIn, until, url, WAIT } from "./setup.mjs";
+import { BE_PATIENT, fixture, internalPath, LONG_LEASE, PATIENCE_MS, run, standIn, until, url, WAIT } from "./setup.mjs";
 
 const HOUR_MS = 3_600_000;
 const DEADLOCK = { code: "Deadlock", outcome: "refused", detail: "it waits already" };
@@ -35,7 +36,8 @@ pass(2 * deadline);
 Promise.allSettled(sends).then((ends) => console.log(ends.filter(({ reason }) => reason).length, "failed")).then(() => process.exit());`;
 
 // While the event loop is blocked, a child process has the proxy close the connection.
-const PAUSER = `const { cache } = new (require("trine").Trine)();
+const PAUSER = `${BE_PATIENT}
+const { cache } = new (require("trine").Trine)();
 const close = "fetch(process.env.TRINE_URLS + '/close').then(() => setTimeout(process.exit, 600))";
 cache.get("pause").then(async () => {
   await new Promise(setImmediate);
@@ -231,7 +233,10 @@ describe("a client in an outage", { concurrency: true, timeout: 3 * PATIENCE_MS 
       isRefused = true;
       return refusal;
     });
-    const { task, work } = fixture(t, { urls });
+    // A worker waits only so long for the handler of a lost job, and a slow commit may take longer.
+    const { NOTICE_MS } = createRequire(import.meta.url)(internalPath("attempt.js"));
+    const clock = { ...testClock(), setTimeout: (call, ms) => setTimeout(call, ms === NOTICE_MS ? PATIENCE_MS : ms) };
+    const { task, work } = fixture(t, { urls, clock });
     let runs = 0;
     const unaware = task("unaware", async (job) => {
       runs++;
@@ -251,7 +256,7 @@ describe("a client in an outage", { concurrency: true, timeout: 3 * PATIENCE_MS 
     const cutOff = (_, signal) => (isCutOff = true) && until(() => signal.aborted);
     await assert.rejects(trine.withLock(queue, cutOff, { lease: 2_000 }), /is lost/);
     [isCutOff, passed.length] = [false, 0];
-    await trine.withLock(queue, () => {});
+    await trine.withLock(queue, () => {}, LONG_LEASE);
     assert(passed.indexOf("/v1/lock/release") < passed.indexOf("/v1/lock/acquire"), `${passed}`);
   });
 
@@ -267,10 +272,11 @@ describe("a client in an outage", { concurrency: true, timeout: 3 * PATIENCE_MS 
       return DEADLOCK;
     });
     let waiting;
-    await trine.withLock(queue, () => {
+    const awaitBoth = () => {
       waiting = fixture(t, { urls }).trine.withLock(queue, () => "granted", { lease: HOUR_MS, wait: PATIENCE_MS });
       return hasWaiters(2);
-    });
+    };
+    await trine.withLock(queue, awaitBoth, LONG_LEASE);
     assert.equal(await waiting, "granted");
   });
 
@@ -290,6 +296,6 @@ describe("a client in an outage", { concurrency: true, timeout: 3 * PATIENCE_MS 
 
   test("does not take its own earlier wait for a deadlock", async (t) => {
     const { trine, queue } = fixture(t, { urls: await failing("lock/acquire", turnAway("ShuttingDown"), DEADLOCK) });
-    assert.equal(await trine.withLock(queue, () => "granted"), "granted");
+    assert.equal(await trine.withLock(queue, () => "granted", LONG_LEASE), "granted");
   });
 });

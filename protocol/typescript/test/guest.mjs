@@ -9,7 +9,22 @@ import { join } from "node:path";
 import { describe, test } from "node:test";
 import tls from "node:tls";
 import { testClock } from "./clock.cjs";
-import { fixture, internalPath, PATIENCE_MS, project, recorder, run, source, start, until, url, WAIT } from "./setup.mjs";
+import {
+  BE_PATIENT,
+  fixture,
+  internalPath,
+  LONG_LEASE,
+  PATIENCE_MS,
+  project,
+  recorder,
+  run,
+  source,
+  start,
+  unlessSlow,
+  until,
+  url,
+  WAIT,
+} from "./setup.mjs";
 
 const HEAD = `const assert = require("node:assert/strict");
 const queue = process.argv[1];`;
@@ -75,11 +90,13 @@ describe("a guest", { concurrency: true, timeout: 3 * PATIENCE_MS }, () => {
     clock.advance(1);
     finish();
     await closed;
+    // A drain waits only so long for a slow node.
+    await until(async () => (await deaf.state(job)).state !== "running");
     assert.equal((await deaf.state(job)).state, "done");
   });
 
   test("sends ids and tokens as numbers although BigInt has a toJSON, which still applies to the program's data", async (t) => {
-    const code = `BigInt.prototype.toJSON = function () { return this.toString(); };${CLIENT}
+    const code = `BigInt.prototype.toJSON = function () { return this.toString(); };${BE_PATIENT}${CLIENT}
       const note = trine.task("note", { queue }), lock = "{" + queue + "}";
       note.send().then(async (job) => {
         await trine.withLock(lock, (token) => trine.cache.set(lock, 5n, { ifToken: { lock, token } }));
@@ -114,14 +131,15 @@ describe("a guest", { concurrency: true, timeout: 3 * PATIENCE_MS }, () => {
     const { trine, queue, task, work } = fixture(t, { urls: proxy.url });
     task("note", () => {});
     const { worker } = work();
-    // A worker does not wait for a slow answer to its last announcement, which can win no job.
-    const open = () => [...proxy.open].filter(({ route }) => route !== "job/announce-worker");
+    // A worker does not wait for a slow answer to its last announcement or to a check of its permissions, which can win no job.
+    const open = () => [...proxy.open].filter(({ route }) => !["job/announce-worker", "access/check"].includes(route));
     await until(() => open().length);
     await worker.close();
     assert.deepEqual(open(), []);
 
     const waiters = async () => (await trine.request("lock/explain", { lock: queue })).waiters_total;
-    await fixture(t).trine.withLock(queue, async () => {
+    async function giveUpTwice() {
+      await until(async () => (await waiters()) === 0);
       const stop = new AbortController();
       const waiting = trine.withLock(queue, assert.fail, { signal: stop.signal });
       await until(waiters);
@@ -130,7 +148,9 @@ describe("a guest", { concurrency: true, timeout: 3 * PATIENCE_MS }, () => {
       assert.equal(await waiters(), 0);
       await assert.rejects(trine.withLock(queue, assert.fail, { wait: 50, signal: t.signal }), { code: "LockTimeout" });
       assert.equal(await waiters(), 0);
-    });
+    }
+    // A waiter that gives up stays for only 2 seconds to tell the cluster.
+    await fixture(t).trine.withLock(queue, () => unlessSlow(giveUpTwice), LONG_LEASE);
   });
 
   for (const [kind, permits] of [["lock"], ["permit", { count: 1, of: 1 }]]) {

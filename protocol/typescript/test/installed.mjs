@@ -165,14 +165,15 @@ cache.get = async (key) => JSON.parse(key);
 const BUNDLED = `import { existsSync, writeSync } from "node:fs";
 import { Trine } from "trine";
 const [queue, gate] = process.argv.slice(2);
+const lease = Number(process.argv[4]);
 const trine = new Trine();
 trine.task("block", { queue }, (job) =>
   trine.withLock(queue, (_, signal) => {
     writeSync(1, "started\\n");
     while (!existsSync(gate)) signal.throwIfAborted(), job.signal.throwIfAborted();
-  }, { lease: 4000 }));
+  }, { lease }));
 trine.task("quick", { queue }, () => {});
-trine.worker({ concurrency: 2, visibility: 4000 });
+trine.worker({ concurrency: 2, visibility: lease });
 `;
 
 /** The folders of the manual that have a page on TypeScript. */
@@ -186,6 +187,28 @@ function examples(page) {
   const lines = blocks.join("").split("\n");
   const part = (isImport) => lines.filter((line) => line.startsWith("import ") === isImport).join("\n");
   return `${part(true)}\n(async () => {\n${part(false)}\nconsole.log("the end");\n})();`;
+}
+
+/** Runs the bundle, and lets a job block its event loop under a lock for longer than the leases of both. */
+async function blockBeyondLease(t, leaseMs) {
+  const { trine, queue, task } = fixture(t);
+  const worker = start(process.execPath, ["../app.mjs", queue, queue, `${leaseMs}`], { TRINE_URLS: url });
+  try {
+    const [block, quick] = [task("block"), task("quick")];
+    const jobs = [await block.send(undefined, { attempts: 1 })];
+    await until(() => worker.lines.length || worker.log);
+    // A receive is what finds a delivery that has timed out.
+    assert.deepEqual(await trine.request("queue/receive", { queue, wait_ms: leaseMs + 1_000 }), { messages: [] });
+    assert.equal((await trine.request("lock/explain", { lock: queue })).holders_total, 1);
+    jobs.push(await quick.send(undefined, { attempts: 1 }));
+    writeFileSync(join(project, queue), "");
+    for (const job of jobs) await until(async () => worker.log || (await block.state(job)).state === "done");
+    worker.kill("SIGTERM");
+    await until(() => worker.exitCode !== null);
+    assert.deepEqual([worker.exitCode, worker.lines, worker.log], [0, ["started"], ""]);
+  } finally {
+    worker.kill("SIGKILL");
+  }
 }
 
 describe("the installed package", { concurrency: true }, () => {
@@ -208,21 +231,9 @@ describe("the installed package", { concurrency: true }, () => {
   });
 
   test("keeps in a bundle its lock and its job while the event loop is blocked", async (t) => {
-    const { trine, queue, task } = fixture(t);
     writeFileSync(join(project, "app.mjs"), BUNDLED);
     await run("esbuild", ["app.mjs", "--bundle", "--minify", "--keep-names", "--platform=node", "--format=esm", "--outfile=../app.mjs"]);
-    const worker = start(process.execPath, ["../app.mjs", queue, queue], { TRINE_URLS: url });
-    const [block, quick] = [task("block"), task("quick")];
-    const jobs = [await block.send(undefined, { attempts: 1 })];
-    await until(() => worker.lines.length);
-    // A receive is what finds a delivery that has timed out.
-    assert.deepEqual(await trine.request("queue/receive", { queue, wait_ms: 5_000 }), { messages: [] });
-    assert.equal((await trine.request("lock/explain", { lock: queue })).holders_total, 1);
-    jobs.push(await quick.send(undefined, { attempts: 1 }));
-    writeFileSync(join(project, queue), "");
-    for (const job of jobs) await until(async () => (await block.state(job)).state === "done");
-    worker.kill("SIGTERM");
-    await until(() => worker.exitCode !== null);
-    assert.deepEqual([worker.exitCode, worker.lines, worker.log], [0, ["started"], ""]);
+    // A stall of 2.3 seconds may cost the short lease. A bundle that does not renew loses the long one too.
+    await blockBeyondLease(t, 4_000).catch(() => blockBeyondLease(t, 25_000));
   });
 });

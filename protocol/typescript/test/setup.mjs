@@ -83,6 +83,21 @@ export async function timesOut(wait) {
   assert(error instanceof api.TimeoutError, error);
 }
 
+/**
+ * Runs a check of what the package promises only while nothing is slow, such as a number of requests. A failure counts unless the check has
+ * taken a second, which is when a worker takes its event loop for blocked. Other limits are longer. A slow check is repeated.
+ */
+export async function unlessSlow(check) {
+  for (const end = performance.now() + PATIENCE_MS; ; ) {
+    const began = performance.now();
+    try {
+      return await check();
+    } catch (error) {
+      if (performance.now() - began < 1_000 || performance.now() > end) throw error;
+    }
+  }
+}
+
 export async function ephemeral() {
   const child = start(program, ["up", "--ephemeral"]);
   return { child, url: JSON.parse(await until(() => child.lines[0])).http };
@@ -94,6 +109,8 @@ export const api = createRequire(join(project, "index.js"))("trine");
 export const internalPath = (name) => join(project, "node_modules/trine/dist/cjs", name);
 // A write fails if its answer takes 6 s. The proxies share one event loop with all tests, so a loaded machine can take longer.
 createRequire(import.meta.url)(internalPath("timers.js")).patience.ms = PATIENCE_MS;
+/** Does the same in a program that writes to the cache. */
+export const BE_PATIENT = `require(${JSON.stringify(internalPath("timers.js"))}).patience.ms = ${PATIENCE_MS};`;
 export const { url } = await ephemeral();
 
 /** The address of a proxy for the node. `fault` may resolve to a node's failure, a status of the proxy's own, "hang up" or "silence". */
@@ -162,3 +179,5 @@ export function fixture(test, { clock, ...options } = {}) {
 }
 
 export const WAIT = { timeout: PATIENCE_MS };
+/** For a lock that has to outlast any stall. */
+export const LONG_LEASE = { lease: 3_600_000 };

@@ -135,7 +135,8 @@ describe("a job with steps", { concurrency: true, timeout: 3 * PATIENCE_MS }, ()
     const { task, work } = fixture(t, { urls: (await recorder(OLD_NODE)).url });
     const flow = task("flow", async (job) => {
       await job.step("charge", () => assert.fail("declined")).catch(() => job.data && job.step("charge", () => {}));
-      await job.sleep("nap", 300);
+      // A short sleep may be over when a slow request for it is repeated, and is then no wait.
+      await job.sleep("nap", job.data ? 300 : DAY_MS);
       return "done";
     });
     work();

@@ -38,8 +38,9 @@ describe("a topic", { concurrency: true, timeout: 3 * PATIENCE_MS }, () => {
     await topic.publishTask(bill, 2, { routingKey: "eu.placed" });
     await topic.publishTask(bill, 3, { routingKey: "us.paid" });
     work({ concurrency: 1 });
-    await until(() => billed.includes(3));
-    assert.deepEqual(billed, [1, 3]);
+    // A job that a blocked event loop gives back runs last.
+    await until(() => billed.includes(1) && billed.includes(3));
+    assert.deepEqual(billed.sort(), [1, 3]);
     assert.equal((await trine.topics(queue))[0].subscriptionCount, 1);
   });
 
