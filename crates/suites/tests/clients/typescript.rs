@@ -13,9 +13,10 @@ fn the_typescript_package_passes_its_tests() {
         .output()
         .expect("node starts");
     let printed = format!("{}{}", String::from_utf8_lossy(&ended.stdout), String::from_utf8_lossy(&ended.stderr));
-    // The tests that have passed would hide the first failure in a shortened log.
-    let from_failure = &printed[printed.find("not ok").unwrap_or(0)..];
-    assert!(ended.status.success() && printed.contains("# skipped 0"), "{from_failure}");
+    // The tests that have passed would hide the failures in a shortened log.
+    let failures: String = printed.split("# Subtest: ").filter(|report| report.contains("not ok ")).collect();
+    let shown = if failures.is_empty() { &printed } else { &failures };
+    assert!(ended.status.success() && printed.contains("# skipped 0"), "{shown}");
     let passed = printed.lines().find_map(|line| line.strip_prefix("# pass ")?.parse::<u32>().ok());
     assert!(passed >= Some(10), "{printed}");
 }
