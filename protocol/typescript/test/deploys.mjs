@@ -5,7 +5,7 @@ import { once } from "node:events";
 import { createRequire } from "node:module";
 import { describe, test } from "node:test";
 import { testClock } from "./clock.cjs";
-import { ephemeral, fixture, internalPath, OLD_NODE, PATIENCE_MS, recorder, start, until, url, WAIT } from "./setup.mjs";
+import { ephemeral, fixture, internalPath, OLD_NODE, PATIENCE_MS, recorder, start, TESTS_AT_ONCE, until, url, WAIT } from "./setup.mjs";
 
 const HOUR_MS = 3_600_000;
 const ASK_INTERVAL_MS = 5_000;
@@ -39,7 +39,7 @@ const FLOODED = `const trine = new (require("trine").Trine)();
 trine.task("known", { queue: process.argv[1] }, () => {});
 trine.worker();`;
 
-describe("a worker in a deploy", { concurrency: true, timeout: 3 * PATIENCE_MS }, () => {
+describe("a worker in a deploy", { concurrency: TESTS_AT_ONCE, timeout: 3 * PATIENCE_MS }, () => {
   test("declines an unknown task or field without using an attempt, unless the task ignores unknown fields", async (t) => {
     const [old, next] = [fixture(t), fixture(t)];
     const { queue } = old;

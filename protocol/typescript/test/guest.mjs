@@ -20,6 +20,7 @@ import {
   run,
   source,
   start,
+  TESTS_AT_ONCE,
   unlessSlow,
   until,
   url,
@@ -54,7 +55,7 @@ async function startSlowJob(t, before, options = "") {
   return { child, state: async () => (await slow.state(job)).state };
 }
 
-describe("a guest", { concurrency: true, timeout: 3 * PATIENCE_MS }, () => {
+describe("a guest", { concurrency: TESTS_AT_ONCE, timeout: 3 * PATIENCE_MS }, () => {
   test("keeps the grace period if the program closes the worker at the signal", async (t) => {
     const listener = `const onLine = (job) => job.signal.throwIfAborted();
       process.on("SIGTERM", () => { worker.close().then(() => process.exit()); clock.advance(60_000); console.log("closing"); });`;

@@ -17,6 +17,8 @@ import { promisify } from "node:util";
 
 /** Nothing that works takes this long, even on a loaded machine. */
 export const PATIENCE_MS = 120_000;
+/** For the suites whose tests start programs. Twenty of those at once keep the CPU from a node for longer than its deadlines. */
+export const TESTS_AT_ONCE = 4;
 export const source = fileURLToPath(new URL("..", import.meta.url));
 const tools = join(source, "../../target/typescript");
 assert(process.env.TRINE_BIN, "TRINE_BIN names no program");

@@ -7,7 +7,7 @@ import { writeFileSync } from "node:fs";
 import { createRequire } from "node:module";
 import { join } from "node:path";
 import { describe, test } from "node:test";
-import { api, fixture, PATIENCE_MS, project, recorder, standIn, start, timesOut, until, url, WAIT } from "./setup.mjs";
+import { api, fixture, PATIENCE_MS, project, recorder, standIn, start, TESTS_AT_ONCE, timesOut, until, url, WAIT } from "./setup.mjs";
 
 const internal = (name) => createRequire(import.meta.url)(join(project, `node_modules/trine/dist/cjs/${name}.js`));
 const never = () => new Promise(() => {});
@@ -54,7 +54,7 @@ async function sendRestarted(trine, task, restarts) {
   return job;
 }
 
-describe("a worker", { concurrency: true, timeout: 3 * PATIENCE_MS }, () => {
+describe("a worker", { concurrency: TESTS_AT_ONCE, timeout: 3 * PATIENCE_MS }, () => {
   test("fails a job at its timeout, whether the handler throws, returns, hangs or computes, and frees its slot", async (t) => {
     const { task, work } = fixture(t);
     const ends = { throws: (signal) => signal.throwIfAborted(), returns: () => {}, hangs: never };

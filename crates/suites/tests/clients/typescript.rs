@@ -2,10 +2,12 @@
 
 use trine_testkit::paths::{root, trine};
 use trine_testkit::process;
+use trine_testkit::turn::Turn;
 
 #[test]
 #[ignore = "needs Node.js, and the compiler that `.ci/run typescript` installs"]
 fn the_typescript_package_passes_its_tests() {
+    let _turn = Turn::busy();
     let ended = process::command_with_default_signals("node")
         .args(["--test", "--test-reporter=tap", "test/all.test.mjs"])
         .current_dir(root().join("protocol/typescript"))
