@@ -106,19 +106,19 @@ fn nodes_of_the_first_release_go_to_the_new_version_and_back_under_load_and_the_
 }
 
 #[test]
-#[ignore = "upgrades: needs the released binaries"]
+#[ignore = "slow: needs the released binaries"]
 fn nodes_of_the_second_release_go_to_the_new_version_and_back_under_load_and_the_level_rises_at_the_end() {
     go_forth_and_back_under_load(&SECOND);
 }
 
 #[test]
-#[ignore = "upgrades: needs the released binaries"]
+#[ignore = "slow: needs the released binaries"]
 fn nodes_of_the_third_release_go_to_the_new_version_and_back_under_load_and_the_level_rises_at_the_end() {
     go_forth_and_back_under_load(&THIRD);
 }
 
 #[test]
-#[ignore = "upgrades: needs the released binaries"]
+#[ignore = "slow: needs the released binaries"]
 fn nodes_of_the_fourth_release_go_to_the_new_version_and_back_under_load_and_the_level_rises_at_the_end() {
     go_forth_and_back_under_load(&FOURTH);
 }

@@ -33,7 +33,7 @@ async fn an_operator_uses_the_console() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs Chromium, and the Playwright that .ci/python installs"]
+#[ignore = "slow: needs Chromium, and the Playwright that .ci/python installs"]
 async fn the_console_finds_messages_and_changes_only_those_that_it_names() {
     browse(&Sandbox::busy(TRINE), &[], "test_messages").await;
 }
@@ -45,13 +45,13 @@ async fn the_console_tells_what_became_of_a_job() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs Chromium, and the Playwright that .ci/python installs"]
+#[ignore = "slow: needs Chromium, and the Playwright that .ci/python installs"]
 async fn the_console_shows_the_cause_and_the_start_of_an_incident() {
     browse(&Sandbox::busy(TRINE), &[], "test_incidents").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs Chromium, and the Playwright that .ci/python installs"]
+#[ignore = "slow: needs Chromium, and the Playwright that .ci/python installs"]
 async fn the_console_follows_the_permissions_of_a_token() {
     let sandbox = Sandbox::busy(TRINE);
     let identity = |(name, may): (&str, &str)| {

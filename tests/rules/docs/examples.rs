@@ -55,7 +55,7 @@ fn examples_print_what_the_pages_show() {
 }
 
 #[test]
-#[ignore = "needs HAProxy, Postgres, and the frameworks that .ci/python installs"]
+#[ignore = "slow: needs HAProxy, Postgres, and the frameworks that .ci/python installs"]
 fn recipes_print_what_their_pages_show() {
     follow(&["msgpack", "django", "fastapi", "httpx2", "psycopg", "taskiq", "uvicorn"], is_recipe);
 }

@@ -162,7 +162,7 @@ async fn no_interruption_of_python_leaves_anything_held() {
 }
 
 #[test]
-#[ignore = "needs Postgres, and the frameworks that .ci/python installs"]
+#[ignore = "slow: needs Postgres, and the frameworks that .ci/python installs"]
 fn the_pytest_fixture_passes_its_tests_and_those_of_the_example() {
     let python = python::with(&["msgpack", "fastapi", "httpx2", "psycopg", "pytest_asyncio", "pytest_django", "xdist"]);
     let (package, sandbox) = (python::package(), Sandbox::busy(trine()));
