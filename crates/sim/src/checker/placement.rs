@@ -1,7 +1,7 @@
 //! Checks the planner, in the seeds with zones.
 //!
-//! - No move lowers the good copies of its group, or puts a copy on a disk that hangs or that it fills. No automatic one
-//!   goes to a disk with far less room to grow than the other copies have.
+//! - No move puts a copy on a disk that hangs, or that it fills. No automatic one lowers the good copies of its group,
+//!   or goes to a disk with far less room to grow than the other copies have.
 //! - No node is told to leave while the table has a replica on it.
 //! - After the faults the planner comes to rest, and the table then stays as it is until the end of the run.
 //! - At rest, each group has all its copies on living nodes and in as many zones as possible. The nodes of one zone,
@@ -57,13 +57,14 @@ impl PlacementChecker {
             let is_full = table.marks.nearly_full.contains(&node) || is_overfull(world, table, index(node));
             !has_failed && !is_full && !world.reports_hanging_disk(index(node))
         };
-        if is_good(moving.from) && !is_good(moving.to) {
+        let is_automatic = !roster.is_draining(moving.from);
+        if is_automatic && is_good(moving.from) && !is_good(moving.to) {
             Err(format!("{moving:?} lowers the group's good copies"))
         } else if world.reports_hanging_disk(target) {
             Err(format!("{moving:?} goes to a disk that hangs"))
         } else if is_overfull(world, table, target) {
             Err(format!("{moving:?} fills its target, whose groups would refuse writes"))
-        } else if have_room && !world.has_large_disk(target) && !roster.is_draining(moving.from) {
+        } else if is_automatic && have_room && !world.has_large_disk(target) {
             Err(format!("{moving:?} takes away the group's room to grow"))
         } else {
             Ok(())

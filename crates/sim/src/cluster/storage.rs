@@ -22,7 +22,10 @@ impl Cluster {
         let started = self.world.nodes[node_index].disk.start(self.world.swarm.groups);
         match started {
             Ok(recovered) => {
-                self.world.nodes[node_index].disk.is_rotten = false;
+                let node = &mut self.world.nodes[node_index];
+                node.disk.is_rotten = false;
+                let in_log_alone = recovered.iter().filter(|(_, it)| it.applied.index == 0 && !it.entries.is_empty());
+                node.unapplied = in_log_alone.map(|(group, _)| *group).collect();
                 Ok(Some(recovered))
             }
             Err(error) => self.disk_failed(node_index, &error).map(|()| None),

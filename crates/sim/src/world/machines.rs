@@ -4,11 +4,13 @@
 //! - Only the planner sees these limits. The simulated disks accept every write, so that the other checks still apply.
 
 use trine_core::ids::GroupId;
+use trine_core::node::Replica;
 use trine_core::node::placement::{Capacity, Space};
 use trine_core::random::Random;
 
 use super::World;
 use super::network::NodeIndex;
+use super::node::Node;
 
 const STREAM: u64 = 4_410_949 << 20;
 /// What a replica takes. The groups' leaders report no smaller size.
@@ -39,14 +41,14 @@ impl World {
     }
 
     /// What the node would measure now.
-    pub(crate) fn capacity(&self, node_index: NodeIndex) -> Option<Capacity> {
+    pub(crate) fn capacity(&mut self, node_index: NodeIndex) -> Option<Capacity> {
         let disk_bytes = self.disk_bytes(node_index)?;
-        let node = &self.nodes[node_index];
-        // After a restart, a replica may have its data in the log alone.
-        let has_state = |group: &GroupId| {
-            node.replicas.get(group).is_some_and(|replica| replica.has_state() || replica.raft().is_some())
+        let Node { replicas, unapplied, .. } = &mut self.nodes[node_index];
+        unapplied.retain(|group| replicas.get(group).is_some_and(|replica| !replica.has_state()));
+        let takes_room = |(group, replica): &(&GroupId, &Replica)| {
+            replica.has_state() || replica.raft().is_some() || unapplied.contains(*group)
         };
-        let used_bytes = self.groups().filter(has_state).count() as u64 * GROUP_BYTES;
+        let used_bytes = replicas.iter().filter(takes_room).count() as u64 * GROUP_BYTES;
         let space = |disk_bytes| Space { memory_bytes: LARGE_BYTES, disk_bytes };
         Some(Capacity { spare: space(disk_bytes.saturating_sub(used_bytes)), size: space(disk_bytes) })
     }

@@ -53,6 +53,8 @@ pub(crate) struct Node {
     pub(crate) disk: NodeDisk,
     /// Empty while the process is down.
     pub(crate) replicas: BTreeMap<GroupId, Replica>,
+    /// The replicas that have started with their data in the log alone, and have applied none of it yet.
+    pub(crate) unapplied: BTreeSet<GroupId>,
     pub(crate) lines: BTreeMap<GroupId, Lines>,
     /// The report of each replica that group 0 has been given.
     pub(crate) reports: BTreeMap<GroupId, Option<GroupReport>>,
@@ -120,6 +122,7 @@ impl Node {
             clock,
             disk,
             replicas: BTreeMap::new(),
+            unapplied: BTreeSet::new(),
             reports: BTreeMap::new(),
             lines: BTreeMap::new(),
             lost: false,
