@@ -41,6 +41,8 @@ type attempt struct {
 	timedOut *timedOutJob
 	// heldBackBy is the round of suspects that has kept this last attempt from starting.
 	heldBackBy *round
+	// hasLeftSlot is set if the job has freed its slot before the answer to its result.
+	hasLeftSlot bool
 }
 
 // An outcome is what a handler has returned.
@@ -50,7 +52,7 @@ type outcome struct {
 }
 
 // work runs one job and reports on it. The caller has taken a slot for the job, and has added it to in.busy. Both are
-// given back once the job is reported. asked is the time from which its lease counts.
+// given back once the job is reported, unless leaveSlot is earlier. asked is the time from which its lease counts.
 func (in *intake) work(d delivery, asked instant) {
 	growStack()
 	a := in.newAttempt(d, asked)
@@ -74,6 +76,10 @@ func (in *intake) work(d delivery, asked instant) {
 		a.fail(err)
 	}
 	a.end()
+	if a.hasLeftSlot {
+		<-in.slotless
+		return
+	}
 	if a.abandoned != nil {
 		in.awaitAbandoned(a.abandoned)
 	}
@@ -82,6 +88,18 @@ func (in *intake) work(d delivery, asked instant) {
 		in.suspects.restSlot(in.taking, a.heldBackBy)
 	}
 	in.releaseSlots(1)
+}
+
+// leaveSlot frees the slot of a job whose result is about to be sent, so that the request for the next job does not
+// wait for the result's disk sync. If too many results are unanswered, the job keeps its slot: a worker that cannot
+// store results must not go on taking jobs.
+func (a *attempt) leaveSlot() {
+	select {
+	case a.in.slotless <- struct{}{}:
+		a.hasLeftSlot = true
+		a.in.releaseSlots(1)
+	default:
+	}
 }
 
 // growStack gives a new goroutine the 8 KiB of stack that decoding JSON needs. Growing is cheap while the stack is

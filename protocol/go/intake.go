@@ -40,7 +40,8 @@ type delivery struct {
 // It has one slot for each job that may run at a time. A slot is free, or belongs to a request for jobs, or to a job.
 // A job that succeeds hands its slot to a batch of acknowledgements, which asks for the next jobs in the same request.
 // So a busy queue needs only one request for each batch. That request does not wait for jobs: it frees the slots that
-// it cannot fill, and pollLoop waits for them.
+// it cannot fill, and pollLoop waits for them. A batch cannot store results, so a job that has one frees its slot for
+// pollLoop, and sends a request of its own meanwhile.
 type intake struct {
 	*workerRun
 	queue string
@@ -48,6 +49,8 @@ type intake struct {
 	freeSlots chan struct{}
 	// succeeded has the jobs that wait for a batch of acknowledgements.
 	succeeded chan *attempt
+	// slotless has one element for each job that has left its slot and is not reported yet, up to the concurrency.
+	slotless chan struct{}
 	// running counts the jobs that may yet join a batch.
 	running atomic.Int64
 	// stuck counts the slots of abandoned handlers: those that still run stopTime after their context has ended.
@@ -63,6 +66,7 @@ func (r *workerRun) startIntake(queue string, slots int) {
 		queue:     queue,
 		freeSlots: make(chan struct{}, slots),
 		succeeded: make(chan *attempt, slots),
+		slotless:  make(chan struct{}, slots),
 	}
 	in.releaseSlots(slots)
 	r.busy.Add(1)

@@ -5,6 +5,7 @@ import (
 	"net/http"
 	"strings"
 	"testing"
+	"time"
 )
 
 // recorded returns a new client, and the routes of its first requests. Those that a worker makes by the clock are left
@@ -38,5 +39,35 @@ func TestEachJobOfABacklogTakesOneRequest(t *testing.T) {
 	b.equal(next(b, routes), "queue/receive")
 	for range sent {
 		b.equal(next(b, routes), "queue/ack-and-receive")
+	}
+}
+
+func TestTheNextJobStartsBeforeAResultIsAnswered(t *testing.T) {
+	b := setUp(t)
+	task := Task[int, int]{Name: "task", Queue: b.name, Keep: time.Hour}
+	sent := must(task.SendMany(b.ctx, b.Client, []int{0, 1, 2}, nil))
+	storing, mayStore := context.WithCancel(b.ctx)
+	defer mayStore()
+	client := b.through(func(w http.ResponseWriter, r *http.Request, node http.Handler) {
+		if r.URL.Path == "/v1/queue/ack" {
+			<-storing.Done()
+		}
+		node.ServeHTTP(w, r)
+	})
+	worker := NewWorker(client, WorkerConfig{Concurrency: 1, Visibility: time.Hour})
+	startedEarly := make(chan bool, len(sent))
+	task.Handle(worker, func(_ context.Context, job *Job[int]) (int, error) {
+		startedEarly <- storing.Err() == nil
+		return job.Args, nil
+	})
+	b.start(worker)
+	b.equal(next(b, startedEarly), true)
+	b.equal(next(b, startedEarly), true)
+	// The second job keeps the only slot, since one result is unanswered already.
+	b.equal(must(b.Status(b.ctx, sent[2])).State, StateWaiting)
+	mayStore()
+	b.equal(next(b, startedEarly), false)
+	for i, job := range sent {
+		b.equal(must(task.Result(b.ctx, b.Client, job)), i)
 	}
 }

@@ -37,6 +37,7 @@ func (a *attempt) ackWithResult(result any, keep time.Duration) (err error) {
 	defer catch(&err)
 	text, err := encode(result)
 	if err == nil {
+		a.leaveSlot()
 		err = a.reportResult(text, keep)
 	}
 	if errors.Is(err, ErrForbidden) {
