@@ -88,6 +88,8 @@ export class Intake {
   readonly #keptSlots = new Set<number>();
   /** The jobs that wait for a batch of acknowledgements. */
   #pendingAcks: HeldJob[] = [];
+  /** The results that the next `pump` sends. */
+  readonly #pendingResults: [HeldJob, Report][] = [];
   #batchesInFlight = 0;
   /** Counts the reports that have a request of their own. */
   #reportsInFlight = 0;
@@ -159,7 +161,8 @@ export class Intake {
 
   /** Whether the cluster has yet to answer a report. */
   get hasReports(): boolean {
-    return this.#pendingAcks.length > 0 || this.#batchesInFlight > 0 || this.#reportsInFlight > 0;
+    const hasUnsent = this.#pendingAcks.length > 0 || this.#pendingResults.length > 0;
+    return hasUnsent || this.#batchesInFlight > 0 || this.#reportsInFlight > 0;
   }
 
   /** Starts the requests that are due. Call it after any change of state. */
@@ -175,6 +178,10 @@ export class Intake {
     // If acknowledgements are pending, their batch will ask for the free slots.
     const needsPoll = this.#pendingAcks.length === 0 && this.#jobsWanted() > 0;
     if (needsPoll && !this.#isPolling) void this.#poll();
+
+    // A node begins a disk sync for the first request that arrives, and a later one waits for the next sync. So the request for jobs goes
+    // first, and the results are stored while those jobs run.
+    for (const [job, report] of this.#pendingResults.splice(0)) void this.#sendReport(job, report, { mayBeDone: false });
 
     if (this.#isStopping && !this.#isStopped && this.#isIdle()) {
       this.#isStopped = true;
@@ -375,6 +382,8 @@ export class Intake {
     const fitsBatch = report.route === "ack" && !report.result;
     if (fitsBatch) {
       this.#pendingAcks.push(job);
+    } else if ("result" in report) {
+      this.#pendingResults.push([job, report]);
     } else {
       void this.#sendReport(job, report, { mayBeDone: false });
     }

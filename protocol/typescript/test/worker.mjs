@@ -7,7 +7,7 @@ import { writeFileSync } from "node:fs";
 import { createRequire } from "node:module";
 import { join } from "node:path";
 import { describe, test } from "node:test";
-import { api, fixture, PATIENCE_MS, project, recorder, standIn, start, TESTS_AT_ONCE, timesOut, until, url, WAIT } from "./setup.mjs";
+import { api, fixture, PATIENCE_MS, project, recorder, run, standIn, start, TESTS_AT_ONCE, timesOut, until, url, WAIT } from "./setup.mjs";
 
 const internal = (name) => createRequire(import.meta.url)(join(project, `node_modules/trine/dist/cjs/${name}.js`));
 const never = () => new Promise(() => {});
@@ -353,4 +353,25 @@ test("the default drain gives jobs back within 30 seconds", () => {
   const { GRACE_MS_DEFAULT, DRAIN_MS_DEFAULT } = internal("worker");
   assert.ok(GRACE_MS_DEFAULT + internal("attempt").NOTICE_MS < DRAIN_MS_DEFAULT);
   assert.ok(DRAIN_MS_DEFAULT < 30_000);
+});
+
+// A proxy cannot tell the order of requests that have a connection each, so this notes the calls of an intake. That needs a process of its
+// own, which the timer of the leases keeps alive.
+test("a worker asks for the next job before it sends a result, and waits for neither answer", async () => {
+  const script = `const internal = (name) => require("./node_modules/trine/dist/cjs/" + name);
+const { Intake, heldJobs } = internal("intake");
+const routes = [];
+const messages = [{ id: 1, receipt: "1-1", attempt: 1, body: { json: {} }, visibility_ms: 3_600_000 }];
+const nodes = { call: async (route) => (routes.push(route) === 1 ? { messages } : new Promise(() => {})) };
+const config = { queue: "queue", concurrency: 1, attempts: new Map(), startCells: internal("starts").newStartCells(1) };
+const intake = new Intake(nodes, config, ({ id }) => setImmediate(finish, id));
+function finish(id) {
+  intake.end(heldJobs.get(id), { route: "ack", result: { value: { json: 1 }, keep_ms: 1 } });
+  intake.pump();
+  require("node:fs").writeSync(1, routes.filter((route) => route !== "queue/extend").join());
+  process.exit();
+}
+intake.mayTake = true;
+intake.pump();`;
+  assert.equal(await run(process.execPath, ["-e", script]), "queue/receive,queue/receive,queue/ack");
 });
