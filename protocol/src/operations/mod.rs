@@ -35,7 +35,7 @@ use futures_util::stream::FuturesUnordered;
 
 use crate::command::{Command, Request, Response, Rpc};
 use crate::error::{Error, ErrorCode};
-use crate::placement::partition_name;
+pub use crate::placement::partition_names;
 use crate::queue::{Delivery, Dequeue, QueueShown, ShowQueue};
 
 mod batches;
@@ -151,11 +151,6 @@ pub fn mismatch(response: &Response) -> Error {
 
 fn answered_with(command: Command) -> Error {
     Error::new(ErrorCode::Internal, format!("the node answered with {}", command.name()))
-}
-
-/// The names of so many partitions. There are none for 0 and 1, which mean one queue.
-pub fn partition_names(queue: &str, count: u32) -> Vec<String> {
-    (0..count).filter(|_| count > 1).map(|number| partition_name(queue, number)).collect()
 }
 
 /// Reads how many partitions a queue has; 1 for a queue without partitions.

@@ -59,6 +59,11 @@ pub fn partition_name(queue: &str, number: u32) -> String {
     format!("{queue}#{number}")
 }
 
+/// The names of so many partitions. There are none for 0 and 1, which mean one queue.
+pub fn partition_names(queue: &str, count: u32) -> Vec<String> {
+    (0..count).filter(|_| count > 1).map(|number| partition_name(queue, number)).collect()
+}
+
 /// Splits the name of a partition into the queue and the partition's number: a decimal number of up to two digits,
 /// without a leading zero, below [`PARTITIONS_MAX`]. None if the name has another form.
 pub fn partition(queue: &str) -> Option<(&str, u32)> {
