@@ -79,9 +79,15 @@ fn words_of(key: &str) -> impl Iterator<Item = &str> {
     key.split('.').take_while(move |_| has_words)
 }
 
+/// Most messages have no key. On processors with AVX-512, `memcmp` takes very long for empty strings, which point to
+/// no memory.
+fn unless_empty(key: &str) -> Option<&str> {
+    (!key.is_empty()).then_some(key)
+}
+
 /// The subscriptions that want each routing key of some messages.
 #[derive(Debug, Default)]
-pub(crate) struct Routes<'k>(BTreeMap<&'k str, Vec<u64>>);
+pub(crate) struct Routes<'k>(BTreeMap<Option<&'k str>, Vec<u64>>);
 
 impl<'k> Routes<'k> {
     /// Takes each subscription's id with its filters. One without filters wants every key.
@@ -91,10 +97,10 @@ impl<'k> Routes<'k> {
     ) -> Self {
         let mut routes = BTreeMap::new();
         for key in keys {
-            routes.insert(key, Vec::new());
+            routes.insert(unless_empty(key), Vec::new());
         }
         let mut numbers = BTreeMap::new();
-        for word in routes.keys().flat_map(|key| words_of(key)) {
+        for word in routes.keys().flatten().flat_map(|key| words_of(key)) {
             let next = numbers.len() as u32 + 1;
             numbers.entry(word).or_insert(next);
         }
@@ -104,7 +110,7 @@ impl<'k> Routes<'k> {
         for (key, ids) in &mut routes {
             positions_of.fill(Positions::NONE);
             let mut last = Positions::NONE;
-            for (position, word) in words_of(key).enumerate() {
+            for (position, word) in words_of(key.unwrap_or_default()).enumerate() {
                 positions_of[STAR as usize].insert(position);
                 positions_of[numbers[word] as usize].insert(position);
                 last = Positions::NONE;
@@ -121,8 +127,8 @@ impl<'k> Routes<'k> {
     }
 
     /// None if the key was not among those given to [`Routes::find`].
-    pub(crate) fn of(&self, key: &str) -> Option<&[u64]> {
-        self.0.get(key).map(Vec::as_slice)
+    pub(crate) fn of(&self, key: &'k str) -> Option<&[u64]> {
+        self.0.get(&unless_empty(key)).map(Vec::as_slice)
     }
 }
 
