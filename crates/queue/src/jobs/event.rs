@@ -72,6 +72,8 @@ pub(crate) enum Effect {
     Reject { id: Index, note: String },
     /// Remove this message from its topic, because no subscription wants it.
     Remove(Index),
+    /// Record that this topic drops so many adopted messages, which no subscription has wanted.
+    CountUnmatched { topic: String, count: u64 },
     /// End the subscription of this topic and this queue.
     Unsubscribe((String, String)),
     /// Tell the leader that there is this work.

@@ -10,6 +10,7 @@ use super::Engine;
 use crate::jobs::Jobs;
 use crate::jobs::event::{Effect, Effects, JobEvent, JobRef};
 use crate::jobs::keys::HeldSlotKey;
+use crate::store::losses::LossKind;
 
 impl Engine {
     /// Tells every part of an event.
@@ -63,6 +64,10 @@ impl Engine {
                     self.store.counts.joined += 1;
                 }
                 Effect::Remove(id) => self.remove_message(id, JobState::Removed),
+                Effect::CountUnmatched { topic, count } => {
+                    let reason = "the topic has dropped what was sent before its declaration and matched no filter";
+                    self.store.record_loss(&topic, LossKind::Unrouted, count, reason);
+                }
                 Effect::Unsubscribe(key) => {
                     self.unsubscribe(&key);
                 }

@@ -4,13 +4,13 @@ use trine_base::ids::Index;
 use trine_base::ledger::{Fill, Payer, Table};
 use trine_protocol::limits::{BATCH_MAX, LISTENER_LATE_MS, VALUE_BYTES_MAX};
 use trine_protocol::needs::{Action, Need};
-use trine_protocol::operations::partition_names;
+use trine_protocol::placement::partition_names;
 use trine_protocol::queue::{BatchMessage, EnqueueBatch, Header, MessageContent};
 use trine_protocol::{Error, ErrorCode, Reason};
 
 use super::Next;
 use super::link::{Contents, Link, error_text, is_worth_recording};
-use crate::request::transfer::{Copied, Query, Step, SubscriptionPage, Supply, Target};
+use crate::request::transfer::{Copied, PublishNumber, Query, Step, SubscriptionPage, Supply, Target};
 use crate::request::{Routes, routing_key_in};
 
 /// The pause of a runner that has nothing to send but cannot end, because of a backup or a paused topic.
@@ -143,6 +143,8 @@ impl SubscriptionRunner {
             numbers.push(*number);
             messages.push(BatchMessage { body, headers, options: options.clone(), job: None });
         }
+        // Before the copy, or a queue that subscribes again after a failover could get these messages twice.
+        report_adopted(link, page, &numbers).await?;
         let step = Step::Copy {
             from: link.group,
             subscription: self.id,
@@ -200,6 +202,16 @@ fn is_all_delayed(page: &SubscriptionPage, wall_ms: u64) -> bool {
 
 fn is_listener(page: &SubscriptionPage) -> bool {
     page.details.as_ref().is_some_and(|details| details.is_listener)
+}
+
+/// Tells the topic which of its adopted messages match a filter, so that it does not take them for unrouted.
+async fn report_adopted(link: &Link<'_>, page: &SubscriptionPage, wanted: &[PublishNumber]) -> Result<(), Error> {
+    let Some((through, _)) = page.details.as_ref().and_then(|details| details.adopted.as_ref()) else { return Ok(()) };
+    let ids = Vec::from_iter(wanted.iter().map(|number| number.id).filter(|id| id <= through));
+    if ids.is_empty() {
+        return Ok(());
+    }
+    link.tell(Step::MatchAdopted { topic: page.topic.clone(), ids }).await
 }
 
 /// The adopted messages of a page that match no filter. All others were matched when they were published.

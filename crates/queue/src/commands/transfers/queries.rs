@@ -219,9 +219,9 @@ fn subscription_page(
         page.messages.push((jobs.topics.number_of(subscription, id), options_of_copy(store, now, id)));
     }
     if store.rules.tells_transfers_of_consumers {
-        let is_on_page = |through: &Index| page.messages.first().is_some_and(|(first, _)| first.id <= *through);
-        let adopted =
-            subscription.adopted_through.filter(is_on_page).map(|through| (through, subscription.filters.clone()));
+        let is_on_page = |through| page.messages.first().is_some_and(|(first, _)| first.id <= through);
+        let adopted = subscription.adopted().filter(|(through, _)| is_on_page(*through));
+        let adopted = adopted.map(|(through, filters)| (through, filters.to_vec()));
         page.details = Some(PageDetails { is_listener: subscription.is_listener(), adopted });
     }
     Some(page)

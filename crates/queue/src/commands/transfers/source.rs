@@ -186,6 +186,12 @@ pub(super) fn confirm(engine: &mut Engine, id: u64, through: Index, error: &str)
     }
 }
 
+pub(super) fn match_adopted(engine: &mut Engine, topic: &str, ids: &[Index]) {
+    for id in engine.jobs.topics.note_matched(topic, ids) {
+        engine.remove_message(id, JobState::Done);
+    }
+}
+
 /// Ends the subscription of a listener that has fallen behind. Its next renewal subscribes again, and shows the gap.
 pub(super) fn end_listener(engine: &mut Engine, id: u64) {
     let Some((key, _)) = engine.jobs.topics.find(id).filter(|(_, subscription)| subscription.is_listener()) else {

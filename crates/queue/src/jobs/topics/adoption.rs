@@ -1,16 +1,54 @@
 //! The messages that were sent to a topic's name before it was declared.
 //!
 //! A new topic has no subscriptions, so to publish those messages would drop them. Instead a subscription without a
-//! queue, the *keeper*, holds them, and each new durable subscription starts with its backlog. The first one gives the
-//! keeper a lease, so that the other services of a deploy have time to subscribe too.
+//! queue, the *keeper*, holds them, and each new durable subscription starts with its backlog. The keeper has two:
+//! - All adopted messages. The first subscription gives the keeper a lease, so that the other services of a deploy have
+//!   time to subscribe too. This backlog ends with that lease.
+//! - The messages that have matched no filter yet. They end as a publish would that matches no subscription: they are dropped
+//!   and counted. If the topic refuses such messages they stay, because their senders can no longer be told.
 //!
-//! Routing keys are on disk with the bodies. So the leader applies the filters when it makes the copies.
+//! Routing keys are on disk with the bodies. So the leader applies the filters when it makes the copies, and tells the
+//! keeper which messages have matched.
 
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
 use trine_base::ids::{At, Index};
 use trine_protocol::limits::{TOPIC_ADOPTED_MS, TOPIC_SUBSCRIPTIONS_MAX};
+use trine_protocol::small_code::CollectByInsert;
 use trine_protocol::{Error, ErrorCode};
 
 use super::{MASKS_MAX, RETRY_AFTER_MS, Subscription, SubscriptionKey, Topics};
+use crate::jobs::event::Effect;
+use crate::store::Store;
+
+/// What a subscription has to do with adopted messages.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Adoption {
+    /// Its messages up to this id are adopted, and have yet to pass these filters. Those are the ones that it began
+    /// with, so that each leader decides alike.
+    Filters { through: Index, filters: Vec<String> },
+    /// It is a keeper that still has all its messages, and has given them to these queues.
+    KeepsAll { served: Vec<String> },
+}
+
+impl Subscription {
+    /// The last of its adopted messages, and the filters for them.
+    pub(crate) fn adopted(&self) -> Option<(Index, &[String])> {
+        match self.adoption.as_ref()? {
+            Adoption::Filters { through, filters } => Some((*through, filters)),
+            Adoption::KeepsAll { .. } => None,
+        }
+    }
+
+    pub(super) fn is_adopted(&self, id: Index) -> bool {
+        self.adopted().is_some_and(|(through, _)| id <= through)
+    }
+
+    fn keeps_all(&self) -> bool {
+        matches!(self.adoption, Some(Adoption::KeepsAll { .. }))
+    }
+}
 
 fn keeper_of(topic: &str) -> SubscriptionKey {
     (topic.to_owned(), String::new())
@@ -20,53 +58,98 @@ pub(super) fn is_keeper((_, queue): &SubscriptionKey) -> bool {
     queue.is_empty()
 }
 
+/// A keeper has the unmatched messages under its own id, and all messages under this one. No token gets that high. The
+/// function is its own inverse.
+fn other_id(id: u64) -> u64 {
+    !id
+}
+
 impl Topics {
     /// Keeps these messages for the first subscriptions of a new topic.
     pub(crate) fn adopt(&mut self, at: At, topic: &str, ids: &[Index]) {
-        let keeper = Subscription {
-            id: at.token(),
-            adopted_through: ids.last().copied().or(Some(0)),
-            ..Subscription::default()
-        };
-        ids.iter().for_each(|id| self.backlog.add(at.token(), *id, &[keeper.id]));
+        let adoption = Some(Adoption::KeepsAll { served: Vec::new() });
+        let keeper = Subscription { id: at.token(), adoption, ..Subscription::default() };
+        ids.iter().for_each(|id| self.backlog.add(at.token(), *id, &[keeper.id, other_id(keeper.id)]));
         self.by_id.insert(keeper.id, keeper_of(topic));
         self.subscriptions.insert(keeper_of(topic), keeper);
     }
 
     /// The number of adopted messages that a topic still keeps.
     pub(crate) fn adopted(&self, topic: &str) -> u64 {
-        self.subscriptions.get(&keeper_of(topic)).map_or(0, |keeper| self.backlog_of(keeper.id))
+        let Some(keeper) = self.subscriptions.get(&keeper_of(topic)) else { return 0 };
+        self.backlog_of(if keeper.keeps_all() { other_id(keeper.id) } else { keeper.id })
     }
 
-    /// Adds the adopted messages to the backlog of a new subscription. Returns the last id, if there are any.
+    /// Whether this is the id under which a keeper still has all its messages.
+    pub(super) fn is_kept_whole(&self, id: u64) -> bool {
+        self.find(other_id(id)).is_some_and(|(_, keeper)| keeper.keeps_all())
+    }
+
+    /// Adds the adopted messages to the backlog of a new subscription with these filters.
     pub(super) fn offer_adopted(
         &mut self,
         at: At,
         (topic, queue): &SubscriptionKey,
         subscription: u64,
-    ) -> Result<Option<Index>, Error> {
+        filters: &[String],
+    ) -> Result<Option<Adoption>, Error> {
         let Some(keeper) = self.subscriptions.get(&keeper_of(topic)) else { return Ok(None) };
-        // A queue that subscribes again would get them twice.
-        if keeper.served.contains(queue) || keeper.served.len() >= TOPIC_SUBSCRIPTIONS_MAX {
-            return Ok(None);
-        }
         if self.backlog.masks() >= MASKS_MAX {
             let why =
                 "the topics of this group have too large a backlog to copy adopted messages: let their queues catch up";
             return Err(Error::new(ErrorCode::Overloaded, why).retry_after(RETRY_AFTER_MS));
         }
-        let ids = Vec::from_iter(self.waiting(keeper.id, 0));
+        // A queue that subscribes again would get some of them twice.
+        let is_new = |served: &Vec<String>| !served.contains(queue) && served.len() < TOPIC_SUBSCRIPTIONS_MAX;
+        let gets_all = matches!(&keeper.adoption, Some(Adoption::KeepsAll { served }) if is_new(served));
+        let ids = Vec::from_iter(self.waiting(if gets_all { other_id(keeper.id) } else { keeper.id }, 0));
         ids.iter().for_each(|id| self.backlog.add(at.token(), *id, &[subscription]));
         self.woken.insert(subscription);
         self.subscriptions.update(&keeper_of(topic), |keeper| {
-            keeper.served.push(queue.clone());
+            if gets_all && let Some(Adoption::KeepsAll { served }) = &mut keeper.adoption {
+                served.push(queue.clone());
+            }
             keeper.until_ms.get_or_insert(at.log_ms + TOPIC_ADOPTED_MS);
         });
-        Ok(ids.last().copied())
+        Ok(ids.last().map(|last| Adoption::Filters { through: *last, filters: filters.to_vec() }))
+    }
+
+    /// Notes that these adopted messages match a subscription. Returns those that the caller has to remove.
+    pub(crate) fn note_matched(&mut self, topic: &str, ids: &[Index]) -> Vec<Index> {
+        let Some(keeper) = self.subscriptions.get(&keeper_of(topic)).map(|keeper| keeper.id) else { return Vec::new() };
+        let Some(unmatched) = self.backlog.of(keeper) else { return Vec::new() };
+        let newly_matched: BTreeSet<Index> =
+            ids.iter().copied().filter(|id| unmatched.contains(*id)).collect_by_insert();
+        self.backlog.release(keeper, &Vec::from_iter(newly_matched))
+    }
+
+    /// Ends the adoption, or gives the keeper another lease for the messages that a queue may yet get.
+    pub(super) fn expire_keeper(&mut self, store: &Store, topic: &str) -> Option<Effect> {
+        let keeper = self.subscriptions.get(&keeper_of(topic))?.id;
+        let unmatched = self.backlog_of(keeper);
+        let has_yet_to_filter = |it: &Subscription| self.waiting(it.id, 0).next().is_some_and(|id| it.is_adopted(id));
+        let may_yet_match = store.refuses_unrouted(topic) || self.of_topic(topic).any(|(_, it)| has_yet_to_filter(it));
+        if unmatched == 0 || !may_yet_match {
+            self.end_adoption(topic);
+            return Some(Effect::CountUnmatched { topic: topic.to_owned(), count: unmatched });
+        }
+        self.keep_only_unmatched(topic);
+        let until_ms = store.time.now.log_ms + TOPIC_ADOPTED_MS;
+        self.subscriptions.update(&keeper_of(topic), |keeper| keeper.until_ms = Some(until_ms));
+        None
+    }
+
+    fn keep_only_unmatched(&mut self, topic: &str) {
+        let all = self.subscriptions.update(&keeper_of(topic), |keeper| {
+            keeper.adoption = None;
+            other_id(keeper.id)
+        });
+        self.abandoned.extend(all.filter(|all| self.backlog.of(*all).is_some()));
     }
 
     /// Lets the adopted messages of a topic go, once the present subscriptions have them.
     pub(crate) fn end_adoption(&mut self, topic: &str) {
+        self.keep_only_unmatched(topic);
         if let Some((keeper, _)) = self.end(&keeper_of(topic)) {
             self.forget(keeper.id);
         }

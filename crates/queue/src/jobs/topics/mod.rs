@@ -16,7 +16,7 @@ mod backlog;
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
-use adoption::is_keeper;
+use adoption::{Adoption, is_keeper};
 use backlog::Backlog;
 
 use serde::{Deserialize, Serialize};
@@ -65,12 +65,9 @@ pub(crate) struct Subscription {
     pub(crate) has_ended: bool,
     delivered: u64,
     pub(crate) last_error: String,
-    /// Its messages up to this id are adopted ones, to which its filters have yet to be applied. From feature level 6.
+    /// From feature level 6.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) adopted_through: Option<Index>,
-    /// Only of a keeper: the queues that it has given its messages to.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    served: Vec<String>,
+    adoption: Option<Adoption>,
 }
 
 impl Subscription {
@@ -159,11 +156,7 @@ impl Topics {
 
     pub(crate) fn number_of(&self, subscription: &Subscription, id: Index) -> PublishNumber {
         // Adopted messages come first, and the tokens of their buckets need not rise with their ids.
-        if Some(id) <= subscription.adopted_through {
-            PublishNumber { token: 0, id }
-        } else {
-            self.backlog.number_of(id)
-        }
+        if subscription.is_adopted(id) { PublishNumber { token: 0, id } } else { self.backlog.number_of(id) }
     }
 
     pub(crate) fn backlog_of(&self, subscription: u64) -> u64 {
@@ -241,7 +234,8 @@ impl Topics {
     }
 
     fn list_abandoned(&self) -> BTreeSet<u64> {
-        self.backlog.subscriptions().filter(|id| self.find(*id).is_none_or(|(_, it)| it.has_ended)).collect_by_insert()
+        let has_ended = |id: &u64| self.find(*id).is_none_or(|(_, it)| it.has_ended) && !self.is_kept_whole(*id);
+        self.backlog.subscriptions().filter(has_ended).collect_by_insert()
     }
 }
 
@@ -273,7 +267,7 @@ impl Topics {
         }
         let mut old = old.cloned().unwrap_or_else(|| Subscription { id: at.token(), ..Subscription::default() });
         if made && !temporary {
-            old.adopted_through = self.offer_adopted(at, &key, old.id)?;
+            old.adoption = self.offer_adopted(at, &key, old.id, filters)?;
         }
         let until_ms = (*lease_ms > 0).then(|| at.log_ms + u64::from(*lease_ms));
         self.by_id.insert(old.id, key.clone());
@@ -367,7 +361,7 @@ impl Part for Topics {
             }
         }
         match self.subscriptions.first_due(store.time.now.log_ms) {
-            Some(key) if is_keeper(&key) => self.end_adoption(&key.0),
+            Some(key) if is_keeper(&key) => effects.extend(self.expire_keeper(store, &key.0)),
             due => effects.extend(due.map(Effect::Unsubscribe)),
         }
         effects

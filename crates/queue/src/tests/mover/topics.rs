@@ -256,14 +256,76 @@ fn a_topic_keeps_early_messages_for_the_subscriptions_of_its_deploy() {
     group.run();
     group.call(UnsubscribeQueue::new("new", "first")).unwrap();
     group.run();
-    group.call(SubscribeQueue::new("new", "first")).unwrap();
+    group.call(SubscribeQueue::new("new", "first").filter("a").filter("c")).unwrap();
     group.pass(TOPIC_ADOPTED_MS - 1);
     group.call(SubscribeQueue::new("new", "second").filter("b").filter("c")).unwrap();
+    group.run();
     group.pass(1);
     group.call(SubscribeQueue::new("new", "late")).unwrap();
     assert_eq!(publish(&mut group, "new", &["c"]), Ok(vec![3]));
     group.run();
     assert_eq!(group.letters(["first", "second", "late", "new"]), ["aac", "bc", "c", ""]);
+    assert_eq!(group.losses(), ["new unrouted 512"]);
+}
+
+/// The topic `t`, which has adopted a message for each of these routing keys.
+fn topic_adopting(keys: &[&'static str]) -> Group {
+    let mut group = Group::default();
+    group.call(EnqueueBatch::new("t", keys.iter().map(|key| BatchMessage::routed(key, *key)))).unwrap();
+    group.call(DeclareTopic::new("t")).unwrap();
+    group
+}
+
+#[test]
+fn a_topic_that_refuses_unrouted_messages_keeps_early_ones_until_a_queue_wants_them() {
+    let mut group = topic_adopting(&["a", "b", "c"]);
+    group.call(DeclareTopic::new("t").refuse_unrouted(true)).unwrap();
+    group.call(SubscribeQueue::new("t", "first").filter("a")).unwrap();
+    for _ in 0..3 {
+        group.run();
+        group.pass(TOPIC_ADOPTED_MS);
+    }
+    assert_eq!(group.letters(["first", "t"]), ["a", "bc"]);
+    assert_eq!(group.state.engine.jobs.topics.adopted("t"), 2);
+
+    group.call(SubscribeQueue::new("t", "late").filter("a").filter("b")).unwrap();
+    group.call(UnsubscribeQueue::new("t", "first")).unwrap();
+    group.run();
+    group.call(SubscribeQueue::new("t", "first")).unwrap();
+    group.run();
+    group.pass(TOPIC_ADOPTED_MS);
+    assert_eq!(group.letters(["first", "late", "t"]), ["ac", "b", ""]);
+    assert_eq!(group.losses(), [""; 0]);
+}
+
+#[test]
+fn early_messages_pass_the_filters_that_a_subscription_began_with() {
+    let mut group = topic_adopting(&["a", "b", "c"]);
+    group.declare("q", Policy { messages_max: 1, ..Policy::default() });
+    group.call(SubscribeQueue::new("t", "q").filter("a").filter("b")).unwrap();
+    group.run();
+    group.call(SubscribeQueue::new("t", "q").filter("c")).unwrap();
+    group.declare("q", Policy::default());
+    group.run();
+    group.pass(TOPIC_ADOPTED_MS);
+    assert_eq!(group.letters(["q"]), ["ab"]);
+    assert_eq!(group.losses(), ["t unrouted 1"]);
+}
+
+#[test]
+fn an_early_message_is_not_unrouted_while_a_queue_may_yet_get_it() {
+    let mut group = topic_adopting(&["a", "x", "a"]);
+    group.set_flow("t", Flow::Paused);
+    group.call(SubscribeQueue::new("t", "slow").filter("a")).unwrap();
+    group.pass(TOPIC_ADOPTED_MS);
+    assert_eq!(group.losses(), [""; 0]);
+
+    group.set_flow("t", Flow::Open);
+    group.run();
+    group.pass(TOPIC_ADOPTED_MS);
+    group.run();
+    assert_eq!(group.letters(["slow", "t"]), ["aa", ""]);
+    assert_eq!(group.losses(), ["t unrouted 1"]);
 }
 
 #[test]
