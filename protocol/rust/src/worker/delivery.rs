@@ -254,6 +254,9 @@ impl Work<'_> {
                     self.report_alone(outcome).await;
                 }
             }
+            (Outcome::Done(Some(_)), Some(slot)) => {
+                self.intake.store_with_batch(slot, self.report_alone(outcome)).await
+            }
             (_, _held_until_reported) => self.report_alone(outcome).await,
         }
     }

@@ -4,6 +4,9 @@
 //! A job that succeeds hands its slot to a batch of acknowledgements, which takes the next jobs in the same request. So
 //! a busy queue needs one request for each batch. That request does not wait: it frees the slots that it cannot fill,
 //! and a poll waits with those.
+//!
+//! A result needs a request of its own. Its job hands its slot to the batch too, and sends the result right before the
+//! batch is sent. So both leave in one write, and share a sync of the node's disk.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicUsize;
@@ -51,16 +54,48 @@ pub(super) struct Intake {
     /// The jobs that may yet join a batch.
     running: AtomicUsize,
     succeeded: mpsc::UnboundedSender<Succeeded>,
+    /// Bounds the jobs that have given up their slots before their results are stored.
+    results_without_slot: Semaphore,
     /// The slots of handlers that block a thread although they were stopped.
     stuck: AtomicUsize,
 }
 
 /// A job that waits for a batch of acknowledgements.
 struct Succeeded {
-    delivery: QueueReceipt,
+    /// None if the job sends a result instead.
+    delivery: Option<QueueReceipt>,
     slot: Slots,
-    /// Dropped if the batch has not acknowledged the job.
-    acknowledged: oneshot::Sender<()>,
+    /// Tells the job that the batch has acknowledged it, or that it is time for its result. Dropped if the batch fails.
+    reply: oneshot::Sender<()>,
+}
+
+/// The acknowledgements of some jobs, and the slots that their request is to fill.
+#[derive(Default)]
+struct Batch {
+    acks: Acks,
+    /// The job of each acknowledgement.
+    waiting: Vec<oneshot::Sender<()>>,
+    slots: Option<Slots>,
+}
+
+impl Batch {
+    /// Lets the jobs that have a result send it, and gathers the rest.
+    fn release_results(jobs: Vec<Succeeded>) -> Self {
+        let mut batch = Self::default();
+        for Succeeded { delivery, slot, reply } in jobs {
+            if let Some(delivery) = delivery {
+                batch.acks.deliveries.push(delivery);
+                batch.waiting.push(reply);
+            } else {
+                let _ = reply.send(());
+            }
+            match &mut batch.slots {
+                Some(slots) => slots.merge(slot),
+                None => batch.slots = Some(slot),
+            }
+        }
+        batch
+    }
 }
 
 impl Intake {
@@ -74,10 +109,11 @@ impl Intake {
             concurrency,
             running: AtomicUsize::new(0),
             succeeded,
+            results_without_slot: Semaphore::new(concurrency),
             stuck: AtomicUsize::new(0),
         });
         intake.service.work.spawn(intake.clone().poll_until_stopped());
-        // A drain need not wait for this task, because each job waits for its acknowledgement.
+        // A drain need not wait for this task, because each job waits until its batch is sent.
         tokio::spawn(intake.acknowledge_in_batches(to_acknowledge));
     }
 
@@ -151,15 +187,29 @@ impl Intake {
         }
     }
 
-    /// Notes that a job has its outcome. If it goes to [`Intake::acknowledge`], it must do so without a pause.
+    /// Notes that a job has its outcome. If it goes on to a batch, it must do so without a pause.
     pub(super) fn note_ended(&self) {
         self.running.fetch_sub(1, Relaxed);
     }
 
     /// Acknowledges a job with the next batch. Returns whether that has worked: a batch is not repeated.
     pub(super) async fn acknowledge(&self, delivery: QueueReceipt, slot: Slots) -> bool {
-        let (acknowledged, answer) = oneshot::channel();
-        let _ = self.succeeded.send(Succeeded { delivery, slot, acknowledged });
+        self.join_batch(Some(delivery), slot).await
+    }
+
+    /// Runs `store` right before the next batch, which fills the slot. If too many results are under way, it runs at
+    /// once and keeps the slot.
+    pub(super) async fn store_with_batch(&self, slot: Slots, store: impl Future<Output = ()>) {
+        let room = self.results_without_slot.try_acquire();
+        if room.is_ok() {
+            self.join_batch(None, slot).await;
+        }
+        store.await;
+    }
+
+    async fn join_batch(&self, delivery: Option<QueueReceipt>, slot: Slots) -> bool {
+        let (reply, answer) = oneshot::channel();
+        let _ = self.succeeded.send(Succeeded { delivery, slot, reply });
         answer.await.is_ok()
     }
 
@@ -177,8 +227,11 @@ impl Intake {
                     break;
                 }
             }
+            // This thread runs tasks in the order in which they wake: the results, the batch, and then the writer.
+            let batch = Batch::release_results(batch);
             let intake = self.clone();
-            tokio::spawn(async move {
+            // A drain has to wait for the answer, whose jobs would otherwise stay hidden and use up an attempt.
+            self.service.work.spawn(async move {
                 intake.acknowledge_and_take(batch).await;
                 drop(turn);
             });
@@ -186,18 +239,7 @@ impl Intake {
     }
 
     /// Acknowledges jobs, and fills their slots with new ones unless the worker stops.
-    async fn acknowledge_and_take(self: &Arc<Self>, batch: Vec<Succeeded>) {
-        let mut acks = Acks::default();
-        let mut waiting = Vec::with_capacity(batch.len());
-        let mut slots = None::<Slots>;
-        for Succeeded { delivery, slot, acknowledged } in batch {
-            acks.deliveries.push(delivery);
-            waiting.push(acknowledged);
-            match &mut slots {
-                Some(slots) => slots.merge(slot),
-                None => slots = Some(slot),
-            }
-        }
+    async fn acknowledge_and_take(self: &Arc<Self>, Batch { acks, waiting, slots }: Batch) {
         let (client, asked) = (&self.service.client, clock::now());
         let results = match slots.filter(|_| !self.service.stopping.is_cancelled()) {
             None => ack_all(client, &acks).await,

@@ -13,6 +13,7 @@ mod sending;
 mod steps;
 mod stopping;
 mod suspects;
+mod syncs;
 mod unknown_outcomes;
 
 use std::time::Duration;
