@@ -21,7 +21,7 @@ use trine_storage::{
 
 use super::backup::{Backups, ChangeTracker};
 use super::examiner::time_sync;
-use super::hangs::{self, Work, watch, watch_bulk};
+use super::hangs::{self, Work, watch, watch_bulk, watch_changes};
 use super::inbox::Inbox;
 use super::replica_task::Disk;
 use super::single_thread;
@@ -170,7 +170,7 @@ struct WatchedState {
 impl StateStore for WatchedState {
     fn checkpoint(&mut self, checkpoint: &Checkpoint) -> Result<(), StorageError> {
         metrics::storage().checkpoints.increment(1);
-        watch(Work::State, || self.tracker.checkpoint(&mut self.store, checkpoint))
+        watch_changes(checkpoint.changes.len(), || self.tracker.checkpoint(&mut self.store, checkpoint))
     }
 
     fn install(&mut self, group: GroupId, snapshot: &Snapshot) -> Result<(), StorageError> {

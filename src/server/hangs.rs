@@ -25,6 +25,9 @@ use trine_common::{clock, metrics};
 const HANGS_AFTER_US: u64 = 5_000_000;
 /// Extra time for work that copies a whole state.
 const BULK_US: u64 = 60_000_000;
+/// Extra time for each change of a checkpoint. One with 100,000 changes computes for seconds on a busy machine, and all
+/// replicas write it at the same time.
+const CHANGE_US: u64 = 200;
 /// Time between two checks of the work, and between two writes of an idle node.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -127,7 +130,16 @@ pub(super) fn watch<T>(work: Work, step: impl FnOnce() -> T) -> T {
 
 /// Runs a step that may copy a whole state, which takes long on a healthy disk too.
 pub(super) fn watch_bulk<T>(step: impl FnOnce() -> T) -> T {
-    let _watched = Watched::counting_from(clock::mono_us() + BULK_US, Work::State, ());
+    watch_after(BULK_US, step)
+}
+
+/// Runs a step that writes so many changes to the state store.
+pub(super) fn watch_changes<T>(changes: usize, step: impl FnOnce() -> T) -> T {
+    watch_after(BULK_US.min(changes as u64 * CHANGE_US), step)
+}
+
+fn watch_after<T>(extra_us: u64, step: impl FnOnce() -> T) -> T {
+    let _watched = Watched::counting_from(clock::mono_us() + extra_us, Work::State, ());
     step()
 }
 
@@ -184,5 +196,12 @@ mod tests {
         assert_eq!(under_way.complaint(5_999_999), None);
         assert!(under_way.complaint(6_000_000).unwrap().contains("the data directory has waited for 5 s"));
         assert!(under_way.complaint(BULK_US + HANGS_AFTER_US).unwrap().contains("the state store has waited for 5 s"));
+    }
+
+    #[test]
+    fn a_large_checkpoint_counts_late() {
+        let in_10_s = clock::mono_us() + 10_000_000;
+        let counts_later = || UNDER_WAY.lock().work.iter().any(|(_, since_us)| *since_us > in_10_s);
+        assert!(watch_changes(100_000, counts_later));
     }
 }
