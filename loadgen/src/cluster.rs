@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::net::TcpListener;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -34,6 +35,8 @@ pub(crate) struct Footprint {
     pub(crate) peak_bytes: u64,
     /// Disk space of its directory.
     pub(crate) disk_bytes: u64,
+    /// The part of that which holds the history of jobs.
+    pub(crate) history_bytes: u64,
 }
 
 /// How a cluster is started.
@@ -52,6 +55,10 @@ pub(crate) struct Setup {
 }
 
 impl Setup {
+    fn endpoints(&self) -> Vec<String> {
+        (0..NODES).map(|number| format!("127.0.0.1:{}", CLIENT_PORT + number + self.port_offset)).collect()
+    }
+
     /// The file with a client's certificate, if the nodes require one.
     pub(crate) fn certificate(&self) -> Option<PathBuf> {
         self.secure.then(|| self.data_dir.join("tls/client.pem"))
@@ -105,6 +112,16 @@ impl Cluster {
             let text = format!("{} is not empty: the cluster needs a new directory", setup.data_dir.display());
             return Err(failure(text));
         }
+        Self::open(setup).await
+    }
+
+    /// Starts the cluster with the data that its directory has, if any, and waits until it is ready.
+    pub(crate) async fn open(setup: &Setup) -> Result<Self, Failure> {
+        // Otherwise somebody else's cluster would pass for ready, and get the load.
+        for address in setup.endpoints() {
+            TcpListener::bind(&address)
+                .map_err(|error| failure(format!("{address}: {error}; choose another --port-offset")))?;
+        }
         let mut cluster = Self { child: spawn(setup)?, setup: setup.clone() };
         cluster.ready().await?;
         Ok(cluster)
@@ -144,24 +161,42 @@ impl Cluster {
 
     /// Client addresses of the nodes.
     pub(crate) fn endpoints(&self) -> Vec<String> {
-        (0..NODES).map(|number| format!("127.0.0.1:{}", CLIENT_PORT + number + self.setup.port_offset)).collect()
+        self.setup.endpoints()
+    }
+
+    /// The process id of each node that runs, by its name.
+    fn processes(&self) -> BTreeMap<String, String> {
+        let Some(parent) = self.child.id() else { return BTreeMap::new() };
+        let children = fs::read_to_string(format!("/proc/{parent}/task/{parent}/children")).unwrap_or_default();
+        children.split_whitespace().filter_map(|pid| Some((node_name(pid)?, pid.to_owned()))).collect()
+    }
+
+    /// Kills a node, which `trine up` then starts again. Returns the time from that start until the cluster is ready.
+    pub(crate) async fn kill_and_await(&mut self, node: &str) -> Result<Duration, Failure> {
+        let old = self.processes().remove(node).ok_or_else(|| failure(format!("{node} does not run")))?;
+        let pid = old.parse().ok().and_then(Pid::from_raw).ok_or_else(|| failure(format!("{old} is no process id")))?;
+        kill_process(pid, Signal::KILL).map_err(|error| failure(format!("{node} cannot be killed: {error}")))?;
+        let killed = clock::now();
+        while self.processes().get(node).is_none_or(|new| *new == old) {
+            if killed.elapsed() > READY_MAX {
+                return Err(failure(format!("{node} has not started again within {READY_MAX:?}")));
+            }
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+        let started = clock::now();
+        self.ready().await?;
+        Ok(started.elapsed())
     }
 
     /// Memory and disk space of each node, by its name. Resets the peaks of the memory.
     pub(crate) fn footprints(&self) -> BTreeMap<String, Footprint> {
-        let Some(parent) = self.child.id() else { return BTreeMap::new() };
-        let children = fs::read_to_string(format!("/proc/{parent}/task/{parent}/children")).unwrap_or_default();
-        children.split_whitespace().filter_map(|pid| self.footprint(pid)).collect()
-    }
-
-    fn footprint(&self, pid: &str) -> Option<(String, Footprint)> {
-        let line = fs::read(format!("/proc/{pid}/cmdline")).ok()?;
-        let mut words = line.split(|byte| *byte == 0).map(String::from_utf8_lossy);
-        words.find(|word| word == "--node")?;
-        let name = words.next()?.into_owned();
-        let memory::Memory { resident_bytes, peak_bytes } = memory::read(pid)?;
-        let disk_bytes = disk_bytes(&self.setup.data_dir.join(&name).join("data"));
-        Some((name, Footprint { resident_bytes, peak_bytes, disk_bytes }))
+        let footprint = |(name, pid): (String, String)| {
+            let memory::Memory { resident_bytes, peak_bytes } = memory::read(&pid)?;
+            let data = self.setup.data_dir.join(&name).join("data");
+            let history_bytes = disk_bytes(&data.join("history"));
+            Some((name, Footprint { resident_bytes, peak_bytes, disk_bytes: disk_bytes(&data), history_bytes }))
+        };
+        self.processes().into_iter().filter_map(footprint).collect()
     }
 
     /// Disk space of the node that takes the most.
@@ -169,6 +204,14 @@ impl Cluster {
         let nodes = (1..=NODES).map(|number| self.setup.data_dir.join(format!("node{number}")).join("data"));
         nodes.map(|path| disk_bytes(&path)).max().unwrap_or(0)
     }
+}
+
+/// The name of the node that a process runs.
+fn node_name(pid: &str) -> Option<String> {
+    let line = fs::read(format!("/proc/{pid}/cmdline")).ok()?;
+    let mut words = line.split(|byte| *byte == 0).map(String::from_utf8_lossy);
+    words.find(|word| word == "--node")?;
+    Some(words.next()?.into_owned())
 }
 
 /// Disk space of everything in a directory.

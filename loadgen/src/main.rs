@@ -6,7 +6,8 @@
 //!
 //! `compare` runs the same work on Trine and on other systems in turn. `backlog` starts a cluster of its own and
 //! measures a deep queue. `judge` applies the checks to what other programs have recorded. `sqs` compares the port for
-//! SQS with the native protocol. `faults` measures how long clients pause when a node fails.
+//! SQS with the native protocol. `faults` measures how long clients pause when a node fails. `endurance` tells
+//! whether memory and disk space level off.
 
 mod arguments;
 mod backlog;
@@ -14,6 +15,7 @@ mod checks;
 mod clock;
 mod cluster;
 mod compare;
+mod endurance;
 mod failure;
 mod faults;
 mod gauge;
@@ -39,6 +41,7 @@ use arguments::{Load, Native};
 use checks::Findings;
 use clap::{Parser, Subcommand};
 use failure::Failure;
+use futures_util::FutureExt as _;
 use native::cache::CacheWorkload;
 use native::lock::LockWorkload;
 use native::mixed::{MixedWorkload, Shares};
@@ -125,6 +128,8 @@ enum Command {
     Sqs(sqs::Arguments),
     /// A deep queue: fill it, restart the cluster, drain it.
     Backlog(backlog::Arguments),
+    /// Very many verified jobs beside churn and kills, to see whether memory and disk space level off.
+    Endurance(endurance::Arguments),
     /// Apply the checks of --verify to what other programs have recorded.
     Judge(history::Arguments),
 }
@@ -157,8 +162,9 @@ async fn run(command: &Command) -> Result<ExitCode, Failure> {
             let workload = RestWorkload::new(rest, run, load.rate.is_some(), load.verify)?;
             drive("rest", workload, load, rest.all_users(), 1).await?
         }
-        Command::Compare(arguments) => return Ok(until_signal(compare::main(arguments)).await),
-        Command::Faults(arguments) => return Ok(until_signal(faults::main(arguments)).await),
+        Command::Compare(arguments) => return until_signal(compare::main(arguments).map(Ok)).await,
+        Command::Faults(arguments) => return until_signal(faults::main(arguments).map(Ok)).await,
+        Command::Endurance(arguments) => return until_signal(endurance::main(arguments)).await,
         Command::Sqs(arguments) => return sqs::main(arguments, run).await.map(|()| ExitCode::SUCCESS),
         Command::Judge(arguments) => history::main(arguments)?,
         Command::Backlog(arguments) => return backlog::main(arguments).await,
@@ -167,12 +173,12 @@ async fn run(command: &Command) -> Result<ExitCode, Failure> {
 }
 
 /// A run that ends early has wrong figures, so a signal ends all runs, and the clusters that were started.
-async fn until_signal(runs: impl Future<Output = ExitCode>) -> ExitCode {
+async fn until_signal(runs: impl Future<Output = Result<ExitCode, Failure>>) -> Result<ExitCode, Failure> {
     tokio::select! {
         code = runs => code,
-        Ok(()) = tokio::signal::ctrl_c() => ExitCode::from(INTERRUPTED),
-        Some(()) = received(SignalKind::terminate()) => ExitCode::from(INTERRUPTED),
-        Some(()) = received(SignalKind::hangup()) => ExitCode::from(INTERRUPTED),
+        Ok(()) = tokio::signal::ctrl_c() => Ok(ExitCode::from(INTERRUPTED)),
+        Some(()) = received(SignalKind::terminate()) => Ok(ExitCode::from(INTERRUPTED)),
+        Some(()) = received(SignalKind::hangup()) => Ok(ExitCode::from(INTERRUPTED)),
     }
 }
 

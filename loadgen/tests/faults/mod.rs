@@ -5,6 +5,7 @@ mod addresses;
 mod benchmark;
 mod cluster;
 mod coherence;
+mod endurance;
 mod full;
 mod kill;
 mod links;
