@@ -56,7 +56,7 @@
 //! - One seed in six has tenants that appear once, give-backs under rates, partitions whose number changes, and
 //!   dead-letter queues with moves back (`workload::progress`).
 //! - One seed in six has dead letters, move tasks and topics, with targets that are full or deleted, and with purges,
-//!   cancels, redrives and signals beside them (`workload::transfers`).
+//!   cancels, redrives and signals beside them (`workload::transfers`). Some of its topics adopt messages.
 //! - One seed in twelve has jobs with steps, signals and calls, which are sent under a fence, and retried, moved and
 //!   removed in bulk (`workload::workflows`). It also has the commands that no other workload sends (`workload::rare`).
 //!

@@ -248,10 +248,25 @@ impl Users {
         EnqueueBatch { if_queue: Some(IfQueue::Declared), ..EnqueueBatch::new(queue, messages) }.into()
     }
 
+    fn events(&mut self, random: &mut Random) -> Vec<BatchMessage> {
+        let mut messages = Vec::new();
+        for _ in 0..random.between(1, 3) {
+            let routing_key = *random.pick(&ROUTING_KEYS);
+            messages.push(self.message(random, routing_key));
+        }
+        messages
+    }
+
     fn use_topic(&mut self, random: &mut Random, seen: &JobsChecker, model: &TransfersChecker) -> Request {
         let (topic, queue) = *random.pick(&SUBSCRIPTIONS);
         if !show(seen, topic).line.declared {
-            return DeclareTopic::new(topic).into();
+            // Adopted messages outlast a seed, and so fill a small quota for good. Most seeds should have none.
+            let is_early = seen.topics_adopt_messages(GroupId(group_of(topic))) && random.chance(200);
+            return if is_early {
+                EnqueueBatch::new(topic, self.events(random)).into()
+            } else {
+                DeclareTopic::new(topic).into()
+            };
         }
         let if_queue = Some(IfQueue::Declared);
         match random.below(100) {
@@ -272,11 +287,7 @@ impl Users {
             15..17 => ListTopics::new(group_of(topic), topic).into(),
             17..20 => DeclareTopic::new(topic).refuse_unrouted(random.chance(500)).into(),
             20.. if model.messages() < MESSAGES_MAX => {
-                let mut messages = Vec::new();
-                for _ in 0..random.between(1, 3) {
-                    let routing_key = *random.pick(&ROUTING_KEYS);
-                    messages.push(self.message(random, routing_key));
-                }
+                let messages = self.events(random);
                 let batch = EnqueueBatch { if_queue, atomic: random.chance(700), ..EnqueueBatch::new(topic, messages) };
                 if random.chance(500) { Publish::new(batch).into() } else { batch.into() }
             }

@@ -176,6 +176,10 @@ impl JobsChecker {
         self.groups[&id].witness.queues()
     }
 
+    pub(crate) fn topics_adopt_messages(&self, id: GroupId) -> bool {
+        self.groups[&id].witness.level() >= trine_core::level::QUEUE_RULES_V6
+    }
+
     /// Whether clients may have answers that the witness has yet to see: see [`Self::leader_left`].
     pub(crate) fn is_behind(&self, id: GroupId) -> bool {
         self.groups.get(&id).is_some_and(|group| group.unjudged.is_some())

@@ -97,6 +97,10 @@ impl Witness {
         self.machine.applied().index
     }
 
+    pub(super) fn level(&self) -> u32 {
+        self.machine.level()
+    }
+
     pub(super) fn queues(&self) -> &queue::State {
         self.machine.queue()
     }

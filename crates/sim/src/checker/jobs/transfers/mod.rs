@@ -109,7 +109,7 @@ impl TransfersChecker {
         self.topics.advance(group, entry.log_ms, &mut self.reached);
         match &applied.event {
             Event::Queue(command, answer) => {
-                self.topics.judge(entry.log_ms, command, answer)?;
+                self.topics.judge(entry.log_ms, command, answer, &mut self.reached)?;
                 if let Command::ApplyTransfer(_) = **command {
                     self.topics.follow_listeners(group, state, &mut self.reached);
                 }

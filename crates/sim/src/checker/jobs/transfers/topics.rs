@@ -1,9 +1,10 @@
 //! A model of topics: which messages each subscription is owed, and in which order.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use trine_core::ids::GroupId;
 use trine_core::queue::{Answer, Command, Instants, State};
+use trine_protocol::limits::TOPIC_ADOPTED_MS;
 use trine_protocol::queue::{BatchMessage, Header, SubscribeQueue};
 
 use super::{GlobalId, Name};
@@ -19,6 +20,8 @@ struct Subscription {
     /// It is owed nothing more, but what is on its way may still arrive.
     has_ended: bool,
     owed: VecDeque<GlobalId>,
+    /// Those of them that it may miss: adopted messages, if it comes late or its queue has subscribed before.
+    optional: BTreeSet<GlobalId>,
 }
 
 impl Subscription {
@@ -36,11 +39,25 @@ struct Published {
     is_purged: bool,
 }
 
+/// The messages that were sent to a topic's name before its declaration.
+#[derive(Debug, Default)]
+struct Adopted {
+    messages: Vec<GlobalId>,
+    /// The queues that have subscribed since.
+    served: BTreeSet<String>,
+    /// A queue that subscribes before this log time gets all of them.
+    until_ms: Option<u64>,
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Topics {
     /// All that ever were. The position of each is its number.
     subscriptions: Vec<Subscription>,
     published: BTreeMap<GlobalId, Published>,
+    declared: BTreeSet<String>,
+    adopted: BTreeMap<String, Adopted>,
+    /// Each message that has arrived, with its queue.
+    copies: BTreeSet<(Name, GlobalId)>,
 }
 
 impl Topics {
@@ -60,8 +77,13 @@ impl Topics {
     /// The messages that have to arrive yet, each with its queue.
     pub(super) fn owed(&self) -> impl Iterator<Item = (&str, GlobalId)> {
         let current = self.subscriptions.iter().filter(|it| !it.has_ended);
-        let owed = current.flat_map(|it| it.owed.iter().map(|global_id| (it.terms.queue.as_str(), *global_id)));
-        owed.filter(|(_, global_id)| !self.published[global_id].is_purged)
+        let owed = current.flat_map(|it| it.owed.iter().map(move |global_id| (it, *global_id)));
+        let certain = owed.filter(|(it, global_id)| !self.may_miss(it, *global_id));
+        certain.map(|(it, global_id)| (it.terms.queue.as_str(), global_id))
+    }
+
+    fn may_miss(&self, subscription: &Subscription, global_id: GlobalId) -> bool {
+        self.published[&global_id].is_purged || subscription.optional.contains(&global_id)
     }
 
     /// Begins an entry of a group.
@@ -82,16 +104,16 @@ impl Topics {
         }
     }
 
-    pub(super) fn judge(&mut self, log_ms: u64, command: &Command, answer: &Answer) -> Check {
+    pub(super) fn judge(&mut self, log_ms: u64, command: &Command, answer: &Answer, reached: &mut Reached) -> Check {
         match (command, answer) {
+            (Command::DeclareTopic(it), _) => drop(self.declared.insert(it.topic.clone())),
             (Command::SubscribeQueue(terms), Answer::QueueSubscribed(got)) => {
                 let current = self.find(&terms.topic, &terms.queue);
                 same("the subscription is new", got.made, current.is_none())?;
                 let until_ms = (terms.lease_ms > 0).then(|| log_ms + u64::from(terms.lease_ms));
-                let new = Subscription { terms: terms.clone(), until_ms, has_ended: false, owed: VecDeque::new() };
                 match current.map(|number| &mut self.subscriptions[number]) {
-                    Some(old) => *old = Subscription { owed: std::mem::take(&mut old.owed), ..new },
-                    None => self.subscriptions.push(new),
+                    Some(old) => (old.terms, old.until_ms) = (terms.clone(), until_ms),
+                    None => self.subscribe(log_ms, terms, until_ms, reached),
                 }
             }
             (Command::UnsubscribeQueue(it), Answer::QueueUnsubscribed(got)) => {
@@ -113,6 +135,8 @@ impl Topics {
             }
             (Command::DeleteQueue(delete), _) => {
                 self.subscriptions.iter_mut().for_each(|it| it.has_ended |= it.terms.topic == delete.queue);
+                self.declared.remove(&delete.queue);
+                self.adopted.remove(&delete.queue);
             }
             (Command::Purge(purge), _) => {
                 self.published.values_mut().for_each(|it| it.is_purged |= it.topic == purge.queue);
@@ -122,7 +146,27 @@ impl Topics {
         Ok(())
     }
 
+    fn subscribe(&mut self, log_ms: u64, terms: &SubscribeQueue, until_ms: Option<u64>, reached: &mut Reached) {
+        let (owed, optional) = Default::default();
+        let mut new = Subscription { terms: terms.clone(), until_ms, has_ended: false, owed, optional };
+        if let Some(adopted) = self.adopted.get_mut(&terms.topic).filter(|_| !terms.temporary) {
+            let wanted = adopted.messages.iter().filter(|global_id| new.wants(&self.published[global_id].message));
+            new.owed = wanted.copied().collect();
+            let is_in_time = log_ms < *adopted.until_ms.get_or_insert(log_ms + TOPIC_ADOPTED_MS);
+            let is_first_time = adopted.served.insert(terms.queue.clone());
+            if !(is_in_time && is_first_time) {
+                new.optional.extend(&new.owed);
+            }
+            reached.note("subscription to adopted messages", is_first_time && !new.owed.is_empty());
+            reached.note("second subscription to adopted messages", !is_first_time && !new.owed.is_empty());
+        }
+        self.subscriptions.push(new);
+    }
+
     pub(super) fn publish(&mut self, topic: Name, global_id: GlobalId, message: &BatchMessage) {
+        if !self.declared.contains(topic) {
+            self.adopted.entry(topic.to_owned()).or_default().messages.push(global_id);
+        }
         for it in &mut self.subscriptions {
             if !it.has_ended && it.terms.topic == topic && it.wants(message) {
                 it.owed.push_back(global_id);
@@ -134,10 +178,14 @@ impl Topics {
     /// A queue has stored a copy of a published message. Returns the subscription that was owed it.
     pub(super) fn copied(&mut self, global_id: GlobalId, queue: Name, copy: &BatchMessage) -> Result<usize, String> {
         same("its topic", Header::find(&copy.headers, Header::TOPIC), Some(self.published[&global_id].topic))?;
-        let number = self.subscriptions.iter().position(|it| it.terms.queue == queue && it.owed.contains(&global_id));
-        let number = number.ok_or("the queue has got this message before, or has not subscribed to it")?;
+        if !self.copies.insert((queue, global_id)) {
+            return Err("the queue has got this message before".to_owned());
+        }
+        // Two subscriptions of a queue may be owed an adopted message. The earlier one has ended.
+        let number = self.subscriptions.iter().rposition(|it| it.terms.queue == queue && it.owed.contains(&global_id));
+        let number = number.ok_or("the queue has not subscribed to this message")?;
         while let Some(earlier) = self.subscriptions[number].owed.pop_front().filter(|first| *first != global_id) {
-            if !self.published[&earlier].is_purged {
+            if !self.may_miss(&self.subscriptions[number], earlier) {
                 return Err(format!("it overtakes {:?}", self.published[&earlier].message.body));
             }
         }
