@@ -201,7 +201,11 @@ export class Intake {
 
   /** How many jobs the next request asks for. */
   #jobsWanted(): number {
-    return this.mayTake && this.#acceptsJobs ? Math.min(this.#freeSlots, BATCH_MAX) : 0;
+    if (!this.mayTake || !this.#acceptsJobs) return 0;
+    // A job leaves its slot before its result is stored. A worker that cannot store results must not go on taking jobs.
+    const unanswered = this.#pendingResults.length + this.#reportsInFlight;
+    const heldBack = Math.max(0, unanswered - this.config.concurrency);
+    return Math.min(Math.max(0, this.#freeSlots - heldBack), BATCH_MAX);
   }
 
   /** Reserves slots for one request, and fills them with the jobs that it brings. */

@@ -357,21 +357,24 @@ test("the default drain gives jobs back within 30 seconds", () => {
 
 // A proxy cannot tell the order of requests that have a connection each, so this notes the calls of an intake. That needs a process of its
 // own, which the timer of the leases keeps alive.
-test("a worker asks for the next job before it sends a result, and waits for neither answer", async () => {
+test("a worker asks for the next job before it sends a result, unless too many results are unanswered", async () => {
   const script = `const internal = (name) => require("./node_modules/trine/dist/cjs/" + name);
 const { Intake, heldJobs } = internal("intake");
 const routes = [];
-const messages = [{ id: 1, receipt: "1-1", attempt: 1, body: { json: {} }, visibility_ms: 3_600_000 }];
-const nodes = { call: async (route) => (routes.push(route) === 1 ? { messages } : new Promise(() => {})) };
+const job = (id) => ({ id, receipt: id + "-1", attempt: 1, body: { json: {} }, visibility_ms: 3_600_000 });
+const answer = (route) => (route === "queue/receive" ? { messages: [job(routes.length)] } : new Promise(() => {}));
+const nodes = { call: async (route) => routes.push(route) && answer(route) };
+let finished = 0;
 const config = { queue: "queue", concurrency: 1, attempts: new Map(), startCells: internal("starts").newStartCells(1) };
 const intake = new Intake(nodes, config, ({ id }) => setImmediate(finish, id));
 function finish(id) {
   intake.end(heldJobs.get(id), { route: "ack", result: { value: { json: 1 }, keep_ms: 1 } });
   intake.pump();
+  if (++finished < 2) return;
   require("node:fs").writeSync(1, routes.filter((route) => route !== "queue/extend").join());
   process.exit();
 }
 intake.mayTake = true;
 intake.pump();`;
-  assert.equal(await run(process.execPath, ["-e", script]), "queue/receive,queue/receive,queue/ack");
+  assert.equal(await run(process.execPath, ["-e", script]), "queue/receive,queue/receive,queue/ack,queue/ack");
 });
