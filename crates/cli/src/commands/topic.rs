@@ -151,12 +151,22 @@ impl TopicCommand {
             Self::Declare { topic, refuse_unrouted, client } => declare(&client, &topic, refuse_unrouted).await,
             Self::Publish(args) => publish(*args).await,
             Self::Subscribe { topic, queue, only, lease, temporary, client } => {
-                let mut subscribe = SubscribeQueue::new(topic, queue);
+                let mut subscribe = SubscribeQueue::new(&topic, queue);
                 let warning = only.warn();
                 subscribe.filters = only.filters;
                 subscribe.lease_ms = lease.unwrap_or(0);
                 subscribe.temporary = temporary;
-                let subscribed = client.connect().await?.subscribe_queue(subscribe).await?;
+                let connected = client.connect().await?;
+                let subscribed = connected.subscribe_queue(subscribe).await?;
+                if !subscribed.made
+                    && let Ok(described) = describe_topic(&connected, &topic).await
+                    && described.adopted > 0
+                {
+                    let kept = adopted_sentence(described.adopted);
+                    print_error(&format!(
+                        "{kept}: for other filters, wait for an empty backlog, unsubscribe, and subscribe again"
+                    ));
+                }
                 client.answer(
                     if subscribed.made { "subscribed" } else { "updated" },
                     &objects::subscribed(&(subscribed, warning)),
@@ -187,7 +197,7 @@ async fn declare(client: &ClientArgs, topic: &str, refuse_unrouted: Option<bool>
 
 fn adopted_sentence(count: u64) -> String {
     format!(
-        "the topic keeps {} from before its declaration for its first subscriptions",
+        "the topic keeps {} from before its declaration for new subscriptions",
         counted(count, "message", "messages")
     )
 }

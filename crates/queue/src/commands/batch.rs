@@ -199,8 +199,9 @@ fn check_whole_batch(
     let Some(queue) = store.queues.get(&batch.queue) else { return Ok(()) };
     let policy = queue.policy();
     if count > 0 && policy.overflow == Overflow::Reject {
-        check_fits(queue, "messages", queue.len(), count as u64, policy.messages_max)?;
-        check_fits(queue, "bytes", queue.bytes, body_bytes as u64, policy.bytes_max)?;
+        let (messages, bytes) = engine.jobs.topics.bounded_size(queue);
+        check_fits(queue, "messages", messages, count as u64, policy.messages_max)?;
+        check_fits(queue, "bytes", bytes, body_bytes as u64, policy.bytes_max)?;
     }
     Ok(())
 }

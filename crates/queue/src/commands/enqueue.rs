@@ -210,7 +210,7 @@ fn check_queue_accepts(
     if queue.policy().partitions > 1 {
         return Ok(());
     }
-    check_queue_has_room(store, slot, message, replaces)
+    check_queue_has_room(engine, slot, message, replaces)
 }
 
 /// Checks a message for a topic, or for a queue with partitions.
@@ -239,11 +239,12 @@ fn check_can_pass_on(engine: &Engine, slot: Slot, message: &NewMessage<'_>) -> R
 
 /// Checks the `messages_max` and the `bytes_max` of a queue.
 fn check_queue_has_room(
-    store: &Store,
+    engine: &Engine,
     slot: Slot,
     message: &NewMessage<'_>,
     replaces: Option<Index>,
 ) -> Result<(), Error> {
+    let store = &engine.store;
     let queue = &store.queues[slot];
     let policy = queue.policy();
     let full = |what: &str, amount: u64, max: u64| {
@@ -251,7 +252,7 @@ fn check_queue_has_room(
     };
     // What stays in the queue whatever happens. `DropOldest` can drop everything else.
     let (messages, bytes) = match policy.overflow {
-        Overflow::Reject => (queue.len(), queue.bytes),
+        Overflow::Reject => engine.jobs.topics.bounded_size(queue),
         Overflow::DropOldest => {
             // Blocked jobs, such as a join that waits for its members, are spared: they are not dropped.
             let spared = overflow::spared(store, slot);

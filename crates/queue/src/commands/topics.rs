@@ -35,7 +35,7 @@ fn create(engine: &mut Engine, at: At, topic: &str) -> Result<(), Error> {
     engine.jobs.tasks.check_not_deleting(topic)?;
     if let Some(queue) = find_or_check_room(&engine.store, topic)? {
         let ids = messages_to_adopt(engine, queue)?;
-        engine.jobs.topics.adopt(at, topic, &ids);
+        engine.jobs.topics.adopt(at, topic, &ids, queue.bytes);
     }
     set_declaration(engine, topic, Policy::default(), Flow::Open, true);
     let slot = engine.store.open_queue(topic);
@@ -50,7 +50,9 @@ fn create(engine: &mut Engine, at: At, topic: &str) -> Result<(), Error> {
 fn messages_to_adopt(Engine { store, jobs, .. }: &Engine, queue: &Queue) -> Result<Vec<Index>, Error> {
     let name = &queue.name;
     if !store.rules.topics_adopt_messages {
-        return Err(invalid(format!("'{name}' is a queue: delete that, or give the topic another name")));
+        return Err(invalid(format!(
+            "'{name}' is a queue: give the topic another name, or upgrade the cluster to let the topic adopt its messages"
+        )));
     }
     if queue.is_declared() {
         return Err(invalid(format!(

@@ -126,17 +126,17 @@ impl Engine {
 
     /// Drops up to `drops_max` messages to make this room. Returns for how many plain messages they count.
     fn drop_oldest(&mut self, slot: Slot, room: Room, drops_max: usize) -> usize {
-        let mut dropped = 0;
+        let mut lost = 0;
         let mut cost = 0;
         while cost < drops_max
             && let Some(oldest) = next_to_drop(&self.store, slot, room)
         {
             cost += self.removal_cost(oldest);
+            lost += u64::from(!self.jobs.topics.is_kept_only_for_later(oldest));
             self.remove_message(oldest, JobState::Removed);
-            dropped += 1;
+            self.store.counts.dropped += 1;
         }
-        self.store.counts.dropped += dropped as u64;
-        self.store.record_loss_in(slot, LossKind::Dropped, dropped as u64, "the queue is full, and drops its oldest");
+        self.store.record_loss_in(slot, LossKind::Dropped, lost, "the queue is full, and drops its oldest");
         cost
     }
 }

@@ -260,7 +260,9 @@ impl Engine {
         } else {
             "the time to live has ended"
         };
-        self.store.record_loss_in(slot, LossKind::Expired, 1, why);
+        if !self.jobs.topics.is_kept_only_for_later(id) {
+            self.store.record_loss_in(slot, LossKind::Expired, 1, why);
+        }
         if self.buries_expired(slot, id, reason) {
             self.leave_state(slot, id);
             self.bury(id, reason, String::new(), elapsed_ms);

@@ -144,7 +144,7 @@ impl SubscriptionRunner {
             messages.push(BatchMessage { body, headers, options: options.clone(), job: None });
         }
         // Before the copy, or a queue that subscribes again after a failover could get these messages twice.
-        report_adopted(link, page, &numbers).await?;
+        self.report_adopted(link, page, &numbers, unwanted).await?;
         let step = Step::Copy {
             from: link.group,
             subscription: self.id,
@@ -164,13 +164,28 @@ impl SubscriptionRunner {
         }
         self.may_be_full = error.is_some() || room < page.messages.len() || admitted.is_some();
 
-        let last_copied = numbers.iter().take(count).next_back().map(|number| number.id);
-        let is_done = |id: &Index| Some(*id) <= last_copied || unwanted.contains(id);
-        let done = Vec::from_iter(page.messages.iter().map(|(number, _)| number.id).take_while(is_done));
-        let Some(last) = done.last() else { return error.map_or(Ok(()), Err) };
-        self.sent_through = *last;
-        self.unconfirmed += done.len();
+        numbers.truncate(count);
+        let Some(last) = numbers.last() else { return error.map_or(Ok(()), Err) };
+        self.sent_through = last.id;
+        self.unconfirmed += numbers.len();
         Ok(())
+    }
+
+    /// Tells the topic which of its adopted messages match a filter, so that it does not take them for unrouted. The
+    /// others leave the backlog.
+    async fn report_adopted(
+        &self,
+        link: &Link<'_>,
+        page: &SubscriptionPage,
+        numbers: &[PublishNumber],
+        unwanted: Vec<Index>,
+    ) -> Result<(), Error> {
+        let Some((through, _)) = page.details.as_ref().and_then(|it| it.adopted.as_ref()) else { return Ok(()) };
+        let wanted = Vec::from_iter(numbers.iter().map(|number| number.id).filter(|id| id <= through));
+        if wanted.is_empty() && unwanted.is_empty() {
+            return Ok(());
+        }
+        link.tell(Step::MatchAdopted { subscription: self.id, wanted, unwanted }).await
     }
 
     /// How many messages the queue gets even without room in the subscriber's quota or on disk. None unless it has run
@@ -202,16 +217,6 @@ fn is_all_delayed(page: &SubscriptionPage, wall_ms: u64) -> bool {
 
 fn is_listener(page: &SubscriptionPage) -> bool {
     page.details.as_ref().is_some_and(|details| details.is_listener)
-}
-
-/// Tells the topic which of its adopted messages match a filter, so that it does not take them for unrouted.
-async fn report_adopted(link: &Link<'_>, page: &SubscriptionPage, wanted: &[PublishNumber]) -> Result<(), Error> {
-    let Some((through, _)) = page.details.as_ref().and_then(|details| details.adopted.as_ref()) else { return Ok(()) };
-    let ids = Vec::from_iter(wanted.iter().map(|number| number.id).filter(|id| id <= through));
-    if ids.is_empty() {
-        return Ok(());
-    }
-    link.tell(Step::MatchAdopted { topic: page.topic.clone(), ids }).await
 }
 
 /// The adopted messages of a page that match no filter. All others were matched when they were published.

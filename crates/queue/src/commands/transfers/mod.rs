@@ -43,7 +43,9 @@ impl Handle for ApplyTransfer {
                 result = encode(&target::copy(engine, at, (from, subscription), &numbers, messages, to_listener))
             }
             Step::EndListener { subscription } => source::end_listener(engine, subscription),
-            Step::MatchAdopted { topic, ids } => source::match_adopted(engine, &topic, &ids),
+            Step::MatchAdopted { subscription, wanted, unwanted } => {
+                source::match_adopted(engine, subscription, &wanted, &unwanted);
+            }
             Step::Confirm { subscription, through, error } => source::confirm(engine, subscription, through, &error),
             Step::Close { from, subscription, temporary_queue } => {
                 let was_open = engine.jobs.streams.close(at, from, subscription);

@@ -186,8 +186,8 @@ pub(super) fn confirm(engine: &mut Engine, id: u64, through: Index, error: &str)
     }
 }
 
-pub(super) fn match_adopted(engine: &mut Engine, topic: &str, ids: &[Index]) {
-    for id in engine.jobs.topics.note_matched(topic, ids) {
+pub(super) fn match_adopted(engine: &mut Engine, subscription: u64, wanted: &[Index], unwanted: &[Index]) {
+    for id in engine.jobs.topics.note_matches(subscription, wanted, unwanted) {
         engine.remove_message(id, JobState::Done);
     }
 }

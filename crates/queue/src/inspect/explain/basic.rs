@@ -59,8 +59,9 @@ impl Explainer<'_> {
         let policy = self.queue.policy();
         let mut limits = Vec::new();
         if policy.overflow == Overflow::Reject {
-            limits.push(("messages_max", self.queue.len(), policy.messages_max));
-            limits.push(("bytes_max", self.queue.bytes, policy.bytes_max));
+            let (messages, bytes) = self.jobs.topics.bounded_size(self.queue);
+            limits.push(("messages_max", messages, policy.messages_max));
+            limits.push(("bytes_max", bytes, policy.bytes_max));
         }
         limits.push(("group", self.store.messages.len() as u64, self.store.capacity.messages_max as u64));
         let reached = limits.into_iter().filter(|(_, used, max)| *max > 0 && used >= max);

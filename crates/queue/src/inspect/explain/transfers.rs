@@ -16,7 +16,8 @@ impl Explainer<'_> {
         let topics = &self.jobs.topics;
         let mut causes = self.backlog_causes();
         if let adopted @ 1.. = topics.adopted(&self.queue.name) {
-            let sentence = format!("{} from before its declaration for new subscriptions", messages_wait(adopted));
+            let messages = counted(adopted, "message", "messages");
+            let sentence = format!("it keeps {messages} from before its declaration for new subscriptions");
             causes.push(cause("Topic", sentence));
         }
         let warning = topics.of_topic(&self.queue.name).find_map(|(_, it)| filter_warning(&it.filters));

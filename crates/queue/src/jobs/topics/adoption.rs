@@ -21,6 +21,7 @@ use trine_protocol::{Error, ErrorCode};
 use super::{MASKS_MAX, RETRY_AFTER_MS, Subscription, SubscriptionKey, Topics};
 use crate::jobs::event::Effect;
 use crate::store::Store;
+use crate::store::queues::Queue;
 
 /// What a subscription has to do with adopted messages.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -28,8 +29,8 @@ pub(super) enum Adoption {
     /// Its messages up to this id are adopted, and have yet to pass these filters. Those are the ones that it began
     /// with, so that each leader decides alike.
     Filters { through: Index, filters: Vec<String> },
-    /// It is a keeper that still has all its messages, and has given them to these queues.
-    KeepsAll { served: Vec<String> },
+    /// It is a keeper that still has all its messages, whose bodies had so many bytes. It has given them to these queues.
+    KeepsAll { bytes: u64, served: Vec<String> },
 }
 
 impl Subscription {
@@ -66,8 +67,8 @@ fn other_id(id: u64) -> u64 {
 
 impl Topics {
     /// Keeps these messages for the first subscriptions of a new topic.
-    pub(crate) fn adopt(&mut self, at: At, topic: &str, ids: &[Index]) {
-        let adoption = Some(Adoption::KeepsAll { served: Vec::new() });
+    pub(crate) fn adopt(&mut self, at: At, topic: &str, ids: &[Index], bytes: u64) {
+        let adoption = Some(Adoption::KeepsAll { bytes, served: Vec::new() });
         let keeper = Subscription { id: at.token(), adoption, ..Subscription::default() };
         ids.iter().for_each(|id| self.backlog.add(at.token(), *id, &[keeper.id, other_id(keeper.id)]));
         self.by_id.insert(keeper.id, keeper_of(topic));
@@ -78,6 +79,30 @@ impl Topics {
     pub(crate) fn adopted(&self, topic: &str) -> u64 {
         let Some(keeper) = self.subscriptions.get(&keeper_of(topic)) else { return 0 };
         self.backlog_of(if keeper.keeps_all() { other_id(keeper.id) } else { keeper.id })
+    }
+
+    /// The messages and bytes of a queue that count against its bounds. Those that a topic keeps for further
+    /// subscriptions do not, because no consumer could make room for a publisher.
+    #[inline]
+    pub(crate) fn bounded_size(&self, queue: &Queue) -> (u64, u64) {
+        let has_bounds = || queue.policy().messages_max > 0 || queue.policy().bytes_max > 0;
+        let (messages, bytes) = if queue.is_topic() && has_bounds() { self.size_kept_whole(queue) } else { (0, 0) };
+        (queue.len().saturating_sub(messages), queue.bytes.saturating_sub(bytes))
+    }
+
+    fn size_kept_whole(&self, topic: &Queue) -> (u64, u64) {
+        match self.subscriptions.get(&keeper_of(&topic.name)) {
+            Some(Subscription { id, adoption: Some(Adoption::KeepsAll { bytes, .. }), .. }) => {
+                (self.backlog_of(other_id(*id)), *bytes)
+            }
+            _ => (0, 0),
+        }
+    }
+
+    /// Whether this is an adopted message that all its queues have got. To remove it loses nothing.
+    pub(crate) fn is_kept_only_for_later(&self, id: Index) -> bool {
+        let mut waiting = self.backlog.waiting_for(id).peekable();
+        waiting.peek().is_some() && waiting.all(|subscription| self.is_kept_whole(subscription))
     }
 
     /// Whether this is the id under which a keeper still has all its messages.
@@ -101,12 +126,12 @@ impl Topics {
         }
         // A queue that subscribes again would get some of them twice.
         let is_new = |served: &Vec<String>| !served.contains(queue) && served.len() < TOPIC_SUBSCRIPTIONS_MAX;
-        let gets_all = matches!(&keeper.adoption, Some(Adoption::KeepsAll { served }) if is_new(served));
+        let gets_all = matches!(&keeper.adoption, Some(Adoption::KeepsAll { served, .. }) if is_new(served));
         let ids = Vec::from_iter(self.waiting(if gets_all { other_id(keeper.id) } else { keeper.id }, 0));
         ids.iter().for_each(|id| self.backlog.add(at.token(), *id, &[subscription]));
         self.woken.insert(subscription);
         self.subscriptions.update(&keeper_of(topic), |keeper| {
-            if gets_all && let Some(Adoption::KeepsAll { served }) = &mut keeper.adoption {
+            if gets_all && let Some(Adoption::KeepsAll { served, .. }) = &mut keeper.adoption {
                 served.push(queue.clone());
             }
             keeper.until_ms.get_or_insert(at.log_ms + TOPIC_ADOPTED_MS);
@@ -114,13 +139,23 @@ impl Topics {
         Ok(ids.last().map(|last| Adoption::Filters { through: *last, filters: filters.to_vec() }))
     }
 
-    /// Notes that these adopted messages match a subscription. Returns those that the caller has to remove.
-    pub(crate) fn note_matched(&mut self, topic: &str, ids: &[Index]) -> Vec<Index> {
-        let Some(keeper) = self.subscriptions.get(&keeper_of(topic)).map(|keeper| keeper.id) else { return Vec::new() };
-        let Some(unmatched) = self.backlog.of(keeper) else { return Vec::new() };
-        let newly_matched: BTreeSet<Index> =
-            ids.iter().copied().filter(|id| unmatched.contains(*id)).collect_by_insert();
-        self.backlog.release(keeper, &Vec::from_iter(newly_matched))
+    /// Notes which adopted messages match a subscription, and which do not. Returns those that the caller has to remove.
+    pub(crate) fn note_matches(&mut self, subscription: u64, wanted: &[Index], unwanted: &[Index]) -> Vec<Index> {
+        let Some(((topic, _), it)) = self.find(subscription) else { return Vec::new() };
+        let keeper = self.subscriptions.get(&keeper_of(topic)).map(|keeper| keeper.id);
+        // The backlog of a subscription that has ended is released as a whole.
+        let mut to_remove = if it.has_ended { Vec::new() } else { self.release_any(subscription, unwanted) };
+        if let Some(keeper) = keeper {
+            to_remove.extend(self.release_any(keeper, wanted));
+        }
+        to_remove
+    }
+
+    /// Takes those of these messages out of a backlog that it still has, since a report may be repeated.
+    fn release_any(&mut self, subscription: u64, ids: &[Index]) -> Vec<Index> {
+        let Some(backlog) = self.backlog.of(subscription) else { return Vec::new() };
+        let in_order: BTreeSet<Index> = ids.iter().copied().filter(|id| backlog.contains(*id)).collect_by_insert();
+        self.backlog.release(subscription, &Vec::from_iter(in_order))
     }
 
     /// Ends the adoption, or gives the keeper another lease for the messages that a queue may yet get.

@@ -48,6 +48,12 @@ impl Backlog {
         self.by_subscription.keys().copied()
     }
 
+    /// The subscriptions that wait for this message.
+    pub(super) fn waiting_for(&self, id: Index) -> impl Iterator<Item = u64> {
+        let masks = self.buckets.get(&bucket_of(id)).into_iter().flat_map(|bucket| &bucket.masks);
+        masks.filter(move |(_, mask)| *mask & bit_of(id) != 0).map(|(subscription, _)| *subscription)
+    }
+
     /// The number of subscriptions that wait for this message or its neighbours.
     pub(super) fn masks_near(&self, id: Index) -> usize {
         self.buckets.get(&bucket_of(id)).map_or(0, |bucket| bucket.masks.len())
@@ -88,9 +94,7 @@ impl Backlog {
 
     /// Ends all waits for a message that leaves its topic. Returns the subscriptions that have waited only for it.
     pub(super) fn remove(&mut self, id: Index) -> Vec<u64> {
-        let Some(bucket) = self.buckets.get(&bucket_of(id)) else { return Vec::new() };
-        let waiting = bucket.masks.iter().filter(|(_, mask)| *mask & bit_of(id) != 0);
-        let mut subscriptions = Vec::from_iter(waiting.map(|(subscription, _)| *subscription));
+        let mut subscriptions = Vec::from_iter(self.waiting_for(id));
         for subscription in &subscriptions {
             self.clear(*subscription, bucket_of(id), bit_of(id));
         }

@@ -380,3 +380,44 @@ fn a_group_lists_what_it_sends_to_a_queue() {
     assert_eq!(group.state.list_feeds(&ListFeeds::new(0, "q", "failed")).feeds, expected);
     assert_eq!(group.state.list_feeds(&ListFeeds::new(0, "other", "")).feeds, []);
 }
+
+#[test]
+fn a_subscription_counts_only_the_early_messages_that_it_gets() {
+    let mut group = topic_adopting(&["a", "x", "a", "x"]);
+    group.call(SubscribeQueue::new("t", "q").filter("a")).unwrap();
+    group.call(SubscribeQueue::new("t", "typo").filter("b")).unwrap();
+    group.run();
+    let lines = group.state.engine.jobs.topics.subscription_lines("t", 0);
+    assert_eq!(Vec::from_iter(lines.iter().map(|line| (line.delivered, line.backlog))), [(2, 0), (0, 0)]);
+}
+
+#[test]
+fn an_early_message_that_has_reached_its_queues_is_not_lost_when_the_topic_removes_it() {
+    let expires = vec![Setting::AgeMsMax(1_000)];
+    let drops_oldest = vec![Setting::MessagesMax(1), Setting::Overflow(Overflow::DropOldest)];
+    for (settings, loss) in [(expires, "t expired 1"), (drops_oldest, "t dropped 1")] {
+        let mut group = topic_adopting(&["a", "x", "a"]);
+        group.call(SubscribeQueue::new("t", "q").filter("a")).unwrap();
+        group.run();
+        group.call(Amend::new("t", settings)).unwrap();
+        group.pass(1_000);
+        publish(&mut group, "t", &["a"]).unwrap();
+        group.run();
+        assert_eq!(group.letters(["q"]), ["aaa"]);
+        assert_eq!(group.losses(), [loss]);
+    }
+}
+
+#[test]
+fn early_messages_leave_the_bounds_of_their_topic_to_the_publishers() {
+    for bound in [Setting::MessagesMax(2), Setting::BytesMax(2)] {
+        let mut group = topic_adopting(&["a", "b", "c"]);
+        group.call(Amend::new("t", vec![bound])).unwrap();
+        group.call(SubscribeQueue::new("t", "q")).unwrap();
+        let atomic = EnqueueBatch { atomic: true, ..EnqueueBatch::new("t", ["d", "e"].map(BatchMessage::new)) };
+        group.call(atomic.clone()).unwrap();
+        assert_eq!(group.call(atomic).unwrap_err().code, ErrorCode::QueueFull);
+        group.run();
+        assert_eq!(group.letters(["q"]), ["abcde"]);
+    }
+}
