@@ -164,7 +164,7 @@ impl TopicCommand {
                 {
                     let kept = adopted_sentence(described.adopted);
                     print_error(&format!(
-                        "{kept}: for other filters, wait for an empty backlog, unsubscribe, and subscribe again"
+                        "{kept}: a change of filters does not apply to them, so subscribe another queue"
                     ));
                 }
                 client.answer(

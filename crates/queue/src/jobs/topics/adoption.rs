@@ -29,8 +29,9 @@ pub(super) enum Adoption {
     /// Its messages up to this id are adopted, and have yet to pass these filters. Those are the ones that it began
     /// with, so that each leader decides alike.
     Filters { through: Index, filters: Vec<String> },
-    /// It is a keeper that still has all its messages, whose bodies had so many bytes. It has given them to these queues.
-    KeepsAll { bytes: u64, served: Vec<String> },
+    /// It is a keeper that began with so many messages and bytes. While it still has all its messages, `served` names the
+    /// queues that may have got some.
+    Keeps { messages: u64, bytes: u64, served: Option<Vec<String>> },
 }
 
 impl Subscription {
@@ -38,7 +39,7 @@ impl Subscription {
     pub(crate) fn adopted(&self) -> Option<(Index, &[String])> {
         match self.adoption.as_ref()? {
             Adoption::Filters { through, filters } => Some((*through, filters)),
-            Adoption::KeepsAll { .. } => None,
+            Adoption::Keeps { .. } => None,
         }
     }
 
@@ -47,7 +48,14 @@ impl Subscription {
     }
 
     fn keeps_all(&self) -> bool {
-        matches!(self.adoption, Some(Adoption::KeepsAll { .. }))
+        matches!(self.adoption, Some(Adoption::Keeps { served: Some(_), .. }))
+    }
+
+    /// Whether this keeper would give all its messages to a new subscription of this queue.
+    fn gives_all_to(&self, queue: &String) -> bool {
+        let Some(Adoption::Keeps { served: Some(served), .. }) = &self.adoption else { return false };
+        // A queue that subscribes again would get some of them twice.
+        !served.contains(queue) && served.len() < TOPIC_SUBSCRIPTIONS_MAX
     }
 }
 
@@ -68,7 +76,7 @@ fn other_id(id: u64) -> u64 {
 impl Topics {
     /// Keeps these messages for the first subscriptions of a new topic.
     pub(crate) fn adopt(&mut self, at: At, topic: &str, ids: &[Index], bytes: u64) {
-        let adoption = Some(Adoption::KeepsAll { bytes, served: Vec::new() });
+        let adoption = Some(Adoption::Keeps { messages: ids.len() as u64, bytes, served: Some(Vec::new()) });
         let keeper = Subscription { id: at.token(), adoption, ..Subscription::default() };
         ids.iter().for_each(|id| self.backlog.add(at.token(), *id, &[keeper.id, other_id(keeper.id)]));
         self.by_id.insert(keeper.id, keeper_of(topic));
@@ -81,20 +89,19 @@ impl Topics {
         self.backlog_of(if keeper.keeps_all() { other_id(keeper.id) } else { keeper.id })
     }
 
-    /// The messages and bytes of a queue that count against its bounds. Those that a topic keeps for further
-    /// subscriptions do not, because no consumer could make room for a publisher.
+    /// The messages and bytes of a queue, without its [`Topics::extra_room`].
     #[inline]
     pub(crate) fn bounded_size(&self, queue: &Queue) -> (u64, u64) {
         let has_bounds = || queue.policy().messages_max > 0 || queue.policy().bytes_max > 0;
-        let (messages, bytes) = if queue.is_topic() && has_bounds() { self.size_kept_whole(queue) } else { (0, 0) };
+        let (messages, bytes) = if queue.is_topic() && has_bounds() { self.extra_room(queue) } else { (0, 0) };
         (queue.len().saturating_sub(messages), queue.bytes.saturating_sub(bytes))
     }
 
-    fn size_kept_whole(&self, topic: &Queue) -> (u64, u64) {
-        match self.subscriptions.get(&keeper_of(&topic.name)) {
-            Some(Subscription { id, adoption: Some(Adoption::KeepsAll { bytes, .. }), .. }) => {
-                (self.backlog_of(other_id(*id)), *bytes)
-            }
+    /// The messages and bytes by which the bounds of a topic are raised: all that it has adopted. No consumer can take
+    /// what the keeper holds, so that could otherwise stop the publishers for good.
+    pub(super) fn extra_room(&self, topic: &Queue) -> (u64, u64) {
+        match self.subscriptions.get(&keeper_of(&topic.name)).and_then(|keeper| keeper.adoption.as_ref()) {
+            Some(Adoption::Keeps { messages, bytes, .. }) => (*messages, *bytes),
             _ => (0, 0),
         }
     }
@@ -124,16 +131,11 @@ impl Topics {
                 "the topics of this group have too large a backlog to copy adopted messages: let their queues catch up";
             return Err(Error::new(ErrorCode::Overloaded, why).retry_after(RETRY_AFTER_MS));
         }
-        // A queue that subscribes again would get some of them twice.
-        let is_new = |served: &Vec<String>| !served.contains(queue) && served.len() < TOPIC_SUBSCRIPTIONS_MAX;
-        let gets_all = matches!(&keeper.adoption, Some(Adoption::KeepsAll { served, .. }) if is_new(served));
-        let ids = Vec::from_iter(self.waiting(if gets_all { other_id(keeper.id) } else { keeper.id }, 0));
+        let backlog = if keeper.gives_all_to(queue) { other_id(keeper.id) } else { keeper.id };
+        let ids = Vec::from_iter(self.waiting(backlog, 0));
         ids.iter().for_each(|id| self.backlog.add(at.token(), *id, &[subscription]));
         self.woken.insert(subscription);
         self.subscriptions.update(&keeper_of(topic), |keeper| {
-            if gets_all && let Some(Adoption::KeepsAll { served, .. }) = &mut keeper.adoption {
-                served.push(queue.clone());
-            }
             keeper.until_ms.get_or_insert(at.log_ms + TOPIC_ADOPTED_MS);
         });
         Ok(ids.last().map(|last| Adoption::Filters { through: *last, filters: filters.to_vec() }))
@@ -141,10 +143,17 @@ impl Topics {
 
     /// Notes which adopted messages match a subscription, and which do not. Returns those that the caller has to remove.
     pub(crate) fn note_matches(&mut self, subscription: u64, wanted: &[Index], unwanted: &[Index]) -> Vec<Index> {
-        let Some(((topic, _), it)) = self.find(subscription) else { return Vec::new() };
-        let keeper = self.subscriptions.get(&keeper_of(topic)).map(|keeper| keeper.id);
+        let Some(((topic, queue), it)) = self.find(subscription) else { return Vec::new() };
+        let (key, queue) = (keeper_of(topic), queue.clone());
         // The backlog of a subscription that has ended is released as a whole.
         let mut to_remove = if it.has_ended { Vec::new() } else { self.release_any(subscription, unwanted) };
+        let keeper = self.subscriptions.update(&key, |keeper| {
+            let is_served_now = !wanted.is_empty() && keeper.gives_all_to(&queue);
+            if is_served_now && let Some(Adoption::Keeps { served: Some(served), .. }) = &mut keeper.adoption {
+                served.push(queue);
+            }
+            keeper.id
+        });
         if let Some(keeper) = keeper {
             to_remove.extend(self.release_any(keeper, wanted));
         }
@@ -176,7 +185,9 @@ impl Topics {
 
     fn keep_only_unmatched(&mut self, topic: &str) {
         let all = self.subscriptions.update(&keeper_of(topic), |keeper| {
-            keeper.adoption = None;
+            if let Some(Adoption::Keeps { served, .. }) = &mut keeper.adoption {
+                *served = None;
+            }
             other_id(keeper.id)
         });
         self.abandoned.extend(all.filter(|all| self.backlog.of(*all).is_some()));

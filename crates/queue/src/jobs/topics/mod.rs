@@ -164,12 +164,13 @@ impl Topics {
     }
 
     pub(crate) fn line(&self, topic: &Queue) -> TopicLine {
+        let bound = self.default_limit(topic).unwrap_or(topic.policy().messages_max);
         TopicLine {
             topic: topic.name.to_string(),
             subscriptions: self.of_topic(&topic.name).count() as u32,
             blocked: self.of_topic(&topic.name).filter(|(_, it)| !it.last_error.is_empty()).count() as u32,
             backlog: topic.len(),
-            backlog_max: self.default_limit(topic).unwrap_or(topic.policy().messages_max),
+            backlog_max: bound.saturating_add(self.extra_room(topic).0),
         }
     }
 
@@ -207,7 +208,9 @@ impl Topics {
             return Err(invalid(why).with_reason(Reason::Unrouted));
         }
 
-        let Some(max) = self.default_limit(topic).filter(|max| topic.len() >= *max && !message.is_checked) else {
+        // The first comparison spares nearly every publish the search for a keeper.
+        let is_full = |max: &u64| topic.len() >= *max && topic.len() - max >= self.extra_room(topic).0;
+        let Some(max) = self.default_limit(topic).filter(|max| is_full(max) && !message.is_checked) else {
             return Ok(());
         };
         let slowest = self.of_topic(&topic.name).max_by_key(|(_, subscription)| self.backlog_of(subscription.id));

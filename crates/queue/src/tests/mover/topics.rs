@@ -413,11 +413,31 @@ fn early_messages_leave_the_bounds_of_their_topic_to_the_publishers() {
     for bound in [Setting::MessagesMax(2), Setting::BytesMax(2)] {
         let mut group = topic_adopting(&["a", "b", "c"]);
         group.call(Amend::new("t", vec![bound])).unwrap();
-        group.call(SubscribeQueue::new("t", "q")).unwrap();
-        let atomic = EnqueueBatch { atomic: true, ..EnqueueBatch::new("t", ["d", "e"].map(BatchMessage::new)) };
-        group.call(atomic.clone()).unwrap();
-        assert_eq!(group.call(atomic).unwrap_err().code, ErrorCode::QueueFull);
-        group.run();
-        assert_eq!(group.letters(["q"]), ["abcde"]);
+        group.call(DeclareTopic::new("t").refuse_unrouted(true)).unwrap();
+        group.call(SubscribeQueue::new("t", "q").filter("d")).unwrap();
+        let atomic = EnqueueBatch { atomic: true, ..EnqueueBatch::new("t", vec![BatchMessage::routed("d", "d"); 2]) };
+        // In the second round, the topic keeps them only because they have matched no filter.
+        for _ in 0..2 {
+            group.call(atomic.clone()).unwrap();
+            assert_eq!(group.call(atomic.clone()).unwrap_err().code, ErrorCode::QueueFull);
+            group.run();
+            group.pass(TOPIC_ADOPTED_MS);
+        }
+        assert_eq!(group.letters(["q", "t"]), ["dddd", "abc"]);
     }
+}
+
+#[test]
+fn a_queue_that_has_got_no_early_message_gets_all_when_it_subscribes_again() {
+    let mut group = topic_adopting(&["a", "b"]);
+    group.call(SubscribeQueue::new("t", "all")).unwrap();
+    group.call(SubscribeQueue::new("t", "q").filter("typo")).unwrap();
+    group.run();
+    for _ in 0..2 {
+        group.call(UnsubscribeQueue::new("t", "q")).unwrap();
+        group.run();
+        group.call(SubscribeQueue::new("t", "q").filter("a")).unwrap();
+        group.run();
+    }
+    assert_eq!(group.letters(["all", "q"]), ["ab", "a"]);
 }
