@@ -76,9 +76,9 @@ impl TransfersChecker {
         self.topics.find(topic, queue).is_some()
     }
 
-    /// Whether a topic has yet to bring a message to this queue.
+    /// Whether a topic may yet bring a message to this queue.
     pub(crate) fn is_owed(&self, queue: &str) -> bool {
-        self.topics.owed().any(|(owed_to, _)| owed_to == queue)
+        self.topics.may_bring_to(queue)
     }
 
     /// Draws a message by its queue and its state, which is None in transit.

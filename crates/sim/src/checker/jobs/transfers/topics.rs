@@ -82,6 +82,12 @@ impl Topics {
         certain.map(|(it, global_id)| (it.terms.queue.as_str(), global_id))
     }
 
+    /// Whether a queue is owed any message, even an optional one.
+    pub(super) fn may_bring_to(&self, queue: &str) -> bool {
+        let current = self.subscriptions.iter().filter(|it| !it.has_ended && it.terms.queue == queue);
+        current.flat_map(|it| &it.owed).any(|global_id| !self.published[global_id].is_purged)
+    }
+
     fn may_miss(&self, subscription: &Subscription, global_id: GlobalId) -> bool {
         self.published[&global_id].is_purged || subscription.optional.contains(&global_id)
     }
