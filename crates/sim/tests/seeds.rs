@@ -361,7 +361,7 @@ fn check_worlds(worlds: &[(Bug, u64)], rules: usize) {
             }
         }
         println!("{reached:?}");
-        if reached.values().filter(|count| **count >= 5).count() >= rules {
+        if reached.values().filter(|count| **count >= 5).count() == rules {
             return;
         }
     }
