@@ -186,7 +186,7 @@ type TopicStatus struct {
 	Subscriptions []Subscription
 	// RefuseUnrouted is as in [TopicOpts].
 	RefuseUnrouted bool `json:"refuse_unrouted"`
-	// Adopted counts the messages from before its declaration that it keeps for new subscriptions.
+	// Adopted counts the messages that it has adopted, and that it keeps for new subscriptions.
 	Adopted uint64
 }
 

@@ -15,7 +15,7 @@ use crate::validate;
 /// Creates a topic, unless it exists. Topics and queues share their names. Needs feature level 5.
 ///
 /// From feature level 6, it adopts the messages of an undeclared queue of this name, and keeps them for its first
-/// subscriptions.
+/// subscriptions. Until the first one, it then adopts new messages too, and counts as one subscription of them.
 ///
 /// Errors: `InvalidArgument` if a queue of this name is declared, or has jobs that a topic cannot hold; `TooLarge` if it
 /// has more than [`crate::limits::TOPIC_ADOPTED_MAX`] messages.
@@ -62,7 +62,7 @@ pub struct PublishedBatch {
 /// its options and renews its lease. Needs feature level 5.
 ///
 /// Errors: `NoSuchQueue` if there is no such topic; `TooLarge` at a limit of subscriptions; `Overloaded` while the
-/// queue's previous subscription is being removed.
+/// queue's previous subscription is being removed; `InvalidArgument` for a new filter that adopted messages would miss.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct SubscribeQueue {
@@ -151,7 +151,7 @@ pub struct TopicDescribed {
     pub shown: TopicShown,
     /// As in [`DeclareTopic::refuse_unrouted`].
     pub refuse_unrouted: bool,
-    /// The messages from before its declaration that it keeps for new subscriptions.
+    /// The adopted messages that it keeps for new subscriptions.
     pub adopted: u64,
 }
 

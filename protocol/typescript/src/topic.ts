@@ -72,7 +72,7 @@ export interface TopicStatus extends TopicSummary {
   subscriptions: TopicSubscription[];
   /** As in `TopicOptions`. A node before version 0.5 tells neither this nor `adopted`. */
   refuseUnrouted?: boolean;
-  /** The messages from before its declaration that it keeps for new subscriptions. */
+  /** The adopted messages that it keeps for new subscriptions. */
   adopted?: number;
 }
 

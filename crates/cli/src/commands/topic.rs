@@ -156,17 +156,7 @@ impl TopicCommand {
                 subscribe.filters = only.filters;
                 subscribe.lease_ms = lease.unwrap_or(0);
                 subscribe.temporary = temporary;
-                let connected = client.connect().await?;
-                let subscribed = connected.subscribe_queue(subscribe).await?;
-                if !subscribed.made
-                    && let Ok(described) = describe_topic(&connected, &topic).await
-                    && described.adopted > 0
-                {
-                    let kept = adopted_sentence(described.adopted);
-                    print_error(&format!(
-                        "{kept}: a change of filters does not apply to them, so subscribe another queue"
-                    ));
-                }
+                let subscribed = client.connect().await?.subscribe_queue(subscribe).await?;
                 client.answer(
                     if subscribed.made { "subscribed" } else { "updated" },
                     &objects::subscribed(&(subscribed, warning)),
@@ -196,10 +186,7 @@ async fn declare(client: &ClientArgs, topic: &str, refuse_unrouted: Option<bool>
 }
 
 fn adopted_sentence(count: u64) -> String {
-    format!(
-        "the topic keeps {} from before its declaration for new subscriptions",
-        counted(count, "message", "messages")
-    )
+    format!("the topic keeps {} for new subscriptions", counted(count, "adopted message", "adopted messages"))
 }
 
 async fn publish(args: PublishArgs) -> Result<Exit, Failure> {

@@ -63,7 +63,7 @@ answers! {
     pub(super) SHOWN = TopicShown(topic: TopicDescribed) {
         ..TOPIC_SUMMARY => topic.shown.line;
         refuse_unrouted: FLAG, "Whether it refuses a message that matches no subscription.";
-        adopted: NUMBER, "The messages from before its declaration that it keeps for new subscriptions.";
+        adopted: NUMBER, "The adopted messages that it keeps for new subscriptions.";
         subscriptions: SUBSCRIPTION.list(), "Ordered by queue." => topic.shown.subscriptions;
     };
     pub(super) DELETED = TopicDeleted(deleted: Deleted) {

@@ -26,6 +26,9 @@ impl Handle for DeclareTopic {
         }
         if let Some(refuses) = self.refuse_unrouted {
             engine.store.topics.update(&self.topic, |settings| settings.refuses_unrouted = refuses);
+            if refuses {
+                engine.jobs.topics.stop_adopting(&self.topic);
+            }
         }
         Ok(TopicDeclared { made })
     }

@@ -65,7 +65,7 @@ impl Engine {
                 }
                 Effect::Remove(id) => self.remove_message(id, JobState::Removed),
                 Effect::CountUnmatched { topic, count } => {
-                    let reason = "the topic has dropped what was sent before its declaration and matched no filter";
+                    let reason = "the topic has dropped adopted messages that matched no filter";
                     self.store.record_loss(&topic, LossKind::Unrouted, count, reason);
                 }
                 Effect::Unsubscribe(key) => {

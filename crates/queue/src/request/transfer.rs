@@ -136,7 +136,7 @@ pub(crate) enum Step {
     },
     /// At the topic: ends the subscription of a listener that has fallen behind. From feature level 6.
     EndListener { subscription: u64 },
-    /// At the topic: which messages from before its declaration match a subscription. From feature level 6.
+    /// At the topic: which adopted messages match a subscription. From feature level 6.
     MatchAdopted { subscription: u64, wanted: Vec<Index>, unwanted: Vec<Index> },
     /// At the topic: a queue has all its messages up to this id, and may have refused the next one.
     Confirm { subscription: u64, through: Index, error: String },

@@ -47,7 +47,7 @@ class TopicStatus(wire.TopicShown):
     line: Its summary.
     subscriptions: Each has its `queue`, `filters`, `backlog` and `error`.
     refuse_unrouted: Whether it refuses a message that matches no subscription.
-    adopted: The messages from before its declaration that it keeps for new subscriptions.
+    adopted: The adopted messages that it keeps for new subscriptions.
     """
 
     refuse_unrouted: bool = False

@@ -4704,7 +4704,7 @@ class TopicDescribed(NamedTuple):
 
     shown: The topic and its subscriptions.
     refuse_unrouted: As in DeclareTopic.refuse_unrouted.
-    adopted: The messages from before its declaration that it keeps for new subscriptions.
+    adopted: The adopted messages that it keeps for new subscriptions.
     """
 
     shown: TopicShown

@@ -88,7 +88,7 @@ const backlogCard = ({ topic, backlog, backlog_max, refuse_unrouted, adopted }) 
       ["Messages that some queue has yet to get", count(backlog)],
       ["Publishers are refused at", count(backlog_max)],
       ["A message that matches no subscription", refuse_unrouted ? "is refused" : "is dropped"],
-      ["Messages from before its declaration, kept for new subscriptions", adopted > 0 && count(adopted)],
+      ["Adopted messages, kept for new subscriptions", adopted > 0 && count(adopted)],
     ]),
   );
 

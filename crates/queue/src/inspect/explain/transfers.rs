@@ -16,8 +16,8 @@ impl Explainer<'_> {
         let topics = &self.jobs.topics;
         let mut causes = self.backlog_causes();
         if let adopted @ 1.. = topics.adopted(&self.queue.name) {
-            let messages = counted(adopted, "message", "messages");
-            let sentence = format!("it keeps {messages} from before its declaration for new subscriptions");
+            let messages = counted(adopted, "adopted message", "adopted messages");
+            let sentence = format!("it keeps {messages} for new subscriptions");
             causes.push(cause("Topic", sentence));
         }
         let warning = topics.of_topic(&self.queue.name).find_map(|(_, it)| filter_warning(&it.filters));

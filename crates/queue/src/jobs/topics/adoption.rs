@@ -1,4 +1,4 @@
-//! The messages that were sent to a topic's name before it was declared.
+//! The messages that were sent to a topic's name before it was declared, and from then until its first subscription.
 //!
 //! A new topic has no subscriptions, so to publish those messages would drop them. Instead a subscription without a
 //! queue, the *keeper*, holds them, and each new durable subscription starts with its backlog. The keeper has two:
@@ -14,12 +14,15 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 use trine_base::ids::{At, Index};
+use trine_base::refusal::invalid;
 use trine_protocol::limits::{TOPIC_ADOPTED_MS, TOPIC_SUBSCRIPTIONS_MAX};
 use trine_protocol::small_code::CollectByInsert;
+use trine_protocol::words::counted;
 use trine_protocol::{Error, ErrorCode};
 
 use super::{MASKS_MAX, RETRY_AFTER_MS, Subscription, SubscriptionKey, Topics};
 use crate::jobs::event::Effect;
+use crate::request::NewMessage;
 use crate::store::Store;
 use crate::store::queues::Queue;
 
@@ -29,9 +32,9 @@ pub(super) enum Adoption {
     /// Its messages up to this id are adopted, and have yet to pass these filters. Those are the ones that it began
     /// with, so that each leader decides alike.
     Filters { through: Index, filters: Vec<String> },
-    /// It is a keeper that began with so many messages and bytes. While it still has all its messages, `served` names the
+    /// It is a keeper that has adopted so many messages and bytes. While it still has all its messages, `served` names the
     /// queues that may have got some.
-    Keeps { messages: u64, bytes: u64, served: Option<Vec<String>> },
+    Keeps { messages: u64, bytes: u64, served: Option<Vec<String>>, adopts_more: bool },
 }
 
 impl Subscription {
@@ -49,6 +52,16 @@ impl Subscription {
 
     fn keeps_all(&self) -> bool {
         matches!(self.adoption, Some(Adoption::Keeps { served: Some(_), .. }))
+    }
+
+    /// If this is a keeper that takes new messages too, the id by which a route names it.
+    pub(super) fn adopting_id(&self) -> Option<u64> {
+        matches!(self.adoption, Some(Adoption::Keeps { adopts_more: true, .. })).then(|| other_id(self.id))
+    }
+
+    /// The backlog that this keeper would give to a new subscription of this queue.
+    fn offer_to(&self, queue: &String) -> u64 {
+        if self.gives_all_to(queue) { other_id(self.id) } else { self.id }
     }
 
     /// Whether this keeper would give all its messages to a new subscription of this queue.
@@ -73,14 +86,48 @@ fn other_id(id: u64) -> u64 {
     !id
 }
 
+/// Whether an id in a route is a [`Subscription::adopting_id`].
+pub(super) fn is_adopting_id(id: u64) -> bool {
+    id > other_id(id)
+}
+
 impl Topics {
     /// Keeps these messages for the first subscriptions of a new topic.
     pub(crate) fn adopt(&mut self, at: At, topic: &str, ids: &[Index], bytes: u64) {
-        let adoption = Some(Adoption::Keeps { messages: ids.len() as u64, bytes, served: Some(Vec::new()) });
+        if ids.is_empty() {
+            return;
+        }
+        let messages = ids.len() as u64;
+        let adoption = Some(Adoption::Keeps { messages, bytes, served: Some(Vec::new()), adopts_more: true });
         let keeper = Subscription { id: at.token(), adoption, ..Subscription::default() };
         ids.iter().for_each(|id| self.backlog.add(at.token(), *id, &[keeper.id, other_id(keeper.id)]));
         self.by_id.insert(keeper.id, keeper_of(topic));
         self.subscriptions.insert(keeper_of(topic), keeper);
+    }
+
+    /// Keeps a new message too. Its producer was running before the declaration, and cannot wait for the subscriptions.
+    pub(super) fn adopt_one_more(&mut self, at: At, id: Index, message: &NewMessage<'_>) {
+        self.subscriptions.update(&keeper_of(message.queue), |keeper| {
+            if let Some(Adoption::Keeps { messages, bytes, .. }) = &mut keeper.adoption {
+                *messages += 1;
+                *bytes += message.body.len() as u64;
+            }
+            self.backlog.add(at.token(), id, &[keeper.id, other_id(keeper.id)]);
+        });
+    }
+
+    /// Whether a topic adopts the messages that are sent to it now.
+    pub(super) fn is_adopting(&self, topic: &str) -> bool {
+        self.subscriptions.get(&keeper_of(topic)).is_some_and(|keeper| keeper.adopting_id().is_some())
+    }
+
+    /// Lets a topic publish the messages that are sent from now on. It keeps those that it has adopted.
+    pub(crate) fn stop_adopting(&mut self, topic: &str) {
+        self.subscriptions.update(&keeper_of(topic), |keeper| {
+            if let Some(Adoption::Keeps { adopts_more, .. }) = &mut keeper.adoption {
+                *adopts_more = false;
+            }
+        });
     }
 
     /// The number of adopted messages that a topic still keeps.
@@ -131,14 +178,38 @@ impl Topics {
                 "the topics of this group have too large a backlog to copy adopted messages: let their queues catch up";
             return Err(Error::new(ErrorCode::Overloaded, why).retry_after(RETRY_AFTER_MS));
         }
-        let backlog = if keeper.gives_all_to(queue) { other_id(keeper.id) } else { keeper.id };
-        let ids = Vec::from_iter(self.waiting(backlog, 0));
+        let ids = Vec::from_iter(self.waiting(keeper.offer_to(queue), 0));
         ids.iter().for_each(|id| self.backlog.add(at.token(), *id, &[subscription]));
         self.woken.insert(subscription);
         self.subscriptions.update(&keeper_of(topic), |keeper| {
             keeper.until_ms.get_or_insert(at.log_ms + TOPIC_ADOPTED_MS);
         });
         Ok(ids.last().map(|last| Adoption::Filters { through: *last, filters: filters.to_vec() }))
+    }
+
+    /// Refuses a filter that a subscription did not begin with, while the topic keeps adopted messages that it may want.
+    /// It could not get them, because a queue takes the messages of a subscription only in rising order.
+    pub(super) fn check_new_filters(
+        &self,
+        (topic, queue): &SubscriptionKey,
+        subscription: &Subscription,
+        filters: &[String],
+    ) -> Result<(), Error> {
+        let Some((_, first_filters)) = subscription.adopted() else { return Ok(()) };
+        let has_no_new_filter = !filters.is_empty() && filters.iter().all(|filter| first_filters.contains(filter));
+        if first_filters.is_empty() || has_no_new_filter {
+            return Ok(());
+        }
+        let keeper = self.subscriptions.get(&keeper_of(topic));
+        let kept = keeper.map_or(0, |keeper| self.backlog_of(keeper.offer_to(queue)));
+        if kept == 0 {
+            return Ok(());
+        }
+        Err(invalid(format!(
+            "topic '{topic}' keeps {} from before its first subscription, which a new filter of queue '{queue}' \
+             would miss: unsubscribe the queue and subscribe it again, or subscribe another queue with that filter",
+            counted(kept, "message", "messages")
+        )))
     }
 
     /// Notes which adopted messages match a subscription, and which do not. Returns those that the caller has to remove.

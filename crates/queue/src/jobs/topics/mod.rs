@@ -16,14 +16,16 @@ mod backlog;
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
-use adoption::{Adoption, is_keeper};
+use adoption::{Adoption, is_adopting_id, is_keeper};
 use backlog::Backlog;
 
 use serde::{Deserialize, Serialize};
 use trine_base::ids::{At, Index};
 use trine_base::ledger::{Fill, Identity, Table, Usage};
 use trine_base::refusal::{invalid, too_large};
-use trine_protocol::limits::{ROUTING_KEY_BYTES_MAX, TOPIC_BACKLOG_DEFAULT, TOPIC_SUBSCRIPTIONS_MAX};
+use trine_protocol::limits::{
+    ROUTING_KEY_BYTES_MAX, TOPIC_ADOPTED_MAX, TOPIC_BACKLOG_DEFAULT, TOPIC_SUBSCRIPTIONS_MAX,
+};
 use trine_protocol::queue::{SubscribeQueue, SubscriptionLine, TopicLine};
 use trine_protocol::small_code::CollectByInsert;
 use trine_protocol::{Error, ErrorCode, Reason};
@@ -120,9 +122,12 @@ impl Topics {
         &'a self,
         topic: &'a str,
     ) -> impl Iterator<Item = (&'a SubscriptionKey, &'a Subscription)> {
+        self.with_keeper(topic).filter(|(key, _)| !is_keeper(key))
+    }
+
+    fn with_keeper<'a>(&'a self, topic: &'a str) -> impl Iterator<Item = (&'a SubscriptionKey, &'a Subscription)> {
         let following = self.subscriptions.range((topic.to_owned(), String::new())..);
-        let all = following.take_while(move |((name, _), _)| name == topic);
-        all.filter(|(key, subscription)| !subscription.has_ended && !is_keeper(key))
+        following.take_while(move |((name, _), _)| name == topic).filter(|(_, it)| !it.has_ended)
     }
 
     /// The subscriptions of a queue, each with its topic. This scans all subscriptions.
@@ -133,7 +138,11 @@ impl Topics {
 
     /// The subscriptions of a topic that want each of these routing keys.
     pub(crate) fn routes<'k>(&self, topic: &str, keys: &mut dyn Iterator<Item = &'k str>) -> Routes<'k> {
-        Routes::find(keys, &mut self.of_topic(topic).map(|(_, it)| (it.id, &it.filters[..])))
+        let mut receivers = self.with_keeper(topic).filter_map(|(key, it)| {
+            let id = if is_keeper(key) { it.adopting_id()? } else { it.id };
+            Some((id, &it.filters[..]))
+        });
+        Routes::find(keys, &mut receivers)
     }
 
     fn route_of<'a>(&self, message: &NewMessage<'a>) -> Cow<'a, [u64]> {
@@ -208,7 +217,14 @@ impl Topics {
             return Err(invalid(why).with_reason(Reason::Unrouted));
         }
 
-        // The first comparison spares nearly every publish the search for a keeper.
+        // In both checks, the first comparison spares nearly every publish the search for a keeper.
+        if topic.len() >= TOPIC_ADOPTED_MAX && !message.is_checked && self.is_adopting(&topic.name) {
+            let why = format!(
+                "topic '{}' may keep {TOPIC_ADOPTED_MAX} messages for its first subscription: subscribe a queue",
+                topic.name
+            );
+            return Err(Error::new(ErrorCode::QueueFull, why).retry_after(RETRY_AFTER_MS));
+        }
         let is_full = |max: &u64| topic.len() >= *max && topic.len() - max >= self.extra_room(topic).0;
         let Some(max) = self.default_limit(topic).filter(|max| is_full(max) && !message.is_checked) else {
             return Ok(());
@@ -264,6 +280,9 @@ impl Topics {
                 format!("topic '{topic}' has {TOPIC_SUBSCRIPTIONS_MAX} subscriptions: end one, or use another topic");
             return Err(Error::new(ErrorCode::TooLarge, why));
         }
+        if let Some(old) = old {
+            self.check_new_filters(&key, old, filters)?;
+        }
         let identity = store.ledger.identity();
         if old.is_none_or(|old| old.identity != identity) {
             self.subscriptions.ledger.check_for(store.ledger.payer(), self.fill(), 1)?;
@@ -271,6 +290,9 @@ impl Topics {
         let mut old = old.cloned().unwrap_or_else(|| Subscription { id: at.token(), ..Subscription::default() });
         if made && !temporary {
             old.adoption = self.offer_adopted(at, &key, old.id, filters)?;
+        }
+        if made {
+            self.stop_adopting(topic);
         }
         let until_ms = (*lease_ms > 0).then(|| at.log_ms + u64::from(*lease_ms));
         self.by_id.insert(old.id, key.clone());
@@ -309,8 +331,13 @@ impl Topics {
             self.abandoned.insert(NO_SUBSCRIPTION);
             return false;
         }
-        self.backlog.add(at.token(), id, &ids);
-        self.woken.extend(ids.iter());
+        // A topic that adopts has no subscription yet, so the route has only the keeper.
+        if is_adopting_id(ids[0]) {
+            self.adopt_one_more(at, id, message);
+        } else {
+            self.backlog.add(at.token(), id, &ids);
+            self.woken.extend(ids.iter());
+        }
         true
     }
 

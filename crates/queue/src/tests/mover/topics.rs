@@ -299,17 +299,55 @@ fn a_topic_that_refuses_unrouted_messages_keeps_early_ones_until_a_queue_wants_t
 }
 
 #[test]
-fn early_messages_pass_the_filters_that_a_subscription_began_with() {
+fn a_queue_gets_no_new_filter_that_early_messages_would_miss() {
     let mut group = topic_adopting(&["a", "b", "c"]);
+    let subscribe = || SubscribeQueue::new("t", "q");
     group.declare("q", Policy { messages_max: 1, ..Policy::default() });
-    group.call(SubscribeQueue::new("t", "q").filter("a").filter("b")).unwrap();
+    group.call(subscribe().filter("a").filter("b")).unwrap();
     group.run();
-    group.call(SubscribeQueue::new("t", "q").filter("c")).unwrap();
+    for wider in [subscribe(), subscribe().filter("a").filter("c")] {
+        assert_eq!(group.call(wider).unwrap_err().code, ErrorCode::InvalidArgument);
+    }
+    for no_wider in [subscribe().filter("b").filter("a"), subscribe().filter("a"), subscribe().filter("b")] {
+        group.call(no_wider).unwrap();
+    }
     group.declare("q", Policy::default());
+    group.call(SubscribeQueue::new("t", "rest").filter("c")).unwrap();
+    group.run();
+    group.call(subscribe().filter("c")).unwrap();
     group.run();
     group.pass(TOPIC_ADOPTED_MS);
-    assert_eq!(group.letters(["q"]), ["ab"]);
-    assert_eq!(group.losses(), ["t unrouted 1"]);
+    group.call(SubscribeQueue::new("t", "rest")).unwrap();
+    assert_eq!(group.letters(["q", "rest"]), ["ab", "c"]);
+    assert_eq!(group.losses(), [""; 0]);
+}
+
+#[test]
+fn a_topic_that_has_adopted_messages_adopts_all_until_its_first_subscription() {
+    let mut group = topic_adopting(&["a"]);
+    group.call(Amend::new("t", vec![Setting::MessagesMax(1), Setting::BytesMax(1)])).unwrap();
+    group.send("t", "b");
+    assert_eq!(publish(&mut group, "t", &["c"]), Ok(vec![1]));
+    group.pass(2 * TOPIC_ADOPTED_MS);
+    group.call(SubscribeQueue::new("t", "first")).unwrap();
+    group.call(SubscribeQueue::new("t", "second").filter("c").filter("d")).unwrap();
+    assert_eq!(publish(&mut group, "t", &["d"]), Ok(vec![2]));
+    group.run();
+    group.pass(TOPIC_ADOPTED_MS);
+    assert_eq!(group.letters(["first", "second", "t"]), ["abcd", "cd", ""]);
+    assert_eq!(group.losses(), [""; 0]);
+}
+
+#[test]
+fn a_topic_adopts_no_more_once_it_has_had_a_listener_or_refuses_unrouted_messages() {
+    let mut group = topic_adopting(&["a"]);
+    group.call(listener()).unwrap();
+    group.pass(1_000);
+    assert_eq!(publish(&mut group, "t", &["b"]), Ok(vec![0]));
+
+    let mut group = topic_adopting(&["a"]);
+    group.call(DeclareTopic::new("t").refuse_unrouted(true)).unwrap();
+    assert_eq!(publish(&mut group, "t", &["b"]).unwrap_err().reason(), Some(Reason::Unrouted));
 }
 
 #[test]

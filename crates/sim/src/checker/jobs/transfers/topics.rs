@@ -39,10 +39,12 @@ struct Published {
     is_purged: bool,
 }
 
-/// The messages that were sent to a topic's name before its declaration.
+/// The messages that were sent to a topic's name before its declaration, or from then until its first subscription.
 #[derive(Debug, Default)]
 struct Adopted {
     messages: Vec<GlobalId>,
+    /// The topic has had a subscription, or has refused unrouted messages, and so adopts no more.
+    is_complete: bool,
     /// The queues that have subscribed since.
     served: BTreeSet<String>,
     /// A queue that subscribes before this log time gets all of them.
@@ -112,8 +114,16 @@ impl Topics {
 
     pub(super) fn judge(&mut self, log_ms: u64, command: &Command, answer: &Answer, reached: &mut Reached) -> Check {
         match (command, answer) {
-            (Command::DeclareTopic(it), _) => drop(self.declared.insert(it.topic.clone())),
+            (Command::DeclareTopic(it), _) => {
+                let is_new = self.declared.insert(it.topic.clone());
+                let is_left = |adopted: &Adopted| adopted.messages.iter().any(|it| !self.published[it].is_purged);
+                let adopts_nothing = is_new && !self.adopted.get(&it.topic).is_some_and(is_left);
+                if adopts_nothing || it.refuse_unrouted == Some(true) {
+                    self.stop_adopting(&it.topic);
+                }
+            }
             (Command::SubscribeQueue(terms), Answer::QueueSubscribed(got)) => {
+                self.stop_adopting(&terms.topic);
                 let current = self.find(&terms.topic, &terms.queue);
                 same("the subscription is new", got.made, current.is_none())?;
                 let until_ms = (terms.lease_ms > 0).then(|| log_ms + u64::from(terms.lease_ms));
@@ -132,7 +142,9 @@ impl Topics {
             (Command::Publish(publish), Answer::PublishedBatch(got)) => {
                 let current =
                     self.subscriptions.iter().filter(|it| !it.has_ended && it.terms.topic == publish.batch.queue);
-                let count = |message| current.clone().filter(|it| it.wants(message)).count() as u32;
+                let keepers = u32::from(self.is_adopting(&publish.batch.queue));
+                reached.note("publish that is adopted", keepers > 0);
+                let count = |message| current.clone().filter(|it| it.wants(message)).count() as u32 + keepers;
                 same(
                     "the matching subscriptions",
                     &got.subscriptions,
@@ -150,6 +162,16 @@ impl Topics {
             _ => {}
         }
         Ok(())
+    }
+
+    fn is_adopting(&self, topic: &str) -> bool {
+        !self.declared.contains(topic) || self.adopted.get(topic).is_some_and(|adopted| !adopted.is_complete)
+    }
+
+    fn stop_adopting(&mut self, topic: &str) {
+        if let Some(adopted) = self.adopted.get_mut(topic) {
+            adopted.is_complete = true;
+        }
     }
 
     fn subscribe(&mut self, log_ms: u64, terms: &SubscribeQueue, until_ms: Option<u64>, reached: &mut Reached) {
@@ -170,7 +192,7 @@ impl Topics {
     }
 
     pub(super) fn publish(&mut self, topic: Name, global_id: GlobalId, message: &BatchMessage) {
-        if !self.declared.contains(topic) {
+        if self.is_adopting(topic) {
             self.adopted.entry(topic.to_owned()).or_default().messages.push(global_id);
         }
         for it in &mut self.subscriptions {
