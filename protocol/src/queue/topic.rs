@@ -62,7 +62,7 @@ pub struct PublishedBatch {
 /// its options and renews its lease. Needs feature level 5.
 ///
 /// Errors: `NoSuchQueue` if there is no such topic; `TooLarge` at a limit of subscriptions; `Overloaded` while the
-/// queue's previous subscription is being removed; `InvalidArgument` for a new filter that adopted messages would miss.
+/// queue's previous subscription is being removed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct SubscribeQueue {

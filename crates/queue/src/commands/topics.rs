@@ -27,7 +27,7 @@ impl Handle for DeclareTopic {
         if let Some(refuses) = self.refuse_unrouted {
             engine.store.topics.update(&self.topic, |settings| settings.refuses_unrouted = refuses);
             if refuses {
-                engine.jobs.topics.stop_adopting(&self.topic);
+                engine.jobs.topics.stop_adopting(&engine.store.queues[engine.store.find_topic(&self.topic)?]);
             }
         }
         Ok(TopicDeclared { made })

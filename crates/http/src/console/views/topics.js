@@ -93,8 +93,10 @@ const backlogCard = ({ topic, backlog, backlog_max, refuse_unrouted, adopted }) 
   );
 
 /** @param {Topic} shown */
-function subscriptionTable({ topic, subscriptions, refuse_unrouted }) {
+function subscriptionTable({ topic, subscriptions, refuse_unrouted, adopted }) {
   const verb = refuse_unrouted ? "refuses" : "drops";
+  if (subscriptions.length === 0 && adopted > 0)
+    return empty("topics", "No subscriptions", "The topic keeps its adopted messages until a queue subscribes.");
   if (subscriptions.length === 0)
     return empty("topics", "No subscriptions", `The topic ${verb} every new message until a queue subscribes.`);
   /** @param {Subscription} line */

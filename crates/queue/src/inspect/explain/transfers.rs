@@ -29,7 +29,13 @@ impl Explainer<'_> {
     fn backlog_causes(self) -> Vec<FurtherCause> {
         let mut subscriptions = self.jobs.topics.subscription_lines(&self.queue.name, self.now.log_ms);
         if subscriptions.is_empty() {
-            let verb = if self.store.refuses_unrouted(&self.queue.name) { "refuses" } else { "drops" };
+            let verb = if self.jobs.topics.is_adopting(&self.queue.name) {
+                "adopts"
+            } else if self.store.refuses_unrouted(&self.queue.name) {
+                "refuses"
+            } else {
+                "drops"
+            };
             return vec![cause("Topic", format!("it is a topic without subscriptions, so it {verb} every message"))];
         }
         let count = counted(subscriptions.len() as u64, "subscription", "subscriptions");

@@ -9,20 +9,20 @@
 //!
 //! Routing keys are on disk with the bodies. So the leader applies the filters when it makes the copies, and tells the
 //! keeper which messages have matched.
+//!
+//! A queue takes the messages of one subscription only in rising order. So after a change of filters, the subscription
+//! gets the kept messages under a new id, as soon as nothing is on its way under the old one.
 
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 use trine_base::ids::{At, Index};
-use trine_base::refusal::invalid;
-use trine_protocol::limits::{TOPIC_ADOPTED_MS, TOPIC_SUBSCRIPTIONS_MAX};
+use trine_protocol::limits::{NAME_BYTES_MAX, TOPIC_ADOPTED_MS, TOPIC_SUBSCRIPTIONS_MAX};
 use trine_protocol::small_code::CollectByInsert;
-use trine_protocol::words::counted;
 use trine_protocol::{Error, ErrorCode};
 
 use super::{MASKS_MAX, RETRY_AFTER_MS, Subscription, SubscriptionKey, Topics};
 use crate::jobs::event::Effect;
-use crate::request::NewMessage;
 use crate::store::Store;
 use crate::store::queues::Queue;
 
@@ -30,9 +30,9 @@ use crate::store::queues::Queue;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Adoption {
     /// Its messages up to this id are adopted, and have yet to pass these filters. Those are the ones that it began
-    /// with, so that each leader decides alike.
-    Filters { through: Index, filters: Vec<String> },
-    /// It is a keeper that has adopted so many messages and bytes. While it still has all its messages, `served` names the
+    /// with, so that each leader decides alike. If it has others now, it is to begin again as `next_id`.
+    Filters { through: Index, filters: Vec<String>, next_id: Option<u64> },
+    /// It is a keeper that raises its topic's bounds by so many messages and bytes. While it still has all its messages, `served` names the
     /// queues that may have got some.
     Keeps { messages: u64, bytes: u64, served: Option<Vec<String>>, adopts_more: bool },
 }
@@ -41,13 +41,27 @@ impl Subscription {
     /// The last of its adopted messages, and the filters for them.
     pub(crate) fn adopted(&self) -> Option<(Index, &[String])> {
         match self.adoption.as_ref()? {
-            Adoption::Filters { through, filters } => Some((*through, filters)),
+            Adoption::Filters { through, filters, .. } => Some((*through, filters)),
             Adoption::Keeps { .. } => None,
         }
     }
 
     pub(super) fn is_adopted(&self, id: Index) -> bool {
         self.adopted().is_some_and(|(through, _)| id <= through)
+    }
+
+    fn next_id(&self) -> Option<u64> {
+        if let Some(Adoption::Filters { next_id, .. }) = self.adoption { next_id } else { None }
+    }
+
+    /// Notes that adopted messages have to pass its filters again, if those have changed. The id is chosen now, so
+    /// that it is the same after the restore of a backup that was taken meanwhile.
+    pub(super) fn note_new_filters(&mut self, at: At) {
+        if let Some(Adoption::Filters { filters, next_id, .. }) = &mut self.adoption
+            && *filters != self.filters
+        {
+            next_id.get_or_insert(at.token());
+        }
     }
 
     fn keeps_all(&self) -> bool {
@@ -86,9 +100,9 @@ fn other_id(id: u64) -> u64 {
     !id
 }
 
-/// Whether an id in a route is a [`Subscription::adopting_id`].
-pub(super) fn is_adopting_id(id: u64) -> bool {
-    id > other_id(id)
+/// The key under which a subscription waits until its queue knows that its id is replaced. No topic has so long a name.
+fn key_of_replaced(id: u64, queue: &str) -> SubscriptionKey {
+    (format!("{id:0width$}", width = NAME_BYTES_MAX + 1), queue.to_owned())
 }
 
 impl Topics {
@@ -101,33 +115,29 @@ impl Topics {
         let adoption = Some(Adoption::Keeps { messages, bytes, served: Some(Vec::new()), adopts_more: true });
         let keeper = Subscription { id: at.token(), adoption, ..Subscription::default() };
         ids.iter().for_each(|id| self.backlog.add(at.token(), *id, &[keeper.id, other_id(keeper.id)]));
-        self.by_id.insert(keeper.id, keeper_of(topic));
-        self.subscriptions.insert(keeper_of(topic), keeper);
+        self.insert(keeper_of(topic), keeper);
     }
 
-    /// Keeps a new message too. Its producer was running before the declaration, and cannot wait for the subscriptions.
-    pub(super) fn adopt_one_more(&mut self, at: At, id: Index, message: &NewMessage<'_>) {
-        self.subscriptions.update(&keeper_of(message.queue), |keeper| {
-            if let Some(Adoption::Keeps { messages, bytes, .. }) = &mut keeper.adoption {
-                *messages += 1;
-                *bytes += message.body.len() as u64;
-            }
-            self.backlog.add(at.token(), id, &[keeper.id, other_id(keeper.id)]);
-        });
+    /// If this route is that of a topic which adopts new messages, the two backlogs that keep them. Their producer may
+    /// have been running before the declaration, and cannot wait for the subscriptions.
+    pub(super) fn adopting_backlogs(&self, route: &[u64]) -> Option<[u64; 2]> {
+        // Such a topic has no subscription yet, so the route has only the keeper.
+        let &[id] = route else { return None };
+        self.is_kept_whole(id).then(|| [other_id(id), id])
     }
 
     /// Whether a topic adopts the messages that are sent to it now.
-    pub(super) fn is_adopting(&self, topic: &str) -> bool {
+    pub(crate) fn is_adopting(&self, topic: &str) -> bool {
         self.subscriptions.get(&keeper_of(topic)).is_some_and(|keeper| keeper.adopting_id().is_some())
     }
 
-    /// Lets a topic publish the messages that are sent from now on. It keeps those that it has adopted.
-    pub(crate) fn stop_adopting(&mut self, topic: &str) {
-        self.subscriptions.update(&keeper_of(topic), |keeper| {
-            if let Some(Adoption::Keeps { adopts_more, .. }) = &mut keeper.adoption {
-                *adopts_more = false;
-            }
-        });
+    /// Lets a topic publish the messages that are sent from now on. All that it has so far are adopted.
+    pub(crate) fn stop_adopting(&mut self, topic: &Queue) {
+        if self.is_adopting(&topic.name) {
+            let served = Some(Vec::new());
+            let adoption = Adoption::Keeps { messages: topic.len(), bytes: topic.bytes, served, adopts_more: false };
+            self.subscriptions.update(&keeper_of(&topic.name), |keeper| keeper.adoption = Some(adoption));
+        }
     }
 
     /// The number of adopted messages that a topic still keeps.
@@ -164,52 +174,43 @@ impl Topics {
         self.find(other_id(id)).is_some_and(|(_, keeper)| keeper.keeps_all())
     }
 
-    /// Adds the adopted messages to the backlog of a new subscription with these filters.
-    pub(super) fn offer_adopted(
-        &mut self,
-        at: At,
-        (topic, queue): &SubscriptionKey,
-        subscription: u64,
-        filters: &[String],
-    ) -> Result<Option<Adoption>, Error> {
-        let Some(keeper) = self.subscriptions.get(&keeper_of(topic)) else { return Ok(None) };
-        if self.backlog.masks() >= MASKS_MAX {
+    /// Starts the keeper's lease, and offers the adopted messages to a new subscription.
+    pub(super) fn offer_adopted(&mut self, at: At, key: &SubscriptionKey, new: &mut Subscription) -> Result<(), Error> {
+        let keeper = keeper_of(&key.0);
+        if self.subscriptions.contains(&keeper) && self.backlog.masks() >= MASKS_MAX {
             let why =
                 "the topics of this group have too large a backlog to copy adopted messages: let their queues catch up";
             return Err(Error::new(ErrorCode::Overloaded, why).retry_after(RETRY_AFTER_MS));
         }
-        let ids = Vec::from_iter(self.waiting(keeper.offer_to(queue), 0));
-        ids.iter().for_each(|id| self.backlog.add(at.token(), *id, &[subscription]));
-        self.woken.insert(subscription);
-        self.subscriptions.update(&keeper_of(topic), |keeper| {
+        self.subscriptions.update(&keeper, |keeper| {
             keeper.until_ms.get_or_insert(at.log_ms + TOPIC_ADOPTED_MS);
         });
-        Ok(ids.last().map(|last| Adoption::Filters { through: *last, filters: filters.to_vec() }))
+        self.add_kept(key, new);
+        Ok(())
     }
 
-    /// Refuses a filter that a subscription did not begin with, while the topic keeps adopted messages that it may want.
-    /// It could not get them, because a queue takes the messages of a subscription only in rising order.
-    pub(super) fn check_new_filters(
-        &self,
-        (topic, queue): &SubscriptionKey,
-        subscription: &Subscription,
-        filters: &[String],
-    ) -> Result<(), Error> {
-        let Some((_, first_filters)) = subscription.adopted() else { return Ok(()) };
-        let has_no_new_filter = !filters.is_empty() && filters.iter().all(|filter| first_filters.contains(filter));
-        if first_filters.is_empty() || has_no_new_filter {
-            return Ok(());
-        }
+    /// Adds the messages that a topic keeps for a queue to the backlog of its subscription.
+    fn add_kept(&mut self, (topic, queue): &SubscriptionKey, subscription: &mut Subscription) {
         let keeper = self.subscriptions.get(&keeper_of(topic));
-        let kept = keeper.map_or(0, |keeper| self.backlog_of(keeper.offer_to(queue)));
-        if kept == 0 {
-            return Ok(());
-        }
-        Err(invalid(format!(
-            "topic '{topic}' keeps {} from before its first subscription, which a new filter of queue '{queue}' \
-             would miss: unsubscribe the queue and subscribe it again, or subscribe another queue with that filter",
-            counted(kept, "message", "messages")
-        )))
+        let ids = keeper.map_or(Vec::new(), |keeper| self.waiting(keeper.offer_to(queue), 0).collect());
+        // The keeper has their buckets, so none needs a token.
+        ids.iter().for_each(|id| self.backlog.add(0, *id, &[subscription.id]));
+        let filters = subscription.filters.clone();
+        subscription.adoption = ids.last().map(|last| Adoption::Filters { through: *last, filters, next_id: None });
+        self.woken.extend(ids.last().map(|_| subscription.id));
+    }
+
+    /// Offers the kept messages to a subscription whose filters have changed, unless it still has a backlog.
+    pub(crate) fn offer_again(&mut self, id: u64) {
+        let Some((key, old)) = self.find(id) else { return };
+        let may_begin = || !old.has_ended && self.backlog_of(id) == 0 && self.backlog.masks() < MASKS_MAX;
+        let Some(next_id) = old.next_id().filter(|_| may_begin()) else { return };
+        let (key, mut new) = (key.clone(), Subscription { id: next_id, ..old.clone() });
+        let replaced = Subscription { id, identity: new.identity.clone(), has_ended: true, ..Subscription::default() };
+        self.add_kept(&key, &mut new);
+        self.insert(key_of_replaced(id, &key.1), replaced);
+        self.insert(key, new);
+        self.woken.extend([id, next_id]);
     }
 
     /// Notes which adopted messages match a subscription, and which do not. Returns those that the caller has to remove.
@@ -242,7 +243,9 @@ impl Topics {
     pub(super) fn expire_keeper(&mut self, store: &Store, topic: &str) -> Option<Effect> {
         let keeper = self.subscriptions.get(&keeper_of(topic))?.id;
         let unmatched = self.backlog_of(keeper);
-        let has_yet_to_filter = |it: &Subscription| self.waiting(it.id, 0).next().is_some_and(|id| it.is_adopted(id));
+        let has_yet_to_filter = |it: &Subscription| {
+            it.next_id().is_some() || self.waiting(it.id, 0).next().is_some_and(|id| it.is_adopted(id))
+        };
         let may_yet_match = store.refuses_unrouted(topic) || self.of_topic(topic).any(|(_, it)| has_yet_to_filter(it));
         if unmatched == 0 || !may_yet_match {
             self.end_adoption(topic);

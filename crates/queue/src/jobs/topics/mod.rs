@@ -16,7 +16,7 @@ mod backlog;
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
-use adoption::{Adoption, is_adopting_id, is_keeper};
+use adoption::{Adoption, is_keeper};
 use backlog::Backlog;
 
 use serde::{Deserialize, Serialize};
@@ -174,12 +174,13 @@ impl Topics {
 
     pub(crate) fn line(&self, topic: &Queue) -> TopicLine {
         let bound = self.default_limit(topic).unwrap_or(topic.policy().messages_max);
+        let adopted_max = if self.is_adopting(&topic.name) { TOPIC_ADOPTED_MAX } else { u64::MAX };
         TopicLine {
             topic: topic.name.to_string(),
             subscriptions: self.of_topic(&topic.name).count() as u32,
             blocked: self.of_topic(&topic.name).filter(|(_, it)| !it.last_error.is_empty()).count() as u32,
             backlog: topic.len(),
-            backlog_max: bound.saturating_add(self.extra_room(topic).0),
+            backlog_max: bound.saturating_add(self.extra_room(topic).0).min(adopted_max),
         }
     }
 
@@ -280,25 +281,29 @@ impl Topics {
                 format!("topic '{topic}' has {TOPIC_SUBSCRIPTIONS_MAX} subscriptions: end one, or use another topic");
             return Err(Error::new(ErrorCode::TooLarge, why));
         }
-        if let Some(old) = old {
-            self.check_new_filters(&key, old, filters)?;
-        }
         let identity = store.ledger.identity();
         if old.is_none_or(|old| old.identity != identity) {
             self.subscriptions.ledger.check_for(store.ledger.payer(), self.fill(), 1)?;
         }
-        let mut old = old.cloned().unwrap_or_else(|| Subscription { id: at.token(), ..Subscription::default() });
+        let old = old.cloned().unwrap_or_else(|| Subscription { id: at.token(), ..Subscription::default() });
+        let until_ms = (*lease_ms > 0).then(|| at.log_ms + u64::from(*lease_ms));
+        let mut new = Subscription { filters: filters.clone(), identity, until_ms, temporary: *temporary, ..old };
         if made && !temporary {
-            old.adoption = self.offer_adopted(at, &key, old.id, filters)?;
+            self.offer_adopted(at, &key, &mut new)?;
         }
         if made {
-            self.stop_adopting(topic);
+            self.stop_adopting(&store.queues[store.find_topic(topic)?]);
         }
-        let until_ms = (*lease_ms > 0).then(|| at.log_ms + u64::from(*lease_ms));
-        self.by_id.insert(old.id, key.clone());
-        let new = Subscription { filters: filters.clone(), identity, until_ms, temporary: *temporary, ..old };
-        self.subscriptions.insert(key, new);
+        new.note_new_filters(at);
+        let id = new.id;
+        self.insert(key, new);
+        self.offer_again(id);
         Ok(made)
+    }
+
+    fn insert(&mut self, key: SubscriptionKey, subscription: Subscription) {
+        self.by_id.insert(subscription.id, key.clone());
+        self.subscriptions.insert(key, subscription);
     }
 
     /// Ends a subscription, and returns it with the size of its backlog. None if there is none.
@@ -331,9 +336,8 @@ impl Topics {
             self.abandoned.insert(NO_SUBSCRIPTION);
             return false;
         }
-        // A topic that adopts has no subscription yet, so the route has only the keeper.
-        if is_adopting_id(ids[0]) {
-            self.adopt_one_more(at, id, message);
+        if let Some(backlogs) = self.adopting_backlogs(&ids) {
+            self.backlog.add(at.token(), id, &backlogs);
         } else {
             self.backlog.add(at.token(), id, &ids);
             self.woken.extend(ids.iter());

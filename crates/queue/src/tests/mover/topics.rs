@@ -1,7 +1,7 @@
 //! The rules of topics that need no faults. `tests::transfers` has the others.
 
 use trine_base::record::encode;
-use trine_protocol::limits::TOPIC_ADOPTED_MS;
+use trine_protocol::limits::{TOPIC_ADOPTED_MAX, TOPIC_ADOPTED_MS};
 use trine_protocol::{Reason, Rpc};
 
 use super::jobs::unique;
@@ -299,35 +299,49 @@ fn a_topic_that_refuses_unrouted_messages_keeps_early_ones_until_a_queue_wants_t
 }
 
 #[test]
-fn a_queue_gets_no_new_filter_that_early_messages_would_miss() {
-    let mut group = topic_adopting(&["a", "b", "c"]);
-    let subscribe = || SubscribeQueue::new("t", "q");
+fn a_corrected_filter_gets_the_early_messages() {
+    let mut group = topic_adopting(&["a", "b"]);
+    group.call(SubscribeQueue::new("t", "all")).unwrap();
+    for filter in ["typo", "a", "another typo", "a"] {
+        group.call(SubscribeQueue::new("t", "q").filter(filter)).unwrap();
+        group.run();
+    }
+    group.pass(TOPIC_ADOPTED_MS);
+    assert_eq!(group.letters(["all", "q", "t"]), ["ab", "a", ""]);
+    assert_eq!(group.state.engine.jobs.topics.subscription_lines("t", 0)[1].delivered, 1);
+    group.call(DeleteQueue::new("t")).unwrap();
+    group.run();
+    assert!(!group.state.engine.jobs.topics.has_rows());
+}
+
+#[test]
+fn early_messages_wait_for_a_new_filter_until_its_queue_has_caught_up() {
+    let mut group = topic_adopting(&["a", "c", "b", "x"]);
     group.declare("q", Policy { messages_max: 1, ..Policy::default() });
-    group.call(subscribe().filter("a").filter("b")).unwrap();
+    group.call(SubscribeQueue::new("t", "q").filter("a").filter("b")).unwrap();
     group.run();
-    for wider in [subscribe(), subscribe().filter("a").filter("c")] {
-        assert_eq!(group.call(wider).unwrap_err().code, ErrorCode::InvalidArgument);
-    }
-    for no_wider in [subscribe().filter("b").filter("a"), subscribe().filter("a"), subscribe().filter("b")] {
-        group.call(no_wider).unwrap();
-    }
+    group.call(SubscribeQueue::new("t", "q").filter("a").filter("c").filter("d")).unwrap();
+    assert_eq!(publish(&mut group, "t", &["d"]), Ok(vec![1]));
+    group.declare("q", Policy { messages_max: 3, ..Policy::default() });
+    group.set_flow("t", Flow::Paused);
+    group.pass(2 * TOPIC_ADOPTED_MS);
+    group.set_flow("t", Flow::Open);
+    group.run();
+    group.pass(2 * TOPIC_ADOPTED_MS);
     group.declare("q", Policy::default());
-    group.call(SubscribeQueue::new("t", "rest").filter("c")).unwrap();
-    group.run();
-    group.call(subscribe().filter("c")).unwrap();
     group.run();
     group.pass(TOPIC_ADOPTED_MS);
-    group.call(SubscribeQueue::new("t", "rest")).unwrap();
-    assert_eq!(group.letters(["q", "rest"]), ["ab", "c"]);
-    assert_eq!(group.losses(), [""; 0]);
+    assert_eq!(group.letters(["q"]), ["abdc"]);
+    assert_eq!(group.losses(), ["t unrouted 1"]);
 }
 
 #[test]
 fn a_topic_that_has_adopted_messages_adopts_all_until_its_first_subscription() {
     let mut group = topic_adopting(&["a"]);
-    group.call(Amend::new("t", vec![Setting::MessagesMax(1), Setting::BytesMax(1)])).unwrap();
+    group.call(Amend::new("t", vec![Setting::MessagesMax(2)])).unwrap();
     group.send("t", "b");
     assert_eq!(publish(&mut group, "t", &["c"]), Ok(vec![1]));
+    assert_eq!(publish(&mut group, "t", &["x"]).unwrap_err().code, ErrorCode::QueueFull);
     group.pass(2 * TOPIC_ADOPTED_MS);
     group.call(SubscribeQueue::new("t", "first")).unwrap();
     group.call(SubscribeQueue::new("t", "second").filter("c").filter("d")).unwrap();
@@ -335,7 +349,19 @@ fn a_topic_that_has_adopted_messages_adopts_all_until_its_first_subscription() {
     group.run();
     group.pass(TOPIC_ADOPTED_MS);
     assert_eq!(group.letters(["first", "second", "t"]), ["abcd", "cd", ""]);
-    assert_eq!(group.losses(), [""; 0]);
+    assert!(group.losses().iter().all(|loss| loss.starts_with("t refused")));
+}
+
+#[test]
+fn a_topic_refuses_more_messages_than_it_may_adopt() {
+    let mut group = topic_adopting(&["a"]);
+    let batch = EnqueueBatch { atomic: true, ..EnqueueBatch::new("t", vec![BatchMessage::new(""); 250]) };
+    for _ in 0..TOPIC_ADOPTED_MAX / 250 {
+        group.execute(batch.clone().into()).unwrap();
+    }
+    assert_eq!(group.execute(batch.clone().into()).unwrap_err().code, ErrorCode::QueueFull);
+    group.execute(SubscribeQueue::new("t", "q").into()).unwrap();
+    group.execute(batch.into()).unwrap();
 }
 
 #[test]

@@ -256,7 +256,7 @@ impl TransfersChecker {
         let mut message = Message::new(queue, copy);
         if let Some(published) = self.topics.published(origin) {
             same("its content", &message.content, &Content::of(published))?;
-            message.subscription = Some(self.topics.copied(origin, queue, copy)?);
+            message.subscription = Some(self.topics.copied(origin, queue, copy, &mut self.reached)?);
             self.reached.note("copy from a topic", true);
         } else {
             self.check_may_arrive(origin, &message, entry)?;

@@ -22,6 +22,8 @@ struct Subscription {
     owed: VecDeque<GlobalId>,
     /// Those of them that it may miss: adopted messages, if it comes late or its queue has subscribed before.
     optional: BTreeSet<GlobalId>,
+    /// The adopted messages that it may get in any order, because they match a filter that it has got later.
+    offered_again: BTreeSet<GlobalId>,
 }
 
 impl Subscription {
@@ -87,7 +89,8 @@ impl Topics {
     /// Whether a queue is owed any message, even an optional one.
     pub(super) fn may_bring_to(&self, queue: &str) -> bool {
         let current = self.subscriptions.iter().filter(|it| !it.has_ended && it.terms.queue == queue);
-        current.flat_map(|it| &it.owed).any(|global_id| !self.published[global_id].is_purged)
+        let mut awaited = current.flat_map(|it| it.owed.iter().chain(&it.offered_again));
+        awaited.any(|global_id| !self.published[global_id].is_purged)
     }
 
     fn may_miss(&self, subscription: &Subscription, global_id: GlobalId) -> bool {
@@ -127,8 +130,8 @@ impl Topics {
                 let current = self.find(&terms.topic, &terms.queue);
                 same("the subscription is new", got.made, current.is_none())?;
                 let until_ms = (terms.lease_ms > 0).then(|| log_ms + u64::from(terms.lease_ms));
-                match current.map(|number| &mut self.subscriptions[number]) {
-                    Some(old) => (old.terms, old.until_ms) = (terms.clone(), until_ms),
+                match current {
+                    Some(number) => self.renew(number, terms, until_ms),
                     None => self.subscribe(log_ms, terms, until_ms, reached),
                 }
             }
@@ -174,9 +177,24 @@ impl Topics {
         }
     }
 
+    fn renew(&mut self, number: usize, terms: &SubscribeQueue, until_ms: Option<u64>) {
+        let it = &mut self.subscriptions[number];
+        let has_new_filters = it.terms.filters != terms.filters;
+        (it.terms, it.until_ms) = (terms.clone(), until_ms);
+        if let Some(adopted) = self.adopted.get(&terms.topic).filter(|_| has_new_filters && !terms.temporary) {
+            let is_missing = |global_id: &GlobalId| {
+                let has_arrived = self.copies.iter().any(|(queue, copy)| *queue == terms.queue && copy == global_id);
+                let is_certain = it.owed.contains(global_id) && !it.optional.contains(global_id);
+                it.wants(&self.published[global_id].message) && !has_arrived && !is_certain
+            };
+            let missing = Vec::from_iter(adopted.messages.iter().copied().filter(is_missing));
+            it.offered_again.extend(missing);
+        }
+    }
+
     fn subscribe(&mut self, log_ms: u64, terms: &SubscribeQueue, until_ms: Option<u64>, reached: &mut Reached) {
-        let (owed, optional) = Default::default();
-        let mut new = Subscription { terms: terms.clone(), until_ms, has_ended: false, owed, optional };
+        let (owed, optional, offered_again) = Default::default();
+        let mut new = Subscription { terms: terms.clone(), until_ms, has_ended: false, owed, optional, offered_again };
         if let Some(adopted) = self.adopted.get_mut(&terms.topic).filter(|_| !terms.temporary) {
             let wanted = adopted.messages.iter().filter(|global_id| new.wants(&self.published[global_id].message));
             new.owed = wanted.copied().collect();
@@ -204,14 +222,26 @@ impl Topics {
     }
 
     /// A queue has stored a copy of a published message. Returns the subscription that was owed it.
-    pub(super) fn copied(&mut self, global_id: GlobalId, queue: Name, copy: &BatchMessage) -> Result<usize, String> {
+    pub(super) fn copied(
+        &mut self,
+        global_id: GlobalId,
+        queue: Name,
+        copy: &BatchMessage,
+        reached: &mut Reached,
+    ) -> Result<usize, String> {
         same("its topic", Header::find(&copy.headers, Header::TOPIC), Some(self.published[&global_id].topic))?;
         if !self.copies.insert((queue, global_id)) {
             return Err("the queue has got this message before".to_owned());
         }
         // Two subscriptions of a queue may be owed an adopted message. The earlier one has ended.
-        let number = self.subscriptions.iter().rposition(|it| it.terms.queue == queue && it.owed.contains(&global_id));
+        let awaits = |it: &Subscription| it.owed.contains(&global_id) || it.offered_again.contains(&global_id);
+        let number = self.subscriptions.iter().rposition(|it| it.terms.queue == queue && awaits(it));
         let number = number.ok_or("the queue has not subscribed to this message")?;
+        if self.subscriptions[number].offered_again.remove(&global_id) {
+            reached.note("adopted message for a changed filter", true);
+            self.subscriptions[number].owed.retain(|owed| *owed != global_id);
+            return Ok(number);
+        }
         while let Some(earlier) = self.subscriptions[number].owed.pop_front().filter(|first| *first != global_id) {
             if !self.may_miss(&self.subscriptions[number], earlier) {
                 return Err(format!("it overtakes {:?}", self.published[&earlier].message.body));
