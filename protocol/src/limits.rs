@@ -94,7 +94,7 @@ limits! {
     TOPIC_FILTERS_MAX: usize = 16, "Filters of one subscription to a topic; above it `InvalidArgument`.";
     TOPIC_FILTERS_BYTES_MAX: usize = 1024, "Bytes of all filters of one subscription to a topic; above it `TooLarge`.";
     TOPIC_BACKLOG_DEFAULT: u64 = 1_000_000, "Messages that wait in a topic for its queues, unless it has a `messages_max`; above it `QueueFull`.";
-    TOPIC_ADOPTED_MAX: u64 = 100_000, "Messages of an undeclared queue that a new topic of its name adopts; above it `TooLarge`.";
+    TOPIC_ADOPTED_MAX: u64 = 100_000, "Messages that a new topic adopts; above it `TooLarge` for its declaration, and `QueueFull` for a send.";
     TOPIC_ADOPTED_MS: u64 = 600_000, "Milliseconds after its first subscription for which a topic gives its adopted messages to further ones.";
     LISTENER_BEHIND_MAX: u64 = 100_000, "Ready messages in the queue of a listener, which then takes no more.";
     LISTENER_BEHIND_BYTES_MAX: u64 = 256 * 1024 * 1024, "The same for their bytes.";

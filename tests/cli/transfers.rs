@@ -38,6 +38,20 @@ async fn a_topic_reaches_its_queues_and_a_listener_until_ctrl_c() {
 }
 
 #[tokio::test]
+async fn a_look_at_a_new_topic_does_not_end_its_adoption() {
+    let node = Real::start().await;
+    node.ok("queue push events early").await;
+    node.ok("topic declare events").await;
+    node.trine("topic listen events").await.fails(REFUSED, &["subscribe a queue first"]);
+    assert!(node.ok("topic show events").await.contains("adopts new messages too"));
+    node.ok("queue push events later").await;
+    node.ok("topic subscribe events orders").await;
+    for body in ["early", "later"] {
+        assert_eq!(node.ok("queue pull orders --wait 20s --ack").await, body);
+    }
+}
+
+#[tokio::test]
 async fn buried_jobs_of_one_source_move_on_to_a_queue_with_partitions() {
     let node = Real::start().await;
     node.ok("queue declare failed").await;

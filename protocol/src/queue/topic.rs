@@ -153,6 +153,8 @@ pub struct TopicDescribed {
     pub refuse_unrouted: bool,
     /// The adopted messages that it keeps for new subscriptions.
     pub adopted: u64,
+    /// Whether it adopts new messages too. Its first subscription ends that, even that of a listener.
+    pub is_adopting: bool,
 }
 
 /// Lists the topics of a group, ordered by name. Needs feature level 5.

@@ -19,6 +19,7 @@ use trine_protocol::queue::{
     TopicDescribed, TopicLine, TopicShown, filter_warning,
 };
 use trine_protocol::words::counted;
+use trine_protocol::{Error, ErrorCode};
 
 use super::delivery::{self, headers_json};
 use super::queue::PushOptions;
@@ -48,7 +49,7 @@ pub(super) enum TopicCommand {
     },
     /// Publishes a message, which each matching queue gets once, and prints its id in the topic.
     Publish(Box<PublishArgs>),
-    /// Gives a queue the messages that are published from now on. A repeat replaces the options.
+    /// Gives a queue the messages that are published from now on, and those that a new topic has adopted. A repeat replaces the options.
     Subscribe {
         topic: String,
         queue: String,
@@ -249,6 +250,7 @@ fn describe(topic: &TopicDescribed) -> String {
     }
     lines.extend(topic.refuse_unrouted.then(|| "it refuses a message that matches no subscription".to_owned()));
     lines.extend((topic.adopted > 0).then(|| adopted_sentence(topic.adopted)));
+    lines.extend(topic.is_adopting.then(|| "it adopts new messages too, until its first subscription".to_owned()));
     lines.join("\n")
 }
 
@@ -285,6 +287,14 @@ async fn delete(client: &ClientArgs, topic: &str, accept_loss: bool) -> Result<E
 
 async fn listen(client: &ClientArgs, topic: &str, only: &Filters, count: Option<u64>) -> Result<Exit, Failure> {
     let connected = client.connect().await?;
+    // Whoever only looks at the traffic must not make the topic drop it. Listening needs no permission to look.
+    if describe_topic(&connected, topic).await.is_ok_and(|described| described.is_adopting) {
+        let why = format!(
+            "topic '{topic}' keeps all messages for its first subscription, and a listener would end that: subscribe \
+             a queue first, or look at them with `trine queue peek`"
+        );
+        return Err(Error::new(ErrorCode::InvalidArgument, why).into());
+    }
     let mut signals = StopSignals::new()?;
     let listener = connected.listen(topic, &Vec::from_iter(only.filters.iter().map(String::as_str))).await?;
     // A script can wait for this line before it publishes.

@@ -13,7 +13,7 @@ pub(crate) fn list(Engine { store, jobs, .. }: &Engine, name: &str, dead_to: &st
     for (topic, subscription) in jobs.topics.of_queue(whole) {
         let is_paused = store.queues.get(topic).is_some_and(|topic| topic.flow() == Flow::Paused);
         let error = if is_paused { "the topic is paused" } else { &subscription.last_error };
-        feeds.add(Feed::new(Feed::TOPIC, topic, jobs.topics.backlog_of(subscription.id), error));
+        feeds.add(Feed::new(Feed::TOPIC, topic, jobs.topics.whole_backlog(subscription), error));
     }
     for source in store.profiles.sources(name, "") {
         let waiting = store.queues.get(&source).map_or(0, |queue| queue.dead.len() as u64);

@@ -164,6 +164,7 @@ pub(crate) fn describe_topic(engine: &Engine, now: Instants, name: &str) -> Resu
     let mut described = TopicDescribed::from(show_topic(engine, now, name)?);
     described.refuse_unrouted = engine.store.refuses_unrouted(name);
     described.adopted = engine.jobs.topics.adopted(name);
+    described.is_adopting = engine.jobs.topics.is_adopting(name);
     Ok(described)
 }
 

@@ -182,7 +182,7 @@ TOPIC_FILTERS_MAX = 16
 TOPIC_FILTERS_BYTES_MAX = 1_024
 # Messages that wait in a topic for its queues, unless it has a messages_max; above it QueueFull.
 TOPIC_BACKLOG_DEFAULT = 1_000_000
-# Messages of an undeclared queue that a new topic of its name adopts; above it TooLarge.
+# Messages that a new topic adopts; above it TooLarge for its declaration, and QueueFull for a send.
 TOPIC_ADOPTED_MAX = 100_000
 # Milliseconds after its first subscription for which a topic gives its adopted messages to further ones.
 TOPIC_ADOPTED_MS = 600_000
@@ -4705,11 +4705,13 @@ class TopicDescribed(NamedTuple):
     shown: The topic and its subscriptions.
     refuse_unrouted: As in DeclareTopic.refuse_unrouted.
     adopted: The adopted messages that it keeps for new subscriptions.
+    is_adopting: Whether it adopts new messages too. Its first subscription ends that, even that of a listener.
     """
 
     shown: TopicShown
     refuse_unrouted: bool
     adopted: int
+    is_adopting: bool
 
 
 class ListFeeds(NamedTuple):
@@ -6960,7 +6962,7 @@ READERS[StepHistory] = struct(StepHistory, text, boolean, listed(READERS[StepEnt
 READERS[Publish] = struct(Publish, READERS[EnqueueBatch])
 READERS[PublishedBatch] = struct(PublishedBatch, READERS[EnqueuedBatch], listed(integer))
 READERS[DescribeTopic] = struct(DescribeTopic, text)
-READERS[TopicDescribed] = struct(TopicDescribed, READERS[TopicShown], boolean, integer)
+READERS[TopicDescribed] = struct(TopicDescribed, READERS[TopicShown], boolean, integer, boolean)
 READERS[ListFeeds] = struct(ListFeeds, integer, text, text)
 READERS[Feed] = struct(Feed, text, text, integer, text)
 READERS[Feeds] = struct(Feeds, listed(READERS[Feed]), boolean)

@@ -66,6 +66,7 @@ fn described() -> TopicDescribed {
     let mut described = TopicDescribed::from(shown());
     described.refuse_unrouted = true;
     described.adopted = 3;
+    described.is_adopting = true;
     described
 }
 

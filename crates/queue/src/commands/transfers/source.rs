@@ -184,14 +184,12 @@ pub(super) fn confirm(engine: &mut Engine, id: u64, through: Index, error: &str)
     for id in engine.jobs.topics.confirm(&key, &ids, error) {
         engine.remove_message(id, JobState::Done);
     }
-    engine.jobs.topics.offer_again(id);
 }
 
 pub(super) fn match_adopted(engine: &mut Engine, subscription: u64, wanted: &[Index], unwanted: &[Index]) {
     for id in engine.jobs.topics.note_matches(subscription, wanted, unwanted) {
         engine.remove_message(id, JobState::Done);
     }
-    engine.jobs.topics.offer_again(subscription);
 }
 
 /// Ends the subscription of a listener that has fallen behind. Its next renewal subscribes again, and shows the gap.

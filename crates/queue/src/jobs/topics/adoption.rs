@@ -8,12 +8,14 @@
 //!   and counted. If the topic refuses such messages they stay, because their senders can no longer be told.
 //!
 //! Routing keys are on disk with the bodies. So the leader applies the filters when it makes the copies, and tells the
-//! keeper which messages have matched.
+//! keeper which messages have matched. While the keeper has all messages, it notes those in a further backlog for each
+//! queue, so that it offers none to a queue twice.
 //!
 //! A queue takes the messages of one subscription only in rising order. So after a change of filters, the subscription
-//! gets the kept messages under a new id, as soon as nothing is on its way under the old one.
+//! *begins again* under a new id. New messages wait under that id at once. When the backlog of the old one has gone, the
+//! kept messages are put in front of them, and the new id takes over.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use trine_base::ids::{At, Index};
@@ -26,15 +28,17 @@ use crate::jobs::event::Effect;
 use crate::store::Store;
 use crate::store::queues::Queue;
 
+type Served = BTreeMap<String, u64>;
+
 /// What a subscription has to do with adopted messages.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Adoption {
     /// Its messages up to this id are adopted, and have yet to pass these filters. Those are the ones that it began
     /// with, so that each leader decides alike. If it has others now, it is to begin again as `next_id`.
     Filters { through: Index, filters: Vec<String>, next_id: Option<u64> },
-    /// It is a keeper that raises its topic's bounds by so many messages and bytes. While it still has all its messages, `served` names the
-    /// queues that may have got some.
-    Keeps { messages: u64, bytes: u64, served: Option<Vec<String>>, adopts_more: bool },
+    /// It is a keeper that raises its topic's bounds by so many messages and bytes. While it still has all its messages, `served` has for
+    /// each queue the id of a backlog with those that it may have got.
+    Keeps { messages: u64, bytes: u64, served: Option<Served>, adopts_more: bool },
 }
 
 impl Subscription {
@@ -50,22 +54,18 @@ impl Subscription {
         self.adopted().is_some_and(|(through, _)| id <= through)
     }
 
-    fn next_id(&self) -> Option<u64> {
+    pub(super) fn next_id(&self) -> Option<u64> {
         if let Some(Adoption::Filters { next_id, .. }) = self.adoption { next_id } else { None }
     }
 
-    /// Notes that adopted messages have to pass its filters again, if those have changed. The id is chosen now, so
-    /// that it is the same after the restore of a backup that was taken meanwhile.
-    pub(super) fn note_new_filters(&mut self, at: At) {
-        if let Some(Adoption::Filters { filters, next_id, .. }) = &mut self.adoption
-            && *filters != self.filters
-        {
-            next_id.get_or_insert(at.token());
-        }
+    /// None unless this is a keeper that still has all its messages.
+    fn served(&self) -> Option<&Served> {
+        if let Some(Adoption::Keeps { served, .. }) = &self.adoption { served.as_ref() } else { None }
     }
 
-    fn keeps_all(&self) -> bool {
-        matches!(self.adoption, Some(Adoption::Keeps { served: Some(_), .. }))
+    /// The backlogs that a keeper has only for the sake of later subscriptions.
+    pub(super) fn ids_for_later(&self) -> impl Iterator<Item = u64> {
+        self.served().into_iter().flat_map(|served| served.values().copied().chain([other_id(self.id)]))
     }
 
     /// If this is a keeper that takes new messages too, the id by which a route names it.
@@ -73,16 +73,9 @@ impl Subscription {
         matches!(self.adoption, Some(Adoption::Keeps { adopts_more: true, .. })).then(|| other_id(self.id))
     }
 
-    /// The backlog that this keeper would give to a new subscription of this queue.
-    fn offer_to(&self, queue: &String) -> u64 {
-        if self.gives_all_to(queue) { other_id(self.id) } else { self.id }
-    }
-
-    /// Whether this keeper would give all its messages to a new subscription of this queue.
-    fn gives_all_to(&self, queue: &String) -> bool {
-        let Some(Adoption::Keeps { served: Some(served), .. }) = &self.adoption else { return false };
-        // A queue that subscribes again would get some of them twice.
-        !served.contains(queue) && served.len() < TOPIC_SUBSCRIPTIONS_MAX
+    /// Whether this keeper has all its messages, and can note which of them this queue gets.
+    fn gives_all_to(&self, queue: &str) -> bool {
+        self.served().is_some_and(|served| served.len() < TOPIC_SUBSCRIPTIONS_MAX || served.contains_key(queue))
     }
 }
 
@@ -95,7 +88,7 @@ pub(super) fn is_keeper((_, queue): &SubscriptionKey) -> bool {
 }
 
 /// A keeper has the unmatched messages under its own id, and all messages under this one. No token gets that high. The
-/// function is its own inverse.
+/// function is its own inverse. From the id of a subscription, it gives that of the messages which its queue has got.
 fn other_id(id: u64) -> u64 {
     !id
 }
@@ -112,9 +105,10 @@ impl Topics {
             return;
         }
         let messages = ids.len() as u64;
-        let adoption = Some(Adoption::Keeps { messages, bytes, served: Some(Vec::new()), adopts_more: true });
+        let adoption = Some(Adoption::Keeps { messages, bytes, served: Some(Served::new()), adopts_more: true });
         let keeper = Subscription { id: at.token(), adoption, ..Subscription::default() };
         ids.iter().for_each(|id| self.backlog.add(at.token(), *id, &[keeper.id, other_id(keeper.id)]));
+        self.for_later.extend(keeper.ids_for_later());
         self.insert(keeper_of(topic), keeper);
     }
 
@@ -123,7 +117,7 @@ impl Topics {
     pub(super) fn adopting_backlogs(&self, route: &[u64]) -> Option<[u64; 2]> {
         // Such a topic has no subscription yet, so the route has only the keeper.
         let &[id] = route else { return None };
-        self.is_kept_whole(id).then(|| [other_id(id), id])
+        self.for_later.contains(&id).then(|| [other_id(id), id])
     }
 
     /// Whether a topic adopts the messages that are sent to it now.
@@ -134,7 +128,7 @@ impl Topics {
     /// Lets a topic publish the messages that are sent from now on. All that it has so far are adopted.
     pub(crate) fn stop_adopting(&mut self, topic: &Queue) {
         if self.is_adopting(&topic.name) {
-            let served = Some(Vec::new());
+            let served = Some(Served::new());
             let adoption = Adoption::Keeps { messages: topic.len(), bytes: topic.bytes, served, adopts_more: false };
             self.subscriptions.update(&keeper_of(&topic.name), |keeper| keeper.adoption = Some(adoption));
         }
@@ -143,7 +137,7 @@ impl Topics {
     /// The number of adopted messages that a topic still keeps.
     pub(crate) fn adopted(&self, topic: &str) -> u64 {
         let Some(keeper) = self.subscriptions.get(&keeper_of(topic)) else { return 0 };
-        self.backlog_of(if keeper.keeps_all() { other_id(keeper.id) } else { keeper.id })
+        self.backlog_of(if keeper.served().is_some() { other_id(keeper.id) } else { keeper.id })
     }
 
     /// The messages and bytes of a queue, without its [`Topics::extra_room`].
@@ -166,12 +160,7 @@ impl Topics {
     /// Whether this is an adopted message that all its queues have got. To remove it loses nothing.
     pub(crate) fn is_kept_only_for_later(&self, id: Index) -> bool {
         let mut waiting = self.backlog.waiting_for(id).peekable();
-        waiting.peek().is_some() && waiting.all(|subscription| self.is_kept_whole(subscription))
-    }
-
-    /// Whether this is the id under which a keeper still has all its messages.
-    pub(super) fn is_kept_whole(&self, id: u64) -> bool {
-        self.find(other_id(id)).is_some_and(|(_, keeper)| keeper.keeps_all())
+        waiting.peek().is_some() && waiting.all(|subscription| self.for_later.contains(&subscription))
     }
 
     /// Starts the keeper's lease, and offers the adopted messages to a new subscription.
@@ -192,7 +181,7 @@ impl Topics {
     /// Adds the messages that a topic keeps for a queue to the backlog of its subscription.
     fn add_kept(&mut self, (topic, queue): &SubscriptionKey, subscription: &mut Subscription) {
         let keeper = self.subscriptions.get(&keeper_of(topic));
-        let ids = keeper.map_or(Vec::new(), |keeper| self.waiting(keeper.offer_to(queue), 0).collect());
+        let ids = keeper.map_or(Vec::new(), |keeper| self.kept_for(keeper, queue));
         // The keeper has their buckets, so none needs a token.
         ids.iter().for_each(|id| self.backlog.add(0, *id, &[subscription.id]));
         let filters = subscription.filters.clone();
@@ -200,11 +189,38 @@ impl Topics {
         self.woken.extend(ids.last().map(|_| subscription.id));
     }
 
-    /// Offers the kept messages to a subscription whose filters have changed, unless it still has a backlog.
-    pub(crate) fn offer_again(&mut self, id: u64) {
-        let Some((key, old)) = self.find(id) else { return };
-        let may_begin = || !old.has_ended && self.backlog_of(id) == 0 && self.backlog.masks() < MASKS_MAX;
-        let Some(next_id) = old.next_id().filter(|_| may_begin()) else { return };
+    /// The messages of a keeper that a queue has not got.
+    fn kept_for(&self, keeper: &Subscription, queue: &str) -> Vec<Index> {
+        if !keeper.gives_all_to(queue) {
+            // No queue has got a message that has matched no filter.
+            return self.waiting(keeper.id, 0).collect();
+        }
+        let got = keeper.served().and_then(|served| self.backlog.of(*served.get(queue)?));
+        self.waiting(other_id(keeper.id), 0).filter(|id| got.is_none_or(|got| !got.contains(*id))).collect()
+    }
+
+    /// Lets a subscription begin again if its filters have changed while its topic keeps adopted messages.
+    pub(super) fn note_new_filters(&mut self, at: At, topic: &str, subscription: &mut Subscription) {
+        if let Some(Adoption::Filters { filters, next_id, .. }) = &mut subscription.adoption
+            && *filters != subscription.filters
+            && self.subscriptions.contains(&keeper_of(topic))
+        {
+            next_id.get_or_insert(at.token());
+            self.changing.insert(subscription.id);
+        }
+    }
+
+    /// A subscription that is to begin again, and has nothing left under its old id.
+    pub(super) fn first_to_begin_again(&self) -> Option<u64> {
+        self.changing.iter().copied().find(|id| self.backlog_of(*id) == 0)
+    }
+
+    /// Lets one subscription go on under its new id. That takes as long as a new subscription.
+    pub(crate) fn begin_again(&mut self) {
+        let Some(id) = self.first_to_begin_again() else { return };
+        self.changing.remove(&id);
+        let (key, old) = self.find(id).expect("a changing subscription has a row");
+        let next_id = old.next_id().expect("a changing subscription has its next id");
         let (key, mut new) = (key.clone(), Subscription { id: next_id, ..old.clone() });
         let replaced = Subscription { id, identity: new.identity.clone(), has_ended: true, ..Subscription::default() };
         self.add_kept(&key, &mut new);
@@ -222,7 +238,12 @@ impl Topics {
         let keeper = self.subscriptions.update(&key, |keeper| {
             let is_served_now = !wanted.is_empty() && keeper.gives_all_to(&queue);
             if is_served_now && let Some(Adoption::Keeps { served: Some(served), .. }) = &mut keeper.adoption {
-                served.push(queue);
+                let got = *served.entry(queue).or_insert(other_id(subscription));
+                self.for_later.insert(got);
+                let kept = self.backlog.of(other_id(keeper.id));
+                let still_kept =
+                    Vec::from_iter(wanted.iter().filter(|id| kept.is_some_and(|kept| kept.contains(**id))));
+                still_kept.into_iter().for_each(|id| self.backlog.add(0, *id, &[got]));
             }
             keeper.id
         });
@@ -243,28 +264,31 @@ impl Topics {
     pub(super) fn expire_keeper(&mut self, store: &Store, topic: &str) -> Option<Effect> {
         let keeper = self.subscriptions.get(&keeper_of(topic))?.id;
         let unmatched = self.backlog_of(keeper);
-        let has_yet_to_filter = |it: &Subscription| {
-            it.next_id().is_some() || self.waiting(it.id, 0).next().is_some_and(|id| it.is_adopted(id))
-        };
+        let has_yet_to_filter = |it: &Subscription| self.waiting(it.id, 0).next().is_some_and(|id| it.is_adopted(id));
         let may_yet_match = store.refuses_unrouted(topic) || self.of_topic(topic).any(|(_, it)| has_yet_to_filter(it));
-        if unmatched == 0 || !may_yet_match {
-            self.end_adoption(topic);
-            return Some(Effect::CountUnmatched { topic: topic.to_owned(), count: unmatched });
+        // A subscription that is to begin again has asked in time, and may want any of the messages.
+        if self.of_topic(topic).all(|(_, it)| it.next_id().is_none()) {
+            if unmatched == 0 || !may_yet_match {
+                self.end_adoption(topic);
+                return Some(Effect::CountUnmatched { topic: topic.to_owned(), count: unmatched });
+            }
+            self.keep_only_unmatched(topic);
         }
-        self.keep_only_unmatched(topic);
         let until_ms = store.time.now.log_ms + TOPIC_ADOPTED_MS;
         self.subscriptions.update(&keeper_of(topic), |keeper| keeper.until_ms = Some(until_ms));
         None
     }
 
     fn keep_only_unmatched(&mut self, topic: &str) {
-        let all = self.subscriptions.update(&keeper_of(topic), |keeper| {
+        self.subscriptions.update(&keeper_of(topic), |keeper| {
+            for id in keeper.ids_for_later() {
+                self.for_later.remove(&id);
+                self.abandoned.extend(self.backlog.of(id).map(|_| id));
+            }
             if let Some(Adoption::Keeps { served, .. }) = &mut keeper.adoption {
                 *served = None;
             }
-            other_id(keeper.id)
         });
-        self.abandoned.extend(all.filter(|all| self.backlog.of(*all).is_some()));
     }
 
     /// Lets the adopted messages of a topic go, once the present subscriptions have them.

@@ -73,6 +73,11 @@ pub(crate) struct Subscription {
 }
 
 impl Subscription {
+    /// The ids under which messages wait for it.
+    fn ids(&self) -> impl Iterator<Item = u64> + use<> {
+        std::iter::once(self.id).chain(self.next_id())
+    }
+
     /// Whether its client renews it, and so learns of its end.
     pub(crate) fn is_listener(&self) -> bool {
         self.temporary && self.until_ms.is_some()
@@ -99,6 +104,10 @@ pub(crate) struct Topics {
     by_id: BTreeMap<u64, SubscriptionKey>,
     /// The subscriptions that have ended and still have a backlog.
     abandoned: BTreeSet<u64>,
+    /// The backlogs that keepers have only for the sake of later subscriptions.
+    for_later: BTreeSet<u64>,
+    /// The subscriptions that are to begin again under a new id: see `adoption`.
+    changing: BTreeSet<u64>,
     /// The subscriptions that have got work since the leader last asked. No record has them.
     woken: BTreeSet<u64>,
 }
@@ -139,7 +148,7 @@ impl Topics {
     /// The subscriptions of a topic that want each of these routing keys.
     pub(crate) fn routes<'k>(&self, topic: &str, keys: &mut dyn Iterator<Item = &'k str>) -> Routes<'k> {
         let mut receivers = self.with_keeper(topic).filter_map(|(key, it)| {
-            let id = if is_keeper(key) { it.adopting_id()? } else { it.id };
+            let id = if is_keeper(key) { it.adopting_id()? } else { it.next_id().unwrap_or(it.id) };
             Some((id, &it.filters[..]))
         });
         Routes::find(keys, &mut receivers)
@@ -168,8 +177,13 @@ impl Topics {
         if subscription.is_adopted(id) { PublishNumber { token: 0, id } } else { self.backlog.number_of(id) }
     }
 
-    pub(crate) fn backlog_of(&self, subscription: u64) -> u64 {
+    fn backlog_of(&self, subscription: u64) -> u64 {
         self.backlog.of(subscription).map_or(0, Bitmap::len)
+    }
+
+    /// The number of messages that a subscription has yet to get, under any id.
+    pub(crate) fn whole_backlog(&self, subscription: &Subscription) -> u64 {
+        subscription.ids().map(|id| self.backlog_of(id)).sum()
     }
 
     pub(crate) fn line(&self, topic: &Queue) -> TopicLine {
@@ -191,7 +205,7 @@ impl Topics {
             lease_left_ms: subscription.until_ms.map(|until_ms| until_ms.saturating_sub(log_ms)),
             temporary: subscription.temporary,
             delivered: subscription.delivered,
-            backlog: self.backlog_of(subscription.id),
+            backlog: self.whole_backlog(subscription),
             error: subscription.last_error.clone(),
         };
         self.of_topic(topic).map(line).collect()
@@ -230,7 +244,7 @@ impl Topics {
         let Some(max) = self.default_limit(topic).filter(|max| is_full(max) && !message.is_checked) else {
             return Ok(());
         };
-        let slowest = self.of_topic(&topic.name).max_by_key(|(_, subscription)| self.backlog_of(subscription.id));
+        let slowest = self.of_topic(&topic.name).max_by_key(|(_, subscription)| self.whole_backlog(subscription));
         let queue = slowest.map_or("", |((_, queue), _)| queue);
         let why = format!(
             "topic '{}' may hold {max} messages, and most wait for queue '{queue}': make room there, or unsubscribe it",
@@ -254,8 +268,19 @@ impl Topics {
     }
 
     fn list_abandoned(&self) -> BTreeSet<u64> {
-        let has_ended = |id: &u64| self.find(*id).is_none_or(|(_, it)| it.has_ended) && !self.is_kept_whole(*id);
+        let current = self.subscriptions.iter().filter(|(_, it)| !it.has_ended);
+        let in_use: BTreeSet<u64> = current.flat_map(|(_, it)| it.ids()).collect_by_insert();
+        let has_ended = |id: &u64| !in_use.contains(id) && !self.for_later.contains(id);
         self.backlog.subscriptions().filter(has_ended).collect_by_insert()
+    }
+
+    fn list_for_later(&self) -> BTreeSet<u64> {
+        self.subscriptions.iter().flat_map(|(_, it)| it.ids_for_later()).collect_by_insert()
+    }
+
+    fn list_changing(&self) -> BTreeSet<u64> {
+        let changing = self.subscriptions.iter().filter(|(_, it)| !it.has_ended && it.next_id().is_some());
+        changing.map(|(_, it)| it.id).collect_by_insert()
     }
 }
 
@@ -294,10 +319,8 @@ impl Topics {
         if made {
             self.stop_adopting(&store.queues[store.find_topic(topic)?]);
         }
-        new.note_new_filters(at);
-        let id = new.id;
+        self.note_new_filters(at, topic, &mut new);
         self.insert(key, new);
-        self.offer_again(id);
         Ok(made)
     }
 
@@ -311,10 +334,9 @@ impl Topics {
         let before = self.subscriptions.get(key).filter(|subscription| !subscription.has_ended)?.clone();
         self.subscriptions.insert(key.clone(), Subscription { has_ended: true, until_ms: None, ..before.clone() });
         self.woken.insert(before.id);
-        let backlog = self.backlog_of(before.id);
-        if backlog > 0 {
-            self.abandoned.insert(before.id);
-        }
+        self.changing.remove(&before.id);
+        self.abandoned.extend(before.ids().filter(|id| self.backlog.of(*id).is_some()));
+        let backlog = self.whole_backlog(&before);
         Some((before, backlog))
     }
 
@@ -382,7 +404,8 @@ impl Part for Topics {
 
     fn next_due_ms(&self) -> Option<u64> {
         // The time 0 is due with the next entry.
-        if self.abandoned.is_empty() { self.subscriptions.next_due_ms() } else { Some(0) }
+        let has_work = !self.abandoned.is_empty() || self.first_to_begin_again().is_some();
+        if has_work { Some(0) } else { self.subscriptions.next_due_ms() }
     }
 
     fn expire_next(&mut self, store: &Store) -> Effects {
@@ -416,7 +439,9 @@ impl Part for Topics {
     fn rebuild(&mut self, _: &Store) {
         self.backlog.rebuild();
         self.by_id = self.subscriptions.iter().map(|(key, subscription)| (subscription.id, key.clone())).collect();
+        self.for_later = self.list_for_later();
         self.abandoned = self.list_abandoned();
+        self.changing = self.list_changing();
     }
 
     fn usage(&self) -> Vec<Usage> {
@@ -431,6 +456,8 @@ impl Part for Topics {
             assert!(messages.all(|id| awaited.contains(&id)), "a message would stay in topic {}", topic.name);
         }
         assert_eq!(self.by_id.len(), self.subscriptions.len(), "subscriptions by id");
+        assert_eq!(self.for_later, self.list_for_later(), "the backlogs for later subscriptions");
         assert_eq!(self.abandoned, self.list_abandoned(), "the backlog of subscriptions that have ended");
+        assert_eq!(self.changing, self.list_changing(), "the subscriptions that are to begin again");
     }
 }

@@ -302,37 +302,68 @@ fn a_topic_that_refuses_unrouted_messages_keeps_early_ones_until_a_queue_wants_t
 fn a_corrected_filter_gets_the_early_messages() {
     let mut group = topic_adopting(&["a", "b"]);
     group.call(SubscribeQueue::new("t", "all")).unwrap();
-    for filter in ["typo", "a", "another typo", "a"] {
+    for filter in ["typo", "a", "another typo", "a", "b"] {
         group.call(SubscribeQueue::new("t", "q").filter(filter)).unwrap();
-        group.run();
+        group.pass(1);
     }
     group.pass(TOPIC_ADOPTED_MS);
-    assert_eq!(group.letters(["all", "q", "t"]), ["ab", "a", ""]);
-    assert_eq!(group.state.engine.jobs.topics.subscription_lines("t", 0)[1].delivered, 1);
+    assert_eq!(group.letters(["all", "q", "t"]), ["ab", "ab", ""]);
+    assert_eq!(group.state.engine.jobs.topics.subscription_lines("t", 0)[1].delivered, 2);
     group.call(DeleteQueue::new("t")).unwrap();
     group.run();
     assert!(!group.state.engine.jobs.topics.has_rows());
 }
 
 #[test]
-fn early_messages_wait_for_a_new_filter_until_its_queue_has_caught_up() {
+fn early_messages_wait_for_a_new_filter_and_come_before_later_ones() {
     let mut group = topic_adopting(&["a", "c", "b", "x"]);
     group.declare("q", Policy { messages_max: 1, ..Policy::default() });
     group.call(SubscribeQueue::new("t", "q").filter("a").filter("b")).unwrap();
     group.run();
     group.call(SubscribeQueue::new("t", "q").filter("a").filter("c").filter("d")).unwrap();
     assert_eq!(publish(&mut group, "t", &["d"]), Ok(vec![1]));
-    group.declare("q", Policy { messages_max: 3, ..Policy::default() });
-    group.set_flow("t", Flow::Paused);
-    group.pass(2 * TOPIC_ADOPTED_MS);
-    group.set_flow("t", Flow::Open);
-    group.run();
+    assert_eq!(group.state.engine.jobs.topics.subscription_lines("t", 0)[0].backlog, 2);
     group.pass(2 * TOPIC_ADOPTED_MS);
     group.declare("q", Policy::default());
-    group.run();
-    group.pass(TOPIC_ADOPTED_MS);
-    assert_eq!(group.letters(["q"]), ["abdc"]);
+    for _ in 0..3 {
+        group.pass(TOPIC_ADOPTED_MS);
+    }
+    assert_eq!(group.letters(["q"]), ["abcd"]);
     assert_eq!(group.losses(), ["t unrouted 1"]);
+}
+
+/// The queue `q` has got no early message, and has changed its filter while `b` is on its way. `c` was published since.
+fn changed_filter_behind_a_backlog() -> Group {
+    let mut group = topic_adopting(&["a"]);
+    group.call(SubscribeQueue::new("t", "all")).unwrap();
+    group.call(SubscribeQueue::new("t", "q").filter("b")).unwrap();
+    group.run();
+    group.set_flow("t", Flow::Paused);
+    let options = Some(Box::new(EnqueueOptions { ttl_ms: 3 * TOPIC_ADOPTED_MS, ..EnqueueOptions::default() }));
+    group.call(EnqueueBatch::new("t", [BatchMessage { options, ..BatchMessage::routed("b", "b") }])).unwrap();
+    group.call(SubscribeQueue::new("t", "q")).unwrap();
+    publish(&mut group, "t", &["c"]).unwrap();
+    group
+}
+
+#[test]
+fn a_new_filter_gets_early_messages_however_its_backlog_ends() {
+    for (periods, letters) in [(2, "bac"), (4, "ac")] {
+        let mut group = changed_filter_behind_a_backlog();
+        (0..periods).for_each(|_| group.pass(TOPIC_ADOPTED_MS));
+        group.set_flow("t", Flow::Open);
+        group.run();
+        group.pass(1);
+        assert_eq!(group.letters(["q"]), [letters]);
+        (0..2).for_each(|_| group.pass(TOPIC_ADOPTED_MS));
+        assert_eq!(group.letters(["t"]), [""]);
+    }
+
+    let mut group = changed_filter_behind_a_backlog();
+    let ended = UnsubscribeQueue::answer(group.call(UnsubscribeQueue::new("t", "q")).unwrap()).unwrap();
+    group.set_flow("t", Flow::Open);
+    (0..3).for_each(|_| group.pass(TOPIC_ADOPTED_MS));
+    assert_eq!((ended.dropped, group.letters(["q", "t"])), (2, ["", ""].map(String::from)));
 }
 
 #[test]
