@@ -1,7 +1,10 @@
 //! Sizes the messages of a snapshot, so that a heartbeat never waits long behind one.
 //!
-//! Only one such message is on its way at a time. The fastest confirmation so far shows what the distance and the
-//! follower's disk cost. Whatever a message takes beyond that is time in which it has occupied the link.
+//! Only one such message is on its way at a time. The fastest one so far shows what the distance costs. Whatever a
+//! message takes beyond that is time in which it has occupied the link.
+//!
+//! The follower confirms a message only when it is on its disk, which other groups may keep busy for seconds. But it
+//! answers heartbeats at once. So a message has also arrived when a heartbeat that was sent behind it is answered.
 
 /// The size of the first message, and the smallest one. It takes 0.1 s at 160 kB/s.
 const BYTES_MIN: usize = 16 * 1024;
@@ -11,19 +14,27 @@ const BYTES_MIN: usize = 16 * 1024;
 pub(super) struct Pace {
     bytes: usize,
     fastest_us: u64,
+    /// The time after which the unconfirmed message was known to have arrived.
+    arrived_after_us: Option<u64>,
 }
 
 impl Pace {
     pub(super) fn new() -> Self {
-        Self { bytes: BYTES_MIN, fastest_us: u64::MAX }
+        Self { bytes: BYTES_MIN, fastest_us: u64::MAX, arrived_after_us: None }
     }
 
     pub(super) fn bytes(&self) -> usize {
         self.bytes
     }
 
+    /// Notes that the unconfirmed message has arrived within this time.
+    pub(super) fn on_arrived(&mut self, took_us: u64) {
+        self.arrived_after_us.get_or_insert(took_us);
+    }
+
     /// Adapts the size to the time that a message of `bytes` has taken.
     pub(super) fn on_confirmed(&mut self, bytes: usize, took_us: u64, heartbeat_us: u64) {
+        let took_us = self.arrived_after_us.take().unwrap_or(took_us);
         self.fastest_us = self.fastest_us.min(took_us);
         let occupied_us = took_us - self.fastest_us;
         if occupied_us < heartbeat_us / 2 {

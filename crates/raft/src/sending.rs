@@ -226,6 +226,12 @@ impl RaftCore {
         let round = leader.round;
         let sending = leader.sending.as_mut()?;
         let acknowledged = leader.followers.get(&sending.to).map_or(0, |progress| progress.acknowledged_round);
+        if let Some(since_us) = sending.unconfirmed_since_us
+            && sending.sent.is_some_and(|sent| acknowledged > sent)
+            && !sending.was_silent
+        {
+            sending.pace.on_arrived(now_us.saturating_sub(since_us));
+        }
         if sending.sent.is_some_and(|sent| acknowledged >= sent + ROUNDS_UNTIL_LOST) {
             mark(Rare::PieceLost);
             sending.sent = None;

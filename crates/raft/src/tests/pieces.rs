@@ -231,3 +231,39 @@ fn a_probe_ends_a_snapshot_that_the_follower_does_not_need() {
     pass(&mut cluster, 1);
     assert_eq!((cluster.raft(id(1)).unwrap().sends_pieces(), applied(&cluster, 3)), (false, last));
 }
+
+#[test]
+fn a_busy_disk_does_not_pass_for_a_slow_link() {
+    const MESSAGE_BYTES_MAX: usize = 128 * 1024;
+    let mut cluster = Cluster::new(3, 1, |config| config.snapshot_chunk_bytes = MESSAGE_BYTES_MAX);
+    cluster.in_pieces = true;
+    (1..=3).for_each(|number| cluster.start(id(number)));
+    cluster.now_us += 1_300_000;
+    beat(&mut cluster);
+    cluster.settle();
+    cluster.crash(id(3), 0);
+    for _ in 0..40 {
+        cluster.input(id(1), |raft, now| raft.propose(now, vec![0; 16 * 1024].into())).unwrap().unwrap();
+        cluster.settle();
+    }
+    let last = applied(&cluster, 1);
+    cluster.compact(id(1), last);
+    cluster.start(id(3));
+
+    let is_confirmation = |flight: &Flight| matches!(flight.message.body, Body::PieceReply { .. });
+    let mut largest = 0;
+    for beats in 0..300 {
+        // The disk is idle at first. Then other groups' checkpoints leave it a moment once a second.
+        let is_disk_free = largest == 0 || beats % 10 == 0;
+        beat(&mut cluster);
+        for _ in 0..2 {
+            let sizes = cluster.flights.iter().map(|flight| match &flight.message.body {
+                Body::Piece { data, .. } => data.len(),
+                _ => 0,
+            });
+            largest = sizes.fold(largest, usize::max);
+            cluster.deliver(|flight| is_disk_free || !is_confirmation(flight));
+        }
+    }
+    assert_eq!((largest, applied(&cluster, 3)), (MESSAGE_BYTES_MAX, last));
+}
