@@ -83,6 +83,10 @@ impl Database {
         Ok(Self { number, path: path.to_owned(), tree, file })
     }
 
+    pub(super) fn apply(&self, batch: sled::Batch) -> Result<(), StorageError> {
+        self.tree.apply_batch(batch).map_err(sled_failed("write", &self.path))
+    }
+
     /// Makes all writes durable.
     pub(super) fn sync(&self) -> Result<(), StorageError> {
         let flushed_bytes = self.tree.flush().map_err(sled_failed("flush", &self.path))?;

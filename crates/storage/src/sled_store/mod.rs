@@ -96,8 +96,10 @@ pub struct SledStore {
     examined: Option<start::Examined>,
     /// The database is not rewritten before its file is larger than this: the disk was full at the last attempt.
     rewrite_above: u64,
-    /// The weight of the values that were replaced or removed since the last rewrite; None before the first one.
-    dead_weight: Option<u64>,
+    /// The weight of the values that were replaced or removed since the start or the last rewrite.
+    dead_weight: u64,
+    has_rewritten: bool,
+    rewrite: Option<rewrite::Rewrite>,
     pointers: BTreeMap<GroupId, Pointer>,
     /// The generation of each group in which a snapshot is staged.
     staging: BTreeMap<GroupId, u32>,
@@ -160,7 +162,8 @@ impl SledStore {
             self.set(&mut batch, keys::pointer(*group), Some(record::encode(pointer)))?;
             self.set(&mut batch, keys::checksum(*group), Some(checksum.to_vec()))?;
         }
-        self.database.tree.apply_batch(batch).map_err(sled_failed("write", &self.path))?;
+        self.write_to_next(&batch)?;
+        self.database.apply(batch)?;
         self.pointers.extend(pointer);
         Ok(())
     }
@@ -188,7 +191,7 @@ impl SledStore {
 
     fn count_as_dead(&mut self, key: &[u8], value: &[u8]) {
         self.contents.subtract(key, value);
-        self.dead_weight = self.dead_weight.map(|dead| dead + contents::weight(key, value));
+        self.dead_weight += contents::weight(key, value);
     }
 
     /// Adds one change to a batch and returns its size in bytes.
@@ -457,12 +460,11 @@ impl StateStore for SledStore {
             }
             return Ok(true);
         }
-        self.attempt(Self::rewrite_if_mostly_dead)?;
-        Ok(false)
+        self.attempt(Self::rewrite_if_mostly_dead)
     }
 
     fn bytes_on_disk(&self) -> u64 {
-        self.database.bytes()
+        self.database.bytes() + self.rewrite.as_ref().map_or(0, |rewrite| rewrite.next.bytes())
     }
 }
 

@@ -4,11 +4,13 @@
 //! ```text
 //!   <state>/sled-1, in use ──▶ <state>/sled-2: everything copied, synced ──▶ sled-2/whole ──▶ sled-2 in use, sled-1 removed
 //! ```
-//! The new database has the same contents as the one before, because nothing is written to that one while it is copied.
+//! The copy is made in steps, between which checkpoints go on. Each of their batches is written to both databases, so
+//! the two have the same contents in the end.
 //!
 //! The size of the file alone does not show that it is mostly dead. sled writes a whole index page whenever a leaf of
-//! 16 keys splits, so even a new copy of small records takes five times their bytes. So each rewrite but the first
-//! after a start also waits until much more has died than it would copy, which keeps its cost per change constant.
+//! 16 keys splits, so even a new copy of small records takes five times their bytes. So a rewrite also waits until
+//! much more has died than it would copy, which keeps its cost per change constant. What had died before the start is
+//! not known, so the first one is also made if the file is larger than any new copy could be.
 //!
 //! A rewrite can wait, so it never costs a node its life: if the disk lacks the free space, the old database stays in
 //! use.
@@ -21,7 +23,7 @@ use crate::StorageError;
 use crate::log::{Folder, Medium as _};
 
 use super::database::{Database, remove};
-use super::{BATCH_BYTES_MAX, BATCH_CHANGES_MAX, SLED_SEGMENT_BYTES, SledStore, sled_failed};
+use super::{BATCH_BYTES_MAX, BATCH_CHANGES_MAX, SLED_SEGMENT_BYTES, SledStore};
 
 /// Files up to this size are never rewritten: two of sled's segments.
 const FILE_BYTES_MIN: u64 = 2 * SLED_SEGMENT_BYTES as u64;
@@ -29,36 +31,116 @@ const FILE_BYTES_MIN: u64 = 2 * SLED_SEGMENT_BYTES as u64;
 const FILE_SHARE_MAX: u64 = 4;
 /// How many times the weight of the live data must have died since the last rewrite.
 const DEAD_SHARE_MIN: u64 = 3;
-/// The store is not rewritten if its live data weighs more than this. Copying this much delays checkpoints by a second
-/// or two.
-const LIVE_WEIGHT_MAX: u64 = 128 * 1024 * 1024;
+
+/// A rewrite that is under way.
+#[derive(Debug)]
+pub(super) struct Rewrite {
+    pub(super) next: Database,
+    /// The first key that is not copied yet.
+    from: Vec<u8>,
+    /// The batches of checkpoints since the last step. The next one copies as many more, so that any load lets it end.
+    batches_owed: usize,
+}
 
 impl SledStore {
-    /// Rewrites the database if its file is mostly dead. Everything must be durable.
-    pub(super) fn rewrite_if_mostly_dead(&mut self) -> Result<(), StorageError> {
-        let needed = FILE_SHARE_MAX * self.contents.bytes + FILE_BYTES_MIN;
-        let live = self.contents.weight;
-        let is_worth_it = live <= LIVE_WEIGHT_MAX && self.dead_weight.is_none_or(|dead| dead >= DEAD_SHARE_MIN * live);
-        if !is_worth_it || self.database.bytes() <= needed.max(self.rewrite_above) {
-            return Ok(());
+    /// Does a step of a rewrite, if one is under way or due. Returns whether more remain. Everything must be durable.
+    pub(super) fn rewrite_if_mostly_dead(&mut self) -> Result<bool, StorageError> {
+        let under_way = self.rewrite.take();
+        if under_way.is_none() && !self.is_mostly_dead() {
+            return Ok(false);
         }
-        let number = self.database.number + 1;
-        let free = Folder::at(&self.path).free_bytes();
-        let rewritten = if free.is_some_and(|free| free < needed) {
-            Err(StorageError::NoSpace { what: format!("{}: {needed} bytes are needed", self.path.display()) })
-        } else {
-            self.copy_live(number)
-        };
-        let next = match rewritten {
-            Err(error) if error.is_full() => {
-                self.rewrite_above = self.database.bytes() + SLED_SEGMENT_BYTES as u64;
-                return remove(&self.path, number);
+        let stepped = under_way.map_or_else(|| self.begin_rewrite(), Ok).and_then(|mut rewrite| {
+            let is_whole = self.copy_some(&mut rewrite)?;
+            Ok((rewrite, is_whole))
+        });
+        match stepped {
+            Ok((rewrite, true)) => self.switch_to(rewrite.next)?,
+            Ok((rewrite, false)) => self.rewrite = Some(rewrite),
+            Err(error) => self.put_off_if_full(error)?,
+        }
+        Ok(self.rewrite.is_some())
+    }
+
+    /// Writes a batch to the new database too, if a rewrite is under way.
+    pub(super) fn write_to_next(&mut self, batch: &Batch) -> Result<(), StorageError> {
+        let Some(mut rewrite) = self.rewrite.take() else { return Ok(()) };
+        // The last free space belongs to the database in use.
+        match self.check_free_space(FILE_BYTES_MIN).and_then(|()| rewrite.next.apply(batch.clone())) {
+            Ok(()) => {
+                rewrite.batches_owed += 1;
+                self.rewrite = Some(rewrite);
+                Ok(())
             }
-            rewritten => rewritten?,
-        };
+            Err(error) => {
+                drop(rewrite);
+                self.put_off_if_full(error)
+            }
+        }
+    }
+
+    /// The largest file that the live data should take.
+    fn needed_bytes(&self) -> u64 {
+        FILE_SHARE_MAX * self.contents.bytes + FILE_BYTES_MIN
+    }
+
+    fn is_mostly_dead(&self) -> bool {
+        let (file, live) = (self.database.bytes(), self.contents.weight);
+        let was_dead_at_start = !self.has_rewritten && file > self.needed_bytes() + live;
+        let is_worth_it = was_dead_at_start || self.dead_weight >= DEAD_SHARE_MIN * live;
+        is_worth_it && file > self.needed_bytes().max(self.rewrite_above)
+    }
+
+    fn check_free_space(&self, needed: u64) -> Result<(), StorageError> {
+        if Folder::at(&self.path).free_bytes().is_some_and(|free| free < needed) {
+            return Err(StorageError::NoSpace { what: format!("{}: {needed} bytes are needed", self.path.display()) });
+        }
+        Ok(())
+    }
+
+    /// Removes the new database, which must be closed, if the disk is full. Returns any other error.
+    fn put_off_if_full(&mut self, error: StorageError) -> Result<(), StorageError> {
+        if !error.is_full() {
+            return Err(error);
+        }
+        self.rewrite_above = self.database.bytes() + SLED_SEGMENT_BYTES as u64;
+        remove(&self.path, self.database.number + 1)
+    }
+
+    fn begin_rewrite(&self) -> Result<Rewrite, StorageError> {
+        self.check_free_space(self.needed_bytes())?;
+        let next = Database::open(&self.path, self.database.number + 1, self.cache_bytes)?;
+        Ok(Rewrite { next, from: Vec::new(), batches_owed: 0 })
+    }
+
+    /// Copies the next records. Returns true once the new database has all of them, durably.
+    fn copy_some(&self, rewrite: &mut Rewrite) -> Result<bool, StorageError> {
+        let mut pairs = self.scan(rewrite.from.clone()..);
+        for _ in 0..=std::mem::take(&mut rewrite.batches_owed) {
+            let mut batch = Batch::default();
+            let mut bytes = 0;
+            for pair in pairs.by_ref().take(BATCH_CHANGES_MAX) {
+                let (key, value) = pair?;
+                bytes += key.len() + value.len();
+                batch.insert(key, value);
+                if bytes >= BATCH_BYTES_MAX {
+                    break;
+                }
+            }
+            rewrite.next.apply(batch)?;
+        }
+        if let Some((key, _)) = pairs.next().transpose()? {
+            rewrite.from = key.to_vec();
+            return Ok(false);
+        }
+        rewrite.next.sync()?;
+        rewrite.next.mark_whole(&self.path)?;
+        Ok(true)
+    }
+
+    fn switch_to(&mut self, next: Database) -> Result<(), StorageError> {
         self.shared.replace(&next.tree);
         let old = std::mem::replace(&mut self.database, next).number;
-        self.dead_weight = Some(0);
+        (self.dead_weight, self.has_rewritten, self.rewrite_above) = (0, true, 0);
         // This thread may now be idle for long, and the allocator would keep the old database's cache meanwhile.
         trine_platform::release_free_memory();
         match remove(&self.path, old) {
@@ -67,28 +149,5 @@ impl SledStore {
             Err(StorageError::Io { source, .. }) if source.kind() == io::ErrorKind::DirectoryNotEmpty => Ok(()),
             removed => removed,
         }
-    }
-
-    /// Copies everything to a new database, durably.
-    fn copy_live(&self, number: u64) -> Result<Database, StorageError> {
-        let next = Database::open(&self.path, number, self.cache_bytes)?;
-        let mut batch = Batch::default();
-        let mut count = 0;
-        let mut bytes = 0;
-        for pair in self.scan(..) {
-            let (key, value) = pair?;
-            bytes += key.len() + value.len();
-            count += 1;
-            batch.insert(key, value);
-            if count >= BATCH_CHANGES_MAX || bytes >= BATCH_BYTES_MAX {
-                next.tree.apply_batch(std::mem::take(&mut batch)).map_err(sled_failed("write", &next.path))?;
-                count = 0;
-                bytes = 0;
-            }
-        }
-        next.tree.apply_batch(batch).map_err(sled_failed("write", &next.path))?;
-        next.sync()?;
-        next.mark_whole(&self.path)?;
-        Ok(next)
     }
 }

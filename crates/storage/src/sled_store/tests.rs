@@ -291,6 +291,40 @@ fn a_store_is_rewritten_again_only_when_most_of_it_has_died() {
     assert_eq!(database_after(0..0, None), 3, "nothing has changed");
 }
 
+#[test]
+fn checkpoints_go_on_during_a_rewrite() {
+    for is_interrupted in [false, true] {
+        let directory = tempfile::tempdir().unwrap();
+        let mut store = SledStore::open(directory.path(), false, CACHE).unwrap();
+        let mut expected = BTreeMap::from_iter(many(8_000, "old"));
+        store.checkpoint(&put(&Vec::from_iter(expected.clone()), 1)).unwrap();
+        store.sync().unwrap();
+        std::fs::File::options().write(true).open(store.file()).unwrap().set_len(64 << 20).unwrap();
+
+        let mut steps = 0;
+        while store.reclaim().unwrap() && !(is_interrupted && steps == 2) {
+            steps += 1;
+            // One key of each pair is copied already, and one is not.
+            let [changed, removed] =
+                [steps, 10 + steps].map(|number| [number, 7_900 + number].map(|it| format!("q{it:05}")));
+            let changes = changed.iter().map(|key| (key.as_str(), Some("new")));
+            let changes = Vec::from_iter(changes.chain(removed.iter().map(|key| (key.as_str(), None))));
+            store.checkpoint(&checkpoint(G, 1 + steps, 1, &changes)).unwrap();
+            store.sync().unwrap();
+            expected.extend(changed.map(|key| (key, "new".to_owned())));
+            expected.retain(|key, _| !removed.contains(key));
+        }
+        assert!(steps >= 2, "the rewrite has made the checkpoints wait");
+        drop(store);
+        let store = SledStore::open(directory.path(), false, CACHE).unwrap();
+        assert_eq!(
+            (store.database.number, store.applied_meta(G).index),
+            (if is_interrupted { 1 } else { 2 }, 1 + steps)
+        );
+        assert_eq!(values(&store), of(&Vec::from_iter(expected)));
+    }
+}
+
 /// The leftovers of a crash are removed only after the next checkpoint.
 fn keeps_the_next_checkpoint(path: &Path, case: &str) {
     let new = many(3, "new");

@@ -206,10 +206,15 @@ impl<S: StateStore> Worker<S> {
         while let Some(round) = self.next_round() {
             self.work_round(round, done)?;
             self.measure();
-            while !self.is_reading() && self.inbox.0.inspect(VecDeque::is_empty) && self.reclaim(done)? {}
+            // One step comes even if work waits, or a steady load would let the files grow without a bound.
+            while !self.is_reading() && self.reclaim(done)? && self.is_idle() {}
             self.measure();
         }
         Ok(())
+    }
+
+    fn is_idle(&self) -> bool {
+        self.inbox.0.inspect(VecDeque::is_empty) && !self.inbox.0.is_stopping()
     }
 
     /// Whether a state is being read for a snapshot.
