@@ -41,8 +41,8 @@ type attempt struct {
 	timedOut *timedOutJob
 	// heldBackBy is the round of suspects that has kept this last attempt from starting.
 	heldBackBy *round
-	// hasLeftSlot is set if the job has freed its slot before the answer to its result.
-	hasLeftSlot bool
+	// result is set if the job has succeeded, and has a result to store.
+	result *wire.JobResult
 }
 
 // An outcome is what a handler has returned.
@@ -52,7 +52,7 @@ type outcome struct {
 }
 
 // work runs one job and reports on it. The caller has taken a slot for the job, and has added it to in.busy. Both are
-// given back once the job is reported, unless leaveSlot is earlier. asked is the time from which its lease counts.
+// given back once the job is reported. asked is the time from which its lease counts.
 func (in *intake) work(d delivery, asked instant) {
 	growStack()
 	a := in.newAttempt(d, asked)
@@ -60,26 +60,23 @@ func (in *intake) work(d delivery, asked instant) {
 	if a.timedOut != nil {
 		in.suspects.beginReport(a)
 	}
-	keep := max(a.handler.keep, fromMs(d.KeepMs))
-	if ended.err == nil && keep == 0 {
-		// With no result to store, a batch acknowledges the job. It takes over the slot and the count of busy.
+	err := ended.err
+	if keep := max(a.handler.keep, fromMs(d.KeepMs)); err == nil && keep > 0 {
+		err = a.setResult(ended.result, keep)
+	}
+	if err == nil && a.fitsBatch() {
+		// The batch takes over the slot and the count of busy.
 		in.succeeded <- a
 		return
 	}
 
 	in.running.Add(-1)
-	err := ended.err
 	if err == nil {
-		err = a.ackWithResult(ended.result, keep)
-	}
-	if err != nil {
+		a.ack()
+	} else {
 		a.fail(err)
 	}
 	a.end()
-	if a.hasLeftSlot {
-		<-in.slotless
-		return
-	}
 	if a.abandoned != nil {
 		in.awaitAbandoned(a.abandoned)
 	}
@@ -90,16 +87,15 @@ func (in *intake) work(d delivery, asked instant) {
 	in.releaseSlots(1)
 }
 
-// leaveSlot frees the slot of a job whose result is about to be sent, so that the request for the next job does not
-// wait for the result's disk sync. If too many results are unanswered, the job keeps its slot: a worker that cannot
-// store results must not go on taking jobs.
-func (a *attempt) leaveSlot() {
-	select {
-	case a.in.slotless <- struct{}{}:
-		a.hasLeftSlot = true
-		a.in.releaseSlots(1)
-	default:
+// fitsBatch tells whether a batch may acknowledge this job, which has succeeded.
+func (a *attempt) fitsBatch() bool {
+	if a.result == nil {
+		return true
 	}
+	// The result of a called job has a route of its own.
+	_, isCalled := a.Headers[callerHeader]
+	isSmall := len(a.result.Value) <= batchResultBytesMax/min(a.in.concurrency(), batchMax)
+	return isSmall && !isCalled && a.in.unstored.Load() == 0
 }
 
 // growStack gives a new goroutine the 8 KiB of stack that decoding JSON needs. Growing is cheap while the stack is

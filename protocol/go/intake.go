@@ -19,6 +19,8 @@ const (
 	receiveWait = 2 * time.Second
 	// linger is how long a batch waits for more jobs. That is less than one more request would take.
 	linger = time.Millisecond
+	// batchResultBytesMax keeps the results of a batch well below the size of a request.
+	batchResultBytesMax = 512 << 10
 )
 
 // A delivery is a job as a node hands it out.
@@ -40,8 +42,8 @@ type delivery struct {
 // It has one slot for each job that may run at a time. A slot is free, or belongs to a request for jobs, or to a job.
 // A job that succeeds hands its slot to a batch of acknowledgements, which asks for the next jobs in the same request.
 // So a busy queue needs only one request for each batch. That request does not wait for jobs: it frees the slots that
-// it cannot fill, and pollLoop waits for them. A batch cannot store results, so a job that has one frees its slot for
-// pollLoop, and sends a request of its own meanwhile.
+// it cannot fill, and pollLoop waits for them. The batch stores small results too, so that they share a disk sync
+// with the next jobs.
 type intake struct {
 	*workerRun
 	queue string
@@ -49,8 +51,9 @@ type intake struct {
 	freeSlots chan struct{}
 	// succeeded has the jobs that wait for a batch of acknowledgements.
 	succeeded chan *attempt
-	// slotless has one element for each job that has left its slot and is not reported yet, up to the concurrency.
-	slotless chan struct{}
+	// unstored counts the results that a batch has failed to store. They have no slot, so meanwhile further results go
+	// alone and keep theirs: a worker that cannot store results must not go on taking jobs.
+	unstored atomic.Int64
 	// running counts the jobs that may yet join a batch.
 	running atomic.Int64
 	// stuck counts the slots of abandoned handlers: those that still run stopTime after their context has ended.
@@ -66,7 +69,6 @@ func (r *workerRun) startIntake(queue string, slots int) {
 		queue:     queue,
 		freeSlots: make(chan struct{}, slots),
 		succeeded: make(chan *attempt, slots),
-		slotless:  make(chan struct{}, slots),
 	}
 	in.releaseSlots(slots)
 	r.busy.Add(1)
@@ -230,41 +232,69 @@ func (in *intake) collectBatch(first *attempt) []*attempt {
 
 // ackAndReceive acknowledges jobs, and fills their slots with new ones unless the worker stops.
 func (in *intake) ackAndReceive(jobs []*attempt) {
-	receipts := make([]string, len(jobs))
-	for i, job := range jobs {
-		receipts[i] = job.Receipt
+	// The answer has the jobs with a result last.
+	var plain, withResult []*attempt
+	receipts := make([]string, 0, len(jobs))
+	var finished []wire.FinishedJob
+	for _, job := range jobs {
+		if job.result == nil {
+			plain, receipts = append(plain, job), append(receipts, job.Receipt)
+		} else {
+			withResult = append(withResult, job)
+			finished = append(finished, wire.FinishedJob{Receipt: job.Receipt, Result: *job.result})
+		}
 	}
 	batch := call{once: true}
 	if in.taking.Err() == nil {
 		batch.request = wire.QueueAckAndReceive{
 			Queue:        in.queue,
 			Receipts:     receipts,
+			WithResults:  finished,
 			CountMax:     len(jobs),
 			Consumer:     consumerName(),
 			VisibilityMs: ms(in.config.Visibility),
 		}
-	} else {
+	} else if len(receipts) > 0 {
 		batch.request = wire.QueueAckBatch{Queue: in.queue, Receipts: receipts}
 	}
 
 	var answer batchAnswer
 	asked := in.client.clock.now()
-	if err := in.client.do(in.reporting, batch, &answer); err != nil {
-		// Drop whatever was decoded of an answer that did not fit.
+	if batch.request != nil && in.client.do(in.reporting, batch, &answer) != nil {
+		// Drop whatever was decoded of an answer that did not fit. A node up to 0.4.0 refuses a batch with results.
 		answer = batchAnswer{}
 	}
-	in.startJobs(answer.Messages, asked, len(jobs))
 
-	for i, job := range jobs {
-		isAcknowledged := i < len(answer.Results) && answer.Results[i].Error == nil
-		if isAcknowledged {
+	// The worker must not look idle before the next jobs have started, and those must see what is unstored.
+	in.busy.Add(1)
+	defer in.busy.Done()
+	for i, job := range append(plain, withResult...) {
+		if i < len(answer.Results) && answer.Results[i].Error == nil {
 			job.end()
-			continue
+		} else {
+			in.ackAlone(job)
 		}
-		// The batch is sent only once. A request of the job's own is repeated through any outage.
-		go func() {
-			defer job.end()
-			_ = job.report(wire.QueueAck{QueueReceipt: job.job.delivery()})
-		}()
 	}
+	for _, result := range answer.Results {
+		if result.Error != nil && result.Error.Code == ErrForbidden {
+			// The next jobs are then declined, instead of running and dying without their results.
+			in.permissions.refresh()
+			break
+		}
+	}
+	in.startJobs(answer.Messages, asked, len(jobs))
+}
+
+// ackAlone takes over from a batch, which is sent only once. A request of the job's own is repeated through any outage.
+func (in *intake) ackAlone(job *attempt) {
+	if job.result != nil {
+		in.unstored.Add(1)
+	}
+	go func() {
+		defer job.end()
+		job.ack()
+		if job.result != nil {
+			in.unstored.Add(-1)
+		}
+	}()
 }

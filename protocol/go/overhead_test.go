@@ -4,6 +4,7 @@ import (
 	"context"
 	"net/http"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 )
@@ -29,44 +30,56 @@ func TestNoRequestPrecedesTheFirstSend(t *testing.T) {
 }
 
 func TestEachJobOfABacklogTakesOneRequest(t *testing.T) {
-	b := setUp(t)
-	task := Task[int, int]{Name: "task", Queue: b.name}
-	sent := must(task.SendMany(b.ctx, b.Client, make([]int, 5), nil))
-	client, routes := b.recorded()
-	worker := NewWorker(client, WorkerConfig{Concurrency: 1})
-	task.Handle(worker, func(context.Context, *Job[int]) (int, error) { return 0, nil })
-	b.start(worker)
-	b.equal(next(b, routes), "queue/receive")
-	for range sent {
-		b.equal(next(b, routes), "queue/ack-and-receive")
+	for _, keep := range []time.Duration{0, time.Hour} {
+		t.Run(keep.String(), func(t *testing.T) {
+			b := setUp(t)
+			task := Task[int, int]{Name: "task", Queue: b.name, Keep: keep}
+			sent := must(task.SendMany(b.ctx, b.Client, []int{0, 1, 2, 3, 4}, nil))
+			client, routes := b.recorded()
+			worker := NewWorker(client, WorkerConfig{Concurrency: 1})
+			task.Handle(worker, func(_ context.Context, job *Job[int]) (int, error) { return job.Args, nil })
+			b.start(worker)
+			b.equal(next(b, routes), "queue/receive")
+			for i, job := range sent {
+				b.equal(next(b, routes), "queue/ack-and-receive")
+				if keep > 0 {
+					b.equal(must(task.Result(b.ctx, b.Client, job)), i)
+				}
+			}
+		})
 	}
 }
 
-func TestTheNextJobStartsBeforeAResultIsAnswered(t *testing.T) {
+func TestAWorkerThatCannotStoreResultsStopsTakingJobs(t *testing.T) {
 	b := setUp(t)
 	task := Task[int, int]{Name: "task", Queue: b.name, Keep: time.Hour}
 	sent := must(task.SendMany(b.ctx, b.Client, []int{0, 1, 2}, nil))
 	storing, mayStore := context.WithCancel(b.ctx)
 	defer mayStore()
+	var waiting sync.Map
+	stuck := make(chan struct{}, len(sent))
 	client := b.through(func(w http.ResponseWriter, r *http.Request, node http.Handler) {
-		if r.URL.Path == "/v1/queue/ack" {
+		switch r.URL.Path {
+		case "/v1/queue/ack-and-receive":
+			// As a node up to 0.4.0 does.
+			http.Error(w, `{"code":"InvalidArgument","outcome":"refused","detail":"is unknown"}`, http.StatusUnprocessableEntity)
+			return
+		case "/v1/queue/ack":
+			if _, isRepeated := waiting.LoadOrStore(peek(r)["receipt"], true); !isRepeated {
+				stuck <- struct{}{}
+			}
 			<-storing.Done()
 		}
 		node.ServeHTTP(w, r)
 	})
 	worker := NewWorker(client, WorkerConfig{Concurrency: 1, Visibility: time.Hour})
-	startedEarly := make(chan bool, len(sent))
-	task.Handle(worker, func(_ context.Context, job *Job[int]) (int, error) {
-		startedEarly <- storing.Err() == nil
-		return job.Args, nil
-	})
+	task.Handle(worker, func(_ context.Context, job *Job[int]) (int, error) { return job.Args, nil })
 	b.start(worker)
-	b.equal(next(b, startedEarly), true)
-	b.equal(next(b, startedEarly), true)
+	next(b, stuck)
+	next(b, stuck)
 	// The second job keeps the only slot, since one result is unanswered already.
 	b.equal(must(b.Status(b.ctx, sent[2])).State, StateWaiting)
 	mayStore()
-	b.equal(next(b, startedEarly), false)
 	for i, job := range sent {
 		b.equal(must(task.Result(b.ctx, b.Client, job)), i)
 	}

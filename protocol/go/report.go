@@ -31,33 +31,42 @@ const (
 // these very words.
 var errUnstored = errors.New("the result cannot be stored")
 
-// ackWithResult acknowledges the job and stores its result. It rejects a result that no retry could store.
-func (a *attempt) ackWithResult(result any, keep time.Duration) (err error) {
+// setResult encodes the job's result. It rejects a result that has no JSON.
+func (a *attempt) setResult(result any, keep time.Duration) (err error) {
 	// The result's own MarshalJSON may panic.
 	defer catch(&err)
 	text, err := encode(result)
-	if err == nil {
-		a.leaveSlot()
-		err = a.reportResult(text, keep)
-	}
-	if errors.Is(err, ErrForbidden) {
-		// Otherwise jobs would keep dying until the next regular check.
-		a.in.permissions.refresh()
-	}
 	if err != nil {
-		return Reject(fmt.Errorf("%w: %w", errUnstored, err))
+		return unstored(err)
 	}
+	a.result = &wire.JobResult{Value: text, KeepMs: ms(keep)}
 	return nil
 }
 
-// reportResult keeps the result of a called job out of the cache, unless the node is too old for that.
-func (a *attempt) reportResult(result data, keep time.Duration) error {
-	if _, isCalled := a.Headers[callerHeader]; isCalled {
-		if err := a.report(wire.QueueFinishCall{QueueReceipt: a.job.delivery(), Result: result}); !isNoSuchRoute(err) {
+func unstored(cause error) error { return Reject(fmt.Errorf("%w: %w", errUnstored, cause)) }
+
+// ack acknowledges the job in a request of its own. It rejects the job if no retry could store its result.
+func (a *attempt) ack() {
+	refusal := a.reportSuccess()
+	if refusal == nil || a.result == nil {
+		return
+	}
+	if errors.Is(refusal, ErrForbidden) {
+		// Otherwise jobs would keep dying until the next regular check.
+		a.in.permissions.refresh()
+	}
+	a.fail(unstored(refusal))
+}
+
+// reportSuccess keeps the result of a called job out of the cache, unless the node is too old for that.
+func (a *attempt) reportSuccess() error {
+	if _, isCalled := a.Headers[callerHeader]; isCalled && a.result != nil {
+		finish := wire.QueueFinishCall{QueueReceipt: a.job.delivery(), Result: a.result.Value}
+		if err := a.report(finish); !isNoSuchRoute(err) {
 			return err
 		}
 	}
-	return a.report(wire.QueueAck{QueueReceipt: a.job.delivery(), Result: &wire.JobResult{Value: result, KeepMs: ms(keep)}})
+	return a.report(wire.QueueAck{QueueReceipt: a.job.delivery(), Result: a.result})
 }
 
 // suspectSnooze delays a job that waits for a suspect if the node cannot decline. It is the delay of a first decline.

@@ -168,7 +168,7 @@ func TestTheReportOfASuspectMakesTheNextOneWaitButNotDecline(t *testing.T) {
 	type counts struct{ held, waitedFor int }
 	atReport := make(chan counts, overlapsMax)
 	client := b.through(func(w http.ResponseWriter, r *http.Request, node http.Handler) {
-		if r.URL.Path == "/v1/queue/ack" {
+		if strings.HasPrefix(r.URL.Path, "/v1/queue/ack") {
 			process.mutex.Lock()
 			atReport <- counts{len(process.admitted), len(process.lastAttempts)}
 			process.mutex.Unlock()

@@ -3,7 +3,8 @@
 //
 // An intake has one slot for each job that may run at a time. A slot is free, or reserved by a request for jobs, or held by a job until the
 // main thread ends its attempt. A batch of acknowledgements asks for the next jobs in the same request, so a busy queue needs only one
-// request for each batch. That request does not wait for jobs. A poll waits for those of the slots that stay free.
+// request for each batch. That request stores small results too, so that they share a disk sync with the next jobs. It does not wait for
+// jobs: a poll waits for those of the slots that stay free.
 //
 // A *report* tells the cluster how an attempt has ended. A *start cell* is shared memory that both threads may `claim`: the main one to
 // start the job, and this one to give it back. Only the first succeeds. A *suspect* is a job that may have crashed a worker. While the
@@ -17,9 +18,11 @@ import { GIVE_BACK, type IntakeConfig, type Report, type ThreadEvent, unstoredRe
 import { Renewal } from "./renewal.js";
 import { useFreeRestart } from "./restarts.js";
 import { claim, offer } from "./starts.js";
-import type { AckResult, Delivery } from "./wire.js";
+import type { AckResult, Delivery, JobResult } from "./wire.js";
 
 const BATCH_MAX = 256;
+/** Keeps the results of a batch below the size of a request, even if each character takes several bytes. */
+const BATCH_RESULT_CHARACTERS_MAX = 512 * 1024;
 /** A worker that stops waits for its poll. And behind a balancer, only the end of a poll shows that it has gone to a frozen node. */
 const WAIT_MS = 2_000;
 /** The time between two error events of an outage. */
@@ -53,6 +56,8 @@ export interface HeldJob {
   hasFallenBack?: boolean;
   /** When the job returns, if the answer to its report has told that. */
   delayMs?: number;
+  /** What a batch of acknowledgements has to store for it. */
+  result?: JobResult;
 }
 
 /** Sends a request that asks for jobs, and returns them. */
@@ -88,8 +93,6 @@ export class Intake {
   readonly #keptSlots = new Set<number>();
   /** The jobs that wait for a batch of acknowledgements. */
   #pendingAcks: HeldJob[] = [];
-  /** The results that the next `pump` sends. */
-  readonly #pendingResults: [HeldJob, Report][] = [];
   #batchesInFlight = 0;
   /** Counts the reports that have a request of their own. */
   #reportsInFlight = 0;
@@ -161,8 +164,7 @@ export class Intake {
 
   /** Whether the cluster has yet to answer a report. */
   get hasReports(): boolean {
-    const hasUnsent = this.#pendingAcks.length > 0 || this.#pendingResults.length > 0;
-    return hasUnsent || this.#batchesInFlight > 0 || this.#reportsInFlight > 0;
+    return this.#pendingAcks.length > 0 || this.#batchesInFlight > 0 || this.#reportsInFlight > 0;
   }
 
   /** Starts the requests that are due. Call it after any change of state. */
@@ -178,10 +180,6 @@ export class Intake {
     // If acknowledgements are pending, their batch will ask for the free slots.
     const needsPoll = this.#pendingAcks.length === 0 && this.#jobsWanted() > 0;
     if (needsPoll && !this.#isPolling) void this.#poll();
-
-    // A node begins a disk sync for the first request that arrives, and a later one waits for the next sync. So the request for jobs goes
-    // first, and the results are stored while those jobs run.
-    for (const [job, report] of this.#pendingResults.splice(0)) void this.#sendReport(job, report, { mayBeDone: false });
 
     if (this.#isStopping && !this.#isStopped && this.#isIdle()) {
       this.#isStopped = true;
@@ -203,8 +201,7 @@ export class Intake {
   #jobsWanted(): number {
     if (!this.mayTake || !this.#acceptsJobs) return 0;
     // A job leaves its slot before its result is stored. A worker that cannot store results must not go on taking jobs.
-    const unanswered = this.#pendingResults.length + this.#reportsInFlight;
-    const heldBack = Math.max(0, unanswered - this.config.concurrency);
+    const heldBack = Math.max(0, this.#reportsInFlight - this.config.concurrency);
     return Math.min(Math.max(0, this.#freeSlots - heldBack), BATCH_MAX);
   }
 
@@ -276,8 +273,14 @@ export class Intake {
   /** Acknowledges a batch of jobs, and fills the free slots in the same request. */
   async #acknowledge(jobs: HeldJob[]): Promise<void> {
     this.#batchesInFlight++;
-    const receipts = jobs.map((job) => job.delivery.receipt);
+    const plain = jobs.filter((job) => !job.result);
+    const receipts = plain.map((job) => job.delivery.receipt);
+    const finished = jobs.flatMap(({ delivery, result }) => (result ? [{ receipt: delivery.receipt, result }] : []));
+    // A node up to 0.4.0 refuses a batch that has this member.
+    const with_results = finished.length > 0 ? finished : undefined;
     let results: AckResult[] = [];
+    let hasSentResults = false;
+    let batchError: TrineError | undefined;
     let tries = 0;
     const countTry = () => {
       tries++;
@@ -286,28 +289,35 @@ export class Intake {
       const options = { ...receiveOptions, onTry: countTry };
       try {
         if (fields.count_max === 0) {
+          if (receipts.length === 0) return [];
           const answer = await this.nodes.call("queue/ack-batch", { queue: fields.queue, receipts }, options);
           results = answer.results;
           return [];
         }
-        const answer = await this.nodes.call("queue/ack-and-receive", { ...fields, receipts }, options);
+        hasSentResults = true;
+        const answer = await this.nodes.call("queue/ack-and-receive", { ...fields, receipts, with_results }, options);
         results = answer.results;
         return answer.messages;
-      } catch {
+      } catch (error) {
         // Each job gets a request of its own, and the next poll shows whether the worker is refused.
+        batchError = error as TrineError;
         return [];
       }
     });
 
-    for (const [index, job] of jobs.entries()) {
+    // The answer has the jobs with a result last.
+    for (const [index, job] of [...plain, ...jobs.filter((job) => job.result)].entries()) {
       const result = results[index];
-      const isFinal = result && (!result.error || result.error.outcome === "refused");
+      // A request of its own finds out what is to become of a job whose result is refused.
+      const isFinal = result && (!result.error || (result.error.outcome === "refused" && !job.result));
       if (isFinal) {
         // After a repetition, a refusal may only mean that an earlier try has worked.
         const refusal = tries === 1 ? result.error?.detail : undefined;
         this.#settle(job, refusal);
       } else {
-        void this.#sendReport(job, { route: "ack" }, { mayBeDone: true });
+        const isRefused = tries === 1 && (result?.error ?? batchError)?.outcome === "refused";
+        const mayBeDone = (hasSentResults || !job.result) && !isRefused;
+        void this.#sendReport(job, { route: "ack", result: job.result }, { mayBeDone });
       }
     }
     this.#batchesInFlight--;
@@ -382,15 +392,17 @@ export class Intake {
     job.isReported = true;
     job.overruled = overruled;
     if (overruled) job.renewal.lose(overruled);
-    // A batch cannot store results.
-    const fitsBatch = report.route === "ack" && !report.result;
-    if (fitsBatch) {
+    if (report.route === "ack" && this.#fitsBatch(report.result)) {
+      job.result = report.result;
       this.#pendingAcks.push(job);
-    } else if ("result" in report) {
-      this.#pendingResults.push([job, report]);
     } else {
       void this.#sendReport(job, report, { mayBeDone: false });
     }
+  }
+
+  #fitsBatch(result: JobResult | undefined): boolean {
+    const characters = result?.value.text?.length ?? 0;
+    return characters <= BATCH_RESULT_CHARACTERS_MAX / Math.min(this.config.concurrency, BATCH_MAX);
   }
 
   /** Sends a report in a request of its own, through any outage. `mayBeDone` means that a batch may have executed it. */

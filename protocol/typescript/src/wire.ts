@@ -61,7 +61,7 @@ export interface Routes {
 }
 
 export type AccessChecked = { identity: string; missing: string[]; warnings: string[] };
-export type AckAndReceiveRequest = { queue: string; receipts: string[]; atomic?: boolean; if_token?: LockToken; count_max?: number; wait_ms?: number; visibility_ms?: number; consumer?: string; encoding?: Encoding };
+export type AckAndReceiveRequest = { queue: string; receipts: string[]; with_results?: FinishedJob[]; atomic?: boolean; if_token?: LockToken; count_max?: number; wait_ms?: number; visibility_ms?: number; consumer?: string; encoding?: Encoding };
 export type AckBatchRequest = { queue: string; receipts: string[]; atomic?: boolean; if_token?: LockToken };
 export type AckRequest = { queue: string; receipt: string; if_token?: LockToken; result?: JobResult };
 export type AckResult = { id?: number | bigint; error?: Failure };
@@ -105,6 +105,7 @@ export type FillRequest = { key: string; lease_ms: number; wait_ms?: number; enc
 export type Filling = { status: string; entry?: Entry; fill?: string };
 export type FinishCallRequest = { queue: string; receipt: string; result?: Data };
 export type FinishedCall = { id: number | bigint };
+export type FinishedJob = { receipt: string; result: JobResult };
 export type Flow = "open" | "paused" | "draining";
 export type FlowSet = { before: string; warning?: string };
 export type FoundMessage = { id: number | bigint; body: ShownData; headers: Record<string, string>; priority: number; key?: string; tenant?: string; deliveries: number; age_ms: number; due_in_ms?: number; consumer?: string; dead?: DeadLetter; history: Attempt[]; partition?: number; state: string; task?: string; unique?: string; failure?: MessageFailure; wait?: StepWait };

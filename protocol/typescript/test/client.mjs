@@ -52,8 +52,8 @@ describe("a client", { concurrency: true, timeout: 3 * PATIENCE_MS }, () => {
     await unlessSlow(async () => {
       const proxy = await recorder();
       const { task, work } = fixture(t, { urls: proxy.url });
-      const short = task("short", () => {}, { keep: undefined });
-      for (let count = 0; count < 3; count++) await short.send();
+      const [short, kept] = [task("short", () => {}, { keep: undefined }), task("kept", () => 1)];
+      for (const each of [short, kept, short]) await each.send();
       assert.equal(proxy.seen[0].route, "queue/send");
       const { completed } = work({ concurrency: 1 });
       await until(() => completed.length === 3);

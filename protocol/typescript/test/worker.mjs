@@ -7,7 +7,7 @@ import { writeFileSync } from "node:fs";
 import { createRequire } from "node:module";
 import { join } from "node:path";
 import { describe, test } from "node:test";
-import { api, fixture, PATIENCE_MS, project, recorder, run, standIn, start, TESTS_AT_ONCE, timesOut, until, url, WAIT } from "./setup.mjs";
+import { api, fixture, PATIENCE_MS, project, recorder, standIn, start, TESTS_AT_ONCE, timesOut, until, url, WAIT } from "./setup.mjs";
 
 const internal = (name) => createRequire(import.meta.url)(join(project, `node_modules/trine/dist/cjs/${name}.js`));
 const never = () => new Promise(() => {});
@@ -283,7 +283,7 @@ describe("a worker", { concurrency: TESTS_AT_ONCE, timeout: 3 * PATIENCE_MS }, (
   });
 
   test("names each job whose end no node has taken before the worker closes", async (t) => {
-    const { task, work } = fixture(t, { urls: await standIn((path) => path === "/v1/queue/ack" && "hang up") });
+    const { task, work } = fixture(t, { urls: await standIn((path) => path.startsWith("/v1/queue/ack") && "hang up") });
     let hasRun;
     const job = await task("note", () => (hasRun = true)).send();
     const { worker, error } = work({ grace: 0, visibility: 600_000 });
@@ -355,26 +355,21 @@ test("the default drain gives jobs back within 30 seconds", () => {
   assert.ok(DRAIN_MS_DEFAULT < 30_000);
 });
 
-// A proxy cannot tell the order of requests that have a connection each, so this notes the calls of an intake. That needs a process of its
-// own, which the timer of the leases keeps alive.
-test("a worker asks for the next job before it sends a result, unless too many results are unanswered", async () => {
-  const script = `const internal = (name) => require("./node_modules/trine/dist/cjs/" + name);
-const { Intake, heldJobs } = internal("intake");
-const routes = [];
-const job = (id) => ({ id, receipt: id + "-1", attempt: 1, body: { json: {} }, visibility_ms: 3_600_000 });
-const answer = (route) => (route === "queue/receive" ? { messages: [job(routes.length)] } : new Promise(() => {}));
-const nodes = { call: async (route) => routes.push(route) && answer(route) };
-let finished = 0;
-const config = { queue: "queue", concurrency: 1, attempts: new Map(), startCells: internal("starts").newStartCells(1) };
-const intake = new Intake(nodes, config, ({ id }) => setImmediate(finish, id));
-function finish(id) {
-  intake.end(heldJobs.get(id), { route: "ack", result: { value: { json: 1 }, keep_ms: 1 } });
-  intake.pump();
-  if (++finished < 2) return;
-  require("node:fs").writeSync(1, routes.filter((route) => route !== "queue/extend").join());
-  process.exit();
-}
-intake.mayTake = true;
-intake.pump();`;
-  assert.equal(await run(process.execPath, ["-e", script]), "queue/receive,queue/receive,queue/ack,queue/ack");
+test("a worker that cannot store results stops taking jobs", async (t) => {
+  let mayStore = false;
+  const proxy = await recorder(async ({ route, body }) => {
+    // As a node up to 0.4.0 does.
+    if (body.with_results) return { code: "InvalidArgument", outcome: "refused", detail: "/with_results is unknown" };
+    if (route === "queue/ack") await until(() => mayStore);
+    return undefined;
+  });
+  const { task, work } = fixture(t, { urls: proxy.url });
+  const echo = task("echo", ({ data }) => data);
+  const jobs = [];
+  for (let count = 0; count < 5; count++) jobs.push(await echo.send(count));
+  work({ concurrency: 1, visibility: 600_000 });
+  await until(() => new Set(proxy.to("queue/ack").map(({ body }) => body.receipt)).size >= 2);
+  assert.equal((await echo.state(jobs[4])).state, "waiting");
+  mayStore = true;
+  assert.deepEqual(await Promise.all(jobs.map((job) => echo.result(job, WAIT))), [0, 1, 2, 3, 4]);
 });

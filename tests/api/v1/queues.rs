@@ -98,6 +98,26 @@ fn an_atomic_batch_is_whole_and_a_worker_acknowledges_and_receives_in_one_reques
 }
 
 #[test]
+fn a_worker_stores_results_and_receives_in_one_request() {
+    let api = Api::start(1);
+    let messages = ["a", "b", "c", "a"].map(|key| json!({ "body": { "text": key }, "key": key }));
+    api.ok("queue/send-batch", json!({ "queue": "q", "messages": messages }));
+    let jobs = api.ok("queue/receive", json!({ "queue": "q", "count_max": 9 }))["messages"].take();
+    let finished = |receipt: &Value| json!({ "receipt": receipt, "result": { "value": { "text": "done" } } });
+    let with_results = [finished(&jobs[0]["receipt"]), finished(&json!("1-1"))];
+    let request = json!({ "queue": "q", "receipts": [jobs[1]["receipt"]], "with_results": with_results });
+    api.refused("queue/ack-and-receive", with(&request, json!({ "atomic": true })), "InvalidArgument");
+
+    let done = api.ok("queue/ack-and-receive", request);
+    assert_eq!(each(&done["results"], "/id"), json!([jobs[1]["id"], jobs[0]["id"], null]));
+    assert_eq!(done["failed"], 1);
+    // The result has come first, and so has let the next message of its key go.
+    assert_eq!(each(&done["messages"], "/body/text"), json!(["a"]));
+    let stored = api.ok("queue/result", json!({ "queue": "q", "id": jobs[0]["id"] }));
+    assert!(stored.to_string().contains(r#"{"text":"done"}"#), "{stored}");
+}
+
+#[test]
 fn dead_letters_are_read_and_redriven_with_their_headers() {
     let api = Api::start(1);
     api.send("q", "bad", json!({ "headers": { "a": "1" } }));

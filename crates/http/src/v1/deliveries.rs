@@ -1,15 +1,17 @@
 //! Receives messages, and acknowledges, returns or extends their deliveries.
 
 use bytes::Bytes;
+use futures_util::future::join;
 use trine_core::node::claim::Won;
 use trine_protocol::limits::{
     BACK_OFF_MS_MAX, BATCH_MAX, CONSUMER_BYTES_MAX, HEADERS_MAX, VISIBILITY_MS_DEFAULT, VISIBILITY_MS_MAX, WAIT_MS_MAX,
 };
 use trine_protocol::lock::IfToken;
-use trine_protocol::operations::{self, Acks, Each, Queue, RESULT_MS_DEFAULT, Received, Retries};
+use trine_protocol::operations::{self, Acks, Call as _, Each, Queue, RESULT_MS_DEFAULT, Received, Retries};
+use trine_protocol::placement::Ring;
 use trine_protocol::queue::{
     Ack, AckWhich, Attributes, CacheWrite, Decline, Declined, Delivery, DeliveryTerms, Dequeue, Extend, Extended, Nack,
-    Nacked, QueueReceipt, Receipt, Suspicion,
+    Nacked, QueueReceipt, Receipt, Suspicion, Transact,
 };
 use trine_protocol::{Error, ErrorCode};
 
@@ -36,6 +38,8 @@ static NO_ATTRIBUTES: Attributes =
 
 /// Deliveries with their receipts, and with their terms unless the cluster is too old to tell them.
 type Messages = Vec<(Delivery, String, Option<DeliveryTerms>)>;
+/// The value of a job's result, and how long it stays.
+type JobResult = (Bytes, u64);
 
 words! {
     SUSPICION = Suspicion(Suspicion) { None => "none", TimedOut => "timed_out", Suspect => "suspect" };
@@ -57,6 +61,7 @@ requests! {
         *value: DATA, "Python reads it as JSON.";
         *keep_ms = RESULT_MS_DEFAULT: TTL_MS, "How long it stays; by default an hour.";
     };
+    FINISHED = FinishedJob(receipt: String, result: JobResult) { *receipt: RECEIPT; *result: JOB_RESULT };
 }
 
 answers! {
@@ -111,7 +116,7 @@ routes! {
     /// Acknowledges a delivery, which removes its message.
     changes "/v1/queue/ack" {
         example: r#"{"queue": "jobs", "receipt": "a-c"}"#,
-        request: AckRequest(delivery: QueueReceipt, if_token: Option<IfToken>, result: Option<(Bytes, u64)>) {
+        request: AckRequest(delivery: QueueReceipt, if_token: Option<IfToken>, result: Option<JobResult>) {
             ..DELIVERY;
             *if_token?: IF_TOKEN;
             *result?: JOB_RESULT, "Stored in the same step, for `/v1/queue/result`.";
@@ -119,12 +124,8 @@ routes! {
         answer: Acked(id: u64) { *id: ID },
         execute: |caller| {
             let Receipt { id, token } = delivery.receipt;
-            if let Some((value, keep_ms)) = result {
-                let mut steps = operations::result_steps(&caller.ring()?, delivery, value, keep_ms);
-                if let Some(CacheWrite::Put(put)) = steps.write.as_deref_mut() {
-                    put.if_token = if_token;
-                }
-                caller.ask(steps).await?;
+            if let Some(result) = result {
+                caller.ask(ack_with_result(&caller.ring()?, delivery, result, if_token)).await?;
             } else {
                 caller.ask(Ack { queue: delivery.queue, which: AckWhich::Receipt { id, token }, if_token }).await?;
             }
@@ -151,10 +152,13 @@ routes! {
     /// Acknowledges deliveries, and takes the next messages in the same step.
     changes "/v1/queue/ack-and-receive" {
         example: r#"{"queue": "jobs", "receipts": ["a-c", "b-c"], "count_max": 10}"#,
-        request: AckAndReceiveRequest(acks: Acks, dequeue: Dequeue) {
+        request: AckAndReceiveRequest(acks: Acks, dequeue: Dequeue, with_results: Vec<(String, JobResult)>) {
             queue: QUEUE => dequeue.queue = queue;
             receipts: RECEIPT.list_of(0, BATCH_MAX as usize), "The receipts; none in the first round."
                 => acks.deliveries = read_receipts(receipts, &dequeue.queue);
+            *with_results?: FINISHED.list_of(0, BATCH_MAX as usize),
+                "Further deliveries, whose results are stored as by `/v1/queue/ack`. In the answer, they follow those \
+                 of `receipts`. Not with `atomic`.";
             atomic?: ATOMIC;
             if_token?: IF_TOKEN;
             ..RECEIVE => *dequeue;
@@ -162,9 +166,14 @@ routes! {
         answer: AckedAndReceived(results: Each<u64>, messages: Messages) { ..ACKED_BATCH; ..RECEIVED => messages },
         execute: |caller| {
             let queue = Queue::new(dequeue.queue.as_str());
-            let (results, received) = queue.ack_and_receive(caller.node, &acks, &dequeue).await?;
-            let effect = if acks.deliveries.is_empty() { Effect::Undoable } else { Effect::Lasting };
-            (with_ids(results, &acks), hand_out(caller, &dequeue, received, effect))
+            let (results, received) = if with_results.is_empty() {
+                let (results, received) = queue.ack_and_receive(caller.node, &acks, &dequeue).await?;
+                (with_ids(results, &acks), received)
+            } else {
+                store_and_receive(caller, &acks, with_results, &dequeue).await?
+            };
+            let effect = if results.is_empty() { Effect::Undoable } else { Effect::Lasting };
+            (results, hand_out(caller, &dequeue, received, effect))
         },
     }
 
@@ -236,6 +245,56 @@ fn read_receipts(receipts: Vec<String>, queue: &str) -> Vec<QueueReceipt> {
 
 fn with_ids(results: Each<()>, acks: &Acks) -> Each<u64> {
     results.into_iter().zip(&acks.deliveries).map(|(result, delivery)| result.map(|()| delivery.receipt.id)).collect()
+}
+
+fn ack_with_result(ring: &Ring, delivery: QueueReceipt, result: JobResult, if_token: Option<IfToken>) -> Transact {
+    let (value, keep_ms) = result;
+    let mut steps = operations::result_steps(ring, delivery, value, keep_ms);
+    if let Some(CacheWrite::Put(put)) = steps.write.as_deref_mut() {
+        put.if_token = if_token;
+    }
+    steps
+}
+
+/// Stores results, acknowledges further deliveries and takes the next messages. The commands reach the node together, so
+/// they share a sync of its disk.
+async fn store_and_receive(
+    caller: Caller<'_>,
+    acks: &Acks,
+    finished: Vec<(String, JobResult)>,
+    dequeue: &Dequeue,
+) -> Result<(Each<u64>, Received), Error> {
+    if acks.atomic {
+        return Err(Error::new(ErrorCode::InvalidArgument, "with_results cannot be atomic: leave one of them out"));
+    }
+    dequeue.check()?;
+    let ring = caller.ring()?;
+    let mut ids = Vec::with_capacity(finished.len());
+    let mut requests = Vec::with_capacity(finished.len());
+    for (text, result) in finished {
+        let mut queue = dequeue.queue.clone();
+        let receipt = read_receipt(text, &mut queue);
+        ids.push(receipt.id);
+        requests.push(ack_with_result(&ring, QueueReceipt { queue, receipt }, result, acks.if_token.clone()).into());
+    }
+
+    let queue = Queue::new(dequeue.queue.as_str());
+    let (stored, taken) = join(caller.node.call_all(requests), queue.ack_and_receive(caller.node, acks, dequeue)).await;
+    let (acked, received) = match taken {
+        Ok(taken) => taken,
+        // If all parts have failed alike, the node may be at fault, and the client should learn that.
+        Err(error) if stored.iter().all(|it| it.as_ref().is_err_and(|own| own.code == error.code)) => {
+            return Err(error);
+        }
+        // Otherwise an error of the whole request would hide that results are stored.
+        Err(error) => {
+            let nothing = Received { queue: dequeue.queue.clone(), partition: None, deliveries: Vec::new() };
+            (vec![Err(error); acks.deliveries.len()], nothing)
+        }
+    };
+    let mut results = with_ids(acked, acks);
+    results.extend(stored.into_iter().zip(ids).map(|(answer, id)| answer.map(|_| id)));
+    Ok((results, received))
 }
 
 /// Notes the deliveries in the request's effect, and gives each its receipt and its terms.

@@ -114,6 +114,11 @@ type ExponentialBackOff struct {
 	MaxMs         int64 `json:"max_ms"`
 }
 
+type FinishedJob struct {
+	Receipt string    `json:"receipt"`
+	Result  JobResult `json:"result"`
+}
+
 type JobAnnounceWorker struct {
 	Concurrency int64          `json:"concurrency,omitzero"`
 	Instance    string         `json:"instance"`
@@ -240,15 +245,16 @@ type QueueAck struct {
 func (QueueAck) Route() string { return "queue/ack" }
 
 type QueueAckAndReceive struct {
-	Atomic       bool       `json:"atomic,omitzero"`
-	Consumer     string     `json:"consumer,omitzero"`
-	CountMax     int        `json:"count_max,omitzero"`
-	Encoding     string     `json:"encoding,omitzero"`
-	IfToken      *LockToken `json:"if_token,omitzero"`
-	Queue        string     `json:"queue"`
-	Receipts     []string   `json:"receipts"`
-	VisibilityMs int64      `json:"visibility_ms,omitzero"`
-	WaitMs       int64      `json:"wait_ms,omitzero"`
+	Atomic       bool          `json:"atomic,omitzero"`
+	Consumer     string        `json:"consumer,omitzero"`
+	CountMax     int           `json:"count_max,omitzero"`
+	Encoding     string        `json:"encoding,omitzero"`
+	IfToken      *LockToken    `json:"if_token,omitzero"`
+	Queue        string        `json:"queue"`
+	Receipts     []string      `json:"receipts"`
+	VisibilityMs int64         `json:"visibility_ms,omitzero"`
+	WaitMs       int64         `json:"wait_ms,omitzero"`
+	WithResults  []FinishedJob `json:"with_results,omitzero"`
 }
 
 func (QueueAckAndReceive) Route() string { return "queue/ack-and-receive" }
