@@ -96,9 +96,8 @@ pub struct SledStore {
     examined: Option<start::Examined>,
     /// The database is not rewritten before its file is larger than this: the disk was full at the last attempt.
     rewrite_above: u64,
-    /// The weight of the values that were replaced or removed since the start or the last rewrite.
-    dead_weight: u64,
-    has_rewritten: bool,
+    /// The weight of the values that were replaced or removed since the last rewrite; None before the first one.
+    dead_weight: Option<u64>,
     rewrite: Option<rewrite::Rewrite>,
     pointers: BTreeMap<GroupId, Pointer>,
     /// The generation of each group in which a snapshot is staged.
@@ -191,7 +190,7 @@ impl SledStore {
 
     fn count_as_dead(&mut self, key: &[u8], value: &[u8]) {
         self.contents.subtract(key, value);
-        self.dead_weight += contents::weight(key, value);
+        self.dead_weight = self.dead_weight.map(|dead| dead + contents::weight(key, value));
     }
 
     /// Adds one change to a batch and returns its size in bytes.

@@ -7,10 +7,9 @@
 //! The copy is made in steps, between which checkpoints go on. Each of their batches is written to both databases, so
 //! the two have the same contents in the end.
 //!
-//! The size of the file alone does not show that it is mostly dead. sled writes a whole index page whenever a leaf of
-//! 16 keys splits, so even a new copy of small records takes five times their bytes. So a rewrite also waits until
-//! much more has died than it would copy, which keeps its cost per change constant. What had died before the start is
-//! not known, so the first one is also made if the file is larger than any new copy could be.
+//! sled writes a whole index page whenever a leaf of 16 keys splits, so even a new copy of small records takes five times
+//! their bytes. So the file may take more for each record, and each rewrite but the first after a start also waits until
+//! much more has died than it would copy. That keeps its cost per change constant.
 //!
 //! A rewrite can wait, so it never costs a node its life: if the disk lacks the free space, the old database stays in
 //! use.
@@ -27,7 +26,7 @@ use super::{BATCH_BYTES_MAX, BATCH_CHANGES_MAX, SLED_SEGMENT_BYTES, SledStore};
 
 /// Files up to this size are never rewritten: two of sled's segments.
 const FILE_BYTES_MIN: u64 = 2 * SLED_SEGMENT_BYTES as u64;
-/// How many times the size of the live data the file may take, beyond [`FILE_BYTES_MIN`].
+/// How many times the size of the live data the file may take, beyond its weight and [`FILE_BYTES_MIN`].
 const FILE_SHARE_MAX: u64 = 4;
 /// How many times the weight of the live data must have died since the last rewrite.
 const DEAD_SHARE_MIN: u64 = 3;
@@ -78,16 +77,15 @@ impl SledStore {
         }
     }
 
-    /// The largest file that the live data should take.
+    /// About the size of a new copy.
     fn needed_bytes(&self) -> u64 {
         FILE_SHARE_MAX * self.contents.bytes + FILE_BYTES_MIN
     }
 
     fn is_mostly_dead(&self) -> bool {
-        let (file, live) = (self.database.bytes(), self.contents.weight);
-        let was_dead_at_start = !self.has_rewritten && file > self.needed_bytes() + live;
-        let is_worth_it = was_dead_at_start || self.dead_weight >= DEAD_SHARE_MIN * live;
-        is_worth_it && file > self.needed_bytes().max(self.rewrite_above)
+        let live = self.contents.weight;
+        let is_worth_it = self.dead_weight.is_none_or(|dead| dead >= DEAD_SHARE_MIN * live);
+        is_worth_it && self.database.bytes() > (self.needed_bytes() + live).max(self.rewrite_above)
     }
 
     fn check_free_space(&self, needed: u64) -> Result<(), StorageError> {
@@ -140,7 +138,7 @@ impl SledStore {
     fn switch_to(&mut self, next: Database) -> Result<(), StorageError> {
         self.shared.replace(&next.tree);
         let old = std::mem::replace(&mut self.database, next).number;
-        (self.dead_weight, self.has_rewritten, self.rewrite_above) = (0, true, 0);
+        (self.dead_weight, self.rewrite_above) = (Some(0), 0);
         // This thread may now be idle for long, and the allocator would keep the old database's cache meanwhile.
         trine_platform::release_free_memory();
         match remove(&self.path, old) {
