@@ -280,6 +280,14 @@ pub trait StateStore {
         Ok(false)
     }
 
+    /// Gives up work of [`StateStore::reclaim`] that is under way and takes disk space, because other work needs it.
+    ///
+    /// # Errors
+    /// If the disk fails.
+    fn put_off_reclaiming(&mut self) -> Result<(), StorageError> {
+        Ok(())
+    }
+
     /// The approximate size of the files in bytes; 0 if there are none.
     fn bytes_on_disk(&self) -> u64 {
         0

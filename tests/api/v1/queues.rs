@@ -113,7 +113,7 @@ fn a_worker_stores_results_and_receives_in_one_request() {
     assert_eq!(done["failed"], 1);
     // The result has come first, and so has let the next message of its key go.
     assert_eq!(each(&done["messages"], "/body/text"), json!(["a"]));
-    let stored = api.ok("queue/result", json!({ "queue": "q", "id": jobs[0]["id"] }));
+    let stored = api.ok("queue/result", json!({ "queue": "q", "job": { "id": jobs[0]["id"] } }));
     assert!(stored.to_string().contains(r#"{"text":"done"}"#), "{stored}");
 }
 

@@ -67,13 +67,15 @@ impl<S: StateLoad, M: Medium> Bodies<S, M> {
         let file_bytes = self.files.file_bytes();
         // The records are staged first if there are many, so they are written twice. sled begins new segments for them.
         let needed = self.files.new_file_bytes(bodies) + 2 * others + file_bytes / 2;
-        let medium = self.medium();
-        let Some(free) = medium.free_bytes() else { return Ok(()) };
         // A segment of the log is as large as a file here. Without free space for the next one, nothing is checkpointed
         // any more.
-        if free >= needed.saturating_add(file_bytes) {
+        let free_if_short = |medium: &M| medium.free_bytes().filter(|free| *free < needed.saturating_add(file_bytes));
+        if free_if_short(&self.medium()).is_none() {
             return Ok(());
         }
+        self.records.put_off_reclaiming()?;
+        let medium = self.medium();
+        let Some(free) = free_if_short(&medium) else { return Ok(()) };
         // A reserve that is not enough stays: it would be made again at once, and removed again with the next attempt.
         let is_enough = free.saturating_add(RESERVED_FILES * file_bytes) >= needed;
         if is_enough && std::mem::take(&mut self.has_reserve) {

@@ -462,6 +462,12 @@ impl StateStore for SledStore {
         self.attempt(Self::rewrite_if_mostly_dead)
     }
 
+    fn put_off_reclaiming(&mut self) -> Result<(), StorageError> {
+        // The new database is closed before it is removed.
+        let was_under_way = self.rewrite.take().is_some();
+        if was_under_way { self.attempt(Self::put_off_rewrite) } else { Ok(()) }
+    }
+
     fn bytes_on_disk(&self) -> u64 {
         self.database.bytes() + self.rewrite.as_ref().map_or(0, |rewrite| rewrite.next.bytes())
     }

@@ -30,6 +30,8 @@ const FILE_BYTES_MIN: u64 = 2 * SLED_SEGMENT_BYTES as u64;
 const FILE_SHARE_MAX: u64 = 4;
 /// How many times the weight of the live data must have died since the last rewrite.
 const DEAD_SHARE_MIN: u64 = 3;
+/// The batches that one step copies. A full step holds up checkpoints for about half a second. Tests have small stores.
+const STEP_BATCHES: usize = if cfg!(test) { 2 } else { 64 };
 
 /// A rewrite that is under way.
 #[derive(Debug)]
@@ -37,8 +39,6 @@ pub(super) struct Rewrite {
     pub(super) next: Database,
     /// The first key that is not copied yet.
     from: Vec<u8>,
-    /// The batches of checkpoints since the last step. The next one copies as many more, so that any load lets it end.
-    batches_owed: usize,
 }
 
 impl SledStore {
@@ -62,11 +62,10 @@ impl SledStore {
 
     /// Writes a batch to the new database too, if a rewrite is under way.
     pub(super) fn write_to_next(&mut self, batch: &Batch) -> Result<(), StorageError> {
-        let Some(mut rewrite) = self.rewrite.take() else { return Ok(()) };
+        let Some(rewrite) = self.rewrite.take() else { return Ok(()) };
         // The last free space belongs to the database in use.
         match self.check_free_space(FILE_BYTES_MIN).and_then(|()| rewrite.next.apply(batch.clone())) {
             Ok(()) => {
-                rewrite.batches_owed += 1;
                 self.rewrite = Some(rewrite);
                 Ok(())
             }
@@ -77,15 +76,15 @@ impl SledStore {
         }
     }
 
-    /// About the size of a new copy.
+    /// The most that a new copy takes.
     fn needed_bytes(&self) -> u64 {
-        FILE_SHARE_MAX * self.contents.bytes + FILE_BYTES_MIN
+        FILE_SHARE_MAX * self.contents.bytes + self.contents.weight + FILE_BYTES_MIN
     }
 
     fn is_mostly_dead(&self) -> bool {
         let live = self.contents.weight;
         let is_worth_it = self.dead_weight.is_none_or(|dead| dead >= DEAD_SHARE_MIN * live);
-        is_worth_it && self.database.bytes() > (self.needed_bytes() + live).max(self.rewrite_above)
+        is_worth_it && self.database.bytes() > self.needed_bytes().max(self.rewrite_above)
     }
 
     fn check_free_space(&self, needed: u64) -> Result<(), StorageError> {
@@ -95,11 +94,12 @@ impl SledStore {
         Ok(())
     }
 
-    /// Removes the new database, which must be closed, if the disk is full. Returns any other error.
     fn put_off_if_full(&mut self, error: StorageError) -> Result<(), StorageError> {
-        if !error.is_full() {
-            return Err(error);
-        }
+        if error.is_full() { self.put_off_rewrite() } else { Err(error) }
+    }
+
+    /// Removes the new database, which must be closed, and begins no other until the file has grown.
+    pub(super) fn put_off_rewrite(&mut self) -> Result<(), StorageError> {
         self.rewrite_above = self.database.bytes() + SLED_SEGMENT_BYTES as u64;
         remove(&self.path, self.database.number + 1)
     }
@@ -107,13 +107,13 @@ impl SledStore {
     fn begin_rewrite(&self) -> Result<Rewrite, StorageError> {
         self.check_free_space(self.needed_bytes())?;
         let next = Database::open(&self.path, self.database.number + 1, self.cache_bytes)?;
-        Ok(Rewrite { next, from: Vec::new(), batches_owed: 0 })
+        Ok(Rewrite { next, from: Vec::new() })
     }
 
     /// Copies the next records. Returns true once the new database has all of them, durably.
     fn copy_some(&self, rewrite: &mut Rewrite) -> Result<bool, StorageError> {
         let mut pairs = self.scan(rewrite.from.clone()..);
-        for _ in 0..=std::mem::take(&mut rewrite.batches_owed) {
+        for _ in 0..STEP_BATCHES {
             let mut batch = Batch::default();
             let mut bytes = 0;
             for pair in pairs.by_ref().take(BATCH_CHANGES_MAX) {
@@ -123,6 +123,9 @@ impl SledStore {
                 if bytes >= BATCH_BYTES_MAX {
                     break;
                 }
+            }
+            if bytes == 0 {
+                break;
             }
             rewrite.next.apply(batch)?;
         }

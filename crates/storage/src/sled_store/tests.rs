@@ -325,6 +325,23 @@ fn checkpoints_go_on_during_a_rewrite() {
     }
 }
 
+#[test]
+fn a_rewrite_gives_its_space_to_a_checkpoint() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path();
+    let mut store = SledStore::open(path, false, CACHE).unwrap();
+    store.checkpoint(&put(&many(3_000, "old"), 1)).unwrap();
+    store.sync().unwrap();
+    std::fs::File::options().write(true).open(store.file()).unwrap().set_len(64 << 20).unwrap();
+    assert!(store.reclaim().unwrap() && path.join("sled-2").exists());
+
+    // No disk has room for files of this size.
+    let folder = crate::log::Folder::open(&path.join("bodies")).unwrap();
+    let mut bodies = crate::bodies::Bodies::open(store, folder, 3, 1 << 55).unwrap();
+    assert!(bodies.checkpoint(&put(&many(1, "new"), 2)).unwrap_err().is_full());
+    assert!(!path.join("sled-2").exists());
+}
+
 /// The leftovers of a crash are removed only after the next checkpoint.
 fn keeps_the_next_checkpoint(path: &Path, case: &str) {
     let new = many(3, "new");
