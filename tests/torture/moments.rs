@@ -11,6 +11,9 @@ use crate::torture::{number, seed};
 
 /// A follower that misses so many messages of an import needs a snapshot. They fill the log more than twice.
 const BEHIND_MESSAGES: u64 = 60_000;
+/// The messages that a node has imported before its state store is rewritten, and the size of a file that is due then.
+const REWRITTEN_MESSAGES: u64 = 20_000;
+const MOSTLY_DEAD_BYTES: u64 = 160 << 20;
 /// The node that falls behind.
 const FOLLOWER: usize = 2;
 
@@ -32,6 +35,10 @@ async fn cut_a_rewrite(file: &str, number: u64, random: Random) -> Vec<(u64, boo
     let mut cluster = Cluster::found(vec![Disk::new()], random).await;
     cluster.aim(0, &Aim::Sync { number, from: format!("/state/sled-2{file}") });
     let load = cluster.import().await;
+    cluster.until("an import", async |it| it.ledger.lock().import.messages() > REWRITTEN_MESSAGES).await;
+    // A store that only grows is not rewritten. Unused space at its end makes it mostly dead.
+    let database = fs::File::options().write(true).open(cluster.data(0).join("state/sled-1/db"));
+    database.and_then(|file| file.set_len(MOSTLY_DEAD_BYTES)).expect("the first database");
     cluster.until("a rewrite", async |it| it.hits() == 1).await;
     let found = databases(&cluster);
     println!("sync {number} of a rewrite: {found:?}");
