@@ -8,6 +8,8 @@
 
 /// The size of the first message, and the smallest one. It takes 0.1 s at 160 kB/s.
 const BYTES_MIN: usize = 16 * 1024;
+/// A message is not repeated sooner. Rounds are no measure of time, because reads start thousands in a second.
+const HEARTBEATS_UNTIL_REPEATED: u64 = 3;
 
 /// The size of the next message to one follower.
 #[derive(Clone, Debug)]
@@ -16,15 +18,25 @@ pub(super) struct Pace {
     fastest_us: u64,
     /// The time after which the unconfirmed message was known to have arrived.
     arrived_after_us: Option<u64>,
+    /// When the unconfirmed message was last sent.
+    sent_us: Option<u64>,
 }
 
 impl Pace {
     pub(super) fn new() -> Self {
-        Self { bytes: BYTES_MIN, fastest_us: u64::MAX, arrived_after_us: None }
+        Self { bytes: BYTES_MIN, fastest_us: u64::MAX, arrived_after_us: None, sent_us: None }
     }
 
     pub(super) fn bytes(&self) -> usize {
         self.bytes
+    }
+
+    pub(super) fn on_sent(&mut self, now_us: u64) {
+        self.sent_us = Some(now_us);
+    }
+
+    pub(super) fn may_repeat(&self, now_us: u64, heartbeat_us: u64) -> bool {
+        self.sent_us.is_none_or(|sent_us| now_us.saturating_sub(sent_us) >= HEARTBEATS_UNTIL_REPEATED * heartbeat_us)
     }
 
     /// Notes that the unconfirmed message has arrived within this time.
@@ -34,6 +46,7 @@ impl Pace {
 
     /// Adapts the size to the time that a message of `bytes` has taken.
     pub(super) fn on_confirmed(&mut self, bytes: usize, took_us: u64, heartbeat_us: u64) {
+        self.sent_us = None;
         let took_us = self.arrived_after_us.take().unwrap_or(took_us);
         self.fastest_us = self.fastest_us.min(took_us);
         let occupied_us = took_us - self.fastest_us;

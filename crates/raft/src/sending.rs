@@ -232,7 +232,9 @@ impl RaftCore {
         {
             sending.pace.on_arrived(now_us.saturating_sub(since_us));
         }
-        if sending.sent.is_some_and(|sent| acknowledged >= sent + ROUNDS_UNTIL_LOST) {
+        if sending.sent.is_some_and(|sent| acknowledged >= sent + ROUNDS_UNTIL_LOST)
+            && sending.pace.may_repeat(now_us, self.config.heartbeat_us)
+        {
             mark(Rare::PieceLost);
             sending.sent = None;
         }
@@ -243,6 +245,7 @@ impl RaftCore {
             // After the last bytes the follower installs the snapshot, which takes as long as the state is large.
             if !sending.pieces.is_empty() {
                 sending.unconfirmed_since_us.get_or_insert(now_us);
+                sending.pace.on_sent(now_us);
             }
             self.outbox.push((sending.to, Message::new(term, body)));
         }

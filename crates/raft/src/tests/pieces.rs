@@ -267,3 +267,18 @@ fn a_busy_disk_does_not_pass_for_a_slow_link() {
     }
     assert_eq!((largest, applied(&cluster, 3)), (MESSAGE_BYTES_MAX, last));
 }
+
+#[test]
+fn reads_do_not_repeat_a_piece_that_waits_for_the_disk() {
+    let mut cluster = with_a_follower_behind();
+    let is_confirmation = |flight: &Flight| matches!(flight.message.body, Body::PieceReply { .. });
+    let mut pieces = 0;
+    for ticket in 0..100 {
+        cluster.read(id(1), ticket).unwrap().unwrap();
+        for _ in 0..2 {
+            pieces += cluster.flights.iter().filter(|flight| is_piece(flight)).count();
+            cluster.deliver(|flight| !is_confirmation(flight));
+        }
+    }
+    assert_eq!(pieces, 1);
+}
