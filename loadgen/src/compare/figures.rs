@@ -97,6 +97,12 @@ impl Trials {
         median(self.samples.iter().map(of).collect::<Option<Vec<f64>>>()?)
     }
 
+    /// The largest distance of a run from the median of a figure, as a share of that median.
+    pub(super) fn spread(&self, of: impl Fn(&Sample) -> Option<f64>) -> Option<f64> {
+        let median = self.figure(&of).filter(|median| *median > 0.0)?;
+        self.samples.iter().filter_map(of).map(|figure| (figure - median).abs() / median).reduce(f64::max)
+    }
+
     /// Share of failed operations in the worst run.
     pub(super) fn failed_share(&self) -> f64 {
         self.samples.iter().map(|sample| sample.failed_share).fold(0.0, f64::max)
