@@ -8,6 +8,7 @@ use trine_core::node::Timing;
 
 use super::Check;
 use super::raft::RaftChecker;
+use crate::faults::churn;
 use crate::world::World;
 use crate::world::network::NodeIndex;
 use crate::world::node::{leader, listed};
@@ -25,7 +26,14 @@ pub(crate) fn healing_us_max(world: &World) -> u64 {
     let distance = if world.swarm.hazards.distant { 4 } else { 1 };
     // The planner moves one replica after the other.
     let moves = if world.swarm.hazards.zones.is_some() { 2 } else { 1 };
-    world.options.healing_us_max * distance * moves
+    world.options.healing_us_max * distance * moves + drain_pause_us(world)
+}
+
+/// A drain tries a node that was short of space again only after a pause. Seeds with zones shorten that pause.
+fn drain_pause_us(world: &World) -> u64 {
+    let hazards = &world.swarm.hazards;
+    let may_drain = churn::TASKS.iter().any(|task| world.counts.faults.contains_key(task));
+    if may_drain && hazards.shortages && hazards.zones.is_none() { Timing::default().calm_us } else { 0 }
 }
 
 pub(crate) fn check_leaders(world: &World) -> Check {
