@@ -25,7 +25,7 @@ use super::stored::{self, Kind};
 use super::tracked::Tracked;
 use crate::time::{Clock, Deadline, Time, TimerSet};
 
-/// Remembered ids of one group; a message with one more gets `Overloaded`. Each takes about 300 bytes.
+/// Remembered ids of one group; a message with one more gets `Overloaded`. Each takes about 380 bytes.
 pub const DEDUP_IDS_MAX: usize = 1_000_000;
 
 /// A new id of a stream lets the group forget up to so many old ones. More than one, so that it catches up after a
