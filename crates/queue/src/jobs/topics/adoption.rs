@@ -235,6 +235,10 @@ impl Topics {
         let (key, queue) = (keeper_of(topic), queue.clone());
         // The backlog of a subscription that has ended is released as a whole.
         let mut to_remove = if it.has_ended { Vec::new() } else { self.release_any(subscription, unwanted) };
+        // A subscription that is older than the keeper belonged to a deleted topic of the same name.
+        if self.subscriptions.get(&key).is_some_and(|keeper| subscription < keeper.id) {
+            return to_remove;
+        }
         let keeper = self.subscriptions.update(&key, |keeper| {
             let is_served_now = !wanted.is_empty() && keeper.gives_all_to(&queue);
             if is_served_now && let Some(Adoption::Keeps { served: Some(served), .. }) = &mut keeper.adoption {

@@ -536,3 +536,22 @@ fn a_queue_that_has_got_no_early_message_gets_all_when_it_subscribes_again() {
     }
     assert_eq!(group.letters(["all", "q"]), ["ab", "a"]);
 }
+
+#[test]
+fn a_late_report_from_a_deleted_topic_does_not_reach_a_new_one_of_its_name() {
+    let mut group = topic_adopting(&["a"]);
+    group.call(SubscribeQueue::new("t", "q")).unwrap();
+    let topics = &group.state.engine.jobs.topics;
+    let subscription = topics.of_topic("t").next().unwrap().1.id;
+    let report =
+        Step::MatchAdopted { subscription, wanted: topics.waiting(subscription, 0).collect(), unwanted: vec![] };
+
+    group.call(DeleteQueue::new("t")).unwrap();
+    group.send("t", "b");
+    group.call(DeclareTopic::new("t")).unwrap();
+    group.call(ApplyTransfer::new(0, encode(&report), None)).unwrap();
+    group.call(SubscribeQueue::new("t", "other")).unwrap();
+    group.state.engine.jobs.topics.check_invariants(&group.state.engine.store);
+    group.run();
+    assert_eq!(group.letters(["q", "other"]), ["", "b"]);
+}
