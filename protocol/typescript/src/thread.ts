@@ -123,7 +123,7 @@ function watchTimeout({ id, timeoutMs, overdueMs, report, exitAfterMs }: Command
   const limitMs = Math.min(timeoutMs + overdueMs, TIMER_MS_MAX);
   const check = () => {
     // Code outside any job may still work for this one, such as the listener of a shared connection.
-    const isBlockedByProgram = activeJob[ACTIVE_JOB.id] === 0 && watchdog.silentMs >= limitMs;
+    const isBlockedByProgram = watchdog.programBlockMs >= limitMs;
     const isBlocker = hasEventLoop(job) && now() >= (activeJob[ACTIVE_JOB.timeoutAt] as number) + overdueMs;
     // The check repeats, because the blocks of other jobs postpone the timeout.
     job.overdueTimer = setTimeout(check, isBlocker ? limitMs : TICK_MS);

@@ -21,6 +21,8 @@ interface Actions {
 export class Watchdog {
   /** The ticks since the last message of the main thread. */
   #silentTicks = 0;
+  /** The last of those ticks, in which code outside any job has had the loop. */
+  #programTicks = 0;
   /** The ticks since the last block. */
   #calmTicks = 0;
   /**
@@ -45,8 +47,14 @@ export class Watchdog {
     return this.#silentTicks * TICK_MS;
   }
 
+  /** For how long code outside any job has blocked the loop. The block of a job before it does not count. */
+  get programBlockMs(): number {
+    return this.#programTicks * TICK_MS;
+  }
+
   onMessage(): void {
     this.#silentTicks = 0;
+    this.#programTicks = 0;
   }
 
   tick(activeJobId: number): void {
@@ -55,6 +63,7 @@ export class Watchdog {
       this.#blockers.clear();
     }
     this.#silentTicks++;
+    this.#programTicks = activeJobId === 0 ? this.#programTicks + 1 : 0;
     this.#calmTicks = this.isBlocked ? 0 : this.#calmTicks + 1;
     if (this.#calmTicks === CALM_TICKS) this.#patienceTicks = BLOCKED_TICKS;
     if (this.#silentTicks > this.#patienceTicks) {

@@ -16,6 +16,8 @@ const PROGRAM = `const trine = new (require("trine").Trine)();
 const queue = process.argv[2];
 trine.task("spin", { queue, timeout: 100 }, async () => { for (await null; ; ); });
 trine.task("native", { queue, timeout: 100 }, () => require("node:fs").readFileSync(0));
+const block = (ms) => Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, ms);
+const outsideJobs = new (require("node:async_hooks").AsyncResource)("program");
 let endBrief;
 trine.task("brief", { queue, keep: 600_000, timeout: 3_000 }, () => new Promise((end) => (endBrief = end)));
 trine.task("hung", { queue, timeout: 3_000 }, () => new Promise(() => {}));
@@ -23,7 +25,9 @@ trine.task("compute", { queue, keep: 600_000 }, async () => {
   console.log("started");
   await new Promise(setImmediate);
   // Long enough for both threads to find the timeout of "brief" expired.
-  Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 10_500);
+  block(10_500);
+  // Other code gets the loop before the background thread hears that the block has ended.
+  outsideJobs.runInAsyncScope(() => block(600));
   setTimeout(endBrief, 1);
 });
 trine.task("other", { queue }, () => new Promise(() => console.log("started")));
