@@ -153,7 +153,6 @@ impl Engine {
         }
         // Each of these may use a whole budget by itself, so an entry does only one.
         self.unpark_due_sender();
-        self.jobs.topics.begin_again();
         if let Some(task) = self.jobs.tasks.first_due(&self.store) {
             self.run_task(task);
         }

@@ -347,7 +347,9 @@ pub(crate) struct Supply {
 pub(crate) struct SubscriptionPage {
     pub(crate) topic: String,
     pub(crate) identity: Identity,
+    /// Nothing more is sent under this id.
     pub(crate) has_ended: bool,
+    /// The queue ends with it.
     pub(crate) temporary: bool,
     pub(crate) last_error: String,
     pub(crate) messages: Vec<(PublishNumber, Option<Box<EnqueueOptions>>)>,

@@ -205,8 +205,8 @@ fn subscription_page(
     let mut page = SubscriptionPage {
         topic: topic.clone(),
         identity: subscription.identity.clone(),
-        has_ended: subscription.has_ended,
-        temporary: subscription.temporary,
+        has_ended: subscription.has_ended || jobs.topics.is_ready_to_begin_again(subscription),
+        temporary: subscription.has_ended && subscription.temporary,
         last_error: subscription.last_error.clone(),
         ..SubscriptionPage::default()
     };

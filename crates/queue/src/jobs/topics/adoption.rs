@@ -13,13 +13,14 @@
 //!
 //! A queue takes the messages of one subscription only in rising order. So after a change of filters, the subscription
 //! *begins again* under a new id. New messages wait under that id at once. When the backlog of the old one has gone, the
-//! kept messages are put in front of them, and the new id takes over.
+//! queue closes that id, so that no late copy arrives behind newer ones. Then the kept messages are put in front of the
+//! new ones, and the new id takes over.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use trine_base::ids::{At, Index};
-use trine_protocol::limits::{NAME_BYTES_MAX, TOPIC_ADOPTED_MS, TOPIC_SUBSCRIPTIONS_MAX};
+use trine_protocol::limits::{TOPIC_ADOPTED_MS, TOPIC_SUBSCRIPTIONS_MAX};
 use trine_protocol::small_code::CollectByInsert;
 use trine_protocol::{Error, ErrorCode};
 
@@ -91,11 +92,6 @@ pub(super) fn is_keeper((_, queue): &SubscriptionKey) -> bool {
 /// function is its own inverse. From the id of a subscription, it gives that of the messages which its queue has got.
 fn other_id(id: u64) -> u64 {
     !id
-}
-
-/// The key under which a subscription waits until its queue knows that its id is replaced. No topic has so long a name.
-fn key_of_replaced(id: u64, queue: &str) -> SubscriptionKey {
-    (format!("{id:0width$}", width = NAME_BYTES_MAX + 1), queue.to_owned())
 }
 
 impl Topics {
@@ -206,27 +202,22 @@ impl Topics {
             && self.subscriptions.contains(&keeper_of(topic))
         {
             next_id.get_or_insert(at.token());
-            self.changing.insert(subscription.id);
+            self.woken.insert(subscription.id);
         }
     }
 
-    /// A subscription that is to begin again, and has nothing left under its old id.
-    pub(super) fn first_to_begin_again(&self) -> Option<u64> {
-        self.changing.iter().copied().find(|id| self.backlog_of(*id) == 0)
+    /// Whether a subscription is to begin again, and has nothing left under its old id.
+    pub(crate) fn is_ready_to_begin_again(&self, subscription: &Subscription) -> bool {
+        subscription.next_id().is_some() && self.backlog_of(subscription.id) == 0
     }
 
-    /// Lets one subscription go on under its new id. That takes as long as a new subscription.
-    pub(crate) fn begin_again(&mut self) {
-        let Some(id) = self.first_to_begin_again() else { return };
-        self.changing.remove(&id);
-        let (key, old) = self.find(id).expect("a changing subscription has a row");
-        let next_id = old.next_id().expect("a changing subscription has its next id");
-        let (key, mut new) = (key.clone(), Subscription { id: next_id, ..old.clone() });
-        let replaced = Subscription { id, identity: new.identity.clone(), has_ended: true, ..Subscription::default() };
+    /// Lets a subscription go on under its new id. That takes as long as a new subscription.
+    pub(super) fn begin_again(&mut self, key: SubscriptionKey, old: Subscription) {
+        let next_id = old.next_id().expect("a subscription that begins again has its next id");
+        let mut new = Subscription { id: next_id, ..old };
         self.add_kept(&key, &mut new);
-        self.insert(key_of_replaced(id, &key.1), replaced);
         self.insert(key, new);
-        self.woken.extend([id, next_id]);
+        self.woken.insert(next_id);
     }
 
     /// Notes which adopted messages match a subscription, and which do not. Returns those that the caller has to remove.

@@ -106,8 +106,6 @@ pub(crate) struct Topics {
     abandoned: BTreeSet<u64>,
     /// The backlogs that keepers have only for the sake of later subscriptions.
     for_later: BTreeSet<u64>,
-    /// The subscriptions that are to begin again under a new id: see `adoption`.
-    changing: BTreeSet<u64>,
     /// The subscriptions that have got work since the leader last asked. No record has them.
     woken: BTreeSet<u64>,
 }
@@ -259,7 +257,9 @@ impl Topics {
     }
 
     pub(crate) fn due_work(&self) -> impl Iterator<Item = Work> {
-        let is_due = |it: &&Subscription| it.has_ended || !it.last_error.is_empty() || self.backlog_of(it.id) > 0;
+        let is_due = |it: &&Subscription| {
+            it.has_ended || it.next_id().is_some() || !it.last_error.is_empty() || self.backlog_of(it.id) > 0
+        };
         self.subscriptions.iter().map(|(_, it)| it).filter(is_due).filter_map(|it| self.work(it.id))
     }
 
@@ -276,11 +276,6 @@ impl Topics {
 
     fn list_for_later(&self) -> BTreeSet<u64> {
         self.subscriptions.iter().flat_map(|(_, it)| it.ids_for_later()).collect_by_insert()
-    }
-
-    fn list_changing(&self) -> BTreeSet<u64> {
-        let changing = self.subscriptions.iter().filter(|(_, it)| !it.has_ended && it.next_id().is_some());
-        changing.map(|(_, it)| it.id).collect_by_insert()
     }
 }
 
@@ -334,19 +329,21 @@ impl Topics {
         let before = self.subscriptions.get(key).filter(|subscription| !subscription.has_ended)?.clone();
         self.subscriptions.insert(key.clone(), Subscription { has_ended: true, until_ms: None, ..before.clone() });
         self.woken.insert(before.id);
-        self.changing.remove(&before.id);
         self.abandoned.extend(before.ids().filter(|id| self.backlog.of(*id).is_some()));
         let backlog = self.whole_backlog(&before);
         Some((before, backlog))
     }
 
-    /// Removes a subscription that has ended.
+    /// Removes an id that its queue has closed. The subscription goes too, unless it begins again.
     pub(crate) fn forget(&mut self, id: u64) {
-        if self.find(id).is_some_and(|(_, subscription)| subscription.has_ended)
-            && let Some(key) = self.by_id.remove(&id)
-        {
+        let closed = self.find(id).filter(|(_, it)| it.has_ended || self.is_ready_to_begin_again(it));
+        let Some((key, subscription)) = closed.map(|(key, it)| (key.clone(), it.clone())) else { return };
+        self.by_id.remove(&id);
+        self.woken.remove(&id);
+        if subscription.has_ended {
             self.subscriptions.remove(&key);
-            self.woken.remove(&id);
+        } else {
+            self.begin_again(key, subscription);
         }
     }
 
@@ -372,7 +369,12 @@ impl Topics {
         let unwanted = self.subscriptions.update(key, |subscription| {
             subscription.delivered += ids.len() as u64;
             error.clone_into(&mut subscription.last_error);
-            self.backlog.release(subscription.id, ids)
+            let unwanted = self.backlog.release(subscription.id, ids);
+            // Its runner ends with this confirmation, and the old id has yet to be closed.
+            if subscription.next_id().is_some() && self.backlog.of(subscription.id).is_none() {
+                self.woken.insert(subscription.id);
+            }
+            unwanted
         });
         unwanted.unwrap_or_default()
     }
@@ -404,8 +406,7 @@ impl Part for Topics {
 
     fn next_due_ms(&self) -> Option<u64> {
         // The time 0 is due with the next entry.
-        let has_work = !self.abandoned.is_empty() || self.first_to_begin_again().is_some();
-        if has_work { Some(0) } else { self.subscriptions.next_due_ms() }
+        if self.abandoned.is_empty() { self.subscriptions.next_due_ms() } else { Some(0) }
     }
 
     fn expire_next(&mut self, store: &Store) -> Effects {
@@ -441,7 +442,6 @@ impl Part for Topics {
         self.by_id = self.subscriptions.iter().map(|(key, subscription)| (subscription.id, key.clone())).collect();
         self.for_later = self.list_for_later();
         self.abandoned = self.list_abandoned();
-        self.changing = self.list_changing();
     }
 
     fn usage(&self) -> Vec<Usage> {
@@ -458,6 +458,5 @@ impl Part for Topics {
         assert_eq!(self.by_id.len(), self.subscriptions.len(), "subscriptions by id");
         assert_eq!(self.for_later, self.list_for_later(), "the backlogs for later subscriptions");
         assert_eq!(self.abandoned, self.list_abandoned(), "the backlog of subscriptions that have ended");
-        assert_eq!(self.changing, self.list_changing(), "the subscriptions that are to begin again");
     }
 }

@@ -8,7 +8,7 @@ use super::jobs::unique;
 use super::*;
 use crate::commands::dequeue;
 use crate::jobs::event::Part;
-use crate::request::transfer::{PublishNumber, Step};
+use crate::request::transfer::{PublishNumber, Step, Work};
 
 /// The topic `t`, with these subscribed queues.
 pub(super) fn topic_with(queues: &[&str]) -> Group {
@@ -325,7 +325,7 @@ fn early_messages_wait_for_a_new_filter_and_come_before_later_ones() {
     assert_eq!(group.state.engine.jobs.topics.subscription_lines("t", 0)[0].backlog, 2);
     group.pass(2 * TOPIC_ADOPTED_MS);
     group.declare("q", Policy::default());
-    for _ in 0..3 {
+    for _ in 0..4 {
         group.pass(TOPIC_ADOPTED_MS);
     }
     assert_eq!(group.letters(["q"]), ["abcd"]);
@@ -352,8 +352,8 @@ fn a_new_filter_gets_early_messages_however_its_backlog_ends() {
         let mut group = changed_filter_behind_a_backlog();
         (0..periods).for_each(|_| group.pass(TOPIC_ADOPTED_MS));
         group.set_flow("t", Flow::Open);
-        group.run();
-        group.pass(1);
+        // The old backlog, the end of the old id, and the new backlog.
+        (0..3).for_each(|_| group.pass(1));
         assert_eq!(group.letters(["q"]), [letters]);
         (0..2).for_each(|_| group.pass(TOPIC_ADOPTED_MS));
         assert_eq!(group.letters(["t"]), [""]);
@@ -554,4 +554,40 @@ fn a_late_report_from_a_deleted_topic_does_not_reach_a_new_one_of_its_name() {
     group.state.engine.jobs.topics.check_invariants(&group.state.engine.store);
     group.run();
     assert_eq!(group.letters(["q", "other"]), ["", "b"]);
+}
+
+/// Otherwise a late copy of a purged or expired message could arrive behind newer ones.
+#[test]
+fn a_changed_filter_copies_under_its_new_id_only_when_the_queue_has_closed_the_old_one() {
+    let mut group = changed_filter_behind_a_backlog();
+    let (_, old) = group.state.engine.jobs.topics.of_topic("t").find(|((_, queue), _)| queue == "q").unwrap();
+    let old_work = Work::Subscription { id: old.id, queue: "q".to_owned() };
+    group.call(Purge { queue: "t".into(), state: None }).unwrap();
+    publish(&mut group, "t", &["d"]).unwrap();
+    group.next_entry();
+    let is_for_q = |work: &Work| matches!(work, Work::Subscription { queue, .. } if queue == "q");
+    assert_eq!(Vec::from_iter(group.state.engine.jobs.topics.due_work().filter(is_for_q)), [old_work]);
+
+    group.set_flow("t", Flow::Open);
+    (0..2).for_each(|_| group.pass(1));
+    assert_eq!(group.letters(["q"]), ["d"]);
+}
+
+#[test]
+fn each_step_of_a_change_of_filters_wakes_the_next() {
+    let woken = |group: &mut Group| Vec::from_iter(group.state.engine.jobs.topics.take_woken());
+    let work = |id| [Work::Subscription { id, queue: "q".to_owned() }];
+    let id_of = |group: &Group| group.state.engine.jobs.topics.of_topic("t").next().unwrap().1.id;
+    let mut group = topic_adopting(&["a"]);
+    group.call(SubscribeQueue::new("t", "q").filter("a")).unwrap();
+    let subscription = id_of(&group);
+
+    group.call(SubscribeQueue::new("t", "q").filter("b")).unwrap();
+    assert_eq!(woken(&mut group), work(subscription));
+    let confirm = Step::Confirm { subscription, through: u64::MAX, error: String::new() };
+    group.call(ApplyTransfer::new(0, encode(&confirm), None)).unwrap();
+    assert_eq!(woken(&mut group), work(subscription));
+    group.call(ApplyTransfer::new(0, encode(&Step::Forget { subscription }), None)).unwrap();
+    assert_ne!(id_of(&group), subscription);
+    assert_eq!(woken(&mut group), work(id_of(&group)));
 }
