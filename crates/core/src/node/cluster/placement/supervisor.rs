@@ -63,8 +63,24 @@ struct Observed {
     avoided_until_us: u64,
     /// Since when no group has needed the node, if it is leaving.
     unneeded_us: Option<u64>,
-    /// The same for each group that has turned out not to fit.
-    no_room_until_us: BTreeMap<GroupId, u64>,
+    /// The groups that have turned out not to fit.
+    misfits: BTreeMap<GroupId, Misfit>,
+}
+
+/// A move that was given up for lack of space.
+#[derive(Clone, Copy, Debug)]
+struct Misfit {
+    at_us: u64,
+    /// How many moves of its group had failed in a row by then.
+    failures: u32,
+}
+
+impl Misfit {
+    /// The length of the pause depends on what waits now, because a drain may have begun since.
+    fn is_paused(self, Facts { now_us, timing, .. }: Facts<'_>, is_drain: bool) -> bool {
+        let first_pause_us = if is_drain { timing.calm_us } else { timing.dead_after_us };
+        now_us - self.at_us < first_pause_us.saturating_mul(u64::from(self.failures))
+    }
 }
 
 /// The times of the move that is under way.
@@ -338,9 +354,7 @@ impl Supervisor {
                 if is_chosen {
                     table.marks.successors.remove(&moving.from);
                 }
-                let first_pause_us = if is_drain { timing.calm_us } else { timing.dead_after_us };
-                let pause_us = first_pause_us.saturating_mul(u64::from(*failures));
-                observed.no_room_until_us.insert(moving.group, now_us.saturating_add(pause_us));
+                observed.misfits.insert(moving.group, Misfit { at_us: now_us, failures: *failures });
             } else {
                 observed.avoided_until_us = now_us + timing.dead_after_us;
             }
@@ -409,14 +423,16 @@ impl Supervisor {
         obstacles
     }
 
-    fn as_reported(&self, Facts { now_us, shortages, .. }: Facts<'_>, table: &Table) -> Obstacles {
+    fn as_reported(&self, facts: Facts<'_>, table: &Table) -> Obstacles {
+        let Facts { now_us, roster, shortages, .. } = facts;
+        let is_drained = |group: GroupId| table.voters[group.0 as usize].iter().any(|node| roster.is_draining(*node));
         let short = shortages.keys().copied().collect();
         let mut obstacles = Obstacles { short, failures: self.failures.clone(), ..Obstacles::default() };
         for (id, observed) in &self.nodes {
             obstacles
                 .capacities
                 .extend(observed.report.as_ref().and_then(|report| Some((id.node, report.capacity()?))));
-            let failed = observed.no_room_until_us.iter().filter(|(_, until_us)| now_us < **until_us);
+            let failed = observed.misfits.iter().filter(|(group, misfit)| misfit.is_paused(facts, is_drained(**group)));
             obstacles.too_large.extend(failed.map(|(group, _)| (*group, id.node)));
         }
         for group in (0..table.voters.len() as u32).map(GroupId) {

@@ -477,6 +477,22 @@ fn a_removal_below_level_6_writes_only_what_older_nodes_read() {
 }
 
 #[test]
+fn a_drain_does_not_wait_out_the_long_pause_of_an_earlier_move() {
+    let mut world = World { slow: vec![node(4)], ..World::new(4, 1, false) };
+    world.reshape(removal(3));
+    world.run(5);
+    world.reshape(Reshaping::Promote("node3".into()));
+    world.full = vec![node(4)];
+    world.run(1);
+    (world.slow, world.full) = Default::default();
+    world.reshape(removal(3));
+    world.run(20);
+    assert_eq!(world.held_by(3), 1);
+    world.run(20);
+    assert_eq!(world.held_by(3), 0);
+}
+
+#[test]
 fn a_successor_that_ran_out_of_space_is_not_filled_again() {
     let mut world = World { trouble: |it| it.size.disk_bytes = 101, full: vec![node(4)], ..World::new(3, 1, false) };
     world.reshape(replacement("node3"));
