@@ -1,8 +1,8 @@
 //! Bits that flip in the bodies of running nodes, and nodes that rebuild themselves after a start has found damage.
 //!
 //! Many nodes may have damage at once, but each body is damaged on one node only, and only when all voters have it. So
-//! an intact copy always exists, and no promise has an exception. A node with the last copy of a group gets no damage
-//! that could cost its whole directory, because that would be a lost majority. `last_copy` covers a loss.
+//! an intact copy always exists, and no promise has an exception. A node with the last copy of a body neither dies nor
+//! gets damage that could cost its whole directory, because that would be a lost majority. `last_copy` covers a loss.
 //!
 //! # What is checked
 //! - No node ends over a body. Before the audit, each one has its old bytes again or is gone, even if no client read it.
@@ -104,7 +104,7 @@ impl Damage {
         }
         let id = *self.random.pick(&candidates);
         // A damaged slab may cost the whole node, like any other flipped bit.
-        if id >= SLAB_FIRST && self.has_last_copy(world, node_index) {
+        if id >= SLAB_FIRST && self.has_last_copy(world, &[node_index]) {
             return;
         }
         let node = &mut world.nodes[node_index];
@@ -120,7 +120,7 @@ impl Damage {
 
     /// Cuts the power and flips a bit in the durable data, if the groups can manage without the node.
     pub(crate) fn rot(&self, cluster: &mut Cluster, node_index: NodeIndex) {
-        if !cluster.world.may_lose(node_index) || self.has_last_copy(&mut cluster.world, node_index) {
+        if !cluster.world.may_lose(node_index) || self.has_last_copy(&mut cluster.world, &[node_index]) {
             return;
         }
         cluster.crash(node_index, true);
@@ -129,14 +129,15 @@ impl Damage {
         }
     }
 
-    /// Whether some damaged body has no stored copy except on this node. A copy in the log is not enough: after a restart,
+    /// Whether some damaged body has no stored copy except on these nodes. A copy in the log is not enough: after a restart,
     /// its node may need a snapshot before it knows that entry to be committed.
-    fn has_last_copy(&self, world: &mut World, node_index: NodeIndex) -> bool {
-        self.bodies.keys().any(|&(group, id)| {
+    pub(super) fn has_last_copy(&self, world: &mut World, nodes: &[NodeIndex]) -> bool {
+        let is_only_there = |&(group, id): &(GroupId, Index)| {
             let reads = Vec::from_iter(world.nodes.iter_mut().map(|node| node.disk.read_body(group, id)));
-            let others = || reads.iter().enumerate().filter(|(other, _)| *other != node_index).map(|(_, read)| read);
+            let others = || reads.iter().enumerate().filter(|(other, _)| !nodes.contains(other)).map(|(_, read)| read);
             others().any(Result::is_err) && !others().any(|read| matches!(read, Ok(Some(_))))
-        })
+        };
+        !nodes.is_empty() && self.bodies.keys().any(is_only_there)
     }
 
     /// Whether all bodies are repaired, and all rebuilds that have begun are done.

@@ -11,6 +11,7 @@ use trine_core::random::Random;
 use trine_protocol::cluster::{DrainNode, HoldPlacement};
 
 use super::choose_victim;
+use super::damage::Damage;
 use crate::checker::Check;
 use crate::cluster::Cluster;
 use crate::event::{Event, Repair};
@@ -86,7 +87,7 @@ pub(crate) fn schedule(world: &mut World) {
     }
 }
 
-pub(crate) fn inject(cluster: &mut Cluster, fault: ZoneFault) -> Check {
+pub(crate) fn inject(cluster: &mut Cluster, damage: &Damage, fault: ZoneFault) -> Check {
     let world = &mut cluster.world;
     if world.phase != Phase::Faulty {
         return Ok(());
@@ -99,7 +100,7 @@ pub(crate) fn inject(cluster: &mut Cluster, fault: ZoneFault) -> Check {
         ZoneFault::ZoneDies => all.clone().filter(shares_zone).collect(),
         ZoneFault::DeadReturn | ZoneFault::Flap | ZoneFault::Hold => Vec::new(),
     };
-    if world.newest_roster().table.is_none() || !can_spare(world, &dying) {
+    if world.newest_roster().table.is_none() || !can_spare(world, &dying) || damage.has_last_copy(world, &dying) {
         world.schedule.after(AGAIN_US, Event::ZoneFault(fault));
         return Ok(());
     }

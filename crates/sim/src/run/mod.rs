@@ -144,7 +144,7 @@ impl Run {
             Event::LastCopy => faults.last_copy.advance(cluster)?,
             Event::LowSpace => faults.low_space.advance(cluster)?,
             Event::LongFault(fault) => long::inject(world, fault),
-            Event::ZoneFault(fault) => zones::inject(cluster, fault)?,
+            Event::ZoneFault(fault) => zones::inject(cluster, &faults.damage, fault)?,
             Event::Outage(outage) => outages::inject(cluster, outage)?,
             Event::Operator => faults.operator.operate(cluster, &mut faults.careless)?,
             Event::Mistake => faults.careless.make_mistake(cluster),

@@ -123,6 +123,7 @@ impl Run {
             let now = node.clock.at(world.now_us());
             open.extend(node.replicas.values().map(|replica| format!("n{node_index}: {:?}", replica.status(now))));
         }
+        open.push(format!("{:?}", world.newest_roster()));
         format!("not complete {} us after everything healed: {open:#?}", recovery::healing_us_max(world))
     }
 
