@@ -73,12 +73,13 @@ struct Misfit {
     at_us: u64,
     /// How many moves of its group had failed in a row by then.
     failures: u32,
+    was_drain: bool,
 }
 
 impl Misfit {
-    /// The length of the pause depends on what waits now, because a drain may have begun since.
+    /// A drain has a short pause, also if it has begun since.
     fn is_paused(self, Facts { now_us, timing, .. }: Facts<'_>, is_drain: bool) -> bool {
-        let first_pause_us = if is_drain { timing.calm_us } else { timing.dead_after_us };
+        let first_pause_us = if self.was_drain || is_drain { timing.calm_us } else { timing.dead_after_us };
         now_us - self.at_us < first_pause_us.saturating_mul(u64::from(self.failures))
     }
 }
@@ -354,7 +355,9 @@ impl Supervisor {
                 if is_chosen {
                     table.marks.successors.remove(&moving.from);
                 }
-                observed.misfits.insert(moving.group, Misfit { at_us: now_us, failures: *failures });
+                observed
+                    .misfits
+                    .insert(moving.group, Misfit { at_us: now_us, failures: *failures, was_drain: is_drain });
             } else {
                 observed.avoided_until_us = now_us + timing.dead_after_us;
             }

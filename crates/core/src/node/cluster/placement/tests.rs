@@ -493,6 +493,17 @@ fn a_drain_does_not_wait_out_the_long_pause_of_an_earlier_move() {
 }
 
 #[test]
+fn a_drain_that_was_taken_back_leaves_no_long_pause_for_a_repair() {
+    let mut world = World { full: vec![node(4)], ..World::new(4, 1, false) };
+    world.reshape(removal(3));
+    world.run(100);
+    world.reshape(Reshaping::Promote("node3".into()));
+    (world.full, world.down) = (Vec::new(), vec![node(2)]);
+    world.run(620);
+    assert_eq!(world.held_by(4), 1);
+}
+
+#[test]
 fn a_successor_that_ran_out_of_space_is_not_filled_again() {
     let mut world = World { trouble: |it| it.size.disk_bytes = 101, full: vec![node(4)], ..World::new(3, 1, false) };
     world.reshape(replacement("node3"));
