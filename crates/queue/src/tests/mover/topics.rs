@@ -587,7 +587,21 @@ fn each_step_of_a_change_of_filters_wakes_the_next() {
     let confirm = Step::Confirm { subscription, through: u64::MAX, error: String::new() };
     group.call(ApplyTransfer::new(0, encode(&confirm), None)).unwrap();
     assert_eq!(woken(&mut group), work(subscription));
+    // Without an early message left for it, only the new one gives the new id work.
+    group.call(Purge { queue: "t".into(), state: None }).unwrap();
+    publish(&mut group, "t", &["b"]).unwrap();
     group.call(ApplyTransfer::new(0, encode(&Step::Forget { subscription }), None)).unwrap();
     assert_ne!(id_of(&group), subscription);
     assert_eq!(woken(&mut group), work(id_of(&group)));
+}
+
+#[test]
+fn a_change_of_filters_does_not_delete_a_queue_that_has_become_temporary() {
+    let mut group = topic_adopting(&["a", "b"]);
+    let queue = listener().queue;
+    group.call(SubscribeQueue::new("t", &queue).filter("a")).unwrap();
+    group.run();
+    group.call(listener()).unwrap();
+    (0..2).for_each(|_| group.pass(1));
+    assert_eq!(group.letters([&queue]), ["ab"]);
 }
