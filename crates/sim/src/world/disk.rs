@@ -232,6 +232,11 @@ impl NodeDisk {
         Ok(Some((Thread::State, now_us.max(self.stalled_until_us) + random.between(low, high))))
     }
 
+    /// Whether the state thread makes a snapshot in one piece, as only a leader at feature level 1 asks it to.
+    pub(crate) fn reads_whole_state(&self) -> bool {
+        matches!(self.threads.state_work.front(), Some(StateWork::Checkpoint(it)) if it.snapshot_bytes_max.is_some())
+    }
+
     /// Finishes what a thread has begun.
     pub(crate) fn finish(&mut self, thread: Thread) -> Result<Finished, StorageError> {
         match thread {
