@@ -287,7 +287,7 @@ impl Clients {
     }
 
     /// The clients of a node notice that its process has ended.
-    pub(crate) fn node_stopped(&self, world: &mut World, node_index: NodeIndex) {
+    pub(crate) fn node_stopped(&mut self, world: &mut World, node_index: NodeIndex) {
         self.near.node_stopped(world, node_index);
         for id in self.flights.waiting_for(node_index) {
             world.schedule.after(1_000, Event::GiveUp { id, sent_us: world.now_us() });

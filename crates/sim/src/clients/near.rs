@@ -64,6 +64,8 @@ struct Client {
     /// The number of the connection. Every connection has another one.
     number: u64,
     node_index: NodeIndex,
+    /// The node's process has ended, and the client does not know it yet. A new process does not serve this connection.
+    is_cut_off: bool,
     cache: Kept,
     /// The client stands still until this time.
     halted_until_us: u64,
@@ -97,6 +99,7 @@ impl NearCaches {
                 clock: Clock::new(&mut random, rate_ppm, WALL_ERROR_MS_MAX),
                 number: near.numbers,
                 node_index: NodeIndex::MAX,
+                is_cut_off: false,
                 cache: Kept::new(CACHE_BYTES_MAX),
                 halted_until_us: 0,
                 reads: BTreeMap::new(),
@@ -119,6 +122,7 @@ impl NearCaches {
         if let Some(client) = self.clients.get_mut(&client) {
             client.number = self.numbers;
             client.node_index = node_index;
+            client.is_cut_off = false;
             client.cache = Kept::new(CACHE_BYTES_MAX);
             client.reads.clear();
         }
@@ -135,7 +139,7 @@ impl NearCaches {
     pub(crate) fn sent(&mut self, now_us: u64, client: usize, node_index: NodeIndex, id: RequestId, get: &GetCopy) {
         let Some(client) = self.clients.get_mut(&client) else { return };
         // Answers of a node other than the connection's are not kept.
-        if client.node_index == node_index && client.number == get.copies {
+        if client.node_index == node_index && client.number == get.copies && !client.is_cut_off {
             let sent_us = client.clock.at(now_us).mono_us;
             client.reads.insert(id, (client.cache.ask(&get.key), sent_us, client.number));
         }
@@ -261,7 +265,7 @@ impl NearCaches {
         let node_index = holder.node_index;
         let number = holder.number;
         let sent_us = holder.clock.at(now_us).mono_us;
-        if node_index >= world.nodes.len() || !world.nodes[node_index].is_up() {
+        if holder.is_cut_off || node_index >= world.nodes.len() || !world.nodes[node_index].is_up() {
             return;
         }
         self.requests += 1;
@@ -289,12 +293,12 @@ impl NearCaches {
     }
 
     /// A node's process is gone. Its clients notice some time later.
-    pub(crate) fn node_stopped(&self, world: &mut World, node_index: NodeIndex) {
-        for (&client, &Client { number, .. }) in
-            self.clients.iter().filter(|(_, holder)| holder.node_index == node_index)
-        {
+    pub(crate) fn node_stopped(&mut self, world: &mut World, node_index: NodeIndex) {
+        for (&client, holder) in self.clients.iter_mut().filter(|(_, holder)| holder.node_index == node_index) {
+            // The seeds of the bank were found without this.
+            holder.is_cut_off = world.is_as_drawn();
             let delay_us = world.random.below(2_000_000);
-            world.schedule.after(delay_us, Event::Near(NearEvent::Lost { client, number }));
+            world.schedule.after(delay_us, Event::Near(NearEvent::Lost { client, number: holder.number }));
         }
     }
 }
