@@ -21,7 +21,7 @@ interface Actions {
 export class Watchdog {
   /** The ticks since the last message of the main thread. */
   #silentTicks = 0;
-  /** The last of those ticks, in which code outside any job has had the loop. */
+  /** The silent ticks in a row in which code outside any job has had the loop. */
   #programTicks = 0;
   /** The ticks since the last block. */
   #calmTicks = 0;

@@ -206,7 +206,7 @@ impl Topics {
         }
     }
 
-    /// Whether a subscription is to begin again, and has nothing left under its old id.
+    /// Whether a subscription has changed its filters, and the backlog of its old id is empty.
     pub(crate) fn is_ready_to_begin_again(&self, subscription: &Subscription) -> bool {
         subscription.next_id().is_some() && self.backlog_of(subscription.id) == 0
     }

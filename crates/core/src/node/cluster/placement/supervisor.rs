@@ -77,7 +77,7 @@ struct Misfit {
 }
 
 impl Misfit {
-    /// A drain has a short pause, also if it has begun since.
+    /// The pause is short if the failed move was a drain, or if a drain waits for the group now.
     fn is_paused(self, Facts { now_us, timing, .. }: Facts<'_>, is_drain: bool) -> bool {
         let first_pause_us = if self.was_drain || is_drain { timing.calm_us } else { timing.dead_after_us };
         now_us - self.at_us < first_pause_us.saturating_mul(u64::from(self.failures))
