@@ -56,7 +56,7 @@ impl Cluster {
         self.world
             .record(&[4, node_index as u64, thread as u64], || format!("n{node_index} {thread:?} thread finished"));
         let disk = &mut self.world.nodes[node_index].disk;
-        let reads_whole_state = disk.reads_whole_state();
+        let reads_whole_state = matches!(thread, Thread::State) && disk.reads_whole_state();
         let Finished { inputs, hard_states } = match disk.finish(thread) {
             Ok(finished) => finished,
             // At that level a leader exits over a damaged body, and the level may have risen during its work.

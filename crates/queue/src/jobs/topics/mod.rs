@@ -369,13 +369,11 @@ impl Topics {
         let unwanted = self.subscriptions.update(key, |subscription| {
             subscription.delivered += ids.len() as u64;
             error.clone_into(&mut subscription.last_error);
-            let unwanted = self.backlog.release(subscription.id, ids);
-            // Its runner ends with this confirmation, and the old id has yet to be closed.
-            if subscription.next_id().is_some() && self.backlog.of(subscription.id).is_none() {
-                self.woken.insert(subscription.id);
-            }
-            unwanted
+            self.backlog.release(subscription.id, ids)
         });
+        // Its runner ends with this confirmation, and the old id has yet to be closed.
+        let to_close = self.subscriptions.get(key).filter(|subscription| self.is_ready_to_begin_again(subscription));
+        self.woken.extend(to_close.map(|subscription| subscription.id));
         unwanted.unwrap_or_default()
     }
 
