@@ -5,6 +5,7 @@
 //! other. Its amount is bounded by the work that took room before it.
 
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use tokio::sync::Semaphore;
 
@@ -129,6 +130,16 @@ impl<T: Default> Inbox<T> {
             state.asleep = true;
             state = self.changed.wait(state).unwrap_or_else(PoisonError::into_inner);
         }
+    }
+
+    /// Waits until the queued work `is_enough`, the inbox is closed, or the time is up.
+    pub(super) fn wait_for(&self, at_most: Duration, is_enough: impl Fn(&T) -> bool) {
+        let waits = |state: &mut State<T>| {
+            state.asleep = !state.stopping && !is_enough(&state.queue);
+            state.asleep
+        };
+        let waited = self.changed.wait_timeout_while(self.lock(), at_most, waits);
+        waited.unwrap_or_else(PoisonError::into_inner).0.asleep = false;
     }
 
     fn lock(&self) -> MutexGuard<'_, State<T>> {

@@ -32,7 +32,7 @@ const WATCHES_MAX: usize = 10;
 /// A borrower's round that takes this long ends the loan.
 const OVERDUE: Duration = Duration::from_millis(2);
 /// The longest sync of a fast disk. Beside a longer one, the hand-off hardly counts.
-const FAST_ROUND_US: u64 = 1_000;
+pub(super) const FAST_ROUND_US: u64 = 1_000;
 /// The largest round that suits a borrower. With more clients, it gains more by working for them during the sync.
 const SMALL_ROUND_RECORDS: usize = 3;
 const SMALL_ROUND_BYTES: usize = 16 * 1024;

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
+use std::time::Duration;
 
 use crate::stats::{add, set};
 use crate::{LogStore, StorageError, StorageStats};
@@ -10,6 +11,7 @@ use trine_core::cache::JournalRecord;
 use trine_core::ids::GroupId;
 use trine_core::node::effect::Write;
 
+use super::delay::RoundDelay;
 use super::inbox::{EndOnDrop, Inbox, Stopped};
 use super::loan::{Loans, Round, SharedLog};
 use super::state::StateHandle;
@@ -29,6 +31,7 @@ pub struct LogHandle {
     state: StateHandle,
     stats: Arc<StorageStats>,
     loans: Option<Arc<Loans>>,
+    micros: fn() -> u64,
 }
 
 /// The work queued for the thread.
@@ -39,6 +42,7 @@ struct LogQueue {
     installed: BTreeMap<GroupId, usize>,
     /// The state store's thread has exited, so a snapshot will never be installed.
     install_lost: bool,
+    delay: RoundDelay,
 }
 
 impl LogHandle {
@@ -54,6 +58,7 @@ impl LogHandle {
         let snapshot = write.raft.as_ref().and_then(|raft| raft.snapshot.clone());
         let group = write.group;
         let put = |queue: &mut LogQueue| {
+            queue.delay.note_arrival((self.micros)(), records_of(&write));
             queue.writes.push_back(write);
             set(&self.stats.log_waiting, queue.writes.len() as u64);
         };
@@ -115,7 +120,8 @@ impl<L: LogStore + Send + 'static> LogWriter<L> {
         loans: Option<Arc<Loans>>,
     ) -> Result<Self, StorageError> {
         let inbox = Inbox::new(LOG_WAITING_MAX);
-        let handle = LogHandle { inbox: Arc::clone(&inbox), state, stats: Arc::clone(&stats), loans: loans.clone() };
+        let handle =
+            LogHandle { inbox: Arc::clone(&inbox), state, stats: Arc::clone(&stats), loans: loans.clone(), micros };
         let thread = spawn_thread("trine-log", move || {
             let fatal = SharedFatal::new(fatal);
             let _on_panic = Fatal { what: "log", fatal: fatal.clone() };
@@ -167,8 +173,13 @@ impl<L: LogStore + Send + 'static> Worker<L> {
     fn run(self: Arc<Self>, loans: Option<&Loans>) -> Option<L> {
         while let Some(writes) = self.inbox.take(|queue| self.take_round(queue), |queue| queue.writes.is_empty()) {
             let round = self.attempt(|log| self.write_round(log, &writes?))?;
+            let delay_until_us = self.inbox.take_now(|queue| queue.delay.after(&round));
             self.report(&round);
             self.tidy()?;
+            if let Some(until_us) = delay_until_us {
+                let left = Duration::from_micros(until_us.saturating_sub((self.micros)()));
+                self.inbox.wait_for(left, |queue| queue.delay.have_all_returned());
+            }
             if let Some(loans) = loans
                 && loans.is_due_after(&round)
             {
@@ -235,7 +246,7 @@ impl<L: LogStore + Send + 'static> Worker<L> {
             self.append(log, write)?;
             highest.insert(write.group, write.sequence);
             bytes += data_bytes(write);
-            records += write.raft.as_ref().map_or(0, |raft| raft.entries.len()) + write.journal.len();
+            records += records_of(write);
         }
         let before_us = (self.micros)();
         log.sync()?;
@@ -289,6 +300,11 @@ fn decrement(counts: &mut BTreeMap<GroupId, usize>, group: GroupId) -> bool {
 
 fn has_snapshot(write: &Write) -> bool {
     write.raft.as_ref().is_some_and(|raft| raft.snapshot.is_some())
+}
+
+/// The number of a write's entries, and of its records of the cache's journal.
+fn records_of(write: &Write) -> usize {
+    write.raft.as_ref().map_or(0, |raft| raft.entries.len()) + write.journal.len()
 }
 
 /// The approximate size of a write's data in bytes. The write and each of its records count 32 for their other fields.

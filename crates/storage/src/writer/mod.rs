@@ -13,6 +13,7 @@
 //! the next round. So the slower the disk, the more writes share a sync. Writes of one group stay in order. A round
 //! takes at most 1 MiB of cache journal and 4 MiB of consensus data, so that votes and entries do not wait behind bulk
 //! data and no sync takes too long. On a fast disk, the thread that submits the writes may run the rounds ([`Loans`]).
+//! On a slow one, a round may wait briefly for the clients that the last one has answered (`delay`).
 //!
 //! **A snapshot inside a write** goes to the state store first. The write, and later writes of its group, wait until
 //! the snapshot is durable there; other groups go on. If a crash comes in between, the next start finishes the work
@@ -43,6 +44,7 @@
 //! - While a group's state is read as a whole, its log is not compacted, and the store frees no disk space.
 //! - The queue limits count writes, not bytes. The limit on a replica's uncommitted entries bounds the bytes.
 
+mod delay;
 mod inbox;
 mod loan;
 mod log;

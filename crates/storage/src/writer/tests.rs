@@ -22,6 +22,14 @@ fn micros() -> u64 {
     TIME_US.replace(TIME_US.get() + 1_000_000)
 }
 
+thread_local!(static HAS_JUST_SYNCED: std::cell::Cell<bool> = const { std::cell::Cell::new(false) });
+
+/// A clock that shows `SYNC_US` at the end of a sync, and otherwise 0. So each write arrives in time for a delayed round,
+/// and that round waits for about `SYNC_US`.
+fn jumps_at_syncs<const SYNC_US: u64>() -> u64 {
+    if HAS_JUST_SYNCED.take() { SYNC_US } else { 0 }
+}
+
 /// A double's actions and the reports, in order.
 #[derive(Clone, Debug, PartialEq)]
 enum Event {
@@ -87,6 +95,7 @@ impl Double {
             return Err(StorageError::Io { what: "sync".to_owned(), source: std::io::Error::other("EIO") });
         }
         self.journal.note(Event::Synced);
+        HAS_JUST_SYNCED.set(true);
         Ok(())
     }
 }
@@ -157,6 +166,10 @@ struct Rig {
 
 impl Rig {
     fn new() -> Self {
+        Self::with_clock(micros)
+    }
+
+    fn with_clock(micros: fn() -> u64) -> Self {
         let (journal, heard) = Journal::new();
         let stats = Arc::new(StorageStats::default());
         let (state, allow_state) = Double::new(&journal);
@@ -236,6 +249,47 @@ async fn writes_that_arrive_during_a_round_share_the_next_sync() {
     assert_eq!(rig.stats.log_sync.count.load(Ordering::Relaxed), 2);
     assert_eq!(rig.stats.log_sync.last_us.load(Ordering::Relaxed), 1_000_000);
     assert_eq!(rig.stats.log_writes.load(Ordering::Relaxed), 99);
+}
+
+#[tokio::test]
+async fn a_delayed_round_waits_for_all_answered_clients_but_not_past_a_stop() {
+    let Rig { journal, heard, stats, allow_log, log: writer, .. } = Rig::with_clock(jumps_at_syncs::<600_000_000>);
+    // From now on, each sync succeeds at once.
+    drop(allow_log);
+    let log = writer.handle();
+    let mut sequence = 0;
+    let mut submit = async |records: u64| {
+        sequence += 1;
+        log.submit(Write { sequence, ..entries(G, 1, records, 1) }).await.unwrap();
+        sequence
+    };
+    for round in 0..100 {
+        let last = if round < 10 {
+            submit(2).await
+        } else {
+            // Without the delay, the first write would often get a sync of its own.
+            submit(1).await;
+            std::thread::yield_now();
+            submit(1).await
+        };
+        journal.wait_for(&heard, &Event::Completed(G, last));
+    }
+    assert_eq!(stats.log_sync.count.load(Ordering::Relaxed), 100);
+
+    let alone = submit(1).await;
+    assert!(writer.stop().is_some());
+    assert!(journal.events().contains(&Event::Completed(G, alone)));
+}
+
+#[tokio::test]
+async fn a_delayed_round_starts_without_a_client_that_stays_away() {
+    let rig = Rig::with_clock(jumps_at_syncs::<5_000>);
+    for (sequence, records) in (1..).zip([2, 2, 2, 2, 2, 2, 1]) {
+        rig.allow_log.send(true).unwrap();
+        rig.log.handle().submit(Write { sequence, ..entries(G, 1, records, 1) }).await.unwrap();
+        rig.wait_for(Event::Completed(G, sequence));
+    }
+    assert_eq!(rig.stats.log_sync.count.load(Ordering::Relaxed), 7);
 }
 
 #[tokio::test]
