@@ -1,5 +1,4 @@
-//! The ports of a node, and their connection limits. The ports are bound before anything else, so that a port in use
-//! does not leave a new data directory behind.
+//! The ports of a node, and their connection limits.
 
 use std::io;
 
@@ -50,11 +49,7 @@ impl Ports {
             Some(address) => Some(bind(address, "SQS").await?),
             None => None,
         };
-        let ports = Self { client, peer, http, metrics, sqs };
-        if let Some(warning) = ports.loopback_warning(config) {
-            tracing::warn!("{warning}");
-        }
-        Ok(ports)
+        Ok(Self { client, peer, http, metrics, sqs })
     }
 
     /// Ports on loopback that the system chooses.
@@ -77,7 +72,7 @@ impl Ports {
     }
 
     /// Names the ports that only this machine can reach, although the configuration seems meant for others.
-    fn loopback_warning(&self, config: &ServeConfig) -> Option<String> {
+    pub(super) fn loopback_warning(&self, config: &ServeConfig) -> Option<String> {
         let has_far_peers =
             config.members.iter().any(|member| member.name != config.flags.node && !member.peer.is_loopback());
         // The last item says whether other machines are known to need the port.

@@ -1,15 +1,17 @@
 //! Starts a node, runs it, and shuts it down.
 //!
 //! ```text
-//!   start: bind ports -> check data, plan the start -> replicas -> repair data -> storage threads -> replica tasks
-//!            -> peers -> clients, HTTP
+//!   start: try the ports -> check data, plan the start -> replicas -> repair data -> bind ports -> storage threads
+//!            -> replica tasks -> peers -> clients, HTTP
 //!
 //!   stop:  accept nothing new -> drain (transfer leadership, write dirty lines back; 10 s at most)
 //!            -> goodbye to clients -> stop replicas -> flush storage -> goodbye to peers; all of it 14 s at most
 //! ```
 //!
 //! # Invariants
-//! - Nothing is written before every port is bound.
+//! - Nothing is written if a port is in use at the start.
+//! - The ports are closed while the node loads its data, which can take many seconds. A client or a load balancer whose
+//!   connection is refused goes elsewhere at once, but would wait at a port that is open and silent.
 //! - An error of the disk or of a replica makes the process exit with code 1 and one log line. Nothing is acknowledged
 //!   afterwards.
 
@@ -80,14 +82,12 @@ const AGE_INTERVAL: Duration = Duration::from_secs(10);
 pub async fn run(config: ServeConfig, shutdown: CancellationToken) -> Result<(), ServeError> {
     let connections = raise_open_files(config.flags.sqs.listen_sqs.is_some());
     let (tls, access) = read_protection(&config)?;
-    let ports = Ports::bind(&config).await?;
-    let [client, peer, http, sqs] = ports.addresses();
+    // A port in use must not leave a new data directory behind.
+    drop(Ports::bind(&config).await?);
     let task_config = config.clone();
     let opened = tokio::task::spawn_blocking(move || start::open(&task_config)).await.expect("opening does not panic");
     let mut started = match opened {
         Err(damage) if damage.is_corruption() => {
-            // Clients and peers go elsewhere sooner if their connections are refused.
-            drop(ports);
             let Some(outcome) = shutdown.run_until_cancelled(rebuild::set_aside(&config, &tls, &damage)).await else {
                 return Err(damage);
             };
@@ -95,6 +95,11 @@ pub async fn run(config: ServeConfig, shutdown: CancellationToken) -> Result<(),
         }
         opened => opened?,
     };
+    let ports = Ports::bind(&config).await?;
+    if let Some(warning) = ports.loopback_warning(&config) {
+        tracing::warn!("{warning}");
+    }
+    let [client, peer, http, sqs] = ports.addresses();
     let cluster_id = started.cluster_id;
     let access = Arc::new(access);
     started.replicas.iter_mut().for_each(|replica| replica.set_permissions(Arc::<Access>::clone(&access)));

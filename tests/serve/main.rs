@@ -187,7 +187,7 @@ async fn a_node_that_cannot_start_says_why_in_one_line() {
     config.flags.data_dir.clone_from(&elsewhere);
     let error = refusal(config).await;
     assert!(error.contains(&address.port().to_string()) && error.contains("--port-offset"), "{error}");
-    assert!(!elsewhere.exists(), "nothing is written before every port is bound");
+    assert!(!elsewhere.exists(), "nothing is written if a port is in use");
     drop(taken);
 
     plan.start(1).stop().await;

@@ -1,13 +1,14 @@
 //! A disk that does not answer, and a log that nobody reads: the node says so, and goes on with what it can.
 
 use std::fs::{self, File};
-use std::io::{BufRead, BufReader, Write};
+use std::io::{BufRead, BufReader, ErrorKind, Write};
+use std::net::TcpStream;
 use std::path::Path;
 use std::time::Duration;
 
 use rustix::fs::{CWD, Mode, OFlags, mkfifoat};
 use rustix::process::Signal;
-use trine_testkit::ports::QUEUE_HTTP;
+use trine_testkit::ports::{CLIENT, PEER, QUEUE_HTTP};
 use trine_testkit::process::{Process, command};
 use trine_testkit::sandbox::{CLUSTER_ID, Sandbox};
 use trine_testkit::{http, wait};
@@ -117,6 +118,25 @@ async fn a_sync_that_hangs_between_the_tasks_stops_no_request_and_no_shutdown() 
     wait::until("the drain", PATIENCE, async || node.printed().contains("draining").then_some(())).await;
     fs::remove_file(folder.join("stall")).expect("it exists");
     assert_eq!(node.exit_within(PATIENCE).code(), Some(0));
+}
+
+#[tokio::test]
+async fn a_node_refuses_connections_while_it_loads_its_data() {
+    let sandbox = Sandbox::new(TRINE);
+    let data = sandbox.data(1);
+    fs::create_dir_all(&data).expect("a folder");
+    // The node reads this file first, and a read of an empty pipe waits.
+    let identity = data.join("identity");
+    mkfifoat(CWD, &identity, Mode::RWXU).expect("a pipe");
+    let _node = sandbox.serve(1, &[]);
+    // This succeeds only once the pipe has a reader.
+    let open = async || rustix::fs::open(&identity, OFlags::WRONLY | OFlags::NONBLOCK, Mode::empty()).ok();
+    let _pipe = wait::until("the node's first read", PATIENCE, open).await;
+
+    for family in [CLIENT, PEER, QUEUE_HTTP] {
+        let refusal = TcpStream::connect(sandbox.address(family, 1)).expect_err("nobody would answer");
+        assert_eq!(refusal.kind(), ErrorKind::ConnectionRefused);
+    }
 }
 
 /// Makes a pipe that is full, and stays so until somebody reads from it.
