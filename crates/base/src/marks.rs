@@ -44,6 +44,7 @@ macro_rules! rare {
 rare! {
     SuffixCut "raft: a suffix that conflicts is cut";
     AppendBelowCommit "raft: an append begins below this replica's commit index";
+    AppliedInParts "raft: a follower leaves committed entries for its next step";
     AppendDuringInstall "raft: an append arrives while a snapshot is being installed";
     VoteRefusedUnderLease "raft: a vote is refused because there was a message from a leader just now";
     ElectionLost "raft: a candidate is refused by a majority";

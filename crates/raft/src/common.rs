@@ -14,10 +14,10 @@ use super::candidate::Ballot;
 use super::config::Config;
 use super::follower::{Conflict, Follower};
 use super::leader::Leader;
-use super::log::{Log, Unsubmitted};
+use super::log::{Log, Unsubmitted, entry_bytes};
 use super::log_clock::LogClock;
 use super::membership::Membership;
-use super::message::{Body, HardState, Message};
+use super::message::{Body, Entry, HardState, Message};
 use super::random::Random;
 use super::ready::{Persist, Ready, Snapshot, Stage};
 use super::receiving::Receiving;
@@ -216,6 +216,7 @@ impl RaftCore {
             RoleState::Leader(leader) => {
                 is_committed && leader.rests(self.commit, self.config.election_us_max, until_us)
             }
+            _ if self.applied < self.last_applicable() => false,
             _ if !self.is_voter() && !self.is_learner() => true,
             _ => is_committed && self.leader.is_some() && self.election_deadline_us >= until_us,
         }
@@ -458,7 +459,7 @@ impl RaftCore {
         }
     }
 
-    pub(super) fn ready(&mut self, now: Now) -> Option<Ready> {
+    pub(super) fn ready(&mut self, now: Now, apply_bytes_left: &mut usize) -> Option<Ready> {
         self.advance(now);
         let snapshot_wanted = self.replicate();
         let piece_wanted = if self.in_pieces { self.send_pieces() } else { None };
@@ -474,17 +475,38 @@ impl RaftCore {
             self.outbox.extend(self.writes.release_held());
         }
         let messages = self.take_messages();
-        let last = self.commit.min(self.log.durable());
-        let committed = self.log.copy(self.applied + 1, last);
-        self.applied = last;
+        let committed = self.take_committed(apply_bytes_left);
         let reads = self.take_reads();
         Some(Ready { persist, messages, restore, committed, reads, snapshot_wanted, piece_wanted, stage, discard })
+    }
+
+    /// The last entry that is both committed and durable here.
+    fn last_applicable(&self) -> Index {
+        self.commit.min(self.log.durable())
+    }
+
+    /// Hands out the next entries to apply. A leader gets all of them, because its clients wait for them.
+    fn take_committed(&mut self, bytes_left: &mut usize) -> Vec<Entry> {
+        let (first, last) = (self.applied + 1, self.last_applicable());
+        if first > last || matches!(self.role, RoleState::Leader(_)) {
+            self.applied = last;
+        } else {
+            for entry in self.log.range(first, last) {
+                if *bytes_left == 0 {
+                    mark(Rare::AppliedInParts);
+                    break;
+                }
+                *bytes_left = bytes_left.saturating_sub(entry_bytes(entry));
+                self.applied = entry.index;
+            }
+        }
+        self.log.copy(first, self.applied)
     }
 
     /// Whether there may be something to write, send, apply or answer. Most calls of `ready` find nothing.
     fn has_output(&self) -> bool {
         !self.outbox.is_empty()
-            || self.applied != self.commit.min(self.log.durable())
+            || self.applied != self.last_applicable()
             || self.log.has_unsubmitted()
             || self.persistent_state() != self.writes.submitted()
             || self.restore.is_some()

@@ -400,12 +400,14 @@ impl Raft {
 
     /// Returns the work that results from the inputs so far.
     pub fn ready(&mut self, now: Now) -> Ready {
-        self.ready_if_any(now).unwrap_or_default()
+        let mut unlimited = usize::MAX;
+        self.ready_if_any(now, &mut unlimited).unwrap_or_default()
     }
 
-    /// The same, but None in place of most empty ones.
-    pub fn ready_if_any(&mut self, now: Now) -> Option<Ready> {
-        self.core.ready(now)
+    /// The same, but None in place of most empty ones. A replica that does not lead gets committed entries only until
+    /// they have used up `apply_bytes_left`. A later call has the rest.
+    pub fn ready_if_any(&mut self, now: Now, apply_bytes_left: &mut usize) -> Option<Ready> {
+        self.core.ready(now, apply_bytes_left)
     }
 
     /// This replica's node.

@@ -98,6 +98,9 @@ pub struct Timing {
     pub snapshot_bytes_max: u64,
     /// How much of a snapshot a follower restores at each tick, in bytes of a queue's index. Heartbeats wait meanwhile.
     pub restore_bytes_max: usize,
+    /// How many bytes of entries a follower applies in one step, so that it answers while it replays a long log. A step
+    /// appends no more than this either, so a follower keeps up with any load that its CPU can.
+    pub apply_bytes_max: usize,
     /// Largest size of the entries in one append message.
     pub append_bytes_max: usize,
     /// Append messages to one follower that may be unanswered.
@@ -143,6 +146,7 @@ impl Default for Timing {
             snapshot_chunk_bytes: 1024 * 1024,
             snapshot_bytes_max: 4 * 1024 * 1024 * 1024,
             restore_bytes_max: 512 * 1024,
+            apply_bytes_max: 1024 * 1024,
             append_bytes_max: 1024 * 1024,
             in_flight_max: 64,
             uncommitted_bytes_max: 32 * 1024 * 1024,

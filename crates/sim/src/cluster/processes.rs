@@ -122,8 +122,9 @@ impl Cluster {
         timing.first_leads = false;
         timing.scrub = world.scrub;
         timing.slabs_slack_bytes = timing.retain_bytes;
-        // Where chunks are small, a restore takes several ticks as well.
+        // Where chunks are small, a restore and a replay of the log take several ticks as well.
         timing.restore_bytes_max = 32 * timing.snapshot_chunk_bytes;
+        timing.apply_bytes_max = timing.restore_bytes_max;
         if write_modes::of_seed(world) == WriteMode::Back {
             timing.cache.write_back = vec![String::new()];
         }

@@ -233,6 +233,25 @@ fn inputs_beyond_the_size_of_a_write_are_left_for_the_next_call() {
 }
 
 #[test]
+fn a_follower_applies_a_long_log_in_parts_and_does_not_rest_between_them() {
+    let mut follower = Follower::with(Timing { apply_bytes_max: 4 * raft::ENTRY_OVERHEAD_BYTES, ..Timing::default() });
+    let entry = |index| raft::Entry { index, term: 1, log_ms: 1, elapsed_ms: 0, data: Bytes::new(), membership: None };
+    let entries = (1..=10).map(entry).collect();
+    let body = Body::Append { prev_index: 0, prev_term: 0, entries, commit: 10, round: 2, log_time_ms: 1 };
+    follower.receive(GroupMessage::Raft(Message::new(1, body)));
+
+    let progress = |follower: &Follower| {
+        let Group { machine, raft, .. } = &follower.replica.group;
+        (machine.applied().index, raft.rests(follower.now.mono_us))
+    };
+    assert_eq!(progress(&follower), (4, false));
+    follower.wait(20_000);
+    assert_eq!(progress(&follower), (8, false));
+    follower.wait(20_000);
+    assert_eq!(progress(&follower), (10, true));
+}
+
+#[test]
 fn commands_after_a_lost_one_are_sent_again_in_order() {
     let mut follower = Follower::new();
     let mut sent: Vec<Forward> = Vec::new();

@@ -29,7 +29,7 @@ fn new_group() -> (Group, Step) {
 /// Lets the node win its election, and applies the first entry of its term.
 fn elect(group: &mut Group, now: Now) {
     group.tick(now, true);
-    while let Some(ready) = group.raft.ready_if_any(now) {
+    while let Some(ready) = group.raft.ready_if_any(now, &mut 0) {
         if let Some(persist) = ready.persist {
             group.raft.persisted(now, persist.sequence);
         }
