@@ -15,6 +15,8 @@ use crate::world::node::{leader, listed};
 
 /// The longest time until every group has a leader after healing: a restarted voter's refusal, then five elections.
 const LEADER_US_MAX: u64 = 8_000_000;
+/// A leader may be handing over at that very moment. Its group then has none until the votes have made a round trip.
+const HANDOVER_US_MAX: u64 = 500_000;
 
 /// Founders first wait for one that is absent.
 pub(crate) fn leader_us_max(world: &World) -> u64 {
@@ -36,13 +38,31 @@ fn drain_pause_us(world: &World) -> u64 {
     if may_drain && hazards.shortages && hazards.zones.is_none() { Timing::default().calm_us } else { 0 }
 }
 
-pub(crate) fn check_leaders(world: &World) -> Check {
-    for group in world.groups() {
-        if !world.nodes.iter().any(|node| node.replicas.get(&group).and_then(leader).is_some()) {
-            return Err(format!("{group} has no leader {} us after everything healed", leader_us_max(world)));
+/// Checks that every group gets a leader after healing.
+#[derive(Default)]
+pub(crate) struct Leaders {
+    /// When each group was last seen with a leader.
+    seen_us: BTreeMap<GroupId, u64>,
+}
+
+impl Leaders {
+    pub(crate) fn observe(&mut self, world: &World) {
+        for group in world.groups() {
+            if world.nodes.iter().any(|node| node.replicas.get(&group).and_then(leader).is_some()) {
+                self.seen_us.insert(group, world.now_us());
+            }
         }
     }
-    Ok(())
+
+    pub(crate) fn check(&mut self, world: &World) -> Check {
+        self.observe(world);
+        for group in world.groups() {
+            if self.seen_us.get(&group).is_none_or(|seen_us| seen_us + HANDOVER_US_MAX < world.now_us()) {
+                return Err(format!("{group} has no leader {} us after everything healed", leader_us_max(world)));
+            }
+        }
+        Ok(())
+    }
 }
 
 /// Whether the list of nodes has the level and the addresses that it should have in the end.

@@ -9,7 +9,7 @@
 pub(crate) mod callers;
 mod phases;
 
-use crate::checker::{Check, recovery};
+use crate::checker::Check;
 use crate::clients::near::NearEvent;
 use crate::clients::offers;
 use crate::cluster::Cluster;
@@ -157,7 +157,7 @@ impl Run {
             Event::CheckAvailability(outage) => self.watch_availability(outage)?,
             // A restored cluster may be in its first election. The audit needs its leaders soon enough.
             Event::CheckLeaders if faults.careless.has_restored => {}
-            Event::CheckLeaders => recovery::check_leaders(world)?,
+            Event::CheckLeaders => checkers.leaders.check(world)?,
             Event::CheckProgress => self.check_progress()?,
         }
         Ok(())

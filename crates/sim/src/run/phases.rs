@@ -47,6 +47,7 @@ impl Run {
         let Cluster { world, checkers, clients, redis, .. } = &mut self.cluster;
         let is_late = world.now_us() > world.options.faulty_us + recovery::healing_us_max(world);
         redis.free_space(world);
+        checkers.leaders.observe(world);
         if let Some(audit) = clients.audit.as_mut().filter(|audit| audit.is_done() && audit.ends.is_empty()) {
             audit.ends = jobs::groups(&world.swarm).map(|group| (group, checkers.consensus.committed(group))).collect();
         }
