@@ -3,7 +3,6 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
-use trine_protocol::Error;
 use trine_protocol::client::Client;
 
 use crate::clock;
@@ -18,14 +17,16 @@ const LIFETIME_MS: u32 = 5_000;
 const NAMES_PER_CLIENT: usize = 4;
 /// Keeps the churn from taking the CPU time of the jobs.
 const PAUSE: Duration = Duration::from_millis(5);
+/// A call that takes this long is reported. A failover is shorter.
+const SLOW: Duration = Duration::from_millis(1_500);
 
-/// Failures are only counted, because a write has an unknown outcome if its node is killed.
+/// Failures are only counted and reported, because a write has an unknown outcome if its node is killed.
 pub(super) async fn run(endpoints: &[String], measurements: &mut Measurements) -> Infallible {
     let run = clock::run_number();
     let mut number = 0;
     loop {
         number += 1;
-        let Ok(client) = native::connect(endpoints, None, number).await else {
+        let Some(client) = measure(measurements, "connect", native::connect(endpoints, None, number)).await else {
             tokio::time::sleep(PAUSE).await;
             continue;
         };
@@ -48,8 +49,19 @@ async fn use_name(client: &Client, name: &str, tidies_up: bool, measurements: &m
     }
 }
 
-async fn measure<T>(measurements: &mut Measurements, name: &'static str, call: impl Future<Output = Result<T, Error>>) {
+async fn measure<T>(
+    measurements: &mut Measurements,
+    name: &'static str,
+    call: impl Future<Output = Result<T, impl Into<Failure>>>,
+) -> Option<T> {
     let started = clock::now();
-    let failure = call.await.err().map(Failure::from);
-    measurements.record(name, started.elapsed(), failure.as_ref().map_or(Ok(()), Err));
+    let result = call.await.map_err(Into::into);
+    let took = started.elapsed();
+    match &result {
+        Err(failure) => eprintln!("{name} has failed after {took:.1?}: {}", failure.text),
+        Ok(_) if took >= SLOW => eprintln!("{name} has taken {took:.1?}"),
+        Ok(_) => {}
+    }
+    measurements.record(name, took, result.as_ref().map(drop));
+    result.ok()
 }
