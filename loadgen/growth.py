@@ -3,7 +3,8 @@
 
     PYTHONPATH=protocol/python/src python3 loadgen/growth.py [--only keys] target/release/trine target/release/trine-loadgen
 
-Each row has a new cluster. It is filled if the row is about state, takes load for some seconds, and is stopped and started again.
+Each row has a new cluster. It is filled if the row is about state, takes load three times, and is stopped and started again.
+A figure of the load is the median, and after ± the largest distance of a run from it.
 CPU time is that of all nodes together, and memory is the peak of the largest node. Linux only.
 """
 
@@ -13,6 +14,7 @@ import argparse
 import asyncio
 import json
 import os
+import statistics
 import subprocess
 import tempfile
 import time
@@ -24,7 +26,8 @@ from pathlib import Path
 import trine
 from trine import wire
 
-SECONDS = 4
+RUNS = 3
+SECONDS = 5
 READY_WITHIN_S = 120
 BATCH = 250
 
@@ -112,20 +115,44 @@ async def fill(endpoints: str, row: Row) -> None:
         await asyncio.gather(*(work(cluster) for _ in range(32)))
 
 
+@dataclass(frozen=True)
+class Run:
+    """The figures of one period of load. `cpu_us` is for one request."""
+
+    per_second: float
+    cpu_us: float
+    errors: int
+
+
+def run_load(loadgen: str, nodes: Nodes, row: Row) -> Run:
+    command = [loadgen, *row.load.split(), "--endpoints", nodes.endpoints, "--duration", str(SECONDS), "--json", "--quiet"]
+    before_us = nodes.cpu_us()
+    operations = json.loads(subprocess.run(command, stdout=subprocess.PIPE, check=True).stdout)["operations"].values()
+    return Run(
+        per_second=sum(operation["rate_per_second"] for operation in operations),
+        cpu_us=(nodes.cpu_us() - before_us) / sum(operation["count"] for operation in operations),
+        errors=sum(operation["failed"] + operation["unknown"] for operation in operations),
+    )
+
+
+def with_spread(figures: list[float]) -> str:
+    median = statistics.median(figures)
+    distance = max(abs(figure - median) for figure in figures)
+    return f"{median:,.0f} ±{distance / median:.0%}"
+
+
 def measure(binary: str, loadgen: str, offset: int, row: Row) -> list[str]:
     with tempfile.TemporaryDirectory() as folder:
         with running(binary, folder, offset, row) as nodes:
             empty_us = nodes.cpu_us()
             asyncio.run(fill(nodes.endpoints, row))
-            filled_us = nodes.cpu_us()
-            load = [loadgen, *row.load.split(), "--endpoints", nodes.endpoints, "--duration", str(SECONDS), "--json", "--quiet"]
-            operations = json.loads(subprocess.run(load, stdout=subprocess.PIPE, check=True).stdout)["operations"].values()
-            count = sum(operation["count"] for operation in operations)
+            fill_us = nodes.cpu_us() - empty_us
+            runs = [run_load(loadgen, nodes, row) for _ in range(RUNS)]
             cells = [
-                f"{(filled_us - empty_us) / row.count:,.0f}" if row.count else "",
-                f"{sum(operation['rate_per_second'] for operation in operations):,.0f}",
-                f"{(nodes.cpu_us() - filled_us) / count:,.0f}",
-                f"{sum(operation['failed'] + operation['unknown'] for operation in operations):,}",
+                f"{fill_us / row.count:,.0f}" if row.count else "",
+                with_spread([run.per_second for run in runs]),
+                with_spread([run.cpu_us for run in runs]),
+                f"{sum(run.errors for run in runs):,}",
                 f"{nodes.peak_mib():,}",
             ]
         with running(binary, folder, offset, row) as nodes:
