@@ -98,8 +98,7 @@ pub struct Timing {
     pub snapshot_bytes_max: u64,
     /// How much of a snapshot a follower restores at each tick, in bytes of a queue's index. Heartbeats wait meanwhile.
     pub restore_bytes_max: usize,
-    /// How many bytes of entries a follower applies in one step, so that it answers while it replays a long log. A step
-    /// appends no more than this either, so a follower keeps up with any load that its CPU can.
+    /// How many bytes of entries a follower applies in one step, so that it answers while it replays a long log.
     pub apply_bytes_max: usize,
     /// Largest size of the entries in one append message.
     pub append_bytes_max: usize,

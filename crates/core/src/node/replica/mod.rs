@@ -130,6 +130,7 @@ impl Replica {
             step.now = now;
             self.take(&mut step, input);
         }
+        step.appended_bytes = self.group.raft.log_bytes().saturating_sub(log_bytes);
         self.settle(&mut step);
         self.continue_advance(&mut step);
         step.handoffs.check_passed_on();

@@ -11,7 +11,8 @@ use crate::raft::Entry;
 impl Replica {
     /// Runs the bus and raft until nothing more follows, then hands out the journal and a checkpoint if one is due.
     pub(in crate::node) fn settle(&mut self, step: &mut Step) {
-        let mut apply_bytes_left = self.group.setup.timing.apply_bytes_max;
+        // A follower that applied less than it appends would let its log grow without a bound.
+        let mut apply_bytes_left = self.group.setup.timing.apply_bytes_max.max(step.appended_bytes);
         loop {
             self.settle_bus(step);
             if let Some(leadership) = self.role.leadership_mut() {
