@@ -154,7 +154,8 @@ impl ClientArgs {
             true = early, if is_impatient => {}
         }
         let line = format!(
-            "no node listens at {}. `trine up` starts a cluster on this machine, and --endpoints names another one",
+            "no node listens at {}. `trine up` starts a cluster on this machine, and --endpoints names another one. \
+             A node that is starting listens once it has loaded its data",
             endpoints.join(", ")
         );
         Err(Error::new(ErrorCode::Unreachable, line).into())
