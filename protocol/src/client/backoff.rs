@@ -7,6 +7,8 @@ use std::time::Duration;
 pub(super) const BACKOFF_MS_MIN: u64 = 10;
 /// The longest wait in milliseconds.
 pub(super) const BACKOFF_MS_MAX: u64 = 1_000;
+/// The time that is left at least for an attempt after a wait. Less would turn a sure error into an unknown outcome.
+pub(super) const ATTEMPT_MIN: Duration = Duration::from_millis(100);
 /// A failover takes a second or two, and a long wait would add to it. So the first waits of an outage, about 5 s in all, stay below 80 ms.
 const FAILOVER_WAITS: u32 = 80;
 const FAILOVER_DOUBLINGS_MAX: u32 = 3;

@@ -16,13 +16,12 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::error::{Error, Outcome};
 
+use super::backoff::ATTEMPT_MIN;
 use super::clock;
 use super::mutex::Mutex;
 
 /// For this long after a stored error, the line sends one message at a time. Several at once would overtake each other, and fail.
 const CROWDED_FOR: Duration = Duration::from_secs(2);
-/// The time that is left at least for an attempt after a wait. Less would turn a sure error into an unknown outcome.
-const ATTEMPT_MIN: Duration = Duration::from_millis(100);
 
 /// The queues with enqueues that have not ended, by the hash of their names: a copy of the name would cost each enqueue an allocation.
 #[derive(Default)]

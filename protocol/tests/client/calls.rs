@@ -207,6 +207,16 @@ async fn without_retries_every_failure_comes_back() {
 }
 
 #[tokio::test]
+async fn no_retry_begins_just_before_the_deadline() {
+    let mut server = Server::start(Manner::default()).await;
+    let deadline = Duration::from_secs(2);
+    let client = Client::connect(ClientConfig { deadline, ..config(&[&server]) }).await.unwrap();
+    let away = Error::new(ErrorCode::MainMemoryAway, "").retry_after(1_901);
+    let (got, ()) = tokio::join!(client.get("k"), async { server.next().await.error(away.clone()) });
+    assert_eq!(got, Err(away));
+}
+
+#[tokio::test]
 async fn the_deadline_is_told_to_the_node_and_kept() {
     let mut server = Server::start(Manner::default()).await;
     let deadline = Duration::from_millis(300);

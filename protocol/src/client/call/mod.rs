@@ -28,7 +28,7 @@ use crate::error::{Error, ErrorCode, Outcome};
 use crate::handshake::offers::FullHeader;
 use crate::spec::Sends;
 
-use super::backoff::Backoff;
+use super::backoff::{ATTEMPT_MIN, Backoff};
 use super::batching::{self, Batched};
 use super::clock;
 use super::connection::{Connection, Failure};
@@ -265,10 +265,10 @@ impl<'a> Call<'a> {
             result => return Some(result),
         };
         position.iter_mut().for_each(|position| position.refused(&error));
-        let resume = clock::now() + self.backoff.next().max(Duration::from_millis(error.retry_after_ms.into()));
-        if !self.shared.config.retry || resume >= self.until {
+        let wait = self.backoff.next().max(Duration::from_millis(error.retry_after_ms.into()));
+        let Some(resume) = self.retry_time(wait).filter(|_| self.shared.config.retry) else {
             return Some(Err(error.without_stored()));
-        }
+        };
         Box::pin(sleep_until(resume)).await;
         None
     }
@@ -319,12 +319,17 @@ impl<'a> Call<'a> {
             if verdict == Verdict::AgainInNewSession {
                 Box::pin(self.leave_session()).await;
             }
-            let resume = clock::now() + wait;
-            if resume >= self.until {
-                return Err(self.final_error(failure));
-            }
+            let Some(resume) = self.retry_time(wait) else { return Err(self.final_error(failure)) };
             Box::pin(sleep_until(resume)).await;
         }
+    }
+
+    /// When the attempt after this wait begins. None if the deadline would probably cut it off, and so hide the last error.
+    fn retry_time(&self, wait: Duration) -> Option<Instant> {
+        let resume = clock::now() + wait;
+        // The first waits are short, so a call with a short deadline still retries.
+        let margin = wait.min(ATTEMPT_MIN);
+        (resume + margin < self.until).then_some(resume)
     }
 
     fn target(&self) -> Arc<Endpoint> {
