@@ -20,8 +20,6 @@
 //! - Adding an input never waits, so a replica that waits for the storage threads cannot block them.
 //! - Reports of the storage come first, because answers wait for them. Peers and clients then take turns, so that
 //!   neither starves the other; each kind keeps its order of arrival.
-//! - A leader's answers to this node's clients take turns with the other messages of peers. A replica that catches up
-//!   has a whole window of appends waiting, and may need seconds for them.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -31,23 +29,17 @@ use trine_common::mutex::Mutex;
 use trine_core::ids::{GroupId, Index, NodeId};
 use trine_core::node::effect::Input;
 use trine_core::node::message::GroupMessage;
-use trine_core::raft;
 
 /// Messages from peers. A follower's window is 64 appends; the rest are bus messages, each of which awaits its answer.
 pub(super) const PEER_MESSAGES_MAX: usize = 16_384;
 /// Bytes of those messages as received: a full window of appends of 1 MiB.
 pub(super) const PEER_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// Bytes of log entries that are taken at a time, so that ticks, clients and other tasks run during a catch-up.
-const ENTRY_BYTES_MAX: usize = 1024 * 1024;
 /// Requests from clients: a quarter of a second's worth for a replica that executes 30,000 a second.
 pub(super) const REQUESTS_MAX: usize = 8_192;
 
 /// The inbox has no room for another request.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Full;
-
-/// A message, with its sender and its size.
-type FromPeer = (NodeId, GroupMessage, usize);
 
 #[derive(Debug, Default)]
 struct Inputs {
@@ -70,21 +62,13 @@ struct Inputs {
     disk_hangs: Option<Input>,
     main_memory: Vec<Input>,
     drain: Option<Input>,
-    /// The messages of peers that answer forwarded requests.
-    answers: VecDeque<FromPeer>,
-    /// All other messages of peers.
-    peers: VecDeque<FromPeer>,
-    /// The size of both.
+    peers: VecDeque<(NodeId, GroupMessage, usize)>,
     peer_bytes: usize,
     /// Requests, and the inputs that keep their order with them, such as that a caller is gone.
     clients: VecDeque<Input>,
 }
 
 impl Inputs {
-    fn peer_messages(&self) -> usize {
-        self.answers.len() + self.peers.len()
-    }
-
     fn take_rare(&mut self, taken: &mut Vec<Input>) {
         taken.append(&mut self.states_read);
         // Before the later checkpoints, which would shorten the log that the receiver of the last piece needs.
@@ -103,12 +87,6 @@ impl Inputs {
         taken.append(&mut self.main_memory);
         taken.extend(self.drain.take());
     }
-}
-
-/// The size of the entries in an append. The size that a message arrives with is only its share of a frame.
-fn entry_bytes_of(message: &GroupMessage) -> usize {
-    let GroupMessage::Raft(raft::Message { body: raft::Body::Append { entries, .. }, .. }) = message else { return 0 };
-    entries.iter().map(|entry| entry.data.len() + raft::ENTRY_OVERHEAD_BYTES).sum()
 }
 
 /// The inbox of one replica.
@@ -155,7 +133,9 @@ impl Inbox {
                 Input::MainMemory { .. } => inputs.main_memory.push(input),
                 Input::Drain => inputs.drain = Some(input),
                 Input::Gone { .. } | Input::Undelivered(_) | Input::Advance { .. } => inputs.clients.push_back(input),
-                Input::Peer { .. } | Input::Request { .. } | Input::Tick | Input::Paused => unreachable!("{input:?}"),
+                Input::Peer { .. } | Input::Request { .. } | Input::Tick | Input::Replay | Input::Paused => {
+                    unreachable!("{input:?}")
+                }
             }
         });
     }
@@ -168,12 +148,10 @@ impl Inbox {
     /// Delivers a peer's message of about this many bytes. Returns false if it was dropped.
     pub(super) fn peer(&self, from: NodeId, message: GroupMessage, bytes: usize) -> bool {
         self.change(|inputs| {
-            let fits = inputs.peer_messages() < PEER_MESSAGES_MAX && inputs.peer_bytes + bytes <= PEER_BYTES_MAX;
+            let fits = inputs.peers.len() < PEER_MESSAGES_MAX && inputs.peer_bytes + bytes <= PEER_BYTES_MAX;
             if fits {
                 inputs.peer_bytes += bytes;
-                let is_answer = matches!(message, GroupMessage::Answer(_));
-                let queue = if is_answer { &mut inputs.answers } else { &mut inputs.peers };
-                queue.push_back((from, message, bytes));
+                inputs.peers.push_back((from, message, bytes));
             }
             fits
         })
@@ -203,19 +181,14 @@ impl Inbox {
         if std::mem::take(&mut inputs.has_rare) {
             inputs.take_rare(taken);
         }
-        let mut entry_bytes = 0;
-        let longest = inputs.answers.len().max(inputs.peers.len()).max(inputs.clients.len());
-        for _ in 0..inputs_max.div_ceil(2).min(longest) {
-            let answer = inputs.answers.pop_front();
-            let other = if entry_bytes < ENTRY_BYTES_MAX { inputs.peers.pop_front() } else { None };
-            for (from, message, bytes) in [other, answer].into_iter().flatten() {
+        for _ in 0..inputs_max.div_ceil(2).min(inputs.peers.len().max(inputs.clients.len())) {
+            if let Some((from, message, bytes)) = inputs.peers.pop_front() {
                 inputs.peer_bytes -= bytes;
-                entry_bytes += entry_bytes_of(&message);
                 taken.push(Input::Peer { from, message: Box::new(message) });
             }
             taken.extend(inputs.clients.pop_front());
         }
-        inputs.peer_messages() > 0 || !inputs.clients.is_empty()
+        !inputs.peers.is_empty() || !inputs.clients.is_empty()
     }
 
     /// Waits until an input may have been added since the last call.
@@ -228,9 +201,8 @@ impl Inbox {
 mod tests {
     use trine_core::ledger::Payer;
     use trine_core::node::effect::RequestId;
-    use trine_core::node::message::Answer;
+    use trine_core::raft;
     use trine_protocol::cluster::KeepAlive;
-    use trine_protocol::{Error, ErrorCode};
 
     use super::*;
 
@@ -252,7 +224,6 @@ mod tests {
         let name = |input: &Input| match input {
             Input::Peer { message, .. } => match &**message {
                 GroupMessage::Raft(message) => format!("peer {}", message.term),
-                GroupMessage::Answer(answer) => format!("answer {}", answer.id),
                 other => panic!("{other:?}"),
             },
             Input::Request { id, .. } => format!("request {}", id.0),
@@ -296,32 +267,6 @@ mod tests {
         inputs.clear();
         assert!(!inbox.take(4, &mut inputs));
         assert_eq!(names(&inputs), ["peer 3", "request 3"]);
-    }
-
-    #[test]
-    fn a_window_of_appends_holds_up_neither_answers_nor_requests() {
-        let inbox = Inbox::default();
-        let from = NodeId::numbered(2);
-        for term in 1..=3 {
-            let data = vec![0; ENTRY_BYTES_MAX].into();
-            let entries = vec![raft::Entry { index: 1, term, log_ms: 1, elapsed_ms: 0, data, membership: None }];
-            let body = raft::Body::Append { prev_index: 0, prev_term: 0, entries, commit: 0, round: 1, log_time_ms: 1 };
-            assert!(inbox.peer(from, GroupMessage::Raft(raft::Message::new(term, body)), 10));
-        }
-        let next_turn = || {
-            let mut inputs = Vec::new();
-            inbox.take(256, &mut inputs);
-            names(&inputs)
-        };
-        assert_eq!(next_turn(), ["peer 1"]);
-
-        for id in [7, 8] {
-            let answer = Answer { id, result: Err(Error::new(ErrorCode::Overloaded, "")) };
-            assert!(inbox.peer(from, GroupMessage::Answer(Box::new(answer)), 10));
-        }
-        assert_eq!(inbox.request(request(9)), Ok(()));
-        assert_eq!(next_turn(), ["peer 2", "answer 7", "request 9", "answer 8"]);
-        assert_eq!(next_turn(), ["peer 3"]);
     }
 
     #[test]

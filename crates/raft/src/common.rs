@@ -66,6 +66,8 @@ pub(super) struct RaftCore {
     /// The highest commit index that a leader has sent.
     pub(super) announced_commit: Index,
     pub(super) applied: Index,
+    /// Set while committed entries are left for a later call of `ready`: the last durable entry when that began.
+    pub(super) replay_began_at: Option<Index>,
     pub(super) clock: LogClock,
     pub(super) random: Random,
     /// Replicas that receive pre-vote requests in addition to the voters.
@@ -134,6 +136,7 @@ impl RaftCore {
             commit: applied,
             announced_commit: 0,
             applied,
+            replay_began_at: None,
             clock,
             random: Random::new(seed),
             extra_peers: Vec::new(),
@@ -216,7 +219,7 @@ impl RaftCore {
             RoleState::Leader(leader) => {
                 is_committed && leader.rests(self.commit, self.config.election_us_max, until_us)
             }
-            _ if self.applied < self.last_applicable() => false,
+            _ if self.replay_began_at.is_some() => false,
             _ if !self.is_voter() && !self.is_learner() => true,
             _ => is_committed && self.leader.is_some() && self.election_deadline_us >= until_us,
         }
@@ -469,13 +472,13 @@ impl RaftCore {
         if !has_snapshot_work && !self.has_output() {
             return None;
         }
+        let committed = self.take_committed(apply_bytes_left);
         let restore = self.restore.take();
         let persist = self.take_persist(restore.as_ref());
         if persist.is_none() && self.writes.holds_any() {
             self.outbox.extend(self.writes.release_held());
         }
         let messages = self.take_messages();
-        let committed = self.take_committed(apply_bytes_left);
         let reads = self.take_reads();
         Some(Ready { persist, messages, restore, committed, reads, snapshot_wanted, piece_wanted, stage, discard })
     }
@@ -500,6 +503,12 @@ impl RaftCore {
                 self.applied = entry.index;
             }
         }
+        let was_replaying = self.replay_began_at.is_some();
+        let began_at = self.replay_began_at.unwrap_or(self.log.durable());
+        self.replay_began_at = (self.applied < last).then_some(began_at);
+        if was_replaying {
+            self.acknowledge_durable();
+        }
         self.log.copy(first, self.applied)
     }
 
@@ -507,6 +516,7 @@ impl RaftCore {
     fn has_output(&self) -> bool {
         !self.outbox.is_empty()
             || self.applied != self.last_applicable()
+            || self.replay_began_at.is_some()
             || self.log.has_unsubmitted()
             || self.persistent_state() != self.writes.submitted()
             || self.restore.is_some()

@@ -5,6 +5,10 @@
 //! before it in a single message. An append without entries (a heartbeat) is answered immediately,
 //! with what is durable so far: the leader lease depends on these answers and must not wait for a
 //! disk.
+//!
+//! A follower *replays* while it has more committed entries than it may apply at once. It then
+//! acknowledges further entries only once they are applied. The leader's window thus bounds the
+//! unapplied log, and the leader does not mistake the follower for one that could take over at once.
 
 use trine_base::bugs::{self, Bug};
 use trine_base::ids::{Index, ReplicaId, Term};
@@ -168,10 +172,20 @@ impl RaftCore {
         self.send(from, Body::Rejected { prev_index, hint_index, hint_term, round });
     }
 
+    /// The last entry that this replica may acknowledge, if it matches the leader's.
+    fn last_acknowledgeable(&self) -> Index {
+        match self.replay_began_at {
+            // With less than `began_at`, a new leader would resend entries that are here, or even a snapshot.
+            Some(began_at) => self.applied.max(began_at).min(self.log.durable()),
+            None => self.log.durable(),
+        }
+    }
+
     fn acknowledge(&mut self, leader: ReplicaId, proven: Index, is_empty: bool) {
+        let is_early = bugs::has(Bug::AppendAcknowledgedEarly);
+        let last = if is_early { self.log.last_index() } else { self.last_acknowledgeable() };
         let RoleState::Follower(follower) = &mut self.role else { return };
-        let durable = if bugs::has(Bug::AppendAcknowledgedEarly) { self.log.last_index() } else { self.log.durable() };
-        let index = follower.matched.min(durable);
+        let index = follower.matched.min(last);
         if index < proven && !is_empty {
             return;
         }
@@ -185,7 +199,7 @@ impl RaftCore {
         self.send_when_durable(leader, Body::Appended { index, round });
     }
 
-    /// Acknowledges the entries that a completed write has made durable.
+    /// Acknowledges the entries that a completed write has made durable, or that a replay has reached.
     pub(super) fn acknowledge_durable(&mut self) {
         if self.lacks_state {
             return;
@@ -195,8 +209,9 @@ impl RaftCore {
             // will acknowledge the entries.
             return;
         }
+        let last = self.last_acknowledgeable();
         let (RoleState::Follower(follower), Some(leader)) = (&mut self.role, self.leader) else { return };
-        let index = follower.matched.min(self.log.durable());
+        let index = follower.matched.min(last);
         if index > follower.replied_index {
             let round = follower.round;
             follower.replied_index = index;

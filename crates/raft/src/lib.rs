@@ -410,6 +410,11 @@ impl Raft {
         self.core.ready(now, apply_bytes_left)
     }
 
+    /// Whether the last call of [`Raft::ready_if_any`] has left committed entries for a later one.
+    pub fn is_replaying(&self) -> bool {
+        self.core.replay_began_at.is_some()
+    }
+
     /// This replica's node.
     pub fn id(&self) -> NodeId {
         self.core.config.id

@@ -73,6 +73,8 @@ pub(super) trait Replicated: Send + 'static {
     fn rests_until_us(&self, _now: Now) -> Option<u64> {
         None
     }
+    /// Whether the replica has entries left to apply, and so needs another turn even without an input.
+    fn is_replaying(&self) -> bool;
     /// The health without the measurements.
     fn health(&self, now: Now) -> GroupHealth;
     fn due_moves(&self) -> Due {
@@ -98,6 +100,10 @@ impl Replicated for Replica {
 
     fn rests_until_us(&self, now: Now) -> Option<u64> {
         Replica::rests_until_us(self, now)
+    }
+
+    fn is_replaying(&self) -> bool {
+        Replica::is_replaying(self)
     }
 
     fn health(&self, now: Now) -> GroupHealth {
@@ -257,7 +263,7 @@ pub(super) async fn run<R: Replicated, D: Disk>(mut replica: R, mut shell: Shell
             biased;
             () = &mut stopping => return,
             () = &mut tick => inputs.push(Input::Tick),
-            () = tokio::task::yield_now(), if more => {}
+            () = tokio::task::yield_now(), if more || replica.is_replaying() => {}
             () = shell.inbox.filled() => {
                 // Under load other tasks are about to add inputs too. Let them run first, so that everything is handled
                 // together.
@@ -269,6 +275,9 @@ pub(super) async fn run<R: Replicated, D: Disk>(mut replica: R, mut shell: Shell
         let ticked = !inputs.is_empty();
         more = shell.inbox.take(INPUTS_PER_TURN_MAX, &mut inputs);
         recent = recent / 2 + inputs.len() - usize::from(ticked);
+        if inputs.is_empty() && replica.is_replaying() {
+            inputs.push(Input::Replay);
+        }
         if let Err(reason) = shell.handle(&mut replica, &mut inputs).await {
             return (shell.fatal)(&format!("{}: {reason}", shell.group));
         }

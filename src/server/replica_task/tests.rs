@@ -34,6 +34,11 @@ impl Replicated for Scripted {
         }
     }
 
+    /// The first input begins a replay, which lasts until the script ends.
+    fn is_replaying(&self) -> bool {
+        !self.seen.lock().unwrap().is_empty() && !self.script.is_empty()
+    }
+
     fn health(&self, _: Now) -> GroupHealth {
         GroupHealth { drained: self.script.is_empty(), ..not_started(GROUP) }
     }
@@ -204,6 +209,17 @@ async fn a_replica_that_cannot_go_on_stops_the_node_before_anything_else() {
     assert_eq!(*bench.disk.log.lock().unwrap(), [""; 0], "nothing of that step is performed");
     assert_eq!(*bench.seen.lock().unwrap(), ["Persisted"], "and nothing after it is handled");
     assert_eq!(bench.replies.count(), 0);
+}
+
+#[tokio::test]
+async fn a_replay_goes_on_without_inputs() {
+    let mut bench = start(|_, _| (0..3).map(|_| Effects::default()).collect());
+    bench.inbox.put(Input::Persisted { sequence: 1 });
+    let drained = bench.health.wait_for(|health| health.drained);
+    tokio::time::timeout(Duration::from_secs(10), drained).await.unwrap().unwrap();
+    assert_eq!(*bench.seen.lock().unwrap(), ["Persisted", "Replay", "Replay"]);
+    bench.stop.cancel();
+    bench.task.await.unwrap();
 }
 
 #[tokio::test]

@@ -84,6 +84,8 @@ pub enum Input {
     CacheBounds { bytes_max: usize, room: crate::cache::Room },
     /// The result of a [`MainMemory`] effect of this term.
     MainMemory { term: Term, event: MainMemoryEvent },
+    /// Only lets a follower apply its next entries: see [`Replica::is_replaying`](super::Replica::is_replaying).
+    Replay,
     /// The machine was suspended, and its clocks with it: no lease of this node may be relied on.
     Paused,
     /// Moves the clock of an ephemeral node forward. The next one may follow once

@@ -145,7 +145,7 @@ impl Default for Timing {
             snapshot_chunk_bytes: 1024 * 1024,
             snapshot_bytes_max: 4 * 1024 * 1024 * 1024,
             restore_bytes_max: 512 * 1024,
-            apply_bytes_max: 1024 * 1024,
+            apply_bytes_max: 64 * 1024,
             append_bytes_max: 1024 * 1024,
             in_flight_max: 64,
             uncommitted_bytes_max: 32 * 1024 * 1024,

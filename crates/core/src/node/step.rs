@@ -18,8 +18,8 @@ pub(crate) struct Step {
     pub(crate) now: Now,
     pub(crate) effects: Effects,
     pub(crate) journal: Vec<JournalRecord>,
-    /// By how much the inputs have grown the log.
-    pub(crate) appended_bytes: usize,
+    /// How many more bytes of entries a follower may apply.
+    pub(crate) apply_bytes_left: usize,
     /// Boxed, and passed on to the next step, because most steps would only create and drop these queues.
     pub(crate) bus: Box<BusQueues>,
     /// Passed on to the next step too.
@@ -37,7 +37,7 @@ pub(crate) struct BusQueues {
 
 impl Step {
     pub(crate) fn new(now: Now, bus: Box<BusQueues>, handoffs: Handoffs) -> Self {
-        Self { now, effects: Effects::default(), journal: Vec::new(), appended_bytes: 0, bus, handoffs }
+        Self { now, effects: Effects::default(), journal: Vec::new(), apply_bytes_left: 0, bus, handoffs }
     }
 
     /// Whether no bus message and no proposal is left.

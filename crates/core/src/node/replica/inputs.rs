@@ -68,6 +68,7 @@ impl Replica {
                     leadership.main_memory(&self.group, step, term, event);
                 }
             }
+            Input::Replay => {}
             Input::Paused if bugs::has(Bug::MachinePauseIgnored) => {}
             Input::Paused => self.doubt_leases(step),
             Input::Advance { by_ms } => {

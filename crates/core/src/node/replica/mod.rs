@@ -122,15 +122,17 @@ impl Replica {
         let Some((now, input)) = inputs.next() else { return Effects::default() };
         let (bus, handoffs) = self.spare_queues.take().unwrap_or_default();
         let mut step = Step::new(now, bus, handoffs);
-        let log_bytes = self.group.raft.log_bytes();
+        let full_log_bytes = self.group.raft.log_bytes() + TOGETHER_BYTES_MAX;
         self.take(&mut step, input);
-        while self.group.fatal.is_none() && self.group.raft.log_bytes() < log_bytes + TOGETHER_BYTES_MAX {
+        while self.group.fatal.is_none() && self.group.raft.log_bytes() < full_log_bytes {
             let Some((now, input)) = inputs.next() else { break };
             self.settle_bus(&mut step);
             step.now = now;
             self.take(&mut step, input);
         }
-        step.appended_bytes = self.group.raft.log_bytes().saturating_sub(log_bytes);
+        // A window of appends takes many calls in a row. If each applied its share, the other inputs would wait long.
+        let is_cut_short = self.group.raft.log_bytes() >= full_log_bytes;
+        step.apply_bytes_left = if is_cut_short { 0 } else { self.group.setup.timing.apply_bytes_max };
         self.settle(&mut step);
         self.continue_advance(&mut step);
         step.handoffs.check_passed_on();
@@ -139,6 +141,11 @@ impl Replica {
         }
         step.effects.fatal = self.group.fatal.clone();
         step.effects
+    }
+
+    /// Whether this follower has committed entries left to apply. [`Input::Replay`] should then follow at once.
+    pub fn is_replaying(&self) -> bool {
+        self.group.raft.is_replaying()
     }
 
     /// Checks the invariants of all parts, between two steps. Only for tests and the simulator.

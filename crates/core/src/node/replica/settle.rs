@@ -11,8 +11,6 @@ use crate::raft::Entry;
 impl Replica {
     /// Runs the bus and raft until nothing more follows, then hands out the journal and a checkpoint if one is due.
     pub(in crate::node) fn settle(&mut self, step: &mut Step) {
-        // A follower that applied less than it appends would let its log grow without a bound.
-        let mut apply_bytes_left = self.group.setup.timing.apply_bytes_max.max(step.appended_bytes);
         loop {
             self.settle_bus(step);
             if let Some(leadership) = self.role.leadership_mut() {
@@ -20,7 +18,7 @@ impl Replica {
                 leadership.serve_arriving(&mut self.group, step);
                 self.pass_on(step);
             }
-            let may_have_more = self.raft_ready(step, &mut apply_bytes_left);
+            let may_have_more = self.raft_ready(step);
             if !may_have_more && step.is_quiet() {
                 break;
             }
@@ -52,8 +50,8 @@ impl Replica {
     }
 
     /// Carries out raft's pending output. Returns whether that may have led to more.
-    fn raft_ready(&mut self, step: &mut Step, apply_bytes_left: &mut usize) -> bool {
-        let Some(ready) = self.group.raft.ready_if_any(step.now, apply_bytes_left) else { return false };
+    fn raft_ready(&mut self, step: &mut Step) -> bool {
+        let Some(ready) = self.group.raft.ready_if_any(step.now, &mut step.apply_bytes_left) else { return false };
         let only_leaves = ready.only_leaves();
         let last_index = self.group.raft.last_index();
         if ready.snapshot_wanted {

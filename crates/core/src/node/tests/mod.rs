@@ -1,7 +1,6 @@
 //! A single replica, driven by hand: how it reacts to messages from others.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 use trine_protocol::cluster::SessionOpened;
@@ -30,6 +29,7 @@ mod parts;
 mod polls;
 mod quotas;
 mod repair;
+mod replay;
 mod rest;
 mod snapshots;
 mod stored;
@@ -231,46 +231,6 @@ fn inputs_beyond_the_size_of_a_write_are_left_for_the_next_call() {
     let mut inputs = (1..=5).map(|index| (now, append(index, replica::TOGETHER_BYTES_MAX / 2)));
     let effects = follower.replica.handle_all(&mut inputs);
     assert_eq!((effects.persist.len(), inputs.count()), (1, 3));
-}
-
-/// A follower that applies four empty entries in a step.
-fn follower_that_applies_in_parts() -> Follower {
-    Follower::with(Timing { apply_bytes_max: 4 * raft::ENTRY_OVERHEAD_BYTES, ..Timing::default() })
-}
-
-/// An append of empty entries that are committed.
-fn committed(indexes: RangeInclusive<Index>) -> GroupMessage {
-    let (prev_index, commit) = (indexes.start() - 1, *indexes.end());
-    let prev_term = u64::from(prev_index > 0);
-    let entry = |index| raft::Entry { index, term: 1, log_ms: 1, elapsed_ms: 0, data: Bytes::new(), membership: None };
-    let entries = indexes.map(entry).collect();
-    let body = Body::Append { prev_index, prev_term, entries, commit, round: 2, log_time_ms: 1 };
-    GroupMessage::Raft(Message::new(1, body))
-}
-
-#[test]
-fn a_follower_applies_a_long_log_in_parts_and_does_not_rest_between_them() {
-    let mut follower = follower_that_applies_in_parts();
-    follower.receive(committed(1..=10));
-    let progress = |follower: &Follower| {
-        let group = &follower.replica.group;
-        (group.machine.applied().index, group.raft.rests(follower.now.mono_us))
-    };
-    assert_eq!(progress(&follower), (4, false));
-    follower.wait(20_000);
-    assert_eq!(progress(&follower), (8, false));
-    follower.wait(20_000);
-    assert_eq!(progress(&follower), (10, true));
-}
-
-#[test]
-fn a_follower_applies_as_much_as_it_appends() {
-    let mut follower = follower_that_applies_in_parts();
-    for first in (1..100).step_by(20) {
-        follower.receive(committed(first..=first + 19));
-        let applied = follower.replica.group.machine.applied().index;
-        assert!(applied >= first - 1, "only {applied} are applied when entry {first} has arrived");
-    }
 }
 
 #[test]

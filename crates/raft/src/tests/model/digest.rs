@@ -47,6 +47,8 @@ fn hash_core(core: &RaftCore, now_us: u64, hasher: &mut DefaultHasher) {
         commit,
         announced_commit: _,
         applied,
+        // All committed entries are applied at once.
+        replay_began_at: _,
         clock: _,
         random: _,
         extra_peers,
