@@ -1,7 +1,8 @@
 //! How long a replica takes to acknowledge an entry, as its leader sees it.
 //!
 //! For the leader itself that is the time of a sync. For a follower it includes the round trip, so a distant replica
-//! counts as slow too. The leader times at most one entry per heartbeat, which keeps the cost off the hot path.
+//! counts as slow too, as does one that replays its log.
+//! The leader times at most one entry per heartbeat, which keeps the cost off the hot path.
 
 use trine_base::ids::Index;
 

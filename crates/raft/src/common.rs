@@ -67,6 +67,7 @@ pub(super) struct RaftCore {
     pub(super) announced_commit: Index,
     pub(super) applied: Index,
     /// Set while committed entries are left for a later call of `ready`: the last durable entry when that began.
+    /// Entries after it are acknowledged only once they are applied.
     pub(super) replay_began_at: Option<Index>,
     pub(super) clock: LogClock,
     pub(super) random: Random,
@@ -347,6 +348,8 @@ impl RaftCore {
             self.refuse_votes_until_us = self.refuse_votes_until_us.max(promised_us);
             self.restart_election_timer();
         }
+        // The next leader has to learn of all entries here, or it would resend them, or even send a snapshot.
+        self.replay_began_at = self.replay_began_at.map(|_| self.log.last_index());
         self.leader = None;
         self.role = RoleState::Follower(Follower::default());
     }

@@ -6,9 +6,9 @@
 //! with what is durable so far: the leader lease depends on these answers and must not wait for a
 //! disk.
 //!
-//! A follower *replays* while it has more committed entries than it may apply at once. It then
-//! acknowledges further entries only once they are applied. The leader's window thus bounds the
-//! unapplied log, and the leader does not mistake the follower for one that could take over at once.
+//! The exception is a *replay*: the follower has more committed entries than it may apply at once.
+//! It then acknowledges further entries only once they are applied, so that the leader's window
+//! bounds the unapplied log. Heartbeats are still answered immediately.
 
 use trine_base::bugs::{self, Bug};
 use trine_base::ids::{Index, ReplicaId, Term};
@@ -175,7 +175,6 @@ impl RaftCore {
     /// The last entry that this replica may acknowledge, if it matches the leader's.
     fn last_acknowledgeable(&self) -> Index {
         match self.replay_began_at {
-            // With less than `began_at`, a new leader would resend entries that are here, or even a snapshot.
             Some(began_at) => self.applied.max(began_at).min(self.log.durable()),
             None => self.log.durable(),
         }

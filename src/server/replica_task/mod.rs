@@ -64,6 +64,9 @@ const MEASURE_US: u64 = 1_000_000;
 const SHARED_RECENT_MIN: usize = 3;
 /// Inputs handled in one turn, before other tasks may run.
 const INPUTS_PER_TURN_MAX: usize = 256;
+/// Time for which a follower applies a long log in one turn. A request to its node needs several turns of all groups.
+/// With much less, a follower would fall behind on a node that is busy with other groups.
+const REPLAY_US: u64 = 10_000;
 
 /// The part of a replica that the task needs. A trait, so that the order of effects can be tested with a scripted
 /// replica.
@@ -275,10 +278,11 @@ pub(super) async fn run<R: Replicated, D: Disk>(mut replica: R, mut shell: Shell
         let ticked = !inputs.is_empty();
         more = shell.inbox.take(INPUTS_PER_TURN_MAX, &mut inputs);
         recent = recent / 2 + inputs.len() - usize::from(ticked);
-        if inputs.is_empty() && replica.is_replaying() {
-            inputs.push(Input::Replay);
+        let mut handled = shell.handle(&mut replica, &mut inputs).await;
+        if handled.is_ok() && replica.is_replaying() {
+            handled = shell.replay(&mut replica, &mut inputs).await;
         }
-        if let Err(reason) = shell.handle(&mut replica, &mut inputs).await {
+        if let Err(reason) = handled {
             return (shell.fatal)(&format!("{}: {reason}", shell.group));
         }
         if !ticked && !rests {
@@ -344,6 +348,18 @@ impl<D: Disk> Shell<D> {
             self.moves.send_replace(due);
         }
         Ok(())
+    }
+
+    /// Lets a follower apply its committed entries until it is done, or [`REPLAY_US`] have passed.
+    async fn replay<R: Replicated>(&mut self, replica: &mut R, inputs: &mut Vec<Input>) -> Result<(), String> {
+        let until_us = clock::mono_us() + REPLAY_US;
+        loop {
+            inputs.push(Input::Replay);
+            self.handle(replica, inputs).await?;
+            if !replica.is_replaying() || clock::mono_us() >= until_us {
+                return Ok(());
+            }
+        }
     }
 
     /// Records that no line is left from before the last pause of the machine.

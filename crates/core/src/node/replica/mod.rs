@@ -116,8 +116,9 @@ impl Replica {
     }
 
     /// Handles a batch of inputs, each with the time at which it is read. They are handled one after the other, but
-    /// raft's writes and messages leave once for the whole batch, and then the committed entries are applied. Stops
-    /// early if the write would grow too large; the caller then calls again with the rest.
+    /// raft's writes and messages leave once for the whole batch, and then committed entries are applied (see
+    /// [`Replica::is_replaying`]). Stops early if the write would grow too large; the caller then calls again with the
+    /// rest.
     pub fn handle_all(&mut self, inputs: &mut dyn Iterator<Item = (Now, Input)>) -> Effects {
         let Some((now, input)) = inputs.next() else { return Effects::default() };
         let (bus, handoffs) = self.spare_queues.take().unwrap_or_default();
@@ -158,6 +159,8 @@ impl Replica {
             return;
         }
         bugs::check_invariants(|| {
+            let raft = &self.group.raft;
+            assert!(!raft.is_replaying() || raft.applied() < raft.commit(), "a replay without entries would never end");
             // While the clock moves, ticks are dropped.
             self.requests.check_invariants(self.ticked_us.filter(|_| !self.clock_is_moving()));
             self.role.check_invariants(&self.group);

@@ -74,10 +74,11 @@ fn entries_that_arrive_during_a_replay_are_acknowledged_once_they_are_applied() 
 }
 
 #[test]
-fn a_new_leader_learns_of_all_entries_from_before_the_replay() {
+fn a_new_leader_learns_of_all_entries_during_a_replay() {
     let mut follower = follower();
     assert_eq!(acknowledged(&mut follower, committed(1..=100, 0)), [100]);
-    assert_eq!(acknowledged(&mut follower, heartbeat_at(2, 100)), [100]);
+    assert!(acknowledged(&mut follower, committed(101..=200, 0)).is_empty());
+    assert_eq!(acknowledged(&mut follower, heartbeat_at(2, 200)), [200]);
     assert!(follower.replica.is_replaying());
 }
 
