@@ -381,7 +381,7 @@ impl State {
     }
 
     /// A page of the schedules. Without an asker, none is foreign.
-    pub fn list_schedules(&self, list: &ListSchedules, asker: Option<&Payer>) -> Schedules {
-        self.engine.jobs.schedules.list(list, asker)
+    pub fn list_schedules(&self, list: &ListSchedules, asker: Option<&Payer>, now_ms: u64) -> Schedules {
+        self.engine.jobs.schedules.list(list, asker, now_ms)
     }
 }

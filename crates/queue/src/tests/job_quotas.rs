@@ -154,7 +154,7 @@ fn a_list_tells_the_schedules_of_other_identities() {
     group.state.apply(at, &put(0)).unwrap();
     group.by("a", Table::Messages, put(1)).unwrap();
     let foreign = |asker: Option<&Payer>| {
-        let lines = group.state.list_schedules(&ListSchedules::default(), asker).schedules;
+        let lines = group.state.list_schedules(&ListSchedules::default(), asker, 1).schedules;
         [lines[0].foreign, lines[1].foreign]
     };
     let operator = Payer::from(Terms { identity: Identity::named("operator"), administers: true, ..Terms::default() });
@@ -163,6 +163,15 @@ fn a_list_tells_the_schedules_of_other_identities() {
     assert_eq!(foreign(Some(&operator)), [true, true]);
     assert_eq!(foreign(Some(Payer::NOBODY)), [false, true]);
     assert_eq!(foreign(None), [false, false]);
+}
+
+#[test]
+fn a_list_has_the_next_fire_time_before_the_first_firing() {
+    let mut group = Group::default();
+    group.by("a", Table::Messages, put(0)).unwrap();
+    let listed = group.state.list_schedules(&ListSchedules::default(), None, 1).schedules.remove(0);
+    let shown = group.state.show_schedule(&(listed.schedule, listed.queue), 1).unwrap();
+    assert_eq!(listed.next_ms, shown.upcoming_ms[0]);
 }
 
 #[test]

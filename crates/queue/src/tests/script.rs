@@ -488,7 +488,11 @@ impl Runner {
             Step::Deliverable(queue) => output = format!("{} deliverable\n", self.state.deliverable(&queue)),
             Step::Date(ahead_ms) => self.state.set_wall_offset(ahead_ms),
             Step::Schedules => output.extend(
-                self.state.list_schedules(&ListSchedules::default(), None).schedules.iter().map(job_steps::line),
+                self.state
+                    .list_schedules(&ListSchedules::default(), None, now_ms)
+                    .schedules
+                    .iter()
+                    .map(job_steps::line),
             ),
             Step::State(queue, job) => {
                 output = job_steps::shown(&self.state.show_job(self.instants(), &queue, &job_steps::which(&job)?)?)

@@ -109,7 +109,7 @@ impl Leadership {
             Request::ShowJobs(show) => queues.show_jobs(show).map(Response::ShowJobs),
             Request::ListMembers(list) => queues.list_members(list).map(Response::ListMembers),
             Request::ShowSchedule(show) => show_schedule(group, step, show),
-            Request::ListSchedules(list) => Ok(list_schedules(group, list, &payer)),
+            Request::ListSchedules(list) => Ok(list_schedules(group, step, list, &payer)),
             Request::ListSources(list) => {
                 let (queues, more) = page(queues.sources(&list.queue, &list.after), QUEUES_LISTED_MAX);
                 Ok(Response::ListSources(Sources { queues, more }))
@@ -249,10 +249,10 @@ fn show_schedule(group: &Group, step: &Step, show: &ShowSchedule) -> Result<Resp
     group.machine.queue().show_schedule(&key, wall_clock_ms(group, step)).map(Response::ShowSchedule)
 }
 
-fn list_schedules(group: &Group, list: &ListSchedules, payer: &Payer) -> Response {
+fn list_schedules(group: &Group, step: &Step, list: &ListSchedules, payer: &Payer) -> Response {
     // An older node that forwards the answer could not read that a schedule belongs to another identity.
     let asker = if group.roster.level() >= level::QUEUE_RULES_V4 { Some(payer) } else { None };
-    Response::ListSchedules(group.machine.queue().list_schedules(list, asker))
+    Response::ListSchedules(group.machine.queue().list_schedules(list, asker, wall_clock_ms(group, step)))
 }
 
 fn explain_queue(group: &Group, now: Instants, explain: &ExplainQueue, waiters: Waiters) -> Response {

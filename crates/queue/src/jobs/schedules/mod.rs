@@ -349,33 +349,30 @@ impl Schedules {
 
     pub(crate) fn show(&self, key: &ScheduleKey, now_ms: u64) -> Result<ScheduleShown, Error> {
         let schedule = self.find(key)?;
-        let mut line = schedule.line(key);
-        let mut upcoming_ms = Vec::new();
-        if !schedule.paused
-            && let Ok(calendar) = Calendar::of(&schedule.definition.timing)
-        {
-            let fire_times = calendar.fire_times(schedule.not_before_start(schedule.after_ms(now_ms)));
-            upcoming_ms.extend(fire_times.take(UPCOMING).take_while(|ms| !schedule.window.is_over_at(*ms)));
-            // Right after a put, no firing has noted the end yet.
-            line.runs.ended |= upcoming_ms.is_empty() && schedule.window.end_ms > 0;
-        }
-        line.next_ms = upcoming_ms.first().copied().unwrap_or(0);
+        let (line, upcoming_ms) = schedule.line_with_upcoming(key, now_ms, UPCOMING);
         Ok(ScheduleShown { line: Box::new(line), definition: Box::new(schedule.definition.clone()), upcoming_ms })
     }
 
     /// A page of the schedules. One is *foreign* if it does not count as the asker's own. Without an asker, none is.
-    pub(crate) fn list(&self, list: &ListSchedules, asker: Option<&Payer>) -> wire::Schedules {
+    pub(crate) fn list(&self, list: &ListSchedules, asker: Option<&Payer>, now_ms: u64) -> wire::Schedules {
         let last_listed = (list.after_schedule.clone(), list.after_queue.clone());
         let before_name = (list.schedule.clone(), String::new());
         let following = self.table.range((Bound::Excluded(last_listed.max(before_name)), Bound::Unbounded));
         let named = following.take_while(|((name, _), _)| list.schedule.is_empty() || *name == list.schedule);
         let matching = named.filter(|((_, queue), _)| queue.starts_with(&list.queue_prefix));
-        let mut lines = matching.map(|(key, schedule)| match asker {
-            // An answer can leave out only its last fields, and `foreign` follows `window`.
-            Some(asker) if schedule.is_foreign_to(asker) => {
-                ScheduleLine { window: Some(schedule.window), foreign: true, ..schedule.line(key) }
+        let mut lines = matching.map(|(key, schedule)| {
+            // A calendar is costly to read, and is needed only until the first firing after a put or a resume.
+            let line = match schedule.next_ms {
+                0 => schedule.line_with_upcoming(key, now_ms, 1).0,
+                _ => schedule.line(key),
+            };
+            match asker {
+                // An answer can leave out only its last fields, and `foreign` follows `window`.
+                Some(asker) if schedule.is_foreign_to(asker) => {
+                    ScheduleLine { window: Some(schedule.window), foreign: true, ..line }
+                }
+                Some(_) | None => line,
             }
-            Some(_) | None => schedule.line(key),
         });
         let schedules = lines.by_ref().take(SCHEDULES_LISTED_MAX).collect();
         wire::Schedules { schedules, more: lines.next().is_some() }

@@ -6,6 +6,7 @@ use trine_base::ids::{At, Index};
 use trine_base::ledger::{Identity, Payer, Table};
 use trine_protocol::queue::{Header, Runs, Schedule, ScheduleLine, ScheduleWindow, Submit};
 
+use super::calendar::Calendar;
 use crate::store::Store;
 use crate::store::side_table::Row;
 
@@ -129,6 +130,22 @@ impl StoredSchedule {
             window: if self.window.is_open() { None } else { Some(self.window) },
             foreign: false,
         }
+    }
+
+    /// The line with the next fire time from the calendar, and at most `count` upcoming fire times.
+    pub(super) fn line_with_upcoming(&self, key: &ScheduleKey, now_ms: u64, count: usize) -> (ScheduleLine, Vec<u64>) {
+        let mut line = self.line(key);
+        let mut upcoming_ms = Vec::new();
+        if !self.paused
+            && let Ok(calendar) = Calendar::of(&self.definition.timing)
+        {
+            let fire_times = calendar.fire_times(self.not_before_start(self.after_ms(now_ms)));
+            upcoming_ms.extend(fire_times.take(count).take_while(|ms| !self.window.is_over_at(*ms)));
+            // Right after a put, no firing has noted the end yet.
+            line.runs.ended |= upcoming_ms.is_empty() && self.window.end_ms > 0;
+        }
+        line.next_ms = upcoming_ms.first().copied().unwrap_or(0);
+        (line, upcoming_ms)
     }
 }
 
