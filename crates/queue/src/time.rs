@@ -16,7 +16,7 @@ use trine_base::ids::{At, Index};
 /// A moment, by the two clocks that every log entry carries.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Instants {
-    /// Log time, which stands still while all replicas are down.
+    /// Log time, which stands still while the group has no leader.
     pub log_ms: u64,
     /// Elapsed time, which includes such outages.
     pub elapsed_ms: u64,

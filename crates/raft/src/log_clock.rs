@@ -1,16 +1,15 @@
 //! The two times in a log: log time, by which leases and visibility timeouts expire, and elapsed time,
 //! by which delays and times to live do.
 //!
-//! | | passes while the group has a leader | while every replica is down |
-//! | --- | --- | --- |
-//! | **log time**, `log_ms` | at the speed of the leader's monotonic clock | stands still: a lease may end late, and never early |
-//! | **elapsed time**, `elapsed_ms` | as log time | goes on, by what the wall clock says afterwards |
+//! | | passes while the group has a leader | while it has none | while every replica is down |
+//! | --- | --- | --- | --- |
+//! | **log time**, `log_ms` | at the speed of the leader's monotonic clock | stands still: a lease may end late, and never early | stands still |
+//! | **elapsed time**, `elapsed_ms` | as log time | goes on, by the next leader's monotonic clock | goes on, by what the wall clock says afterwards |
 //!
 //! # Log time
 //!
-//! The leader gives each entry the highest log time that it has seen, plus the time that its *monotonic* clock has
-//! measured since then. Log time never decreases along the log. A new leader continues where the previous one stopped:
-//! late by at most a message delay, and never early.
+//! The leader gives each entry the highest log time that it had seen when it was elected, plus the time that its
+//! *monotonic* clock has measured since then. Log time never decreases along the log.
 //!
 //! A replica's *anchor* is the log time from which it counts on, with the reading of its monotonic clock at that
 //! moment. A follower resets its anchor at each higher log time that it receives, instead of keeping the highest *sum*
@@ -24,8 +23,8 @@
 //!
 //! # Elapsed time
 //!
-//! It begins at the wall time of a group's first entry and advances with log time, so a wall clock that leaps has no
-//! say. Time is missing only after every replica was down. So a leader that has heard no other since it started
+//! It begins at the wall time of a group's first entry and advances with monotonic clocks, so a wall clock that leaps
+//! has no say. Time is missing only after every replica was down. So a leader that has heard no other since it started
 //! compares it with its wall clock: if that is ahead and has run without a leap for a moment ([`WallClock`]), elapsed time
 //! follows it. Until then new delays and times to live count in log time (`queue::timers`), because the wall clock may
 //! still leap.
@@ -231,15 +230,17 @@ impl LogClock {
 
     /// Continues as leader, with a log whose last entry has these times.
     pub(super) fn lead(&mut self, now: Now, term: Term, last: EntryTimes) {
-        self.anchor_term = term;
-        if last.log_ms > self.now_ms(now) {
-            self.set_anchor(now, term, last.log_ms);
-        }
-        self.elapsed_from = last;
         if last == EntryTimes::default() {
+            self.anchor_term = term;
             self.elapsed_from = EntryTimes { log_ms: self.now_ms(now), elapsed_ms: self.wall.now_ms(now) };
             self.lost_time = false;
+            return;
         }
+        // Nobody could renew a lease since the last leader was heard, so that time counts only as elapsed time.
+        let elapsed_ms = last.elapsed_ms.saturating_add(self.now_ms(now).saturating_sub(last.log_ms));
+        let log_ms = self.highest_log_ms.max(last.log_ms);
+        self.set_anchor(now, term, log_ms);
+        self.elapsed_from = EntryTimes { log_ms, elapsed_ms };
         self.count_lost_time(now);
     }
 }
@@ -351,6 +352,19 @@ mod tests {
         assert!(clock.gap_is_news());
         assert_eq!(clock.entry_times(hour(5_500, 0)), EntryTimes { log_ms: 6_200, elapsed_ms: 5_005_500 });
         assert!(!clock.gap_is_news());
+    }
+
+    #[test]
+    fn the_time_without_a_leader_counts_only_as_elapsed_time() {
+        let last = EntryTimes { log_ms: 700, elapsed_ms: 5_000_000 };
+        let mut restarted = LogClock::new(hour(0, 0), last);
+        restarted.lead(hour(18_000, 0), 2, last);
+        assert_eq!(restarted.entry_times(hour(18_005, 0)), EntryTimes { log_ms: 705, elapsed_ms: 5_018_005 });
+
+        let mut survivor = LogClock::new(hour(0, 0), last);
+        survivor.observe(hour(200, 0), 1, 900);
+        survivor.lead(hour(60_000, 0), 2, last);
+        assert_eq!(survivor.entry_times(hour(60_005, 0)), EntryTimes { log_ms: 905, elapsed_ms: 5_060_005 });
     }
 
     #[test]
