@@ -77,6 +77,10 @@ def _copy(source: socket.socket, target: socket.socket, passes: threading.Event)
         target.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         while (data := source.recv(65536)) and passes.wait():
             target.sendall(data)
+        passes.wait()
+        # A client that has closed its half still reads the answers, and gives back the messages in them.
+        target.shutdown(socket.SHUT_WR)
+        return
     passes.wait()
     _shut(source, target)
 
