@@ -156,7 +156,10 @@ fn can_spare(world: &World, dying: &[NodeIndex]) -> bool {
         let rafts = world.nodes.iter().filter_map(|node| node.replicas.get(&group)?.raft());
         let wanted = world.nodes.iter().flat_map(|node| node.roster.placement(group, true));
         let members = rafts.flat_map(|raft| raft.membership().replicas()).chain(wanted);
-        let members: BTreeSet<NodeId> = members.map(|replica| replica.node).collect();
+        // The planner may yet undo a move, even one that raft has completed.
+        let moves = world.nodes.iter().filter_map(|node| node.roster.table.as_ref()?.moving.as_ref());
+        let former = moves.filter(|moving| moving.group == group).map(|moving| moving.from);
+        let members: BTreeSet<NodeId> = members.map(|replica| replica.node).chain(former).collect();
         dying.iter().filter(|dying| members.contains(&world.nodes[**dying].id)).count() * 2 < world.swarm.replicas
     };
     // The log of a node that is down may have another membership.
