@@ -265,7 +265,7 @@ fn every_job_gets_its_turn_and_every_move_ends() {
 #[test]
 #[ignore = "simulation: runs until it has tested every rule"]
 fn each_job_is_in_one_place_and_every_transfer_arrives() {
-    check_worlds(&[(Bug::RepeatedBatchStored, 10)], 18);
+    check_worlds(&[(Bug::RepeatedBatchStored, 40)], 18);
 }
 
 #[test]
