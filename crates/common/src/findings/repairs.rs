@@ -42,7 +42,9 @@ fn rebuild(node: &str, RebuildProgress { groups_done, groups }: RebuildProgress)
 
 fn snapshot(node: &str, SnapshotProgress { group, to, sent_bytes, total_bytes }: &SnapshotProgress) -> Finding {
     let (sent, total) = (size(*sent_bytes), size(*total_bytes));
-    let text = format!("{to} is getting a snapshot of group {group} from {node}: {sent} of about {total}");
+    // What changes meanwhile is sent again, so under load a snapshot outgrows the size of the state.
+    let progress = if sent_bytes < total_bytes { format!("{sent} of about {total}") } else { format!("{sent} so far") };
+    let text = format!("{to} is getting a snapshot of group {group} from {node}: {progress}");
     Check::Repairs.finds(Warning, text, "keep both nodes running, because a restart begins the snapshot again")
 }
 
@@ -65,5 +67,11 @@ mod tests {
             "b is getting a snapshot of group 1 from a: 1 MiB of about 3 MiB",
         ];
         assert_eq!(Vec::from_iter(found.iter().map(|finding| finding.text.as_str())), expected);
+    }
+
+    #[test]
+    fn a_snapshot_that_outgrows_its_estimate_does_not_look_finished() {
+        let progress = SnapshotProgress { group: 1, to: "b".into(), sent_bytes: 3 << 20, total_bytes: 3 << 20 };
+        assert_eq!(snapshot("a", &progress).text, "b is getting a snapshot of group 1 from a: 3 MiB so far");
     }
 }
