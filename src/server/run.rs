@@ -84,7 +84,6 @@ pub async fn run(config: ServeConfig, shutdown: CancellationToken) -> Result<(),
     let (tls, access) = read_protection(&config)?;
     // A port in use must not leave a new data directory behind.
     drop(Ports::bind(&config).await?);
-    tracing::info!(node = %config.flags.node, "loading the data; the ports open afterwards");
     let task_config = config.clone();
     let opened = tokio::task::spawn_blocking(move || start::open(&task_config)).await.expect("opening does not panic");
     let mut started = match opened {

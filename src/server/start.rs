@@ -46,6 +46,8 @@ pub(super) fn open(config: &ServeConfig) -> Result<Started, ServeError> {
     let build = level::this_build(config.flags.rehearse_next_level);
     level::check(&build, start.roster.level(), start.roster.version_needed()).map_err(ServeError::Level)?;
     let redis = replicas::redis_server(config, cluster_id)?;
+    // After the checks, so that a refusal stays one line.
+    tracing::info!(node = %config.flags.node, "loading the data; the ports open afterwards");
     let recovered = std::mem::take(&mut examined.stores.recovered);
     let replicas = replicas::create(config, &start, recovered, &examined.stores.state)?;
 
