@@ -5,7 +5,7 @@
 //! | a visibility timeout or a back-off | log time | it must not end early, whatever a wall clock does |
 //! | the age limit of a queue | log time | a message stores the log time of its enqueue anyway |
 //! | a delay, a time to live or a deduplication window | elapsed time | an outage of the whole cluster should count |
-//! | the same, if it begins right after such an outage | log time | elapsed time is about to jump by the outage |
+//! | the same, if it begins right after such an outage or a leap of the wall clock | log time | elapsed time may be about to jump |
 //! | a message that is scheduled for a date | wall clock | it names a point in calendar time |
 
 use std::collections::BTreeSet;

@@ -66,9 +66,9 @@ pub(super) struct RaftCore {
     /// The highest commit index that a leader has sent.
     pub(super) announced_commit: Index,
     pub(super) applied: Index,
-    /// Set while committed entries are left for a later call of `ready`: the last durable entry when that began.
-    /// Entries after it are acknowledged only once they are applied.
-    pub(super) replay_began_at: Option<Index>,
+    /// Set during a replay, in which committed entries are left for a later call of `ready`: the last entry that may be
+    /// acknowledged before it is applied.
+    pub(super) replay_ack_limit: Option<Index>,
     pub(super) clock: LogClock,
     pub(super) random: Random,
     /// Replicas that receive pre-vote requests in addition to the voters.
@@ -137,7 +137,7 @@ impl RaftCore {
             commit: applied,
             announced_commit: 0,
             applied,
-            replay_began_at: None,
+            replay_ack_limit: None,
             clock,
             random: Random::new(seed),
             extra_peers: Vec::new(),
@@ -220,7 +220,7 @@ impl RaftCore {
             RoleState::Leader(leader) => {
                 is_committed && leader.rests(self.commit, self.config.election_us_max, until_us)
             }
-            _ if self.replay_began_at.is_some() => false,
+            _ if self.replay_ack_limit.is_some() => false,
             _ if !self.is_voter() && !self.is_learner() => true,
             _ => is_committed && self.leader.is_some() && self.election_deadline_us >= until_us,
         }
@@ -251,9 +251,12 @@ impl RaftCore {
             Body::PreVoteReply { granted } => self.on_pre_vote_reply(from, granted),
             Body::Vote { last_index, last_term, .. } => self.on_vote(from, (last_term, last_index)),
             Body::VoteReply { granted } => self.on_vote_reply(from, granted),
-            Body::Append { prev_index, prev_term, entries, commit, round, log_time_ms } => {
+            Body::Append { prev_index, prev_term, entries, commit, round, log_time_ms, outages_counted } => {
                 if self.follow_leader(from) {
                     self.clock.observe(self.now, self.hard_state.term, log_time_ms);
+                    if outages_counted {
+                        self.clock.rule_out_lost_time();
+                    }
                     self.announced_commit = self.announced_commit.max(commit);
                     self.on_append(from, (prev_index, prev_term), entries, commit, round);
                 }
@@ -349,7 +352,7 @@ impl RaftCore {
             self.restart_election_timer();
         }
         // The next leader has to learn of all entries here, or it would resend them, or even send a snapshot.
-        self.replay_began_at = self.replay_began_at.map(|_| self.log.last_index());
+        self.replay_ack_limit = self.replay_ack_limit.map(|_| self.log.last_index());
         self.leader = None;
         self.role = RoleState::Follower(Follower::default());
     }
@@ -506,9 +509,9 @@ impl RaftCore {
                 self.applied = entry.index;
             }
         }
-        let was_replaying = self.replay_began_at.is_some();
-        let began_at = self.replay_began_at.unwrap_or(self.log.durable());
-        self.replay_began_at = (self.applied < last).then_some(began_at);
+        let was_replaying = self.replay_ack_limit.is_some();
+        let ack_limit = self.replay_ack_limit.unwrap_or(self.log.durable());
+        self.replay_ack_limit = (self.applied < last).then_some(ack_limit);
         if was_replaying {
             self.acknowledge_durable();
         }
@@ -519,7 +522,7 @@ impl RaftCore {
     fn has_output(&self) -> bool {
         !self.outbox.is_empty()
             || self.applied != self.last_applicable()
-            || self.replay_began_at.is_some()
+            || self.replay_ack_limit.is_some()
             || self.log.has_unsubmitted()
             || self.persistent_state() != self.writes.submitted()
             || self.restore.is_some()

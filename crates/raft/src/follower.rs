@@ -174,8 +174,8 @@ impl RaftCore {
 
     /// The last entry that this replica may acknowledge, if it matches the leader's.
     fn last_acknowledgeable(&self) -> Index {
-        match self.replay_began_at {
-            Some(began_at) => self.applied.max(began_at).min(self.log.durable()),
+        match self.replay_ack_limit {
+            Some(ack_limit) => self.applied.max(ack_limit).min(self.log.durable()),
             None => self.log.durable(),
         }
     }

@@ -412,7 +412,7 @@ impl Raft {
 
     /// Whether the last call of [`Raft::ready_if_any`] has left committed entries for a later one.
     pub fn is_replaying(&self) -> bool {
-        self.core.replay_began_at.is_some()
+        self.core.replay_ack_limit.is_some()
     }
 
     /// This replica's node.
@@ -569,6 +569,12 @@ impl Raft {
     /// Whether elapsed time may yet go on by time in which no replica ran. Only a leader knows it.
     pub fn awaits_gap(&self) -> bool {
         self.core.clock.awaits_gap()
+    }
+
+    /// Whether elapsed time may jump by time that has passed already, so that a duration that begins now must not count
+    /// in it. Only a leader knows it.
+    pub fn elapsed_time_may_jump(&self, now: Now) -> bool {
+        self.core.clock.may_jump(now)
     }
 
     /// The elapsed time at which the wall clock will show this time.

@@ -24,18 +24,20 @@
 //! # Elapsed time
 //!
 //! It begins at the wall time of a group's first entry and advances with monotonic clocks, so a wall clock that leaps
-//! has no say. Time is missing only after every replica was down. So a leader that has heard no other since it started
-//! compares it with its wall clock: if that is ahead and has run without a leap for a moment ([`WallClock`]), elapsed time
-//! follows it. Until then new delays and times to live count in log time (`queue::timers`), because the wall clock may
-//! still leap.
+//! has no say. Time is missing only after every replica was down. So a leader that no other has told since its start
+//! that nothing is missing compares it with its wall clock: if that is ahead and has run without a leap for a moment
+//! ([`WallClock`]), elapsed time follows it. Until then new delays and times to live count in log time (`queue::time`),
+//! because the wall clock may still leap.
 //!
 //! Setting a wall clock moves wall-clock time and not elapsed time, so the two diverge. The state machine knows the
-//! offset between them (`node::leader::wall_clock`), and this clock learns it from there.
+//! offset between them (`node::leader::wall_clock`), and this clock learns it from there. While the log
+//! lacks a leap forward, as after a pause of the leader's machine, a restart would count that leap as an outage. So new
+//! delays and times to live count in log time then, too.
 //!
 //! # Caveats
 //! - If every replica was down for less than a second, that time does not count.
-//! - A replica that leads within 6 s of its start does not know whether others ran before. A wall clock that is more
-//!   than a second ahead of theirs then counts as time in which every replica was down.
+//! - A replica that is elected before it has heard a leader measures the time since the last entry by its wall clock,
+//!   even if another replica ran meanwhile.
 //! - Before the cluster has feature level 2, the difference is unknown. A wall clock that was set forward while the
 //!   group ran then counts as time in which every replica was down, once they all start again.
 
@@ -198,11 +200,28 @@ impl LogClock {
 
     /// The uncounted time in which no replica ran, by this leader's wall clock.
     pub(super) fn uncounted_ms(&self, now: Now) -> u64 {
-        if !self.lost_time {
-            return 0;
-        }
-        let elapsed_ms = self.wall.now_ms(now).saturating_add_signed(self.wall_offset_ms.saturating_neg());
+        if self.lost_time { self.excess_ms(now, self.wall.now_ms(now)) } else { 0 }
+    }
+
+    /// By how much this wall-clock time is later than the log's.
+    fn excess_ms(&self, now: Now, wall_ms: u64) -> u64 {
+        let elapsed_ms = wall_ms.saturating_add_signed(self.wall_offset_ms.saturating_neg());
         elapsed_ms.saturating_sub(self.elapsed_ms(now))
+    }
+
+    /// Whether elapsed time may jump by time that has passed already, under this leader or after a restart.
+    pub(super) fn may_jump(&self, now: Now) -> bool {
+        self.lost_time || i128::from(self.excess_ms(now, self.wall.shown_ms(now))) >= SAME_WALL_TIME_MS
+    }
+
+    /// Whether an entry with this elapsed time includes all the time before this leader's term.
+    pub(super) fn has_counted_outages(&self, elapsed_ms: u64) -> bool {
+        !self.lost_time && elapsed_ms >= self.elapsed_from.elapsed_ms
+    }
+
+    /// Notes that the committed entries include every outage so far.
+    pub(super) fn rule_out_lost_time(&mut self) {
+        self.lost_time = false;
     }
 
     /// Whether the next entry goes on by time in which no replica ran.
@@ -212,8 +231,8 @@ impl LogClock {
 
     /// Records a log time from the leader of `term`.
     pub(super) fn observe(&mut self, now: Now, term: Term, log_ms: u64) {
-        // A leader counts the time in which no replica ran once its wall clock has settled. After hearing leaders for
-        // twice as long as that takes, this replica has the entry that counts it, and has nothing left to count itself.
+        // A leader before 0.5.0 does not say when it has counted the time in which no replica ran. It does so once its
+        // wall clock has settled, so after hearing leaders for twice as long, this replica has nothing left to count.
         let heard_us = *self.heard_us.get_or_insert(now.mono_us);
         self.lost_time &= now.mono_us.saturating_sub(heard_us) < 2 * SETTLES_US;
         self.set_anchor(now, term, log_ms);

@@ -90,8 +90,18 @@ pub enum Body {
     VoteReply { granted: bool },
     /// Carries the entries after (`prev_index`, `prev_term`), or none if it is a heartbeat or a
     /// probe. `round` numbers the heartbeat rounds that the leader lease is based on. `log_time_ms`
-    /// is the leader's log time.
-    Append { prev_index: Index, prev_term: Term, entries: Vec<Entry>, commit: Index, round: u64, log_time_ms: u64 },
+    /// is the leader's log time. `outages_counted` says that the elapsed time of the committed entries
+    /// includes every outage so far; a leader before 0.5.0 never says so.
+    Append {
+        prev_index: Index,
+        prev_term: Term,
+        entries: Vec<Entry>,
+        commit: Index,
+        round: u64,
+        log_time_ms: u64,
+        #[serde(default)]
+        outages_counted: bool,
+    },
     /// The follower's log matches the leader's up to `index`, durably. `round` is the newest round
     /// that the follower has seen.
     Appended { index: Index, round: u64 },

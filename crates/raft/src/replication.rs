@@ -25,6 +25,7 @@ struct Sender<'a> {
     commit: u64,
     round: u64,
     log_time_ms: u64,
+    outages_counted: bool,
     now_us: u64,
 }
 
@@ -35,6 +36,7 @@ impl RaftCore {
         let RoleState::Leader(leader) = &self.role else { return false };
         let needs_round = leader.reads.needs_round(|| self.acknowledged_round(), leader.round);
         let log_time_ms = self.clock.issue_log_ms(self.now);
+        let outages_counted = self.clock.has_counted_outages(self.log.elapsed_ms_at(self.commit));
         let term = self.term();
         let election_us = self.config.election_us_max;
         let RoleState::Leader(leader) = &mut self.role else { return false };
@@ -54,6 +56,7 @@ impl RaftCore {
             commit: self.commit,
             round: leader.round,
             log_time_ms,
+            outages_counted,
             now_us: self.now.mono_us,
         };
         let mut receiving = false;
@@ -149,6 +152,7 @@ impl Sender<'_> {
             commit: progress.commit_sent,
             round: self.round,
             log_time_ms: self.log_time_ms,
+            outages_counted: self.outages_counted,
         };
         self.outbox.push((id, Message::new(self.term, body)));
     }

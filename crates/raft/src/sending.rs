@@ -6,7 +6,9 @@
 //! ```
 //! The state store reads the group's records while it goes on writing checkpoints, and sends again what they change. So
 //! only the last piece knows which entry the state ends with. The log is compacted as if no follower needed it until
-//! then, and afterwards keeps the entries after that one.
+//! then, and afterwards keeps the entries after that one, until the follower has caught up. The log is in memory, so it
+//! does not wait for a follower that is slower than the load: once that is twice as far behind as it was after its
+//! snapshot, the log is compacted again.
 //!
 //! One follower at a time gets a snapshot; the others wait for their turn. A follower that falls silent keeps its
 //! offset for [`SILENCE_US_MAX`], unless another one is waiting. After that, everything begins again under another
@@ -101,6 +103,8 @@ pub(super) struct Sending {
     /// The follower has installed the snapshot and gets the entries after this one, of which there may be more
     /// than fit the messages in flight.
     follows_from: Index,
+    /// How many entries the follower lacked when it had just installed the snapshot.
+    first_lag: Option<u64>,
 }
 
 impl Sending {
@@ -119,6 +123,7 @@ impl Sending {
             begun: false,
             end,
             follows_from: 0,
+            first_lag: None,
         }
     }
 
@@ -146,7 +151,12 @@ impl Sending {
     fn follows(&mut self, progress: &Progress, last_index: Index) -> bool {
         let installed = self.end.as_ref().is_some_and(|end| progress.matched >= end.index);
         self.follows_from = progress.matched;
-        installed && progress.state == SendState::Replicate && progress.next <= last_index
+        if !installed {
+            return false;
+        }
+        let lag = last_index - progress.matched;
+        let may_catch_up = lag <= 2 * *self.first_lag.get_or_insert(lag);
+        may_catch_up && progress.state == SendState::Replicate && progress.next <= last_index
     }
 
     fn ask(&mut self, bytes_max: usize) -> Option<PieceWanted> {
@@ -265,6 +275,7 @@ impl RaftCore {
             commit: self.commit,
             round: leader.round,
             log_time_ms,
+            outages_counted: false,
         };
         self.send(sending.to, probe);
     }

@@ -83,6 +83,11 @@ impl WallClock {
         (now.mono_us / 1_000).saturating_add_signed(self.believed.ahead_ms).saturating_add(self.skipped_ms)
     }
 
+    /// The time that the clock shows, believed or not.
+    pub(super) fn shown_ms(&self, now: Now) -> u64 {
+        now.wall_ms.saturating_add(self.skipped_ms)
+    }
+
     /// Relies on the clock from now on.
     pub(super) fn trust(&mut self) {
         self.settled = true;

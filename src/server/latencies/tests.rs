@@ -126,7 +126,15 @@ fn the_margin_is_what_was_left_of_the_same_lease() {
 fn a_heartbeat_is_timed_once_and_only_without_entries() {
     let mut bench = Bench::new(905);
     let append = |round, entries| {
-        let body = Body::Append { prev_index: 0, prev_term: 0, entries, commit: 0, round, log_time_ms: 0 };
+        let body = Body::Append {
+            prev_index: 0,
+            prev_term: 0,
+            entries,
+            commit: 0,
+            round,
+            log_time_ms: 0,
+            outages_counted: false,
+        };
         sends(GroupMessage::Raft(Message::new(1, body)))
     };
     let answer = |round| GroupMessage::Raft(Message::new(1, Body::Appended { index: 0, round }));

@@ -27,6 +27,10 @@ impl Replicated for Scripted {
         match inputs.next() {
             None | Some((_, Input::Tick)) => Effects::default(),
             Some((_, input)) => {
+                if matches!(input, Input::Replay) {
+                    // Each step of a replay uses up a turn.
+                    std::thread::sleep(Duration::from_micros(REPLAY_US));
+                }
                 let kind = format!("{input:?}").chars().take_while(|c| c.is_alphabetic()).collect();
                 self.seen.lock().unwrap().push(kind);
                 self.script.pop_front().unwrap_or_default()
@@ -37,6 +41,11 @@ impl Replicated for Scripted {
     /// The first input begins a replay, which lasts until the script ends.
     fn is_replaying(&self) -> bool {
         !self.seen.lock().unwrap().is_empty() && !self.script.is_empty()
+    }
+
+    /// No tick helps a replay along.
+    fn rests_until_us(&self, now: Now) -> Option<u64> {
+        self.is_replaying().then_some(now.mono_us + 3_600_000_000)
     }
 
     fn health(&self, _: Now) -> GroupHealth {
@@ -213,11 +222,11 @@ async fn a_replica_that_cannot_go_on_stops_the_node_before_anything_else() {
 
 #[tokio::test]
 async fn a_replay_goes_on_without_inputs() {
-    let mut bench = start(|_, _| (0..3).map(|_| Effects::default()).collect());
+    let mut bench = start(|_, _| (0..5).map(|_| Effects::default()).collect());
     bench.inbox.put(Input::Persisted { sequence: 1 });
     let drained = bench.health.wait_for(|health| health.drained);
     tokio::time::timeout(Duration::from_secs(10), drained).await.unwrap().unwrap();
-    assert_eq!(*bench.seen.lock().unwrap(), ["Persisted", "Replay", "Replay"]);
+    assert_eq!(*bench.seen.lock().unwrap(), ["Persisted", "Replay", "Replay", "Replay", "Replay"]);
     bench.stop.cancel();
     bench.task.await.unwrap();
 }

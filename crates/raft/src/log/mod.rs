@@ -143,6 +143,11 @@ impl Log {
         }
     }
 
+    /// The elapsed time of the entry at `index`, which may be `base`.
+    pub(super) fn elapsed_ms_at(&self, index: Index) -> u64 {
+        self.get(index).map_or(self.base.elapsed_ms, |entry| entry.elapsed_ms)
+    }
+
     pub(super) fn get(&self, index: Index) -> Option<&Entry> {
         let offset = index.checked_sub(self.base.index + 1)?;
         self.entries.get(usize::try_from(offset).ok()?)

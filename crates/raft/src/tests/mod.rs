@@ -4,6 +4,7 @@ mod cluster;
 mod congested;
 mod model;
 mod old_disks;
+mod outages;
 mod pieces;
 mod random;
 mod removed;

@@ -20,7 +20,15 @@ fn send(cluster: &mut Cluster, from: usize, term: Term, body: Body) {
 }
 
 fn append(prev: &Entry, entries: Vec<Entry>, commit: Index) -> Body {
-    Body::Append { prev_index: prev.index, prev_term: prev.term, entries, commit, round: 1, log_time_ms: 0 }
+    Body::Append {
+        prev_index: prev.index,
+        prev_term: prev.term,
+        entries,
+        commit,
+        round: 1,
+        log_time_ms: 0,
+        outages_counted: false,
+    }
 }
 
 /// Node 2 has three committed entries, of the terms 1, 1 and 2. The other nodes are down.

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use trine_base::ids::{Index, NodeId, ReplicaId};
 
 use super::cluster::{Cluster, Flight};
-use crate::Body;
+use crate::{Body, Config};
 
 fn id(number: usize) -> NodeId {
     NodeId::numbered(number)
@@ -32,7 +32,14 @@ fn with_a_follower_behind() -> Cluster {
 }
 
 fn with_followers_behind(nodes: usize, behind: &[usize]) -> Cluster {
-    let mut cluster = Cluster::new(nodes, 1, |config| config.snapshot_chunk_bytes = 50);
+    with_settings(nodes, behind, |_| {})
+}
+
+fn with_settings(nodes: usize, behind: &[usize], configure: impl Fn(&mut Config)) -> Cluster {
+    let mut cluster = Cluster::new(nodes, 1, |config| {
+        config.snapshot_chunk_bytes = 50;
+        configure(config);
+    });
     cluster.in_pieces = true;
     (1..=nodes).for_each(|number| cluster.start(id(number)));
     cluster.now_us += 1_300_000;
@@ -74,6 +81,44 @@ fn the_log_is_compacted_until_the_last_piece_is_read() {
     let last = propose(&mut cluster);
     cluster.settle();
     assert_eq!((cluster.safety.restored_count(), cluster.raft(id(3)).expect("it is up").commit()), (1, last));
+}
+
+/// The leader gets `per_step` new entries for each two that the follower takes after its snapshot. Returns the most
+/// entries that the leader's log held after a compaction, and how many snapshots the follower installed.
+fn follow_at_two_entries_a_step(per_step: usize) -> (Index, u64) {
+    let mut cluster = with_settings(3, &[3], |config| (config.in_flight_max, config.append_bytes_max) = (2, 1));
+    while !cluster.flights.iter().any(|flight| matches!(flight.message.body, Body::Piece { end: Some(_), .. })) {
+        cluster.deliver(|_| true);
+        beat(&mut cluster);
+    }
+    let mut held_max = 0;
+    for step in 0..40 {
+        // The first of these entries arrive while the follower installs the snapshot.
+        for _ in 0..if step == 0 { 60 } else { per_step } {
+            propose(&mut cluster);
+        }
+        while cluster.deliver(|flight| flight.from != id(3) && flight.to != id(3)) > 0 {}
+        let commit = cluster.raft(id(1)).expect("it is up").commit();
+        held_max = held_max.max(commit - cluster.compact(id(1), commit).expect("it is up").index);
+        beat(&mut cluster);
+        cluster.deliver(|flight| flight.to == id(3));
+        cluster.deliver(|flight| flight.from == id(3));
+    }
+    pass(&mut cluster, 30);
+    assert_eq!(applied(&cluster, 3), applied(&cluster, 1));
+    (held_max, cluster.safety.restored_count())
+}
+
+#[test]
+fn the_log_is_kept_for_a_follower_that_catches_up_after_its_snapshot() {
+    let (_, snapshots) = follow_at_two_entries_a_step(1);
+    assert_eq!(snapshots, 1);
+}
+
+#[test]
+fn the_log_is_not_kept_for_a_follower_that_falls_ever_further_behind() {
+    let (held_max, _) = follow_at_two_entries_a_step(6);
+    assert!(held_max < 150, "the log held {held_max} entries");
 }
 
 #[test]

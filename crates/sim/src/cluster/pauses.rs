@@ -30,7 +30,6 @@ impl Cluster {
             let node = &mut world.nodes[node_index];
             node.clock.pause(from_us, now_us);
             node.machine_pauses += 1;
-            self.checkers.services.managed.machine_paused(now_us - from_us);
         }
         for (group, effects) in halt.held {
             self.perform(node_index, group, effects)?;

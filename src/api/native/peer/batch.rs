@@ -80,7 +80,15 @@ mod tests {
         let entry =
             raft::Entry { index: 1, term: 1, log_ms: 1, elapsed_ms: 1, data: vec![7; bytes].into(), membership: None };
         let entries = vec![entry];
-        let body = raft::Body::Append { prev_index: 0, prev_term: 0, entries, commit: 0, round: 1, log_time_ms: 0 };
+        let body = raft::Body::Append {
+            prev_index: 0,
+            prev_term: 0,
+            entries,
+            commit: 0,
+            round: 1,
+            log_time_ms: 0,
+            outages_counted: false,
+        };
         Arc::new(GroupMessage::Raft(raft::Message::new(1, body)))
     }
 

@@ -236,11 +236,12 @@ pub(crate) fn entry_for(group: &Group, now: Now, payer: Payer, mut once: Once) -
         let announced_level = if announces { reached } else { 0 };
         once.sent = Some(Sent { payer, digest: None, level: announced_level, opens: once.opens() });
     }
-    // While elapsed time lacks the last outage of all replicas, the command's durations count in log time.
+    // A jump of elapsed time would cut the command's durations short, so they count in log time while one may come.
     let raft = &group.raft;
     let has_durations = once.operation.effect().has_spans;
     let counts_gaps = group.roster.level() >= level::COUNTS_GAPS && !bugs::has(Bug::OutageGuessed);
-    let gap_ms = if raft.awaits_gap() && counts_gaps && has_durations { Some(raft.uncounted_ms(now)) } else { None };
+    let counts_by_log = has_durations && counts_gaps && raft.elapsed_time_may_jump(now);
+    let gap_ms = counts_by_log.then(|| raft.uncounted_ms(now));
     let needs_conversion = |options: &&mut EnqueueOptions| {
         let mut converted = (**options).clone();
         convert_times(group, now, &mut converted, gap_ms.is_some());

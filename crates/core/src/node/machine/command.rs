@@ -46,7 +46,7 @@ pub enum Command {
     Date(i64),
     /// A command that only the next version reads: see [`rehearsal`](crate::node::rehearsal).
     Rehearse,
-    /// Like [`Command::Once`], but elapsed time does not include the last outage of all replicas yet, so the command's
+    /// Like [`Command::Once`], but elapsed time may yet jump, as by the last outage of all replicas, so the command's
     /// durations count in log time. The number is the leader's estimate of the outage, in milliseconds, for people who
     /// read the log.
     OnceBeforeGap(Once, u64),

@@ -18,8 +18,15 @@ impl Follower {
         let mut replies = Vec::new();
         for _ in 0..heartbeats {
             self.now.mono_us += Timing::default().heartbeat_us;
-            let body =
-                Body::Append { prev_index: 0, prev_term: 0, entries: Vec::new(), commit, round: 1, log_time_ms: 1 };
+            let body = Body::Append {
+                prev_index: 0,
+                prev_term: 0,
+                entries: Vec::new(),
+                commit,
+                round: 1,
+                log_time_ms: 1,
+                outages_counted: false,
+            };
             self.receive(GroupMessage::Raft(Message::new(1, body)));
             replies.extend(self.replica.handle(self.now, Input::Tick).reply);
         }

@@ -123,7 +123,15 @@ impl Follower {
 }
 
 fn heartbeat(term: u64, round: u64) -> GroupMessage {
-    let body = Body::Append { prev_index: 0, prev_term: 0, entries: Vec::new(), commit: 0, round, log_time_ms: 1 };
+    let body = Body::Append {
+        prev_index: 0,
+        prev_term: 0,
+        entries: Vec::new(),
+        commit: 0,
+        round,
+        log_time_ms: 1,
+        outages_counted: false,
+    };
     GroupMessage::Raft(Message::new(term, body))
 }
 
@@ -152,7 +160,15 @@ fn append(index: u64, bytes: usize) -> Input {
     let entry = raft::Entry { index, term: 1, log_ms: 1, elapsed_ms: 0, data, membership: None };
     let prev_index = index - 1;
     let prev_term = u64::from(index > 1);
-    let body = Body::Append { prev_index, prev_term, entries: vec![entry], commit: 0, round: 1, log_time_ms: 1 };
+    let body = Body::Append {
+        prev_index,
+        prev_term,
+        entries: vec![entry],
+        commit: 0,
+        round: 1,
+        log_time_ms: 1,
+        outages_counted: false,
+    };
     Input::Peer { from: NodeId::numbered(1), message: Box::new(GroupMessage::Raft(Message::new(1, body))) }
 }
 
@@ -430,6 +446,21 @@ fn a_delay_that_begins_right_after_every_replica_was_down_is_marked() {
             matches!(command, Some(Command::OnceBeforeGap(_, gap_ms)) if entry.elapsed_ms + gap_ms == now_ms)
         });
         assert_eq!(counted.count(), expected, "level {level}: {:?}", alone.replies);
+    }
+}
+
+#[test]
+fn a_time_to_live_that_begins_after_a_pause_of_the_machine_is_marked_until_the_log_has_the_new_time() {
+    for (waits, expected) in [(0, true), (190, true), (220, false)] {
+        let mut alone = Alone::unsettled(Recovered::default(), 7_000_000);
+        (0..200).for_each(|_| alone.wait());
+        alone.now.wall_ms += 3_600_000;
+        (0..waits).for_each(|_| alone.wait());
+        let options = Some(Box::new(EnqueueOptions { ttl_ms: 60_000, ..EnqueueOptions::default() }));
+        let enqueue = Enqueue { queue: "q".into(), options, ..Enqueue::default() };
+        let once = Once::new(7, 1, 1, Operation::Queue(queue::Command::Enqueue(enqueue)));
+        let command = leader::requests::entry_for(&alone.replica.group, alone.now, Default::default(), once);
+        assert_eq!(matches!(command, Command::OnceBeforeGap(..)), expected, "after {waits} ticks");
     }
 }
 

@@ -129,7 +129,15 @@ impl Follower {
             let data = record::encode(&command).into();
             raft::Entry { index, term: 1, log_ms: 1, elapsed_ms: 0, data, membership: None }
         }));
-        let body = Body::Append { prev_index: 0, prev_term: 0, entries, commit, round: 1, log_time_ms: 1 };
+        let body = Body::Append {
+            prev_index: 0,
+            prev_term: 0,
+            entries,
+            commit,
+            round: 1,
+            log_time_ms: 1,
+            outages_counted: false,
+        };
         self.settle(GroupMessage::Raft(Message::new(2, body)))
     }
 

@@ -16,13 +16,27 @@ fn committed(indexes: RangeInclusive<Index>, bytes: usize) -> Input {
     let data = Bytes::from(vec![0; bytes]);
     let entry = |index| raft::Entry { index, term: 1, log_ms: 1, elapsed_ms: 0, data: data.clone(), membership: None };
     let entries = indexes.map(entry).collect();
-    from_leader(1, Body::Append { prev_index, prev_term, entries, commit, round: 2, log_time_ms: 1 })
+    from_leader(
+        1,
+        Body::Append { prev_index, prev_term, entries, commit, round: 2, log_time_ms: 1, outages_counted: false },
+    )
 }
 
 /// A heartbeat from node 1, which has committed everything up to an entry of term 1.
 fn heartbeat_at(term: u64, commit: Index) -> Input {
     let entries = Vec::new();
-    from_leader(term, Body::Append { prev_index: commit, prev_term: 1, entries, commit, round: 3, log_time_ms: 1 })
+    from_leader(
+        term,
+        Body::Append {
+            prev_index: commit,
+            prev_term: 1,
+            entries,
+            commit,
+            round: 3,
+            log_time_ms: 1,
+            outages_counted: false,
+        },
+    )
 }
 
 fn from_leader(term: u64, body: Body) -> Input {

@@ -20,7 +20,8 @@ fn commit(replica: &mut Replica, data: &'static [u8]) -> Option<String> {
     let appends = [(0, 0, vec![entry], 0), (1, 1, Vec::new(), 1)];
     let mut fatal = None;
     for (round, (prev_index, prev_term, entries, commit)) in (1..).zip(appends) {
-        let body = Body::Append { prev_index, prev_term, entries, commit, round, log_time_ms: 1 };
+        let body =
+            Body::Append { prev_index, prev_term, entries, commit, round, log_time_ms: 1, outages_counted: false };
         let message = GroupMessage::Raft(Message::new(1, body));
         let effects = replica.handle(NOW, Input::Peer { from: NodeId::numbered(1), message: Box::new(message) });
         for write in &effects.persist {
@@ -69,7 +70,15 @@ fn a_majority_completes_a_founding_of_the_first_level_that_is_in_its_log() {
     );
     let data = crate::record::encode(&crate::node::Command::Found(replica.group.roster.clone())).into();
     let entries = vec![Entry { index: 1, term: 1, log_ms: 1, elapsed_ms: 0, data, membership: None }];
-    let body = Body::Append { prev_index: 0, prev_term: 0, entries, commit: 0, round: 1, log_time_ms: 1 };
+    let body = Body::Append {
+        prev_index: 0,
+        prev_term: 0,
+        entries,
+        commit: 0,
+        round: 1,
+        log_time_ms: 1,
+        outages_counted: false,
+    };
     replica.handle(later, Input::Peer { from, message: Box::new(GroupMessage::Raft(Message::new(1, body))) });
     assert!(replica.group.roster.version == 0 && !replica.membership.gathers(&replica.group, later, false));
 }

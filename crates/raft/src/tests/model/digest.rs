@@ -48,7 +48,7 @@ fn hash_core(core: &RaftCore, now_us: u64, hasher: &mut DefaultHasher) {
         announced_commit: _,
         applied,
         // All committed entries are applied at once.
-        replay_began_at: _,
+        replay_ack_limit: _,
         clock: _,
         random: _,
         extra_peers,

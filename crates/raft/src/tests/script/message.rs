@@ -53,7 +53,15 @@ pub(super) fn message(arguments: &mut ArgumentConsumer<'_>) -> Result<Message> {
         "pre-vote-reply" => Body::PreVoteReply { granted },
         "vote" => Body::Vote { last_index: last.0, last_term: last.1, transfer: flag == Some("transfer") },
         "vote-reply" => Body::VoteReply { granted },
-        "append" => Body::Append { prev_index: prev.0, prev_term: prev.1, entries: log, commit, round, log_time_ms },
+        "append" => Body::Append {
+            prev_index: prev.0,
+            prev_term: prev.1,
+            entries: log,
+            commit,
+            round,
+            log_time_ms,
+            outages_counted: false,
+        },
         "appended" => Body::Appended { index, round },
         "rejected" => Body::Rejected { prev_index: prev.0, hint_index: hint.0, hint_term: hint.1, round },
         "snapshot" => {

@@ -2,7 +2,7 @@
 //!
 //! A time to live counts in the log's elapsed time, which runs with the leader's monotonic clock. A new leader may
 //! continue late, and after all replicas were down elapsed time goes on by what the wall clocks say: early by their error
-//! at most, plus the time for which a leader's machine was paused.
+//! at most.
 
 use crate::checker::deliveries::Message;
 use crate::checker::lasts_us;
@@ -16,8 +16,6 @@ const ROUNDING_US: u64 = 2_000;
 pub(super) struct WallClocks {
     /// The largest error in either direction, without the drift since the run began.
     pub(super) error_us: u64,
-    /// For how long machines have been paused in all. Elapsed time may lag by that, and catch up after a restart.
-    pub(super) paused_us: u64,
     /// When the group's newest leader was elected.
     pub(super) led_since_us: u64,
 }
@@ -30,7 +28,7 @@ impl WallClocks {
 
     /// The same if two wall clocks read them.
     fn doubt_us(self, from_us: u64, to_us: u64) -> u64 {
-        2 * self.error_us + self.paused_us + (from_us + to_us) * RATE_PPM_MAX / 1_000_000 + ROUNDING_US
+        2 * self.error_us + (from_us + to_us) * RATE_PPM_MAX / 1_000_000 + ROUNDING_US
     }
 }
 

@@ -115,7 +115,7 @@ impl Default for ManagedChecker {
 impl ManagedChecker {
     /// Creates a checker for a cluster whose wall clocks are wrong by at most `wall_error_us`.
     pub(crate) fn new(wall_error_us: u64) -> Self {
-        let walls = WallClocks { error_us: wall_error_us, ..WallClocks::default() };
+        let walls = WallClocks { error_us: wall_error_us, led_since_us: 0 };
         Self { walls, led_since_us: BTreeMap::new(), queues: BTreeMap::new() }
     }
 
@@ -124,12 +124,6 @@ impl ManagedChecker {
         self.led_since_us.insert(group, now_us);
         let queues = self.queues.iter_mut().filter(|((of, _), _)| *of == group);
         queues.for_each(|(_, queue)| queue.walls.led_since_us = now_us);
-    }
-
-    /// A machine goes on after a pause of this length, in which its clocks stood still.
-    pub(crate) fn machine_paused(&mut self, paused_us: u64) {
-        self.walls.paused_us += paused_us;
-        self.queues.values_mut().for_each(|queue| queue.walls.paused_us += paused_us);
     }
 
     /// A node gives back messages that nobody has seen.
