@@ -2,7 +2,7 @@
 //!
 //! A value's expiry is one number. From [`ELAPSED_BASE_MS`] on it is an instant of elapsed time, which counts the
 //! outages of all replicas. A lower one is an instant of log time: the value was written below feature level 4, or
-//! before its leader knew the length of the last outage. From [`EPHEMERAL_BASE`] on the number is no instant, but
+//! while elapsed time might still jump, as by the last outage. From [`EPHEMERAL_BASE`] on the number is no instant, but
 //! stands for the grant of a lock with which the value ends.
 
 use std::collections::BTreeSet;

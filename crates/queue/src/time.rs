@@ -66,7 +66,7 @@ pub(crate) struct Time {
     pub(crate) now: Instants,
     /// By how many milliseconds the wall clock is ahead of elapsed time. None until a leader has logged that.
     pub(crate) wall_offset_ms: Option<i64>,
-    /// Whether the current entry was proposed after an outage of all replicas that elapsed time does not include yet.
+    /// Whether the current entry was proposed while elapsed time might still jump, as by an outage of all replicas.
     /// False between entries.
     pub(crate) outage_is_uncounted: bool,
 }

@@ -36,6 +36,8 @@ pub struct Config {
     /// Maximum bytes of this leader's uncommitted proposals. Beyond it, proposals fail with
     /// `ProposeError::Overloaded`.
     pub uncommitted_bytes_max: usize,
+    /// Maximum bytes of entries that a leader keeps for a follower after its snapshot, if the state is small.
+    pub held_bytes_max: usize,
     /// Bytes of one snapshot chunk.
     pub snapshot_chunk_bytes: usize,
     /// Maximum number of reads that wait for confirmation by a majority. Further reads are refused.
@@ -66,6 +68,7 @@ impl Config {
             append_bytes_max: 1024 * 1024,
             in_flight_max: 64,
             uncommitted_bytes_max: 32 * 1024 * 1024,
+            held_bytes_max: 64 * 1024 * 1024,
             snapshot_chunk_bytes: 1024 * 1024,
             reads_max: 16_384,
             snapshot_bytes_max: 4 * 1024 * 1024 * 1024,

@@ -475,6 +475,7 @@ impl RaftCore {
 
     pub(super) fn compact(&mut self, index: Index) -> SnapshotMeta {
         assert!(index <= self.applied, "cannot discard entry {index}: only {} is applied", self.applied);
+        self.limit_held_log(index);
         let mut index = index;
         if let RoleState::Leader(leader) = &self.role {
             let receiving = leader.followers.values().any(|progress| {

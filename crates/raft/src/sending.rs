@@ -7,8 +7,8 @@
 //! The state store reads the group's records while it goes on writing checkpoints, and sends again what they change. So
 //! only the last piece knows which entry the state ends with. The log is compacted as if no follower needed it until
 //! then, and afterwards keeps the entries after that one, until the follower has caught up. The log is in memory, so it
-//! does not wait for a follower that is slower than the load: once that is twice as far behind as it was after its
-//! snapshot, the log is compacted again.
+//! does not wait for a follower that is slower than the load: the snapshot is given up once the log is too large
+//! (`Config::held_bytes_max`).
 //!
 //! One follower at a time gets a snapshot; the others wait for their turn. A follower that falls silent keeps its
 //! offset for [`SILENCE_US_MAX`], unless another one is waiting. After that, everything begins again under another
@@ -25,6 +25,7 @@ use trine_base::ids::{Index, NodeId, Now, ReplicaId};
 use trine_base::marks::{Rare, mark};
 
 use super::common::{RaftCore, RoleState};
+use super::log::entry_bytes;
 use super::message::{Body, Message, SnapshotMeta};
 use super::pace::Pace;
 use super::progress::{Progress, SendState};
@@ -40,6 +41,8 @@ const ROUNDS_UNTIL_LOST: u64 = 4;
 const STALL_US: u64 = 10_000_000;
 /// How long a snapshot waits for a silent follower. Meanwhile each checkpoint writes all new bodies.
 const SILENCE_US_MAX: u64 = 60_000_000;
+/// A large state takes long to install, so the log may grow by this fraction of it besides.
+const STATE_BYTES_PER_HELD_BYTE: u64 = 8;
 /// The pause after the first setback, the second, and so on. Each attempt may fill the follower's disk for a moment.
 const PAUSES_US: [u64; 4] = [1_000_000, 5_000_000, 20_000_000, 60_000_000];
 
@@ -103,8 +106,6 @@ pub(super) struct Sending {
     /// The follower has installed the snapshot and gets the entries after this one, of which there may be more
     /// than fit the messages in flight.
     follows_from: Index,
-    /// How many entries the follower lacked when it had just installed the snapshot.
-    first_lag: Option<u64>,
 }
 
 impl Sending {
@@ -123,7 +124,6 @@ impl Sending {
             begun: false,
             end,
             follows_from: 0,
-            first_lag: None,
         }
     }
 
@@ -151,12 +151,7 @@ impl Sending {
     fn follows(&mut self, progress: &Progress, last_index: Index) -> bool {
         let installed = self.end.as_ref().is_some_and(|end| progress.matched >= end.index);
         self.follows_from = progress.matched;
-        if !installed {
-            return false;
-        }
-        let lag = last_index - progress.matched;
-        let may_catch_up = lag <= 2 * *self.first_lag.get_or_insert(lag);
-        may_catch_up && progress.state == SendState::Replicate && progress.next <= last_index
+        installed && progress.state == SendState::Replicate && progress.next <= last_index
     }
 
     fn ask(&mut self, bytes_max: usize) -> Option<PieceWanted> {
@@ -260,6 +255,19 @@ impl RaftCore {
             self.outbox.push((sending.to, Message::new(term, body)));
         }
         sending.ask(self.config.snapshot_chunk_bytes)
+    }
+
+    /// Gives the snapshot up if its follower would keep too much of the log from being compacted up to `index`.
+    pub(super) fn limit_held_log(&mut self, index: Index) {
+        let RoleState::Leader(leader) = &mut self.role else { return };
+        let held_bytes_max = self.config.held_bytes_max as u64 + self.state_bytes / STATE_BYTES_PER_HELD_BYTE;
+        let holds_too_much = |sending: &mut Sending| {
+            let Some(end) = sending.end_index().map(|end| end.max(self.log.base().index)) else { return false };
+            end < index && self.log.range(end + 1, index).map(entry_bytes).sum::<usize>() as u64 > held_bytes_max
+        };
+        if let Some(too_slow) = leader.sending.take_if(holds_too_much) {
+            leader.setbacks.entry(too_slow.to).or_default().add(self.now.mono_us, self.state_bytes);
+        }
     }
 
     pub(super) fn probe_snapshot_receiver(&mut self, now: Now) {

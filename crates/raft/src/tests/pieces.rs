@@ -6,7 +6,7 @@ use bytes::Bytes;
 use trine_base::ids::{Index, NodeId, ReplicaId};
 
 use super::cluster::{Cluster, Flight};
-use crate::{Body, Config};
+use crate::{Body, Config, ENTRY_OVERHEAD_BYTES};
 
 fn id(number: usize) -> NodeId {
     NodeId::numbered(number)
@@ -83,27 +83,35 @@ fn the_log_is_compacted_until_the_last_piece_is_read() {
     assert_eq!((cluster.safety.restored_count(), cluster.raft(id(3)).expect("it is up").commit()), (1, last));
 }
 
-/// The leader gets `per_step` new entries for each two that the follower takes after its snapshot. Returns the most
-/// entries that the leader's log held after a compaction, and how many snapshots the follower installed.
-fn follow_at_two_entries_a_step(per_step: usize) -> (Index, u64) {
-    let mut cluster = with_settings(3, &[3], |config| (config.in_flight_max, config.append_bytes_max) = (2, 1));
+/// The leader gets `per_step` new entries for each two that the follower takes after its snapshot. It may hold 100 for
+/// it. Returns the most entries that its log held after a compaction, and how many snapshots the follower installed.
+fn follow_at_two_entries_a_step(per_step: usize, disk_hangs: bool) -> (Index, u64) {
+    let mut cluster = with_settings(3, &[3], |config| {
+        (config.in_flight_max, config.append_bytes_max) = (2, 1);
+        config.held_bytes_max = 100 * (10 + ENTRY_OVERHEAD_BYTES);
+    });
     while !cluster.flights.iter().any(|flight| matches!(flight.message.body, Body::Piece { end: Some(_), .. })) {
         cluster.deliver(|_| true);
         beat(&mut cluster);
     }
+    cluster.disks_are_instant = !disk_hangs;
     let mut held_max = 0;
     for step in 0..40 {
         // The first of these entries arrive while the follower installs the snapshot.
         for _ in 0..if step == 0 { 60 } else { per_step } {
             propose(&mut cluster);
         }
-        while cluster.deliver(|flight| flight.from != id(3) && flight.to != id(3)) > 0 {}
+        while cluster.deliver(|flight| flight.from != id(3) && flight.to != id(3)) > 0 {
+            (1..=2).for_each(|number| cluster.sync(id(number), usize::MAX));
+        }
         let commit = cluster.raft(id(1)).expect("it is up").commit();
         held_max = held_max.max(commit - cluster.compact(id(1), commit).expect("it is up").index);
         beat(&mut cluster);
         cluster.deliver(|flight| flight.to == id(3));
         cluster.deliver(|flight| flight.from == id(3));
     }
+    cluster.disks_are_instant = true;
+    cluster.settle();
     pass(&mut cluster, 30);
     assert_eq!(applied(&cluster, 3), applied(&cluster, 1));
     (held_max, cluster.safety.restored_count())
@@ -111,14 +119,16 @@ fn follow_at_two_entries_a_step(per_step: usize) -> (Index, u64) {
 
 #[test]
 fn the_log_is_kept_for_a_follower_that_catches_up_after_its_snapshot() {
-    let (_, snapshots) = follow_at_two_entries_a_step(1);
+    let (_, snapshots) = follow_at_two_entries_a_step(1, false);
     assert_eq!(snapshots, 1);
 }
 
 #[test]
 fn the_log_is_not_kept_for_a_follower_that_falls_ever_further_behind() {
-    let (held_max, _) = follow_at_two_entries_a_step(6);
-    assert!(held_max < 150, "the log held {held_max} entries");
+    for disk_hangs in [false, true] {
+        let (held_max, _) = follow_at_two_entries_a_step(6, disk_hangs);
+        assert!((60..=100).contains(&held_max), "the log held {held_max} entries");
+    }
 }
 
 #[test]

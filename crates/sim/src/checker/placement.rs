@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use trine_core::ids::{GroupId, NodeId};
-use trine_core::node::placement::{Move, Table};
+use trine_core::node::placement::{Move, Table, Trouble};
 use trine_core::node::{Replica, Roster};
 
 use crate::checker::Check;
@@ -119,6 +119,11 @@ pub(crate) fn flaw(world: &World, roster: &Roster, table: &Table) -> Option<Stri
     });
     if table.dead != dead.iter().map(id).collect() {
         return Some(format!("the dead nodes are {dead:?}"));
+    }
+    // Its end changes the table, and a new leader of group 0 begins to wait for that end anew.
+    let was_down = |node: &&NodeIndex| table.marks.troubles.iter().any(|(it, _)| *it == Trouble::Down(id(node)));
+    if let Some(node_index) = living.iter().find(was_down) {
+        return Some(format!("the trouble of n{node_index} has not ended"));
     }
     if world.swarm.hazards.unequal_machines {
         return flaw_among_unequal(world, table, &living);

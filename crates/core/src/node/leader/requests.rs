@@ -142,8 +142,8 @@ impl Leadership {
             mark(Rare::CommandUnderWay);
             return self.streams.accept(sender, at);
         }
-        if let Command::Once(Once { operation, .. }) = &command
-            && operation.has_large_answer()
+        if let Command::Once(once) | Command::OnceBeforeGap(once, _) = &command
+            && once.operation.has_large_answer()
             && let Err(error) = group.machine.sessions().check_room(session, sequence, acked_below)
         {
             self.streams.accept(sender, at);

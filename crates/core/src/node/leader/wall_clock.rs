@@ -32,8 +32,10 @@ impl Leadership {
         if !group.leads() {
             return;
         }
-        let Some(ahead_ms) = group.raft.wall_offset_ms(step.now) else { return };
         let known_ms = group.machine.wall_offset_ms();
+        // Raft starts with the newest offset on its disk, whose entry may have been deleted since.
+        group.raft.set_wall_offset(known_ms.unwrap_or(0));
+        let Some(ahead_ms) = group.raft.wall_offset_ms(step.now) else { return };
         if known_ms.is_none_or(|known_ms| known_ms.abs_diff(ahead_ms) > NEAR_MS) {
             self.standby.wall_clock_us = now_us + group.setup.timing.resend_us;
             // If the log is full, a later tick tries again.

@@ -465,6 +465,16 @@ fn a_time_to_live_that_begins_after_a_pause_of_the_machine_is_marked_until_the_l
 }
 
 #[test]
+fn a_leader_forgets_the_offset_of_an_entry_that_was_deleted() {
+    let mut alone = Alone::unsettled(Recovered::default(), 7_000_000);
+    (0..200).for_each(|_| alone.wait());
+    alone.replica.group.raft.set_wall_offset(-5_000);
+    assert!(alone.replica.group.raft.elapsed_time_may_jump(alone.now));
+    alone.wait();
+    assert!(!alone.replica.group.raft.elapsed_time_may_jump(alone.now));
+}
+
+#[test]
 fn at_the_first_level_a_delay_is_longer_by_the_time_that_every_replica_was_down() {
     let mut alone = after_an_outage();
     alone.replica.group.roster.raised = Some(roster::Raised { level: 1, version: String::new(), founded_at: None });

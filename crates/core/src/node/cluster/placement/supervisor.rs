@@ -362,7 +362,10 @@ impl Supervisor {
                 observed.avoided_until_us = now_us + timing.dead_after_us;
             }
         }
-        let yields = self.planner(facts, table, self.obstacles(facts, table)).has_more_urgent_than(moving);
+        // The next move would begin with this one undone. One that needs its end is no reason to give it up.
+        let mut undone = table.clone();
+        undone.undo_move();
+        let yields = self.planner(facts, &undone, self.obstacles(facts, &undone)).has_more_urgent_than(moving);
         if is_unsuitable || lacks_space || is_blocked || is_taken_back || is_stalled || yields {
             table.undo_move();
         } else {
@@ -441,7 +444,9 @@ impl Supervisor {
         for group in (0..table.voters.len() as u32).map(GroupId) {
             let Some(members) = self.members(now_us, group) else { continue };
             obstacles.sizes.insert(group, members.size);
-            obstacles.housed.extend(members.voters.union(&members.caught_up).map(|id| (group, id.node)));
+            // A node that was replaced may still be a member, but its successor of the same name has no copy.
+            let housed = members.voters.union(&members.caught_up).filter(|id| roster.replica(id.node) == Some(**id));
+            obstacles.housed.extend(housed.map(|id| (group, id.node)));
         }
         obstacles
     }

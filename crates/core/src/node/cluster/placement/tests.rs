@@ -6,6 +6,7 @@ use trine_protocol::limits::GROUPS_MAX;
 use super::planner::Planner;
 use super::supervisor::{Facts, Supervisor};
 use super::*;
+use crate::ids::{Incarnation, ReplicaId};
 use crate::node::free_space::Shortages;
 use crate::node::{Timing, roster};
 use crate::random::Random;
@@ -278,6 +279,35 @@ fn a_slow_balancing_move_yields_to_a_repair() {
     world.down = vec![node(1)];
     world.run(605);
     assert_eq!([world.moves[0].reason, world.moves[1].reason], [Reason::Balance, Reason::Repair]);
+}
+
+#[test]
+fn a_balancing_move_does_not_yield_to_one_that_only_its_end_makes_possible() {
+    // Once the move has ended, its source could take the group from the full node.
+    let mut world = World::new(4, 2, false);
+    world.voters = vec![[1, 2, 3].map(node).to_vec(); 2];
+    let table = Table { voters: world.voters.clone(), ..world.table().clone() };
+    world.roster.place(2, 1, &table.into());
+    world.slow = vec![node(4)];
+    world.run(5);
+    let first = world.table().moving.unwrap();
+    let full = *world.voters[0].iter().find(|voter| **voter != first.from).unwrap();
+    // Node4 has too little room for a group whose other copies could grow.
+    world.spare = [(full, 9), (node(4), 40)].into();
+    world.run(100);
+    assert_eq!((world.table().moving, &world.moves[..]), (Some(first), &[first][..]));
+}
+
+#[test]
+fn a_replaced_node_has_no_copy_of_its_predecessors_groups() {
+    let mut world = World::new(4, 1, false);
+    world.trouble = |members| {
+        members.size.disk_bytes = 60;
+        members.voters.insert(ReplicaId { node: node(4), incarnation: Incarnation(7) });
+    };
+    world.spare = [(node(3), 9), (node(4), 65)].into();
+    world.run(100);
+    assert_eq!(world.moves, []);
 }
 
 #[test]
