@@ -22,6 +22,7 @@ use super::mistakes::CarelessOperator;
 use crate::checker::Check;
 use crate::cluster::Cluster;
 use crate::event::Event;
+use crate::faults::damage::Damage;
 use crate::world::network::NodeIndex;
 use crate::world::node::{Node, addresses};
 use crate::world::{Phase, World};
@@ -55,7 +56,7 @@ impl Operator {
     }
 
     /// Takes the next step of the operator's task, or begins a new task.
-    pub(crate) fn operate(&mut self, cluster: &mut Cluster, careless: &mut CarelessOperator) -> Check {
+    pub(crate) fn operate(&mut self, cluster: &mut Cluster, careless: &mut CarelessOperator, damage: &Damage) -> Check {
         if cluster.world.phase == Phase::Auditing || cluster.world.phase == Phase::Done {
             return Ok(());
         }
@@ -64,7 +65,7 @@ impl Operator {
         }
         let roster = cluster.world.newest_roster();
         if self.task.is_none() && cluster.world.phase == Phase::Faulty {
-            self.choose_task(cluster, careless, &roster)?;
+            self.choose_task(cluster, careless, damage, &roster)?;
         }
         match self.task {
             Some(task) => {
@@ -78,7 +79,13 @@ impl Operator {
         Ok(())
     }
 
-    fn choose_task(&mut self, cluster: &mut Cluster, careless: &mut CarelessOperator, roster: &Roster) -> Check {
+    fn choose_task(
+        &mut self,
+        cluster: &mut Cluster,
+        careless: &mut CarelessOperator,
+        damage: &Damage,
+        roster: &Roster,
+    ) -> Check {
         let world = &mut cluster.world;
         if roster.version == 0 {
             return Ok(());
@@ -99,7 +106,9 @@ impl Operator {
             _ => return Ok(()),
         };
         if let Task::Replace(node_index) = task
-            && (!world.is_settled(roster) || world.is_last_known(node_index))
+            && (!world.is_settled(roster)
+                || world.is_last_known(node_index)
+                || damage.has_last_copy(world, &[node_index]))
         {
             return Ok(());
         }

@@ -146,7 +146,7 @@ impl Run {
             Event::LongFault(fault) => long::inject(world, fault),
             Event::ZoneFault(fault) => zones::inject(cluster, &faults.damage, fault)?,
             Event::Outage(outage) => outages::inject(cluster, outage)?,
-            Event::Operator => faults.operator.operate(cluster, &mut faults.careless)?,
+            Event::Operator => faults.operator.operate(cluster, &mut faults.careless, &faults.damage)?,
             Event::Mistake => faults.careless.make_mistake(cluster),
             Event::Restart { node_index, .. } => restarts::at_once(cluster, node_index),
             Event::KillNewLeader { node_index, .. } => restarts::kill_new_leader(cluster, node_index),
