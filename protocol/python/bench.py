@@ -1,15 +1,16 @@
 #!/usr/bin/env python3
-"""Measures this package beside redis-py and nats-py, or its worker beside that of dramatiq, in about a minute.
+"""Measures this package beside redis-py and nats-py, or its worker beside that of dramatiq, in a few minutes.
 
     pip install . redis hiredis nats-py
     python3 bench.py --trine HOST:PORT,... --redis HOST:PORT --nats HOST:PORT,...
 
-The clients take turns, and each figure is the median of its turns. CPU time is that of this process, so it shows what the client
-costs. Values have 256 bytes. NATS has a work queue in files on three nodes, and its client is connected to the stream's leader. Both queues
+The clients take turns. Each figure is the median of its turns, and ± the largest distance of a turn from it.
+CPU time is that of this process, so it shows what the client costs.
+Values have 256 bytes. NATS has a work queue in files on three nodes, and its client is connected to the stream's leader. Both queues
 confirm enqueues and acknowledgements. Trine syncs its disks before that, and NATS does not. The exit code is 1 if a goal is missed.
 
     pip install . 'dramatiq[redis]' hiredis psutil
-    python3 bench.py --trine HOST:PORT,... --redis HOST:PORT --tasks 20000
+    python3 bench.py --trine HOST:PORT,... --redis HOST:PORT --tasks 60000
 
 With `--tasks`, each worker has two processes of eight threads and drains a queue of tasks that do nothing. The rate is that from the first
 fifth of the tasks to the last twentieth, which leaves the start out. Neither worker logs a line for each task.
@@ -27,7 +28,7 @@ import sys
 import time
 import uuid
 from collections import defaultdict
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from pathlib import Path
 
@@ -37,11 +38,17 @@ import trine.sync
 VALUE = b"x" * 256
 NAME = f"bench-{uuid.uuid4().hex[:8]}"
 KEYS = [f"{NAME}:{number}" for number in range(20)]
-TURN_S, ROUNDS_MAX, TOTAL_S = 0.25, 9, 40.0
+TURN_S, WARM_UP_S = 5.0, 0.25
 IN_FLIGHT = BATCH = 64
 
 Step = Callable[[], Awaitable[int]]
 """Does some work, and returns the number of operations."""
+
+
+def with_spread(figures: Sequence[float]) -> str:
+    median = statistics.median(figures)
+    distance = max(abs(figure - median) for figure in figures)
+    return f"{median:,.1f} ±{distance / median:.0%}"
 
 
 class Figures:
@@ -64,13 +71,13 @@ class Figures:
             ours, theirs = ([statistics.median(times) for times in zip(*clients[name])] for name in ("trine", peer))
             ratios, goal = [their / our for our, their in zip(ours, theirs)], 20 if peer == "redis-py" else 1
             met.append(ratios[0] >= goal)
-            cells = [f"{wall:.2f} / {cpu:.2f}" for wall, cpu in (ours, theirs, ratios)]
-            print(f"| {work} | {cells[0]} | {peer} | {cells[1]} | {cells[2]} | {goal}: {'met' if met[-1] else 'MISSED'} |")
+            cells = [" / ".join(map(with_spread, zip(*clients[name]))) for name in ("trine", peer)]
+            print(f"| {work} | {cells[0]} | {peer} | {cells[1]} | {ratios[0]:.2f} / {ratios[1]:.2f} | {goal}: {'met' if met[-1] else 'MISSED'} |")
         return all(met)
 
 
-async def for_a_turn(step: Step, callers: int = 1) -> int:
-    end = time.perf_counter() + TURN_S
+async def for_a_turn(step: Step, seconds: float, callers: int = 1) -> int:
+    end = time.perf_counter() + seconds
 
     async def repeat() -> int:
         count = await step()
@@ -144,24 +151,24 @@ async def drain(queue: OfTrine | OfNats, count: int, batch: int) -> int:
     return count
 
 
-async def one_round(figures: Figures, reads: list[tuple[str, str, Step]], queues: list[OfTrine | OfNats]) -> None:
+async def one_round(figures: Figures, reads: list[tuple[str, str, Step]], queues: list[OfTrine | OfNats], seconds: float) -> None:
     for work, client, step in reads:
         await step()  # The copies have expired since the last turn.
-        await figures.time(work, client, for_a_turn(step))
-    for callers, batch in ((1, 1), (IN_FLIGHT, BATCH)):
+        await figures.time(work, client, for_a_turn(step, seconds))
+    # Batches are taken faster than they are sent, so a turn of taking them needs a longer one of sending.
+    for callers, batch, send_s in ((1, 1, seconds), (IN_FLIGHT, BATCH, 3 * seconds)):
         for queue in queues:
-            count = await figures.time(f"enqueue, {callers} in flight", queue.name, for_a_turn(queue.send, callers))
+            count = await figures.time(f"enqueue, {callers} in flight", queue.name, for_a_turn(queue.send, send_s, callers))
             await figures.time(f"dequeue and acknowledge, {batch} at a time", queue.name, drain(queue, count, batch))
 
 
 async def measure(asked: argparse.Namespace) -> bool:
-    end = time.monotonic() + TOTAL_S
     t, blocking, nats = trine.connect(asked.trine), trine.sync.connect(asked.trine), OfNats()
     redis, redis_async = (importlib.import_module(name).from_url(f"redis://{asked.redis}") for name in ("redis", "redis.asyncio"))
     await nats.open(asked.nats.split(","))
     for key in KEYS:
-        await t.cache.set(key, VALUE, ttl=600)
-        redis.set(key, VALUE, ex=600)
+        await t.cache.set(key, VALUE, ttl=3600)
+        redis.set(key, VALUE, ex=3600)
     reads: list[tuple[str, str, Step]] = [
         ("client-side cache or GET, asyncio", "trine", partial(read, t.near.get)),
         ("client-side cache or GET, asyncio", "redis-py", partial(read, redis_async.get)),
@@ -169,14 +176,14 @@ async def measure(asked: argparse.Namespace) -> bool:
         ("client-side cache or GET, sync", "redis-py", partial(read_sync, redis.get)),
     ]
     queues: list[OfTrine | OfNats] = [OfTrine(t.queue(NAME)), nats]
-    await one_round(Figures(), reads, queues)  # warms up
-    figures, rounds = Figures(), 0
-    while not rounds or (rounds < ROUNDS_MAX and time.monotonic() < end):
-        await one_round(figures, reads, queues)
-        reads, queues, rounds = reads[::-1], queues[::-1], rounds + 1
+    await one_round(Figures(), reads, queues, WARM_UP_S)
+    figures = Figures()
+    for _ in range(asked.turns):
+        await one_round(figures, reads, queues, TURN_S)
+        reads, queues = reads[::-1], queues[::-1]
     blocking.close()
     await asyncio.gather(t.close(), nats.close(), redis_async.aclose())
-    print(f"Python {sys.version.split()[0]}, medians of {rounds} turns, for one operation\n")
+    print(f"Python {sys.version.split()[0]}, medians of {asked.turns} turns, for one operation\n")
     return figures.report()
 
 
@@ -219,12 +226,12 @@ def measure_workers(asked: argparse.Namespace) -> bool:
         return work_off(command, environment | {"BENCH_REDIS": asked.redis}, partial(tasks.broker.client.hlen, f"dramatiq:{NAME}.msgs"), asked.tasks)
 
     turns = [(of_trine(), of_dramatiq()) for _ in range(asked.turns)]
-    ours, theirs = ([statistics.median(figures) for figures in zip(*of_one)] for of_one in zip(*turns))
+    ours, theirs = (list(zip(*of_one)) for of_one in zip(*turns))
     print(f"Python {sys.version.split()[0]}, medians of {asked.turns} turns of {asked.tasks} tasks\n")
     print("| worker | tasks a second | CPU time of the worker for a task, µs |\n| --- | --- | --- |")
-    for name, (rate, cpu) in (("trine", ours), ("dramatiq", theirs)):
-        print(f"| {name} | {rate:.0f} | {cpu:.0f} |")
-    return bool(ours[0] >= theirs[0])
+    for name, (rates, cpu_times) in (("trine", ours), ("dramatiq", theirs)):
+        print(f"| {name} | {with_spread(rates)} | {with_spread(cpu_times)} |")
+    return bool(statistics.median(ours[0]) >= statistics.median(theirs[0]))
 
 
 if __name__ == "__main__":
@@ -234,6 +241,6 @@ if __name__ == "__main__":
     either = parser.add_mutually_exclusive_group(required=True)
     either.add_argument("--nats", metavar="ADDRESSES", help="measure the clients")
     either.add_argument("--tasks", type=int, metavar="N", help="measure the workers, with this many tasks in a turn")
-    parser.add_argument("--turns", type=int, default=3, metavar="N", help="turns of each worker [default: 3]")
+    parser.add_argument("--turns", type=int, default=3, metavar="N", help="turns of each client or worker [default: 3]")
     given = parser.parse_args()
     sys.exit(0 if (asyncio.run(measure(given)) if given.nats else measure_workers(given)) else 1)

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Measures one Celery worker on three Trine nodes and on one Redis, in about two minutes. It starts both, on Linux, with data in TMPDIR.
+"""Measures one Celery worker on three Trine nodes and on one Redis, in about five minutes. It starts both, on Linux, with data in TMPDIR.
 
     pip install '.[celery]' redis
     TRINE=/path/to/trine python3 bench_celery.py [--rabbitmq amqp://127.0.0.1]
@@ -159,8 +159,8 @@ def report(turns: dict[tuple[str, str, str], list[float]]) -> bool:
 
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--tasks", type=int, default=1000, metavar="N", help="tasks in a turn [default: 1000]")
-    parser.add_argument("--rounds", type=int, default=5, metavar="N", help="turns of each system in each row [default: 5]")
+    parser.add_argument("--tasks", type=int, default=10000, metavar="N", help="tasks in a turn [default: 10000]")
+    parser.add_argument("--rounds", type=int, default=3, metavar="N", help="turns of each system in each row [default: 3]")
     parser.add_argument("--concurrency", type=int, default=2, metavar="N", help="processes in the worker's pool [default: 2]")
     parser.add_argument("--rabbitmq", metavar="URL", help="a RabbitMQ, in which it fills and purges the queue trine-bench")
     parser.add_argument("--baseline", type=Path, metavar="SRC", help="the folder src of another version, whose worker takes turns too")

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Measures the outbox beside procrastinate, on one Postgres with synchronous commit, in about two minutes.
+"""Measures the outbox beside procrastinate, on one Postgres with synchronous commit, in about three minutes.
 
     pip install '.[outbox]' procrastinate
     TRINE=PROGRAM python3 bench_outbox.py
@@ -13,7 +13,7 @@ Each system has one worker process with eight slots, which runs during all turns
 | jobs | the same transactions over the time until their last job has started |
 | delay | from just before COMMIT until the task starts, at a steady rate from one process |
 
-Rates are the medians of the turns, and delays are over all turns. The exit code is 1 if Trine is behind in a figure.
+Each figure is the median of the turns, and ± the largest distance of a turn from it. The exit code is 1 if Trine is behind in a figure.
 """
 
 from __future__ import annotations
@@ -38,6 +38,7 @@ import psycopg
 
 import trine.outbox
 import trine.sync
+from bench import with_spread
 from tests.outbox.postgres import Postgres
 from tests.own_nodes import OwnNodes
 
@@ -94,7 +95,7 @@ def run(system: str, url: str, starts: Path, writers: int, seconds: float, rate:
     return len(commits), max(started.values()) - begin, [started[order] - at for order, at in commits.items()]
 
 
-def turn(system: str, postgres: Postgres, endpoints: str, starts: Path, asked: argparse.Namespace) -> dict[str, list[float]]:
+def turn(system: str, postgres: Postgres, endpoints: str, starts: Path, asked: argparse.Namespace) -> dict[str, float]:
     schema = trine.outbox.SCHEMA if system == "trine" else app.schema_manager.get_schema()
     url = postgres.url(postgres.new_database(f"{schema}; CREATE TABLE orders (id serial PRIMARY KEY, item text)"))
     commands = {
@@ -108,17 +109,19 @@ def turn(system: str, postgres: Postgres, endpoints: str, starts: Path, asked: a
         try:
             run(system, url, starts, 1, 0.5, 100)  # until the worker is up
             for rate in asked.rates:
-                figures[f"delay at {rate}/s"] = run(system, url, starts, 1, asked.seconds, rate)[2]
+                percentiles = statistics.quantiles(run(system, url, starts, 1, asked.seconds, rate)[2], n=100)
+                figures[f"delay at {rate}/s, median ms"] = 1000 * percentiles[49]
+                figures[f"delay at {rate}/s, 99th ms"] = 1000 * percentiles[98]
             count, until_last_s, _ = run(system, url, starts, CONNECTIONS, asked.seconds, 0)
         finally:
             worker.terminate()
-    return {"sends/s": [count / asked.seconds], "jobs/s": [count / until_last_s], **figures}
+    return {"sends/s": count / asked.seconds, "jobs/s": count / until_last_s, **figures}
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--turns", type=int, default=3)
-    parser.add_argument("--seconds", type=float, default=3.0, help="the length of each measurement")
+    parser.add_argument("--seconds", type=float, default=5.0, help="the length of each measurement")
     parser.add_argument("--rates", type=int, nargs="+", default=[50, 300], help="transactions a second for the delays")
     asked = parser.parse_args()
     figures: defaultdict[str, defaultdict[str, list[float]]] = defaultdict(lambda: defaultdict(list))
@@ -129,17 +132,16 @@ def main() -> int:
         asyncio.run(nodes.start())
         (starts := folder / "starts").touch()
         for system in [*SEND] * asked.turns:
-            for name, values in turn(system, postgres, nodes.endpoints, starts, asked).items():
-                figures[name][system] += values
-    print(f"{'':32}{'trine':>10}{'procrastinate ' + procrastinate.__version__:>24}")
+            for name, value in turn(system, postgres, nodes.endpoints, starts, asked).items():
+                figures[name][system].append(value)
+    print(f"{'':32}{'trine':>16}{'procrastinate ' + procrastinate.__version__:>24}")
     is_behind = False
     for name, of_systems in figures.items():
-        is_rate = not name.startswith("delay")
-        for label, percent in [("", 50)] if is_rate else [(", median ms", 50), (", 99th ms", 99)]:
-            own, other = (statistics.median(values) if is_rate else 1000 * statistics.quantiles(values, n=100)[percent - 1] for values in of_systems.values())
-            is_ahead = own > other if is_rate else own < other
-            is_behind |= not is_ahead
-            print(f"{name + label:32}{own:10.1f}{other:24.1f}  {'ahead' if is_ahead else 'behind'}")
+        own, other = of_systems.values()
+        lead = statistics.median(own) - statistics.median(other)
+        is_ahead = lead < 0 if name.startswith("delay") else lead > 0
+        is_behind |= not is_ahead
+        print(f"{name:32}{with_spread(own):>16}{with_spread(other):>24}  {'ahead' if is_ahead else 'behind'}")
     return int(is_behind)
 
 

@@ -136,8 +136,8 @@ async def measure(callers: list[int], rounds: int, seconds: float) -> bool:
 
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--callers", type=int, nargs="+", default=[1, 8, 32], metavar="N", help="workflows at a time [default: 1 8 32]")
-    parser.add_argument("--rounds", type=int, default=5, metavar="N", help="turns of each system in each row [default: 5]")
-    parser.add_argument("--seconds", type=float, default=2.0, help="the time of a turn [default: 2]")
+    parser.add_argument("--callers", type=int, nargs="+", default=[1, 32], metavar="N", help="workflows at a time [default: 1 32]")
+    parser.add_argument("--rounds", type=int, default=3, metavar="N", help="turns of each system in each row [default: 3]")
+    parser.add_argument("--seconds", type=float, default=5.0, help="the time of a turn [default: 5]")
     asked = parser.parse_args()
     sys.exit(0 if asyncio.run(measure(asked.callers, asked.rounds, asked.seconds)) else 1)

@@ -1,6 +1,7 @@
 """Measures the empty tasks a second of each language's worker, on three nodes of the program that TRINE_BIN names.
 
 The languages take turns. In a turn, one worker process starts, and then empties a queue that was filled while it was paused.
+That is repeated until the worker has worked for `--seconds`.
 With `--against`, the workers of another checkout take turns too, on the same nodes, each right before or after its counterpart.
 With `--history`, the counterpart is the same worker on a queue that keeps no history.
 Under `loadgen/slow_disk.c` and with `--concurrency 1`, the time for a job divided by the delay is its number of syncs in a row.
@@ -52,10 +53,13 @@ async def turn(nodes: Cluster, launcher: Launcher, program: str, queue: str, opt
     task = "echo" if options.results else "empty"
     worker = await launcher.start(program, queue, environment, "worker", queue, options.concurrency, GRACE_MS)
     await empty_the_queue(nodes, queue, task, options.jobs // 10)  # The start and the warming up do not count.
-    seconds = await empty_the_queue(nodes, queue, task, options.jobs)
+    jobs, seconds = 0, 0.0
+    while not jobs or seconds < options.seconds:
+        seconds += await empty_the_queue(nodes, queue, task, options.jobs)
+        jobs += options.jobs
     worker.signal(signal.SIGTERM)
     assert await worker.exit_code() == 0, f"{worker.log} has failed"
-    return float(options.jobs / seconds)
+    return jobs / seconds
 
 
 def report(languages: list[str], rates: dict[str, list[float]]) -> None:
@@ -89,14 +93,15 @@ async def main(options: argparse.Namespace, folder: Path) -> bool:
                     rates[program].append(await turn(nodes, launcher, program, f"{program}-{number}", options))
     tasks = "tasks with a result" if options.results else "empty tasks"
     path = " through a follower" if options.follower else ""
-    print(f"{tasks} a second{path}, {options.concurrency} at a time: the median, and each round of {options.jobs} jobs")
+    print(f"{tasks} a second{path}, {options.concurrency} at a time: the median, and each round")
     report(languages, rates)
     return True
 
 
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--jobs", type=int, default=20_000, help="in each turn")
+    parser.add_argument("--jobs", type=int, default=20_000, help="in the queue at a time")
+    parser.add_argument("--seconds", type=float, default=5, help="the least time of a turn")
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--concurrency", type=int, default=32)
     parser.add_argument("--language", action="append", choices=BUILDS, help="only this language; may be repeated")

@@ -56,5 +56,5 @@ fn a_crash_a_hang_and_a_deploy_cost_no_other_job() {
 #[test]
 #[ignore = "long: builds each driver once more"]
 fn the_benchmark_of_workers_runs() {
-    passes("bench.py", &["--jobs", "500", "--rounds", "1"]);
+    passes("bench.py", &["--jobs", "500", "--rounds", "1", "--seconds", "0"]);
 }
