@@ -103,7 +103,7 @@ bank! {
     RemovedWithoutCopy 5 10 old_moves "dead letters that are sent without a confirmation";
     RepeatedBatchStored 2 10 transfers "Trine itself: a retry beside a move doubles a batch of jobs";
     RepeatedPublishStored 3 10 transfers "transactional outbox: a relay that restarts sends its last messages again";
-    SecondAdmission 3 30 transfers "Trine itself: a topic that holds the whole quota never makes a copy";
+    SecondAdmission 18 30 transfers "Trine itself: a topic that holds the whole quota never makes a copy";
     HandledFailureReopened 5 10 workflows "Trine itself: an order is charged, refunded, and then shipped";
     GivenUpCallRetried 7 10 workflows "Trine itself: a routine redrive ships an order that was refunded";
     DedupOutlivesDeletion 2 10 moves "a queue that is made again confirms a message and drops it";
@@ -141,7 +141,7 @@ bank! {
     GrantNotKept 0 10 long_wait_queues "curator 727: a grant that its waiter never learns of";
     TokenNotRequired 13 10 long_wait_queues "Kleppmann, 2016: a write of a holder that was paused past its lease";
     HomeBeforeNoOp 362 10 slow_no_ops "etcd 7331, tikv 6340: reads before the term's own entry";
-    NewHomeNotSilent 109 10 as_drawn "Gray and Cheriton, 1989: leases of a server that failed";
+    NewHomeNotSilent 120 10 as_drawn "Gray and Cheriton, 1989: leases of a server that failed";
     GrantWithoutLeaseCheck 515 10 as_drawn "tikv 964: a lease that is not checked again";
     LeaseBeforeJoin 255 10 as_drawn "Trine's model of sharing: a sharer that a new home does not know";
     BusLeaseFromAnswer 440 10 as_drawn "Gray and Cheriton, 1989: the holder counts from before it asked";
@@ -151,7 +151,7 @@ bank! {
     InvalidationOnlyAcknowledged 2 10 as_drawn "MESI: a snoop answered before the line is gone";
     FillInstalledAfterInvalidation 14 10 as_drawn "Ignite 627; Redis' placeholder rule";
     WriteBeforeJournal 1237 10 as_drawn "write-behind caches: acknowledged and then lost";
-    OldValueWhileOwnerIsAway 75 10 as_drawn "MESI: memory is old where a cache has the line in M";
+    OldValueWhileOwnerIsAway 80 10 as_drawn "MESI: memory is old where a cache has the line in M";
     RedisNotFenced 3 10 late_redis "Redlock's critics, 2016: a client that was paused writes after its lease";
     DirtyLineEvicted 108 10 as_drawn "gem5's MI state: a copy is kept until the write-back is acknowledged";
     BatchBeforeCopiesAreGone 2 10 key_batches "a write of many keys that does not wait for the invalidation of each";
@@ -163,7 +163,7 @@ bank! {
     WatchMissesLocalWrite 42 10 watchers "MESI: a write in M is silent on the bus";
     WatchOutlivesBusLease 2 30 long_watches "etcd: a watch loses events when it is set up again";
     OwnershipWithoutValue 0 10 as_drawn "Trine's model of ownership: the right to write moves without the value";
-    HandedOverAndForgotten 14 10 as_drawn "gem5's MI state: a copy is kept until the end is acknowledged";
+    HandedOverAndForgotten 28 10 as_drawn "gem5's MI state: a copy is kept until the end is acknowledged";
     HandedOverAndShown 4 10 as_drawn "MESI: M is left before the snoop is answered";
     UpgradeBeforeRetract 3 10 as_drawn "MESI: an upgrade that loses against another's invalidation";
     ShownBeforeJournal 341 10 as_drawn "write-behind caches: seen and then lost";
