@@ -17,7 +17,7 @@ x-node: &node
   build: &build
     context: .
     args: {OPT_LEVEL: "${TRINE_OPT_LEVEL:-3}"}
-  image: trine:0.5.0
+  image: trine:0.6.0
   command: ["serve"]
   # A node that was removed from the cluster ends with code 0, and stays ended.
   restart: on-failure
@@ -110,7 +110,7 @@ services:
 
   load:
     build: *build
-    image: trine:0.5.0
+    image: trine:0.6.0
     profiles: ["load"]
     entrypoint: ["trine-loadgen"]
     command: ["queue", "--clients", "32", "--duration", "10", "--verify"]

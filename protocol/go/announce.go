@@ -23,7 +23,7 @@ import (
 )
 
 // version is that of this module. The build information lacks it in a program that uses a checkout.
-const version = "0.5.0"
+const version = "0.6.0"
 
 const (
 	announceInterval = 5 * time.Second

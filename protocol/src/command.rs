@@ -19,7 +19,7 @@ use crate::{cache, cluster, codec, lock, queue};
 
 /// The highest feature level whose commands and fields this version knows.
 #[doc(hidden)]
-pub const LEVEL_MAX: u32 = 6;
+pub const LEVEL_MAX: u32 = 7;
 
 /// The first part of every request's body, before the message. Every field has a default, so a header may end after any
 /// of them.

@@ -116,11 +116,13 @@ pub const QUEUE_RULES_V6: u32 = 6;
 pub const REDIS_STAGES: u32 = Command::LeaveRedis.level();
 /// From here on, a removal can be taken back, and the placement table has marks for nodes that drain or are in trouble.
 pub const DRAINS: u32 = Command::DrainNode.level();
+/// From here on, the newest edit of a unique job wins, and a unique key belongs to one task at a time.
+pub const QUEUE_RULES_V7: u32 = 7;
 /// The level after the highest. Tests and the simulator rehearse an upgrade to it.
 pub const REHEARSAL: u32 = HIGHEST + 1;
 
 /// The first version that reads each level, from [`FIRST`].
-const VERSIONS: [&str; HIGHEST as usize] = ["0.1.0", "0.1.1", "0.2.0", "0.3.0", "0.4.0", "0.5.0"];
+const VERSIONS: [&str; HIGHEST as usize] = ["0.1.0", "0.1.1", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0"];
 
 /// This build. With `rehearses` it is the next one, which reads [`REHEARSAL`] too.
 pub fn this_build(rehearses: bool) -> Build {

@@ -95,7 +95,7 @@ fn go_forth_and_back_under_load(release: &Release) {
     nodes.processes[0] = Nodes::serve(&nodes.sandbox, &old, 1, &[]);
     assert!(!nodes.processes[0].exit_within(PATIENCE).success());
     let printed = nodes.processes[0].printed();
-    let why = if release.level == FIRST.level { "this program reads format 1" } else { "install Trine 0.5.0 or later" };
+    let why = if release.level == FIRST.level { "this program reads format 1" } else { "install Trine 0.6.0 or later" };
     assert!(printed.contains(why), "{printed}");
 }
 

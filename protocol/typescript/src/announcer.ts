@@ -15,7 +15,7 @@ import type { CommandOf } from "./messages.js";
 import type { AnnouncedJob } from "./wire.js";
 
 /** That of `package.json`, which a bundle cannot read. */
-const VERSION = "0.5.0";
+const VERSION = "0.6.0";
 const INTERVAL_MS = 5_000;
 /** How long one node gets to answer. */
 const ANSWER_MS = 2_000;

@@ -29,7 +29,7 @@ from .within import within
 
 LOG = logging.getLogger("trine.history")
 # The package may run from a copy without its metadata. A test compares this with pyproject.toml.
-VERSION = "0.5.0"
+VERSION = "0.6.0"
 ANNOUNCE_S = 5.0
 # Reports wait this long for others, because each request is a commit.
 GATHER_S = 0.1
