@@ -34,13 +34,13 @@ def prepare_for_forks(loop: asyncio.AbstractEventLoop, green: Green | None) -> N
     """In uWSGI's master process, makes forks safe beside an event loop that has a thread of its own. Does nothing elsewhere."""
     if _is_uwsgi_master():
         with suppress(ImportError, OSError, AttributeError):  # This Python cannot call C.
-            from .uwsgi_forks import make_safe
+            from .uwsgi_forks import Pause
 
-            make_safe(loop, green)
+            Pause(loop, green).register()
 
 
 def may_work_when_idle() -> bool:
-    """False in the process from which uWSGI forks its workers, because an old uWSGI forks without Python's hooks.
+    """False in the process from which uWSGI forks its workers, because uWSGI forks without Python's hooks.
 
     A new worker would then read inherited copies that no write invalidates. So a client there keeps no copies, and lets its connections
     and sessions lapse. A later call replaces them, as after a freeze.

@@ -1,7 +1,10 @@
 """Lets uWSGI fork its workers beside the client's thread.
 
-By default it forks in C, without telling Python. The new worker hangs if another thread holds the GIL just then, or waits for it. From 2.0.21
-on, an option makes it fork as `os.fork` does. Where that cannot be set, fork handlers of the C library pause our thread instead.
+By default it forks in C, without telling Python. The new worker hangs if another thread holds the GIL just then, or waits for it. So fork
+handlers of the C library pause our thread.
+
+uWSGI's option `py-call-uwsgi-fork-hooks` is no alternative. It changes who holds the GIL throughout uWSGI's start, so that a site under
+`--mount` hangs and a mule crashes.
 """
 
 from __future__ import annotations
@@ -23,19 +26,7 @@ PAUSE_WITHIN_S = 5.0
 SETTLE_S = 0.02
 
 
-def make_safe(loop: asyncio.AbstractEventLoop, green: Green | None) -> None:
-    if not _set_option():
-        _Pause(loop, green).register()
-
-
-def _set_option() -> bool:
-    """Tells uWSGI to call Python's fork hooks. Returns whether it has accepted that."""
-    # Only its C interface can set an option, and a uWSGI that is loaded as a library may hide that.
-    manage = getattr(ctypes.PyDLL(None), "uwsgi_manage_opt", None)
-    return bool(manage and manage(b"py-call-uwsgi-fork-hooks", None))
-
-
-class _Pause:
+class Pause:
     """Blocks the thread of an event loop during each fork that bypasses Python."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, green: Green | None) -> None:

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import os
+import threading
 import time
 from contextlib import suppress
 from typing import Any
-from unittest.mock import patch
 
 from django.conf import settings  # type: ignore[import-untyped]
 from django.core.asgi import get_asgi_application  # type: ignore[import-untyped]
@@ -20,10 +20,6 @@ import trine.sync
 from trine.portal import PORTAL
 
 ENDPOINTS, SITE, DEADLINE_S = os.environ["TRINE_ENDPOINTS"], os.environ["SITE"], 15
-
-# A uWSGI that lacks the option does not build with Python 3.11. Without the option, a new one forks in the same way.
-if SITE.startswith("uwsgi-old"):
-    patch("trine.uwsgi_forks._set_option", return_value=False).start()
 
 settings.configure(
     ROOT_URLCONF=__name__,
@@ -66,6 +62,12 @@ def await_cache(_: object) -> Any:
         with suppress(trine.errors.Unreachable):
             return HttpResponse(str(cache.get(SITE)))
         time.sleep(0.1)
+
+
+def mule() -> None:
+    """Runs in a process that uWSGI forks beside its workers, and would start again if this returned."""
+    t.queue(f"{SITE}-mule").send("started")
+    threading.Event().wait()
 
 
 urlpatterns = [

@@ -20,7 +20,7 @@ from typing import NamedTuple
 
 import trine
 
-from ..cluster import until
+from ..cluster import taken, until
 from ..own_nodes import OwnNodes
 from .gateway import Gateway
 
@@ -31,8 +31,9 @@ REQUESTS_MAX = 30
 
 PROJECT = "tests.servers.project"
 GUNICORN = f"gunicorn {PROJECT}:wsgi --bind fd://FD --max-requests {REQUESTS_MAX} --timeout 3600 --graceful-timeout 3600"
-UWSGI = f"uwsgi --module {PROJECT}:wsgi --http-socket fd://FD --max-requests {REQUESTS_MAX} --worker-reload-mercy 3600"
-UWSGI += " --master --enable-threads --need-app --min-worker-lifetime 0"
+BARE_UWSGI = f"uwsgi --http-socket fd://FD --max-requests {REQUESTS_MAX} --worker-reload-mercy 3600"
+BARE_UWSGI += " --master --enable-threads --need-app --min-worker-lifetime 0"
+UWSGI = f"{BARE_UWSGI} --module {PROJECT}:wsgi"
 UVICORN = f"uvicorn {PROJECT}:asgi --fd FD --limit-max-requests {REQUESTS_MAX} --lifespan off"
 
 
@@ -40,6 +41,7 @@ class Row(NamedTuple):
     name: str
     command: str
     view: str = "order"
+    mounted_at: str = ""
 
 
 TABLE = (
@@ -52,7 +54,8 @@ TABLE = (
     Row("uwsgi", UWSGI),
     Row("uwsgi-threads", f"{UWSGI} --threads 4"),
     Row("uwsgi-busy-master", UWSGI),
-    Row("uwsgi-old-busy-master", UWSGI),
+    Row("uwsgi-mount", f"{BARE_UWSGI} --manage-script-name --mount /shop={PROJECT}:wsgi", mounted_at="/shop"),
+    Row("uwsgi-mule", f"{UWSGI} --mule={PROJECT}:mule"),
     Row("uwsgi-lazy", f"{UWSGI} --lazy-apps"),
     Row("uvicorn", UVICORN),
     Row("uvicorn-async-view", UVICORN, "async-order"),
@@ -91,7 +94,7 @@ class Site:
         """Thaws the server once the request is waiting, as a serverless platform does."""
         reader, writer = await asyncio.open_connection(*self._listener.getsockname())
         try:
-            writer.write(f"GET /{view} HTTP/1.0\r\nHost: localhost\r\n\r\n".encode())
+            writer.write(f"GET {self.row.mounted_at}/{view} HTTP/1.0\r\nHost: localhost\r\n\r\n".encode())
             self.signal(signal.SIGCONT)
             return (await reader.read()).decode().partition("\r\n\r\n")[2]
         finally:
@@ -118,6 +121,7 @@ class WebServers(unittest.IsolatedAsyncioTestCase):
 
     async def test_each_server_works_after_a_recycle_a_freeze_and_an_outage(self) -> None:
         await self.each("start", self.order)
+        await self.each("mule", self.hear_from_mule)
         await self.each("recycle", self.recycle)
 
         await self.each("before the freeze", self.write)
@@ -150,6 +154,11 @@ class WebServers(unittest.IsolatedAsyncioTestCase):
     async def order(self, site: Site) -> None:
         site.orders += 1
         self.assertEqual(await site.get(site.row.view), str(site.orders))
+
+    async def hear_from_mule(self, site: Site) -> None:
+        if "--mule" in site.row.command:
+            async with trine.connect(self.nodes.endpoints, deadline=30) as t:
+                await taken(t.queue(f"{site.row.name}-mule"))
 
     async def recycle(self, site: Site) -> None:
         (old,) = {await site.get("pid") for _ in range(REQUESTS_MAX - site.orders)}
