@@ -22,7 +22,11 @@ LOOKUPS: set[object] = set()
 
 def detached(work: Coroutine[Any, Any, A]) -> asyncio.Task[A]:
     """A task without the caller's context variables. These may refer to the client, which then would never count as dropped."""
-    return Context().run(asyncio.get_running_loop().create_task, work)
+    task: asyncio.Task[A] = Context().run(asyncio.get_running_loop().create_task, work)
+    # If the program drops its event loop, asyncio logs an error for each unfinished task, unless that is marked like its own helpers.
+    with suppress(AttributeError):
+        task._log_destroy_pending = False  # type: ignore[attr-defined]  # noqa: SLF001
+    return task
 
 
 def _is_uwsgi_master() -> bool:

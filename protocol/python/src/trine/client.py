@@ -27,6 +27,7 @@ from .connection import Connection, Failure, Request, hello_of
 from .errors import Refused, SessionExpired, TrineError, Unknown, Unreachable
 from .guards import before_write, unguarded
 from .handover import Handover
+from .loops import ClientsByLoop, hang_up_when_thread_ends
 from .names import Names
 from .near.link import Link, Linker
 from .order import Line
@@ -191,6 +192,7 @@ class Client(Caller):
         opening = partial(Connection.open, address, hello_of(self.name, self.cluster_id, settings.credentials), settings.tls)
         connection = await self._names.connect(address, opening, within_s)
         self._connections.add(connection)
+        hang_up_when_thread_ends(self)
         # `drop` has closed all connections while this one was being opened, so nobody else would close it.
         if self._is_dropped:
             connection.close()
@@ -495,6 +497,17 @@ class Client(Caller):
         for connection in list(self._connections):
             connection.close()
 
+    def hang_up(self) -> None:
+        """Ends the connections from outside the event loop, unless that is running. See `trine.loops`."""
+        # In a forked child all other threads end, and their sockets are still those of the parent.
+        if self.process != os.getpid():
+            return
+        unattended = [connection for connection in list(self._connections) if connection.is_unattended]
+        if unattended:
+            self._linker.drop_copies()
+        for connection in unattended:
+            connection.hang_up()
+
     def _stop_following(self) -> None:
         if self._following:
             self._following.cancel()
@@ -524,17 +537,18 @@ class PerLoop(Caller):
         super().__init__(settings.name, settings.deadline_s)
         self.settings = settings
         self.has_several_endpoints = len(settings.endpoints) > 1
-        self._clients: dict[asyncio.AbstractEventLoop, Client] = {}
+        self._clients = ClientsByLoop()
 
     def __del__(self, is_finalizing: Callable[[], bool] = sys.is_finalizing) -> None:
         # At the exit, the names of this module may be gone. And an interruption may have cut `__init__` short.
         if is_finalizing() or not hasattr(self, "_clients"):
             return
         # The finalizer of an object that is collected together with this one may still make a call, which then gets a new client.
-        clients, self._clients = self._clients, {}
+        clients, self._clients = self._clients, ClientsByLoop()
         for loop, client in clients.items():
             if client.process == os.getpid():  # A forked child leaves its parent's connections alone.
-                with suppress(RuntimeError):  # The loop has ended, and its sockets are collected with it.
+                with suppress(RuntimeError):  # The loop has just been closed.
+                    loop.call_soon_threadsafe(clients.remove, loop)
                     loop.call_soon_threadsafe(client.drop)
 
     def _current(self) -> Client:
@@ -543,10 +557,8 @@ class PerLoop(Caller):
         loop = asyncio.get_running_loop()
         client = self._clients.get(loop)
         if client is None:
-            for other in list(self._clients):
-                if other.is_closed():
-                    self._clients.pop(other, None)
-            client = self._clients[loop] = Client(self.settings, self)
+            client = Client(self.settings, self)
+            self._clients.add(loop, client)
         return client
 
     def _send(self, request: Request[A], wait_s: float, late: Callable[[A], None] | None, anywhere: bool) -> Coroutine[Any, Any, A]:
@@ -609,5 +621,5 @@ class PerLoop(Caller):
             try:
                 await client.settle()  # Work in the background would otherwise make a new client.
             finally:
-                self._clients.pop(loop, None)
+                self._clients.remove(loop)
             await client.close()

@@ -193,6 +193,7 @@ class Connection(asyncio.BufferedProtocol):
         self.on_end: Callable[[], None] | None = None
         self.on_silence: Callable[[TrineError], None] | None = None
         self._loop = asyncio.get_running_loop()
+        self._socket: socket.socket | None = None
         self._transport: asyncio.Transport | None = None
         self._pending: dict[int, _Pending] = {}
         # The fill leases that this connection has brought, by key and token, and the end of each.
@@ -262,6 +263,7 @@ class Connection(asyncio.BufferedProtocol):
         except BaseException:
             opened.close()
             raise
+        self._socket = opened
         return opened
 
     async def _connect(self, at: SocketAddress, tls: Tls | None) -> None:
@@ -588,6 +590,24 @@ class Connection(asyncio.BufferedProtocol):
                 await asyncio.wait_for(self._closed.wait(), CLOSE_S)
             except asyncio.TimeoutError:
                 self._transport.abort()
+
+    @property
+    def is_unattended(self) -> bool:
+        """Whether its event loop is not running."""
+        return not self._loop.is_running()
+
+    def hang_up(self) -> None:
+        """As `close`, from any thread, while the event loop is not running."""
+        assert self._socket
+        # asyncio leaves the sockets of a closed loop open. uvloop closes them itself.
+        if self._loop.is_closed() and isinstance(self._loop, asyncio.BaseEventLoop):
+            self._socket.close()
+            return
+        # The loop may run again, and still watches the descriptor. So that stays open until then, or until the loop is collected.
+        with suppress(RuntimeError):  # The loop is closed.
+            self._loop.call_soon_threadsafe(self.close)
+        with suppress(OSError):
+            self._socket.shutdown(socket.SHUT_RDWR)
 
     def close(self) -> None:
         """Ends the connection. Requests that were sent may still be executed."""

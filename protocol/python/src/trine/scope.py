@@ -90,8 +90,8 @@ class Scope:
         """
         self._loop, self._undo = asyncio.get_running_loop(), undo
         if self.lasts:
-            key = (self._loop, min(CHECK_S, lease_s / 3))
-            self._watch = _WATCHES.get(key) or _Watch(*key)
+            every_s = min(CHECK_S, lease_s / 3)
+            self._watch = _WATCHES.get((id(self._loop), every_s)) or _Watch(self._loop, every_s)
             self._watch.scopes.add(self)
 
     def guard(self, check: Callable[[], None]) -> Guard:
@@ -134,11 +134,11 @@ class _Watch:
         self._loop, self._every_s = loop, every_s
         self.scopes: set[Scope] = set()
         loop.call_later(every_s, self._poll, context=Context())
-        _WATCHES[loop, every_s] = self
+        _WATCHES[id(loop), every_s] = self
 
     def _poll(self) -> None:
         if not self.scopes:
-            _WATCHES.pop((self._loop, self._every_s), None)
+            _WATCHES.pop((id(self._loop), self._every_s), None)
             return
         self._loop.call_later(self._every_s, self._poll)
         for scope in list(self.scopes):
@@ -148,8 +148,8 @@ class _Watch:
                 scope.abandon()
 
 
-# A watch lives by its timer, so it ends with a loop that is closed.
-_WATCHES: weakref.WeakValueDictionary[tuple[asyncio.AbstractEventLoop, float], _Watch] = weakref.WeakValueDictionary()
+# A watch lives by its timer, so it ends with a loop that is closed or dropped. The key has only the id of the loop, which it would keep alive.
+_WATCHES: weakref.WeakValueDictionary[tuple[int, float], _Watch] = weakref.WeakValueDictionary()
 
 
 class _WatchedExit:

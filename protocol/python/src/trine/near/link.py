@@ -166,6 +166,10 @@ class Linker:
         else:
             self._retry_at, self._backoff = 0.0, Backoff()
 
+    def drop_copies(self) -> None:
+        if self._link:
+            self._link.cache.clear()
+
     async def close(self) -> None:
         if self._opening:
             self._opening.cancel()
