@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import functools
 import inspect
 import itertools
 import threading
 import unittest
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from datetime import date
 from decimal import Decimal
@@ -44,7 +45,8 @@ def keys(key: str, *hints: Any) -> Any:
 
     parameters = [inspect.Parameter(name, inspect.Parameter.POSITIONAL_OR_KEYWORD, annotation=hint) for name, hint in zip("ab", hints)]
     vars(function)["__signature__"] = inspect.Signature(parameters)
-    return trine.testing.connect().cached(key)(function).key
+    ignore = [parameter.name for parameter in parameters if "{" + parameter.name not in key]
+    return trine.testing.connect().cached(key, ignore=ignore)(function).key
 
 
 class Keys(unittest.TestCase):
@@ -114,7 +116,7 @@ class Keys(unittest.TestCase):
             number = 4
 
             @classmethod
-            @t.cached("tax:{item}")
+            @t.cached("tax:{cls}:{item}")
             def tax(cls, item: int) -> int:
                 return item
 
@@ -123,7 +125,7 @@ class Keys(unittest.TestCase):
             def size(self) -> int:
                 return self.number
 
-            @t.cached("price:{item}")
+            @t.cached("price:{item}", ignore=["self"])
             def price(self, item: int = 0) -> int:
                 return item
 
@@ -132,19 +134,64 @@ class Keys(unittest.TestCase):
         with self.assertRaisesRegex(TypeError, "binds no method"):
             shop.price(3)
 
+        class Outlet(Shop):
+            pass
+
+        tax = vars(Shop)["tax"].__func__
+        self.assertNotEqual(tax.key(Shop, 2), tax.key(Outlet, 2))
+
+    def test_a_key_that_leaves_out_a_parameter_is_refused_unless_that_is_ignored(self) -> None:
+        def invoices(user: str, year: int, *, paid: bool = True) -> None: ...
+
+        def search(year: int, *words: str, **filters: str) -> None: ...
+
+        class Account:
+            def invoices(self, year: int) -> None: ...
+
+        samples: list[tuple[str, Callable[..., None], list[str]]] = [
+            ("k:{year}:{paid}", invoices, ["user"]),
+            ("k:{year}:{{user}}", invoices, ["user", "paid"]),
+            ("k:{year}", search, ["words", "filters"]),
+            ("k:{year}:{words[0]}:{filters[city]}", search, ["words", "filters"]),
+            ("k:{year}", Account.invoices, ["self"]),
+            ("k:{year}", Account().invoices, ["self"]),
+            ("k:{year}:{paid}", functools.partial(invoices, "ann"), ["user"]),
+        ]
+        t = trine.testing.connect()
+        for key, function, left_out in samples:
+            with self.subTest(key=key, function=function):
+                with self.assertRaises(ValueError) as refused:
+                    t.cached(key)(function)
+                self.assertIn(f"ignore={left_out}", str(refused.exception))
+                t.cached(key, ignore=left_out)(function)
+        self.assertEqual(t.cached("k:{user}:{year}", ignore=["paid"])(functools.partial(invoices, "ann")).key(2026), "k:ann:2026")
+        search_key = t.cached("k:{year}:{words}:{filters}")(search).key
+        self.assertEqual(len({search_key(1), search_key(1, "a"), search_key(1, a="b"), search_key(1, a="c")}), 4)
+
+    def test_a_wrong_ignore_is_refused(self) -> None:
+        t = trine.testing.connect()
+        with self.assertRaisesRegex(TypeError, "a list of parameters"):
+            t.cached("k", ignore="db")
+        with self.assertRaisesRegex(ValueError, r"names \['bd'\], but the parameters are \['db'\]"):
+            t.cached("k", ignore=["bd"])(lambda db: None)
+
 
 class Values(OnMemory):
     def functions(self, result: object, hint: Any, runs: list[object]) -> list[Any]:
         """An async function and a synchronous one with this result and return type, both to await."""
 
+        # A plain value in its closure would make each of them another function.
+        results = [result]
+
         def synchronous(key: str) -> Any:
             runs.append(key)
-            return result
+            return results[0]
 
         async def waits(key: str) -> Any:
             return synchronous(key)
 
         synchronous.__annotations__ = waits.__annotations__ = {"return": hint}
+        waits.__qualname__ = synchronous.__qualname__  # Only one function shares its results.
         in_loop, in_thread = self.t.cached("{key}", lease=300)(waits), self.t.cached("{key}", lease=300)(synchronous)
         return [in_loop, lambda key: asyncio.to_thread(in_thread, key)]
 
@@ -163,6 +210,52 @@ class Values(OnMemory):
         for stored, expected in ((b'{"cents":1}', Charge(1)), (b"\xff", Charge(2)), (b"", Charge(2))):
             await self.t.cache.set(self.tag, stored)
             self.assertEqual(await self.functions(Charge(2), Charge, [])[0](self.tag), expected)
+
+    async def test_functions_whose_keys_meet_never_get_each_others_result(self) -> None:
+        prefix = "{" + self.tag + "}"
+
+        @self.t.cached(prefix + "user:{user}")
+        async def name(user: str) -> str:
+            return "Ann"
+
+        @self.t.cached(prefix + "user:{id}")
+        async def address(id: str) -> str:
+            return "Elm Street"
+
+        @self.t.cached(prefix + "user:all")
+        async def everybody() -> str:
+            return "Ann and Bob"
+
+        with self.assertLogs("trine.cache", "WARNING") as logged:
+            found = [await name("all"), await address("all"), await everybody(), await name("all")]
+        self.assertEqual(found, ["Ann", "Elm Street", "Ann and Bob", "Ann"])
+        self.assertIn("another function", logged.output[0])
+
+    async def test_the_closures_of_one_function_are_told_apart_by_their_plain_values(self) -> None:
+        def invoices_of(user: str) -> Callable[[str], Awaitable[str]]:
+            @self.t.cached("{key}")
+            async def invoices(key: str) -> str:
+                return user
+
+            return invoices
+
+        with self.assertLogs("trine.cache", "WARNING"):
+            self.assertEqual([await invoices_of(user)(self.tag) for user in ("ann", "bob")], ["ann", "bob"])
+
+    async def test_a_full_cache_costs_get_or_fill_no_result(self) -> None:
+        call, runs = self.t.caller.call, list[int]()
+
+        async def refusing(request: Any, *args: Any, **kwargs: Any) -> Any:
+            if isinstance(request, wire.Put):
+                raise errors.Overloaded("short of room")
+            return await call(request, *args, **kwargs)
+
+        def fill() -> str:
+            runs.append(1)
+            return "made"
+
+        with patch.object(self.t.caller, "call", refusing), self.assertLogs("trine.cache", "DEBUG"):
+            self.assertEqual((await self.t.cache.get_or_fill(self.tag, fill), runs), (b"made", [1]))
 
     async def test_a_result_is_stored_whatever_its_annotation_says(self) -> None:
         for number, (result, hint) in enumerate([(None, Charge), ((1, DAY), Any), (Refund(1), Charge | Refund)]):

@@ -113,12 +113,16 @@ class Trine(Scoped[None]):
         self._schedules = self._schedules or Schedules(self.caller, self.program)
         return self._schedules
 
-    def cached(self, key: str, *, ttl: Duration = 0, lease: Duration = 30.0) -> Callable[[Callable[P, R]], Cached[P, R]]:
+    def cached(self, key: str, *, ttl: Duration = 0, lease: Duration = 30.0, ignore: Sequence[str] = ()) -> Callable[[Callable[P, R]], Cached[P, R]]:
         """Keeps the results of a function, async or not, in the cache. One caller in the cluster computes each; all read it from the client-side cache.
 
-        key: A format with the parameters that the result depends on, such as `"user:{user}"`. A tag has double braces.
+        key: A format with every parameter, such as `"user:{user}"`. A tag has double braces.
         ttl: Time to live; 0 for no expiry. A full cache may evict a result earlier.
         lease: Time for the function. After it, the next caller runs it too.
+        ignore: The parameters that the result does not depend on, such as `["db"]`. A key that leaves out any other raises `ValueError`.
+
+        That includes `self`, `cls`, `*args` and `**kwargs`, and what a bound method or a `partial` has fixed. If the result depends on an object
+        in a closure, put what identifies it into the key yourself.
 
         `@t.cached` works on async and synchronous functions, including under `@classmethod` or `@property`. It does not work on ordinary
         methods. Have the method call a cached function with the fields that it needs.
@@ -133,15 +137,19 @@ class Trine(Scoped[None]):
         If different arguments should share one cached result, use a format specifier. For example, `{day:%Y}` gives all days of a year the
         same key.
 
-        A stored value that no longer matches the return type, for example after a deploy, counts as a miss. Three things are never stored:
+        A stored value that no longer matches the return type, for example after a deploy, counts as a miss. So does the result of a
+        function with another module or name. These are never stored:
 
         - An exception.
         - A result whose computation began before an invalidation, since it may be stale.
-        - A result larger than 1 MiB. The caller still gets it, and the `trine.cache` logger warns.
+        - A result that is larger than 1 MiB, finds no room, or was computed in an outage. The caller still gets it, and the `trine.cache`
+          logger warns.
         """
         if not isinstance(key, str):
             raise TypeError('`cached` needs a key, as in @t.cached("user:{user}")')
-        return lambda function: Cached(self.caller, self._near, function, key, ttl, lease)
+        if isinstance(ignore, str):
+            raise TypeError(f"`ignore` is a list of parameters, as in ignore=[{ignore!r}]")
+        return lambda function: Cached(self.caller, self._near, function, key, ttl, lease, ignore)
 
     def queue(self, name: str) -> Queue:
         """A queue. It exists as soon as there is a message in it."""

@@ -458,9 +458,10 @@ class Cache:
     async def get_or_fill(self, key: str, fill: Fill, *, ttl: Duration = 0, lease: Duration = 30.0, evictable: bool = False) -> bytes:
         """The value, or what `fill` returns, which is then stored. One caller in the cluster fills; the others wait for it.
 
-        lease: Time for `fill`. After it, or if `fill` raises an exception, the next caller may fill. A value that is too
-            large is returned and not stored.
+        lease: Time for `fill`. After it, or if `fill` raises an exception, the next caller may fill.
         evictable: Lets a full cache evict the value.
+
+        In an outage, each caller runs `fill` itself. Its value is then returned and not stored, as is one that is too large or finds no room.
         """
         with FillLease(self._caller, key, ms(lease)) as filling:
             found = await filling.claim()
@@ -468,8 +469,7 @@ class Cache:
                 return found.value
             made = fill()
             value = to_bytes(await made if inspect.isawaitable(made) else made)
-            with suppress(TooLarge):
-                await filling.store(wire.Put(key, value, ttl_ms=ms(ttl)), evictable)
+            await filling.store(wire.Put(key, value, ttl_ms=ms(ttl)), evictable)
             return value
 
     def _get_or_fill_here(self, wait: Wait, key: str, fill: Fill, *, ttl: Duration, lease: Duration, evictable: bool) -> bytes:
@@ -480,8 +480,7 @@ class Cache:
                 return found.value
             made = fill()
             value = to_bytes(wait(made) if inspect.isawaitable(made) else made)
-            with suppress(TooLarge):
-                wait(filling.store(wire.Put(key, value, ttl_ms=ms(ttl)), evictable))
+            wait(filling.store(wire.Put(key, value, ttl_ms=ms(ttl)), evictable))
             return value
 
 

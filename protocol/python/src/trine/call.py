@@ -260,6 +260,9 @@ class Call:
             self.maybe_done, failure = False, Failure("answered", type(error)(error.message, error.retry_after_ms, error.reason))
             if self.ticket:
                 self.ticket.refused(failure.error)
+        if type(self.request) is wire.GetOrFill:
+            # Its extra time is for waiting while another caller fills the key, and not for waiting through an outage.
+            self.until = min(self.until, time.monotonic() + self.client.deadline_s)
         if self.cache and self.roams and may_be_of_another_node(failure):
             await self.client.routes.check_others(target, self.remaining_s())
         # Also if this call ends here, the next one should go elsewhere.

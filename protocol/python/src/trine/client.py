@@ -31,7 +31,7 @@ from .loops import ClientsByLoop, hang_up_when_thread_ends
 from .names import Names
 from .near.link import Link, Linker
 from .order import Line
-from .outage import Outage
+from .outage import LeaderlessOutage, Outage
 from .permits import Permits
 from .placement import Ring
 from .portal import PORTAL
@@ -114,8 +114,11 @@ class Caller(ABC):
                 return
             await asyncio.wait(own, timeout=until - time.monotonic())
 
-    async def unless_down(self, work: Callable[[], Awaitable[A]]) -> A:
-        """Makes the calls of `work`, or raises `Unreachable` at once if earlier ones have found no node. See `trine.outage`."""
+    async def unless_down(self, work: Callable[[], Awaitable[A]], *, or_leaderless: bool = False) -> A:
+        """Makes the calls of `work`, or raises `Unreachable` at once if earlier ones have found no node. See `trine.outage`.
+
+        or_leaderless: Also raises it if they have found only nodes without a leader.
+        """
         return await work()
 
     async def known_level(self) -> int:
@@ -158,6 +161,7 @@ class Client(Caller):
         self.cache = self.routes.configured[0]
         self.substitutes = Substitutes()
         self._outage = Outage(self.routes)
+        self._leaderless_outage = LeaderlessOutage(self.routes)
         self._linker = Linker(self.routes, settings.deadline_s, settings.near_bytes)
         self._following: asyncio.TimerHandle | None = None
         self._starting = asyncio.Lock()
@@ -462,8 +466,9 @@ class Client(Caller):
             return self._write_back(request, self.deadline_s + wait_s)
         return Call(self, request, late).run(self.deadline_s + wait_s, anywhere)
 
-    async def unless_down(self, work: Callable[[], Awaitable[A]]) -> A:
-        return await self._outage.unless_down(work)
+    async def unless_down(self, work: Callable[[], Awaitable[A]], *, or_leaderless: bool = False) -> A:
+        outage = self._leaderless_outage if or_leaderless else self._outage
+        return await outage.unless_down(work)
 
     async def _write_back(self, request: Request[Any], within_s: float) -> Any:
         async def ask(node: Endpoint) -> Any:
@@ -515,6 +520,7 @@ class Client(Caller):
 
     def _stop_tasks(self) -> None:
         self._outage.end()
+        self._leaderless_outage.end()
         self._stop_following()
         for task in (*self._background, *self._connecting):
             task.cancel()
@@ -586,8 +592,8 @@ class PerLoop(Caller):
             raise Unavailable
         return client
 
-    async def unless_down(self, work: Callable[[], Awaitable[A]]) -> A:
-        return await self._current().unless_down(work)
+    async def unless_down(self, work: Callable[[], Awaitable[A]], *, or_leaderless: bool = False) -> A:
+        return await self._current().unless_down(work, or_leaderless=or_leaderless)
 
     async def link(self) -> Link | None:
         return await self._current().link()

@@ -69,6 +69,8 @@ class Field:
         self.name, *steps = re.split(r"(?=[.\[])", path)
         self._kind = kinds.get(self.name, ANY)
         self._steps = steps
+        self.is_whole_argument = not steps
+        self.form = (conversion, spec)
         self._end = end
         # For each class that may stand unquoted, the texts that belong to other classes. Filled at first use, when the annotations can be
         # resolved.
@@ -156,6 +158,15 @@ class Keys:
                     raise ValueError(f"the key {key!r} names {{{path}}}, but the parameters are {list(kinds)}; write a tag as {{{{tag}}}}")
                 self._parts.append((self._trailing_text, field))
                 self._trailing_text = ""
+
+    @property
+    def fields(self) -> list[Field]:
+        return [field for _, field in self._parts]
+
+    @functools.cached_property
+    def pattern(self) -> tuple[object, ...]:
+        """The format without the names of its fields. Formats with the same pattern give the same keys."""
+        return (*((literal, field.form) for literal, field in self._parts), self._trailing_text)
 
     def of(self, arguments: Mapping[str, Any]) -> str:
         key = "".join([literal + field.text(arguments) for literal, field in self._parts]) + self._trailing_text

@@ -206,9 +206,10 @@ class Cache(Twin):
     def get_or_fill(self, key: str, fill: Fill, *, ttl: Duration=0, lease: Duration=30.0, evictable: bool=False) -> bytes:
         """The value, or what `fill` returns, which is then stored. One caller in the cluster fills; the others wait for it.
 
-        lease: Time for `fill`. After it, or if `fill` raises an exception, the next caller may fill. A value that is too
-            large is returned and not stored.
+        lease: Time for `fill`. After it, or if `fill` raises an exception, the next caller may fill.
         evictable: Lets a full cache evict the value.
+
+        In an outage, each caller runs `fill` itself. Its value is then returned and not stored, as is one that is too large or finds no room.
         """
         answer: bytes = self._it._get_or_fill_here(self._portal.wait, key, fill, ttl=ttl, lease=lease, evictable=evictable)  # noqa: SLF001
         return answer
@@ -1197,12 +1198,18 @@ class Trine(ScopedTwin):
         answer: Schedules = self._wrap(self._it.schedules)
         return answer
 
-    def cached(self, key: str, *, ttl: Duration=0, lease: Duration=30.0) -> Callable[[Callable[P, R]], Cached[P, R]]:
+    def cached(
+        self, key: str, *, ttl: Duration=0, lease: Duration=30.0, ignore: Sequence[str]=()
+    ) -> Callable[[Callable[P, R]], Cached[P, R]]:
         """Keeps the results of a function, async or not, in the cache. One caller in the cluster computes each; all read it from the client-side cache.
 
-        key: A format with the parameters that the result depends on, such as `"user:{user}"`. A tag has double braces.
+        key: A format with every parameter, such as `"user:{user}"`. A tag has double braces.
         ttl: Time to live; 0 for no expiry. A full cache may evict a result earlier.
         lease: Time for the function. After it, the next caller runs it too.
+        ignore: The parameters that the result does not depend on, such as `["db"]`. A key that leaves out any other raises `ValueError`.
+
+        That includes `self`, `cls`, `*args` and `**kwargs`, and what a bound method or a `partial` has fixed. If the result depends on an object
+        in a closure, put what identifies it into the key yourself.
 
         `@t.cached` works on async and synchronous functions, including under `@classmethod` or `@property`. It does not work on ordinary
         methods. Have the method call a cached function with the fields that it needs.
@@ -1217,13 +1224,15 @@ class Trine(ScopedTwin):
         If different arguments should share one cached result, use a format specifier. For example, `{day:%Y}` gives all days of a year the
         same key.
 
-        A stored value that no longer matches the return type, for example after a deploy, counts as a miss. Three things are never stored:
+        A stored value that no longer matches the return type, for example after a deploy, counts as a miss. So does the result of a
+        function with another module or name. These are never stored:
 
         - An exception.
         - A result whose computation began before an invalidation, since it may be stale.
-        - A result larger than 1 MiB. The caller still gets it, and the `trine.cache` logger warns.
+        - A result that is larger than 1 MiB, finds no room, or was computed in an outage. The caller still gets it, and the `trine.cache`
+          logger warns.
         """
-        answer: Callable[[Callable[P, R]], Cached[P, R]] = self._wrap(self._it.cached(key, ttl=ttl, lease=lease))
+        answer: Callable[[Callable[P, R]], Cached[P, R]] = self._wrap(self._it.cached(key, ttl=ttl, lease=lease, ignore=ignore))
         return answer
 
     def queue(self, name: str) -> Queue:

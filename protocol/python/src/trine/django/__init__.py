@@ -37,8 +37,9 @@ from .. import wire
 from ..app import Trine, connect
 from ..batches import KeyWrite, delete_present, write_each
 from ..cache import repeated
-from ..cached import LOG, MISS
+from ..cached import MISS
 from ..errors import ConditionFailed, DeadlineExceeded, NotANumber, NotDone, TrineError, Unknown, Unreachable
+from ..fill import LOG
 from ..guards import unguarded
 from ..hold import ms
 from ..jobs.offers import unless_too_old

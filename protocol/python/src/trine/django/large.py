@@ -21,9 +21,9 @@ from functools import partial
 
 from .. import wire
 from ..cache import Cache, repeated
-from ..cached import LOG
 from ..client import Caller
 from ..errors import Forbidden, TooLarge, TrineError
+from ..fill import LOG
 from ..jobs.offers import is_too_old
 from ..parts import WRITE_S_MAX, IndexedParts, compress, keys_of
 

@@ -11,7 +11,6 @@ import time
 from typing import TYPE_CHECKING, NamedTuple
 
 from .. import wire
-from ..portal import PORTAL
 from .cache import NOTHING
 
 if TYPE_CHECKING:
@@ -44,9 +43,6 @@ class Reader:
     def __init__(self, caller: Caller) -> None:
         self._caller, self.cache = caller, NOTHING
         self.hits = self.misses = 0
-
-    def read_in_thread(self, key: str) -> wire.Got:
-        return self.hit(key) or PORTAL.wait(self.fetch(key))
 
     def hit(self, key: str) -> wire.Got | None:
         """The valid copy of a key. Any thread may ask."""
