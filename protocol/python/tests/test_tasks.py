@@ -48,6 +48,16 @@ class Tasks(unittest.IsolatedAsyncioTestCase):
         line = (await self.t.call(wire.ShowQueue(program.QUEUE))).line
         return line.ready + line.delayed + line.in_flight
 
+    def test_two_tasks_of_a_queue_cannot_have_the_same_unique_format(self) -> None:
+        t = trine.connect()
+        t.task(name="ship", unique="order:{order}")(lambda order: None)
+        for unique in ("order:{order}", "order:{number}", "order:{number.real}"):
+            with self.assertRaisesRegex(ValueError, f"ship and mail .* unique='mail:{unique}'.* one task"):
+                t.task(name="mail", unique=unique)(lambda order, number: None)
+        t.task(name="mail", unique="mail:order:{order}")(lambda order: None)
+        t.task(name="bill", unique="order:{order}", queue="billing")(lambda order: None)
+        self.assertEqual(list(t.tasks), ["ship", "mail", "bill"])
+
     async def dead(self) -> list[str]:
         messages = (await self.t.call(wire.Peek(program.QUEUE, "Dead", count_max=9))).messages
         return [message.dead.note for message in messages if message.dead]

@@ -86,6 +86,20 @@ class Program:
             name = re.split("[.:]", name_of(function))[0]
         return f"python:{name}" if name else ""
 
+    def check_unique_format(self, task: Task[Any, Any, Any]) -> None:
+        """Raises `ValueError` if another task of the queue makes the same unique keys. The cluster would refuse only the send that meets one."""
+        keys = task.definition.unique
+        if keys is None:
+            return
+        for other in self.tasks.values():
+            other_keys = other.definition.unique
+            if other_keys and other_keys.pattern == keys.pattern and other.settings.queue == task.settings.queue:
+                own_format = f"{task.name}:{task.settings.options['unique']}"
+                raise ValueError(
+                    f"the tasks {other.name} and {task.name} have the same unique keys in queue '{task.settings.queue}', so a job of one would "
+                    f"keep out the other: put the task's name into the key, as in unique={own_format!r}, or use one task for both"
+                )
+
 
 class Trine(Scoped[None]):
     """A cluster. Made by `trine.connect`."""
@@ -326,6 +340,7 @@ class Trine(Scoped[None]):
             if settings.name in self.tasks:
                 raise ValueError(f"there are two tasks with the name {settings.name}")
             task: Task[Any, Any, Any] = Task(self.caller, function, settings)
+            self.program.check_unique_format(task)
             self.tasks[settings.name] = task
             return task
 
