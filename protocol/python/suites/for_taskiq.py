@@ -25,9 +25,15 @@ reached = []
 init_in_memory, kick_in_memory, init_queue = InMemoryBroker.__init__, InMemoryBroker.kick, AsyncQueueBroker.__init__
 
 
+async def admit_all(_job):
+    return True
+
+
 def add_trine(broker):
     name = f"taskiq-suite-{uuid.uuid4().hex}"
     broker.trine, broker.result_backend = TrineBroker(t, name), TrineResultBackend(t, prefix=name, keep=600)
+    # Their tests register tasks with their own broker, and also send messages that its receiver has to skip.
+    broker.trine._admit = admit_all
 
 
 async def take(broker):

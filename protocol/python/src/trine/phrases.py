@@ -39,6 +39,10 @@ def is_late_hello(message: str) -> bool:
     return "no handshake within" in message
 
 
+def unknown_task_reason(name: str) -> str:
+    return f"unknown task {name!r:.120}: deploy a worker that has it, or cancel the job"
+
+
 def is_decline(outcome: str) -> bool:
     """Whether an entry of a job's history is a decline, for which no function has run."""
     return outcome.startswith(_DECLINES)

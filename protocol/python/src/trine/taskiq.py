@@ -5,6 +5,7 @@
 
 A message is hidden from other workers until taskiq acknowledges it, however long its task takes. taskiq has no way to give a message back:
 if a middleware raises an exception, it drops the message. So the renewal also ends when nothing refers to the acknowledgement any more.
+taskiq also acknowledges a message that it cannot read, or whose task it does not know. So the broker never passes it such a message.
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ import logging
 import weakref
 from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
 from contextlib import suppress
+from functools import partial
 from typing import Any, TypeVar, cast
 
 from pydantic import BaseModel
@@ -26,11 +28,12 @@ from taskiq.serializers import JSONSerializer
 from . import wire
 from .app import Trine
 from .cache import repeated
-from .errors import NotDone, NotInFlight, StaleReceipt, Unknown
+from .errors import NotDone, NotInFlight, StaleReceipt, TrineError, Unknown
 from .hold import Duration, ms
 from .jobs import POLL_S, Job, Options
 from .jobs.job import give_back_all
 from .jobs.reasons import cut, describe
+from .phrases import unknown_task_reason
 from .routes import Backoff
 
 R = TypeVar("R")
@@ -52,6 +55,18 @@ REPEAT_S_MAX = 300.0
 async def _repeat(report: Callable[[], Awaitable[None]]) -> None:
     """Outlasts a cluster that is away, so that the task does not run again."""
     await repeated(report, REPEAT_S_MAX, (NotDone, Unknown))
+
+
+async def _decline(job: Job, reason: str) -> None:
+    """Leaves a job to a newer worker. On a cluster that cannot do that, the attempt fails."""
+    if not await job.claim.decline(reason):
+        await job.nack(reason)
+
+
+async def _turn_away(job: Job, report: Callable[[str], Awaitable[None]], reason: str) -> None:
+    log.warning("message %d of '%s' is not run: %s", job.id, job.queue, reason)
+    with suppress(TrineError):  # The message returns with its visibility timeout.
+        await report(reason)
 
 
 def _options(labels: Mapping[str, Any]) -> Options:
@@ -76,7 +91,7 @@ class TrineBroker(AsyncBroker):
     delay, `SmartRetryMiddleware` needs no scheduler. The label `queue_name` sends to another queue, which needs its own broker and workers.
 
     A message stays hidden from other workers for as long as its task runs. A worker that stops returns its messages without using an
-    attempt.
+    attempt. A task that this worker does not know is left to a newer worker, and a message that it cannot read becomes dead.
     """
 
     def __init__(self, t: Trine, queue: str = "taskiq", *, visibility: Duration | None = None) -> None:
@@ -104,7 +119,8 @@ class TrineBroker(AsyncBroker):
                 continue
             backoff = Backoff()
             for job in jobs:
-                yield self._hold(job)
+                if await self._admit(job):
+                    yield self._hold(job)
 
     async def shutdown(self) -> None:
         """Returns the messages that are not acknowledged to the queue, and ends the connections."""
@@ -119,6 +135,19 @@ class TrineBroker(AsyncBroker):
             # After an error, a message returns with its visibility timeout.
             await asyncio.gather(*(give_back_all([job]) for job in jobs))
             await self._t.close()
+
+    async def _admit(self, job: Job) -> bool:
+        """Whether taskiq can run the job. If not, the job is declined or rejected."""
+        try:
+            message = self.formatter.loads(job.body)
+            message.parse_labels()
+        except Exception as error:  # noqa: BLE001 - a serializer may raise anything
+            await _turn_away(job, job.reject, f"no task: {describe(error)}")
+            return False
+        if self.find_task(message.task_name) is None:
+            await _turn_away(job, partial(_decline, job), unknown_task_reason(message.task_name))
+            return False
+        return True
 
     def _hold(self, job: Job) -> AckableMessage:
         """Starts renewing a job, until taskiq acknowledges it or drops the returned message."""

@@ -40,6 +40,25 @@ class Taskiq(OnNodes):
         self.assertIsInstance((await bad.get_result()).error, ZeroDivisionError)
         self.assertEqual((await self.t.call(wire.ShowQueue(self.tag))).line.bytes, 0)
 
+    async def test_an_unknown_task_waits_for_a_newer_worker(self) -> None:
+        newer = TrineBroker(self.new(), self.tag).with_result_backend(self.results)
+        added = await newer.register_task(divide, "added").kiq(6, 3)
+        known = await self.divide.kiq(6, 4)
+        with self.assertLogs("trine.taskiq") as logs:
+            await asyncio.wait_for(Receiver(self.broker, max_async_tasks=1, max_tasks_to_execute=1).listen(asyncio.Event()), 30)
+        self.assertIn("unknown task 'added'", logs.output[0])
+        self.assertEqual((await known.get_result()).return_value, 1.5)
+        await asyncio.wait_for(Receiver(newer, max_async_tasks=1, max_tasks_to_execute=1).listen(asyncio.Event()), 30)
+        self.assertEqual((await added.get_result()).return_value, 2)
+
+    async def test_a_message_that_cannot_be_read_is_dead(self) -> None:
+        await self.queue.send("foreign")
+        await self.divide.kiq(6, 4)
+        with self.assertLogs("trine.taskiq"):
+            await asyncio.wait_for(Receiver(self.broker, max_async_tasks=1, max_tasks_to_execute=1).listen(asyncio.Event()), 30)
+        [dead] = await self.queue.peek("Dead")
+        self.assertIn("no task: JSONDecodeError", dead.reason)
+
     async def test_whoever_waits_learns_why_a_result_cannot_be_stored(self) -> None:
         for value, cause in (("x" * 2_000_000, "TooLarge"), (object(), "serialize")):
             with self.assertLogs("trine.taskiq"):
@@ -57,23 +76,24 @@ class Taskiq(OnNodes):
         self.assertIn("'priority' has to be of the type int", str(raised.exception.__cause__))
 
     async def test_a_message_is_hidden_until_it_is_dropped_or_the_worker_stops(self) -> None:
-        await self.queue.send("kept")
-        await self.queue.send("dropped")
+        for name in ("kept", "dropped"):
+            await self.divide.kicker().with_task_id(name).kiq(1, 1)
         messages = self.broker.listen()
         kept = await anext(messages)
         await anext(messages)
-        self.assertEqual([job.text for job in await self.queue.get_many(2, wait=30)], ["dropped"])
+        self.assertEqual([job.json()["task_id"] for job in await self.queue.get_many(2, wait=30)], ["dropped"])
         await self.broker.shutdown()
-        self.assertEqual([(job.text, job.attempt) for job in await self.queue.get_many(2)], [("kept", 1)])
+        self.assertEqual([(job.json()["task_id"], job.attempt) for job in await self.queue.get_many(2)], [("kept", 1)])
         with self.assertLogs("trine.taskiq"):
             await (kept.ack() or self.fail("nothing to await"))
 
     async def test_a_worker_outlasts_an_outage_but_not_a_refusal(self) -> None:
-        await self.queue.send("x")
-        answers = [errors.Unreachable("away"), [await taken(self.queue)], errors.Forbidden("no permission")]
+        await self.divide.kiq(1, 1)
+        job = await taken(self.queue)
+        answers = [errors.Unreachable("away"), [job], errors.Forbidden("no permission")]
         messages = self.broker.listen()
         with patch("trine.Queue.get_many", side_effect=answers), self.assertLogs("trine.taskiq"):
-            self.assertEqual((await anext(messages)).data, b"x")
+            self.assertEqual((await anext(messages)).data, job.body)
             with self.assertRaises(errors.Forbidden):
                 await anext(messages)
 

@@ -30,6 +30,7 @@ from ..jobs.joins import CALLER_HEADER, MEMBER_KEEP_S
 from ..jobs.limits import DEFAULTS, Limits
 from ..jobs.reasons import cut, describe, traceback_at, traceback_of, with_frames
 from ..permissions import decline_reason
+from ..phrases import unknown_task_reason
 from ..sync import Job as SyncJob
 from ..tasks import Task
 from ..values import UnknownField, UnknownMember
@@ -57,10 +58,6 @@ _TRACE_ID = slice(3, 35)
 
 def timeout_reason(timeout_s: float) -> str:
     return f"TimeoutError: the task took longer than {timeout_s:g} s"
-
-
-def _unknown_task_reason(name: str) -> str:
-    return f"unknown task {name!r:.120}: deploy a worker that has it, or cancel the job"
 
 
 def _unknown_field_reason(task: str, name: str, *, can_be_ignored: bool) -> str:
@@ -143,7 +140,7 @@ class Attempt:
         self.job.claim.limits = limits.with_claims(self._message)
 
         if self._task is None:
-            self.verdict = Verdict(State.DECLINED, _unknown_task_reason(name))
+            self.verdict = Verdict(State.DECLINED, unknown_task_reason(name))
             return
         permissions = self._pool.permissions
         # The result of a called job goes into its caller's steps, and not into the cache.
