@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import tempfile
+import threading
 from unittest import mock
 
 import django.conf  # type: ignore[import-untyped]
@@ -57,3 +58,30 @@ class Connections(OnMemory):
         self.work()
         for drop in (True, False):
             self.assertEqual(await task.result(await task.send(drop)), 7)
+
+    async def test_with_health_checks_a_broken_connection_costs_async_tasks_no_attempt(self) -> None:
+        self.connections.settings["default"]["CONN_HEALTH_CHECKS"] = True
+
+        @self.t.task(name="task", keep=60, max_deliveries=1)
+        async def task(drop: bool) -> int:
+            return await sync_to_async(self.query)(drop)
+
+        self.work()
+        for drop in (True, True, False):
+            self.assertEqual(await task.result(await task.send(drop)), 7)
+
+    async def test_a_health_check_does_not_hold_up_a_job_behind_the_query_of_another(self) -> None:
+        self.connections.settings["default"]["CONN_HEALTH_CHECKS"] = True
+
+        @self.t.task(name="task", keep=60)
+        async def task() -> int:
+            return 7
+
+        query_ends = threading.Event()
+        query = asyncio.ensure_future(sync_to_async(query_ends.wait)())
+        self.work()
+        try:
+            self.assertEqual(await task.result(await task.send()), 7)
+        finally:
+            query_ends.set()
+            await query

@@ -29,7 +29,7 @@ from ..jobs import Reject, Snooze, StepNotStored
 from ..jobs.claim import Claim
 from ..jobs.reasons import reason_of
 from .clock import Clock
-from .databases import close_broken_connections, close_old_connections
+from .databases import close_broken_connections, close_old_connections, request_health_checks
 from .journal import Journal, State
 from .middleware import Layers
 from .reports import DONE, Declined, Verdict, not_stored
@@ -175,6 +175,7 @@ class Execution:
         try:
             if self._threads.is_loop_away:
                 await self._threads.bring_loop_back()
+            request_health_checks()
             if is_called_here:
                 self._journal.begin(self._journal_slot, lease_time())
                 if self._layers:
