@@ -24,6 +24,7 @@ from .outbox import TABLE
 from .outbox.drivers import driver_of
 from .outbox.rows import Signal, values_of, values_of_signal
 from .transactions import Work, hook_of
+from .unawaited import must_be_awaited
 from .values import encode, write
 from .values.hints import ANY
 
@@ -165,10 +166,12 @@ class CommitSender(Generic[P]):
     def __init__(self, binding: Binding) -> None:
         self.binding = binding
 
+    @must_be_awaited
     async def send(self, *args: P.args, **kwargs: P.kwargs) -> Pending:
         """Makes the job depend on the current transaction. Trine is not asked, so this works while the cluster is down."""
         return (await self.binding.aput([(args, kwargs)]))[0]
 
+    @must_be_awaited
     async def send_many(self, calls: Iterable[tuple[Any, ...] | Mapping[str, Any]]) -> list[Pending]:
         """The same for several calls, as in `Task.send_many`. With `via`, that is one statement."""
         return await self.binding.aput(map(arguments_of, calls))

@@ -31,6 +31,7 @@ from .jobs.partitions import Partitions
 from .jobs.sending import send, submission
 from .keys import Keys
 from .locks import Held
+from .unawaited import must_be_awaited
 from .values import Arguments, Calls, encode, module_of, read_stored, signature_of, write_anyhow
 
 if TYPE_CHECKING:
@@ -151,10 +152,12 @@ class Task(Generic[C, P, R]):
         """Calls the function here and now."""
         return self.function(*args, **kwargs)
 
+    @must_be_awaited
     async def send(self, *args: P.args, **kwargs: P.kwargs) -> Sent:
         """Sends the task to its queue. When this returns, a majority has it on disk."""
         return await self._sender.send(*args, **kwargs)
 
+    @must_be_awaited
     async def send_many(self, calls: Iterable[tuple[Any, ...] | Mapping[str, Any]]) -> list[Sent]:
         """Sends the task once for each call, which is a tuple of arguments or a dictionary of them. That is faster than one `send` after another.
 
@@ -310,6 +313,7 @@ class Sender(Generic[P]):
         # The members of a join are sent side by side, which needs an event loop.
         self._can_block = task.partitions.caller.can_block and join is None
 
+    @must_be_awaited
     async def send(self, *args: P.args, **kwargs: P.kwargs) -> Sent:
         """Sends the task to its queue. When this returns, a majority has it on disk."""
         return await self._sending(args, kwargs)
@@ -320,6 +324,7 @@ class Sender(Generic[P]):
         job, partitions = self._submission(body, options), self._task.partitions
         return send_join(partitions, job, options, self._join) if self._join else send(partitions, job, options)
 
+    @must_be_awaited
     async def send_many(self, calls: Iterable[tuple[Any, ...] | Mapping[str, Any]]) -> list[Sent]:
         """Sends the task once for each call, like `Task.send_many`."""
         return await self._sending_many(calls)

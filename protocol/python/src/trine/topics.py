@@ -25,6 +25,7 @@ from .jobs.offers import unless_too_old
 from .jobs.options import headers_to_wire, with_headers
 from .listener import ROUTING_KEY_HEADER, Listener
 from .locks import Held, if_token_of
+from .unawaited import must_be_awaited
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
@@ -74,6 +75,7 @@ class Topic:
         """
         return (await self._caller.call(wire.DeclareTopic(self._name, refuse_unrouted))).made
 
+    @must_be_awaited
     async def publish(
         self, body: object, *, routing_key: str = "", if_token: Held | None = None, if_delivery: Job | None = None, **options: Unpack[Options]
     ) -> Sent:
@@ -86,6 +88,7 @@ class Topic:
         (sent,) = await self._publish([self.prepare(body, routing_key=routing_key, **options)], if_token, if_delivery)
         return sent
 
+    @must_be_awaited
     async def publish_many(
         self,
         bodies: Iterable[object],

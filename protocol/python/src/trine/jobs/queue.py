@@ -20,6 +20,7 @@ from ..clock import lease_time
 from ..errors import InvalidArgument, NotColocated, NotDone, Refused, TrineError, Unknown
 from ..hold import Duration, ms
 from ..locks import Held
+from ..unawaited import must_be_awaited
 from ..values import encode, write
 from ..values.hints import ANY
 from . import manage
@@ -69,6 +70,7 @@ class Queue:
         """The name of the queue."""
         return self._name
 
+    @must_be_awaited
     async def send(
         self, body: object, *, if_token: Held | None = None, if_delivery: Job | None = None, keep: Duration | None = None, **options: Unpack[JobOptions]
     ) -> Sent:
@@ -80,6 +82,7 @@ class Queue:
         """
         return await send(self._partitions, submission(self._name, to_bytes(body), keep, options, if_token, if_delivery), options)
 
+    @must_be_awaited
     async def send_many(
         self,
         bodies: Iterable[object],
