@@ -39,6 +39,8 @@ type branch struct {
 	// interrupt ends the context of the branch.
 	interrupt context.CancelCauseFunc
 	isInStep  bool
+	// locks has the locks that the branch has taken, and those of the branches around it. Some may be released by now.
+	locks []*Lock
 	// halts is empty for as long as the branch may take steps.
 	halts []halt
 	// refusals counts how often it has asked for each step after it had to stop.
@@ -126,6 +128,29 @@ func currentBranch(ctx context.Context, what string) (*branch, error) {
 		return nil, b.refuse(what, verdict)
 	}
 	return b, nil
+}
+
+// noteLock records a new lock in the caller's branch, if it has one.
+func noteLock(ctx context.Context, lock *Lock) {
+	b, _ := ctx.Value(branchKey{}).(*branch)
+	if b != nil && b.goroutine == goroutineID() {
+		b.locks = append(b.heldLocks(), lock)
+	}
+}
+
+// heldLocks returns a new list of the locks that are neither released nor lost.
+func (b *branch) heldLocks() []*Lock {
+	return slices.DeleteFunc(slices.Clone(b.locks), func(lock *Lock) bool { return lock.lease.ctx.Err() != nil })
+}
+
+// checkNoLock refuses a wait under a lock. The run would end, and the next one go on under another grant.
+func (b *branch) checkNoLock(id stepID) error {
+	held := b.heldLocks()
+	if len(held) == 0 {
+		return nil
+	}
+	const choices = "release the lock before this step, or give the jobs an ordering key"
+	return invalid("step %q would release lock %q, because a job that waits holds no lock; %s", id.name, held[0].Name, choices)
 }
 
 // refuse returns why the branch takes no step. A loop that retries after any error would keep its slot for ever, so it

@@ -89,6 +89,7 @@ func (c *Client) Lock(ctx context.Context, name string, opts *LockOpts) (*Lock, 
 			lock.lease = c.keepLease(context.WithoutCancel(ctx), asked, o.Lease, renewal)
 			err = lock.lease.check()
 			if err == nil {
+				noteLock(ctx, lock)
 				return lock.holdAtLeast(ctx, o.AtLeast)
 			}
 			// The lease is lost already, but the cluster may still have the grant.

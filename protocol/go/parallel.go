@@ -21,6 +21,7 @@ func (b *branch) fork(ctx context.Context, functions []func(context.Context) err
 	var running sync.WaitGroup
 	for _, fn := range functions {
 		child := &branch{attempt: b.attempt, failures: maps.Clone(b.failures), abandonments: maps.Clone(b.abandonments)}
+		child.locks = b.heldLocks()
 		// This error stays if the function ends its goroutine and never returns.
 		child.err = errGoexit
 		children = append(children, child)

@@ -157,6 +157,12 @@ func (b *branch) begin(ctx context.Context, id stepID, act action) (taken step, 
 	if err := b.checkMayBegin(ctx); err != nil {
 		return taken, nil, err
 	}
+	// The refusal comes before the wait is stored. Otherwise the next attempt could find it over, and go on.
+	if isNewWait := id.kind != "run" && history.find(id).State == ""; isNewWait {
+		if err := b.checkNoLock(id); err != nil {
+			return taken, nil, err
+		}
+	}
 	if halted, err = b.storeDecisions(ctx); halted != nil || err != nil {
 		return taken, halted, err
 	}

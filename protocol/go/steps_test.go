@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"net/http"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -153,4 +154,56 @@ func TestAnIgnoreThatArrivesLateCannotKeepASignalFromWakingTheJob(t *testing.T) 
 	must(b.Signal(b.ctx, job, "paid", 7))
 	b.equal(must(b.Status(b.ctx, job)).State == StateDelayed, false)
 	b.equal(string(b.reach(job, StateDone).Result), "7")
+}
+
+func TestAWaitUnderALockIsRefusedBeforeItBegins(t *testing.T) {
+	b := setUp(t)
+	var later atomic.Int64
+	sleep := func(ctx context.Context) error { return Sleep(ctx, "pause", time.Millisecond) }
+	task := serve(b, Task[string, int]{MaxAttempts: 1}, WorkerConfig{}, func(ctx context.Context, job *Job[string]) (int, error) {
+		return 0, b.WithLock(ctx, job.Queue, nil, func(held context.Context, _ *Lock) error {
+			switch job.Args {
+			case "sleep":
+				_ = sleep(held)
+			case "outer context":
+				_ = sleep(ctx)
+			case "wait":
+				_, _ = Wait[any](held, "pause", time.Millisecond)
+			case "branch":
+				_ = All(held, sleep)
+			}
+			return count(held, "later", &later)
+		})
+	})
+	for _, form := range []string{"sleep", "outer context", "wait", "branch"} {
+		_, err := task.Result(b.ctx, b.Client, must(task.Send(b.ctx, b.Client, form, nil)))
+		if err == nil || !strings.Contains(err.Error(), `step "pause" would release lock`) {
+			t.Errorf("%s: %v", form, err)
+		}
+	}
+	b.equal(later.Load(), int64(0))
+}
+
+func TestAJobMayWaitAfterItsLockAndBesideOne(t *testing.T) {
+	b := setUp(t)
+	var paid atomic.Int64
+	task := serve(b, Task[int, int]{MaxAttempts: 1}, WorkerConfig{}, func(ctx context.Context, job *Job[int]) (int, error) {
+		if err := b.WithLock(ctx, job.Queue, nil, func(context.Context, *Lock) error { return nil }); err != nil {
+			return 0, err
+		}
+		locked, waited := make(chan struct{}), make(chan struct{})
+		return 7, All(ctx, func(ctx context.Context) error {
+			return b.WithLock(ctx, job.Queue, nil, func(ctx context.Context, _ *Lock) error {
+				close(locked)
+				<-waited
+				return count(ctx, "pay", &paid)
+			})
+		}, func(ctx context.Context) error {
+			defer close(waited)
+			<-locked
+			return Sleep(ctx, "beside", time.Millisecond)
+		})
+	})
+	b.equal(must(task.Result(b.ctx, b.Client, must(task.Send(b.ctx, b.Client, 0, nil)))), 7)
+	b.equal(paid.Load(), int64(1))
 }

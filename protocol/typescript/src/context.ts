@@ -57,6 +57,8 @@ export interface Scope {
   abandoned: { reason?: Error; listeners: Set<(reason: Error) => void> };
   /** Release the locks around the calling code, within its branch. */
   locks: ((reason: Error) => void)[];
+  /** The innermost lock around the calling code, in any branch. */
+  lock?: { name: string; isReleased(): boolean };
   /** The branch of `job.all` or `job.first`. The handler's own flow has none. */
   branch?: Branch;
   /** The step whose function runs. */

@@ -315,6 +315,7 @@ async function hold<T>(context: Context, grant: Grant, holder: Holder<T>, option
   // Is set if the caller is the handler of a job.
   const outer = scope.getStore();
   outer?.abandoned.listeners.add(abandon);
+  const held = { name: lock, isReleased: () => released !== undefined };
   const run = () => holder(BigInt(token), lease.signal);
   try {
     waiting?.throwIfAborted();
@@ -324,7 +325,7 @@ async function hold<T>(context: Context, grant: Grant, holder: Holder<T>, option
       await context.nodes.call("lock/hold-at-least", { lock, client, token, at_least_ms: atLeast }, { signal: waiting });
       lease.check();
     }
-    const value = await (outer ? scope.run({ ...outer, locks: [...outer.locks, leave] }, run) : run());
+    const value = await (outer ? scope.run({ ...outer, locks: [...outer.locks, leave], lock: held }, run) : run());
     lease.check();
     const wasHeld = await release();
     if (!wasHeld) throw new LostError(`the lock '${lock}' is lost: its grant had ended before the release`);

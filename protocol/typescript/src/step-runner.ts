@@ -11,6 +11,7 @@
 // A wait is *abandoned* if the handler goes on before its end, because a branch beside it has failed.
 
 import type { Branch, Halt } from "./branch.js";
+import { scope } from "./context.js";
 import { hasCode, Snooze, UnrecoverableError } from "./errors.js";
 import { decode, encode } from "./json.js";
 import type { Lease } from "./lease.js";
@@ -74,6 +75,14 @@ function readValue({ name, value }: StoredStep): unknown {
   } catch (cause) {
     throw new TypeError(`the value of the step '${name}' is not JSON`, { cause });
   }
+}
+
+/** Refuses a wait under a lock. The run would end, and the next one go on under another grant. */
+function checkNoLock({ name }: StepName): void {
+  const lock = scope.getStore()?.lock;
+  if (!lock || lock.isReleased()) return;
+  const what = `the step '${name}' would release the lock '${lock.name}', because a job that waits holds no lock`;
+  throw new TypeError(`${what}: leave withLock before this step, or give the jobs an ordering key`);
 }
 
 export class StepRunner {
@@ -216,6 +225,9 @@ export class StepRunner {
       if (retry) return { halt: retry };
     }
     if (stored && stored.state !== "waiting") return this.#read(step, stored, action);
+
+    // The refusal comes before the wait is stored. Otherwise the next attempt could find it over, and go on.
+    if (!stored && step.kind !== "run") checkNoLock(step);
 
     // The step has no outcome. If it is a compensation, what has led to it is made final before it begins.
     if (failures.length > 0 || branch.abandonments.size > 0) {

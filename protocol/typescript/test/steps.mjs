@@ -17,14 +17,16 @@ function stepIsStored(trine, job, name) {
 }
 
 describe("a job with steps", { concurrency: true, timeout: 3 * PATIENCE_MS }, () => {
-  test("suspends past catch and finally, stores the steps that run, and releases the handler's lock", async (t) => {
+  test("suspends past catch and finally, stores the steps that run, and aborts the job's signal", async (t) => {
     const { trine, queue, task, work } = fixture(t);
     const seen = [];
+    const signals = [];
     let finish;
     const slow = () => new Promise((resolve) => (finish = () => resolve(seen.push("step"))));
     const flow = task("flow", async (job) => {
+      signals.push(job.signal);
       try {
-        return await trine.withLock(queue, () => job.all([() => job.step("slow", slow), () => job.wait("go")]));
+        return await job.all([() => job.step("slow", slow), () => job.wait("go")]);
       } catch {
         seen.push("catch");
       } finally {
@@ -36,7 +38,7 @@ describe("a job with steps", { concurrency: true, timeout: 3 * PATIENCE_MS }, ()
     await until(async () => finish && (await trine.request("queue/state", { queue, job: { id: Number(job.id) } })).steps?.length);
     finish();
     await until(async () => (await flow.state(job)).state === "delayed");
-    await trine.withLock(queue, () => {}, { wait: PATIENCE_MS });
+    assert.ok(signals[0].aborted);
     await flow.signal(job, "go", "now");
     assert.deepEqual(await flow.result(job, WAIT), [1, "now"]);
     assert.deepEqual(seen, ["step", "finally"]);
@@ -53,17 +55,43 @@ describe("a job with steps", { concurrency: true, timeout: 3 * PATIENCE_MS }, ()
     await assert.rejects(large.result(await large.send(), WAIT), /TooLarge/);
   });
 
-  test("waits only when each branch has ended or waits, and a branch that waits frees its lock", async (t) => {
+  test("waits only when each branch has ended or waits, also beside a lock or after one", async (t) => {
     const { trine, queue, task, work } = fixture(t);
     const flow = task("flow", (job) => {
       const ask = async () => {
         await until(async () => (await trine.request("queue/state", { queue, job: { id: Number(job.id) } })).steps?.length);
         return trine.withLock(queue, () => job.step("ask", async () => (await flow.signal(job, "answer", "yes")).late));
       };
-      return job.all([() => job.all([() => trine.withLock(queue, () => job.wait("answer"))]), ask]);
+      const wait = async () => {
+        await trine.withLock(queue, () => {});
+        return job.wait("answer");
+      };
+      return job.all([() => job.all([wait]), ask]);
     });
     work();
     assert.deepEqual(await flow.result(await flow.send(undefined, ONCE), WAIT), [["yes"], false]);
+  });
+
+  test("refuses a wait under a lock before it begins, and releases the lock", async (t) => {
+    const { trine, queue, task, work } = fixture(t);
+    const ran = [];
+    const flow = task("flow", (job) => {
+      const waits = {
+        sleep: () => job.sleep("pause", 1),
+        wait: () => job.wait("pause", { timeout: 1 }),
+        branch: () => job.all([() => job.sleep("pause", 1)]),
+      };
+      return trine.withLock(queue, async () => {
+        await waits[job.data]().catch(() => "swallowed");
+        await job.step("after", () => ran.push(job.data));
+      });
+    });
+    work();
+    for (const job of await flow.sendMany(["sleep", "wait", "branch"], ONCE)) {
+      await assert.rejects(flow.result(job, WAIT), /the step 'pause' would release the lock/);
+    }
+    assert.deepEqual(ran, []);
+    await trine.withLock(queue, () => {}, { wait: PATIENCE_MS });
   });
 
   test("refuses a wait in a combinator of promises", async (t) => {

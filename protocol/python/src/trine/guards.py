@@ -16,6 +16,9 @@ _GUARDS: ContextVar[tuple[Guard, ...]] = ContextVar("trine_guards", default=())
 class Guard:
     """Guards the writes of the current context, and of the tasks that it starts, until `end`."""
 
+    lock = ""
+    """The name of the lock whose block it guards. It is empty if the code of a job begins here."""
+
     def __init__(self, check: Callable[[], None]) -> None:
         self.check: Callable[[], None] | None = check
         active = [guard for guard in _GUARDS.get() if guard.check]
@@ -30,6 +33,23 @@ def before_write() -> None:
     for guard in _GUARDS.get():
         if check := guard.check:
             check()
+
+
+def begin_task() -> None:
+    """Tells `lock_of_task` that the locks which are held so far are not the task's own."""
+    Guard(lambda: None)
+
+
+def lock_of_task() -> str | None:
+    """A lock whose block the caller is in, and that it has entered since the code of its job began."""
+    innermost = None
+    for guard in reversed(_GUARDS.get()):
+        if not guard.check:
+            continue
+        if not guard.lock:
+            return innermost
+        innermost = innermost or guard.lock
+    return None
 
 
 class unguarded:

@@ -310,6 +310,7 @@ class Lock(Scoped[Held]):
     async def _begin(self, scope: Scope) -> Held:
         held = await self._take(scope, asyncio.current_task())
         held.grant.guard = scope.guard(held.check)
+        held.grant.guard.lock = held.name
         scope.leave = held._leave  # noqa: SLF001
         return held
 

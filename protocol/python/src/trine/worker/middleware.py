@@ -11,6 +11,7 @@ from contextlib import suppress
 from typing import Any
 
 from ..app import Middleware
+from ..guards import begin_task
 from ..jobs import Snooze
 
 
@@ -30,6 +31,8 @@ class Layers:
             except StopIteration:
                 raise RuntimeError(f"the middleware {_name(layer)} has returned before its `yield`, so the task has not run") from None
             self._entered.append(layer)
+        # A middleware takes its lock for one run, so the task may wait under it.
+        begin_task()
 
     def leave(self, value: object, error: BaseException | None) -> BaseException | None:
         """Runs the rest of each, the innermost first. Returns the exception that the attempt ends with."""

@@ -24,6 +24,7 @@ from typing import Any, NoReturn
 
 from ... import tracing, wire
 from ...errors import Lost, TrineError
+from ...guards import lock_of_task
 from ...values import Kind, encode, read_stored, write_anyhow
 from ...values.hints import ANY
 from ..claim import Claim
@@ -308,6 +309,12 @@ class Steps:
         try:
             self.check_may_wait(branch, f"step '{key.name}'")
             line = await self.enter(branch, key)
+            # The refusal comes before the wait is stored. Otherwise the next attempt could find it over, and go on.
+            if key not in history.lines and (lock := lock_of_task()):
+                raise RuntimeError(
+                    f"step '{key.name}' would release lock '{lock}' in the middle of its block, because a job that waits holds no lock: "
+                    "end the block before this step, or give the jobs an ordering key"
+                )
             is_parallel = branch is not control.root
             if is_parallel and history.is_abandoned(key, self.repeats.get(key, 0) + 1):
                 control.halt(branch, Halt(Why.ABANDONED, key))
