@@ -470,7 +470,7 @@ DIRECT = {
     "Job.gather": "Parallel(self._it._steps).gather_here(self._portal.wait, branches, return_exceptions)  # noqa: SLF001",
     "Job.first": "Parallel(self._it._steps, name).first_here(self._portal.wait, branches)  # noqa: SLF001",
     # So may the properties and serializers of an argument.
-    "Cached.invalidate": "self._wait(self._it._delete(self._it.key(*args, **kwargs), 'Anything'))  # noqa: SLF001",
+    "Cached.invalidate": "self._it._invalidate_here(self._wait, self._it.key(*args, **kwargs))  # noqa: SLF001",
     "Task.send": "self._send(self._it._sender._sending(args, kwargs))  # noqa: SLF001",
     "Task.send_many": "self._wait(self._it._sender._sending_many(calls))  # noqa: SLF001",
     "Task.call": "self._wait(bare(job).call(name, self._it.prepare(*args, **kwargs)))",

@@ -34,6 +34,7 @@ from .hold import Duration, ms
 from .near import HITS_PER_TURN, Near
 from .portal import PORTAL
 from .tasks import name_of
+from .transactions import Work, with_django
 from .values import Calls, encode, read, write
 
 P = ParamSpec("P")
@@ -77,8 +78,18 @@ class Cached(Generic[P, R]):
         return self._keys.of(args, kwargs)
 
     async def invalidate(self, *args: P.args, **kwargs: P.kwargs) -> None:
-        """Deletes the result for these arguments. No call that begins afterwards gets the old one, in any process."""
+        """Deletes the result for these arguments. No call that begins afterwards gets the old one, in any process.
+
+        In a transaction of Django, that of `trine.sync` deletes it again after the commit, which raises `NotSent` if that fails.
+        """
         await self._delete(self.key(*args, **kwargs), "Anything")
+
+    def _invalidate_here(self, wait: Callable[[Awaitable[Any]], Any], key: str) -> None:
+        """`invalidate` for a thread, which may be in a transaction. Until its commit, other callers read the old rows and store them again."""
+        delete = functools.partial(self._delete, key, "Anything")
+        for database in with_django.in_transaction():
+            with_django.add(database, Work(f"the invalidation of '{key}'", [], self._caller, "", delete))
+        wait(delete())
 
     async def _delete(self, key: str, only_if: wire.OnlyIf) -> None:
         # An invalidation is never wrong, so the holder of a lost lock may send it too. It has to outlast the disk of one node.

@@ -253,8 +253,11 @@ class Cached(Twin, Generic[P, R]):
         return answer
 
     def invalidate(self, *args: P.args, **kwargs: P.kwargs) -> None:
-        """Deletes the result for these arguments. No call that begins afterwards gets the old one, in any process."""
-        self._wait(self._it._delete(self._it.key(*args, **kwargs), 'Anything'))  # noqa: SLF001
+        """Deletes the result for these arguments. No call that begins afterwards gets the old one, in any process.
+
+        In a transaction of Django, that of `trine.sync` deletes it again after the commit, which raises `NotSent` if that fails.
+        """
+        self._it._invalidate_here(self._wait, self._it.key(*args, **kwargs))  # noqa: SLF001
 
 
 class Held(Twin):

@@ -1,4 +1,4 @@
-"""Tasks that use Django's ORM, whose threads keep their connections."""
+"""Django's ORM: tasks whose threads keep their connections, and cached functions that a transaction invalidates."""
 
 from __future__ import annotations
 
@@ -6,15 +6,21 @@ import asyncio
 import logging
 import tempfile
 import threading
+import unittest
+import uuid
+from concurrent.futures import ThreadPoolExecutor
 from unittest import mock
 
 import django.conf  # type: ignore[import-untyped]
 import django.db  # type: ignore[import-untyped]
+import django.db.transaction  # type: ignore[import-untyped]
 from asgiref.sync import sync_to_async
 
+import trine.sync
+from trine.transactions import NotSent
 from trine.worker import Worker
 
-from ..cluster import OnMemory
+from ..cluster import ADDRESSES, OnMemory, needs_nodes
 
 
 class Connections(OnMemory):
@@ -85,3 +91,62 @@ class Connections(OnMemory):
         finally:
             query_ends.set()
             await query
+
+
+@needs_nodes
+class Invalidations(unittest.TestCase):
+    def setUp(self) -> None:
+        if not django.conf.settings.configured:
+            django.conf.settings.configure()
+        folder = tempfile.TemporaryDirectory()
+        self.addCleanup(folder.cleanup)
+        databases = {alias: {"ENGINE": "django.db.backends.sqlite3", "NAME": f"{folder.name}/{alias}"} for alias in ("default", "users")}
+        connections = django.db.ConnectionHandler(databases)
+        self.addCleanup(connections.close_all)
+        for patch in (mock.patch("django.db.connections", connections), mock.patch("django.db.transaction.connections", connections)):
+            patch.start()
+            self.addCleanup(patch.stop)
+        self.users = connections["users"]
+        self.users.cursor().execute("create table users as select 'Ann' as name")
+        t = trine.sync.connect(ADDRESSES)
+        self.addCleanup(t.close)
+
+        @t.cached(f"name:{uuid.uuid4().hex}")
+        def name() -> str:
+            return str(connections["users"].cursor().execute("select name from users").fetchone()[0])
+
+        self.name = name
+
+    def rename_beside_a_reader(self) -> None:
+        self.users.cursor().execute("update users set name = 'Bob'")
+        self.name.invalidate()
+        with ThreadPoolExecutor(1) as reader:
+            self.assertEqual(reader.submit(self.name).result(), "Ann")
+
+    def test_a_row_that_a_reader_stores_before_the_commit_is_gone_after_it(self) -> None:
+        with django.db.transaction.atomic("users"):
+            self.rename_beside_a_reader()
+        self.assertEqual(self.name(), "Bob")
+
+    def test_it_is_gone_although_an_earlier_hook_raises(self) -> None:
+        with self.assertRaises(ZeroDivisionError), django.db.transaction.atomic("users"):
+            self.users.on_commit(lambda: 1 / 0)
+            self.rename_beside_a_reader()
+        self.assertEqual(self.name(), "Bob")
+
+    def test_a_failure_at_the_commit_is_raised_and_can_be_retried(self) -> None:
+        outage = mock.patch("trine.cached.repeated", side_effect=trine.errors.Unreachable("away"))
+        self.addCleanup(outage.stop)
+        with self.assertLogs("trine"), self.assertRaisesRegex(NotSent, "invalidation of 'name:") as raised, django.db.transaction.atomic("users"):
+            self.rename_beside_a_reader()
+            outage.start()
+        outage.stop()
+        raised.exception.retry()
+        self.assertEqual(self.name(), "Bob")
+
+    def test_the_transaction_itself_reads_its_new_row(self) -> None:
+        self.assertEqual(self.name(), "Ann")
+        with django.db.transaction.atomic("users"):
+            self.users.cursor().execute("update users set name = 'Bob'")
+            self.name.invalidate()
+            self.assertEqual(self.name(), "Bob")

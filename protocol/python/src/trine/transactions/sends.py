@@ -62,7 +62,7 @@ class NotSent(Exception):
 
 @dataclass
 class Work:
-    """One send that waits for a commit. For a signal, `jobs` is empty, and `signalled_key` is the unique key of its receiver."""
+    """One send that waits for a commit. `jobs` is empty for an invalidation, and for a signal, whose receiver has the unique key `signalled_key`."""
 
     task: str
     jobs: list[wire.Submit]

@@ -10,6 +10,7 @@
 from __future__ import annotations
 
 import functools
+import sys
 from collections.abc import Callable
 from typing import Any
 
@@ -17,6 +18,14 @@ from .sends import Sends, Work
 
 # libpq's PQTRANS_INERROR.
 ABORTED = 3
+
+
+def in_transaction() -> list[Any]:
+    """The connections of this thread that are inside `atomic`. It does not import Django."""
+    db = sys.modules.get("django.db")
+    if db is None or not sys.modules["django.conf"].settings.configured:
+        return []
+    return [database for database in db.connections.all(initialized_only=True) if database.in_atomic_block]
 
 
 def add(database: Any, work: Work) -> None:
