@@ -155,7 +155,7 @@ class Task(Generic[C, P, R]):
     @must_be_awaited
     async def send(self, *args: P.args, **kwargs: P.kwargs) -> Sent:
         """Sends the task to its queue. When this returns, a majority has it on disk."""
-        return await self._sender.send(*args, **kwargs)
+        return await self._sender._sending(args, kwargs)  # noqa: SLF001
 
     @must_be_awaited
     async def send_many(self, calls: Iterable[tuple[Any, ...] | Mapping[str, Any]]) -> list[Sent]:

@@ -40,7 +40,9 @@ class _CheckedMethod:
         if asyncio._get_running_loop():
             return MethodType(function, instance)
         frame = sys._getframe().f_back  # noqa: SLF001
-        names = frame.f_code.co_names if frame else ()
+        if frame is None or frame.f_globals.get("__name__") == "trine.sync":  # That module runs each coroutine, and need not pay for a check.
+            return MethodType(function, instance)
+        names = frame.f_code.co_names
         # Compiled code has no frame either, so the one that we see counts only if it names the method.
         is_caller_known = function.__name__ in names and _FRAMELESS_CALLERS.isdisjoint(names)
         return MethodType(self if is_caller_known else function, instance)
