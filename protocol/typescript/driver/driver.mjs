@@ -41,9 +41,12 @@ async function opened(gate, signal) {
 const idOf = ({ id, partition }) => (partition === undefined ? `${id}` : `${id}#${partition}`);
 const grants = new Map();
 
+/** Leaves out the options that a command does not have. */
+const given = (options) => Object.fromEntries(Object.entries(options).filter(([, value]) => value !== undefined));
+
 const COMMANDS = {
   async send({ queue, task, arg, unique, key, delay_ms, traceparent }) {
-    const sent = await sender(queue, task).send(arg, { unique, key, delay: delay_ms, headers: traceparent && { traceparent } });
+    const sent = await sender(queue, task).send(arg, given({ unique, key, delay: delay_ms, headers: traceparent && { traceparent } }));
     const [id, partition] = sent.id.split("#").map(Number);
     return { id, partition, duplicate: sent.duplicate };
   },
@@ -72,8 +75,7 @@ const COMMANDS = {
   get: ({ key }) => trine.cache.entry(key),
   put({ key, value, if_version, if_absent, lock }) {
     const ifToken = lock && { lock, token: grants.get(lock).token };
-    const ifVersion = if_absent ? null : if_version;
-    return trine.cache.set(key, value, ifVersion === undefined ? { ifToken } : { ifVersion, ifToken });
+    return trine.cache.set(key, value, given({ ifVersion: if_absent ? null : if_version, ifToken }));
   },
   fill: ({ key, value, gate }) =>
     trine.cache.getOrFill(key, async () => {

@@ -3,14 +3,17 @@
 import { backOff, pause } from "./call.js";
 import { checkOptions, ms, warnOnce } from "./check.js";
 import { after, left, type Moment, moment } from "./clock.js";
-import { type KeyConditions, keyConditions } from "./conditions.js";
+import { checkSafeguards, type KeyConditions, keyConditions } from "./conditions.js";
 import { GUARDS, type Guards, guards } from "./context.js";
 import { hasCode, needsLevel, TrineError } from "./errors.js";
-import type { Abortable, Nodes } from "./http.js";
+import type { Abortable, Answer, Nodes } from "./http.js";
 import { decode, encode } from "./json.js";
+import { Outage } from "./outage.js";
 
 /** Behind a balancer, only the end of a wait shows that it has gone to a frozen node. */
 const POLL_MS = 5_000;
+/** The first request of a fill waits as briefly as a node allows, so that a silent cluster shows soon. */
+const FIRST_FILL_WAIT_MS = 100;
 /** The longest pause of an update that has lost a race. */
 const CONFLICT_PAUSE_MS_MAX = 1_000;
 /** How long a fill that has failed holds up its error to pass the fill lease on. */
@@ -76,6 +79,7 @@ function flag(isSet: boolean | undefined): boolean | undefined {
 }
 
 function writeOptions(options: WriteMode & Guards) {
+  checkSafeguards(options);
   return { ...guards(options), through: options.through, write_back: flag(options.writeBack) };
 }
 
@@ -90,8 +94,12 @@ function putRequest(key: string, value: unknown, options: SetOptions) {
 
 /** A write whose answer is lost throws with the outcome `unknown`: a repetition could undo a later write, or count twice. */
 export class Cache {
+  readonly #outage: Outage;
+
   /** @internal */
-  constructor(private readonly nodes: Nodes) {}
+  constructor(private readonly nodes: Nodes) {
+    this.#outage = new Outage(nodes);
+  }
 
   // An overload without options lets a method be the callback of `map`, which passes an index in their place.
   get<T = unknown>(key: string, options?: Abortable): Promise<T | undefined>;
@@ -127,6 +135,7 @@ export class Cache {
    */
   async update<T>(key: string, change: (current: T | undefined) => T | Promise<T>, options: UpdateOptions = {}): Promise<T> {
     checkOptions(options, "cache.update", [...GUARDS, "ttl", "evictable", "signal"]);
+    checkSafeguards(options);
     if (typeof change !== "function") throw new TypeError("cache.update takes a key, a function, and then the options");
     const { signal } = options;
     for (let conflicts = 0; ; conflicts++) {
@@ -137,7 +146,7 @@ export class Cache {
 
       const keepTtl = entry !== undefined && options.ttl === undefined;
       const evictable = keepTtl ? undefined : options.evictable;
-      const put = putRequest(key, value, { ...options, ifVersion: entry?.version ?? null, keepTtl, evictable });
+      const put = putRequest(key, value, { ...options, ifVersion: entry?.version, keepTtl, evictable });
       try {
         await this.nodes.call("cache/put", { ...put, content_type: entry?.content_type }, { once: true, signal });
         return decode(put.value);
@@ -180,29 +189,56 @@ export class Cache {
   /**
    * Returns the value of a key. If it is missing, one caller in the cluster computes it, and the others wait.
    * If the function throws, the next caller computes the value.
+   *
+   * While the cluster is unavailable, each call runs the function, and stores nothing. It takes about 5 seconds to find that out, after
+   * which calls do not wait until the cluster is back. The first time, the process gets the warning `TRINE_OUTAGE`.
    */
   async getOrFill<T>(key: string, compute: () => T | Promise<T>, options: FillOptions = {}): Promise<T> {
     checkOptions(options, "cache.getOrFill", ["ttl", "evictable", "lease", "signal"]);
     const { lease = 30_000, signal } = options;
-    for (;;) {
-      const { entry, fill } = await this.nodes.call("cache/fill", { key, lease_ms: ms(lease), wait_ms: POLL_MS }, { signal });
-      if (entry) return decode(entry.value);
-      // Another caller still has the fill lease.
-      if (!fill) continue;
-      const until = after(moment(), lease);
+    signal?.throwIfAborted();
+    const { entry, fill } = await this.#claim(key, lease, signal);
+    if (entry) return decode(entry.value);
+    if (!fill) return decode(encode(await compute()));
+
+    const until = after(moment(), lease);
+    try {
+      const value = encode(await compute());
+      const request = { key, value, fill, ttl_ms: ms(options.ttl), evictable: options.evictable };
+      await this.nodes.call("cache/put", request, { signal, deadline: this.#outage.deadline }).catch(async (error) => {
+        // After a write or a deletion of the key, the value is still right for this caller, who asked before.
+        if (hasCode(error, "StaleFill")) return;
+        if (!this.#outage.explains(error, key)) throw error;
+        if (!this.#outage.isKnown()) await endFillLease(this.nodes, key, until);
+      });
+      return decode(value);
+    } catch (error) {
+      await endFillLease(this.nodes, key, until);
+      throw error;
+    }
+  }
+
+  /** Waits for the value of a key, or for its fill lease. In an outage, the answer has neither. */
+  async #claim(key: string, lease: number, signal?: AbortSignal): Promise<Partial<Answer<"cache/fill">>> {
+    const outage = this.#outage;
+    for (let wait_ms = FIRST_FILL_WAIT_MS; !outage.isKnown(); wait_ms = POLL_MS) {
+      let lastError: TrineError | undefined;
+      const onTry = (error?: TrineError) => {
+        lastError = error;
+      };
       try {
-        const value = encode(await compute());
-        const request = { key, value, fill, ttl_ms: ms(options.ttl), evictable: options.evictable };
-        await this.nodes.call("cache/put", request, { signal }).catch((error) => {
-          // After a write or a deletion of the key, the value is still right for this caller, who asked before.
-          if (!hasCode(error, "StaleFill")) throw error;
-        });
-        return decode(value);
+        const request = { key, lease_ms: ms(lease), wait_ms };
+        const answer = await this.nodes.call("cache/fill", request, { signal, deadline: outage.deadline, onTry });
+        // Otherwise another caller still has the fill lease.
+        if (answer.entry || answer.fill) return answer;
       } catch (error) {
-        await endFillLease(this.nodes, key, until);
-        throw error;
+        // If each caller's signal is shorter than the deadline, only the failed tries tell the next caller of the outage.
+        const isOutage = outage.explains(signal?.aborted ? lastError : error, key);
+        if (!isOutage || signal?.aborted) throw error;
+        break;
       }
     }
+    return {};
   }
 
   /**

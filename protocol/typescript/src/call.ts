@@ -51,6 +51,10 @@ const OF_NODE = new Set([
   "DeadlineExceeded",
 ]);
 
+export function isOfNode({ code }: TrineError): boolean {
+  return OF_NODE.has(code);
+}
+
 /** The calls of a signal share one listener, because Node.js warns of a leak at the eleventh. */
 const listeners = new WeakMap<AbortSignal, { aborts: Set<() => void>; handleEvent(): void }>();
 
@@ -267,7 +271,7 @@ export class Call<A> {
   /** A wait never shrinks to 0, which would make it another kind of request. */
   #waitLeft(): number {
     const elapsedMs = Math.floor(this.#clock.now() - this.#began);
-    return this.#waitMs > 0 ? Math.max(this.#waitMs - elapsedMs, 1) : this.#waitMs;
+    return this.#waitMs > 0 ? Math.max(this.#waitMs - elapsedMs, this.#traits.waitMsMin ?? 1) : this.#waitMs;
   }
 
   #tryAfter(ms: number): void {

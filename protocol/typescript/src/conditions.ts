@@ -1,51 +1,67 @@
-// The conditions of a cache write, and their forms on the wire.
+// The conditions of writes and sends, and their forms on the wire.
+//
+// JSON drops a member that is `undefined`, so a condition whose value is missing by mistake would vanish, and the write would succeed
+// without it. Only an option that is left out means no condition.
 
-import { warnOnce } from "./check.js";
+import { inspect } from "node:util";
 import { TrineError } from "./errors.js";
 
 export interface KeyConditions {
-  /**
-   * Only if the key has this version, or with `null`, only if it is missing: pass `entry?.version ?? null`. `undefined` is no condition.
-   *
-   * A process's first write with an explicit `undefined` emits the warning `TRINE_UNDEFINED_VERSION`. So does `if_version: undefined` in
-   * `trine.request`, where a missing key needs `if_exists: false`.
-   */
+  /** Only if the key has this version. With `undefined` or `null`, only if it is missing, so you can pass `entry?.version`. */
   ifVersion?: string | null;
   /** Only if the key exists, or only if it does not. */
   ifExists?: boolean;
 }
 
+/** The options that guard a write, or keep a job from being stored twice. */
+const SAFEGUARDS = ["ifToken", "ifDelivery", "unique", "dedupId"];
+/** The same in a request of the REST API. */
+const RAW_SAFEGUARD = /^(if_.+|unique|dedup_id|token|through_token|receipt|fence|fill|release|ends_with)$/;
+/** The members of a request that hold the program's own names. */
+const RAW_DATA = ["json", "headers"];
+
+function missingValue(name: string, value: unknown): TrineError {
+  return new TrineError("InvalidArgument", "refused", `${name} is ${inspect(value)}: give it a value, or leave it out to do without it`);
+}
+
+export function checkSafeguards(options: object): void {
+  const given = options as Record<string, unknown>;
+  for (const name of SAFEGUARDS) {
+    if (name in given && !given[name]) throw missingValue(name, given[name]);
+  }
+  const { unique } = given;
+  if (typeof unique === "object" && !(unique as { key?: string }).key) throw missingValue("unique", unique);
+}
+
 export function keyConditions(options: KeyConditions): { if_version?: string; if_exists?: boolean } {
   const { ifVersion, ifExists } = options;
-  if (ifVersion === undefined) {
-    if ("ifVersion" in options && ifExists === undefined) warnOfUndefinedVersion("ifVersion", "pass `entry?.version ?? null`");
+  if (!("ifVersion" in options)) {
+    if ("ifExists" in options && ifExists === undefined) throw missingValue("ifExists", ifExists);
     return { if_exists: ifExists };
   }
-  const agree = ifVersion === null && ifExists === false;
+  const mustBeMissing = ifVersion === undefined || ifVersion === null;
+  const agree = mustBeMissing && ifExists === false;
   if (ifExists !== undefined && !agree) {
     throw new TrineError("InvalidArgument", "refused", "ifVersion and ifExists exclude each other: leave one out");
   }
-  return ifVersion === null ? { if_exists: false } : { if_version: ifVersion };
+  return mustBeMissing ? { if_exists: false } : { if_version: ifVersion };
 }
 
-interface RawWrite {
-  if_version?: unknown;
-  if_exists?: unknown;
-  entries?: RawWrite[];
-  steps?: { cache?: { put?: RawWrite; delete?: RawWrite } };
-}
-
-/** Warns if JSON would drop the version from a write of `trine.request`: a single one, one of a batch, or one of a transaction. */
-export function checkRawConditions(request: RawWrite | undefined): void {
-  const batch = Array.isArray(request?.entries) ? request.entries : [];
-  const step = request?.steps?.cache;
-  for (const write of [request, ...batch, step?.put, step?.delete]) {
-    if (!write || !Object.hasOwn(write, "if_version")) continue;
-    if (write.if_version === undefined && write.if_exists === undefined) warnOfUndefinedVersion("if_version", "send `if_exists: false`");
+/** Refuses a request of `trine.request` from which JSON would drop a condition, also inside a batch or a transaction. */
+export function checkRawConditions(request: unknown): void {
+  if (typeof request !== "object" || request === null) return;
+  const members = request as Record<string, unknown>;
+  const hasKeyCondition = (members.if_version ?? members.if_exists) !== undefined;
+  for (const [name, value] of Object.entries(members)) {
+    if (value !== undefined) {
+      if (!RAW_DATA.includes(name)) checkRawConditions(value);
+      continue;
+    }
+    // A key has one of its two conditions, so the other may be undefined.
+    const isCovered = hasKeyCondition && (name === "if_version" || name === "if_exists");
+    if (isCovered || !RAW_SAFEGUARD.test(name)) continue;
+    if (name !== "if_version") throw missingValue(name, value);
+    const advice = "give a version, send `if_exists: false` for a missing key, or leave it out for no condition";
+    throw new TrineError("InvalidArgument", "refused", `if_version is undefined: ${advice}`);
   }
-}
-
-function warnOfUndefinedVersion(name: string, advice: string): void {
-  const what = `trine: ${name} is undefined, so this write has no condition`;
-  warnOnce("TRINE_UNDEFINED_VERSION", `${what}. To cover a missing key, use cache.update, or ${advice}. For no condition, leave it out.`);
 }

@@ -13,7 +13,10 @@ import type { LockToken, QueueReceipt } from "./wire.js";
 
 /** Connects a tracer, such as OpenTelemetry. */
 export interface Tracing {
-  /** Writes the current trace into the headers of a job that is being sent. */
+  /**
+   * Writes the current trace into the headers of a job that is being sent. It cannot fail the send: the job goes without the headers that
+   * do not fit, `baggage` first, or are not printable ASCII, and without all of them if the hook throws.
+   */
   inject?(headers: Record<string, string>): void;
   /** Surrounds an attempt. It has to call `run`, which rejects if the attempt fails. */
   around?(job: Job<unknown>, run: () => Promise<void>): Promise<unknown>;
@@ -67,7 +70,7 @@ export interface Scope {
 
 export const scope = new AsyncLocalStorage<Scope>();
 
-/** Conditions that the cluster checks in one step with a write. The names need a common `{tag}`. */
+/** Conditions that the cluster checks in one step with a write. The names need a common `{tag}`. `undefined` is refused. */
 export interface Guards {
   /** Only while this grant lasts. */
   ifToken?: { lock: string; token: bigint };
@@ -79,21 +82,6 @@ export const GUARDS = ["ifToken", "ifDelivery"];
 
 export function guards({ ifToken, ifDelivery }: Guards): { if_token?: LockToken; if_delivery?: QueueReceipt } {
   return { if_token: ifToken, if_delivery: ifDelivery && { queue: ifDelivery.queue, receipt: ifDelivery.receipt } };
-}
-
-/** Adds the current trace to headers that have none. */
-export function traced({ tracing }: Context, own?: Record<string, string>): Record<string, string> | undefined {
-  if (own?.traceparent) return own;
-  const headers: Record<string, string> = {};
-  tracing.inject?.(headers);
-  const { traceparent, tracestate } = scope.getStore()?.headers ?? {};
-  // Without a trace from the tracer, a job that a handler sends continues the trace of that handler's job.
-  if (traceparent && !headers.traceparent) {
-    headers.traceparent = traceparent;
-    if (tracestate) headers.tracestate = tracestate;
-  }
-  if (!own && Object.keys(headers).length === 0) return undefined;
-  return { ...headers, ...own };
 }
 
 /** Runs work inside `tracing.aroundSpan`. A fault of the tracer must not count as that of a step, which a handler would compensate. */

@@ -2,7 +2,7 @@
 // steps only check their arguments, and leave the rest to `steps.ts`.
 
 import { checkInteger, checkOptions, ms } from "./check.js";
-import { type Context, inSpan, traced } from "./context.js";
+import { type Context, inSpan } from "./context.js";
 import { JobError, TimeoutError } from "./errors.js";
 import type { Abortable } from "./http.js";
 import { decode, encode } from "./json.js";
@@ -11,6 +11,7 @@ import { type JobOptions, MESSAGE_OPTIONS } from "./options.js";
 import type { StepOptions } from "./step-runner.js";
 import type { Steps } from "./steps.js";
 import type { Task } from "./task.js";
+import { traced } from "./trace.js";
 import type { Delivery } from "./wire.js";
 
 /** The id of a job in a partition ends like its receipt, as in `21#1`. */
@@ -182,7 +183,7 @@ export class Job<Data = unknown> {
     return this.#waitingStep(name, async (steps) => {
       checkOptions(options, "call", [...MESSAGE_OPTIONS, "at"]);
       const message = task.pack(data, options);
-      const headers = traced(this.#context, options.headers);
+      const headers = traced(this.#context, options.headers, { forNode: true });
       const call = { queue: task.queue, ...message, headers };
       const errorOf = (reason: string) => new JobError("failed", `the job of '${task.name}' has failed: ${reason}`);
       const step = await steps.take({ kind: "call", name }, { call, errorOf });

@@ -10,6 +10,8 @@ export interface Traits<Member = string> {
   mayOverlap?: boolean;
   /** The answer hands out a job, a lock or a fill lease, which is stuck if nobody reads it. */
   wins?: boolean;
+  /** The shortest wait that a node accepts, if that is more than 1 ms. */
+  waitMsMin?: number;
   /** A node of version 0.3 does not have the route, so its 404 is a refusal and no outage. */
   isNew?: boolean;
 }
@@ -65,5 +67,5 @@ export const ROUTES: { [R in keyof Routes]?: Traits<keyof Routes[R]["answer"]> }
   "cache/delete-prefix": { member: "deleted" },
   "cache/watch-keys": { member: "state", mayOverlap: true },
   "cache/add": { member: "sum" },
-  "cache/fill": { member: "status", wins: true },
+  "cache/fill": { member: "status", wins: true, waitMsMin: 100 },
 };

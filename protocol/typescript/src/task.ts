@@ -3,7 +3,8 @@
 import { inspect } from "node:util";
 import { checkInteger, checkOptions, ms, TIMER_MS_MAX, unixMs } from "./check.js";
 import { now } from "./clock.js";
-import { type Context, GUARDS, inSpan, traced } from "./context.js";
+import { checkSafeguards } from "./conditions.js";
+import { type Context, GUARDS, inSpan } from "./context.js";
 import { hasCode, JobError, TimeoutError } from "./errors.js";
 import { checkFields, type FieldOf, unknownFields } from "./fields.js";
 import type { Abortable } from "./http.js";
@@ -23,6 +24,7 @@ import { insertJobs, insertSignal, type SqlConnection } from "./outbox.js";
 import { type JobRef, which } from "./refs.js";
 import { isUnfinished } from "./results.js";
 import { type Prepared, Sender, type SendOptions, type Sent, type Settings } from "./send.js";
+import { traced } from "./trace.js";
 import type * as wire from "./wire.js";
 
 /** Behind a balancer, only the end of a wait shows that it has gone to a frozen node. */
@@ -289,9 +291,12 @@ export class Task<Data = void, Result = void> {
 
   #settings(options: SendOptions, allowed: readonly string[]): Settings {
     checkOptions(options, "send", allowed);
+    checkSafeguards(options);
     // The copy keeps later changes of the caller out of a request that waits for a slot.
     const own = options.headers && { ...options.headers };
-    return { options: { ...options }, fields: { ...this.#message(options), headers: traced(this.context, own) } };
+    const fields = this.#message(options);
+    const headers = traced(this.context, own, { forNode: fields.unique?.again });
+    return { options: { ...options }, fields: { ...fields, headers } };
   }
 
   #prepare(data: Data, options: SendOptions, allowed: readonly string[]): Prepared {

@@ -2,15 +2,19 @@
 
 import { inspect } from "node:util";
 import { checkOptions, ms } from "./check.js";
-import { type Context, inSpan, traced } from "./context.js";
+import { checkSafeguards } from "./conditions.js";
+import { type Context, inSpan } from "./context.js";
 import type { Abortable, Nodes } from "./http.js";
 import { encode } from "./json.js";
 import { Listener, subscribe } from "./listener.js";
 import { type JobOptions, MESSAGE_OPTIONS, message } from "./options.js";
 import { type Sent, withIds } from "./send.js";
 import type { Task } from "./task.js";
+import { traced } from "./trace.js";
 import type * as wire from "./wire.js";
 
+/** The room for the traces of all messages in a batch, which cannot be split. A node allows more than this beyond the promised 1 MiB. */
+const BATCH_TRACE_BYTES_MAX = 256 << 10;
 const PUBLISH_OPTIONS = [...MESSAGE_OPTIONS, "at", "routingKey", "dedupId"];
 
 export interface TopicOptions extends Abortable {
@@ -167,12 +171,17 @@ export class Topic<Data = unknown> {
 
   #routed(packed: wire.Message, options: PublishOptions): wire.RoutedMessage {
     checkOptions(options, "publish", PUBLISH_OPTIONS);
+    checkSafeguards(options);
     // The copy keeps later changes of the caller out of a request that waits for a slot.
-    const headers = traced(this.context, packed.headers && { ...packed.headers });
+    const headers = packed.headers && { ...packed.headers };
     return { ...packed, headers, routing_key: options.routingKey, dedup_id: options.dedupId };
   }
 
   async #publish(messages: wire.RoutedMessage[], signal?: AbortSignal): Promise<Published[]> {
+    const bytesMax = BATCH_TRACE_BYTES_MAX / messages.length;
+    for (const routed of messages) {
+      routed.headers = traced(this.context, routed.headers, { forNode: routed.routing_key !== undefined, bytesMax });
+    }
     // With a made-up id, a message can be a duplicate only of a try whose answer was lost.
     const hasOwnId = messages.map(({ dedup_id }) => dedup_id !== undefined);
     const { results } = await withIds(this.context, this.name, messages, (onFirstTry) =>

@@ -181,10 +181,10 @@ export class Trine {
     return tryWithLock(this.#context, name, holder, options);
   }
 
-  /** Calls any route below `/v1`. A request whose outcome is unknown is not repeated. */
+  /** Calls any route below `/v1`. A request whose outcome is unknown is not repeated. One with a condition that is `undefined` is refused. */
   request<R extends TypedRoute>(route: R, request: Request<R>, options?: Abortable): Promise<Answer<R>>;
   request<R extends string>(route: Exclude<R, TypedRoute>, request: object, options?: Abortable): Promise<unknown>;
-  request(route: string, request: object, options?: Abortable): Promise<unknown> {
+  async request(route: string, request: object, options?: Abortable): Promise<unknown> {
     checkRawConditions(request);
     return this.#context.nodes.call(route as keyof Routes, request as never, { once: true, signal: options?.signal });
   }

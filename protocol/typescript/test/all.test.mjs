@@ -6,6 +6,8 @@ import "./cache.mjs";
 import "./client.mjs";
 import "./deploys.mjs";
 import "./failover.mjs";
+import "./fills.mjs";
+import "./guards.mjs";
 import "./guest.mjs";
 import "./history.mjs";
 import "./jobs.mjs";
@@ -13,6 +15,7 @@ import "./permissions.mjs";
 import "./step-failures.mjs";
 import "./steps.mjs";
 import "./topics.mjs";
+import "./traces.mjs";
 import "./worker.mjs";
 
 // An idle client must not keep a process alive.

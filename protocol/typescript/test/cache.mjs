@@ -61,23 +61,6 @@ describe("the cache", { concurrency: true, timeout: 3 * PATIENCE_MS }, () => {
     await trine.cache.set(key, 1, { ifVersion: null, ifExists: false });
   });
 
-  test("writes without a condition if the version is undefined, and warns once", async (t) => {
-    const { queue } = fixture(t);
-    const writes = [
-      "cache.set(key, 1, { ifVersion: undefined })",
-      "cache.delete(key, { ifVersion: undefined })",
-      'trine.request("cache/expire", { key, ttl_ms: 600000, if_version: undefined })',
-      'trine.request("cache/put-batch", { entries: [{ key, value, if_version: undefined }] })',
-      'trine.request("transact", { steps: { cache: { put: { key, value, if_version: undefined } } } })',
-    ];
-    for (const write of writes) {
-      const warnings = await warningsOf(queue, `await cache.set(key, 0); await ${write}; await ${write};`);
-      assert.deepEqual(warnings, ["TRINE_UNDEFINED_VERSION"], write);
-    }
-    const sound = "await cache.delete(key); await cache.set(key, 1, { ifVersion: undefined, ifExists: false });";
-    assert.deepEqual(await warningsOf(queue, sound), []);
-  });
-
   test("counts each of many contending updates once", async (t) => {
     const { trine, queue: key } = fixture(t);
     const sums = await Promise.all(Array.from({ length: 64 }, () => trine.cache.update(key, increment)));

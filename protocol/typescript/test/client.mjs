@@ -111,7 +111,7 @@ describe("a client", { concurrency: true, timeout: 3 * PATIENCE_MS }, () => {
     const note = task("note", (job) => void seen.push(job.data.n), { keep: undefined });
     const items = Array.from({ length: 300 }, (_, n) => ({ n, padding: n < 5 ? '"'.repeat(400_000) : "" }));
     // Without an ordering key, a job that a blocked event loop gives back would run last.
-    const sent = await note.sendMany([...items, { n: 10 }], ({ n }) => ({ key: "all", unique: n === 10 ? queue : undefined }));
+    const sent = await note.sendMany([...items, { n: 10 }], ({ n }) => ({ key: "all", ...(n === 10 && { unique: queue }) }));
     assert.deepEqual(sent.pop(), { id: sent[10].id, duplicate: true });
     work({ concurrency: 1 });
     await until(() => seen.length === items.length);
