@@ -15,6 +15,9 @@ import (
 	"trine.example/trine/internal/wire"
 )
 
+// firstFillWait is the shortest wait that a node allows. With it, the first request of a fill soon shows a silent cluster.
+const firstFillWait = 100 * time.Millisecond
+
 // conflictPauseMax bounds the pause of an update that has lost a race.
 const conflictPauseMax = time.Second
 
@@ -24,9 +27,19 @@ const conflictPauseMax = time.Second
 // its own condition. Its [Error] has the outcome [Unknown]: read the key to learn what has happened.
 type Cache struct{ client *Client }
 
-// A Version names one value of a key. The entry of a missing key has the empty version, which as
-// [WriteOpts.IfVersion] is no condition.
+// A Version names one state of a key. A missing key has one too, so test for a value with [Entry.Exists].
 type Version string
+
+// versionAbsent is that of a missing key. The empty version could not be told from a [WriteOpts.IfVersion] that is not set.
+const versionAbsent Version = "absent"
+
+// toWire returns the empty text for a missing key.
+func (v Version) toWire() string {
+	if v == versionAbsent {
+		return ""
+	}
+	return string(v)
+}
 
 // An Entry is the state of a key.
 type Entry struct {
@@ -35,7 +48,7 @@ type Entry struct {
 }
 
 // Exists tells whether the key has a value.
-func (e Entry) Exists() bool { return e.Version != "" }
+func (e Entry) Exists() bool { return e.Version.toWire() != "" }
 
 // WriteOpts has the options of a write. A nil pointer stands for the defaults.
 type WriteOpts struct {
@@ -47,8 +60,7 @@ type WriteOpts struct {
 	// IfUnchanged writes only if the key still has the version of this entry, or is still missing. Like the next two
 	// conditions, it fails with [ErrConditionFailed]. Set at most one of the three.
 	IfUnchanged *Entry
-	// IfVersion writes only if the key has this version. The empty version is no condition, so for an entry that may
-	// be missing, use IfUnchanged.
+	// IfVersion writes only if the key has this version, which may be that of a missing key.
 	IfVersion Version
 	// IfAbsent writes only if the key does not exist.
 	IfAbsent bool
@@ -79,25 +91,23 @@ func writeRequest(key string, opts *WriteOpts) (wire.CachePut, error) {
 		return wire.CachePut{}, invalid("a write takes only one of IfUnchanged, IfVersion and IfAbsent")
 	}
 	if o.IfUnchanged != nil {
-		o.IfVersion = o.IfUnchanged.Version
-		o.IfAbsent = !o.IfUnchanged.Exists()
+		o.IfVersion = cmp.Or(o.IfUnchanged.Version, versionAbsent)
 	}
 	request := wire.CachePut{
 		Key:       key,
 		TTLMs:     ms(o.TTL),
 		KeepTTL:   o.KeepTTL,
-		IfVersion: string(o.IfVersion),
+		IfVersion: o.IfVersion.toWire(),
 		Through:   o.Through,
 		WriteBack: o.WriteBack,
 		Evictable: o.Evictable,
 	}
-	if o.IfAbsent {
+	if o.IfAbsent || o.IfVersion == versionAbsent {
 		request.IfExists = present(false)
 	}
-	if o.If != nil {
-		request.IfToken, request.IfDelivery = o.If.condition()
-	}
-	return request, nil
+	var err error
+	request.IfToken, request.IfDelivery, err = conditionOf(o.If)
+	return request, err
 }
 
 // write never repeats a request that may have been executed.
@@ -120,7 +130,9 @@ type cacheAnswer struct {
 	State        string
 }
 
-func (a cacheAnswer) entry() Entry { return Entry{a.Entry.Value, a.Entry.Version} }
+func (a cacheAnswer) entry() Entry {
+	return Entry{a.Entry.Value, cmp.Or(a.Entry.Version, versionAbsent)}
+}
 
 func (c Cache) ask(ctx context.Context, call call) (answer cacheAnswer, err error) {
 	err = c.client.do(ctx, call, &answer)
@@ -191,8 +203,10 @@ func (c Cache) Add(ctx context.Context, key string, by int64, opts *WriteOpts) (
 		return 0, invalid("Add takes no KeepTTL or Evictable")
 	}
 	request := wire.CacheAdd{Key: key, By: by, TTLMs: ms(o.TTL), Through: o.Through, WriteBack: o.WriteBack}
-	if o.If != nil {
-		request.IfToken, request.IfDelivery = o.If.condition()
+	var err error
+	request.IfToken, request.IfDelivery, err = conditionOf(o.If)
+	if err != nil {
+		return 0, err
 	}
 	answer, err := c.write(ctx, request)
 	return answer.Sum, err
@@ -260,12 +274,18 @@ type FillOpts struct {
 // GetOrFill reads a key. If the key is missing, one caller in the cluster computes the value, and the others wait.
 // If the key is written or deleted meanwhile, that caller gets its value, which is not stored.
 // If the function fails or panics, the next caller takes over.
+//
+// While the cluster is unavailable, each call runs the function, stores nothing, and may log a warning. It takes about
+// 5 seconds to find that out, or half of the context's time, after which calls do not wait until the cluster is back.
 func (c Cache) GetOrFill(ctx context.Context, key string, opts *FillOpts, compute func(context.Context) ([]byte, error)) ([]byte, error) {
 	o := orZero(opts)
 	o.Lease = cmp.Or(o.Lease, 30*time.Second)
-	request := wire.CacheFill{Key: key, LeaseMs: ms(o.Lease), WaitMs: ms(longPoll)}
-	for {
-		answer, err := c.ask(ctx, call{request: request, wait: longPoll})
+	for wait := firstFillWait; !c.client.isDown(); wait = longPoll {
+		request := wire.CacheFill{Key: key, LeaseMs: ms(o.Lease), WaitMs: ms(wait)}
+		answer, err := c.ask(ctx, call{request: request, wait: wait, timeout: c.client.outageLimit(ctx)})
+		if c.client.isUnavailable(ctx, err, key) {
+			break
+		}
 		if err != nil || answer.Status == "found" {
 			return answer.Entry.Value, err
 		}
@@ -273,6 +293,9 @@ func (c Cache) GetOrFill(ctx context.Context, key string, opts *FillOpts, comput
 			return c.fill(ctx, key, answer.Fill, o, compute)
 		}
 	}
+	inTime, cancel := context.WithTimeout(ctx, o.Lease)
+	defer cancel()
+	return compute(inTime)
 }
 
 // fill computes and stores the value of a key whose fill lease the caller has.
@@ -281,7 +304,7 @@ func (c Cache) fill(ctx context.Context, key, fillLease string, o FillOpts, comp
 	isFilled := false
 	// This also runs if compute panics or ends its goroutine.
 	defer func() {
-		if !isFilled {
+		if !isFilled && !c.client.isDown() {
 			c.passFillOn(ctx, key, o.Lease-c.client.clock.age(granted))
 		}
 	}()
@@ -293,10 +316,10 @@ func (c Cache) fill(ctx context.Context, key, fillLease string, o FillOpts, comp
 	}
 	// A repetition is harmless, because the first write ends the fill lease.
 	request := wire.CachePut{Key: key, Value: value, Fill: fillLease, TTLMs: ms(o.TTL), Evictable: o.Evictable}
-	_, err = c.ask(ctx, call{request: request})
+	_, err = c.ask(ctx, call{request: request, timeout: c.client.outageLimit(ctx)})
 	// After a write or a deletion of the key, the value is still right for this caller, who asked before.
 	isFilled = err == nil || errors.Is(err, Code("StaleFill"))
-	if !isFilled {
+	if !isFilled && !c.client.isUnavailable(ctx, err, key) {
 		return nil, err
 	}
 	return value, nil
@@ -312,7 +335,7 @@ func (c Cache) passFillOn(ctx context.Context, key string, leaseLeft time.Durati
 
 // Changed waits until a key differs from the version that the caller has seen. The wait outlasts any outage.
 func (c Cache) Changed(ctx context.Context, key string, seen Version) (Entry, error) {
-	request := wire.CacheWatch{Key: key, Seen: string(seen), WaitMs: ms(longPoll)}
+	request := wire.CacheWatch{Key: key, Seen: seen.toWire(), WaitMs: ms(longPoll)}
 	for {
 		answer, err := c.ask(ctx, call{request: request, wait: longPoll, retryForever: true})
 		if err != nil || answer.Changed {

@@ -57,12 +57,27 @@ func TestIfUnchangedCoversAMissingKey(t *testing.T) {
 	b.is(errorOf(b.Cache.Put(b.ctx, b.name, nil, &WriteOpts{IfUnchanged: &read})), ErrConditionFailed)
 }
 
-func TestAnEmptyVersionIsNoConditionAndARawRequestRefusesIt(t *testing.T) {
+func TestAGuardOrAUniqueKeyWithoutAValueIsRefused(t *testing.T) {
+	b := setUp(t)
+	task := Task[int, int]{Name: "task", Queue: b.name}
+	for _, guard := range []Guard{(*Lock)(nil), (*Job[int])(nil), (*JobInfo)(nil)} {
+		b.is(errorOf(b.Cache.Put(b.ctx, b.name, nil, &WriteOpts{If: guard})), ErrInvalidArgument)
+		b.is(errorOf(b.Cache.Add(b.ctx, b.name, 1, &WriteOpts{If: guard})), ErrInvalidArgument)
+		b.is(errorOf(task.Send(b.ctx, b.Client, 0, &SendOpts{If: guard})), ErrInvalidArgument)
+	}
+	task.Unique = func(int) string { return "" }
+	b.is(errorOf(task.Send(b.ctx, b.Client, 0, nil)), ErrInvalidArgument)
+}
+
+func TestTheVersionOfAMissingKeyIsACondition(t *testing.T) {
 	b := setUp(t)
 	missing := must(b.Cache.Get(b.ctx, b.name))
-	for range 2 {
-		must(b.Cache.Put(b.ctx, b.name, nil, &WriteOpts{IfVersion: missing.Version}))
-	}
+	opts := &WriteOpts{IfVersion: missing.Version}
+	must(b.Cache.Put(b.ctx, b.name, []byte("winner"), opts))
+	b.is(errorOf(b.Cache.Put(b.ctx, b.name, []byte("loser"), opts)), ErrConditionFailed)
+	b.is(b.Cache.Delete(b.ctx, b.name, opts), ErrConditionFailed)
+	b.equal(string(must(b.Cache.Changed(b.ctx, b.name, missing.Version)).Value), "winner")
+
 	put := fields{"key": b.name, "value": data{}, "if_version": missing.Version}
 	for route, request := range map[string]fields{
 		"cache/expire":    {"key": b.name, "ttl_ms": 1, "if_version": missing.Version},

@@ -48,6 +48,8 @@ type call struct {
 	once bool
 	// retryForever goes on trying until the context ends, and not only for Config.Timeout.
 	retryForever bool
+	// timeout replaces Config.Timeout.
+	timeout time.Duration
 	// endsAtDraining returns the error of a queue that is draining, in place of trying again.
 	endsAtDraining bool
 	// overlapAfter shortens overlapTimeMax.
@@ -108,12 +110,9 @@ func (c *Client) do(ctx context.Context, call call, answer any) error {
 		replies: make(chan reply, overlapsMax),
 		next:    c.current.Load(),
 	}
-	switch call.request.Route() {
-	case "queue/send", "queue/send-batch", "queue/step", "queue/join", "topic/publish-batch":
-		// The node adds these headers of the request to a message, because it knows whether that has room for them.
-		for name, value := range c.traceOf(ctx) {
-			f.header.Set(name, value)
-		}
+	// The node adds these headers of the request to its messages.
+	for name, value := range c.traceOf(ctx, roomForTrace(call.request)) {
+		f.header.Set(name, value)
 	}
 	return f.run(ctx, answer)
 }
@@ -122,7 +121,7 @@ func (f *flight) run(caller context.Context, answer any) error {
 	ctx, cancel := context.WithCancel(caller)
 	defer cancel()
 	if !f.retryForever {
-		ctx, cancel = context.WithTimeout(ctx, f.wait+f.client.config.Timeout)
+		ctx, cancel = context.WithTimeout(ctx, f.wait+cmp.Or(f.timeout, f.client.config.Timeout))
 		defer cancel()
 	}
 	nextTry := f.startTry(ctx)

@@ -15,7 +15,6 @@ import (
 	"crypto/x509"
 	"errors"
 	"fmt"
-	"iter"
 	"log/slog"
 	"net"
 	"net/http"
@@ -45,7 +44,8 @@ type Config struct {
 	// Logger gets warnings, such as the failures of jobs, and of requests that are repeated without a time limit. The
 	// default is [slog.Default].
 	Logger *slog.Logger
-	// InjectTrace writes the traceparent and tracestate of a context into the headers of a job that is sent.
+	// InjectTrace writes the traceparent and tracestate of a context into the headers of a job that is sent. The
+	// job goes without them if they do not fit. A panic of this hook or the next is logged, and fails no send.
 	InjectTrace func(ctx context.Context, headers map[string]string)
 	// StartSpan begins a span around each send of a task, and around the function of each [Step] that is not replayed.
 	// It returns a child of the context, and a function that ends the span with the error of the work, if any.
@@ -62,8 +62,8 @@ type Client struct {
 	http   *http.Client
 	nodes  []*node
 	// Tests raise these limits, because a loaded machine exceeds them.
-	answerTime, probeTime time.Duration
-	silentTicks           int
+	answerTime, probeTime, outageTime time.Duration
+	silentTicks                       int
 	// current is the node at which a call begins.
 	current atomic.Pointer[node]
 	// isUnsure makes calls search for a running node first. It is set from a failure until a node that was found has
@@ -71,7 +71,9 @@ type Client struct {
 	isUnsure atomic.Bool
 	// wasServed is set once any request has succeeded.
 	wasServed     atomic.Bool
+	outage        outage
 	outageWarning throttle
+	tracerWarning throttle
 	unreleased    unreleased
 	dedup         dedupStreams
 	results       *resultWaits
@@ -104,6 +106,7 @@ func NewClient(config Config) (*Client, error) {
 
 	c := &Client{config: config, clock: realClock, http: newHTTP(config.TLS)}
 	c.answerTime, c.probeTime, c.silentTicks = answerTime, probeTime, silentTicks
+	c.outageTime = min(outageTime, config.Timeout)
 	c.dedup.clock = &c.clock
 	c.Cache = Cache{c}
 	c.results = newResultWaits(c)
@@ -191,37 +194,6 @@ func LoadTLS(path string) (*tls.Config, error) {
 		return nil, fmt.Errorf("trine: cannot read the certificate in %s: %w", path, err)
 	}
 	return config, nil
-}
-
-type traceKey struct{}
-
-// WithTrace returns a context whose sends carry the headers traceparent and tracestate of this map. The context of a
-// job has the job's own. [Config.InjectTrace] overrides both.
-func WithTrace(ctx context.Context, headers map[string]string) context.Context {
-	return context.WithValue(ctx, traceKey{}, headers)
-}
-
-// traceHeaders are those of W3C Trace Context. The second has no meaning without the first.
-var traceHeaders = []string{"traceparent", "tracestate"}
-
-// traceOf yields the headers of the trace that a job inherits from a context.
-func (c *Client) traceOf(ctx context.Context) iter.Seq2[string, string] {
-	var trace map[string]string
-	if c.config.InjectTrace != nil {
-		trace = map[string]string{}
-		c.config.InjectTrace(ctx, trace)
-	}
-	if trace["traceparent"] == "" {
-		trace, _ = ctx.Value(traceKey{}).(map[string]string)
-	}
-	return func(yield func(name, value string) bool) {
-		for _, name := range traceHeaders {
-			value := trace[name]
-			if value == "" || !isPrintable(value) || !yield(name, value) {
-				return
-			}
-		}
-	}
 }
 
 func isPrintable(header string) bool {

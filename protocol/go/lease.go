@@ -7,6 +7,7 @@ package trine
 import (
 	"context"
 	"fmt"
+	"reflect"
 	"sync/atomic"
 	"time"
 
@@ -159,4 +160,16 @@ func (c heldContext) Err() error {
 type Guard interface {
 	// condition returns one of the two fields that guard a request.
 	condition() (ifToken *wire.LockToken, ifDelivery *wire.QueueReceipt)
+}
+
+// conditionOf returns the fields for an optional guard. A nil pointer, as from a call of Lock that has failed, is refused.
+func conditionOf(guard Guard) (*wire.LockToken, *wire.QueueReceipt, error) {
+	if guard == nil {
+		return nil, nil, nil
+	}
+	if value := reflect.ValueOf(guard); value.Kind() == reflect.Pointer && value.IsNil() {
+		return nil, nil, invalid("If is a nil %T: give a lock or a job, or leave If out to do without it", guard)
+	}
+	ifToken, ifDelivery := guard.condition()
+	return ifToken, ifDelivery, nil
 }

@@ -81,6 +81,7 @@ func (b *bench) connect(config Config) *Client {
 	client, err := NewClient(config)
 	b.ok(err)
 	client.answerTime, client.probeTime, client.silentTicks = patience, patience, int(patience/watchTick)
+	client.outageTime = config.Timeout
 	return client
 }
 

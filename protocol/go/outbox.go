@@ -114,10 +114,15 @@ func (c *Client) SignalTx(ctx context.Context, tx Tx, job Ref, name string, valu
 
 // withTrace adds as much of a context's trace to the headers as fits, as a node does for a send.
 func (c *Client) withTrace(ctx context.Context, o SendOpts) SendOpts {
-	for name, value := range c.traceOf(ctx) {
+	room := roomBeside(o.Headers)
+	if o.Again {
+		// The relay stores this option as a header.
+		room = headerRoom{room.count - 1, room.bytes - len("trine:again"+"1")}
+	}
+	for name, value := range c.traceOf(ctx, room) {
 		headers := map[string]string{name: value}
 		maps.Copy(headers, o.Headers)
-		if _, hasOwn := o.Headers[name]; hasOwn || !headersFit(headers) {
+		if _, hasOwn := o.Headers[name]; hasOwn {
 			break
 		}
 		o.Headers = headers
@@ -126,11 +131,8 @@ func (c *Client) withTrace(ctx context.Context, o SendOpts) SendOpts {
 }
 
 func headersFit(headers map[string]string) bool {
-	bytes := 0
-	for name, value := range headers {
-		bytes += len(name) + len(value)
-	}
-	return len(headers) <= headersMax && bytes <= headersBytesMax
+	room := roomBeside(headers)
+	return room.count >= 0 && room.bytes >= 0
 }
 
 // An outboxRow has the columns that a sender writes. The options are the JSON of jobOptions or signalOptions.

@@ -32,8 +32,9 @@ func (t Task[A, R]) send(ctx context.Context, c *Client, args A, o SendOpts) (Se
 	if err != nil {
 		return Sent{}, err
 	}
-	if o.If != nil {
-		request.IfToken, request.IfDelivery = o.If.condition()
+	request.IfToken, request.IfDelivery, err = conditionOf(o.If)
+	if err != nil {
+		return Sent{}, err
 	}
 	if o.DedupID == "" {
 		ids, end := c.dedup.begin(t.queue(), 1)

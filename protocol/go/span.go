@@ -15,14 +15,23 @@ type Span struct {
 }
 
 // startSpan returns the context for the work. Defer end, with the address of the work's error.
-func (c *Client) startSpan(ctx context.Context, span Span) (_ context.Context, end func(*error)) {
+func (c *Client) startSpan(ctx context.Context, span Span) (inSpan context.Context, end func(*error)) {
+	// These are also the results if the hook panics.
+	inSpan, end = ctx, func(*error) {}
 	if c.config.StartSpan == nil {
-		return ctx, func(*error) {}
+		return inSpan, end
 	}
 	span.Name = "send " + span.Task
 	if span.Step != "" {
 		span.Name = "step " + span.Step
 	}
-	ctx, endWith := c.config.StartSpan(ctx, span)
-	return ctx, func(err *error) { endWith(*err) }
+	defer c.tolerateTracer()
+	child, endWith := c.config.StartSpan(ctx, span)
+	if child != nil {
+		inSpan = child
+	}
+	return inSpan, func(err *error) {
+		defer c.tolerateTracer()
+		endWith(*err)
+	}
 }

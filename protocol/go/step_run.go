@@ -245,7 +245,6 @@ func (b *branch) runFunction(ctx context.Context, id stepID, act action) (step, 
 	b.isInStep = true
 	text, err := act.run(context.WithValue(inSpan, stepKey{}, s.history.key+":"+id.name))
 	b.isInStep = false
-	// The span ends after the outcome is stored, so that a panic of the tracer cannot make the function run again.
 	spanErr := err
 	if isSnooze(err) {
 		spanErr = nil

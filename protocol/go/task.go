@@ -44,7 +44,7 @@ type Task[A, R any] struct {
 	Timeout time.Duration
 	// Keep is how long the result stays; by default none is stored.
 	Keep time.Duration
-	// Unique makes the default of [SendOpts.Unique] from the arguments.
+	// Unique makes the default of [SendOpts.Unique] from the arguments. An empty key is refused.
 	Unique func(A) string
 	// IgnoreUnknownFields runs a job although its arguments have a field that A lacks. By default the worker declines
 	// such a job, which then waits for a worker that knows the field, without using an attempt.
@@ -158,6 +158,9 @@ func (t Task[A, R]) sendRequest(args A, o SendOpts) (wire.QueueSend, error) {
 	request := wire.QueueSend{Queue: t.queue(), Message: message, KeepMs: ms(t.Keep)}
 	if o.Unique == "" && t.Unique != nil {
 		o.Unique = t.Unique(args)
+		if o.Unique == "" {
+			return wire.QueueSend{}, invalid("Unique of task %q has returned no key; for a key of only some jobs, set SendOpts.Unique", t.Name)
+		}
 	}
 	if o.Unique != "" {
 		request.Unique = &wire.Unique{Key: o.Unique, Replace: o.Replace, Again: o.Again}
