@@ -416,6 +416,7 @@ from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Protocol
 from . import app, cache, cached, commit, jobs, listener, locks, near, schedules, tasks, topics, wire
 from .cache import Change, Fill
 from .commit import Pending
+from .conditions import LEFT_OUT
 from .connection import Request
 from .hold import Duration
 from .jobs import JobOptions, JobStatus, Member, Message, OnCancelled, OnDead, Options, Prepared, Sent, Settings, Which

@@ -151,15 +151,16 @@ class Freezes(WithNodes):
                 await client.call(request)
             self.assertEqual(len(self.only.of(type(request))), 1)
 
-    async def test_a_wait_for_a_lock_goes_on_in_a_new_session_unless_it_meets_its_own_grant(self) -> None:
+    async def test_a_wait_for_a_lock_goes_on_in_a_new_session_until_a_deadlock_outlasts_its_own_grant(self) -> None:
         client = await self.client(self.only)
         expiry = [fails(errors.StillWaiting("")), self.freeze_in_flight, fails(errors.SessionExpired(""))]
         self.answers = [*expiry, lambda _: GRANTED]
         self.assertEqual((await client.wait(ACQUIRE, 5, None)).answer, GRANTED)
         self.assertEqual(len({asked.header.session for asked in self.only.of(wire.Acquire)}), 2)
-        self.answers = [*expiry, fails(errors.Deadlock("me waits for me"))]
-        with self.assertRaises(errors.SessionExpired):
-            await client.wait(ACQUIRE, 5, None)
+        self.answers = [*expiry, *[fails(errors.Deadlock("me waits for you"))] * 2]
+        with patch("trine.call.CANCEL_S", 0), self.assertRaises(errors.Deadlock):
+            await client.wait(ACQUIRE._replace(lease_ms=100), 5, None)
+        self.assertEqual(self.answers, [])
 
     async def test_an_outage_from_before_the_freeze_fails_no_call(self) -> None:
         client = await self.client(self.only)

@@ -22,6 +22,7 @@ from .bodies import to_bytes
 from .cache import Cache
 from .cached import Cached
 from .client import Caller, PerLoop, Settings
+from .conditions import LEFT_OUT, check_conditions
 from .connection import Request
 from .hold import Duration, ms
 from .jobs import Job, JobOptions, Options, Queue, checked
@@ -251,7 +252,7 @@ class Trine(Scoped[None]):
         """An election, which is a lock whose holder publishes a note."""
         return Election(self.caller, name)
 
-    async def fence(self, resource: str, token: int, *, if_delivery: Job | None = None, ttl: Duration | None = None) -> int:
+    async def fence(self, resource: str, token: int, *, if_delivery: Job = LEFT_OUT, ttl: Duration | None = None) -> int:
         """Presents a token for a resource that cannot store tokens itself. Returns the highest one so far; `StaleToken` if that is higher.
 
         resource: A name in the group of the lock or job.
@@ -259,6 +260,7 @@ class Trine(Scoped[None]):
         if_delivery: A job that has to be this worker's at that time. Otherwise the error is `StaleReceipt`.
         ttl: The fence is removed after this time without an accepted token, and then refuses nothing; 0 for never. None leaves it as it is.
         """
+        check_conditions(if_delivery=if_delivery)
         fence = wire.Fence(resource, token)
         timed = None if ttl is None else wire.FenceFor(resource, token, ms(ttl))
         if not if_delivery:

@@ -21,6 +21,7 @@ from . import wire
 from .batches import KeyWrite, write_all, write_each
 from .bodies import to_bytes
 from .client import Caller
+from .conditions import LEFT_OUT, check_conditions
 from .connection import Request
 from .ephemeral import CHECK_S, EphemeralKey, on_purpose, own_grant, under_own_grant
 from .errors import (
@@ -96,10 +97,10 @@ class Cache:
         only_if: wire.Version | wire.OnlyIf = "Anything",
         through: bool = False,
         content_type: str = "",
-        if_token: Held | None = None,
-        if_delivery: Job | None = None,
+        if_token: Held = LEFT_OUT,
+        if_delivery: Job = LEFT_OUT,
         evictable: bool = False,
-        ends_with: Held | None = None,
+        ends_with: Held = LEFT_OUT,
         keep_ttl: bool = False,
         write_back: bool = False,
     ) -> wire.Version:
@@ -116,6 +117,7 @@ class Cache:
         write_back: Waits only for the disk of one node, which is faster for a key that keeps changing. The latest writes are lost with
             that disk, and the key is unavailable while that node is down. No effect on a value that expires, is evictable or is fenced.
         """
+        check_conditions(if_token=if_token, if_delivery=if_delivery, ends_with=ends_with)
         if through and write_back:
             raise ValueError("a write cannot have both `through` and `write_back`: leave one of them out")
         if keep_ttl and (ms(ttl) or evictable or ends_with):
@@ -157,8 +159,8 @@ class Cache:
         *,
         default: object = None,
         ttl: Duration | None = None,
-        if_token: Held | None = None,
-        if_delivery: Job | None = None,
+        if_token: Held = LEFT_OUT,
+        if_delivery: Job = LEFT_OUT,
     ) -> bytes:
         """Replaces the value by what `function` makes of it, and returns the new one. If somebody writes the key meanwhile, it begins again,
         so no update is lost. After an `Unknown` error, the update may have happened; it is not repeated.
@@ -169,6 +171,7 @@ class Cache:
 
         The function may be async. Conflicts never end in an error: each is followed by a short random wait. For a counter, `add` is faster.
         """
+        check_conditions(if_token=if_token, if_delivery=if_delivery)
         backoff = Backoff()
         ttl_ms = None if ttl is None else ms(ttl)
         while True:
@@ -183,6 +186,7 @@ class Cache:
         self, wait: Wait, key: str, function: Change, *, default: object, ttl: Duration | None, if_token: Held | None, if_delivery: Job | None
     ) -> bytes:
         """`update` for a thread, whose function may depend on that thread's database transaction."""
+        check_conditions(if_token=if_token, if_delivery=if_delivery)
         backoff = Backoff()
         ttl_ms = None if ttl is None else ms(ttl)
         while True:
@@ -256,20 +260,22 @@ class Cache:
             return None
         return got.ttl_ms / 1000 if got.ttl_ms else math.inf
 
-    async def expire(self, key: str, ttl: Duration, *, only_if: wire.Version | None = None, if_token: Held | None = None) -> bool:
+    async def expire(self, key: str, ttl: Duration, *, only_if: wire.Version = LEFT_OUT, if_token: Held = LEFT_OUT) -> bool:
         """Gives a key a new time to live and a new version, and keeps its value. False if the key does not exist.
 
         only_if: The version that the key has to have. Otherwise the error is `ConditionFailed`.
         """
+        check_conditions(only_if=only_if, if_token=if_token)
         if ttl == math.inf:
             return await self.persist(key, only_if=only_if, if_token=if_token)
         if not ms(ttl):
             raise ValueError("a time to live is above 0: use `delete` to end the key now, or `persist` to keep it")
-        return await self._set_ttl(wire.SetTtl(key, ms(ttl), only_if, if_token_of(if_token)))
+        return await self._set_ttl(wire.SetTtl(key, ms(ttl), only_if or None, if_token_of(if_token)))
 
-    async def persist(self, key: str, *, only_if: wire.Version | None = None, if_token: Held | None = None) -> bool:
+    async def persist(self, key: str, *, only_if: wire.Version = LEFT_OUT, if_token: Held = LEFT_OUT) -> bool:
         """Like `expire`, but the key stays for ever."""
-        return await self._set_ttl(wire.SetTtl(key, 0, only_if, if_token_of(if_token)))
+        check_conditions(only_if=only_if, if_token=if_token)
+        return await self._set_ttl(wire.SetTtl(key, 0, only_if or None, if_token_of(if_token)))
 
     async def _set_ttl(self, request: wire.SetTtl) -> bool:
         try:
@@ -369,8 +375,8 @@ class Cache:
         by: int = 1,
         *,
         ttl: Duration = 0,
-        if_token: Held | None = None,
-        if_delivery: Job | None = None,
+        if_token: Held = LEFT_OUT,
+        if_delivery: Job = LEFT_OUT,
         write_back: bool = False,
     ) -> int:
         """Adds to the number in a key, which is 0 if the key does not exist. Returns the sum.
@@ -378,6 +384,7 @@ class Cache:
         ttl: A time to live that starts if the key is new or has none, so the counter counts one fixed window. Not with `if_delivery`.
         write_back: As for `set`.
         """
+        check_conditions(if_token=if_token, if_delivery=if_delivery)
         if ms(ttl):
             if if_delivery:
                 raise ValueError("a counter that expires takes no `if_delivery`: set it with a `ttl` first, which `add` keeps")
@@ -390,11 +397,12 @@ class Cache:
         key: str,
         *,
         only_if: wire.Version | wire.OnlyIf = "Anything",
-        if_token: Held | None = None,
-        if_delivery: Job | None = None,
+        if_token: Held = LEFT_OUT,
+        if_delivery: Job = LEFT_OUT,
         write_back: bool = False,
     ) -> None:
         """Deletes a key. When this returns, nobody reads the old value any more. The options are those of `set`."""
+        check_conditions(if_token=if_token, if_delivery=if_delivery)
         delete = wire.Delete(key, condition(only_if), through=False, if_token=if_token_of(if_token))
         with on_purpose(self._caller, [delete]):
             await self._write(delete, if_delivery, write_back)

@@ -27,6 +27,7 @@ its queue, which keeps their order through retries.
 from __future__ import annotations
 
 import asyncio
+import logging
 import math
 import time
 from collections.abc import Callable
@@ -62,13 +63,14 @@ from .errors import (
 )
 from .order import Ticket, take_ticket
 from .requests import group_of, ordered_queue, wait_ms_of, writes_of
-from .routes import Backoff, Endpoint
+from .routes import FAILOVER_WAIT_S_MAX, Backoff, Endpoint
 from .session import Session
 from .specs import SPECS
 from .within import within
 
 if TYPE_CHECKING:
     from .client import Client
+    from .placement import Ring
 
 # Another node's answer to these would mean something else. They concern one node's cache or connection, or a backup on its disk.
 ABOUT_ONE_NODE = {kind for kind, spec in SPECS.items() if spec.answered_by == "Connection"}
@@ -88,6 +90,9 @@ STORED = "stored"
 RESERVE_SHARE, RESERVE_S_MAX = 0.25, 2.0
 # Every wait has a timer. So a call that fails this long after its deadline was not running.
 FROZEN_S = GRACE_S + 1.0
+# How often an acquire asks whether its own earlier wait or grant has ended.
+OWN_WAIT_PAUSE_S = 0.25
+LOG = logging.getLogger("trine")
 
 Verdict = Literal["give up", "again", "in a new session"]
 
@@ -417,7 +422,7 @@ class Call:
     async def run_waiting(self, slice_s: float, total_s: float) -> Waited:
         """Repeats a request that waits `slice_s` at a time. The same sequence keeps its position in the lock's line."""
         self.until = time.monotonic() + total_s
-        ring = await self.client.start()
+        ring = await self.start_through_outage()
         self.group = group_of(ring, self.request)
         if self.group in self.client.routes.successors:
             self.client.follow_successor(self.group)
@@ -426,6 +431,8 @@ class Call:
             # holder would wait behind itself, which the cluster refuses as a deadlock.
             await asyncio.wait([cancel], timeout=total_s / 2)
         after = lease_time()
+        # For how long a `Deadlock` may be due to the wait of an expired session. Only pauses count, since leases stand still in an outage.
+        own_wait_s = 0.0
         try:
             while True:
                 target, sent = self.target(), lease_time()
@@ -452,10 +459,17 @@ class Call:
                         verdict: Verdict = "again"
                     elif isinstance(failure.error, SessionExpired) and self.waits and self.maybe_done:
                         # The wait has ended with its session. If it was granted before, nobody has the token, and the lease runs out.
-                        after, self.has_started_over, verdict = lease_time(), True, "in a new session"
-                    elif isinstance(failure.error, Deadlock) and self.has_started_over:
+                        assert isinstance(self.request, wire.Acquire)
+                        own_wait_s = CANCEL_S + self.request.lease_ms / 1000
+                        after, verdict = lease_time(), "in a new session"
+                    elif isinstance(failure.error, Deadlock) and own_wait_s > 0:
                         self.free_sequence()
-                        raise SessionExpired(f"the lock may have been granted before the session expired: {failure.error}") from None
+                        if time.monotonic() >= self.until:
+                            raise LockTimeout("the lock did not become free in time") from None
+                        await asyncio.sleep(OWN_WAIT_PAUSE_S)
+                        own_wait_s -= OWN_WAIT_PAUSE_S
+                        after, self.maybe_done = lease_time(), False
+                        continue
                     else:
                         verdict = self.judge_slice(failure)
                     if isinstance(failure.error, Refused) and verdict == "give up":
@@ -463,6 +477,18 @@ class Call:
                     await self.prepare_retry(verdict, target, failure)
         finally:
             self.cancel_wait()
+
+    async def start_through_outage(self) -> Ring:
+        """A client's first connection has the time of an ordinary call, so a longer wait tries again."""
+        while True:
+            try:
+                return await self.client.start()
+            except (NotDone, Unknown) as error:
+                if self.remaining_s() < self.client.deadline_s:
+                    raise
+                # The address may be wrong, which nothing else would show.
+                LOG.warning("a wait for a lock or a leader goes on, although no node answers: %s", error)
+            await asyncio.sleep(FAILOVER_WAIT_S_MAX)
 
     def judge_slice(self, failure: Failure) -> Verdict:
         in_session = self.session is not None

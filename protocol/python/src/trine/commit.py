@@ -140,9 +140,7 @@ def _complete(message: Outgoing, of_trace: Mapping[str, str]) -> Outgoing:
     own = own_headers(options)
     if not own and not of_trace:
         return message
-    without_baggage = {name: of_trace[name] for name in tracing.HEADERS if name in of_trace}
-    choices: list[Mapping[str, str]] = [{}] if "traceparent" in own else [of_trace, without_baggage, {}]
-    for added in choices:
+    for added in (*tracing.choices(of_trace, own), {}):
         headers = headers_to_wire({**added, **own})
         header_bytes = sum(len(text.encode()) for header in headers for text in header)
         if len(headers) <= wire.HEADERS_MAX and header_bytes <= wire.HEADERS_BYTES_MAX:

@@ -19,6 +19,7 @@ from typing import Any, NamedTuple
 from . import wire
 from .bodies import to_bytes
 from .client import Caller
+from .clock import lease_time
 from .ephemeral import EphemeralKey
 from .errors import LockHeld, LockHeldByOther, LockNotHeld, Lost, NotDone, Refused, StaleToken, TrineError, Unknown
 from .guards import Guard
@@ -270,6 +271,34 @@ class Lock(Scoped[Held]):
                     await _repeat_release(self._caller, grant.release(), until)
                 grant.forget()
 
+    async def _wait_for_grant(self, acquire: wire.Acquire, until: float) -> tuple[wire.Granted, float]:
+        """Returns a grant, and a `lease_time` before which its lease cannot have begun."""
+        lease_s = acquire.lease_ms / 1000
+        # The lease counts from the start of a request that has waited, so each waits for only a part of it.
+        slice_s = min(max(lease_s / 4, 0.02), 5.0)
+        while True:
+            left_s = None if until == math.inf else max(until - time.monotonic(), 0.001)
+            waited = await self._caller.wait(acquire, slice_s, left_s)
+            granted: wire.Granted = waited.answer
+            is_fresh = lease_time() - waited.after < lease_s * 2 / 3
+            if is_fresh or not acquire.wait_ms:
+                return granted, waited.after
+            # An outage has held the grant up, so its lease may be over. Only a renewal tells, and otherwise the wait goes on.
+            with suppress(LockNotHeld, LockHeldByOther, StaleToken):
+                return granted, await self._renew_late_grant(acquire, granted, until)
+
+    async def _renew_late_grant(self, acquire: wire.Acquire, granted: wire.Granted, until: float) -> float:
+        """Returns the time from which the lease now counts."""
+        while True:
+            sent = lease_time()
+            try:
+                await self._caller.call(wire.Renew(acquire.lock, acquire.client, granted.token, acquire.lease_ms, acquire.also))
+                return sent
+            except (NotDone, Unknown):
+                if time.monotonic() >= until:
+                    raise
+            await asyncio.sleep(FAILOVER_WAIT_S_MAX)
+
     async def _take(self, scope: Scope, body: asyncio.Task[Any] | None = None) -> Held:
         """Acquires the lock and starts its renewal. `body` is the task to cancel if it is lost."""
         acquire = self._acquire
@@ -280,16 +309,12 @@ class Lock(Scoped[Held]):
         total_s = None if acquire.wait_ms == wire.WAIT_MS_FOREVER else acquire.wait_ms / 1000 + self._caller.deadline_s
         until = time.monotonic() + (total_s or math.inf)
         await self._release_lost(acquire, until)
-        # The lease counts from the start of a request that has waited, so each waits for only a part of it.
-        slice_s = min(max(lease_s / 4, 0.02), 5.0)
-        left_s = max(until - time.monotonic(), 0.001) if total_s else None
-        waited = await self._caller.wait(acquire, slice_s, left_s)
-        granted: wire.Granted = waited.answer
+        granted, after = await self._wait_for_grant(acquire, until)
 
         async def renew() -> None:
             await self._caller.call(wire.Renew(acquire.lock, acquire.client, granted.token, acquire.lease_ms, acquire.also))
 
-        hold = Hold(f"lock '{acquire.lock}', token {granted.token},", renew, waited.after, granted.lease_ms)
+        hold = Hold(f"lock '{acquire.lock}', token {granted.token},", renew, after, granted.lease_ms)
         held = Held(self._caller, Grant(self._caller, acquire, granted, hold, scope))
         scope.own(held._abandon, lease_s)  # noqa: SLF001
         if self._prepare:

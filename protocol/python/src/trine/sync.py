@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Protocol
 from . import app, cache, cached, commit, jobs, listener, locks, near, schedules, tasks, topics, wire
 from .cache import Change, Fill
 from .commit import Pending
+from .conditions import LEFT_OUT
 from .connection import Request
 from .hold import Duration
 from .jobs import JobOptions, JobStatus, Member, Message, OnCancelled, OnDead, Options, Prepared, Sent, Settings, Which
@@ -65,7 +66,7 @@ class Cache(Twin):
         return answer
 
     def set(
-        self, key: str, value: object, *, ttl: Duration=0, only_if: wire.Version | wire.OnlyIf='Anything', through: bool=False, content_type: str='', if_token: Held | None=None, if_delivery: Job | None=None, evictable: bool=False, ends_with: Held | None=None, keep_ttl: bool=False, write_back: bool=False
+        self, key: str, value: object, *, ttl: Duration=0, only_if: wire.Version | wire.OnlyIf='Anything', through: bool=False, content_type: str='', if_token: Held=LEFT_OUT, if_delivery: Job=LEFT_OUT, evictable: bool=False, ends_with: Held=LEFT_OUT, keep_ttl: bool=False, write_back: bool=False
     ) -> wire.Version:
         """Writes a key. When this returns, nobody reads the old value any more.
 
@@ -84,7 +85,7 @@ class Cache(Twin):
         return answer
 
     def update(
-        self, key: str, function: Change, *, default: object=None, ttl: Duration | None=None, if_token: Held | None=None, if_delivery: Job | None=None
+        self, key: str, function: Change, *, default: object=None, ttl: Duration | None=None, if_token: Held=LEFT_OUT, if_delivery: Job=LEFT_OUT
     ) -> bytes:
         """Replaces the value by what `function` makes of it, and returns the new one. If somebody writes the key meanwhile, it begins again,
         so no update is lost. After an `Unknown` error, the update may have happened; it is not repeated.
@@ -121,7 +122,7 @@ class Cache(Twin):
         answer: float | None = self._wait(self._it.ttl(key))
         return answer
 
-    def expire(self, key: str, ttl: Duration, *, only_if: wire.Version | None=None, if_token: Held | None=None) -> bool:
+    def expire(self, key: str, ttl: Duration, *, only_if: wire.Version=LEFT_OUT, if_token: Held=LEFT_OUT) -> bool:
         """Gives a key a new time to live and a new version, and keeps its value. False if the key does not exist.
 
         only_if: The version that the key has to have. Otherwise the error is `ConditionFailed`.
@@ -129,7 +130,7 @@ class Cache(Twin):
         answer: bool = self._wait(self._it.expire(key, ttl, only_if=only_if, if_token=bare(if_token)))
         return answer
 
-    def persist(self, key: str, *, only_if: wire.Version | None=None, if_token: Held | None=None) -> bool:
+    def persist(self, key: str, *, only_if: wire.Version=LEFT_OUT, if_token: Held=LEFT_OUT) -> bool:
         """Like `expire`, but the key stays for ever."""
         answer: bool = self._wait(self._it.persist(key, only_if=only_if, if_token=bare(if_token)))
         return answer
@@ -165,7 +166,7 @@ class Cache(Twin):
         self._wait(self._it.set_many({key: encoded(value) for key, value in values.items()}, ttl=ttl, atomic=atomic, evictable=evictable))
 
     def add(
-        self, key: str, by: int=1, *, ttl: Duration=0, if_token: Held | None=None, if_delivery: Job | None=None, write_back: bool=False
+        self, key: str, by: int=1, *, ttl: Duration=0, if_token: Held=LEFT_OUT, if_delivery: Job=LEFT_OUT, write_back: bool=False
     ) -> int:
         """Adds to the number in a key, which is 0 if the key does not exist. Returns the sum.
 
@@ -176,7 +177,7 @@ class Cache(Twin):
         return answer
 
     def delete(
-        self, key: str, *, only_if: wire.Version | wire.OnlyIf='Anything', if_token: Held | None=None, if_delivery: Job | None=None, write_back: bool=False
+        self, key: str, *, only_if: wire.Version | wire.OnlyIf='Anything', if_token: Held=LEFT_OUT, if_delivery: Job=LEFT_OUT, write_back: bool=False
     ) -> None:
         """Deletes a key. When this returns, nobody reads the old value any more. The options are those of `set`."""
         self._wait(self._it.delete(key, only_if=only_if, if_token=bare(if_token), if_delivery=bare(if_delivery), write_back=write_back))
@@ -555,7 +556,7 @@ class Job(ScopedTwin):
         return answer
 
     def ack(
-        self, *, if_token: Held | None=None, if_delivery: Job | None=None, release: Held | None=None, write: Write | None=None, result: object=..., keep: Duration=3600
+        self, *, if_token: Held=LEFT_OUT, if_delivery: Job=LEFT_OUT, release: Held=LEFT_OUT, write: Write | None=None, result: object=..., keep: Duration=3600
     ) -> None:
         """The work is done: removes the message. Everything that is named here happens in the same step, and needs the queue's `{tag}`.
 
@@ -590,7 +591,7 @@ class Job(ScopedTwin):
         self._wait(self._it.extend())
 
     def hand_off(
-        self, queue: str, body: object, *, if_token: Held | None=None, if_delivery: Job | None=None, release: Held | None=None, write: Write | None=None, **options: Unpack[Options]
+        self, queue: str, body: object, *, if_token: Held=LEFT_OUT, if_delivery: Job=LEFT_OUT, release: Held=LEFT_OUT, write: Write | None=None, **options: Unpack[Options]
     ) -> wire.Enqueued:
         """Acknowledges this job, sends the one that follows from it, releases a lock and writes a key, in one step: all of it or nothing.
 
@@ -617,7 +618,7 @@ class Queue(Twin):
         return answer
 
     def send(
-        self, body: object, *, if_token: Held | None=None, if_delivery: Job | None=None, keep: Duration | None=None, **options: Unpack[JobOptions]
+        self, body: object, *, if_token: Held=LEFT_OUT, if_delivery: Job=LEFT_OUT, keep: Duration | None=None, **options: Unpack[JobOptions]
     ) -> Sent:
         """Sends a message: bytes and texts as they are, everything else as JSON. When this returns, a majority has it on disk.
 
@@ -629,7 +630,7 @@ class Queue(Twin):
         return answer
 
     def send_many(
-        self, bodies: Iterable[object], *, if_token: Held | None=None, if_delivery: Job | None=None, keep: Duration | None=None, atomic: bool=False, **options: Unpack[JobOptions]
+        self, bodies: Iterable[object], *, if_token: Held=LEFT_OUT, if_delivery: Job=LEFT_OUT, keep: Duration | None=None, atomic: bool=False, **options: Unpack[JobOptions]
     ) -> list[Sent]:
         """Sends several messages together, which is faster. The arguments are those of `send`, and apply to each message.
 
@@ -646,7 +647,7 @@ class Queue(Twin):
         return answer
 
     def join(
-        self, body: object, members: Iterable[Prepared], *, on_dead: OnDead='fail', on_cancelled: OnCancelled='fail', if_token: Held | None=None, if_delivery: Job | None=None, keep: Duration | None=None, **options: Unpack[JobOptions]
+        self, body: object, members: Iterable[Prepared], *, on_dead: OnDead='fail', on_cancelled: OnCancelled='fail', if_token: Held=LEFT_OUT, if_delivery: Job=LEFT_OUT, keep: Duration | None=None, **options: Unpack[JobOptions]
     ) -> Sent:
         """Sends the members, and a follow-up that is delivered once they have finished. With `unique`, a sender that died can call this again.
         Raises `NoSuchJob` if the follow-up leaves its queue before all members are stored.
@@ -848,7 +849,7 @@ class Task(Twin, Generic[C, P, R]):
         return answer
 
     @overload
-    def options(self, *, if_token: Held | None=None, if_delivery: Job | None=None, **options: Unpack[JobOptions]) -> Sender[P]:
+    def options(self, *, if_token: Held=LEFT_OUT, if_delivery: Job=LEFT_OUT, **options: Unpack[JobOptions]) -> Sender[P]:
         ...
 
     @overload
@@ -860,9 +861,9 @@ class Task(Twin, Generic[C, P, R]):
         ...
 
     def options(
-        self, *, if_token: Held | None=None, if_delivery: Job | None=None, via: object=..., on_commit: object=..., **options: Unpack[JobOptions]
+        self, *, if_token: Held=LEFT_OUT, if_delivery: Job=LEFT_OUT, via: object=..., on_commit: object=..., **options: Unpack[JobOptions]
     ) -> Sender[P] | CommitSender[P]:
-        """The same task, sent in another way. The arguments are those of `Queue.send`, so `unique` is the key itself, and `""` for none.
+        """The same task, sent in another way. The arguments are those of `Queue.send`, so `unique` is the key itself, and `""` clears the task's own.
 
         via: A connection or session of Postgres. The job is a row of the outbox in its transaction.
         on_commit: A connection of Django or a session of SQLAlchemy. The job is sent after its transaction has committed.
@@ -1107,7 +1108,7 @@ class Topic(Twin):
         return answer
 
     def publish(
-        self, body: object, *, routing_key: str='', if_token: Held | None=None, if_delivery: Job | None=None, **options: Unpack[Options]
+        self, body: object, *, routing_key: str='', if_token: Held=LEFT_OUT, if_delivery: Job=LEFT_OUT, **options: Unpack[Options]
     ) -> Sent:
         """Publishes a message, with the arguments of `Queue.send`. Raises `NoSuchQueue` unless the topic is declared. The answer's
         `subscriptions` tells how many queues get it.
@@ -1119,7 +1120,7 @@ class Topic(Twin):
         return answer
 
     def publish_many(
-        self, bodies: Iterable[object], *, routing_key: str='', if_token: Held | None=None, if_delivery: Job | None=None, **options: Unpack[Options]
+        self, bodies: Iterable[object], *, routing_key: str='', if_token: Held=LEFT_OUT, if_delivery: Job=LEFT_OUT, **options: Unpack[Options]
     ) -> list[Sent]:
         """Publishes all messages or none: 256 at most, with 1 MiB in all. The arguments are those of `publish`, and apply to each message.
         A `dedup_id` gets each message's index as a suffix.
@@ -1287,7 +1288,7 @@ class Trine(ScopedTwin):
         answer: Election = self._wrap(self._it.election(name))
         return answer
 
-    def fence(self, resource: str, token: int, *, if_delivery: Job | None=None, ttl: Duration | None=None) -> int:
+    def fence(self, resource: str, token: int, *, if_delivery: Job=LEFT_OUT, ttl: Duration | None=None) -> int:
         """Presents a token for a resource that cannot store tokens itself. Returns the highest one so far; `StaleToken` if that is higher.
 
         resource: A name in the group of the lock or job.

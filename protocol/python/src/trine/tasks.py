@@ -22,11 +22,13 @@ from typing import TYPE_CHECKING, Any, Generic, NamedTuple, ParamSpec, TypeVar, 
 from . import wire
 from .client import Caller
 from .commit import Binding, CommitSender, arguments_of
+from .conditions import LEFT_OUT, check_conditions
 from .hold import Duration, ms
 from .jobs import Job, JobOptions, JobStatus, OnCancelled, OnDead, Prepared, Queue, Sent, Which, checked
 from .jobs.batches import Outgoing, send_many
 from .jobs.joins import Join, send_join
 from .jobs.limits import DEFAULTS, Limits, last_fields
+from .jobs.options import check_unique_key
 from .jobs.partitions import Partitions
 from .jobs.sending import send, submission
 from .keys import Keys
@@ -166,7 +168,7 @@ class Task(Generic[C, P, R]):
         return await self.options().send_many(calls)
 
     @overload
-    def options(self, *, if_token: Held | None = None, if_delivery: Job | None = None, **options: Unpack[JobOptions]) -> Sender[P]: ...
+    def options(self, *, if_token: Held = LEFT_OUT, if_delivery: Job = LEFT_OUT, **options: Unpack[JobOptions]) -> Sender[P]: ...
 
     @overload
     def options(self, *, via: object, **options: Unpack[JobOptions]) -> CommitSender[P]: ...
@@ -175,13 +177,14 @@ class Task(Generic[C, P, R]):
     def options(self, *, on_commit: object, **options: Unpack[JobOptions]) -> CommitSender[P]: ...
 
     def options(
-        self, *, if_token: Held | None = None, if_delivery: Job | None = None, via: object = ..., on_commit: object = ..., **options: Unpack[JobOptions]
+        self, *, if_token: Held = LEFT_OUT, if_delivery: Job = LEFT_OUT, via: object = ..., on_commit: object = ..., **options: Unpack[JobOptions]
     ) -> Sender[P] | CommitSender[P]:
-        """The same task, sent in another way. The arguments are those of `Queue.send`, so `unique` is the key itself, and `""` for none.
+        """The same task, sent in another way. The arguments are those of `Queue.send`, so `unique` is the key itself, and `""` clears the task's own.
 
         via: A connection or session of Postgres. The job is a row of the outbox in its transaction.
         on_commit: A connection of Django or a session of SQLAlchemy. The job is sent after its transaction has committed.
         """
+        check_conditions(if_token=if_token, if_delivery=if_delivery)
         sender: Sender[P] = Sender(self.definition, options, if_token, if_delivery)
         if via is ... and on_commit is ...:
             return sender
@@ -307,6 +310,8 @@ class Sender(Generic[P]):
         self._task, self._own, self._if_token, self._if_delivery, self._join = task, options or {}, if_token, if_delivery, join
         self._options, self._fields = task.usual_options, task.usual_fields
         if options:
+            if task.unique is None:
+                check_unique_key(options)
             chosen: JobOptions = {**task.settings.options, **checked(options, JobOptions)}
             self._options = {**DEFAULTS, **chosen}
             self._fields = last_fields(chosen)

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING
 from . import wire
 from .bodies import to_bytes
 from .client import Caller
+from .conditions import LEFT_OUT, check_conditions
 from .errors import Forbidden, InvalidArgument, NoSuchQueue, TrineError
 from .hold import Duration, ms
 from .jobs import Job, JobOptions, Options, Prepared, Sent, checked, manage
@@ -77,7 +78,7 @@ class Topic:
 
     @must_be_awaited
     async def publish(
-        self, body: object, *, routing_key: str = "", if_token: Held | None = None, if_delivery: Job | None = None, **options: Unpack[Options]
+        self, body: object, *, routing_key: str = "", if_token: Held = LEFT_OUT, if_delivery: Job = LEFT_OUT, **options: Unpack[Options]
     ) -> Sent:
         """Publishes a message, with the arguments of `Queue.send`. Raises `NoSuchQueue` unless the topic is declared. The answer's
         `subscriptions` tells how many queues get it.
@@ -85,6 +86,7 @@ class Topic:
         body: As for `Queue.send`, or the call of a task from `Task.prepare`.
         routing_key: Words between dots, which the filters of subscriptions match.
         """
+        check_conditions(if_token=if_token, if_delivery=if_delivery)
         (sent,) = await self._publish([self.prepare(body, routing_key=routing_key, **options)], if_token, if_delivery)
         return sent
 
@@ -94,13 +96,14 @@ class Topic:
         bodies: Iterable[object],
         *,
         routing_key: str = "",
-        if_token: Held | None = None,
-        if_delivery: Job | None = None,
+        if_token: Held = LEFT_OUT,
+        if_delivery: Job = LEFT_OUT,
         **options: Unpack[Options],
     ) -> list[Sent]:
         """Publishes all messages or none: 256 at most, with 1 MiB in all. The arguments are those of `publish`, and apply to each message.
         A `dedup_id` gets each message's index as a suffix.
         """
+        check_conditions(if_token=if_token, if_delivery=if_delivery)
         if isinstance(bodies, (str, bytes, bytearray, memoryview, Mapping)):
             raise TypeError(f"`publish_many` takes several bodies, and would take this {type(bodies).__name__} apart: use `publish`, or a list")
         dedup_id = options.get("dedup_id")

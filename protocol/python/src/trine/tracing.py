@@ -5,6 +5,9 @@ span. A later one may come hours afterwards, so it begins a trace of its own wit
 `tracestate` are passed on as they came.
 
 A span is named after its task, or after its queue if the message is no task. The function of a step is a span inside that of its job.
+
+A trace comes from the request that the program serves, so whoever made that request chooses its size and its text. Neither that nor a
+fault of the tracer may decide whether a message is sent.
 """
 
 from __future__ import annotations
@@ -12,16 +15,20 @@ from __future__ import annotations
 import functools
 import importlib
 import json
+import logging
 import re
 import sys
 from collections.abc import Iterable, Iterator, Mapping
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from contextvars import ContextVar
 from typing import Any
 
 HEADERS = ("traceparent", "tracestate")
 # How the body of a task begins. Parsing all of a large body would take too long, and a plain message may have a field `task` too.
 _TASK = re.compile(rb'\{"task": ?("(?:[^"\\]|\\.){1,512}"), ?"(?:args|kwargs)":')
+_PRINTABLE = re.compile(r"[\t -~]+")
+# Headers such as `trine:again` change what becomes of a job.
+_RESERVED = ("trine:", "trine-")
 _INHERITED: ContextVar[Mapping[str, str] | None] = ContextVar("trine_trace", default=None)
 
 
@@ -83,11 +90,42 @@ def is_on() -> bool:
 
 
 def headers() -> dict[str, str]:
-    """The headers that name the current trace."""
+    """The well-formed headers that name the current trace."""
     found: dict[str, str] = {}
     if telemetry := _telemetry():
-        telemetry.propagate.inject(found)
-    return found or dict(_INHERITED.get() or {})
+        with _tolerating_tracer():
+            telemetry.propagate.inject(found)
+    trace = found or _INHERITED.get() or {}
+    return {name: value for name, value in trace.items() if _is_printable(name) and _is_printable(value) and not name.startswith(_RESERVED)}
+
+
+def _is_printable(text: object) -> bool:
+    return isinstance(text, str) and _PRINTABLE.fullmatch(text) is not None
+
+
+def choices(trace: Mapping[str, str], own: Mapping[str, str]) -> Iterator[Mapping[str, str]]:
+    """The headers to add to a message's own: the whole trace, and then less and less of it, for as long as they do not fit."""
+    if not trace or "traceparent" in own:
+        return
+    yield trace
+    for kept in (trace.keys() - {"baggage"}, HEADERS, ("traceparent",)):
+        smaller = {name: value for name, value in trace.items() if name in kept}
+        if smaller and smaller != trace:
+            trace = smaller
+            yield trace
+
+
+@contextmanager
+def _tolerating_tracer() -> Iterator[None]:
+    try:
+        yield
+    except Exception as error:  # noqa: BLE001 - a propagator or a span processor may raise anything
+        _warn_once(_type_of(error))
+
+
+@functools.lru_cache(maxsize=100)
+def _warn_once(error_type: str) -> None:
+    logging.getLogger("trine.tracing").warning("the tracer has raised %s, so a message may lack its trace", error_type, exc_info=True)  # noqa: LOG014
 
 
 @contextmanager
@@ -98,12 +136,20 @@ def sending(queue: str, task: str = "") -> Iterator[dict[str, str]]:
         yield headers()
         return
     attributes = _attributes("send", queue, task)
-    with telemetry.tracer.start_as_current_span(f"send {task or queue}", kind=telemetry.trace.SpanKind.PRODUCER, attributes=attributes) as span:
-        try:
-            yield headers()
-        except Exception as error:
-            span.set_attribute("error.type", _type_of(error))
-            raise
+    in_span, span = ExitStack(), None
+    with _tolerating_tracer():
+        starting = telemetry.tracer.start_as_current_span(f"send {task or queue}", kind=telemetry.trace.SpanKind.PRODUCER, attributes=attributes)
+        span = in_span.enter_context(starting)
+    try:
+        yield headers()
+    except Exception as error:
+        if span is not None:
+            with _tolerating_tracer():
+                telemetry.fail(span, error, f"{type(error).__name__}: {error}")
+        raise
+    finally:
+        with _tolerating_tracer():
+            in_span.close()
 
 
 @contextmanager

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, TypeVar, overload
 from .. import wire
 from ..bodies import to_bytes
 from ..client import Caller
+from ..conditions import LEFT_OUT, check_conditions
 from ..ephemeral import on_purpose, own_grant, under_own_grant
 from ..errors import OutcomeUnknown, StaleReceipt, TrineError
 from ..guards import unguarded
@@ -247,9 +248,9 @@ class Job(Scoped[None]):
     async def ack(
         self,
         *,
-        if_token: Held | None = None,
-        if_delivery: Job | None = None,
-        release: Held | None = None,
+        if_token: Held = LEFT_OUT,
+        if_delivery: Job = LEFT_OUT,
+        release: Held = LEFT_OUT,
         write: Write | None = None,
         result: object = ...,
         keep: Duration = 3600,
@@ -264,6 +265,7 @@ class Job(Scoped[None]):
         result: A value for `Queue.result`, in place of `write`.
         keep: The result expires after this time; 0 for no limit.
         """
+        check_conditions(if_token=if_token, if_delivery=if_delivery, release=release)
         if result is not ...:
             if write:
                 raise ValueError("one step writes one key: give `write` or `result`, not both")
@@ -326,9 +328,9 @@ class Job(Scoped[None]):
         queue: str,
         body: object,
         *,
-        if_token: Held | None = None,
-        if_delivery: Job | None = None,
-        release: Held | None = None,
+        if_token: Held = LEFT_OUT,
+        if_delivery: Job = LEFT_OUT,
+        release: Held = LEFT_OUT,
         write: Write | None = None,
         **options: Unpack[Options],
     ) -> wire.Enqueued:
@@ -336,6 +338,7 @@ class Job(Scoped[None]):
 
         All names need a common `{tag}`, such as `{order}paid` and `{order}ship`. The arguments are those of `ack` and `Queue.send`.
         """
+        check_conditions(if_token=if_token, if_delivery=if_delivery, release=release)
         enqueue = wire.Enqueue(queue, to_bytes(body), if_token_of(if_token), options_to_wire(options))
         written = write_to_wire(write) if write else None
         partitions = Partitions(self.claim.caller, queue)

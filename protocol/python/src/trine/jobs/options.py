@@ -8,6 +8,7 @@ from datetime import datetime
 from typing import TypedDict, TypeVar, cast
 
 from .. import tracing, wire
+from ..conditions import missing_value
 from ..errors import InvalidArgument, TooLarge, UnknownCommand
 from ..hold import Duration, ms
 from ..requests import AGAIN_HEADER
@@ -74,6 +75,10 @@ def checked(options: O, kind: type = Options) -> O:
         if unknown & {"rate", "rate_limit", "in_flight_max", "limit_by"}:
             raise TypeError("a limit belongs to a queue, and holds for all its tasks and workers: `await t.queue(NAME).amend(rate='10/s')`")
         raise TypeError(f"unknown options: {', '.join(sorted(unknown))}; there are {', '.join(kind.__annotations__)}")
+    if not options.get("dedup_id", True):
+        raise missing_value("dedup_id", options["dedup_id"])
+    if options.get("unique", "") is None:
+        raise missing_value("unique", None)
     if "max_attempts" not in options:
         return options
     renamed: dict[str, object] = dict(options)
@@ -82,6 +87,12 @@ def checked(options: O, kind: type = Options) -> O:
     if deliveries != attempts:
         raise ValueError(f"max_attempts={attempts} and max_deliveries={deliveries} are the same option: give one of them")
     return cast("O", renamed)
+
+
+def check_unique_key(options: JobOptions) -> None:
+    """Refuses an empty key. That only has a meaning for a task with a key of its own, which it clears."""
+    if options.get("unique") == "":
+        raise missing_value("unique", "")
 
 
 def split(options: JobOptions) -> tuple[Options, wire.Unique | None]:
@@ -137,13 +148,8 @@ async def with_headers(queue: str, bodies: Iterable[bytes], options: Options, se
     """Sends a message with its own headers and those of the current trace."""
     own = own_headers(options)
     with tracing.sending(queue, tracing.task_of(bodies)) as of_trace:
-        if of_trace and "traceparent" not in own:
-            without_baggage = {name: of_trace[name] for name in tracing.HEADERS if name in of_trace}
-            choices = [of_trace]
-            if without_baggage and without_baggage != of_trace:
-                choices.append(without_baggage)
-            for headers in choices:
-                # The cluster may be too old for headers, or they may not fit. The message matters more than its trace and baggage.
-                with suppress(UnknownCommand, InvalidArgument, TooLarge):
-                    return await send(headers_to_wire({**headers, **own}))
+        for added in tracing.choices(of_trace, own):
+            # The cluster may be too old for headers, or they may not fit. The message matters more than its trace and baggage.
+            with suppress(UnknownCommand, InvalidArgument, TooLarge):
+                return await send(headers_to_wire({**added, **own}))
         return await send(headers_to_wire(own))

@@ -17,6 +17,7 @@ from ..bodies import to_bytes
 from ..call import WAIT_S_MAX
 from ..client import Caller
 from ..clock import lease_time
+from ..conditions import LEFT_OUT, check_conditions
 from ..errors import InvalidArgument, NotColocated, NotDone, Refused, TrineError, Unknown
 from ..hold import Duration, ms
 from ..locks import Held
@@ -30,7 +31,7 @@ from .claim import give_back
 from .job import Job, give_back_all
 from .joins import Join, OnCancelled, OnDead, Prepared, send_join
 from .manage import Message
-from .options import JobOptions
+from .options import JobOptions, check_unique_key
 from .partitions import Partitions, Sent, partition_names
 from .sending import send, submission
 from .settings import check_case, policy_to_wire, settings_to_wire
@@ -72,7 +73,7 @@ class Queue:
 
     @must_be_awaited
     async def send(
-        self, body: object, *, if_token: Held | None = None, if_delivery: Job | None = None, keep: Duration | None = None, **options: Unpack[JobOptions]
+        self, body: object, *, if_token: Held = LEFT_OUT, if_delivery: Job = LEFT_OUT, keep: Duration | None = None, **options: Unpack[JobOptions]
     ) -> Sent:
         """Sends a message: bytes and texts as they are, everything else as JSON. When this returns, a majority has it on disk.
 
@@ -80,6 +81,8 @@ class Queue:
         if_delivery: A job that has to be this worker's at that time. Otherwise the error is `StaleReceipt`.
         keep: `state` tells for this time how the job has ended; 0 for as long as the cluster allows.
         """
+        check_conditions(if_token=if_token, if_delivery=if_delivery)
+        check_unique_key(options)
         return await send(self._partitions, submission(self._name, to_bytes(body), keep, options, if_token, if_delivery), options)
 
     @must_be_awaited
@@ -87,8 +90,8 @@ class Queue:
         self,
         bodies: Iterable[object],
         *,
-        if_token: Held | None = None,
-        if_delivery: Job | None = None,
+        if_token: Held = LEFT_OUT,
+        if_delivery: Job = LEFT_OUT,
         keep: Duration | None = None,
         atomic: bool = False,
         **options: Unpack[JobOptions],
@@ -99,6 +102,8 @@ class Queue:
 
         atomic: Stores all messages or none: 256 at most, with 1 MiB in all, and without `unique`.
         """
+        check_conditions(if_token=if_token, if_delivery=if_delivery)
+        check_unique_key(options)
         if isinstance(bodies, (str, bytes, bytearray, memoryview, Mapping)):
             raise TypeError(f"`send_many` takes several bodies, and would take this {type(bodies).__name__} apart: use `send`, or a list")
         job = submission(self._name, b"", keep, options, if_token, if_delivery)
@@ -116,8 +121,8 @@ class Queue:
         *,
         on_dead: OnDead = "fail",
         on_cancelled: OnCancelled = "fail",
-        if_token: Held | None = None,
-        if_delivery: Job | None = None,
+        if_token: Held = LEFT_OUT,
+        if_delivery: Job = LEFT_OUT,
         keep: Duration | None = None,
         **options: Unpack[JobOptions],
     ) -> Sent:
@@ -128,6 +133,8 @@ class Queue:
         on_dead: A dead member makes the follow-up dead (`"fail"`), counts as finished (`"count"`), or is waited for until a redrive (`"wait"`).
         on_cancelled: The same for a member that is cancelled, purged or dropped, without `"wait"`.
         """
+        check_conditions(if_token=if_token, if_delivery=if_delivery)
+        check_unique_key(options)
         job = submission(self._name, to_bytes(body), keep, options, if_token, if_delivery)
         return await send_join(self._partitions, job, options, Join.of(self._name, members, on_dead, on_cancelled))
 
