@@ -235,7 +235,8 @@ class Client:
 
     async def put(self, key: str, value: Any, if_version: str = "", if_absent: bool = False, lock: str = "") -> str:
         only_if: Any = wire.Version(*map(int, if_version.split("."))) if if_version else "Absent" if if_absent else "Anything"
-        version = await t.cache.set(key, json.dumps(value), only_if=only_if, if_token=self._held[lock][0] if lock else None)
+        guard: dict[str, Any] = {"if_token": self._held[lock][0]} if lock else {}
+        version = await t.cache.set(key, json.dumps(value), only_if=only_if, **guard)
         return ".".join(map(str, version))
 
     async def fill(self, key: str, value: Any, gate: str) -> Any:
