@@ -55,6 +55,7 @@ var routes = map[string]struct {
 	"topic/list":            {"items", true},
 	"topic/delete":          {"existed", false},
 	"schedule/put":          {"made", false},
+	"schedule/show":         {"queue", true},
 	"schedule/delete":       {"queue", false},
 	"lock/acquire":          {"token", false},
 	"lock/renew":            {"token", true},

@@ -6,6 +6,11 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"os"
+	"path/filepath"
+	"regexp"
+	"runtime/debug"
+	"strings"
 	"time"
 
 	"trine.example/trine/internal/wire"
@@ -32,9 +37,10 @@ type ScheduleOpts struct {
 // Schedule makes the cluster send the task at recurring times. It replaces the schedule of that name, so a program may
 // call it at each start.
 //
-// A schedule is stored in the cluster, and keeps firing until you call Unschedule. It records the task's name as its
-// source. So if you change the task's queue, the next call to Schedule moves the schedule instead of creating a second
-// one.
+// A schedule is stored in the cluster, and keeps firing until you call Unschedule. It records the import path of the
+// main package and the task's name as its source. So if you change the task's queue, the next call to Schedule moves the
+// schedule instead of creating a second one. A schedule of another program never moves, and is not replaced by one of
+// another task.
 func (t Task[A, R]) Schedule(ctx context.Context, c *Client, name string, args A, o ScheduleOpts) error {
 	if o.Zone != "" && o.Timezone != "" && o.Zone != o.Timezone {
 		return invalid("Zone is %q, and its other name Timezone is %q; set only one", o.Zone, o.Timezone)
@@ -43,10 +49,13 @@ func (t Task[A, R]) Schedule(ctx context.Context, c *Client, name string, args A
 	if err != nil {
 		return err
 	}
+	if err := t.refuseIfTaken(ctx, c, name); err != nil {
+		return err
+	}
 	// A put moves the schedule of the same name and source out of any other queue.
 	request := wire.SchedulePut{
 		Schedule:         name,
-		Source:           t.Name,
+		Source:           programName() + " " + t.Name,
 		Queue:            t.queue(),
 		Message:          message,
 		Cron:             o.Cron,
@@ -59,6 +68,37 @@ func (t Task[A, R]) Schedule(ctx context.Context, c *Client, name string, args A
 		JitterMs:         ms(o.Jitter),
 	}
 	return c.do(ctx, call{request: request}, nil)
+}
+
+// namesProgram matches the sources that a client has made.
+var namesProgram = regexp.MustCompile(`^(go|node|python|rust):`)
+
+// programName names this program in the source of its schedules.
+func programName() string {
+	// A program that was built from a list of files has no import path.
+	if info, ok := debug.ReadBuildInfo(); ok && info.Path != "" && info.Path != "command-line-arguments" {
+		return "go:" + info.Path
+	}
+	return "go:" + strings.ReplaceAll(filepath.Base(os.Args[0]), " ", "_")
+}
+
+// refuseIfTaken fails if another program uses the schedule's name in the task's queue for another task.
+func (t Task[A, R]) refuseIfTaken(ctx context.Context, c *Client, name string) error {
+	var shown struct {
+		Source string `json:"source"`
+	}
+	err := c.do(ctx, call{request: wire.ScheduleShow{Schedule: name, Queue: t.queue()}}, &shown)
+	if errors.Is(err, Code("NoSuchSchedule")) || errors.Is(err, Code("Forbidden")) {
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	owner, task, _ := strings.Cut(shown.Source, " ")
+	if namesProgram.MatchString(owner) && owner != programName() && task != t.Name {
+		return invalid("the schedule %q of queue %q belongs to %s; choose another name, or unschedule it first", name, t.queue(), owner)
+	}
+	return nil
 }
 
 // Unschedule deletes a schedule of the task's queue, if there is one.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"math"
 	"net/http"
 	"net/http/httptest"
@@ -301,6 +302,29 @@ func TestAScheduleMovesOnlyWithItsOwnTask(t *testing.T) {
 	b.ok(show("a"))
 	b.is(show("b"), Code("NoSuchSchedule"))
 	b.ok(show("c"))
+}
+
+func TestAScheduleOfAnotherProgramIsNeitherMovedNorReplaced(t *testing.T) {
+	b := setUp(t)
+	theirs := fields{"schedule": b.name, "queue": b.name + "theirs"}
+	source := func() string {
+		var shown struct{ Source string }
+		b.ok(b.Do(b.ctx, "schedule/show", theirs, &shown))
+		return shown.Source
+	}
+	schedule := func(task, queue string) error {
+		return Task[int, int]{Name: task, Queue: b.name + queue}.Schedule(b.ctx, b.Client, b.name, 0, ScheduleOpts{Every: time.Hour})
+	}
+	b.ok(schedule("cleanup", "theirs"))
+	// The same task, as a program with another name would have put it.
+	another := strings.Replace(source(), "go:", "go:another/", 1)
+	put := fields{"source": another, "every_ms": 3_600_000, "message": fields{"body": fields{"text": ""}}}
+	maps.Copy(put, theirs)
+	b.ok(b.Do(b.ctx, "schedule/put", put, nil))
+
+	b.ok(schedule("cleanup", "ours"))
+	b.is(schedule("report", "theirs"), Code("InvalidArgument"))
+	b.equal(source(), another)
 }
 
 func TestTheDefaultDrainGivesJobsBackWithin30Seconds(t *testing.T) {

@@ -10,7 +10,7 @@ const ROUTES = {
   access: "check",
   job: "announce-worker",
   topic: "declare publish-batch subscribe unsubscribe show list delete",
-  schedule: "put run pause resume delete",
+  schedule: "put show run pause resume delete",
   lock: "acquire renew hold-at-least release explain",
   cache: "get put add delete delete-prefix fill watch-keys",
 };

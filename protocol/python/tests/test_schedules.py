@@ -38,6 +38,17 @@ class WithSchedules(WithWorker):
         t.cron(cron, queue=self.tag + queue, name=self.tag + name)(lambda: None)
         return t
 
+    def unnamed(self, queue: str, *, also_serves: str = "") -> trine.Trine:
+        """A program that only its package names, which all of these have in common."""
+        t = trine.Trine(self.new().caller)
+        t.cron(OLD, queue=self.tag + queue, name=f"{self.tag}nightly")(lambda: None)
+        if also_serves:
+            t.task(queue=self.tag + also_serves, name="other")(lambda: None)
+        return t
+
+    async def queues(self) -> list[str]:
+        return [queue for _, queue, *_ in await self.stored()]
+
     async def start(self, t: trine.Trine, **settings: Any) -> Worker:
         """Returns after the worker's first round."""
         clock = ManualClock()
@@ -188,6 +199,72 @@ class Schedules(WithSchedules):
         await self.start(self.program(queue="b"))
         await self.more_rounds()
         self.assertEqual(await self.stored(), [("nightly", "b", OLD, True), ("nightly", "c", OLD, False)])
+
+    async def test_programs_with_the_same_package_and_task_keep_their_schedules(self) -> None:
+        first = await self.start(self.unnamed("a"))
+        await self.t.schedules.pause(f"{self.tag}nightly")
+        second = await self.start(self.unnamed("b"))
+        both = [("nightly", "a", OLD, True), ("nightly", "b", OLD, False)]
+        await self.more_rounds()
+        self.assertEqual(await self.stored(), both)
+        # Each is stopped for a while, and the other one restarts meanwhile.
+        await self.stop(second)
+        await self.more_rounds()
+        await self.stop(first)
+        await self.start(self.unnamed("b"))
+        await self.more_rounds()
+        self.assertEqual(await self.stored(), both)
+
+    async def test_a_schedule_of_an_unnamed_program_moves_once_the_old_workers_have_ended(self) -> None:
+        old = await self.start(self.unnamed("a"))
+        await self.t.schedules.pause(f"{self.tag}nightly")
+        new = await self.start(self.unnamed("b"))
+        await self.stop(old)
+        await self.more_rounds()
+        self.assertEqual(await self.stored(), [("nightly", "b", OLD, True)])
+        await self.stop(new)
+        await self.start(self.unnamed("c"))
+        self.assertEqual(await self.stored(), [("nightly", "c", OLD, True)])
+
+    async def test_after_the_time_of_a_deploy_only_a_program_that_serves_the_old_queue_removes_the_schedule(self) -> None:
+        first, second = await self.start(self.unnamed("a")), self.unnamed("b")
+        with mock.patch.object(crons, "DEPLOY_ROUNDS", 2):
+            await self.start(second)
+            await self.more_rounds()
+        await self.stop(first)
+        await self.more_rounds()
+        self.assertEqual(await self.queues(), ["a", "b"])
+        self.assertIn(f"{self.tag}a", [line.queue for line in await second.schedules.stale()])
+        await self.start(self.unnamed("b", also_serves="a"))
+        self.assertEqual(await self.queues(), ["b"])
+
+    async def test_a_worker_refuses_to_replace_the_schedule_of_another_program_in_its_queue(self) -> None:
+        await self.stop(await self.start(self.program()))
+        with self.assertRaisesRegex(ValueError, "belongs to python:.*another name or queue"):
+            await asyncio.wait_for(Worker(self.program(NEW, program="second")).run(), 30)
+        await self.start(self.program(program="renamed"))
+        (line,) = await self.t.schedules.list(queue_prefix=self.tag)
+        self.assertEqual((line.timing.cron, line.source), (OLD, f"python:{self.tag}"))
+
+    async def test_a_program_that_gets_a_name_keeps_its_schedule(self) -> None:
+        old = await self.start(self.unnamed("a"))
+        await self.start(self.program(NEW))
+        self.assertEqual(await self.stored(), [("nightly", "a", OLD, False)])
+        await self.stop(old)
+        await self.more_rounds()
+        self.assertEqual(await self.stored(), [("nightly", "a", NEW, False)])
+
+    async def test_a_put_leaves_the_schedule_of_another_program_or_task_alone(self) -> None:
+        async def put(program: str, task: str, queue: str) -> None:
+            t = trine.Trine(self.new().caller, program)
+            message = t.task(queue=self.tag + queue, name=task)(lambda queue: None).prepare(queue)
+            await t.schedules.put(f"{self.tag}s", message, OLD)
+
+        for program, task, queue in [("", "mail", "a"), ("", "report", "b"), ("", "report", "c"), ("shop", "report", "d"), ("blog", "report", "e")]:
+            await put(program, task, queue)
+        with self.assertRaisesRegex(ValueError, "belongs to python:shop"):
+            await put("blog", "mail", "d")
+        self.assertEqual(await self.queues(), ["a", "c", "d", "e"])
 
     async def test_a_schedule_that_has_left_the_code_is_found_once_no_worker_has_it(self) -> None:
         old, new = await self.start(self.program(name="former")), self.program()

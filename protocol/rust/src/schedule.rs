@@ -14,6 +14,17 @@ use crate::error::Error;
 use crate::options::SendOptions;
 use crate::task::Task;
 
+/// The words with which the clients begin the source of a schedule.
+const LANGUAGES: [&str; 4] = ["go", "node", "python", "rust"];
+
+/// Names this program in the source of its schedules. Its directory may change with each release.
+fn program() -> String {
+    let executable = std::env::current_exe().unwrap_or_default();
+    let file_name = executable.file_name().unwrap_or_default().to_string_lossy();
+    // Linux appends this once a deploy has replaced the file.
+    format!("rust:{}", file_name.trim_end_matches(" (deleted)").replace(' ', "_"))
+}
+
 /// The fire times of a schedule and the options of its jobs, for [`Task::schedule`].
 #[derive(Clone, Debug)]
 #[must_use]
@@ -89,10 +100,13 @@ impl<Args: Serialize + DeserializeOwned, Output> Task<Args, Output> {
     /// Makes the cluster send the task at recurring times. This replaces the schedule of that name, so a program may
     /// call it at each start. If the task's queue has changed, the schedule moves there.
     ///
+    /// A program is known by the file name of its executable. A schedule of another program never moves, and is not
+    /// replaced by one of another task.
+    ///
     /// The schedule is stored in the cluster, and keeps firing until you call [`Task::unschedule`].
     ///
     /// # Errors
-    /// `InvalidArgument` for wrong options; those of [`Task::send`].
+    /// `InvalidArgument` for wrong options, or if another program has that schedule; those of [`Task::send`].
     pub async fn schedule(
         &self,
         client: &Client,
@@ -106,17 +120,36 @@ impl<Args: Serialize + DeserializeOwned, Output> Task<Args, Output> {
             return Err(Error::invalid("the jobs of a schedule take no unique key: use skip_if_unfinished"));
         }
         options.send_options.refuse_guards("a schedule")?;
+        let program = program();
+        self.refuse_if_taken(client, name, &job.enqueue.queue, &program).await?;
         let definition = Box::new(Schedule {
             body: job.enqueue.body,
             headers: job.headers,
             options: job.enqueue.options,
             keep_ms: job.keep_ms,
             // A put moves the schedule of the same name and source out of any other queue.
-            source: self.settings.name.into(),
+            source: format!("{program} {}", self.settings.name),
             ..options.schedule.clone()
         });
         let put = PutSchedule { queue: job.enqueue.queue, schedule: name.into(), definition };
         operations::put_schedule_within(client, client.ring().groups(), &put, options.window).await?;
+        Ok(())
+    }
+
+    /// Fails if another program uses the schedule's name in this queue for another task.
+    async fn refuse_if_taken(&self, client: &Client, name: &str, queue: &str, program: &str) -> Result<(), Error> {
+        let source = match client.show_schedule(name, Some(queue)).await {
+            Ok(shown) => shown.definition.source,
+            Err(error) if matches!(error.code, ErrorCode::NoSuchSchedule | ErrorCode::Forbidden) => return Ok(()),
+            Err(error) => return Err(error.into()),
+        };
+        let (owner, task) = source.split_once(' ').unwrap_or((&source, ""));
+        let names_program = owner.split_once(':').is_some_and(|(language, _)| LANGUAGES.contains(&language));
+        if names_program && owner != program && task != self.settings.name {
+            return Err(Error::invalid(format!(
+                "the schedule '{name}' of queue '{queue}' belongs to {owner}: choose another name, or unschedule it first"
+            )));
+        }
         Ok(())
     }
 

@@ -55,6 +55,7 @@ export const ROUTES: { [R in keyof Routes]?: Traits<keyof Routes[R]["answer"]> }
   "topic/list": { member: "items", mayOverlap: true, isNew: true },
   "topic/delete": { member: "existed", isNew: true },
   "schedule/put": { member: "made" },
+  "schedule/show": { member: "queue", mayOverlap: true },
   "schedule/delete": { member: "queue" },
   "lock/acquire": { member: "token", wins: true },
   "lock/renew": { member: "token", mayOverlap: true },

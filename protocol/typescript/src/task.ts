@@ -23,6 +23,7 @@ import {
 import { insertJobs, insertSignal, type SqlConnection } from "./outbox.js";
 import { type JobRef, which } from "./refs.js";
 import { isUnfinished } from "./results.js";
+import { sourceFor } from "./schedules.js";
 import { type Prepared, Sender, type SendOptions, type Sent, type Settings } from "./send.js";
 import { traced } from "./trace.js";
 import type * as wire from "./wire.js";
@@ -224,6 +225,7 @@ export class Task<Data = void, Result = void> {
   /**
    * Creates or replaces a schedule, by which the cluster sends this task. A program may do so at every start.
    * The schedule is stored in the cluster, so it keeps firing until you delete it, even if you remove the call from your code.
+   * It follows its task to another queue. A schedule of another npm package never moves, and is not replaced by one of another task.
    */
   async schedule(name: string, options: ScheduleOptions, data: Data): Promise<void> {
     checkOptions(options, "schedule", [...MESSAGE_OPTIONS, ...SCHEDULE_OPTIONS, "signal"]);
@@ -231,8 +233,6 @@ export class Task<Data = void, Result = void> {
     const request = {
       schedule: name,
       queue: this.queue,
-      // A put moves a schedule of the same name and source out of another queue, which must not be another task's.
-      source: this.name,
       cron: options.cron,
       zone: options.timezone,
       every_ms: options.every,
@@ -242,7 +242,9 @@ export class Task<Data = void, Result = void> {
       keep_ms: this.options.keep,
       message: this.pack(data, options),
     };
-    await this.context.nodes.call("schedule/put", request, { signal: options.signal });
+    // A put moves a schedule of the same name and source out of another queue, which must not be another task's or another program's.
+    const source = await sourceFor(this.context, this.name, { schedule: name, queue: this.queue }, options);
+    await this.context.nodes.call("schedule/put", { ...request, source }, { signal: options.signal });
   }
 
   /** @internal */

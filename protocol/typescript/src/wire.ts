@@ -42,6 +42,7 @@ export interface Routes {
   "topic/list": { request: ListTopicsRequest; answer: TopicPage };
   "topic/delete": { request: DeleteTopicRequest; answer: TopicDeleted };
   "schedule/put": { request: PutScheduleRequest; answer: SchedulePut };
+  "schedule/show": { request: ShowScheduleRequest; answer: ScheduleShown };
   "schedule/run": { request: ScheduleRequest; answer: Sent };
   "schedule/pause": { request: ScheduleRequest; answer: ScheduleChanged };
   "schedule/resume": { request: ScheduleRequest; answer: ScheduleChanged };
@@ -119,6 +120,7 @@ export type HoldAtLeastRequest = { lock: string; client: string; token: number |
 export type Holder = { client: string; identity?: string; mode?: string; permits?: ShownPermits; token: number | bigint; held_ms: number; lease_left_ms: number; note?: string };
 export type IgnoreStepsRequest = { queue: string; receipt: string; steps: StepName[]; abandon?: boolean };
 export type IgnoredSteps = { id: number | bigint };
+export type Instant = { at_ms: number };
 export type Job = { state: string; summary: string; id?: number | bigint; partition?: number; unique?: string; replaced_by?: number | bigint; moved_to?: JobPlace; message?: JobMessage; traceback?: string; join?: JoinProgress; steps?: Step[]; progress?: ShownData; result?: ShownData };
 export type JobChanged = { id: number | bigint; partition?: number; was: string };
 export type JobMessage = { deliveries: number; age_ms: number; due_in_ms?: number; consumer?: string; dead?: DeadLetter; history: Attempt[] };
@@ -182,6 +184,8 @@ export type RoutedMessage = { body: Data; headers?: Record<string, string>; prio
 export type ScheduleChanged = { queue: string; was_paused: boolean };
 export type SchedulePut = { made: boolean; changed: boolean; moved_from: string[] };
 export type ScheduleRequest = { schedule: string; queue?: string };
+export type ScheduleShown = { schedule: string; queue: string; cron?: string; zone?: string; every_ms?: number; start_ms?: number; end_ms?: number; jitter_ms?: number; source?: string; paused: boolean; ended?: boolean; next_ms?: number; last_ms?: number; last_id?: number; sent: number; skipped: number; missed: number; trouble?: string; catch_up?: string; skip_if_unfinished?: boolean; keep_ms?: number; message: ScheduledMessage; upcoming: Instant[] };
+export type ScheduledMessage = { body: ShownData; headers: Record<string, string>; priority: number; key?: string; tenant?: string };
 export type SearchPage = { messages: FoundMessage[]; examined: number; total: number; as_of: string; next?: string };
 export type SearchPageRequest = { queue: string; state?: SearchState; ids?: (number | bigint)[]; unique?: string; task?: string; key?: string; tenant?: string; text?: string; cause?: string; steps?: StepFilter; after?: string; count_max?: number; encoding?: Encoding };
 export type SearchState = "ready" | "delayed" | "scheduled" | "retrying" | "in_flight" | "dead";
@@ -191,6 +195,7 @@ export type SendResult = { sent?: Sent; error?: Failure };
 export type Sent = { id: number | bigint; duplicate: boolean; partition?: number; running?: boolean; replaced?: number | bigint };
 export type SentBatch = { failed: number; results: SendResult[] };
 export type SetFlowRequest = { queue: string; flow: Flow };
+export type ShowScheduleRequest = { schedule: string; queue?: string; encoding?: Encoding };
 export type ShowTopicRequest = { topic: string };
 export type ShownBackOff = { fixed_ms?: number; linear?: ShownLinearBackOff; exponential?: ShownExponentialBackOff };
 export type ShownData = { text?: string; json?: unknown; base64?: string };

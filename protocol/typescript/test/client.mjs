@@ -254,6 +254,31 @@ describe("a client", { concurrency: true, timeout: 3 * PATIENCE_MS }, () => {
     await assert.rejects(note.send("x", { at: new Date("soon") }), /at is Invalid Date/);
   });
 
+  test("moves its own schedule to another queue, and neither moves nor replaces that of another program", async (t) => {
+    const { trine, queue } = fixture(t);
+    const schedule = (task, suffix) =>
+      fixture(t)
+        .task(task, undefined, { queue: queue + suffix })
+        .schedule(queue, { cron: "@yearly" });
+    const theirs = { schedule: queue, queue: `${queue}theirs` };
+    await schedule("cleanup", "theirs");
+    // The same task, as a program with another name would have put it.
+    const source = (await trine.request("schedule/show", theirs)).source.replace("node:", "node:another-");
+    await trine.request("schedule/put", { ...theirs, source, cron: "@yearly", message: { body: { text: "" } } });
+
+    await schedule("cleanup", "old");
+    await schedule("cleanup", "new");
+    await assert.rejects(schedule("report", "theirs"), /belongs to node:another-.*choose another name/);
+    const { items } = await trine.request("schedule/list", { queue_prefix: queue });
+    assert.deepEqual(
+      items.map((item) => [item.queue, item.source === source]),
+      [
+        [`${queue}new`, false],
+        [theirs.queue, true],
+      ],
+    );
+  });
+
   test("works with a CA and the permission to take alone, within its quota of steps, and refuses a node that it cannot trust", async (t) => {
     const cwd = join(project, "secure");
     mkdirSync(cwd);

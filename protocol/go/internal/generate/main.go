@@ -26,7 +26,7 @@ var verbsByArea = map[string]string{
 	"access":   "check",
 	"job":      "announce-worker",
 	"topic":    "declare publish-batch subscribe unsubscribe show list delete",
-	"schedule": "put delete",
+	"schedule": "put show delete",
 	"lock":     "acquire renew hold-at-least release explain",
 	"cache":    "get put add delete delete-prefix fill watch watch-keys",
 }

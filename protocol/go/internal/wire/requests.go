@@ -548,6 +548,14 @@ type SchedulePut struct {
 
 func (SchedulePut) Route() string { return "schedule/put" }
 
+type ScheduleShow struct {
+	Encoding string `json:"encoding,omitzero"`
+	Queue    string `json:"queue,omitzero"`
+	Schedule string `json:"schedule"`
+}
+
+func (ScheduleShow) Route() string { return "schedule/show" }
+
 type StepName struct {
 	Kind string `json:"kind"`
 	Name string `json:"name"`

@@ -80,12 +80,19 @@ class Program:
         self.middleware: list[Middleware] = []
         self.dead_hooks: list[DeadHook] = []
 
+    @property
+    def is_named(self) -> bool:
+        return bool(self._name)
+
     def source(self, function: Callable[..., object] | None) -> str:
         """Names the program in its schedules: as `connect` says, or else by the top-level package of a task."""
-        name = self._name
-        if not name and function:
-            name = re.split("[.:]", name_of(function))[0]
-        return f"python:{name}" if name else ""
+        if self._name:
+            return f"python:{self._name}"
+        return self.package_source(function) if function else ""
+
+    @staticmethod
+    def package_source(function: Callable[..., object]) -> str:
+        return "python:" + re.split("[.:]", name_of(function))[0]
 
     def check_unique_format(self, task: Task[Any, Any, Any]) -> None:
         """Raises `ValueError` if another task of the queue makes the same unique keys. The cluster would refuse only the send that meets one."""
@@ -546,7 +553,8 @@ def connect(
     session_timeout: The cluster forgets a client that has died after this time.
     cache_any: Lets cache requests leave a single endpoint that is down for the nodes that it has listed. With several, they always fail over.
     near_bytes: The most memory for the client-side cache; 0 turns it off.
-    program: Tells the schedules of this program's `cron` from those of others; by default the top-level package of each task.
+    program: Tells the schedules of this program from those of others, so that a deploy moves them at once; by default the top-level package
+        of each task.
 
     The files of `tls_dir` are read again for each new connection, so a renewed certificate needs no restart. An unusable file raises
     `ValueError`, a certificate that is refused raises `Unauthenticated`, and a port without TLS raises `BadFrame`.

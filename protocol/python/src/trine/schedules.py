@@ -11,6 +11,7 @@ Only the cluster reads a cron expression.
 from __future__ import annotations
 
 import hashlib
+import json
 from collections.abc import Sequence
 from contextlib import suppress
 from datetime import datetime
@@ -34,6 +35,9 @@ from .placement import placement_key
 
 if TYPE_CHECKING:
     from .app import Program
+
+# How the sources begin that a client has made. The program's name follows, and for a schedule that is no `t.cron` a space and its task.
+PROGRAM_PREFIXES = ("go:", "node:", "python:", "rust:")
 
 
 class Defined(NamedTuple):
@@ -65,6 +69,18 @@ class Defined(NamedTuple):
         digest = hashlib.sha256(packer()(self.request)).hexdigest()[:32]
         end = f"}}:schedule:{digest}"
         return f"schedules/{digest}", cut("{" + placement_key("queue", self.queue), wire.NAME_BYTES_MAX - len(end)) + end
+
+    @property
+    def task(self) -> str:
+        """The name of the task that it sends; empty for a plain message."""
+        with suppress(ValueError, LookupError, TypeError):
+            return str(json.loads(self.definition.body)["task"])
+        return ""
+
+    def is_of_another_program(self, program: str) -> bool:
+        """Whether a client has put it for another program than this one, which is given as by `Program.source`."""
+        source = self.definition.source
+        return source.startswith(PROGRAM_PREFIXES) and source != program and not source.startswith(f"{program} ")
 
     async def permitted_locks(self, caller: Caller, action: str) -> Sequence[str]:
         names = await permitted(caller, f"lock:{action}", self.locks)
@@ -143,13 +159,36 @@ class Schedules:
         """Creates a schedule, replaces its definition, or moves it from another queue. A pause stays. Returns whether anything has changed.
 
         message: What `task.prepare(...)` or `queue.prepare(...)` returned. The other arguments are those of `t.cron`.
-        source: Only a schedule of this identity with the same name and source moves, so two queues can each have a `nightly`.
+        source: Only a schedule of this identity with the same name and source moves, so two queues can each have a `nightly`. By default,
+            it has to have the same task and the same `program` of `connect`.
         """
         own = define(name, message, cron, every, zone_of(tz, timezone), catch_up, skip_if_unfinished, source, window_of(start, end, jitter))
+        if not source and self._program.is_named:
+            own = await self._as_of_program(own)
         others = await elsewhere(self, self._caller, own)
+        if not own.definition.source:
+            others = [line for line in others if await self._sends_the_same(line, own)]
         changed = (await own.put(self._caller)).changed
         moved = [await move(self._caller, line, own.queue) for line in others]
         return changed or any(moved)
+
+    async def _as_of_program(self, own: Defined) -> Defined:
+        """Gives a schedule the program's source. Raises `ValueError` if another program uses its name in this queue for another task."""
+        program = self._program.source(None)
+        with suppress(Forbidden):
+            current = await stored(self._caller, own.queue, own.name)
+            if current and current.is_of_another_program(program) and current.task != own.task:
+                raise ValueError(
+                    f"the schedule '{own.name}' of queue '{own.queue}' belongs to {current.definition.source}: choose another name, or remove it first"
+                )
+        return own._replace(definition=own.definition._replace(source=f"{program} {own.task or 'message'}"))
+
+    async def _sends_the_same(self, line: wire.ScheduleLine, own: Defined) -> bool:
+        """Whether a schedule has the same task, or else the same plain message."""
+        other = await stored(self._caller, line.queue, line.schedule)
+        if other is None:
+            return False
+        return other.task == own.task if own.task else other.definition.body == own.definition.body
 
     async def list(self, name: str = "", *, queue_prefix: str = "") -> Sequence[wire.ScheduleLine]:
         """All schedules, or those with this name, or those of the queues whose names begin so; ordered by name."""
@@ -201,9 +240,10 @@ class Schedules:
         """The schedules that a `t.cron` of this program once made, and that neither this code nor a running worker has."""
         sources = {self._program.source(task.function) for task in self._program.tasks.values()}
         sources.add(self._program.source(None))
+        in_code = {(own.queue, own.name) for own in self._program.crons.values()}
         found = []
         for line in await self.list():
-            if line.source and line.source in sources and not line.foreign and line.schedule not in self._program.crons:
+            if line.source and line.source in sources and not line.foreign and (line.queue, line.schedule) not in in_code:
                 defined = await stored(self._caller, line.queue, line.schedule)
                 if defined and not await is_held(self._caller, defined):
                     found.append(line)

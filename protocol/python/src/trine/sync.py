@@ -1018,7 +1018,8 @@ class Schedules(Twin):
         """Creates a schedule, replaces its definition, or moves it from another queue. A pause stays. Returns whether anything has changed.
 
         message: What `task.prepare(...)` or `queue.prepare(...)` returned. The other arguments are those of `t.cron`.
-        source: Only a schedule of this identity with the same name and source moves, so two queues can each have a `nightly`.
+        source: Only a schedule of this identity with the same name and source moves, so two queues can each have a `nightly`. By default,
+            it has to have the same task and the same `program` of `connect`.
         """
         answer: bool = self._wait(self._it.put(name, message, cron, every=every, tz=tz, timezone=timezone, start=start, end=end, jitter=jitter, catch_up=catch_up, skip_if_unfinished=skip_if_unfinished, source=source))
         return answer
@@ -1474,7 +1475,8 @@ def connect(
     session_timeout: The cluster forgets a client that has died after this time.
     cache_any: Lets cache requests leave a single endpoint that is down for the nodes that it has listed. With several, they always fail over.
     near_bytes: The most memory for the client-side cache; 0 turns it off.
-    program: Tells the schedules of this program's `cron` from those of others; by default the top-level package of each task.
+    program: Tells the schedules of this program from those of others, so that a deploy moves them at once; by default the top-level package
+        of each task.
 
     The files of `tls_dir` are read again for each new connection, so a renewed certificate needs no restart. An unusable file raises
     `ValueError`, a certificate that is refused raises `Unauthenticated`, and a port without TLS raises `BadFrame`.

@@ -5,6 +5,7 @@ use std::time::{Duration, SystemTime};
 use tokio::sync::mpsc;
 use trine_protocol::ErrorCode;
 use trine_protocol::lock::IfToken;
+use trine_protocol::queue::PutSchedule;
 use trine_worker::{BackOff, CatchUp, ScheduleOptions, SendOptions, Task};
 
 use crate::{HOUR, Node, Running, soon};
@@ -26,6 +27,25 @@ async fn a_schedule_sends_its_task_and_follows_it_to_another_queue() {
         COUNT.unschedule(client, "often").await.unwrap();
         assert_eq!(client.schedules("").await.unwrap(), []);
     }
+}
+
+#[tokio::test]
+async fn a_schedule_of_another_program_is_neither_moved_nor_replaced() {
+    let node = Node::start().await;
+    let client = &node.client;
+    let options = ScheduleOptions::every(HOUR);
+    COUNT.in_queue("theirs").schedule(client, "nightly", &1, &options).await.unwrap();
+    let mut definition = client.show_schedule("nightly", None).await.unwrap().definition;
+    // The same task, as a program with another name would have put it.
+    definition.source = definition.source.replace("rust:", "rust:another-");
+    let put = PutSchedule { queue: "theirs".into(), schedule: "nightly".into(), definition };
+    client.call(put.clone()).await.unwrap();
+
+    COUNT.in_queue("ours").schedule(client, "nightly", &2, &options).await.unwrap();
+    let report = Task::<u32>::new("report").in_queue("theirs");
+    let error = report.schedule(client, "nightly", &3, &options).await.unwrap_err();
+    assert_eq!(error.code(), Some(ErrorCode::InvalidArgument));
+    assert_eq!(client.show_schedule("nightly", Some("theirs")).await.unwrap().definition, put.definition);
 }
 
 #[tokio::test]

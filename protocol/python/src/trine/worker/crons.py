@@ -11,6 +11,14 @@ lock, and a worker that finds another definition in the cluster, in this queue o
 
 So an old worker that restarts late changes nothing while others of its version run, and otherwise only until it ends. Without permission
 for the lock, the versions take turns while both run.
+
+That needs the certainty that the other definition is of the same program. Without a name from `connect`, two programs may have the same
+source, such as `python:app`. So their schedule in another queue is removed only while no worker has it, and only with a sign of a move:
+
+- This worker has just created the schedule in its own queue, and the other one was there by then.
+- This program takes the jobs of the other queue, and so would run the task twice.
+
+A schedule in the own queue whose source is another program is never replaced.
 """
 
 from __future__ import annotations
@@ -34,6 +42,8 @@ from .logs import log_event
 ROUND_S = 15.0
 # If a schedule is up to date, the other queues are searched for copies of it only once in this many rounds.
 SEARCH_ROUNDS = 8
+# For so many rounds after it has created a schedule, a worker expects the old workers of a deploy to end. That is an hour.
+DEPLOY_ROUNDS = 240
 # The lease of the lock of a definition, and how long a worker that ends tries to release it.
 LEASE_S = 30.0
 RELEASE_S = 1.0
@@ -49,13 +59,19 @@ class Crons:
         self._locks: dict[str, Held] = {}
         # By name, whether no other worker had this definition when this one started. False once `_reconcile` has completed.
         self._is_first: dict[str, bool] = {}
+        # By name, the other queues that had the schedule when this worker created it, until the deploy is over.
+        self._former_queues: dict[str, set[str]] = {}
+        self._served_queues = {task.settings.queue for task in t.program.tasks.values()}
+        self._has_started = False
         self._logged: set[tuple[str, ...]] = set()
 
     async def run(self) -> None:
-        """Raises `ValueError` for a schedule that no cluster accepts."""
+        """Raises `ValueError` for a schedule that no cluster accepts, or that another program has."""
         try:
             for round_number in itertools.count():
                 search = round_number % SEARCH_ROUNDS == 0
+                if round_number >= DEPLOY_ROUNDS:
+                    self._former_queues.clear()
                 for own in self._own:
                     try:
                         await self._reconcile(own, search=search)
@@ -63,6 +79,7 @@ class Crons:
                         if isinstance(error, (InvalidArgument, TooLarge)) and not is_too_old(error):
                             raise ValueError(f"the schedule of {own.name} is wrong: {error.message}") from error
                         self._log_once("cannot put a schedule", logging.ERROR, own.queue, own.name, error=str(error))
+                self._has_started = True
                 # The scan is repeated, because the old workers of a deploy end at some time after this start. A listing may be long, so
                 # it runs only in the rounds 0, 1, 2, 4, 8 and so on.
                 if round_number.bit_count() <= 1:
@@ -83,9 +100,15 @@ class Crons:
         current = await stored(caller, own.queue, own.name)
         # The name of the lock is derived from the definition.
         is_up_to_date = current is not None and current.locks == own.locks
+        if current and current.is_of_another_program(own.definition.source) and not await self._may_take_over(current, own):
+            return
         in_other_queues = []
-        if search or not is_up_to_date:
+        if search or not is_up_to_date or self._former_queues.get(own.name):
             in_other_queues = await elsewhere(self._schedules, caller, own)
+        if not self._t.program.is_named:
+            if current is None:
+                self._former_queues[own.name] = {line.queue for line in in_other_queues}
+            in_other_queues = [line for line in in_other_queues if await self._is_left_behind(line)]
         rivals = [] if is_up_to_date else [current]
         for line in in_other_queues:
             rivals.append(await stored(caller, line.queue, own.name))
@@ -110,6 +133,31 @@ class Crons:
             if has_moved:
                 log_event("schedule moved", logging.WARNING, schedule=own.name, queue=own.queue, former_queue=line.queue)
         self._is_first[own.name] = False
+
+    async def _may_take_over(self, current: Defined, own: Defined) -> bool:
+        """Decides about a schedule in the own queue that has another program's source. Raises `ValueError` at the start if they conflict."""
+        owner = current.definition.source
+        function = self._t.program.tasks[own.name].function
+        if owner == self._t.program.package_source(function):  # This program has been given a name since.
+            return not await is_held(self._t.caller, current)
+        sends_own_job = own._replace(definition=own.definition._replace(source=owner)).locks == current.locks
+        if sends_own_job:
+            return False
+        why = (
+            f"the schedule {own.name} of queue '{own.queue}' belongs to {owner}, and this program is {own.definition.source}: give the task "
+            f"another name or queue, or if the program was renamed, run `trine schedule rm {own.name} --queue {own.queue}`"
+        )
+        if not self._has_started:
+            raise ValueError(why)
+        self._log_once("cannot put a schedule", logging.ERROR, own.queue, own.name, error=why)
+        return False
+
+    async def _is_left_behind(self, line: wire.ScheduleLine) -> bool:
+        """Whether a schedule in another queue counts as an earlier one of this program, which has no name."""
+        if line.queue not in self._served_queues and line.queue not in self._former_queues.get(line.schedule, ()):
+            return False
+        other = await stored(self._t.caller, line.queue, line.schedule)
+        return other is not None and not await is_held(self._t.caller, other)
 
     async def _hold_lock(self, own: Defined) -> None:
         """Takes the shared lock that tells other workers that this definition is in use."""
