@@ -8,6 +8,7 @@ use serde::de::DeserializeOwned;
 use tokio_util::sync::CancellationToken;
 use trine_protocol::ErrorCode;
 use trine_protocol::client::Client;
+use trine_protocol::limits::{HEADERS_BYTES_MAX, HEADERS_MAX, NAME_BYTES_MAX};
 use trine_protocol::operations::{PROGRESS_MS_DEFAULT, PROGRESS_TYPE, Retries};
 use trine_protocol::queue::{Header, QueueReceipt};
 
@@ -16,6 +17,8 @@ use crate::steps::{BranchState, Steps};
 use crate::task::JobRef;
 
 const TRACE_HEADERS: [&str; 2] = ["traceparent", "tracestate"];
+/// The room for the header that names a calling job and its queue.
+const CALLER_HEADER_BYTES_MAX: usize = NAME_BYTES_MAX + 48;
 
 tokio::task_local! {
     /// The attempt whose handler is being polled.
@@ -146,10 +149,22 @@ impl fmt::Debug for Job {
     }
 }
 
-/// Inside a handler, adds the trace of its job to the headers of a send that has none of its own.
+/// Inside a handler, adds the trace of its job to the headers of a send that has none of its own. It adds only what
+/// fits, because the job matters more than its trace.
 pub(crate) fn continue_trace(headers: &mut Vec<Header>) {
-    let is_of_trace = |header: &&Header| TRACE_HEADERS.contains(&header.name.as_str());
-    if !headers.iter().any(|header| is_of_trace(&header)) {
-        let _ = CURRENT.try_with(|attempt| headers.extend(attempt.headers.iter().filter(is_of_trace).cloned()));
+    if headers.iter().any(|header| TRACE_HEADERS.contains(&header.name.as_str())) {
+        return;
     }
+    let _ = CURRENT.try_with(|attempt| {
+        for name in TRACE_HEADERS {
+            let Some(header) = attempt.headers.iter().find(|header| header.name == name) else { continue };
+            let bytes = Header::bytes(headers) + name.len() + header.value.len();
+            // A job that a step calls gets one more header later.
+            let fits = headers.len() + 2 <= HEADERS_MAX && bytes + CALLER_HEADER_BYTES_MAX <= HEADERS_BYTES_MAX;
+            if !fits {
+                break;
+            }
+            headers.push(header.clone());
+        }
+    });
 }

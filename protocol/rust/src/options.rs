@@ -16,6 +16,8 @@ pub struct SendOptions {
     pub(crate) job: Submit,
     pub(crate) replaces: bool,
     pub(crate) runs_again: bool,
+    /// On the wire, an empty id is none. So only this tells that the program has asked for one.
+    pub(crate) has_empty_dedup_id: bool,
     pub(crate) max_attempts: Option<u32>,
 }
 
@@ -73,9 +75,11 @@ impl SendOptions {
         self
     }
 
-    /// Drops a later job with the same id within the queue's window.
+    /// Drops a later job with the same id within the queue's window. A send refuses an empty id.
     pub fn dedup_id(mut self, id: impl Into<String>) -> Self {
-        self.message().dedup_id = id.into();
+        let id = id.into();
+        self.has_empty_dedup_id = id.is_empty();
+        self.message().dedup_id = id;
         self
     }
 

@@ -333,6 +333,9 @@ impl Settings {
         if self.name.is_empty() {
             return Err(Error::invalid("the name of a task is empty: give it one that its workers know"));
         }
+        if options.has_empty_dedup_id {
+            return Err(Error::invalid("dedup_id is empty: give it a value, or leave it out to do without it"));
+        }
         let mut job = options.job.clone();
         job.enqueue.queue = self.queue.to_string();
         job.enqueue.body = body;

@@ -104,7 +104,8 @@ async fn a_wrong_send_is_refused_and_stores_nothing() {
     let node = Node::start().await;
     let client = &node.client;
     let plain = SendOptions::new;
-    for options in [plain().replace(), plain().again(), plain().max_attempts(0), plain().priority(200)] {
+    let wrong = [plain().replace(), plain().again(), plain().max_attempts(0), plain().priority(200)];
+    for options in wrong.into_iter().chain([plain().dedup_id(""), plain().unique("")]) {
         let error = COUNT.send_with(client, &1, &options).await.unwrap_err();
         assert_eq!(error.code(), Some(ErrorCode::InvalidArgument), "{options:?}");
     }
@@ -113,6 +114,20 @@ async fn a_wrong_send_is_refused_and_stores_nothing() {
     let all_args = [BTreeMap::new(), BTreeMap::from([((1, 2), 3)])];
     assert!(matches!(by_pair.send_many(client, all_args, &plain()).await, Err(Error::Json { .. })));
     assert_eq!(client.show_queue("tasks").await.unwrap().line.ready, 0);
+}
+
+#[tokio::test]
+async fn a_job_is_sent_without_a_trace_that_does_not_fit() {
+    let node = Node::start().await;
+    let parent = DOUBLE.max_attempts(1);
+    let _running = Running::start(node.worker().handle(&parent, async |number, job| {
+        let full = SendOptions::new().header("a", "x".repeat(4_095));
+        COUNT.queue("children").send_with(job.client(), &number, &full).await?;
+        Ok(number)
+    }));
+    let traced = SendOptions::new().header("traceparent", "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01");
+    let sent = parent.send_with(&node.client, &7, &traced).await.unwrap();
+    assert_eq!(node.result(&parent, &sent).await, 7);
 }
 
 #[tokio::test]
