@@ -6,13 +6,16 @@ import asyncio
 import gc
 import os
 import threading
+import unittest
 import warnings
 import weakref
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from unittest.mock import patch
 
 import trine
 from trine import wire
+from trine.portal import Portal
 
 from .cluster import until
 from .node import Asked
@@ -88,3 +91,11 @@ class Loops(WithNodes):
         await asyncio.to_thread(os.waitpid, child, 0)
         await self.in_lasting_thread(lambda: loop.run_until_complete(self.t.call(ENQUEUE)))
         self.assertEqual([asked.connection for asked in self.only.of(wire.Enqueue)], [1, 1])
+
+
+class OwnLoop(unittest.TestCase):
+    def test_a_loop_that_cannot_start_is_an_error_and_no_hang(self) -> None:
+        # So does Python 3.11 in the second interpreter of a process.
+        refusal = RuntimeError("Cannot run the event loop while another loop is running")
+        with patch.object(asyncio.BaseEventLoop, "run_forever", side_effect=refusal), self.assertRaisesRegex(RuntimeError, "--single-interpreter"):
+            Portal().soon(lambda: None)

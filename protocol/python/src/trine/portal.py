@@ -50,9 +50,7 @@ class Portal:
         with self.starting:
             # The thread is not there in a process that was forked.
             if self._loop is None or self._process != os.getpid():
-                loop = green.start_loop() if green else asyncio.new_event_loop()
-                if not green:
-                    threading.Thread(target=loop.run_forever, name="trine", daemon=True).start()
+                loop = green.start_loop() if green else _start_loop()
                 prepare_for_forks(loop, green)
                 # An interruption must not leave a loop here that no thread runs.
                 self._loop, self._process = loop, os.getpid()
@@ -166,6 +164,28 @@ class _Errand:
         if error is not None:
             raise error
         return value
+
+
+def _start_loop() -> asyncio.AbstractEventLoop:
+    """A new event loop that runs in a thread of its own."""
+    loop = asyncio.new_event_loop()
+    errors: list[RuntimeError] = []
+
+    def run(wake: Callable[[], object]) -> None:
+        loop.call_soon(wake)
+        try:
+            loop.run_forever()
+        except RuntimeError as error:
+            errors.append(error)
+            wake()
+
+    _wait(lambda wake: threading.Thread(target=run, args=[wake], name="trine", daemon=True).start())
+    if errors:
+        loop.close()
+        # Up to Python 3.11, asyncio takes the loop of another interpreter's thread for that of this one.
+        remedy = "if uWSGI mounts several applications that use Trine, give it --single-interpreter"
+        raise RuntimeError(f"the client's event loop cannot start: {remedy}") from errors[0]
+    return loop
 
 
 def _wait(start: Callable[[Callable[[], object]], None]) -> None:
