@@ -108,6 +108,15 @@ class Suspects(WithGates):
             await self.clock.advance(suspects.ASK_S)
             await self.tick_until(lambda: "mail" in self.ran)
 
+    async def test_a_job_passes_those_that_are_held_back_after_a_pause(self) -> None:
+        await self.hold_back_mail()
+        await self.send("mail", "ordinary")
+        await self.clock.advance(suspects.PAUSE_S - 1)
+        self.assertEqual(self.ran, ["suspect"])
+        await self.tick_until(lambda: "ordinary" in self.ran)
+        await self.tick_until(lambda: self.worker.pool.suspects.paused)
+        self.assertEqual(self.ran, ["suspect", "ordinary"])
+
     async def test_the_pause_ends_even_if_the_node_does_not_tell(self) -> None:
         await self.hold_back_mail()
         await self.clock.advance(suspects.LONG_S + suspects.ASK_S)
@@ -126,7 +135,7 @@ class Suspects(WithGates):
         await self.clock.jump(30)
         self.assertEqual(self.ran, ["suspect"])
         await self.clock.advance(suspects.GUARD_S)
-        self.assertEqual(self.ran, ["suspect", "mail"])
+        await self.tick_until(lambda: "mail" in self.ran)
 
     async def test_under_a_supervisor_no_suspect_starts_beside_a_last_attempt(self) -> None:
         await self.send("exports", "next")

@@ -29,6 +29,8 @@ from .within import within
 Duration: TypeAlias = float | timedelta
 """Seconds, or a timedelta."""
 
+_TOO_LATE = "its time may be over"
+
 
 def ms(duration: Duration) -> int:
     seconds = duration.total_seconds() if isinstance(duration, timedelta) else duration
@@ -68,6 +70,9 @@ class Hold:
         """Called at a loss, whether or not there is a body."""
         self.watch: Callable[[], Coroutine[Any, Any, None]] | None = None
         """Runs beside the renewals, and may call `lose` at its end."""
+        self.outlasts_outages = False
+        """Whether the renewals go on after a loss, unless the cluster has confirmed that. A lease does not run while the cluster is down,
+        and code that cannot be cancelled may still be working when it returns."""
 
     @property
     def remaining_s(self) -> float:
@@ -80,7 +85,7 @@ class Hold:
             return self._loss_reason
         if self._renewed_elsewhere:
             self._certain_until = max(self._certain_until, certain_until(self._renewed_elsewhere(), self._lease_ms))
-        return "its time may be over" if lease_time() >= self._certain_until else None
+        return _TOO_LATE if lease_time() >= self._certain_until else None
 
     def lost(self) -> Lost:
         return Lost(f"{self._what} is lost: {self.why_lost}")
@@ -152,14 +157,28 @@ class Hold:
         elif self._body and not self._body.done() and not self.is_ending:
             self._has_cancelled = True
             self._body.cancel()
+        is_unconfirmed = self._loss_reason == _TOO_LATE
+        if self.outlasts_outages and is_unconfirmed and not self.is_ending:
+            await self._renew_until_refused()
+
+    async def _renew_until_refused(self) -> None:
+        lease_s = self._lease_ms / 1000
+        while True:
+            self._forget_ended_body()
+            try:
+                await self._renew()
+                pause_s = lease_s / 3
+            except Refused:
+                return
+            except TrineError:
+                pause_s = lease_s / 20
+            await asyncio.sleep(pause_s)
 
     async def _renew_until_lost(self, watching: asyncio.Task[None] | None) -> None:
         lease_s = self._lease_ms / 1000
         tried = 0.0
         while self.why_lost is None:
-            if self._body and self._body.done():
-                # Its traceback would keep a stack or generator alive that has lost its exit, and `trine.scope` waits for that to go.
-                self._body = None
+            self._forget_ended_body()
             # A third of the lease after its last renewal; soon again if that failed.
             due = max(self._certain_until - lease_s * 2 / 3, tried + lease_s / 20)
             wait = min(due, self._certain_until) - lease_time()
@@ -173,6 +192,11 @@ class Hold:
             tried = lease_time()
             with suppress(TrineError):  # While there is time, it is tried again.
                 await self.renew()
+
+    def _forget_ended_body(self) -> None:
+        """Its traceback would keep a stack or generator alive that has lost its exit, and `trine.scope` waits for that to go."""
+        if self._body and self._body.done():
+            self._body = None
 
     def stop(self) -> None:
         """Ends the renewal, and so the danger that the body is cancelled."""

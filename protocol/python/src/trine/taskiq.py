@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 import weakref
 from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
 from contextlib import suppress
@@ -48,13 +49,11 @@ LABELS: dict[str, tuple[str, Callable[[Any], object]]] = {
     "trine_key": ("key", str),
     "trine_tenant": ("tenant", str),
 }
-# The time for which a result or an acknowledgement is repeated. taskiq acknowledges the message even if its result is not stored.
-REPEAT_S_MAX = 300.0
 
 
 async def _repeat(report: Callable[[], Awaitable[None]]) -> None:
-    """Outlasts a cluster that is away, so that the task does not run again."""
-    await repeated(report, REPEAT_S_MAX, (NotDone, Unknown))
+    """Outlasts a cluster that is away, so that the task does not run again. taskiq acknowledges a message even if its result is not stored."""
+    await repeated(report, math.inf, (NotDone, Unknown))
 
 
 async def _decline(job: Job, reason: str) -> None:

@@ -5,7 +5,10 @@
 | returns | `ack` |
 | raises `Snooze`, or waits at a step | `snooze`, and the exception goes no further |
 | raises `Reject` or `StepNotStored` | `reject` |
+| fails because of an outage, or is stopped by one | the job goes back without using an attempt |
 | raises anything else | `nack` |
+
+The block ends only when the cluster has the report, unless its body was interrupted.
 
 `trine.scope` calls `_leave` at the end of the block, and `_abandon` if an interruption keeps that from running to its end.
 """
@@ -13,17 +16,20 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING
 
-from ..errors import Lost, NotInFlight, Refused, StaleReceipt, TrineError
+from ..errors import Lost, NotInFlight, Refused, StaleReceipt, TrineError, Unknown
 from ..guards import Guard
 from ..scope import Scope
 from ..tracing import Processing, task_of
 from .claim import give_back
 from .endings import Reject, Snooze
+from .outages import SNOOZE_S, causes, is_due_to_outage, through_outage
 from .reasons import reason_of
+from .state import CANCELLED
 from .steps import StepNotStored
 
 if TYPE_CHECKING:
@@ -56,7 +62,7 @@ class Block:
         # `_leave` may have been interrupted with its acknowledgement on the way. A nack from here could arrive first, and the finished job
         # would run again.
         if not (self._claim.outcome or self._may_be_reported):
-            self._claim.caller.spawn(self._return(""))
+            self._claim.caller.spawn(self._return_interrupted())
 
     async def _leave(self, guard: Guard, body_error: BaseException | None) -> bool:
         """Reports the job. Returns whether the body's exception is suppressed, as `__exit__` does."""
@@ -89,30 +95,63 @@ class Block:
         try:
             claim.hold.leave(error)
         except Lost:
-            if claim.is_cancelled:  # Until then, it counts towards the limits of its queue.
-                await give_back(claim.caller, claim.queue, [claim.delivery])
+            await self._give_back_lost()  # After an outage, its receipt is still valid.
             raise
         if isinstance(error, Snooze):
             try:
-                await job.snooze(error.delay, hold=error.hold)
+                await self._send(partial(job.snooze, error.delay, hold=error.hold), "snoozed")
             except (NotInFlight, StaleReceipt) as refused:
                 claim.note(refused)
                 raise Lost(f"job {job.id} of '{job.queue}' was lost before it was put off: {refused}") from refused
         elif error is None:
             try:
-                await job.ack()
+                await self._send(job.ack, "done")
             except Refused as refused:
                 claim.note(refused)
                 raise Lost(f"job {job.id} of '{job.queue}' was lost before it was acknowledged: {refused}") from refused
         elif isinstance(error, (Reject, StepNotStored)):
-            await job.reject(_failure(error))
+            await self._send(partial(job.reject, _failure(error)), "rejected")
+        elif job.is_lost and any(isinstance(cause, Lost) for cause in causes(error)):
+            await self._give_back_lost()
+        elif is_due_to_outage(error):
+            with suppress(TrineError, Reject):
+                await self._send(partial(job.snooze, SNOOZE_S), "snoozed")
+        elif failure := _failure(error):
+            with suppress(TrineError):  # It returns after its visibility timeout.
+                await self._send(partial(job.nack, failure), "returned")
         else:
-            await self._return(_failure(error))
+            await self._return_interrupted()
 
-    async def _return(self, failure: str) -> None:
+    async def _send(self, report: Callable[[], Awaitable[None]], outcome: str) -> None:
+        """Repeats a report through any outage."""
+        may_have_arrived = False
+
+        async def try_once() -> None:
+            nonlocal may_have_arrived
+            try:
+                await report()
+            except Unknown:
+                may_have_arrived = True
+                raise
+            except NotInFlight as refused:
+                if not may_have_arrived or refused.hint == CANCELLED:
+                    raise
+                self._claim.end(outcome)
+
+        await through_outage(try_once)
+
+    async def _give_back_lost(self) -> None:
+        claim = self._claim
+        giving_back = give_back(claim.caller, claim.queue, [claim.delivery])
+        if claim.is_cancelled:  # Until then, it counts towards the limits of its queue.
+            await giving_back
+        else:
+            claim.caller.spawn(giving_back)  # No node may be answering, and the program has to learn of the loss.
+
+    async def _return_interrupted(self) -> None:
         with suppress(TrineError):  # It returns after its visibility timeout.
-            # A job that was interrupted is not to blame.
-            await self._job.nack(failure or "the worker stops", delay=None if failure else 0)
+            # The job is not to blame.
+            await self._job.nack("the worker stops", delay=0)
 
 
 def _failure(error: BaseException | None) -> str:

@@ -8,9 +8,9 @@ from __future__ import annotations
 
 import asyncio
 import weakref
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
-from functools import cached_property
+from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any
 
 from .. import wire
@@ -19,6 +19,7 @@ from ..errors import InvalidArgument, Refused, TrineError, UnknownCommand
 from ..hold import Hold
 from .limits import DEFAULTS, Limits
 from .offers import unless_too_old
+from .outages import OUTAGE_ERRORS, through_outage
 from .reasons import cut
 from .record import Record
 from .sending import together
@@ -29,17 +30,32 @@ if TYPE_CHECKING:
 
 
 async def give_back(caller: Caller, queue: str, deliveries: Sequence[wire.Delivery]) -> None:
-    """Returns deliveries without using up their attempts. Nodes that cannot do that count them as failed."""
+    """Returns deliveries without using up their attempts. If the cluster is away, that goes on in the background until it is back."""
     if not deliveries:
         return
+    request = partial(request_give_back, caller, queue, deliveries)
+    try:
+        await request()
+    except OUTAGE_ERRORS:
+        caller.spawn(_give_back_later(request))
+    except TrineError:
+        pass  # They return after their visibility timeout.
+
+
+async def _give_back_later(request: Callable[[], Awaitable[None]]) -> None:
+    with suppress(TrineError):
+        await through_outage(request)
+
+
+async def request_give_back(caller: Caller, queue: str, deliveries: Sequence[wire.Delivery]) -> None:
+    """One try of `give_back`, which raises its error. Nodes that lack the command count the deliveries as failed."""
     receipts = [wire.Receipt(delivery.id, delivery.token) for delivery in deliveries]
-    with suppress(TrineError):  # They return after their visibility timeout.
-        try:
-            await caller.call(wire.GiveBack(queue, receipts))
-        except (UnknownCommand, InvalidArgument):
-            for receipt in receipts:
-                with suppress(TrineError):
-                    await caller.call(wire.Nack(queue, receipt, 0, "nobody has seen it"))
+    try:
+        await caller.call(wire.GiveBack(queue, receipts))
+    except (UnknownCommand, InvalidArgument):
+        for receipt in receipts:
+            with suppress(Refused):
+                await caller.call(wire.Nack(queue, receipt, 0, "nobody has seen it"))
 
 
 class Claim:
@@ -59,6 +75,8 @@ class Claim:
         self.is_cancelled = False
         # The worker has stopped the function, for its timeout, its loss or a shutdown.
         self.is_interrupted = False
+        # No node has served a request about this delivery before its deadline.
+        self.has_met_outage = False
         self._task: weakref.ref[asyncio.Task[Any]] | None = None
         # Set by the first step. The job owns them: a cycle of references would keep its body until the garbage collector runs.
         self._steps: weakref.ref[Steps] | None = None
@@ -79,6 +97,7 @@ class Claim:
     def hold(self) -> Hold:
         made = Hold(f"job {self.delivery.id} of '{self.queue}'", self.extend, self.taken, self.visibility_ms, self.renewed_elsewhere)
         made.watch = self._watch
+        made.outlasts_outages = True
         # The task's thread and the event loop may both get here first. With a hold each, one would miss the loss that the other notes.
         # `setdefault` is atomic, so both get the same.
         hold: Hold = self.__dict__.setdefault("hold", made)
@@ -145,6 +164,9 @@ class Claim:
             await self.caller.call(wire.Extend(self.queue, self.receipt, self.visibility_ms))
         except Refused as refused:
             self.note(refused)
+            raise
+        except OUTAGE_ERRORS:
+            self.has_met_outage = True
             raise
 
     async def decline(self, reason: str) -> bool:

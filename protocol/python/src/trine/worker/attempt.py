@@ -28,6 +28,7 @@ from ..jobs import Job
 from ..jobs.job import give_back_all
 from ..jobs.joins import CALLER_HEADER, MEMBER_KEEP_S
 from ..jobs.limits import DEFAULTS, Limits
+from ..jobs.outages import causes
 from ..jobs.reasons import cut, describe, traceback_at, traceback_of, with_frames
 from ..permissions import decline_reason
 from ..phrases import unknown_task_reason
@@ -299,7 +300,7 @@ class Attempt:
         if not execution.is_interrupted:
             execution.guard.end()
             # A write that the guard has refused is no failure of the task.
-            if isinstance(verdict.error, Lost) and job.is_lost:
+            if verdict.state is State.FAILED and job.is_lost and any(isinstance(cause, Lost) for cause in causes(verdict.error)):
                 self.verdict = Verdict(State.UNFINISHED, str(verdict.error))
             return Report.NOW
 

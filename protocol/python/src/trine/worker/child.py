@@ -29,9 +29,11 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import IO, Any
 
+from .. import wire
 from ..client import Caller
 from ..clock import lease_time
 from ..phrases import DIED
+from ..reporting import elapsed_ms
 from ..within import within
 from .attempt import CLEAN_UP_S
 from .deaths import Death
@@ -39,6 +41,7 @@ from .journal import Entry, Journal, Record, State
 from .keeper import NOTICE_S, Keeper, is_overdue, occupies_slot
 from .logs import log_event
 from .metrics import Metrics
+from .stalls import LOOK_S, STALL_S, Stalls
 
 # A process sends its metrics this often. They are also its heartbeat.
 REPORT_S = 0.25
@@ -227,10 +230,16 @@ class Child:
 
     async def _watch(self) -> None:
         """Renews the jobs in the journal, and steps in if the process is blocked or late."""
+        # The process warns of its own stalls, but cannot while its event loop is blocked.
+        stalls = Stalls("all slots are held up by a job that blocks the event loop")
+        looked_at = lease_time()
         while True:
             await asyncio.sleep(JOURNAL_POLL_S)
             records = list(self._journal.records())
             now = lease_time()
+            if now >= looked_at + LOOK_S:
+                looked_at = now
+                stalls.look(_running_jobs(records, now), is_full=time.monotonic() - self._heard_at > STALL_S)
             if self.keeper:
                 for record in records:
                     self.keeper.renew(record, now)
@@ -268,6 +277,11 @@ class Child:
     def _kill_group(self) -> None:
         with suppress(ProcessLookupError, PermissionError):
             os.killpg(self._process.pid, signal.SIGKILL)
+
+
+def _running_jobs(records: list[Record], now: float) -> list[wire.RunningJob]:
+    running = [record for record in records if record.state is State.RUNNING]
+    return [wire.RunningJob(each.entry.queue, each.entry.id, each.entry.task, elapsed_ms(now - each.begun)) for each in running]
 
 
 def _journal_file() -> IO[bytes]:

@@ -17,7 +17,8 @@ A suspect stays one after the culprit is found. From its queue, it could get bes
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+import logging
+from collections.abc import Coroutine, Sequence
 from contextlib import suppress
 from typing import Any
 
@@ -29,12 +30,14 @@ from ..jobs import Job, give_back
 from ..jobs.limits import Limits
 from ..jobs.partitions import Partitions
 from ..jobs.queue import Taker
+from ..within import within
 from .attempt import CLEAN_UP_S, timeout_reason
 from .clock import Clock
 from .deaths import Death, why_dead
 from .history import in_flight, with_replaced
 from .intake import FRESH_FRACTION
 from .journal import Entry, Journal, Record, State
+from .logs import log_event
 from .metrics import Metrics
 from .replays import HEAD_START_S, Interrupted, plan
 from .reports import Reporter, Verdict
@@ -43,6 +46,8 @@ from .reports import Reporter, Verdict
 NOTICE_S = 2.0
 # The process renews a job after a third of its visibility timeout. The supervisor does not learn of that, and renews a little later.
 RENEW_FRACTION = 0.4
+# How long the reports on a process that has ended hold up the supervisor.
+REPORTS_S = 10.0
 # The states in which the process may have sent its report just before it ended, each with the outcome of that report.
 _OUTCOMES = {State.DONE: "done", State.FAILED: "failed", State.REJECTED: "rejected", State.DECLINED: "declined"}
 _VERDICTS = {*_OUTCOMES, State.OVERDUE, State.UNFINISHED}
@@ -196,7 +201,7 @@ class Keeper:
             if record not in suspects and record not in earlier_suspects and record.state is not State.ABANDONED:
                 verdict = verdicts.get(record.slot, Verdict(State.UNFINISHED))
                 reports.append(self._report(record, verdict))
-        await asyncio.gather(*reports)
+        await self._await_for_a_while(reports)
 
         interrupted = []
         for record in suspects:
@@ -208,6 +213,17 @@ class Keeper:
             entries = [entry._replace(head_start_s=min(entry.head_start_s, HEAD_START_S)) for entry in entries]
         # The groups without a head start come last, or else they would be running during that of the others.
         return sorted(entries, key=lambda entry: not entry.head_start_s)
+
+    async def _await_for_a_while(self, reports: list[Coroutine[Any, Any, None]]) -> None:
+        """Reports that an outage holds up go on in the background, so that they do not keep the next process from starting."""
+        if not reports:
+            return
+        sending = asyncio.gather(*reports)
+        try:
+            await within(asyncio.shield(sending), REPORTS_S)
+        except asyncio.TimeoutError:
+            log_event("cannot report the jobs of a process yet", logging.ERROR)
+            self.caller.spawn(asyncio.wait([sending]))
 
     async def _report(self, record: Record, verdict: Verdict) -> None:
         entry = record.entry
@@ -226,7 +242,8 @@ class Keeper:
                 if message:
                     delivery = delivery._replace(body=message.body, attributes=message.attributes)
                 self.deaths.append(Death(entry.queue, delivery, entry.task, reason))
-        self._journal.mark(record.slot, State.FREE)
+        with suppress(ValueError):  # The journal is closed.
+            self._journal.mark(record.slot, State.FREE)
 
         # The process may have sent this very report.
         if outcome == "lost" and record.state in _OUTCOMES:

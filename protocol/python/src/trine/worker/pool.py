@@ -32,6 +32,7 @@ from .metrics import Metrics
 from .permissions import Permissions
 from .replays import HEAD_START_S
 from .reports import Reporter
+from .stalls import Stalls
 from .suspects import Suspects
 from .threads import Threads
 
@@ -73,6 +74,7 @@ class Pool:
         self.reporting = Reporting(t.caller, self.consumer, "python")
         self.threads = Threads()
         self.suspects = Suspects(self)
+        self._stalls = Stalls("all slots have been busy for unusually long")
         self.deaths = Deaths(t.caller, t.program.dead_hooks, clock)
 
         self.free_journal_slots: list[int] = []
@@ -207,6 +209,10 @@ class Pool:
     def running_jobs(self) -> list[wire.RunningJob]:
         now = self.clock.now()
         return [wire.RunningJob(each.job.queue, each.job.id, each.entry.task, elapsed_ms(now - each.begun)) for each in self._running]
+
+    def look_for_stall(self) -> None:
+        is_full = len(self._running) + self.busy_elsewhere >= self.concurrency
+        self._stalls.look(self.running_jobs(), is_full=is_full)
 
     def is_only_job(self, attempt: Attempt) -> bool:
         return all(other is attempt for other in self._running)

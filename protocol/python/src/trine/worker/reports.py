@@ -28,12 +28,14 @@ from ..guards import unguarded
 from ..hold import Duration
 from ..jobs import Job, Reject, Snooze
 from ..jobs.acks import Unexplained, acknowledge
+from ..jobs.claim import request_give_back
 from ..jobs.job import give_back_all
 from ..jobs.offers import if_offered
 from ..jobs.queue import Taker
 from ..jobs.reasons import describe, reason_of, traceback_of
 from ..phrases import RESULT_NOT_STORED
 from ..routes import Backoff
+from ..within import within
 from .clock import Clock
 from .journal import State
 from .logs import log, log_event
@@ -41,6 +43,8 @@ from .metrics import Metrics
 
 # How long a refused result is retried. It needs a feature level, and a node that has just started may not know yet that its cluster has it.
 LEVEL_S = 30.0
+# After a timeout, a cluster that does not answer within this time counts as away.
+OUTAGE_PROBE_S = 2.0
 # How long a dead job stays in the journal while its traceback is being stored.
 TRACEBACK_WAIT_S = 1.0
 # A deploy may have thousands of jobs declined. The log gets one line for each queue and task in this time.
@@ -120,6 +124,8 @@ class Reporter:
         backoff: Backoff | None = None
         may_have_arrived = False
         begun = self._clock.now()
+        if verdict.state is State.OVERDUE and await _has_met_outage(job):
+            verdict = Verdict(State.UNFINISHED, f"the cluster was away: {verdict.reason}")
         while not job.claim.outcome:
             if job.is_cancelled:
                 await give_back_all([job])  # Until then, it counts towards the limits of its queue.
@@ -184,7 +190,7 @@ class Reporter:
             if not is_rejected:
                 await job.reject(verdict.reason)
         elif verdict.state is State.UNFINISHED:
-            await give_back_all([job])
+            await request_give_back(job.claim.caller, job.queue, [job.claim.delivery])
             job.claim.end("lost" if job.is_lost else "given back")
         elif verdict.state is State.DECLINED:
             await self.decline(job, verdict.reason)
@@ -213,6 +219,8 @@ class Reporter:
         level = LOG_LEVELS.get(outcome, logging.ERROR)
         if outcome == "done" and verdict.reason:  # The function has acknowledged its job itself, and failed afterwards.
             level = logging.ERROR
+        elif outcome == "snoozed" and verdict.reason:  # The worker has snoozed it, because of an outage.
+            level = logging.WARNING
         if not log.isEnabledFor(level):
             return
         if outcome == "declined" and not self._is_decline_due(job_fields["queue"], task):
@@ -316,6 +324,17 @@ class Reporter:
             raise error
         job.claim.end()
         job.claim.drop_bookmark()
+
+
+async def _has_met_outage(job: Job) -> bool:
+    """Whether the cluster was away during an attempt, or is now. The function may then have spent its time waiting for it."""
+    if not job.claim.has_met_outage:
+        try:
+            with suppress(TrineError):
+                await within(job.claim.extend(), OUTAGE_PROBE_S)
+        except asyncio.TimeoutError:
+            return True
+    return job.claim.has_met_outage
 
 
 def _assume_reported(job: Job, verdict: Verdict) -> Verdict:

@@ -200,8 +200,14 @@ class Worker:
                     pool.note_poll_error(queue, error)
                 await asyncio.sleep(backoff.next())
         permissions.ensure_fit()
-        pool.reporting.start(lambda: Activity(list(filter(permissions.may_take, self.queues)), pool.concurrency, pool.running_jobs()))
+        pool.reporting.start(self._activity)
         await self._take()
+
+    def _activity(self) -> Activity:
+        """Called for each announcement."""
+        pool = self.pool
+        pool.look_for_stall()
+        return Activity(list(filter(pool.permissions.may_take, self.queues)), pool.concurrency, pool.running_jobs())
 
     async def _take(self) -> None:
         """Starts the suspects that the supervisor has entered in the journal, and then takes jobs until it is cancelled."""

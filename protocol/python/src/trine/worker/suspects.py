@@ -9,6 +9,9 @@ timed-out jobs a process gets, but it sees only one queue or partition, and not 
   queue is *paused*, or else the next delivery would always be on its way. That queue then has a turn before the next suspect. Under a
   supervisor, a suspect goes to another process if a last attempt outlasts its wait.
 
+A long pause would block the jobs behind those that are held back. So after each `PAUSE_S`, the queues go on for `PASS_S`. The last attempts
+that they bring meanwhile are declined, which puts them behind the other jobs.
+
 A *suspect* is a job whose last two deliveries have timed out, or one in its last attempt after a timeout. Its *guard* is the time in which
 it keeps other last attempts away.
 """
@@ -47,6 +50,10 @@ UNANSWERED_S = 3_600.0
 TURN_S_MAX = 30.0
 # A suspect waits this long, plus the start-up time, for the last attempts that are running.
 LAST_ATTEMPTS_WAIT_S = 10.0
+PAUSE_S = 10.0
+PASS_S = 2.0
+# What a turn allows for the delivery of a declined job that has returned.
+FETCH_S = 1.0
 # The time for the deliveries that are on their way to arrive and go back.
 QUIET_S = 0.25
 SNOOZE_S = 1.0
@@ -77,9 +84,16 @@ class Suspects:
         self._guard_ends: dict[Attempt, asyncio.Task[None]] = {}
         # The last attempts that a suspect has waited for in vain. They hold up no further one.
         self._long: weakref.WeakSet[Attempt] = weakref.WeakSet()
-        # The queues that get no slots, and since when there are any.
+        # The queues whose jobs the guards have held back, and since when there are any.
+        self._held_back: set[str] = set()
+        self._held_back_at = 0.0
+        # Those of them that get no slots now, and the timer that ends that.
         self.paused: set[str] = set()
-        self._paused_at = 0.0
+        self._pause_end: asyncio.Handle | None = None
+        # When a suspect has last begun its guard, or has started. The pauses count from there.
+        self._pauses_begin = 0.0
+        # When the declined jobs are back.
+        self._declines_end = 0.0
         # The queues that were paused. Their turn ends when they are empty, or has lasted as long as the pause.
         self.catching_up: set[str] = set()
         self._turn_ends = 0.0
@@ -93,8 +107,12 @@ class Suspects:
         is_last = job.claim.is_last_attempt
         if not timeouts:
             if is_last and self.guarded:
-                self._pause(job)
-                await give_back_all([job])
+                self._hold_back(job)
+                if self._pause_left_s > 0:
+                    await give_back_all([job])
+                else:
+                    delay_s = await _put_off(job, [], self._clock)
+                    self._declines_end = max(self._declines_end, self._clock.now() + delay_s + FETCH_S)
                 return Admission.RETURNED
             return Admission.STARTS
 
@@ -104,7 +122,7 @@ class Suspects:
             conflicts += [other.job for other in self._suspects if other.job.queue != job.queue]
         if conflicts:
             if is_last and any(self.guarded.values()):
-                self._pause(job)
+                self._hold_back(job)
             await _put_off(job, conflicts, self._clock)
             return Admission.RETURNED
         self._timed_out[attempt] = is_last
@@ -143,6 +161,7 @@ class Suspects:
         while self._has_held_back_jobs and not attempt.verdict:
             await self._clock.sleep(QUIET_S)
         self.guarded[attempt] = False
+        self._pauses_begin = self._clock.now()
         give_up_at = self._clock.now() + LAST_ATTEMPTS_WAIT_S + self._pool.start_up_s
         while not attempt.verdict:
             was_quiet = not self._last_attempts_beside(attempt)
@@ -156,6 +175,7 @@ class Suspects:
                 self._long.update(last_attempts)
                 break
         self.guarded[attempt] = True
+        self._pauses_begin = self._clock.now()
         waited_s = self._clock.now() - arrived_at
         self._guard_ends[attempt] = asyncio.create_task(self._end_guard_later(attempt, waited_s))
         return True
@@ -171,28 +191,45 @@ class Suspects:
     @property
     def _has_held_back_jobs(self) -> bool:
         is_their_turn = bool(self.catching_up) and self._clock.now() < self._turn_ends
-        return bool(self.paused) or is_their_turn
+        return bool(self._held_back) or is_their_turn or self._clock.now() < self._declines_end
 
     def _last_attempts_beside(self, suspect: Attempt) -> list[Attempt]:
         others = (other for other in self._pool.held if other is not suspect and other not in self._long)
         return [other for other in others if other.job.claim.is_last_attempt]
 
-    def _pause(self, job: Job) -> None:
-        if not self.paused:
-            self._paused_at = self._clock.now()
+    @property
+    def _pause_left_s(self) -> float:
+        """Not above 0 while the queues go on between two pauses."""
+        return PAUSE_S - (self._clock.now() - self._pauses_begin) % (PAUSE_S + PASS_S)
+
+    def _hold_back(self, job: Job) -> None:
+        if not self._held_back:
+            self._held_back_at = self._clock.now()
         queue, _ = partition(job.queue)
-        self.paused.add(queue)
+        self._held_back.add(queue)
+        if self._pause_left_s > 0:
+            self.paused.add(queue)
+            self._update_pause()
+
+    def _update_pause(self) -> None:
+        if self._pause_end:
+            self._pause_end.cancel()
+        left_s = self._pause_left_s
+        if self.guarded and left_s > 0:
+            self._pause_end = self._clock.call_later(left_s, self._update_pause)
+        else:
+            self.paused = set()
         self._pool.on_free_slot()
 
     def _end_guard(self, attempt: Attempt) -> None:
         self.guarded.pop(attempt, None)
-        if self.guarded or not self.paused:
+        if self.guarded or not self._held_back:
             return
         now = self._clock.now()
-        self._turn_ends = now + min(now - self._paused_at, TURN_S_MAX)
-        self.catching_up = self.paused
-        self.paused = set()
-        self._pool.on_free_slot()
+        self._turn_ends = now + min(now - self._held_back_at, TURN_S_MAX)
+        self.catching_up = self._held_back
+        self._held_back = set()
+        self._update_pause()
 
 
 async def _until_cleared(job: Job, clock: Clock) -> None:
@@ -207,16 +244,18 @@ async def _until_cleared(job: Job, clock: Clock) -> None:
         await clock.sleep(ASK_S)
 
 
-async def _put_off(job: Job, conflicts: list[Job], clock: Clock) -> None:
-    """Returns a job for a while, without using an attempt."""
+async def _put_off(job: Job, conflicts: list[Job], clock: Clock) -> float:
+    """Returns a job for a while, without using an attempt. The result is that time in seconds."""
     caller = job.claim.caller
     # A node that has delivered both jobs from one queue will do so again. After a decline, only one would run per growing delay, so such a
     # job is snoozed for a fixed time instead.
     would_return_together = any(other.queue == job.queue for other in conflicts)
     decline = wire.Decline(job.queue, job.claim.receipt, WAITING, waits_for_suspect=True)
     with suppress(TrineError):
-        if would_return_together or await unless_too_old(caller, "decline", lambda: caller.call(decline)) is None:
-            await job.snooze(SNOOZE_S)
-        return
+        if not would_return_together and (declined := await unless_too_old(caller, "decline", lambda: caller.call(decline))):
+            return declined.delay_ms / 1000
+        await job.snooze(SNOOZE_S)
+        return SNOOZE_S
     await give_back_all([job])
     await clock.sleep(SNOOZE_S)  # The slot would fetch the same job again at once.
+    return 0

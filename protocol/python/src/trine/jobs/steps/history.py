@@ -18,6 +18,7 @@ from ...guards import unguarded
 from ...routes import Backoff
 from ..claim import Claim
 from ..offers import unless_too_old
+from ..outages import OUTAGE_ERRORS
 
 A = TypeVar("A")
 
@@ -207,6 +208,7 @@ class History:
                     raise
                 if isinstance(error, Unknown) and _stops_waiting(request):
                     self.may_ignore_late = True
+                claim.has_met_outage = claim.has_met_outage or isinstance(error, OUTAGE_ERRORS)
                 claim.hold.check()
                 backoff = backoff or Backoff()
                 await asyncio.sleep(max(backoff.next(), error.retry_after_ms / 1000))
