@@ -47,6 +47,7 @@ type announcer struct {
 	isForbidden func(queue string) bool
 	// stopped closes when the worker has stopped, and left after the last announcement.
 	stopped, left chan struct{}
+	stalls        *stalls
 
 	mutex   sync.Mutex
 	running map[*attempt]runningJob
@@ -79,6 +80,7 @@ func startAnnouncer(client *Client, queues map[string]int, isForbidden func(queu
 		isForbidden: isForbidden,
 		stopped:     make(chan struct{}),
 		left:        make(chan struct{}),
+		stalls:      newStalls(client.config.Logger, queues),
 		running:     map[*attempt]runningJob{},
 	}
 	go an.loop()
@@ -91,11 +93,13 @@ func (an *announcer) loop() {
 	defer an.http.CloseIdleConnections()
 	for {
 		due := an.client.clock.after(announceInterval)
-		an.send(an.describe())
+		jobs := an.runningJobs()
+		an.stalls.look(jobs, an.client.clock.read())
+		an.send(an.describe(jobs))
 		select {
 		case <-due:
 		case <-an.stopped:
-			last := an.describe()
+			last := an.describe(an.runningJobs())
 			last.Stopped = true
 			an.send(last)
 			return
@@ -125,13 +129,17 @@ func (an *announcer) remove(a *attempt) {
 	delete(an.running, a)
 }
 
-// describe returns the worker with the jobs that it has run longest.
-func (an *announcer) describe() wire.JobAnnounceWorker {
+// runningJobs returns the oldest first.
+func (an *announcer) runningJobs() []runningJob {
 	an.mutex.Lock()
 	jobs := slices.Collect(maps.Values(an.running))
 	an.mutex.Unlock()
 	slices.SortFunc(jobs, func(one, other runningJob) int { return one.began.Compare(other.began) })
+	return jobs
+}
 
+// describe returns the worker with the jobs that it has run longest.
+func (an *announcer) describe(jobs []runningJob) wire.JobAnnounceWorker {
 	worker := an.worker
 	worker.Queues = slices.DeleteFunc(slices.Clone(worker.Queues), an.isForbidden)
 	worker.UptimeMs = ms(an.client.clock.since(an.began))

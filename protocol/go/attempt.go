@@ -177,6 +177,9 @@ func (a *attempt) run() outcome {
 	a.ctx = ctx
 	ended := a.awaitHandler(leaseContext{ctx, a.lease}, body)
 	ended.err = a.finalError(ctx, ended.err)
+	if isTimeout := errors.Is(ended.err, ErrTimeout) && !isRejection(ended.err); isTimeout && a.hasMetOutage() {
+		ended.err = outageError{ended.err}
+	}
 	return ended
 }
 
@@ -302,6 +305,9 @@ func (a *attempt) withMiddleware(ctx context.Context, next func(context.Context)
 func (a *attempt) finalError(ctx context.Context, returned error) error {
 	cause := context.Cause(ctx)
 	verdict := a.steps.currentVerdict()
+	if cause == nil {
+		returned = snoozeIfOutage(returned)
+	}
 	switch {
 	case errors.Is(verdict, ErrStopping):
 		return Snooze(0)

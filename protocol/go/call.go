@@ -341,6 +341,7 @@ func (f *flight) expire(caller, ctx context.Context, answer any) error {
 	if f.mayBeDone {
 		failure.Outcome = Unknown
 	}
+	failure.isCutShort = caller.Err() != nil && f.failures == 0
 	failure.causes = append(failure.causes, ctx.Err(), context.Cause(ctx))
 	failure.Detail = fmt.Sprintf("%v; the last try: %s", context.Cause(ctx), failure.Detail)
 	return failure

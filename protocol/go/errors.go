@@ -59,6 +59,8 @@ type Error struct {
 	isTLSFault bool
 	// isNoSuchRoute means that the node does not have the route, perhaps because it is older.
 	isNoSuchRoute bool
+	// isCutShort means that the caller's context has ended the call before any try had failed.
+	isCutShort bool
 }
 
 func (e *Error) isFinal() bool { return e.Outcome == Refused || e.Code == ErrQueueFull }
@@ -129,7 +131,7 @@ func tooLarge(format string, values ...any) error {
 // The first four are causes for which a context ends: see [context.Cause].
 var (
 	// ErrLost means that a lock or a job may be somebody else's now, or that the job is cancelled.
-	// A job is also lost if its visibility timeout could not be extended in time, which fails the attempt.
+	// A job is also lost if its visibility timeout could not be extended in time.
 	ErrLost = errors.New("trine: the lease is lost")
 	// ErrTimeout means that a job has run for longer than [Task.Timeout].
 	ErrTimeout = errors.New("trine: the task took too long")

@@ -34,6 +34,8 @@ type lease struct {
 	// since is a time before the cluster last started the lease.
 	since      atomic.Pointer[instant]
 	isRenewing atomic.Bool
+	// wasLate is set once a renewal has failed for longer than a failover takes.
+	wasLate atomic.Bool
 }
 
 // keepLease renews a lease that was granted after since, until the parent ends. If a wait has used up much of the
@@ -102,6 +104,12 @@ func (l *lease) renew(ctx context.Context) {
 	asked := l.client.clock.now()
 	renewal := l.renewal
 	renewal.asked = &asked
+	began := l.client.clock.read()
+	renewal.onRetry = func(Outcome) {
+		if l.client.clock.since(began) >= failoverTime {
+			l.wasLate.Store(true)
+		}
+	}
 	if err := l.client.do(ctx, renewal, nil); err != nil {
 		l.end(fmt.Errorf("%w: %w", ErrLost, err))
 		return

@@ -93,6 +93,9 @@ func (a *attempt) fail(err error) {
 		// The node has refused the decline. A nack would use up the attempt that the wait is meant to save.
 		err = Snooze(suspectSnooze)
 	}
+	if errors.As(err, new(outageError)) {
+		a.log("trine: a job goes back without using an attempt, because the cluster is or was away", err)
+	}
 	var delay snooze
 	if errors.As(err, &delay) {
 		refusal := a.report(wire.QueueSnooze{QueueReceipt: a.job.delivery(), DelayMs: ms(time.Duration(delay))})

@@ -9,6 +9,7 @@ package trine
 //
 //  1. A round begins when the process admits a suspect. The suspect waits for the running last attempts to end.
 //  2. During the round, a last attempt that arrives is held back: it is declined, which uses no attempt.
+//     Its slot then rests, but not for the whole round, or the jobs behind it would wait too.
 //  3. After the round comes a turn for the jobs that were held back, during which the next suspects wait.
 //
 // protocol/scenarios/README.md has the exact rules, which are the same in TypeScript and Rust.
@@ -30,8 +31,10 @@ const (
 	suspectPause = 250 * time.Millisecond
 	// lastAttemptsWait bounds a suspect's wait for the last attempts, one of which may run for hours.
 	lastAttemptsWait = 30 * time.Second
-	// slotRest is the longest that the slot of a declined last attempt stays empty, so that its queue goes on.
+	// During a round, the slots of declined last attempts stay empty for slotRest. Then they decline one job after
+	// another for slotPass, to reach the jobs behind those, and rest again.
 	slotRest = 10 * time.Second
+	slotPass = 2 * time.Second
 	// turnMax bounds the time that last attempts get in return for their wait.
 	turnMax = 30 * time.Second
 	// fetchTime is what a turn allows for the delivery of a job that has returned.
@@ -100,6 +103,8 @@ type round struct {
 	hasWaited bool
 	// heldBackSince is when the round first held back a last attempt.
 	heldBackSince time.Time
+	// restsBegin is when a suspect has last entered or started, because a crash is likeliest soon after that.
+	restsBegin time.Time
 }
 
 // A timedOutJob is a job whose previous delivery has timed out.
@@ -215,6 +220,7 @@ func (s *suspects) awaitLastAttempts(ctx context.Context, job *timedOutJob) bool
 		// Any last attempts that still run are forgotten, or one long job would hold up every later suspect too.
 		clear(s.lastAttempts)
 		s.longerWait = 0
+		s.round.restsBegin = s.clock.read()
 		job.hasRunAsSuspect = true
 		return true
 	})
@@ -269,10 +275,11 @@ func (s *suspects) expectBack(a *attempt, delay time.Duration) {
 	}
 }
 
-// restSlot keeps the slot of a declined last attempt empty until the round ends, but at most for slotRest.
+// restSlot keeps the slot of a declined last attempt empty until the round ends, or its slots stop resting.
 func (s *suspects) restSlot(ctx context.Context, during *round) {
-	began := s.clock.read()
-	s.await(ctx, func() bool { return s.round != during || s.clock.since(began) >= slotRest })
+	s.await(ctx, func() bool {
+		return s.round != during || s.clock.since(during.restsBegin)%(slotRest+slotPass) >= slotRest
+	})
 }
 
 // await calls try under the mutex until it returns true, or the context ends.
@@ -332,6 +339,7 @@ func (s *suspects) enter(a *attempt) {
 	if a.timedOut.isSuspect {
 		s.round = cmp.Or(s.round, &round{})
 		s.round.suspects++
+		s.round.restsBegin = s.clock.read()
 	}
 }
 

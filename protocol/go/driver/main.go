@@ -3,6 +3,7 @@ package main
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -42,8 +43,11 @@ var (
 )
 
 func main() {
-	var err error
-	if client, err = trine.NewClient(trine.Config{Timeout: time.Minute}); err != nil {
+	deadlineMs, err := strconv.Atoi(cmp.Or(os.Getenv("DRIVER_DEADLINE_MS"), "60000"))
+	if err != nil {
+		log.Fatal(err)
+	}
+	if client, err = trine.NewClient(trine.Config{Timeout: millis(deadlineMs)}); err != nil {
 		log.Fatal(err)
 	}
 	if os.Args[1] == "worker" {
