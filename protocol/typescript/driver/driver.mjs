@@ -9,7 +9,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { JobError, Snooze, TimeoutError, Trine, UnrecoverableError } from "trine";
 
 const HOUR_MS = 3_600_000;
-const DEADLINE_MS = 60_000;
+const DEADLINE_MS = Number(process.env.DRIVER_DEADLINE_MS ?? 60_000);
 const LABELLED = { keep: HOUR_MS, attempts: 1, params: ["label"], fields: ["label"] };
 const SETTINGS = {
   empty: {},

@@ -6,12 +6,14 @@
 
 import { randomBytes } from "node:crypto";
 import { Address, showsRunningNode } from "./addresses.js";
+import { warn } from "./blocked.js";
 import { pause } from "./call.js";
 import { now } from "./clock.js";
 import type { Nodes, Request } from "./http.js";
 import { type HeldJob, heldJobs, taskOf } from "./intake.js";
 import { stringifyRequest } from "./json.js";
 import type { CommandOf } from "./messages.js";
+import { Stalls } from "./stalls.js";
 import type { AnnouncedJob } from "./wire.js";
 
 /** That of `package.json`, which a bundle cannot read. */
@@ -57,6 +59,7 @@ export class Announcer {
   readonly #began = now();
   readonly #addresses: Address[] = [];
   readonly #stopped = new AbortController();
+  readonly #stalls = new Stalls(INTERVAL_MS, warn);
   /** Resolves after the last announcement. */
   readonly #left: Promise<void>;
 
@@ -77,7 +80,10 @@ export class Announcer {
   /** Sends one announcement at a time, so that they do not pile up at a slow node. */
   async #loop(): Promise<void> {
     const { signal } = this.#stopped;
-    while (!signal.aborted) await Promise.allSettled([this.#send(), pause(INTERVAL_MS, signal)]);
+    while (!signal.aborted) {
+      this.#lookForStalls();
+      await Promise.allSettled([this.#send(), pause(INTERVAL_MS, signal)]);
+    }
     await this.#send().catch(() => {});
     for (const address of this.#addresses) address.closeIdle();
   }
@@ -91,10 +97,23 @@ export class Announcer {
     }
   }
 
+  /** A map keeps its order, so the oldest jobs come first. */
+  #runningJobs(): HeldJob[] {
+    return [...heldJobs.values()].filter((job) => job.intake.config.worker === this.config.worker && job.isHandedOver && !job.isReported);
+  }
+
+  #lookForStalls(): void {
+    const jobs = this.#runningJobs().map((job) => ({
+      key: job.id,
+      queue: job.intake.config.queue,
+      ageMs: now() - job.heldSince,
+      name: () => describeJob(job),
+    }));
+    this.#stalls.look(jobs, this.config.queues, this.config.concurrency);
+  }
+
   #describe(): Request<"job/announce-worker"> {
-    const { worker, consumer, queues, concurrency } = this.config;
-    // A map keeps its order, so the oldest jobs come first.
-    const running = [...heldJobs.values()].filter((job) => job.intake.config.worker === worker && job.isHandedOver && !job.isReported);
+    const { consumer, queues, concurrency } = this.config;
     return {
       instance: this.#instance,
       name: consumer,
@@ -102,7 +121,7 @@ export class Announcer {
       queues: queues.slice(0, ITEMS_MAX),
       concurrency: concurrency * queues.length,
       uptime_ms: Math.round(now() - this.#began),
-      running: running.slice(0, ITEMS_MAX).map(describeJob),
+      running: this.#runningJobs().slice(0, ITEMS_MAX).map(describeJob),
       stopped: this.#stopped.signal.aborted,
     };
   }

@@ -13,6 +13,7 @@ import type { BackgroundThread } from "./background.js";
 import { type Context, type Scope, scope } from "./context.js";
 import { LostError, Snooze, TimeoutError, UnrecoverableError } from "./errors.js";
 import { Job } from "./job.js";
+import { isDueToOutage, OUTAGE_SNOOZE_MS } from "./job-outage.js";
 import { decode, encode } from "./json.js";
 import { Lease } from "./lease.js";
 import { ACK, type EventOf, GIVE_BACK, type Report, type ThreadEvent, unstoredResult, WAITS_FOR_SUSPECT } from "./messages.js";
@@ -320,6 +321,7 @@ export class Attempt {
   #startTimeout(timeoutMs: number): void {
     const error = new TimeoutError(`the task took longer than ${timeoutMs} ms`);
     const verdict = this.#failure(error);
+    if (verdict.report.route === "nack") verdict.report.fallback = GIVE_BACK;
     // For a handler that lets the loop run.
     this.#timeout = new JobTimeout(this.#scope, timeoutMs, () => this.interrupt(error, verdict));
     // For a handler that blocks the loop, but checks its signal.
@@ -373,6 +375,7 @@ export class Attempt {
     if (error instanceof Snooze) {
       return { report: { route: "snooze", delay_ms: Math.ceil(error.delay), hold: error.options.hold } };
     }
+    if (!reject && isDueToOutage(error)) return { error, report: { route: "snooze", delay_ms: OUTAGE_SNOOZE_MS } };
     const { reason, traceback } = describe(error);
     if (reject) return { error, report: { route: "nack", reason, traceback, reject } };
     const defaults = retries(this.#task?.options ?? {});

@@ -52,7 +52,7 @@ export interface HeldJob {
   overruled?: string;
   /** This thread has given it back before its start. */
   isWithdrawn?: boolean;
-  /** The cluster has refused a decline. */
+  /** The fallback of its report was sent. */
   hasFallenBack?: boolean;
   /** When the job returns, if the answer to its report has told that. */
   delayMs?: number;
@@ -395,9 +395,18 @@ export class Intake {
     if (report.route === "ack" && this.#fitsBatch(report.result)) {
       job.result = report.result;
       this.#pendingAcks.push(job);
+    } else if (report.route === "nack" && report.fallback) {
+      void this.#reportTimeout(job, report, report.fallback);
     } else {
       void this.#sendReport(job, report, { mayBeDone: false });
     }
+  }
+
+  async #reportTimeout(job: HeldJob, failure: Report, afterOutage: Report): Promise<void> {
+    this.#reportsInFlight++;
+    job.hasFallenBack = await job.renewal.hasMetOutage();
+    this.#reportsInFlight--;
+    await this.#sendReport(job, job.hasFallenBack ? afterOutage : failure, { mayBeDone: false });
   }
 
   #fitsBatch(result: JobResult | undefined): boolean {

@@ -9,7 +9,10 @@ import type { Delivery } from "./wire.js";
 type ReportTo<R extends "ack" | "nack" | "snooze" | "finish-call"> = { route: R } & Omit<Request<`queue/${R}`>, "queue" | "receipt">;
 
 /** The request that ends an attempt, without its queue and receipt. */
-export type Report = ReportTo<"ack"> | ReportTo<"nack"> | ReportTo<"snooze"> | Decline | FinishCall;
+export type Report = ReportTo<"ack"> | Nack | ReportTo<"snooze"> | Decline | FinishCall;
+
+/** A timeout has a `fallback`, which is sent if the cluster was away: the handler may have spent its time waiting for it. */
+type Nack = ReportTo<"nack"> & { fallback?: Report };
 
 /** Acknowledges a job that a step has called. An older node lacks the route, and gets `fallback`. */
 type FinishCall = ReportTo<"finish-call"> & { fallback: Report };
@@ -80,7 +83,7 @@ export type ThreadEvent =
   | { type: "held"; id: number; until: Moment }
   | { type: "lost"; id: number; why: string }
   /**
-   * `refusal` is present if the report has certainly had no effect. `hasFallenBack`: the fallback of a decline was sent. `isWithdrawn`: the
+   * `refusal` is present if the report has certainly had no effect. `hasFallenBack`: the fallback of the report was sent. `isWithdrawn`: the
    * background thread has given the job back before its start. `delayMs`: when a declined job returns.
    */
   | { type: "reported"; id: number; refusal?: string; hasFallenBack?: boolean; isWithdrawn?: boolean; delayMs?: number }

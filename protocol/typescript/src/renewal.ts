@@ -3,6 +3,7 @@
 // The client counts a lease from before it has sent the request, and the cluster from when it executes that request. So the holder is told
 // of a loss before the cluster can give the job or the lock to somebody else.
 
+import { isOfNode } from "./call.js";
 import { after, left, type Moment, moment } from "./clock.js";
 import { TrineError } from "./errors.js";
 import type { CallOptions } from "./http.js";
@@ -13,6 +14,8 @@ const CERTAIN = 0.9;
 const INTERVAL_MS_MAX = 2_000;
 /** Timers stand still while the machine sleeps, so the clocks are read this often. */
 const CLOCK_POLL_MS = 200;
+/** A cluster that does not answer within this time counts as away. */
+const OUTAGE_PROBE_MS = 2_000;
 const TOO_LATE = "no node has renewed it in time";
 
 function runAt(time: Moment, callback: () => void): NodeJS.Timeout {
@@ -41,6 +44,8 @@ export interface Renewable {
 }
 
 export class Renewal {
+  /** Is set once a renewal has failed for longer than a failover takes. */
+  #wasLate = false;
   /** The time of the next renewal, until that has a timer. */
   #renewAt?: Moment;
   /** Starts the next renewal. */
@@ -77,6 +82,17 @@ export class Renewal {
     this.lease.onLost(why);
   }
 
+  /** Whether the cluster was away during this lease, or is now. */
+  async hasMetOutage(): Promise<boolean> {
+    if (this.#wasLate) return true;
+    try {
+      await this.lease.renew({ deadline: OUTAGE_PROBE_MS });
+      return false;
+    } catch (error) {
+      return error instanceof TrineError && isOfNode(error);
+    }
+  }
+
   /** Sets the timer of the next renewal, unless that has one or is in flight. `until` is the end of the lease. */
   scheduleRenewal(until: Moment): void {
     if (!this.#renewAt) return;
@@ -110,6 +126,9 @@ export class Renewal {
         // A silent node must leave time for another.
         overlapMs: leaseMs / 12,
         signal: this.#inFlight.signal,
+        onOutage: () => {
+          this.#wasLate = true;
+        },
         onAnswer: (time) => {
           asked = time;
         },

@@ -140,13 +140,18 @@ export function lostClass(thrown: unknown, ownClasses: readonly ErrorClass[]): s
 
 /** Whether an error is another one, or has it among its causes. */
 export function wraps(outer: unknown, inner: unknown): boolean {
+  return causesOf(outer).has(inner);
+}
+
+/** An error, and all that have led to it. */
+export function causesOf(outer: unknown): Set<unknown> {
   const chain = new Set([outer]);
   // The loop also visits what it adds, and a set ends any cycle.
   for (const error of chain) {
     if (isError(error) && error.cause !== undefined) chain.add(error.cause);
     if (error instanceof AggregateError) for (const member of error.errors ?? []) chain.add(member);
   }
-  return chain.has(inner);
+  return chain;
 }
 
 /** Whether an error repeats the message of another one. */

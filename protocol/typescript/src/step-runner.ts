@@ -13,6 +13,7 @@
 import type { Branch, Halt } from "./branch.js";
 import { scope } from "./context.js";
 import { hasCode, Snooze, UnrecoverableError } from "./errors.js";
+import { isDueToOutage } from "./job-outage.js";
 import { decode, encode } from "./json.js";
 import type { Lease } from "./lease.js";
 import { decodeError, type ErrorClass, encodeError, lostClass, quotes, restoreError, wraps } from "./step-errors.js";
@@ -334,7 +335,7 @@ export class StepRunner {
   async #fail(step: StepName, action: StepFunction, error: unknown): Promise<Taken> {
     // The function may have turned an interruption into any error.
     this.lease.check();
-    if (error instanceof Snooze) throw error;
+    if (error instanceof Snooze || isDueToOutage(error)) throw error;
     const reject = error instanceof UnrecoverableError;
     let thrown = error;
     if (this.history.storesFailures) {

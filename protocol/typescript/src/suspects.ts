@@ -5,6 +5,7 @@
 //
 // 1. A round begins when the process admits a suspect. The suspect waits for the running last attempts to end.
 // 2. During the round, a last attempt that arrives is held back: it is declined, which uses no attempt.
+//    Its slot then rests, but not for the whole round, or the jobs behind it would wait too.
 // 3. After the round comes a turn for the jobs that were held back, during which the next suspects wait.
 //
 // protocol/scenarios/README.md has the exact rules, which are the same in Go and Rust.
@@ -25,8 +26,10 @@ const PAUSE_MS = 250;
 const ASK_MS = 5_000;
 /** How long a client asks no more after an older node has refused the question. */
 const REFUSED_MS = 60_000;
-/** The longest that the slot of a declined last attempt stays empty. A long suspect must not stop a whole queue. */
+/** During a round, the slots of declined last attempts stay empty for so long. */
 const SLOT_REST_MS = 10_000;
+/** Then they decline one job after another for so long, to reach the jobs behind those, and rest again. */
+const SLOT_PASS_MS = 2_000;
 /** Bounds the time that last attempts get in return for their wait. */
 const TURN_MS_MAX = 30_000;
 /** What a turn allows for the delivery of a job that has returned. */
@@ -70,6 +73,8 @@ interface Round {
   hasWaited?: boolean;
   /** When the round first held back a last attempt. */
   heldBackSince?: number;
+  /** When a suspect has last entered or started, because a crash is likeliest soon after that. */
+  restsBegin: number;
 }
 
 /** What follows the decline of a job that has to wait for a suspect. */
@@ -158,6 +163,7 @@ async function admitTimedOut(nodes: Nodes, candidate: Candidate, job: TimedOutJo
   // Any last attempts that still run are forgotten, or one long job would hold up every later suspect too.
   lastAttempts.clear();
   longerWaitMs = 0;
+  ownRound.restsBegin = clock.now();
   job.hasRunAsSuspect = true;
   void watchSuspect(nodes, candidate, job, clock.now() - arrived);
   return undefined;
@@ -197,10 +203,10 @@ export async function expectBack({ getsTurn }: HeldBack, delayMs = DECLINE_MS): 
   if (await getsTurn) extendTurn(delayMs);
 }
 
-/** Resolves at the end of a round, or else after `SLOT_REST_MS`. */
+/** Resolves at the end of a round, or when its slots stop resting. */
 export async function restSlot(during: Round): Promise<void> {
-  const deadline = clock.now() + SLOT_REST_MS;
-  while (round === during && clock.now() < deadline) await sleep(CHECK_MS, { ref: false, clock });
+  const isResting = () => (clock.now() - during.restsBegin) % (SLOT_REST_MS + SLOT_PASS_MS) < SLOT_REST_MS;
+  while (round === during && isResting()) await sleep(CHECK_MS, { ref: false, clock });
 }
 
 function hasConflict(job: TimedOutJob): boolean {
@@ -225,8 +231,9 @@ function enter(candidate: Candidate, job: TimedOutJob): Round | undefined {
   // Otherwise the job would wait for itself.
   lastAttempts.delete(candidate);
   if (!job.isSuspect) return undefined;
-  round ??= { suspects: 0 };
+  round ??= { suspects: 0, restsBegin: 0 };
   round.suspects++;
+  round.restsBegin = clock.now();
   Atomics.store(suspectFlag, 0, 1);
   return round;
 }

@@ -301,13 +301,17 @@ export class Worker {
   /** Tells the program how an attempt has ended, once its report is over. A snooze has no event. */
   #emitEnd({ job, verdict, lease }: Attempt, { refusal, hasFallenBack }: EventOf<"reported">): void {
     const isAccepted = refusal === undefined;
-    const report = hasFallenBack && verdict?.report.route === "decline" ? verdict.report.fallback : verdict?.report;
+    const report = hasFallenBack && verdict && "fallback" in verdict.report ? verdict.report.fallback : verdict?.report;
+    const isExcusedByOutage = report?.route === "snooze" && verdict?.report.route !== "decline" && verdict?.error !== undefined;
     if (isAccepted && (report?.route === "ack" || report?.route === "finish-call")) {
       this.#emit("completed", job, verdict?.result);
     } else if (isAccepted && report?.route === "nack") {
       this.#emitFailure(job, verdict?.error);
     } else if (isAccepted && report?.route === "decline") {
       this.#emitDecline(job, report.reason);
+    } else if (isAccepted && isExcusedByOutage) {
+      const why = `job ${job.id} of '${job.queue}' goes back without using an attempt, because the cluster was away`;
+      this.#emitError(new LostError(why, { cause: verdict.error }));
     } else if (lease.isLost) {
       this.#emitError(lease.reason as Error);
     } else if (refusal) {

@@ -377,3 +377,21 @@ test("a worker that cannot store results stops taking jobs", async (t) => {
   mayStore = true;
   assert.deepEqual(await Promise.all(jobs.map((job) => echo.result(job, WAIT))), [0, 1, 2, 3, 4]);
 });
+
+test("names a stall at doubling intervals", () => {
+  /** Looks at a queue with two slots for 20 minutes. `running` gives the id and the start of each job at a second. */
+  function warningsOf(running) {
+    const warnings = new Map();
+    let second = 10;
+    const stalls = new (internal("stalls").Stalls)(5_000, (text) => warnings.set(second, text));
+    const toJob = ([id, began]) => ({ key: id, queue: "mail", ageMs: (second - began) * 1_000, name: () => ({ task: "send", id }) });
+    for (; second <= 1_200; second += 5) stalls.look(Object.entries(running(second)).map(toJob), ["mail"], 2);
+    return warnings;
+  }
+  const ofHungJobs = warningsOf(() => ({ 7: 0, 8: 10 }));
+  assert.deepEqual([...ofHungJobs.keys()], [75, 140, 270, 530, 1_050]);
+  assert.match(ofHungJobs.get(75), /send \(job 7, 75 s\), send \(job 8, 65 s\).*timeout/);
+  assert.equal(warningsOf(() => ({ 7: 0 })).size, 0);
+  const afterLongJob = warningsOf((second) => (second < 50 ? { 7: 0, 8: 0 } : { 7: 0, 9: 50 }));
+  assert.deepEqual([...afterLongJob.keys()], [555, 1_060]);
+});
