@@ -43,7 +43,7 @@ async fn run() -> Result<(), Error> {
 async fn connect() -> Result<Client, Error> {
     let config = ClientConfig {
         credentials: env::var("TRINE_TOKEN").unwrap_or_default().into(),
-        deadline: Duration::from_secs(60),
+        deadline: Duration::from_millis(env::var("DRIVER_DEADLINE_MS").map_or(Ok(60_000), |ms| ms.parse())?),
         ..ClientConfig::new(env::var("TRINE_ENDPOINTS")?.split(','))
     };
     Ok(match env::var_os("TRINE_TLS_DIR") {

@@ -7,12 +7,18 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::error::Error;
+use crate::retry::is_outage;
+
+/// Delays a job that has failed because of an outage. Only a part of the cluster may be away, and the job would then
+/// come back at once.
+const OUTAGE_SNOOZE: Duration = Duration::from_secs(1);
 
 type Cause = Box<dyn std::error::Error + Send + Sync>;
 /// None for the failure of a step in an earlier attempt.
 type SourceLocation = Option<&'static Location<'static>>;
 
 /// The error of a handler. `?` makes one from any error or text, and the job is then retried after its back-off.
+/// If the error or one of its sources is that of a call which no node has served, the retry uses no attempt.
 ///
 /// Like `anyhow::Error`, this type does not implement `Error`, because that would rule the conversion out.
 ///
@@ -131,11 +137,24 @@ impl From<Failure> for Outcome {
     fn from(failure: Failure) -> Self {
         let fault = Fault { location: failure.location.map(Location::to_string), ..Fault::new(failure.to_string()) };
         match failure.kind {
+            Kind::Retry(cause) if is_due_to_outage(&*cause) => {
+                let reason = fault.reason;
+                tracing::warn!(reason, "a job goes back without using an attempt, because the cluster is away");
+                Self::Snoozed(OUTAGE_SNOOZE)
+            }
             Kind::Retry(cause) => Self::Failed(Fault { failed_job: failed_job(&*cause), ..fault }),
             Kind::Reject(_) | Kind::Exhausted(_) => Self::Rejected(fault),
             Kind::Snooze(delay) => Self::Snoozed(delay),
         }
     }
+}
+
+fn is_due_to_outage(error: &(dyn std::error::Error + 'static)) -> bool {
+    let of_request = match error.downcast_ref() {
+        Some(Error::Request(of_request)) => Some(of_request),
+        _ => error.downcast_ref::<trine_protocol::Error>(),
+    };
+    of_request.is_some_and(is_outage) || error.source().is_some_and(is_due_to_outage)
 }
 
 fn failed_job(error: &(dyn std::error::Error + 'static)) -> Option<String> {

@@ -26,6 +26,21 @@ pub(crate) fn is_refusal(error: &Error) -> bool {
     error.code.outcome() == Outcome::Refused && error.code != ErrorCode::WaitCancelled
 }
 
+/// Whether a call has ended because no node has served it, or because its answer is lost.
+pub(crate) fn is_outage(error: &Error) -> bool {
+    matches!(
+        error.code,
+        ErrorCode::Unreachable
+            | ErrorCode::NoLeader
+            | ErrorCode::NotLeader
+            | ErrorCode::NotReady
+            | ErrorCode::BusLeaseLapsed
+            | ErrorCode::ShuttingDown
+            | ErrorCode::OutcomeUnknown
+            | ErrorCode::DeadlineExceeded
+    )
+}
+
 pub(crate) fn pause_after(error: &Error) -> Duration {
     Duration::from_millis(error.retry_after_ms.max(PAUSE_MS_MIN).into())
 }

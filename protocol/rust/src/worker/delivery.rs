@@ -6,6 +6,7 @@
 
 use std::pin::{Pin, pin};
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use tokio::task::{JoinError, JoinHandle};
@@ -48,6 +49,7 @@ struct Work<'a> {
     receipt: &'a QueueReceipt,
     delivery: Delivery,
     terms: DeliveryTerms,
+    has_timed_out: bool,
     /// Known once the body is read, if the worker has the task.
     handler: Option<&'a Arc<Handler>>,
     admission: Admission,
@@ -61,15 +63,25 @@ pub(super) async fn work(intake: Arc<Intake>, queue: String, delivery: Delivery,
     let receipt = &QueueReceipt { queue, receipt: delivery.receipt() };
     let terms = delivery.terms.as_deref().copied().unwrap_or_default();
     let visibility_ms = if terms.visibility_ms == 0 { VISIBILITY_MS_DEFAULT } else { terms.visibility_ms };
-    let mut lease = Lease { client, delivery: receipt, visibility_ms, since: asked };
-    let mut work =
-        Work { intake: &intake, receipt, delivery, terms, handler: None, admission: Admission::default(), stuck: None };
+    let was_late = &AtomicBool::new(false);
+    let first_lease = Lease { client, delivery: receipt, visibility_ms, since: asked, was_late };
+    let mut lease = first_lease;
+    let mut work = Work {
+        intake: &intake,
+        receipt,
+        delivery,
+        terms,
+        has_timed_out: false,
+        handler: None,
+        admission: Admission::default(),
+        stuck: None,
+    };
 
     let confirmed = lease.confirm().await;
     // The renewals go on until the report has arrived, so that an outage does not make it too late.
     let mut renewing = pin!(lease.keep());
     let mut is_lost = confirmed.is_err();
-    let outcome = if is_lost {
+    let mut outcome = if is_lost {
         Outcome::GIVEN_BACK
     } else {
         let loss = pin!(async {
@@ -79,6 +91,12 @@ pub(super) async fn work(intake: Arc<Intake>, queue: String, delivery: Delivery,
         });
         work.run(loss).await
     };
+    // The handler may have spent its time waiting for the cluster.
+    if work.has_timed_out && matches!(outcome, Outcome::Failed(_)) && Box::pin(first_lease.has_met_outage()).await {
+        let (queue, job) = (&receipt.queue, receipt.receipt.id);
+        tracing::warn!(queue, job, "a job has timed out in an outage, and goes back without using an attempt");
+        outcome = Outcome::GIVEN_BACK;
+    }
     work.admission.begin_report();
     intake.note_ended();
 
@@ -219,6 +237,7 @@ impl Work<'_> {
         if let Interruption::Lost(reason) = &interruption {
             tracing::warn!(task, queue, job = id, reason, "the worker stops a handler");
         }
+        self.has_timed_out = matches!(interruption, Interruption::Timeout(_));
         attempt.stop.request(interruption.reason());
         let mut cleaning_up = pin!(self.await_or_drop(running));
         // Polling for a loss is what renews the lease meanwhile.

@@ -1,23 +1,30 @@
 //! Keeps a delivery hidden from other workers.
 
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep_until, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 use trine_protocol::client::Client;
 use trine_protocol::queue::QueueReceipt;
 
 use crate::clock;
-use crate::retry::until_answered;
+use crate::retry::{is_outage, until_answered};
 
 /// The longest time between two renewals, by which a worker also learns of a cancel.
 const RENEWAL_INTERVAL_MAX: Duration = Duration::from_secs(2);
+/// A cluster that does not answer within this time counts as away.
+const OUTAGE_PROBE_TIME: Duration = Duration::from_secs(2);
 
+#[derive(Clone, Copy)]
 pub(super) struct Lease<'a> {
     pub(super) client: &'a Client,
     pub(super) delivery: &'a QueueReceipt,
     pub(super) visibility_ms: u32,
     /// A time before the cluster last started the visibility timeout.
     pub(super) since: Instant,
+    /// Set once no node has served a renewal before its deadline.
+    pub(super) was_late: &'a AtomicBool,
 }
 
 impl Lease<'_> {
@@ -43,11 +50,27 @@ impl Lease<'_> {
         }
     }
 
+    /// Whether the cluster was away during this lease, or is now.
+    pub(super) async fn has_met_outage(self) -> bool {
+        if self.was_late.load(Relaxed) {
+            return true;
+        }
+        let probe = self.client.extend(&self.delivery.queue, self.delivery.receipt, self.visibility_ms);
+        match timeout(OUTAGE_PROBE_TIME, probe).await {
+            Ok(answer) => answer.is_err_and(|error| is_outage(&error)),
+            Err(_) => true,
+        }
+    }
+
     async fn renew(&mut self, until: Instant) -> Result<(), String> {
-        let Self { client, delivery, visibility_ms, .. } = *self;
+        let Self { client, delivery, visibility_ms, was_late, .. } = *self;
         let extend = || async move {
             let asked = clock::now();
-            client.extend(&delivery.queue, delivery.receipt, visibility_ms).await.map(|_| asked)
+            let answer = client.extend(&delivery.queue, delivery.receipt, visibility_ms).await;
+            if answer.as_ref().is_err_and(is_outage) {
+                was_late.store(true, Relaxed);
+            }
+            answer.map(|_| asked)
         };
         let renewed = timeout_at(until, until_answered(extend)).await;
         let renewed =

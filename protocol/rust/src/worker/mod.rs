@@ -27,6 +27,7 @@ mod presence;
 mod report;
 mod service;
 mod signals;
+mod stalls;
 mod start;
 mod suspects;
 

@@ -12,19 +12,23 @@ use trine_protocol::queue::{AnnounceWorker, QueueReceipt, RunningJob, WorkerProc
 
 use super::permissions::Permissions;
 use super::service::CONSUMER;
+use super::stalls::Stalls;
 use crate::clock::{self, ms};
 
-const ANNOUNCE_EVERY: Duration = Duration::from_secs(5);
+pub(super) const ANNOUNCE_EVERY: Duration = Duration::from_secs(5);
 const GOODBYE_MAX: Duration = Duration::from_millis(300);
 
 /// When a job has begun, its id and its queue. So the oldest come first.
 type JobKey = (Instant, u64, String);
+/// The task of each running job.
+pub(super) type RunningJobs = BTreeMap<JobKey, &'static str>;
 
 pub(super) struct Presence {
     worker: WorkerProcess,
     started: Instant,
-    /// The task of each running job.
-    running: Mutex<BTreeMap<JobKey, &'static str>>,
+    /// The concurrency of each queue.
+    slots: BTreeMap<String, usize>,
+    running: Mutex<RunningJobs>,
 }
 
 /// Lists a job as running until it is dropped.
@@ -37,17 +41,17 @@ impl Drop for Listed<'_> {
 }
 
 impl Presence {
-    pub(super) fn new(queues: impl Iterator<Item = String>, concurrency: usize) -> Self {
+    pub(super) fn new(slots: BTreeMap<String, usize>) -> Self {
         let mut worker = WorkerProcess::default();
         worker.instance = format!("{:016x}", getrandom::u64().unwrap_or_default());
         worker.name.clone_from(&CONSUMER);
         worker.version = concat!("rust ", env!("CARGO_PKG_VERSION")).to_owned();
-        worker.queues = queues.take(WORKER_ITEMS_MAX).collect();
-        worker.concurrency = concurrency.try_into().unwrap_or(u32::MAX);
-        Self { worker, started: clock::now(), running: Mutex::default() }
+        worker.queues = slots.keys().take(WORKER_ITEMS_MAX).cloned().collect();
+        worker.concurrency = slots.values().sum::<usize>().try_into().unwrap_or(u32::MAX);
+        Self { worker, started: clock::now(), slots, running: Mutex::default() }
     }
 
-    fn running(&self) -> MutexGuard<'_, BTreeMap<JobKey, &'static str>> {
+    fn running(&self) -> MutexGuard<'_, RunningJobs> {
         self.running.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -76,6 +80,19 @@ impl Presence {
         announce
     }
 
+    /// Has a loop of its own, because an announcement takes long in an outage.
+    async fn warn_of_stalls(&self) {
+        let mut stalls = Stalls::new(self.slots.clone());
+        loop {
+            sleep(ANNOUNCE_EVERY).await;
+            let running = self.running().clone();
+            for (queue, jobs) in stalls.look(running, clock::now()) {
+                let advice = "if they hang, give their tasks a timeout";
+                tracing::warn!(queue, jobs, advice, "all slots of a queue have been busy for unusually long");
+            }
+        }
+    }
+
     /// Announces the worker for as long as `work` lasts.
     pub(super) async fn during(&self, client: &Client, permissions: &Permissions, work: impl Future<Output = ()>) {
         let announcing = async {
@@ -87,6 +104,7 @@ impl Presence {
         tokio::select! {
             () = work => {}
             () = announcing => {}
+            () = self.warn_of_stalls() => {}
         }
         let _ = timeout(GOODBYE_MAX, ask(client, self.announcement(permissions, true))).await;
     }

@@ -122,7 +122,7 @@ pub(super) async fn serve(
         work: TaskTracker::new(),
         stuck: AtomicUsize::new(0),
         declines: DeclineLog::default(),
-        presence: Presence::new(queues.keys().cloned(), queues.keys().map(concurrency_of).sum()),
+        presence: Presence::new(queues.keys().map(|queue| (queue.clone(), concurrency_of(queue))).collect()),
         error: Mutex::new(None),
     });
     for (queue, handlers) in queues {

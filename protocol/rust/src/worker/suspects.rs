@@ -26,8 +26,10 @@ use crate::clock;
 const PAUSE: Duration = Duration::from_millis(250);
 /// Bounds a suspect's wait for the last attempts, one of which may run for hours.
 const LAST_ATTEMPTS_WAIT: Duration = Duration::from_secs(30);
-/// The longest that the slot of a declined last attempt stays empty. A long suspect must not stop a whole queue.
+/// During a round, the slots of declined last attempts stay empty for so long.
 const SLOT_REST: Duration = Duration::from_secs(10);
+/// Then they decline one job after another for so long, to reach the jobs behind those, and rest again.
+const SLOT_PASS: Duration = Duration::from_secs(2);
 /// Bounds the time that last attempts get in return for their wait.
 const TURN_MAX: Duration = Duration::from_secs(30);
 /// What a turn allows for the delivery of a job that has returned.
@@ -70,6 +72,8 @@ struct Round {
     has_waited: bool,
     /// When the round first held back a last attempt.
     held_back_since: Option<Instant>,
+    /// When a suspect has last entered or started, because a crash is likeliest soon after that.
+    rests_begin: Option<Instant>,
     over: CancellationToken,
 }
 
@@ -217,6 +221,9 @@ async fn await_last_attempts() -> bool {
         process.last_attempts = TaskTracker::new();
     }
     process.longer_wait = Duration::ZERO;
+    if let Some(round) = &mut process.round {
+        round.rests_begin = Some(clock::now());
+    }
     true
 }
 
@@ -231,9 +238,11 @@ async fn watch_suspect(client: Client, delivery: QueueReceipt, key: u64, waited:
     process().leave_round(key);
 }
 
-/// Completes at the end of a round, or else after [`SLOT_REST`].
+/// Completes at the end of a round, or when its slots stop resting.
 pub(super) async fn rest_slot(round_over: CancellationToken) {
-    let _ = timeout(SLOT_REST, round_over.cancelled()).await;
+    while !round_over.is_cancelled() && process().are_slots_resting() {
+        sleep(CHECK_INTERVAL).await;
+    }
 }
 
 impl Process {
@@ -254,13 +263,20 @@ impl Process {
         self.is_turn(if job.is_last { PAUSE } else { Duration::ZERO })
     }
 
+    fn are_slots_resting(&self) -> bool {
+        let Some(begin) = self.round.as_ref().and_then(|round| round.rests_begin) else { return false };
+        (clock::now() - begin).as_millis() % (SLOT_REST + SLOT_PASS).as_millis() < SLOT_REST.as_millis()
+    }
+
     fn is_turn(&self, margin: Duration) -> bool {
         self.turn_end.is_some_and(|end| clock::now() < end + margin)
     }
 
     fn enter(&mut self, job: TimedOutJob) -> u64 {
         if job.is_suspect {
-            self.round.get_or_insert_default().suspects += 1;
+            let round = self.round.get_or_insert_default();
+            round.suspects += 1;
+            round.rests_begin = Some(clock::now());
         }
         self.last_key += 1;
         self.admitted.insert(self.last_key, job);
