@@ -123,11 +123,13 @@ class Play:
         concurrency: int = 4,
         grace_ms: int = 600_000,
         release: int = 1,
+        deadline_ms: int = 60_000,
         restart: bool = False,
         token: str = "",
         certificate: str = "",
     ) -> None:
         environment = self._nodes.environment() | self._balancer_environment | {"DRIVER_RELEASE": str(release)}
+        environment["DRIVER_DEADLINE_MS"] = str(deadline_ms)
         if token:
             environment["TRINE_TOKEN"] = token
         if certificate:

@@ -22,7 +22,7 @@ from trine.jobs.partitions import sent_to
 HOUR = 3600
 Fields = dict[str, Any]
 
-t = trine.connect(credentials=os.environ.get("TRINE_TOKEN", ""), deadline=60)
+t = trine.connect(credentials=os.environ.get("TRINE_TOKEN", ""), deadline=int(os.environ.get("DRIVER_DEADLINE_MS", "60000")) / 1000)
 
 
 @dataclass
