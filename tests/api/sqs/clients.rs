@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
+use trine_protocol::queue::{Header, Setting};
 use trine_testkit::clients::{bodies, drain};
 use trine_testkit::cluster::NODES;
 use trine_testkit::ports::{CLIENT, SQS};
@@ -89,6 +90,41 @@ async fn sqs_and_native_clients_share_a_queue_through_any_node() {
         Some(ask(3, "ReceiveMessage&VisibilityTimeout=0", 200)).filter(|answer| answer.contains("<Body>"))
     });
     assert!(received.contains("<Body>a &lt; b</Body>"), "{received}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_attribute_without_effect_is_refused_and_never_shown() {
+    let sandbox = Sandbox::new(TRINE);
+    let _nodes = start(&sandbox, &[]).await;
+    let ask = |query: &str| {
+        wait::until_blocking(query, wait::PATIENCE, || {
+            let path = if query.starts_with("CreateQueue") { "/" } else { "/000000000000/jobs" };
+            let answer = http::get(sandbox.address(SQS, 1), &format!("{path}?Action={query}"));
+            answer.ok().filter(|answer| answer.status != 503).map(|answer| (answer.status, answer.text().to_owned()))
+        })
+    };
+    // `{"Statement":[{"Effect":"Deny"}]}`
+    let deny = "%7B%22Statement%22:%5B%7B%22Effect%22:%22Deny%22%7D%5D%7D";
+    for action in ["CreateQueue&QueueName=jobs", "SetQueueAttributes"] {
+        for (name, refused, accepted) in [
+            ("Policy", deny, ""),
+            ("KmsMasterKeyId", "alias", ""),
+            ("KmsDataKeyReusePeriodSeconds", "60", "300"),
+            ("SqsManagedSseEnabled", "TRUE", "false"),
+        ] {
+            let with = |value| ask(&format!("{action}&Attribute.1.Name={name}&Attribute.1.Value={value}"));
+            let (status, text) = with(refused);
+            assert!(status == 400 && text.contains("InvalidAttributeValue") && text.contains("leave it out"), "{text}");
+            assert_eq!(with(accepted).0, 200, "{action} with {name}");
+        }
+    }
+    let stored = [("Policy", r#"{"Statement":[{}]}"#), ("KmsMasterKeyId", "alias"), ("SqsManagedSseEnabled", "true")];
+    let settings = stored.map(|(name, value)| Setting::Attribute(Header::new(name, value)));
+    sandbox.patient_client(&[1]).await.amend("jobs", settings.into()).await.expect("an amendment");
+    let (_, shown) = ask("GetQueueAttributes&AttributeName.1=All");
+    assert!(shown.contains("<Name>SqsManagedSseEnabled</Name><Value>false<"), "{shown}");
+    assert!(!shown.contains("Policy") && !shown.contains("Kms"), "{shown}");
+    assert_eq!(ask("SendMessage&MessageBody=abc").0, 200);
 }
 
 #[test]

@@ -69,9 +69,11 @@ class Queues(Case):
         with self.refused("InvalidAttributeName"):
             queue.get_queue_attributes(AttributeNames=["Colour"])
 
-    def test_a_policy_is_stored_and_permissions_are_refused(self) -> None:
+    def test_only_an_empty_policy_is_stored_and_permissions_are_refused(self) -> None:
         queue = standard(Policy='{"Statement": []}')
         self.assertEqual(json.loads(queue.attributes()["Policy"]), {"Statement": []})
+        with self.refused("InvalidAttributeValue", saying="access file"):
+            queue.set(Policy='{"Statement": [{"Effect": "Deny", "Principal": "*", "Action": "sqs:*"}]}')
         queue.set(Policy="")
         self.assertNotIn("Policy", queue.attributes())
         with self.refused(f"{PREFIX}UnsupportedOperation"):

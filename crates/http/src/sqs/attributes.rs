@@ -2,6 +2,9 @@
 //!
 //! Visibility, retention and the redrive policy are native settings, so they count for native clients too. The others
 //! are attributes of the profile under their own names.
+//!
+//! Trine applies no access policy and encrypts nothing. A value that asks for either is refused. If the profile has one
+//! all the same, it is not shown.
 
 use std::collections::BTreeMap;
 
@@ -58,7 +61,7 @@ const OF_ALL: [Row; 11] = [
     (ALLOW, Rule::Json, ""),
     ("KmsMasterKeyId", Rule::Text, ""),
     ("KmsDataKeyReusePeriodSeconds", Rule::Number(60, 86_400), "300"),
-    ("SqsManagedSseEnabled", FLAG, "true"),
+    ("SqsManagedSseEnabled", FLAG, "false"),
 ];
 const OF_FIFO: [Row; 4] = [
     ("FifoQueue", FLAG, "true"),
@@ -101,18 +104,43 @@ impl Rule {
     }
 }
 
+/// What to do instead, if Trine would not apply this value. The value is in the form in which it is shown.
+fn why_not_applied(name: &str, value: &str, default: &str) -> Option<&'static str> {
+    match name {
+        _ if value == default => None,
+        "Policy" if has_no_statement(value) => None,
+        "Policy" => {
+            Some("Trine applies no access policy: leave it out, and give permissions in the nodes' access file")
+        }
+        "KmsMasterKeyId" | "KmsDataKeyReusePeriodSeconds" | "SqsManagedSseEnabled" => {
+            Some("Trine encrypts nothing on disk: leave it out, and encrypt the nodes' disks or the messages")
+        }
+        _ => None,
+    }
+}
+
+fn has_no_statement(policy: &str) -> bool {
+    let policy = input::json(policy.as_bytes()).unwrap_or_default();
+    let is_harmless = |(name, value): (&String, &Value)| match name.as_str() {
+        "Version" | "Id" => true,
+        "Statement" => value.as_array().is_some_and(Vec::is_empty),
+        _ => false,
+    };
+    policy.as_object().is_some_and(|members| members.iter().all(is_harmless))
+}
+
 /// The value of a setting, except the redrive policy; None if the queue has none.
 pub(super) fn value(queue: &Queue, name: &str) -> Option<String> {
     let (_, rule, default) = row(queue.name(), name).ok()?;
-    let has_key = queue.profile.attribute("KmsMasterKeyId").is_some();
     let seconds = |ms: u64| (ms > 0).then(|| ms.div_ceil(1_000).to_string());
     // A native client can store any text.
     let stored = queue.profile.attribute(name).and_then(|text| rule.read(name, text).ok());
+    let stored = stored.filter(|value| why_not_applied(name, value, default).is_none());
     let value = match name {
         "VisibilityTimeout" => seconds(queue.policy.visibility_ms.into()).or(stored),
         "MessageRetentionPeriod" => seconds(queue.policy.age_ms_max),
-        "KmsDataKeyReusePeriodSeconds" if !has_key => return stored.filter(|seconds| seconds != default),
-        "SqsManagedSseEnabled" if has_key => Some("false".to_owned()),
+        // SQS shows it only together with a key.
+        "KmsDataKeyReusePeriodSeconds" => return None,
         _ => stored,
     };
     Some(value.unwrap_or_else(|| default.to_owned())).filter(|value| !value.is_empty())
@@ -165,12 +193,15 @@ pub(super) fn texts(input: Input<'_>) -> Result<BTreeMap<&str, String>, Fault> {
 pub(super) fn read(queue: &str, texts: &BTreeMap<&str, String>) -> Result<Given, Fault> {
     let mut given = Given::new();
     for (name, text) in texts {
-        let (name, rule, _) = row(queue, name)?;
+        let (name, rule, default) = row(queue, name)?;
         let value = match name {
             REDRIVE => redrive_of(text)?.map(|(arn, count)| redrive_text(&arn, count)).unwrap_or_default(),
             ALLOW if !text.is_empty() => allows(text, queue).and_then(|_| rule.read(name, text))?,
             _ => rule.read(name, text)?,
         };
+        if let Some(why) = why_not_applied(name, &value, default) {
+            return Err(Kind::AttributeValue.of(format!("{name} would have no effect. {why}")));
+        }
         given.insert(name, value);
     }
     Ok(given)
@@ -185,11 +216,6 @@ pub(super) async fn settings(cx: &Context<'_>, queue: &Queue, given: &Given) -> 
     let fits = will_be("DeduplicationScope", "messageGroup") || !will_be("FifoThroughputLimit", "perMessageGroupId");
     Kind::AttributeValue.unless(fits, "FifoThroughputLimit perMessageGroupId needs DeduplicationScope messageGroup")?;
     let mut settings = Vec::new();
-    if gives("SqsManagedSseEnabled", "true") {
-        let has_no_key = given.get("KmsMasterKeyId").is_none_or(String::is_empty);
-        Kind::AttributeName.unless(has_no_key, "give SqsManagedSseEnabled or KmsMasterKeyId, not both")?;
-        settings.push(Setting::NoAttribute("KmsMasterKeyId".to_owned()));
-    }
     for (name, value) in given {
         let ms = || value.parse::<u32>().unwrap_or(0) * 1_000;
         let stored = |is_kept: bool| match is_kept {
