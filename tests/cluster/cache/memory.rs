@@ -159,7 +159,7 @@ async fn large_values_survive_a_snapshot_and_a_backup_and_their_space_comes_back
     nodes[2].signal(Signal::TERM);
     nodes[2].exit_within(wait::PATIENCE);
     let data = sandbox.data(3).display().to_string();
-    run(&sandbox, &["backup", "stopped.bak", "--data-dir", &data]);
+    run(&sandbox, &["backup", "stopped.bak", "--accept-loss", "--data-dir", &data]);
 
     let before = metric(&sandbox, 1, "trine_state_disk_bytes");
     for number in 0..COUNT {

@@ -273,6 +273,20 @@ async fn a_recovery_at_the_first_feature_level_warns_of_stale_groups() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_backup_of_a_minority_needs_consent_and_is_incomplete() {
+    let sandbox = Sandbox::new(TRINE);
+    let up = sandbox.up(&[]);
+    sandbox.ready(&[1, 2, 3]).await;
+    stop(up);
+    let of_one = "backup one.bak --data-dir trine-data/node1/data";
+    expect(&sandbox, of_one, 4, "--accept-loss");
+    assert!(["one.bak", "one.bak.partial"].iter().all(|name| !sandbox.folder().join(name).exists()));
+    expect(&sandbox, &format!("{of_one} --accept-loss --json"), 7, r#""status":"incomplete""#);
+    expect(&sandbox, "restore one.bak --data-dir restored", 0, "may be stale");
+    expect(&sandbox, &format!("{of_one} --data-dir trine-data/node2/data --force --json"), 0, r#""status":"complete""#);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backup_of_directories_names_the_damaged_replica_that_it_leaves_out() {
     let sandbox = Sandbox::new(TRINE);
     let serve = format!("serve --node node1 --member {} --data-dir bad --cluster-id 1", sandbox.member(1));

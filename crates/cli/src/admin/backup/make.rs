@@ -18,7 +18,7 @@ use super::breaks::Lineage;
 use super::keys::Recipients;
 use super::source::unpacked;
 use super::spool::Spool;
-use super::{BackupArgs, is_stream, no_temporary, object, running, stopped, text, unusable, warn_of_gaps};
+use super::{BackupArgs, is_stream, no_temporary, object, running, stale, stopped, text, unusable, warn_of_gaps};
 
 /// A verified backup, in a file that is still temporary.
 pub(super) struct Made {
@@ -96,9 +96,12 @@ pub(super) async fn make(
         stopped::check_groups(&nodes, &[], "name the data directory of a node that has one with another --data-dir")?;
         (backup::stopped::write(&nodes, out, clock::wall_ms(), print_error).map_err(stopped::with_way_out)?.1, false)
     };
-    // An operator who names directories asks for their contents, stale or not.
-    let is_complete =
-        backup.summary.missing.is_empty() && (backup.summary.stale.is_empty() || !args.data_dir.is_empty());
+    // A damaged replica shows only when it is read, so this cannot be known earlier.
+    if let Some(stale) = stale(&backup.summary).filter(|_| !args.data_dir.is_empty() && !args.accept_loss) {
+        let choices = "name the directories of a majority with more --data-dir, or add --accept-loss if they are gone";
+        return Err(Failure::refused(format!("{stale}. No backup was written: {choices}")));
+    }
+    let is_complete = backup.summary.missing.is_empty() && backup.summary.stale.is_empty();
     // In another thread, so that this one hears signals.
     let finishing = tokio::task::spawn_blocking(move || {
         let (lineage, stored_bytes) = finish(spool, &file, &backup, is_complete)?;

@@ -61,6 +61,9 @@ pub(crate) struct BackupArgs {
     /// Read the data directory of a stopped node, or the directory of `trine up`, and ask no node; may be repeated.
     #[arg(long, value_name = "DIR", conflicts_with = "verify")]
     data_dir: Vec<PathBuf>,
+    /// With --data-dir: write an incomplete backup even if the directories are those of a minority.
+    #[arg(long, requires = "data_dir")]
+    accept_loss: bool,
     /// Keep running, and add a compressed backup to the directory at this interval, such as 6h.
     #[arg(long, value_name = "TIME", value_parser = duration::within::<u64>(EVERY_MS), conflicts_with_all = ["force", "data_dir"])]
     every: Option<u64>,

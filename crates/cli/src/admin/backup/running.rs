@@ -195,7 +195,8 @@ impl Copying<'_> {
             self.leaderless = if has_leader { 0 } else { self.leaderless + 1 };
             let is_stale = self.leaderless >= LEADERLESS_ROUNDS;
             for (client, node, view) in replicas.into_iter().filter(|(.., view)| is_stale || view.leader.is_some()) {
-                let from_disk = format!("stop {node} and run `trine backup --data-dir` on its data directory");
+                let from_disk =
+                    format!("stop {node} and run `trine backup --accept-loss --data-dir` on its data directory");
                 if is_stale && view.applied_index == 0 {
                     last = Error::new(ErrorCode::NoLeader, format!("it has no leader: {from_disk}"));
                     continue;
