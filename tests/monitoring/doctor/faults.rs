@@ -1,6 +1,7 @@
 //! Faults of nodes, machines, queues and backups.
 
 use rustix::process::{Resource, Rlimit, prlimit};
+use serde_json::json;
 use trine_protocol::cluster::NoteBackup;
 use trine_testkit::certificates::CertificateAuthority;
 use trine_testkit::http;
@@ -114,6 +115,30 @@ fn dead_and_old_messages_are_found() {
     let dead = "warning dead-messages: dead messages lie in 'd' (2), 'a' (1), 'b' (1) and 1 more";
     ward.all_find(&[dead]);
     ward.finds("--message-age 100ms", &[dead, "warning old-messages: old messages wait in 'forgotten'"]);
+}
+
+#[test]
+fn a_worker_whose_slots_are_all_busy_for_long_is_found() {
+    let ward = Ward::new();
+    let _nodes = [1, 2, 3].map(|node| ward.serve(node, ""));
+    ward.finds("", &[]);
+    let announce = |name: &str, concurrency: u32| {
+        let running = [7, 8].map(|id| json!({ "queue": "mail", "id": id, "task": "greet", "for_ms": 120_000 }));
+        let worker = json!({ "instance": name, "name": name, "version": "python 0.6.0", "queues": ["mail"],
+                             "concurrency": concurrency, "running": running });
+        drop(http::post(ward.sandbox.address(QUEUE_HTTP, 1), "/v1/job/announce-worker", &worker));
+    };
+    let stalled =
+        "warning workers: worker 'full' has had no free slot for 2m, with 2 jobs: greet 7 in 'mail' (2m), greet 8";
+    // An announcement lasts only 20 s, so the workers repeat it.
+    until_blocking("the stalled worker, and no other", 3 * PATIENCE, || {
+        announce("roomy", 3);
+        announce("full", 2);
+        let report = serde_json::from_str(&ward.run("doctor --json").1).expect("an object");
+        let shown =
+            http::post(ward.sandbox.address(QUEUE_HTTP, 1), "/v1/cluster/show", &json!({ "queues": true })).ok()?;
+        (ward.are(&report, &[stalled]) && ward.are(&shown.json(), &[stalled])).then_some(())
+    });
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -50,6 +50,7 @@ pub enum Check {
     OldMessages,
     Failures,
     Losses,
+    Workers,
     CacheOwners,
     Redis,
     Repairs,

@@ -2,9 +2,9 @@
 //!
 //! A node knows only its own view of each group, so a finding takes the answers of all nodes. [`judge`] applies every
 //! rule to the [`Evidence`]: `cluster` has the rules on statuses, `links` and [`machines`] those on vitals, and
-//! [`queues`] those on messages, [`owners`] that on cache keys. [`majority`] has the remedy for a group without a majority, [`limits`] the tables that
-//! are nearly full, and [`security`] the state of TLS and of the access files. [`placement`] judges where the
-//! replicas are.
+//! [`queues`] those on messages, [`owners`] that on cache keys, and [`workers`] that on stalled workers. [`majority`] has
+//! the remedy for a group without a majority, [`limits`] the tables that are nearly full, and [`security`] the state of
+//! TLS and of the access files. [`placement`] judges where the replicas are.
 //!
 //! # Caveats
 //! - The nodes answer at slightly different times, so their indexes may differ although no replica lags.
@@ -33,6 +33,7 @@ pub mod queues;
 pub mod redis;
 pub mod repairs;
 pub mod security;
+pub mod workers;
 
 /// Each node's answer, by the node's name.
 pub type Answers = BTreeMap<String, Result<NodeStatus, Error>>;

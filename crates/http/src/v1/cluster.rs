@@ -258,6 +258,7 @@ async fn show(caller: Caller<'_>, question: Question, with_queues: bool) -> Resu
     let mut survey = Survey::default();
     if with_queues {
         survey = queues::examine(caller.node, &answers, queues::AGE_MS_DEFAULT).await;
+        survey.findings.extend(findings::workers::examine(caller.node, &answers).await.findings);
         // `true`: the findings name some keys, if the client may look at them.
         survey.findings.extend(findings::owners::examine(caller.node, &answers, true).await);
     }

@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 
 use trine_common::clock;
-use trine_common::findings::{self, Answers, Check, Evidence, Finding, Measured, Severity, machines, owners, queues};
+use trine_common::findings::{
+    self, Answers, Check, Evidence, Finding, Measured, Severity, machines, owners, queues, workers,
+};
 use trine_protocol::client::Client;
 use trine_protocol::cluster::NodeStatus;
 use trine_protocol::{Error, ErrorCode};
@@ -24,7 +26,7 @@ pub(super) struct Visit {
     pub(super) queues: usize,
     /// The worst first.
     pub(super) findings: Vec<Finding>,
-    /// The losses that somebody has asked for, and notes on clients. They change neither the verdict nor the exit code.
+    /// The losses that somebody has asked for, and notes on workers and clients. They change neither the verdict nor the exit code.
     pub(super) notes: Vec<String>,
 }
 
@@ -41,6 +43,8 @@ impl Visit {
         let queues::Survey { queues, findings: of_queues, mut notes, .. } =
             queues::examine(&client, &answers, args.message_age.unwrap_or(queues::AGE_MS_DEFAULT)).await;
         more.extend(of_queues);
+        let stalls = workers::examine(&client, &answers).await;
+        more.extend(stalls.findings);
         // A key can be a secret, such as the id of a session, and a bundle goes to other people.
         more.extend(owners::examine(&client, &answers, args.bundle.is_none()).await);
         if args.bundle.is_some() {
@@ -63,6 +67,9 @@ impl Visit {
         findings.retain(|finding| !args.skip.contains(&finding.check));
         if args.skip.contains(&Check::Losses) {
             notes.clear();
+        }
+        if !args.skip.contains(&Check::Workers) {
+            notes.extend(stalls.notes);
         }
         let on_clients = findings::clients::notes(&vitals, now).into_iter();
         notes.extend(on_clients.filter(|(check, _)| !args.skip.contains(check)).map(|(_, note)| note));
