@@ -9,3 +9,4 @@ mod routes;
 mod server;
 mod sessions;
 mod subscriptions;
+mod waits;

@@ -9,6 +9,8 @@
 //! The lease of a lock begins with the grant, and the client does not know when that happened. It does know that the acquire was still
 //! waiting at the last send that was answered with `StillWaiting`, so it counts from there. A slice is a small part of the lease.
 //!
+//! An outage does not end a wait. If the cluster has given up the waiter or its session meanwhile, the acquire joins the line again.
+//!
 //! # Invariants
 //! - Dropping the future cancels the wait and releases what was granted in the meantime. A separate task does so in the same session, and
 //!   keeps the sequence in use until it has finished. It needs no room in a window, and repeats the cancellation if a node is overloaded.
@@ -31,8 +33,12 @@ use crate::client::shared::Shared;
 
 /// How much longer than a slice the client waits for the node's answer.
 const GRACE: Duration = Duration::from_secs(1);
+/// The length of a wait without a limit.
+const FAR: Duration = Duration::from_secs(10 * 365 * 86_400);
 /// How long to try to cancel a wait. After that, the cluster has given up the waiter by itself.
 const CANCEL_FOR: Duration = Duration::from_secs(20);
+/// The pause between two acquires while a grant that the client has never heard of is in the way.
+const UNHEARD_GRANT_PAUSE: Duration = Duration::from_millis(500);
 
 /// The result of a wait.
 pub(crate) struct Waited {
@@ -41,6 +47,8 @@ pub(crate) struct Waited {
     pub(crate) after: LeaseTime,
     /// The session of the grant.
     pub(crate) session: Option<Arc<Session>>,
+    /// Whether a send has failed, so that `after` may be long before the answer.
+    pub(crate) was_interrupted: bool,
 }
 
 /// Cancels a wait if it is dropped before the wait has a result.
@@ -89,6 +97,10 @@ async fn take_back(shared: Arc<Shared>, group: u32, mut cancel: Cancel, sequence
     }
 }
 
+fn timed_out() -> Error {
+    Error::new(ErrorCode::LockTimeout, "the lock did not become free in time")
+}
+
 impl Call<'_> {
     /// Repeats an acquire in slices until it is granted or rejected, for at most `total`.
     pub(crate) async fn run_waiting(
@@ -97,12 +109,14 @@ impl Call<'_> {
         slice: Duration,
         total: Option<Duration>,
     ) -> Result<Waited, Error> {
-        let begun = clock::now();
-        let far = Duration::from_secs(10 * 365 * 86_400);
-        self.until = begun + total.unwrap_or(far).min(far);
+        self.until = clock::now() + total.unwrap_or(FAR).min(FAR);
         let mut after = LeaseTime::now();
         // Takes the wait back if this future is dropped. It is set once the acquire has a sequence in a session.
         let mut back = None;
+        let mut was_interrupted = false;
+        // For how much longer a grant may last that was made in an expired session. Only time in which the cluster answers counts,
+        // because leases stand still in an outage.
+        let mut unheard_grant_left = Duration::ZERO;
         loop {
             let target = self.target();
             self.shared.refresh_leaders(self.group);
@@ -113,7 +127,7 @@ impl Call<'_> {
                     if let Some(session) = &session {
                         session.renew(after);
                     }
-                    return Ok(Waited { response, after, session });
+                    return Ok(Waited { response, after, session, was_interrupted });
                 }
                 Err(failure) => failure,
             };
@@ -133,7 +147,7 @@ impl Call<'_> {
                     }
                     if back.is_some() {
                         // Dropping it cancels the wait.
-                        return Err(Error::new(ErrorCode::LockTimeout, "the lock did not become free in time"));
+                        return Err(timed_out());
                     }
                     Verdict::GiveUp
                 }
@@ -143,6 +157,25 @@ impl Call<'_> {
                     (after, self.maybe_done) = (LeaseTime::now(), false);
                     Verdict::Again
                 }
+                // The client was cut off for longer than its session lasts, and the wait has ended with that.
+                Failure::Node(error) if error.code == ErrorCode::SessionExpired && self.may_rejoin(acquire) => {
+                    if self.maybe_done && !acquire.through_session {
+                        unheard_grant_left = Duration::from_millis(acquire.lease_ms.into()) + GRACE;
+                    }
+                    (after, self.maybe_done) = (LeaseTime::now(), false);
+                    Verdict::AgainInNewSession
+                }
+                // A release by name could end the grant of another process with this name, so the lease has to run out.
+                Failure::Node(error) if error.code == ErrorCode::Deadlock && !unheard_grant_left.is_zero() => {
+                    forget(&mut back);
+                    unheard_grant_left = unheard_grant_left.saturating_sub(UNHEARD_GRANT_PAUSE);
+                    sleep_until(self.until.min(clock::now() + UNHEARD_GRANT_PAUSE)).await;
+                    if clock::now() >= self.until {
+                        return Err(timed_out());
+                    }
+                    (after, self.maybe_done) = (LeaseTime::now(), false);
+                    continue;
+                }
                 Failure::CutOff(error) | Failure::Node(error) if error.code == ErrorCode::DeadlineExceeded => {
                     self.maybe_done = true;
                     // The slice ended without an answer: the request may only be repeated if it is idempotent or has a sequence.
@@ -151,29 +184,48 @@ impl Call<'_> {
                         false => Verdict::GiveUp,
                     }
                 }
-                failure => {
-                    let in_session = back.is_some();
-                    let repeat = self.request.command().repeat();
-                    let case = Case { repeat, in_session, maybe_done: self.maybe_done };
-                    self.maybe_done |= may_be_done(failure);
-                    if self.shared.config.retry { judge(case, failure) } else { Verdict::GiveUp }
-                }
+                failure => self.judge_failure(failure, back.is_some()),
             };
-            if verdict == Verdict::AgainInNewSession {
-                self.sequenced = forget(&mut back).or(self.sequenced.take());
-                self.leave_session().await;
-            }
-            let wait = self.reroute(&target, &failure);
-            let resume = clock::now() + wait;
-            if verdict == Verdict::GiveUp || resume >= self.until {
-                // Nothing is left to cancel if the node rejected the request for good.
-                if matches!(&failure, Failure::Node(error) if error.code.outcome() == Outcome::Refused) {
-                    forget(&mut back);
-                }
-                return Err(self.final_error(failure));
-            }
-            sleep_until(resume).await;
+            was_interrupted = true;
+            self.prepare_next_send(verdict, &target, failure, &mut back).await?;
         }
+    }
+
+    /// Acts on a verdict: waits until the next send is due, or returns the error that ends the call.
+    async fn prepare_next_send(
+        &mut self,
+        verdict: Verdict,
+        target: &Arc<Endpoint>,
+        failure: Failure,
+        back: &mut Option<CancelOnDrop>,
+    ) -> Result<(), Error> {
+        if verdict == Verdict::AgainInNewSession {
+            self.sequenced = forget(back).or(self.sequenced.take());
+            self.leave_session().await;
+        }
+        let wait = self.reroute(target, &failure);
+        let resume = clock::now() + wait;
+        if verdict == Verdict::GiveUp || resume >= self.until {
+            // Nothing is left to cancel if the node rejected the request for good.
+            if matches!(&failure, Failure::Node(error) if error.code.outcome() == Outcome::Refused) {
+                forget(back);
+            }
+            return Err(self.final_error(failure));
+        }
+        sleep_until(resume).await;
+        Ok(())
+    }
+
+    /// Whether an acquire that has lost its place begins a new wait.
+    fn may_rejoin(&self, acquire: &Acquire) -> bool {
+        acquire.wait_ms > 0 && self.shared.config.retry
+    }
+
+    /// Judges a failure that means the same for a wait as for any other call.
+    fn judge_failure(&mut self, failure: &Failure, in_session: bool) -> Verdict {
+        let case = Case { repeat: self.request.command().repeat(), in_session, maybe_done: self.maybe_done };
+        self.maybe_done |= may_be_done(failure);
+        if self.shared.config.retry { judge(case, failure) } else { Verdict::GiveUp }
     }
 
     async fn slice(

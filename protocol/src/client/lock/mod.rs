@@ -18,6 +18,7 @@
 //! - The guard's deadline comes before the cluster's. It counts the lease from before the executed request was sent; after a wait, from
 //!   before the last send that was answered with `StillWaiting`. It subtracts [`DRIFT_PER_MILLE`] for the difference between two clocks.
 //! - [`Guard::lost`] completes at that deadline, or earlier if the cluster reports the loss of the lock.
+//! - A wait outlasts an outage of any length, up to its own limit. It may lose its place in line.
 //! - A guard renews its lease after each third of it, until it is released, dropped or lost.
 //! - Dropping a guard releases the lock in the background, without reporting the outcome. Dropping a waiting acquire cancels the wait.
 //! - A release whose outcome is unknown at its deadline is repeated in the background, and executed once.
@@ -36,11 +37,13 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::call::Call;
+use super::call::wait::Waited;
+use super::clock::LeaseTime;
 use super::{Client, answer, clock};
 use crate::command::Request;
 use crate::error::{Error, ErrorCode};
 use crate::limits::{LEASE_MS_MAX, WAIT_MS_FOREVER};
-use crate::lock::{Acquire, HoldAtLeast, Mode};
+use crate::lock::{Acquire, HoldAtLeast, Mode, Renew};
 
 pub use election::{Election, Observer};
 pub use guard::{Guard, Lost};
@@ -184,11 +187,23 @@ impl LockRequest {
             false => client.shared.config.deadline,
         };
         let until = total.and_then(|total| clock::now().checked_add(total));
-        unreleased::release_lost(&client, &acquire, until).await?;
-        let total = until.map(|until| until.saturating_duration_since(clock::now()));
-        let waited = Call::new(&client.shared, &request, &client.cache).run_waiting(&acquire, slice, total).await?;
-        let granted = answer::<Acquire>(waited.response)?;
-        let guard = Guard::new(client.clone(), acquire, granted, waited.after, waited.session, renew);
+        let guard = loop {
+            unreleased::release_lost(&client, &acquire, until).await?;
+            let total = until.map(|until| until.saturating_duration_since(clock::now()));
+            let call = Call::new(&client.shared, &request, &client.cache);
+            let Waited { response, mut after, session, was_interrupted } =
+                call.run_waiting(&acquire, slice, total).await?;
+            let granted = answer::<Acquire>(response)?;
+            // The lock may have been granted at the start of an outage, and then little or nothing is left of its lease.
+            let may_be_old = was_interrupted && acquire.wait_ms > 0 && !acquire.through_session;
+            if may_be_old && after + lease / 2 < LeaseTime::now() {
+                after = renewed(&client, &acquire, granted.token).await.unwrap_or(after);
+            }
+            let guard = Guard::new(client.clone(), acquire.clone(), granted, after, session, renew);
+            if !may_be_old || guard.check().is_ok() {
+                break guard;
+            }
+        };
         if let Some(least) = least
             && let Err(error) = client.ask(HoldAtLeast { token: guard.token(), ..least }).await
         {
@@ -197,6 +212,13 @@ impl LockRequest {
         }
         Ok(guard)
     }
+}
+
+/// Renews a grant that has no guard yet. Returns an instant before the renewal, or None if that has failed.
+async fn renewed(client: &Client, acquire: &Acquire, token: u64) -> Option<LeaseTime> {
+    let Acquire { lock, client: holder, lease_ms, also, .. } = acquire.clone();
+    let sent = LeaseTime::now();
+    client.ask(Renew { lock, client: holder, token, lease_ms, also }).await.ok().map(|_| sent)
 }
 
 /// The request for a minimum hold time, without its token. A mistake shows before the wait for the lock.
