@@ -167,7 +167,7 @@ async fn limits_are_declared_changed_and_explained_and_go_with_their_queue() {
     }
     node.ok("queue rm mial").await;
     node.trine("queue rm mial").await.fails(NOTHING, &["did you mean 'mail'"]);
-    assert_eq!(node.ok("queue rm mail").await, "deleted mail with 1 message");
+    assert_eq!(node.ok("queue rm mail --accept-loss").await, "deleted mail with 1 message");
     assert_eq!(node.trine("queue push mail m --key ada --dedup-id a --json").await.json()["status"], "enqueued");
     node.ok("queue pull mail --ack").await;
 
@@ -188,7 +188,7 @@ async fn schedules_are_put_listed_run_paused_and_removed() {
     assert!(node.ok(&format!("{put} a")).await.starts_with("unchanged"));
     assert!(node.ok(&format!("{put} b")).await.starts_with("moved yearly from queue a to b"));
     assert_eq!(node.ok("schedule run yearly").await, node.ok("schedule run yearly").await);
-    assert!(node.trine("queue rm b").await.errors.contains("'yearly' still sends"));
+    assert!(node.trine("queue rm b --accept-loss").await.errors.contains("'yearly' still sends"));
     assert_eq!(node.trine("schedule show yearly --json").await.json()["upcoming"].as_array().unwrap().len(), 5);
 
     node.ok("schedule put often --every 100ms --queue c --message tick").await;

@@ -21,7 +21,9 @@ use trine_testkit::process;
 
 use crate::support::fake::Fake;
 
+mod deletions;
 mod generated;
+mod holders;
 mod init;
 mod jobs;
 mod nodes;
@@ -89,7 +91,7 @@ async fn trine(endpoints: &str, line: &str, input: &[u8]) -> Ended {
     let mut child = Command::from(process::command(env!("CARGO_BIN_EXE_trine")))
         .args(line.split_whitespace())
         .env("TRINE_ENDPOINTS", endpoints)
-        .env("TRINE_CLIENT", "tester")
+        .env("USER", "tester")
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
@@ -172,7 +174,8 @@ async fn a_name_acts_in_no_answer_and_json_keeps_its_value() {
     let node = Node::start().await;
     let name = "k\u{1b}[2J\u{7f}\u{9b}\u{202e}";
     let is_harmless = |text: &str| text.lines().all(|line| trine::text::printable::escaped(line) == line);
-    for line in [format!("cache put {name} {name}"), format!("lock acquire {name}"), format!("lock release {name}")] {
+    let of_lock = ["acquire", "release"].map(|verb| format!("lock {verb} {name} --client a"));
+    for line in [format!("cache put {name} {name}")].into_iter().chain(of_lock) {
         let ended = node.trine(&line).await;
         assert!(ended.code == DONE && is_harmless(ended.text()), "{ended:?}");
     }
@@ -197,8 +200,9 @@ async fn locks_are_taken_renewed_and_given_back() {
     assert_eq!((&renewed["fencing_token_str"], &renewed["lease_ms"]), (&json!(token), &json!(10_000)));
     node.trine("lock renew demo --token 1").await.fails(REFUSED, &["StaleToken"]);
     node.trine("lock release demo --client other").await.fails(REFUSED, &["LockHeldByOther"]);
-    assert_eq!(node.trine("lock release demo").await.text(), "released demo\n");
-    node.trine("lock release demo").await.fails(NOTHING, &["demo"]);
+    let release = format!("lock release demo --token {token}");
+    assert_eq!(node.trine(&release).await.text(), "released demo\n");
+    node.trine(&release).await.fails(NOTHING, &["demo"]);
 }
 
 #[tokio::test]

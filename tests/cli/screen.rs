@@ -172,7 +172,7 @@ fn in_bash(node: &Real, script: &str, answer: &str) -> (i32, String) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rm_asks_a_person_before_it_deletes_messages_and_never_asks_a_script() {
+async fn rm_asks_a_person_before_it_deletes_messages_and_refuses_a_script() {
     let node = Real::start().await;
     for (script, answer, asks, deletes) in [
         (r#"set -m; "$0" queue rm mail"#, "", true, false),
@@ -180,16 +180,17 @@ async fn rm_asks_a_person_before_it_deletes_messages_and_never_asks_a_script() {
         (r#"set -m; "$0" queue rm mail"#, "Y", true, true),
         (r#"set -m; "$0" queue rm mail --accept-loss"#, "no", false, true),
         (r#"set -m; "$0" queue rm mail --force"#, "no", false, true),
-        (r#"set -m; "$0" queue rm mail --json"#, "no", false, true),
-        (r#"set -m; "$0" queue rm mail </dev/null"#, "no", false, true),
-        (r#"set -m; "$0" queue rm mail & wait $!"#, "no", false, true),
-        (r#""$0" queue rm mail"#, "no", false, true),
-        (r#"exec "$0" queue rm mail"#, "no", false, true),
+        (r#"set -m; "$0" queue rm mail --json"#, "yes", false, false),
+        (r#"set -m; "$0" queue rm mail </dev/null"#, "yes", false, false),
+        (r#"set -m; "$0" queue rm mail & wait $!"#, "yes", false, false),
+        (r#""$0" queue rm mail"#, "yes", false, false),
+        (r#"exec "$0" queue rm mail"#, "yes", false, false),
     ] {
         node.ok("queue push mail hello").await;
         let (code, shown) = in_bash(&node, script, answer);
         assert_eq!(shown.contains("Delete the queue 'mail' and its 1 message? [y/N]"), asks, "{script}: {shown}");
-        assert_eq!(code, if deletes { DONE } else { REFUSED }, "{script}: {shown}");
+        let refusal = if asks { REFUSED } else { USAGE };
+        assert_eq!(code, if deletes { DONE } else { refusal }, "{script}: {shown}");
         assert_eq!(node.trine("queue pull mail --ack").await.code, if deletes { NOTHING } else { DONE }, "{script}");
     }
 }
@@ -201,5 +202,5 @@ async fn rm_works_in_a_pid_namespace() {
     let node = Real::start().await;
     node.ok("queue push mail hello").await;
     let (code, shown) = in_bash(&node, r#"unshare --pid --fork "$0" queue rm mail"#, "no");
-    assert!(code == DONE && shown.contains("deleted mail with 1 message"), "{code}: {shown}");
+    assert!(code == USAGE && shown.contains("this deletes 1 message"), "{code}: {shown}");
 }

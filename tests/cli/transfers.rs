@@ -31,6 +31,8 @@ async fn a_topic_reaches_its_queues_and_a_listener_until_ctrl_c() {
 
     assert!(node.ok("queue ls").await.contains("0 waiting, topic"));
     node.trine("queue rm events -y").await.fails(REFUSED, &["is a topic", "trine topic rm"]);
+    let is_confirmed = async || node.ok("topic show events").await.contains("a backlog of 0").then_some(());
+    wait::until("the end of the backlog", PATIENCE, is_confirmed).await;
     node.ok("topic unsubscribe events orders").await;
     node.trine("topic unsubscribe events orders").await.fails(NOTHING, &["not subscribed"]);
     node.ok("topic delete events").await;

@@ -76,7 +76,7 @@ const COMMANDS: [&str; 77] = [
     "queue hold limited --for 1h",
     "queue show limited",
     "queue move limited --to spare",
-    "queue rm joined",
+    "queue rm joined --accept-loss",
     "schedule put yearly @yearly --tz Europe/Lisbon --queue timed --message report",
     "schedule show yearly",
     "schedule run yearly",

@@ -10,6 +10,7 @@
 mod access;
 mod cache;
 mod cluster;
+mod consent;
 mod delivery;
 mod explain;
 mod generate;

@@ -21,13 +21,14 @@ use trine_protocol::queue::{
 use trine_protocol::words::counted;
 use trine_protocol::{Error, ErrorCode};
 
+use super::consent::{Consent, Deletion, if_visible, messages_in, messages_text};
 use super::delivery::{self, headers_json};
 use super::queue::PushOptions;
 use crate::terminal::client::{ClientArgs, value_or_input, with_text};
 use crate::terminal::human::span;
 use crate::terminal::output::print_json;
 use crate::terminal::signals::StopSignals;
-use crate::terminal::{Exit, Failure, has_reader, layout, print, print_data, print_error, prompt, shown_body};
+use crate::terminal::{Exit, Failure, has_reader, layout, print, print_data, print_error, shown_body};
 
 /// How long `listen` waits for messages before it checks its reader and its subscription again.
 const LISTEN_WAIT_MS: u32 = 1_000;
@@ -65,9 +66,14 @@ pub(super) enum TopicCommand {
         client: ClientArgs,
     },
     /// Ends a subscription, and drops what still waits in the topic for its queue; exit code 3 if there is none.
+    ///
+    /// If messages wait there, the command asks first on a terminal, and needs --accept-loss in a script or with --json.
     Unsubscribe {
         topic: String,
         queue: String,
+        /// Confirm that the messages are lost.
+        #[arg(long, short = 'y')]
+        accept_loss: bool,
         #[command(flatten)]
         client: ClientArgs,
     },
@@ -98,12 +104,12 @@ pub(super) enum TopicCommand {
     },
     /// Deletes a topic for good, with its subscriptions and its backlog.
     ///
-    /// If you type the command on a terminal and the topic has subscriptions, it asks first. It does not ask in a
-    /// script or with --json.
+    /// On a terminal, the command asks first if the topic has either. In a script or with --json, it needs
+    /// --accept-loss if there is a backlog.
     #[command(visible_alias = "rm")]
     Delete {
         topic: String,
-        /// Do not ask first.
+        /// Confirm that the messages are lost.
         #[arg(long, short = 'y')]
         accept_loss: bool,
         #[command(flatten)]
@@ -163,7 +169,9 @@ impl TopicCommand {
                     &objects::subscribed(&(subscribed, warning)),
                 )
             }
-            Self::Unsubscribe { topic, queue, client } => unsubscribe(&client, &topic, &queue).await,
+            Self::Unsubscribe { topic, queue, accept_loss, client } => {
+                unsubscribe(&client, &topic, &queue, accept_loss).await
+            }
             Self::Listen { topic, only, count, client } => listen(&client, &topic, &only, count).await,
             Self::Show { topic, client } => show(&client, &topic).await,
             Self::Ls { prefix, client } => list(&client, &prefix.unwrap_or_default()).await,
@@ -201,11 +209,40 @@ async fn publish(args: PublishArgs) -> Result<Exit, Failure> {
     args.client.answer(published.submitted.id.to_string(), &objects::published(&published))
 }
 
-async fn unsubscribe(client: &ClientArgs, topic: &str, queue: &str) -> Result<Exit, Failure> {
-    let ended = client.connect().await?.unsubscribe_queue(topic, queue).await?;
+/// A topic before a deletion. None if the client may not look at it. A missing topic has nothing to lose.
+async fn before_deletion(connected: &Client, topic: &str) -> Result<Option<TopicShown>, Error> {
+    match connected.show_topic(topic).await {
+        Err(error) if error.code == ErrorCode::NoSuchQueue => Ok(Some(TopicShown::default())),
+        shown => if_visible(shown),
+    }
+}
+
+/// The end of a subscription, which drops its backlog, and the messages of a temporary queue.
+async fn end_of_subscription(connected: &Client, topic: &str, queue: &str) -> Result<Deletion, Error> {
+    let mut messages = None;
+    if let Some(shown) = before_deletion(connected, topic).await? {
+        let subscription = shown.subscriptions.iter().find(|subscription| subscription.queue == queue);
+        let in_queue = match subscription.is_some_and(|subscription| subscription.temporary) {
+            true => messages_in(connected, queue).await?,
+            false => Some(0),
+        };
+        messages = in_queue.map(|in_queue| in_queue + subscription.map_or(0, |subscription| subscription.backlog));
+    }
+    let question = format!("Unsubscribe '{}', and drop its {}?", escaped(queue), messages_text(messages));
+    Ok(Deletion { question, messages, is_in_use: false })
+}
+
+async fn unsubscribe(client: &ClientArgs, topic: &str, queue: &str, accept_loss: bool) -> Result<Exit, Failure> {
+    let connected = client.connect().await?;
+    let consent = match accept_loss {
+        true => Consent::ToLoss,
+        false => end_of_subscription(&connected, topic, queue).await?.ask(client).await?,
+    };
+    let ended = connected.unsubscribe_queue(topic, queue).await?;
     if !ended.existed {
         return Err(Failure::new(Exit::Nothing, format!("queue '{queue}' is not subscribed to topic '{topic}'")));
     }
+    consent.check(ended.dropped)?;
     let text = match ended.dropped {
         0 => "unsubscribed".to_owned(),
         dropped => format!("unsubscribed, and dropped {}", counted(dropped, "message", "messages")),
@@ -268,19 +305,28 @@ async fn list(client: &ClientArgs, prefix: &str) -> Result<Exit, Failure> {
     Ok(Exit::Done)
 }
 
+/// The deletion of a topic, which drops its backlog.
+async fn deletion(connected: &Client, topic: &str) -> Result<Deletion, Error> {
+    let line = before_deletion(connected, topic).await?.map(|shown| shown.line);
+    let contents = line.as_ref().map_or_else(|| "its subscriptions and its backlog".to_owned(), summary);
+    Ok(Deletion {
+        question: format!("Delete the topic '{}' with {contents}?", escaped(topic)),
+        messages: line.as_ref().map(|line| line.backlog),
+        is_in_use: line.is_some_and(|line| line.subscriptions > 0),
+    })
+}
+
 async fn delete(client: &ClientArgs, topic: &str, accept_loss: bool) -> Result<Exit, Failure> {
     let connected = client.connect().await?;
-    if !accept_loss && !client.json && prompt::can_ask() {
-        let line = connected.show_topic(topic).await?.line;
-        let question = format!("Delete the topic '{}' with {}?", escaped(topic), summary(&line));
-        if (line.subscriptions > 0 || line.backlog > 0) && !prompt::confirm(&question).await {
-            return Err(Failure::refused("nothing was deleted"));
-        }
-    }
+    let consent = match accept_loss {
+        true => Consent::ToLoss,
+        false => deletion(&connected, topic).await?.ask(client).await?,
+    };
     let deleted = connected.delete_topic(topic).await?;
     if !deleted.existed {
         return Err(Failure::new(Exit::Nothing, format!("there is no topic '{topic}'")));
     }
+    consent.check(deleted.progress.messages)?;
     let messages = counted(deleted.progress.messages, "message", "messages");
     client.answer(format!("deleted {topic} with {messages}"), &objects::topic_deleted(&deleted))
 }

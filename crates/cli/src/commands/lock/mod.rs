@@ -1,8 +1,8 @@
 //! `trine lock`: locks for scripts and for people.
 //!
 //! With `acquire`, `renew` and `release`, a name holds the lock and not this process, so the lock stays held when the
-//! command exits. `run` and `elect` (in `run`) hold a lock as long as they run. The other commands show locks or revoke
-//! the grants of others (in `queries`).
+//! command exits. `holder` has the rules of those names. `run` and `elect` (in `run`) hold a lock as long as they run.
+//! The other commands show locks or revoke the grants of others (in `queries`).
 //!
 //! `--if-token LOCK:TOKEN` of `trine queue` and `trine cache` is parsed here too.
 //!
@@ -10,6 +10,7 @@
 //! - If a script is stopped between `acquire` and its use of the token, the lock stays held until the lease expires.
 
 mod fences;
+mod holder;
 mod queries;
 mod run;
 
@@ -21,6 +22,7 @@ use trine_common::text::duration;
 use crate::admin::lock_run::keeper;
 use clap::{Args, Subcommand};
 use serde_json::json;
+use trine_protocol::Error;
 use trine_protocol::client::Client;
 use trine_protocol::client::lock::LockRequest;
 use trine_protocol::limits::{LEASE_MS_MAX, WAIT_MS_FOREVER};
@@ -28,6 +30,8 @@ use trine_protocol::lock::{Granted, IfToken};
 
 use crate::terminal::client::ClientArgs;
 use crate::terminal::{Exit, Failure, shown};
+
+use holder::Holder;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum LockCommand {
@@ -46,7 +50,7 @@ pub(super) enum LockCommand {
     Release {
         #[command(flatten)]
         holder: Holder,
-        /// Release only the grant with this token, not a later one.
+        /// The token that `acquire` printed. Only a release with --client can do without it.
         #[arg(long, default_value_t = 0, hide_default_value = true)]
         token: u64,
         #[command(flatten)]
@@ -159,48 +163,6 @@ pub(super) enum LockCommand {
 }
 
 #[derive(Debug, Args)]
-pub(super) struct Holder {
-    /// Name of the lock. The part before the first `/` is its namespace.
-    lock: String,
-    /// Name of the holder; by default, the name of the user, and for `run` and `elect` a name that no other process
-    /// has.
-    #[arg(long = "client", env = "TRINE_CLIENT", value_name = "NAME")]
-    name: Option<String>,
-}
-
-impl Holder {
-    /// The name for a grant that outlives this process, which a later command has to find again.
-    fn name(&self) -> String {
-        // A command that `trine lock run` has started uses that run's name for the same lock, so that it can renew or
-        // release the lock, and does not wait for it.
-        let is_under_it = variable(keeper::LOCK_VARIABLE).is_some_and(|lock| lock == self.lock);
-        let enclosing = variable(keeper::HOLDER_VARIABLE).filter(|_| is_under_it);
-        self.name.clone().or(enclosing).unwrap_or_else(user)
-    }
-
-    /// The name for a grant that ends with this process. Each call may return another name.
-    ///
-    /// The user's name would not do: a second run would seem to wait for itself, and get `Deadlock`. A nested run does
-    /// keep the outer run's name, because a cycle of locks that are renewed for ever has to be refused.
-    fn name_of_process(&self) -> String {
-        self.name.clone().or_else(|| variable(keeper::HOLDER_VARIABLE)).unwrap_or_else(|| {
-            let host = trine_platform::host_name().unwrap_or_default();
-            // Containers may have the same host name and the same process ids.
-            let random = getrandom::u32().unwrap_or_default();
-            format!("{}@{host}:{}:{random:08x}", user(), std::process::id())
-        })
-    }
-}
-
-fn variable(name: &str) -> Option<String> {
-    std::env::var(name).ok().filter(|value| !value.is_empty())
-}
-
-fn user() -> String {
-    variable("USER").unwrap_or_else(|| "cli".into())
-}
-
-#[derive(Debug, Args)]
 pub(super) struct Lease {
     /// Milliseconds until the lease expires and the lock is free again, unless the lease is renewed.
     #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(1..=i64::from(LEASE_MS_MAX)))]
@@ -289,7 +251,7 @@ impl Ask {
     }
 
     /// Acquires a lock that stays held when this process exits.
-    async fn acquire(&self, client: &Client, lock: &str, holder: &str, lease_ms: u32) -> Result<Granted, Failure> {
+    async fn acquire(&self, client: &Client, lock: &str, holder: &str, lease_ms: u32) -> Result<Granted, Error> {
         let request = self.request(client, lock, holder, lease_ms).without_renewal();
         let guard = match self.wait_ms().unwrap_or(0) {
             0 => request.try_acquire().await?,
@@ -303,9 +265,7 @@ impl LockCommand {
     pub(super) async fn run(self) -> Result<Exit, Failure> {
         match self {
             Self::Acquire { holder, ask, lease, client } => {
-                let name = holder.name();
-                let connected = client.connect().await?;
-                let granted = ask.acquire(&connected, &holder.lock, &name, lease.ms()).await?;
+                let (name, granted) = holder.acquire(&client.connect().await?, &ask, lease.ms()).await?;
                 print_grant(&client, "acquired", &holder.lock, &name, granted)
             }
             Self::Ls { prefix, client } => queries::list(&client, &prefix).await,
@@ -326,8 +286,8 @@ impl LockCommand {
             Self::Launch { parent, command } => keeper::launch(parent, &command),
             Self::Elect(args) => run::elect(args).await,
             Self::Renew { holder, token, lease, client } => {
-                let name = holder.name();
                 let connected = client.connect().await?;
+                let name = holder.name_of_grant(&connected, token).await?;
                 let granted = connected.renew(holder.lock.as_str(), name.as_str(), token, lease.ms()).await?;
                 print_grant(&client, "renewed", &holder.lock, &name, granted)
             }
@@ -340,7 +300,10 @@ impl LockCommand {
                 client.answer_data(format!("{} {}", inspected.token, shown(&inspected.client)), &object)
             }
             Self::Release { holder, token, client } => {
-                let released = client.connect().await?.release(holder.lock.as_str(), holder.name(), token).await?;
+                holder.check_is_identified(token)?;
+                let connected = client.connect().await?;
+                let name = holder.name_of_grant(&connected, token).await?;
+                let released = connected.release(holder.lock.as_str(), name, token).await?;
                 if !released.was_held {
                     return Err(Failure::new(Exit::Nothing, format!("nobody holds lock '{}'", holder.lock)));
                 }

@@ -13,8 +13,9 @@ use trine_protocol::operations::{self, Deleted};
 use trine_protocol::queue::{CancelMove, DeadReason, Flow, MessageState, Redrive, RedriveFilter};
 use trine_protocol::words::counted;
 
+use crate::commands::consent::{Consent, Deletion, messages_in, messages_text};
 use crate::terminal::client::{ClientArgs, one_of};
-use crate::terminal::{Exit, Failure, print_error, prompt};
+use crate::terminal::{Exit, Failure, print_error};
 
 /// The failure for a queue that does not exist.
 pub(super) async fn no_queue(connected: &Client, queue: &str) -> Failure {
@@ -59,23 +60,11 @@ async fn check_is_no_topic(connected: &Client, queue: &str) -> Result<(), Failur
     Ok(())
 }
 
-/// Asks whether a queue may be deleted, unless it has no messages and nothing feeds it.
-async fn confirm_removal(connected: &Client, queue: &str, is_fed: bool) -> Result<(), Failure> {
-    let messages = match operations::show(connected, queue).await {
-        Ok(shown) => {
-            let count = shown.line.ready + shown.line.delayed + shown.line.in_flight + shown.line.dead;
-            if count == 0 && !is_fed {
-                return Ok(());
-            }
-            counted(count, "message", "messages")
-        }
-        // An identity may have the permission to delete a queue, but not to inspect it.
-        Err(_) => "messages".to_owned(),
-    };
-    if prompt::confirm(&format!("Delete the queue '{}' and its {messages}?", escaped(queue))).await {
-        return Ok(());
-    }
-    Err(Failure::refused("nothing was deleted"))
+/// The deletion of a queue, which drops its messages.
+async fn deletion(connected: &Client, queue: &str, is_fed: bool) -> Result<Deletion, Failure> {
+    let messages = messages_in(connected, queue).await?;
+    let question = format!("Delete the queue '{}' and its {}?", escaped(queue), messages_text(messages));
+    Ok(Deletion { question, messages, is_in_use: is_fed })
 }
 
 pub(super) async fn remove(client: &ClientArgs, queue: &str, accept_loss: bool) -> Result<Exit, Failure> {
@@ -83,9 +72,10 @@ pub(super) async fn remove(client: &ClientArgs, queue: &str, accept_loss: bool) 
     check_is_no_topic(&connected, queue).await?;
     let fed = feeds::of_removal(&connected, connected.ring().groups(), queue).await;
     warn(fed.clone());
-    if !accept_loss && !client.json && prompt::can_ask() {
-        confirm_removal(&connected, queue, fed.is_some()).await?;
-    }
+    let consent = match accept_loss {
+        true => Consent::ToLoss,
+        false => deletion(&connected, queue, fed.is_some()).await?.ask(client).await?,
+    };
     let Deleted { existed, progress } = connected.delete_queue(queue).await?;
     if !existed {
         return Err(no_queue(&connected, queue).await);
@@ -97,6 +87,7 @@ pub(super) async fn remove(client: &ClientArgs, queue: &str, accept_loss: bool) 
         );
         return Err(Failure::new(Exit::Incomplete, line));
     }
+    consent.check(messages)?;
     let json = json!({ "status": "deleted", "queue": queue, "messages": messages });
     client.answer(format!("deleted {queue} with {}", counted(messages, "message", "messages")), &json)
 }

@@ -160,11 +160,11 @@ pub(super) enum QueueCommand {
     },
     /// Deletes a queue for good: its messages, policy, partitions and deduplication ids. Its schedules stay.
     ///
-    /// If you type the command on a terminal and the queue has messages, it asks first. It does not ask in a script
-    /// or with --json.
+    /// If the queue has messages, the command asks first on a terminal, and needs --accept-loss in a script or with
+    /// --json.
     Rm {
         queue: String,
-        /// Do not ask before deleting the messages.
+        /// Confirm that the messages are lost.
         #[arg(long, aliases = ["force", "yes"], short = 'y')]
         accept_loss: bool,
         #[command(flatten)]
