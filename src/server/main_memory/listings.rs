@@ -158,11 +158,11 @@ impl Listing {
             };
             let Some(last) = keys.last() else { break };
             after.clone_from(last);
-            let found = link.connection.measure(link.group, link.fence, &keys, 0).await?;
-            existing += found.len();
+            let found = link.connection.exist(link.group, link.fence, &keys).await?;
+            existing += found.iter().filter(|exists| **exists).count();
             let mut names = self.names.lock();
-            for key in &keys {
-                names.checked(key, found.binary_search_by(|found| found.key.cmp(key)).is_ok(), changes);
+            for (key, exists) in keys.iter().zip(found) {
+                names.checked(key, exists, changes);
             }
         }
         Ok(())

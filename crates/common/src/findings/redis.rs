@@ -66,8 +66,8 @@ fn stage(redis: &RedisVitals) -> Option<Finding> {
 fn settings(redis: &RedisVitals) -> Vec<Finding> {
     let advice = "change that in Redis, or move the values into the cluster with `trine cache leave-redis`";
     let mut all: Vec<Finding> = redis.risks.iter().map(|risk| Check::Redis.finds(Warning, risk, advice)).collect();
-    // Hosted offers never show `appendfsync`, and nobody could resolve a finding about that alone.
-    if redis.unchecked.len() > 1 {
+    // Hosted offers never show the settings of `appendfsync`, and nobody could resolve a finding about those alone.
+    if redis.unchecked.iter().any(|setting| !setting.contains("appendfsync")) {
         let text = format!("Redis does not say whether it has these settings: {}", redis.unchecked.join(", "));
         all.push(Check::Redis.finds(Warning, text, "check them yourself, or let the user of --main-memory run INFO"));
     }

@@ -122,7 +122,7 @@ impl Server {
     /// Connects, and subscribes to changes by other clients. If `pushes` is full, the connection closes.
     ///
     /// # Errors
-    /// `Lost` if Redis cannot be reached in time; `Refused` if the server is not Redis 6 or later.
+    /// `Lost` if Redis cannot be reached in time; `Refused` if the server has no `CLIENT TRACKING BCAST`.
     pub async fn connect(&self, pushes: mpsc::Sender<Push>) -> Result<Connection, MemoryError> {
         let pushes = Arc::new(Outlet::new(pushes));
         let outlet = Arc::clone(&pushes);
@@ -157,6 +157,19 @@ impl Connection {
     /// Lists the keys of all groups with a prefix, from this cursor on. The first page has the cursor 0.
     pub fn scan(&self, prefix: &str, cursor: u64) -> Scan {
         Scan::new(self.inner.clone(), prefix, cursor)
+    }
+
+    /// Whether each of the keys exists, if the group's fence is still `fence`. It reads no value.
+    ///
+    /// # Errors
+    /// `Fenced`, `Lost`, `Refused`.
+    pub async fn exist(&self, group: GroupId, fence: Fence, keys: &[String]) -> Result<Vec<bool>, MemoryError> {
+        let mut call = scripts::EXIST.key(fence_key(group));
+        for key in keys {
+            call.key(value_key(key));
+        }
+        call.arg(fence.to_string());
+        call.invoke_async(&mut self.open()?).await.map_err(|error| lost_or_refused(&error, ""))
     }
 
     /// Those of the keys that have a value, in the same order, if the group's fence is still `fence`. Values of up to

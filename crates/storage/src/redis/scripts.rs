@@ -134,20 +134,43 @@ const TIDY_LUA: &str = r"
     return found[1]
 ";
 
-/// Returns for each value its length, and its bytes if it is short. The length is -1 if the key has no string that this
-/// user may read. Keys: fence, values; arguments: the expected fence, the length up to which the bytes are wanted.
-///
-/// Trine does not ask for the permission for `STRLEN`, so `GET` stands in for it.
-pub(super) static MEASURE: LazyLock<Script> = LazyLock::new(|| fenced(MEASURE_LUA));
+/// Tells from the answer to `STRLEN` whether a key has another type than a string.
+const TYPES_LUA: &str = r"
+    local function has_other_type(answer)
+        return type(answer) == 'table' and string.find(answer.err, 'WRONGTYPE', 1, true) ~= nil
+    end
+";
+
+/// Returns for each value 1 if it exists, and otherwise 0. A key of another type than a string is no value. Keys: fence,
+/// values; argument: the expected fence.
+pub(super) static EXIST: LazyLock<Script> = LazyLock::new(|| fenced(&[TYPES_LUA, EXIST_LUA].concat()));
+const EXIST_LUA: &str = r"
+    local found = {}
+    for index = 2, #KEYS do
+        local exists = redis.call('EXISTS', KEYS[index])
+        if exists == 1 and has_other_type(redis.pcall('STRLEN', KEYS[index])) then
+            exists = 0
+        end
+        found[index - 1] = exists
+    end
+    return found
+";
+
+/// Returns for each value its length, and its bytes if it is short. The length is -1 if the key has no string. Keys:
+/// fence, values; arguments: the expected fence, the length up to which the bytes are wanted.
+pub(super) static MEASURE: LazyLock<Script> = LazyLock::new(|| fenced(&[TYPES_LUA, MEASURE_LUA].concat()));
 const MEASURE_LUA: &str = r"
     local short, found = tonumber(ARGV[2]), {}
     for index = 2, #KEYS do
         local length, bytes = redis.pcall('STRLEN', KEYS[index]), ''
-        if type(length) ~= 'number' or length <= short then
-            local value = redis.pcall('GET', KEYS[index])
-            length = type(value) == 'string' and #value or -1
-            if length >= 0 and length <= short then
-                bytes = value
+        if has_other_type(length) then
+            length = -1
+        elseif type(length) ~= 'number' then
+            return redis.error_reply(length.err .. ' (STRLEN)')
+        elseif length <= short then
+            bytes = redis.call('GET', KEYS[index])
+            if not bytes then
+                length, bytes = -1, ''
             end
         end
         found[index - 1] = { length, bytes }

@@ -6,7 +6,7 @@ use redis::aio::MultiplexedConnection;
 use redis::{FromRedisValue, RedisError, Value};
 use trine_core::node::redis::RedisSettings;
 
-use super::MemoryError;
+use super::{MemoryError, VALUE_PREFIX};
 
 pub(super) const IS_SENTINEL: &str = "this is the port of Redis Sentinel, which stores no values: give --main-memory \
     the address of the master, or a name or proxy that follows it";
@@ -14,10 +14,23 @@ pub(super) const IS_CLUSTER: &str = "this is a node of Redis Cluster, which Trin
     single Redis master with `cluster-enabled no`";
 
 /// Each setting with its safe value, and the consequence of another one.
-const SAFE: [(&str, &str, &str); 3] = [
+const SAFE: [(&str, &str, &str); 4] = [
     ("appendonly", "yes", "written values are lost when Redis stops"),
     ("appendfsync", "always", "a second or more of written values can be lost when the machine of Redis fails"),
+    (
+        "no-appendfsync-on-rewrite",
+        "no",
+        "up to 30 s of written values can be lost when the machine of Redis fails during a rewrite or a snapshot",
+    ),
     ("maxmemory-policy", "noeviction", "Redis may evict values to free memory"),
+];
+
+/// The commands without which a connection still comes up, each with harmless arguments and with what needs it.
+const LATER_COMMANDS: [(&str, &str, &str); 4] = [
+    ("EXISTS", VALUE_PREFIX, "keys cannot be listed"),
+    ("PTTL", VALUE_PREFIX, "an expiry that another program sets is ignored"),
+    ("SCAN", "0", "keys cannot be listed, or copied out of Redis"),
+    ("STRLEN", VALUE_PREFIX, "values cannot be copied out of Redis"),
 ];
 
 /// Refuses Sentinel and Redis Cluster. Every user may send `HELLO`, but a proxy need not name a mode.
@@ -30,7 +43,7 @@ pub(super) async fn check_mode(inner: &mut MultiplexedConnection) -> Result<(), 
     }
 }
 
-/// Reads the settings that the durability of written values depends on.
+/// Reads the settings that the durability of written values depends on, and checks the user's permissions.
 pub(super) async fn read(inner: &mut MultiplexedConnection) -> RedisSettings {
     let info: String = redis::cmd("INFO").query_async(inner).await.unwrap_or_default();
     let mut settings = RedisSettings::default();
@@ -52,7 +65,19 @@ pub(super) async fn read(inner: &mut MultiplexedConnection) -> RedisSettings {
     }
     settings.risks.extend(replication_warning(&info));
     settings.risks.extend(memory_warning(&info));
+    settings.risks.extend(missing_commands(inner).await);
     settings
+}
+
+async fn missing_commands(inner: &mut MultiplexedConnection) -> Vec<String> {
+    let mut missing = Vec::new();
+    for (command, argument, consequence) in LATER_COMMANDS {
+        let answer: Result<Value, RedisError> = redis::cmd(command).arg(argument).query_async(inner).await;
+        if answer.is_err_and(|error| error.code() == Some("NOPERM")) {
+            missing.push(format!("Redis does not let the user of --main-memory run {command}: {consequence}"));
+        }
+    }
+    missing
 }
 
 fn field<'a>(info: &'a str, name: &str) -> Option<&'a str> {

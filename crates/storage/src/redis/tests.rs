@@ -1,5 +1,6 @@
 //! Tests on a real `redis-server`.
 
+use std::collections::BTreeSet;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
@@ -241,13 +242,17 @@ async fn each_redis_failure_has_its_own_error() {
     let value = Bytes::from_static(b"x");
     let full = connection.write(GROUP, fence(1, 1), "k", Some((&value, "")), version(1, 0), Lifetime::Unlimited).await;
     assert!(matches!(full, Err(MemoryError::Full(_))), "{full:?}");
-    for (setting, other) in
-        [("maxmemory", "0"), ("appendfsync", "everysec"), ("appendonly", "no"), ("maxmemory-policy", "allkeys-lru")]
-    {
+    for (setting, other) in [
+        ("maxmemory", "0"),
+        ("appendfsync", "everysec"),
+        ("appendonly", "no"),
+        ("no-appendfsync-on-rewrite", "yes"),
+        ("maxmemory-policy", "allkeys-lru"),
+    ] {
         redis.outside(&["CONFIG", "SET", setting, other]).await;
     }
     let (warned, _pushes) = redis.connect().await;
-    assert_eq!(warned.settings().await.risks.len(), 3);
+    assert_eq!(warned.settings().await.risks.len(), 4);
     redis.outside(&["SET", "trine:cluster", "0000000000000abc"]).await;
     let other = warned.raise(GROUP, fence(2, 1)).await;
     assert_eq!(other, Err(MemoryError::OtherCluster("0000000000000abc".into())));
@@ -488,4 +493,59 @@ async fn a_scan_finds_the_keys_with_its_prefix_and_takes_the_prefix_as_text() {
     }
     let expected: std::collections::BTreeSet<String> = (1..=5000).map(|number| format!("a[*]?{number}")).collect();
     assert_eq!(found, expected);
+}
+
+/// The commands that the manual tells an operator to allow.
+fn documented_commands() -> BTreeSet<String> {
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/redis.md");
+    let manual = std::fs::read_to_string(path).expect("the manual");
+    let row = manual.lines().find(|line| line.starts_with("| Commands |")).expect("a row of commands");
+    row.split('`').skip(1).step_by(2).map(str::to_owned).collect()
+}
+
+#[test]
+fn the_manual_lists_exactly_the_commands_that_are_needed() {
+    let sources = [include_str!("scripts.rs"), include_str!("connection.rs"), include_str!("scan.rs")].concat();
+    let mut used = BTreeSet::new();
+    for opening in ["redis.call('", "redis.pcall('", "redis::cmd(\""] {
+        let names = sources.split(opening).skip(1).filter_map(|rest| rest.split(['\'', '"']).next());
+        used.extend(names.map(|name| if name == "CLIENT" { "CLIENT TRACKING" } else { name }));
+    }
+    // The library sends these, to run a script and to choose the database.
+    used.extend(["EVALSHA", "SCRIPT LOAD", "SELECT"]);
+    assert_eq!(Vec::from_iter(documented_commands()), Vec::from_iter(used));
+}
+
+#[tokio::test]
+#[ignore = "needs redis-server"]
+async fn the_documented_user_lists_and_measures_without_reading_a_large_value() {
+    let redis = Redis::start();
+    redis.connect().await;
+    let allowed = documented_commands().into_iter().map(|name| format!("+{}", name.to_lowercase().replace(' ', "|")));
+    let allowed = Vec::from_iter(allowed);
+    let mut rule = vec!["ACL", "SETUSER", "trine", "on", ">secret", "~db:main_memory:*", "~trine:*"];
+    rule.extend(allowed.iter().map(String::as_str));
+    redis.outside(&rule).await;
+    redis.outside(&["SET", "db:main_memory:large", &"x".repeat(5_000)]).await;
+    redis.outside(&["RPUSH", "db:main_memory:list", "x"]).await;
+    let server = Server::new(&format!("{}?user=trine&pass=secret", redis.url()), CLUSTER, None).unwrap();
+    let (sender, _pushes) = mpsc::channel(100);
+    let connection = server.connect(sender).await.unwrap();
+    connection.raise(GROUP, fence(1, 1)).await.unwrap();
+    assert_eq!(connection.settings().await.risks, [""; 0]);
+
+    redis.outside(&["CONFIG", "RESETSTAT"]).await;
+    let keys = ["absent", "large", "list"].map(str::to_owned);
+    assert_eq!(connection.exist(GROUP, fence(1, 1), &keys).await, Ok(vec![false, true, false]));
+    let measured = connection.measure(GROUP, fence(1, 1), &keys[1..], 100).await.unwrap();
+    assert_eq!(Vec::from_iter(measured.iter().map(|found| (&*found.key, found.value_bytes))), [("large", 5_000)]);
+    let calls: String = redis::from_redis_value(redis.outside(&["INFO", "commandstats"]).await).unwrap();
+    assert!(calls.contains("cmdstat_get:calls=2,"), "each script reads only its fence: {calls}");
+
+    redis.outside(&["ACL", "SETUSER", "trine", "-strlen"]).await;
+    assert_eq!(connection.exist(GROUP, fence(1, 1), &keys[..2]).await, Ok(vec![false, true]));
+    let refused = connection.measure(GROUP, fence(1, 1), &keys, 100).await;
+    assert!(matches!(&refused, Err(MemoryError::Refused(why)) if why.contains("STRLEN")), "{refused:?}");
+    let risks = connection.settings().await.risks;
+    assert!(matches!(&risks[..], [risk] if risk.contains("STRLEN")), "{risks:?}");
 }
