@@ -10,6 +10,8 @@
 //! - No node serves a copy of a held key, and none gets one. So a batch takes effect at the instant of its commit, all
 //!   keys at once, and whichever home answers it.
 //! - A batch is *admitted* by joining the queues of all its keys in one step. So no two batches wait for each other.
+//! - No condition sees an expired value. If one expires while its key is held, the batch lets go of its keys and begins
+//!   again. The log cannot always tell: it knows neither an outage that is not counted yet, nor which grants have ended.
 //! - No node repeats a `Hold`, so the home never drops one.
 //! - A batch for which the home has found space keeps that space: the log does not check again, as for a single write.
 //!   The log checks the other batches, write by write.
@@ -89,6 +91,8 @@ struct Admitted {
     reserved: Reserved,
     /// None once it is proposed.
     batch: Option<Batch>,
+    /// What it needs to begin again, if it has conditions.
+    conditional: Option<(Batch, Payer)>,
 }
 
 impl Home {
@@ -158,8 +162,10 @@ impl Home {
         let sum = self.batches.reserved_by(&identity).plus(reserved);
         self.batches.set_reserved(identity.clone(), sum);
         let has_conditions = batch.request.writes.iter().any(|write| write.only_if() != OnlyIf::Anything);
+        let conditional = has_conditions.then(|| (batch.clone(), payer.clone()));
         // One extra key counts as missing until this function ends, so that the loop below cannot propose the batch.
-        let admitted = Admitted { keys: Vec::new(), missing: keys.len() + 1, identity, reserved, batch: Some(batch) };
+        let admitted =
+            Admitted { keys: Vec::new(), missing: keys.len() + 1, identity, reserved, batch: Some(batch), conditional };
         self.batches.admitted.insert(id, admitted);
         let request = BusRequest::of_home(self.node, RequestKind::Hold(id));
         // No message names this transaction, so it takes an id that none has.
@@ -207,6 +213,21 @@ impl Home {
             }
         }
         turn.out.batches.push((id, batch));
+    }
+
+    /// Checks a batch at the instant at which it is about to enter the log. If one of its conditions would see an
+    /// expired value, the batch begins again and comes out once more later. Returns whether it does.
+    pub fn restart_batch_if_expired(&mut self, turn: &mut HomeTurn<'_>, id: WriteId) -> bool {
+        let Some(admitted) = self.batches.admitted.get_mut(&id) else { return false };
+        let hold = BusRequest::of_home(self.node, RequestKind::Hold(id));
+        let sees_expired = |write: &KeyWrite| {
+            write.only_if() != OnlyIf::Anything && expiry::would_read_expired(turn, write.key(), &hold)
+        };
+        let must_restart = |(batch, _): &mut (Batch, Payer)| batch.request.writes.iter().any(sees_expired);
+        let Some((batch, payer)) = admitted.conditional.take_if(must_restart) else { return false };
+        self.batch_ended(turn, id, None);
+        self.take_batch(turn, id, batch.writer, payer, batch.request);
+        true
     }
 
     /// The log has applied a batch with this result; None if it wrote nothing, or did not get into the log.

@@ -202,7 +202,7 @@ impl Memory {
             let what = format!("{} has the newest value of the key and is away", owner.node);
             return Err(Error::new(ErrorCode::OwnerAway, what).with_hint(owner.node.as_str()).retry_after(1_000));
         }
-        // The value may have expired while the batch waited for its other keys.
+        // The home proposes no batch whose condition meets an expired value, but homes of earlier versions did.
         let now = Clocks { log_ms: at.log_ms, elapsed_ms: at.elapsed_ms, uncounted_ms: 0 };
         let has_expired = |expires_ms| self.counts_outages && now.is_past(expires_ms);
         let version = match self.summary(write.key()) {

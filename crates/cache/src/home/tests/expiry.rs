@@ -94,3 +94,29 @@ fn a_batch_does_not_renew_a_value_that_expired_while_its_key_was_held() {
         assert_eq!(counter_after(0).0.memory.write_batch(at, &batch, |_| Ok(())).unwrap().has_written(0), is_written);
     }
 }
+
+#[test]
+fn a_batch_begins_again_if_an_uncounted_outage_may_have_ended_a_value_while_its_key_was_held() {
+    for (outage_ms, lives) in [(400, false), (0, true)] {
+        let (mut scene, _) = counter_after(0);
+        scene.clocks.uncounted_ms = 400;
+        let put = Put { key: "k".into(), only_if: OnlyIf::Present, ..Put::default() };
+        let request = WriteKeys { writes: vec![KeyWrite::Put(put)], ..WriteKeys::default() };
+        let (id, node) = (WriteId { session: 1, sequence: 2 }, NodeId::numbered(1));
+        let held = scene.act(scene.leader(), |home, turn| home.take_batch(turn, id, node, Payer::default(), request));
+        assert_eq!(held.batches.len(), 1);
+        scene.act(scene.leader(), |home, turn| assert!(!home.restart_batch_if_expired(turn, id)));
+
+        scene.clocks.elapsed_ms = 100;
+        let waits = scene.act(scene.leader(), |home, turn| assert!(home.restart_batch_if_expired(turn, id)));
+        assert!(waits.batches.is_empty() && waits.propose.is_empty(), "the wall clock may be wrong");
+
+        scene.clocks = Clocks { elapsed_ms: 100 + outage_ms, ..Clocks::default() };
+        let mut out = scene.act(scene.leader(), Home::tick);
+        if let Some(removal) = out.propose.pop() {
+            let removed = Committed::Applied(scene.apply(&removal));
+            out = scene.act(scene.leader(), |home, turn| home.committed(turn, &removal, removed));
+        }
+        assert_eq!((out.batches.len(), scene.memory.count()), (1, usize::from(lives)));
+    }
+}

@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use trine_protocol::cache::{WriteKeys, check_distinct};
+use trine_protocol::cache::{OnlyIf, WriteKeys, check_distinct};
 use trine_protocol::{Error, ErrorCode};
 
 use crate::cache::{self, Applied, Batch, Committed, Proposal, WriteId};
@@ -38,9 +38,16 @@ pub(super) struct CacheEntries {
     requesters: BTreeMap<WriteId, Requester>,
     bytes: usize,
     /// The entries of batches whose keys are held, until the log takes them.
-    ready: VecDeque<(WriteId, Bytes)>,
+    ready: VecDeque<ReadyBatch>,
     batched: Vec<Proposal>,
     batched_bytes: usize,
+}
+
+#[derive(Clone, Debug)]
+struct ReadyBatch {
+    write: WriteId,
+    entry: Bytes,
+    has_conditions: bool,
 }
 
 /// The request that a batch came with.
@@ -98,17 +105,26 @@ impl Leadership {
     /// Proposes a batch whose keys the home holds.
     fn propose_batch(&mut self, group: &mut Group, step: &mut Step, write: WriteId, batch: Batch) {
         let Some(requester) = self.cache_entries.requesters.get(&write) else { return };
+        let has_conditions = batch.request.writes.iter().any(|write| write.only_if() != OnlyIf::Anything);
         let once = Once::new(write.session, write.sequence, requester.acked_below, Operation::Write(batch));
         let command = entry_for(group, step.now, requester.payer.clone(), once);
-        self.cache_entries.ready.push_back((write, record::encode(&command).into()));
+        self.cache_entries.ready.push_back(ReadyBatch {
+            write,
+            entry: record::encode(&command).into(),
+            has_conditions,
+        });
         self.propose_ready_batches(group, step);
     }
 
-    fn propose_ready_batches(&mut self, group: &mut Group, step: &Step) {
-        while let Some((write, data)) = self.cache_entries.ready.front() {
-            // If the log is full, `propose_batched` tries again.
-            let Ok(index) = group.raft.propose(step.now, data.clone()) else { return };
-            self.waiting.insert(index, Waiter::Batch(*write));
+    fn propose_ready_batches(&mut self, group: &mut Group, step: &mut Step) {
+        while let Some(ReadyBatch { write, entry, has_conditions }) = self.cache_entries.ready.front().cloned() {
+            let begins_again =
+                has_conditions && self.with_home(group, step, |home, turn| home.restart_batch_if_expired(turn, write));
+            if !begins_again {
+                // If the log is full, `propose_batched` tries again.
+                let Ok(index) = group.raft.propose(step.now, entry) else { return };
+                self.waiting.insert(index, Waiter::Batch(write));
+            }
             self.cache_entries.ready.pop_front();
         }
     }
