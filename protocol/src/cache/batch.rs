@@ -8,6 +8,10 @@ use crate::lock::IfToken;
 use crate::needs::Need;
 use crate::spec::{Needs, Spec, specs};
 
+/// The content type that marks an evictable value as one that cannot be computed again, such as a login session. A
+/// full cache evicts it only if evicting all other evictable values does not free enough space.
+pub const EVICT_LAST_CONTENT_TYPE: &str = "application/x-trine-evict-last";
+
 /// Writes and deletes keys. The keys of each group take one log entry, and a majority has them before the answer. No
 /// node owns them afterwards. Each write succeeds or fails by itself, unless `atomic` is set. Writes of one key are done
 /// in their order. Below feature level 3 each write takes its own entry, and no value is evictable.

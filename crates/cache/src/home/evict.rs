@@ -7,7 +7,11 @@
 //! victim goes like an expired value: by an entry that names its version, and with all its copies. Eviction begins
 //! before a bound is reached, so writes rarely wait for it.
 //!
+//! Evictable values are in two [`Tier`]s, each with a hand of its own. The last tier has what cannot be computed again.
+//!
 //! # Invariants
+//! - A value of the last tier is evicted only if a bound is exceeded, or a write does not fit, even without any value
+//!   of the first tier.
 //! - Only evictable values are evicted, and none that was written since the hand saw it.
 //! - An identity with a quota evicts its own values, and those of others only while they use space within its quota.
 //! - A write waits only while evictable or expired values could free space for it. Otherwise it is refused, and they
@@ -31,7 +35,7 @@ use super::directory::{BusRequest, RequestKind};
 use super::hand::{Candidate, Hand};
 use super::space::{Scope, Space};
 use super::{Home, HomeTurn};
-use crate::memory::{Memory, Summary};
+use crate::memory::{Memory, Summary, Tier};
 use crate::message::fingerprint;
 use crate::mutation::MutationKind;
 use crate::uses::Use;
@@ -52,7 +56,7 @@ pub(super) struct Eviction {
     pub(super) room_bytes: Option<u64>,
     /// The scopes that need space.
     wants: BTreeMap<Scope, Want>,
-    hands: BTreeMap<Scope, Hand>,
+    hands: BTreeMap<(Scope, Tier), Hand>,
     /// The victims whose removal has begun, each with its cell as the hand saw it.
     under_way: Vec<(Scope, String, Summary)>,
     /// Values that this home has evicted.
@@ -168,7 +172,7 @@ impl Home {
         // The evictable values of admitted batches can be evicted as soon as they are written.
         let needed = space.least_to_evict(more).saturating_sub(space.reserved.evictable_bytes);
         let is_tight = space.excess(more, 1) > 0;
-        let evicts = may_fit && is_tight && self.can_evict(turn, scope, needed);
+        let evicts = may_fit && is_tight && self.can_evict(turn, scope, None, needed);
         if evicts {
             let want = self.eviction.wants.entry(scope.clone()).or_default();
             want.payer = payer.clone();
@@ -201,11 +205,15 @@ impl Home {
         Fits::Never
     }
 
-    /// Whether the scope has `bytes` to evict. A value whose owner is away does not count, because it cannot be
-    /// recalled.
-    fn can_evict(&self, turn: &HomeTurn<'_>, scope: &Scope, bytes: u64) -> bool {
+    /// Whether the scope has `bytes` to evict, in one tier or in both. A value whose owner is away does not count,
+    /// because it cannot be recalled.
+    fn can_evict(&self, turn: &HomeTurn<'_>, scope: &Scope, tier: Option<Tier>, bytes: u64) -> bool {
         let memory = turn.memory;
-        let Some(spare) = scope.evictable_bytes(memory).checked_sub(bytes) else { return false };
+        let evictable_bytes = match tier {
+            Some(tier) => scope.bytes_in(tier, memory),
+            None => scope.evictable_bytes(memory),
+        };
+        let Some(spare) = evictable_bytes.checked_sub(bytes) else { return false };
         // If there is enough without any owned value, the owners need not be scanned.
         if memory.evictable().owned_bytes <= spare {
             return true;
@@ -215,6 +223,7 @@ impl Home {
             if !self.leases.is_present(owner, turn.now_us())
                 && let Some(cell) = memory.summary(key)
                 && scope.may_evict(memory, key, &cell)
+                && tier.is_none_or(|tier| tier == cell.tier)
             {
                 away_bytes += cell.size as u64;
             }
@@ -263,24 +272,27 @@ impl Home {
         let scan_max = if at_tick { SCAN_AT_TICK_MAX } else { SCAN_MAX };
         let budget = scan_max.div_ceil(self.eviction.wants.len());
         for (scope, want) in self.eviction.wants.clone() {
-            let Some(excess) = self.bytes_to_evict(turn, &scope, &want) else {
+            let goals = self.bytes_to_evict(turn, &scope, &want);
+            if goals.is_empty() {
                 self.eviction.wants.remove(&scope);
-                continue;
-            };
-            let mut hand = self.eviction.hands.remove(&scope).unwrap_or_default();
-            if want.waiting > 0 {
-                hand.hurry(turn.uses);
             }
-            let victims = self.sweep(turn, &scope, &mut hand, excess, budget);
-            for (key, cell) in victims {
-                self.begin_eviction(turn, &scope, &key, cell);
+            for (tier, excess) in goals {
+                let mut hand = self.eviction.hands.remove(&(scope.clone(), tier)).unwrap_or_default();
+                if want.waiting > 0 {
+                    hand.hurry(turn.uses);
+                }
+                let victims = self.sweep(turn, (&scope, tier), &mut hand, excess, budget);
+                for (key, cell) in victims {
+                    self.begin_eviction(turn, &scope, &key, cell);
+                }
+                self.eviction.hands.insert((scope.clone(), tier), hand);
             }
-            self.eviction.hands.insert(scope, hand);
         }
     }
 
-    /// The bytes that the scope should still evict. None if it has enough space, or if eviction cannot help it.
-    fn bytes_to_evict(&self, turn: &HomeTurn<'_>, scope: &Scope, want: &Want) -> Option<u64> {
+    /// The bytes that the scope should still evict from each tier. Empty if it has enough space, or if eviction cannot
+    /// help it.
+    fn bytes_to_evict(&self, turn: &HomeTurn<'_>, scope: &Scope, want: &Want) -> Vec<(Tier, u64)> {
         let space_with = |spare_parts| match scope {
             Scope::Room => self.room(turn.memory),
             _ => self.space(turn.memory, &want.payer, spare_parts),
@@ -291,10 +303,29 @@ impl Home {
         let excess = goal.crowding + goal.excess(want.waiting, 2);
         // A payer's scope changes when other identities begin or cease to limit its quota.
         if space.scope != *scope || excess == 0 {
-            return None;
+            return Vec::new();
         }
-        let needed = space.least_to_evict(want.waiting);
-        if self.can_evict(turn, scope, needed) { Some(excess) } else { None }
+        if !self.can_evict(turn, scope, None, space.least_to_evict(want.waiting)) {
+            return Vec::new();
+        }
+
+        let shortfall = space.shortfall(want.waiting);
+        if !self.can_evict(turn, scope, Some(Tier::First), 1) {
+            // The last tier is not evicted ahead of time. Once it has to be, it frees two parts as well.
+            if shortfall == 0 {
+                return Vec::new();
+            }
+            return vec![(Tier::Last, goal.crowding + goal.excess_of_last_tier(want.waiting, 2))];
+        }
+
+        // A write may need more than the whole first tier has. Smaller writes could keep that tier from ever getting
+        // empty, so the rest is evicted at once. The room is left out: it is an estimate that changes with each victim.
+        let has_waiting_write = want.waiting > 0 && *scope != Scope::Room;
+        if has_waiting_write && !self.can_evict(turn, scope, Some(Tier::First), shortfall) {
+            let rest = shortfall.saturating_sub(scope.bytes_in(Tier::First, turn.memory)).max(1);
+            return vec![(Tier::First, excess), (Tier::Last, rest)];
+        }
+        vec![(Tier::First, excess)]
     }
 
     /// Queues the removal of a victim. One that has an owner is only recalled, and a later round can evict it.
@@ -316,7 +347,7 @@ impl Home {
     fn sweep(
         &self,
         turn: &HomeTurn<'_>,
-        scope: &Scope,
+        (scope, tier): (&Scope, Tier),
         hand: &mut Hand,
         mut excess: u64,
         mut budget: usize,
@@ -332,7 +363,7 @@ impl Home {
                     return victims;
                 }
                 budget -= 1;
-                if !scope.may_evict(memory, key, &cell) {
+                if cell.tier != tier || !scope.may_evict(memory, key, &cell) {
                     continue;
                 }
                 hand.passed_bytes += cell.size as u64;
@@ -352,8 +383,8 @@ impl Home {
             }
             // The next round evicts one value in `part`. It takes more of them if few keys are evictable, so that the
             // scan stays short, or if the excess is a large share of the evictable bytes.
-            let bytes = scope.evictable_bytes(memory);
-            let part_for_scan = SCAN_PER_VICTIM * memory.evictable().count / memory.count().max(1) as u64;
+            let bytes = scope.bytes_in(tier, memory);
+            let part_for_scan = SCAN_PER_VICTIM * memory.evictable().count_in(tier) / memory.count().max(1) as u64;
             let part_for_excess = 2 * bytes / excess.max(1);
             let part = part_for_scan.min(part_for_excess);
             hand.end_round(bytes, part, turn.uses);

@@ -6,7 +6,8 @@
 //! Caffeine or the small queue of S3-FIFO.
 //!
 //! # Caveats
-//! - The hand passes the keys that are not evictable too. If those are nearly all of millions, writes wait for it.
+//! - The hand passes the keys that are not evictable, or are in the other tier, too. If those are nearly all of
+//!   millions, writes wait for it.
 
 use trine_base::ids::Index;
 

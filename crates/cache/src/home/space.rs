@@ -8,7 +8,7 @@ use trine_base::ledger::{Fill, Identity, Payer, Table};
 
 use super::Home;
 use super::batch::Reserved;
-use crate::memory::{Evictable, Memory, Summary};
+use crate::memory::{Evictable, Memory, Summary, Tier};
 use crate::uses;
 
 /// The space for evictable values is divided into this many *parts*. Eviction begins when less than one part is free,
@@ -78,6 +78,21 @@ impl Scope {
             Self::All | Self::AllFor(_) | Self::Room => memory.evictable_bytes(&Identity::default()),
         }
     }
+
+    /// The part of [`Scope::evictable_bytes`] that is in this tier.
+    pub(super) fn bytes_in(&self, tier: Tier, memory: &Memory) -> u64 {
+        let all = self.evictable_bytes(memory);
+        let last = match self {
+            Self::Own(own) => memory.evictable().last_bytes_of(own),
+            Self::All | Self::AllFor(_) | Self::Room => memory.evictable().last_bytes_of(&Identity::default()),
+        };
+        // With Redis as main memory, nothing counts as evictable.
+        let last = last.min(all);
+        match tier {
+            Tier::First => all - last,
+            Tier::Last => last,
+        }
+    }
 }
 
 /// How much counts against one bound, and how much may.
@@ -87,6 +102,8 @@ pub(super) struct Space {
     used: u64,
     /// The part of `used` that is not evictable.
     fixed: u64,
+    /// The part of `used` that is evicted last.
+    last: u64,
     limit: u64,
     /// The limit in an empty main memory.
     pub(super) limit_max: u64,
@@ -98,8 +115,18 @@ pub(super) struct Space {
 
 impl Space {
     /// The bytes to evict so that `free_parts` parts are free after the admitted batches and a write of `more` bytes.
+    /// The parts are those of the space that the values of the last tier leave, because these stay while others can go.
     pub(super) fn excess(&self, more: u64, free_parts: u64) -> u64 {
-        let evictable_space = self.limit.saturating_sub(self.fixed);
+        self.excess_beside(self.fixed + self.last, more, free_parts)
+    }
+
+    /// The same when only values of the last tier are left to evict.
+    pub(super) fn excess_of_last_tier(&self, more: u64, free_parts: u64) -> u64 {
+        self.excess_beside(self.fixed, more, free_parts)
+    }
+
+    fn excess_beside(&self, staying: u64, more: u64, free_parts: u64) -> u64 {
+        let evictable_space = self.limit.saturating_sub(staying);
         let free = evictable_space / FREE_PART * free_parts;
         let needed = self.used + self.reserved.bytes + more;
         needed.saturating_sub(self.limit - free)
@@ -112,8 +139,13 @@ impl Space {
         if self.scope == Scope::Room || (self.scope == Scope::All && more == 0) {
             return 1;
         }
+        self.shortfall(more).max(1)
+    }
+
+    /// The bytes by which the stored values and a write of `more` bytes exceed the limit.
+    pub(super) fn shortfall(&self, more: u64) -> u64 {
         let needed = self.crowding + self.used + more;
-        needed.saturating_sub(self.limit).max(1)
+        needed.saturating_sub(self.limit)
     }
 
     /// Whether a write may use the space of evicted values. Evicting the values of others must not take an identity
@@ -140,7 +172,8 @@ impl Home {
         let used = memory.evictable().bytes;
         let reserved_bytes = self.batches.reserved().evictable_bytes;
         let reserved = Reserved { bytes: reserved_bytes, evictable_bytes: reserved_bytes };
-        Space { scope: Scope::Room, used, fixed: 0, limit, limit_max: limit, reserved, crowding: 0 }
+        let last = memory.evictable().last_bytes_of(&Identity::default());
+        Space { scope: Scope::Room, used, fixed: 0, last, limit, limit_max: limit, reserved, crowding: 0 }
     }
 
     /// The bound on a payer's writes. If other identities limit its quota, `spare_parts` parts count as used by them.
@@ -149,6 +182,7 @@ impl Home {
         let fill = Table::CacheBytes.at(memory.bytes(), self.config.memory_bytes_max);
         let all_reserved = self.batches.reserved();
         let all_fixed = fill.used - memory.evictable().bytes;
+        let all_last = memory.evictable().last_bytes_of(&Identity::default());
 
         // A payer without a quota is bounded only by the size of main memory.
         if !payer.is_limited_in(Table::CacheBytes) {
@@ -156,6 +190,7 @@ impl Home {
                 scope: Scope::All,
                 used: fill.used,
                 fixed: all_fixed,
+                last: all_last,
                 limit: fill.max,
                 limit_max: fill.max,
                 reserved: all_reserved,
@@ -167,6 +202,7 @@ impl Home {
         let used = memory.ledger.of(Table::CacheBytes, &identity);
         let reserved = self.batches.reserved_by(&identity);
         let fixed = used.saturating_sub(memory.evictable().bytes_of(&identity));
+        let last = memory.evictable().last_bytes_of(&identity);
         // The batches of other identities count as if they were written already.
         let reserved_by_others = all_reserved.bytes - reserved.bytes;
         let fill = Fill { used: fill.used + reserved_by_others, ..fill };
@@ -176,12 +212,12 @@ impl Home {
         let has_full_quota = payer.quota(used, fill) == limit_max;
         if has_full_quota {
             let scope = Scope::Own(identity);
-            return Space { scope, used, fixed, limit: limit_max, limit_max, reserved, crowding: 0 };
+            return Space { scope, used, fixed, last, limit: limit_max, limit_max, reserved, crowding: 0 };
         }
 
-        let spare = fill.max.saturating_sub(all_fixed) / FREE_PART * spare_parts;
+        let spare = fill.max.saturating_sub(all_fixed + all_last) / FREE_PART * spare_parts;
         let limit = payer.quota(used, Fill { used: fill.used + spare, ..fill });
         let crowding = (memory.bytes() as u64 + spare).saturating_sub(used + payer.reach(fill.max));
-        Space { scope: Scope::AllFor(identity), used, fixed, limit, limit_max, reserved, crowding }
+        Space { scope: Scope::AllFor(identity), used, fixed, last, limit, limit_max, reserved, crowding }
     }
 }

@@ -6,6 +6,7 @@ use trine_base::ids::{Incarnation, Index, NodeId};
 use trine_base::ledger::Identity;
 use trine_protocol::cache::Version;
 
+use super::Tier;
 use crate::message::{OwnerMark, Versioned, WriteId};
 
 /// The node that may write a key.
@@ -76,6 +77,8 @@ pub struct Summary {
     pub size: usize,
     /// The value may be evicted.
     pub evictable: bool,
+    /// When its turn comes, if it is evictable.
+    pub tier: Tier,
     /// False for a deleted key that has an owner, or whose deletion Redis lacks.
     pub has_value: bool,
     /// See [`Versioned::expires_ms`].

@@ -1,10 +1,26 @@
 //! The sums of the evictable values. They depend on this node's settings, so no entry's result depends on them.
 
 use trine_base::ledger::{Identity, Ledger, Table, Usage};
+use trine_protocol::cache::EVICT_LAST_CONTENT_TYPE;
 
 use super::packed::Parts;
 use super::{Memory, Summary, table};
 use crate::clocks::EPHEMERAL_BASE;
+
+/// The order in which evictable values go.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum Tier {
+    /// Values that can be computed again.
+    First,
+    /// Values whose writer has said that they cannot, by their content type.
+    Last,
+}
+
+impl Tier {
+    pub(super) fn of(content_type: &[u8]) -> Self {
+        if content_type == EVICT_LAST_CONTENT_TYPE.as_bytes() { Self::Last } else { Self::First }
+    }
+}
 
 /// How much of main memory may be evicted.
 #[derive(Clone, Debug, Default)]
@@ -19,6 +35,10 @@ pub struct Evictable {
     /// Their part of [`Memory::footprint`].
     pub footprint: u64,
     ledger: Ledger,
+    /// The part of `count`, `bytes` and `ledger` that is in [`Tier::Last`].
+    last_count: u64,
+    last_bytes: u64,
+    last_ledger: Ledger,
 }
 
 impl Evictable {
@@ -38,8 +58,22 @@ impl Evictable {
         if identity.is_nobody() { self.bytes } else { self.ledger.of(Table::CacheBytes, identity) }
     }
 
+    /// The part of [`Evictable::bytes_of`] that is in [`Tier::Last`].
+    pub(crate) fn last_bytes_of(&self, identity: &Identity) -> u64 {
+        if identity.is_nobody() { self.last_bytes } else { self.last_ledger.of(Table::CacheBytes, identity) }
+    }
+
+    /// The number of values in a tier.
+    pub(crate) fn count_in(&self, tier: Tier) -> u64 {
+        match tier {
+            Tier::First => self.count - self.last_count,
+            Tier::Last => self.last_count,
+        }
+    }
+
     pub(super) fn inserted(&mut self, key: &str, cell: &Parts<'_>, footprint: usize, is_owned: bool) {
-        if self.has(key, &cell.summary()) {
+        let summary = cell.summary();
+        if self.has(key, &summary) {
             self.count += 1;
             self.bytes += cell.size() as u64;
             if is_owned {
@@ -47,11 +81,17 @@ impl Evictable {
             }
             self.footprint += footprint as u64;
             self.ledger.add(Table::CacheBytes, &cell.identity(), cell.size());
+            if summary.tier == Tier::Last {
+                self.last_count += 1;
+                self.last_bytes += cell.size() as u64;
+                self.last_ledger.add(Table::CacheBytes, &cell.identity(), cell.size());
+            }
         }
     }
 
     pub(super) fn removed(&mut self, key: &str, cell: &Parts<'_>, footprint: usize, is_owned: bool) {
-        if self.has(key, &cell.summary()) {
+        let summary = cell.summary();
+        if self.has(key, &summary) {
             self.count -= 1;
             self.bytes -= cell.size() as u64;
             if is_owned {
@@ -59,6 +99,11 @@ impl Evictable {
             }
             self.footprint -= footprint as u64;
             self.ledger.remove(Table::CacheBytes, &cell.identity(), cell.size());
+            if summary.tier == Tier::Last {
+                self.last_count -= 1;
+                self.last_bytes -= cell.size() as u64;
+                self.last_ledger.remove(Table::CacheBytes, &cell.identity(), cell.size());
+            }
         }
     }
 }

@@ -36,7 +36,7 @@ pub use batch::{Batch, BatchDone};
 use bytes::Bytes;
 pub use cell::{BlobRef, Cell, Owner, Summary};
 pub(super) use ephemeral::expiry_of_grant;
-pub use evictable::Evictable;
+pub use evictable::{Evictable, Tier};
 pub use files::BLOB_BYTES_MIN;
 use files::{Files, PACKED_KEY};
 use packed::Packed;

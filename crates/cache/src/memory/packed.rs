@@ -19,6 +19,7 @@ use trine_base::ids::NodeId;
 use trine_base::ledger::Identity;
 use trine_protocol::cache::Version;
 
+use super::Tier;
 use super::cell::{BlobRef, Cell, Owner, Summary};
 use super::coordination::is_coordination;
 use crate::message::Versioned;
@@ -243,6 +244,7 @@ impl<'a> Parts<'a> {
             version: self.version,
             size: self.size(),
             evictable,
+            tier: Tier::of(self.content_type),
             has_value: self.has_value(),
             expires_ms: self.expires_ms,
         }

@@ -12,7 +12,7 @@ use trine_core::node::effect::Input;
 use trine_core::random::Random;
 use trine_protocol::Request;
 use trine_protocol::cache::{
-    AddExpiring, Delete, Get, KeyWrite, OnlyIf, Put, PutEphemeral, SetTtl, WatchKey, WriteKeys,
+    AddExpiring, Delete, EVICT_LAST_CONTENT_TYPE, Get, KeyWrite, OnlyIf, Put, PutEphemeral, SetTtl, WatchKey, WriteKeys,
 };
 
 use super::{Drawn, PlannedRequest, Workload, name};
@@ -71,7 +71,11 @@ impl Workload {
                 && (evictable || put.key.starts_with(EVICTABLE))
             {
                 let mut value = put.value.to_vec();
-                value.resize(LARGE_BYTES, b'.');
+                // About half of them are evicted last. Their content type counts for their size.
+                if value.last().is_some_and(|byte| byte % 2 == 1) {
+                    EVICT_LAST_CONTENT_TYPE.clone_into(&mut put.content_type);
+                }
+                value.resize(LARGE_BYTES - put.content_type.len(), b'.');
                 put.value = Bytes::from(value);
             }
         }

@@ -74,10 +74,11 @@ def keys_of(stored: bytes | None) -> list[str]:
 class Parts:
     """Everything here is safe to repeat. A `ttl_ms` of 0 means no expiry."""
 
-    def __init__(self, caller: Caller, *, evictable: bool = False) -> None:
+    def __init__(self, caller: Caller, *, evictable: bool = False, content_type: str = "") -> None:
         self._caller = caller
         self._cache = Cache(caller)
         self._evictable = evictable
+        self._content_type = content_type
 
     async def write(self, reference: bytes, value: bytes, ttl_ms: int) -> None:
         """Writes one part at a time, so that other clients' requests get their turns."""
@@ -117,7 +118,7 @@ class Parts:
         await self._cache.delete_many(keys_of(stored))
 
     async def _put(self, key: str, value: bytes, ttl_ms: int, only_if: wire.OnlyIf = "Anything") -> None:
-        put = wire.Put(key, value, only_if, min(ttl_ms, wire.TTL_MS_MAX), through=True)
+        put = wire.Put(key, value, only_if, min(ttl_ms, wire.TTL_MS_MAX), through=True, content_type=self._content_type)
         await repeated(partial(write_all, self._caller, [put], evictable=self._evictable), self._caller.deadline_s)
 
 
@@ -128,9 +129,11 @@ class IndexedParts(Parts):
     has a time to live: that tells its age by the cluster's clock, and a cluster with Redis as main memory lists no other keys.
     """
 
-    def __init__(self, caller: Caller, prefix: str, is_in_use: Callable[[Any, bytes], Awaitable[bool]], *, evictable: bool = False) -> None:
+    def __init__(
+        self, caller: Caller, prefix: str, is_in_use: Callable[[Any, bytes], Awaitable[bool]], *, evictable: bool = False, content_type: str = ""
+    ) -> None:
         """is_in_use: Tells whether an owner still has a reference."""
-        super().__init__(caller, evictable=evictable)
+        super().__init__(caller, evictable=evictable, content_type=content_type)
         self.prefix = prefix
         self._index = f"{prefix}{{index}}"
         self._is_in_use = is_in_use

@@ -15,6 +15,7 @@ from datetime import date
 from typing import Any
 from unittest.mock import patch
 
+from django.contrib.sessions.backends.cache import SessionStore  # type: ignore[import-untyped]
 from django.core.cache import CacheHandler  # type: ignore[import-untyped]
 from django.core.exceptions import ImproperlyConfigured  # type: ignore[import-untyped]
 from django.utils.functional import SimpleLazyObject  # type: ignore[import-untyped]
@@ -138,6 +139,33 @@ class Django(OnNodes):
         # An addition removes the mark.
         self.assertEqual([request[:2] for request in requests if isinstance(request, wire.Add)], [(f"{self.tag}:1:n", 0)])
         self.assertEqual(self.other.get("n"), 1)
+
+    async def test_sessions_and_added_keys_are_evicted_last(self) -> None:
+        class OwnStore(SessionStore):  # type: ignore[misc]
+            cache_key_prefix = "shop.logins."
+
+        session, own_session = SessionStore.cache_key_prefix + "abc", OwnStore.cache_key_prefix + "abc"
+        self.cache.add(session, {})
+        self.cache.set(session, {"user": 1})
+        self.cache.set_many({own_session: {}, "page": "", "django.contrib.sessions.cached_dbabc": {}})
+        self.cache.set(own_session, {"user": 2}, xx=True)
+        self.cache.add("lock", "held")
+        self.cache.touch("lock", 60)
+        self.cache.set("nx", "held", nx=True)
+        await self.cache.aadd("async-lock", "held")
+        self.assertEqual([self.cache.get_or_set("query", lambda: None), await self.cache.aget_or_set("async-query", lambda: 2)], [None, 2])
+        self.assertEqual([self.cache.get_or_set("query", 3), await self.cache.aget_or_set("async-query", 4)], [None, 2])
+        types = {key: (await self.t.cache.read(f"{self.tag}:1:{key}")).content_type for key in self.cache.keys("*")}
+        last = {key for key, content_type in types.items() if content_type == "application/x-trine-evict-last"}
+        self.assertEqual((last, len(types)), ({session, own_session, "lock", "nx", "async-lock"}, 9))
+
+    def test_the_parts_of_an_added_value_are_evicted_last_too(self) -> None:
+        with patch.object(self.cache._t.caller, "call", wraps=self.cache._t.caller.call) as call:
+            self.cache.add("large", os.urandom(wire.VALUE_BYTES_MAX))
+            self.cache.touch("large", 60)
+        batches: list[Any] = [made.args[0] for made in call.call_args_list if isinstance(made.args[0], wire.WriteKeys)]
+        content_types = {write["Put"].content_type for batch in batches for write in batch.writes}
+        self.assertEqual(content_types, {"application/x-trine-evict-last"})
 
     def test_a_lost_job_or_lock_stops_no_operation(self) -> None:
         def lost() -> None:

@@ -131,6 +131,7 @@ fn each_field_of_a_cell_survives_the_table_and_the_record() {
             version: cell.stored.version,
             size,
             evictable: has(6),
+            tier: Tier::First,
             has_value: has(0),
             expires_ms: cell.stored.expires_ms,
         };

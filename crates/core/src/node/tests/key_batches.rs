@@ -1,6 +1,6 @@
 //! Entries that many keys of the cache share, and a main memory with more keys than one step scans.
 
-use trine_protocol::cache::{KeyWrite, Put, WriteKey, WriteKeys};
+use trine_protocol::cache::{EVICT_LAST_CONTENT_TYPE, KeyWrite, OnlyIf, Put, WriteKey, WriteKeys};
 
 use super::*;
 use crate::cache::{Memory, Room};
@@ -19,6 +19,17 @@ fn batch(prefix: char, first: u64, count: u64, bytes: usize) -> WriteKeys {
 
 fn evictable(batch: WriteKeys) -> WriteKeys {
     WriteKeys { evictable: true, ..batch }
+}
+
+/// So many values that are evicted last, and take 100 bytes each with their key and content type.
+fn sessions(first: u64, count: u64) -> WriteKeys {
+    let mut batch = evictable(batch('s', first, count, 92 - EVICT_LAST_CONTENT_TYPE.len()));
+    for write in &mut batch.writes {
+        if let KeyWrite::Put(put) = write {
+            put.content_type = EVICT_LAST_CONTENT_TYPE.to_owned();
+        }
+    }
+    batch
 }
 
 fn with_room(memory_bytes_max: usize) -> Alone {
@@ -66,6 +77,10 @@ impl Alone {
 
     fn memory(&self) -> &Memory {
         self.replica.group.machine.memory()
+    }
+
+    fn count(&self, prefix: &str) -> usize {
+        self.memory().keys(prefix, "").count()
     }
 }
 
@@ -231,4 +246,69 @@ fn a_bound_that_eviction_cannot_reach_still_takes_the_evictable_values() {
     alone.handle(Input::CacheBounds { bytes_max: 100, room: Room { memory_bytes: u64::MAX, disk_bytes: u64::MAX } });
     (0..3).for_each(|_| alone.wait());
     assert_eq!((alone.memory().count(), alone.memory().evictable().count), (9, 0));
+}
+
+#[test]
+fn pages_evict_no_session_however_little_space_the_sessions_leave() {
+    let shares = [(Table::CacheBytes as u8, 10_000)].into_iter().collect();
+    let team: Payer = Terms { identity: Identity::named("team"), shares, ..Terms::default() }.into();
+    for (payer, bytes_max) in [(Payer::NOBODY, 10_000), (&team, 1 << 20)] {
+        for count in [10, 99] {
+            let mut alone = with_room(bytes_max);
+            assert_eq!(alone.writes(payer, sessions(0, count)), []);
+            for number in 0..400 {
+                assert_eq!(alone.writes(payer, evictable(batch('p', number, 1, 42))), []);
+            }
+            assert_eq!(alone.count("s") as u64, count);
+        }
+    }
+}
+
+#[test]
+fn a_cache_full_of_pages_and_then_of_sessions_takes_each_login_and_a_result() {
+    let mut alone = with_room(10_000);
+    assert_eq!(alone.writes(Payer::NOBODY, evictable(batch('p', 0, 190, 42))), []);
+    for number in 0..300 {
+        assert_eq!(alone.writes(Payer::NOBODY, sessions(number, 1)), []);
+        let (logins, kept) = (number as usize + 1, alone.count("s"));
+        assert!(kept >= 90.min(logins), "{kept} of {logins} sessions");
+        assert!(kept == logins || alone.count("p") == 0, "a session has gone before a page");
+    }
+    assert_eq!(alone.writes(Payer::NOBODY, evictable(batch('p', 0, 1, 42))), []);
+    alone.request(2, put("result".into(), 3_000));
+    // A single write that has to wait for eviction is sent again by its node.
+    (0..20).for_each(|_| alone.wait());
+    assert_eq!((alone.count("result"), alone.count("p")), (1, 0));
+    assert!(alone.count("s") >= 60, "{} sessions", alone.count("s"));
+}
+
+#[test]
+fn a_shrinking_room_takes_the_pages_before_the_sessions() {
+    let mut alone = Alone::new();
+    assert_eq!(alone.writes(Payer::NOBODY, sessions(0, 50)), []);
+    assert_eq!(alone.writes(Payer::NOBODY, evictable(batch('p', 0, 250, 92))), []);
+    // A value takes 132 bytes of the disk.
+    for (values, sessions, pages) in [(60, 50..=50, 1..=10), (20, 17..=20, 0..=0)] {
+        let room = Room { memory_bytes: u64::MAX, disk_bytes: values * 132 };
+        alone.handle(Input::CacheBounds { bytes_max: 1 << 20, room });
+        (0..20).for_each(|_| alone.wait());
+        let left = (alone.count("s"), alone.count("p"));
+        assert!(sessions.contains(&left.0) && pages.contains(&left.1), "{left:?} in a room for {values}");
+    }
+}
+
+#[test]
+fn no_condition_sees_a_value_that_expired_while_its_batch_waited_and_elapsed_time_may_jump() {
+    let mut alone = Alone::with(Timing { uncommitted_bytes_max: 1_000, ..Timing::default() });
+    alone.request(1, Put { ttl_ms: 200, ..put("k".into(), 1) });
+    // The wall clock is now ahead of elapsed time, as it is after an outage.
+    alone.now.wall_ms += 3_600_000;
+    alone.hanging = Some(Vec::new());
+    alone.ask(2, Payer::NOBODY, batch('b', 0, 1, 2_000));
+    let renewal = Put { only_if: OnlyIf::Present, ttl_ms: 60_000, ..put("k".into(), 2_000) };
+    alone.ask(3, Payer::NOBODY, WriteKeys { writes: vec![KeyWrite::Put(renewal)], ..WriteKeys::default() });
+    (0..5).for_each(|_| alone.wait());
+    alone.hanging.take().into_iter().flatten().for_each(|input| alone.handle(input));
+    (0..5).for_each(|_| alone.wait());
+    assert_eq!(alone.errors(3), Some(vec![ErrorCode::ConditionFailed]));
 }

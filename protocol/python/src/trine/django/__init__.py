@@ -3,7 +3,8 @@
     CACHES = {"default": {"BACKEND": "trine.django.TrineCache", "LOCATION": "node1,node2,node3"}}
 
 Reads come from the client-side cache. Every write waits for a majority and may go to any node, so that a site outlives the loss of one.
-A full cache may evict the values, except counters: after an addition or a `touch`, an integer is not evictable.
+A full cache may evict the values, except counters: after an addition or a `touch`, an integer is not evictable. Sessions and the keys from
+`add` are evicted last.
 
 Code that uses Django's cache knows nothing of jobs and locks, so their loss stops no write here. It also expects a dead cache to fail fast.
 
@@ -47,6 +48,7 @@ from ..parts import IN_PARTS
 from ..portal import PORTAL
 from ..routes import Backoff
 from ..writes import condition
+from .eviction import EVICT_LAST, content_type_for
 from .large import LargeValues, NotStored, is_large, shrink
 from .patterns import KeyPattern
 from .settings import endpoints_and_prefix, warn_of_overlaps
@@ -195,35 +197,46 @@ class TrineCache(BaseCache):  # type: ignore[misc]
             raise ValueError("a key cannot be both absent and present: pass `nx` or `xx`")
         if nx:
             return self.add(key, value, timeout, version)
-        name = self._name(key, version)
+        name, content_type = self._name(key, version), content_type_for(key)
         with self._tolerating("set"):
             if xx:
                 try:
-                    return self._write_if("Present", name, _dump(value), timeout)
+                    return self._write_if("Present", name, _dump(value), timeout, content_type=content_type)
                 except NotStored:
                     self._write_if("Present", name, None)
                     raise
             entries = {name: _try_dump(value)}
-            return not self._wait(lambda: self._replace(entries, timeout))
+            return not self._wait(lambda: self._replace(entries, timeout, {name: content_type}))
         return False
 
     def set_many(self, data: Mapping[str, Any], timeout: float | None = DEFAULT_TIMEOUT, version: int | None = None) -> list[str]:
         keys = {self._name(key, version): key for key in data}
         entries = {name: _try_dump(data[key]) for name, key in keys.items()}
+        content_types = {name: content_type_for(key) for name, key in keys.items()}
         with self._tolerating("set_many"):
-            return [keys[name] for name in self._wait(lambda: self._replace(entries, timeout))]
+            return [keys[name] for name in self._wait(lambda: self._replace(entries, timeout, content_types))]
         return list(data)
 
     def add(self, key: str, value: Any, timeout: float | None = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
-        name = self._name(key, version)
-        with self._tolerating("add"):
-            stored = _dump(value)
-            for got in self._attempts(name):
-                if _load(self._whole(name, got.value)) is not MISS:
-                    break
-                if self._write_if("Absent" if got.value is None else got.version, name, stored, timeout):
-                    return True
-        return False
+        """Such a key often serves as a lock, or records that something was done, so a full cache evicts it last."""
+        return self._set_if_absent(key, value, timeout, version, EVICT_LAST)
+
+    # Django builds these two from `add`, but their values can be computed again.
+
+    def get_or_set(self, key: str, default: Any, timeout: float | None = DEFAULT_TIMEOUT, version: int | None = None) -> Any:
+        if (value := self.get(key, MISS, version=version)) is not MISS:
+            return value
+        value = default() if callable(default) else default
+        self._set_if_absent(key, value, timeout, version, content_type_for(key))
+        # Another caller may have stored its value first.
+        return self.get(key, value, version=version)
+
+    async def aget_or_set(self, key: str, default: Any, timeout: float | None = DEFAULT_TIMEOUT, version: int | None = None) -> Any:
+        if (value := await self.aget(key, MISS, version=version)) is not MISS:
+            return value
+        value = default() if callable(default) else default
+        await sync_to_async(self._set_if_absent)(key, value, timeout, version, content_type_for(key))
+        return await self.aget(key, value, version=version)
 
     def touch(self, key: str, timeout: float | None = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
         name = self._name(key, version)
@@ -236,14 +249,14 @@ class TrineCache(BaseCache):  # type: ignore[misc]
                     return self._write_if("Present", name, None)
                 if stored.startswith(IN_PARTS):
                     with suppress(ConditionFailed):
-                        return self._wait(partial(self._large.touch, name, stored, got.version, write.ttl_ms))
+                        return self._wait(partial(self._large.touch, name, stored, got, write.ttl_ms))
                     continue
                 if stored.isdigit():
                     # Adding 0 protects the counter from eviction. A new time to live alone would leave it evictable.
                     self._add(name, 0)
                 if (existed := self._wait(partial(self._set_ttl, name, write.ttl_ms))) is not None:
                     return existed
-                if self._write_if(got.version, name, stored, timeout, evictable=not stored.isdigit()):
+                if self._write_if(got.version, name, stored, timeout, evictable=not stored.isdigit(), content_type=got.content_type):
                     return True
         return False
 
@@ -454,7 +467,18 @@ class TrineCache(BaseCache):  # type: ignore[misc]
         result: A = PORTAL.wait(run())
         return result
 
-    async def _replace(self, entries: Mapping[str, bytes | Exception], timeout: float | None) -> list[str]:
+    def _set_if_absent(self, key: str, value: Any, timeout: float | None, version: int | None, content_type: str) -> bool:
+        name = self._name(key, version)
+        with self._tolerating("add"):
+            stored = _dump(value)
+            for got in self._attempts(name):
+                if _load(self._whole(name, got.value)) is not MISS:
+                    break
+                if self._write_if("Absent" if got.value is None else got.version, name, stored, timeout, content_type=content_type):
+                    return True
+        return False
+
+    async def _replace(self, entries: Mapping[str, bytes | Exception], timeout: float | None, content_types: Mapping[str, str]) -> list[str]:
         """Returns the names whose values are too large. After any failure the old value goes: Django's sessions log an error, and would go
         on reading it.
         """
@@ -463,10 +487,11 @@ class TrineCache(BaseCache):  # type: ignore[misc]
         try:
             for name in [name for name, stored in values.items() if is_large(stored)]:
                 try:
-                    await self._send_one(self._request(name, values[name], timeout))
+                    await self._send_one(self._request(name, values[name], timeout, content_type=content_types[name]))
                 except NotStored as refusal:
                     errors[name] = refusal
-            writes = [self._request(name, stored, timeout) for name, stored in values.items() if not is_large(stored)]
+            small = {name: stored for name, stored in values.items() if not is_large(stored)}
+            writes = [self._request(name, stored, timeout, content_type=content_types[name]) for name, stored in small.items()]
             await self._send([*writes, *(self._request(name, None) for name in errors)])
         except Unreachable:
             raise
@@ -546,12 +571,14 @@ class TrineCache(BaseCache):  # type: ignore[misc]
             return False
         return None if written is None else True
 
-    def _request(self, name: str, stored: bytes | None, timeout: float | None = None, only_if: wire.Version | wire.OnlyIf = "Anything") -> KeyWrite:
+    def _request(
+        self, name: str, stored: bytes | None, timeout: float | None = None, only_if: wire.Version | wire.OnlyIf = "Anything", content_type: str = ""
+    ) -> KeyWrite:
         """The request that stores a value, or that deletes the key if `stored` is None or the timeout is not positive."""
         seconds = self.default_timeout if timeout is DEFAULT_TIMEOUT else timeout
         if stored is None or (seconds is not None and seconds <= 0):
             return wire.Delete(name, condition(only_if), through=True)
-        return wire.Put(name, stored, condition(only_if), ms(min(seconds or 0, wire.TTL_MS_MAX / 1000)), through=True)
+        return wire.Put(name, stored, condition(only_if), ms(min(seconds or 0, wire.TTL_MS_MAX / 1000)), through=True, content_type=content_type)
 
     async def _send(self, writes: Sequence[KeyWrite], evictable: bool = True) -> None:
         caller = self._t.caller
@@ -566,11 +593,19 @@ class TrineCache(BaseCache):  # type: ignore[misc]
         else:
             await self._send([write], evictable)
 
-    def _write_if(self, only_if: wire.Version | wire.OnlyIf, name: str, stored: bytes | None, timeout: float | None = None, evictable: bool = True) -> bool:
+    def _write_if(
+        self,
+        only_if: wire.Version | wire.OnlyIf,
+        name: str,
+        stored: bytes | None,
+        timeout: float | None = None,
+        evictable: bool = True,
+        content_type: str = "",
+    ) -> bool:
         """Stores a value, or for None deletes the key, on a condition. Returns whether the condition held."""
 
         async def write() -> None:
-            await self._send_one(self._request(name, stored, timeout, only_if), evictable)
+            await self._send_one(self._request(name, stored, timeout, only_if, content_type), evictable)
             await self._large.tidy([name])
 
         try:

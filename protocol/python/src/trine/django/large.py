@@ -78,17 +78,17 @@ class LargeValues:
         self._caller = caller
         self._cache = Cache(caller)
         self.prefix = f"{prefix}#parts:"
-        self.parts = IndexedParts(caller, self.prefix, self._is_in_use, evictable=True)
+        self.parts = self._parts_with("")
         self._listed: set[str] = set()
         self._seen: set[str] = set()
         """The labels that this process has met since it began the last listing."""
         self._next_listing = self._next_sweep = 0.0
 
     async def put(self, put: wire.Put, send: Callable[[wire.Put], Awaitable[None]]) -> None:
-        reference = b""
+        reference, parts = b"", self._parts_with(put.content_type)
         try:
             # The parts live for `WRITE_S_MAX` at first, and get the value's own time to live only when all are stored.
-            reference = await self.parts.begin(_label(put.key), put.key, put.value, WRITE_S_MAX * 1000)
+            reference = await parts.begin(_label(put.key), put.key, put.value, WRITE_S_MAX * 1000)
             await self.parts.expire(keys_of(reference), put.ttl_ms)
             await send(put._replace(value=reference))
         except TrineError as error:
@@ -96,7 +96,7 @@ class LargeValues:
             if isinstance(error, (TooLarge, Forbidden)) or is_too_old(error):
                 raise NotStored(error.message) from error
             raise
-        await self.parts.finish(reference, put.key, put.ttl_ms)
+        await parts.finish(reference, put.key, put.ttl_ms)
         self._note(put.key)
 
     async def whole(self, name: str, stored: bytes | None) -> bytes | None:
@@ -109,12 +109,12 @@ class LargeValues:
                 return None
         return value if stored else None
 
-    async def touch(self, name: str, reference: bytes, version: wire.Version, ttl_ms: int) -> bool:
+    async def touch(self, name: str, reference: bytes, got: wire.Got, ttl_ms: int) -> bool:
         """Returns False if a part is missing. Raises `ConditionFailed` if the key has changed."""
         await self.parts.expire(keys_of(reference), ttl_ms)
-        await self.parts.finish(reference, name, ttl_ms)
+        await self._parts_with(got.content_type).finish(reference, name, ttl_ms)
         is_complete = await self.parts.exist(reference)
-        await repeated(partial(self._caller.call, wire.SetTtl(name, ttl_ms, version)), self._caller.deadline_s)
+        await repeated(partial(self._caller.call, wire.SetTtl(name, ttl_ms, got.version)), self._caller.deadline_s)
         return is_complete
 
     async def tidy(self, written: Iterable[str]) -> None:
@@ -129,6 +129,10 @@ class LargeValues:
             if isinstance(error, Forbidden):
                 self._next_listing = time.monotonic() + FORBIDDEN_S
             LOG.debug("the parts of replaced values stay for now: %s", error)
+
+    def _parts_with(self, content_type: str) -> IndexedParts:
+        """Parts get the content type of their value, so that a full cache evicts them no earlier than it."""
+        return IndexedParts(self._caller, self.prefix, self._is_in_use, evictable=True, content_type=content_type)
 
     def _note(self, name: str) -> None:
         if len(self._seen) < LABELS_MAX:
