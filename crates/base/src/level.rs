@@ -118,6 +118,8 @@ pub const REDIS_STAGES: u32 = Command::LeaveRedis.level();
 pub const DRAINS: u32 = Command::DrainNode.level();
 /// From here on, the newest edit of a unique job wins, and a unique key belongs to one task at a time.
 pub const QUEUE_RULES_V7: u32 = 7;
+/// From here on, a write-through can leave its line in M.
+pub const KEPT_LINES: u32 = 7;
 /// The level after the highest. Tests and the simulator rehearse an upgrade to it.
 pub const REHEARSAL: u32 = HIGHEST + 1;
 

@@ -91,6 +91,8 @@ rare! {
 
     LeaseLapsed "cache: a node's bus lease expires";
     FillPoisoned "cache: an invalidation overtakes a fill";
+    WriteKeepsLine "cache: a write-through leaves its node the line";
+    KeptLineSnooped "cache: a read snoops the line that a write-through has left";
     WriteBackCrossesSnoop "cache: a write-back crosses a snoop";
     GrantCrossesSnoop "cache: a snoop arrives before the grant that it refers to";
     CopyPoisoned "cache: an invalidation arrives for the copy that a write-back would leave";

@@ -19,6 +19,9 @@
 //! The right to write is replicated, sharing is not. A read makes no log entry. A write-through is an entry with the
 //! value, and leaves the key without an owner. The write-throughs that wait for one key at a node share an entry.
 //!
+//! A write-through can ask to keep its line, as that of `/cache/write` does. The home then grants the line in M, with
+//! no owner in the log: see `home::modified`.
+//!
 //! A write-back makes its node the owner of the key. The entry for that
 //! carries the value that it writes. Further writes are local and cost one record in the node's journal. The
 //! entry that ends the ownership carries the last value, and is void unless owner and epoch still match.
@@ -33,6 +36,8 @@
 //!   its whole value, so the loser of two upgrades simply comes second.
 //! - *Grant overtaken by the next snoop*: the snoop names the ownership's epoch and the write that began it. A node
 //!   that still waits for that write learns from the snoop that it is done, and ignores the grant that comes late.
+//! - *Grant of a kept line overtaken by a snoop*: the node keeps the line in S if another node reads, and not at all if
+//!   one writes. It keeps none either if it has sent the write again since, because the home takes that to mean no copy.
 //! - *Write-back crosses a snoop*: the owner stays in MI, keeps value and journal, answers snoops, and repeats its
 //!   write-back, until the home says that the ownership is over.
 //! - *Invalidation of the copy that a write-back leaves*: it may arrive before the message that allows the copy. MI
@@ -145,7 +150,7 @@ pub use line::{ByState, Found, Line, LineChange, Lines};
 pub use memory::coordination::{LOCK_TOKEN_BYTES_MAX, may_be_lock_token};
 pub use memory::{
     Applied, BLOB_BYTES_MIN, Batch, BatchDone, BlobRef, Cell, Command, Evictable, Import, Lacking, MEMBER_PREFIX,
-    Memory, Own, Owner, REDIS_KEY, RedisStage, Summary, WriteBack, WriteDone,
+    Memory, Own, Owner, REDIS_KEY, RedisStage, Summary, Tier, WriteBack, WriteDone,
 };
 pub use message::{BusMessage, LeaseTag, OwnerMark, Snooped, ToHome, ToNode, Versioned, WriteId};
 pub use mutation::{Combined, Expires, Mutation, MutationKind};

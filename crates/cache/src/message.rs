@@ -136,7 +136,7 @@ pub enum Snooped {
     Gone,
     /// The owner's newest value. The owner serves no hit until it hears that its ownership is over.
     Dirty(Versioned),
-    /// The supposed owner has nothing newer than main memory, neither in memory nor in its journal.
+    /// The node has nothing newer than main memory, neither in memory nor in its journal.
     Clean,
 }
 
@@ -175,6 +175,9 @@ pub enum ToNode {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         steps: Option<StepsDone>,
     },
+    /// Answers the `BusRdX` of that number, which has asked to keep its line: the write is done in the entry at
+    /// `epoch`, and the node may keep the line in M under `tag`. It does not own the key. From feature level 7.
+    Modified { request: u64, write: WriteId, key: String, tag: LeaseTag, epoch: Index },
     /// The read of that number failed.
     ReadFailed { request: u64, key: String, error: Error },
     /// The write was not done, or its outcome is unknown. `request` is the newest duplicate that this answers.
@@ -197,7 +200,8 @@ pub enum ToNode {
     Audited { request: u64, tag: LeaseTag, newest: Version, checksum: Option<u64> },
     /// Answers `Release`: the node owns nothing by the log either.
     Released { tag: LeaseTag },
-    /// Another node reads: hand over the owned line `owner`, or, without one, turn E into S.
+    /// Another node reads: hand over the owned line `owner`, or, without one, turn M or E into S. Transaction 0 needs
+    /// no answer.
     SnoopRd { transaction: u64, key: String, owner: Option<OwnerMark> },
     /// Another node writes: drop the copy, or hand over the owned line.
     SnoopInv { transaction: u64, key: String, owner: Option<OwnerMark> },
@@ -213,6 +217,7 @@ impl ToNode {
             Self::Lapsed { .. } => "Lapsed",
             Self::Filled { .. } => "Filled",
             Self::Owned { .. } => "Owned",
+            Self::Modified { .. } => "Modified",
             Self::ReadFailed { .. } => "ReadFailed",
             Self::WriteFailed { .. } => "WriteFailed",
             Self::WrittenBack { .. } => "WrittenBack",

@@ -46,6 +46,9 @@ pub struct Mutation {
     /// The earlier writes that this one stands for. From feature level 5.
     #[serde(default)]
     pub combined: Combined,
+    /// The node asks to keep the line of this write-through in M. From feature level 7.
+    #[serde(default)]
+    pub keeps_line: bool,
     /// The node has sent it together with others, and they were refused. It is not combined again.
     #[serde(skip)]
     pub goes_alone: bool,
@@ -63,8 +66,11 @@ pub struct Combined {
 /// Leaves out the last fields while they have their defaults, for nodes that do not know them.
 impl Serialize for Mutation {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let Self { kind, only_if, through, fill, if_token, steps, payer, combined, goes_alone: _ } = self;
+        let Self { kind, only_if, through, fill, if_token, steps, payer, combined, keeps_line, goes_alone: _ } = self;
         match steps {
+            _ if *keeps_line => {
+                (kind, only_if, through, fill, if_token, steps, payer, combined, keeps_line).serialize(serializer)
+            }
             _ if combined.earlier > 0 => {
                 (kind, only_if, through, fill, if_token, steps, payer, combined).serialize(serializer)
             }
@@ -188,6 +194,7 @@ impl Mutation {
             steps: None,
             payer: Payer::default(),
             combined: Combined::default(),
+            keeps_line: false,
             goes_alone: false,
         }
     }
@@ -224,6 +231,17 @@ impl Mutation {
             || self.steps.is_some()
             || self.keeps_ttl()
             || matches!(self.kind, MutationKind::Put { ttl_ms: 1.., .. } | MutationKind::AddExpiring { .. })
+    }
+
+    /// The line that its node may keep, if the write is in the entry at `epoch`. Only the put of a value that never ends
+    /// leaves one.
+    pub(crate) fn line_after(&self, epoch: u64) -> Option<Versioned> {
+        if !self.keeps_line || !self.through || self.if_token.is_some() || self.steps.is_some() {
+            return None;
+        }
+        let MutationKind::Put { value, content_type, ttl_ms: 0 } = &self.kind else { return None };
+        let version = Version { epoch, count: self.combined.earlier };
+        Some(Versioned { content_type: content_type.clone(), ..Versioned::new(version, Some(value.clone())) })
     }
 
     /// Whether the home has to check the payer's quota, although this node owns the line and got it with so many bytes.

@@ -37,6 +37,11 @@ pub struct WriteKey {
     /// The delivery that must still be acknowledgeable, as in [`crate::queue::Transact`].
     #[serde(default)]
     pub if_delivery: Option<QueueReceipt>,
+    /// A put that writes through leaves its line in M. Only a node's own route `/cache/write` sets this, so it is not
+    /// part of the wire format.
+    #[doc(hidden)]
+    #[serde(skip)]
+    pub keeps_line: bool,
 }
 
 /// Answer to [`WriteKey`].
@@ -52,7 +57,7 @@ pub struct KeyWritten {
 impl WriteKey {
     /// This write with no further option.
     pub fn new(write: CacheWrite) -> Self {
-        Self { write: Box::new(write), write_back: false, keep_ttl: false, if_delivery: None }
+        Self { write: Box::new(write), write_back: false, keep_ttl: false, if_delivery: None, keeps_line: false }
     }
 
     /// A put with no further option.
@@ -73,6 +78,13 @@ impl WriteKey {
     /// Asks for write-back, which is faster for a key that keeps changing, and can lose the latest writes.
     pub fn write_back(mut self) -> Self {
         self.write_back = true;
+        self
+    }
+
+    /// Lets a put that writes through leave its line in M. It has an effect only inside a node.
+    #[doc(hidden)]
+    pub fn keep_line(mut self) -> Self {
+        self.keeps_line = true;
         self
     }
 
@@ -111,7 +123,7 @@ fn check_keep_ttl(write: &CacheWrite) -> Result<(), Error> {
 }
 
 specs! {
-    WriteKey { write, write_back, keep_ttl, if_delivery } {
+    WriteKey { write, write_back, keep_ttl, if_delivery, keeps_line } {
         check: [
             write.spec().check(),
             holds(!matches!(**write, CacheWrite::Put(Put { fill: 1.., .. })), FILL_HAS_NO_OPTIONS),

@@ -168,7 +168,7 @@ fn kind_of(message: &BusMessage) -> BusKind {
             ToNode::Renewed { .. } => BusKind::Renewed,
             ToNode::Lapsed { .. } => BusKind::Lapsed,
             ToNode::Filled { .. } => BusKind::Filled,
-            ToNode::Owned { .. } => BusKind::Owned,
+            ToNode::Owned { .. } | ToNode::Modified { .. } => BusKind::Owned,
             ToNode::ReadFailed { .. } => BusKind::ReadFailed,
             ToNode::WriteFailed { .. } => BusKind::WriteFailed,
             ToNode::WrittenBack { .. } => BusKind::WrittenBack,

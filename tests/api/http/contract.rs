@@ -177,7 +177,7 @@ async fn a_value_is_written_read_and_written_back() {
     let fields = (&body["status"], &body["state"], &body["key"]);
     assert_eq!(fields, (&json!("written_local"), &json!("M"), &json!("user:123")));
     let Some(Request::WriteKey(write)) = service.node.last_asked() else { panic!("no write") };
-    assert!(write.write_back, "only a write-back leaves the line in M");
+    assert!(write.keeps_line && !write.write_back, "the line goes to M, and the write waits for a majority");
     let trine_protocol::queue::CacheWrite::Put(put) = *write.write else { panic!("no put") };
     assert_eq!(put.value, data, "main memory gets exactly the bytes that were sent");
     let answer = service.get("/cache/read?key=user%3A123").await;

@@ -3,10 +3,13 @@
 use std::collections::BTreeSet;
 
 use futures_util::future::join_all;
+use serde_json::json;
 use trine_protocol::cache::{Put, WriteKey};
 use trine_protocol::client::Client;
 use trine_protocol::{Error, ErrorCode};
 use trine_testkit::cluster::Cluster;
+use trine_testkit::http;
+use trine_testkit::ports::CACHE_HTTP;
 use trine_testkit::redis::Redis;
 use trine_testkit::sandbox::Sandbox;
 use trine_testkit::wait;
@@ -132,4 +135,34 @@ async fn concurrent_updates_of_a_missing_key_all_count_and_keep_its_time_to_live
     clients[0].set_ttl("list", 3_600_000).await.unwrap();
     assert_eq!(clients[1].update("list", append).await.unwrap(), "x".repeat(10));
     assert!((3_000_000..=3_600_000).contains(&clients[2].ttl("list").await.unwrap().ttl_ms));
+}
+
+async fn the_older_route_outlives_its_node(mut cluster: Cluster) {
+    let address = cluster.sandbox.address(CACHE_HTTP, 1);
+    for cents in [995, 996, 997, 1295] {
+        let answer = http::post(address, "/cache/write", &json!({ "key": "price", "data": cents })).unwrap();
+        assert_eq!(answer.status, 200, "{answer:?}");
+    }
+    let writer = cluster.sandbox.patient_client(&[1]).await;
+    let history = writer.explain("price").await.unwrap().transitions;
+    assert!(history.iter().any(|change| change.to == "M"), "{history:?}");
+    cluster.node(1).kill();
+    for node in [2, 3] {
+        let reader = cluster.sandbox.patient_client(&[node]).await;
+        assert_eq!(reader.get("price").await.unwrap().value.unwrap(), "1295");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_older_route_takes_the_line_to_m_and_loses_nothing_with_its_node() {
+    the_older_route_outlives_its_node(Cluster::start(TRINE).await).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs redis-server"]
+async fn the_older_route_loses_nothing_with_redis_as_main_memory() {
+    let mut redis = Redis::stopped();
+    redis.start();
+    the_older_route_outlives_its_node(Cluster::start_in(Sandbox::new(TRINE), &["--main-memory", &redis.url()]).await)
+        .await;
 }

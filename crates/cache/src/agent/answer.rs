@@ -8,6 +8,7 @@ use trine_protocol::error::Outcome;
 use trine_protocol::queue::Transacted;
 use trine_protocol::{Error, ErrorCode, Response};
 
+use super::modified::LineGrant;
 use super::serve::{got, ttl_got, written};
 use super::slot::{CacheOperation, Callers, Clean, Leaving, State};
 use super::{Agent, AgentTurn};
@@ -79,6 +80,9 @@ impl Agent {
             }
             ToNode::Owned { write, key, tag, epoch, owns, sum, steps } => {
                 self.granted(turn, &Grant { write, key, tag, epoch, owns, sum, steps });
+            }
+            ToNode::Modified { request, write, key, tag, epoch } => {
+                self.line_granted(turn, &key, LineGrant { request, write, tag, epoch });
             }
             ToNode::FillAnswered { request, key, answer } => self.fill_answered(turn, request, &key, answer),
             ToNode::ReadFailed { request, key, error } => self.read_failed(turn, request, &key, &error),

@@ -44,6 +44,7 @@ mod history;
 mod large;
 mod lease;
 mod lines;
+mod modified;
 mod report;
 mod serve;
 mod slot;

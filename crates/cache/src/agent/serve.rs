@@ -139,7 +139,12 @@ impl Agent {
                 self.set(key, State::Invalid);
                 self.serve(turn, key, caller, operation)
             }
-            Some(State::Clean(_)) => self.serve_clean(turn, key, caller, operation),
+            Some(State::Clean(_)) => {
+                if matches!(operation, CacheOperation::WriteBack) {
+                    self.settle_line(turn, key);
+                }
+                self.serve_clean(turn, key, caller, operation)
+            }
             Some(State::Owned(_)) => self.serve_owned(turn, key, caller, operation),
             Some(State::Reading(_) | State::Writing(_) | State::Leaving(_)) | None => false,
         }
@@ -251,7 +256,17 @@ impl Agent {
             Some(run) => (run.combined(), Callers::Run(run)),
             None => (mutation, Callers::One(caller)),
         };
-        let writing = Writing { write, mutation, held, callers, sends: 0, first_request: 0, large_sent_us: None };
+        let writing = Writing {
+            write,
+            mutation,
+            held,
+            callers,
+            sends: 0,
+            first_request: 0,
+            last_request: 0,
+            may_keep: LineState::I,
+            large_sent_us: None,
+        };
         self.set(key, State::Writing(Box::new(writing)));
         self.send_write(turn, key);
         true
@@ -269,6 +284,10 @@ impl Agent {
         writing.sends += 1;
         if writing.sends == 1 {
             writing.first_request = request;
+        }
+        if writing.mutation.keeps_line {
+            writing.last_request = request;
+            writing.may_keep = LineState::M;
         }
         turn.out.to_home.push(ToHome::BusRdX {
             request,
@@ -388,8 +407,11 @@ impl Agent {
             Some(State::Reading(_)) => self.ask_to_read(turn, key),
             Some(State::Writing(_)) => self.send_write(turn, key),
             Some(State::Leaving(_)) => self.send_write_back(turn, key),
-            // A write waits for the node's session.
-            Some(State::Invalid | State::Clean(_)) => self.serve_waiting(turn, key),
+            // A line in M has not been written for a while, or a write waits for the node's session.
+            Some(State::Invalid | State::Clean(_)) => {
+                self.settle_line(turn, key);
+                self.serve_waiting(turn, key);
+            }
             Some(State::Owned(owned)) => {
                 let half_us = self.config.dirty_us_max / 2;
                 let is_idle = owned.unflushed.is_empty() && turn.now_us >= owned.written_us + half_us;
@@ -449,7 +471,7 @@ impl Agent {
         self.evict(turn);
     }
 
-    /// The node keeps a clean copy: E or S.
+    /// The node keeps a clean copy.
     pub(super) fn keep_copy(&mut self, turn: &mut AgentTurn<'_>, key: &str, clean: Clean) {
         self.set(key, State::Clean(clean));
         self.lines.schedule(key, None);

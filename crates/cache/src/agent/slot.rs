@@ -64,7 +64,7 @@ pub(super) enum State {
     /// I.
     #[default]
     Invalid,
-    /// E or S.
+    /// E or S, or M after a write-through that has kept its line.
     Clean(Clean),
     /// IS: a `BusRd` is out.
     Reading(Reading),
@@ -133,6 +133,10 @@ pub(super) struct Writing {
     pub(super) sends: u32,
     /// The number of the request that it was sent with first.
     pub(super) first_request: u64,
+    /// If the write asks to keep its line: the number of the request that it was sent with last.
+    pub(super) last_request: u64,
+    /// The state in which the answer to that request may leave the line. A snoop that overtakes the answer lowers it.
+    pub(super) may_keep: LineState,
     /// If the value is large: when it was last sent.
     pub(super) large_sent_us: Option<u64>,
 }
@@ -232,6 +236,7 @@ impl State {
     pub(super) fn name(&self) -> &'static str {
         match self {
             Self::Invalid => "I",
+            Self::Clean(clean) if clean.state == LineState::M => "M",
             Self::Clean(clean) if clean.state == LineState::E => "E",
             Self::Clean(_) => "S",
             Self::Reading(reading) if reading.poisoned_through == reading.request => "IS_I",

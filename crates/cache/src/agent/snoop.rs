@@ -21,12 +21,19 @@ impl Agent {
         if let Some(owner) = owner {
             return self.snoop_owner(turn, transaction, key, owner);
         }
-        if let Some(State::Clean(clean)) = self.lines.state_mut(key)
-            && clean.state == LineState::E
-        {
-            clean.state = LineState::S;
-            self.history.note(key, "E", "S");
-            self.publish(turn, key);
+        match self.lines.state_mut(key) {
+            Some(State::Clean(clean)) if clean.state != LineState::S => {
+                let before = if clean.state == LineState::M { "M" } else { "E" };
+                clean.state = LineState::S;
+                self.history.note(key, before, "S");
+                self.publish(turn, key);
+            }
+            Some(State::Writing(writing)) if writing.may_keep == LineState::M => writing.may_keep = LineState::S,
+            _ => {}
+        }
+        // The reader waits only for a line that was granted in M.
+        if transaction != 0 {
+            self.acknowledge(turn, transaction, key, Snooped::Clean);
         }
     }
 
@@ -59,7 +66,9 @@ impl Agent {
                     mark(Rare::CopyPoisoned);
                     leaving.poisoned = true;
                 }
-                State::Invalid | State::Writing(_) | State::Owned(_) => {}
+                // The grant of the line may be on its way, and be older than the other node's write.
+                State::Writing(writing) => writing.may_keep = LineState::I,
+                State::Invalid | State::Owned(_) => {}
             }
         }
         self.acknowledge(turn, transaction, key, Snooped::Gone);

@@ -18,6 +18,8 @@ pub(super) struct DirectoryEntry {
     pub(super) sharers: BTreeMap<NodeId, Sharer>,
     /// The node that was told that it has the only copy.
     pub(super) exclusive: Option<NodeId>,
+    /// The sharer that was granted its copy in M, and has not confirmed that it shares it. The key has no owner.
+    pub(super) modified: Option<NodeId>,
     /// Boxed, because most entries have none.
     pub(super) transaction: Option<Box<Transaction>>,
     /// Requests that wait for the transaction to end, oldest first.
@@ -100,6 +102,8 @@ pub(super) struct Transaction {
 pub(super) enum Phase {
     /// The owner's answer to a snoop.
     Owner(Owner),
+    /// The answer of the node that has this copy in M, and is no owner.
+    Holder(NodeId, Sharer),
     /// Its command in the log, and the invalidation of copies.
     Commit {
         /// The ownership that the command ends.

@@ -47,6 +47,7 @@ mod expiry;
 mod fill_leases;
 mod hand;
 mod leases;
+mod modified;
 mod owner;
 mod owners_away;
 mod read;

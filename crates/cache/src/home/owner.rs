@@ -111,7 +111,8 @@ impl Home {
                     self.owner_answered(turn, key, EndingOwnership { owner, copy: answer.copy }, dirty);
                 }
             }
-            Phase::Owner(_) | Phase::Refusal(_) | Phase::Redis { .. } | Phase::Held => {}
+            Phase::Holder(holder, _) if *holder == answer.from => self.holder_yielded(key),
+            Phase::Owner(_) | Phase::Holder(..) | Phase::Refusal(_) | Phase::Redis { .. } | Phase::Held => {}
         }
         self.advance(turn, key);
     }

@@ -40,6 +40,8 @@ struct Idle {
     generation: u32,
     /// The bit of the node that was told that it has the only copy.
     exclusive: Option<u8>,
+    /// The bit of the node whose copy may be in M.
+    modified: Option<u8>,
 }
 
 #[derive(Clone, Copy, Debug, Hash)]
@@ -156,6 +158,7 @@ impl Directory {
     fn fold(&mut self, entry: &DirectoryEntry) -> Option<Idle> {
         let mut sharers = 0;
         let mut exclusive = None;
+        let mut modified = None;
         for (node, copy) in &entry.sharers {
             // A node without a bit gets the next one.
             let index = self.bits.iter().position(|bit| bit.node == *node).unwrap_or(self.bits.len());
@@ -176,14 +179,18 @@ impl Directory {
             if entry.exclusive == Some(*node) {
                 exclusive = Some(index as u8);
             }
+            if entry.modified == Some(*node) {
+                modified = Some(index as u8);
+            }
         }
-        Some(Idle { sharers, generation: self.generation, exclusive })
+        Some(Idle { sharers, generation: self.generation, exclusive, modified })
     }
 
     /// Builds the whole entry of an idle key, without the copies of earlier leases.
     fn unfold(&self, idle: Idle, copied: Option<CopiedValue>) -> DirectoryEntry {
         let mut sharers = BTreeMap::new();
         let mut exclusive = None;
+        let mut modified = None;
         for (index, bit) in self.bits.iter().enumerate() {
             let is_set = idle.sharers & (1 << index) != 0;
             let is_current_lease = idle.generation >= bit.since;
@@ -192,9 +199,12 @@ impl Directory {
                 if idle.exclusive == Some(index as u8) {
                     exclusive = Some(bit.node);
                 }
+                if idle.modified == Some(index as u8) {
+                    modified = Some(bit.node);
+                }
             }
         }
-        DirectoryEntry { sharers, exclusive, copied, ..DirectoryEntry::default() }
+        DirectoryEntry { sharers, exclusive, modified, copied, ..DirectoryEntry::default() }
     }
 }
 

@@ -31,6 +31,7 @@ fn show_transaction(transaction: &Transaction) -> String {
     let request = show_request(&transaction.request);
     let (copies, done) = match &transaction.phase {
         Phase::Owner(_) => return format!("{request}: asks the owner"),
+        Phase::Holder(..) => return format!("{request}: asks the holder"),
         Phase::Held => return format!("{request}: held"),
         Phase::Refusal(_) => return format!("{request}: asks the log"),
         Phase::Redis { .. } => return format!("{request}: asks Redis"),

@@ -57,7 +57,7 @@ impl Verdict {
                 _ => Self::Void,
             },
             // These transactions have proposed nothing yet.
-            Phase::Owner(_) | Phase::Redis { .. } | Phase::Held => Self::Void,
+            Phase::Owner(_) | Phase::Holder(..) | Phase::Redis { .. } | Phase::Held => Self::Void,
         }
     }
 
@@ -204,6 +204,11 @@ impl Home {
     }
 
     fn start_unowned(&mut self, turn: &mut HomeTurn<'_>, key: &str, request: BusRequest) {
+        if matches!(request.kind, RequestKind::Read)
+            && let Some(holder) = self.holder_other_than(request.node, key, turn.now_us())
+        {
+            return self.snoop_holder(turn, key, request, holder);
+        }
         if self.needs_redis(turn, key, &request) {
             return self.fetch(turn, key, request);
         }
@@ -384,13 +389,17 @@ impl Home {
         if !copies_are_gone && !bugs::has(Bug::WriteBeforeCopiesAreGone) {
             return;
         }
+        let Some(transaction) = entry.transaction.take() else { return };
+        entry.copied = None;
+        entry.modified = None;
         if let Done::Wrote { write, owns } = done {
             // A write-through begins no ownership, and one that began may have ended while the copies were dropped.
             let still_owns = owns && turn.memory.owner(key).is_some_and(|owner| owner.epoch == write.epoch);
-            answer_write(turn, key, &transaction.request, write, still_owns);
+            let keeps_line = owns && self.grant_line(turn, key, &transaction.request, write.epoch);
+            if !keeps_line {
+                answer_write(turn, key, &transaction.request, write, still_owns);
+            }
         }
-        entry.transaction = None;
-        entry.copied = None;
         self.end_fill_lease(turn, key);
         self.advance(turn, key);
     }
@@ -416,6 +425,13 @@ impl Home {
                 }
                 if overdue {
                     self.send_owner_snoop(turn, key, id, &owner);
+                }
+            }
+            Phase::Holder(holder, copy) => {
+                if !self.leases.may_serve(*holder, copy.lease, now_us) {
+                    self.holder_yielded(key);
+                } else if overdue {
+                    turn.send(*holder, ToNode::SnoopRd { transaction: id, key: key.to_owned(), owner: None });
                 }
             }
             Phase::Commit { copies, .. } => {

@@ -103,6 +103,7 @@ impl Transaction {
         let is_hold = matches!(self.request.kind, RequestKind::Hold(_));
         match &self.phase {
             Phase::Owner(owner) => format!("{what} of {node} waits for the value that {} has", owner.node),
+            Phase::Holder(holder, _) => format!("{what} of {node} waits for {holder} to share its line"),
             Phase::Redis { .. } => format!("{what} of {node} waits for Redis"),
             Phase::Held => format!("{what} waits for its other keys, or for the log"),
             Phase::Commit { copies, done, held, .. } if done.is_some() || held.is_some() || is_hold => {

@@ -120,7 +120,8 @@ fn written(mutation: &Mutation) -> String {
         OnlyIf::Version(is) => format!(" if {}", version(is)),
     };
     let through = if mutation.is_write_through() { " through" } else { "" };
-    format!("{what}{only_if}{through}")
+    let keeps_line = if mutation.keeps_line { ", keeps the line" } else { "" };
+    format!("{what}{only_if}{through}{keeps_line}")
 }
 
 fn fill(answer: &FillAnswer) -> String {
@@ -144,6 +145,9 @@ pub(super) fn to_node(message: &ToNode) -> String {
         ToNode::Owned { write: id, key, epoch, owns, .. } => {
             let owns = if *owns { "owns" } else { "owns not" };
             format!("Owned{} {} {epoch} {owns}", of(key), write(*id))
+        }
+        ToNode::Modified { request, write: id, key, epoch, .. } => {
+            format!("Modified{} r{request} {} {epoch}", of(key), write(*id))
         }
         ToNode::ReadFailed { request, key, error } => format!("ReadFailed{} r{request} {}", of(key), error.code.name()),
         ToNode::WriteFailed { request, write: id, key, error, .. } => {

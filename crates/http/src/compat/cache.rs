@@ -48,8 +48,8 @@ pub(crate) async fn write(service: &RestService, mut arguments: Arguments) -> Re
         return Err(Failure::TooLarge { bytes_max: VALUE_BYTES_MAX });
     }
     let value = Bytes::copy_from_slice(data.get().as_bytes());
-    // The contract shows the line in state M, which only a write-back leaves.
-    let written = ask(service, WriteKey::put(Put { key: key.clone(), value, ..Put::default() }).write_back()).await?;
+    // The contract shows the line in state M, and a plain write-through would leave none.
+    let written = ask(service, WriteKey::put(Put { key: key.clone(), value, ..Put::default() }).keep_line()).await?;
     let version = written.version.to_string();
     Ok(Reply::ok(&json!({ "status": "written_local", "state": "M", "key": key, "version": version })))
 }

@@ -1,4 +1,4 @@
-//! Which cache writes are write-backs, and which keep their key's time to live.
+//! Which cache writes are write-backs, which keep their line, and which keep their key's time to live.
 //!
 //! A client's write gets its options on its way into the node, and its answer is unwrapped on the way back. So the
 //! checkers hold a `WriteKey` to the rules of the plain write that it wraps.
@@ -30,7 +30,8 @@ pub(crate) enum WriteMode {
 pub(crate) struct Wrapped(BTreeMap<RequestId, Command>);
 
 impl Wrapped {
-    /// In a seed with mixed modes, adds `write_back` to half of the writes, and `keep_ttl` to a few puts.
+    /// In a seed with mixed modes, adds `write_back` to half of the writes. Half of the other puts keep their line, as
+    /// those of `/cache/write` do, and a few puts get `keep_ttl`.
     pub(crate) fn wrap(&mut self, world: &World, sending: Sending) -> Sending {
         let has_level = world.has_level(sending.node_index, sending.group, level::KEPT_LIFETIMES);
         if of_seed(world) != WriteMode::Mixed || !has_level || work_queue::is_named(&sending.request) {
@@ -38,10 +39,12 @@ impl Wrapped {
         }
         let asks_write_back = sending.number.is_multiple_of(2);
         let keeps_ttl = sending.number.is_multiple_of(7);
+        let keeps_line = sending.number % 4 == 1;
         let write = match &sending.request {
             Request::Put(put) if put.fill > 0 => return sending,
             Request::Put(put) if keeps_ttl && put.ttl_ms == 0 => WriteKey::put(put.clone()).keep_ttl(),
             Request::Put(put) if asks_write_back && !put.through => WriteKey::put(put.clone()).write_back(),
+            Request::Put(put) if keeps_line => WriteKey::put(put.clone()).keep_line(),
             Request::Delete(delete) if asks_write_back && !delete.through => {
                 WriteKey::delete(delete.clone()).write_back()
             }

@@ -37,7 +37,7 @@ kinds! {
         PieceReply SnapshotNeeded Removed;
     to_home: Register Renew BusRd BusRdX WriteBack Release SnoopAck Leave FillLease FillReturn Audit Report;
     to_node: NotHome Registered Renewed Lapsed Filled Owned ReadFailed WriteFailed WrittenBack Released SnoopRd SnoopInv
-        FillAnswered Audited;
+        FillAnswered Audited Modified;
     others: Forward Answer OutOfOrder Roster Probe Room Uses NodeReport BodyWanted BodyCopy;
 }
 

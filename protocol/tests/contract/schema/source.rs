@@ -97,7 +97,8 @@ impl Source {
             }
             Field { name, kind, default, left_out_if_empty, doc: doc(&field.attrs).replace('\n', " ") }
         };
-        fields.iter().map(field).collect()
+        let is_sent = |field: &&syn::Field| arguments(&field.attrs, "serde") != ["skip"];
+        fields.iter().filter(is_sent).map(field).collect()
     }
 
     fn type_of(&self, module: &str, written: &syn::Type) -> Type {

@@ -233,6 +233,8 @@ walks! {
     a_batch_is_interrupted: Interrupted at_least 1_000;
     main_memory_is_full: Full at_least 1_000;
     an_eviction_is_reported: Reported at_least 100;
+    a_write_keeps_its_line: Kept at_least 1_000;
+    the_grant_of_a_kept_line_is_late: KeptLate at_least 1_000;
 }
 
 /// The short form of the walks above.

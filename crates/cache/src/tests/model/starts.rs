@@ -69,6 +69,10 @@ pub(super) enum Start {
     Full,
     /// Node 2 has evicted its copy, and its report of that is on its way.
     Reported,
+    /// Writes go through and keep their line. Nodes 2 and 3 write and read, and messages may arrive twice.
+    Kept,
+    /// The same, while time passes: node 2 sends its write again, or loses its lease.
+    KeptLate,
 }
 
 impl Start {
@@ -111,6 +115,8 @@ impl Start {
             }
             Self::Full => Limits { readers: &[1, 2], writers: &[2], batches: &[BatchKind::Large("c")], ..keys },
             Self::Reported => Limits { readers: &[2], writers: &[1], renews: &[2], cramped: true, ..keys },
+            Self::Kept => Limits { readers: &[3], writers: &[2, 3], ..none },
+            Self::KeptLate => Limits { readers: &[1], writers: &[1, 2], renews: &[1], ..two },
         }
     }
 
@@ -143,6 +149,8 @@ impl Start {
             Self::Interrupted => Budget { batches: 1, reads: 1, advances: 1, failovers: 1, ..none },
             Self::Full => Budget { batches: 1, writes: 1, reads: 2, ..none },
             Self::Reported => Budget { writes: 1, reads: 2, repeats: 1, ..none },
+            Self::Kept => Budget { writes: 2, reads: 1, repeats: 1, ..none },
+            Self::KeptLate => Budget { writes: 2, reads: 1, advances: 2, ..none },
         }
     }
 
@@ -168,6 +176,7 @@ impl Start {
             Self::Interrupted => &[Reached::Answered, Reached::Leaving],
             Self::Full => &[Reached::Answered, Reached::Evicted],
             Self::Reported => &[Reached::Answered],
+            Self::Kept | Self::KeptLate => &[Reached::Answered, Reached::Owned, Reached::Shared],
         }
     }
 
@@ -215,6 +224,7 @@ impl Start {
             Self::Batched | Self::Interrupted | Self::Full | Self::Reported => {
                 self.with_second_key(&mut world, &limits)
             }
+            Self::Kept | Self::KeptLate => world.keeps_lines = true,
             Self::Joining | Self::Refill => {}
         }
         match self {

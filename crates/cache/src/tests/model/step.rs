@@ -164,7 +164,10 @@ impl World {
         }
         let operation = match &want {
             Want::Read => CacheOperation::Get,
-            Want::Write(value) => CacheOperation::Write(value.clone().map_or_else(Mutation::delete, Mutation::put)),
+            Want::Write(value) => {
+                let mutation = value.clone().map_or_else(Mutation::delete, Mutation::put);
+                CacheOperation::Write(Mutation { through: self.keeps_lines, keeps_line: self.keeps_lines, ..mutation })
+            }
             Want::WriteBack => CacheOperation::WriteBack,
             Want::Batch(kind) => return self.ask_batch(*kind),
         };

@@ -219,6 +219,8 @@ pub(super) struct World {
     pub(super) next_caller: u64,
     pub(super) seen: Arc<Seen>,
     pub(super) budget: Budget,
+    /// Whether writes go through and keep their line. It does not change during a search.
+    pub(super) keeps_lines: bool,
 }
 
 impl PartialEq for World {
@@ -229,7 +231,7 @@ impl PartialEq for World {
 
 impl Hash for World {
     fn hash<H: Hasher>(&self, hasher: &mut H) {
-        let Self { now_us, nodes, replicas, flights, waits, next_caller, seen, budget } = self;
+        let Self { now_us, nodes, replicas, flights, waits, next_caller, seen, budget, keeps_lines: _ } = self;
         for digest in nodes.iter().map(|node| node.digest).chain(replicas.iter().map(|replica| replica.digest)) {
             hasher.write_u64(digest);
         }
@@ -335,6 +337,7 @@ impl World {
             nodes: (1..=limits.nodes).map(node).collect(),
             replicas: vec![Arc::new(replica)],
             flights: BTreeMap::new(),
+            keeps_lines: false,
             waits: BTreeMap::new(),
             next_caller: 0,
             seen: Arc::default(),

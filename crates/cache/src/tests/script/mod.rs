@@ -4,6 +4,7 @@
 //! | --- | --- |
 //! | `cluster` | three nodes on the bus, the home of term 1 on node 1; `nodes=2`; limits as `waiting=`, `directory=`, `memory=`, `lines=`, `dirty=` in milliseconds; `evictable=` a prefix; `reports=1`; `bare`: no home yet |
 //! | `get 1 a`, `put 1 a x`, `delete 1 a`, `writeback 1 a`, `writebackall 1` | a client of node 1 asks |
+//! | `modify 1 a x` | a client of node 1 writes through, and asks to keep the line |
 //! | `fill 1 a` | a client of node 1 reads, or gets the fill lease |
 //! | `batch 1 a.x b c.x.absent d.x.t5`, `atomic ...`, `evictable ...` | one entry writes `a`, deletes `b`, writes `c` if it is absent and fills `d` under token 5 of the first home; `by=team quota=20` pays |
 //! | `expire 3` | client 3 waits no longer |
@@ -104,7 +105,7 @@ fn number<T: std::str::FromStr<Err: Error + 'static>>(arguments: &mut ArgumentCo
 
 fn act(cluster: &mut Cluster, name: &str, arguments: &mut ArgumentConsumer<'_>) -> Result<()> {
     match name {
-        "get" | "put" | "delete" | "writeback" | "add" | "absent" | "through" | "fill" => {
+        "get" | "put" | "delete" | "writeback" | "add" | "absent" | "through" | "modify" | "fill" => {
             let (node, key) = (number(arguments)?, arguments.next_pos().ok_or("which key?")?.to_owned());
             let operation = match name {
                 "get" => CacheOperation::Get,
@@ -116,6 +117,10 @@ fn act(cluster: &mut Cluster, name: &str, arguments: &mut ArgumentConsumer<'_>) 
                     let value = Bytes::copy_from_slice(arguments.next_pos().ok_or("which value?")?.as_bytes());
                     let only_if = if name == "absent" { OnlyIf::Absent } else { OnlyIf::Anything };
                     CacheOperation::Write(Mutation { only_if, through: name == "through", ..Mutation::put(value) })
+                }
+                "modify" => {
+                    let value = Bytes::copy_from_slice(arguments.next_pos().ok_or("which value?")?.as_bytes());
+                    CacheOperation::Write(Mutation { through: true, keeps_line: true, ..Mutation::put(value) })
                 }
                 _ => CacheOperation::WriteBack,
             };

@@ -40,6 +40,7 @@ const REASONS = {
   WriteBack: "a client asks for a write-back",
   Filled: "the home sends the value",
   Owned: "the home makes this node the owner",
+  Modified: "a majority has the write, and the home grants the line",
   WrittenBack: "main memory has the write",
   Released: "the home takes the line back",
   "time has passed": "a timer runs out",
