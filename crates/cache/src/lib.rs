@@ -37,7 +37,9 @@
 //! - *Grant overtaken by the next snoop*: the snoop names the ownership's epoch and the write that began it. A node
 //!   that still waits for that write learns from the snoop that it is done, and ignores the grant that comes late.
 //! - *Grant of a kept line overtaken by a snoop*: the node keeps the line in S if another node reads, and not at all if
-//!   one writes. It keeps none either if it has sent the write again since, because the home takes that to mean no copy.
+//!   one writes.
+//! - *Grant of a kept line crosses a duplicate of its write*: the home repeats the grant. If it no longer remembers the
+//!   write, it invalidates the writer's copy too.
 //! - *Write-back crosses a snoop*: the owner stays in MI, keeps value and journal, answers snoops, and repeats its
 //!   write-back, until the home says that the ownership is over.
 //! - *Invalidation of the copy that a write-back leaves*: it may arrive before the message that allows the copy. MI

@@ -175,9 +175,9 @@ pub enum ToNode {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         steps: Option<StepsDone>,
     },
-    /// Answers the `BusRdX` of that number, which has asked to keep its line: the write is done in the entry at
+    /// Answers a `BusRdX` that has asked to keep its line: the write is done in the entry at
     /// `epoch`, and the node may keep the line in M under `tag`. It does not own the key. From feature level 7.
-    Modified { request: u64, write: WriteId, key: String, tag: LeaseTag, epoch: Index },
+    Modified { write: WriteId, key: String, tag: LeaseTag, epoch: Index },
     /// The read of that number failed.
     ReadFailed { request: u64, key: String, error: Error },
     /// The write was not done, or its outcome is unknown. `request` is the newest duplicate that this answers.

@@ -81,8 +81,8 @@ impl Agent {
             ToNode::Owned { write, key, tag, epoch, owns, sum, steps } => {
                 self.granted(turn, &Grant { write, key, tag, epoch, owns, sum, steps });
             }
-            ToNode::Modified { request, write, key, tag, epoch } => {
-                self.line_granted(turn, &key, LineGrant { request, write, tag, epoch });
+            ToNode::Modified { write, key, tag, epoch } => {
+                self.line_granted(turn, &key, LineGrant { write, tag, epoch });
             }
             ToNode::FillAnswered { request, key, answer } => self.fill_answered(turn, request, &key, answer),
             ToNode::ReadFailed { request, key, error } => self.read_failed(turn, request, &key, &error),

@@ -16,7 +16,6 @@ use crate::message::{LeaseTag, WriteId};
 /// The fields of a [`ToNode::Modified`](crate::ToNode::Modified), without the key.
 #[derive(Clone, Copy)]
 pub(super) struct LineGrant {
-    pub(super) request: u64,
     pub(super) write: WriteId,
     pub(super) tag: LeaseTag,
     pub(super) epoch: Index,
@@ -29,9 +28,7 @@ impl Agent {
         if writing.write != grant.write {
             return;
         }
-        // If the write was sent again since, the home will take that request to mean that this node has no copy.
-        let is_current = grant.request == writing.last_request && self.lease.tag() == Some(grant.tag);
-        let state = if is_current { writing.may_keep } else { LineState::I };
+        let state = if self.lease.tag() == Some(grant.tag) { writing.may_keep } else { LineState::I };
         let value = writing.mutation.line_after(grant.epoch);
         self.answer_write(turn, key, Ok(WriteDone { epoch: grant.epoch, sum: None, steps: None }));
         if let Some(value) = value

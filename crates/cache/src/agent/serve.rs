@@ -256,17 +256,9 @@ impl Agent {
             Some(run) => (run.combined(), Callers::Run(run)),
             None => (mutation, Callers::One(caller)),
         };
-        let writing = Writing {
-            write,
-            mutation,
-            held,
-            callers,
-            sends: 0,
-            first_request: 0,
-            last_request: 0,
-            may_keep: LineState::I,
-            large_sent_us: None,
-        };
+        let may_keep = if mutation.keeps_line { LineState::M } else { LineState::I };
+        let writing =
+            Writing { write, mutation, held, callers, sends: 0, first_request: 0, may_keep, large_sent_us: None };
         self.set(key, State::Writing(Box::new(writing)));
         self.send_write(turn, key);
         true
@@ -284,10 +276,6 @@ impl Agent {
         writing.sends += 1;
         if writing.sends == 1 {
             writing.first_request = request;
-        }
-        if writing.mutation.keeps_line {
-            writing.last_request = request;
-            writing.may_keep = LineState::M;
         }
         turn.out.to_home.push(ToHome::BusRdX {
             request,

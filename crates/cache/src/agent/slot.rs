@@ -133,9 +133,7 @@ pub(super) struct Writing {
     pub(super) sends: u32,
     /// The number of the request that it was sent with first.
     pub(super) first_request: u64,
-    /// If the write asks to keep its line: the number of the request that it was sent with last.
-    pub(super) last_request: u64,
-    /// The state in which the answer to that request may leave the line. A snoop that overtakes the answer lowers it.
+    /// The state in which the answer may leave the line. A snoop that overtakes the answer lowers it.
     pub(super) may_keep: LineState,
     /// If the value is large: when it was last sent.
     pub(super) large_sent_us: Option<u64>,

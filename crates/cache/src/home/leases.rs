@@ -3,13 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use trine_base::bugs::{self, Bug};
-use trine_base::ids::{Incarnation, NodeId, Term};
+use trine_base::ids::{Incarnation, Index, NodeId, Term};
 use trine_base::marks::{Rare, mark};
 
 use super::directory::BusRequest;
 use super::{Home, HomeTurn};
 use crate::memory::{Command, Memory, Owner};
-use crate::message::{LeaseTag, ToNode};
+use crate::message::{LeaseTag, ToNode, WriteId};
 
 /// The leases that a home has granted, and the changes of the bus that it has proposed.
 #[derive(Clone, Debug, Default, Hash)]
@@ -39,6 +39,8 @@ pub(super) struct NodeLease {
     pub(super) newest_taken: u64,
     /// The node's newest request that was refused under it.
     pub(super) newest_refused: u64,
+    /// The node's last write that was granted its line under this lease, with the index of its entry.
+    pub(super) last_line: Option<(WriteId, Index)>,
 }
 
 impl Leases {
@@ -93,6 +95,7 @@ impl Leases {
             left: false,
             newest_taken: repeated.map_or(0, |lease| lease.newest_taken),
             newest_refused: repeated.map_or(0, |lease| lease.newest_refused),
+            last_line: None,
         };
         self.by_node.insert(node, lease);
         number
@@ -117,6 +120,12 @@ impl Leases {
     pub(super) fn note_taken(&mut self, node: NodeId, request: u64) {
         if let Some(lease) = self.by_node.get_mut(&node) {
             lease.newest_taken = lease.newest_taken.max(request);
+        }
+    }
+
+    pub(super) fn note_line(&mut self, node: NodeId, write: WriteId, epoch: Index) {
+        if let Some(lease) = self.by_node.get_mut(&node) {
+            lease.last_line = Some((write, epoch));
         }
     }
 

@@ -12,7 +12,7 @@ use trine_base::ids::NodeId;
 use trine_base::marks::{Rare, mark};
 use trine_protocol::cache::LineState;
 
-use super::directory::{BusRequest, Phase, RequestKind, Sharer};
+use super::directory::{BusRequest, DirectoryEntry, Phase, RequestKind, Sharer};
 use super::redis::CopiedValue;
 use super::{Home, HomeTurn};
 use crate::message::ToNode;
@@ -37,7 +37,23 @@ impl Home {
         if !turn.memory.is_authoritative(key) {
             self.queue_refresh(key);
         }
-        turn.send(node, ToNode::Modified { request: number, write: *write, key: key.to_owned(), tag, epoch });
+        self.leases.note_line(node, *write, epoch);
+        turn.send(node, ToNode::Modified { write: *write, key: key.to_owned(), tag, epoch });
+        true
+    }
+
+    /// Answers a duplicate of the write that was granted the line, if the node may still have that line in M. A slow
+    /// commit makes such duplicates, and asking the log about them would invalidate the line. Returns whether it has.
+    pub(super) fn repeat_grant(&self, turn: &mut HomeTurn<'_>, key: &str, request: &BusRequest) -> bool {
+        let BusRequest { node, tag, kind: RequestKind::Write { write, .. }, .. } = *request else { return false };
+        let Some((granted, epoch)) = self.leases.get(node).and_then(|lease| lease.last_line) else { return false };
+        let has_line = |entry: &DirectoryEntry| {
+            entry.modified == Some(node) && entry.sharers.get(&node).is_some_and(|copy| copy.lease == tag.number)
+        };
+        if granted != write || !self.directory.get(key).is_some_and(has_line) {
+            return false;
+        }
+        turn.send(node, ToNode::Modified { write, key: key.to_owned(), tag, epoch });
         true
     }
 

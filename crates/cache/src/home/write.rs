@@ -50,6 +50,9 @@ impl Home {
     /// Starts a write of a key that has no owner, so main memory has the newest value.
     pub(super) fn write(&mut self, turn: &mut HomeTurn<'_>, key: &str, request: BusRequest) {
         let RequestKind::Write { mutation, .. } = &request.kind else { return };
+        if mutation.keeps_line && self.repeat_grant(turn, key, &request) {
+            return;
+        }
         match self.evaluate(turn, key, mutation) {
             Ok(new) => self.invalidate_and_own(turn, key, request, new, None),
             Err(error) => self.refuse_write(turn, key, request, error),
@@ -215,9 +218,13 @@ impl Home {
         entry.exclusive = None;
         let mut copies = std::mem::take(&mut entry.sharers);
         // A writer dropped its copy before it asked; one that it was given for a later request must be invalidated.
-        let is_write = matches!(request.kind, RequestKind::Write { .. });
+        // So must the line that an earlier duplicate of the same write may have been granted.
+        let has_dropped = match &request.kind {
+            RequestKind::Write { mutation, again, .. } => !(*again && mutation.keeps_line),
+            _ => false,
+        };
         copies.retain(|node, copy| {
-            let dropped_by_writer = is_write && *node == request.node && copy.request < request.number;
+            let dropped_by_writer = has_dropped && *node == request.node && copy.request < request.number;
             !dropped_by_writer && self.leases.may_serve(*node, copy.lease, turn.now_us())
         });
         let nodes: Vec<NodeId> = copies.keys().copied().collect();

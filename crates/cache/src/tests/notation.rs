@@ -146,8 +146,8 @@ pub(super) fn to_node(message: &ToNode) -> String {
             let owns = if *owns { "owns" } else { "owns not" };
             format!("Owned{} {} {epoch} {owns}", of(key), write(*id))
         }
-        ToNode::Modified { request, write: id, key, epoch, .. } => {
-            format!("Modified{} r{request} {} {epoch}", of(key), write(*id))
+        ToNode::Modified { write: id, key, epoch, .. } => {
+            format!("Modified{} {} {epoch}", of(key), write(*id))
         }
         ToNode::ReadFailed { request, key, error } => format!("ReadFailed{} r{request} {}", of(key), error.code.name()),
         ToNode::WriteFailed { request, write: id, key, error, .. } => {
