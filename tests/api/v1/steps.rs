@@ -42,6 +42,25 @@ fn the_limits_of_a_task_count_only_where_message_and_queue_have_none() {
 }
 
 #[test]
+fn the_trace_of_a_request_fails_neither_a_call_nor_a_batch() {
+    let api = Api::start(1);
+    let parent = "traceparent: 00-0123456789abcdef0123456789abcdef-0123456789abcdef-01\r\n";
+    let send = |route, state_bytes, body: Value| {
+        let answer =
+            api.finish(api.begin(route, &format!("{parent}tracestate: {}\r\n", "x".repeat(state_bytes)), &body));
+        assert_eq!(answer.status, 200, "{}", String::from_utf8_lossy(&answer.body));
+    };
+    api.send("q", "caller", json!({}));
+    // With this state, the trace alone just fits into a message's headers.
+    let call = json!({ "name": "ship", "call": { "queue": "other", "body": { "text": "it" } } });
+    send("queue/step", 4_015, under("q", &take(&api, "q"), call));
+
+    let messages = vec![json!({ "body": { "text": "m".repeat(3_900) } }); 256];
+    send("queue/send-batch", 3_000, json!({ "queue": "many", "messages": messages }));
+    assert!(take(&api, "many")["headers"]["traceparent"].is_string());
+}
+
+#[test]
 fn a_step_calls_a_job_of_any_group_once_and_stores_its_result() {
     let api = Api::start(3);
     for other in ["{q}b", "b", "c", "d"] {

@@ -146,8 +146,8 @@ pub(super) struct PublishArgs {
     #[command(flatten)]
     options: PushOptions,
     /// Deduplication id; a second message with the same id is dropped.
-    #[arg(long, default_value = "")]
-    dedup_id: String,
+    #[arg(long, value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    dedup_id: Option<String>,
     #[command(flatten)]
     client: ClientArgs,
 }
@@ -201,7 +201,7 @@ fn adopted_sentence(count: u64) -> String {
 async fn publish(args: PublishArgs) -> Result<Exit, Failure> {
     let mut message = BatchMessage::routed(&args.routing_key.unwrap_or_default(), value_or_input(args.message)?);
     message.headers.extend(args.headers);
-    message.options = args.options.to_wire(args.dedup_id);
+    message.options = args.options.to_wire(args.dedup_id.unwrap_or_default());
     let published = args.client.connect().await?.publish_counted(&args.topic, vec![message]).await?[0];
     if published.subscriptions == Some(0) && !published.submitted.duplicate && !args.client.json {
         print_error("no subscription matches the routing key, so nobody gets the message");

@@ -2,8 +2,8 @@
 
 use trine_protocol::Error;
 use trine_protocol::limits::{
-    BATCH_MAX, DEDUP_ID_BYTES_MAX, HEADERS_BYTES_MAX, HEADERS_MAX, JOIN_MEMBERS_MAX, ORDER_KEY_BYTES_MAX, PRIORITY_MAX,
-    TENANT_BYTES_MAX, UNIQUE_KEY_BYTES_MAX,
+    BATCH_MAX, DEDUP_ID_BYTES_MAX, ENQUEUE_BATCH_BYTES_MAX, HEADERS_BYTES_MAX, HEADERS_MAX, JOIN_MEMBERS_MAX,
+    ORDER_KEY_BYTES_MAX, PRIORITY_MAX, TENANT_BYTES_MAX, UNIQUE_KEY_BYTES_MAX,
 };
 use trine_protocol::operations::{Each, Queue, Sent};
 use trine_protocol::queue::{
@@ -55,7 +55,7 @@ requests! {
     };
     UNIQUE_RULE = Unique(unique: Unique, again: bool) {
         key: UNIQUE_KEY, "One job of the queue holds it, until that job is done, dead or cancelled.";
-        replace?: FLAG, "Replaces the holder, if that is still ready or delayed.";
+        replace?: FLAG, "Replaces the holder if that is still ready or delayed, and otherwise runs after it.";
         latest_ms?: TTL_MS, "With `replace`: the longest delay after the first of the replaced jobs.";
         *again?: FLAG, "If the holder has begun, this job runs once more after it. Not for a join.";
     };
@@ -146,7 +146,12 @@ async fn send_batch(caller: Caller<'_>, mut batch: EnqueueBatch, messages: Vec<S
 
 /// Adds the request's trace to each message, and checks it. An error names the position of its message.
 pub(super) fn batch_messages(caller: Caller<'_>, messages: Vec<Submit>) -> Result<Vec<BatchMessage>, Error> {
-    let trace = trace::of(caller);
+    let mut trace = trace::of(caller);
+    let own_bytes: usize = messages.iter().map(|it| it.enqueue.body.len() + Header::bytes(&it.headers)).sum();
+    // A trace must not make the batch too large, so its last headers go until it fits.
+    while !trace.is_empty() && own_bytes + messages.len() * Header::bytes(&trace) > ENQUEUE_BATCH_BYTES_MAX {
+        trace.pop();
+    }
     let convert = |(index, message)| {
         batch_message(&trace, message)
             .map_err(|error| Error { message: format!("/messages/{index}: {}", error.message), ..error })

@@ -1,12 +1,14 @@
 //! Passes the context of a trace on, from the headers of a request to those of its messages, as W3C Trace Context asks.
 
-use trine_protocol::limits::{HEADERS_BYTES_MAX, HEADERS_MAX};
+use trine_protocol::limits::{HEADERS_BYTES_MAX, HEADERS_MAX, NAME_BYTES_MAX};
 use trine_protocol::queue::Header;
 
 use super::node::Caller;
 
 /// The feature level from which messages have headers.
 const HEADERS_LEVEL: u32 = 2;
+/// A node may add one header after the trace, which has a queue's name and some numbers: that of a call or of a member.
+const RESERVED_BYTES: usize = NAME_BYTES_MAX + 128;
 const TRACEPARENT: &str = "traceparent";
 const TRACESTATE: &str = "tracestate";
 
@@ -44,7 +46,7 @@ fn is_valid(traceparent: &str) -> bool {
 pub(super) fn add(trace: &[Header], headers: &mut Vec<Header>) {
     for header in trace {
         let bytes = Header::bytes(headers) + Header::bytes(std::slice::from_ref(header));
-        let fits = headers.len() < HEADERS_MAX && bytes <= HEADERS_BYTES_MAX;
+        let fits = headers.len() + 1 < HEADERS_MAX && bytes + RESERVED_BYTES <= HEADERS_BYTES_MAX;
         if !fits || headers.iter().any(|own| own.name == header.name) {
             return;
         }
