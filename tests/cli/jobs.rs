@@ -153,6 +153,8 @@ async fn limits_are_declared_changed_and_explained_and_go_with_their_queue() {
     for id in ["a", "b"] {
         node.ok(&format!("queue push mail m --key ada --dedup-id {id}")).await;
     }
+    // A script whose variable is unset must not lose its deduplication.
+    node.trine("queue push mail m --dedup-id=").await.fails(USAGE, &["--dedup-id"]);
     node.ok("queue pull mail --ack").await;
     assert!(node.ok("queue explain mail").await.starts_with("key 'ada' has a rate of 2 an hour"));
     assert_eq!(node.ok("queue hold mail --key ada --for 2h").await, "held for 2h");
@@ -173,10 +175,22 @@ async fn limits_are_declared_changed_and_explained_and_go_with_their_queue() {
 
     node.ok("queue declare mail --rate 10/s").await;
     node.trine("queue set mail --partitions 2").await.fails(REFUSED, &["limit by key"]);
-    assert_eq!(node.trine("queue declare mail --partitions 2").await.errors, "partitions 0 -> 2\nrate 10/s -> 0\n");
+    assert_eq!(node.trine("queue declare mail --dead-max-age 30d").await.errors, "dead-max-age 0 -> 30d\n");
+    let lifted = node.trine("queue declare mail --partitions 2 --rate 0").await;
+    assert_eq!(lifted.errors, "partitions 0 -> 2\nrate 10/s -> 0\n");
     let id = node.ok("queue push mail m --unique k").await;
     assert_eq!(node.ok(&format!("queue cancel mail {id}")).await, format!("cancelled {id}, which was waiting"));
     assert_eq!([node.ok("cache add n --ttl 1h").await, node.ok("cache add n 2 --ttl 1h").await], ["1", "3"]);
+}
+
+#[tokio::test]
+async fn a_declaration_says_that_a_held_tenant_keeps_its_queue_fair() {
+    let node = Real::start().await;
+    node.ok("queue declare docs --fair").await;
+    node.ok("queue hold docs --tenant acme --for 30d").await;
+    let errors = node.trine("queue declare docs --max-deliveries 5").await.errors;
+    assert_eq!(errors, "trine: the queue stays fair, because a tenant is on hold\nmax-deliveries 0 -> 5\n");
+    node.trine("queue set docs --fair=false").await.fails(REFUSED, &["tenant 'acme' is on hold"]);
 }
 
 #[tokio::test]

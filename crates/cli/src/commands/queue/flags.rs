@@ -14,6 +14,8 @@ use trine_protocol::table::{Home, Kind, Row, Unit, Value};
 pub(super) struct Settings {
     /// Tenants that are not named keep their weights.
     pub(super) named: Vec<Setting>,
+    /// Those of them that are limits, and no part of the policy.
+    pub(super) named_limits: Vec<Setting>,
     pub(super) partitions: Option<u32>,
 }
 
@@ -97,15 +99,18 @@ impl Args for Settings {
 impl FromArgMatches for Settings {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
         let mut named = Vec::new();
+        let mut named_limits = Vec::new();
         for row in SETTING_ROWS {
             if matches!(row.kind, Kind::Weights) {
                 named.extend(matches.get_many(row.flag).unwrap_or_default().cloned().map(Setting::Weight));
             } else {
                 let in_ms = flag_in_ms(row).and_then(|_| matches.get_one::<Value>(row.name));
-                named.extend(matches.get_one(row.flag).or(in_ms).and_then(|value| row.setting(value.clone())));
+                let setting = matches.get_one(row.flag).or(in_ms).and_then(|value| row.setting(value.clone()));
+                named_limits.extend(setting.clone().filter(|_| row.home == Home::Limits));
+                named.extend(setting);
             }
         }
-        Ok(Self { named, partitions: matches.get_one("partitions").copied() })
+        Ok(Self { named, named_limits, partitions: matches.get_one("partitions").copied() })
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {

@@ -174,7 +174,7 @@ pub(crate) struct JobOptions {
     /// Send nothing while a job with this key is unfinished, and print the id of that job.
     #[arg(long, value_name = "KEY")]
     unique: Option<String>,
-    /// Replace the job with that key if it still waits. With --delay, this debounces.
+    /// Replace the job with that key if it still waits, or else run after it. With --delay, this debounces.
     #[arg(long, requires = "unique")]
     replace: bool,
     /// If the job with that key has begun, run once more after it.

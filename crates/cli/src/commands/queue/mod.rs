@@ -146,6 +146,8 @@ pub(super) enum QueueCommand {
         client: ClientArgs,
     },
     /// Declares a queue with a policy, or replaces the policy and prints which settings changed on standard error.
+    ///
+    /// The rate, the burst, the in-flight limit and --dead-max-age stay unless you name them.
     Declare(Box<policy::DeclareArgs>),
     /// Changes the named settings of a queue's policy and prints them on standard error. The others stay.
     ///
@@ -250,8 +252,8 @@ pub(super) struct PushArgs {
     #[command(flatten)]
     options: PushOptions,
     /// Deduplication id; a second message with the same id is dropped.
-    #[arg(long, default_value = "")]
-    dedup_id: String,
+    #[arg(long, value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    dedup_id: Option<String>,
     #[command(flatten)]
     job: jobs::JobOptions,
     #[command(flatten)]
@@ -328,7 +330,8 @@ impl QueueCommand {
         match self {
             Self::Push(push) => {
                 let PushArgs { queue, if_token, headers, .. } = *push;
-                let (body, options) = (value_or_input(push.message)?, push.options.to_wire(push.dedup_id));
+                let (body, options) =
+                    (value_or_input(push.message)?, push.options.to_wire(push.dedup_id.unwrap_or_default()));
                 let job = push.job.job(Enqueue { queue, body, if_token, options }, headers);
                 let job = Submit { if_delivery: push.if_delivery.if_delivery, ..job };
                 messages::push(job, push.if_declared, &push.client).await

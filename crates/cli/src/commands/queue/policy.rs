@@ -2,6 +2,7 @@
 
 use clap::Args;
 use serde_json::json;
+use trine_protocol::ErrorCode;
 use trine_protocol::operations::{self, Replaced};
 use trine_protocol::queue::{Policy, QueueLimits, QueueShown};
 
@@ -31,11 +32,25 @@ pub(crate) struct DeclareArgs {
 impl DeclareArgs {
     pub(super) async fn run(self) -> Result<Exit, Failure> {
         let Self { queue, settings, client } = self;
-        let (mut policy, limits) = settings.change(Default::default());
         let connected = client.connect().await?;
+        // An application may have set a rate, which an operator's declaration of other settings must not lift.
+        let old_limits = match connected.show_queue(queue.as_str()).await {
+            Ok(shown) => Some(shown.limits.unwrap_or_default()),
+            Err(error) if error.code == ErrorCode::Forbidden => None,
+            Err(error) => return Err(error.into()),
+        };
+        let (mut policy, limits) = settings.change((Policy::default(), old_limits.unwrap_or_default()));
         let Replaced { made, before } =
-            operations::declare_with_limits(&connected, &queue, &policy, Some(limits)).await?;
+            operations::declare_with_limits(&connected, &queue, &policy, old_limits.map(|_| limits)).await?;
+        if old_limits.is_none() && !settings.named_limits.is_empty() {
+            operations::amend(&connected, &queue, &settings.named_limits).await?;
+        }
         limits.suit(&mut policy);
+        let was_fair = before.as_ref().is_ok_and(|shown| shown.policy.as_ref().is_some_and(|policy| policy.fair));
+        if was_fair && !policy.fair && settings_of(connected.show_queue(queue.as_str()).await?).0.fair {
+            policy.fair = true;
+            print_error("the queue stays fair, because a tenant is on hold");
+        }
         let (text, json) = if policy.partitions > 1 {
             let names = operations::partition_names(&queue, policy.partitions);
             let lines: Vec<_> = names.iter().map(|name| shown(name)).collect();
