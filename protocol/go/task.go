@@ -81,8 +81,8 @@ type SendOpts struct {
 	Key string
 	// Tenant is whose share the job counts for in a fair queue.
 	Tenant string
-	// Unique is a key that only one unfinished job has. With Replace, this job replaces one that waits.
-	// With Again, this job runs after one that has begun, and is not dropped.
+	// Unique is a key that only one unfinished job has. With Replace, this job replaces one that waits, or runs
+	// after one that is running. With Again alone, it runs after one that has begun, and is otherwise dropped.
 	Unique         string
 	Replace, Again bool
 	// DedupID drops a later job with the same id within the queue's window. By default the client makes one up.

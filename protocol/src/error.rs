@@ -80,7 +80,7 @@ errors! {
     44 QueuePartitioned Refused "The queue is partitioned: the command must name a partition.";
     45 NoSuchJob Refused "The queue has no such job; the hint has its last state, such as `done` or `gone`.";
     46 NoSuchSchedule Refused "The queue has no schedule of this name.";
-    47 UniqueHeld Refused "Another job holds the unique key of this dead one; the hint has its id.";
+    47 UniqueHeld Refused "Another job holds the unique key of this dead one, or a job of another task holds that of this new one; the hint has its id.";
     48 NoSuchQueue Refused "The command requires a declared queue, and this one is not declared.";
     50 LockHeld Refused "Another grant of the lock is active.";
     51 LockNotHeld Refused "Nobody holds the lock.";

@@ -42,6 +42,8 @@ pub struct Rules {
     pub(crate) isolates_suspects: bool,
     /// A consumer may hold several suspects that have attempts to spare. Otherwise each runs alone.
     pub(crate) suspects_share_window: bool,
+    /// A declined message can be retried or buried by a pick even after its delay.
+    pub(crate) picks_all_declined: bool,
     /// A declined message stays ready for other consumers: see `scheduling::declines`. Otherwise it backs off.
     pub(crate) declined_stay_ready: bool,
     /// If a key may have several messages in flight, one that is set aside does not hold the others up.
@@ -62,6 +64,12 @@ pub struct Rules {
     // Unique jobs and joins.
     /// A unique job can ask to run once more after the holder of its key.
     pub(crate) reruns: bool,
+    /// A replacement does so without asking.
+    pub(crate) replacements_rerun: bool,
+    /// A unique job stores its task, and a job of another task is refused its key.
+    pub(crate) keys_tell_tasks_apart: bool,
+    /// A job stays outdated through a change of partitions: see `store::edits`.
+    pub(crate) edits_outlast_partitions: bool,
     /// A job needs free space only for what it has more than the job that it replaces.
     pub(crate) replacement_reuses_space: bool,
     /// A replacement marks the older jobs with its key as outdated, so that a redrive does not run them after it.
@@ -108,6 +116,10 @@ pub struct Rules {
     pub(crate) topics_refuse_queue_settings: bool,
     /// A new topic takes over the messages of an undeclared queue with its name.
     pub(crate) topics_adopt_messages: bool,
+    /// While a further subscription would get the adopted messages, their topic keeps the later ones for it too.
+    pub(crate) adoption_has_no_gap: bool,
+    /// A temporary subscription that ends during a change of its filters is closed under its new id too.
+    pub(crate) closes_next_id: bool,
     /// The loss of a message that matches no subscription names its routing key.
     pub(crate) names_unrouted_key: bool,
     /// Transfers learn whether their target has run empty, and whether a listener is late.
@@ -124,6 +136,8 @@ pub struct Rules {
     // Settings.
     /// A declaration records when its queue was paused.
     pub(crate) records_pause_time: bool,
+    /// No change of settings ends a hold.
+    pub(crate) settings_keep_holds: bool,
     /// Settings and options are refused if together they could only lose the message.
     pub(crate) refuses_contradictions: bool,
     /// Replicas record the history of jobs, and count the tasks of Celery as their workers report them.
@@ -136,6 +150,7 @@ impl Rules {
         let from_level_4 = feature_level >= level::QUEUE_RULES_V4;
         let from_level_5 = feature_level >= level::QUEUE_RULES_V5;
         let from_level_6 = feature_level >= level::QUEUE_RULES_V6;
+        let from_level_7 = feature_level >= level::QUEUE_RULES_V7;
         Self {
             budgeted: feature_level >= level::GRADUAL,
             tenant_turns: from_level_4,
@@ -185,6 +200,13 @@ impl Rules {
             gives_reasons: from_level_6,
             records_pause_time: from_level_4,
             refuses_contradictions: from_level_4,
+            replacements_rerun: from_level_7,
+            keys_tell_tasks_apart: from_level_7,
+            edits_outlast_partitions: from_level_7,
+            picks_all_declined: from_level_7,
+            adoption_has_no_gap: from_level_7,
+            closes_next_id: from_level_7,
+            settings_keep_holds: from_level_7,
         }
     }
 

@@ -89,7 +89,7 @@ impl SendOptions {
         self
     }
 
-    /// With [`unique`](Self::unique): replaces a job with that key that has not begun.
+    /// With [`unique`](Self::unique): replaces a waiting job with that key, or runs after one that is running.
     pub fn replace(mut self) -> Self {
         self.replaces = true;
         self

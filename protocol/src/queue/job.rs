@@ -47,12 +47,15 @@ pub struct Submit {
 /// From feature level 4, a job with the header `trine:again` is no duplicate of a holder that has been delivered. It is
 /// stored, and is delayed until the holder has ended. Until then, later jobs with the key are its duplicates, or replace
 /// it.
+///
+/// From feature level 7, a job gets `UniqueHeld` if it and the holder call different tasks. A job calls a task if its body
+/// is a JSON object with the member `task`, and with `args` or `kwargs`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Unique {
     /// 1 to [`crate::limits::UNIQUE_KEY_BYTES_MAX`] bytes.
     pub key: String,
     /// If the holder is waiting or delayed, this job replaces it under a new id. A running job and a join are not
-    /// replaced.
+    /// replaced. From feature level 7, this job then runs after the holder, as with the header `trine:again`.
     #[serde(default)]
     pub replace: bool,
     /// With `replace`: `delay_ms` ends at most this many milliseconds after the first of the replaced jobs was sent.

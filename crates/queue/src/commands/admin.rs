@@ -214,7 +214,7 @@ impl Handle for ChangeMessages {
                 let was_retried = retry(engine, at, slot, pick.id, wait_ms, chosen);
                 changed += u32::from(was_retried);
             } else if self.bury {
-                if engine.store.queues[slot].is_retrying(pick.id) {
+                if engine.store.queues[slot].retrying.contains(&pick.id) || is_declined(&engine.store, slot, pick.id) {
                     // If the note is empty, the job keeps the cause of its last failure.
                     engine.reject(pick.id, String::new(), at.elapsed_ms);
                     changed += 1;
@@ -236,10 +236,15 @@ fn find_pick(store: &Store, queue: &str, pick: &Pick) -> Option<Slot> {
     (queue.has(pick.state, pick.id) && token == pick.token).then_some(slot)
 }
 
+/// Whether a pick treats a message as declined.
+fn is_declined(store: &Store, slot: Slot, id: Index) -> bool {
+    store.queues[slot].declined.contains(&id) && (store.rules.picks_all_declined || store.hidden.contains(&id))
+}
+
 /// Makes a dead or retrying message ready after a wait. Returns false for any other, and for one that stays dead.
 fn retry(engine: &mut Engine, at: At, slot: Slot, id: Index, wait_ms: u64, is_named: bool) -> bool {
     let queue = &engine.store.queues[slot];
-    if queue.declined.contains(&id) {
+    if is_declined(&engine.store, slot, id) {
         if wait_ms == 0 {
             engine.order().unhide(id);
         }

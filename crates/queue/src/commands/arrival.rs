@@ -19,7 +19,8 @@ use trine_protocol::{Error, ErrorCode};
 use super::enqueue::{check_message, find_duplicate, queue_full, store_message};
 use crate::jobs::event::JobRef;
 use crate::lifecycle::Engine;
-use crate::request::{CopyKind, MovedCopy, NewMessage, dedup_id_of};
+use crate::request::transfer::Standing;
+use crate::request::{CopyKind, MovedCopy, NewMessage, dedup_id_of, task_of_call};
 use crate::store::Store;
 use crate::store::job_options::{DeadFlags, GIVEN_UP, JobOptions};
 use crate::store::queues::Queue;
@@ -92,9 +93,7 @@ pub(super) fn store_copy(
     copy: MovedCopy<'_>,
 ) -> Result<Submitted, Error> {
     let queue = message.queue;
-    let is_outdated = copy
-        .unique_key
-        .is_some_and(|key| engine.jobs.moves.was_outdated(&engine.store, queue, key, &copy.previous_ids));
+    let is_outdated = copy.unique_key.is_some_and(|key| is_outdated(engine, queue, key, &copy));
 
     if copy.requires_key && check_message(engine, &message, None)?.is_none() {
         engine.store.marks.check_accepts(queue, single.partition_key().unwrap_or_default())?;
@@ -115,7 +114,8 @@ pub(super) fn store_copy(
         ..DeadFlags::default()
     };
     if copy.unique_key.is_some() || copy.keep_ms > 0 || flags.cannot_move {
-        let options = JobOptions { first_ms: at.log_ms, keep_ms: copy.keep_ms, flags, ..JobOptions::default() };
+        let task = copy.unique_key.map(|_| task_of_call(message.body, &engine.store.rules)).unwrap_or_default();
+        let options = JobOptions { first_ms: at.log_ms, keep_ms: copy.keep_ms, flags, task, ..JobOptions::default() };
         engine.store.job_options.insert(id, options);
     }
     if let Some(key) = copy.unique_key {
@@ -133,6 +133,17 @@ pub(super) fn store_copy(
         engine.give_up(id);
     }
     Ok(stored)
+}
+
+/// Whether a newer edit with the key of a copy may have been sent since the job has left this queue, or one of its
+/// partitions.
+fn is_outdated(engine: &Engine, queue: &str, key: &str, copy: &MovedCopy<'_>) -> bool {
+    let by_former_partition = match copy.standing {
+        Standing::Current => false,
+        Standing::Outdated => true,
+        Standing::BeforeChange { token } => engine.store.marks.edits_of(queue).may_have_since(token, key),
+    };
+    by_former_partition || engine.jobs.moves.was_outdated(&engine.store, queue, key, &copy.previous_ids)
 }
 
 /// Why a copy cannot take its unique key; None if it can, or has none.

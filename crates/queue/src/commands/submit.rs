@@ -4,10 +4,12 @@
 //! | --- | --- | --- |
 //! | none: it is done, dead or cancelled | a new job | a new job |
 //! | is delayed | duplicate | replaced |
-//! | is ready | duplicate | replaced, but after the latest time only if it is the last ready message |
-//! | is running, has steps, or is a join | duplicate | duplicate |
+//! | is ready | duplicate | replaced; after the latest time a rerun, unless it is the last ready message |
+//! | is running, has steps, or is a join | duplicate | a rerun |
+//! | calls another task | refused | refused |
 //!
-//! With `again`, a duplicate of a holder that has begun is stored as its rerun. The table then applies to that one.
+//! With `again`, a duplicate of a holder that has begun is stored as a rerun too. If a key has a rerun, the table applies
+//! to that one.
 //!
 //! A replacement needs free space only for what it has more than the holder. It also makes the dead jobs with its key
 //! *outdated*, and those that have moved away, so that no redrive and no move lets an older edit run after it.
@@ -22,17 +24,17 @@
 use trine_base::bugs::{self, Bug};
 use trine_base::ids::{At, Index};
 use trine_base::refusal::invalid;
-use trine_protocol::Error;
 use trine_protocol::queue::{
     FencedSubmitted, JobSent, Member, MessageState, Overflow, SendJob, Submit, SubmitFenced, Submitted, WhichJob,
 };
+use trine_protocol::{Error, ErrorCode};
 
 use super::Handle;
-use super::enqueue::{check_message, queue_full, store_message};
+use super::enqueue::{check_message, find_duplicate, queue_full, store_message};
 use crate::jobs::event::JobRef;
 use crate::jobs::steps::is_watched;
 use crate::lifecycle::{Engine, overflow};
-use crate::request::{Delay, NewJob, NewMessage, Progress, UniqueKey};
+use crate::request::{Delay, NewJob, NewMessage, Progress, UniqueKey, Via, task_of_call};
 use crate::store::StoredState;
 use crate::store::job_options::{DeadFlags, JobOptions, MemberKey};
 
@@ -98,6 +100,8 @@ pub(super) fn submit(engine: &mut Engine, at: At, id: Index, job: &NewJob<'_>) -
             first => return Ok(duplicate_of(engine, first)),
         }
     }
+    let task = job.unique.map(|_| task_of_call(job.message.body, &engine.store.rules)).unwrap_or_default();
+    check_task_of_holder(engine, job, &task)?;
     let succession = match resolve_conflict(engine, at, job) {
         Conflict::Duplicate(first) => return Ok(duplicate_of(engine, first)),
         Conflict::Stored(succession) => succession,
@@ -132,7 +136,7 @@ pub(super) fn submit(engine: &mut Engine, at: At, id: Index, job: &NewJob<'_>) -
     if let Some(member) = job.member {
         engine.jobs.joins.add_member(&engine.store, member_key(member), id);
     }
-    store_job_options(engine, stored_job, job, first_ms);
+    store_job_options(engine, stored_job, job, first_ms, task);
     engine.record_job(id);
     Ok(Submitted { id, replaced: succession.replaces.unwrap_or(0), ..Submitted::default() })
 }
@@ -154,6 +158,31 @@ fn check_suits_queue(engine: &Engine, job: &NewJob<'_>) -> Result<(), Error> {
         && (unique.replace || unique.rerun || transit.is_purged)
     {
         engine.check_not_in_transit(queue, holder)?;
+    }
+    Ok(())
+}
+
+/// Refuses a job if the holder of its key, or the rerun, calls another task. As a duplicate the new job would be lost, and
+/// as a replacement it would remove the other task's work.
+fn check_task_of_holder(engine: &Engine, job: &NewJob<'_>, task: &str) -> Result<(), Error> {
+    let Engine { store, jobs, .. } = engine;
+    let NewMessage { queue, via, options, .. } = job.message;
+    // The key of a schedule only keeps its runs apart, whichever task it has by now.
+    let Some(UniqueKey { key, .. }) = job.unique.filter(|_| !task.is_empty() && via != Via::Schedule) else {
+        return Ok(());
+    };
+    let Some(holder) = jobs.unique_keys.holder(store, queue, key) else { return Ok(()) };
+    for id in std::iter::once(holder).chain(jobs.unique_keys.rerun_of_same_key(store, holder)) {
+        let other = store.job_options.get(&id).map_or("", |options| &options.task);
+        // If the job was stored before the other task took the key, this is only a retry of that send.
+        let is_retry = || options.is_some_and(|options| find_duplicate(store, queue, options.dedup_id).is_some());
+        if !other.is_empty() && other != task && !is_retry() {
+            let why = format!(
+                "task '{task}' cannot have the unique key '{key}', because job {id} of task '{other}' holds it: \
+                 put the task's name into the key, or give the tasks separate queues"
+            );
+            return Err(Error::new(ErrorCode::UniqueHeld, why).with_hint(id.to_string()));
+        }
     }
     Ok(())
 }
@@ -297,6 +326,9 @@ fn take_unique_key(engine: &mut Engine, job: JobRef, queue: &str, unique: &Uniqu
             engine.store.job_options.update(&older, |options| options.flags.outdated = true);
         }
         engine.jobs.moves.outdate_moved_jobs(&engine.store, queue, unique.key, job.id);
+        if engine.store.rules.edits_outlast_partitions {
+            engine.store.marks.note_edit(&mut engine.store.ledger, queue, unique.key);
+        }
     }
     if holder.is_some() {
         engine.jobs.unique_keys.add_rerun(job, unique.key);
@@ -306,7 +338,7 @@ fn take_unique_key(engine: &mut Engine, job: JobRef, queue: &str, unique: &Uniqu
 }
 
 /// Stores the options that the parts need later, unless the job has none.
-fn store_job_options(engine: &mut Engine, stored: JobRef, job: &NewJob<'_>, first_ms: u64) {
+fn store_job_options(engine: &mut Engine, stored: JobRef, job: &NewJob<'_>, first_ms: u64, task: String) {
     let has_options = job.unique.is_some() || job.keep_ms > 0 || job.join.is_some() || job.member.is_some();
     if !has_options {
         return;
@@ -317,6 +349,7 @@ fn store_job_options(engine: &mut Engine, stored: JobRef, job: &NewJob<'_>, firs
         keep_ms: job.keep_ms,
         member: job.member.map(member_key),
         flags: DeadFlags::default(),
+        task,
     };
     engine.store.job_options.insert(stored.id, options);
     // Only now is its unique key known to the lifecycle.

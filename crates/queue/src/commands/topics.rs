@@ -15,6 +15,7 @@ use super::{Handle, batch};
 use crate::lifecycle::Engine;
 use crate::request::{Progress, routing_key_in};
 use crate::store::declarations::IsTopic;
+use crate::store::losses::LossKind;
 use crate::store::queues::Queue;
 
 impl Handle for DeclareTopic {
@@ -116,7 +117,13 @@ impl Handle for SubscribeQueue {
         if self.temporary && !self.queue.starts_with(&prefix) {
             return Err(invalid(format!("a temporary queue belongs to one topic: begin its name with '{prefix}'")));
         }
-        Ok(QueueSubscribed { made: engine.jobs.topics.subscribe(&engine.store, at, self)? })
+        let made = engine.jobs.topics.subscribe(&engine.store, at, self)?;
+        if made && !self.temporary && engine.jobs.topics.has_gap(&self.topic) {
+            let reason =
+                format!("queue '{}' gets the adopted messages, but not all that were published since", self.queue);
+            engine.store.record_loss(&self.topic, LossKind::Dropped, 1, &reason);
+        }
+        Ok(QueueSubscribed { made })
     }
 }
 

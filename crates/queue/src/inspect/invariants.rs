@@ -86,7 +86,7 @@ fn check_message_state(store: &Store, queue: &Queue, id: Index) {
     assert!(!(scheduled && backs_off), "message {id} waits for two times");
     let is_retrying = delivery.is_some_and(Delivery::is_retrying);
     assert_eq!(queue.retrying.contains(&id), is_retrying, "whether message {id} is retrying");
-    assert_eq!(queue.declined.contains(&id), ready && store.is_declined(id), "whether message {id} is declined");
+    assert_eq!(queue.declined.contains(&id), ready && queue.is_declined(id), "whether message {id} is declined");
     if let Some(delivery) = delivery {
         // Only a delivery that was given back or snoozed does not count.
         let is_counted = delivery.count > 0 || delivery.is_void();

@@ -34,6 +34,15 @@ impl LimitKey {
         Some(Self::new(&queue.name, by, subject))
     }
 
+    /// Its subject, for a sentence about its queue.
+    pub(crate) fn describe(&self) -> String {
+        match self.by {
+            LimitBy::Queue => "the queue".to_owned(),
+            LimitBy::Key => format!("key '{}'", self.subject),
+            LimitBy::Tenant => format!("tenant '{}'", self.subject),
+        }
+    }
+
     pub(crate) fn is_of(&self, queue: &str, by: LimitBy) -> bool {
         self.queue == queue && self.by == by
     }

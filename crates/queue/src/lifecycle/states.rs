@@ -30,10 +30,10 @@ impl Engine {
             queue.enable_features();
         }
         queue.ready.insert(id);
-        self.store.gauges.ready.insert(id);
-        if !self.store.hidden.is_empty() && self.store.is_declined(id) {
-            self.store.queues[slot].declined.insert(id);
+        if queue.is_declined(id) {
+            queue.declined.insert(id);
         }
+        self.store.gauges.ready.insert(id);
         self.monitor.changes.note(id);
         let mut order = self.order();
         order.add_ready(slot, id, Origin::Entry);
@@ -131,7 +131,7 @@ impl Engine {
         self.order().remove_ready(slot, id);
         let was_ready = self.store.queues[slot].ready.remove(id) && self.store.gauges.ready.remove(id);
         assert!(was_ready, "message {id} is not ready");
-        if !self.store.hidden.is_empty() {
+        if !self.store.queues[slot].declined.is_empty() {
             self.store.queues[slot].declined.remove(&id);
         }
         self.order().update_age_timer(slot);

@@ -64,7 +64,7 @@ impl Engine {
     pub(crate) fn pass_on(&mut self, at: At, slot: Slot, id: Index, message: &NewMessage<'_>) {
         if !self.store.queues[slot].is_topic() {
             self.new_work.insert(to_partitions(message.queue));
-        } else if !self.jobs.topics.publish(at, id, message) {
+        } else if !self.jobs.topics.publish(&self.store, at, id, message) {
             let mut reason = "a topic keeps nothing for later subscribers".to_owned();
             if self.store.rules.names_unrouted_key {
                 reason += &format!(", and the last routing key was '{}'", message.routing_key());

@@ -9,6 +9,7 @@ use trine_protocol::queue::{BatchMessage, Header, JobPlace, JobSteps};
 
 use super::send::dedup_id_of;
 use super::step_details::StepDetails;
+use super::transfer::Standing;
 use crate::rules::Rules;
 
 /// Begins the deduplication id of a copy that a move task has made. A header could not say that, because a message may
@@ -55,6 +56,8 @@ pub(crate) struct MovedCopy<'a> {
     pub(crate) is_given_up: bool,
     /// It is a dead letter that has done its work.
     pub(crate) is_result_unstored: bool,
+    /// What the partition that it has left knows about newer edits.
+    pub(crate) standing: Standing,
 }
 
 impl<'a> MovedCopy<'a> {
@@ -81,6 +84,7 @@ impl<'a> MovedCopy<'a> {
             step_details: Vec::new(),
             is_given_up: false,
             is_result_unstored: false,
+            standing: Standing::Current,
         }
     }
 }

@@ -209,7 +209,8 @@ impl<'a> NewJob<'a> {
     pub(crate) fn decode(submit: &'a Submit, rules: &Rules) -> Result<Self, Error> {
         submit.check()?;
         let Submit { enqueue, headers, if_delivery, unique, keep_ms, join, member } = submit;
-        let rerun = rules.reruns && submit.runs_again();
+        let is_replacement = unique.as_ref().is_some_and(|unique| unique.replace);
+        let rerun = (rules.reruns && submit.runs_again()) || (rules.replacements_rerun && is_replacement);
         Ok(Self {
             message: NewMessage::decode(enqueue).with_headers(headers),
             if_delivery: if_delivery.as_ref(),

@@ -86,6 +86,17 @@ pub(crate) struct JobRecord {
     pub(crate) is_result_unstored: bool,
 }
 
+/// What the queue or partition that a unique job has left knows about newer edits: see `store::edits`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Standing {
+    /// The job returns to the same name, which knows every edit since.
+    Current,
+    /// A newer edit has come, or nobody can tell.
+    Outdated,
+    /// None has come until the change of partitions with this token. The job's new partition knows the rest.
+    BeforeChange { token: u64 },
+}
+
 /// What a target has done with a batch. It never changes its mind. Every job that it has not stored goes back.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Verdict {
@@ -118,7 +129,15 @@ pub(crate) enum Step {
     /// At the source: takes these jobs out of their queue, as far as they are still there. Gives `Option<BatchId>`.
     Depart { batch: Batch, version: u64 },
     /// At the target: stores the messages of the request, each with its record. Gives a [`Verdict`].
-    Arrive { from: u32, id: BatchId, of: Move, jobs: Vec<JobRecord> },
+    Arrive {
+        from: u32,
+        id: BatchId,
+        of: Move,
+        jobs: Vec<JobRecord>,
+        /// Of the unique jobs that come back to this queue, by their ids at the source. From feature level 7.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        standings: Vec<(Index, Standing)>,
+    },
     /// At the source: ends a batch. `other_group` is the target's group, unless that is this one.
     Settle { id: BatchId, verdict: Verdict, other_group: Option<u32> },
     /// At the source: records why a move waits, or that it no longer does.
@@ -189,6 +208,9 @@ pub(crate) enum Query {
     Excess { payer: Payer },
     /// Gives [`Located`], with the places to which this payer may follow a job.
     Locate { queue: String, job: WhichJob, payer: Payer },
+    /// Gives the [`Standing`] of each job that has left a queue under one of these ids, and is to go to the name `to`. From
+    /// feature level 7.
+    Standings { queue: String, ids: Vec<Index>, to: String },
     /// Whether a subscription or a `dead_to` of this group names a queue. Gives a `bool`.
     IsTarget { queue: String },
     /// At the callers: gives the next calls to a queue after this unique key, as `Vec<OpenCall>`.
@@ -273,6 +295,9 @@ pub(crate) struct MovePage {
     pub(crate) first_busy: Option<Index>,
     /// The last id that was scanned, if more may follow.
     pub(crate) next: Option<Index>,
+    /// The leader has to ask for the [`Standing`] of unique jobs. From feature level 7.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) needs_standings: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

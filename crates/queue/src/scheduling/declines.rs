@@ -65,7 +65,6 @@ impl Order<'_> {
             self.put_back(slot, id);
             self.note_returned(slot, id);
             self.store.hidden.remove(&id);
-            self.store.queues[slot].declined.remove(&id);
         }
     }
 

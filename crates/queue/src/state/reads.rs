@@ -284,6 +284,12 @@ impl State {
         queries::describe_topic(&self.engine, now, topic)
     }
 
+    /// Whether a queue that subscribes to a topic now gets its adopted messages, but not all later ones.
+    #[cfg(feature = "simulation")]
+    pub fn adoption_has_gap(&self, topic: &str) -> bool {
+        self.engine.jobs.topics.has_gap(topic)
+    }
+
     /// What this group sends to a queue.
     pub fn list_feeds(&self, list: &ListFeeds) -> Feeds {
         feeds::list(&self.engine, &list.queue, &list.dead_to)

@@ -2,10 +2,8 @@
 //! `scheduling::suspects` and `scheduling::declines` have the rules. Both tables are empty on an ordinary day.
 
 use serde::{Deserialize, Serialize};
-use trine_base::ids::Index;
 
 use super::Store;
-use super::delivery::Delivery;
 use super::side_table::Row;
 use super::table::Slot;
 
@@ -76,13 +74,6 @@ impl Row for Hidden {
 }
 
 impl Store {
-    /// Whether a ready message belongs to [`Queue::declined`](super::queues::Queue::declined).
-    pub(crate) fn is_declined(&self, id: Index) -> bool {
-        // A decline that only waits for a suspect counts as a snooze.
-        let ended_by_decline = |delivery: &Delivery| delivery.marks().declined_ms > 0 && !delivery.is_snoozed();
-        self.hidden.contains(&id) && self.queue_of(id).deliveries.get(id).is_some_and(ended_by_decline)
-    }
-
     pub(crate) fn consumer(&self, queue: &str, name: &str) -> &Consumer {
         self.consumers.find(|| (queue.to_owned(), name.to_owned())).unwrap_or(&NEW_CONSUMER)
     }

@@ -159,6 +159,11 @@ impl Delivery {
         self.deadline_ms.is_some() && self.is_void() && !self.is_snoozed()
     }
 
+    /// Whether it has ended by a decline. One that only waits for a suspect counts as a snooze.
+    pub(crate) fn is_declined(&self) -> bool {
+        self.marks().declined_ms > 0 && !self.is_snoozed()
+    }
+
     /// See [`DeliveryDetails::yields`].
     pub(crate) fn yields(&self) -> bool {
         self.details.as_ref().is_some_and(|details| details.yields)

@@ -9,7 +9,7 @@ use super::side_table::Row;
 pub(crate) const GIVEN_UP: &str = "its caller has gone on without it";
 
 /// A record stores the fields by their positions, so a new one goes last, with a default that is left out.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 pub(crate) struct JobOptions {
     /// Its unique key; empty for none.
     pub(crate) unique: String,
@@ -19,8 +19,24 @@ pub(crate) struct JobOptions {
     pub(crate) keep_ms: u64,
     /// The join that it is a member of.
     pub(crate) member: Option<MemberKey>,
-    #[serde(default, skip_serializing_if = "DeadFlags::is_default")]
+    #[serde(default)]
     pub(crate) flags: DeadFlags,
+    /// The task of a unique job; empty for none. From feature level 7.
+    #[serde(default)]
+    pub(crate) task: String,
+}
+
+impl Serialize for JobOptions {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let Self { unique, first_ms, keep_ms, member, flags, task } = self;
+        if !task.is_empty() {
+            (unique, first_ms, keep_ms, member, flags, task).serialize(serializer)
+        } else if !flags.is_default() {
+            (unique, first_ms, keep_ms, member, flags).serialize(serializer)
+        } else {
+            (unique, first_ms, keep_ms, member).serialize(serializer)
+        }
+    }
 }
 
 /// Names one member of a join.

@@ -10,6 +10,7 @@
 //! | `consumers`, `isolation` | which consumers may get a message that has timed out or was declined |
 //! | `peek` | a message as clients see it |
 //! | `queues`, `declarations`, `profiles`, `partitions` | the queues and their settings |
+//! | `edits` | the unique keys that were edited since a change of partitions |
 //! | `validate` | refuses settings and options that contradict each other |
 //! | `lanes`, `keys`, `positions`, `transition` | the data structures that `scheduling` keeps in order |
 //! | `blocked` | the number of jobs that wait for other jobs |
@@ -30,6 +31,7 @@ pub(crate) mod declarations;
 pub(crate) mod dedup;
 pub(crate) mod dedup_stream;
 pub(crate) mod delivery;
+pub(crate) mod edits;
 pub(crate) mod excess;
 pub(crate) mod history_rules;
 mod idle;

@@ -18,13 +18,14 @@
 
 use std::sync::Arc;
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 use trine_base::ids::Index;
 use trine_base::ledger::{Identity, Ledger, Table};
 use trine_base::record::{self, Change};
 use trine_protocol::placement::{partition, partition_of};
 use trine_protocol::{Error, ErrorCode};
 
+use super::edits::Edits;
 use super::stored::{self, Kind};
 use super::tracked::Tracked;
 
@@ -35,15 +36,32 @@ pub(crate) const MARKS_MAX: usize = 16_384;
 const RETRY_AFTER_MS: u32 = 20;
 
 /// The state of the changes at one name. A partition may have partitions itself, so a name can have both parts.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 pub(crate) struct Mark {
     /// The entry that wrote the mark last.
     written: Index,
     pub(crate) queue: Option<QueueMark>,
     pub(crate) partition: Option<PartitionMark>,
     /// Who paid for that entry.
-    #[serde(default, skip_serializing_if = "Identity::is_nobody")]
+    #[serde(default)]
     identity: Identity,
+    /// From feature level 7.
+    #[serde(default)]
+    pub(crate) edits: Edits,
+}
+
+/// Leaves out the newer fields while they are unset, so that an older replica writes the same record.
+impl Serialize for Mark {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let Self { written, queue, partition, identity, edits } = self;
+        if edits != Edits::NONE {
+            (written, queue, partition, identity, edits).serialize(serializer)
+        } else if !identity.is_nobody() {
+            (written, queue, partition, identity).serialize(serializer)
+        } else {
+            (written, queue, partition).serialize(serializer)
+        }
+    }
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -94,6 +112,22 @@ impl Marks {
 
     fn partition(&self, name: &str) -> Option<PartitionMark> {
         self.0.get(name)?.partition
+    }
+
+    pub(crate) fn edits_of(&self, name: &str) -> &Edits {
+        self.0.get(name).map_or(Edits::NONE, |mark| &mark.edits)
+    }
+
+    /// Remembers an edit of a unique key, if its queue has or has had partitions.
+    pub(crate) fn note_edit(&mut self, ledger: &mut Ledger, name: &str, key: &str) {
+        // A new partition takes jobs a moment before it is settled. The mark that it gets here must not push out another.
+        if self.0.get(name).is_none() && partition(name).is_some() && self.0.len() < MARKS_MAX {
+            self.write(ledger, 0, name, Mark::default());
+        }
+        let is_news = self.0.get(name).is_some_and(|mark| !mark.edits.may_have(key));
+        if is_news && let Some(mark) = self.0.get_mut(&name.into()) {
+            mark.edits.add(key);
+        }
     }
 
     /// Stores a mark for the entry with this index, whose payer takes it over.

@@ -41,7 +41,7 @@ pub(crate) struct Queue {
     pub(crate) delayed: BTreeSet<ids::Index>,
     /// Those of them that back off after a nack.
     pub(crate) retrying: BTreeSet<ids::Index>,
-    /// Ready messages that are hidden from consumers which cannot run them.
+    /// Ready messages whose last delivery was declined, whether or not they are still hidden from their decliners.
     pub(crate) declined: BTreeSet<ids::Index>,
     /// Dead messages: no longer delivered, kept until they are redriven or purged.
     pub(crate) dead: BTreeSet<ids::Index>,
@@ -229,6 +229,12 @@ impl Queue {
     /// Whether a search finds a message as retrying.
     pub(crate) fn is_retrying(&self, id: ids::Index) -> bool {
         self.retrying.contains(&id) || self.declined.contains(&id)
+    }
+
+    /// Whether a ready message belongs to [`Queue::declined`].
+    #[inline]
+    pub(crate) fn is_declined(&self, id: ids::Index) -> bool {
+        self.deliveries.get(id).is_some_and(Delivery::is_declined)
     }
 
     /// The first ready message of a key, unless it has to wait for the key's holders.

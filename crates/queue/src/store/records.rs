@@ -270,6 +270,9 @@ impl Store {
         if delivery.is_retrying() {
             queue.retrying.insert(id);
         }
+        if deadline_ms.is_none() && delivery.is_declined() {
+            queue.declined.insert(id);
+        }
         if delivery.suspicion() != Suspicion::None {
             // `apply_restored_settings` recognizes a queue with timed-out messages by its having features.
             queue.features.get_or_insert_default();
@@ -291,6 +294,7 @@ impl Store {
         let is_dead = attributes.dead.is_some();
         if is_scheduled || is_dead {
             let was_ready = queue.ready.remove(id) && self.gauges.ready.remove(id);
+            queue.declined.remove(&id);
             if !was_ready || (is_scheduled && is_dead) {
                 return Err(bad("a message in two states"));
             }
@@ -337,11 +341,7 @@ impl Store {
         self.apply_restored_transit()?;
         for (&id, _) in self.hidden.iter() {
             let bad = || BadRecord::new(&stored::message_key(Kind::Job, id), "the decline of no message");
-            let slot = self.messages.get(id).ok_or_else(bad)?.slot;
-            if self.queues[slot].ready.contains(id) && self.is_declined(id) {
-                self.queues[slot].declined.insert(id);
-            }
-            with_features.push(slot);
+            with_features.push(self.messages.get(id).ok_or_else(bad)?.slot);
         }
         self.profiles.rebuild();
         self.charge_restored_headers();

@@ -97,6 +97,7 @@ impl Store {
             }
             let queue = &mut self.queues[self.messages[*id].slot];
             queue.ready.remove(*id);
+            queue.declined.remove(id);
             queue.in_transit.insert(*id);
         }
         Ok(())

@@ -126,16 +126,25 @@ class Signals(WithRelay):
             await self.order.options(again=True).send(number)
         await self.task.options(via=self.db, key="customer").send("waits")
 
-    async def test_a_replacement_is_dropped_for_its_signal_unless_it_would_replace_a_rerun(self) -> None:
+    async def test_a_replacement_waits_to_run_after_its_job_and_lets_the_signal_pass(self) -> None:
         await self.fill_queue(1, 2, reruns=(2,))
         replacing = self.order.options(via=self.db, key="customer", replace=True)
         for number in (1, 2):
             await self.via.signal(await replacing.send(number), "paid", number)
         self.start()
-        await until(lambda: self.rows() == ["waits", 2])
+        await until(lambda: self.rows() == ["waits", 1, 2])
         await self.stop()
         await self.node.arun(self.t)
         self.assertEqual(self.payments, {1: 1, 2: 2})
+
+    async def test_the_job_of_another_task_is_not_dropped_as_a_duplicate(self) -> None:
+        await self.fill_queue(1, 2)
+        await self.task.options(via=self.db, key="customer", unique="order:1").send("receipt")
+        await self.via.signal("order:1", "paid", 1)
+        await self.via.signal(await self.order.options(via=self.db, key="customer").send(2), "paid", 2)
+        self.start()
+        await until(lambda: 2 not in self.rows())
+        self.assertIn("receipt", self.rows())
 
     async def test_a_signal_passes_the_reruns_of_its_job(self) -> None:
         await self.fill_queue(1, 2, 3)

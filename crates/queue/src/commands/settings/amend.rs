@@ -6,7 +6,7 @@ use trine_protocol::Error;
 use trine_protocol::limits::{ATTRIBUTES_BYTES_MAX, ATTRIBUTES_MAX};
 use trine_protocol::queue::{Amend, Amended, Header, LimitBy, Policy, QueueLimits, Setting};
 
-use super::{draft_profile, find_or_check_room, set_declaration, set_limits, set_profile};
+use super::{check_may_end_fairness, draft_profile, find_or_check_room, set_declaration, set_limits, set_profile};
 use crate::commands::Handle;
 use crate::lifecycle::Engine;
 use crate::request::Progress;
@@ -30,6 +30,9 @@ impl Handle for Amend {
         let (policy, limits) = amended_settings(queue, &self.settings);
         limits.check(&policy)?;
         validate::check_settings(store, name, &policy, &limits)?;
+        if !policy.fair && limits.by != LimitBy::Tenant {
+            check_may_end_fairness(engine, name)?;
+        }
         let profile = amended_profile(store, at, self)?;
 
         let slot = engine.store.open_queue(name);

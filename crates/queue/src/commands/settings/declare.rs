@@ -4,11 +4,11 @@
 use trine_base::ids::At;
 use trine_base::refusal::{check_name, invalid};
 use trine_protocol::queue::{
-    Declare, Declared, DeleteQueue, Flow, FlowSet, QueueDeleted, SetFlow, Undeclare, Undeclared,
+    Declare, Declared, DeleteQueue, Flow, FlowSet, Policy, QueueDeleted, SetFlow, Undeclare, Undeclared,
 };
 use trine_protocol::{Error, ErrorCode};
 
-use super::{find_or_check_room, remove_declaration, set_declaration};
+use super::{check_may_end_fairness, find_or_check_room, remove_declaration, set_declaration};
 use crate::commands::Handle;
 
 use crate::lifecycle::Engine;
@@ -48,7 +48,9 @@ pub(crate) fn declare(engine: &mut Engine, declare: &Declare, gradual: bool) -> 
     if policy.partitions > 0 {
         engine.store.marks.revive(name);
     }
-    let made = set_declaration(engine, name, policy.clone(), flow, gradual);
+    // Programs declare their queues at each start, so a refusal would stop a deploy for as long as a tenant is on hold.
+    let fair = policy.fair || check_may_end_fairness(engine, name).is_err();
+    let made = set_declaration(engine, name, Policy { fair, ..policy.clone() }, flow, gradual);
     // Tells clients that the policy was replaced. The version stays at or below the id of the current entry.
     engine.store.profiles.update(name, |stored| stored.profile.version += 1);
     Ok(Declared { made })
@@ -77,6 +79,7 @@ impl Handle for Undeclare {
                 self.queue
             )));
         }
+        check_may_end_fairness(engine, &self.queue)?;
         Ok(Undeclared { was_declared: remove_declaration(engine, &self.queue) })
     }
 }

@@ -13,6 +13,7 @@ mod repartition;
 use std::sync::Arc;
 
 use trine_base::ids::At;
+use trine_base::refusal::invalid;
 use trine_protocol::Error;
 use trine_protocol::queue::{Flow, LimitBy, Policy, QueueLimits};
 
@@ -32,6 +33,28 @@ pub(super) fn find_or_check_room<'a>(store: &'a Store, name: &str) -> Result<Opt
         store.check_room_for_queue()?;
     }
     Ok(queue)
+}
+
+/// Refuses a change that would end a hold of one of these kinds. `change` says what the client wants to do.
+fn check_ends_no_hold(engine: &Engine, name: &str, kinds: &[LimitBy], change: &str) -> Result<(), Error> {
+    let Engine { store, jobs, .. } = engine;
+    // A deletion removes the holds, a few in each entry.
+    if !store.rules.settings_keep_holds || jobs.tasks.is_deleting(name) {
+        return Ok(());
+    }
+    match kinds.iter().find_map(|by| jobs.rate_limiter.first_hold(store, name, *by)) {
+        Some(hold) => Err(invalid(format!(
+            "queue '{name}' cannot {change} while {} is on hold: wait for the end of the hold, or lift it",
+            hold.describe()
+        ))),
+        None => Ok(()),
+    }
+}
+
+/// Refuses to end the fairness of a queue while a tenant is on hold, because only a fair queue tells tenants apart.
+fn check_may_end_fairness(engine: &Engine, name: &str) -> Result<(), Error> {
+    let is_fair = engine.store.queues.get(name).is_some_and(|queue| queue.policy().fair);
+    if is_fair { check_ends_no_hold(engine, name, &[LimitBy::Tenant], "stop being fair") } else { Ok(()) }
 }
 
 /// Stores a declaration, and lets the queue follow it. Returns whether it is the queue's first one.

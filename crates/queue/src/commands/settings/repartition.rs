@@ -20,10 +20,10 @@
 use trine_base::ids::At;
 use trine_base::refusal::invalid;
 use trine_protocol::placement::partition;
-use trine_protocol::queue::{Repartition, RepartitionStep, Repartitioned};
+use trine_protocol::queue::{LimitBy, Repartition, RepartitionStep, Repartitioned};
 use trine_protocol::{Error, ErrorCode};
 
-use super::remove_declaration;
+use super::{check_ends_no_hold, remove_declaration};
 use crate::commands::Handle;
 use crate::lifecycle::Engine;
 use crate::request::Progress;
@@ -63,6 +63,17 @@ impl Handle for Repartition {
             RepartitionStep::Close { token } => mark.partition = Some(close(engine, name, &mark, token)?),
             RepartitionStep::Settle { token, partitions } => {
                 mark.partition = Some(settle(engine, name, &mark, token, partitions)?);
+            }
+        }
+        if let RepartitionStep::Allow { token } | RepartitionStep::Close { token } = self.step {
+            check_ends_no_hold(
+                engine,
+                name,
+                &[LimitBy::Queue, LimitBy::Key, LimitBy::Tenant],
+                "change its partitions",
+            )?;
+            if engine.store.rules.edits_outlast_partitions {
+                mark.edits.note_change(token, engine.store.first_id(at));
             }
         }
         engine.store.marks.write(&mut engine.store.ledger, at.index, name, mark);

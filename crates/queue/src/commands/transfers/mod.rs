@@ -33,8 +33,8 @@ impl Handle for ApplyTransfer {
         let mut result = encode(&());
         match step {
             Step::Depart { batch, version } => result = encode(&source::depart(engine, at, batch, version)),
-            Step::Arrive { from, id, of, jobs } => {
-                result = encode(&target::arrive(engine, at, (from, id), &of, jobs, messages))
+            Step::Arrive { from, id, of, jobs, standings } => {
+                result = encode(&target::arrive(engine, at, (from, id), &of, jobs, &standings, messages))
             }
             Step::Settle { id, verdict, other_group } => source::settle(engine, id, &verdict, other_group),
             Step::Report { of, error } => source::report(engine, &of, &error),
@@ -73,7 +73,7 @@ impl Handle for ApplyTransfer {
                     engine.jobs.steps.results.retire(&engine.store, (queue.clone(), call.key), call.id);
                 }
             }
-            Step::Forget { subscription } => engine.jobs.topics.forget(subscription),
+            Step::Forget { subscription } => engine.jobs.topics.forget(&engine.store, subscription),
             Step::RenewTraces { rows, gone } => source::renew_traces(engine, &rows, gone),
             Step::SetExcess { identity, group, version, excess, further_groups } => {
                 for further in further_groups {

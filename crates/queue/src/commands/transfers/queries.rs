@@ -17,7 +17,8 @@ use trine_protocol::small_code::SharedSort;
 use super::{calls, source, target};
 use crate::lifecycle::Engine;
 use crate::request::transfer::{
-    Batch, BatchId, Candidate, Located, Move, MoveKind, MovePage, Outgoing, PageDetails, Query, SubscriptionPage,
+    Batch, BatchId, Candidate, Located, Move, MoveKind, MovePage, Outgoing, PageDetails, Query, Standing,
+    SubscriptionPage,
 };
 use crate::store::Store;
 use crate::store::StoredState;
@@ -58,6 +59,9 @@ pub(crate) fn answer(engine: &Engine, now: Instants, read: &ReadTransfer) -> Res
             let further_groups = Vec::from_iter(store.excess_elsewhere(payer.identity()).map(|(group, _)| group));
             encode(&(store.excess_of(&payer), further_groups))
         }
+        Query::Standings { queue, ids, to } => {
+            encode(&Vec::from_iter(ids.into_iter().map(|id| standing(engine, &queue, id, &to))))
+        }
         Query::IsTarget { queue } => encode(
             &(jobs.topics.of_queue(&queue).next().is_some() || store.profiles.sources(&queue, "").next().is_some()),
         ),
@@ -68,6 +72,19 @@ pub(crate) fn answer(engine: &Engine, now: Instants, read: &ReadTransfer) -> Res
         Query::Locate { queue, job, payer } => encode(&locate(engine, &queue, &job, &payer)),
     };
     Ok((result, ids))
+}
+
+fn standing(engine: &Engine, queue: &str, id: Index, to: &str) -> Standing {
+    let Engine { store, jobs, .. } = engine;
+    // The original may still be here, because a move removes it only after the copy is stored.
+    let is_still_here = store.is_live(id) && *store.queue_of(id).name == *queue;
+    let is_outdated = (is_still_here && store.is_outdated(id)) || jobs.moves.traces.is_outdated(queue, id);
+    match store.marks.edits_of(queue).only_change_since(id) {
+        Some(_) if is_outdated => Standing::Outdated,
+        Some(_) if queue == to => Standing::Current,
+        Some(token) => Standing::BeforeChange { token },
+        None => Standing::Outdated,
+    }
 }
 
 /// The moved jobs with one unique key among which a node looks for one that still exists.
@@ -121,6 +138,7 @@ fn move_page(engine: &Engine, of: &Move, after: Index, mut room: Room) -> MovePa
         batches: batches.map(|(id, batch)| (id, Batch { ids: Vec::new(), ..batch.clone() })).collect(),
         terms: source::terms_of(engine, of),
         version: jobs.streams.version(of),
+        needs_standings: store.rules.edits_outlast_partitions,
         ..MovePage::default()
     };
     let Some(slot) = store.queues.find(&of.queue).filter(|_| page.terms.is_some()) else { return page };

@@ -18,7 +18,9 @@ use crate::commands::enqueue::{check_message, find_duplicate, queue_full, store_
 use crate::jobs::moves::origins::Dormant;
 use crate::legacy::copy_ids;
 use crate::lifecycle::Engine;
-use crate::request::transfer::{BatchId, Copied, JobRecord, Move, MoveKind, PublishNumber, Supply, Target, Verdict};
+use crate::request::transfer::{
+    BatchId, Copied, JobRecord, Move, MoveKind, PublishNumber, Standing, Supply, Target, Verdict,
+};
 use crate::request::{CopyKind, MovedCopy, NewMessage, Via};
 use crate::store::Store;
 use crate::store::payers::large_header_bytes;
@@ -39,6 +41,7 @@ pub(super) fn arrive(
     (from, id): (u32, BatchId),
     of: &Move,
     jobs: Vec<JobRecord>,
+    standings: &[(Index, Standing)],
     page: Page<'_>,
 ) -> Verdict {
     let batch = page.batch;
@@ -56,7 +59,8 @@ pub(super) fn arrive(
             verdict.stored.push((old_id, copy));
             continue;
         }
-        let Err(error) = store_job(engine, at, new_id, of.kind, job, page, message) else {
+        let standing = standings.iter().find(|(id, _)| *id == old_id).map_or(Standing::Current, |(_, it)| *it);
+        let Err(error) = store_job(engine, at, new_id, of.kind, (job, standing), page, message) else {
             verdict.stored.push((old_id, new_id));
             continue;
         };
@@ -95,7 +99,7 @@ fn store_job(
     at: At,
     id: Index,
     kind: MoveKind,
-    job: JobRecord,
+    (job, standing): (JobRecord, Standing),
     Page { batch, is_admitted }: Page<'_>,
     message: &BatchMessage,
 ) -> Result<(), Error> {
@@ -111,6 +115,7 @@ fn store_job(
         is_given_up: job.is_given_up,
         // Any other move lets the job run again.
         is_result_unstored: job.is_result_unstored && kind == MoveKind::DeadLetters,
+        standing,
         ..MovedCopy::decode(&batch.queue, message, copy_kind)
     };
     let BatchMessage { body, headers, options, job } = message;

@@ -58,7 +58,7 @@ impl Explainer<'_> {
         Some(FurtherCause { ends_in_ms: due_in_ms, ..cause("Snoozed", sentence) })
     }
 
-    fn last_reason(&self, id: Index) -> &str {
+    pub(super) fn last_reason(&self, id: Index) -> &str {
         self.store.last_failure(self.queue, id).map_or("", |failure| failure.reason)
     }
 

@@ -12,14 +12,6 @@ use crate::store::queues::Features;
 /// The limiters, and the keys with held slots, that the explanation of a queue scans.
 const SCANS_MAX: usize = 10_000;
 
-fn describe_subject(key: &LimitKey) -> String {
-    match key.by {
-        LimitBy::Queue => "the queue".to_owned(),
-        LimitBy::Key => format!("key '{}'", key.subject),
-        LimitBy::Tenant => format!("tenant '{}'", key.subject),
-    }
-}
-
 fn describe_rate(Rate { count, per_ms }: Rate) -> String {
     match per_ms {
         1_000 => format!("{count} a second"),
@@ -120,7 +112,7 @@ impl Explainer<'_> {
     }
 
     fn limiter_cause(self, key: &LimitKey, limiter: &Limiter) -> FurtherCause {
-        let subject = describe_subject(key);
+        let subject = key.describe();
         let ends_in_ms = limiter.opens_ms().saturating_sub(self.now.log_ms).max(1);
         let left = span(ends_in_ms);
         let cause = match self.queue.limits().rate {
@@ -135,7 +127,7 @@ impl Explainer<'_> {
 
     fn parked_cause(self, key: &LimitKey) -> Option<FurtherCause> {
         let why = self.jobs.rate_limiter.why_parked(key)?;
-        Some(cause("Rate", format!("{} waits for free space to count its rate: {why}", describe_subject(key))))
+        Some(cause("Rate", format!("{} waits for free space to count its rate: {why}", key.describe())))
     }
 
     fn tenant_at_max_cause(self, tenant: &str) -> Option<FurtherCause> {

@@ -65,6 +65,10 @@ impl Explainer<'_> {
                 vec![cause("Steps", format!("{GIVEN_UP}, so it runs again only if a retry names its id"))]
             }
             About::Message(id) if self.queue.dead.contains(id) => self.dead_remarks(*id),
+            // While it is hidden from its decliners, the decline holds it up, and is among the causes.
+            About::Message(id) if self.queue.declined.contains(id) && !self.store.hidden.contains(id) => {
+                vec![cause("Declined", format!("its last worker has declined it ({})", self.last_reason(*id)))]
+            }
             About::Message(_) | About::Consumer(_) => Vec::new(),
         }
     }

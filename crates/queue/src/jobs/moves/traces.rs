@@ -206,7 +206,7 @@ impl Traces {
         self.indexes.by_key.range((hash, 0)..=(hash, Index::MAX)).rev().map(|(_, id)| *id)
     }
 
-    pub(super) fn is_outdated(&self, queue: &str, id: Index) -> bool {
+    pub(crate) fn is_outdated(&self, queue: &str, id: Index) -> bool {
         self.find(queue, id).is_some_and(|(_, trace)| trace.is_outdated)
     }
 

@@ -94,6 +94,14 @@ impl RateLimiter {
         of_queue.take(scans_max).filter(|(_, limiter)| limiter.closed)
     }
 
+    /// The first hold of this kind that a queue has. This may scan all its limiters of that kind, so only rare changes of
+    /// settings ask.
+    pub(crate) fn first_hold<'a>(&'a self, store: &Store, queue: &str, by: LimitBy) -> Option<&'a LimitKey> {
+        let following = self.limiters.range(LimitKey::new(queue, by, "")..);
+        let mut of_kind = following.take_while(|(key, _)| key.is_of(queue, by));
+        of_kind.find(|(_, limiter)| limiter.held_ms > store.time.now.log_ms).map(|(key, _)| key)
+    }
+
     /// The keys of up to `count_max` limiters of a queue that come after this one.
     pub(crate) fn keys_after(&self, queue: &str, after: Option<LimitKey>, count_max: usize) -> Vec<LimitKey> {
         let start = match after {

@@ -7,6 +7,10 @@
 //! - The messages that have matched no filter yet. They end as a publish would that matches no subscription: they are dropped
 //!   and counted. If the topic refuses such messages they stay, because their senders can no longer be told.
 //!
+//! During the lease, the keeper takes each new message too, or a further subscription would get the first messages and
+//! then miss some. That must never stop a publisher. So at its limits the keeper takes no more, and has a *gap*, which
+//! the topic records as a loss when a queue subscribes after it.
+//!
 //! Routing keys are on disk with the bodies. So the leader applies the filters when it makes the copies, and tells the
 //! keeper which messages have matched. While the keeper has all messages, it notes those in a further backlog for each
 //! queue, so that it offers none to a queue twice.
@@ -20,14 +24,19 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use trine_base::ids::{At, Index};
-use trine_protocol::limits::{TOPIC_ADOPTED_MS, TOPIC_SUBSCRIPTIONS_MAX};
+use trine_protocol::limits::{TOPIC_ADOPTED_MAX, TOPIC_ADOPTED_MS, TOPIC_SUBSCRIPTIONS_MAX};
 use trine_protocol::small_code::CollectByInsert;
 use trine_protocol::{Error, ErrorCode};
 
 use super::{MASKS_MAX, RETRY_AFTER_MS, Subscription, SubscriptionKey, Topics};
 use crate::jobs::event::Effect;
+use crate::request::NewMessage;
 use crate::store::Store;
 use crate::store::queues::Queue;
+
+/// The bytes above which a keeper takes no new message during its lease. Replicas must agree on it: another number needs a
+/// new feature level.
+const KEPT_BYTES_MAX: u64 = 256 * 1024 * 1024;
 
 type Served = BTreeMap<String, u64>;
 
@@ -39,7 +48,30 @@ pub(super) enum Adoption {
     Filters { through: Index, filters: Vec<String>, next_id: Option<u64> },
     /// It is a keeper that raises its topic's bounds by so many messages and bytes. While it still has all its messages, `served` has for
     /// each queue the id of a backlog with those that it may have got.
-    Keeps { messages: u64, bytes: u64, served: Option<Served>, adopts_more: bool },
+    Keeps {
+        messages: u64,
+        bytes: u64,
+        served: Option<Served>,
+        adopts_more: bool,
+        /// From feature level 7.
+        #[serde(default, skip_serializing_if = "Later::is_none")]
+        later: Later,
+    },
+}
+
+/// The messages that a keeper has taken during its lease. They raise its topic's bounds too.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Later {
+    messages: u64,
+    bytes: u64,
+    /// It has had to leave one out, and so takes no more.
+    has_gap: bool,
+}
+
+impl Later {
+    fn is_none(&self) -> bool {
+        *self == Self::default()
+    }
 }
 
 impl Subscription {
@@ -101,7 +133,13 @@ impl Topics {
             return;
         }
         let messages = ids.len() as u64;
-        let adoption = Some(Adoption::Keeps { messages, bytes, served: Some(Served::new()), adopts_more: true });
+        let adoption = Some(Adoption::Keeps {
+            messages,
+            bytes,
+            served: Some(Served::new()),
+            adopts_more: true,
+            later: Later::default(),
+        });
         let keeper = Subscription { id: at.token(), adoption, ..Subscription::default() };
         ids.iter().for_each(|id| self.backlog.add(at.token(), *id, &[keeper.id, other_id(keeper.id)]));
         self.for_later.extend(keeper.ids_for_later());
@@ -125,9 +163,63 @@ impl Topics {
     pub(crate) fn stop_adopting(&mut self, topic: &Queue) {
         if self.is_adopting(&topic.name) {
             let served = Some(Served::new());
-            let adoption = Adoption::Keeps { messages: topic.len(), bytes: topic.bytes, served, adopts_more: false };
+            let (messages, bytes) = (topic.len(), topic.bytes);
+            let adoption = Adoption::Keeps { messages, bytes, served, adopts_more: false, later: Later::default() };
             self.subscriptions.update(&keeper_of(&topic.name), |keeper| keeper.adoption = Some(adoption));
         }
+    }
+
+    /// Whether a queue that subscribes now gets adopted messages, but not all that were published since.
+    pub(crate) fn has_gap(&self, topic: &str) -> bool {
+        let adoption = self.subscriptions.get(&keeper_of(topic)).and_then(|keeper| keeper.adoption.as_ref());
+        matches!(adoption, Some(Adoption::Keeps { later: Later { has_gap: true, .. }, .. }))
+    }
+
+    /// Keeps a new message for further subscriptions, if its topic keeps all messages. The present ones of this route get
+    /// it anyway. Returns whether it is kept.
+    pub(super) fn keep_for_later(
+        &mut self,
+        store: &Store,
+        at: At,
+        id: Index,
+        message: &NewMessage<'_>,
+        route: &[u64],
+    ) -> bool {
+        if self.for_later.is_empty() || !store.rules.adoption_has_no_gap {
+            return false;
+        }
+        let key = keeper_of(message.queue);
+        let Some(mut keeper) = self.subscriptions.get(&key).cloned() else { return false };
+        let Some(Adoption::Keeps { served: Some(served), later, .. }) = &mut keeper.adoption else { return false };
+        if later.has_gap {
+            return false;
+        }
+        // The publisher pays for what is kept, and has to have as much left for its other work.
+        let (messages_left, bytes_left) = store.quotas_left();
+        let has_room =
+            later.messages < TOPIC_ADOPTED_MAX.min(messages_left) && later.bytes < KEPT_BYTES_MAX.min(bytes_left);
+        // Without a lease the topic has had only listeners, and would keep the message for ever.
+        let is_kept = has_room && keeper.until_ms.is_some();
+        if is_kept {
+            later.messages += 1;
+            later.bytes += message.body.len() as u64;
+            let mut backlogs = vec![other_id(keeper.id)];
+            if route.is_empty() {
+                backlogs.push(keeper.id);
+            }
+            for ((_, queue), it) in self.of_topic(message.queue).filter(|(_, it)| !it.temporary) {
+                let has_entry_or_room = served.len() < TOPIC_SUBSCRIPTIONS_MAX || served.contains_key(queue);
+                if has_entry_or_room && it.ids().any(|id| route.contains(&id)) {
+                    backlogs.push(*served.entry(queue.clone()).or_insert(other_id(it.id)));
+                }
+            }
+            self.for_later.extend(served.values());
+            self.backlog.add(at.token(), id, &backlogs);
+        } else {
+            later.has_gap = true;
+        }
+        self.subscriptions.insert(key, keeper);
+        is_kept
     }
 
     /// The number of adopted messages that a topic still keeps.
@@ -148,7 +240,7 @@ impl Topics {
     /// what the keeper holds, so that could otherwise stop the publishers for good.
     pub(super) fn extra_room(&self, topic: &Queue) -> (u64, u64) {
         match self.subscriptions.get(&keeper_of(&topic.name)).and_then(|keeper| keeper.adoption.as_ref()) {
-            Some(Adoption::Keeps { messages, bytes, .. }) => (*messages, *bytes),
+            Some(Adoption::Keeps { messages, bytes, later, .. }) => (messages + later.messages, bytes + later.bytes),
             _ => (0, 0),
         }
     }
@@ -177,7 +269,12 @@ impl Topics {
     /// Adds the messages that a topic keeps for a queue to the backlog of its subscription.
     fn add_kept(&mut self, (topic, queue): &SubscriptionKey, subscription: &mut Subscription) {
         let keeper = self.subscriptions.get(&keeper_of(topic));
-        let ids = keeper.map_or(Vec::new(), |keeper| self.kept_for(keeper, queue));
+        let mut ids = keeper.map_or(Vec::new(), |keeper| self.kept_for(keeper, queue));
+        // After a change of filters, new messages wait under this id already. They have matched, and must not be filtered
+        // again. The kept ones among them were offered to it when they were published.
+        if let Some(first_new) = self.waiting(subscription.id, 0).next() {
+            ids.retain(|id| *id < first_new);
+        }
         // The keeper has their buckets, so none needs a token.
         ids.iter().for_each(|id| self.backlog.add(0, *id, &[subscription.id]));
         let filters = subscription.filters.clone();
@@ -280,8 +377,9 @@ impl Topics {
                 self.for_later.remove(&id);
                 self.abandoned.extend(self.backlog.of(id).map(|_| id));
             }
-            if let Some(Adoption::Keeps { served, .. }) = &mut keeper.adoption {
+            if let Some(Adoption::Keeps { served, later, .. }) = &mut keeper.adoption {
                 *served = None;
+                *later = Later::default();
             }
         });
     }
@@ -290,7 +388,8 @@ impl Topics {
     pub(crate) fn end_adoption(&mut self, topic: &str) {
         self.keep_only_unmatched(topic);
         if let Some((keeper, _)) = self.end(&keeper_of(topic)) {
-            self.forget(keeper.id);
+            self.remove_closed_id(keeper.id);
+            self.subscriptions.remove(&keeper_of(topic));
         }
     }
 }

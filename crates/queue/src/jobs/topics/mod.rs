@@ -335,32 +335,44 @@ impl Topics {
     }
 
     /// Removes an id that its queue has closed. The subscription goes too, unless it begins again.
-    pub(crate) fn forget(&mut self, id: u64) {
+    pub(crate) fn forget(&mut self, store: &Store, id: u64) {
         let closed = self.find(id).filter(|(_, it)| it.has_ended || self.is_ready_to_begin_again(it));
         let Some((key, subscription)) = closed.map(|(key, it)| (key.clone(), it.clone())) else { return };
-        self.by_id.remove(&id);
-        self.woken.remove(&id);
-        if subscription.has_ended {
-            self.subscriptions.remove(&key);
-        } else {
-            self.begin_again(key, subscription);
+        self.remove_closed_id(id);
+        if !subscription.has_ended {
+            return self.begin_again(key, subscription);
+        }
+        match subscription.next_id().filter(|_| subscription.temporary && store.rules.closes_next_id) {
+            // The queue may have closed the old id for the change of filters, which does not delete it. So it has to
+            // close the new id too.
+            Some(next_id) => {
+                self.insert(key, Subscription { id: next_id, adoption: None, ..subscription });
+                self.woken.insert(next_id);
+            }
+            None => drop(self.subscriptions.remove(&key)),
         }
     }
 
-    /// Adds a new message of a topic to the backlog of each subscription that wants it. Returns whether any does.
-    pub(crate) fn publish(&mut self, at: At, id: Index, message: &NewMessage<'_>) -> bool {
+    fn remove_closed_id(&mut self, id: u64) {
+        self.by_id.remove(&id);
+        self.woken.remove(&id);
+    }
+
+    /// Adds a new message of a topic to the backlog of each subscription that wants it. Returns false if it is dropped.
+    pub(crate) fn publish(&mut self, store: &Store, at: At, id: Index, message: &NewMessage<'_>) -> bool {
         let ids = self.route_of(message);
-        if ids.is_empty() {
+        if let Some(backlogs) = self.adopting_backlogs(&ids) {
+            self.backlog.add(at.token(), id, &backlogs);
+            return true;
+        }
+        let is_kept = self.keep_for_later(store, at, id, message, &ids);
+        if ids.is_empty() && !is_kept {
             self.backlog.add(at.token(), id, &[NO_SUBSCRIPTION]);
             self.abandoned.insert(NO_SUBSCRIPTION);
             return false;
         }
-        if let Some(backlogs) = self.adopting_backlogs(&ids) {
-            self.backlog.add(at.token(), id, &backlogs);
-        } else {
-            self.backlog.add(at.token(), id, &ids);
-            self.woken.extend(ids.iter());
-        }
+        self.backlog.add(at.token(), id, &ids);
+        self.woken.extend(ids.iter());
         true
     }
 

@@ -356,3 +356,18 @@ fn a_job_keeps_as_much_in_a_stream() {
         a_job_goes_back_along_a_chain_and_past_one_without_a_home,
     ]);
 }
+
+#[test]
+fn a_paused_queue_tells_after_a_restart_why_a_job_was_declined() {
+    let mut group = Group::default();
+    group.send("q", "a");
+    let receipt = group.take("q");
+    group.call(Decline::new("q", receipt, "unknown task 'payout'")).unwrap();
+    group.set_flow("q", Flow::Paused);
+    group.pass(60_000);
+    group.restart();
+    for about in [About::Queue, About::Message(receipt.id)] {
+        let explained = group.explained("q", about);
+        assert!(explained.contains("unknown task 'payout'"), "{explained}");
+    }
+}

@@ -1,7 +1,10 @@
 //! Moves between real queues, which are restored before every request: by the rounds of a [`Mover`], and in streams.
 
 mod admission;
+mod edits;
+mod holds;
 mod jobs;
+mod late_subscribers;
 mod step_history;
 mod steps;
 mod streams;

@@ -159,7 +159,7 @@ fn a_sleeping_job_does_not_expire_age_or_get_replaced() {
     group.try_step(receipt, "", StepAction::Begin).unwrap();
     group.step(receipt, "nap", StepAction::Sleep(1_000));
     group.suspend(receipt);
-    assert!(matches!(group.call(job), Ok(Response::Submit(Submitted { duplicate: true, running: true, .. }))));
+    assert!(matches!(group.call(job), Ok(Response::Submit(Submitted { duplicate: false, replaced: 0, .. }))));
     assert_eq!([1_000, 1_099].map(|ms| group.state_at(ms, receipt.id)), [JobState::Waiting; 2]);
 }
 

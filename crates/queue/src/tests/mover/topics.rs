@@ -212,7 +212,7 @@ fn a_late_copy_does_not_revive_the_queue_of_a_listener() {
     assert!(group.state.is_empty());
 }
 
-fn publish(group: &mut Group, topic: &str, keys: &[&str]) -> Result<Vec<u32>, Error> {
+pub(super) fn publish(group: &mut Group, topic: &str, keys: &[&str]) -> Result<Vec<u32>, Error> {
     let messages = keys.iter().map(|key| BatchMessage::routed(key, key.to_string()));
     let response = group.call(Publish::new(EnqueueBatch { atomic: true, ..EnqueueBatch::new(topic, messages) }))?;
     Ok(Publish::answer(response).unwrap().subscriptions)
@@ -269,7 +269,7 @@ fn a_topic_keeps_early_messages_for_the_subscriptions_of_its_deploy() {
 }
 
 /// The topic `t`, which has adopted a message for each of these routing keys.
-fn topic_adopting(keys: &[&'static str]) -> Group {
+pub(super) fn topic_adopting(keys: &[&'static str]) -> Group {
     let mut group = Group::default();
     group.call(EnqueueBatch::new("t", keys.iter().map(|key| BatchMessage::routed(key, *key)))).unwrap();
     group.call(DeclareTopic::new("t")).unwrap();
@@ -511,14 +511,17 @@ fn early_messages_leave_the_bounds_of_their_topic_to_the_publishers() {
         group.call(DeclareTopic::new("t").refuse_unrouted(true)).unwrap();
         group.call(SubscribeQueue::new("t", "q").filter("d")).unwrap();
         let atomic = EnqueueBatch { atomic: true, ..EnqueueBatch::new("t", vec![BatchMessage::routed("d", "d"); 2]) };
-        // In the second round, the topic keeps them only because they have matched no filter.
+        // The topic keeps these for further subscriptions, so they take no room either.
         for _ in 0..2 {
             group.call(atomic.clone()).unwrap();
-            assert_eq!(group.call(atomic.clone()).unwrap_err().code, ErrorCode::QueueFull);
-            group.run();
-            group.pass(TOPIC_ADOPTED_MS);
         }
-        assert_eq!(group.letters(["q", "t"]), ["dddd", "abc"]);
+        group.run();
+        // Now it keeps only those that have matched no filter.
+        group.pass(TOPIC_ADOPTED_MS);
+        group.call(atomic.clone()).unwrap();
+        assert_eq!(group.call(atomic.clone()).unwrap_err().code, ErrorCode::QueueFull);
+        group.run();
+        assert_eq!(group.letters(["q", "t"]), ["dddddd", "abc"]);
     }
 }
 
@@ -604,4 +607,23 @@ fn a_change_of_filters_does_not_delete_a_queue_that_has_become_temporary() {
     group.call(listener()).unwrap();
     (0..2).for_each(|_| group.pass(1));
     assert_eq!(group.letters([&queue]), ["ab"]);
+}
+
+#[test]
+fn a_temporary_subscription_that_ends_during_a_change_of_filters_leaves_no_queue() {
+    let mut group = topic_adopting(&["a", "b"]);
+    let queue = listener().queue;
+    group.call(SubscribeQueue::new("t", &queue).filter("a")).unwrap();
+    group.run();
+    let subscription = group.state.engine.jobs.topics.of_topic("t").next().unwrap().1.id;
+    group.call(listener()).unwrap();
+
+    // The leader closes the old id, and the subscription ends before it has reported that.
+    let close = Step::Close { from: 0, subscription, temporary_queue: None };
+    group.call(ApplyTransfer::new(0, encode(&close), None)).unwrap();
+    group.call(UnsubscribeQueue::new("t", &queue)).unwrap();
+    group.call(ApplyTransfer::new(0, encode(&Step::Forget { subscription }), None)).unwrap();
+    (0..2).for_each(|_| group.pass(1));
+    assert_eq!(group.letters([&queue]), [""]);
+    assert!(group.state.due_work().is_empty());
 }

@@ -241,7 +241,7 @@ impl<'a> Run<'a> {
         let with_key = model.with_key_of(&job);
         let holder = with_key.last().map(|number| (*number, &model.jobs[*number]));
         let replaces = job.parts.unique.as_ref().is_some_and(|unique| unique.replace);
-        let may_follow = again && holder.is_some_and(|(_, holder)| holder.has_begun || replaces);
+        let may_follow = (again || replaces) && holder.is_some_and(|(_, holder)| holder.has_begun || replaces);
         let fits = holder.is_none_or(|(_, holder)| job.bytes <= holder.bytes)
             && (model.fits(1, bytes) || (holder.is_some() && !may_follow));
         let is_futile =

@@ -1,10 +1,14 @@
 //! Sends one batch to its target, and settles it with the verdict.
 
+use std::collections::BTreeMap;
+
+use trine_base::ids::Index;
 use trine_base::ledger::Payer;
-use trine_protocol::queue::{BatchMessage, EnqueueBatch, MessageContent};
+use trine_protocol::placement::partition;
+use trine_protocol::queue::{BatchMessage, EnqueueBatch, Header, JobPlace, MessageContent};
 use trine_protocol::{Error, ErrorCode};
 
-use crate::request::transfer::{BatchId, JobRecord, Move, MoveKind, Outgoing, Query, Step, Verdict};
+use crate::request::transfer::{BatchId, JobRecord, Move, MoveKind, Outgoing, Query, Standing, Step, Verdict};
 use crate::request::{CopyKind, past};
 use crate::transfers::link::{Contents, Link};
 
@@ -16,14 +20,17 @@ pub(super) async fn send(
     to: &str,
     known: Option<&mut Contents>,
     is_admitted: bool,
+    needs_standings: bool,
 ) -> Result<Verdict, Error> {
     // Only now can the jobs no longer change, so their records are read after they have departed.
     let query = Query::Batch { id, with_contents: known.is_none() };
     let (outgoing, mut read): (Vec<Outgoing>, _) = link.read_with_contents(query).await?;
     let (jobs, messages) = pack(of, outgoing, known.unwrap_or(&mut read), link.cluster.wall_ms());
 
+    let standings = if needs_standings { ask_for_standings(link, &jobs, &messages, to).await? } else { Vec::new() };
+
     let target = link.to(to);
-    let arrive = |jobs| Step::Arrive { from: link.group, id, of: of.clone(), jobs };
+    let arrive = |jobs| Step::Arrive { from: link.group, id, of: of.clone(), jobs, standings: standings.clone() };
     let messages = (!messages.is_empty()).then(|| EnqueueBatch::new(to, messages));
     let verdict: Verdict = match target.deliver(arrive(jobs), messages, Payer::default(), is_admitted).await {
         // A group that is short of disk space lets no messages into its log. The batch still needs a verdict, so that
@@ -36,6 +43,37 @@ pub(super) async fn send(
     let other_group = Some(target.group).filter(|group| *group != link.group);
     link.tell(Step::Settle { id, verdict: verdict.clone(), other_group }).await?;
     Ok(verdict)
+}
+
+/// Asks about the unique jobs that return to their queue, under the name `to`. Only the partition that each has left
+/// knows whether a newer edit has come there.
+async fn ask_for_standings(
+    link: &Link<'_>,
+    jobs: &[JobRecord],
+    messages: &[BatchMessage],
+    to: &str,
+) -> Result<Vec<(Index, Standing)>, Error> {
+    fn whole(name: &str) -> &str {
+        partition(name).map_or(name, |(whole, _)| whole)
+    }
+    // For each name: the ids that the jobs have at the source, and those that they had under that name.
+    let mut by_former_name = BTreeMap::<String, (Vec<Index>, Vec<Index>)>::new();
+    for (job, message) in jobs.iter().zip(messages) {
+        let is_unique = message.job.as_ref().is_some_and(|job| job.unique.is_some())
+            || Header::find(&message.headers, Header::UNIQUE).is_some();
+        if is_unique && let Some(former) = JobPlace::earlier(&message.headers).find(|it| whole(&it.queue) == whole(to))
+        {
+            let (at_source, former_ids) = by_former_name.entry(former.queue).or_default();
+            at_source.push(job.id);
+            former_ids.push(former.id);
+        }
+    }
+    let mut standings = Vec::new();
+    for (queue, (at_source, ids)) in by_former_name {
+        let answers: Vec<Standing> = link.to(&queue).read(Query::Standings { queue, ids, to: to.to_owned() }).await?;
+        standings.extend(at_source.into_iter().zip(answers));
+    }
+    Ok(standings)
 }
 
 fn pack(

@@ -29,7 +29,7 @@ use crate::request::transfer::{
 
 /// The error of a move that has had to leave jobs behind.
 const SOME_STAY: &str = "some jobs stay: they belong to joins, were given up by their callers, are too large for the target, \
-    or their unique keys are held or replaced there; for those that come from no queue with this dead_to, name a target";
+    or their unique keys are held or may have newer edits there; for those that come from no queue with this dead_to, name a target";
 
 /// The rate of a task that names none. Its jobs have failed before, so they should not all come back at once.
 const PER_SECOND_DEFAULT: u32 = 500;
@@ -76,6 +76,8 @@ pub(super) struct MoveRunner {
     /// very jobs that the mover of feature level 4 has stored. The target recognises them as duplicates only for a
     /// time.
     has_sent: bool,
+    /// See [`MovePage::needs_standings`].
+    needs_standings: bool,
 }
 
 impl MoveRunner {
@@ -92,6 +94,7 @@ impl MoveRunner {
             failure: String::new(),
             rejected: BTreeSet::new(),
             has_sent: false,
+            needs_standings: false,
         }
     }
 
@@ -108,6 +111,7 @@ impl MoveRunner {
             *self = Self { version: page.version, recorded: self.recorded.take(), ..Self::new(self.of.clone()) };
             return Ok(Next::Pause(0));
         }
+        self.needs_standings = page.needs_standings;
         let terms = page.terms.take();
         page.candidates.retain(|job| !self.rejected.contains(&job.id));
         // A former leader, or the mover of feature level 4, may have recorded an error after this runner's first round.
@@ -172,7 +176,7 @@ impl MoveRunner {
         known: Option<&mut Contents>,
         is_admitted: bool,
     ) -> Result<Verdict, Error> {
-        let verdict = batches::send(link, &self.of, id, to, known, is_admitted).await?;
+        let verdict = batches::send(link, &self.of, id, to, known, is_admitted, self.needs_standings).await?;
         self.version += u64::from(self.is_task());
         self.moved += verdict.stored.len() as u64;
         self.has_sent = true;

@@ -62,6 +62,8 @@ pub(super) struct Applied {
     pub(super) isolates: bool,
     /// Whether consumers have windows for suspects, and declined jobs stay ready.
     pub(super) has_windows: bool,
+    /// Whether a replacement runs after a holder that it cannot replace, and a topic keeps later messages with the adopted.
+    pub(super) from_level_7: bool,
     /// Whether a unique key that no job holds names the newest dead job.
     pub(super) keys_find_dead_jobs: bool,
 }
@@ -146,6 +148,7 @@ impl Witness {
             before_level_4,
             isolates,
             has_windows: self.machine.level() >= trine_core::level::QUEUE_RULES_V6,
+            from_level_7: self.machine.level() >= trine_core::level::QUEUE_RULES_V7,
             keys_find_dead_jobs,
             timed_out: timed_out(&self.machine) - before,
         })

@@ -52,7 +52,7 @@ class JobOptions(Options, total=False):
     """How a job is sent: the `Options`, and these.
 
     unique: While a job of the queue with this key waits or runs, no second one is stored. For a task, it is a format with parameters.
-    replace: The new job replaces one with its unique key that still waits. With a `delay`, that debounces.
+    replace: The new job replaces one with its unique key that still waits, or else runs after it. With a `delay`, that debounces.
     latest: With `replace`: the delay ends at most this long after the first of the replaced jobs was sent; by default ten delays, and at
         least a minute.
     again: If the job with its unique key has begun, this one runs after it. Any number of sends meanwhile give one more run.

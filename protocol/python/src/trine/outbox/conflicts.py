@@ -8,6 +8,7 @@ or a *rerun*: a job that runs only after the holder.
 from __future__ import annotations
 
 import enum
+import json
 
 from .. import wire
 from ..client import Caller
@@ -44,24 +45,20 @@ async def _conflict_in(caller: Caller, queue: str, job: wire.Submit) -> Conflict
     if not job.unique:
         return Conflict.MAY_TAKE_KEY
     holder = await caller.call(wire.ShowJob(queue, {"Unique": job.unique.key}))
-    if is_plain(job) and holder.state in UNFINISHED:
-        return Conflict.DUPLICATE
-    if not is_taking_steps(holder):
+    if holder.state not in UNFINISHED:
         return Conflict.MAY_TAKE_KEY
-    if AGAIN_HEADER in dict(job.headers) or await _has_rerun(caller, queue, holder):
-        return Conflict.RERUN
-    # If the holder has ended since the first look, its rerun is not delayed any more, and the search has missed it. The row would be
-    # dropped as a duplicate by mistake, so the holder is checked again.
-    holder = await caller.call(wire.ShowJob(queue, {"Id": holder.id}))
-    return Conflict.DUPLICATE if is_taking_steps(holder) else Conflict.MAY_TAKE_KEY
+    if not is_plain(job):
+        return Conflict.RERUN if is_taking_steps(holder) else Conflict.MAY_TAKE_KEY
+    return Conflict.DUPLICATE if await _calls_same_task(caller, queue, holder.id, job) else Conflict.MAY_TAKE_KEY
 
 
-async def _has_rerun(caller: Caller, queue: str, holder: wire.JobShown) -> bool:
-    """A rerun is delayed, and has a higher id than the holder. Counting needs only the permission `queue:look`."""
-    after: wire.SearchPlace | None = wire.SearchPlace(0, holder.id)
-    while after:
-        found = await caller.call(wire.SearchMessages(queue, wire.MessageFilter("Delayed", unique=holder.unique), "Count", after))
-        if found.matched:
-            return True
-        after = found.next
-    return False
+async def _calls_same_task(caller: Caller, queue: str, holder_id: int, job: wire.Submit) -> bool:
+    """The job of another task is no duplicate: the queue refuses it until the key is free. Counting needs only the permission `queue:look`."""
+    try:
+        task = json.loads(job.enqueue.body)["task"]
+    except (ValueError, TypeError, KeyError):
+        return True
+    if not isinstance(task, str):
+        return True
+    found = await caller.call(wire.SearchMessages(queue, wire.MessageFilter(ids=[holder_id], task=task), "Count"))
+    return found.matched > 0

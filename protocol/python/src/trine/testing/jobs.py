@@ -160,7 +160,7 @@ class Jobs(Queues):
         replaces = bool(unique and unique.replace)
         latest_ms = (unique.latest_ms if unique else 0) or max(LATEST_DELAYS * options.delay_ms, LATEST_MS_MIN)
         if holder and not (replaces and self._may_replace(holder, holder.first + latest_ms - now)):
-            if not ((holder.token or replaces) and runs_again(unique, request.headers)):
+            if not (replaces or (holder.token and runs_again(unique, request.headers))):
                 return wire.Submitted(holder.id, duplicate=True, running=self._state(holder) == "Running", replaced=0)
             holder, follows = None, holder
         first_ms = holder.first if holder else now

@@ -40,6 +40,7 @@ pub(super) struct Now {
     isolates: bool,
     has_windows: bool,
     keys_find_dead_jobs: bool,
+    replacements_rerun: bool,
     /// The true time of its commit.
     true_us: u64,
 }
@@ -53,6 +54,8 @@ pub(super) enum State {
     BackingOff { until_ms: u64, yields: bool },
     // It waits for the slot of a job with its unique key.
     Following(Index),
+    // It is the rerun of this holder of its unique key.
+    Rerun(Index),
     Dead,
     Left(JobState),
 }
@@ -135,9 +138,11 @@ impl Job {
     pub(super) fn state(&self) -> JobState {
         match self.state {
             State::Ready => JobState::Waiting,
-            State::Scheduled { .. } | State::Joining | State::BackingOff { .. } | State::Following(_) => {
-                JobState::Delayed
-            }
+            State::Scheduled { .. }
+            | State::Joining
+            | State::BackingOff { .. }
+            | State::Following(_)
+            | State::Rerun(_) => JobState::Delayed,
             State::Running { .. } => JobState::Running,
             State::Dead => JobState::Dead,
             State::Left(end) => end,
@@ -176,12 +181,27 @@ impl Ledger {
         self.in_queue(queue).filter(|(_, job)| wanted(job)).map(|(id, _)| id).collect()
     }
 
-    fn holder(&self, queue: &str, key: &str) -> Option<Index> {
-        self.ids(queue, |job| job.unique.as_deref() == Some(key) && job.state != State::Dead).pop()
+    /// The holder of a unique key, and then its rerun.
+    fn with_key(&self, queue: &str, key: &str) -> Vec<Index> {
+        self.ids(queue, |job| job.unique.as_deref() == Some(key) && job.state != State::Dead)
     }
 
+    fn holder(&self, queue: &str, key: &str) -> Option<Index> {
+        self.with_key(queue, key).first().copied()
+    }
+
+    /// The job that a new one meets at its key: the rerun, or else the holder.
     fn holder_for(&self, submit: &Submit) -> Option<Index> {
-        self.holder(&submit.enqueue.queue, &submit.unique.as_ref()?.key)
+        self.with_key(&submit.enqueue.queue, &submit.unique.as_ref()?.key).pop()
+    }
+
+    /// The state of a job that nothing but its unique key can hold up.
+    fn ready_or_blocked(&self, id: Index) -> State {
+        let Job { queue, unique, .. } = &self.jobs[&id];
+        match unique.as_ref().and_then(|key| self.holder(queue, key)).filter(|holder| *holder < id) {
+            Some(holder) => State::Rerun(holder),
+            None => self.blocking_slot(id).map_or(State::Ready, State::Following),
+        }
     }
 
     /// A sender was told that its job was not stored.
@@ -217,6 +237,7 @@ impl Ledger {
             isolates: applied.isolates,
             has_windows: applied.has_windows,
             keys_find_dead_jobs: applied.keys_find_dead_jobs,
+            replacements_rerun: applied.from_level_7,
             true_us,
         };
         if std::mem::replace(&mut self.now, now).term != term {
@@ -276,7 +297,7 @@ impl Ledger {
     /// Moves a job to a state, and tells its join.
     fn set(&mut self, id: Index, state: State) {
         let true_us = self.now.true_us;
-        let state = self.blocking_slot(id).filter(|_| state == State::Ready).map_or(state, State::Following);
+        let state = if state == State::Ready { self.ready_or_blocked(id) } else { state };
         let may_hold_key = self.has_order(&self.jobs[&id].queue) || !self.now.has_windows;
         let job = self.job_mut(id);
         job.may_hold_key = may_hold_key || (job.may_hold_key && job.state == State::Ready);
@@ -294,6 +315,11 @@ impl Ledger {
         if let State::Left(_) = state {
             self.job_mut(id).token = None;
             self.live.remove(&id);
+        }
+        if let State::Dead | State::Left(_) = state
+            && let Some(rerun) = self.live.iter().find(|other| self.jobs[other].state == State::Rerun(id))
+        {
+            self.set(*rerun, State::Ready);
         }
     }
 
@@ -582,24 +608,35 @@ impl Ledger {
             JobState::Waiting => left_ms > 0 || is_last(),
             state => state == JobState::Delayed,
         });
-        Ok(if is_replaced { Submitted { replaced: id, ..new } } else { duplicate(id) })
+        Ok(if is_replaced {
+            Submitted { replaced: id, ..new }
+        } else if left_ms.is_some() && self.now.replacements_rerun {
+            new
+        } else {
+            duplicate(id)
+        })
     }
 
     fn submit(&mut self, submit: &Submit, answer: Submitted) -> Check {
         let Submit { enqueue, headers, if_delivery, unique, keep_ms, join, member } = submit;
         let Now { id, log_ms, elapsed_ms, by_log, .. } = self.now;
         if_delivery.as_ref().map_or(Ok(()), |of| self.check_receipt(of.receipt))?;
-        let first_ms = self.holder_for(submit).map_or(log_ms, |id| self.jobs[&id].first_ms);
-        let left_ms = unique
-            .as_ref()
-            .filter(|unique| unique.replace)
-            .map(|unique| (first_ms + unique.latest_ms).saturating_sub(log_ms));
-        expect(answer, self.answer_to(submit, left_ms)?)?;
+        let replacement = unique.as_ref().filter(|unique| unique.replace);
+        let left_since = |first_ms: u64| replacement.map(|unique| (first_ms + unique.latest_ms).saturating_sub(log_ms));
+        let chain_began_ms = self.holder_for(submit).map_or(log_ms, |id| self.jobs[&id].first_ms);
+        expect(answer, self.answer_to(submit, left_since(chain_began_ms))?)?;
         if answer.duplicate {
             return Ok(());
         }
+        let first_ms = if answer.replaced > 0 { chain_began_ms } else { log_ms };
+        let left_ms = left_since(first_ms);
         if answer.replaced > 0 {
             self.set(answer.replaced, State::Left(JobState::Replaced));
+        }
+        // A holder that has failed would keep its rerun waiting, and so is replaced too.
+        let is_replaceable = |id: &Index| self.jobs[id].state() == JobState::Delayed && self.jobs[id].join.is_none();
+        if let Some(holder) = self.holder_for(submit).filter(is_replaceable) {
+            self.set(holder, State::Left(JobState::Replaced));
         }
         if let Some(unique) = unique.as_ref().filter(|unique| unique.replace && !self.now.before_level_4) {
             let is_older = |job: &Job| job.unique.as_ref() == Some(&unique.key) && job.member_of.is_none();

@@ -106,10 +106,11 @@ impl TransfersChecker {
 impl TransfersChecker {
     /// Judges an entry, and the state after it.
     pub(super) fn apply(&mut self, group: GroupId, entry: &Entry, applied: &Applied, state: &State) -> Check {
+        self.topics.keeps_later = applied.from_level_7;
         self.topics.advance(group, entry.log_ms, &mut self.reached);
         match &applied.event {
             Event::Queue(command, answer) => {
-                self.topics.judge(entry.log_ms, command, answer, &mut self.reached)?;
+                self.topics.judge(entry.log_ms, command, answer, state, &mut self.reached)?;
                 if let Command::ApplyTransfer(_) = **command {
                     self.topics.follow_listeners(group, state, &mut self.reached);
                 }

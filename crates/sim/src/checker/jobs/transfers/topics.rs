@@ -41,10 +41,12 @@ struct Published {
     is_purged: bool,
 }
 
-/// The messages that were sent to a topic's name before its declaration, or from then until its first subscription.
+/// The messages that were sent to a topic's name before its declaration, and those since that it keeps with them.
 #[derive(Debug, Default)]
 struct Adopted {
     messages: Vec<GlobalId>,
+    /// Those of them that were published after the first subscription. The topic keeps them only while it has room.
+    later: BTreeSet<GlobalId>,
     /// The topic has had a subscription, or has refused unrouted messages, and so adopts no more.
     is_complete: bool,
     /// The queues that have subscribed since.
@@ -62,6 +64,8 @@ pub(super) struct Topics {
     adopted: BTreeMap<String, Adopted>,
     /// Each message that has arrived, with its queue.
     copies: BTreeSet<(Name, GlobalId)>,
+    /// Whether the group of the current entry keeps later messages with the adopted ones.
+    pub(super) keeps_later: bool,
 }
 
 impl Topics {
@@ -115,7 +119,14 @@ impl Topics {
         }
     }
 
-    pub(super) fn judge(&mut self, log_ms: u64, command: &Command, answer: &Answer, reached: &mut Reached) -> Check {
+    pub(super) fn judge(
+        &mut self,
+        log_ms: u64,
+        command: &Command,
+        answer: &Answer,
+        state: &State,
+        reached: &mut Reached,
+    ) -> Check {
         match (command, answer) {
             (Command::DeclareTopic(it), _) => {
                 let is_new = self.declared.insert(it.topic.clone());
@@ -132,7 +143,7 @@ impl Topics {
                 let until_ms = (terms.lease_ms > 0).then(|| log_ms + u64::from(terms.lease_ms));
                 match current {
                     Some(number) => self.renew(number, terms, until_ms),
-                    None => self.subscribe(log_ms, terms, until_ms, reached),
+                    None => self.subscribe(log_ms, terms, until_ms, state.adoption_has_gap(&terms.topic), reached),
                 }
             }
             (Command::UnsubscribeQueue(it), Answer::QueueUnsubscribed(got)) => {
@@ -192,7 +203,14 @@ impl Topics {
         }
     }
 
-    fn subscribe(&mut self, log_ms: u64, terms: &SubscribeQueue, until_ms: Option<u64>, reached: &mut Reached) {
+    fn subscribe(
+        &mut self,
+        log_ms: u64,
+        terms: &SubscribeQueue,
+        until_ms: Option<u64>,
+        has_gap: bool,
+        reached: &mut Reached,
+    ) {
         let (owed, optional, offered_again) = Default::default();
         let mut new = Subscription { terms: terms.clone(), until_ms, has_ended: false, owed, optional, offered_again };
         if let Some(adopted) = self.adopted.get_mut(&terms.topic).filter(|_| !terms.temporary) {
@@ -203,6 +221,9 @@ impl Topics {
             if !(is_in_time && is_first_time) {
                 new.optional.extend(&new.owed);
             }
+            if has_gap {
+                new.optional.extend(&adopted.later);
+            }
             reached.note("subscription to adopted messages", is_first_time && !new.owed.is_empty());
             reached.note("second subscription to adopted messages", !is_first_time && !new.owed.is_empty());
         }
@@ -212,6 +233,10 @@ impl Topics {
     pub(super) fn publish(&mut self, topic: Name, global_id: GlobalId, message: &BatchMessage) {
         if self.is_adopting(topic) {
             self.adopted.entry(topic.to_owned()).or_default().messages.push(global_id);
+        } else if let Some(adopted) = self.adopted.get_mut(topic).filter(|it| self.keeps_later && it.until_ms.is_some())
+        {
+            adopted.messages.push(global_id);
+            adopted.later.insert(global_id);
         }
         for it in &mut self.subscriptions {
             if !it.has_ended && it.terms.topic == topic && it.wants(message) {

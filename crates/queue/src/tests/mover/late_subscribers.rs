@@ -1,0 +1,75 @@
+//! A queue that subscribes while its topic keeps adopted messages gets every message since, and no message twice.
+
+use trine_protocol::limits::{TOPIC_ADOPTED_MAX, TOPIC_ADOPTED_MS};
+
+use super::topics::{listener, publish, topic_adopting};
+use super::*;
+
+#[test]
+fn a_second_subscriber_gets_what_was_published_since_the_first() {
+    let mut group = topic_adopting(&["a", "b"]);
+    group.call(SubscribeQueue::new("t", "first").filter("a").filter("c").filter("e")).unwrap();
+    assert_eq!(publish(&mut group, "t", &["c", "d", "x"]), Ok(vec![1, 0, 0]));
+    group.run();
+    group.call(SubscribeQueue::new("t", "second").filter("a").filter("c").filter("d").filter("e")).unwrap();
+    publish(&mut group, "t", &["e"]).unwrap();
+    group.run();
+    assert_eq!(group.letters(["first", "second"]), ["ace", "acde"]);
+
+    group.pass(TOPIC_ADOPTED_MS);
+    assert_eq!((group.letters(["t"]), group.losses()), (["".into()], vec!["t unrouted 2".into()]));
+}
+
+#[test]
+fn a_queue_that_subscribes_again_or_changes_its_filters_gets_only_what_it_lacks() {
+    for unsubscribes in [true, false] {
+        let mut group = topic_adopting(&["a"]);
+        group.call(SubscribeQueue::new("t", "q").filter("a").filter("b")).unwrap();
+        publish(&mut group, "t", &["b", "c"]).unwrap();
+        group.run();
+        if unsubscribes {
+            group.call(UnsubscribeQueue::new("t", "q")).unwrap();
+            group.run();
+        }
+        group.call(SubscribeQueue::new("t", "q")).unwrap();
+        publish(&mut group, "t", &["d"]).unwrap();
+        (0..3).for_each(|_| group.pass(1));
+        assert_eq!(group.letters(["q"]), ["abcd"]);
+    }
+}
+
+#[test]
+fn a_message_that_has_matched_survives_a_second_change_of_filters() {
+    let mut group = topic_adopting(&["a"]);
+    group.call(SubscribeQueue::new("t", "q").filter("a")).unwrap();
+    group.call(SubscribeQueue::new("t", "q").filter("b")).unwrap();
+    publish(&mut group, "t", &["b", "x"]).unwrap();
+    group.call(SubscribeQueue::new("t", "q").filter("c")).unwrap();
+    (0..3).for_each(|_| group.pass(1));
+    assert_eq!(group.letters(["q"]), ["ab"]);
+}
+
+#[test]
+fn a_topic_that_can_keep_no_more_goes_on_and_reports_the_gap_of_a_late_subscriber() {
+    let mut group = topic_adopting(&["a"]);
+    group.call(SubscribeQueue::new("t", "first").filter("none")).unwrap();
+    let batch = EnqueueBatch::new("t", vec![BatchMessage::new(""); 250]);
+    for _ in 0..TOPIC_ADOPTED_MAX / 250 {
+        group.execute(batch.clone().into()).unwrap();
+    }
+    group.execute(EnqueueBatch::new("t", [BatchMessage::new("")]).into()).unwrap();
+    assert_eq!(group.state.engine.jobs.topics.adopted("t"), 1 + TOPIC_ADOPTED_MAX);
+    group.execute(SubscribeQueue::new("t", "late").into()).unwrap();
+    assert_eq!(group.losses(), ["t dropped 1", "t unrouted 1"]);
+}
+
+#[test]
+fn a_topic_with_only_listeners_keeps_no_later_message() {
+    let mut group = topic_adopting(&["a"]);
+    group.call(listener()).unwrap();
+    publish(&mut group, "t", &["b"]).unwrap();
+    group.run();
+    assert_eq!(group.letters(["t"]), ["a"]);
+    group.call(SubscribeQueue::new("t", "q")).unwrap();
+    assert_eq!(group.losses(), ["t dropped 1"]);
+}
