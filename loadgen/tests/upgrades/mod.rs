@@ -20,7 +20,7 @@ use trine_testkit::{http, wait};
 
 use crate::PATIENCE;
 use crate::generator::{Generator, UNTIL_ENDED};
-use release::{FIFTH, FIRST, FOURTH, LEVEL, Release, SECOND, THIRD};
+use release::{FIFTH, FIRST, FOURTH, LEVEL, Release, SECOND, SIXTH, THIRD};
 
 /// Three nodes that may run different versions.
 pub(crate) struct Nodes {
@@ -127,6 +127,12 @@ fn nodes_of_the_fourth_release_go_to_the_new_version_and_back_under_load_and_the
 #[ignore = "upgrades: needs the released binaries"]
 fn nodes_of_the_fifth_release_go_to_the_new_version_and_back_under_load() {
     go_forth_and_back_under_load(&FIFTH);
+}
+
+#[test]
+#[ignore = "upgrades: needs the released binaries"]
+fn nodes_of_the_sixth_release_go_to_the_new_version_and_back_under_load() {
+    go_forth_and_back_under_load(&SIXTH);
 }
 
 #[test]

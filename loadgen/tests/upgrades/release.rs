@@ -19,6 +19,8 @@ pub(crate) const THIRD: Release = Release { commit: "1ea15b4", level: 3 };
 pub(crate) const FOURTH: Release = Release { commit: "df4bc02", level: 4 };
 /// Trine 0.4.0.
 pub(crate) const FIFTH: Release = Release { commit: "c481691", level: 5 };
+/// Trine 0.5.0.
+pub(crate) const SIXTH: Release = Release { commit: "9b44010", level: 6 };
 /// The highest feature level that this version reads.
 pub(crate) const LEVEL: u32 = trine_core::level::HIGHEST;
 

@@ -7,7 +7,7 @@ use serde_json::Value;
 use trine_testkit::{process, wait};
 
 use super::Nodes;
-use super::release::{FIFTH, FIRST, FOURTH, LEVEL, Release, SECOND, THIRD};
+use super::release::{FIFTH, FIRST, FOURTH, LEVEL, Release, SECOND, SIXTH, THIRD};
 use super::replicas;
 
 /// One of everything that outlives a restart. `RECEIPT` stands for what the last `queue pull` printed.
@@ -170,6 +170,12 @@ fn what_the_fourth_release_stored_is_there_with_this_one() {
 #[ignore = "upgrades: needs the released binaries"]
 fn what_the_fifth_release_stored_is_there_with_this_one() {
     assert_nothing_is_lost_of(&FIFTH);
+}
+
+#[test]
+#[ignore = "upgrades: needs the released binaries"]
+fn what_the_sixth_release_stored_is_there_with_this_one() {
+    assert_nothing_is_lost_of(&SIXTH);
 }
 
 fn assert_nothing_is_lost_of(release: &Release) {
