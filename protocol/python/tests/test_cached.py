@@ -288,4 +288,12 @@ class Values(OnMemory):
 
 @needs_nodes
 class ValuesOnNodes(OnNodes, Values):
-    pass
+    async def test_a_function_that_outlasts_its_lease_says_why_it_is_not_stored(self) -> None:
+        async def slow(key: str) -> str:
+            # This caller gets the lease only when the first one's has ended.
+            await self.t.cache.get_or_fill(key, lambda: "quick")
+            return "slow"
+
+        with self.assertLogs("trine.cache", "DEBUG") as logs:
+            self.assertEqual(await self.t.cached("{key}", lease=0.2)(slow)(f"{self.tag}slow"), "slow")
+        self.assertIn("pass a longer `lease`", logs.output[0])

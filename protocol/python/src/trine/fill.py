@@ -64,6 +64,7 @@ class FillLease:
         self._anywhere = anywhere
         self._warnings = warnings
         self._scope = Scope()
+        self._claimed_at = 0.0
         self.token = 0
 
     def __enter__(self) -> Self:
@@ -90,6 +91,7 @@ class FillLease:
                     return None
             else:
                 if self.token:
+                    self._claimed_at = time.monotonic()
                     self._scope.own(self._pass_on)
                 return found
 
@@ -108,11 +110,16 @@ class FillLease:
         if len(put.value) > wire.VALUE_BYTES_MAX:
             raise TooLarge(f"the value has {len(put.value)} bytes, {wire.VALUE_BYTES_MAX} are allowed")
         put = put._replace(fill=self.token)
-        with suppress(StaleFill):  # Somebody has written the key, or the function took too long. Its value is as good as it was.
+        try:
             if evictable:
                 await write_each(self._caller, [put], evictable=True, anywhere=self._anywhere)
             else:
                 await self._caller.call(put, anywhere=self._anywhere)
+        except StaleFill:
+            # Usually somebody has written the key, which is no news. But a function that outlasts its lease may never be stored.
+            took_s, lease_s = time.monotonic() - self._claimed_at, self._lease_ms / 1000
+            if took_s >= lease_s:
+                self._warnings.log(f"is not stored, because it took {took_s:.1f} s and its fill lease only {lease_s:g} s: pass a longer `lease`")
 
     def _late(self, filling: wire.Filling) -> None:
         """The caller was cancelled, and then the lease has arrived. The other callers would wait for it until it expires."""
