@@ -241,7 +241,7 @@ class NoSuchSchedule(Refused):
 
 
 class UniqueHeld(Refused):
-    """Another job holds the unique key of this dead one; the hint has its id."""
+    """Another job holds the unique key of this dead one, or a job of another task holds that of this new one; the hint has its id."""
 
     code = 47
 

@@ -2422,7 +2422,7 @@ class Unique(NamedTuple):
 
     key: 1 to UNIQUE_KEY_BYTES_MAX bytes.
     replace: If the holder is waiting or delayed, this job replaces it under a new id. A running job and a join are not
-        replaced.
+        replaced. From feature level 7, this job then runs after the holder, as with the header trine:again.
     latest_ms: With replace: delay_ms ends at most this many milliseconds after the first of the replaced jobs was sent.
         From then on, the holder is replaced only if that does not move it back in the queue. 0 for ten times delay_ms,
         and at least a minute.
