@@ -142,7 +142,7 @@ macro_rules! commands {
                         Ok(Answer::AckedAndDelivered(acked, delivered))
                     }
                     Self::Receive(request) => Ok(Answer::Received(Box::new(receive::receive(engine, at, request)?))),
-                    Self::DeclareGradual(request) => declare::declare(engine, request, true).map(Answer::Declared),
+                    Self::DeclareGradual(request) => declare::declare(engine, at, request, true).map(Answer::Declared),
                     $(Self::$name(request) => <wire::$name as Handle>::handle(request, engine, at, from).map(Answer::$answer),)*
                 }
             }

@@ -34,6 +34,15 @@ pub(crate) struct Edits {
     /// The hashes of the keys, in rising order. Empty once they are too many.
     key_hashes: Vec<u32>,
     has_too_many_keys: bool,
+    /// The change that has closed this partition, and may yet be refused.
+    closing: Option<Closing>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Closing {
+    token: u64,
+    /// Of how many partitions this was one; 0 if of none.
+    partitions: u32,
 }
 
 /// Two keys with the same hash only keep a job from returning.
@@ -48,12 +57,23 @@ impl Edits {
         change_id: 0,
         key_hashes: Vec::new(),
         has_too_many_keys: false,
+        closing: None,
     };
 
-    /// Notes a change of partitions in the entry with this id. The step of a change may be repeated.
+    /// Notes a change of partitions in the entry with this id.
     pub(crate) fn note_change(&mut self, token: u64, id: Index) {
-        if token != self.change_token {
-            *self = Self { change_token: token, previous_change_id: self.change_id, change_id: id, ..Self::default() };
+        *self = Self { change_token: token, previous_change_id: self.change_id, change_id: id, ..Self::default() };
+    }
+
+    /// Notes that a change closes one of so many partitions. It may be closed already, by a change whose node has died.
+    pub(crate) fn note_close(&mut self, token: u64, partitions: u32) {
+        self.closing.get_or_insert(Closing { token, partitions }).token = token;
+    }
+
+    /// Notes that a partition is now one of so many. A change that was refused leaves the number, and does not count.
+    pub(crate) fn note_settle(&mut self, partitions: u32, id: Index) {
+        if let Some(closing) = self.closing.take().filter(|closing| closing.partitions != partitions) {
+            self.note_change(closing.token, id);
         }
     }
 
@@ -74,7 +94,11 @@ impl Edits {
 
     /// The token of the last change, unless there were several since the job with this id was here.
     pub(crate) fn only_change_since(&self, id: Index) -> Option<u64> {
-        (id >= self.previous_change_id).then_some(self.change_token)
+        match self.closing {
+            // The new partitions may be open already.
+            Some(closing) => (id >= self.change_id).then_some(closing.token),
+            None => (id >= self.previous_change_id).then_some(self.change_token),
+        }
     }
 
     /// Whether an edit of this key may have come since the change with this token.

@@ -118,6 +118,13 @@ impl Marks {
         self.0.get(name).map_or(Edits::NONE, |mark| &mark.edits)
     }
 
+    /// Notes that a queue gets another number of partitions in the entry with this id.
+    pub(crate) fn note_new_count(&mut self, name: &str, id: Index) {
+        if let Some(Mark { queue: Some(queue), edits, .. }) = self.0.get_mut(&name.into()) {
+            edits.note_change(queue.token, id);
+        }
+    }
+
     /// Remembers an edit of a unique key, if its queue has or has had partitions.
     pub(crate) fn note_edit(&mut self, ledger: &mut Ledger, name: &str, key: &str) {
         // A new partition takes jobs a moment before it is settled. The mark that it gets here must not push out another.

@@ -18,13 +18,13 @@ use crate::store::{Store, validate};
 
 /// Only entries of feature level 1 have this form. Later ones are `Command::DeclareGradual`.
 impl Handle for Declare {
-    fn handle(&self, engine: &mut Engine, _: At, _: Progress) -> Result<Declared, Error> {
-        declare(engine, self, false)
+    fn handle(&self, engine: &mut Engine, at: At, _: Progress) -> Result<Declared, Error> {
+        declare(engine, at, self, false)
     }
 }
 
 /// Declares a queue. With `gradual`, its limits drop a bounded number of messages in each entry.
-pub(crate) fn declare(engine: &mut Engine, declare: &Declare, gradual: bool) -> Result<Declared, Error> {
+pub(crate) fn declare(engine: &mut Engine, at: At, declare: &Declare, gradual: bool) -> Result<Declared, Error> {
     declare.check()?;
     let Declare { queue: name, policy } = declare;
     let store = &engine.store;
@@ -48,12 +48,20 @@ pub(crate) fn declare(engine: &mut Engine, declare: &Declare, gradual: bool) -> 
     if policy.partitions > 0 {
         engine.store.marks.revive(name);
     }
+    note_partitions(engine, at, name, policy.partitions);
     // Programs declare their queues at each start, so a refusal would stop a deploy for as long as a tenant is on hold.
     let fair = policy.fair || check_may_end_fairness(engine, name).is_err();
     let made = set_declaration(engine, name, Policy { fair, ..policy.clone() }, flow, gradual);
     // Tells clients that the policy was replaced. The version stays at or below the id of the current entry.
     engine.store.profiles.update(name, |stored| stored.profile.version += 1);
     Ok(Declared { made })
+}
+
+/// Call this before a queue gets so many partitions.
+fn note_partitions(Engine { store, .. }: &mut Engine, at: At, name: &str, wanted: u32) {
+    if store.rules.edits_outlast_partitions && store.partitions_of(name) != wanted.max(1) {
+        store.marks.note_new_count(name, store.first_id(at));
+    }
 }
 
 /// Checks that a queue may have so many partitions from now on.
@@ -70,7 +78,7 @@ fn check_partitions(store: &Store, name: &str, wanted: u32) -> Result<(), Error>
 }
 
 impl Handle for Undeclare {
-    fn handle(&self, engine: &mut Engine, _: At, _: Progress) -> Result<Undeclared, Error> {
+    fn handle(&self, engine: &mut Engine, at: At, _: Progress) -> Result<Undeclared, Error> {
         check_name("queue", &self.queue)?;
         check_partitions(&engine.store, &self.queue, 1)?;
         if engine.store.find_topic(&self.queue).is_ok() {
@@ -80,6 +88,7 @@ impl Handle for Undeclare {
             )));
         }
         check_may_end_fairness(engine, &self.queue)?;
+        note_partitions(engine, at, &self.queue, 1);
         Ok(Undeclared { was_declared: remove_declaration(engine, &self.queue) })
     }
 }

@@ -37,6 +37,7 @@ impl Handle for Repartition {
         let mut mark = engine.store.marks.get(name).cloned().unwrap_or_default();
         let partitions = engine.store.partitions_of(name);
         let old = mark.queue.unwrap_or_default();
+        let siblings_before = siblings_of(&mark);
         let mut answer = Repartitioned::default();
         let mut set_queue_mark = |mark: &mut Mark, new: QueueMark| {
             let widest = new.widest.max(partitions);
@@ -65,20 +66,29 @@ impl Handle for Repartition {
                 mark.partition = Some(settle(engine, name, &mark, token, partitions)?);
             }
         }
-        if let RepartitionStep::Allow { token } | RepartitionStep::Close { token } = self.step {
+        if matches!(self.step, RepartitionStep::Allow { .. } | RepartitionStep::Close { .. }) {
             check_ends_no_hold(
                 engine,
                 name,
                 &[LimitBy::Queue, LimitBy::Key, LimitBy::Tenant],
                 "change its partitions",
             )?;
-            if engine.store.rules.edits_outlast_partitions {
-                mark.edits.note_change(token, engine.store.first_id(at));
+        }
+        if engine.store.rules.edits_outlast_partitions {
+            match self.step {
+                RepartitionStep::Close { token } => mark.edits.note_close(token, siblings_before),
+                RepartitionStep::Settle { .. } => mark.edits.note_settle(siblings_of(&mark), engine.store.first_id(at)),
+                _ => {}
             }
         }
         engine.store.marks.write(&mut engine.store.ledger, at.index, name, mark);
         Ok(answer)
     }
+}
+
+/// Of how many open partitions a name is one; 0 if of none.
+fn siblings_of(mark: &Mark) -> u32 {
+    if let Some(PartitionMark { phase: Phase::Open(count), .. }) = mark.partition { count } else { 0 }
 }
 
 fn count_messages(engine: &Engine, name: &str) -> u64 {

@@ -25,6 +25,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use trine_base::ids::{At, Index};
 use trine_protocol::limits::{TOPIC_ADOPTED_MAX, TOPIC_ADOPTED_MS, TOPIC_SUBSCRIPTIONS_MAX};
+use trine_protocol::queue::{Overflow, Policy};
 use trine_protocol::small_code::CollectByInsert;
 use trine_protocol::{Error, ErrorCode};
 
@@ -71,6 +72,18 @@ pub(super) struct Later {
 impl Later {
     fn is_none(&self) -> bool {
         *self == Self::default()
+    }
+
+    /// Whether one more message may be kept in a topic with this policy.
+    fn has_room(&self, store: &Store, policy: &Policy) -> bool {
+        // The publisher pays for what is kept, and has to have as much left for its other work.
+        let (messages_left, bytes_left) = store.quotas_left();
+        // When the lease ends, the kept messages count against the topic's bounds until they are removed.
+        let half_of = |bound: u64| if bound == 0 { u64::MAX } else { bound / 2 };
+        let messages_max = TOPIC_ADOPTED_MAX.min(messages_left).min(half_of(policy.messages_max));
+        let bytes_max = KEPT_BYTES_MAX.min(bytes_left).min(half_of(policy.bytes_max));
+        // A topic that drops its oldest message would drop one that a queue waits for, to make room for a kept one.
+        policy.overflow == Overflow::Reject && self.messages < messages_max && self.bytes < bytes_max
     }
 }
 
@@ -172,7 +185,7 @@ impl Topics {
     /// Whether a queue that subscribes now gets adopted messages, but not all that were published since.
     pub(crate) fn has_gap(&self, topic: &str) -> bool {
         let adoption = self.subscriptions.get(&keeper_of(topic)).and_then(|keeper| keeper.adoption.as_ref());
-        matches!(adoption, Some(Adoption::Keeps { later: Later { has_gap: true, .. }, .. }))
+        matches!(adoption, Some(Adoption::Keeps { served: Some(_), later: Later { has_gap: true, .. }, .. }))
     }
 
     /// Keeps a new message for further subscriptions, if its topic keeps all messages. The present ones of this route get
@@ -189,36 +202,44 @@ impl Topics {
             return false;
         }
         let key = keeper_of(message.queue);
-        let Some(mut keeper) = self.subscriptions.get(&key).cloned() else { return false };
-        let Some(Adoption::Keeps { served: Some(served), later, .. }) = &mut keeper.adoption else { return false };
+        let (Some(keeper), Some(topic)) = (self.subscriptions.get(&key), store.queues.get(message.queue)) else {
+            return false;
+        };
+        let Some(Adoption::Keeps { served: Some(served), later, .. }) = &keeper.adoption else { return false };
         if later.has_gap {
             return false;
         }
-        // The publisher pays for what is kept, and has to have as much left for its other work.
-        let (messages_left, bytes_left) = store.quotas_left();
-        let has_room =
-            later.messages < TOPIC_ADOPTED_MAX.min(messages_left) && later.bytes < KEPT_BYTES_MAX.min(bytes_left);
         // Without a lease the topic has had only listeners, and would keep the message for ever.
-        let is_kept = has_room && keeper.until_ms.is_some();
+        let is_kept = keeper.until_ms.is_some() && later.has_room(store, topic.policy());
+        let mut first_served = Vec::new();
         if is_kept {
-            later.messages += 1;
-            later.bytes += message.body.len() as u64;
             let mut backlogs = vec![other_id(keeper.id)];
             if route.is_empty() {
                 backlogs.push(keeper.id);
             }
-            for ((_, queue), it) in self.of_topic(message.queue).filter(|(_, it)| !it.temporary) {
-                let has_entry_or_room = served.len() < TOPIC_SUBSCRIPTIONS_MAX || served.contains_key(queue);
-                if has_entry_or_room && it.ids().any(|id| route.contains(&id)) {
-                    backlogs.push(*served.entry(queue.clone()).or_insert(other_id(it.id)));
+            let routed: BTreeSet<u64> = route.iter().copied().collect_by_insert();
+            let gets_it = |it: &Subscription| !it.temporary && it.ids().any(|id| routed.contains(&id));
+            for ((_, queue), it) in self.of_topic(message.queue).filter(|(_, it)| gets_it(it)) {
+                if let Some(got) = served.get(queue) {
+                    backlogs.push(*got);
+                } else if served.len() + first_served.len() < TOPIC_SUBSCRIPTIONS_MAX {
+                    backlogs.push(other_id(it.id));
+                    first_served.push((queue.clone(), other_id(it.id)));
                 }
             }
-            self.for_later.extend(served.values());
+            self.for_later.extend(first_served.iter().map(|(_, got)| got));
             self.backlog.add(at.token(), id, &backlogs);
-        } else {
-            later.has_gap = true;
         }
-        self.subscriptions.insert(key, keeper);
+        self.subscriptions.update(&key, |keeper| {
+            let Some(Adoption::Keeps { served: Some(served), later, .. }) = &mut keeper.adoption else { return };
+            served.extend(first_served);
+            if is_kept {
+                later.messages += 1;
+                later.bytes += message.body.len() as u64;
+            } else {
+                later.has_gap = true;
+            }
+        });
         is_kept
     }
 
@@ -377,9 +398,8 @@ impl Topics {
                 self.for_later.remove(&id);
                 self.abandoned.extend(self.backlog.of(id).map(|_| id));
             }
-            if let Some(Adoption::Keeps { served, later, .. }) = &mut keeper.adoption {
+            if let Some(Adoption::Keeps { served, .. }) = &mut keeper.adoption {
                 *served = None;
-                *later = Later::default();
             }
         });
     }

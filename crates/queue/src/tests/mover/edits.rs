@@ -133,6 +133,26 @@ fn a_unique_job_stays_a_dead_letter_after_two_changes_of_partitions() {
 }
 
 #[test]
+fn a_change_of_partitions_that_is_refused_strands_no_dead_letter() {
+    let mut group = group_with_partitions(2);
+    for key in ["k", "l", "m", "n"] {
+        group.let_edit_die(key, "c");
+    }
+    for _ in 0..2 {
+        let token = group.repartition_step("q", RepartitionStep::Begin { partitions: 4 }).unwrap();
+        for name in group.names() {
+            group.repartition_step(&name, RepartitionStep::Close { token }).unwrap();
+        }
+        let token = group.repartition_step("q", RepartitionStep::End { token }).unwrap();
+        for name in group.names() {
+            group.repartition_step(&name, RepartitionStep::Settle { token, partitions: 2 }).unwrap();
+        }
+    }
+    group.repartition(4).unwrap();
+    assert_eq!(group.left_after_move(), "");
+}
+
+#[test]
 fn a_partition_that_cannot_remember_its_edits_takes_back_only_its_own_jobs() {
     let mut group = group_with_partitions(1);
     group.let_edit_die("k", "o");

@@ -73,3 +73,35 @@ fn a_topic_with_only_listeners_keeps_no_later_message() {
     group.call(SubscribeQueue::new("t", "q")).unwrap();
     assert_eq!(group.losses(), ["t dropped 1"]);
 }
+
+#[test]
+fn kept_messages_push_out_none_that_a_queue_waits_for() {
+    let mut group = topic_adopting(&["b"]);
+    group.call(Amend::new("t", vec![Setting::MessagesMax(4), Setting::Overflow(Overflow::DropOldest)])).unwrap();
+    group.set_flow("slow", Flow::Draining);
+    group.call(SubscribeQueue::new("t", "slow").filter("a")).unwrap();
+    group.call(SubscribeQueue::new("t", "fast").filter("b")).unwrap();
+    for key in ["a", "b", "b", "b", "b", "b", "b"] {
+        publish(&mut group, "t", &[key]).unwrap();
+        group.run();
+    }
+    group.set_flow("slow", Flow::Open);
+    group.run();
+    assert_eq!(group.letters(["slow"]), ["a"]);
+}
+
+#[test]
+fn kept_messages_refuse_no_publisher_when_the_lease_ends() {
+    let mut group = topic_adopting(&["a"]);
+    group.call(Amend::new("t", vec![Setting::MessagesMax(4)])).unwrap();
+    group.call(SubscribeQueue::new("t", "first").filter("a")).unwrap();
+    for _ in 0..8 {
+        publish(&mut group, "t", &["x"]).unwrap();
+        group.run();
+    }
+    // This queue has yet to filter the kept messages, so they stay for another lease.
+    group.set_flow("slow", Flow::Draining);
+    group.call(SubscribeQueue::new("t", "slow")).unwrap();
+    group.pass(TOPIC_ADOPTED_MS);
+    assert_eq!(publish(&mut group, "t", &["a"; 4]), Ok(vec![2; 4]));
+}

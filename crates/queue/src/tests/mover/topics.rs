@@ -511,17 +511,14 @@ fn early_messages_leave_the_bounds_of_their_topic_to_the_publishers() {
         group.call(DeclareTopic::new("t").refuse_unrouted(true)).unwrap();
         group.call(SubscribeQueue::new("t", "q").filter("d")).unwrap();
         let atomic = EnqueueBatch { atomic: true, ..EnqueueBatch::new("t", vec![BatchMessage::routed("d", "d"); 2]) };
-        // The topic keeps these for further subscriptions, so they take no room either.
+        // In the second round, the topic keeps them only because they have matched no filter.
         for _ in 0..2 {
             group.call(atomic.clone()).unwrap();
+            assert_eq!(group.call(atomic.clone()).unwrap_err().code, ErrorCode::QueueFull);
+            group.run();
+            group.pass(TOPIC_ADOPTED_MS);
         }
-        group.run();
-        // Now it keeps only those that have matched no filter.
-        group.pass(TOPIC_ADOPTED_MS);
-        group.call(atomic.clone()).unwrap();
-        assert_eq!(group.call(atomic.clone()).unwrap_err().code, ErrorCode::QueueFull);
-        group.run();
-        assert_eq!(group.letters(["q", "t"]), ["dddddd", "abc"]);
+        assert_eq!(group.letters(["q", "t"]), ["dddd", "abc"]);
     }
 }
 
