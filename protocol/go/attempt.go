@@ -306,7 +306,7 @@ func (a *attempt) finalError(ctx context.Context, returned error) error {
 	cause := context.Cause(ctx)
 	verdict := a.steps.currentVerdict()
 	if cause == nil {
-		returned = snoozeIfOutage(returned)
+		returned = a.snoozeIfOutage(returned)
 	}
 	switch {
 	case errors.Is(verdict, ErrStopping):

@@ -35,6 +35,8 @@ const (
 	// For failoverTime, pauses end within failoverPause, and nothing is logged. After that it is an outage.
 	failoverTime  = 4 * time.Second
 	failoverPause = 100 * time.Millisecond
+	// A cluster that has not served a call within awayTime counts as away, and not merely as slow.
+	awayTime = 2 * time.Second
 	// requestBytesMax is a node's limit. The node hangs up on a larger request, which looks like an outage without end.
 	requestBytesMax = 3<<20 + 64<<10
 )
@@ -91,6 +93,9 @@ type flight struct {
 	lastErr      *Error
 	// mayBeDone is set once a try has ended with an unknown outcome.
 	mayBeDone bool
+	// hasMetOutage is set once a try has found a node or a leader away.
+	hasMetOutage bool
+	began        time.Time
 }
 
 // do asks one node after the other, until one answers or refuses, or the time is over.
@@ -109,6 +114,7 @@ func (c *Client) do(ctx context.Context, call call, answer any) error {
 		body:    body,
 		replies: make(chan reply, overlapsMax),
 		next:    c.current.Load(),
+		began:   c.clock.read(),
 	}
 	// The node adds these headers of the request to its messages.
 	for name, value := range c.traceOf(ctx, roomForTrace(call.request)) {
@@ -141,6 +147,9 @@ func (f *flight) run(caller context.Context, answer any) error {
 				return nil
 			}
 			f.lastErr = failure
+			if failure.isOfNode() && failure.Code != "DeadlineExceeded" {
+				f.hasMetOutage = true
+			}
 			isUnsafeToRepeat := f.mayBeDone && f.once
 			isDraining := f.endsAtDraining && failure.Code == "QueueDraining"
 			if failure.isFinal() || isUnsafeToRepeat || isDraining {
@@ -150,6 +159,7 @@ func (f *flight) run(caller context.Context, answer any) error {
 				if othersMayBeDone && !f.retryForever {
 					failure.Outcome = Unknown
 				}
+				f.noteOutage(failure)
 				return failure
 			}
 			if f.onRetry != nil {
@@ -261,6 +271,15 @@ func (f *flight) countFailure(r reply) {
 	f.failures++
 }
 
+// noteOutage marks the error of a call if a short deadline or a wrong setting does not explain it.
+func (f *flight) noteOutage(failure *Error) {
+	hasTriedLong := f.client.clock.since(f.began) >= f.wait+awayTime
+	hasWrongSetting := failure.isNoSuchRoute || (failure.isTLSFault && !f.client.wasServed.Load())
+	if failure.isOfNode() && !hasWrongSetting && (f.hasMetOutage || hasTriedLong) {
+		failure.foundAway = f.client
+	}
+}
+
 // isOutage tells whether the call has failed for longer than a failover explains.
 func (f *flight) isOutage() bool { return f.client.clock.since(f.failingSince) >= failoverTime }
 
@@ -341,7 +360,7 @@ func (f *flight) expire(caller, ctx context.Context, answer any) error {
 	if f.mayBeDone {
 		failure.Outcome = Unknown
 	}
-	failure.isCutShort = caller.Err() != nil && f.failures == 0
+	f.noteOutage(failure)
 	failure.causes = append(failure.causes, ctx.Err(), context.Cause(ctx))
 	failure.Detail = fmt.Sprintf("%v; the last try: %s", context.Cause(ctx), failure.Detail)
 	return failure

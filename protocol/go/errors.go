@@ -59,8 +59,8 @@ type Error struct {
 	isTLSFault bool
 	// isNoSuchRoute means that the node does not have the route, perhaps because it is older.
 	isNoSuchRoute bool
-	// isCutShort means that the caller's context has ended the call before any try had failed.
-	isCutShort bool
+	// foundAway is the client of the call, if that has failed because a node or a leader was away.
+	foundAway *Client
 }
 
 func (e *Error) isFinal() bool { return e.Outcome == Refused || e.Code == ErrQueueFull }

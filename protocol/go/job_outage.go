@@ -1,32 +1,41 @@
 package trine
 
-// This file keeps an outage of the cluster from using up the attempts of a job whose handler has suffered from it.
+// This file keeps an outage of the worker's own cluster from using up the attempts of a job whose handler has suffered
+// from it. The error of a call does not prove an outage: its client may have a wrong address, or too short a deadline. No
+// wait repairs that, so such a job has to fail.
 
 import (
 	"context"
 	"errors"
+	"slices"
 	"time"
 )
 
-const (
-	// outageSnooze delays such a job. Only a part of the cluster may be away, and the job would then come back at once.
-	outageSnooze = time.Second
-	// outageProbeTime is how long the cluster has to answer after a timeout, before it counts as away.
-	outageProbeTime = 2 * time.Second
-)
+// outageSnooze delays such a job. Only a part of the cluster may be away, and the job would then come back at once.
+const outageSnooze = time.Second
 
-// snoozeIfOutage turns the error of a call that no node has served into a snooze, unless the handler has said what is
-// to become of its job. A call that the handler's own context has cut short says nothing about the cluster.
-func snoozeIfOutage(err error) error {
+// snoozeIfOutage turns the error of a call into a snooze if an outage explains it, unless the handler has said what is
+// to become of its job.
+func (a *attempt) snoozeIfOutage(err error) error {
 	if err == nil {
 		return nil
 	}
 	var failure *Error
-	isOutage := errors.As(err, &failure) && failure != nil && failure.isOfNode() && !failure.isCutShort
-	if !isOutage || isRejection(err) || isSnooze(err) {
+	isUnserved := errors.As(err, &failure) && failure != nil && failure.isOfNode()
+	if !isUnserved || isRejection(err) || isSnooze(err) {
 		return err
 	}
-	return outageError{err}
+	isOfOwnCluster := failure.foundAway != nil && failure.foundAway.sharesAddressWith(a.in.client)
+	if isOfOwnCluster || a.hasMetOutage() {
+		return outageError{err}
+	}
+	return err
+}
+
+func (c *Client) sharesAddressWith(other *Client) bool {
+	return slices.ContainsFunc(c.nodes, func(own *node) bool {
+		return slices.ContainsFunc(other.nodes, func(n *node) bool { return n.url == own.url })
+	})
 }
 
 // An outageError is a snooze that keeps its cause for the log.
@@ -41,7 +50,7 @@ func (a *attempt) hasMetOutage() bool {
 	if a.lease.wasLate.Load() {
 		return true
 	}
-	ctx, cancel := context.WithTimeout(a.in.reporting, outageProbeTime)
+	ctx, cancel := context.WithTimeout(a.in.reporting, awayTime)
 	defer cancel()
 	err := a.in.client.do(ctx, a.lease.renewal, nil)
 	return err != nil && !hasOutcome(err, Refused)

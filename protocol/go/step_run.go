@@ -274,7 +274,7 @@ func (b *branch) runFunction(ctx context.Context, id stepID, act action) (step, 
 // failFunction counts a failure. It returns a halt while the function has attempts left, and then the failed step.
 func (b *branch) failFunction(ctx context.Context, id stepID, maxAttempts int, failure error) (step, *halt, error) {
 	s := &b.attempt.steps
-	failure = snoozeIfOutage(failure)
+	failure = b.attempt.snoozeIfOutage(failure)
 	if isSnooze(failure) {
 		return step{}, nil, failure
 	}

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import socket
 import threading
-from collections.abc import Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
 from unittest import mock
@@ -12,10 +13,12 @@ from unittest import mock
 import trine
 import trine.sync
 from trine import errors, wire
+from trine.call import Call
+from trine.connection import Failure
 from trine.jobs.job import give_back_all
 from trine.worker import Worker
 
-from .cluster import OnNodes, eventually, needs_nodes, taken, until
+from .cluster import ADDRESSES, OnNodes, eventually, needs_nodes, taken, until
 from .test_outcomes import WithWorker
 
 
@@ -62,16 +65,27 @@ class Consumers(WithWorker):
         self.assertEqual([note.partition(" [")[0].rpartition(": ")[2] for note in await self.dead()], ["broken", "bad"])
 
     async def test_a_call_that_fails_in_a_block(self) -> None:
-        job = await self.take()
-        with self.assertRaises(ValueError):
+        async def consume(job: trine.Job) -> None:
             async with job:
-                with outage(self.t):
-                    try:
-                        await job.save(1)
-                    except errors.Unreachable as error:
-                        raise ValueError("cannot save") from error
+                try:
+                    await job.save(1)
+                except errors.Unreachable as error:
+                    raise ValueError("cannot save") from error
+
+        job = await self.take()
+        with outage(self.t) as failed:
+            consuming = asyncio.create_task(consume(job))
+            await until_repeated(failed, wire.Snooze)
+        with self.assertRaises(ValueError):
+            await consuming
         self.t.advance(2)
         await self.assert_back_in_first_attempt()
+
+    async def test_a_call_to_another_cluster_uses_the_attempt_of_a_block(self) -> None:
+        with self.assertRaises(errors.Unreachable):
+            async with await self.take():
+                raise errors.Unreachable("another cluster is away")
+        self.assertEqual(len(await self.dead()), 1)
 
     async def test_a_block_that_loses_its_job(self) -> None:
         job = await self.take()
@@ -131,3 +145,54 @@ class SynchronousTasks(OnNodes):
                 await until_repeated(failed, wire.Snooze)
             await order.result(sent, timeout=30)
         self.assertEqual(ran, [1, 1])
+
+
+@needs_nodes
+class SecondClients(OnNodes):
+    async def run_call(self, call: Callable[[], Awaitable[object]]) -> list[bool]:
+        """Makes a call in a task with one attempt, and then in a step. Returns whether each has run again."""
+        runs: list[bool] = []
+
+        @self.t.task(queue=self.tag, max_attempts=1, keep=600)
+        async def calling(job: trine.Job, is_in_step: bool) -> None:
+            async def once() -> None:
+                runs.append(is_in_step)
+                if runs.count(is_in_step) == 1:
+                    await call()
+
+            await (job.step("call", once) if is_in_step else once())
+
+        worker = Worker(self.t, grace=0)
+        self.addAsyncCleanup(asyncio.wait_for, asyncio.create_task(worker.run()), 20)
+        self.addCleanup(worker.stop)
+        with self.assertLogs("trine.worker", "WARNING"):
+            for is_in_step in (False, True):
+                await asyncio.gather(calling.result(await calling.send(is_in_step), timeout=60), return_exceptions=True)
+        return [runs.count(is_in_step) > 1 for is_in_step in (False, True)]
+
+    async def run_failing_read(self, failure: Callable[[], Failure]) -> list[bool]:
+        second = trine.connect(ADDRESSES, deadline=1)
+        self.addAsyncCleanup(second.close)
+        await second.caller.groups()
+        attempt = Call.attempt
+
+        async def fail_reads(call: Call, *values: Any, **options: Any) -> Any:
+            if isinstance(call.request, wire.ShowQueue) and call.request.queue == "elsewhere":
+                raise failure()
+            return await attempt(call, *values, **options)
+
+        with mock.patch.object(Call, "attempt", fail_reads):
+            return await self.run_call(lambda: second.call(wire.ShowQueue("elsewhere")))
+
+    async def test_a_wrong_address_uses_an_attempt(self) -> None:
+        with socket.socket() as unused:
+            unused.bind(("127.0.0.1", 0))
+            second = trine.connect(f"127.0.0.1:{unused.getsockname()[1]}", deadline=0.2)
+            self.addAsyncCleanup(second.close)
+            self.assertEqual(await self.run_call(lambda: second.call(wire.Status())), [False, False])
+
+    async def test_a_short_deadline_uses_an_attempt(self) -> None:
+        self.assertEqual(await self.run_failing_read(lambda: Failure("cut off", errors.DeadlineExceeded("too late"))), [False, False])
+
+    async def test_another_group_without_a_leader_uses_none(self) -> None:
+        self.assertEqual(await self.run_failing_read(lambda: Failure("answered", errors.NoLeader("an election"))), [True, True])

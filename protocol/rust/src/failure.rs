@@ -9,16 +9,12 @@ use bytes::Bytes;
 use crate::error::Error;
 use crate::retry::is_outage;
 
-/// Delays a job that has failed because of an outage. Only a part of the cluster may be away, and the job would then
-/// come back at once.
-const OUTAGE_SNOOZE: Duration = Duration::from_secs(1);
-
 type Cause = Box<dyn std::error::Error + Send + Sync>;
 /// None for the failure of a step in an earlier attempt.
 type SourceLocation = Option<&'static Location<'static>>;
 
 /// The error of a handler. `?` makes one from any error or text, and the job is then retried after its back-off.
-/// If the error or one of its sources is that of a call which no node has served, the retry uses no attempt.
+/// If the error or one of its sources is that of a call in an outage of the worker's cluster, the retry uses no attempt.
 ///
 /// Like `anyhow::Error`, this type does not implement `Error`, because that would rule the conversion out.
 ///
@@ -116,11 +112,13 @@ pub(crate) struct Fault {
     pub(crate) location: Option<String>,
     /// The reason of the [`Error::NoResult`] among its sources. That of a call has the id of the called job.
     pub(crate) failed_job: Option<String>,
+    /// It comes from a call that no node has served.
+    pub(crate) is_unserved: bool,
 }
 
 impl Fault {
     pub(crate) fn new(reason: impl Into<String>) -> Self {
-        Self { reason: reason.into(), location: None, failed_job: None }
+        Self { reason: reason.into(), location: None, failed_job: None, is_unserved: false }
     }
 
     pub(crate) fn traceback(&self) -> String {
@@ -137,24 +135,21 @@ impl From<Failure> for Outcome {
     fn from(failure: Failure) -> Self {
         let fault = Fault { location: failure.location.map(Location::to_string), ..Fault::new(failure.to_string()) };
         match failure.kind {
-            Kind::Retry(cause) if is_due_to_outage(&*cause) => {
-                let reason = fault.reason;
-                tracing::warn!(reason, "a job goes back without using an attempt, because the cluster is away");
-                Self::Snoozed(OUTAGE_SNOOZE)
+            Kind::Retry(cause) => {
+                Self::Failed(Fault { failed_job: failed_job(&*cause), is_unserved: is_unserved(&*cause), ..fault })
             }
-            Kind::Retry(cause) => Self::Failed(Fault { failed_job: failed_job(&*cause), ..fault }),
             Kind::Reject(_) | Kind::Exhausted(_) => Self::Rejected(fault),
             Kind::Snooze(delay) => Self::Snoozed(delay),
         }
     }
 }
 
-fn is_due_to_outage(error: &(dyn std::error::Error + 'static)) -> bool {
+fn is_unserved(error: &(dyn std::error::Error + 'static)) -> bool {
     let of_request = match error.downcast_ref() {
         Some(Error::Request(of_request)) => Some(of_request),
         _ => error.downcast_ref::<trine_protocol::Error>(),
     };
-    of_request.is_some_and(is_outage) || error.source().is_some_and(is_due_to_outage)
+    of_request.is_some_and(is_outage) || error.source().is_some_and(is_unserved)
 }
 
 fn failed_job(error: &(dyn std::error::Error + 'static)) -> Option<String> {

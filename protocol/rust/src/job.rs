@@ -36,6 +36,9 @@ pub(crate) struct Attempt {
     /// The user's client. The worker's own one must stay off the threads that handlers can block.
     pub(crate) client: Client,
     pub(crate) delivery: QueueReceipt,
+    pub(crate) visibility_ms: u32,
+    /// [`Client::calls_lost_to_outages`] at the start.
+    pub(crate) calls_lost_before: u64,
     pub(crate) headers: Vec<Header>,
     pub(crate) number: u32,
     pub(crate) is_last: bool,

@@ -36,6 +36,7 @@ mod failure;
 mod finite;
 mod job;
 mod options;
+mod outage;
 mod outbox;
 mod retry;
 mod schedule;

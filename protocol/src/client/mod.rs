@@ -434,6 +434,12 @@ impl Client {
         self.cache.endpoint.certificate_ends()
     }
 
+    /// How many calls of this client and its clones have failed because a node or a leader was away. A call that has only missed
+    /// a deadline of less than two seconds does not count.
+    pub fn calls_lost_to_outages(&self) -> u64 {
+        self.shared.calls_lost_to_outages.load(std::sync::atomic::Ordering::Relaxed)
+    }
+
     /// The mapping from names to the groups of this cluster.
     pub fn ring(&self) -> &Ring {
         self.shared.ring().expect("a client is connected once before anybody has it")

@@ -1,6 +1,7 @@
 //! State that all clones of a client share: endpoints, sessions, and facts about the cluster.
 
 use std::collections::btree_map::{BTreeMap, Entry};
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
@@ -66,6 +67,7 @@ pub(super) struct Shared {
     pub(super) batching: Batching,
     /// How many partitions have delivered too late, and are about to get their messages back.
     pub(super) returning: watch::Sender<u32>,
+    pub(super) calls_lost_to_outages: AtomicU64,
     cluster: OnceLock<Cluster>,
 }
 
@@ -100,6 +102,7 @@ impl Shared {
             ephemeral_keys: EphemeralKeys::default(),
             batching: Batching::default(),
             returning: watch::Sender::new(0),
+            calls_lost_to_outages: AtomicU64::new(0),
             cluster: OnceLock::new(),
         })
     }

@@ -13,7 +13,7 @@ import type { BackgroundThread } from "./background.js";
 import { type Context, type Scope, scope } from "./context.js";
 import { LostError, Snooze, TimeoutError, UnrecoverableError } from "./errors.js";
 import { Job } from "./job.js";
-import { isDueToOutage, OUTAGE_SNOOZE_MS } from "./job-outage.js";
+import { OUTAGE_SNOOZE_MS, showsOutage, unservedCalls } from "./job-outage.js";
 import { decode, encode } from "./json.js";
 import { Lease } from "./lease.js";
 import { ACK, type EventOf, GIVE_BACK, type Report, type ThreadEvent, unstoredResult, WAITS_FOR_SUSPECT } from "./messages.js";
@@ -375,11 +375,14 @@ export class Attempt {
     if (error instanceof Snooze) {
       return { report: { route: "snooze", delay_ms: Math.ceil(error.delay), hold: error.options.hold } };
     }
-    if (!reject && isDueToOutage(error)) return { error, report: { route: "snooze", delay_ms: OUTAGE_SNOOZE_MS } };
     const { reason, traceback } = describe(error);
     if (reject) return { error, report: { route: "nack", reason, traceback, reject } };
     const defaults = retries(this.#task?.options ?? {});
-    return { error, report: { route: "nack", reason, traceback, defaults } };
+    const nack: Report = { route: "nack", reason, traceback, defaults };
+    const unserved = unservedCalls(error);
+    if (unserved.length === 0) return { error, report: nack };
+    const snooze: Report = { route: "snooze", delay_ms: OUTAGE_SNOOZE_MS };
+    return { error, report: showsOutage(unserved, this.context.nodes) ? snooze : { ...nack, fallback: snooze } };
   }
 
   /** Gives back a job whose handler has not begun. `fallback` is for a cluster that is too old for that. */

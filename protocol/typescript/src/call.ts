@@ -33,6 +33,8 @@ const OVERLAPS_MAX = 8;
 const ROUND_MIN = 3;
 /** For so long, pauses are short. After that it is an outage. */
 const FAILOVER_MS = 4_000;
+/** A cluster that has not served a call within this time counts as away, and not merely as slow. */
+export const AWAY_MS = 2_000;
 const FAILOVER_PAUSE_MS = 100;
 const PAUSE_MS_MAX = 1_000;
 /** The limit of a node. It hangs up on a larger request, which looks like an outage without end. */
@@ -54,6 +56,9 @@ const OF_NODE = new Set([
 export function isOfNode({ code }: TrineError): boolean {
   return OF_NODE.has(code);
 }
+
+/** The errors of calls that have failed because a node or a leader was away, each with the addresses of its client. */
+export const foundAway = new WeakMap<TrineError, string[]>();
 
 /** The calls of a signal share one listener, because Node.js warns of a leak at the eleventh. */
 const listeners = new WeakMap<AbortSignal, { aborts: Set<() => void>; handleEvent(): void }>();
@@ -119,6 +124,8 @@ export class Call<A> {
   #tlsFaults = 0;
   /** Is set once a try has ended with an unknown outcome. */
   #mayBeDone = false;
+  /** Is set once a try has found a node or a leader away. */
+  #hasMetOutage = false;
   #isOver = false;
   /** Is set while the call has a slot, or a position in the line for one. */
   #turn?: Turn;
@@ -289,6 +296,7 @@ export class Call<A> {
     // If TLS fails at every node, and has never worked, the settings are wrong. Once it has worked, a fault is an outage: a balancer that
     // restarts may show a placeholder certificate for a while.
     const mayHaveWrongCertificates = error.code === "Tls" && !nodes.hasReachedNode;
+    if (isOfNode(error) && error.code !== "DeadlineExceeded" && !mayHaveWrongCertificates) this.#hasMetOutage = true;
     this.#tlsFaults = mayHaveWrongCertificates ? this.#tlsFaults + 1 : 0;
 
     const isFinal = error.outcome === "refused" || error.code === "QueueFull" || this.#tlsFaults >= nodes.addresses.length;
@@ -327,7 +335,10 @@ export class Call<A> {
   /** An earlier try may have been executed although its answer is missing, and may even be why the last one is refused. */
   #finalError({ code, outcome, detail, hint, retryAfter }: TrineError): TrineError {
     const mayBeDone = this.#mayBeDone || this.#findSent() !== undefined;
-    return new TrineError(code, mayBeDone ? "unknown" : outcome, detail, hint, retryAfter);
+    const error = new TrineError(code, mayBeDone ? "unknown" : outcome, detail, hint, retryAfter);
+    const hasTriedLong = this.#tries > 0 && this.#clock.now() - this.#began >= this.#waitMs + AWAY_MS;
+    if (isOfNode(error) && (this.#hasMetOutage || hasTriedLong)) foundAway.set(error, this.nodes.connection.urls);
+    return error;
   }
 
   #findSent(): Exchange | undefined {

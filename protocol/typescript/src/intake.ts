@@ -396,13 +396,13 @@ export class Intake {
       job.result = report.result;
       this.#pendingAcks.push(job);
     } else if (report.route === "nack" && report.fallback) {
-      void this.#reportTimeout(job, report, report.fallback);
+      void this.#reportUnlessOutage(job, report, report.fallback);
     } else {
       void this.#sendReport(job, report, { mayBeDone: false });
     }
   }
 
-  async #reportTimeout(job: HeldJob, failure: Report, afterOutage: Report): Promise<void> {
+  async #reportUnlessOutage(job: HeldJob, failure: Report, afterOutage: Report): Promise<void> {
     this.#reportsInFlight++;
     job.hasFallenBack = await job.renewal.hasMetOutage();
     this.#reportsInFlight--;

@@ -11,7 +11,7 @@ type ReportTo<R extends "ack" | "nack" | "snooze" | "finish-call"> = { route: R 
 /** The request that ends an attempt, without its queue and receipt. */
 export type Report = ReportTo<"ack"> | Nack | ReportTo<"snooze"> | Decline | FinishCall;
 
-/** A timeout has a `fallback`, which is sent if the cluster was away: the handler may have spent its time waiting for it. */
+/** After a timeout or a call that no node has served, `fallback` is sent instead if the cluster was away. */
 type Nack = ReportTo<"nack"> & { fallback?: Report };
 
 /** Acknowledges a job that a step has called. An older node lacks the route, and gets `fallback`. */

@@ -3,7 +3,7 @@
 // The client counts a lease from before it has sent the request, and the cluster from when it executes that request. So the holder is told
 // of a loss before the cluster can give the job or the lock to somebody else.
 
-import { isOfNode } from "./call.js";
+import { AWAY_MS, isOfNode } from "./call.js";
 import { after, left, type Moment, moment } from "./clock.js";
 import { TrineError } from "./errors.js";
 import type { CallOptions } from "./http.js";
@@ -14,8 +14,6 @@ const CERTAIN = 0.9;
 const INTERVAL_MS_MAX = 2_000;
 /** Timers stand still while the machine sleeps, so the clocks are read this often. */
 const CLOCK_POLL_MS = 200;
-/** A cluster that does not answer within this time counts as away. */
-const OUTAGE_PROBE_MS = 2_000;
 const TOO_LATE = "no node has renewed it in time";
 
 function runAt(time: Moment, callback: () => void): NodeJS.Timeout {
@@ -86,7 +84,7 @@ export class Renewal {
   async hasMetOutage(): Promise<boolean> {
     if (this.#wasLate) return true;
     try {
-      await this.lease.renew({ deadline: OUTAGE_PROBE_MS });
+      await this.lease.renew({ deadline: AWAY_MS });
       return false;
     } catch (error) {
       return error instanceof TrineError && isOfNode(error);

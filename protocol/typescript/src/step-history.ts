@@ -90,8 +90,8 @@ export class StepHistory {
   };
 
   constructor(
-    private readonly nodes: Nodes,
-    private readonly delivery: QueueReceipt,
+    readonly nodes: Nodes,
+    readonly delivery: QueueReceipt,
     private readonly lease: Lease,
   ) {}
 

@@ -335,7 +335,7 @@ export class StepRunner {
   async #fail(step: StepName, action: StepFunction, error: unknown): Promise<Taken> {
     // The function may have turned an interruption into any error.
     this.lease.check();
-    if (error instanceof Snooze || isDueToOutage(error)) throw error;
+    if (error instanceof Snooze || (await isDueToOutage(error, this.history.nodes, this.history.delivery))) throw error;
     const reject = error instanceof UnrecoverableError;
     let thrown = error;
     if (this.history.storesFailures) {

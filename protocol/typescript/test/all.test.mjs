@@ -11,6 +11,7 @@ import "./guards.mjs";
 import "./guest.mjs";
 import "./history.mjs";
 import "./jobs.mjs";
+import "./outages.mjs";
 import "./permissions.mjs";
 import "./step-failures.mjs";
 import "./steps.mjs";

@@ -30,6 +30,7 @@ import asyncio
 import logging
 import math
 import time
+import weakref
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple
 
@@ -92,7 +93,12 @@ RESERVE_SHARE, RESERVE_S_MAX = 0.25, 2.0
 FROZEN_S = GRACE_S + 1.0
 # How often an acquire asks whether its own earlier wait or grant has ended.
 OWN_WAIT_PAUSE_S = 0.25
+# A cluster that has not served a call within this time counts as away, and not merely as slow.
+AWAY_S = 2.0
 LOG = logging.getLogger("trine")
+
+FOUND_AWAY: weakref.WeakKeyDictionary[BaseException, list[str]] = weakref.WeakKeyDictionary()
+"""The errors of calls that have found a node or a leader away, each with the endpoints of its client."""
 
 Verdict = Literal["give up", "again", "in a new session"]
 
@@ -138,6 +144,11 @@ def may_be_of_another_node(failure: Failure) -> bool:
     return failure.how == "answered" and isinstance(failure.error, (NotLeader, NoLeader, NotReady, BusLeaseLapsed, OutcomeUnknown))
 
 
+def shows_outage(failure: Failure) -> bool:
+    """Whether a node or a leader was away, which a short deadline alone does not explain."""
+    return failure.how != "not sent" and isinstance(failure.error, (NoLeader, NotReady, BusLeaseLapsed, ShuttingDown, OutcomeUnknown))
+
+
 class Call:
     """A request and the state of its attempts."""
 
@@ -165,6 +176,8 @@ class Call:
         # Whether a healthy node has turned the request down for now, as for a full queue.
         self.was_refused = False
         self.has_started_over = False
+        # Whether an attempt has found a node or a leader away.
+        self.has_met_outage = False
         self.session: Session | None = None
         self.sequence = 0
         # The changes of endpoint since the last pause.
@@ -225,6 +238,7 @@ class Call:
         except TrineError as error:
             if ticket:
                 ticket.may_be_stored = isinstance(error, Unknown)
+            self.note_outage(error)
             raise
         finally:
             self.free_sequence()
@@ -234,6 +248,11 @@ class Call:
                 for write in writes_of(request) if type(request) is wire.WriteKeys else (request,):
                     if type(write) is wire.Put and write.fill:
                         self.client.routes.end_fill(write.key, write.fill)
+
+    def note_outage(self, error: TrineError) -> None:
+        has_tried_long = time.monotonic() + self.client.deadline_s >= self.until + AWAY_S
+        if self.has_met_outage or has_tried_long:
+            FOUND_AWAY[error] = self.client.settings.endpoints
 
     def may_start_over(self, failure: Failure) -> bool:
         """Whether a freeze has used up the time of a read or a poll. A write gets no more time: its caller may rely on the deadline."""
@@ -259,6 +278,7 @@ class Call:
     async def prepare_retry(self, verdict: Verdict, target: Endpoint, failure: Failure) -> None:
         """Waits until the next attempt, or raises the error for the caller."""
         error = failure.error
+        self.has_met_outage = self.has_met_outage or shows_outage(failure)
         if failure.how == "answered" and isinstance(error, NotDone) and error.hint == STORED:
             # No attempt was executed, and each further one under this sequence would get the same error.
             self.free_sequence()
@@ -475,6 +495,9 @@ class Call:
                     if isinstance(failure.error, Refused) and verdict == "give up":
                         self.free_sequence()  # there is nothing to cancel
                     await self.prepare_retry(verdict, target, failure)
+        except TrineError as error:
+            self.note_outage(error)
+            raise
         finally:
             self.cancel_wait()
 

@@ -13,7 +13,7 @@ import sys
 import time
 import weakref
 from abc import ABC, abstractmethod
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from contextlib import suppress
 from contextvars import Context
 from functools import partial
@@ -71,6 +71,7 @@ class Settings(NamedTuple):
 class Caller(ABC):
     """The part of a client that the everyday objects need. The deprecated `trine.testing` has one without a server."""
 
+    endpoints: Sequence[str] = ()
     has_several_endpoints = False
     can_block = False
     """Whether a call in a thread without an event loop blocks until it has its answer."""
@@ -152,6 +153,7 @@ class Client(Caller):
         self._names = Names(settings.endpoints)
         self._connections: weakref.WeakSet[Connection] = weakref.WeakSet()
         self.settings = settings
+        self.endpoints = settings.endpoints
         self.has_several_endpoints = len(settings.endpoints) > 1
         self.ring: Ring | None = None
         self.cluster_id = self._groups = 0
@@ -542,6 +544,7 @@ class PerLoop(Caller):
     def __init__(self, settings: Settings) -> None:
         super().__init__(settings.name, settings.deadline_s)
         self.settings = settings
+        self.endpoints = settings.endpoints
         self.has_several_endpoints = len(settings.endpoints) > 1
         self._clients = ClientsByLoop()
 

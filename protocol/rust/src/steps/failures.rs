@@ -62,7 +62,12 @@ impl Attempt {
         // A function that was told to stop may return any error, which says nothing about its work.
         self.stop.check().map_err(|stop| self.steps.fail(stop))?;
         let (fault, reject) = match Outcome::from(failure) {
-            Outcome::Failed(fault) => (fault, false),
+            Outcome::Failed(fault) => {
+                if let Some(snoozed) = self.snooze_if_outage(&fault).await {
+                    return Err(self.steps.end(snoozed));
+                }
+                (fault, false)
+            }
             Outcome::Rejected(fault) => (fault, true),
             snoozed => return Err(self.steps.end(snoozed)),
         };

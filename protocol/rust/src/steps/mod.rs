@@ -99,7 +99,14 @@ struct State {
 impl Attempt {
     /// Runs a handler until it returns or halts. `branch` is that of its job.
     pub(crate) async fn run_handler(&self, branch: &BranchState, handler: impl Future<Output = Outcome>) -> Outcome {
-        let returned = branch.run(handler).await;
+        let mut returned = branch.run(handler).await;
+        let snooze = match &returned {
+            Some(Outcome::Failed(fault)) => self.snooze_if_outage(fault).await,
+            _ => None,
+        };
+        if snooze.is_some() {
+            returned = snooze;
+        }
         if matches!(returned, Some(Outcome::Snoozed(_))) {
             let failures = branch.facts().unhandled.clone();
             Box::pin(self.prepare_snooze(failures)).await;

@@ -4,17 +4,16 @@ use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep_until, timeout, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout_at};
 use trine_protocol::client::Client;
 use trine_protocol::queue::QueueReceipt;
 
 use crate::clock;
+use crate::outage::is_away;
 use crate::retry::{is_outage, until_answered};
 
 /// The longest time between two renewals, by which a worker also learns of a cancel.
 const RENEWAL_INTERVAL_MAX: Duration = Duration::from_secs(2);
-/// A cluster that does not answer within this time counts as away.
-const OUTAGE_PROBE_TIME: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Copy)]
 pub(super) struct Lease<'a> {
@@ -52,14 +51,7 @@ impl Lease<'_> {
 
     /// Whether the cluster was away during this lease, or is now.
     pub(super) async fn has_met_outage(self) -> bool {
-        if self.was_late.load(Relaxed) {
-            return true;
-        }
-        let probe = self.client.extend(&self.delivery.queue, self.delivery.receipt, self.visibility_ms);
-        match timeout(OUTAGE_PROBE_TIME, probe).await {
-            Ok(answer) => answer.is_err_and(|error| is_outage(&error)),
-            Err(_) => true,
-        }
+        self.was_late.load(Relaxed) || is_away(self.client, self.delivery, self.visibility_ms).await
     }
 
     async fn renew(&mut self, until: Instant) -> Result<(), String> {

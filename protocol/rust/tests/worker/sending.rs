@@ -151,3 +151,16 @@ async fn a_worker_with_a_wrong_setting_does_not_start() {
         assert!(error.code() == Some(ErrorCode::InvalidArgument) && error.to_string().contains(words), "{error}");
     }
 }
+
+#[tokio::test]
+async fn a_call_that_fails_while_the_own_cluster_works_uses_an_attempt() {
+    let node = Node::start().await;
+    let task = DOUBLE.max_attempts(1);
+    let _running = Running::start(node.worker().handle(&task, async |number, _| {
+        let sent: Result<(), _> = Err(trine_protocol::Error::new(ErrorCode::Unreachable, "a wrong address"));
+        sent?;
+        Ok(number)
+    }));
+    let sent = task.send(&node.client, &7).await.unwrap();
+    assert!(node.death(&task, &sent).await.contains("a wrong address"));
+}

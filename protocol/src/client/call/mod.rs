@@ -19,6 +19,7 @@
 //! The futures of rare steps are boxed. Every call would otherwise carry and copy the kilobytes that a TLS handshake needs.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep_until, timeout_at};
@@ -40,6 +41,9 @@ use super::session::{Purpose, Sequenced};
 use super::shared::Shared;
 
 pub(super) mod wait;
+
+/// A cluster that has not served a call within this time counts as away, and not merely as slow.
+const AWAY_AFTER: Duration = Duration::from_secs(2);
 
 /// The reaction to a failure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -119,6 +123,14 @@ fn cannot_serve(error: &Error) -> bool {
     matches!(error.code, NoLeader | NotReady | BusLeaseLapsed | ShuttingDown)
 }
 
+/// Whether a node or a leader was away, which a short deadline alone does not explain.
+fn shows_outage(failure: &Failure) -> bool {
+    match failure {
+        Failure::NotSent(_) => false,
+        Failure::CutOff(error) | Failure::Node(error) => cannot_serve(error) || error.code == ErrorCode::OutcomeUnknown,
+    }
+}
+
 /// After a node behind a load balancer has said that it cannot serve, lets the balancer choose again.
 pub(super) fn rebalance(routes: &Routes, target: &Endpoint, failure: &Failure) {
     if matches!(failure, Failure::Node(error) if cannot_serve(error)) && routes.may_balance(target) {
@@ -146,6 +158,8 @@ pub(super) struct Call<'a> {
     until: Instant,
     sequenced: Option<Sequenced>,
     maybe_done: bool,
+    /// An attempt has found a node or a leader away.
+    has_met_outage: bool,
     /// A stored error ends the call, and is returned with its hint.
     in_batch: bool,
     /// A cache request goes to another node if the chosen one fails.
@@ -180,6 +194,7 @@ impl<'a> Call<'a> {
             until: clock::now() + shared.config.deadline + Duration::from_millis(request.wait_ms().into()),
             sequenced: None,
             maybe_done: false,
+            has_met_outage: false,
             in_batch: false,
             fails_over,
             needs_handover,
@@ -304,6 +319,7 @@ impl<'a> Call<'a> {
                 maybe_done: self.maybe_done,
             };
             self.maybe_done |= may_be_done(&failure);
+            self.has_met_outage |= shows_outage(&failure);
             if !self.shared.config.retry {
                 return Err(self.final_error(failure));
             }
@@ -477,6 +493,10 @@ impl<'a> Call<'a> {
 
     /// The error for the caller. If an earlier attempt may have been executed, the failure of the last one does not settle the outcome.
     fn final_error(&self, failure: Failure) -> Error {
+        let has_tried_long = clock::now() + self.shared.config.deadline >= self.until + AWAY_AFTER;
+        if is_of_endpoint(&failure) && (self.has_met_outage || has_tried_long) {
+            self.shared.calls_lost_to_outages.fetch_add(1, Ordering::Relaxed);
+        }
         let answered = matches!(&failure, Failure::Node(error) if error.code.outcome() == Outcome::Refused);
         let error = failure.into_error().without_stored();
         // A node may give these before it checks the session. A wait that ends so is cancelled.

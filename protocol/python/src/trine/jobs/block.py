@@ -27,7 +27,7 @@ from ..scope import Scope
 from ..tracing import Processing, task_of
 from .claim import give_back
 from .endings import Reject, Snooze
-from .outages import SNOOZE_S, causes, is_due_to_outage, through_outage
+from .outages import SNOOZE_S, causes, through_outage
 from .reasons import reason_of
 from .state import CANCELLED
 from .steps import StepNotStored
@@ -113,7 +113,7 @@ class Block:
             await self._send(partial(job.reject, _failure(error)), "rejected")
         elif job.is_lost and any(isinstance(cause, Lost) for cause in causes(error)):
             await self._give_back_lost()
-        elif is_due_to_outage(error):
+        elif await claim.is_due_to_outage(error):
             with suppress(TrineError, Reject):
                 await self._send(partial(job.snooze, SNOOZE_S), "snoozed")
         elif failure := _failure(error):

@@ -14,12 +14,14 @@ from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any
 
 from .. import wire
+from ..call import AWAY_S, FOUND_AWAY
 from ..client import Caller
 from ..errors import InvalidArgument, Refused, TrineError, UnknownCommand
 from ..hold import Hold
+from ..within import within
 from .limits import DEFAULTS, Limits
 from .offers import unless_too_old
-from .outages import OUTAGE_ERRORS, through_outage
+from .outages import OUTAGE_ERRORS, through_outage, unserved_calls
 from .reasons import cut
 from .record import Record
 from .sending import together
@@ -168,6 +170,25 @@ class Claim:
         except OUTAGE_ERRORS:
             self.has_met_outage = True
             raise
+
+    async def finds_outage(self) -> bool:
+        """Whether the cluster was away during this delivery, or is now."""
+        if not self.has_met_outage:
+            try:
+                with suppress(TrineError):
+                    await within(self.extend(), AWAY_S)
+            except asyncio.TimeoutError:
+                self.has_met_outage = True
+        return self.has_met_outage
+
+    def is_known_outage(self, error: BaseException | None) -> bool:
+        """Whether an error comes from a call in an outage of this cluster, as far as is known without asking."""
+        unserved = unserved_calls(error)
+        away = {endpoint for cause in unserved for endpoint in FOUND_AWAY.get(cause, ())}
+        return bool(unserved) and (self.has_met_outage or not away.isdisjoint(self.caller.endpoints))
+
+    async def is_due_to_outage(self, error: BaseException | None) -> bool:
+        return bool(unserved_calls(error)) and (self.is_known_outage(error) or await self.finds_outage())
 
     async def decline(self, reason: str) -> bool:
         """Returns a job for which no function has begun, without using an attempt. Returns False if the cluster is too old for that."""

@@ -1,7 +1,8 @@
 """Keeps an outage of the cluster from using up the attempts of a job.
 
-A report is repeated until a node answers. A function that fails because no node has served one of its own calls is not to blame, so its
-job is snoozed.
+A report is repeated until a node answers. A function whose own call fails in an outage of the job's cluster is not to blame, so its job is
+snoozed. The error alone does not prove an outage: its client may have a wrong address, or too short a deadline. No wait repairs that, so
+such a job has to fail.
 """
 
 from __future__ import annotations
@@ -43,11 +44,11 @@ def causes(error: BaseException | None) -> list[BaseException]:
     return found
 
 
-def is_due_to_outage(error: BaseException | None) -> bool:
-    """A `Reject` or a `Snooze` never is, because the function has said what is to become of its job."""
+def unserved_calls(error: BaseException | None) -> list[BaseException]:
+    """The causes that come from calls which no node has served. With a `Reject` or a `Snooze`, the function has decided for itself."""
     if not isinstance(error, Exception) or isinstance(error, (Reject, Snooze)):
-        return False
-    return any(isinstance(cause, OUTAGE_ERRORS) for cause in causes(error))
+        return []
+    return [cause for cause in causes(error) if isinstance(cause, OUTAGE_ERRORS)]
 
 
 async def through_outage(request: Callable[[], Awaitable[A]]) -> A:

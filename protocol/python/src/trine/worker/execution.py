@@ -27,13 +27,12 @@ from ..guards import Guard
 from ..hold import Duration
 from ..jobs import Reject, Snooze, StepNotStored
 from ..jobs.claim import Claim
-from ..jobs.outages import SNOOZE_S, is_due_to_outage
 from ..jobs.reasons import reason_of
 from .clock import Clock
 from .databases import close_broken_connections, close_old_connections, request_health_checks
 from .journal import Journal, State
 from .middleware import Layers
-from .reports import DONE, Declined, Verdict, not_stored
+from .reports import DONE, Declined, Verdict, after_outage, not_stored
 from .threads import Threads
 
 # The helpers of the current execution: the work that its function has passed to threads. Storing the execution itself would form a cycle
@@ -229,8 +228,8 @@ class Execution:
             verdict = Verdict(State.DECLINED, str(error), error)
         elif isinstance(error, (Reject, StepNotStored)):
             verdict = Verdict(State.REJECTED, reason_of(error), error)
-        elif error is not None and is_due_to_outage(error):
-            verdict = Verdict(State.UNFINISHED, f"the cluster is away: {reason_of(error)}", snooze=Snooze(SNOOZE_S))
+        elif error is not None and self._claim.is_known_outage(error):
+            verdict = after_outage(reason_of(error))
         elif error is not None:
             verdict = Verdict(State.FAILED, reason_of(error), error)
         elif value is not None and (inspect.isgenerator(value) or inspect.isasyncgen(value)):

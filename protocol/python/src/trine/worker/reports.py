@@ -31,11 +31,11 @@ from ..jobs.acks import Unexplained, acknowledge
 from ..jobs.claim import request_give_back
 from ..jobs.job import give_back_all
 from ..jobs.offers import if_offered
+from ..jobs.outages import SNOOZE_S
 from ..jobs.queue import Taker
 from ..jobs.reasons import describe, reason_of, traceback_of
 from ..phrases import RESULT_NOT_STORED
 from ..routes import Backoff
-from ..within import within
 from .clock import Clock
 from .journal import State
 from .logs import log, log_event
@@ -43,8 +43,6 @@ from .metrics import Metrics
 
 # How long a refused result is retried. It needs a feature level, and a node that has just started may not know yet that its cluster has it.
 LEVEL_S = 30.0
-# After a timeout, a cluster that does not answer within this time counts as away.
-OUTAGE_PROBE_S = 2.0
 # How long a dead job stays in the journal while its traceback is being stored.
 TRACEBACK_WAIT_S = 1.0
 # A deploy may have thousands of jobs declined. The log gets one line for each queue and task in this time.
@@ -95,6 +93,10 @@ Exchanged = tuple[dict[int, TrineError], list[Job]]
 SendReceipts = Callable[[list[wire.Receipt]], Awaitable[Exchanged]]
 
 
+def after_outage(reason: str) -> Verdict:
+    return Verdict(State.UNFINISHED, f"the cluster is away: {reason}", snooze=Snooze(SNOOZE_S))
+
+
 def not_stored(error: BaseException) -> Verdict:
     return Verdict(State.REJECTED, f"{RESULT_NOT_STORED}the task has run, but {describe(error)}", is_unstored=True, traceback=traceback_of(error))
 
@@ -124,8 +126,11 @@ class Reporter:
         backoff: Backoff | None = None
         may_have_arrived = False
         begun = self._clock.now()
-        if verdict.state is State.OVERDUE and await _has_met_outage(job):
+        # A function that has timed out may have spent its time waiting for the cluster.
+        if verdict.state is State.OVERDUE and await job.claim.finds_outage():
             verdict = Verdict(State.UNFINISHED, f"the cluster was away: {verdict.reason}")
+        elif verdict.state is State.FAILED and not job.claim.outcome and await job.claim.is_due_to_outage(verdict.error):
+            verdict = after_outage(verdict.reason)
         while not job.claim.outcome:
             if job.is_cancelled:
                 await give_back_all([job])  # Until then, it counts towards the limits of its queue.
@@ -324,17 +329,6 @@ class Reporter:
             raise error
         job.claim.end()
         job.claim.drop_bookmark()
-
-
-async def _has_met_outage(job: Job) -> bool:
-    """Whether the cluster was away during an attempt, or is now. The function may then have spent its time waiting for it."""
-    if not job.claim.has_met_outage:
-        try:
-            with suppress(TrineError):
-                await within(job.claim.extend(), OUTAGE_PROBE_S)
-        except asyncio.TimeoutError:
-            return True
-    return job.claim.has_met_outage
 
 
 def _assume_reported(job: Job, verdict: Verdict) -> Verdict:

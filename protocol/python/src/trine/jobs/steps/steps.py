@@ -31,7 +31,6 @@ from ..claim import Claim
 from ..endings import Reject, Snooze
 from ..joins import Prepared
 from ..limits import DEFAULTS
-from ..outages import is_due_to_outage
 from ..reasons import traceback_of
 from .calls import error_of_call, take_call
 from .control import Branch, Control, Halt, Raised, Suspended, Why, is_suspension
@@ -424,7 +423,7 @@ class Steps:
         # A function may turn its interruption into an ordinary exception.
         is_in_worker = claim.limits is not None
         is_cancelled = not is_in_worker and getattr(asyncio.current_task(), "cancelling", lambda: 0)() > 0
-        if isinstance(error, Snooze) or claim.is_interrupted or claim.outcome or is_cancelled or is_due_to_outage(error):
+        if isinstance(error, Snooze) or claim.is_interrupted or claim.outcome or is_cancelled or await claim.is_due_to_outage(error):
             raise error
         claim.hold.check()
         if is_in_worker:
