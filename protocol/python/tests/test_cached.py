@@ -188,7 +188,8 @@ class Values(OnMemory):
             return results[0]
 
         async def waits(key: str) -> Any:
-            return synchronous(key)
+            runs.append(key)
+            return results[0]
 
         synchronous.__annotations__ = waits.__annotations__ = {"return": hint}
         waits.__qualname__ = synchronous.__qualname__  # Only one function shares its results.
@@ -241,6 +242,18 @@ class Values(OnMemory):
 
         with self.assertLogs("trine.cache", "WARNING"):
             self.assertEqual([await invoices_of(user)(self.tag) for user in ("ann", "bob")], ["ann", "bob"])
+
+    async def test_closures_differ_also_by_other_values_and_by_classes_and_functions(self) -> None:
+        def describing(subject: object) -> Callable[[str], Awaitable[str]]:
+            @self.t.cached("{key}")
+            async def describe(key: str) -> str:
+                return repr(subject)
+
+            return describe
+
+        subjects = [*Colour, 0.5, 1.5, b"a", b"b", PRICE, PRICE + 1, date(2026, 1, 1), date(2026, 1, 2), ("a", 1), ("a", 2), Charge, Refund, keys, needs_nodes]
+        with self.assertLogs("trine.cache", "WARNING"):
+            self.assertEqual([await describing(subject)(self.tag) for subject in subjects], list(map(repr, subjects)))
 
     async def test_a_full_cache_costs_get_or_fill_no_result(self) -> None:
         call, runs = self.t.caller.call, list[int]()

@@ -6,6 +6,9 @@ import functools
 import inspect
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
+from datetime import date
+from decimal import Decimal
+from enum import Enum
 from inspect import Parameter
 from typing import Any
 from uuid import UUID
@@ -68,9 +71,21 @@ def identity_of(function: Callable[..., object]) -> str:
     if inspect.isfunction(body):
         if body.__name__ == "<lambda>":
             parts.append(f"line {body.__code__.co_firstlineno}")
-        # A factory makes many functions of one name, such as one for each tenant. Other objects may differ between processes.
+        # A factory makes many functions of one name, such as one for each tenant.
         for cell in body.__closure__ or ():
             with suppress(ValueError):  # The variable has no value yet.
-                if isinstance(cell.cell_contents, (str, int, UUID)):
-                    parts.append(ascii(cell.cell_contents))
-    return " ".join(parts)
+                parts.append(_stable_text(cell.cell_contents))
+    return " ".join(filter(None, parts))
+
+
+def _stable_text(value: object) -> str:
+    """Empty for an object whose text may differ between processes."""
+    if isinstance(value, Enum):
+        return f"{name_of(type(value))}.{value.name}"
+    if isinstance(value, (str, bytes, int, float, Decimal, UUID)) or type(value) is date:
+        return ascii(value)
+    if isinstance(value, tuple):
+        return f"({','.join(map(_stable_text, value))})"
+    if inspect.isclass(value) or inspect.isfunction(value):
+        return name_of(value)
+    return ""
