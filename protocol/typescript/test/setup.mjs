@@ -156,7 +156,11 @@ export async function recorder(fault = () => undefined) {
       proxy.open.delete(noted);
       got.pipe(answer.writeHead(got.statusCode));
     });
-    return passed.on("error", () => answer.destroy()).end(bytes);
+    passed.on("error", () => {
+      proxy.open.delete(noted);
+      answer.destroy();
+    });
+    return passed.end(bytes);
   });
   await once(server.listen(0, "127.0.0.1").unref(), "listening");
   return Object.assign(proxy, { url: `http://127.0.0.1:${server.address().port}` });
