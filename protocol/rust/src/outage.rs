@@ -3,6 +3,7 @@
 //! The error of a call does not prove an outage: its client may have a wrong address, or too short a deadline. No wait
 //! repairs that, so such a job has to fail.
 
+use std::pin::Pin;
 use std::time::Duration;
 
 use tokio::time::timeout;
@@ -34,7 +35,11 @@ impl Attempt {
             return None;
         }
         let was_away = self.client.calls_lost_to_outages() > self.calls_lost_before;
-        if !was_away && !Box::pin(is_away(&self.client, &self.delivery, self.visibility_ms)).await {
+        // Every handler's future contains this one. With the client's futures in its type, it would be nested too deeply
+        // for the compiler to prove that it is `Send`.
+        let probe: Pin<Box<dyn Future<Output = bool> + Send + '_>> =
+            Box::pin(is_away(&self.client, &self.delivery, self.visibility_ms));
+        if !was_away && !probe.await {
             return None;
         }
         let (queue, job, reason) = (&self.delivery.queue, self.delivery.receipt.id, &fault.reason);
