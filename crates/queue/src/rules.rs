@@ -64,7 +64,7 @@ pub struct Rules {
     // Unique jobs and joins.
     /// A unique job can ask to run once more after the holder of its key.
     pub(crate) reruns: bool,
-    /// A replacement does so without asking.
+    /// A replacement does so without asking, and replaces the holder as soon as that fails.
     pub(crate) replacements_rerun: bool,
     /// A unique job stores its task, and a job of another task is refused its key.
     pub(crate) keys_tell_tasks_apart: bool,

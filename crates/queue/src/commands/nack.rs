@@ -94,8 +94,21 @@ impl Handle for Nack {
             engine.back_off(slot, id, at.log_ms.saturating_add(delay_ms.into()));
             MessageState::Delayed
         };
+        if state != MessageState::Dead
+            && let Some(edit) = newer_edit_of(engine, id)
+        {
+            // The edit would otherwise wait through all retries of a job that it was sent to replace.
+            engine.replace(id, edit);
+        }
         Ok(Nacked { state })
     }
+}
+
+/// The rerun that could not replace a job only because that was running.
+fn newer_edit_of(Engine { store, jobs, .. }: &Engine, id: Index) -> Option<Index> {
+    let rerun = jobs.unique_keys.rerun_of_same_key(store, id)?;
+    let is_replaceable = !jobs.steps.has(id) && !jobs.joins.is_join(id);
+    (store.rules.replacements_rerun && store.is_outdated(id) && is_replaceable).then_some(rerun)
 }
 
 /// Ends a delivery as failed. The caller puts the message into its next state.

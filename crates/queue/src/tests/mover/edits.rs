@@ -98,6 +98,18 @@ fn an_edit_during_a_run_is_run_afterwards_from_level_7() {
 }
 
 #[test]
+fn an_edit_does_not_wait_for_the_retries_of_the_job_that_was_running() {
+    for delay_ms in [0, 60_000] {
+        let mut group = Group::default();
+        let old = group.submit("q", "a", edit_of("k"));
+        let receipt = group.take("q");
+        group.submit("q", "b", edit_of("k"));
+        group.call(Nack { queue: "q".into(), receipt, delay_ms: Some(delay_ms), ..Nack::default() }).unwrap();
+        assert_eq!((group.letters(["q"]), group.job("q", old).state), (["b".into()], JobState::Replaced));
+    }
+}
+
+#[test]
 fn only_the_newest_edit_comes_back_after_a_change_of_partitions() {
     for (before, after) in [(1, 2), (2, 1), (2, 3), (3, 2), (2, 4)] {
         for (key, newer_comes_first) in ["k", "l", "m", "n"].into_iter().flat_map(|key| [(key, true), (key, false)]) {

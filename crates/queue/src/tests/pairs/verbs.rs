@@ -39,8 +39,13 @@ impl Run<'_> {
         if flight.until_ms <= now_ms {
             self.report_late(flight);
         } else if reject || self.uses("nack", 400) || (number % 5 == 0 && self.uses("poison", 1_000)) {
-            if self.ask(Nack { queue, receipt, reject, ..Nack::default() }).is_ok() {
+            if let Ok(Response::Nack(Nacked { state })) = self.ask(Nack { queue, receipt, reject, ..Nack::default() }) {
+                let has_rerun = self.model.with_key_of(&self.model.jobs[number]).len() > 1;
                 let job = &mut self.model.jobs[number];
+                let is_replaceable = state != MessageState::Dead && job.steps == 0 && job.parts.join.is_none();
+                if has_rerun && job.is_outdated && is_replaceable {
+                    job.end = Some(JobState::Replaced);
+                }
                 let back_off = job.options.back_off.unwrap_or(self.model.policy.back_off);
                 let ms = if let BackOff::Fixed { ms } = back_off { ms.into() } else { 0 };
                 (job.due_ms, job.backs_off, job.is_rejected) = (now_ms + ms, true, reject);

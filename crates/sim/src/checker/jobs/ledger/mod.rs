@@ -405,6 +405,15 @@ impl Ledger {
         Ok(())
     }
 
+    /// A job that has failed leaves its key to the edit that was sent while it ran.
+    fn replace_if_edited(&mut self, id: Index) {
+        let job = &self.jobs[&id];
+        let has_rerun = job.unique.as_ref().is_some_and(|key| self.with_key(&job.queue, key).len() > 1);
+        if has_rerun && job.state != State::Dead && job.join.is_none() {
+            self.set(id, State::Left(JobState::Replaced));
+        }
+    }
+
     /// Lets a dead job live again, unless another one holds its unique key.
     fn revive(&mut self, id: Index) -> bool {
         let Job { queue, unique, .. } = &self.jobs[&id];
@@ -479,6 +488,7 @@ impl Ledger {
             (Command::Nack(it), _) if is_judged(&it.queue) => {
                 self.clear_suspicion(it.receipt.id)?;
                 self.put_back(it.receipt, true, it.delay_ms.unwrap_or(0).into(), it.reject)?;
+                self.replace_if_edited(it.receipt.id);
             }
             (Command::Decline(it), Answer::Declined(got)) if is_judged(&it.queue) => {
                 self.decline(it, *got)?;
