@@ -2,17 +2,21 @@
 
 from __future__ import annotations
 
+import array
 import asyncio
 import functools
 import inspect
 import itertools
+import re
 import threading
 import unittest
+from collections import deque
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from datetime import date
 from decimal import Decimal
 from pathlib import PurePosixPath
+from types import SimpleNamespace
 from typing import Any
 from unittest.mock import patch
 from uuid import UUID
@@ -68,11 +72,14 @@ class Keys(unittest.TestCase):
             User(1, "ann"), User(2, "ann"), Login("a"), Login("b"), [Login("a")], [Login("b")], "x" * 2000, "x" * 2001, "é" * 600, "\udcff",
         ]  # fmt: skip
         values += list(dict.fromkeys(["", ":", "1:", ":1", "-", "1-", "%(str=1)", "%(str=%3A)", *(f"{value}" for value in values[:-4])]))
-        for key, hint in itertools.product(("{a}:{b}", "{a}-{b}", "{a}{b}", "{a}1{b}"), (Any, str, int, int | str | None, Colour)):
+        seconds = (1, 11, -1, "1", "", ":1", "-1", None, Colour.RED)
+        hints: dict[Any, Any] = {Any: object, str: str, int: int, int | str | None: int | str | None, Colour: Colour}
+        for key, (hint, admitted) in itertools.product(("{a}:{b}", "{a}-{b}", "{a}{b}", "{a}1{b}"), hints.items()):
             with self.subTest(key=key, hint=hint):
                 key_of = keys(key, hint, hint)
-                made = {key_of(a, b) for a in values for b in (1, 11, -1, "1", "", ":1", "-1", None)}
-                self.assertEqual(len(made), 8 * len(values))
+                pairs = [(a, b) for a in values for b in seconds if isinstance(a, admitted) and isinstance(b, admitted)]
+                made = {key_of(a, b) for a, b in pairs}
+                self.assertEqual(len(made), len(pairs))
                 self.assertLessEqual(max(len(it.encode()) for it in made), wire.KEY_BYTES_MAX)
         self.assertNotEqual(keys("user:{a}", str)("7:posts"), keys("user:{a}:posts", int)(7))
         self.assertNotEqual(keys("{a}", Any)(Level.LOW), keys("{a}", Any)(1))
@@ -93,21 +100,86 @@ class Keys(unittest.TestCase):
             with self.subTest(value), self.assertRaisesRegex(TypeError, "name a field"):
                 keys("k:{a}", Any)(value)
 
-    def test_an_object_with_a_text_may_hold_one_without(self) -> None:
+    def test_an_object_may_hold_a_lock_and_itself(self) -> None:
         users = [User(number, "ann") for number in (1, 1, 2)]
         for user in users:
             vars(user).update(lock=threading.Lock(), itself=user)
         first, same, other = map(keys("k:{a}", User), users)
         self.assertEqual((first == same, first == other), (True, False))
 
-        class Handle:
+    def test_a_text_does_not_stand_in_for_a_value_that_cannot_be_read(self) -> None:
+        class Query:
+            def __init__(self, owner: str) -> None:
+                self.run: Callable[[], str] = lambda: owner
+
+            def __repr__(self) -> str:
+                return "<Query>"
+
+        class Matrix(array.array):  # type: ignore[type-arg]
+            """As with numpy and pandas, its numbers are in none of its fields."""
+
+            def __repr__(self) -> str:
+                return "<Matrix>"
+
+        labelled = Matrix("i", [1])
+        vars(labelled)["label"] = "sales"
+        for value in (Query("ann"), [Query("ann")], Page(Query("ann")), Matrix("i", [1]), labelled, re.compile("a" * 300)):
+            with self.subTest(value), self.assertRaisesRegex(TypeError, r"name a field.*\{user.id\}"):
+                keys("k:{a}", Any)(value)
+
+    def test_values_with_one_text_have_different_keys(self) -> None:
+        class Secret(str):
+            def __str__(self) -> str:
+                return "***"
+
+        class Tag:
             def __init__(self, name: str) -> None:
-                self.open: Callable[[], str] = lambda: name
+                self.name = name
 
             def __str__(self) -> str:
-                return self.open()
+                return self.name
 
-        self.assertNotEqual(keys("k:{a}", Any)(Handle("a")), keys("k:{a}", Any)(Handle("b")))
+            def __repr__(self) -> str:
+                return "<Tag>"
+
+        samples: list[tuple[str, Any, Callable[[str], object]]] = [
+            ("k:{a}", Secret, Secret), ("k:{a}", Any, lambda text: [Secret(text)]), ("k:{a!r}", Any, Tag),
+            ("k:{a}", Any, lambda text: deque([Login(text)])), ("k:{a}", Any, lambda text: SimpleNamespace(login=Login(text))),
+        ]  # fmt: skip
+        for key, hint, make in samples:
+            with self.subTest(make("a")):
+                first, same, other = (keys(key, hint)(make(text)) for text in "aab")
+                self.assertEqual((first == same, first == other), (True, False))
+
+    def test_an_argument_has_the_key_of_the_class_that_its_annotation_asks_for(self) -> None:
+        samples: list[tuple[Any, object, object]] = [
+            (int, "7", 7), (int | None, "-7", -7), (str, 7, "7"), (float, "2.5", 2.5), (UUID, str(ID), ID), (str, ID, str(ID)), (date, str(DAY), DAY),
+            (Decimal, "2", Decimal(2)), (Colour, "red", Colour.RED), (list[int], ["7"], [7]), (tuple[int, str], ["7", 7], (7, "7")),
+            (dict[str, int], {"a": "7"}, {"a": 7}),
+        ]  # fmt: skip
+        for hint, given, asked in samples:
+            with self.subTest(hint=hint, given=given):
+                self.assertEqual(keys("k:{a}", hint)(given), keys("k:{a}", hint)(asked))
+
+    def test_an_argument_that_does_not_fit_its_annotation_has_no_key(self) -> None:
+        wrong: Any = "7"
+        samples: list[tuple[str, Any, object]] = [
+            ("{a}", int, "seven"), ("{a}", int, ""), ("{a}", int, None), ("{a}", int, 7.5), ("{a}", int, b"7"), ("{a}", int, User(7, "ann")),
+            ("{a}", User, 7), ("{a}", bool, "on"), ("{a}", list[int], ["x"]), ("{a}", list[int], {1, 2}), ("{a}", Charge, Charge(wrong)),
+            ("{a.cents}", Charge, Charge(wrong)),
+        ]  # fmt: skip
+        for key, hint, value in samples:
+            with self.subTest(hint=hint, value=value), self.assertRaisesRegex(TypeError, "annotation"):
+                keys(key, hint)(value)
+
+    def test_a_unique_key_follows_the_annotations_too(self) -> None:
+        @trine.testing.connect().task(unique="digest:{user}:{page}:{more}")
+        def digest(user: int, page: int = None, *more: int) -> None: ...  # type: ignore[assignment]  # noqa: RUF013
+
+        unique_key: Any = digest.unique_key
+        self.assertEqual((unique_key("7"), unique_key(7, 1, "2")), ("digest:7:None:()", "digest:7:1:(2,)"))
+        with self.assertRaisesRegex(TypeError, r"\{user\}.*annotation.*int"):
+            unique_key("seven")
 
     def test_a_method_is_cached_if_it_gets_its_object(self) -> None:
         t = trine.testing.connect()
@@ -206,6 +278,25 @@ class Values(OnMemory):
             await self.functions(old, old_hint, [])[way](key)
             function = self.functions(new, hint, runs)[way]
             self.assertEqual([await function(key), await function(key), len(runs)], [new, new, 1])
+
+    async def test_an_id_and_its_text_share_one_result(self) -> None:
+        state = ["old"]
+
+        async def read(tag: str, user: int) -> str:
+            return f"{user!r} {state[0]}"
+
+        profile: Any = self.t.cached("{tag}:{user}")(read)
+        for called, invalidated in ((7, "7"), ("7", 7)):
+            await profile(self.tag, called)
+            state[0] = f"after {invalidated!r}"
+            await profile.invalidate(self.tag, user=invalidated)
+            self.assertEqual(await profile(self.tag, called), f"7 {state[0]}")
+        with self.assertRaisesRegex(TypeError, "annotation"):
+            await profile.invalidate(self.tag, "seven")
+        # Nothing could invalidate this result, so it is not stored.
+        with self.assertLogs("trine.cache", "WARNING"):
+            for state[0] in ("old", "new"):
+                self.assertEqual(await profile(self.tag, "seven"), f"'seven' {state[0]}")
 
     async def test_a_value_of_another_program_is_a_hit_if_it_fits(self) -> None:
         for stored, expected in ((b'{"cents":1}', Charge(1)), (b"\xff", Charge(2)), (b"", Charge(2))):

@@ -31,6 +31,7 @@ from .errors import ConditionFailed, NotDone, Refused, Unknown
 from .fill import FillLease, Warnings
 from .guards import unguarded
 from .hold import Duration, ms
+from .key_arguments import Misfit
 from .near import HITS_PER_TURN, Near
 from .portal import PORTAL
 from .tasks import name_of
@@ -67,12 +68,31 @@ class Cached(Generic[P, R]):
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R:
         """The stored result, or a new one. Each caller gets an object of its own."""
-        key = self.key(*args, **kwargs)
         run = functools.partial(self._function, *args, **kwargs)
+        try:
+            key = self._key_as_given(args, kwargs)
+        except Misfit:
+            try:
+                # `"7"` shares the key of `7`, so the function has to get `7` as well.
+                new_args, new_kwargs = self._keys.fitted(args, kwargs)
+                key = self._keys.of(new_args, new_kwargs)
+                run = functools.partial(self._function, *new_args, **new_kwargs)
+            except Misfit as error:  # No invalidation could name this result.
+                self._warnings.not_stored(error)
+                key = None
+        if key is None:
+            return run()
         return cast("R", self._in_loop(key, cast("Any", run)) if self._is_async else self._in_thread(key, run))
 
     def key(self, *args: P.args, **kwargs: P.kwargs) -> str:
-        """The cache key for these arguments."""
+        """The cache key for these arguments. Raises `TypeError` for one that cannot be converted to the class of its annotation."""
+        try:
+            return self._key_as_given(args, kwargs)
+        except Misfit:
+            new_args, new_kwargs = self._keys.fitted(args, kwargs)
+        return self._keys.of(new_args, new_kwargs)
+
+    def _key_as_given(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> str:
         if self._owner and not (args and isinstance(args[0], self._owner)):
             raise TypeError("`cached` binds no method: let the method call a cached function with the fields that the result depends on")
         return self._keys.of(args, kwargs)

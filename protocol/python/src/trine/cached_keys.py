@@ -27,7 +27,7 @@ class CallKeys:
         self._fixed = {name: value for name, value in _fixed_arguments(function).items() if name not in parameters}
         self._names = tuple(parameters)
         self._is_positional = not self._fixed and all(parameter.kind is Parameter.POSITIONAL_OR_KEYWORD for parameter in parameters.values())
-        self._keys = Keys(key, dict.fromkeys(self._fixed, ANY) | calls.key_kinds)
+        self._keys = Keys(key, dict.fromkeys(self._fixed, ANY) | calls.key_kinds, parameters)
         self._check(key, ignore)
 
     def _check(self, key: str, ignore: Sequence[str]) -> None:
@@ -44,6 +44,12 @@ class CallKeys:
                 f"the key {key!r} leaves out {left_out}, so one caller would get another's result: "
                 f"add {fields} to the key, or pass ignore={[*ignore, *left_out]} if the result does not depend on that"
             )
+
+    def fitted(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> tuple[tuple[Any, ...], dict[str, Any]]:
+        """The arguments, with those of the key converted to the classes of their annotations. Raises `Misfit` if that is impossible."""
+        bound = self._signature.bind(*args, **kwargs)
+        self._keys.fit(bound)
+        return bound.args, bound.kwargs
 
     def of(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> str:
         if self._is_positional and not kwargs and len(args) == len(self._names):  # `bind` takes longer than a hit

@@ -10,8 +10,9 @@ An argument stands in the key as `str.format` writes it, if that text can mean n
 
 Only the key's format and the annotations decide that, so all processes agree.
 
-An object whose text does not show all its fields is written as `%(Class#digest)`, with a hash of the fields. These keys are stored and
-shared between releases, so their form must not change.
+An object whose text does not show all its fields is written as `%(Class#digest)`, with a hash of the fields. One whose value
+cannot be read from its fields is refused, because its text may be abbreviated. These keys are stored and shared between releases, so their
+form must not change.
 """
 
 from __future__ import annotations
@@ -20,17 +21,21 @@ import enum
 import functools
 import hashlib
 import re
-import sys
+import threading
+from collections import deque
 from collections.abc import Mapping
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
+from inspect import BoundArguments, Parameter, isbuiltin
 from string import Formatter
-from typing import Any
+from types import SimpleNamespace
+from typing import Any, Generic
 from urllib.parse import quote
 from uuid import UUID
 
 from . import wire
-from .values.classes import BARE, NONE, base_of, state_of
+from .key_arguments import Misfit, fitted
+from .values.classes import BARE, NONE, base_of, by_class, state_of
 from .values.hints import ANY, ANYTHING, Kind, name_of
 
 _FORMATTER = Formatter()
@@ -55,12 +60,29 @@ TEXTS: dict[type, str] = {
 # A separator that the text of each class may contain. Its form shows where it ends, so it needs no quoting even if that separator follows
 # its field.
 OWN_CHARACTERS: dict[type, str] = {int: "-", UUID: "-", date: "-", datetime: ":", time: ":"}
+# The other classes whose text is known to be all of their value. They are listed by package and name, so that none has to be imported.
+KNOWN_BY_TEXT = {
+    "builtins": {"bytearray", "complex", "range"},
+    "datetime": {"timezone"},
+    "fractions": {"Fraction"},
+    "ipaddress": {"_IPAddressBase"},
+    "logging": {"Logger"},
+    "numpy": {"bool", "bool_", "datetime64", "number"},
+    "pathlib": {"PurePath"},
+    "pydantic_core": {"MultiHostUrl", "Url"},
+    "zoneinfo": {"ZoneInfo"},
+}
+LOCKS = (type(threading.Lock()), type(threading.RLock()))
+# The bits of `type.__flags__` that only a class written in C has: it is immutable, or Python cannot make its instances.
+NATIVE_FLAGS = 1 << 8 | 1 << 7
 
 
 class Field:
     """One `{field}` of a key. `end` is the character after it: empty before another field, and None at the end of the key."""
 
     def __init__(self, path: str, conversion: str | None, spec: str, end: str | None, kinds: Mapping[str, Kind], is_whole_key: bool) -> None:
+        # It fits whatever the annotation says. `Keys` sets that of a parameter, and a field of an argument may always be None.
+        self.default: object = None
         self._path = path
         self._conversion = conversion
         self._spec = spec
@@ -76,6 +98,8 @@ class Field:
         # resolved.
         self._rivals: dict[type, re.Pattern[str] | None] = {}
         self._self_delimiting: type | None = None
+        # The classes of `TEXTS` that the annotation admits. Their values need no check.
+        self._plain: frozenset[type] = frozenset()
 
     def _resolve(self) -> None:
         """Finds the classes that may stand unquoted, each with the texts that belong to others."""
@@ -83,8 +107,10 @@ class Field:
         for step in self._steps:
             option = kind.sole or ANYTHING
             kind = option.entry(step[1:-1]) if option.made is dict else option.fields.get(step[1:], ANY)
-        self._admits = kind.admitting
+        self._field_kind = kind
+        self._admits = by_class(kind.admitting)
         classes = [cls for cls in TEXTS if kind.admitting(cls) or (cls is int and kind.admitting(float))]
+        self._plain = frozenset(classes)
         if str not in classes and NONE not in classes:
             classes.insert(0, NONE)
         rivals = {cls: classes[:index] for index, cls in enumerate(classes)}
@@ -95,29 +121,44 @@ class Field:
         self._rivals = {cls: _texts_of(others) for cls, others in rivals.items()}
 
     def text(self, arguments: Mapping[str, Any]) -> str:
-        """What stands for this field in the key: the plain text, the quoted one, or a digest."""
+        """What stands for this field in the key: the plain text, the quoted one, or a digest. Raises `Misfit`."""
         if not self._rivals:
             self._resolve()
         value = _FORMATTER.get_field(self._path, (), arguments)[0] if self._steps else arguments[self.name]
         cls, show = value.__class__, format  # a lazy object has the `__class__` of what it stands for
-        if cls not in TEXTS and (base := base_of(cls)) in TEXTS and not self._tells_apart(cls):
-            # A subclass of a built-in class counts as the plain value.
-            cls = base
-            if base in BARE:
-                value = BARE[base](value)
-            else:
-                show = base.__str__
-        # With a format, the program has said which part of the value counts.
-        whole = None if cls in TEXTS or self._spec else _description_if_text_hides(value)
+        if cls not in self._plain:
+            if self.fitted(value) is not value:
+                raise Misfit(f"{{{self._path}}} has no key: its annotation asks for {self._field_kind}, so convert it")
+            if cls not in TEXTS and (base := base_of(cls)) in TEXTS and not self._tells_apart(cls):
+                # A subclass of a built-in class counts as the plain value.
+                cls = base
+                if base in BARE:
+                    value = BARE[base](value)
+                else:
+                    show = base.__str__
+            # With a format, the program has said which part of the value counts.
+            if cls not in TEXTS and not self._spec and (whole := _description_if_text_hides(value, self._conversion)):
+                return f"{QUOTE}{quote(name_of(cls))}#{_digest(whole)})"
         if self._spec or self._conversion:
             text = format(_FORMATTER.convert_field(value, self._conversion), _FORMATTER.vformat(self._spec, (), arguments))
         else:
             text = show(value)
-        if whole is not None:
-            return f"{QUOTE}{quote(name_of(cls))}#{_digest(whole)})"
         if cls in self._rivals and self._is_unambiguous(value, cls, text):
             return text
         return f"{QUOTE}{quote(name_of(cls))}={quote(text, safe='{}@', errors='surrogatepass')})"
+
+    def fitted(self, value: object) -> object:
+        """The value of this field, as the class that its annotation asks for. A default counts as it is, as in `page: int = None`."""
+        if not self._rivals:
+            self._resolve()
+        if value is self.default:
+            return value
+        try:
+            return fitted(value, self._field_kind)
+        except Misfit as error:
+            raise Misfit(f"{{{self._path}}} has no key: {error}") from None
+        except RecursionError:
+            raise TypeError(f"{{{self._path}}} contains itself: name a field in the key, as in {{user.id}}") from None
 
     def _tells_apart(self, cls: type) -> bool:
         """Whether the function tells a subclass of a built-in class from the plain value that equals it."""
@@ -140,7 +181,7 @@ class Field:
 class Keys:
     """The keys of a function."""
 
-    def __init__(self, key: str, kinds: Mapping[str, Kind], bytes_max: int = wire.KEY_BYTES_MAX) -> None:
+    def __init__(self, key: str, kinds: Mapping[str, Kind], parameters: Mapping[str, Parameter], bytes_max: int = wire.KEY_BYTES_MAX) -> None:
         self._bytes_max = bytes_max
         # Each field, with the literal text before it.
         self._parts: list[tuple[str, Field]] = []
@@ -156,6 +197,8 @@ class Keys:
                 field = Field(path, conversion, spec or "", end, kinds, is_whole_key=len(parsed) == 1 and not literal)
                 if field.name not in kinds:
                     raise ValueError(f"the key {key!r} names {{{path}}}, but the parameters are {list(kinds)}; write a tag as {{{{tag}}}}")
+                if field.is_whole_argument and field.name in parameters:
+                    field.default = parameters[field.name].default
                 self._parts.append((self._trailing_text, field))
                 self._trailing_text = ""
 
@@ -168,7 +211,14 @@ class Keys:
         """The format without the names of its fields. Formats with the same pattern give the same keys."""
         return (*((literal, field.form) for literal, field in self._parts), self._trailing_text)
 
+    def fit(self, bound: BoundArguments) -> None:
+        """Converts the arguments that stand in the key to the classes of their annotations. Raises `Misfit` for one without such a form."""
+        for field in self.fields:
+            if field.is_whole_argument and field.name in bound.arguments:
+                bound.arguments[field.name] = field.fitted(bound.arguments[field.name])
+
     def of(self, arguments: Mapping[str, Any]) -> str:
+        """Raises `Misfit` for arguments that need `fit` first."""
         key = "".join([literal + field.text(arguments) for literal, field in self._parts]) + self._trailing_text
         # A character has at most four bytes, so a short key need not be encoded.
         if 4 * len(key) <= self._bytes_max or len(key.encode()) <= self._bytes_max:
@@ -186,37 +236,59 @@ def _digest(text: str) -> str:
     return hashlib.sha256(text.encode(errors="surrogatepass")).hexdigest()[:32]
 
 
-def _description_if_text_hides(value: Any) -> str | None:
+def _description_if_text_hides(value: Any, conversion: str | None) -> str | None:
     """All of a value, if its text leaves something out or differs between processes."""
-    whole, text = _describe(value), format(value)
+    value = _unwrapped(value)
+    if type(value) in (list, tuple) and TEXTS.keys() >= set(map(type, value)):
+        return None
     if isinstance(value, enum.Enum):
-        return None if text in (f"{type(value).__name__}.{value.name}", str(value.value)) else whole
+        return None if format(value) in (f"{type(value).__name__}.{value.name}", str(value.value)) else _describe(value)
+    whole, text = _describe(value), format(value)
+    if whole == text and not conversion:
+        return None
     parts = list(_attributes(value).values())
-    is_only_field = len(parts) == 1 and type(parts[0]) in TEXTS and text == str(parts[0])
+    if parts and conversion:
+        text = _FORMATTER.convert_field(value, conversion)
+    is_only_field = len(parts) == 1 and type(parts[0]) in TEXTS and text == str(parts[0]) and base_of(type(value)) is None
     has_only_text = not parts and whole == f"{value.__class__.__qualname__}({text!r})"
     return None if whole == text or is_only_field or has_only_text else whole
 
 
+def _unwrapped(value: Any) -> Any:
+    """What a lazy object of Django, such as `request.user`, stands for."""
+    return value if value.__class__ is type(value) else getattr(value, "_wrapped", value)
+
+
+@by_class
+def _is_known_by_text(cls: type) -> bool:
+    return any(base.__name__ in KNOWN_BY_TEXT.get(base.__module__.partition(".")[0], ()) for base in cls.__mro__)
+
+
+@by_class
+def _has_hidden_state(cls: type) -> bool:
+    """Whether a class extends one that is written in C, such as an array of numpy. Its fields then show only a part of its value."""
+    native = (base for base in cls.__mro__ if base.__flags__ & NATIVE_FLAGS or isbuiltin(vars(base).get("__new__")))
+    return any(base not in (object, Generic, SimpleNamespace) for base in native)
+
+
+@by_class
+def _slots_of(cls: type) -> list[str]:
+    members = (member for base in cls.__mro__ for member in vars(base).items())
+    return [name for name, member in members if type(member).__name__ == "member_descriptor" and name != "__dict__"]
+
+
 def _attributes(value: Any) -> dict[str, Any]:
-    """The fields that make an object what it is. Those of the standard library's classes are internal, so their text counts."""
+    """The fields that make an object what it is."""
+    cls = value.__class__
     if (state := state_of(value)) is not None:
         return state
-    if type(value).__module__.partition(".")[0] in sys.stdlib_module_names:
+    if _is_known_by_text(cls):
         return {}
     if hasattr(value, "_meta") and getattr(value, "pk", None) is not None:  # a row of Django
         return {"pk": value.pk}
-    slots = (name for cls in type(value).__mro__ for name, member in vars(cls).items() if type(member).__name__ == "member_descriptor")
-    return {name: getattr(value, name) for name in slots if hasattr(value, name)} | getattr(value, "__dict__", {})
-
-
-def _describe_or(text: str, part: object) -> str:
-    """Describes one field of an argument. The argument's own `text` stands in for a field without a description, such as a lock, a
-    connection or a cycle.
-    """
-    try:
-        return _describe(part, 1)
-    except TypeError:
-        return repr(text)
+    if identity := getattr(getattr(value, "_sa_instance_state", None), "identity", None):  # a row of SQLAlchemy
+        return {"identity": identity}
+    return {name: getattr(value, name) for name in _slots_of(cls) if hasattr(value, name)} | getattr(value, "__dict__", {})
 
 
 def _describe(value: Any, depth: int = 0) -> str:
@@ -224,16 +296,20 @@ def _describe(value: Any, depth: int = 0) -> str:
     cls = value.__class__
     if cls in TEXTS:
         return repr(value)
+    value = _unwrapped(value)
     if isinstance(value, type):
         return name_of(value)
     if isinstance(value, enum.Enum):
         return f"{name_of(cls)}({_describe(value.value, depth + 1)})"
     if depth < DEPTH_MAX:
-        if isinstance(value, (dict, set, frozenset, list, tuple)):
+        if isinstance(value, (dict, set, frozenset, list, tuple, deque)):
             return _describe_collection(value, depth)
         if description := _describe_object(value, depth):
             return description
-    raise TypeError(f"a {cls.__name__} has no text that tells it from others: name a field in the key, as in {{user.id}}")
+    raise TypeError(
+        f"a {cls.__name__} has no text that tells it from others: name a field in the key, as in {{user.id}}, "
+        "or pass plain values in its place, such as a list of ids"
+    )
 
 
 def _describe_collection(value: Any, depth: int) -> str:
@@ -257,20 +333,26 @@ def _describe_collection(value: Any, depth: int) -> str:
 
 
 def _describe_object(value: Any, depth: int) -> str | None:
-    """By its fields, or else by its text. None if it has no text of its own, or one with a memory address or an ellipsis."""
+    """By its fields, or by its text if that is all there is. None if it has no text of its own, or a value that its fields do not show."""
     cls = value.__class__
+    base = base_of(cls)
+    if _is_known_by_text(cls):
+        return f"{cls.__qualname__}({format(value)!r})"
+    if cls.__str__ is object.__str__ and cls.__repr__ is object.__repr__ and cls.__format__ is object.__format__:
+        return None
+    if base is None and _has_hidden_state(cls) and state_of(value) is None:
+        return None
+    # A query of Django stands for rows that only the database knows. Even its text would run it.
+    if hasattr(cls, "resolve_expression") and hasattr(cls, "iterator"):
+        return None
     attributes = _attributes(value)
-    has_text = cls.__str__ is not object.__str__ or cls.__repr__ is not object.__repr__
-    if has_text and attributes:
-        describe_field = functools.partial(_describe, depth=depth + 1)
-        if depth == 0 and " at 0x" not in (text := format(value)):
-            describe_field = functools.partial(_describe_or, text)
-        fields = ", ".join(f"{name}={describe_field(part)}" for name, part in attributes.items())
-        if base_of(cls) is None:
-            return f"{cls.__qualname__}({fields})"
-        return f"{cls.__qualname__}({format(value)!r}, {fields})"
-    if has_text or cls.__format__ is not object.__format__:
-        text = format(value)
-        if " at 0x" not in text and "..." not in text:
-            return f"{cls.__qualname__}({text!r})"
-    return None
+    parts = [f"{name}={'self' if part is value else _describe(part, depth + 1)}" for name, part in attributes.items() if not isinstance(part, LOCKS)]
+    if base is not None:
+        # A subclass of a built-in class may mask its value, as one for passwords does.
+        plain = format(BARE[base](value)) if base in BARE else base.__str__(value)
+        parts[:0] = map(repr, dict.fromkeys([format(value), plain]))
+    elif not parts:
+        if " at 0x" in (text := format(value)):
+            return None
+        parts = [repr(text)]
+    return f"{cls.__qualname__}({', '.join(parts)})"

@@ -249,7 +249,7 @@ class Cached(Twin, Generic[P, R]):
         return answer
 
     def key(self, *args: P.args, **kwargs: P.kwargs) -> str:
-        """The cache key for these arguments."""
+        """The cache key for these arguments. Raises `TypeError` for one that cannot be converted to the class of its annotation."""
         answer: str = self._wrap(self._it.key(*args, **kwargs))
         return answer
 
@@ -1223,8 +1223,14 @@ class Trine(ScopedTwin):
 
         - An ambiguous value is quoted. If `user` may be `7` or `"7"`, the key for the string is `user:%(str=7)`.
         - A key longer than 1,024 bytes is shortened, and ends with a hash.
-        - If an object's `str()` omits some of its fields, the key gets a hash of the fields, or of a Django model's `pk`.
-        - An object without a string form of its own raises `TypeError`. Name one of its fields instead, as in `{user.id}`.
+        - If an object's `str()` omits some of its fields, the key gets a hash of the fields, or of the primary key of a row of Django or
+          SQLAlchemy.
+        - An object without a string form of its own raises `TypeError`. So does one whose value cannot be read from its fields, such as a
+          `QuerySet`, an unsaved row, an array or a `DataFrame`. Name one of its fields instead, as in `{user.id}`, or pass plain values.
+
+        An argument in the key is converted to the class of its annotation. With `user: int`, `"7"` has the key of `7`, and the function gets
+        `7`. If there is no such conversion, `key` and `invalidate` raise `TypeError`, and a call runs the function, stores nothing and logs
+        a warning. Without an annotation, `7` and `"7"` are different arguments.
 
         If different arguments should share one cached result, use a format specifier. For example, `{day:%Y}` gives all days of a year the
         same key.

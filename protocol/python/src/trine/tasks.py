@@ -31,6 +31,7 @@ from .jobs.limits import DEFAULTS, Limits, last_fields
 from .jobs.options import check_unique_key
 from .jobs.partitions import Partitions
 from .jobs.sending import send, submission
+from .key_arguments import Misfit
 from .keys import Keys
 from .locks import Held
 from .unawaited import must_be_awaited
@@ -96,7 +97,7 @@ class Definition:
         self.usual_options: JobOptions = {**DEFAULTS, **settings.options}
         self.usual_fields = last_fields(settings.options)
         unique = settings.options.get("unique")
-        self.unique = Keys(unique, self.calls.key_kinds, wire.UNIQUE_KEY_BYTES_MAX) if unique else None
+        self.unique = Keys(unique, self.calls.key_kinds, self.calls.signature.parameters, wire.UNIQUE_KEY_BYTES_MAX) if unique else None
 
     @functools.cached_property
     def usual_job(self) -> wire.Submit:
@@ -108,6 +109,10 @@ class Definition:
             raise ValueError(f"task {self.settings.name} has no unique key: give it a format, as in @t.task(unique='digest:{{user}}')")
         bound = self._signature.bind(*args, **kwargs)
         bound.apply_defaults()
+        try:
+            return self.unique.of(bound.arguments)
+        except Misfit:
+            self.unique.fit(bound)
         return self.unique.of(bound.arguments)
 
     def pack(self, args: tuple[Any, ...], kwargs: Mapping[str, Any], fields: Mapping[str, object] | None = None) -> bytes:

@@ -13,14 +13,17 @@ from unittest import mock
 
 import django.conf  # type: ignore[import-untyped]
 import django.db  # type: ignore[import-untyped]
+import django.db.models  # type: ignore[import-untyped]
 import django.db.transaction  # type: ignore[import-untyped]
 from asgiref.sync import sync_to_async
+from django.utils.functional import SimpleLazyObject  # type: ignore[import-untyped]
 
 import trine.sync
 from trine.transactions import NotSent
 from trine.worker import Worker
 
 from ..cluster import ADDRESSES, OnMemory, needs_nodes
+from ..test_cached import User, keys
 
 
 class Connections(OnMemory):
@@ -91,6 +94,25 @@ class Connections(OnMemory):
         finally:
             query_ends.set()
             await query
+
+
+class Keys(unittest.TestCase):
+    def test_a_saved_row_has_a_key_but_a_query_and_an_unsaved_row_have_none(self) -> None:
+        if not django.conf.settings.configured:
+            django.conf.settings.configure()
+        django.setup()
+
+        class Invoice(django.db.models.Model):  # type: ignore[misc]
+            class Meta:
+                app_label = "keys"
+
+        key = keys("k:{a}", object)
+        self.assertNotEqual(key([Invoice(pk=1)]), key([Invoice(pk=2)]))
+        self.assertEqual(key(SimpleLazyObject(lambda: User(1, "ann"))), key(User(1, "ann")))
+        # There is no such table, so a query that ran would raise another error.
+        for value in (Invoice.objects.filter(pk=1), [Invoice.objects.all()], Invoice()):
+            with self.assertRaisesRegex(TypeError, "name a field"):
+                key(value)
 
 
 @needs_nodes

@@ -10,6 +10,7 @@ import inspect
 import sys
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from inspect import Parameter
+from types import GenericAlias
 from typing import Any, NamedTuple
 
 from .hints import ANY, Kind, Scope, signature_of
@@ -60,8 +61,13 @@ class Calls:
     @property
     def key_kinds(self) -> dict[str, Kind]:
         """The kinds of the values that `Signature.bind` gives, which are a tuple for `*args` and a dictionary for `**kwargs`."""
-        rest: dict[object, Kind] = {Parameter.VAR_POSITIONAL: Kind(tuple), Parameter.VAR_KEYWORD: Kind(dict)}
-        return {name: rest.get(parameter.kind, self.kinds[name]) for name, parameter in self.signature.parameters.items()}
+        kinds = dict(self.kinds)
+        for name, parameter in self.signature.parameters.items():
+            if parameter.kind is Parameter.VAR_POSITIONAL:
+                kinds[name] = self._scope.kind(GenericAlias(tuple, (parameter.annotation, ...)))
+            elif parameter.kind is Parameter.VAR_KEYWORD:
+                kinds[name] = self._scope.kind(GenericAlias(dict, (str, parameter.annotation)))
+        return kinds
 
     def write(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> tuple[list[Any], dict[str, Any]]:
         """Raises `TypeError` for a wrong call, so that it fails here and not in a worker."""
