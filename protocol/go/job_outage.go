@@ -14,22 +14,36 @@ import (
 // outageSnooze delays such a job. Only a part of the cluster may be away, and the job would then come back at once.
 const outageSnooze = time.Second
 
-// snoozeIfOutage turns the error of a call into a snooze if an outage explains it, unless the handler has said what is
-// to become of its job.
+// snoozeIfOutage turns the error of a call, or the loss of a lock, into a snooze if an outage explains it, unless the
+// handler has said what is to become of its job.
 func (a *attempt) snoozeIfOutage(err error) error {
 	if err == nil {
 		return nil
 	}
-	var failure *Error
-	isUnserved := errors.As(err, &failure) && failure != nil && failure.isOfNode()
+	foundAway, isUnserved := a.unservedCall(err)
 	if !isUnserved || isRejection(err) || isSnooze(err) {
 		return err
 	}
-	isOfOwnCluster := failure.foundAway != nil && failure.foundAway.sharesAddressWith(a.in.client)
+	isOfOwnCluster := foundAway != nil && foundAway.sharesAddressWith(a.in.client)
 	if isOfOwnCluster || a.hasMetOutage() {
 		return outageError{err}
 	}
 	return err
+}
+
+// unservedCall tells whether an error comes from a call that no node has served, such as the renewal of a lock. It also
+// returns the client of that call, if the call has found its cluster away.
+func (a *attempt) unservedCall(err error) (foundAway *Client, isUnserved bool) {
+	var loss unrenewedError
+	isOfLock := errors.As(err, &loss) && loss.lease != a.lease
+	if isOfLock && loss.lease.isUnserved.Load() {
+		return loss.lease.client, true
+	}
+	var failure *Error
+	if errors.As(err, &failure) && failure != nil && failure.isOfNode() {
+		return failure.foundAway, true
+	}
+	return nil, isOfLock
 }
 
 func (c *Client) sharesAddressWith(other *Client) bool {

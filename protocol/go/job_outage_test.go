@@ -58,3 +58,32 @@ func TestOnlyAnOutageOfTheOwnClusterSavesAnAttempt(t *testing.T) {
 		})
 	}
 }
+
+func TestOnlyALockThatIsLostInAnOutageSavesAnAttempt(t *testing.T) {
+	// run returns the error of a job that waits for the loss of its lock, whose renewals get this answer.
+	run := func(b *bench, status int, answer string) error {
+		b.Client = b.through(func(w http.ResponseWriter, r *http.Request, node http.Handler) {
+			if r.URL.Path != "/v1/lock/renew" {
+				node.ServeHTTP(w, r)
+				return
+			}
+			w.WriteHeader(status)
+			_, _ = w.Write([]byte(answer))
+		})
+		return b.runCall(false, func(ctx context.Context) error {
+			return b.WithLock(ctx, b.name, nil, func(ctx context.Context, _ *Lock) error {
+				<-ctx.Done()
+				return ctx.Err()
+			})
+		})
+	}
+	t.Run("an outage", func(t *testing.T) {
+		b := setUp(t)
+		b.ok(run(b, http.StatusServiceUnavailable, `{"code": "NoLeader", "outcome": "not_done", "detail": "an election"}`))
+	})
+	t.Run("a forced release", func(t *testing.T) {
+		b := setUp(t)
+		err := run(b, http.StatusConflict, `{"code": "LockNotHeld", "outcome": "refused", "detail": "it is free"}`)
+		b.equal(err != nil && strings.Contains(err.Error(), "LockNotHeld"), true)
+	})
+}

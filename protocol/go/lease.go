@@ -36,7 +36,18 @@ type lease struct {
 	isRenewing atomic.Bool
 	// wasLate is set once a renewal has failed for longer than a failover takes.
 	wasLate atomic.Bool
+	// isUnserved is set while a renewal has been waiting for awayTime. A process that is frozen does not set it.
+	isUnserved atomic.Bool
 }
+
+// An unrenewedError is the loss of a lease whose time has run out.
+type unrenewedError struct{ lease *lease }
+
+func (e unrenewedError) Error() string {
+	return fmt.Sprintf("%v: no renewal was confirmed within %v", ErrLost, e.lease.length)
+}
+
+func (e unrenewedError) Unwrap() error { return ErrLost }
 
 // keepLease renews a lease that was granted after since, until the parent ends. If a wait has used up much of the
 // lease, the first renewal comes before the return. The lease may be lost by then.
@@ -71,7 +82,7 @@ func (l *lease) left() time.Duration {
 // check ends the lease if its time is over, and returns the cause of any end.
 func (l *lease) check() error {
 	if l.ctx.Err() == nil && l.left() <= 0 {
-		l.end(fmt.Errorf("%w: no renewal was confirmed within %v", ErrLost, l.length))
+		l.end(unrenewedError{l})
 	}
 	return context.Cause(l.ctx)
 }
@@ -82,6 +93,7 @@ func (l *lease) poll() {
 		return
 	}
 	interval := min(l.length/3, renewalTimeMax)
+	l.isUnserved.Store(l.isRenewing.Load() && l.age() >= interval+awayTime)
 	if l.age() >= interval {
 		l.startRenewal()
 	}

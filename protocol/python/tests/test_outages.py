@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import socket
 import threading
+import time
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
@@ -85,6 +86,24 @@ class Consumers(WithWorker):
         with self.assertRaises(errors.Unreachable):
             async with await self.take():
                 raise errors.Unreachable("another cluster is away")
+        self.assertEqual(len(await self.dead()), 1)
+
+    async def test_a_lock_that_is_lost_in_an_outage(self) -> None:
+        """The cluster is back when the block ends, so only the lock's renewals have found it away."""
+        self.t.caller.endpoints = ["memory"]
+        with self.assertRaises(trine.Lost):
+            async with await self.take(), self.t.lock("a"):
+                with outage(self.t):
+                    await asyncio.Event().wait()
+        self.t.advance(2)
+        self.assertEqual(await self.dead(), [])
+        await self.assert_back_in_first_attempt()
+
+    async def test_a_lock_that_a_blocked_loop_loses_uses_the_attempt(self) -> None:
+        self.t.caller.endpoints = ["memory"]
+        with self.assertRaises(trine.Lost):
+            async with await self.take(), self.t.lock("a", lease=0.1):
+                time.sleep(0.2)  # noqa: ASYNC251
         self.assertEqual(len(await self.dead()), 1)
 
     async def test_a_block_that_loses_its_job(self) -> None:

@@ -57,8 +57,11 @@ export function isOfNode({ code }: TrineError): boolean {
   return OF_NODE.has(code);
 }
 
-/** The errors of calls that have failed because a node or a leader was away, each with the addresses of its client. */
-export const foundAway = new WeakMap<TrineError, string[]>();
+/**
+ * The errors of calls that have failed because a node or a leader was away, each with the addresses of its client. The loss of a lock that
+ * was not renewed in time is here too. It has no addresses unless a renewal has found them away.
+ */
+export const foundAway = new WeakMap<Error, string[]>();
 
 /** The calls of a signal share one listener, because Node.js warns of a leak at the eleventh. */
 const listeners = new WeakMap<AbortSignal, { aborts: Set<() => void>; handleEvent(): void }>();

@@ -4,7 +4,7 @@
 // a job has to fail.
 
 import { AWAY_MS, foundAway, isOfNode } from "./call.js";
-import { Snooze, TrineError, UnrecoverableError } from "./errors.js";
+import { LostError, Snooze, TrineError, UnrecoverableError } from "./errors.js";
 import type { Nodes } from "./http.js";
 import { causesOf } from "./step-errors.js";
 import type { QueueReceipt } from "./wire.js";
@@ -12,11 +12,16 @@ import type { QueueReceipt } from "./wire.js";
 /** Only a part of the cluster may be away, and the job would then come back at once. */
 export const OUTAGE_SNOOZE_MS = 1_000;
 
+function isUnserved(error: unknown): error is Error {
+  const isUnrenewedLock = error instanceof LostError && foundAway.has(error);
+  return isUnrenewedLock || (error instanceof TrineError && isOfNode(error));
+}
+
 /** The errors of calls that no node has served, among the causes of an error. A handler that rejects or snoozes has decided for itself. */
-export function unservedCalls(error: unknown): TrineError[] {
+export function unservedCalls(error: unknown): Error[] {
   try {
     if (error instanceof UnrecoverableError || error instanceof Snooze) return [];
-    return [...causesOf(error)].filter((cause): cause is TrineError => cause instanceof TrineError && isOfNode(cause));
+    return [...causesOf(error)].filter(isUnserved);
   } catch {
     // A handler may throw anything, even an object whose getters throw.
     return [];
@@ -24,7 +29,7 @@ export function unservedCalls(error: unknown): TrineError[] {
 }
 
 /** Whether one of these calls has found the cluster away, through a client that shares an address with the worker's `nodes`. */
-export function showsOutage(unserved: TrineError[], nodes: Nodes): boolean {
+export function showsOutage(unserved: Error[], nodes: Nodes): boolean {
   return unserved.some((error) => foundAway.get(error)?.some((url) => nodes.connection.urls.includes(url)));
 }
 

@@ -1,9 +1,12 @@
 // The lease of a delivery or of a lock, as its holder in the main thread sees it. The background thread renews it: see `renewal.ts`.
 
 import type { BackgroundThread } from "./background.js";
+import { foundAway } from "./call.js";
 import { left, type Moment, now } from "./clock.js";
 import { LostError } from "./errors.js";
 import type { ThreadEvent } from "./messages.js";
+
+export const TOO_LATE = "no node has renewed it in time";
 
 export class Lease {
   /** Why the holder has to stop. */
@@ -13,12 +16,15 @@ export class Lease {
   timeout?: { at: number; expire(): void };
   #controller?: AbortController;
   #isOver = false;
+  #isUnserved = false;
 
   constructor(
     private readonly thread: BackgroundThread,
     /** Names the job or the lock in errors. */
     private readonly what: string,
     public until: Moment,
+    /** The addresses of a lock's client. An outage there may excuse a job that fails with the loss of the lock. */
+    private readonly urls?: string[],
   ) {}
 
   /** Is made on first use. Most jobs never ask for their signal, which costs more than all else in an empty one. */
@@ -52,6 +58,9 @@ export class Lease {
   onEvent(event: ThreadEvent): void {
     if (event.type === "held") {
       this.until = event.until;
+      this.#isUnserved = false;
+    } else if (event.type === "unserved") {
+      this.#isUnserved = true;
     } else if (event.type === "lost") {
       this.#lose(event.why);
     }
@@ -72,12 +81,14 @@ export class Lease {
     if (this.timeout && now() >= this.timeout.at) this.timeout.expire();
     // Read the renewals that have arrived before judging the lease by the clock.
     this.thread.catchUp();
-    if (left(this.until) <= 0) this.#lose("no node has renewed it in time");
+    if (left(this.until) <= 0) this.#lose(TOO_LATE);
   }
 
   #lose(why: string): void {
     if (this.#isOver) return;
     this.isLost = true;
-    this.abort(new LostError(`${this.what} is lost: ${why}`));
+    const error = new LostError(`${this.what} is lost: ${why}`);
+    if (this.urls && why === TOO_LATE) foundAway.set(error, this.#isUnserved ? this.urls : []);
+    this.abort(error);
   }
 }

@@ -277,7 +277,7 @@ async function hold<T>(context: Context, grant: Grant, holder: Holder<T>, option
   const thread = context.thread();
   const id = thread.newId();
   const releaseThread = thread.retain();
-  const lease = new Lease(thread, `the lock '${lock}'`, grant.asked);
+  const lease = new Lease(thread, `the lock '${lock}'`, grant.asked, context.nodes.connection.urls);
   // The first event tells how long the lease is certain, or that it is lost.
   await new Promise<void>((resolve) => {
     thread.leases.set(id, (event) => {

@@ -81,6 +81,8 @@ export type ThreadEvent =
   | { type: "job"; id: number; cell: number; worker: number; queue: string; delivery: Delivery; until: Moment; isDeclined: boolean }
   /** The lease is certain until then. */
   | { type: "held"; id: number; until: Moment }
+  /** The renewal of a lock has found the cluster away. */
+  | { type: "unserved"; id: number }
   | { type: "lost"; id: number; why: string }
   /**
    * `refusal` is present if the report has certainly had no effect. `hasFallenBack`: the fallback of the report was sent. `isWithdrawn`: the

@@ -7,6 +7,7 @@ import { AWAY_MS, isOfNode } from "./call.js";
 import { after, left, type Moment, moment } from "./clock.js";
 import { TrineError } from "./errors.js";
 import type { CallOptions } from "./http.js";
+import { TOO_LATE } from "./lease.js";
 
 /** The share of a lease that counts as certain. The rest is for clocks that differ, and for the holder to stop. */
 const CERTAIN = 0.9;
@@ -14,7 +15,6 @@ const CERTAIN = 0.9;
 const INTERVAL_MS_MAX = 2_000;
 /** Timers stand still while the machine sleeps, so the clocks are read this often. */
 const CLOCK_POLL_MS = 200;
-const TOO_LATE = "no node has renewed it in time";
 
 function runAt(time: Moment, callback: () => void): NodeJS.Timeout {
   const delayMs = Math.max(Math.ceil(left(time)), 0);
@@ -38,6 +38,8 @@ export interface Renewable {
   renew(options: CallOptions<unknown>): Promise<unknown>;
   /** The lease is certain until then. The first call comes before the holder may begin. */
   onHeld(until: Moment): void;
+  /** No node has served a renewal for `AWAY_MS`, and the lease is still certain. */
+  onUnserved?(): void;
   onLost(why: string): void;
 }
 
@@ -117,6 +119,10 @@ export class Renewal {
     const giveUpAt = until ?? after(moment(), leaseMs);
     this.#expiryTimer = runAt(giveUpAt, () => this.lose(TOO_LATE));
     this.#inFlight = new AbortController();
+    // A process that was frozen until the end of the lease has learned nothing about the cluster.
+    const awayTimer = setTimeout(() => {
+      if (until && left(until) > 0) this.lease.onUnserved?.();
+    }, AWAY_MS);
     let asked = moment();
     try {
       await this.lease.renew({
@@ -134,6 +140,8 @@ export class Renewal {
       if (!this.#isOver) this.#confirm(asked);
     } catch (error) {
       this.lose(error instanceof TrineError ? error.message : String(error));
+    } finally {
+      clearTimeout(awayTimer);
     }
   }
 }

@@ -100,6 +100,7 @@ function holdLock({ id, renew, asked }: CommandOf<"holdLock">): void {
     leaseMs: renew.lease_ms,
     renew: (options) => nodes.call("lock/renew", renew, options),
     onHeld: (until) => outbox.add({ type: "held", id, until }),
+    onUnserved: () => outbox.add({ type: "unserved", id }),
     onLost: (why) => outbox.add({ type: "lost", id, why }),
   });
   locks.set(id, renewal);

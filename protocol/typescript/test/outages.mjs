@@ -2,7 +2,8 @@
 
 import assert from "node:assert/strict";
 import { describe, test } from "node:test";
-import { api, fixture, standIn, url, WAIT } from "./setup.mjs";
+import { setTimeout as sleep } from "node:timers/promises";
+import { api, fixture, PATIENCE_MS, standIn, url, WAIT } from "./setup.mjs";
 
 /** Runs a job with one attempt, whose first run asks a second client for a key. A second run succeeds. */
 async function runCall(t, isInStep, urlOfWorker, optionsOfSecond) {
@@ -34,3 +35,24 @@ for (const [place, isInStep] of Object.entries({ handler: false, step: true })) 
     });
   });
 }
+
+describe("a lock that is lost in a handler", { concurrency: true }, () => {
+  /** Runs a job with one attempt, whose first run waits for the loss of its lock. The lock's renewals fail with `failure`. */
+  async function runLocked(t, failure) {
+    const urls = await standIn((path) => path === "/v1/lock/renew" && failure);
+    const { trine, queue, task, work } = fixture(t, { urls });
+    let runs = 0;
+    const awaitLoss = (_token, signal) => sleep(PATIENCE_MS, undefined, { signal });
+    const locked = task("locked", async () => void (runs++ === 0 && (await trine.withLock(queue, awaitLoss))), { attempts: 1 });
+    work();
+    return locked.result(await locked.send(0), WAIT);
+  }
+
+  test("uses no attempt in an outage", async (t) => {
+    await runLocked(t, { code: "NoLeader", outcome: "not_done", detail: "an election" });
+  });
+
+  test("uses an attempt after a forced release", async (t) => {
+    await assert.rejects(runLocked(t, { code: "LockNotHeld", outcome: "refused", detail: "it is free" }), { state: "dead" });
+  });
+});

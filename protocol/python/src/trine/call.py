@@ -98,7 +98,10 @@ AWAY_S = 2.0
 LOG = logging.getLogger("trine")
 
 FOUND_AWAY: weakref.WeakKeyDictionary[BaseException, list[str]] = weakref.WeakKeyDictionary()
-"""The errors of calls that have found a node or a leader away, each with the endpoints of its client."""
+"""The errors of calls that have found a node or a leader away, each with the endpoints of its client.
+
+The `Lost` of a lock that was not renewed in time is here too. It has no endpoints unless a renewal has found them away.
+"""
 
 Verdict = Literal["give up", "again", "in a new session"]
 

@@ -15,13 +15,14 @@ import asyncio
 import itertools
 import os
 import secrets
-from collections.abc import Awaitable, Callable, Coroutine, Iterator
+from collections.abc import Awaitable, Callable, Coroutine, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from datetime import timedelta
 from typing import Any, TypeAlias
 from weakref import WeakKeyDictionary
 
+from .call import AWAY_S, FOUND_AWAY
 from .clock import certain_until, lease_time
 from .errors import Lost, Refused, TrineError
 from .within import within
@@ -73,6 +74,9 @@ class Hold:
         self.outlasts_outages = False
         """Whether the renewals go on after a loss, unless the cluster has confirmed that. A lease does not run while the cluster is down,
         and code that cannot be cancelled may still be working when it returns."""
+        self.endpoints: Sequence[str] = ()
+        """Those of a lock's client. An outage there may excuse a job that fails with the loss of the lock."""
+        self._is_unserved = False
 
     @property
     def remaining_s(self) -> float:
@@ -88,7 +92,10 @@ class Hold:
         return _TOO_LATE if lease_time() >= self._certain_until else None
 
     def lost(self) -> Lost:
-        return Lost(f"{self._what} is lost: {self.why_lost}")
+        error = Lost(f"{self._what} is lost: {self.why_lost}")
+        if self.endpoints and self.why_lost == _TOO_LATE:
+            FOUND_AWAY[error] = list(self.endpoints) if self._is_unserved else []
+        return error
 
     def check(self) -> None:
         if self.why_lost:
@@ -117,6 +124,8 @@ class Hold:
     async def renew(self) -> None:
         """Renews it once. A refusal means that it is lost."""
         sent = lease_time()
+        if self.endpoints:
+            asyncio.get_running_loop().call_later(AWAY_S, self._note_if_unserved, self._certain_until)
         try:
             await within(self._renew(), max(self._certain_until - sent, 0.001))
         except asyncio.TimeoutError:
@@ -125,6 +134,12 @@ class Hold:
             self._loss_reason = str(error)
             raise
         self._certain_until = max(self._certain_until, certain_until(sent, self._lease_ms))
+        self._is_unserved = False
+
+    def _note_if_unserved(self, earlier_end: float) -> None:
+        """A loop that was blocked until the loss has learned nothing about the cluster."""
+        if self._certain_until == earlier_end and not self.why_lost:
+            self._is_unserved = True
 
     def start(self, body: asyncio.Task[Any] | None, *, within_s: float = 1.0) -> None:
         """Renews it from now on. `body` is cancelled when it is lost. The task that renews and runs `watch` starts within `within_s`."""

@@ -315,6 +315,7 @@ class Lock(Scoped[Held]):
             await self._caller.call(wire.Renew(acquire.lock, acquire.client, granted.token, acquire.lease_ms, acquire.also))
 
         hold = Hold(f"lock '{acquire.lock}', token {granted.token},", renew, after, granted.lease_ms)
+        hold.endpoints = self._caller.endpoints
         held = Held(self._caller, Grant(self._caller, acquire, granted, hold, scope))
         scope.own(held._abandon, lease_s)  # noqa: SLF001
         if self._prepare:

@@ -12,6 +12,7 @@ from collections.abc import Awaitable, Callable
 from typing import TypeVar
 
 from .. import errors
+from ..call import FOUND_AWAY
 from ..routes import Backoff
 from .endings import Reject, Snooze
 
@@ -48,7 +49,11 @@ def unserved_calls(error: BaseException | None) -> list[BaseException]:
     """The causes that come from calls which no node has served. With a `Reject` or a `Snooze`, the function has decided for itself."""
     if not isinstance(error, Exception) or isinstance(error, (Reject, Snooze)):
         return []
-    return [cause for cause in causes(error) if isinstance(cause, OUTAGE_ERRORS)]
+    return [cause for cause in causes(error) if isinstance(cause, OUTAGE_ERRORS) or _is_unrenewed_lock(cause)]
+
+
+def _is_unrenewed_lock(error: BaseException) -> bool:
+    return isinstance(error, errors.Lost) and error in FOUND_AWAY
 
 
 async def through_outage(request: Callable[[], Awaitable[A]]) -> A:
