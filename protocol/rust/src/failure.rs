@@ -5,6 +5,7 @@ use std::panic::Location;
 use std::time::Duration;
 
 use bytes::Bytes;
+use trine_protocol::client::lock::Lost;
 
 use crate::error::Error;
 use crate::retry::is_outage;
@@ -112,7 +113,7 @@ pub(crate) struct Fault {
     pub(crate) location: Option<String>,
     /// The reason of the [`Error::NoResult`] among its sources. That of a call has the id of the called job.
     pub(crate) failed_job: Option<String>,
-    /// It comes from a call that no node has served.
+    /// It comes from a call that no node has served, or from a lock that was lost.
     pub(crate) is_unserved: bool,
 }
 
@@ -149,12 +150,24 @@ fn is_unserved(error: &(dyn std::error::Error + 'static)) -> bool {
         Some(Error::Request(of_request)) => Some(of_request),
         _ => error.downcast_ref::<trine_protocol::Error>(),
     };
-    of_request.is_some_and(is_outage) || error.source().is_some_and(is_unserved)
+    // A lock is lost if no node renews it. Whether that was the cause shows only in the state of the cluster.
+    of_request.is_some_and(is_outage) || error.is::<Lost>() || error.source().is_some_and(is_unserved)
 }
 
 fn failed_job(error: &(dyn std::error::Error + 'static)) -> Option<String> {
     match error.downcast_ref() {
         Some(Error::NoResult { reason, .. }) => Some(reason.clone()),
         _ => failed_job(error.source()?),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lost_lock_may_be_due_to_an_outage() {
+        let lost = Lost { lock: "report".into(), token: 7, why: "its lease may have expired".into() };
+        assert!(matches!(Outcome::from(Failure::from(lost)), Outcome::Failed(Fault { is_unserved: true, .. })));
     }
 }
