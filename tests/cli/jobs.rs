@@ -80,7 +80,8 @@ async fn a_command_that_leaves_a_job_as_it_is_says_so() {
     let push = "queue push mail m --unique k --replace";
     let first = node.ok(push).await;
     let receipt = node.pull("mail").await;
-    assert_eq!(node.trine(push).await.errors, format!("trine: nothing was sent, because job {first} is running\n"));
+    let duplicate = node.trine("queue push mail m --unique k").await;
+    assert_eq!(duplicate.errors, format!("trine: nothing was sent, because job {first} is running\n"));
 
     node.ok(&format!("queue nack mail {receipt} --reject")).await;
     node.trine("queue result mail --unique k").await.fails(REFUSED, &["is dead"]);
@@ -154,7 +155,7 @@ async fn limits_are_declared_changed_and_explained_and_go_with_their_queue() {
         node.ok(&format!("queue push mail m --key ada --dedup-id {id}")).await;
     }
     // A script whose variable is unset must not lose its deduplication.
-    node.trine("queue push mail m --dedup-id=").await.fails(USAGE, &["--dedup-id"]);
+    node.trine("queue push mail m --dedup-id=").await.rejects_arguments("--dedup-id");
     node.ok("queue pull mail --ack").await;
     assert!(node.ok("queue explain mail").await.starts_with("key 'ada' has a rate of 2 an hour"));
     assert_eq!(node.ok("queue hold mail --key ada --for 2h").await, "held for 2h");

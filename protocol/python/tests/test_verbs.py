@@ -118,7 +118,7 @@ class Verbs(WithWorker):
         queue = self.queue
         first, second = [await queue.send(body, unique="k") for body in "ab"]
         job = await taken(queue)
-        third = await queue.send("c", unique="k", replace=True)
+        third = await queue.send("c", unique="k")
         self.assertEqual([(sent.id, sent.duplicate, sent.running) for sent in (second, third)], [(first.id, True, False), (first.id, True, True)])
         await job.ack()
         self.assertFalse((await queue.send("d", unique="k")).duplicate)
@@ -127,9 +127,7 @@ class Verbs(WithWorker):
 
     async def test_a_change_during_a_run_can_be_sent_behind_it(self) -> None:
         async def change(text: str) -> None:
-            unique = "page"
-            while (sent := await self.queue.send(text, unique=unique, replace=True, key="page")).duplicate:
-                unique += f":after:{sent.id}"
+            await self.queue.send(text, unique="page", replace=True)
 
         await change("a")
         for running, burst in [("a", "bc"), ("c", "de"), ("e", "")]:

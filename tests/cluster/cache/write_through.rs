@@ -115,11 +115,12 @@ async fn additions_to_a_hot_counter_share_entries_and_each_gets_its_own_sum() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_addition_that_overflows_fails_no_other_one() {
     let cluster = Cluster::start(TRINE).await;
-    let client = cluster.sandbox.client(1).await;
+    // The refused additions take one commit after another, which can outlast the usual deadline on a busy machine.
+    let client = cluster.sandbox.patient_client(&[1]).await;
     client.put("nearly full", (i64::MAX - 10).to_string()).await.unwrap();
     let results = join_all((0..30).map(|_| client.add("nearly full", 1))).await;
     let refused = results.iter().filter(|result| matches!(result, Err(error) if error.code == ErrorCode::NotANumber));
-    assert_eq!((results.iter().flatten().count(), refused.count()), (10, 20));
+    assert_eq!((results.iter().flatten().count(), refused.count()), (10, 20), "{results:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -12,7 +12,9 @@ use super::tables::help;
 use crate::support::help::subcommands;
 
 /// The flags of other programs, where a page names one without its command.
-const FOREIGN: [(&str, &[&str]); 4] = [
+const FOREIGN: [(&str, &[&str]); 6] = [
+    ("CHANGELOG.md", &["--single-interpreter"]),
+    ("docs/reference/django.md", &["--single-interpreter"]),
     ("docs/clients/python-frameworks.md", &["--settings"]),
     ("docs/reference/helm-chart.md", &["--dry-run"]),
     ("docs/start/from-celery.md", &["--max-tasks-per-child", "--max-memory-per-child"]),
