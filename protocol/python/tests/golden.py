@@ -31,7 +31,9 @@ class Sample(NamedTuple):
 def samples(file: str) -> Iterator[Sample]:
     for entry in (GOLDEN / f"{file}.txt").read_text(encoding="utf-8").strip().split("\n\n"):
         name, content, *lines = entry.split("\n")
-        yield Sample(name, read(content), bytes.fromhex(" ".join(lines)))
+        # The file shows Rust's structs, and this field of `WriteKey` exists only inside a node.
+        on_the_wire = content.replace(", keeps_line: false", "")
+        yield Sample(name, read(on_the_wire), bytes.fromhex(" ".join(lines)))
 
 
 def read(text: str) -> list[Any]:
