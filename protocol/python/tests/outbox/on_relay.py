@@ -84,9 +84,9 @@ class Rows(WithRelay):
     async def test_a_row_is_the_message_that_a_send_would_be(self) -> None:
         options: trine.JobOptions = {"priority": 3, "key": "k", "tenant": "t", "max_deliveries": 4, "back_off": (2, 60), "headers": {"h": "é"}}
         await self.task.options(**options).send("x")
-        for unique in ("", "u"):
-            options["unique"] = unique
-            await self.task.options(via=self.db, **options).send("x")
+        await self.task.options(via=self.db, **options).send("x")
+        options["unique"] = "u"
+        await self.task.options(via=self.db, **options).send("x")
         self.start()
         await self.emptied()
         direct, *relayed = (await self.t.call(wire.Peek("q", "Ready", 0, 10))).messages
