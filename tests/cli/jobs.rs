@@ -80,8 +80,6 @@ async fn a_command_that_leaves_a_job_as_it_is_says_so() {
     let push = "queue push mail m --unique k --replace";
     let first = node.ok(push).await;
     let receipt = node.pull("mail").await;
-    let duplicate = node.trine("queue push mail m --unique k").await;
-    assert_eq!(duplicate.errors, format!("trine: nothing was sent, because job {first} is running\n"));
 
     node.ok(&format!("queue nack mail {receipt} --reject")).await;
     node.trine("queue result mail --unique k").await.fails(REFUSED, &["is dead"]);
@@ -93,6 +91,12 @@ async fn a_command_that_leaves_a_job_as_it_is_says_so() {
     assert!(node.trine("queue redrive mail").await.errors.contains("outdated needs --id"));
     let redriven = node.trine(&format!("queue redrive mail --id {first}")).await;
     assert_eq!((redriven.text(), redriven.errors.as_str()), ("redriven 1\n", ""));
+
+    // An edit of a running job is sent, so only its repetition leaves the queue as it is.
+    node.pull("mail").await;
+    let edit = format!("{push} --dedup-id edit");
+    assert_eq!(node.trine(&edit).await.errors, "");
+    assert!(node.trine(&edit).await.errors.starts_with("trine: nothing was sent"));
 
     assert!(node.trine("queue hold mial --for 1h").await.errors.contains("did you mean 'mail'"));
     node.trine("schedule put x @daily --queue mail --dedup-id a").await.rejects_arguments("--dedup-id");
