@@ -3,7 +3,6 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -15,8 +14,8 @@ use trine_core::raft::Snapshot;
 use trine_core::record::Change;
 use trine_storage::writer::{LogHandle, LogWriter, StateHandle, StateWriter};
 use trine_storage::{
-    BodyBytes, FetchedRecords, LogStore, Part, RecordReader, Records, SegmentLog, StateDisk, StateReading, StateStore,
-    StorageError, StorageStats,
+    BodyBytes, FetchedRecords, LogStore, Part, RecordReader, Records, SegmentLog, StateDisk, StateStore, StorageError,
+    StorageStats,
 };
 
 use super::backup::{Backups, ChangeTracker};
@@ -176,22 +175,6 @@ impl StateStore for WatchedState {
     fn install(&mut self, group: GroupId, snapshot: &Snapshot) -> Result<(), StorageError> {
         metrics::storage().snapshots_installed.increment(1);
         watch_bulk(|| self.tracker.install(&mut self.store, group, snapshot))
-    }
-
-    fn snapshot(&self, group: GroupId, bytes_max: u64) -> Result<Option<Snapshot>, StorageError> {
-        watch_bulk(|| self.store.snapshot(group, bytes_max))
-    }
-
-    fn read_on(&self, reading: &mut StateReading) -> Result<Poll<Option<Snapshot>>, StorageError> {
-        let read = watch(Work::State, || self.store.read_on(reading))?;
-        if read == Poll::Ready(None) {
-            tracing::error!(
-                "{} has more than the {} MiB that a snapshot may have: a node that was away for long gets none until there are fewer messages",
-                reading.group(),
-                reading.bytes_max() / (1024 * 1024)
-            );
-        }
-        Ok(read)
     }
 
     fn part(

@@ -3,7 +3,6 @@
 //! | input | limit | above the limit |
 //! | --- | --- | --- |
 //! | `Persisted`, `Checkpointed` | one each: a later one includes the earlier ones | merged |
-//! | `StateRead` | one per checkpoint that asks for a snapshot | cannot happen |
 //! | `SnapshotIoDone` | one per effect that asks for it | cannot happen |
 //! | `Roster` | one: the newest | replaced |
 //! | `Objection`, `Shortages`, `LinesBytesMax`, `CacheBounds`, `SpareSpace`, `DiskHangs` | one each: the newest | replaced |
@@ -47,7 +46,6 @@ struct Inputs {
     /// Whether any of the fields from here to `drain` has an input. Most turns need not look at them.
     has_rare: bool,
     checkpointed: Option<Index>,
-    states_read: Vec<Input>,
     snapshot_io: Vec<Input>,
     fetched: Vec<Input>,
     roster: Option<Input>,
@@ -70,7 +68,6 @@ struct Inputs {
 
 impl Inputs {
     fn take_rare(&mut self, taken: &mut Vec<Input>) {
-        taken.append(&mut self.states_read);
         // Before the later checkpoints, which would shorten the log that the receiver of the last piece needs.
         taken.append(&mut self.snapshot_io);
         taken.extend(self.checkpointed.take().map(|index| Input::Checkpointed { index }));
@@ -118,7 +115,6 @@ impl Inbox {
             match input {
                 Input::Persisted { sequence } => inputs.persisted = inputs.persisted.max(Some(sequence)),
                 Input::Checkpointed { index } => inputs.checkpointed = inputs.checkpointed.max(Some(index)),
-                Input::StateRead { .. } => inputs.states_read.push(input),
                 Input::SnapshotIoDone(_) => inputs.snapshot_io.push(input),
                 Input::Fetched { .. } | Input::Damaged { .. } => inputs.fetched.push(input),
                 Input::Roster(_) => inputs.roster = Some(input),

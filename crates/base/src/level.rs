@@ -47,8 +47,6 @@ pub const WALL_CLOCK: u32 = 2;
 pub const OWNED_SESSIONS: u32 = 2;
 /// From here on, delays and times to live that begin right after an outage of all replicas last as long as any other.
 pub const COUNTS_GAPS: u32 = 2;
-/// From here on, a snapshot is sent in pieces.
-pub const PIECES: u32 = 2;
 /// From here on, there are transactions, and with them headers and writes that depend on a delivery.
 pub const TRANSACTS: u32 = Command::Transact.level();
 /// From here on, tokens may begin above the index of the log.

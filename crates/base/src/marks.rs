@@ -59,9 +59,6 @@ rare! {
     PromisesDropped "raft: the term moves on while promises wait for the disk";
     CompletionShortened "raft: a suffix is cut while it is being written";
     CompactionHeldBack "raft: the log is kept for a follower that is being sent a snapshot";
-    ChunkLost "raft: a snapshot's chunk is lost and sent again";
-    ChunkOutOfOrder "raft: a snapshot's chunk arrives twice or too early";
-    AssemblyReplaced "raft: a newer snapshot replaces a half received one";
     SnapshotSkipped "raft: a snapshot arrives that the log already covers";
     PieceLost "raft: a piece of a snapshot is lost and sent again";
     PieceOutOfOrder "raft: a piece of a snapshot arrives twice or too early";

@@ -125,7 +125,7 @@ pub fn encode_records<'a>(records: impl Iterator<Item = (&'a [u8], &'a [u8])> + 
 }
 
 /// The size of a snapshot whose keys and values have these lengths.
-pub fn encoded_bytes(lengths: impl Iterator<Item = (usize, usize)>) -> usize {
+fn encoded_bytes(lengths: impl Iterator<Item = (usize, usize)>) -> usize {
     HEAD_BYTES + lengths.map(|(key, value)| key + value + PAIR_BYTES).sum::<usize>()
 }
 
@@ -134,21 +134,21 @@ pub fn encoded_bytes(lengths: impl Iterator<Item = (usize, usize)>) -> usize {
 /// The pairs are written by hand into room that is measured first: a snapshot may have the bodies of a deep queue, and
 /// no second copy of them is made on the way.
 #[derive(Debug)]
-pub struct Encoder {
+struct Encoder {
     pairs: Vec<u8>,
     count: u32,
 }
 
 impl Encoder {
     /// Begins a snapshot with room for so many [`encoded_bytes`].
-    pub fn with_capacity(bytes: usize) -> Self {
+    fn with_capacity(bytes: usize) -> Self {
         let mut pairs = Vec::with_capacity(bytes);
         pairs.extend_from_slice(&[ARRAY_32, 0, 0, 0, 0]);
         Self { pairs, count: 0 }
     }
 
     /// Adds a record.
-    pub fn push(&mut self, key: &[u8], value: &[u8]) {
+    fn push(&mut self, key: &[u8], value: &[u8]) {
         self.pairs.push(PAIR);
         put_bin(&mut self.pairs, key);
         put_bin(&mut self.pairs, value);
@@ -156,7 +156,7 @@ impl Encoder {
     }
 
     /// The snapshot's bytes.
-    pub fn finish(mut self) -> Bytes {
+    fn finish(mut self) -> Bytes {
         self.pairs[1..HEAD_BYTES].copy_from_slice(&self.count.to_be_bytes());
         Bytes::from(self.pairs)
     }

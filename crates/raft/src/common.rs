@@ -21,7 +21,6 @@ use super::message::{Body, Entry, HardState, Message};
 use super::random::Random;
 use super::ready::{Persist, Ready, Snapshot, Stage};
 use super::receiving::Receiving;
-use super::snapshot::Assembly;
 use super::stats::Stats;
 use super::writes::Writes;
 use super::{InitialState, Role};
@@ -82,8 +81,6 @@ pub(super) struct RaftCore {
     pub(super) refuse_votes_until_us: u64,
     pub(super) writes: Writes,
     pub(super) outbox: Vec<(ReplicaId, Message)>,
-    /// The chunks received so far of a snapshot.
-    pub(super) assembly: Option<Assembly>,
     /// A complete snapshot that has not been handed out yet.
     pub(super) restore: Option<Snapshot>,
     /// A committed entry that a leader has replaced. No entries are accepted any more.
@@ -91,8 +88,6 @@ pub(super) struct RaftCore {
     /// Index of the snapshot that is being made durable. No entries are accepted until it is.
     pub(super) installing: Option<Index>,
     pub(super) stats: Stats,
-    /// Whether snapshots are sent in pieces: every member of the cluster can read them.
-    pub(super) in_pieces: bool,
     /// The snapshot in pieces that is arriving.
     pub(super) receiving: Option<Receiving>,
     /// About how large a snapshot would be.
@@ -146,12 +141,10 @@ impl RaftCore {
             refuse_votes_until_us: now.mono_us.saturating_add(config.election_us_min),
             writes: Writes::new(hard_state),
             outbox: Vec::new(),
-            assembly: None,
             restore: None,
             conflict: None,
             installing: None,
             stats: Stats::default(),
-            in_pieces: false,
             receiving: None,
             state_bytes: 0,
             stage_ticket: 0,
@@ -261,18 +254,12 @@ impl RaftCore {
                     self.on_append(from, (prev_index, prev_term), entries, commit, round);
                 }
             }
-            Body::Snapshot { meta, offset, data, last } => {
-                if self.follow_leader(from) {
-                    self.on_snapshot(from, meta, offset, data, last);
-                }
-            }
             Body::Appended { index, round } => self.on_appended(from, index, round),
             Body::Rejected { prev_index, hint_index, hint_term, round } => {
                 self.on_rejected(from, prev_index, (hint_index, hint_term), round);
             }
-            Body::SnapshotReply { index, next_offset, installed } => {
-                self.on_snapshot_reply(from, index, next_offset, installed);
-            }
+            Body::SnapshotReply { index, installed: true, .. } => self.on_appended(from, index, 0),
+            Body::SnapshotReply { installed: false, .. } => {}
             Body::Removed { end } => {
                 if self.follow_leader(from) {
                     self.on_removed(from, end);
@@ -326,7 +313,7 @@ impl RaftCore {
     /// the leader, and all others ignore it.
     fn answer_stale_sender(&mut self, from: ReplicaId, body: &Body) {
         match body {
-            Body::Append { .. } | Body::Snapshot { .. } | Body::Piece { .. } => {
+            Body::Append { .. } | Body::Piece { .. } => {
                 mark(Rare::OldLeaderCorrected);
                 self.send(from, Body::Rejected { prev_index: 0, hint_index: 0, hint_term: 0, round: 0 });
             }
@@ -342,7 +329,6 @@ impl RaftCore {
             self.hard_state = HardState { term, vote: None };
             self.leaderless_terms = self.leaderless_terms.saturating_add(1);
             self.writes.drop_held();
-            self.assembly = None;
             self.receiving = None;
         }
         if matches!(self.role, RoleState::Leader(_)) {
@@ -470,11 +456,11 @@ impl RaftCore {
 
     pub(super) fn ready(&mut self, now: Now, apply_bytes_left: &mut usize) -> Option<Ready> {
         self.advance(now);
-        let snapshot_wanted = self.replicate();
-        let piece_wanted = if self.in_pieces { self.send_pieces() } else { None };
+        self.replicate();
+        let piece_wanted = self.send_pieces();
         let stage = self.stage.take().filter(|_| self.receiving.is_some());
         let discard = self.take_discard();
-        let has_snapshot_work = snapshot_wanted || piece_wanted.is_some() || stage.is_some() || discard;
+        let has_snapshot_work = piece_wanted.is_some() || stage.is_some() || discard;
         if !has_snapshot_work && !self.has_output() {
             return None;
         }
@@ -486,7 +472,7 @@ impl RaftCore {
         }
         let messages = self.take_messages();
         let reads = self.take_reads();
-        Some(Ready { persist, messages, restore, committed, reads, snapshot_wanted, piece_wanted, stage, discard })
+        Some(Ready { persist, messages, restore, committed, reads, piece_wanted, stage, discard })
     }
 
     /// The last entry that is both committed and durable here.

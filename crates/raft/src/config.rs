@@ -38,13 +38,10 @@ pub struct Config {
     pub uncommitted_bytes_max: usize,
     /// Maximum bytes of entries that a leader keeps for a follower after its snapshot, if the state is small.
     pub held_bytes_max: usize,
-    /// Bytes of one snapshot chunk.
+    /// Maximum bytes of one piece of a snapshot.
     pub snapshot_chunk_bytes: usize,
     /// Maximum number of reads that wait for confirmation by a majority. Further reads are refused.
     pub reads_max: usize,
-    /// Largest snapshot that a follower assembles in memory. The chunks of a larger one are
-    /// dropped.
-    pub snapshot_bytes_max: u64,
     /// The voter that should lead when the group starts: its first election timeout is short, and
     /// those of the others are long. If None, all voters are treated alike.
     pub preferred_leader: Option<NodeId>,
@@ -71,7 +68,6 @@ impl Config {
             held_bytes_max: 64 * 1024 * 1024,
             snapshot_chunk_bytes: 1024 * 1024,
             reads_max: 16_384,
-            snapshot_bytes_max: 4 * 1024 * 1024 * 1024,
             preferred_leader: None,
             seed,
         }

@@ -37,17 +37,13 @@ use super::log::entry_bytes;
 use super::log_clock::EntryTimes;
 use super::membership::Membership;
 use super::message::{Body, Entry, SnapshotMeta};
-use super::progress::{Progress, SendState};
+use super::progress::Progress;
 use super::reads::Reads;
-use super::ready::Snapshot;
 use super::sending::{Sending, Setbacks};
 
 /// Number of rounds whose send time is kept. At ten heartbeats per second this covers six seconds,
 /// many times the length of a lease. An answer to an older round does not renew the lease.
 const ROUNDS_MAX: usize = 64;
-
-/// How long a leader waits before it asks again for a snapshot of a state that was too large for one.
-const TOO_LARGE_AGAIN_US: u64 = 60_000_000;
 
 /// A leader whose write takes this long steps down even if the followers commit nothing without it. One of them may
 /// need a snapshot, which this disk cannot deliver.
@@ -69,11 +65,6 @@ pub(super) struct Leader {
     /// Bytes of this leader's uncommitted entries.
     pub(super) uncommitted_bytes: usize,
     pub(super) transfer: Option<Transfer>,
-    /// A snapshot for followers that need one, dropped when none does.
-    pub(super) snapshot: Option<Snapshot>,
-    pub(super) snapshot_requested: bool,
-    /// The state was too large for a snapshot. No other is requested before this time.
-    pub(super) too_large_until_us: u64,
     /// The snapshot in pieces that is on its way to a follower.
     pub(super) sending: Option<Sending>,
     /// Numbers these snapshots.
@@ -149,9 +140,6 @@ impl RaftCore {
             reads: Reads::default(),
             uncommitted_bytes: 0,
             transfer: None,
-            snapshot: None,
-            snapshot_requested: false,
-            too_large_until_us: 0,
             sending: None,
             snapshots_sent: 0,
             setbacks: Setbacks::new(),
@@ -439,62 +427,16 @@ impl RaftCore {
         progress.on_rejected(prev_index, agreeing);
     }
 
-    pub(super) fn on_snapshot_reply(&mut self, from: ReplicaId, index: Index, next_offset: u64, installed: bool) {
-        if installed {
-            self.on_appended(from, index, 0);
-            return;
-        }
-        self.record_reply(from, 0);
-        let RoleState::Leader(leader) = &mut self.role else { return };
-        if let Some(progress) = leader.followers.get_mut(&from) {
-            let length = leader.snapshot.as_ref().map_or(0, |snapshot| snapshot.data.len() as u64);
-            progress.on_chunk_acknowledged(index, next_offset, (next_offset >= length).then_some(leader.round));
-        }
-    }
-
-    pub(super) fn provide_snapshot(&mut self, now: Now, snapshot: Snapshot) {
-        self.advance(now);
-        let index = snapshot.meta.index;
-        let applied = self.applied;
-        assert!(index <= applied, "a snapshot at {index}, but only {applied} is applied");
-        let RoleState::Leader(leader) = &mut self.role else { return };
-        if leader.snapshot_requested {
-            leader.snapshot_requested = false;
-            leader.snapshot = Some(snapshot);
-        }
-    }
-
-    pub(super) fn withhold_snapshot(&mut self, now: Now) {
-        self.advance(now);
-        let RoleState::Leader(leader) = &mut self.role else { return };
-        if leader.snapshot_requested {
-            leader.snapshot_requested = false;
-            leader.too_large_until_us = self.now.mono_us.saturating_add(TOO_LARGE_AGAIN_US);
-        }
-    }
-
     pub(super) fn compact(&mut self, index: Index) -> SnapshotMeta {
         assert!(index <= self.applied, "cannot discard entry {index}: only {} is applied", self.applied);
         self.limit_held_log(index);
         let mut index = index;
-        if let RoleState::Leader(leader) = &self.role {
-            let receiving = leader.followers.values().any(|progress| {
-                matches!(progress.state, SendState::Snapshot { .. })
-                    && progress.is_active(self.now.mono_us, self.config.election_us_max)
-            });
-            if let Some(snapshot) = &leader.snapshot
-                && receiving
-                && snapshot.meta.index < index
-            {
-                mark(Rare::CompactionHeldBack);
-                index = snapshot.meta.index;
-            }
-            if let Some(end) = leader.sending.as_ref().and_then(Sending::end_index)
-                && end < index
-            {
-                mark(Rare::CompactionHeldBack);
-                index = end;
-            }
+        if let RoleState::Leader(leader) = &self.role
+            && let Some(end) = leader.sending.as_ref().and_then(Sending::end_index)
+            && end < index
+        {
+            mark(Rare::CompactionHeldBack);
+            index = end;
         }
         self.log.compact(index);
         self.log.base().clone()
@@ -515,9 +457,6 @@ impl std::hash::Hash for Leader {
             reads,
             uncommitted_bytes,
             transfer,
-            snapshot,
-            snapshot_requested,
-            too_large_until_us: _,
             sending,
             snapshots_sent,
             setbacks: _,
@@ -527,6 +466,6 @@ impl std::hash::Hash for Leader {
         } = self;
         let transfer = transfer.map(|Transfer { target, deadline_us: _, timeout_now_sent }| (target, timeout_now_sent));
         (followers, round, lease_from_us.is_some(), reads).hash(hasher);
-        (uncommitted_bytes, transfer, snapshot, snapshot_requested, sending, snapshots_sent).hash(hasher);
+        (uncommitted_bytes, transfer, sending, snapshots_sent).hash(hasher);
     }
 }

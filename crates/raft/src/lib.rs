@@ -86,7 +86,6 @@
 //! - Under a partial partition, a group in which no replica hears a majority has no leader. A
 //!   leader that hears a majority stays leader even if clients cannot reach it. Plain Raft does no
 //!   better.
-//! - Without [`Raft::set_in_pieces`], snapshots are assembled in memory, up to [`Config::snapshot_bytes_max`].
 //! - Messages are neither signed nor encrypted. [`Raft::step`] tolerates any message from any
 //!   sender, but a voter that lies can break the guarantees: Raft assumes crashes, not malice.
 
@@ -258,23 +257,6 @@ impl Raft {
     /// must then come without them, or an older vote would replace a newer one.
     pub fn votes_persisted(&mut self, now: Now, sequence: u64) {
         self.core.votes_persisted(now, sequence);
-    }
-
-    /// Supplies the applied state that [`Ready::snapshot_wanted`] asked for. Ignored if no follower
-    /// needs it any more.
-    pub fn provide_snapshot(&mut self, now: Now, snapshot: Snapshot) {
-        self.core.provide_snapshot(now, snapshot);
-    }
-
-    /// Answers [`Ready::snapshot_wanted`] if the applied state is too large for a snapshot. The log is compacted as if
-    /// no follower needed one, and a minute later it is asked for again.
-    pub fn withhold_snapshot(&mut self, now: Now) {
-        self.core.withhold_snapshot(now);
-    }
-
-    /// Sets whether snapshots are sent in pieces, which nodes of the first release cannot read.
-    pub fn set_in_pieces(&mut self, in_pieces: bool) {
-        self.core.in_pieces = in_pieces;
     }
 
     /// Sets about how large a snapshot would be. A follower that has given one up gets the next one early if that is

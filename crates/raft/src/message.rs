@@ -91,7 +91,7 @@ pub enum Body {
     /// Carries the entries after (`prev_index`, `prev_term`), or none if it is a heartbeat or a
     /// probe. `round` numbers the heartbeat rounds that the leader lease is based on. `log_time_ms`
     /// is the leader's log time. `outages_counted` says that the elapsed time of the committed entries
-    /// includes every outage so far; a leader before 0.5.0 never says so.
+    /// includes every outage so far.
     Append {
         prev_index: Index,
         prev_term: Term,
@@ -108,22 +108,20 @@ pub enum Body {
     /// The follower has no entry (`prev_index`, `prev_term`). The logs can match at most up to
     /// `hint_index`, where the follower has an entry of `hint_term`.
     Rejected { prev_index: Index, hint_index: Index, hint_term: Term, round: u64 },
-    /// A chunk of a snapshot, starting at byte `offset`. `last` marks the final chunk.
-    Snapshot { meta: SnapshotMeta, offset: u64, data: Bytes, last: bool },
-    /// The follower has the snapshot's bytes up to `next_offset`, or the whole snapshot durably if
-    /// `installed` is set.
+    /// The follower has the snapshot that ends at `index`, durably. `next_offset` is always 0 and `installed` always
+    /// true, but nodes of the previous release cannot read the message without them.
     SnapshotReply { index: Index, next_offset: u64, installed: bool },
     /// Tells the receiver to campaign at once, because the leader is transferring leadership to it.
     TimeoutNow,
-    /// Bytes of a snapshot in pieces, starting at byte `offset`. `number` tells it from others of the
+    /// Bytes of a snapshot, starting at byte `offset`. `number` tells it from others of the
     /// same term. `end` comes with the final bytes: the last entry that the state includes.
     Piece { number: u64, offset: u64, data: Bytes, end: Option<SnapshotMeta> },
     /// The follower has staged the bytes before `next_offset`. None if it does not have those before
     /// the ones that it got, or has no space, so that the snapshot has to begin again.
     PieceReply { number: u64, next_offset: Option<u64> },
-    /// Answers [`Body::Append`]: the follower has discarded its state, so entries are of no use to it. From feature level 5.
+    /// Answers [`Body::Append`]: the follower has discarded its state, so entries are of no use to it.
     SnapshotNeeded { round: u64 },
-    /// Takes the place of a snapshot for a replica that is no member as of this committed entry. From feature level 5.
+    /// Takes the place of a snapshot for a replica that is no member as of this committed entry.
     Removed { end: SnapshotMeta },
 }
 
@@ -140,9 +138,6 @@ impl Message {
         let sound = match &self.body {
             Body::Append { prev_index, prev_term, entries, commit, .. } => {
                 *commit <= INDEX_MAX && are_consecutive(*prev_index, *prev_term, entries, term)
-            }
-            Body::Snapshot { meta, offset, data, .. } => {
-                is_end_of_state(meta, term) && offset.checked_add(data.len() as u64).is_some()
             }
             Body::Piece { offset, data, end, .. } => {
                 end.as_ref().is_none_or(|end| is_end_of_state(end, term))

@@ -31,9 +31,8 @@ pub(super) enum SendState {
     Probe { waiting: bool },
     /// Appends are sent without waiting for answers.
     Replicate,
-    /// The leader is sending the snapshot that ends at index `snapshot`. The follower has its first
-    /// `offset` bytes. `sent` is the round in which the unanswered chunk was sent, if there is one.
-    Snapshot { snapshot: Index, offset: u64, sent: Option<u64> },
+    /// The follower needs a snapshot, until its log reaches the index `snapshot`.
+    Snapshot { snapshot: Index },
 }
 
 /// The leader's view of one follower. Invariant: `matched < next`.
@@ -144,7 +143,7 @@ impl Progress {
             SendState::Probe { .. } if news || index + 1 >= self.next => self.replicate(),
             SendState::Probe { waiting } => *waiting = false,
             SendState::Replicate => self.next = self.next.max(self.matched + 1),
-            SendState::Snapshot { snapshot, .. } if index >= *snapshot => self.replicate(),
+            SendState::Snapshot { snapshot } if index >= *snapshot => self.replicate(),
             SendState::Snapshot { .. } => self.next = self.next.max(self.matched + 1),
         }
         news
@@ -181,37 +180,15 @@ impl Progress {
 
     /// Switches to sending a snapshot, because the follower needs compacted entries.
     pub(super) fn start_snapshot(&mut self, snapshot: Index) {
-        self.state = SendState::Snapshot { snapshot, offset: 0, sent: None };
+        self.state = SendState::Snapshot { snapshot };
         self.in_flight.clear();
     }
 
-    /// Records that the follower answered a message of `round`. A chunk that was sent in an earlier
-    /// round and is still unanswered is lost.
+    /// Records that the follower answered a message of `round`.
     pub(super) fn on_round_acknowledged(&mut self, round: u64) -> bool {
-        if let SendState::Snapshot { sent, .. } = &mut self.state
-            && sent.is_some_and(|sent_round| sent_round < round)
-        {
-            mark(Rare::ChunkLost);
-            *sent = None;
-        }
         let news = round > self.acknowledged_round;
         self.acknowledged_round = self.acknowledged_round.max(round);
         news
-    }
-
-    /// Records that the follower has the snapshot's bytes before `next_offset`. After the last
-    /// chunk the caller sets `ask_after`: the follower needs time to install the snapshot, so the
-    /// leader asks for the outcome only after that round.
-    pub(super) fn on_chunk_acknowledged(&mut self, index: Index, next_offset: u64, ask_after: Option<u64>) {
-        match &mut self.state {
-            SendState::Snapshot { snapshot, offset, sent } if *snapshot == index && *offset != next_offset => {
-                *offset = next_offset;
-                *sent = ask_after;
-            }
-            // Nothing new: the chunk is still in flight, or a heartbeat will reveal that it is
-            // lost.
-            _ => {}
-        }
     }
 
     fn replicate(&mut self) {
@@ -339,16 +316,6 @@ mod tests {
             assert_eq!(progress.lost, lost, "hint {hint}, round {round}");
             assert_eq!(progress.counted(), if lost { 0 } else { 9 });
         }
-    }
-
-    #[test]
-    fn a_later_round_reveals_a_lost_chunk() {
-        let mut progress = Progress::new(1, 0);
-        progress.state = SendState::Snapshot { snapshot: 50, offset: 10, sent: Some(7) };
-        progress.on_round_acknowledged(7);
-        assert_eq!(progress.state, SendState::Snapshot { snapshot: 50, offset: 10, sent: Some(7) });
-        progress.on_round_acknowledged(8);
-        assert_eq!(progress.state, SendState::Snapshot { snapshot: 50, offset: 10, sent: None });
     }
 
     #[test]

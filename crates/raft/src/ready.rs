@@ -21,14 +21,11 @@ pub struct Ready {
     pub committed: Vec<Entry>,
     /// 5. Answer these reads from the state as it now is.
     pub reads: Vec<u64>,
-    /// 6. A follower needs entries that are no longer in the log: call `Raft::provide_snapshot`
-    ///    with the applied state, or `Raft::withhold_snapshot` if that is too large.
-    pub snapshot_wanted: bool,
-    /// 7. A follower needs the next piece of the state: call `Raft::provide_piece` with it.
+    /// 6. A follower needs the next piece of the state: call `Raft::provide_piece` with it.
     pub piece_wanted: Option<PieceWanted>,
-    /// 8. Stage a piece of a snapshot in the state store, and then call `Raft::staged`.
+    /// 7. Stage a piece of a snapshot in the state store, and then call `Raft::staged`.
     pub stage: Option<Stage>,
-    /// 9. Discard the pieces that are staged, before any later ones are.
+    /// 8. Discard the pieces that are staged, before any later ones are.
     pub discard: bool,
 }
 
@@ -40,10 +37,9 @@ impl Ready {
 
     /// Whether it has nothing but a write and messages, which change nothing on this node.
     pub fn only_leaves(&self) -> bool {
-        let Self { persist: _, messages: _, restore, committed, reads, snapshot_wanted, piece_wanted, stage, discard } =
-            self;
+        let Self { persist: _, messages: _, restore, committed, reads, piece_wanted, stage, discard } = self;
         (committed.is_empty() && reads.is_empty() && restore.is_none())
-            && (piece_wanted.is_none() && stage.is_none() && !snapshot_wanted && !discard)
+            && (piece_wanted.is_none() && stage.is_none() && !discard)
     }
 }
 
@@ -95,6 +91,7 @@ pub struct Snapshot {
     pub meta: SnapshotMeta,
     /// The state, which Raft does not interpret.
     pub data: Bytes,
-    /// The state arrived in pieces, and is staged in the state store. `data` is then empty.
+    /// The state arrived in pieces, and is staged in the state store. `data` is then empty. Every snapshot from a
+    /// leader is staged; only the empty state and that of a restored backup are not.
     pub staged: bool,
 }

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   bytes from the leader ──▶ staged in the state store ──▶ answered with the next offset
-//!   the last ones ──▶ staged ──▶ the snapshot replaces state and log, as one that came as a whole does
+//!   the last ones ──▶ staged ──▶ the snapshot replaces state and log
 //! ```
 //! Staged data belongs to one snapshot of one leader. It counts for nothing until the snapshot is installed, and is
 //! discarded when the snapshot is given up: after a change of term, if another one begins, if the disk has no space for

@@ -8,7 +8,6 @@ use super::leader::Transfer;
 use super::log::Log;
 use super::message::{Body, Message};
 use super::progress::{Progress, SendState};
-use super::ready::Snapshot;
 
 /// A follower hears of a commit at the latest with the append after so many entries.
 const UNANNOUNCED_ENTRIES_MAX: u64 = 16;
@@ -20,7 +19,6 @@ struct Sender<'a> {
     config: &'a Config,
     log: &'a Log,
     outbox: &'a mut Vec<(ReplicaId, Message)>,
-    snapshot: Option<&'a Snapshot>,
     term: u64,
     commit: u64,
     round: u64,
@@ -30,28 +28,22 @@ struct Sender<'a> {
 }
 
 impl RaftCore {
-    /// Sends each follower what it needs and can accept. Returns whether a snapshot is needed that
-    /// has not been requested yet.
-    pub(super) fn replicate(&mut self) -> bool {
-        let RoleState::Leader(leader) = &self.role else { return false };
+    /// Sends each follower what it needs and can accept. `sending` has the pieces of snapshots.
+    pub(super) fn replicate(&mut self) {
+        let RoleState::Leader(leader) = &self.role else { return };
         let needs_round = leader.reads.needs_round(|| self.acknowledged_round(), leader.round);
         let log_time_ms = self.clock.issue_log_ms(self.now);
         let outages_counted = self.clock.has_counted_outages(self.log.elapsed_ms_at(self.commit));
         let term = self.term();
         let election_us = self.config.election_us_max;
-        let RoleState::Leader(leader) = &mut self.role else { return false };
+        let RoleState::Leader(leader) = &mut self.role else { return };
         if needs_round {
             leader.begin_round(self.now.mono_us, self.config.heartbeat_us, election_us);
-        }
-        if self.in_pieces {
-            leader.snapshot = None;
-            leader.snapshot_requested = false;
         }
         let mut sender = Sender {
             config: &self.config,
             log: &self.log,
             outbox: &mut self.outbox,
-            snapshot: leader.snapshot.as_ref().filter(|snapshot| snapshot.meta.index >= self.log.base().index),
             term,
             commit: self.commit,
             round: leader.round,
@@ -59,22 +51,10 @@ impl RaftCore {
             outages_counted,
             now_us: self.now.mono_us,
         };
-        let mut receiving = false;
         for (id, progress) in &mut leader.followers {
             sender.replicate_to(*id, progress);
-            let behind = matches!(progress.state, SendState::Snapshot { .. });
-            receiving |= behind && progress.is_active(self.now.mono_us, election_us);
         }
-        let usable = sender.snapshot.is_some();
-        if !receiving {
-            leader.snapshot = None;
-            leader.snapshot_requested = false;
-        }
-        let too_large = self.now.mono_us < leader.too_large_until_us;
-        let wanted = receiving && !usable && !leader.snapshot_requested && !too_large && !self.in_pieces;
-        leader.snapshot_requested |= wanted;
         self.notify_transfer_target();
-        wanted
     }
 
     /// Tells the target of a leadership transfer to campaign, once it has the whole log.
@@ -97,7 +77,6 @@ impl Sender<'_> {
             progress.start_snapshot(self.log.base().index);
         }
         if let SendState::Snapshot { .. } = progress.state {
-            self.send_chunk(id, progress);
             if progress.round_due {
                 self.send_heartbeat(id, progress, 0);
             }
@@ -153,30 +132,6 @@ impl Sender<'_> {
             round: self.round,
             log_time_ms: self.log_time_ms,
             outages_counted: self.outages_counted,
-        };
-        self.outbox.push((id, Message::new(self.term, body)));
-    }
-
-    /// Sends the next chunk unless one is in flight. After the last chunk, an empty one asks
-    /// whether the snapshot is installed.
-    fn send_chunk(&mut self, id: ReplicaId, progress: &mut Progress) {
-        let Some(snapshot) = self.snapshot else { return };
-        let index = snapshot.meta.index;
-        if !matches!(progress.state, SendState::Snapshot { snapshot, .. } if snapshot == index) {
-            progress.start_snapshot(index);
-        }
-        let SendState::Snapshot { offset, sent, .. } = &mut progress.state else { return };
-        if sent.is_some() {
-            return;
-        }
-        *sent = Some(self.round);
-        let start = usize::try_from(*offset).unwrap_or(usize::MAX).min(snapshot.data.len());
-        let end = start.saturating_add(self.config.snapshot_chunk_bytes).min(snapshot.data.len());
-        let body = Body::Snapshot {
-            meta: snapshot.meta.clone(),
-            offset: start as u64,
-            data: snapshot.data.slice(start..end),
-            last: end == snapshot.data.len(),
         };
         self.outbox.push((id, Message::new(self.term, body)));
     }

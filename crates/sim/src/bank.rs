@@ -87,7 +87,7 @@ bank! {
     OldCopyTaken 22 10 old_disks "Raft, figure 2: state on stable storage that went back in time";
     CommandsTakenOutOfOrder 112 10 as_drawn "Trine itself: a lost command is resent behind later ones";
     RepeatedUnderANewNumber 8 10 as_drawn "iggy 3959: no client keeps its number, so no retry is recognised";
-    SessionsLeftOutOfSnapshots 19 10 as_drawn "copycat 14: sessions missing from the snapshot";
+    SessionsLeftOutOfSnapshots 1 10 as_drawn "copycat 14: sessions missing from the snapshot";
     WaitersKeptAcrossTerms 80 10 as_drawn "Raft, section 8: an index answered with another leader's entry";
     LeasesByWallClock 7 10 as_drawn "Redlock: leases that end when a clock jumps";
     DelaysByWallClock 0 10 leaping_clocks "rabbitmq-delayed-message-exchange 167: a delay is longer by the leap of a clock";
@@ -111,7 +111,7 @@ bank! {
     KeyOrderIgnored 1 10 busy_queues "nats-server 2043: no order per key";
     DeliveriesNotCounted 1 30 busy_queues "nats-server 7817: messages delivered more often than allowed";
     TurnsNotTaken 3 30 busy_queues "nats-server 7340: one tenant gets everything";
-    DedupLeftOutOfSnapshots 23 30 busy_queues "copycat 14, for ids: what a snapshot forgets is done twice";
+    DedupLeftOutOfSnapshots 1 30 busy_queues "copycat 14, for ids: what a snapshot forgets is done twice";
     DedupMsIgnored 0 10 shortages "a task that runs again after the window sends its successor twice";
     HandOffHalfDone 21 10 busy_queues "transactional outbox: one of two writes";
     DeliveryNotRequired 14 10 bookmarks "bullmq 3183: the stalled worker overwrites the result of its replacement";

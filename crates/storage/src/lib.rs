@@ -49,7 +49,6 @@ pub mod log;
 mod outdated;
 mod permissions;
 mod pieces;
-mod reading;
 mod rebuilding;
 mod recovery;
 pub mod redis;
@@ -66,8 +65,6 @@ mod testing;
 mod tests;
 pub mod writer;
 
-use std::task::Poll;
-
 use bytes::Bytes;
 
 pub use assemble::{Examined, Opened, StorageOptions, Stores, assemble, examine, open, read_records};
@@ -82,7 +79,6 @@ pub use lock::lock_file;
 pub use log::{LogOptions, SegmentLog};
 pub use permissions::{DirectoryAccess, restrict_permissions};
 pub use pieces::Pieces;
-pub use reading::StateReading;
 pub use rebuilding::Rebuilding;
 pub use recovery::{Plan as RecoveryPlan, Recovery};
 pub use restore::Restoring;
@@ -96,7 +92,7 @@ pub use trine_core::node::{Records, Recovered};
 
 use trine_core::node::effect::{Checkpoint, Write};
 use trine_core::raft::{Snapshot, SnapshotMeta};
-use trine_core::record::{self, Change};
+use trine_core::record::Change;
 
 /// Any of these errors but [`StorageError::NoSpace`] and [`StorageError::DamagedBody`] stops the node: an
 /// acknowledgement could otherwise rest on nothing.
@@ -229,22 +225,6 @@ pub trait StateStore {
     /// [`StorageError::NoSpace`]: try again later. If the disk fails, or the snapshot cannot be read.
     fn install(&mut self, group: GroupId, snapshot: &Snapshot) -> Result<(), StorageError>;
 
-    /// Reads the whole state of a group, message bodies included, as a snapshot for another replica. Returns None if
-    /// that would have more than `bytes_max` bytes. It includes every checkpoint so far, synced or not.
-    ///
-    /// # Errors
-    /// If the disk fails, or a record cannot be decoded.
-    fn snapshot(&self, group: GroupId, bytes_max: u64) -> Result<Option<Snapshot>, StorageError>;
-
-    /// Reads the next part of what [`StateStore::snapshot`] reads at once, and returns its result after the last part.
-    /// Until then, the group must not be written.
-    ///
-    /// # Errors
-    /// As [`StateStore::snapshot`].
-    fn read_on(&self, reading: &mut StateReading) -> Result<Poll<Option<Snapshot>>, StorageError> {
-        self.snapshot(reading.group(), reading.bytes_max()).map(Poll::Ready)
-    }
-
     /// Reads records of a group that come after a key, in key order, until they have about `bytes_max` bytes; at least
     /// one if there is any.
     ///
@@ -316,32 +296,12 @@ pub trait RecordReader: Send {
 
 /// A store of records, below the layer that keeps message bodies in files.
 pub trait StateLoad: StateStore {
-    /// Returns the records of a group that come after a key, except message bodies, in key order. If there are more
-    /// than `count_max`, the rest may be missing.
-    ///
-    /// # Errors
-    /// If the disk fails, or a record cannot be decoded.
-    fn load_after(&self, group: GroupId, after: Option<&[u8]>, count_max: usize) -> Result<Records, StorageError>;
-
     /// Returns how far the state of a group is applied.
     fn applied_meta(&self, group: GroupId) -> SnapshotMeta;
 
-    /// Passes each record that [`StateLoad::load_after`] leaves out to `visit`, in key order, until `visit` fails.
+    /// Passes each record under the prefix of message bodies to `visit`, in key order, until `visit` fails.
     ///
     /// # Errors
-    /// As [`StateLoad::load_after`], and any error of `visit`.
+    /// If the disk fails or a record cannot be decoded, and any error of `visit`.
     fn for_each_body(&self, group: GroupId, visit: Visitor<'_>) -> Result<(), StorageError>;
-}
-
-/// [`StateStore::snapshot`] of a store that keeps message bodies as records like all others.
-fn snapshot_of(store: &impl StateLoad, group: GroupId, bytes_max: u64) -> Result<Option<Snapshot>, StorageError> {
-    let meta = store.applied_meta(group);
-    let mut records = store.load_after(group, None, usize::MAX)?;
-    store.for_each_body(group, &mut |key, value| {
-        records.push((key.to_vec(), Bytes::copy_from_slice(value)));
-        Ok(())
-    })?;
-    records.sort();
-    let data = record::encode_records(records.iter().map(|(key, value)| (key.as_slice(), value.as_ref())));
-    Ok((data.len() as u64 <= bytes_max).then_some(Snapshot { meta, data, staged: false }))
 }

@@ -85,7 +85,7 @@ impl Restoring {
                 return Ok(());
             }
             let meta = meta.clone();
-            let written = Checkpoint { group, meta, changes: batch, whole: false, snapshot_bytes_max: None };
+            let written = Checkpoint { group, meta, changes: batch, whole: false };
             self.state.checkpoint(&written)?;
         }
     }

@@ -66,9 +66,7 @@ impl World {
         if whole {
             self.at.insert(self.index, self.state.clone());
         }
-        self.tracker
-            .checkpoint(&mut self.store, &Checkpoint { group: GROUP, meta, changes, whole, snapshot_bytes_max: None })
-            .unwrap();
+        self.tracker.checkpoint(&mut self.store, &Checkpoint { group: GROUP, meta, changes, whole }).unwrap();
     }
 }
 

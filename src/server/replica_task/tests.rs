@@ -180,7 +180,6 @@ async fn effects_are_performed_in_the_order_of_their_fields() {
                 meta: SnapshotMeta::default(),
                 changes: Vec::new(),
                 whole: false,
-                snapshot_bytes_max: None,
             }],
             fetch: vec![Fetch { group: GROUP, ticket: 1, keys: Vec::new() }],
             ..Effects::default()

@@ -16,7 +16,7 @@ use crate::node::group::free_space::Shortages;
 use crate::node::message::GroupMessage;
 use crate::node::recovered::Records;
 use crate::node::redis::{MainMemory, MainMemoryEvent};
-use crate::raft::{self, Piece, PieceWanted, Snapshot, SnapshotMeta, Stage};
+use crate::raft::{self, Piece, PieceWanted, SnapshotMeta, Stage};
 use crate::record::Change;
 
 /// The caller's number for a client's request; the answer carries it.
@@ -54,8 +54,6 @@ pub enum Input {
     Persisted { sequence: u64 },
     /// The checkpoint up to this index is durable in the state store.
     Checkpointed { index: Index },
-    /// The whole state that a [`Checkpoint`] asked for, as of that checkpoint. None if it is too large for a snapshot.
-    StateRead { snapshot: Option<Snapshot> },
     /// A [`SnapshotIo`] is done.
     SnapshotIoDone(SnapshotIoDone),
     /// The records that a [`Fetch`] asked for; None for a missing one. The bodies with the ids in `damaged` are left
@@ -154,9 +152,6 @@ pub struct Checkpoint {
     /// The state store is then complete: it has the bodies of all messages, not only of those whose entries are being
     /// compacted.
     pub whole: bool,
-    /// A follower needs a snapshot: once the changes are written, and before anything else is, read the group's whole
-    /// state, up to this many bytes. [`Input::StateRead`] follows. The checkpoint is then a whole one.
-    pub snapshot_bytes_max: Option<u64>,
 }
 
 /// The state store's work on a group's whole state, a part at a time: to send a snapshot, to receive one, or to scrub.

@@ -39,8 +39,6 @@
 //! - An effect that depends on a write leaves only after the [`effect::Input::Persisted`] of that write.
 //!
 //! # Caveats
-//! - Below feature level [`crate::level::PIECES`], leader and follower hold a whole snapshot in memory, up to
-//!   [`Timing::snapshot_bytes_max`].
 //! - The number of groups is fixed when the cluster is created.
 
 mod answer;

@@ -92,10 +92,8 @@ pub struct Timing {
     pub retain_bytes: usize,
     /// Bytes that the slabs of the cache's cells may take on disk beyond twice the cells, before they are cleaned.
     pub slabs_slack_bytes: usize,
-    /// Size of a snapshot chunk.
+    /// Size of a piece of a snapshot.
     pub snapshot_chunk_bytes: usize,
-    /// Largest snapshot. A group with more state sends none, and a larger one from another node is dropped.
-    pub snapshot_bytes_max: u64,
     /// How much of a snapshot a follower restores at each tick, in bytes of a queue's index. Heartbeats wait meanwhile.
     pub restore_bytes_max: usize,
     /// How many bytes of entries a follower applies in one step, so that it answers while it replays a long log.
@@ -143,7 +141,6 @@ impl Default for Timing {
             retain_bytes: 4 * 1024 * 1024,
             slabs_slack_bytes: 4 * 1024 * 1024,
             snapshot_chunk_bytes: 1024 * 1024,
-            snapshot_bytes_max: 4 * 1024 * 1024 * 1024,
             restore_bytes_max: 512 * 1024,
             apply_bytes_max: 64 * 1024,
             append_bytes_max: 1024 * 1024,
@@ -200,7 +197,6 @@ impl Setup {
             incarnation: ReplicaId::of(self.node, self.incarnation, self.joins).incarnation,
             preferred_leader: if timing.first_leads { self.founders.first().copied() } else { None },
             snapshot_chunk_bytes: timing.snapshot_chunk_bytes,
-            snapshot_bytes_max: timing.snapshot_bytes_max,
             append_bytes_max: timing.append_bytes_max,
             in_flight_max: timing.in_flight_max,
             uncommitted_bytes_max: timing.uncommitted_bytes_max,

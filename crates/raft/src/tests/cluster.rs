@@ -67,6 +67,8 @@ pub(super) struct Member {
     staged: Vec<u8>,
     /// How many bytes of the state were read for a snapshot in pieces.
     sent: usize,
+    /// The piece that was requested and is not provided yet.
+    piece_wanted: Option<PieceWanted>,
     /// Deviation of its monotonic clock from true time, in parts per million.
     pub(super) drift_ppm: i64,
     /// Deviation of its wall clock from true time, in milliseconds.
@@ -90,10 +92,8 @@ pub(super) struct Cluster {
     pub(super) now_us: u64,
     /// Whether writes become durable immediately.
     pub(super) disks_are_instant: bool,
-    /// Whether a requested snapshot is provided immediately.
+    /// Whether a requested piece of a snapshot is provided immediately.
     pub(super) snapshots_are_instant: bool,
-    /// Whether snapshots are sent in pieces.
-    pub(super) in_pieces: bool,
     /// Nodes whose disks take no piece: they say so (true), or never answer (false).
     pub(super) full: BTreeMap<NodeId, bool>,
     pub(super) safety: Safety,
@@ -119,6 +119,7 @@ impl Cluster {
                     state,
                     staged: Vec::new(),
                     sent: 0,
+                    piece_wanted: None,
                     drift_ppm: 0,
                     wall_ahead_ms: 0,
                 },
@@ -131,7 +132,6 @@ impl Cluster {
             now_us: 0,
             disks_are_instant: true,
             snapshots_are_instant: true,
-            in_pieces: false,
             full: BTreeMap::new(),
             safety: Safety::default(),
             trace: None,
@@ -168,9 +168,7 @@ impl Cluster {
         let Disk { hard_state, base, entries, checkpoint } = member.disk.clone();
         member.state = checkpoint;
         let restart = InitialState { hard_state, base, entries, applied: member.state.meta.index };
-        let mut raft = Raft::new(member.config.clone(), restart, now);
-        raft.set_in_pieces(self.in_pieces);
-        member.raft = Some(raft);
+        member.raft = Some(Raft::new(member.config.clone(), restart, now));
         self.note(|| format!("n{} starts", trace::number(id)));
         self.input(id, |_, _| ());
     }
@@ -205,8 +203,7 @@ impl Cluster {
     }
 
     fn perform(&mut self, id: NodeId, now: Now, ready: Ready) {
-        let Ready { persist, messages, restore, committed, reads, snapshot_wanted, piece_wanted, stage, discard } =
-            ready;
+        let Ready { persist, messages, restore, committed, reads, piece_wanted, stage, discard } = ready;
         let term = self.raft(id).expect("it is up").term();
         let name = format!("n{}@{term}", trace::number(id));
         if let Some(persist) = persist.map(|persist| self.with_staged(id, persist)) {
@@ -238,12 +235,6 @@ impl Cluster {
             self.safety.read(ticket, index);
         }
         self.check(id, now);
-        if snapshot_wanted {
-            self.note(|| format!("{name} wants a snapshot"));
-            if self.snapshots_are_instant {
-                self.provide(id);
-            }
-        }
         if self.disks_are_instant {
             self.sync(id, usize::MAX);
         }
@@ -262,13 +253,20 @@ impl Cluster {
             }
         }
         if let Some(wanted) = piece_wanted {
-            self.provide_piece(id, wanted);
+            if wanted.first {
+                self.note(|| format!("{name} wants a snapshot"));
+            }
+            self.members.get_mut(&id).expect("it is up").piece_wanted = Some(wanted);
+            if self.snapshots_are_instant {
+                self.provide(id);
+            }
         }
     }
 
-    /// Supplies a piece of the node's applied state, which has only grown since the piece before.
-    fn provide_piece(&mut self, id: NodeId, PieceWanted { number, first, bytes_max }: PieceWanted) {
+    /// Supplies the requested piece of the node's applied state, which has only grown since the piece before.
+    pub(super) fn provide(&mut self, id: NodeId) {
         let member = self.members.get_mut(&id).expect("it is up");
+        let PieceWanted { number, first, bytes_max } = member.piece_wanted.take().expect("a piece was requested");
         let from = if first { 0 } else { member.sent };
         let to = member.state.data.len().min(from + bytes_max);
         member.sent = to;
@@ -336,12 +334,6 @@ impl Cluster {
             self.note(|| format!("n{} writes up to w{sequence} are durable", trace::number(id)));
             self.input(id, |raft, now| raft.persisted(now, *sequence));
         }
-    }
-
-    /// Supplies the requested snapshot from the node's applied state.
-    pub(super) fn provide(&mut self, id: NodeId) {
-        let snapshot = self.members[&id].state.clone();
-        self.input(id, |raft, now| raft.provide_snapshot(now, snapshot));
     }
 
     /// Requests a read. Returns `Err` if it is refused, and None if the node is down.

@@ -10,7 +10,6 @@ mod random;
 mod removed;
 mod safety;
 mod script;
-mod too_large;
 mod trace;
 
 test_each_file::test_each_path! { in "crates/raft/src/scripts" as scripts => run_script }
@@ -22,5 +21,5 @@ fn run_script(path: &std::path::Path) {
 
 #[test]
 fn scripts_added_since_the_build() {
-    trine_base::testing::run_new_scripts(&trine_base::testing::scripts(env!("CARGO_MANIFEST_DIR"), 342), run_script);
+    trine_base::testing::run_new_scripts(&trine_base::testing::scripts(env!("CARGO_MANIFEST_DIR"), 341), run_script);
 }

@@ -63,7 +63,7 @@ fn a_leader_without_a_committed_entry_is_noticed_and_changes_nothing() {
 fn a_snapshot_without_a_committed_entry_is_noticed_too() {
     let mut cluster = with_three_committed();
     let meta = SnapshotMeta { index: 2, term: 3, ..SnapshotMeta::default() };
-    send(&mut cluster, 3, 3, Body::Snapshot { meta, offset: 0, data: Bytes::new(), last: true });
+    send(&mut cluster, 3, 3, Body::Piece { number: 1, offset: 0, data: Bytes::new(), end: Some(meta) });
     assert_eq!(cluster.raft(id(2)).expect("it is up").conflict(), Some(&conflict()));
 }
 

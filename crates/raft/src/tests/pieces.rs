@@ -40,7 +40,6 @@ fn with_settings(nodes: usize, behind: &[usize], configure: impl Fn(&mut Config)
         config.snapshot_chunk_bytes = 50;
         configure(config);
     });
-    cluster.in_pieces = true;
     (1..=nodes).for_each(|number| cluster.start(id(number)));
     cluster.now_us += 1_300_000;
     beat(&mut cluster);
@@ -291,7 +290,6 @@ fn a_probe_ends_a_snapshot_that_the_follower_does_not_need() {
 fn a_busy_disk_does_not_pass_for_a_slow_link() {
     const MESSAGE_BYTES_MAX: usize = 128 * 1024;
     let mut cluster = Cluster::new(3, 1, |config| config.snapshot_chunk_bytes = MESSAGE_BYTES_MAX);
-    cluster.in_pieces = true;
     (1..=3).for_each(|number| cluster.start(id(number)));
     cluster.now_us += 1_300_000;
     beat(&mut cluster);

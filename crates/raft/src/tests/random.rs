@@ -96,7 +96,6 @@ fn run(seed: u64) -> Reached {
         config.snapshot_chunk_bytes = chunk as usize;
     });
     cluster.disks_are_instant = false;
-    cluster.in_pieces = seed % 2 == 1;
     for id in cluster.ids() {
         let drift = random.between(0, 20_000) as i64 - 10_000;
         cluster.members.get_mut(&id).unwrap().drift_ppm = drift;

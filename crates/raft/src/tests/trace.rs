@@ -138,12 +138,7 @@ pub(super) fn message(message: &Message, sender: Term) -> String {
         Body::Rejected { prev_index, hint_index, hint_term, round } => {
             format!("Rejected prev={prev_index} hint={hint_index}@{hint_term} round={round}")
         }
-        Body::Snapshot { meta: at, offset, data, last } => {
-            let end = if *last { " last" } else { "" };
-            format!("Snapshot {} bytes {offset}..{}{end}", meta(at), offset + data.len() as u64)
-        }
-        Body::SnapshotReply { index, installed: true, .. } => format!("SnapshotReply {index} installed"),
-        Body::SnapshotReply { index, next_offset, .. } => format!("SnapshotReply {index} next={next_offset}"),
+        Body::SnapshotReply { index, .. } => format!("SnapshotReply {index} installed"),
         Body::TimeoutNow => "TimeoutNow".into(),
         Body::Piece { number, offset, data, end } => {
             let end = end.as_ref().map_or(String::new(), |end| format!(" end={}", meta(end)));

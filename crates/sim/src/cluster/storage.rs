@@ -56,15 +56,8 @@ impl Cluster {
         self.world
             .record(&[4, node_index as u64, thread as u64], || format!("n{node_index} {thread:?} thread finished"));
         let disk = &mut self.world.nodes[node_index].disk;
-        let reads_whole_state = matches!(thread, Thread::State) && disk.reads_whole_state();
         let Finished { inputs, hard_states } = match disk.finish(thread) {
             Ok(finished) => finished,
-            // At that level a leader exits over a damaged body, and the level may have risen during its work.
-            Err(StorageError::DamagedBody { .. }) if reads_whole_state => {
-                self.stop(node_index, false);
-                self.world.start_later(node_index);
-                return Ok(());
-            }
             Err(error) => return self.disk_failed(node_index, &error),
         };
         for (group, hard_state) in hard_states {

@@ -232,11 +232,6 @@ impl NodeDisk {
         Ok(Some((Thread::State, now_us.max(self.stalled_until_us) + random.between(low, high))))
     }
 
-    /// Whether the state thread makes a snapshot in one piece, as only a leader at feature level 1 asks it to.
-    pub(crate) fn reads_whole_state(&self) -> bool {
-        matches!(self.threads.state_work.front(), Some(StateWork::Checkpoint(it)) if it.snapshot_bytes_max.is_some())
-    }
-
     /// Finishes what a thread has begun.
     pub(crate) fn finish(&mut self, thread: Thread) -> Result<Finished, StorageError> {
         match thread {
@@ -271,10 +266,6 @@ impl NodeDisk {
                         finished.inputs.push((group, Input::Damaged { id }))
                     }
                     reclaimed => unless_swallowed(reclaimed.map(drop))?,
-                }
-                if let Some(bytes_max) = checkpoint.snapshot_bytes_max {
-                    let snapshot = self.disk.state().snapshot(checkpoint.group, bytes_max)?;
-                    finished.inputs.push((checkpoint.group, Input::StateRead { snapshot }));
                 }
                 finished.inputs.push((checkpoint.group, Input::Checkpointed { index: checkpoint.meta.index }));
             }

@@ -33,7 +33,7 @@ macro_rules! kinds {
 }
 
 kinds! {
-    raft: PreVote PreVoteReply Vote VoteReply Append Appended Rejected Snapshot SnapshotReply TimeoutNow Piece
+    raft: PreVote PreVoteReply Vote VoteReply Append Appended Rejected SnapshotReply TimeoutNow Piece
         PieceReply SnapshotNeeded Removed;
     to_home: Register Renew BusRd BusRdX WriteBack Release SnoopAck Leave FillLease FillReturn Audit Report;
     to_node: NotHome Registered Renewed Lapsed Filled Owned ReadFailed WriteFailed WrittenBack Released SnoopRd SnoopInv

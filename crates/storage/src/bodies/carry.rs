@@ -132,7 +132,7 @@ impl<S: StateLoad, M: Medium> Bodies<S, M> {
         }
         for (group, changes) in changes {
             let meta = self.applied.get(&group).cloned().unwrap_or_default();
-            self.records.checkpoint(&Checkpoint { group, meta, changes, whole: false, snapshot_bytes_max: None })?;
+            self.records.checkpoint(&Checkpoint { group, meta, changes, whole: false })?;
         }
         self.files.turn_over(&turnover);
         Ok(())

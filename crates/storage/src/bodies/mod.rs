@@ -60,19 +60,16 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::task::Poll;
 
 use bytes::Bytes;
 
 use trine_core::ids::{GroupId, Index};
 use trine_core::marks::{Rare, mark};
-use trine_core::node::body_key;
 use trine_core::node::effect::Checkpoint;
 use trine_core::raft::{Snapshot, SnapshotMeta};
 use trine_core::record::{self, Change, prefix};
 
 use super::log::{Folder, Medium};
-use super::reading::{BODY_BYTES_MIN, PART_BYTES, PART_RECORDS, Progress, StateReading};
 use super::{Part, Records, StateLoad, StateStore, StorageError, corrupt};
 use carry::Carrying;
 use files::BodyFiles;
@@ -239,7 +236,7 @@ impl<S: StateLoad, M: Medium> Bodies<S, M> {
     }
 
     fn write_checkpoint(&mut self, checkpoint: &Checkpoint) -> Result<(), StorageError> {
-        let Checkpoint { group, meta, changes, whole, snapshot_bytes_max: _ } = checkpoint;
+        let Checkpoint { group, meta, changes, whole } = checkpoint;
         self.check_space_for_changes(changes)?;
         if !changes.iter().any(|change| is_body(&change.key)) {
             self.records.checkpoint(checkpoint)?;
@@ -249,7 +246,7 @@ impl<S: StateLoad, M: Medium> Bodies<S, M> {
                 self.files.sync()?;
             }
             let (group, meta) = (*group, meta.clone());
-            let below = Checkpoint { group, meta, changes, whole: *whole, snapshot_bytes_max: None };
+            let below = Checkpoint { group, meta, changes, whole: *whole };
             self.records.checkpoint(&below)?;
             self.files.turn_over(&turnover);
         }
@@ -286,77 +283,6 @@ impl<S: StateLoad, M: Medium> Bodies<S, M> {
         self.make_durable()
     }
 
-    /// Measures a snapshot that has these records, and begins to write it. Returns None if it would be too large.
-    fn begin_snapshot(
-        &self,
-        group: GroupId,
-        bytes_max: u64,
-        mut records: Records,
-    ) -> Result<Option<Progress>, StorageError> {
-        let mut bodies: Vec<(Index, BodyLocation)> = Vec::new();
-        self.records.for_each_body(group, &mut |key, value| {
-            bodies.extend(locations(group, key, value)?);
-            Ok(())
-        })?;
-        let key_bytes = body_key(0).len();
-        let of_records = records.iter().map(|(key, value)| (key.len(), value.len()));
-        let of_bodies = bodies.iter().map(|(_, location)| (key_bytes, location.bytes as usize));
-        let bytes = record::encoded_bytes(of_records.chain(of_bodies));
-        if bytes as u64 > bytes_max {
-            return Ok(None);
-        }
-        let mut snapshot = record::Encoder::with_capacity(bytes);
-        let after = records.split_off(records.partition_point(|(key, _)| key.first() < Some(&prefix::BODY)));
-        records.iter().for_each(|(key, value)| snapshot.push(key, value));
-        let ids: Vec<Index> = bodies.into_iter().map(|(id, _)| id).collect();
-        Ok(Some(Progress::Bodies { snapshot, ids: ids.into_iter(), after: after.into_iter() }))
-    }
-
-    /// Reads the next part of a snapshot. Only its records are in memory twice, and no body.
-    fn read_part(&self, reading: &mut StateReading) -> Result<Poll<Option<Snapshot>>, StorageError> {
-        let (group, bytes_max) = (reading.group(), reading.bytes_max());
-        let (snapshot, ids, after) = match &mut reading.progress {
-            Progress::Records(records) => {
-                let next =
-                    self.records.load_after(group, records.last().map(|(key, _)| key.as_slice()), PART_RECORDS)?;
-                if !next.is_empty() {
-                    records.extend(next);
-                    return Ok(Poll::Pending);
-                }
-                let records = std::mem::take(records);
-                let Some(begun) = self.begin_snapshot(group, bytes_max, records)? else { return Ok(Poll::Ready(None)) };
-                reading.progress = begun;
-                return Ok(Poll::Pending);
-            }
-            Progress::Bodies { snapshot, ids, after } => (snapshot, ids, after),
-        };
-        let mut bytes = 0;
-        // No bucket has this number, so the first id loads its own.
-        let (mut number, mut bucket) = (u64::MAX, Bucket::default());
-        for id in ids {
-            if number != bucket_of(id) {
-                number = bucket_of(id);
-                bucket = self.bucket(group, number)?;
-            }
-            let lost = || corrupt(group, &format!("message {id} lost its body while the state was read"));
-            let body = self.files.read(group, id, bucket.get(id).ok_or_else(lost)?)?;
-            snapshot.push(&body_key(id), &body);
-            bytes += body.len().max(BODY_BYTES_MIN);
-            if bytes >= PART_BYTES {
-                return Ok(Poll::Pending);
-            }
-        }
-        for (key, value) in after {
-            snapshot.push(&key, &value);
-            bytes += value.len();
-            if bytes >= PART_BYTES {
-                return Ok(Poll::Pending);
-            }
-        }
-        let data = std::mem::replace(snapshot, record::Encoder::with_capacity(0)).finish();
-        Ok(Poll::Ready(Some(Snapshot { meta: self.records.applied_meta(group), data, staged: false })))
-    }
-
     /// Makes all changes durable, then removes the files that hold no live body according to the durable state.
     fn make_durable(&mut self) -> Result<(), StorageError> {
         let dead = self.files.take_dead();
@@ -386,19 +312,6 @@ impl<S: StateLoad, M: Medium> StateStore for Bodies<S, M> {
 
     fn install(&mut self, group: GroupId, snapshot: &Snapshot) -> Result<(), StorageError> {
         self.attempt(|bodies| bodies.write_snapshot(group, snapshot))
-    }
-
-    fn snapshot(&self, group: GroupId, bytes_max: u64) -> Result<Option<Snapshot>, StorageError> {
-        let mut reading = StateReading::new(group, bytes_max);
-        loop {
-            if let Poll::Ready(snapshot) = self.read_part(&mut reading)? {
-                return Ok(snapshot);
-            }
-        }
-    }
-
-    fn read_on(&self, reading: &mut StateReading) -> Result<Poll<Option<Snapshot>>, StorageError> {
-        self.read_part(reading)
     }
 
     fn part(

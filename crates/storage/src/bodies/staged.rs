@@ -15,6 +15,8 @@ use super::index::{Bucket, Turnover, bucket_key, bucket_of, id_of_key, locations
 
 /// Bytes of index records that are read at a time.
 const INDEX_BYTES: usize = 64 * 1024;
+/// The least size charged to a body, because each is a read of its own.
+const BODY_BYTES_MIN: usize = 1024;
 /// The index records of a snapshot that is staged.
 const STAGED: Part = Part { staged: true, bodies: true };
 
@@ -45,7 +47,7 @@ impl<S: StateLoad, M: Medium> Bodies<S, M> {
                         Err(StorageError::DamagedBody { .. }) if !found.is_empty() => return Ok(found),
                         read => read?,
                     };
-                    bytes += body.len().max(super::BODY_BYTES_MIN);
+                    bytes += body.len().max(BODY_BYTES_MIN);
                     found.push((body_key(id), body));
                     if bytes >= bytes_max {
                         return Ok(found);

@@ -39,7 +39,7 @@ fn gone(id: Index) -> Change {
 }
 
 fn at(index: Index, changes: Vec<Change>) -> Checkpoint {
-    Checkpoint { group: G, meta: meta(index, 1), changes, whole: false, snapshot_bytes_max: None }
+    Checkpoint { group: G, meta: meta(index, 1), changes, whole: false }
 }
 
 fn write(layer: &mut Layer, index: Index, changes: Vec<Change>) {
@@ -128,7 +128,11 @@ fn snapshot_replaces_every_body() {
         let expected = (id >= 30).then(|| Bytes::from(body(G, id, 1)));
         assert_eq!(layer.read(G, &body_key(id)).unwrap(), expected, "message {id}");
     }
-    assert_eq!(layer.records().load_after(G, None, usize::MAX).unwrap().len(), 1, "bodies are not loaded");
+    assert_eq!(
+        layer.part(G, Part { staged: false, bodies: false }, None, usize::MAX).unwrap().len(),
+        1,
+        "bodies are not loaded"
+    );
     durable(&mut layer, 71, (30..=60).map(gone).collect());
     assert_eq!(layer.body_bytes().disk, 0);
 }
@@ -140,24 +144,22 @@ fn a_state_is_read_in_parts_while_its_bodies_move() {
     durable(&mut layer, 15_000, (1..=15_000).map(|id| put(id, 0)).chain(others).collect());
     // Two of three files are dead now, so that the live bodies are carried.
     durable(&mut layer, 15_001, (1..=15_000).filter(|id| id % 3 > 0).map(gone).collect());
-    let mut reading = StateReading::new(G, u64::MAX);
-    let mut parts = 1;
-    let snapshot = loop {
-        if let Poll::Ready(snapshot) = layer.read_on(&mut reading).unwrap() {
-            break snapshot.unwrap();
+    let (mut read, mut parts) = (Records::new(), 0);
+    loop {
+        let after = read.last().map(|(key, _)| key.as_slice());
+        let part = layer.part(G, Part { staged: false, bodies: true }, after, 1024 * 1024).unwrap();
+        if part.is_empty() {
+            break;
         }
+        read.extend(part);
         parts += 1;
         let before = layer.body_bytes().disk;
         while layer.reclaim().unwrap() {}
-        assert!(parts != 2 || layer.body_bytes().disk < before, "nothing was carried");
-    };
+        assert!(parts != 1 || layer.body_bytes().disk < before, "nothing was carried");
+    }
     assert!(parts > 3, "{parts} parts");
     let bodies = (1..=5_000).map(|id| (body_key(3 * id), Bytes::from(body(G, 3 * id, 0))));
-    let value = || Bytes::from_static(b"v");
-    let expected: Records =
-        [(b"a".to_vec(), value())].into_iter().chain(bodies).chain([(b"q".to_vec(), value())]).collect();
-    assert_eq!(snapshot.meta, meta(15_001, 1));
-    assert!(record::decode_records(&snapshot.data).unwrap() == expected);
+    assert!(read.into_iter().eq(bodies));
 }
 
 #[test]

@@ -27,7 +27,7 @@ use trine_core::node::effect::{Checkpoint, Write};
 use trine_core::raft::{Snapshot, SnapshotMeta};
 use trine_core::record::{self, Change, prefix};
 
-use crate::{Part, Records, StateLoad, StateStore, StorageError, Visitor, corrupt, snapshot_of};
+use crate::{Part, Records, StateLoad, StateStore, StorageError, Visitor, corrupt};
 
 /// The applied state of one group.
 #[derive(Clone, Debug, Default)]
@@ -163,10 +163,6 @@ impl StateStore for SimState {
         StateStore::sync(self)
     }
 
-    fn snapshot(&self, group: GroupId, bytes_max: u64) -> Result<Option<Snapshot>, StorageError> {
-        snapshot_of(self, group, bytes_max)
-    }
-
     fn part(
         &self,
         group: GroupId,
@@ -210,10 +206,6 @@ impl StateStore for SimState {
 }
 
 impl StateLoad for SimState {
-    fn load_after(&self, group: GroupId, after: Option<&[u8]>, _count_max: usize) -> Result<Records, StorageError> {
-        self.part(group, Part { staged: false, bodies: false }, after, usize::MAX)
-    }
-
     fn applied_meta(&self, group: GroupId) -> SnapshotMeta {
         self.state.get(&group).map(|state| state.applied.clone()).unwrap_or_default()
     }
@@ -232,13 +224,7 @@ mod tests {
     fn the_first_write_that_fails_may_survive_and_no_later_one() {
         let group = GroupId(0);
         let meta = |index| SnapshotMeta { index, ..SnapshotMeta::default() };
-        let checkpoint = |index| Checkpoint {
-            group,
-            meta: meta(index),
-            changes: Vec::new(),
-            whole: false,
-            snapshot_bytes_max: None,
-        };
+        let checkpoint = |index| Checkpoint { group, meta: meta(index), changes: Vec::new(), whole: false };
         let snapshot = Snapshot { meta: meta(1), data: record::encode_records([].into_iter()), staged: false };
         for (installs, keep) in [(false, 0), (false, 2), (true, 0), (true, 2)] {
             let mut state = SimState { refuses: true, ..SimState::default() };

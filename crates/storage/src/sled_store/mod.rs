@@ -50,7 +50,7 @@ use trine_core::record::{self, Change};
 use super::bodies::BodyReader;
 use super::keys::{self, STORED_BYTES_MAX, Stored};
 use super::state_reader::{self, SharedTree, StateReader};
-use super::{Part, Records, StateLoad, StateStore, StorageError, Visitor, snapshot_of};
+use super::{Part, Records, StateLoad, StateStore, StorageError, Visitor};
 use contents::Contents;
 use database::Database;
 
@@ -317,7 +317,7 @@ impl SledStore {
     }
 
     fn write_checkpoint(&mut self, checkpoint: &Checkpoint) -> Result<(), StorageError> {
-        let Checkpoint { group, meta, changes, whole: _, snapshot_bytes_max: _ } = checkpoint;
+        let Checkpoint { group, meta, changes, whole: _ } = checkpoint;
         let pointer = self.pointer(*group);
         if meta.index < pointer.applied.index {
             let why = format!("{group}: a checkpoint at {} after one at {}", meta.index, pointer.applied.index);
@@ -357,14 +357,14 @@ impl SledStore {
         self.database.sync()
     }
 
-    /// Reads records of one generation in these ranges that come after a key, as many as fit both limits, but at least
+    /// Reads records of one generation in these ranges that come after a key, until they have `bytes_max` bytes; at least
     /// one.
     fn records_in(
         &self,
         (group, generation): (GroupId, u32),
         ranges: &[std::ops::Range<Vec<u8>>],
         after: Option<&[u8]>,
-        (count_max, bytes_max): (usize, usize),
+        bytes_max: usize,
     ) -> Result<Records, StorageError> {
         // A key followed by a zero byte is the smallest key after it.
         let first = after.map_or_else(Vec::new, |key| [keys::record(group, generation, key), vec![0]].concat());
@@ -381,7 +381,7 @@ impl SledStore {
                 let value = self.value(group, generation, &key, &stored)?;
                 bytes += key.len() + value.len();
                 records.push((key, value));
-                if records.len() >= count_max || bytes >= bytes_max {
+                if bytes >= bytes_max {
                     return Ok(records);
                 }
             }
@@ -417,10 +417,6 @@ impl StateStore for SledStore {
         self.attempt(|store| store.write_snapshot(group, snapshot))
     }
 
-    fn snapshot(&self, group: GroupId, bytes_max: u64) -> Result<Option<Snapshot>, StorageError> {
-        snapshot_of(self, group, bytes_max)
-    }
-
     fn part(
         &self,
         group: GroupId,
@@ -434,7 +430,7 @@ impl StateStore for SledStore {
         };
         let bodies = keys::bodies(group, generation);
         let ranges = if part.bodies { vec![bodies] } else { keys::but_bodies(group, generation).into() };
-        self.records_in((group, generation), &ranges, after, (usize::MAX, bytes_max))
+        self.records_in((group, generation), &ranges, after, bytes_max)
     }
 
     fn stage(&mut self, group: GroupId, first: bool, changes: &[Change]) -> Result<(), StorageError> {
@@ -474,12 +470,6 @@ impl StateStore for SledStore {
 }
 
 impl StateLoad for SledStore {
-    fn load_after(&self, group: GroupId, after: Option<&[u8]>, count_max: usize) -> Result<Records, StorageError> {
-        let generation = self.pointer(group).generation;
-        let ranges = keys::but_bodies(group, generation);
-        self.records_in((group, generation), &ranges, after, (count_max, usize::MAX))
-    }
-
     fn applied_meta(&self, group: GroupId) -> SnapshotMeta {
         self.pointer(group).applied
     }

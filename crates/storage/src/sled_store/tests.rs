@@ -14,8 +14,10 @@ fn put(pairs: &[(String, String)], index: u64) -> Checkpoint {
     checkpoint(G, index, 1, &changes)
 }
 
+const RECORDS: Part = Part { staged: false, bodies: false };
+
 fn values(store: &SledStore) -> Vec<String> {
-    let records = store.load_after(G, None, usize::MAX).unwrap();
+    let records = store.part(G, RECORDS, None, usize::MAX).unwrap();
     records.into_iter().map(|(_, value)| String::from_utf8(value.to_vec()).unwrap()).collect()
 }
 
@@ -83,20 +85,20 @@ fn records_are_loaded_in_parts_without_the_bodies() {
     let mut store = SledStore::open(directory.path(), false, CACHE).unwrap();
     let records = ["a", "b", "b1", "c", "q", "q1", "q10", "s"].map(|key| (key, Some(key)));
     store.checkpoint(&checkpoint(G, 5, 1, &records)).unwrap();
-    let all = store.load_after(G, None, usize::MAX).unwrap();
+    let all = store.part(G, RECORDS, None, usize::MAX).unwrap();
     assert_eq!(all.len(), 6);
-    for count_max in 1..=7 {
+    for bytes_max in 1..=25 {
         let mut loaded = Records::new();
         loop {
             let last = loaded.last().map(|(key, _)| key.clone());
-            let next = store.load_after(G, last.as_deref(), count_max).unwrap();
+            let next = store.part(G, RECORDS, last.as_deref(), bytes_max).unwrap();
             if next.is_empty() {
                 break;
             }
-            assert!(next.len() <= count_max);
+            assert!(next.len() <= bytes_max, "each record has some bytes");
             loaded.extend(next);
         }
-        assert_eq!(loaded, all, "{count_max} at a time");
+        assert_eq!(loaded, all, "{bytes_max} bytes at a time");
     }
 }
 
@@ -346,7 +348,7 @@ fn a_rewrite_gives_its_space_to_a_checkpoint() {
 fn keeps_the_next_checkpoint(path: &Path, case: &str) {
     let new = many(3, "new");
     let mut store = SledStore::open(path, false, CACHE).unwrap();
-    let (applied, records) = (store.applied_meta(G), store.load_after(G, None, usize::MAX).unwrap());
+    let (applied, records) = (store.applied_meta(G), store.part(G, RECORDS, None, usize::MAX).unwrap());
     assert_eq!(applied.index == 0, records.is_empty(), "{case}");
     store.checkpoint(&put(&new, 9)).unwrap();
     while store.reclaim().unwrap() {}

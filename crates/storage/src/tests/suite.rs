@@ -349,6 +349,22 @@ fn snapshot_replaces_log_and_state(disk: &mut dyn Disk) {
     assert_eq!(after_restart(disk, G).state, state_of(&[("q2", "new"), ("q3", "later")]));
 }
 
+/// All records of a group, with its bodies, in key order.
+fn whole_state(disk: &mut dyn Disk, group: GroupId) -> Records {
+    let mut records = Records::new();
+    for bodies in [false, true] {
+        let mut after: Option<Vec<u8>> = None;
+        loop {
+            let part = disk.state().part(group, Part { staged: false, bodies }, after.as_deref(), 64 * 1024).unwrap();
+            let Some((last, _)) = part.last() else { break };
+            after = Some(last.clone());
+            records.extend(part);
+        }
+    }
+    records.sort();
+    records
+}
+
 fn snapshot_has_the_whole_state_of_its_group(disk: &mut dyn Disk) {
     let (from, to) = (GroupId(0), GroupId(2));
     round(disk, &[entries(from, 1, 9, 1)]);
@@ -360,14 +376,14 @@ fn snapshot_has_the_whole_state_of_its_group(disk: &mut dyn Disk) {
     checkpointed(disk, &checkpoint(G, 3, 1, &[("q1", Some("another group's"))]));
     // The last checkpoint is in it before it is synced.
     let last = [(BODY_2, None), (BODY_3, Some(large)), ("q1", Some("w")), ("q2", Some(large))];
-    disk.state().checkpoint(&checkpoint(from, 5, 1, &last)).unwrap();
+    let last = Checkpoint { whole: true, ..checkpoint(from, 5, 1, &last) };
+    disk.state().checkpoint(&last).unwrap();
     let whole = [("a", "m"), (BODY_1, "body"), (BODY_3, large), ("c1", "k"), ("q1", "w"), ("q2", large)];
-    let expected = snapshot(5, 1, &whole);
-    let bytes = expected.data.len() as u64;
-    assert_eq!(disk.state().snapshot(from, bytes).unwrap().as_ref(), Some(&expected));
-    assert_eq!(disk.state().snapshot(from, bytes - 1).unwrap(), None);
-    disk.state().install(to, &expected).unwrap();
-    assert_eq!(disk.state().snapshot(to, u64::MAX).unwrap(), Some(expected));
+    let mut unreported = Some(last);
+    let report_once =
+        |_: &mut dyn Disk, sender: &mut Pieces| unreported.take().iter().for_each(|it| sender.checkpointed(it));
+    assert_eq!(send_in_pieces(disk, from, to, report_once).meta, meta(5, 1));
+    assert!(whole_state(disk, to) == state_of(&whole), "another state arrived");
 }
 
 /// Sends a group's state to another group of the same disk. `between` runs between two pieces.
@@ -376,7 +392,7 @@ fn send_in_pieces(
     from: GroupId,
     to: GroupId,
     mut between: impl FnMut(&mut dyn Disk, &mut Pieces),
-) {
+) -> Snapshot {
     let mut sender = Pieces::default();
     let mut receiver = Pieces::default();
     let mut ticket = 0;
@@ -399,6 +415,7 @@ fn send_in_pieces(
         }
     };
     disk.state().install(to, &snapshot).unwrap();
+    snapshot
 }
 
 fn a_state_is_sent_in_pieces_while_it_changes(disk: &mut dyn Disk) {
@@ -406,7 +423,7 @@ fn a_state_is_sent_in_pieces_while_it_changes(disk: &mut dyn Disk) {
     let mut random = Random::new(7);
     let mut index = 0;
     let mut pieces = 0;
-    send_in_pieces(disk, from, to, |disk, sender| {
+    let installed = send_in_pieces(disk, from, to, |disk, sender| {
         pieces += 1;
         let count = if index == 0 { 300 } else { random.below(12) };
         let mut changes = BTreeMap::new();
@@ -428,14 +445,14 @@ fn a_state_is_sent_in_pieces_while_it_changes(disk: &mut dyn Disk) {
         disk.state().reclaim().unwrap();
     });
     assert!(pieces > 20, "only {pieces} pieces");
-    let [sent, received] = [from, to].map(|group| disk.state().snapshot(group, u64::MAX).unwrap().unwrap());
-    assert_eq!(sent.meta, meta(index, 1));
+    let [sent, received] = [from, to].map(|group| whole_state(disk, group));
+    assert_eq!(installed.meta, meta(index, 1));
     assert!(sent == received, "another state arrived");
     // The earlier snapshot is gone, with all of its bodies.
     while disk.state().reclaim().unwrap() {}
-    round(disk, &[restored(to, &Snapshot { staged: true, ..received })]);
+    round(disk, &[restored(to, &installed)]);
     disk.restart();
-    assert!(disk.state().snapshot(to, u64::MAX).unwrap().unwrap() == sent, "a restart changed it");
+    assert!(whole_state(disk, to) == sent, "a restart changed it");
 }
 
 fn staged_pieces_count_for_nothing_until_they_are_installed(disk: &mut dyn Disk) {
@@ -453,7 +470,7 @@ fn staged_pieces_count_for_nothing_until_they_are_installed(disk: &mut dyn Disk)
     stage(disk, false, "q1");
     stage(disk, true, BODY_3);
     disk.state().install(G, &staged).unwrap();
-    assert_eq!(disk.state().snapshot(G, u64::MAX).unwrap(), Some(snapshot(9, 1, &[(BODY_3, "new")])));
+    assert_eq!(whole_state(disk, G), state_of(&[(BODY_3, "new")]));
 }
 
 fn slabs_are_loaded_in_key_order_and_blobs_are_not_loaded(disk: &mut dyn Disk) {

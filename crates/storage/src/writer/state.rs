@@ -9,12 +9,11 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::task::Poll;
 use std::thread::JoinHandle;
 
 use crate::stats::{add, set};
-use crate::{BodyBytes, Pieces, RecordReader, StateReading, StateStore, StorageError, StorageStats, answer_fetch_from};
-use trine_core::ids::{GroupId, Index};
+use crate::{BodyBytes, Pieces, RecordReader, StateStore, StorageError, StorageStats, answer_fetch_from};
+use trine_core::ids::GroupId;
 use trine_core::node::effect::{Checkpoint, Fetch, Input, SnapshotIo, SnapshotIoDone};
 use trine_core::raft::Snapshot;
 
@@ -50,9 +49,6 @@ enum Job {
     SnapshotIo(GroupId, SnapshotIo),
     /// Comes with a write to the log and takes no room of its own.
     Install(GroupId, Snapshot, Box<dyn FnOnce() + Send>),
-    /// Goes on with reading the state that the checkpoint with this index has brought about. Never queued, but left by
-    /// a round.
-    Read(StateReading, Index),
 }
 
 impl Job {
@@ -62,7 +58,6 @@ impl Job {
             Self::Fetch(fetch) => fetch.group,
             Self::SnapshotIo(group, _) => *group,
             Self::Install(group, ..) => *group,
-            Self::Read(reading, _) => reading.group(),
         }
     }
 
@@ -80,9 +75,7 @@ impl Job {
 }
 
 impl StateHandle {
-    /// Submits a checkpoint; waits while [`STATE_WAITING_MAX`] jobs are queued. `Input::Checkpointed` follows, and
-    /// before it `Input::StateRead` if the checkpoint asks for a snapshot. If a snapshot from the leader comes before
-    /// that is read, neither does.
+    /// Submits a checkpoint; waits while [`STATE_WAITING_MAX`] jobs are queued. `Input::Checkpointed` follows.
     ///
     /// # Errors
     /// [`Stopped`] if the thread has exited.
@@ -127,7 +120,7 @@ impl StateHandle {
 impl<S: StateStore + Send + 'static> StateWriter<S> {
     /// Starts the thread.
     ///
-    /// `done` receives `Input::Checkpointed`, `Input::StateRead`, `Input::SnapshotIoDone` and `Input::Fetched`. Neither
+    /// `done` receives `Input::Checkpointed`, `Input::SnapshotIoDone` and `Input::Fetched`. Neither
     /// it nor `fatal` may block. `micros` reads a monotonic clock. If a `reader` is given, fetches have a thread of
     /// their own.
     ///
@@ -177,7 +170,7 @@ impl<S: StateStore + Send + 'static> StateWriter<S> {
         self.handle.clone()
     }
 
-    /// Finishes the queued work, but reads no more states for snapshots. Then ends the thread and returns the store, or
+    /// Finishes the queued work. Then ends the thread and returns the store, or
     /// None if it has failed. Blocks. Stop the log first.
     pub fn stop(self) -> Option<S> {
         if let Some(reads) = self.reads {
@@ -194,7 +187,7 @@ struct Worker<S> {
     installing: Arc<AtomicUsize>,
     stats: Arc<StorageStats>,
     micros: fn() -> u64,
-    /// States that are being read, jobs for which the disk had no free space, and those behind them in their groups.
+    /// Jobs for which the disk had no free space, and those behind them in their groups.
     later: Vec<Job>,
     pieces: Pieces,
     /// Since when a piece of each group waits for free space.
@@ -207,7 +200,7 @@ impl<S: StateStore> Worker<S> {
             self.work_round(round, done)?;
             self.measure();
             // One step comes even if work waits, or a steady load would let the files grow without a bound.
-            while !self.is_reading() && self.reclaim(done)? && self.is_idle() {}
+            while self.reclaim(done)? && self.is_idle() {}
             self.measure();
         }
         Ok(())
@@ -215,11 +208,6 @@ impl<S: StateStore> Worker<S> {
 
     fn is_idle(&self) -> bool {
         self.inbox.0.inspect(VecDeque::is_empty) && !self.inbox.0.is_stopping()
-    }
-
-    /// Whether a state is being read for a snapshot.
-    fn is_reading(&self) -> bool {
-        self.later.iter().any(|job| matches!(job, Job::Read(..)))
     }
 
     fn measure(&self) {
@@ -232,13 +220,10 @@ impl<S: StateStore> Worker<S> {
     /// Waits for jobs. Returns None once the thread is stopped and nothing is queued. Work that then still waits for
     /// disk space is dropped: the log has it.
     fn next_round(&mut self) -> Option<Vec<Job>> {
-        let is_reading = self.is_reading();
         let is_stopping = self.inbox.0.is_stopping();
         let mut round = std::mem::take(&mut self.later);
-        // When it stops, no caller waits for a snapshot any more. Later jobs are written all the same.
-        round.retain(|job| !is_stopping || !matches!(job, Job::Read(..)));
         let waits = !round.is_empty();
-        if waits && !is_reading {
+        if waits {
             if is_stopping && self.inbox.0.inspect(VecDeque::is_empty) {
                 return None;
             }
@@ -262,10 +247,6 @@ impl<S: StateStore> Worker<S> {
         let mut checkpoints = 0;
         let mut changes = 0;
         for job in round {
-            if let Job::Install(group, ..) = &job {
-                // Only a leader needs the state that is being read, and this node no longer leads the group.
-                self.later.retain(|earlier| !matches!(earlier, Job::Read(reading, _) if reading.group() == *group));
-            }
             if let Job::SnapshotIo(group, work) = &job
                 && work.gives_up_earlier()
             {
@@ -287,20 +268,11 @@ impl<S: StateStore> Worker<S> {
                         written => written?,
                     }
                     self.pieces.checkpointed(&checkpoint);
-                    let Checkpoint { group, meta, snapshot_bytes_max, .. } = &checkpoint;
-                    match snapshot_bytes_max {
-                        // The next checkpoint waits for it, as it may lack the bodies of messages that are still in the
-                        // log.
-                        Some(bytes_max) => {
-                            self.later.push(Job::Read(StateReading::new(*group, *bytes_max), meta.index));
-                        }
-                        None => drop(checkpointed.insert(*group, meta.index)),
-                    }
+                    checkpointed.insert(checkpoint.group, checkpoint.meta.index);
                     checkpoints += 1;
                     changes += checkpoint.changes.len() as u64;
                 }
                 Job::Fetch(fetch) => self.fetch(&fetch, done)?,
-                Job::Read(reading, index) => self.read_on(reading, index, done)?,
                 Job::SnapshotIo(group, work) => self.snapshot_io(group, work, done)?,
                 Job::Install(group, snapshot, installed) => {
                     match self.state.install(group, &snapshot) {
@@ -353,18 +325,6 @@ impl<S: StateStore> Worker<S> {
         self.without_space_since_us.remove(&group);
         if let Some(worked) = worked {
             done(group, Input::SnapshotIoDone(worked));
-        }
-        Ok(())
-    }
-
-    /// Reads the next part of a state. Its checkpoint is durable, and reported after the snapshot.
-    fn read_on(&mut self, mut reading: StateReading, index: Index, done: &Done) -> Result<(), StorageError> {
-        match self.state.read_on(&mut reading)? {
-            Poll::Pending => self.later.push(Job::Read(reading, index)),
-            Poll::Ready(snapshot) => {
-                done(reading.group(), Input::StateRead { snapshot });
-                done(reading.group(), Input::Checkpointed { index });
-            }
         }
         Ok(())
     }

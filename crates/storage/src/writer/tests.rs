@@ -2,14 +2,13 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, mpsc};
-use std::task::Poll;
 
 use bytes::Bytes;
 use trine_protocol::cache::Version;
 
 use super::*;
 use crate::testing::*;
-use crate::{Claim, LogOptions, LogStore, Opened, Part, Records, StateReading, StateStore, StorageStats, open};
+use crate::{Claim, LogOptions, LogStore, Opened, Part, Records, StateStore, StorageStats, open};
 use trine_core::cache::{JournalRecord, Versioned};
 use trine_core::ids::{GroupId, NodeId};
 use trine_core::node::effect::{Checkpoint, Fetch, Input, SnapshotIo, SnapshotIoDone, Write};
@@ -79,14 +78,12 @@ struct Double {
     syncs: mpsc::Receiver<bool>,
     /// Whether there is no room for a checkpoint or a piece.
     full: Arc<AtomicBool>,
-    /// Whether reading a state does not end.
-    endless: Arc<AtomicBool>,
 }
 
 impl Double {
     fn new(journal: &Journal) -> (Self, mpsc::Sender<bool>) {
         let (allow, syncs) = mpsc::channel();
-        (Self { journal: journal.clone(), syncs, full: Arc::default(), endless: Arc::default() }, allow)
+        (Self { journal: journal.clone(), syncs, full: Arc::default() }, allow)
     }
 
     fn sync(&mut self) -> Result<(), StorageError> {
@@ -124,16 +121,6 @@ impl StateStore for Double {
         self.journal.note(Event::Installed(group, snapshot.meta.index));
         Ok(())
     }
-    fn snapshot(&self, _: GroupId, bytes_max: u64) -> Result<Option<Snapshot>, StorageError> {
-        Ok(Some(snapshot(bytes_max, 1, &[])))
-    }
-    fn read_on(&self, reading: &mut StateReading) -> Result<Poll<Option<Snapshot>>, StorageError> {
-        if self.endless.load(Ordering::SeqCst) {
-            std::thread::yield_now();
-            return Ok(Poll::Pending);
-        }
-        self.snapshot(reading.group(), reading.bytes_max()).map(Poll::Ready)
-    }
     fn part(&self, _: GroupId, _: Part, _: Option<&[u8]>, _: usize) -> Result<Records, StorageError> {
         Ok(Records::new())
     }
@@ -159,7 +146,6 @@ struct Rig {
     allow_log: mpsc::Sender<bool>,
     allow_state: mpsc::Sender<bool>,
     full: Arc<AtomicBool>,
-    endless: Arc<AtomicBool>,
     log: LogWriter<Double>,
     state: StateWriter<Double>,
 }
@@ -174,14 +160,14 @@ impl Rig {
         let stats = Arc::new(StorageStats::default());
         let (state, allow_state) = Double::new(&journal);
         let (log, allow_log) = Double::new(&journal);
-        let (full, endless) = (Arc::clone(&state.full), Arc::clone(&state.endless));
+        let full = Arc::clone(&state.full);
         let state =
             StateWriter::spawn(state, None, told(&journal), fatal(&journal), Arc::clone(&stats), micros).unwrap();
         let note = journal.clone();
         let completed = move |group, sequence| note.note(Event::Completed(group, sequence));
         let log = LogWriter::spawn(log, state.handle(), completed, fatal(&journal), Arc::clone(&stats), micros, None)
             .unwrap();
-        Self { journal, heard, stats, allow_log, allow_state, full, endless, log, state }
+        Self { journal, heard, stats, allow_log, allow_state, full, log, state }
     }
 
     fn wait_for(&self, event: Event) {
@@ -199,7 +185,6 @@ fn told(journal: &Journal) -> impl Fn(GroupId, Input) + Send + 'static {
         journal.note(match input {
             Input::Checkpointed { index } => Event::Told(group, "checkpointed", index),
             Input::Fetched { ticket, .. } => Event::Told(group, "fetched", ticket),
-            Input::StateRead { snapshot } => Event::Told(group, "state read", snapshot.map_or(0, |it| it.meta.index)),
             Input::SnapshotIoDone(SnapshotIoDone::NoSpace { ticket }) => Event::Told(group, "no room", ticket),
             other => panic!("{other:?} is not for storage to say"),
         });
@@ -403,60 +388,6 @@ async fn checkpoints_are_reported_after_their_sync_and_visible_to_reads() {
     let stats = &rig.stats;
     let counted = [&stats.checkpoints, &stats.changes, &stats.fetched, &stats.state_sync.count];
     assert_eq!(counted.map(|counter| counter.load(Ordering::Relaxed)), [1; 4]);
-}
-
-#[tokio::test]
-async fn snapshot_is_read_before_the_next_checkpoint_is_written() {
-    let rig = Rig::new();
-    let state = rig.state.handle();
-    // Both are in one round, because the thread waits for the sync of the first.
-    state.checkpoint(checkpoint(OTHER, 1, 1, &[])).await.unwrap();
-    rig.wait_for(Event::Checkpoint(OTHER, 1));
-    state.checkpoint(Checkpoint { snapshot_bytes_max: Some(99), ..checkpoint(G, 5, 1, &[]) }).await.unwrap();
-    state.checkpoint(checkpoint(G, 6, 1, &[])).await.unwrap();
-    (0..3).for_each(|_| rig.allow_state.send(true).unwrap());
-    rig.wait_for(Event::Told(G, "checkpointed", 6));
-    let of_group = |event: &Event| matches!(event, Event::Checkpoint(G, _) | Event::Told(G, ..));
-    let events: Vec<Event> = rig.journal.events().into_iter().filter(of_group).collect();
-    let told = |what, index| Event::Told(G, what, index);
-    let [first, second] = [5, 6].map(|index| (Event::Checkpoint(G, index), told("checkpointed", index)));
-    assert_eq!(events, [first.0, told("state read", 99), first.1, second.0, second.1]);
-}
-
-#[tokio::test]
-async fn all_but_the_checkpoints_of_a_group_goes_on_while_its_state_is_read() {
-    let rig = Rig::new();
-    rig.endless.store(true, Ordering::SeqCst);
-    let state = rig.state.handle();
-    state.checkpoint(Checkpoint { snapshot_bytes_max: Some(99), ..checkpoint(G, 5, 1, &[]) }).await.unwrap();
-    rig.allow_state.send(true).unwrap();
-    rig.wait_for(Event::Synced);
-    state.checkpoint(checkpoint(G, 6, 1, &[])).await.unwrap();
-    state.fetch(Fetch { group: G, ticket: 7, keys: vec![b"q".to_vec()] }).await.unwrap();
-    state.checkpoint(checkpoint(OTHER, 1, 1, &[])).await.unwrap();
-    rig.allow_state.send(true).unwrap();
-    rig.wait_for(Event::Told(G, "fetched", 7));
-    rig.wait_for(Event::Told(OTHER, "checkpointed", 1));
-    assert!(!rig.journal.events().contains(&Event::Checkpoint(G, 6)), "the state must not change");
-    drop((rig.allow_log, rig.allow_state));
-    assert!(rig.log.stop().is_some());
-    assert!(rig.state.stop().is_some(), "it waits for no snapshot");
-    let events = rig.journal.events();
-    assert!(events.contains(&Event::Told(G, "checkpointed", 6)));
-    assert!(!events.iter().any(|event| matches!(event, Event::Told(G, "state read", _))));
-}
-
-#[tokio::test]
-async fn a_snapshot_from_the_leader_ends_the_reading_of_the_old_state() {
-    let rig = Rig::new();
-    rig.endless.store(true, Ordering::SeqCst);
-    let state = rig.state.handle();
-    state.checkpoint(Checkpoint { snapshot_bytes_max: Some(99), ..checkpoint(G, 5, 1, &[]) }).await.unwrap();
-    rig.allow_state.send(true).unwrap();
-    rig.wait_for(Event::Synced);
-    rig.log.handle().submit(restored(G, &snapshot(20, 3, &[]))).await.unwrap();
-    rig.allow_state.send(true).unwrap();
-    rig.wait_for(Event::Installed(G, 20));
 }
 
 #[tokio::test]

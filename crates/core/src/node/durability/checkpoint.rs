@@ -10,16 +10,7 @@
 //!
 //! **A snapshot for a follower** is read from the state store, by the thread that writes it. To read and encode a
 //! million messages takes longer than an election timeout, so a leader that did so within its turn would have to step
-//! down.
-//!
-//! Usually a snapshot is read and sent in pieces, between which checkpoints continue and the log is compacted
-//! (`pieces`). If the cluster has nodes of the first release, it is read and sent as a whole:
-//!
-//! ```text
-//!   a follower needs compacted entries ──▶ checkpoint with every body ──▶ the store's thread reads all of it ──▶ chunks to the follower
-//! ```
-//! The thread reads before it writes anything else, so the snapshot is the state as of that checkpoint. No other
-//! checkpoint is in flight meanwhile, so the log keeps every entry after it.
+//! down. It is read and sent in pieces, between which checkpoints continue and the log is compacted (`pieces`).
 
 use trine_protocol::cluster::BackupBegun;
 use trine_protocol::{Error, Response};
@@ -32,9 +23,8 @@ use crate::node::effect::{Checkpoint, SnapshotIo, Write};
 use crate::node::group::Group;
 use crate::node::machine::body::{Content, body_key};
 use crate::node::step::Step;
-use crate::queue;
-use crate::raft::{Entry, Raft, Snapshot};
-use crate::record::{self, Change};
+use crate::raft::{Entry, Raft};
+use crate::record::Change;
 
 /// The work of a checkpoint grows with the messages, and a batch has many in one entry. So the limits on how many
 /// entries a checkpoint covers, and how many the log retains, also apply to ids, multiplied by this factor.
@@ -98,7 +88,6 @@ impl Durability {
         }
         // Only a leader has followers.
         if !group.leads() {
-            self.wants_snapshot = false;
             self.first_piece = None;
         }
         let timing = &group.setup.timing;
@@ -159,13 +148,11 @@ impl Durability {
             body_bytes,
             ..Checkpoints::new(applied.index, bodies_through)
         };
-        if bugs::has(Bug::SnapshotMadeInOneTurn) && (self.wants_snapshot || self.first_piece.is_some()) {
+        if bugs::has(Bug::SnapshotMadeInOneTurn) && self.first_piece.is_some() {
             drop(group.machine.records());
         }
-        let snapshot_bytes_max = if self.wants_snapshot { Some(timing.snapshot_bytes_max) } else { None };
-        self.wants_snapshot = false;
         let group_id = group.setup.group;
-        step.effects.checkpoint.push(Checkpoint { group: group_id, meta: applied, changes, whole, snapshot_bytes_max });
+        step.effects.checkpoint.push(Checkpoint { group: group_id, meta: applied, changes, whole });
         if let Some(wanted) = self.first_piece.take() {
             step.effects.snapshot_io.push((group_id, SnapshotIo::Read(wanted)));
         }
@@ -189,15 +176,6 @@ impl Durability {
         true
     }
 
-    /// Passes the state that was read for a snapshot on to the followers that need it.
-    pub(crate) fn state_read(&mut self, group: &mut Group, step: &Step, snapshot: Option<Snapshot>) {
-        self.wants_snapshot = false;
-        match snapshot {
-            Some(snapshot) => group.raft.provide_snapshot(step.now, with_planted_bugs(snapshot)),
-            None => group.raft.withhold_snapshot(step.now),
-        }
-    }
-
     /// Notes what an applied entry adds to the next checkpoint: its bytes, and the messages that it has removed.
     pub(crate) fn entry_applied(&mut self, group: &mut Group, entry: &Entry) {
         let checkpoints = &mut self.checkpoints;
@@ -212,30 +190,8 @@ impl Durability {
 
     /// Whether a backup or a follower waits for a checkpoint with the bodies of all messages.
     fn is_whole_wanted(&self) -> bool {
-        self.checkpoints.whole_wanted || self.wants_snapshot || self.first_piece.is_some()
+        self.checkpoints.whole_wanted || self.first_piece.is_some()
     }
-
-    /// Makes a checkpoint due from which a whole snapshot is read.
-    pub(crate) fn want_snapshot(&mut self) {
-        self.wants_snapshot = true;
-    }
-}
-
-/// Removes from a snapshot the records that a planted bug forgets.
-fn with_planted_bugs(snapshot: Snapshot) -> Snapshot {
-    let sessions = bugs::has(Bug::SessionsLeftOutOfSnapshots);
-    let dedup = bugs::has(Bug::DedupLeftOutOfSnapshots);
-    if !sessions && !dedup {
-        return snapshot;
-    }
-    let mut records = record::decode_records(&snapshot.data).expect("it was just written");
-    records.retain(|(key, _)| {
-        let is_session = key.first() == Some(&record::prefix::SESSION);
-        let forgotten = (sessions && is_session) || (dedup && queue::is_dedup(key));
-        !forgotten
-    });
-    let data = record::encode_records(records.iter().map(|(key, value)| (key.as_slice(), value.as_ref())));
-    Snapshot { data, ..snapshot }
 }
 
 /// The index up to which the log can be compacted: everything applied, except for the newest entries.

@@ -30,9 +30,7 @@ pub(crate) struct Durability {
     checkpoints: Checkpoints,
     /// The snapshot from the leader that will replace the machine.
     restoring: Option<Restoring>,
-    /// A follower needs a snapshot, and no checkpoint has asked for one yet.
-    wants_snapshot: bool,
-    /// A follower needs a snapshot in pieces, and the checkpoint that it begins with has not left yet.
+    /// A follower needs a snapshot, and the checkpoint that it begins with has not left yet.
     first_piece: Option<PieceWanted>,
     /// The last applied entry when a snapshot did not fit on the disk.
     no_space_at: Option<Index>,
@@ -45,7 +43,6 @@ impl Durability {
             writes: Writes::default(),
             checkpoints: Checkpoints::new(group.machine.applied().index, group.raft.base().index),
             restoring: None,
-            wants_snapshot: false,
             first_piece: None,
             no_space_at: None,
         }

@@ -14,10 +14,6 @@
 //!   neither does the cache's journal: clients wait for it, and so do the nodes that want this one's lines.
 //! - Until the snapshot is read, the old machine stands still. Raft hands out no entries before the snapshot is
 //!   durable, and does not campaign.
-//!
-//! # Caveats
-//! - From then on the state store writes the snapshot, and terms and votes wait for it as all writes of the group do.
-//!   If it came in pieces, the state store has it already.
 
 use std::collections::VecDeque;
 
@@ -40,7 +36,7 @@ use crate::record::{self, BadRecord, Decoder, prefix};
 /// The location of a snapshot's records.
 #[derive(Debug)]
 enum Source {
-    /// In the snapshot's bytes.
+    /// In the snapshot's bytes, as for the empty state of a replica that has left its group.
     Whole(Decoder),
     /// In the state store, which is asked for some at a time.
     Staged(Loading),
@@ -105,7 +101,9 @@ impl Restoring {
         let mut bytes = 0;
         while let Some(record) = self.records.next() {
             let (key, value) = record?;
-            self.machine.restore_record(&key, &value)?;
+            if !is_lost_by_planted_bug(&key) {
+                self.machine.restore_record(&key, &value)?;
+            }
             bytes += weight(&key, &value);
             if bytes >= bytes_max {
                 return Ok(false);
@@ -141,6 +139,11 @@ impl Restoring {
         loading.asked = true;
         Some(SnapshotIo::Load { after: loading.last_key.clone(), bytes_max })
     }
+}
+
+fn is_lost_by_planted_bug(key: &[u8]) -> bool {
+    (bugs::has(Bug::SessionsLeftOutOfSnapshots) && key.first() == Some(&prefix::SESSION))
+        || (bugs::has(Bug::DedupLeftOutOfSnapshots) && queue::is_dedup(key))
 }
 
 /// With this many loaded records left, the state store is asked for more: about as many as one tick restores.

@@ -210,7 +210,6 @@ impl Group {
 
     /// Lets time pass for raft. Without `may_campaign`, this node stands for no election.
     pub(crate) fn tick(&mut self, now: Now, may_campaign: bool) {
-        self.raft.set_in_pieces(self.roster.level() >= level::PIECES);
         self.raft.set_state_bytes(self.machine.queue().bytes() + self.machine.memory().bytes() as u64);
         if may_campaign {
             self.raft.tick(now);

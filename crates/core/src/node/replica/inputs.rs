@@ -43,7 +43,6 @@ impl Replica {
                     self.bodies.checkpointed(&mut self.group, step);
                 }
             }
-            Input::StateRead { snapshot } => self.durability.state_read(&mut self.group, step, snapshot),
             Input::SnapshotIoDone(done) => self.snapshot_io_done(step, done),
             Input::Fetched { ticket, records, damaged } if damaged.is_empty() => {
                 self.bodies.fetched(&mut self.group, step, ticket, &records)

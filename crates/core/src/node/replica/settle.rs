@@ -54,9 +54,6 @@ impl Replica {
         let Some(ready) = self.group.raft.ready_if_any(step.now, &mut step.apply_bytes_left) else { return false };
         let only_leaves = ready.only_leaves();
         let last_index = self.group.raft.last_index();
-        if ready.snapshot_wanted {
-            self.durability.want_snapshot();
-        }
         self.durability.begin_snapshot_io(&self.group, step, ready.piece_wanted, ready.discard, ready.stage);
         step.effects.send.reserve_exact(ready.messages.len());
         for (to, message) in ready.messages {

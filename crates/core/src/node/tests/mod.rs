@@ -338,6 +338,7 @@ impl Alone {
                 Some(hanging) => hanging.extend(persisted),
                 None => inputs.extend(persisted),
             }
+            let mut checkpointed = None;
             for checkpoint in effects.checkpoint {
                 for Change { key, value } in checkpoint.changes {
                     match value {
@@ -346,9 +347,11 @@ impl Alone {
                     }
                 }
                 inputs.push_back(Input::Checkpointed { index: checkpoint.meta.index });
-                if checkpoint.snapshot_bytes_max.is_some() {
-                    self.states_read.push((checkpoint.meta, self.store.clone()));
-                }
+                checkpointed = Some(checkpoint.meta);
+            }
+            if effects.snapshot_io.iter().any(|(_, work)| matches!(work, effect::SnapshotIo::Read(_))) {
+                let meta = checkpointed.expect("a snapshot begins with a checkpoint");
+                self.states_read.push((meta, self.store.clone()));
             }
             self.fetches.extend(effects.fetch);
             self.replies.extend(effects.reply);

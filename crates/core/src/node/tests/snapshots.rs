@@ -4,6 +4,7 @@ use trine_protocol::cache::Version;
 
 use super::*;
 use crate::cache::JournalRecord;
+use crate::node::effect::{SnapshotIo, SnapshotIoDone};
 use crate::record;
 
 /// The state of a group in which this many sessions were opened.
@@ -16,11 +17,24 @@ fn group_with(sessions: u64) -> Machine {
     machine
 }
 
-/// A snapshot in one chunk.
-fn chunk(group: &Machine, records: &[(Vec<u8>, Vec<u8>)]) -> GroupMessage {
-    let data = record::encode_records(records.iter().map(|(key, value)| (key.as_slice(), value.as_slice())));
-    let body = Body::Snapshot { meta: group.applied().clone(), offset: 0, data, last: true };
-    GroupMessage::Raft(Message::new(1, body))
+impl Follower {
+    /// Receives a snapshot in one piece. The state store stages it, and loads all of its records at once. Returns the
+    /// writes that this has led to.
+    fn receive_snapshot(&mut self, group: &Machine, records: &[(Vec<u8>, Vec<u8>)]) -> Vec<effect::Write> {
+        let mut data = Vec::new();
+        records.iter().for_each(|(key, value)| record::push_change(&mut data, key, Some(value)));
+        let piece = Body::Piece { number: 1, offset: 0, data: data.into(), end: Some(group.applied().clone()) };
+        let mut effects = self.receive(GroupMessage::Raft(Message::new(1, piece)));
+        let mut writes = std::mem::take(&mut effects.persist);
+        let [(_, SnapshotIo::Stage(stage))] = effects.snapshot_io.as_slice() else { panic!("{effects:?}") };
+        let staged = SnapshotIoDone::Staged { ticket: stage.ticket, readable: true };
+        let loaded = records.iter().map(|(key, value)| (key.clone(), Bytes::from(value.clone()))).collect();
+        let no_more = SnapshotIoDone::Loaded { records: Vec::new() };
+        for done in [staged, SnapshotIoDone::Loaded { records: loaded }, no_more] {
+            writes.extend(self.replica.handle(self.now, Input::SnapshotIoDone(done)).persist);
+        }
+        writes
+    }
 }
 
 /// A follower that restores one record at each tick.
@@ -41,8 +55,8 @@ fn answers(effects: &Effects) -> Vec<Body> {
 fn a_follower_answers_heartbeats_while_it_restores_a_snapshot() {
     let mut follower = slow_follower();
     let group = group_with(20);
-    let received = follower.receive(chunk(&group, &group.records()));
-    assert!(received.persist.is_empty(), "the disk keeps the old state until the new one is read");
+    let received = follower.receive_snapshot(&group, &group.records());
+    assert!(received.is_empty(), "the disk keeps the old state until the new one is read");
     let mut round = 1;
     let written = loop {
         round += 1;
@@ -89,7 +103,7 @@ impl Follower {
 fn the_next_leader_and_its_votes_do_not_wait_for_a_snapshot() {
     let mut follower = slow_follower();
     let group = group_with(20);
-    follower.receive(chunk(&group, &group.records()));
+    follower.receive_snapshot(&group, &group.records());
     let ask = Body::Vote { last_index: 30, last_term: 1, transfer: true };
     let (state, replies) = follower.decides(3, 2, ask);
     assert_eq!((state.term, state.vote.map(|vote| vote.node)), (2, Some(NodeId::numbered(3))));
@@ -107,7 +121,7 @@ fn the_next_leader_and_its_votes_do_not_wait_for_a_snapshot() {
 fn nobody_campaigns_without_the_state_of_its_snapshot() {
     let mut follower = slow_follower();
     let group = group_with(20);
-    follower.receive(chunk(&group, &group.records()));
+    follower.receive_snapshot(&group, &group.records());
     let (state, requests) = follower.decides(1, 1, Body::TimeoutNow);
     assert_eq!((state.term, requests), (2, vec![]));
     let written = follower.restores();
@@ -120,7 +134,7 @@ fn nobody_campaigns_without_the_state_of_its_snapshot() {
 fn the_journal_of_the_cache_does_not_wait_for_a_snapshot() {
     let mut follower = slow_follower();
     let group = group_with(5);
-    follower.receive(chunk(&group, &group.records()));
+    follower.receive_snapshot(&group, &group.records());
     let mut step = new_step(follower.now);
     step.journal.push(JournalRecord::Ended { key: "k".to_owned(), version: Version { epoch: 1, count: 0 } });
     follower.replica.settle(&mut step);
@@ -140,7 +154,7 @@ fn a_snapshot_that_cannot_be_read_to_its_end_changes_nothing_on_disk() {
     let group = group_with(5);
     let mut records = group.records();
     records.push((b"z".to_vec(), Vec::new()));
-    follower.receive(chunk(&group, &records));
+    follower.receive_snapshot(&group, &records);
     let ticks = (0..100).map(|_| follower.replica.handle(follower.now, Input::Tick));
     let mut until_fatal = ticks.take_while(|effects| effects.fatal.is_none());
     assert!(until_fatal.all(|effects| effects.persist.is_empty()));
@@ -153,7 +167,9 @@ fn the_state_store_has_every_body_when_it_is_read_for_a_snapshot() {
     let mut alone = Alone::new();
     (1..=10).for_each(|id| alone.enqueue(id, "q", "body"));
     assert_eq!(alone.states_read.len(), 0, "nobody needs a snapshot");
-    alone.replica.durability.want_snapshot();
+    let first = raft::PieceWanted { number: 1, first: true, bytes_max: 1_000 };
+    let Replica { durability, group, .. } = &mut alone.replica;
+    durability.begin_snapshot_io(group, &mut new_step(alone.now), Some(first), false, None);
     alone.wait();
     let [(meta, state)] = alone.states_read.as_slice() else { panic!("{:?}", alone.states_read) };
     let records = state.iter().map(|(key, value)| (key.as_slice(), value.as_ref()));

@@ -57,13 +57,11 @@ fn hash_core(core: &RaftCore, now_us: u64, hasher: &mut DefaultHasher) {
         refuse_votes_until_us,
         writes,
         outbox,
-        assembly,
         restore,
         conflict,
         installing,
         stats: _,
         // Snapshots do not occur.
-        in_pieces: _,
         receiving: _,
         state_bytes: _,
         stage_ticket: _,
@@ -73,7 +71,7 @@ fn hash_core(core: &RaftCore, now_us: u64, hasher: &mut DefaultHasher) {
         empty_state: _,
     } = core;
     (hard_state, role, leader, log, commit, applied, extra_peers).hash(hasher);
-    (writes, outbox, assembly, restore, conflict, installing).hash(hasher);
+    (writes, outbox, restore, conflict, installing).hash(hasher);
     // A leader always refuses votes; what remains of its lease afterwards is part of its role.
     let refuses = !matches!(role, RoleState::Leader(_)) && now_us < *refuse_votes_until_us;
     // How long a write has been in flight decides whether a leader considers its disk stalled.

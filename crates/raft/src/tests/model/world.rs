@@ -165,7 +165,7 @@ impl World {
             member.raft.check_invariants();
             let ready = member.raft.ready(now);
             member.raft.check_invariants();
-            assert!(ready.restore.is_none() && !ready.snapshot_wanted, "no log is compacted here");
+            assert!(ready.restore.is_none() && ready.piece_wanted.is_none(), "no log is compacted here");
             let from = member.raft.id();
             sent.extend(ready.messages.into_iter().map(|(to, message)| Flight { from, to, message }));
             member.writes.extend(ready.persist);

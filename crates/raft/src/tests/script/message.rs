@@ -1,6 +1,6 @@
 //! Parses a message that a script spells out field by field.
 //!
-//! Omitted fields are zero, false or empty. The message need not be valid: scripts also show how a
+//! Omitted fields are zero, false or empty, except that a snapshot has the number 1. The message need not be valid: scripts also show how a
 //! replica handles invalid ones.
 
 use bytes::Bytes;
@@ -34,7 +34,7 @@ pub(super) fn message(arguments: &mut ArgumentConsumer<'_>) -> Result<Message> {
     let prev = position_of("prev")?;
     let last = position_of("last")?;
     let hint = position_of("hint")?;
-    let meta = position_of("meta")?;
+    let end = arguments.take_key("end").map(position).transpose()?;
     let mut log = arguments.take_key("log").map_or(Ok(Vec::new()), |terms| entries(prev.0 + 1, terms))?;
     let (log_ms, elapsed_ms) = (key(arguments, "stamp")?.unwrap_or(0), key(arguments, "wall")?.unwrap_or(0));
     for entry in &mut log {
@@ -44,6 +44,7 @@ pub(super) fn message(arguments: &mut ArgumentConsumer<'_>) -> Result<Message> {
     let commit = key(arguments, "commit")?.unwrap_or(0);
     let index = key(arguments, "index")?.unwrap_or(0);
     let offset = key(arguments, "offset")?.unwrap_or(0);
+    let number = key(arguments, "number")?.unwrap_or(1);
     let data = Bytes::from(arguments.take_key("data").unwrap_or_default().to_owned());
     let kind = arguments.next_pos().ok_or("which message?")?;
     let flag = arguments.next_pos();
@@ -64,11 +65,12 @@ pub(super) fn message(arguments: &mut ArgumentConsumer<'_>) -> Result<Message> {
         },
         "appended" => Body::Appended { index, round },
         "rejected" => Body::Rejected { prev_index: prev.0, hint_index: hint.0, hint_term: hint.1, round },
-        "snapshot" => {
-            let meta = SnapshotMeta { index: meta.0, term: meta.1, log_ms, elapsed_ms, membership: None };
-            Body::Snapshot { meta, offset, data, last: flag == Some("last") }
+        "piece" => {
+            let end = end.map(|(index, term)| SnapshotMeta { index, term, log_ms, elapsed_ms, membership: None });
+            Body::Piece { number, offset, data, end }
         }
-        "snapshot-reply" => Body::SnapshotReply { index, next_offset: offset, installed: flag == Some("installed") },
+        "piece-reply" => Body::PieceReply { number, next_offset: Some(offset) },
+        "snapshot-reply" => Body::SnapshotReply { index, next_offset: 0, installed: true },
         "timeout-now" => Body::TimeoutNow,
         other => return Err(format!("no message '{other}'").into()),
     };

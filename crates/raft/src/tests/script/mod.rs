@@ -2,7 +2,7 @@
 //!
 //! | command | effect |
 //! | --- | --- |
-//! | `cluster nodes=3` | starts nodes with empty disks, or leaves them stopped with `down`. Options: `disk=manual`, `snapshots=manual`; `voters=3` makes the first three the initial group; limits `window=`, `append=`, `uncommitted=`, `chunk=`, `assembled=`, `reads=`; `news=10` delays commit notices by 10 ms; `first=2` sets the preferred leader; `seed=7` |
+//! | `cluster nodes=3` | starts nodes with empty disks, or leaves them stopped with `down`. Options: `disk=manual`, `snapshots=manual`; `voters=3` makes the first three the initial group; limits `window=`, `append=`, `uncommitted=`, `chunk=`, `reads=`; `news=10` delays commit notices by 10 ms; `first=2` sets the preferred leader; `seed=7` |
 //! | `disk 2 term=3 vote=1 log=1.1.2` | sets the disk of a stopped node; `log` lists the terms of its entries; `keep=1` deletes everything after entry 1 |
 //! | `start 2`, `crash 2 [synced=1]` | starts from disk; stops, and loses all unsynced writes but the first `synced` |
 //! | `replace 3 life=5` | gives a stopped node an empty disk and a new incarnation |
@@ -16,7 +16,8 @@
 //! | `wait 100`, `tick 1 2`, `heartbeat 1` | advances time by milliseconds; ticks without advancing time; advances 100 ms and ticks |
 //! | `cut 1 2`, `isolate 1`, `split 1 2`, `heal` | cuts one direction of a link; all links of a node; all links between these nodes and the others; restores all links |
 //! | `persist 2 [count=1]` | completes writes in flight; `together` reports only the last one; `again=1` repeats an earlier report |
-//! | `compact 1 5`, `provide 1`, `transfer 1 [to=3]` | calls the function of that name |
+//! | `compact 1 5`, `transfer 1 [to=3]` | calls the function of that name |
+//! | `provide 1` | with `snapshots=manual`, supplies the piece that the node has asked for |
 //! | `change 1 voters=1.2.4 [learners=5]`, `read 1 7` | changes the membership, where `3:5` is node 3 in incarnation 5; requests a read with ticket 7 |
 //! | `step 2 from=1 term=3 append prev=3@1 log=2.2 commit=3 round=1` | delivers a made-up message to node 2; `send` puts it in transit instead; `life=5` and `as=5` set the incarnation of the receiver and the sender |
 //! | `flights` | shows the messages in transit |
@@ -76,7 +77,7 @@ fn new_cluster(arguments: &mut ArgumentConsumer<'_>) -> Result<Cluster> {
     let mut number = |key: &str| arguments.take_key(key).map(str::parse::<usize>).transpose();
     let nodes = number("nodes")?.ok_or("nodes=")?;
     let (window, append, uncommitted) = (number("window")?, number("append")?, number("uncommitted")?);
-    let (chunk, assembled) = (number("chunk")?, number("assembled")?);
+    let chunk = number("chunk")?;
     let (first, seed) = (number("first")?, number("seed")?.unwrap_or(1));
     let news_ms = number("news")?.unwrap_or(0) as u64;
     let (voters, reads) = (number("voters")?.unwrap_or(nodes), number("reads")?);
@@ -89,7 +90,6 @@ fn new_cluster(arguments: &mut ArgumentConsumer<'_>) -> Result<Cluster> {
         config.append_bytes_max = append.unwrap_or(config.append_bytes_max);
         config.uncommitted_bytes_max = uncommitted.unwrap_or(config.uncommitted_bytes_max);
         config.snapshot_chunk_bytes = chunk.unwrap_or(config.snapshot_chunk_bytes);
-        config.snapshot_bytes_max = assembled.map_or(config.snapshot_bytes_max, |bytes| bytes as u64);
     });
     let mut is_manual = |key: &str| arguments.take_key(key).is_some_and(|value| value == "manual");
     cluster.disks_are_instant = !is_manual("disk");

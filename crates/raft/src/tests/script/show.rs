@@ -94,7 +94,10 @@ fn progress(raft: &Raft) -> String {
                 SendState::Probe { waiting: true } => "probe, waiting".into(),
                 SendState::Probe { waiting: false } => "probe".into(),
                 SendState::Replicate => "replicate".into(),
-                SendState::Snapshot { snapshot, offset, .. } => format!("snapshot {snapshot} from byte {offset}"),
+                SendState::Snapshot { snapshot } => match raft.snapshot_progress() {
+                    Some((to, offset)) if to == id.node => format!("snapshot {snapshot} from byte {offset}"),
+                    _ => format!("needs snapshot {snapshot}"),
+                },
             };
             let (matched, next) = (progress.matched, progress.next);
             let lost = if progress.lost { ", has lost entries" } else { "" };
