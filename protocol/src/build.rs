@@ -61,7 +61,7 @@ impl Life {
     }
 }
 
-/// The introduction of its cluster by the sender of a [`Hello`] or a [`Welcome`]. Empty before version 0.2.0.
+/// The introduction of its cluster by the sender of a [`Hello`] or a [`Welcome`].
 ///
 /// # Errors
 /// `MalformedBody` if the frame is neither.

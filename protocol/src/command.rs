@@ -17,6 +17,9 @@ use crate::needs::Need;
 use crate::spec::{Effect, Routing, Sends, Spec};
 use crate::{cache, cluster, codec, lock, queue};
 
+/// The lowest feature level of a cluster that the clients of this version work with.
+#[doc(hidden)]
+pub const LEVEL_MIN: u32 = 6;
 /// The highest feature level whose commands and fields this version knows.
 #[doc(hidden)]
 pub const LEVEL_MAX: u32 = 7;

@@ -103,8 +103,8 @@ errors! {
 /// The hint of an error with the outcome `NotDone` that a session keeps as the answer to its sequence. No duplicate of
 /// the command is executed, and each gets this error again, so another attempt needs a new sequence.
 pub const STORED: &str = "stored";
-/// Begins the hint of such an error if it has a reason too. Clients up to 0.4.0 compare the whole hint with [`STORED`], so
-/// a frame has the reason in a field of its own: see [`FullError`].
+/// Begins the hint of such an error if it has a reason too. In a frame the hint is exactly [`STORED`], and
+/// the reason has a field of its own: see [`FullError`].
 const STORED_WITH_REASON: &str = "stored ";
 
 /// An error as it is sent.
@@ -149,7 +149,7 @@ impl Error {
     #[doc(hidden)]
     #[must_use]
     pub fn with_stored(self) -> Self {
-        match self.reason().filter(|reason| reason.name() == self.hint_without_stored()) {
+        match self.reason() {
             Some(reason) => self.with_hint([STORED_WITH_REASON, reason.name()].concat()),
             None => self.with_hint(STORED),
         }

@@ -54,7 +54,7 @@ limits! {
     HEADERS_BYTES_MAX: usize = 4096, "Bytes of all names and values of a message's headers; above it `TooLarge`. The headers of a full answer fit into a frame beside its bodies. A message of a batch may have more, which then count like its body.";
     DEDUP_ID_BYTES_MAX: usize = 128, "Bytes of a message's deduplication id; above it `TooLarge`.";
     CONSUMER_BYTES_MAX: usize = 64, "Bytes of a consumer's name; above it `TooLarge`. Sixty-four of them share a record on disk.";
-    REASON_BYTES_MAX: usize = 256, "Bytes of the reason for returning a message. A node cuts a longer one; before version 0.2.0 it answers `TooLarge`.";
+    REASON_BYTES_MAX: usize = 256, "Bytes of the reason for returning a message. A node cuts a longer one.";
     DEDUP_WINDOW_MS_DEFAULT: u32 = 300_000, "How long a message's deduplication id is remembered if the queue's policy does not say, in milliseconds.";
     DEDUP_WINDOW_MS_MAX: u32 = 604_800_000, "Longest deduplication window in milliseconds, seven days; above it `InvalidArgument`.";
     WAIT_MS_MAX: u32 = 30_000, "Longest wait of a dequeue or a watch in milliseconds; above it `InvalidArgument`.";
@@ -108,7 +108,7 @@ limits! {
     TASK_SAMPLE_MS: u64 = 60_000, "Milliseconds of one sample of a task's figures.";
     WORKER_ITEMS_MAX: usize = 100, "Queues, and running jobs, in the announcement of a worker; above it `InvalidArgument`.";
     WORKER_LISTED_MS: u64 = 20_000, "Milliseconds for which a worker is listed after its announcement.";
-    BACK_OFF_MS_MAX: u32 = 3_888_000_000, "Longest back-off, or delay of a nack, in milliseconds, 45 days; above it `InvalidArgument`. More than 12 hours need feature level 4.";
+    BACK_OFF_MS_MAX: u32 = 3_888_000_000, "Longest back-off, or delay of a nack, in milliseconds, 45 days; above it `InvalidArgument`.";
     RATE_COUNT_MAX: u32 = 100_000, "Deliveries in one period of a rate; above it `InvalidArgument`.";
     RATE_PERIOD_MS_MIN: u32 = 1_000, "Shortest period of a rate in milliseconds; below it `InvalidArgument`. A leader checks its timers every 20 ms.";
     RATE_PERIOD_MS_MAX: u32 = 2_678_400_000, "Longest period of a rate in milliseconds, 31 days; above it `InvalidArgument`.";

@@ -1,11 +1,10 @@
 //! The phrases that must never be reworded, and the only code that looks for them.
 //!
-//! Nodes, clients and workers up to 0.4.0 tell some things only in words, and so do the log entries and the steps that
-//! they have stored. Anything new gets a [`Reason`] or a field instead. This module is for Trine's own crates, and may
+//! Stored log entries, steps and notes tell some things only in words, and workers read those words.
+//! Anything new gets a [`Reason`](crate::Reason) or a field instead. This module is for Trine's own crates, and may
 //! change in any release.
 
 use crate::error::Error;
-use crate::reason::Reason;
 
 /// In the error for an identity that has used up a quota.
 pub const OVER_QUOTA: &str = ", and its quota of ";
@@ -22,23 +21,7 @@ const IS_DEAD: &str = " is dead";
 /// The fate of a job that its queue knows nothing of.
 pub const UNKNOWN_JOB: &str = "it is not in the queue: it never was, or it has ended and was not kept";
 
-/// The message of an error with this reason has one of these. A reason that is newer than 0.4.0 has none.
-pub const fn of_reason(reason: Reason) -> &'static [&'static str] {
-    match reason {
-        Reason::NeedsLevel => &["needs feature level"],
-        Reason::SendEnded => &["of the stream of id"],
-        Reason::ShortOfSpace => &["short of space"],
-        Reason::GroupFull => &["quota of message", "limit of message", "the group holds"],
-        Reason::NeedsTls => &["TLS"],
-        Reason::Unrouted => &[],
-    }
-}
-
-pub(crate) fn has_phrase_of(reason: Reason, message: &str) -> bool {
-    of_reason(reason).iter().any(|phrase| message.contains(phrase))
-}
-
-/// Whether an error is about a quota, and not about the limit of a table. Only rules below feature level 6 ask.
+/// Whether an error is about a quota, and not about the limit of a table. Only the replay of old log entries asks.
 pub fn is_over_quota(error: &Error) -> bool {
     error.message.contains(OVER_QUOTA)
 }
@@ -68,15 +51,9 @@ mod tests {
     use super::*;
     use crate::queue::{CONNECTION_ENDED, Cause, DeadReason};
 
-    /// Never change an expected text. [`Error::with_reason`] holds the messages of errors to the first five.
+    /// Never change an expected text.
     #[test]
-    fn released_programs_and_old_log_entries_find_their_phrases() {
-        assert_eq!(of_reason(Reason::NeedsLevel), ["needs feature level"]);
-        assert_eq!(of_reason(Reason::SendEnded), ["of the stream of id"]);
-        assert_eq!(of_reason(Reason::ShortOfSpace), ["short of space"]);
-        assert_eq!(of_reason(Reason::GroupFull), ["quota of message", "limit of message", "the group holds"]);
-        assert_eq!(of_reason(Reason::NeedsTls), ["TLS"]);
-
+    fn stored_steps_and_log_entries_keep_their_phrases() {
         assert_eq!(OVER_QUOTA, ", and its quota of ");
         assert_eq!(NOT_A_MEMBER, "is not among the other");
         assert_eq!(RESULT_NOT_STORED, "the result cannot be stored: ");

@@ -4,12 +4,9 @@
 //! cannot gain one.
 //!
 //! # Invariants
-//! - The message of an error has a phrase of its reason, because clients up to 0.4.0 look for that.
-//! - Sessions store errors, so an error of a log entry has its reason only from feature level 6. Otherwise replicas of
-//!   different versions would diverge.
+//! - Sessions store errors, so the replay of a log entry from below feature level 6 gives its error no reason.
 
 use crate::error::{Error, ErrorCode};
-use crate::phrases;
 
 macro_rules! reasons {
     ($($case:ident $name:literal [$($code:ident),*] $meaning:literal;)*) => {
@@ -47,13 +44,20 @@ impl Error {
     /// Its reason, if it has one. Decide by this and by the code, and never by the message.
     pub fn reason(&self) -> Option<Reason> {
         let mut possible = Reason::ALL.iter().copied().filter(|reason| reason.codes().contains(&self.code));
-        match self.hint_without_stored() {
-            "" => possible.find(|reason| phrases::has_phrase_of(*reason, &self.message)),
-            hint => possible.find(|reason| reason.name() == hint),
-        }
+        possible.find(|reason| reason.name() == self.hint_without_stored())
     }
 
-    /// Adds a reason, as its hint. Older clients need one of the reason's phrases in the message.
+    /// The error for something that needs a higher feature level than the cluster has, or a newer node.
+    #[doc(hidden)]
+    #[cold]
+    pub fn needs_level(what: &str, level: u32) -> Self {
+        let level = level.max(crate::command::LEVEL_MIN);
+        let why =
+            format!("{what} needs feature level {level}: upgrade the nodes first, then run `trine cluster upgrade`");
+        Self::new(ErrorCode::InvalidArgument, why).with_reason(Reason::NeedsLevel)
+    }
+
+    /// Adds a reason, as its hint.
     #[doc(hidden)]
     #[must_use]
     #[cold]
@@ -70,20 +74,20 @@ mod tests {
     use crate::frame::Frame;
 
     #[test]
-    fn the_hint_decides_and_the_message_counts_only_without_one() {
-        let of_older_node = Error::new(ErrorCode::QueueFull, "node1 is short of space");
-        assert_eq!(of_older_node.reason(), Some(Reason::ShortOfSpace));
-        assert_eq!(of_older_node.clone().with_hint("group_full").reason(), Some(Reason::GroupFull));
-        assert_eq!(of_older_node.with_hint("of_a_newer_node").reason(), None);
+    fn the_hint_decides_and_never_the_message() {
+        let unhinted = Error::new(ErrorCode::QueueFull, "node1 is short of space");
+        assert_eq!(unhinted.reason(), None);
+        assert_eq!(unhinted.clone().with_hint("group_full").reason(), Some(Reason::GroupFull));
+        assert_eq!(unhinted.with_hint("of_a_newer_node").reason(), None);
         assert_eq!(Error::new(ErrorCode::LockHeld, "held").with_hint("group_full").reason(), None);
     }
 
     #[test]
-    fn a_stored_error_keeps_its_reason_and_older_clients_read_it_as_stored() {
+    fn a_stored_error_keeps_its_reason_in_a_field_of_its_own() {
         let full = Error::new(ErrorCode::QueueFull, "reworded").with_hint("group_full");
         let frame = Frame::error(1, 0x0201, &full.clone().with_stored());
-        let for_older_client: Error = codec::decode("Error", &frame.body).unwrap();
-        assert_eq!(for_older_client.hint, STORED);
+        let without_that_field: Error = codec::decode("Error", &frame.body).unwrap();
+        assert_eq!(without_that_field.hint, STORED);
         let read = frame.decode_error().unwrap();
         assert_eq!((read.is_stored(), read.reason()), (true, Some(Reason::GroupFull)));
         assert_eq!(read.without_stored(), full);

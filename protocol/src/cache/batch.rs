@@ -13,12 +13,11 @@ use crate::spec::{Needs, Spec, specs};
 pub const EVICT_LAST_CONTENT_TYPE: &str = "application/x-trine-evict-last";
 
 /// Writes and deletes keys. The keys of each group take one log entry, and a majority has them before the answer. No
-/// node owns them afterwards. Each write succeeds or fails by itself, unless `atomic` is set. Writes of one key are done
-/// in their order. Below feature level 3 each write takes its own entry, and no value is evictable.
+/// node owns them afterwards. Each write succeeds or fails by itself, unless `atomic` is set. Writes of one key are
+/// done in their order.
 ///
 /// Errors: with `atomic`, the error of the first write that fails, and nothing is written; `NotColocated`;
-/// `InvalidArgument` if a key is named twice, below feature level 3, or for a condition among several writes if
-/// Redis is main memory.
+/// `InvalidArgument` if a key is named twice, or for a condition among several writes if Redis is main memory.
 #[derive(Clone, Debug, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct WriteKeys {
     /// 1 to [`crate::limits::MULTI_MAX`] writes, with values of [`crate::limits::MULTI_BYTES_MAX`] bytes in total.

@@ -1,4 +1,4 @@
-//! The life of a value: when it ends, and the wait for the next one. All of this needs feature level 4.
+//! The life of a value: when it ends, and the wait for the next one.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};

@@ -128,9 +128,8 @@ pub struct Put {
     /// write-through.
     #[serde(default)]
     pub ttl_ms: u64,
-    /// Demands a write-through: the acknowledgement waits for a majority. False leaves the choice to the node. From
-    /// feature level 5, it writes through unless the key has one of its write-back prefixes. Below that level, it writes
-    /// back by default. To ask for write-back, use [`WriteKey`].
+    /// Demands a write-through: the acknowledgement waits for a majority. False leaves the choice to the node. It
+    /// writes through unless the key has one of its write-back prefixes. To ask for write-back, use [`WriteKey`].
     #[serde(default)]
     pub through: bool,
     /// The content type, for readers; at most [`crate::limits::CONTENT_TYPE_BYTES_MAX`] bytes, or empty.
@@ -140,7 +139,7 @@ pub struct Put {
     #[serde(default)]
     pub fill: u64,
     /// The lock grant that must be active, if any. A write with one is a write-through. If the key is ephemeral under
-    /// this very grant, and `ttl_ms` is 0, it stays ephemeral; that needs feature level 5.
+    /// this very grant, and `ttl_ms` is 0, it stays ephemeral.
     #[serde(default)]
     pub if_token: Option<IfToken>,
 }
@@ -182,7 +181,7 @@ pub struct Add {
 }
 
 /// An [`Add`] to a counter that expires. The time to live starts if the key is missing or has none, and later additions
-/// leave it, so the counter counts one fixed window. Always a write-through. Needs feature level 3.
+/// leave it, so the counter counts one fixed window. Always a write-through.
 ///
 /// Errors: those of [`Add`].
 #[derive(Clone, Debug, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -301,7 +300,7 @@ pub struct Keys {
 }
 
 /// Deletes all keys with a prefix in all groups, each as if by its own write-through [`Delete`], also if its owner is
-/// away. A key written in the meantime may remain. From feature level 4, the fill leases of such keys end too.
+/// away. A key written in the meantime may remain. The fill leases of such keys end too.
 ///
 /// Errors: those of [`Delete`]. If one deletion fails, the others are done all the same. `DeadlineExceeded` has the
 /// number of deleted keys as its hint: the same request then goes on with the rest.

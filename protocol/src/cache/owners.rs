@@ -4,8 +4,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::spec::specs;
 
-/// Lists the owners of one group's keys that cannot be asked for their values. Reads of those keys get `OwnerAway`.
-/// Any node forwards the request to the leader of the group. Needs feature level 5.
+/// Lists the owners of one group's keys that cannot be asked for their values. Reads of those keys get `OwnerAway`. Any
+/// node forwards the request to the leader of the group.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct ListOwnersAway {
@@ -37,7 +37,7 @@ pub struct OwnerAway {
 }
 
 /// Ends the ownerships of a node that has been removed or replaced, like [`super::Evacuate`]. It never touches the keys
-/// of a member, so a node that was readmitted under its name keeps what it has written since. Needs feature level 5.
+/// of a member, so a node that was readmitted under its name keeps what it has written since.
 ///
 /// Errors: `NotReady` while the former member still has a bus lease and can write its keys back, or while a new home
 /// waits for the nodes.

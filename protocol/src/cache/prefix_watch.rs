@@ -5,11 +5,9 @@ use serde::{Deserialize, Serialize};
 use super::Version;
 use crate::spec::specs;
 
-/// Waits until a key with a prefix appears, disappears or gets another version. The node checks twice a second. Below
-/// feature level 6 it compares only the names.
+/// Waits until a key with a prefix appears, disappears or gets another version. The node checks twice a second.
 ///
-/// Errors: those of [`super::ListKeys`]; `TooLarge` if more than [`crate::limits::KEYS_MAX`] keys have the prefix;
-/// `UnknownCommand` from a node before version 0.5.0.
+/// Errors: those of [`super::ListKeys`]; `TooLarge` if more than [`crate::limits::KEYS_MAX`] keys have the prefix.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct WatchPrefix {
@@ -34,7 +32,7 @@ pub struct PrefixWatched {
 }
 
 /// A step of [`WatchPrefix`], which the node takes by itself. Reads the versions of keys of one group from its main
-/// memory, and takes no key from its owner. Needs feature level 6.
+/// memory, and takes no key from its owner.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct ReadVersions {

@@ -9,7 +9,7 @@ use crate::spec::specs;
 pub const LOCK_CONTENT_TYPE: &str = "application/x-trine-lock";
 
 /// Takes one step in moving a group's values from Redis to the nodes. The group's leader works in the background, so
-/// repeat the request until the step is done. Needs feature level 6.
+/// repeat the request until the step is done.
 ///
 /// Errors: `TooLarge` if the values do not fit, and the group then stays with Redis; `MainMemoryAway`; `NotReady` while
 /// the group has a new leader.

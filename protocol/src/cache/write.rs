@@ -16,8 +16,7 @@ use crate::validate::holds;
 const KEEP_TTL_LEVEL: u32 = 5;
 const FILL_HAS_NO_OPTIONS: &str = "a put under a fill lease cannot have write_back or keep_ttl: send a plain put";
 
-/// Writes one key, as [`Put`], [`Delete`] or [`Add`] does, with further options. Nodes before version 0.4.0 do not know
-/// this command.
+/// Writes one key, as [`Put`], [`Delete`] or [`Add`] does, with further options.
 ///
 /// Errors: those of the write; `StaleReceipt` with `if_delivery`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,7 +30,7 @@ pub struct WriteKey {
     #[serde(default)]
     pub write_back: bool,
     /// The new value ends when the old one would have: it keeps the time to live or the lock grant, and stays evictable
-    /// if the old one was. Only for a [`Put`] without `ttl_ms`. Needs feature level 5.
+    /// if the old one was. Only for a [`Put`] without `ttl_ms`.
     #[serde(default)]
     pub keep_ttl: bool,
     /// The delivery that must still be acknowledgeable, as in [`crate::queue::Transact`].

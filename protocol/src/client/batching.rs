@@ -33,8 +33,8 @@ use crate::command::{Request, Response};
 use crate::error::{Error, ErrorCode, Outcome};
 use crate::operations::{has_room, mismatch};
 use crate::queue::{
-    Ack, AckBatch, AckWhich, Acked, BatchMessage, Enqueue, EnqueueBatch, Enqueued, EnqueuedBatch, IfQueue,
-    MatchedMessage, Publish, PublishedBatch, Receipt, Submitted,
+    Ack, AckBatch, AckWhich, Acked, BatchMessage, Enqueue, EnqueueBatch, Enqueued, EnqueuedBatch, MatchedMessage,
+    Publish, PublishedBatch, Receipt, Submitted,
 };
 use crate::small_code::boxed;
 
@@ -114,7 +114,7 @@ impl Flight<'_> {
         (group, until): (u32, Instant),
         request: &Request,
     ) -> Option<Batched> {
-        let runtime = (self.has_company && shared.routes.has_batches()).then(Handle::try_current)?.ok()?;
+        let runtime = self.has_company.then(Handle::try_current)?.ok()?;
         let (caller, result) = oneshot::channel();
         let mut all = shared.batching.open.lock();
         if let Some(open) = all.get_mut(&group)
@@ -129,9 +129,6 @@ impl Flight<'_> {
         }
         let batch = match request {
             Request::Enqueue(enqueue) => EnqueueBatch::new(&enqueue.queue, []).into(),
-            Request::EnqueueBatch(publish) => {
-                EnqueueBatch { if_queue: publish.if_queue, ..EnqueueBatch::new(&publish.queue, []) }.into()
-            }
             Request::Publish(publish) => Publish::new(EnqueueBatch::new(&publish.batch.queue, [])).into(),
             Request::Ack(ack) => AckBatch { queue: ack.queue.clone(), ..AckBatch::default() }.into(),
             _ => unreachable!("only these have a flight"),
@@ -153,25 +150,20 @@ impl Flight<'_> {
 
 /// The batch of a request in the form that `operations::publish` gives a single message.
 fn single_publish(request: &Request) -> Option<&EnqueueBatch> {
-    let batch = request.batch()?;
-    let EnqueueBatch { messages, atomic: true, if_token: None, if_delivery: None, if_queue, .. } = batch else {
+    let Request::Publish(Publish { batch }) = request else { return None };
+    let EnqueueBatch { messages, atomic: true, if_token: None, if_delivery: None, if_queue: None, .. } = batch else {
         return None;
     };
-    let usual_condition = if let Request::Publish(_) = request { None } else { Some(IfQueue::Declared) };
-    let is_single = matches!(&messages[..], [message] if has_room(0, 0, message.payload_bytes()));
-    (is_single && *if_queue == usual_condition).then_some(batch)
+    matches!(&messages[..], [message] if has_room(0, 0, message.payload_bytes())).then_some(batch)
 }
 
-/// Turns the answer to an enqueue into that to a [`single_publish`]. Only a [`Publish`] has counted `subscriptions`.
+/// Turns the answer to an enqueue into that to a [`single_publish`].
 fn as_batch_of_one(response: Response, subscriptions: Option<u32>) -> Response {
     let Response::Enqueue(Enqueued { id, duplicate, reached }) = response else { return response };
     let matched =
         duplicate.then(|| MatchedMessage { place: 0, submitted: Submitted { id, duplicate, ..Submitted::default() } });
     let batch = EnqueuedBatch { first_id: id, matched: matched.into_iter().collect(), refused: Vec::new(), reached };
-    match subscriptions {
-        Some(count) => Response::Publish(PublishedBatch::new(batch, vec![count])),
-        None => Response::EnqueueBatch(batch),
-    }
+    Response::Publish(PublishedBatch::new(batch, subscriptions.into_iter().collect()))
 }
 
 /// Sends the open batch of a group, if there is one.
@@ -193,16 +185,13 @@ impl Open {
     fn add(&mut self, request: &Request) -> bool {
         match (&mut self.batch, request) {
             (Request::EnqueueBatch(batch), Request::Enqueue(enqueue))
-                if batch.queue == enqueue.queue
-                    && batch.if_queue.is_none()
-                    && has_room(batch.messages.len(), self.bytes, enqueue.body.len()) =>
+                if batch.queue == enqueue.queue && has_room(batch.messages.len(), self.bytes, enqueue.body.len()) =>
             {
                 self.bytes += enqueue.body.len();
                 batch.messages.push(enqueue.into());
             }
-            (Request::EnqueueBatch(batch), Request::EnqueueBatch(publish))
-            | (Request::Publish(Publish { batch }), Request::Publish(Publish { batch: publish }))
-                if batch.queue == publish.queue && batch.if_queue == publish.if_queue =>
+            (Request::Publish(Publish { batch }), Request::Publish(Publish { batch: publish }))
+                if batch.queue == publish.queue =>
             {
                 let fits =
                     |message: &&BatchMessage| has_room(batch.messages.len(), self.bytes, message.payload_bytes());
@@ -238,8 +227,7 @@ impl Open {
             };
             // The next calls of these callers then acknowledge this answer.
             drop(call);
-            let has_publishes =
-                matches!(batch, Request::Publish(_) | Request::EnqueueBatch(EnqueueBatch { if_queue: Some(_), .. }));
+            let has_publishes = matches!(batch, Request::Publish(_));
             let (result, counts) = match result {
                 Ok(Response::Publish(done)) => (Ok(Response::EnqueueBatch(done.batch)), done.subscriptions),
                 result => (result, Vec::new()),

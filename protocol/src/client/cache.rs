@@ -75,7 +75,7 @@ impl Client {
 
     /// Changes a key without losing a concurrent write, and returns the new value. `change` gets the current value, or
     /// None if the key does not exist. It is called again whenever another write came first, so it must have no other
-    /// effect. The key keeps its time to live. Needs feature level 5.
+    /// effect. The key keeps its time to live.
     ///
     /// ```no_run
     /// # async fn example(client: trine_protocol::client::Client) -> Result<(), trine_protocol::Error> {

@@ -45,7 +45,7 @@ impl Client {
         Queue::new(job.enqueue.queue.as_str()).submit(self, &job).await
     }
 
-    /// Sends a job with further options, such as a fence. Needs feature level 5.
+    /// Sends a job with further options, such as a fence.
     ///
     /// # Errors
     /// Those of [`SendJob`].

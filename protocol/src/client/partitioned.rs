@@ -12,7 +12,7 @@ use tokio::time::{Instant, timeout};
 use super::mutex::Mutex;
 use super::{Client, clock};
 use crate::command::{Request, Response};
-use crate::error::{Error, ErrorCode};
+use crate::error::Error;
 use crate::operations::{self, Call, Queue, Sent, Taken};
 use crate::queue::{Delivery, Dequeue, Enqueue, EnqueueOptions, Enqueued, Policy, Receipt, SendJob, Submit, Transact};
 
@@ -34,10 +34,6 @@ pub struct Partitioned {
 impl Call for Client {
     fn call(&self, request: Request) -> BoxFuture<'_, Result<Response, Error>> {
         Box::pin(Client::call(self, request))
-    }
-
-    fn level(&self) -> u32 {
-        self.shared.routes.level()
     }
 
     fn first_deliveries(&self, queues: Vec<String>, dequeue: Dequeue) -> BoxFuture<'_, Result<Option<Taken>, Error>> {
@@ -120,19 +116,14 @@ impl Client {
         Ok(None)
     }
 
-    /// Returns deliveries that no consumer has seen. A cluster below feature level 2 counts them as failed, with this
-    /// reason. After an error, the messages return when their visibility timeout expires.
-    pub async fn return_unseen(&self, queue: &str, deliveries: &[Delivery], reason: &str) {
+    /// Returns deliveries that no consumer has seen. They do not count as attempts, so no reason is stored.
+    /// After an error, the messages return when their visibility timeout expires.
+    pub async fn return_unseen(&self, queue: &str, deliveries: &[Delivery], _reason: &str) {
         if deliveries.is_empty() {
             return;
         }
         let receipts = deliveries.iter().map(Delivery::receipt).collect();
-        let answer = self.give_back(queue, receipts).await;
-        if answer.is_err_and(|error| matches!(error.code, ErrorCode::UnknownCommand | ErrorCode::InvalidArgument)) {
-            for delivery in deliveries {
-                let _ = self.nack(queue, delivery, Some(0), reason).await;
-            }
-        }
+        let _ = self.give_back(queue, receipts).await;
     }
 
     /// If several partitions deliver at once, a consumer gets the messages of one, and the others are given back. This

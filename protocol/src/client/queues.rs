@@ -10,7 +10,7 @@ use super::Client;
 use super::batching::each_result;
 use super::call::Call;
 use crate::command::Request;
-use crate::error::{Error, ErrorCode, Outcome};
+use crate::error::{Error, Outcome};
 use crate::operations::{self, Acks, Each, Queue, has_room};
 use crate::queue::{
     About, AckBatch, AckMany, AckedBatch, AckedMany, Declare, Declared, Delivery, Dequeue, Dequeued, Enqueue,
@@ -45,16 +45,15 @@ answers! {
     ack_many(queue: impl Into<String>, receipts: Vec<Receipt>) -> AckedMany {
         AckMany { queue: queue.into(), receipts, if_token: None }
     }
-    /// Appends messages to one queue in one command: each by itself, or all or none. `InvalidArgument` below feature level 3 of the
-    /// cluster, where [`Client::enqueue_many`] works too.
+    /// Appends messages to one queue in one command: each by itself, or all or none.
     enqueue_batch(batch: EnqueueBatch) -> EnqueuedBatch {
         batch
     }
-    /// Acknowledges deliveries of one queue in one command: each by itself, or all or none. `InvalidArgument` below feature level 3.
+    /// Acknowledges deliveries of one queue in one command: each by itself, or all or none.
     ack_batch(batch: AckBatch) -> AckedBatch {
         batch
     }
-    /// Returns deliveries that no consumer has seen: they do not count. `InvalidArgument` below feature level 2 of the cluster.
+    /// Returns deliveries that no consumer has seen: they do not count.
     give_back(queue: impl Into<String>, receipts: Vec<Receipt>) -> GivenBack {
         GiveBack { queue: queue.into(), receipts }
     }
@@ -108,7 +107,7 @@ answers! {
 const BATCH_IN_FLIGHT_MAX: usize = 1_024;
 
 impl Client {
-    /// Acknowledges deliveries of `dequeue.queue` and takes its next messages: in one step from feature level 3, otherwise in two. Returns
+    /// Acknowledges deliveries of `dequeue.queue` and takes its next messages, in one step. Returns
     /// the result of each receipt, and the deliveries.
     ///
     /// # Errors
@@ -129,7 +128,7 @@ impl Client {
         Ok((results, received.deliveries))
     }
 
-    /// Enqueues several messages in order. From feature level 3, neighbours for the same queue are one command. The batch is not atomic: each
+    /// Enqueues several messages in order. Neighbours for the same queue are one command. The batch is not atomic: each
     /// message has its own result, in the order of the messages. A message that finds its queue full waits for room, unless a later one is
     /// in that queue already.
     pub async fn enqueue_many(&self, messages: Vec<Enqueue>) -> Vec<Result<Enqueued, Error>> {
@@ -168,22 +167,11 @@ impl Client {
             };
             each_result(&request, result)
         };
-        let mut has_batches = self.shared.routes.has_batches();
         // The first command opens the session and finds the leader if necessary. After that, a call is sent as soon as it is polled, and this
         // task polls the calls in order.
-        let (mut answers, commands) = loop {
-            let mut commands = commands_for(requests, has_batches).into_iter();
-            let Some(first) = commands.next() else { return Vec::new() };
-            let answers = one(first).await;
-            // The node may not have heard of the cluster's feature level yet.
-            let codes = [ErrorCode::UnknownCommand, ErrorCode::InvalidArgument];
-            let is_refused =
-                answers.iter().all(|answer| answer.as_ref().is_err_and(|error| codes.contains(&error.code)));
-            if !has_batches || !is_refused || requests[0].check().is_err() {
-                break (answers, commands);
-            }
-            has_batches = false;
-        };
+        let mut commands = commands_for(requests).into_iter();
+        let Some(first) = commands.next() else { return Vec::new() };
+        let mut answers = one(first).await;
         let mut in_flight = FuturesOrdered::new();
         for command in commands {
             if in_flight.len() >= BATCH_IN_FLIGHT_MAX {
@@ -199,11 +187,11 @@ impl Client {
 }
 
 /// The commands for enqueues. An invalid one stays alone, so that only it fails.
-fn commands_for(requests: &[Request], has_batches: bool) -> Vec<Request> {
+fn commands_for(requests: &[Request]) -> Vec<Request> {
     let (mut commands, mut bytes) = (Vec::new(), 0);
     for request in requests {
         let enqueue = match request {
-            Request::Enqueue(enqueue) if has_batches && enqueue.check().is_ok() => enqueue,
+            Request::Enqueue(enqueue) if enqueue.check().is_ok() => enqueue,
             alone => {
                 commands.push(alone.clone());
                 continue;

@@ -18,12 +18,11 @@
 //! A node that takes no part in the cluster, as after the loss of its disk, counts as down once the client has met a node that does.
 //!
 //! # Caveats
-//! - Nodes before 0.2.0 list no incarnations. With them, only the cluster id tells the nodes of two clusters apart.
 //! - A client that has not learnt one new address before the last old one is gone cannot follow.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -55,8 +54,6 @@ pub(super) struct Routes {
     /// Counts the choices of a stand-in, so that the members take turns.
     turns: AtomicUsize,
     refreshed: Mutex<Option<Instant>>,
-    /// The highest feature level that a node has reported. A cluster's level never falls.
-    level: AtomicU32,
 }
 
 /// What is known of a group's leader.
@@ -148,7 +145,6 @@ impl Routes {
             stand_in: Mutex::default(),
             turns: AtomicUsize::new(0),
             refreshed: Mutex::default(),
-            level: AtomicU32::new(0),
         }
     }
 
@@ -317,7 +313,6 @@ impl Routes {
     /// Records the nodes in the status that `asked` gave, and each leader that is of a higher term or of a group without a known one.
     pub(super) fn learn_all(&self, status: &NodeStatus, asked: &Arc<Endpoint>) {
         if status.outside.is_empty() {
-            self.level.fetch_max(status.level, Ordering::Relaxed);
             for endpoint in &self.configured {
                 endpoint.set_listed(&status.nodes);
             }
@@ -336,16 +331,6 @@ impl Routes {
             }
         }
         *self.members.lock() = members;
-    }
-
-    /// Whether the cluster is known to have the feature level of batches.
-    pub(super) fn has_batches(&self) -> bool {
-        self.level() >= Command::EnqueueBatch.level()
-    }
-
-    /// The highest feature level that a node has reported.
-    pub(super) fn level(&self) -> u32 {
-        self.level.load(Ordering::Relaxed)
     }
 
     /// Whether to ask a node for the leaders now: the group's is unknown, and nobody has asked for a second.

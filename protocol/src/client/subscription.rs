@@ -507,7 +507,7 @@ async fn drain(client: Client, queue: String, mut stream: Stream, unsettled: Tas
         for delivery in deliveries {
             let (client, queue, receipt) = (client.clone(), queue.clone(), delivery.receipt());
             unsettled.spawn(boxed(async move {
-                // A snooze uses no attempt, but an older cluster does not have it.
+                // A snooze uses no attempt. After a nack, the message at least does not wait for its visibility timeout.
                 if client.snooze(queue.clone(), receipt, 0, false).await.is_err() {
                     let _ = client.nack(queue, receipt, Some(0), "the subscription has moved").await;
                 }

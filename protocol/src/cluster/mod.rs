@@ -37,7 +37,8 @@ pub struct OpenSession {
 /// Answer to [`OpenSession`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SessionOpened {
-    /// The id, for the headers of its commands: never 0, and below 2^53. Only version 0.1.1 uses all 64 bits.
+    /// The id, for the headers of its commands: never 0, and below 2^53. A stored session that version 0.1.1 has opened
+    /// may use all 64 bits.
     pub session: u64,
     /// The session expires after this many milliseconds of log time without a command.
     pub timeout_ms: u32,
@@ -76,8 +77,7 @@ pub struct Reshape {
 pub enum Reshaping {
     /// Adds a running node as a learner: it receives log entries but does not vote yet.
     Add(NewNode),
-    /// Lets the learner with this name vote and lead. From feature level 6, this also takes back the removal of a node
-    /// that has not left yet.
+    /// Lets the learner with this name vote and lead. This also takes back the removal of a node that has not left yet.
     Promote(String),
     /// Takes all replicas away from a node. Rejected if too few nodes would remain for the replicas, unless `force` is
     /// set.
@@ -149,7 +149,7 @@ pub struct Backup {
     pub group: u32,
 }
 
-/// Starts a [`Backup`] on any node that has a replica of the group. Since version 0.2.0.
+/// Starts a [`Backup`] on any node that has a replica of the group.
 ///
 /// Errors: `NotLeader` if the node has no replica; `NoLeader` unless the backup may be stale; `Overloaded`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -175,8 +175,8 @@ pub struct BackupBegun {
 /// [`crate::limits::BACKUP_IDLE_MS_MAX`].
 ///
 /// Errors: `InvalidArgument` for an unknown or expired backup, or a part that is neither the next nor the last one;
-/// `Overloaded` if the group changes faster than the backup is read; `NotLeader` if the node has lost its replica (in
-/// version 0.1: its leadership). After these two, start a new backup.
+/// `Overloaded` if the group changes faster than the backup is read; `NotLeader` if the node has lost its replica.
+/// After these two, start a new backup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupRead {
     /// [`BackupBegun::backup`].
@@ -209,13 +209,13 @@ pub struct BackupStands {
     pub voters: Vec<String>,
     /// Names of the learners.
     pub learners: Vec<String>,
-    /// No entry of the backup after this index has moved a message to another queue. Nil before version 0.3.0.
+    /// No entry of the backup after this index has moved a message to another queue.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_move: Option<u64>,
 }
 
 /// Pauses the moves of messages to other queues (dead letters and move tasks) for [`crate::limits::MOVES_HOLD_MS`]. The
-/// asked node passes the request on to the nodes that it reaches. The request needs no leader. Since version 0.3.0.
+/// asked node passes the request on to the nodes that it reaches. The request needs no leader.
 ///
 /// A backup sends this before it copies the first group. If the `last_move` of each later group is not above that
 /// group's index in the answer, the backup lacks no message that has moved.
@@ -290,7 +290,7 @@ pub struct NodeStatus {
     /// The cluster's feature level, as this node knows it; 0 if the node does not say.
     #[serde(default)]
     pub level: u32,
-    /// The feature levels that the node reads. Version 0.1.0, which reads level 1, leaves it out.
+    /// The feature levels that the node reads.
     #[serde(default)]
     pub build: Build,
     /// How the node is protected.
@@ -363,7 +363,7 @@ impl NodeAddresses {
     }
 }
 
-/// Returns the [`Status`] of all nodes, for a client that reaches only one of them. Since version 0.2.0.
+/// Returns the [`Status`] of all nodes, for a client that reaches only one of them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Survey {}
 
@@ -377,7 +377,7 @@ pub struct Surveyed {
     pub older: Vec<OlderNode>,
 }
 
-/// A node of a version before 0.2.0.
+/// A node that is too old to be asked. No cluster at feature level 6 has one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OlderNode {
     /// Name of the node.
@@ -386,7 +386,7 @@ pub struct OlderNode {
     pub version: String,
 }
 
-/// Returns what each node measures of its machine and its links, for `trine doctor`. Since version 0.2.0.
+/// Returns what each node measures of its machine and its links, for `trine doctor`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Examine {}
 
@@ -399,7 +399,7 @@ pub struct Examined {
 }
 
 /// Records that a backup of the whole cluster has just been verified. The asked node stores the time, and passes it on
-/// to the nodes that it reaches. The request needs no leader. Since version 0.2.0.
+/// to the nodes that it reaches. The request needs no leader.
 ///
 /// Errors: `NotReady` if the asked node cannot store the time.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

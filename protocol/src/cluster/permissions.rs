@@ -13,7 +13,7 @@ const LINE_BYTES_MAX: usize = KEY_BYTES_MAX + 64;
 /// Compares permissions with those that the asked node's access file gives the client. Each is written as in that file,
 /// such as `queue:take pay`, but a star before the end is a part of the name.
 ///
-/// Errors: `InvalidArgument` for a line that is no permission; `UnknownCommand` from a node before version 0.5.0.
+/// Errors: `InvalidArgument` for a line that is no permission.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CheckPermissions {
     /// Permissions without which some work stays undone. Each missing one is recorded as a refusal.

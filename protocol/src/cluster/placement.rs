@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::spec::specs;
 
-/// Returns the placement of the replicas as the asked node knows it. The request needs no leader. Since version 0.4.0.
+/// Returns the placement of the replicas as the asked node knows it. The request needs no leader.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct ShowPlacement {}
@@ -13,8 +13,8 @@ pub struct ShowPlacement {}
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct PlacementShown {
-    /// `active`; `paused` by an operator; `inherited` from a version before 0.4.0, and not balanced yet; or `fixed`,
-    /// below feature level 5. Later versions add states.
+    /// `active`; `paused` by an operator; `inherited` from the data of a version before 0.4.0, and not balanced yet; or
+    /// `fixed`, if the nodes plan no moves. Later versions add states.
     pub state: String,
     /// The nodes that may vote, also those that are being removed, ordered by name.
     pub nodes: Vec<PlacedNode>,
@@ -107,7 +107,7 @@ impl HoldPlacement {
 }
 
 /// Marks a node as draining, or removes that mark. Its replicas move to other nodes, and it stays a member. This is a
-/// command of group 0, sent in a session of that group. Needs feature level 6.
+/// command of group 0, sent in a session of that group.
 ///
 /// Errors: those of [`HoldPlacement`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

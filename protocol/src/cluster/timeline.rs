@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use crate::spec::specs;
 
 /// Returns samples of the last hour, and the last events. The asked node merges what it remembers with what the others
-/// tell it within a second. The request needs no leader. Since version 0.3.0.
+/// tell it within a second. The request needs no leader.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct ShowTimeline {

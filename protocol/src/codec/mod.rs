@@ -154,7 +154,7 @@ pub(crate) fn decode_with<T>(
 }
 
 /// Begins the body of a request; its message follows. A level above that of the command comes first. So a node reads
-/// the level before any field that it may not know, and a node before 0.3.0 refuses the whole body.
+/// the level before any field that it may not know.
 pub(crate) fn begin_request(command: Command, level: u32, header: &FullHeader, bytes: &mut Vec<u8>) {
     if level > command.level() {
         bytes.push(ARRAY_OF_THREE);

@@ -29,7 +29,6 @@ pub enum Mode {
         /// Number of permits for this holder, 1 to `of`.
         count: u32,
         /// Total number of permits, 1 to [`crate::limits::PERMITS_MAX`]. Each acquire is judged by its own total.
-        /// Below feature level 4, another total than that of a holder or a waiter is an `InvalidArgument`.
         of: u32,
     },
 }
@@ -77,12 +76,11 @@ pub struct Acquire {
     pub note: Bytes,
 }
 
-/// An [`Acquire`] for a client that cannot continue a wait in a session, such as one that uses REST. Needs feature
-/// level 5.
+/// An [`Acquire`] for a client that cannot continue a wait in a session, such as one that uses REST.
 ///
-/// The waiter gets the lock only while its request is open: when its turn comes, its node has to confirm that. From
-/// level 5, this also holds for an `Acquire` without a session. Repeating the (session, sequence) with a `wait_ms` of 0
-/// ends the wait with `WaitCancelled`, and reserves its place like a timeout.
+/// The waiter gets the lock only while its request is open: when its turn comes, its node has to confirm that. This
+/// also holds for an `Acquire` without a session. Repeating the (session, sequence) with a `wait_ms` of 0 ends the wait
+/// with `WaitCancelled`, and reserves its place like a timeout.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct AcquireInLine {
@@ -194,7 +192,7 @@ pub struct Renew {
 }
 
 /// Sets the minimum hold time of an exclusive grant: no acquire gets its locks until so long after the grant, even if
-/// the holder releases them or dies. Only [`ForceRelease`] ends that time early. Needs feature level 4.
+/// the holder releases them or dies. Only [`ForceRelease`] ends that time early.
 ///
 /// Errors: `LockNotHeld`, `LockHeldByOther` and `StaleToken` as for [`Renew`]; `InvalidArgument` for another mode.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -217,7 +215,7 @@ pub struct HoldAtLeast {
 pub struct HeldAtLeast {}
 
 /// Lets a client that can only make short requests keep its place in line from one [`Acquire`] to the next. Send it
-/// while each of them waits. Needs feature level 4.
+/// while each of them waits.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct KeepPlace {
@@ -303,7 +301,7 @@ pub struct ForceReleased {
     pub token: u64,
 }
 
-/// A [`ForceRelease`] of only the grants that an operator has seen. Later grants stay. Needs feature level 4.
+/// A [`ForceRelease`] of only the grants that an operator has seen. Later grants stay.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct ForceReleaseSeen {

@@ -1,19 +1,15 @@
 //! Sends and acknowledges many messages with few commands.
-//!
-//! Below feature level 3, a message is a command of its own and receipts go in an `AckMany`. A batch that is atomic or
-//! has a condition on its queue has no such form, so the cluster refuses it.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 
-use super::{Call, Queue, Received, Sent, answer, ask, mismatch, plain};
+use super::{Call, Queue, Received, Sent, answer, ask};
 use crate::command::{Request, Response};
 use crate::error::{Error, ErrorCode};
 use crate::limits::{BATCH_MAX, ENQUEUE_BATCH_BYTES_MAX};
 use crate::lock::IfToken;
 use crate::queue::{
-    AckAndDequeue, AckBatch, AckMany, AckedBatch, BatchMessage, Dequeue, EnqueueBatch, Enqueued, IfQueue, QueueReceipt,
-    RefusedMessages, Submit, Submitted, Transact, Transacted,
+    AckAndDequeue, AckBatch, BatchMessage, Dequeue, EnqueueBatch, IfQueue, QueueReceipt, Submit, Submitted,
 };
 use crate::small_code::SharedSort;
 
@@ -54,10 +50,9 @@ impl Queue {
     /// partitions and whether the client may send. `NotColocated` if the keys of an atomic batch belong to several
     /// partitions.
     pub async fn send_batch(&self, node: &dyn Call, batch: &EnqueueBatch) -> Result<Each<Sent>, Error> {
-        let has_batches = batch.atomic || batch.if_queue.is_some() || node.has_batches();
-        let request = move |part: &Part| self.request(batch, part, has_batches);
+        let request = move |part: &Part| self.request(batch, part);
         let attempt = move |count: u32| async move {
-            let parts = self.split(batch, count, has_batches)?;
+            let parts = self.split(batch, count)?;
             let Some(first) = parts.first() else { return Ok((parts, Vec::new())) };
             let results = self.results(first, node.call(request(first)).await?)?;
             let is_stored = |result: &Result<Sent, Error>| result.as_ref().is_ok_and(|it| !it.submitted.duplicate);
@@ -75,7 +70,7 @@ impl Queue {
         Ok(in_order(parts.iter().flat_map(|part| &part.indexes), results))
     }
 
-    /// As [`Queue::submit`], but only if the queue is declared. Needs feature level 3.
+    /// As [`Queue::submit`], but only if the queue is declared.
     ///
     /// # Errors
     /// `NoSuchQueue`; those of `Submit`.
@@ -91,7 +86,7 @@ impl Queue {
     }
 
     /// Divides the messages among commands. Those of one partition keep their order.
-    fn split(&self, batch: &EnqueueBatch, count: u32, has_batches: bool) -> Result<Vec<Part>, Error> {
+    fn split(&self, batch: &EnqueueBatch, count: u32) -> Result<Vec<Part>, Error> {
         let partition_of = |message: &BatchMessage| {
             let job = (count > 1).then(|| batch.single(message.clone()))?;
             self.choose(Some(job.partition_key()?), count)
@@ -109,7 +104,7 @@ impl Queue {
         for (index, message) in batch.messages.iter().enumerate() {
             let partition = partition_of(message).or_else(|| self.choose(None, count));
             let bytes = message.payload_bytes();
-            let fits = |at: &usize| has_batches && has_room(parts[*at].indexes.len(), parts[*at].bytes, bytes);
+            let fits = |at: &usize| has_room(parts[*at].indexes.len(), parts[*at].bytes, bytes);
             let at = newest.get(&partition).copied().filter(fits).unwrap_or(parts.len());
             if at == parts.len() {
                 parts.push(Part { partition, ..Part::default() });
@@ -121,9 +116,9 @@ impl Queue {
         Ok(parts)
     }
 
-    fn request(&self, batch: &EnqueueBatch, part: &Part, has_batches: bool) -> Request {
+    fn request(&self, batch: &EnqueueBatch, part: &Part) -> Request {
         let EnqueueBatch { queue: _, messages, atomic, if_token, if_delivery, if_queue } = batch;
-        let mut batch = EnqueueBatch {
+        let batch = EnqueueBatch {
             if_queue: *if_queue,
             queue: self.name_of(part.partition),
             messages: part.indexes.iter().map(|index| messages[*index].clone()).collect(),
@@ -131,34 +126,18 @@ impl Queue {
             if_token: if_token.clone(),
             if_delivery: if_delivery.clone(),
         };
-        let Some(only) = (!has_batches).then(|| batch.messages.pop()).flatten() else {
-            return batch.into();
-        };
-        match batch.single(only) {
-            job if job.is_plain() => {
-                plain(Transact { if_delivery: job.if_delivery, ..Transact::enqueue(job.enqueue, job.headers) })
-            }
-            job => job.into(),
-        }
+        batch.into()
     }
 
     fn results(&self, part: &Part, response: Response) -> Result<Each<Sent>, Error> {
-        let (results, reached) = match response {
-            Response::EnqueueBatch(batch) => (batch.results(part.indexes.len()), batch.reached),
-            Response::Submit(submitted) => (vec![Ok(submitted)], None),
-            Response::Enqueue(Enqueued { id, duplicate, reached })
-            | Response::Transact(Transacted { enqueued: Some(Enqueued { id, duplicate, reached }), .. }) => {
-                (vec![Ok(Submitted { id, duplicate, ..Submitted::default() })], reached)
-            }
-            other => return Err(mismatch(&other)),
-        };
+        let stored = answer::<EnqueueBatch>(response)?;
         let sent = |submitted: Submitted| Sent {
             queue: self.name_of(part.partition),
             partition: part.partition,
             submitted,
-            reached: reached.filter(|_| !submitted.duplicate),
+            reached: stored.reached.filter(|_| !submitted.duplicate),
         };
-        Ok(results.into_iter().map(|result| result.map(sent)).collect())
+        Ok(stored.results(part.indexes.len()).into_iter().map(|result| result.map(sent)).collect())
     }
 
     /// Acknowledges deliveries, and takes the next messages as [`Queue::receive`] does. For a queue without partitions
@@ -179,7 +158,7 @@ impl Queue {
         let results = match &mut batches(acks)?[..] {
             [] => return Ok((Vec::new(), self.receive(node, dequeue).await?)),
             // Taking from the partition of the receipts each time would starve the other partitions.
-            [(indexes, ack)] if ack.queue == self.name && self.partitions.load(Relaxed) == 1 && node.has_batches() => {
+            [(indexes, ack)] if ack.queue == self.name && self.partitions.load(Relaxed) == 1 => {
                 let step =
                     AckAndDequeue { ack: std::mem::take(ack), dequeue: Dequeue { wait_ms: 0, ..dequeue.clone() } };
                 let done = ask(node, step).await?;
@@ -200,22 +179,18 @@ impl Queue {
 /// # Errors
 /// That of the commands, if all fail alike; `NotColocated` if an atomic batch has several partitions.
 pub async fn ack_all(node: &dyn Call, acks: &Acks) -> Result<Each<()>, Error> {
-    let has_batches = acks.atomic || node.has_batches();
     let (indexes, batches): (Vec<_>, Vec<_>) = batches(acks)?.into_iter().unzip();
-    let request = |batch: AckBatch| match has_batches {
-        true => batch.into(),
-        false => AckMany { queue: batch.queue, receipts: batch.receipts, if_token: batch.if_token }.into(),
-    };
-    let answers = node.call_all(batches.into_iter().map(request).collect()).await;
+    let answers = node.call_all(batches.into_iter().map(Request::from).collect()).await;
     if let Some(Err(first)) = answers.first()
         && answers.iter().all(|answer| answer.as_ref().is_err_and(|error| error.code == first.code))
     {
         return Err(first.clone());
     }
-    let results = indexes.iter().zip(answers).flat_map(|(indexes, answer)| match answer.and_then(acked) {
-        Ok(acked) => acked.results(indexes.len()),
-        Err(error) => vec![Err(error); indexes.len()],
-    });
+    let results =
+        indexes.iter().zip(answers).flat_map(|(indexes, answer)| match answer.and_then(super::answer::<AckBatch>) {
+            Ok(acked) => acked.results(indexes.len()),
+            Err(error) => vec![Err(error); indexes.len()],
+        });
     Ok(in_order(indexes.iter().flatten(), results))
 }
 
@@ -238,16 +213,6 @@ fn batches(Acks { deliveries, atomic, if_token }: &Acks) -> Result<Vec<(Vec<usiz
         )
     };
     Ok(queues.iter().flat_map(|(queue, indexes)| indexes.chunks(count_max).map(|part| batch(queue, part))).collect())
-}
-
-fn acked(response: Response) -> Result<AckedBatch, Error> {
-    let Response::AckMany(many) = response else { return answer::<AckBatch>(response) };
-    let refused = many.refused.iter().map(|it| RefusedMessages {
-        place: it.place,
-        count: 1,
-        error: Error::new(it.code, it.code.meaning()),
-    });
-    Ok(AckedBatch { refused: refused.collect() })
 }
 
 /// Sorts results by their positions.

@@ -40,7 +40,7 @@ pub async fn unfence_prefix(node: &dyn Call, groups: u32, prefix: &str) -> Resul
     Ok(removed)
 }
 
-/// Ends the grants of a lock: all, or those up to a token. The second needs feature level 4.
+/// Ends the grants of a lock: all, or those up to a token.
 ///
 /// # Errors
 /// Those of `ForceRelease`.

@@ -1,4 +1,4 @@
-//! The dead messages and the consumers of a queue, over all its partitions. All but the traceback need feature level 3.
+//! The dead messages and the consumers of a queue, over all its partitions.
 //!
 //! # The traceback of a dead job
 //! A reason has room for a few frames only. So a worker whose job has died writes the whole traceback to the cache key
@@ -8,11 +8,10 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use super::manage::has_level_of;
 use super::{Call, Job, Page, answer, ask, call_each, count_in_refusal, partition_names};
 use crate::cache::Get;
 use crate::cause::cause_of;
-use crate::command::{Command, Rpc};
+use crate::command::Rpc;
 use crate::error::Error;
 use crate::limits::{CONSUMERS_LISTED_MAX, DEAD_GROUPS_MAX, DEQUEUE_BYTES_MAX};
 use crate::placement::{Ring, partition_name};
@@ -54,7 +53,7 @@ pub(super) async fn ask_parts<R: Rpc>(
 pub async fn dead_groups(node: &dyn Call, queue: &str) -> Result<DeadGroups, Error> {
     let (mut merged, mut more) = (BTreeMap::new(), false);
     let parts = ask_parts(node, queue, &|queue| CountDead { queue }).await?;
-    let by_cause = parts.len() > 1 && has_level_of(node, Command::SearchMessages).await?;
+    let by_cause = parts.len() > 1;
     for (counted, partition) in parts {
         more |= counted.more;
         for group in counted.groups {

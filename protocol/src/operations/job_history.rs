@@ -1,7 +1,7 @@
 //! The figures of tasks in all partitions, and the changes of the history that involve several groups.
 
 use super::figures::ask_parts;
-use super::{Call, History, ask, history, is_too_new};
+use super::{Call, History, ask, history};
 use crate::command::Request;
 use crate::error::Error;
 use crate::limits::TASK_SAMPLE_MS;
@@ -31,10 +31,7 @@ pub struct Finished {
 /// Those of `ShowHistory`.
 pub async fn finished(node: &dyn Call, queue: &str) -> Result<Finished, Error> {
     let History { since_ms, now_ms, finished, tasks, .. } = history(node, queue, true).await?;
-    let parts = match ask_parts(node, queue, &|queue| ShowTasks::new(queue)).await {
-        Err(error) if is_too_new(&error) => Vec::new(),
-        parts => parts?,
-    };
+    let parts = ask_parts(node, queue, &|queue| ShowTasks::new(queue)).await?;
     let traffic = || parts.iter().flat_map(|(shown, partition)| shown.tasks.iter().map(|task| (task, *partition)));
     let mut all = Finished { since_ms, now_ms, ..Finished::default() };
     for (mut job, partition) in finished {

@@ -1,4 +1,4 @@
-//! One job by its id or unique key, its record, and joins. All need feature level 3.
+//! One job by its id or unique key, its record, and joins.
 //!
 //! # The record of a job
 //! The cache key [`Ring::record_key`] holds the progress of a job, and in the end its result; the content type tells

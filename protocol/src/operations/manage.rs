@@ -1,8 +1,6 @@
 //! Changes a whole queue, with all its partitions.
 
 use super::{Call, ask, call_each, count_in_refusal, count_of, partition_names, show_one};
-use crate::cluster::Status;
-use crate::command::Command;
 use crate::error::{Error, ErrorCode};
 use crate::limits::{NAME_BYTES_MAX, REDRIVE_MAX};
 use crate::queue::{
@@ -57,7 +55,7 @@ pub async fn declare(node: &dyn Call, queue: &str, policy: &Policy) -> Result<Re
     declare_with_limits(node, queue, policy, None).await
 }
 
-/// The same, and replaces the limits if some are given. Only limits that are not the default need feature level 3.
+/// The same, and replaces the limits if some are given.
 ///
 /// # Errors
 /// Those of [`declare`] and of `Amend`.
@@ -83,13 +81,13 @@ pub async fn declare_with_limits(
     let has_limits = new_limits != QueueLimits::default();
     let changes_limits = match old_limits {
         // A client that cannot see the limits of the queue lifts them all the same.
-        None => limits.is_some() && (has_limits || has_level_of(node, Command::Amend).await?),
+        None => limits.is_some(),
         Some(old_limits) => old_limits != new_limits,
     };
     // The new limits come first, unless they suit only a queue that has lost its partitions.
     let is_first = new_limits.check(&Policy { partitions: count, ..Policy::default() }).is_ok();
     let settings = new_limits.settings_after(&old_limits.unwrap_or_default());
-    let mut made = changes_limits && is_first && amend_all(node, queue, &settings).await?.made;
+    let mut made = changes_limits && is_first && amend(node, queue, &settings).await?.made;
     let old = partition_names(queue, count);
     // The partitions come first, so that no client finds the queue without their policy, limits and flow.
     call_each(node, &new, |queue| Declare { queue, policy: Policy { partitions: 0, ..policy.clone() } }.into()).await?;
@@ -108,33 +106,17 @@ pub async fn declare_with_limits(
     made |= ask(node, declare).await?.made;
     call_each(node, old.get(new.len()..).unwrap_or_default(), |queue| Undeclare { queue }.into()).await?;
     if changes_limits && !is_first {
-        amend_all(node, queue, &settings).await?;
+        amend(node, queue, &settings).await?;
     }
     Ok(Replaced { made, before })
 }
 
-/// Whether the cluster has the feature level of a command.
-pub(super) async fn has_level_of(node: &dyn Call, command: Command) -> Result<bool, Error> {
-    Ok(ask(node, Status {}).await?.level >= command.level())
-}
-
-/// Changes some settings of a queue and its partitions, and keeps the others. Declares the queue if necessary. Below
-/// feature level 3 this reads the policy and declares it again, so a change by another client in between is lost.
-/// A setting of the profile is refused there. Partitions get no attributes.
+/// Changes some settings of a queue and its partitions, and keeps the others. Declares the queue if necessary.
+/// Partitions get no attributes.
 ///
 /// # Errors
-/// Those of `Amend`; below feature level 3, those of `ShowQueue` and [`declare`].
+/// Those of `Amend`.
 pub async fn amend(node: &dyn Call, queue: &str, settings: &[Setting]) -> Result<Amended, Error> {
-    if settings.iter().any(Setting::is_of_profile) || has_level_of(node, Command::Amend).await? {
-        return amend_all(node, queue, settings).await;
-    }
-    let (mut policy, mut limits) = (show_one(node, queue).await?.policy.unwrap_or_default(), QueueLimits::default());
-    settings.iter().for_each(|setting| setting.apply(&mut policy, &mut limits));
-    let made = declare_with_limits(node, queue, &policy, Some(limits)).await?.made;
-    Ok(Amended { made, policy, limits })
-}
-
-async fn amend_all(node: &dyn Call, queue: &str, settings: &[Setting]) -> Result<Amended, Error> {
     // The queue itself comes first: it refuses what does not suit partitions, and tells their number.
     let amended = ask(node, Amend::new(queue, settings.to_vec())).await?;
     let shared = settings.iter().filter(|it| !matches!(it, Setting::Attribute(_) | Setting::NoAttribute(_)));
@@ -233,30 +215,38 @@ pub async fn purge(
     state: Option<MessageState>,
     has_time: &(dyn Fn() -> bool + Sync),
 ) -> Result<Progress, Error> {
-    Ok(purge_and_count(node, queue, state, has_time).await?.0)
+    let (mut progress, mut count) = (Progress::default(), 1);
+    let mut left = vec![queue.to_owned()];
+    while let Some(name) = left.pop() {
+        match ask(node, Purge { queue: name.clone(), state }).await {
+            Ok(purged) => {
+                progress.messages += u64::from(purged.messages);
+                left.extend(purged.more.then_some(name));
+            }
+            Err(error) => {
+                count = count_in_refusal(&error).filter(|_| count == 1).ok_or_else(|| progress.stopped_by(error))?;
+                left = partition_names(queue, count);
+            }
+        }
+        if progress.messages > 0 && !has_time() {
+            break;
+        }
+    }
+    Ok(Progress { more: !left.is_empty(), ..progress })
 }
 
-/// Deletes a queue with its messages and partitions, and stays until that is done or `has_time` returns false. From
-/// feature level 3, the deduplication ids and holds go too, and the cluster finishes each partition by itself.
+/// Deletes a queue with its messages and partitions, and stays until that is done or `has_time` returns false. The
+/// deduplication ids and holds go too, and the cluster finishes each partition by itself.
 ///
 /// # Errors
 /// Those of `DeleteQueue` and `Undeclare`; `OutcomeUnknown` if some messages are removed already.
 pub async fn delete(node: &dyn Call, queue: &str, has_time: &(dyn Fn() -> bool + Sync)) -> Result<Deleted, Error> {
-    let is_one_step = has_level_of(node, Command::DeleteQueue).await?;
     let mut deleted = Deleted::default();
-    let count = if is_one_step {
-        match delete_each(node, &[queue.to_owned()], has_time, &mut deleted).await {
-            Ok(()) => return Ok(deleted),
-            Err(error) => count_in_refusal(&error).ok_or(error)?,
-        }
-    } else {
-        let (progress, count) = purge_and_count(node, queue, None, has_time).await?;
-        deleted = Deleted { existed: progress.messages > 0, progress };
-        count
+    let count = match delete_each(node, &[queue.to_owned()], has_time, &mut deleted).await {
+        Ok(()) => return Ok(deleted),
+        Err(error) => count_in_refusal(&error).ok_or(error)?,
     };
-    if is_one_step {
-        delete_each(node, &partition_names(queue, count), has_time, &mut deleted).await?;
-    }
+    delete_each(node, &partition_names(queue, count), has_time, &mut deleted).await?;
     if !deleted.progress.more {
         match remove_declarations(node, queue, count).await {
             Ok(was_declared) => deleted.existed |= was_declared,
@@ -298,32 +288,6 @@ async fn delete_each(
     Ok(())
 }
 
-async fn purge_and_count(
-    node: &dyn Call,
-    queue: &str,
-    state: Option<MessageState>,
-    has_time: &(dyn Fn() -> bool + Sync),
-) -> Result<(Progress, u32), Error> {
-    let (mut progress, mut count) = (Progress::default(), 1);
-    let mut left = vec![queue.to_owned()];
-    while let Some(name) = left.pop() {
-        match ask(node, Purge { queue: name.clone(), state }).await {
-            Ok(purged) => {
-                progress.messages += u64::from(purged.messages);
-                left.extend(purged.more.then_some(name));
-            }
-            Err(error) => {
-                count = count_in_refusal(&error).filter(|_| count == 1).ok_or_else(|| progress.stopped_by(error))?;
-                left = partition_names(queue, count);
-            }
-        }
-        if progress.messages > 0 && !has_time() {
-            break;
-        }
-    }
-    Ok((Progress { more: !left.is_empty(), ..progress }, count))
-}
-
 /// Makes dead messages ready again, in one partition after another. `per_second` is the rate in each.
 ///
 /// # Errors
@@ -339,7 +303,7 @@ async fn redrive_part(node: &dyn Call, redrive: Redrive, note: Option<&str>) -> 
     Ok(Redriven { messages: redriven.messages, more: redriven.more })
 }
 
-/// The same for the messages with a note, if one is given. That needs feature level 3.
+/// The same for the messages with a note, if one is given.
 ///
 /// # Errors
 /// Those of [`redrive`].

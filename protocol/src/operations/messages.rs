@@ -57,7 +57,7 @@ pub struct Sent {
     pub partition: Option<u32>,
     /// The answer of its group.
     pub submitted: Submitted,
-    /// As in [`Enqueued::reached`], for a job that is a plain message.
+    /// As in [`Enqueued::reached`], for a plain message without headers, and for the messages of a batch.
     pub reached: Option<Durability>,
 }
 
@@ -148,27 +148,21 @@ impl Queue {
         self.with_count(node, attempt).await
     }
 
-    /// Sends a job to this queue. A job that is a plain message needs no higher feature level than that message.
+    /// Sends a job to this queue. A plain message without headers is an `Enqueue`, and anything else a [`SendJob`].
     ///
     /// # Errors
     /// Those of `Submit`.
     pub async fn submit(&self, node: &dyn Call, job: &Submit) -> Result<Sent, Error> {
-        if job.is_plain() {
-            let message = Transact::enqueue(job.enqueue.clone(), job.headers.clone());
-            let done = self.send(node, &Transact { if_delivery: job.if_delivery.clone(), ..message }, plain).await?;
-            let (Enqueued { id, duplicate, reached }, partition) = (done.enqueued()?, done.partition);
-            let submitted = Submitted { id, duplicate, ..Submitted::default() };
-            return Ok(Sent { queue: self.name_of(partition), partition, submitted, reached });
+        if !job.is_plain() || !job.headers.is_empty() || job.if_delivery.is_some() {
+            return self.send_job(node, &SendJob::new(job.clone())).await;
         }
-        let attempt = move |_: u32| {
-            let (job, partition) = self.address_job(job);
-            let queue = job.enqueue.queue.clone();
-            async move { ask(node, job).await.map(|submitted| Sent { queue, partition, submitted, reached: None }) }
-        };
-        self.with_count(node, attempt).await
+        let done = self.send(node, &Transact::enqueue(job.enqueue.clone(), Vec::new()), plain).await?;
+        let (Enqueued { id, duplicate, reached }, partition) = (done.enqueued()?, done.partition);
+        let submitted = Submitted { id, duplicate, ..Submitted::default() };
+        Ok(Sent { queue: self.name_of(partition), partition, submitted, reached })
     }
 
-    /// Sends a job with the options of [`SendJob`] to this queue. Needs feature level 5.
+    /// Sends a job with the options of [`SendJob`] to this queue.
     ///
     /// # Errors
     /// Those of `SendJob`.
@@ -184,14 +178,6 @@ impl Queue {
             }
         };
         self.with_count(node, attempt).await
-    }
-
-    /// Addresses a job to its partition, by the number that the queue had last.
-    fn address_job(&self, job: &Submit) -> (Submit, Option<u32>) {
-        let number = self.choose(job.partition_key(), self.partitions.load(Relaxed));
-        let mut job = job.clone();
-        job.enqueue.queue = self.name_of(number);
-        (job, number)
     }
 
     /// The partition for a text as that of [`Submit::partition_key`], if there are several.
@@ -284,8 +270,8 @@ pub async fn execute(node: &dyn Call, steps: Transact, form: fn(Transact) -> Req
     }
 }
 
-/// The request for a transaction of one step: a plain command if one says the same. A transaction needs feature level
-/// 2, and always writes through.
+/// The request for a transaction of one step: a plain command if one says the same. A transaction always writes
+/// through.
 pub fn plain(step: Transact) -> Request {
     match step {
         step if step.if_delivery.is_some() || !step.headers.is_empty() => step.into(),

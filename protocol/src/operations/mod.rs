@@ -92,16 +92,6 @@ pub trait Call: Sync {
     /// Executes one request. A request gets its [`Request::wait_ms`] in addition to the deadline.
     fn call(&self, request: Request) -> BoxFuture<'_, Result<Response, Error>>;
 
-    /// Whether the cluster is known to have the feature level of batches.
-    fn has_batches(&self) -> bool {
-        self.level() >= Command::EnqueueBatch.level()
-    }
-
-    /// The feature level that the cluster is known to have at least.
-    fn level(&self) -> u32 {
-        1
-    }
-
     /// Executes requests side by side, those of one group in their order, and returns the result of each.
     fn call_all(&self, requests: Vec<Request>) -> BoxFuture<'_, Vec<Result<Response, Error>>> {
         Box::pin(join_all(Vec::from_iter(requests.into_iter().map(|request| self.call(request)))))
@@ -173,11 +163,6 @@ pub async fn call_each(
     let requests: Vec<Request> = queues.iter().cloned().map(request).collect();
     requests.iter().try_for_each(Request::check)?;
     node.call_all(requests).await.into_iter().collect()
-}
-
-/// Whether a request has failed only because the node or the cluster is too old for it.
-fn is_too_new(error: &Error) -> bool {
-    error.code == ErrorCode::UnknownCommand || error.reason() == Some(crate::Reason::NeedsLevel)
 }
 
 async fn show_one(node: &dyn Call, queue: &str) -> Result<QueueShown, Error> {

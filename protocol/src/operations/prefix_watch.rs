@@ -33,7 +33,7 @@ pub struct KeySet {
 /// Those of [`WatchPrefix`].
 pub async fn await_keys(
     node: &dyn Call,
-    groups: u32,
+    _groups: u32,
     prefix: &str,
     seen: Option<u64>,
     wait: Duration,
@@ -43,10 +43,7 @@ pub async fn await_keys(
         let part = left.min(Duration::from_millis(WAIT_MS_MAX.into()));
         left -= part;
         let watch = WatchPrefix::new(prefix, seen, part.as_millis() as u32);
-        let PrefixWatched { keys, state } = match ask(node, watch.clone()).await {
-            Err(error) if error.code == ErrorCode::UnknownCommand => poll_prefix(node, None, groups, &watch).await?,
-            result => result?,
-        };
+        let PrefixWatched { keys, state } = ask(node, watch).await?;
         if Some(state) != seen {
             return Ok(Some(KeySet { keys, state }));
         }

@@ -101,7 +101,7 @@ pub async fn show(node: &dyn Call, queue: &str) -> Result<QueueShown, Error> {
 }
 
 /// Finds the topics, queues and schedules that send to a queue. [`Feeds::more`] is also set if a group has not told
-/// them within half a second, as below feature level 6.
+/// them within half a second.
 pub async fn feeds(node: &dyn Call, groups: u32, queue: &str) -> Feeds {
     let dead_to = match tokio::time::timeout(FEEDS_PATIENCE, show_one(node, queue)).await {
         Ok(Ok(shown)) => shown.profile.unwrap_or_default().dead_to,

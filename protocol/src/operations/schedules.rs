@@ -1,4 +1,4 @@
-//! Schedules by their name alone. All need feature level 3.
+//! Schedules by their name alone.
 //!
 //! The cluster identifies a schedule by its name and its queue. An operation without a queue looks for the name in all
 //! groups, among the queues for which the client has `queue:look`.
@@ -87,7 +87,7 @@ pub async fn put_schedule(node: &dyn Call, groups: u32, put: &PutSchedule) -> Re
     put_schedule_within(node, groups, put, ScheduleWindow::default()).await
 }
 
-/// The same with a start, an end or jitter, which need feature level 4.
+/// The same with a start, an end or jitter.
 ///
 /// # Errors
 /// Those of [`put_schedule`].
@@ -102,10 +102,7 @@ pub async fn put_schedule_within(
         lines => lines?,
     };
     others.retain(|line| line.queue != put.queue && line.source == put.definition.source && !line.foreign);
-    let answer = match window.is_open() {
-        true => ask(node, put.clone()).await?,
-        false => ask(node, PutScheduleWithin::new(put.clone(), window)).await?.put,
-    };
+    let answer = ask(node, PutScheduleWithin::new(put.clone(), window)).await?.put;
     let mut scheduled = Scheduled { put: answer, moved_from: Vec::new() };
     for ScheduleLine { queue, paused, .. } in others {
         let change =

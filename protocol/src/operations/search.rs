@@ -1,5 +1,4 @@
-//! Searches a queue with all its partitions, changes what a search has found, and reads the history of a queue. All
-//! need feature level 4.
+//! Searches a queue with all its partitions, changes what a search has found, and reads the history of a queue.
 //!
 //! Each operation asks one partition after the other for a bounded step, in rounds, until it is done or its time is over.
 //! Its [`Cursor`] says where to go on.
@@ -17,7 +16,7 @@ use crate::limits::{
 use crate::placement::partition_name;
 use crate::queue::{
     CauseGroup, ChangeMessages, FinishedJob, FoundMessage, Header, MessageFilter, MessagesFound, Moment, RetryPace,
-    SearchMessages, SearchPlace, SearchState, ShowHistory, ShowJobs, TaskFigures, TrafficSample, Wanted,
+    SearchMessages, SearchPlace, SearchState, ShowHistory, TaskFigures, TrafficSample, Wanted,
 };
 use crate::small_code::SharedSort;
 
@@ -152,9 +151,6 @@ pub async fn search(
     cursor: Cursor,
     has_time: &(dyn Fn() -> bool + Sync),
 ) -> Result<Searched, Error> {
-    if search.filter.steps.is_some() {
-        require_level_5(node, &search.queue).await?;
-    }
     let mut all = Searched { cursor, ..Searched::default() };
     let count_max = if search.count_max == 0 { BATCH_MAX } else { search.count_max };
     let mut page = Page { count_max: count_max as usize, ..Page::default() };
@@ -192,23 +188,6 @@ pub async fn search(
     }
     all.causes = largest_causes(causes, DEAD_GROUPS_MAX);
     Ok(Searched { total: totals.values().sum(), ..all })
-}
-
-/// An older node skips the fields that it does not know. It would select every message instead of those with steps, and
-/// remove messages instead of burying them. So this first asks something that such a node has to refuse.
-async fn require_level_5(node: &dyn Call, queue: &str) -> Result<(), Error> {
-    match ask(node, ShowJobs::new(queue, vec![1])).await {
-        Err(error) if error.code == ErrorCode::UnknownCommand => Err(Error::new(
-            ErrorCode::InvalidArgument,
-            "this needs feature level 5: upgrade the nodes, and then the cluster",
-        )
-        .with_reason(crate::Reason::NeedsLevel)),
-        // Only a node that knows the command gives these, and it checks the level of the real request.
-        Err(Error {
-            code: ErrorCode::InvalidArgument | ErrorCode::Forbidden | ErrorCode::QueuePartitioned, ..
-        }) => Ok(()),
-        answer => answer.map(drop),
-    }
 }
 
 /// A group of failed messages, and the partition of its example.
@@ -291,8 +270,7 @@ pub async fn change(
     change_all(node, SearchMessages::new(queue, filter, Wanted::Picks), action, cursor, has_time).await
 }
 
-/// Like [`change`], but makes the matching messages dead, so that they stop retrying until somebody retries them. Needs
-/// feature level 5.
+/// Like [`change`], but makes the matching messages dead, so that they stop retrying until somebody retries them.
 ///
 /// # Errors
 /// Those of [`change`]; `InvalidArgument` unless the filter asks for retrying messages.
@@ -324,9 +302,6 @@ async fn change_all(
     cursor: Cursor,
     has_time: &(dyn Fn() -> bool + Sync),
 ) -> Result<Changed, Error> {
-    if search.filter.steps.is_some() || action == Action::Bury {
-        require_level_5(node, &search.queue).await?;
-    }
     let mut done = Changed { cursor, ..Changed::default() };
     let mut next = done.cursor.open_part(0);
     while let Some(number) = next {

@@ -1,13 +1,12 @@
-//! Publishes to topics, and manages them. All need feature level 5.
+//! Publishes to topics, and manages them.
 
 use std::ops::Range;
 
-use super::{Call, Deleted, ask, delete, is_too_new};
-use crate::Command;
+use super::{Call, Deleted, ask, delete};
 use crate::error::{Error, ErrorCode};
 use crate::queue::{
-    BatchMessage, DescribeTopic, EnqueueBatch, IfQueue, ListTopics, Publish, QueueLine, QueueUnsubscribed, ShowTopic,
-    Submitted, TopicDescribed, TopicLine, UnsubscribeQueue,
+    BatchMessage, DescribeTopic, EnqueueBatch, ListTopics, Publish, QueueLine, QueueUnsubscribed, ShowTopic, Submitted,
+    TopicDescribed, TopicLine, UnsubscribeQueue,
 };
 use crate::small_code::SharedSort;
 
@@ -17,7 +16,7 @@ use crate::small_code::SharedSort;
 pub struct Publication {
     /// Its id in the topic.
     pub submitted: Submitted,
-    /// The number of queues that get it. With 0, it is dropped. None below feature level 6.
+    /// The number of queues that get it. With 0, it is dropped.
     pub subscriptions: Option<u32>,
 }
 
@@ -41,21 +40,9 @@ pub async fn publish_counted(
 ) -> Result<Vec<Publication>, Error> {
     let count = messages.len();
     let batch = EnqueueBatch { atomic: true, ..EnqueueBatch::new(topic, messages) };
-    let (stored, counts) = if node.level() >= Command::Publish.level() {
-        let published = ask(node, Publish::new(batch)).await?;
-        (published.batch, published.subscriptions)
-    } else {
-        let of_topic = |error: Error| match error.code {
-            ErrorCode::NoSuchQueue => {
-                Error { message: format!("there is no topic '{topic}': declare it first"), ..error }
-            }
-            _ => error,
-        };
-        let batch = EnqueueBatch { if_queue: Some(IfQueue::Declared), ..batch };
-        (ask(node, batch).await.map_err(of_topic)?, Vec::new())
-    };
-    let mut counts = counts.into_iter();
-    let results = stored.results(count).into_iter();
+    let published = ask(node, Publish::new(batch)).await?;
+    let mut counts = published.subscriptions.into_iter();
+    let results = published.batch.results(count).into_iter();
     results.map(|result| Ok(Publication { submitted: result?, subscriptions: counts.next() })).collect()
 }
 
@@ -64,10 +51,7 @@ pub async fn publish_counted(
 /// # Errors
 /// Those of `ShowTopic`.
 pub async fn describe_topic(node: &dyn Call, topic: &str) -> Result<TopicDescribed, Error> {
-    match ask(node, DescribeTopic::new(topic)).await {
-        Err(error) if is_too_new(&error) => Ok(ask(node, ShowTopic::new(topic)).await?.into()),
-        result => result,
-    }
+    ask(node, DescribeTopic::new(topic)).await
 }
 
 /// Ends a subscription, with the permissions of either its subscriber or a manager of the topic.
@@ -131,7 +115,7 @@ pub async fn kind_of(node: &dyn Call, line: &QueueLine) -> Result<Kind, Error> {
     }
     match ask(node, ShowTopic::new(&line.queue)).await {
         Ok(_) => Ok(Kind::Topic),
-        Err(error) if error.code == ErrorCode::NoSuchQueue || is_too_new(&error) => Ok(Kind::Queue),
+        Err(error) if error.code == ErrorCode::NoSuchQueue => Ok(Kind::Queue),
         Err(error) => Err(error),
     }
 }
@@ -147,10 +131,9 @@ pub async fn with_kinds(
 ) -> Result<Vec<(QueueLine, Kind)>, Error> {
     let last_declared = lines.iter().filter(|line| line.declared).map(|line| line.queue.as_str()).max();
     let topics = match last_declared {
-        Some(last) => topics_through(node, groups, "", Some(last)).await,
-        None => Ok(Vec::new()),
+        Some(last) => topics_through(node, groups, "", Some(last)).await?,
+        None => Vec::new(),
     };
-    let topics = topics.or_else(|error| if is_too_new(&error) { Ok(Vec::new()) } else { Err(error) })?;
     let with_kind = |line: QueueLine| {
         let is_topic = topics.binary_search_by(|topic| topic.topic.cmp(&line.queue)).is_ok();
         (line, if is_topic { Kind::Topic } else { Kind::Queue })

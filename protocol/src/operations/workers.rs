@@ -2,7 +2,7 @@
 
 use super::{Call, Found, Queue, answer, ask, jobs, traceback_key};
 use crate::cache::{Delete, KeyWrite, Put, WriteKeys};
-use crate::command::{Command, Request, Response};
+use crate::command::{Request, Response};
 use crate::error::{Error, ErrorCode};
 use crate::limits::RECORDED_BYTES_MAX;
 use crate::phrases::{self, NO_RESULT, RESULT_NOT_STORED};
@@ -10,13 +10,10 @@ use crate::placement::{Ring, partition};
 use crate::queue::{
     ATTEMPTS_DEFAULT, AttemptReport, BACK_OFF_DEFAULT, BackOff, Decline, Declined, Delivery, Header, JobPlace,
     JobState, MessageState, Nack, Nacked, QueueReceipt, Receipt, ReportAttempts, ShowJob, ShowJobs, Signal, Signalled,
-    Snooze, StepAction, StepChange, StepLine, StepState, Submit, Suspicion, TakeStep, Unique, UpdateSteps, WhichJob,
+    StepAction, StepChange, StepLine, StepState, Submit, Suspicion, TakeStep, Unique, UpdateSteps, WhichJob,
 };
 use crate::validate;
-
-/// The delay of a job that waits for a suspect in a cluster without `Decline`. It is that of a first decline.
-const SUSPECT_SNOOZE_MS: u64 = 1_000;
-/// How long a worker keeps the result of such a job: 30 days. The caller deletes the result when it has stored it.
+/// How long a worker keeps the result of a job that a step or a join waits for: 30 days. The caller deletes the result when it has stored it.
 const CALLED_MS: u64 = 2_592_000_000;
 /// A caller whose called queue has no room tries again after this time.
 const FULL_MS: u64 = 5_000;
@@ -129,11 +126,11 @@ async fn poll_called_job(node: &dyn Call, ring: &Ring, called: &JobPlace) -> Res
 /// Acknowledges a job that a step has called, and stores its result for the caller.
 ///
 /// # Errors
-/// Those of `Ack`; below feature level 5 those of `Transact`.
+/// Those of `Ack` and `Transact`.
 pub async fn finish_call(node: &dyn Call, ring: &Ring, of: &QueueReceipt, result: String) -> Result<(), Error> {
     match ask(node, UpdateSteps::new(&of.queue, of.receipt, StepChange::Finish(result.clone()))).await {
-        // The job was called below feature level 5, so its caller reads the record.
-        Err(Error { code: ErrorCode::UnknownCommand | ErrorCode::InvalidArgument, .. }) => {
+        // For stored jobs that were called below feature level 5: their callers read the result from the job's record.
+        Err(error) if error.code == ErrorCode::InvalidArgument && error.reason().is_none() => {
             ask(node, jobs::result_steps(ring, of.clone(), result.into(), CALLED_MS)).await.map(drop)
         }
         finished => finished.map(drop),
@@ -149,8 +146,7 @@ pub async fn signal(node: &dyn Call, signal: &Signal) -> Result<Found<Signalled>
     jobs::find(node, &signal.queue, &signal.job, request, |_| true).await
 }
 
-/// Returns a delivery for which no handler has begun, without using an attempt. Below feature level 5, the delivery
-/// fails under the default limits of a task instead, unless it only waits for a suspect.
+/// Returns a delivery for which no handler has begun, without using an attempt.
 ///
 /// # Errors
 /// Those of `Decline`.
@@ -158,25 +154,12 @@ pub async fn decline(node: &dyn Call, ring: &Ring, decline: &Decline) -> Result<
     Ok(decline_with_delay(node, ring, decline).await?.state)
 }
 
-/// [`decline`], which also tells when the consumer may get the job again. The delay is 0 if that is unknown.
+/// [`decline`], which also tells when the consumer may get the job again.
 ///
 /// # Errors
 /// Those of `Decline`.
-pub async fn decline_with_delay(node: &dyn Call, ring: &Ring, decline: &Decline) -> Result<Declined, Error> {
-    match ask(node, decline.clone()).await {
-        // An older node does not know the command, and a cluster at a lower level refuses it as invalid.
-        Err(Error { code: ErrorCode::UnknownCommand | ErrorCode::InvalidArgument, .. }) => {
-            let Decline { queue, receipt, reason, waits_for_suspect } = decline.clone();
-            if waits_for_suspect {
-                ask(node, Snooze { queue, receipt, delay_ms: SUSPECT_SNOOZE_MS, hold: false }).await?;
-                return Ok(Declined::new(MessageState::Delayed, SUSPECT_SNOOZE_MS as u32, false));
-            }
-            let nack = Nack { queue, receipt, reason, ..Nack::default() };
-            let nacked = fail(node, ring, nack, Some(Retries::default()), "").await?;
-            Ok(Declined::new(nacked.state, 0, true))
-        }
-        declined => declined,
-    }
+pub async fn decline_with_delay(node: &dyn Call, _ring: &Ring, decline: &Decline) -> Result<Declined, Error> {
+    ask(node, decline.clone()).await
 }
 
 /// Whether the earlier deliveries of a job have timed out. A worker asks this before it starts a retry, because a queue
@@ -188,15 +171,6 @@ pub async fn suspicion(node: &dyn Call, of: &QueueReceipt) -> Result<Suspicion, 
     let show = ShowJobs { as_consumer: true, ..ShowJobs::new(&of.queue, vec![of.receipt.id]) };
     let shown = ask(node, show).await?;
     Ok(shown.jobs.first().map_or(Suspicion::None, |job| job.suspicion))
-}
-
-/// Keeps the queue from ending the job of this nack at the default limit.
-async fn lift_default_limit(node: &dyn Call, nack: &Nack) -> Result<(), Error> {
-    match ask(node, UpdateSteps::new(&nack.queue, nack.receipt, StepChange::LiftDefaultLimit)).await {
-        // Below feature level 6, the queue applies no default.
-        Err(Error { code: ErrorCode::UnknownCommand | ErrorCode::InvalidArgument, .. }) => Ok(()),
-        lifted => lifted.map(drop),
-    }
 }
 
 /// Reports a failed delivery under the limits of its task, and stores the traceback if the job is dead then.
@@ -223,7 +197,7 @@ pub async fn fail(
         let allows_more = terms.max_deliveries == 0 && (max_deliveries == 0 || max_deliveries > ATTEMPTS_DEFAULT);
         // Well ahead, because the next attempts may end in crashes. Most jobs succeed sooner, and need no such request.
         if allows_more && attempt >= ATTEMPTS_DEFAULT / 2 {
-            lift_default_limit(node, &nack).await?;
+            ask(node, UpdateSteps::new(&nack.queue, nack.receipt, StepChange::LiftDefaultLimit)).await?;
         }
         let back_off_ms = terms.back_off_ms.unwrap_or_else(|| back_off.wait_ms(id, token, attempt));
         nack.delay_ms = nack.delay_ms.or(Some(back_off_ms));
@@ -248,24 +222,17 @@ pub async fn reject_unstored(
     why: &str,
     traceback: &str,
 ) -> Result<Nacked, Error> {
-    // Below feature level 6, only these words tell the queue.
+    // Some workers put these words in front of the reason themselves.
     let reason = if phrases::is_result_not_stored(why) { why.to_owned() } else { format!("{RESULT_NOT_STORED}{why}") };
-    let reject = UpdateSteps::new(&of.queue, of.receipt, StepChange::RejectUnstored(reason.clone()));
-    match with_traceback(node, reject.into(), of, traceback).await {
-        Ok(_) => {}
-        Err(Error { code: ErrorCode::UnknownCommand | ErrorCode::InvalidArgument, .. }) => {
-            ask(node, Nack { queue: of.queue.clone(), receipt: of.receipt, reason, reject: true, ..Nack::default() })
-                .await?;
-        }
-        Err(error) => return Err(error),
-    }
+    let reject = UpdateSteps::new(&of.queue, of.receipt, StepChange::RejectUnstored(reason));
+    with_traceback(node, reject.into(), of, traceback).await?;
     store_traceback(node, traceback_key(ring, &of.queue, of.receipt.id), of.receipt, traceback).await;
     Ok(Nacked { state: MessageState::Dead })
 }
 
 /// Ends a delivery, and adds its traceback to the history. Both go together, so that they can share a sync.
 async fn with_traceback(node: &dyn Call, end: Request, of: &QueueReceipt, traceback: &str) -> Result<Response, Error> {
-    if traceback.is_empty() || node.level() < Command::ReportAttempts.level() {
+    if traceback.is_empty() {
         return node.call(end).await;
     }
     let report = ReportAttempts::new(&of.queue, vec![AttemptReport::new(of.receipt, shortened(traceback))]);

@@ -1,4 +1,4 @@
-//! Many messages or receipts in one command: one frame, one log entry and one stored answer. All need feature level 3.
+//! Many messages or receipts in one command: one frame, one log entry and one stored answer.
 //!
 //! An answer lists only the items that did not simply succeed, so its size does not grow with a batch that goes well.
 
@@ -17,7 +17,7 @@ use crate::spec::{Needs, specs};
 use crate::validate;
 
 /// Appends messages to one queue in their order. Each is stored or refused by itself, as an [`Enqueue`] or a [`Submit`]
-/// would be, unless the batch is `atomic`. Needs feature level 3.
+/// would be, unless the batch is `atomic`.
 ///
 /// Errors: those of the conditions; with `atomic`, that of a message that cannot be stored, or `TooLarge`
 /// if the batch exceeds the limits of an empty queue. No message is stored then.
@@ -113,7 +113,7 @@ pub struct RefusedMessages {
 }
 
 /// Acknowledges deliveries of one queue. Unlike [`super::AckMany`], it gives each refused receipt its whole error, and
-/// can be `atomic`. Needs feature level 3.
+/// can be `atomic`.
 ///
 /// Errors: those of `if_token`; with `atomic`, that of the first receipt that is refused. No message is removed then.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -141,7 +141,7 @@ pub struct AckedBatch {
 }
 
 /// Acknowledges deliveries and then takes the next messages, in one log entry. So the messages that waited for the keys
-/// or the limits of the acknowledged ones are among them. Needs feature level 3.
+/// or the limits of the acknowledged ones are among them.
 ///
 /// Errors: those of [`AckBatch`] and [`Dequeue`]; `NotColocated`. Neither step takes effect then.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -11,8 +11,8 @@ use crate::spec::specs;
 pub struct Receipt {
     /// [`super::Delivery::id`].
     pub id: u64,
-    /// [`super::Delivery::token`]. From feature level 4, an acknowledgement with the highest value removes a message
-    /// that was ever delivered, whoever has it now.
+    /// [`super::Delivery::token`]. An acknowledgement with the highest value removes a message that was ever delivered,
+    /// whoever has it now.
     pub token: u64,
 }
 
@@ -71,8 +71,7 @@ pub struct Nack {
     /// back-off of the message or its queue.
     #[serde(default)]
     pub delay_ms: Option<u32>,
-    /// The reason, for the message's history. The node cuts it to [`crate::limits::REASON_BYTES_MAX`] bytes; version
-    /// 0.1 refuses a longer one with `TooLarge`.
+    /// The reason, for the message's history. The node cuts it to [`crate::limits::REASON_BYTES_MAX`] bytes.
     #[serde(default)]
     pub reason: String,
     /// Marks the message dead at once, because no consumer can process it.
@@ -90,10 +89,8 @@ pub struct Nacked {
     pub state: MessageState,
 }
 
-/// Returns deliveries that no consumer has seen: the messages are back at their positions at once. The deliveries do not
-/// count towards the maximum, and are not in the history. Needs feature level 2; below it, use [`Nack`].
-///
-/// Errors: `InvalidArgument` at feature level 1; `UnknownCommand` if the node has version 0.1.0.
+/// Returns deliveries that no consumer has seen: the messages are back at their positions at once. The deliveries do
+/// not count towards the maximum, and are not in the history.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GiveBack {
     /// Name of the queue.

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::spec::specs;
 use crate::words::counted;
 
-/// Lists the topics, queues and schedules of a group that send messages to one queue. Needs feature level 6.
+/// Lists the topics, queues and schedules of a group that send messages to one queue.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct ListFeeds {

@@ -31,7 +31,7 @@ pub struct QueueTraffic {
 }
 
 impl QueueLine {
-    /// The delayed messages that back off after a failed attempt; 0 below feature level 4.
+    /// The delayed messages that back off after a failed attempt.
     pub fn retrying(&self) -> u64 {
         self.health.as_ref().map_or(0, |health| health.retrying)
     }
@@ -141,9 +141,9 @@ pub enum RankBy {
     Waiting,
     /// Messages that were sent.
     Sent,
-    /// Delayed messages that back off after a failed attempt. Needs feature level 4.
+    /// Delayed messages that back off after a failed attempt.
     Retrying,
-    /// The other delayed messages. Needs feature level 4.
+    /// The other delayed messages.
     Scheduled,
 }
 
@@ -227,7 +227,7 @@ pub struct DeadCounted {
     pub more: bool,
 }
 
-/// Dead messages with the same reason and note. From feature level 4, their notes only need to have one cause.
+/// Dead messages with the same reason and note. Their notes only need to have one cause.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeadGroup {
     /// Their reason.
@@ -252,7 +252,7 @@ pub struct FindDead {
     /// Only those that died of this; nil for any.
     #[serde(default)]
     pub reason: Option<DeadReason>,
-    /// Only those with exactly this note, or from feature level 4 with this cause; nil for any.
+    /// Only those with exactly this note, or with this cause; nil for any.
     #[serde(default)]
     pub note: Option<String>,
     /// Only messages with a higher id: for the next page, `next` of the previous one.
@@ -279,7 +279,7 @@ pub struct DeadFound {
 pub struct RedriveNoted {
     /// The queue, the other criteria, and the pace.
     pub redrive: Redrive,
-    /// The whole note, or from feature level 4 a cause; empty for the messages without a note.
+    /// The whole note, or a cause; empty for the messages without a note.
     pub note: String,
 }
 

@@ -1,4 +1,4 @@
-//! What has happened in a queue lately, and what goes wrong in it. All of this needs feature level 4.
+//! What has happened in a queue lately, and what goes wrong in it.
 //!
 //! Each replica derives these figures from the entries that it applies, and keeps them in memory only. So they cost
 //! nothing in the log and outlast a failover, and a replica that restarts begins again.
@@ -9,7 +9,7 @@ use super::JobState;
 use crate::spec::specs;
 
 /// Returns the traffic of a queue in the last hour, or its last jobs. A group keeps that for the
-/// [`crate::limits::HISTORIES_MAX`] queues that were used last. Needs feature level 4.
+/// [`crate::limits::HISTORIES_MAX`] queues that were used last.
 ///
 /// Errors: `QueuePartitioned`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

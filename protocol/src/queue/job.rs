@@ -1,4 +1,4 @@
-//! Messages as jobs: unique ones, joins, and commands on one job by its id or unique key. All need feature level 3.
+//! Messages as jobs: unique ones, joins, and commands on one job by its id or unique key.
 
 use std::fmt;
 
@@ -12,7 +12,7 @@ use crate::limits::{JOIN_MEMBERS_MAX, TTL_MS_MAX, UNIQUE_KEY_BYTES_MAX};
 use crate::spec::{Spec, specs};
 use crate::validate::{self, holds};
 
-/// An [`Enqueue`] whose message may be unique, wait for a join, or be a member of one. Needs feature level 3.
+/// An [`Enqueue`] whose message may be unique, wait for a join, or be a member of one.
 ///
 /// Errors: those of [`Enqueue`]; `StaleReceipt` for `if_delivery`; `NoSuchJob` if the join of `member` is gone;
 /// `NotColocated` if that join is in another group.
@@ -44,9 +44,8 @@ pub struct Submit {
 
 /// A key that one job of a queue holds until it is done, dead or cancelled.
 ///
-/// From feature level 4, a job with the header `trine:again` is no duplicate of a holder that has been delivered. It is
-/// stored, and is delayed until the holder has ended. Until then, later jobs with the key are its duplicates, or replace
-/// it.
+/// A job with the header `trine:again` is no duplicate of a holder that has been delivered. It is stored, and is
+/// delayed until the holder has ended. Until then, later jobs with the key are its duplicates, or replace it.
 ///
 /// From feature level 7, a job gets `UniqueHeld` if it and the holder call different tasks. A job calls a task if its body
 /// is a JSON object with the member `task`, and with `args` or `kwargs`.
@@ -134,8 +133,7 @@ pub struct Submitted {
 pub enum WhichJob {
     /// The job with this id.
     Id(u64),
-    /// The job that holds this unique key. From feature level 5, if none does, the newest one with the key that is dead
-    /// or has moved.
+    /// The job that holds this unique key. If none does, the newest one with the key that is dead or has moved.
     Unique(String),
 }
 
@@ -163,7 +161,7 @@ pub enum JobState {
     Gone,
 }
 
-/// Returns the state of one job, at once or when it has ended. Needs feature level 3.
+/// Returns the state of one job, at once or when it has ended.
 ///
 /// Errors: `QueuePartitioned`; `StillWaiting` if the deadline comes before the end of `wait_ms`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -198,14 +196,14 @@ pub struct JobShown {
     pub replaced_by: u64,
     /// Its members, if it is a join.
     pub join: Option<JoinLine>,
-    /// The message's own [`super::EnqueueOptions::max_deliveries`], 0 for none. Nil below feature level 4, and if
-    /// the job has left its queue without a move.
+    /// The message's own [`super::EnqueueOptions::max_deliveries`], 0 for none. Nil if the job has left its queue
+    /// without a move.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_deliveries: Option<u32>,
-    /// From feature level 4, its other ids if it has moved. Then `max_deliveries` is present too.
+    /// Its other ids if it has moved. Then `max_deliveries` is present too.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub moves: Option<Box<JobMoves>>,
-    /// From feature level 4, if the job has terms or steps. Then `moves` is present too.
+    /// If the job has terms or steps. Then `moves` is present too.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub run: Option<Box<JobRun>>,
 }
@@ -235,7 +233,7 @@ pub struct JoinLine {
 }
 
 /// Removes one job in any state. The receipt of a running job is void, and its errors have the hint `cancelled`.
-/// Cancelling it again succeeds while its end is remembered. Needs feature level 3.
+/// Cancelling it again succeeds while its end is remembered.
 ///
 /// Errors: `NoSuchJob`; `QueuePartitioned`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -256,7 +254,7 @@ pub struct JobCancelled {
 }
 
 /// Makes a delayed or dead job ready now, also a join whose members are not done. Leaves a waiting or running job as it
-/// is. Needs feature level 3.
+/// is.
 ///
 /// Errors: `NoSuchJob`; `UniqueHeld` if another job holds its unique key; `QueuePartitioned`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -276,7 +274,7 @@ pub struct JobReadied {
     pub was: JobState,
 }
 
-/// Lists the members of a join by index, for as long as its job is in the queue. Needs feature level 3.
+/// Lists the members of a join by index, for as long as its job is in the queue.
 ///
 /// Errors: `NoSuchJob`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -399,7 +397,7 @@ fn unique_key(key: &str) -> Result<(), Error> {
 }
 
 impl Header {
-    /// Lets a [`Unique`] job run once more after a holder that has begun, whatever its value. Needs feature level 4.
+    /// Lets a [`Unique`] job run once more after a holder that has begun, whatever its value.
     // A header, because programs fill in `Unique` and each struct around it, so that none can get a field.
     pub const AGAIN: &str = "trine:again";
     /// The value that this crate gives that header.
@@ -412,7 +410,7 @@ pub(super) fn runs_again(unique: Option<&Unique>, headers: &[Header]) -> bool {
 }
 
 impl Submit {
-    /// The same unique job, which runs once more if the holder of its key has begun. Needs feature level 4.
+    /// The same unique job, which runs once more if the holder of its key has begun.
     pub fn again(mut self) -> Self {
         if Header::find(&self.headers, Header::AGAIN).is_none() {
             self.headers.push(Header::new(Header::AGAIN, Header::AGAIN_VALUE));
@@ -430,7 +428,7 @@ impl Submit {
         Self { enqueue, ..Self::default() }
     }
 
-    /// Whether an enqueue or a transaction says the same, which a cluster below feature level 3 accepts too.
+    /// Whether it has none of the options of a job, so that an enqueue or a transaction says the same.
     pub fn is_plain(&self) -> bool {
         self.unique.is_none() && self.keep_ms == 0 && self.join.is_none() && self.member.is_none()
     }

@@ -1,4 +1,4 @@
-//! What the history of jobs keeps, what workers add to it, and the figures of tasks. All need feature level 6.
+//! What the history of jobs keeps, what workers add to it, and the figures of tasks.
 
 use serde::{Deserialize, Serialize};
 
@@ -10,7 +10,7 @@ use crate::spec::specs;
 use crate::validate::at_most;
 
 /// Changes what one group keeps of the jobs of a queue, or of all queues without a setting of their own. Send it to
-/// every group, because partitions and moved jobs may be in any. Needs feature level 6.
+/// every group, because partitions and moved jobs may be in any.
 ///
 /// Errors: `TooLarge` if too many queues have settings.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -40,7 +40,7 @@ pub struct SetRetention {
 #[non_exhaustive]
 pub struct RetentionSet {}
 
-/// Returns what a group keeps of the jobs of a queue. Needs feature level 6.
+/// Returns what a group keeps of the jobs of a queue.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct ShowRetention {
@@ -65,7 +65,7 @@ pub struct Retention {
     pub index: u64,
 }
 
-/// Erases the history of one job, or that of a queue in one group. Needs feature level 6.
+/// Erases the history of one job, or that of a queue in one group.
 ///
 /// Errors: `QueuePartitioned` for an id without its partition; `InvalidArgument` if that job is still in its queue.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -86,7 +86,7 @@ pub struct EraseHistory {
 pub struct HistoryErased {}
 
 /// Adds to the history what only a worker knows of its deliveries. It changes no job, and may come before or after the
-/// end of a delivery. Needs feature level 6.
+/// end of a delivery.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct ReportAttempts {
@@ -132,7 +132,7 @@ pub struct AttemptReport {
 pub struct AttemptsReported {}
 
 /// Returns the last hour of each task of a queue. Like [`super::ShowHistory`], it knows what the leader has seen since
-/// its start. Needs feature level 6.
+/// its start.
 ///
 /// Errors: `QueuePartitioned`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

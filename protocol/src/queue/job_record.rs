@@ -1,4 +1,4 @@
-//! The record of a job's life, and the search for jobs in all queues. Both need feature level 6.
+//! The record of a job's life, and the search for jobs in all queues.
 
 use serde::{Deserialize, Serialize};
 
@@ -7,7 +7,7 @@ use crate::spec::specs;
 
 /// Finds waiting, running and finished jobs in the queues that the client may see. Jobs with a history come first,
 /// newest first, and then the other messages of each queue. One request does a bounded amount of work, so a page may be
-/// empty although more follow. Needs feature level 6.
+/// empty although more follow.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct SearchJobs {
@@ -67,7 +67,7 @@ pub struct JobsFound {
     pub complete_since_ms: u64,
 }
 
-/// Returns all that is known of one job. Needs feature level 6.
+/// Returns all that is known of one job.
 ///
 /// Errors: `QueuePartitioned`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -4,8 +4,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::spec::specs;
 
-/// Lists what the queues and topics of a group have refused or lost within [`crate::limits::LOSS_SHOWN_MS`], ordered
-/// by queue. A queue is listed even if it has vanished with its last message. Needs feature level 5.
+/// Lists what the queues and topics of a group have refused or lost within [`crate::limits::LOSS_SHOWN_MS`], ordered by
+/// queue. A queue is listed even if it has vanished with its last message.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct ListLosses {

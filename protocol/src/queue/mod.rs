@@ -210,7 +210,7 @@ pub struct Delivery {
     /// Attributes, which most messages do not have.
     #[serde(default)]
     pub attributes: Option<Box<Attributes>>,
-    /// From feature level 4; nil there if all of them have their defaults.
+    /// Nil if all of them have their defaults.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub terms: Option<Box<DeliveryTerms>>,
 }
@@ -227,7 +227,7 @@ pub struct DeliveryTerms {
     /// The deliveries before the last redrive, which do not count as attempts.
     pub forgiven: u32,
     /// The attempts since then that belong to the job's steps. `max_deliveries` is raised by them, and a worker has to
-    /// add them to a limit of its own. From feature level 5.
+    /// add them to a limit of its own.
     #[serde(default, skip_serializing_if = "settings::is_zero")]
     pub excused: u32,
 }

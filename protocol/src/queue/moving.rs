@@ -6,7 +6,7 @@ use super::{BackOff, BatchMessage, Header, JobSteps, PeekedMessage};
 use crate::command::Request;
 use crate::spec::specs;
 
-/// The deduplication id of a moved message begins like this, from feature level 4.
+/// The deduplication id of a moved message begins like this.
 pub const MOVED_DEDUP_PREFIX: &str = "trine:moved:";
 /// The earlier ids that a job keeps. Each can cost a read of the cache when a worker looks for the job's progress.
 pub const EARLIER_MAX: usize = 8;
@@ -53,7 +53,7 @@ pub struct MovingMessage {
 }
 
 /// Removes messages whose copies another queue has stored, and remembers where they are. The leader of the queue's
-/// group sends this itself. Needs feature level 4.
+/// group sends this itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct RecordMove {
@@ -135,7 +135,7 @@ impl JobPlace {
 }
 
 impl BatchMessage {
-    /// Whether it is the copy of a message that moves, from feature level 4.
+    /// Whether it is the copy of a message that moves.
     pub fn has_moved(&self) -> bool {
         self.options.as_ref().is_some_and(|options| options.dedup_id.starts_with(MOVED_DEDUP_PREFIX))
             && self.job.as_ref().is_none_or(|job| job.join.is_none() && job.member.is_none())

@@ -1,4 +1,4 @@
-//! The profile of a declared queue, conditions on it, and messages that move to another queue. All need feature level 3.
+//! The profile of a declared queue, conditions on it, and messages that move to another queue.
 
 use serde::{Deserialize, Serialize};
 
@@ -78,7 +78,7 @@ pub enum MoveState {
 }
 
 /// Moves the ready messages of a declared queue to another one, where they are new messages. The cluster does the work
-/// by itself. It never loses a message, and from feature level 5 never doubles one. Needs feature level 3.
+/// by itself. It never loses a message, and never doubles one.
 ///
 /// Errors: `NoSuchQueue`; `QueuePartitioned`; `VersionMismatch` while another move of the queue runs.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -101,7 +101,7 @@ pub struct MoveStarted {
     pub task: u64,
 }
 
-/// A [`StartMove`] of only the dead letters that have died of one cause. Needs feature level 4.
+/// A [`StartMove`] of only the dead letters that have died of one cause.
 ///
 /// Errors: those of [`StartMove`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -127,7 +127,7 @@ impl StartMoveByCause {
     }
 }
 
-/// A [`StartMove`] of only the dead letters that have come from one queue. Needs feature level 5.
+/// A [`StartMove`] of only the dead letters that have come from one queue.
 ///
 /// Errors: those of [`StartMove`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -156,7 +156,7 @@ impl StartMoveBySource {
     }
 }
 
-/// Stops a move. The messages that have moved stay at their target. Needs feature level 3.
+/// Stops a move. The messages that have moved stay at their target.
 ///
 /// Errors: `NoSuchQueue`; `NoSuchJob` if no such move runs.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -175,7 +175,7 @@ pub struct MoveCancelled {
 }
 
 /// Removes messages whose copies another queue has stored, and records how their move goes. The leader of the queue's
-/// group sends this itself. Needs feature level 3.
+/// group sends this itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SettleMove {
     /// Name of the queue.
@@ -197,7 +197,7 @@ pub struct MoveSettled {
     pub removed: u32,
 }
 
-/// Lists the queues of a group whose dead messages move to one queue, ordered by name. Needs feature level 3.
+/// Lists the queues of a group whose dead messages move to one queue, ordered by name.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListSources {
     /// The group.

@@ -150,10 +150,10 @@ pub struct QueueLine {
     pub oldest_ready_ms: u64,
     /// Dequeues that wait at the leader.
     pub waiting: u32,
-    /// From feature level 3, what has happened in the queue, also if it became empty a short while ago.
+    /// What has happened in the queue, also if it became empty a short while ago.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub traffic: Option<QueueTraffic>,
-    /// From feature level 4, what goes wrong in the queue; nil if there is nothing to tell.
+    /// What goes wrong in the queue; nil if there is nothing to tell.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub health: Option<Box<QueueHealth>>,
 }
@@ -211,7 +211,7 @@ pub struct ExplainedQueue {
     pub summary: String,
     /// The causes, most important first; at most [`crate::limits::CAUSES_MAX`].
     pub causes: Vec<Cause>,
-    /// From feature level 3, the causes that [`Cause`] has no case for. Show them before `causes`.
+    /// The causes that [`Cause`] has no case for. Show them before `causes`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub further: Vec<FurtherCause>,
 }

@@ -1,14 +1,14 @@
-//! A dequeue with more options, and exact changes of visibility timeouts. Both need feature level 3.
+//! A dequeue with more options, and exact changes of visibility timeouts.
 
 use serde::{Deserialize, Serialize};
 
 use super::{Delivery, Dequeue, IfQueue, Receipt, RefusedMessages};
 use crate::spec::specs;
 
-/// A [`Dequeue`] with more options, which waits and may be repeated in the same way. Needs feature level 3.
+/// A [`Dequeue`] with more options, which waits and may be repeated in the same way.
 ///
-/// From level 4, a message without a key that times out goes behind the ready ones, and in a fair queue a message
-/// without a tenant is not overtaken by a later one, whichever tenant has the turn.
+/// A message without a key that times out goes behind the ready ones, and in a fair queue a message without a tenant is
+/// not overtaken by a later one, whichever tenant has the turn.
 ///
 /// Errors: those of [`Dequeue`] and of `if_queue`. A wait ends as soon as its condition fails.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -56,8 +56,7 @@ pub struct MessageDates {
 }
 
 /// Sets the visibility timeouts of deliveries, each by itself. Unlike [`super::Extend`], it also takes a delivery that
-/// has timed out, if the message is ready, has no key, and its queue has no rate and no maximum in flight. Needs feature
-/// level 3.
+/// has timed out, if the message is ready, has no key, and its queue has no rate and no maximum in flight.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Retime {
     /// Name of the queue.

@@ -4,8 +4,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::spec::specs;
 
-/// One step of a change of partitions. Clients do not need this command: the node that receives a [`Declare`](super::Declare)
-/// or an [`Undeclare`](super::Undeclare) of a partitioned queue sends it. Needs feature level 3 of the cluster.
+/// One step of a change of partitions. Clients do not need this command: the node that receives a
+/// [`Declare`](super::Declare) or an [`Undeclare`](super::Undeclare) of a partitioned queue sends it.
 ///
 /// Errors: `VersionMismatch` if a later change has replaced this one; `QueuePartitioned` if the partition to close has a
 /// message; `InvalidArgument` if the step is for a partition and the name is not that of one.

@@ -1,4 +1,4 @@
-//! Schedules, which send a message to a queue at recurring fire times. They need feature level 3.
+//! Schedules, which send a message to a queue at recurring fire times.
 //!
 //! A schedule lives in the group of its queue, so its name and its queue together identify it. Fire times are in
 //! milliseconds since 1970.
@@ -19,8 +19,8 @@ pub const INSTANT_HEADER: &str = "trine-scheduled-ms";
 /// How the unique key of a schedule's jobs begins.
 pub const SCHEDULE_KEY_PREFIX: &str = "schedule:";
 
-/// Creates a schedule, or replaces its definition. A pause stays. With the same `timing` the next fire time stays too, so
-/// any number of programs may put the same schedule. Needs feature level 3.
+/// Creates a schedule, or replaces its definition. A pause stays. With the same `timing` the next fire time stays too,
+/// so any number of programs may put the same schedule.
 ///
 /// Errors: `InvalidArgument` for a cron expression or a zone that the leader cannot read, that names no fire time, or
 /// that Quartz would read differently.
@@ -98,7 +98,7 @@ pub struct SchedulePut {
     pub changed: bool,
 }
 
-/// A [`PutSchedule`] with a start, an end or jitter. A plain put removes the three. Needs feature level 4.
+/// A [`PutSchedule`] with a start, an end or jitter. A plain put removes the three.
 ///
 /// Errors: those of [`PutSchedule`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -133,7 +133,7 @@ pub struct SchedulePutWithin {
     pub put: SchedulePut,
 }
 
-/// Pauses, resumes or removes a schedule. Needs feature level 3.
+/// Pauses, resumes or removes a schedule.
 ///
 /// Errors: `NoSuchSchedule`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -164,7 +164,7 @@ pub struct ScheduleChanged {
     pub was_paused: bool,
 }
 
-/// Returns a schedule with its message. To run it by hand, submit that message. Needs feature level 3.
+/// Returns a schedule with its message. To run it by hand, submit that message.
 ///
 /// Errors: `NoSuchSchedule`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -186,7 +186,7 @@ pub struct ScheduleShown {
     pub upcoming_ms: Vec<u64>,
 }
 
-/// Lists the schedules of a group, ordered by name and queue. Needs feature level 3.
+/// Lists the schedules of a group, ordered by name and queue.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListSchedules {
     /// The group.
@@ -234,7 +234,7 @@ pub struct ScheduleLine {
     /// Its start, end and jitter. Nil if it has none, unless `foreign` follows.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub window: Option<ScheduleWindow>,
-    /// In a list, from feature level 4: it belongs to another identity than the client's, so no put of the client moves it.
+    /// In a list: it belongs to another identity than the client's, so no put of the client moves it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub foreign: bool,
 }

@@ -1,4 +1,4 @@
-//! Finds messages, counts them by their cause, and changes exactly those that were found. All need feature level 4.
+//! Finds messages, counts them by their cause, and changes exactly those that were found.
 //!
 //! ```text
 //!   SearchMessages: Count --as_of--> SearchMessages: Picks --picks--> ChangeMessages
@@ -11,8 +11,8 @@ use serde::{Deserialize, Serialize};
 use super::{MessageState, PeekedMessage};
 use crate::spec::specs;
 
-/// Scans the next [`crate::limits::SEARCH_LOOKS_MAX`] messages of a queue, and fewer if it reads their bodies.
-/// Repeat it with `after` for the rest. Needs feature level 4.
+/// Scans the next [`crate::limits::SEARCH_LOOKS_MAX`] messages of a queue, and fewer if it reads their bodies. Repeat
+/// it with `after` for the rest.
 ///
 /// Errors: `QueuePartitioned`; `VersionMismatch` if the leader has restarted since `as_of`, or if that has not come yet.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -36,7 +36,7 @@ pub struct SearchMessages {
     #[serde(default)]
     pub count_max: u32,
     /// The search may skip the jobs that were sent from this time on and whose arguments are in the history. In
-    /// milliseconds since 1970. Needs feature level 6.
+    /// milliseconds since 1970.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub recorded_since_ms: Option<u64>,
 }
@@ -70,7 +70,7 @@ pub struct MessageFilter {
     /// A [`CauseGroup::cause`].
     #[serde(default)]
     pub cause: String,
-    /// How far their steps are. Needs feature level 5.
+    /// How far their steps are.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub steps: Option<StepFilter>,
 }
@@ -170,7 +170,7 @@ pub struct FoundMessage {
     pub task: String,
     /// Why it has died, here or before it became a dead letter, or else why its last attempt has failed.
     pub failure: Option<MessageFailure>,
-    /// What it waits for in its steps. From feature level 5.
+    /// What it waits for in its steps.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub wait: Option<StepWait>,
 }
@@ -221,7 +221,7 @@ pub struct Pick {
     pub state: MessageState,
 }
 
-/// Removes or retries the messages that are still as they were picked. Needs feature level 4.
+/// Removes or retries the messages that are still as they were picked.
 ///
 /// Errors: `QueuePartitioned`; `Overloaded` while a move copies one of them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -233,8 +233,7 @@ pub struct ChangeMessages {
     pub picks: Vec<Pick>,
     /// Retries dead and retrying messages like this; nil removes the messages.
     pub retry: Option<RetryPace>,
-    /// Makes retrying messages dead instead of removing them, so that they wait for a retry by hand. Needs feature
-    /// level 5.
+    /// Makes retrying messages dead instead of removing them, so that they wait for a retry by hand.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub bury: bool,
 }

@@ -1,10 +1,7 @@
-//! The send that can gain options.
+//! The command that sends a job.
 //!
-//! Rust programs build a [`Submit`] by naming its fields, so it cannot get another one. [`SendJob`] wraps it, and both
-//! that request and its answer are `#[non_exhaustive]`.
-//!
-//! To add an option, append a field with a default to [`SendJob`], give it a builder method, and state its rules in
-//! `specs!` below. Once `SendJob` is released, a new field also needs a `level` there.
+//! To add an option, append a field with a default to [`SendJob`], give it a builder method, and state its rules and its
+//! `level` in `specs!` below.
 
 use serde::{Deserialize, Serialize};
 
@@ -16,7 +13,6 @@ use crate::spec::specs;
 use crate::validate::{self, holds};
 
 /// Sends a job, as [`Submit`] does, with further options. New options of a send are added here, as fields at the end.
-/// Needs feature level 5.
 ///
 /// Errors: those of [`Submit`]; with `fence`, also those of [`Fence`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -211,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn permissions_and_routing_are_those_of_the_older_commands() {
+    fn permissions_and_routing_are_those_of_submit_and_submit_fenced() {
         assert_eq!(Request::from(SendJob::new(job())).needs(), Request::from(job()).needs());
 
         let ring = Ring::new(64).unwrap();

@@ -30,7 +30,7 @@ pub struct QueueLimits {
     #[serde(default)]
     pub dead_ms_max: u64,
     /// With a `rate`, so many deliveries may go at once after an idle time, up to [`crate::limits::RATE_COUNT_MAX`]; 0
-    /// means 1. A period then has up to this many more than its count, less one. Needs feature level 4.
+    /// means 1. A period then has up to this many more than its count, less one.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub burst: u32,
 }
@@ -228,12 +228,12 @@ impl QueueLimits {
         self.settings_after(&Self::default())
     }
 
-    /// The settings that replace the `old` limits. One that is newer than [`super::Amend`] is left out unless a queue
-    /// uses it, so that older clusters take the others.
+    /// The settings that replace the `old` limits. One of a level that the cluster may not have yet is left out
+    /// unless a queue uses it.
     pub(crate) fn settings_after(&self, old: &Self) -> Vec<Setting> {
         let policy = Policy::default();
         let is_used = |row: &Row| [self, old].iter().any(|limits| row.is_set(&policy, limits));
-        let needed = Home::Limits.rows().filter(|row| row.level <= crate::Command::Amend.level() || is_used(row));
+        let needed = Home::Limits.rows().filter(|row| row.level <= crate::command::LEVEL_MIN || is_used(row));
         needed.filter_map(|row| row.setting(row.value(&policy, self))).collect()
     }
 }

@@ -1,4 +1,4 @@
-//! Failures of steps, and the other changes that make every replay of a job take the same way. All need feature level 5.
+//! Failures of steps, and the other changes that make every replay of a job take the same way.
 
 use serde::{Deserialize, Serialize};
 
@@ -13,7 +13,7 @@ use crate::validate;
 pub const RESULT_TYPE: &str = "application/vnd.trine.result+json";
 
 /// Reads or changes the history of the job that a delivery belongs to. Outcomes other than failures are stored with
-/// [`super::TakeStep`]. Every change but `Finish` and `RejectUnstored` may be repeated. Needs feature level 5.
+/// [`super::TakeStep`]. Every change but `Finish` and `RejectUnstored` may be repeated.
 ///
 /// Errors: those of [`super::TakeStep`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -44,15 +44,14 @@ pub enum StepChange {
     Ignore(Vec<StepName>),
     /// The same, and marks them as `abandoned`.
     Abandon(Vec<StepName>),
-    /// Acknowledges a called job, and keeps this result for its caller. It gets `InvalidArgument` unless the job was
-    /// called at feature level 5: store the result in the job's record then.
+    /// Acknowledges a called job, and keeps this result for its caller. It gets `InvalidArgument` for a stored job that
+    /// was called below feature level 5: store the result in the job's record then.
     Finish(String),
     /// The worker applies its task's limit of attempts to this job, so the queue must not end it at the default of a
-    /// Python task. A limit of the message or its queue stays. The job need not have steps. Needs feature level 6.
+    /// Python task. A limit of the message or its queue stays. The job need not have steps.
     LiftDefaultLimit,
     /// Rejects a job that has done its work, but whose result cannot be stored. The text is the `reason` of a
-    /// [`super::Nack`]. A caller of the job does not take this for a failure, and so compensates nothing. Needs feature
-    /// level 6; below it, reject the job with a reason that begins with `the result cannot be stored: `.
+    /// [`super::Nack`]. A caller of the job does not take this for a failure, and so compensates nothing.
     RejectUnstored(String),
 }
 

@@ -1,4 +1,4 @@
-//! The steps of a job, by which a later attempt goes on where an earlier one has stopped. All need feature level 4.
+//! The steps of a job, by which a later attempt goes on where an earlier one has stopped.
 
 use serde::{Deserialize, Serialize};
 
@@ -9,8 +9,8 @@ use crate::spec::specs;
 use crate::validate;
 
 /// Reads or stores a step of the job that a delivery belongs to. The first outcome of a step is final, so the command
-/// may be repeated. The steps stay with the job while it is dead, move with it, and end with it. A job with
-/// steps has no time to live, and is not replaced. Needs feature level 4.
+/// may be repeated. The steps stay with the job while it is dead, move with it, and end with it. A job with steps has
+/// no time to live, and is not replaced.
 ///
 /// If the answer is a step that waits, put the delivery off for its `left_ms` with [`super::Snooze`]. That snooze ends
 /// as soon as any step is due that this delivery has found waiting.
@@ -43,9 +43,9 @@ pub enum StepAction {
     Sleep(u64),
     /// Waits for a [`Signal`] for so many milliseconds from its first use, up to [`crate::limits::TTL_MS_MAX`].
     Wait(u64),
-    /// Waits for the end of another job, under its current queue and id. From feature level 5, the cluster stores the
-    /// outcome of a job that was sent as `Calling` says. Otherwise, for a job of another group, the step is due again
-    /// after a quarter of its age, and within a minute.
+    /// Waits for the end of another job, under its current queue and id. The cluster stores the outcome of a job that
+    /// was sent as `Calling` says. Otherwise, for a job of another group, the step is due again after a quarter of its
+    /// age, and within a minute.
     Call(JobPlace),
     /// Stores the result of the job that `Call` has named.
     Called(String),
@@ -122,7 +122,7 @@ pub enum StepState {
     Failed,
 }
 
-/// Ends a job's wait with this name, also one that the job has not reached yet. Needs feature level 4.
+/// Ends a job's wait with this name, also one that the job has not reached yet.
 ///
 /// Errors: `NoSuchJob`; `QueuePartitioned`; `Overloaded` while the job moves; `UniqueHeld` while it is a rerun that waits for another job;
 /// `TooLarge` above

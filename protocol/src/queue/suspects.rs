@@ -1,4 +1,4 @@
-//! What keeps one bad job or one deploy from costing other jobs their attempts. All need feature level 5.
+//! What keeps one bad job or one deploy from costing other jobs their attempts.
 
 use serde::{Deserialize, Serialize};
 
@@ -42,9 +42,9 @@ impl Suspicion {
 
 /// Returns a delivery for which no handler has begun, for example because the worker does not know its task. The
 /// message moves behind the ready ones. For 1 second to 1 minute, it is hidden from the consumers that have declined a
-/// message for the same reason; from all if this one has no name, or below feature level 6. The delivery
-/// does not count as an attempt, unless declines in a row have delayed it for 24 hours. Then it is dead after its
-/// maximum of deliveries, or after 10 if it has none. Needs feature level 5.
+/// message for the same reason; from all if this one has no name. The delivery does not count as an attempt, unless
+/// declines in a row have delayed it for 24 hours. Then it is dead after its maximum of deliveries, or after 10 if it
+/// has none.
 ///
 /// Errors: those of [`super::Extend`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -88,8 +88,7 @@ pub struct Declined {
     pub counted: bool,
 }
 
-/// Returns the states of several jobs of one queue, which is much cheaper than a [`super::ShowJob`] for each. Needs
-/// feature level 5.
+/// Returns the states of several jobs of one queue, which is much cheaper than a [`super::ShowJob`] for each.
 ///
 /// Errors: `QueuePartitioned`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -127,7 +126,7 @@ pub struct JobBrief {
     pub state: JobState,
     /// Whether its deliveries have timed out. `None` once the running one has lasted long enough to clear it.
     pub suspicion: Suspicion,
-    /// It is dead, and its caller has gone on without it. From feature level 6.
+    /// It is dead, and its caller has gone on without it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub given_up: bool,
 }

@@ -1,4 +1,4 @@
-//! Commands that change single settings of a queue, hold its deliveries back, or delete it. All need feature level 3.
+//! Commands that change single settings of a queue, hold its deliveries back, or delete it.
 
 use serde::{Deserialize, Serialize};
 
@@ -6,7 +6,7 @@ use super::{IfQueue, LimitBy, Policy, QueueLimits, Receipt, Setting};
 use crate::spec::specs;
 
 /// Changes some settings of a queue in one step and keeps the others, so two clients lose no change of each other.
-/// Declares the queue if necessary. Each partition needs the command too. Needs feature level 3.
+/// Declares the queue if necessary. Each partition needs the command too.
 ///
 /// Errors: those of [`super::Declare`] and of `if_queue`; `InvalidArgument` or `TooLarge` if the result breaks a rule.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -33,7 +33,6 @@ pub struct Amended {
 
 /// Puts a delivery off: the message comes again after a delay, and the delivery does not count as an attempt. The
 /// message holds its key meanwhile. A step that the delivery waits for ends the delay early: see [`super::TakeStep`].
-/// Needs feature level 3.
 ///
 /// Errors: those of [`super::Extend`]; with `hold`, those of [`Hold`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -57,7 +56,7 @@ pub struct Snoozed {
     pub held: Option<LimitBy>,
 }
 
-/// Stops the deliveries of a queue, a key or a tenant for a time, with or without a limit. Needs feature level 3.
+/// Stops the deliveries of a queue, a key or a tenant for a time, with or without a limit.
 ///
 /// Errors: `QueuePartitioned`; `InvalidArgument` for a tenant of a queue that is not fair; `Overloaded` if the group
 /// limits its maximum number of keys and tenants.
@@ -82,7 +81,7 @@ pub struct Held {
 
 /// Deletes a queue: its messages in all states, its declaration, its deduplication ids and its holds. The cluster
 /// finishes the work by itself. Until then the queue delivers nothing, and an enqueue gets `QueueDraining`. Schedules
-/// stay. Needs feature level 3.
+/// stay.
 ///
 /// Errors: `QueuePartitioned`; those of `if_queue`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

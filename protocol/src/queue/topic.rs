@@ -1,4 +1,4 @@
-//! Topics, which copy each message to their subscribed queues. All of this needs feature level 5.
+//! Topics, which copy each message to their subscribed queues.
 //!
 //! A topic is a kind of declared queue. So every command that sends a message can publish one, and the commands that
 //! show, limit, purge and delete a queue work on a topic too.
@@ -12,10 +12,10 @@ use crate::limits::ROUTING_KEY_BYTES_MAX;
 use crate::spec::{Spec, specs};
 use crate::validate;
 
-/// Creates a topic, unless it exists. Topics and queues share their names. Needs feature level 5.
+/// Creates a topic, unless it exists. Topics and queues share their names.
 ///
-/// From feature level 6, it adopts the messages of an undeclared queue of this name, and keeps them for its first
-/// subscriptions. Until the first one, it then adopts new messages too, and counts as one subscription of them.
+/// It adopts the messages of an undeclared queue of this name, and keeps them for its first subscriptions. Until the
+/// first one, it then adopts new messages too, and counts as one subscription of them.
 ///
 /// Errors: `InvalidArgument` if a queue of this name is declared, or has jobs that a topic cannot hold; `TooLarge` if it
 /// has more than [`crate::limits::TOPIC_ADOPTED_MAX`] messages.
@@ -25,7 +25,7 @@ pub struct DeclareTopic {
     /// Name of the topic.
     pub topic: String,
     /// Whether the topic refuses a message that matches no subscription, instead of dropping it. Nil keeps the setting,
-    /// which is false at first. Needs feature level 6.
+    /// which is false at first.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub refuse_unrouted: Option<bool>,
 }
@@ -37,7 +37,7 @@ pub struct TopicDeclared {
     pub made: bool,
 }
 
-/// An [`EnqueueBatch`] that only a topic takes, and that tells how many queues get each message. Needs feature level 6.
+/// An [`EnqueueBatch`] that only a topic takes, and that tells how many queues get each message.
 ///
 /// Errors: those of [`EnqueueBatch`]; `NoSuchQueue` if there is no such topic.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -59,7 +59,7 @@ pub struct PublishedBatch {
 }
 
 /// Gives a queue the messages that are published to a topic from now on. If the queue is subscribed already, replaces
-/// its options and renews its lease. Needs feature level 5.
+/// its options and renews its lease.
 ///
 /// Errors: `NoSuchQueue` if there is no such topic; `TooLarge` at a limit of subscriptions; `Overloaded` while the
 /// queue's previous subscription is being removed.
@@ -92,7 +92,7 @@ pub struct QueueSubscribed {
     pub made: bool,
 }
 
-/// Ends a subscription, and drops the messages that still wait in the topic for its queue. Needs feature level 5.
+/// Ends a subscription, and drops the messages that still wait in the topic for its queue.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct UnsubscribeQueue {
@@ -114,7 +114,7 @@ pub struct QueueUnsubscribed {
     pub dropped: u64,
 }
 
-/// Returns a topic with its subscriptions, ordered by queue. Needs feature level 5.
+/// Returns a topic with its subscriptions, ordered by queue.
 ///
 /// Errors: `NoSuchQueue` if there is no such topic.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -133,7 +133,7 @@ pub struct TopicShown {
     pub subscriptions: Vec<SubscriptionLine>,
 }
 
-/// A [`ShowTopic`] that also tells the topic's settings. Needs feature level 6.
+/// A [`ShowTopic`] that also tells the topic's settings.
 ///
 /// Errors: `NoSuchQueue` if there is no such topic.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -157,7 +157,7 @@ pub struct TopicDescribed {
     pub is_adopting: bool,
 }
 
-/// Lists the topics of a group, ordered by name. Needs feature level 5.
+/// Lists the topics of a group, ordered by name.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct ListTopics {

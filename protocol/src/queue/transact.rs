@@ -1,7 +1,4 @@
 //! Steps on a queue, a lock and the cache in one log entry, under the token of a delivery if the client names one.
-//!
-//! This is a command of its own, and not more fields of the others: a node of an older version skips fields that it
-//! does not know, and would write without the condition.
 
 use serde::{Deserialize, Serialize};
 
@@ -12,14 +9,14 @@ use crate::needs::Need;
 use crate::spec::{Needs, Spec, specs};
 
 /// A [`HandOff`] that may also write one cache key, present a token, give its message headers, and depend on a
-/// delivery. All steps take effect in one log entry, or none does. It needs at least one step, and feature level 2. All
-/// names must belong to one group.
+/// delivery. All steps take effect in one log entry, or none does. It needs at least one step. All names must belong to
+/// one group.
 ///
 /// **With `write` it travels like a [`Put`]:** the asked node's cache answers, it has no session, and it repeats
 /// `Never`. If it also has `ack`, a second copy is refused, so a client may send it again; the key then tells whether
 /// the first one was executed.
 ///
-/// Errors: those of its steps, with the cache write's condition checked first; `InvalidArgument` at feature level 1.
+/// Errors: those of its steps, with the cache write's condition checked first.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Transact {
     /// The condition: this delivery could still be acknowledged; otherwise the error is `StaleReceipt`. That ends when
@@ -144,8 +141,8 @@ impl<'a> Needs<'a> for &'a CacheWrite {
     }
 }
 
-/// A [`Submit`] and a [`Fence`] of its group in one log entry: both take effect, or neither does. So the fence tells for
-/// as long as it stays that the job was sent, also as a duplicate. Needs feature level 4.
+/// A [`Submit`] and a [`Fence`] of its group in one log entry: both take effect, or neither does. So the fence tells
+/// for as long as it stays that the job was sent, also as a duplicate.
 ///
 /// Errors: those of both.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::{EnqueueBatch, Header};
 use crate::spec::{Spec, specs};
 
-/// Applies one step of a transfer between queues. Only nodes send this. Needs feature level 5.
+/// Applies one step of a transfer between queues. Only nodes send this.
 ///
 /// Errors: `Forbidden` for every client.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -19,7 +19,7 @@ pub struct ApplyTransfer {
     pub step: Bytes,
     /// The messages that the step stores, if any.
     pub batch: Option<Box<EnqueueBatch>>,
-    /// Their queue has run empty, so no quota and no reserve of space refuses them. Needs feature level 6.
+    /// Their queue has run empty, so no quota and no reserve of space refuses them.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_admitted: bool,
 }
@@ -31,7 +31,7 @@ pub struct TransferApplied {
     pub result: Bytes,
 }
 
-/// Reads the state of a transfer between queues. Only nodes send this. Needs feature level 5.
+/// Reads the state of a transfer between queues. Only nodes send this.
 ///
 /// Errors: `Forbidden` for every client.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -9,8 +9,6 @@ use crate::validate::{at_most, count, name};
 
 /// Lists a worker for [`crate::limits::WORKER_LISTED_MS`]. A worker sends this to any node every five seconds, and
 /// ignores every error.
-///
-/// Errors: `UnknownCommand` from a node before version 0.5.0.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct AnnounceWorker {

@@ -5,16 +5,16 @@ use futures_util::future::join_all;
 use trine_protocol::client::Client;
 use trine_protocol::limits::{ENQUEUE_BATCH_BYTES_MAX, VALUE_BYTES_MAX};
 use trine_protocol::queue::{
-    AckWhich, Acked, AckedAndDequeued, AckedBatch, AckedMany, Dequeue, Dequeued, Enqueue, Enqueued, EnqueuedBatch,
-    MatchedMessage, Receipt, RefusedMessages, RefusedReceipt, Submitted,
+    AckWhich, Acked, AckedAndDequeued, AckedBatch, Dequeue, Dequeued, Enqueue, Enqueued, EnqueuedBatch, Header,
+    JobSent, MatchedMessage, Receipt, RefusedMessages, Submit, Submitted,
 };
-use trine_protocol::{Command, Error, ErrorCode, Request, Response};
+use trine_protocol::{Command, Error, ErrorCode, Reason, Request, Response};
 
 use super::server::{Incoming, Manner, Server, config};
 
-/// A client whose session is open, of a cluster with this feature level.
-async fn start(level: u32) -> (Server, Client) {
-    let mut server = Server::start(Manner { level, ..Manner::default() }).await;
+/// A client whose session is open.
+async fn start() -> (Server, Client) {
+    let mut server = Server::start(Manner::default()).await;
     let client = Client::connect(config(&[&server])).await.unwrap();
     let (opened, ()) = tokio::join!(client.enqueue("q", "opens"), async { server.next().await.answer(enqueued(1)) });
     opened.unwrap();
@@ -57,7 +57,7 @@ async fn send(client: &Client, letters: &str) -> Vec<Result<u64, ErrorCode>> {
 
 #[tokio::test]
 async fn enqueues_that_start_together_are_one_batch_with_an_answer_for_each() {
-    let (mut server, client) = start(3).await;
+    let (mut server, client) = start().await;
     let (results, ()) = tokio::join!(send(&client, "abcd"), async {
         // The batch does not wait for the answer of the first call.
         let first = expect(&mut server, Command::Enqueue, "a").await;
@@ -72,19 +72,8 @@ async fn enqueues_that_start_together_are_one_batch_with_an_answer_for_each() {
 }
 
 #[tokio::test]
-async fn an_older_cluster_gets_single_commands() {
-    let (mut server, client) = start(2).await;
-    let (results, ()) = tokio::join!(send(&client, "abc"), async {
-        for (id, body) in (2..).zip(["a", "b", "c"]) {
-            expect(&mut server, Command::Enqueue, body).await.answer(enqueued(id));
-        }
-    });
-    assert_eq!(results, [Ok(2), Ok(3), Ok(4)]);
-}
-
-#[tokio::test]
 async fn a_call_of_another_kind_does_not_overtake_the_batch() {
-    let (mut server, client) = start(3).await;
+    let (mut server, client) = start().await;
     let (before, taken, after, ()) = tokio::join!(
         biased;
         send(&client, "abc"),
@@ -102,7 +91,7 @@ async fn a_call_of_another_kind_does_not_overtake_the_batch() {
 
 #[tokio::test]
 async fn a_batch_is_repeated_under_its_sequence_and_a_refused_message_under_a_new_one() {
-    let (mut server, client) = start(3).await;
+    let (mut server, client) = start().await;
     let (results, ()) = tokio::join!(send(&client, "abc"), async {
         expect(&mut server, Command::Enqueue, "a").await.answer(enqueued(2));
         let first = expect(&mut server, Command::EnqueueBatch, "bc").await;
@@ -120,7 +109,7 @@ async fn a_batch_is_repeated_under_its_sequence_and_a_refused_message_under_a_ne
 
 #[tokio::test]
 async fn a_refused_message_is_not_repeated_behind_a_later_one() {
-    let (mut server, client) = start(3).await;
+    let (mut server, client) = start().await;
     let (results, ()) = tokio::join!(send(&client, "abc"), async {
         expect(&mut server, Command::Enqueue, "a").await.answer(enqueued(2));
         expect(&mut server, Command::EnqueueBatch, "bc").await.answer(stored(3, refusal(0, ErrorCode::QueueFull)));
@@ -130,7 +119,7 @@ async fn a_refused_message_is_not_repeated_behind_a_later_one() {
 
 #[tokio::test]
 async fn a_caller_that_gives_up_leaves_the_batch_to_the_others() {
-    let (mut server, client) = start(3).await;
+    let (mut server, client) = start().await;
     let mut first = Box::pin(send(&client, "a"));
     assert!((&mut first).now_or_never().is_none());
     assert!(send(&client, "b").now_or_never().is_none(), "it opens the batch, and is dropped");
@@ -143,7 +132,7 @@ async fn a_caller_that_gives_up_leaves_the_batch_to_the_others() {
 
 #[tokio::test]
 async fn a_batch_without_callers_is_sent_once_and_frees_its_sequence() {
-    let (mut server, client) = start(3).await;
+    let (mut server, client) = start().await;
     assert!(send(&client, "abc").now_or_never().is_none());
     expect(&mut server, Command::Enqueue, "a").await.fail(ErrorCode::NotReady);
     expect(&mut server, Command::EnqueueBatch, "bc").await.fail(ErrorCode::NotReady);
@@ -157,7 +146,7 @@ async fn a_batch_without_callers_is_sent_once_and_frees_its_sequence() {
 
 #[tokio::test]
 async fn acknowledgements_join_and_keep_their_own_errors() {
-    let (mut server, client) = start(3).await;
+    let (mut server, client) = start().await;
     let acks = join_all((1..=3).map(|id| client.ack("q", AckWhich::Receipt { id, token: 9 })));
     let (results, ()) = tokio::join!(acks, async {
         expect(&mut server, Command::Ack, "").await.answer(Response::Ack(Acked { id: 1 }));
@@ -170,7 +159,7 @@ async fn acknowledgements_join_and_keep_their_own_errors() {
 
 #[tokio::test]
 async fn many_messages_are_divided_by_queue_and_size_and_an_invalid_one_fails_alone() {
-    let (mut server, client) = start(3).await;
+    let (mut server, client) = start().await;
     let message = |queue: &str, letter: u8, bytes| Enqueue {
         queue: queue.into(),
         body: vec![letter; bytes].into(),
@@ -189,36 +178,48 @@ async fn many_messages_are_divided_by_queue_and_size_and_an_invalid_one_fails_al
 }
 
 #[tokio::test]
-async fn many_messages_go_one_by_one_to_a_node_that_has_not_heard_of_the_level() {
-    let (mut server, client) = start(3).await;
-    let message = |body: &'static str| Enqueue { queue: "q".into(), body: body.into(), ..Enqueue::default() };
-    let (results, ()) = tokio::join!(client.enqueue_many(vec![message("a"), message("b")]), async {
-        expect(&mut server, Command::EnqueueBatch, "ab").await.fail(ErrorCode::InvalidArgument);
-        expect(&mut server, Command::Enqueue, "a").await.answer(enqueued(2));
-        expect(&mut server, Command::Enqueue, "b").await.answer(enqueued(3));
-    });
-    assert_eq!(results.into_iter().map(|result| result.unwrap().id).collect::<Vec<_>>(), [2, 3]);
+async fn an_old_node_and_a_low_level_give_one_error_and_nothing_else_is_sent() {
+    let low_level = Error::new(ErrorCode::InvalidArgument, "in any words").with_reason(Reason::NeedsLevel);
+    for refusal in [low_level, Error::new(ErrorCode::UnknownCommand, "no such command")] {
+        let (mut server, client) = start().await;
+        let message = |body: &'static str| Enqueue { queue: "q".into(), body: body.into(), ..Enqueue::default() };
+        let (results, ()) = tokio::join!(client.enqueue_many(vec![message("a"), message("b")]), async {
+            expect(&mut server, Command::EnqueueBatch, "ab").await.error(refusal);
+        });
+        let advice = "EnqueueBatch needs feature level 6: upgrade the nodes first, then run `trine cluster upgrade`";
+        let error = Error::new(ErrorCode::InvalidArgument, advice).with_reason(Reason::NeedsLevel);
+        assert_eq!(results, [Err(error.clone()), Err(error)]);
+    }
 }
 
 #[tokio::test]
-async fn acknowledging_and_taking_is_one_step_or_two_on_an_older_cluster() {
+async fn a_plain_job_is_an_enqueue_and_any_other_a_send_job() {
+    let (mut server, client) = start().await;
+    let plain = Submit::new(Enqueue { queue: "q".into(), body: "a".into(), ..Enqueue::default() });
+    let with_header = Submit { headers: vec![Header::new("name", "value")], ..plain.clone() };
+    let kept = Submit { keep_ms: 1_000, ..plain.clone() };
+    let job_sent = Response::SendJob(JobSent::new(Submitted { id: 2, ..Submitted::default() }));
+    for (job, answer) in [(plain, enqueued(2)), (with_header, job_sent.clone()), (kept, job_sent)] {
+        let (sent, ()) = tokio::join!(client.submit(job), async {
+            let incoming = server.next().await;
+            assert_eq!(incoming.request.command(), answer.command());
+            incoming.answer(answer);
+        });
+        assert_eq!(sent.unwrap().submitted.id, 2);
+    }
+}
+
+#[tokio::test]
+async fn acknowledging_and_taking_is_one_step() {
     let receipts = [1, 2].map(|id| Receipt { id, token: 9 });
     let dequeue = Dequeue { queue: "q".into(), ..Dequeue::default() };
     let deliveries = vec![trine_protocol::queue::Delivery::default()];
-    for level in [2, 3] {
-        let (mut server, client) = start(level).await;
-        let (done, ()) = tokio::join!(client.ack_and_dequeue(&receipts, dequeue.clone()), async {
-            let deliveries = deliveries.clone();
-            if level == 3 {
-                let acked = AckedBatch { refused: refusal(1, ErrorCode::NotInFlight) };
-                return server.next().await.answer(Response::AckAndDequeue(AckedAndDequeued { acked, deliveries }));
-            }
-            let refused = vec![RefusedReceipt { place: 1, code: ErrorCode::NotInFlight }];
-            server.next().await.answer(Response::AckMany(AckedMany { refused }));
-            server.next().await.answer(Response::Dequeue(Dequeued { deliveries }));
-        });
-        let (results, taken) = done.unwrap();
-        let codes: Vec<_> = results.into_iter().map(|result| result.map_err(|error| error.code)).collect();
-        assert_eq!((codes, taken), (vec![Ok(()), Err(ErrorCode::NotInFlight)], deliveries.clone()));
-    }
+    let (mut server, client) = start().await;
+    let (done, ()) = tokio::join!(client.ack_and_dequeue(&receipts, dequeue), async {
+        let acked = AckedBatch { refused: refusal(1, ErrorCode::NotInFlight) };
+        server.next().await.answer(Response::AckAndDequeue(AckedAndDequeued { acked, deliveries: deliveries.clone() }));
+    });
+    let (results, taken) = done.unwrap();
+    let codes: Vec<_> = results.into_iter().map(|result| result.map_err(|error| error.code)).collect();
+    assert_eq!((codes, taken), (vec![Ok(()), Err(ErrorCode::NotInFlight)], deliveries));
 }

@@ -10,10 +10,11 @@ use trine_protocol::client::{Client, ClientConfig};
 use trine_protocol::error::Outcome;
 use trine_protocol::frame::{Frame, Kind};
 use trine_protocol::lock::{Granted, Released};
+use trine_protocol::operations::ask;
 use trine_protocol::queue::{Ack, AckWhich, Acked, Delivery, Dequeue, Dequeued, Enqueue, Enqueued};
 use trine_protocol::{Error, ErrorCode, Request, Response};
 
-use super::server::{Incoming, Manner, Server, config};
+use super::server::{Incoming, Manner, Server, config, unbatched};
 
 fn enqueued(id: u64) -> Response {
     Response::Enqueue(Enqueued { id, ..Enqueued::default() })
@@ -27,7 +28,7 @@ fn body(incoming: &Incoming) -> u64 {
 }
 
 async fn enqueue(client: &Client, number: u64) -> Result<Enqueued, Error> {
-    client.enqueue("q", number.to_string()).await
+    ask(client, unbatched(number.to_string())).await
 }
 
 #[tokio::test]

@@ -12,7 +12,7 @@ use trine_protocol::queue::{AckedMany, Delivery, Enqueue, Pushed, Submit, Submit
 use trine_protocol::{Command, Error, ErrorCode, Request, Response};
 
 use super::routes::{enqueued, got};
-use super::server::{Incoming, Manner, Server, config};
+use super::server::{Incoming, Manner, Server, config, unbatched};
 
 /// Two nodes, of which the first leads, and a client with default settings.
 async fn pair(first: Manner) -> (Server, Server, Client) {
@@ -186,7 +186,7 @@ async fn a_stale_hint_does_not_lead_back_to_a_silent_node() {
 #[tokio::test]
 async fn the_leader_of_a_higher_term_is_followed_once_no_enqueue_can_be_overtaken() {
     let (mut first, mut second, client) = pair(Manner::default()).await;
-    let (result, ()) = tokio::join!(client.enqueue("q", "earlier"), async {
+    let (result, ()) = tokio::join!(client.call(unbatched("earlier")), async {
         let earlier = first.next().await;
         first.change_status(|status| (status.leader, status.term) = (Some(second.address.clone()), 2));
         // A failure makes the client ask for the status, which is answered before the next one on that connection.
@@ -207,7 +207,7 @@ async fn a_producer_that_is_never_idle_follows_the_leader_of_a_higher_term_in_or
     // Jobs and plain messages share the order of their queue.
     let mut start_round = || {
         for number in numbers.by_ref().take(ROUND as usize) {
-            let enqueue = Enqueue { queue: "q".into(), body: number.to_string().into(), ..Enqueue::default() };
+            let enqueue = unbatched(number.to_string());
             let request: Request = match number % ROUND {
                 1 => enqueue.into(),
                 _ => Submit { enqueue, ..Submit::default() }.into(),

@@ -18,6 +18,8 @@ use trine_protocol::cluster::{GroupStatus, NodeAddresses, NodeStanding, NodeStat
 use trine_protocol::command::RequestHeader;
 use trine_protocol::frame::{Frame, FrameCodec, Kind, LENGTH_BYTES};
 use trine_protocol::handshake::{Hello, Welcome, welcome};
+use trine_protocol::lock::IfToken;
+use trine_protocol::queue::Enqueue;
 use trine_protocol::{Command, Error, ErrorCode, Request, Response, codec};
 
 pub(crate) const CLUSTER_ID: u64 = 0xc1;
@@ -41,8 +43,6 @@ pub(crate) struct Manner {
     pub(crate) lists: Vec<(&'static str, String, u64)>,
     /// If set, the node answers `OpenSession` itself, with this timeout.
     pub(crate) session_timeout_ms: Option<u32>,
-    /// The feature level in the status.
-    pub(crate) level: u32,
     /// The term and the readiness of every group in the status.
     pub(crate) term: u64,
     pub(crate) ready: bool,
@@ -60,7 +60,6 @@ impl Default for Manner {
             cluster_id: CLUSTER_ID,
             lists: Vec::new(),
             session_timeout_ms: Some(60_000),
-            level: 1,
             term: 1,
             ready: true,
         }
@@ -218,6 +217,12 @@ impl Server {
     }
 }
 
+/// An enqueue that is always a command of its own, because one with a condition joins no batch.
+pub(crate) fn unbatched(body: impl Into<Bytes>) -> Enqueue {
+    let if_token = Some(IfToken { lock: "lock".into(), token: 1 });
+    Enqueue { queue: "q".into(), body: body.into(), if_token, ..Enqueue::default() }
+}
+
 /// A client configuration with these servers, in this order.
 pub(crate) fn config(servers: &[&Server]) -> ClientConfig {
     ClientConfig::new(servers.iter().map(|server| server.address.clone()))
@@ -344,7 +349,7 @@ fn status(inner: &Inner) -> NodeStatus {
         groups: (0..manner.groups).map(group).collect(),
         nodes_version: 0,
         outside: String::new(),
-        level: manner.level,
+        level: trine_protocol::command::LEVEL_MAX,
         build: trine_protocol::build::Build::default(),
         security: Box::default(),
         near_limits: Vec::new(),

@@ -10,10 +10,13 @@ use trine_protocol::error::{Outcome, STORED};
 use trine_protocol::frame::Frame;
 use trine_protocol::limits::SESSION_WINDOW_MAX;
 use trine_protocol::lock::{Cancelled, Fence, Granted, Released};
-use trine_protocol::queue::{Enqueue, Enqueued, HandOff, Header, QueueReceipt, Submit, SubmitFenced, Transact};
+use trine_protocol::operations::ask;
+use trine_protocol::queue::{
+    Enqueue, Enqueued, EnqueuedBatch, HandOff, Header, QueueReceipt, RefusedMessages, Submit, SubmitFenced, Transact,
+};
 use trine_protocol::{Command, Error, ErrorCode, Request, Response};
 
-use super::server::{Incoming, Manner, Server, config};
+use super::server::{Incoming, Manner, Server, config, unbatched};
 
 fn enqueued(id: u64) -> Response {
     Response::Enqueue(Enqueued { id, ..Enqueued::default() })
@@ -26,7 +29,7 @@ fn header(incoming: &Incoming) -> (u64, u64, u64) {
 }
 
 async fn enqueue(client: &Client) -> Result<u64, Error> {
-    client.enqueue("q", "body").await.map(|enqueued| enqueued.id)
+    ask(client, unbatched("body")).await.map(|enqueued| enqueued.id)
 }
 
 #[tokio::test]
@@ -243,7 +246,7 @@ async fn over_a_connection_that_is_cut_all_the_time_each_command_is_executed_onc
     let mut calls = tokio::task::JoinSet::new();
     for number in 0..CALLS {
         let client = client.clone();
-        calls.spawn(async move { (number, client.enqueue("q", number.to_string()).await.unwrap().id) });
+        calls.spawn(async move { (number, ask(&client, unbatched(number.to_string())).await.unwrap().id) });
     }
     let mut group = Group::default();
     let mut turn = 0_u64;
@@ -569,7 +572,11 @@ async fn a_batch_repeats_only_what_keeps_its_order() {
     let client = Client::connect(config(&[&server])).await.unwrap();
     let message = |number: u8| Enqueue { queue: "q".into(), body: vec![number].into(), ..Enqueue::default() };
     let (answers, ()) = tokio::join!(client.enqueue_many((0..4).map(message).collect()), async {
-        for (number, is_full) in [(0, true), (1, false), (2, true), (3, true), (2, true), (2, false), (3, false)] {
+        let full = |place, count| RefusedMessages { place, count, error: stored().without_stored() };
+        let only_the_second =
+            EnqueuedBatch { first_id: 0, refused: vec![full(0, 1), full(2, 2)], ..Default::default() };
+        server.next().await.answer(Response::EnqueueBatch(only_the_second));
+        for (number, is_full) in [(2, true), (2, false), (3, false)] {
             let incoming = server.next().await;
             assert_eq!(incoming.request, message(number).into());
             if is_full { incoming.error(stored()) } else { incoming.answer(enqueued(number.into())) }

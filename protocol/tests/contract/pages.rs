@@ -9,7 +9,7 @@ use std::sync::LazyLock;
 
 use trine_protocol::frame::Kind;
 use trine_protocol::placement::{Ring, hash, lock_placement_key, partition, placement_key};
-use trine_protocol::{Command, ErrorCode, Push, Reason, limits, phrases};
+use trine_protocol::{Command, ErrorCode, Push, Reason, limits};
 
 use super::golden::assert_file;
 use super::samples;
@@ -84,10 +84,9 @@ fn errors() -> String {
 fn reasons() -> String {
     let row = |reason: &Reason| {
         let codes = Vec::from_iter(reason.codes().iter().map(|code| format!("`{}`", code.name())));
-        let phrases = Vec::from_iter(phrases::of_reason(*reason).iter().map(|phrase| format!("\"{phrase}\"")));
-        vec![format!("`{}`", reason.name()), codes.join(", "), reason.meaning().to_string(), phrases.join(", ")]
+        vec![format!("`{}`", reason.name()), codes.join(", "), reason.meaning().to_string()]
     };
-    table(&["reason", "of", "meaning", "phrases"], Reason::ALL.iter().map(row))
+    table(&["reason", "of", "meaning"], Reason::ALL.iter().map(row))
 }
 
 fn all_limits() -> String {

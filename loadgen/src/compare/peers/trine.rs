@@ -79,7 +79,7 @@ impl Trine {
             return Ok(None);
         }
         match call.await {
-            Err(error) if matches!(error.code, ErrorCode::UnknownCommand | ErrorCode::InvalidArgument) => {
+            Err(error) if error.code == ErrorCode::InvalidArgument => {
                 self.lacks_batches.store(true, Ordering::Relaxed);
                 Ok(None)
             }
@@ -234,7 +234,7 @@ impl Store for Trine {
         if self.asks_write_back.load(Ordering::Relaxed) {
             let put = Put { key: key.to_owned(), value: value.clone(), ..Put::default() };
             match connection.write_key(WriteKey::put(put).write_back()).await {
-                Err(error) if error.code == ErrorCode::UnknownCommand => {
+                Err(error) if error.reason() == Some(trine_protocol::Reason::NeedsLevel) => {
                     self.asks_write_back.store(false, Ordering::Relaxed)
                 }
                 written => return Ok(written.map(drop)?),

@@ -6,7 +6,6 @@ use std::path::Path;
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 use tokio::process::Command;
-use trine_protocol::ErrorCode;
 use trine_protocol::cache::{Put, WriteKey};
 use trine_protocol::client::{Client, ClientConfig};
 use trine_protocol::operations::answer;
@@ -113,11 +112,7 @@ async fn read(client: &Client, key: &str) -> Result<(), Failure> {
 
 async fn write_back(client: &Client, key: &str) -> Result<(), Failure> {
     let put = Put { key: key.to_owned(), value: VALUE, ..Put::default() };
-    match client.write_key(WriteKey::put(put).write_back()).await {
-        // Nodes that do not know the option write back by default.
-        Err(error) if error.code == ErrorCode::UnknownCommand => client.put(key, VALUE).await.map(drop)?,
-        written => written.map(drop)?,
-    }
+    client.write_key(WriteKey::put(put).write_back()).await?;
     Ok(())
 }
 

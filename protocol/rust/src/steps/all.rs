@@ -96,7 +96,7 @@ impl Job {
     pub(super) async fn store_abandonments(&self, history: &History) -> Result<(), Halt> {
         let attempt = &self.attempt;
         let mut missing = self.branch.facts().abandonments.clone();
-        missing.retain(|abandonment| history.stores_failures && !abandonment.is_stored(history));
+        missing.retain(|abandonment| !abandonment.is_stored(history));
         let waits = Vec::from_iter(missing.iter().map(|abandonment| abandonment.step.clone()));
         attempt.stop_waiting(&waits, StepChange::Abandon).await?;
         for abandonment in missing {

@@ -1,8 +1,7 @@
 //! Counts the failures of a step's function, stores the last one, and makes it final before a compensation begins.
 //!
 //! A *compensation* is a step that the handler takes after it has caught a failure, such as a refund. The failure is
-//! then *handled*, or final: not even a redrive runs its function again. `stores_failures` is false below feature level
-//! 5, where the cluster keeps no failures of functions.
+//! then *handled*, or final: not even a redrive runs its function again.
 
 use serde::{Deserialize, Serialize};
 use trine_protocol::limits::STEP_ERROR_BYTES_MAX;
@@ -72,14 +71,6 @@ impl Attempt {
             snoozed => return Err(self.steps.end(snoozed)),
         };
         let stored = StoredFailure { reject, ..StoredFailure::new(&fault.reason) };
-        if !self.history().await?.stores_failures {
-            // No later attempt would know of a compensation.
-            if !self.is_last {
-                return Err(self.steps.end(if reject { Outcome::Rejected(fault) } else { Outcome::Failed(fault) }));
-            }
-            let value = stored.into_json(STEP_ERROR_BYTES_MAX);
-            return Ok(StepLine { state: StepState::Failed, value, ..StepLine::default() });
-        }
         match self.store_failure(function, stored).await? {
             line if line.state == StepState::Failed => Ok(line),
             line => Err(Halt::Retries { fault, left_ms: line.left_ms }),
@@ -90,10 +81,8 @@ impl Attempt {
     pub(super) async fn result_refused(&self, function: &Function, why: String) -> Result<StepLine, Halt> {
         let message = format!("step '{}' is not stored: {why}; to run it again, rename it", function.name);
         let halt = self.steps.end(Outcome::Rejected(Fault::new(&message)));
-        if self.history().await?.stores_failures {
-            self.store_failure(function, StoredFailure { fatal: true, ..StoredFailure::new(&message) }).await?;
-            self.update_step(&function.step(), StepChange::Handle(function.step())).await?;
-        }
+        self.store_failure(function, StoredFailure { fatal: true, ..StoredFailure::new(&message) }).await?;
+        self.update_step(&function.step(), StepChange::Handle(function.step())).await?;
         Err(halt)
     }
 
@@ -114,7 +103,7 @@ impl Attempt {
     /// their number tells them apart. The cluster counts them as the failures of a step, which a redrive resets.
     async fn count_snooze(&self, failed: &StepName) -> Result<(), Halt> {
         let history = self.history().await?;
-        if !history.stores_failures || !history.get(failed).handled || lock(&self.steps.state).has_renewed_attempts {
+        if !history.get(failed).handled || lock(&self.steps.state).has_renewed_attempts {
             return Ok(());
         }
         // This made-up step is named after the number of finished steps, so any progress starts a new count.
@@ -197,17 +186,10 @@ impl Job {
         Ok(())
     }
 
-    /// Makes the failures final that this branch has got, before it begins a step of this kind.
-    pub(super) async fn handle_failures(&self, next: StepKind) -> Result<(), Halt> {
+    /// Makes the failures final that this branch has got, before it begins another step.
+    pub(super) async fn handle_failures(&self) -> Result<(), Halt> {
         let history = self.attempt.history().await?;
         let mut unhandled = self.branch.facts().unhandled.clone();
-        if !history.stores_failures {
-            let failed = unhandled.iter().find(|step| step.kind == StepKind::Run && next != StepKind::Run);
-            return failed.map_or(Ok(()), |step| {
-                let why = "and below feature level 5 would run again after the wait: handle its error inside the step";
-                Err(self.attempt.steps.fail(format!("step '{}' has failed, {why}", step.name)))
-            });
-        }
         // Calls come first, because one may turn out to have been retried. The handler then takes another way.
         unhandled.sort_by_key(|step| step.kind != StepKind::Call);
         for step in unhandled {

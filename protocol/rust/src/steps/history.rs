@@ -9,7 +9,7 @@ use trine_protocol::error::Outcome as RequestOutcome;
 use trine_protocol::limits::{LIST_MAX, STEPS_MAX};
 use trine_protocol::operations::{self, ask};
 use trine_protocol::queue::{
-    StepAction, StepChange, StepEntry, StepHistory, StepLine, StepName, StepState, TakeStep, UpdateSteps,
+    StepAction, StepChange, StepEntry, StepHistory, StepLine, StepName, StepState, UpdateSteps,
 };
 use trine_protocol::{Error, ErrorCode};
 
@@ -19,21 +19,16 @@ use crate::failure::Outcome;
 use crate::job::Attempt;
 use crate::retry::{is_refusal, pause_after, until_answered};
 
-/// How long a job waits if a cluster below feature level 5 has no room for its steps.
-const WAIT_FOR_ROOM: Duration = Duration::from_secs(5);
-
 pub(super) struct History {
     /// The first part of each idempotency key.
     pub(super) key: String,
-    /// False below feature level 5.
-    pub(super) stores_failures: bool,
     entries: Mutex<BTreeMap<StepKey, StepEntry>>,
 }
 
 impl History {
-    fn new(key: String, stores_failures: bool, entries: impl Iterator<Item = StepEntry>) -> Self {
+    fn new(key: String, entries: impl Iterator<Item = StepEntry>) -> Self {
         let entries = entries.map(|entry| ((entry.step.kind.name(), entry.step.name.clone()), entry));
-        Self { key, stores_failures, entries: Mutex::new(entries.collect()) }
+        Self { key, entries: Mutex::new(entries.collect()) }
     }
 
     /// A step that is not stored counts as waiting.
@@ -70,21 +65,8 @@ impl Attempt {
 
     async fn resume(&self) -> Result<History, Halt> {
         match self.update(StepChange::Resume).await {
-            Ok(StepHistory { key, steps, wait_ms: 0, .. }) => Ok(History::new(key, true, steps.into_iter())),
+            Ok(StepHistory { key, steps, wait_ms: 0, .. }) => Ok(History::new(key, steps.into_iter())),
             Ok(StepHistory { wait_ms, .. }) => Err(self.steps.end(Outcome::Snoozed(Duration::from_millis(wait_ms)))),
-            // An older node does not know the command, and a cluster at a lower level refuses it as invalid.
-            Err(Error { code: ErrorCode::UnknownCommand | ErrorCode::InvalidArgument, .. }) => self.begin().await,
-            Err(error) => Err(self.steps.fail(error)),
-        }
-    }
-
-    async fn begin(&self) -> Result<History, Halt> {
-        let begin = TakeStep::new(&self.delivery.queue, self.delivery.receipt, "", StepAction::Begin);
-        let entry =
-            |step: StepLine| StepEntry { handled: step.state == StepState::Failed, step, ..StepEntry::default() };
-        match until_answered(|| unless_full(ask(&self.client, begin.clone()))).await {
-            Ok(Ok(stored)) => Ok(History::new(stored.key, false, stored.steps.into_iter().map(entry))),
-            Ok(Err(_full)) => Err(self.steps.end(Outcome::Snoozed(WAIT_FOR_ROOM))),
             Err(error) => Err(self.steps.fail(error)),
         }
     }
@@ -109,13 +91,11 @@ impl Attempt {
         change: fn(Vec<StepName>) -> StepChange,
     ) -> Result<(), Halt> {
         let history = self.history().await?;
-        if history.stores_failures {
-            waits.iter().for_each(|step| history.edit(step, |entry| entry.awaited = false));
-            for batch in waits.chunks(LIST_MAX) {
-                lock(&self.steps.state).unanswered_updates += 1;
-                self.update_or_give_back(change(batch.to_vec())).await?;
-                lock(&self.steps.state).unanswered_updates -= 1;
-            }
+        waits.iter().for_each(|step| history.edit(step, |entry| entry.awaited = false));
+        for batch in waits.chunks(LIST_MAX) {
+            lock(&self.steps.state).unanswered_updates += 1;
+            self.update_or_give_back(change(batch.to_vec())).await?;
+            lock(&self.steps.state).unanswered_updates -= 1;
         }
         Ok(())
     }

@@ -348,11 +348,7 @@ impl Job {
         let attempt = &self.attempt;
         let history = attempt.history().await?;
         let attempts_max = if of.attempts_max == 0 { attempt.attempts_max } else { of.attempts_max };
-        let is_last = if history.stores_failures {
-            history.get(&of.step()).failures + 1 >= attempts_max
-        } else {
-            attempt.is_last
-        };
+        let is_last = history.get(&of.step()).failures + 1 >= attempts_max;
         let has_ended = AtomicBool::new(false);
         let _unless_ended = OnDrop(&self.branch, |facts| {
             facts.dropped.extend((!has_ended.load(Ordering::Relaxed)).then(|| of.clone()));
@@ -410,9 +406,7 @@ impl Job {
                     self.branch.or_halt(Err(steps.end(Outcome::Rejected(Fault::new(message))))).await
                 }
                 StoredFailure { message, .. } => {
-                    if history.stores_failures {
-                        self.branch.work(Box::pin(self.attempt.retry_for_loop(step, message))).await;
-                    }
+                    self.branch.work(Box::pin(self.attempt.retry_for_loop(step, message))).await;
                     lock(&steps.state).last_failed = Some(step.clone());
                     self.branch.prepare_to_raise(step).await;
                 }
@@ -467,7 +461,7 @@ impl Job {
             }
             if !branch.facts().is_settled() {
                 check_not_ended()?;
-                Box::pin(self.handle_failures(step.kind)).await?;
+                Box::pin(self.handle_failures()).await?;
                 Box::pin(self.store_abandonments(history)).await?;
             }
             check_not_ended()?;
@@ -477,11 +471,8 @@ impl Job {
         };
         // Boxed, because each await above would otherwise have its own room for the function.
         let line = StepLine { age_ms: 0, ..branch.work(Box::pin(checked_work)).await };
-        // Below feature level 5 the handler may try a failed function again.
-        if history.stores_failures {
-            history.edit(step, |entry| entry.step.clone_from(&line));
-            lock(&steps.state).has_renewed_attempts |= step.kind == StepKind::Run;
-        }
+        history.edit(step, |entry| entry.step.clone_from(&line));
+        lock(&steps.state).has_renewed_attempts |= step.kind == StepKind::Run;
         line
     }
 

@@ -21,6 +21,7 @@ mod delivery;
 mod handler;
 mod intake;
 mod lease;
+mod level;
 mod panics;
 mod permissions;
 mod presence;
@@ -139,7 +140,8 @@ impl Worker {
     /// in the background.
     ///
     /// # Errors
-    /// `InvalidArgument` for a wrong setting. After a drain, [`Error::Stuck`] if a handler still blocks its thread, or
+    /// `InvalidArgument` for a wrong setting, or a cluster that has to be upgraded first. After a drain,
+    /// [`Error::Stuck`] if a handler still blocks its thread, or
     /// else the cluster's refusal of the worker, such as `Forbidden` if its permissions allow none of its tasks. An
     /// outage is no error.
     pub async fn run_until(self, stop: impl Future) -> Result<(), Error> {

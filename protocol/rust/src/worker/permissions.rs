@@ -48,7 +48,7 @@ struct State {
     /// The needs of the last check that a node has answered.
     checked: BTreeSet<String>,
     missing: BTreeSet<String>,
-    /// The node has refused the check itself, as an older one does.
+    /// The node has refused the check itself, as it does if a name is too long for a permission.
     is_refused: bool,
     logged_advice: Option<String>,
     logged_warnings: BTreeSet<String>,

@@ -12,12 +12,12 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use trine_protocol::client::{Client, ClientConfig};
 
-use super::Worker;
 use super::declines::DeclineLog;
 use super::delivery::CLEAN_UP_TIME;
 use super::intake::{Handlers, Intake};
 use super::permissions::Permissions;
 use super::presence::Presence;
+use super::{Worker, level};
 use crate::error::Error;
 use crate::retry::until_answered;
 
@@ -106,6 +106,7 @@ pub(super) async fn serve(
     let config = ClientConfig { name, credentials, ..ClientConfig::new(endpoints) };
     let connecting = until_answered(|| worker.client.connect_another(config.clone()));
     let Some(client) = stopping.run_until_cancelled(connecting).await.transpose()? else { return Ok(()) };
+    let Some(()) = stopping.run_until_cancelled(level::require(&client)).await.transpose()? else { return Ok(()) };
 
     let mut queues = BTreeMap::<String, Handlers>::new();
     for handler in worker.handlers {
@@ -139,11 +140,57 @@ pub(super) async fn serve(
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use std::future::pending;
 
-    #[test]
-    fn the_default_drain_gives_jobs_back_within_30_seconds() {
-        assert!(GRACE_DEFAULT + CLEAN_UP_TIME < DRAIN_DEFAULT);
-        assert!(DRAIN_DEFAULT < Duration::from_secs(30));
+    use tokio::sync::mpsc;
+    use trine_testkit::sandbox::Sandbox;
+    use trine_testkit::wait::{self, PATIENCE};
+    use trine_testkit::{paths, process};
+
+    use super::*;
+    use crate::{Task, clock};
+
+    /// The worst case: the handler ignores its stop, and the cluster answers no report. `serve` runs on the test's own
+    /// runtime, whose clock is paused once the job has begun.
+    #[tokio::test]
+    async fn the_default_drain_stops_a_job_after_20_seconds_and_ends_within_30() {
+        const HANGS: Task<()> = Task::new("hangs");
+        let sandbox = Sandbox::new(paths::trine());
+        let mut command = process::command(sandbox.trine());
+        command.args(["up", "--ephemeral"]).env("TMPDIR", sandbox.folder());
+        let node = process::Process::spawn(&mut command, sandbox.folder(), "node");
+        let addresses: serde_json::Value = wait::until("the node's addresses", PATIENCE, async || {
+            node.printed().lines().find_map(|line| serde_json::from_str(line).ok())
+        })
+        .await;
+        let client = Client::connect(ClientConfig::new([addresses["client"].as_str().unwrap()])).await.unwrap();
+        HANGS.send(&client, &()).await.unwrap();
+
+        let (tell_time, mut times) = mpsc::unbounded_channel();
+        let worker = Worker::new(&client).handle(&HANGS, move |(), job| {
+            let tell_time = tell_time.clone();
+            async move {
+                tell_time.send(clock::now()).unwrap();
+                job.stopped().await;
+                tell_time.send(clock::now()).unwrap();
+                pending().await
+            }
+        });
+        let stopping = CancellationToken::new();
+        let stop_when_begun = async {
+            timeout(PATIENCE, times.recv()).await.expect("the job begins");
+            drop(node);
+            tokio::time::pause();
+            stopping.cancel();
+            clock::now()
+        };
+        let (ended, signalled) = tokio::join!(serve(worker, Handle::current(), stopping.clone()), stop_when_begun);
+        let drain = clock::now() - signalled;
+
+        ended.unwrap();
+        assert!(drain < Duration::from_secs(30), "the drain has taken {drain:?}");
+        let grace = times.try_recv().expect("the job is told to stop") - signalled;
+        assert_eq!(grace.as_secs(), 20);
+        assert!(drain > grace + CLEAN_UP_TIME, "{drain:?} leave no time to give the job back");
     }
 }

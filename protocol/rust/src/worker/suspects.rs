@@ -116,7 +116,7 @@ impl Admission {
         self.last_attempt = is_last.then(|| process().last_attempts.token());
         let suspicion = match attempt {
             ..2 => Suspicion::None,
-            // An older node does not know the question.
+            // Without an answer the job runs as any other, or an outage would hold it up.
             2.. => operations::suspicion(client, delivery).await.unwrap_or(Suspicion::None),
         };
         if suspicion == Suspicion::None {

@@ -1,14 +1,12 @@
 //! Jobs that may have crashed a worker, in the cases where the node alone does not keep them apart.
 
 use std::future::pending;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::{Barrier, Semaphore, mpsc, oneshot};
-use trine_protocol::operations::{Call, ask, declare, decline};
-use trine_protocol::queue::{Decline, Dequeue, Policy, Receipt, ShowQueue};
-use trine_protocol::{Error, ErrorCode, Request, Response};
+use trine_protocol::operations::{ask, declare};
+use trine_protocol::queue::{Dequeue, Policy, Receipt, ShowQueue};
 use trine_testkit::wait::{self, PATIENCE};
 use trine_testkit::{paths, process};
 use trine_worker::{BackOff, SendOptions, Sent, Task, Worker};
@@ -211,27 +209,4 @@ fn a_last_attempt_waits_for_a_suspect_and_its_slot_rests_for_a_while() {
         assert_eq!(node.result(&ONCE, &first).await, 1);
         running.drain().await;
     });
-}
-
-/// A node that does not know `Decline`.
-struct OldNode<'a>(&'a Node);
-
-impl Call for OldNode<'_> {
-    fn call(&self, request: Request) -> Pin<Box<dyn Future<Output = Result<Response, Error>> + Send + '_>> {
-        match request {
-            Request::Decline(_) => Box::pin(async { Err(Error::new(ErrorCode::UnknownCommand, "no such command")) }),
-            other => Box::pin(self.0.client.call(other)),
-        }
-    }
-}
-
-/// The suspect may be a job of another, newer cluster that the process serves too.
-#[tokio::test]
-async fn a_wait_for_a_suspect_uses_no_attempt_on_an_old_node() {
-    let node = Node::start().await;
-    let sent = UNLIMITED.max_attempts(1).send(&node.client, &()).await.unwrap();
-    let wait = Decline::new(&sent.job.queue, take(&node, &sent).await, "it waits").waits_for_suspect(true);
-    decline(&OldNode(&node), node.client.ring(), &wait).await.unwrap();
-    let dequeue = Dequeue { queue: wait.queue, wait_ms: 30_000, ..Dequeue::default() };
-    assert_eq!(node.client.dequeue_with(dequeue).await.unwrap().deliveries[0].deliveries, 1);
 }

@@ -274,8 +274,6 @@ impl<'a> Call<'a> {
         position: &mut Option<Position<'a>>,
     ) -> Option<Result<Response, Error>> {
         let error = match joined.result().await {
-            // The node has not yet heard of the cluster's feature level.
-            Err(error) if matches!(error.code, ErrorCode::UnknownCommand | ErrorCode::InvalidArgument) => return None,
             Err(error) if error.is_stored() => error,
             result => return Some(result),
         };
@@ -505,11 +503,19 @@ impl<'a> Call<'a> {
         let answered = answered && (!is_early || Purpose::of(self.request) == Purpose::Waits);
         let harmless = self.request.repeat() == Repeat::Freely;
         if !self.maybe_done || answered || harmless || error.code.outcome() == Outcome::Unknown {
-            return error;
+            return with_upgrade_advice(self.request, error);
         }
         let message = format!("an attempt was cut off, and the last one ended so: {error}");
         Error::new(ErrorCode::OutcomeUnknown, message)
     }
+}
+
+/// A node that is too old for a request and a cluster whose level is too low have one remedy, and so give one error.
+fn with_upgrade_advice(request: &Request, error: Error) -> Error {
+    if error.code != ErrorCode::UnknownCommand && error.reason() != Some(crate::Reason::NeedsLevel) {
+        return error;
+    }
+    Error::needs_level(request.command().name(), request.level())
 }
 
 #[cfg(test)]

@@ -52,7 +52,7 @@ pub use store::{Kept, Ticket};
 
 /// Interval between renewals of the leases in use. A lease survives the loss of one; after two in a row the next reads go to the node.
 const KEEP_EVERY: Duration = Duration::from_millis(COPY_LEASE_MS as u64 / 3);
-/// The pause after a report that has failed: a cluster below feature level 4 refuses them.
+/// The pause after a report that has failed.
 const REPORT_PAUSE: Duration = Duration::from_secs(10);
 
 /// Statistics of a client-side cache.

@@ -128,7 +128,10 @@ pub(super) fn requests() -> Vec<(&'static str, Request)> {
         ("run job", RunJob { queue: mail(), job: WhichJob::Id(41) }.into()),
         ("list members", ListMembers { queue: mail(), id: 41, from: 1_000 }.into()),
         ("amend", Amend { queue: mail(), settings: settings(), if_queue: None }.into()),
-        ("amend, the limits", Amend { queue: mail(), settings: limits().settings(), if_queue: None }.into()),
+        (
+            "amend, the limits",
+            Amend { queue: mail(), settings: limits().settings()[..4].to_vec(), if_queue: None }.into(),
+        ),
         ("snooze", Snooze { queue: mail(), receipt: RECEIPT, delay_ms: 30_000, hold: true }.into()),
         ("hold", Hold { queue: mail(), by: LimitBy::Tenant, subject: "eu".into(), for_ms: 30_000 }.into()),
         ("delete queue", DeleteQueue::new(mail()).into()),

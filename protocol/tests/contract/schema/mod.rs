@@ -9,7 +9,7 @@ use std::sync::LazyLock;
 use serde::Serialize;
 use serde_json::{Value, json};
 use trine_protocol::frame::{Frame, Kind};
-use trine_protocol::{Command, ErrorCode, Push, Reason, limits, phrases};
+use trine_protocol::{Command, ErrorCode, Push, Reason, limits};
 
 use super::golden::assert_file;
 use source::Source;
@@ -196,7 +196,7 @@ fn the_schema_file_is_up_to_date() {
     };
     let reason = |reason: &Reason| {
         let codes = Vec::from_iter(reason.codes().iter().map(|code| u16::from(*code)));
-        json!({"name": reason.name(), "codes": codes, "phrases": phrases::of_reason(*reason), "doc": reason.meaning()})
+        json!({"name": reason.name(), "codes": codes, "doc": reason.meaning()})
     };
     let limit = |(name, value, doc): &(&str, u64, &str)| json!({"name": name, "value": value, "doc": doc});
     let schema = json!({
