@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 use trine_protocol::Request;
 use trine_protocol::queue::{About, BackOff, DeadReason};
 
-use super::{DONE, NOTHING, Node, REFUSED, USAGE};
+use super::{DONE, NOTHING, Node, USAGE};
 
 #[tokio::test]
 async fn messages_are_pushed_pulled_and_acknowledged() {
@@ -140,7 +140,7 @@ async fn queues_are_listed_shown_looked_into_and_explained() {
     assert!(node.trine("queue peek orders").await.text().ends_with("\thello\n"));
     assert_eq!(node.trine("queue peek orders --json").await.json()["message"], "hello");
     let explained = node.trine("queue explain orders --json").await.json();
-    assert_eq!(explained["causes"], json!(["Paused", "HeldByKeys"]));
+    assert_eq!(explained["summary"], "the queue is paused");
     assert!(node.trine("queue explain orders --message 7").await.text().starts_with("the queue is paused\n"));
     let Some(Request::ExplainQueue(explain)) = node.fake.last_asked() else { panic!("no explain") };
     assert_eq!(explain.about, About::Message(7));
@@ -159,15 +159,13 @@ async fn what_others_wrote_does_nothing_in_a_table_and_is_exact_for_programs() {
     assert!(node.trine(&format!("queue pull {name} --ack")).await.text().ends_with("hel\u{1b}lo\n"));
 }
 
-/// The fields with Rust's debug text stay as they are, because scripts read them.
 #[tokio::test]
-async fn json_has_a_field_for_each_value_beside_the_debug_text() {
+async fn json_has_a_field_for_each_value() {
     let node = Node::start().await;
     node.trine("queue push orders hello").await;
     assert_eq!(node.trine("queue show orders --json").await.json()["policy_settings"], Value::Null);
     node.trine("queue declare orders --max-deliveries 3 --back-off 100:9000 --drop-oldest --fair --weight eu=3").await;
     let shown = node.trine("queue show orders --json").await.json();
-    assert!(shown["policy"].as_str().unwrap().starts_with("Policy { max_deliveries: 3, back_off: Exponential {"));
     let settings = json!({
         "max_deliveries": 3,
         "back_off": { "kind": "exponential", "first_ms": 100, "max_ms": 9_000, "jitter_percent": 0 },
@@ -184,8 +182,6 @@ async fn json_has_a_field_for_each_value_beside_the_debug_text() {
     assert_eq!(Vec::from_iter(piped.text().lines().skip(1)), ["group 2", line]);
 
     let peeked = node.trine("queue peek orders --json").await.json();
-    let debug = r#"Attempt { token: 5, consumer: "worker", end: GivenBack("disk full"), ended_ms: 1000 }"#;
-    assert_eq!(peeked["history"], json!([debug]));
     let event =
         json!({ "token": 5, "consumer": "worker", "end": "given-back", "reason": "disk full", "ended_ms": 1_000 });
     assert_eq!(peeked["events"], json!([event]));
@@ -196,12 +192,8 @@ async fn json_has_a_field_for_each_value_beside_the_debug_text() {
 }
 
 #[tokio::test]
-async fn an_older_cluster_refuses_a_profile_and_a_condition_instead_of_dropping_them() {
+async fn options_of_a_profile_that_contradict_each_other_are_rejected() {
     let node = Node::start().await;
-    assert_eq!(node.trine("queue declare q").await.code, DONE);
-    for line in ["queue set q --dead-to failed", "queue set q --attribute a=b", "queue push q m --if-declared"] {
-        node.trine(line).await.fails(REFUSED, &[]);
-    }
     node.trine("queue set q --dead-to failed --no-dead-to").await.rejects_arguments("--no-dead-to");
     node.trine("queue set q --attribute team").await.rejects_arguments("NAME=VALUE");
     node.trine("queue move q --cancel 7 --to failed").await.rejects_arguments("--to");

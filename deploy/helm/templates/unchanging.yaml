@@ -29,6 +29,10 @@ data: {{- toYaml $fixed | nindent 2 }}
 {{- if and $making $set.spec.replicas }}
 {{- fail "restore and recover make a new cluster: uninstall the running one first" }}
 {{- end }}
+{{- $installed := dig "metadata" "labels" "app.kubernetes.io/version" "0.0.0" $set }}
+{{- if and $set.spec.replicas $.Values.replicas (semverCompare "<0.5.0-0" $installed) }}
+{{- fail (printf "a rolling upgrade starts from 0.5.0, and this release has %s: back up, stop the nodes with replicas=0, and then set replicas again" $installed) }}
+{{- end }}
 
 {{- $settings := dict }}
 {{- range lookup "v1" "ConfigMap" $.Release.Namespace $name | dig "data" "trine.toml" "" | splitList "\n" }}
@@ -39,11 +43,7 @@ data: {{- toYaml $fixed | nindent 2 }}
 {{- $env := (first $set.spec.template.spec.containers).env }}
 {{- $before := include "trine.fixedOf" (dict "settings" $settings "env" $env "claim" $claim) | fromYaml }}
 
-{{- /* A set of chart 0.2.0 has no such annotation, so its Jobs tell. */}}
 {{- $made := dig "metadata" "annotations" "trine/making" "" $set }}
-{{- range $step, $job := dict "restore" "-restore-0" "recover" "-recover" }}
-{{- if and (not $set.spec.replicas) (lookup "batch/v1" "Job" $.Release.Namespace (print $name $job)) }}{{ $made = $step }}{{ end }}
-{{- end }}
 {{- if has "restore" (list $made $making) }}
 {{- $before = omit $before "clusterId" "settings.groups" "settings.replicas" }}
 {{- else if and $made (not $making) }}

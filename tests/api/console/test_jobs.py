@@ -167,21 +167,10 @@ class Jobs(Browsing):
         expect(self.main.get_by_role("link", name="Job 7")).to_have_attribute("href", "#/queues/images/7")
         self.assert_sound()
 
-    def test_below_level_6_jobs_have_their_pages_and_a_retry_still_asks(self) -> None:
-        job, shipment = self.refund("early", "C-1")
-        refusal = {"code": "InvalidArgument", "hint": "needs_level", "detail": "this needs feature level 6"}
+    def test_a_request_that_needs_a_higher_level_shows_how_to_upgrade(self) -> None:
+        refusal = {"code": "InvalidArgument", "hint": "needs_level", "detail": "in any words"}
         self.page.route("**/v1/job/*", lambda route: route.fulfill(status=409, json=refusal))
-        # A node of 0.4.0 answers like this.
-        self.page.route("**/v1/job/workers", lambda route: route.fulfill(status=404, json={"detail": "Not Found"}))
-        for address, text in [
-            ("workers", "trine cluster upgrade"),
-            ("jobs", "trine cluster upgrade"),
-            ("queues/early?state=finished", "fulfil"),
-            (f"queues/early/{job}", "Last attempt ran for"),
-            (f"queues/early-shipping/{shipment}", "no carrier"),
-        ]:
+        for address in ["workers", "jobs"]:
             self.open(address)
-            expect(self.main).to_contain_text(text)
-            expect(self.main).not_to_contain_text("feature level")
-        self.button("Retry").click()
-        self.confirm("Its caller has given this job up.", "Go back")
+            expect(self.main).to_contain_text("Upgrade the nodes first")
+            expect(self.main).to_contain_text("trine cluster upgrade")

@@ -255,19 +255,6 @@ class Messages(Browsing):
         self.expect_absent('role=button[name="Retry"]')
         self.expect_absent('role=button[name="Delete"]')
 
-    def test_during_an_upgrade_messages_are_listed_and_nothing_is_purged(self) -> None:
-        job = self.bury("early", "no such address", "an old body")
-        refusal = {"code": "InvalidArgument", "detail": "SearchMessages needs feature level 4, and the cluster has 3"}
-        self.page.route(re.compile("/v1/queue/(search|causes|count|traffic|finished)$"), lambda route: route.fulfill(status=409, json=refusal))
-        self.open("queues/early?state=dead")
-        expect(self.rows("Dead messages")).to_contain_text(["an old bodyno such address"])
-        expect(self.main.get_by_text("trine cluster upgrade")).to_have_count(1)
-        expect(self.main).not_to_contain_text("feature level")
-        self.expect_absent("input")
-        self.expect_absent('role=button[name="Purge"]')
-        self.main.get_by_role("link", name=f"Message {job}").click()
-        expect(self.main.locator("pre", has_text="an old body")).to_be_visible()
-
     def test_a_job_lists_its_steps_as_text_and_leads_to_the_job_that_it_calls(self) -> None:
         job = self.node("queue/send", queue="orders", body={"text": "an order"})["id"]
         step = partial(self.node, "queue/step", queue="orders", receipt=self.node.take("orders", visibility_ms=600_000)["receipt"])
@@ -339,22 +326,6 @@ class Messages(Browsing):
         self.open("queues/trials?state=dead")
         self.button("Delete 1 message: no card").click()
         self.confirm("1 job is half done", "Delete")
-
-    def test_below_level_5_scheduled_jobs_are_listed_and_purged(self) -> None:
-        def refuse_steps(route: Route) -> None:
-            if '"steps"' in (route.request.post_data or ""):
-                route.fulfill(status=409, json={"code": "InvalidArgument", "detail": "SearchMessages needs feature level 5, and the cluster has 4"})
-            else:
-                route.fallback()
-
-        self.suspend("older", "approved", wait={})
-        self.page.route(re.compile("/v1/queue/(search|causes|count)$"), refuse_steps)
-        self.open("queues/older?state=scheduled")
-        expect(self.rows("Scheduled messages")).to_have_count(1)
-        expect(self.main).not_to_contain_text("feature level")
-        self.button("Purge").click()
-        self.confirm("may be half done", "Purge")
-        self.expect_toast("Removed 1 message")
 
     def test_of_a_thousand_steps_the_waiting_one_comes_first_and_each_is_found(self) -> None:
         job = self.node("queue/send", queue="imports", body={"text": "a long one"})["id"]

@@ -45,21 +45,10 @@ seed = 1
 include-path = "/cache/writeback"
 checks.positive_data_acceptance.expected-statuses = ["200", "400"]
 
-# 422 for a token that was never issued.
+# 422 for a token that was never issued. The other codes are among those that schemathesis expects by default.
 [[operations]]
-include-path = "/v1/locks/fence"
-checks.positive_data_acceptance.expected-statuses = ["200", "409", "422"]
-
-# The same. The other codes are among those that schemathesis expects by default.
-[[operations]]
-include-path = ["/lock/release", "/v1/locks/renew"]
+include-path = "/lock/release"
 checks.positive_data_acceptance.expected-statuses = ["200", "403", "404", "409", "422"]
-
-# It checks the length of `consumer` only without `message`, and takes ids of 64 bits, for which OpenAPI has no format.
-[[operations]]
-include-path = "/v1/queues/explain"
-checks.positive_data_acceptance.expected-statuses = ["200", "413", "422"]
-checks.negative_data_rejection.enabled = false
 """
 
 

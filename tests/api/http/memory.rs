@@ -59,15 +59,11 @@ async fn a_request_whose_answer_repeats_its_message_is_answered_or_not_done() {
 
 #[tokio::test]
 async fn a_change_whose_answer_finds_no_room_is_not_reported_as_not_done() {
-    for (path, body) in
-        [("/v1/locks/force-release", r#"{"lock_name":"l"}"#), ("/v1/lock/force-release", r#"{"lock":"l"}"#)]
-    {
-        let service = start(1_000).await;
-        // As long as the names of many holders.
-        service.node.change(|world| drop(world.locks.insert("l".into(), ("c".repeat(MESSAGE_BYTES), 1))));
-        let answer = service.post(path, body).await;
-        assert_eq!((answer.status, &answer.json()["outcome"]), (503, &json!("unknown")), "{path}");
-    }
+    let service = start(1_000).await;
+    // As long as the names of many holders.
+    service.node.change(|world| drop(world.locks.insert("l".into(), ("c".repeat(MESSAGE_BYTES), 1))));
+    let answer = service.post("/v1/lock/force-release", r#"{"lock":"l"}"#).await;
+    assert_eq!((answer.status, &answer.json()["outcome"]), (503, &json!("unknown")));
 }
 
 #[tokio::test]

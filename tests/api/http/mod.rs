@@ -10,6 +10,5 @@ mod limits;
 mod memory;
 mod names;
 pub(super) mod plain;
-mod queues;
 mod tls;
 mod unknown;

@@ -50,7 +50,7 @@ async fn every_generated_type_and_constant_has_a_name_of_its_own() {
     inline.retain(|schema| becomes_a_type(schema) && !components.values().any(|named| std::ptr::eq(named, *schema)));
     inline.sort_by_key(|schema| std::ptr::from_ref(*schema));
     inline.dedup_by_key(|schema| std::ptr::from_ref(*schema));
-    assert!(inline.len() > 20, "{} bodies", inline.len());
+    assert!(inline.len() > 10, "{} bodies", inline.len());
     names.extend(inline.iter().map(|schema| schema["title"].as_str().unwrap_or_else(|| panic!("no title: {schema}"))));
     let mut seen = BTreeSet::new();
     for name in names {

@@ -114,7 +114,7 @@ async fn every_route_does_the_same_and_lists_what_it_ignored() {
             }
         }
     }
-    assert_eq!(objects, 19);
+    assert_eq!(objects, 11);
     assert_eq!(plain.node.last_asked(), extended.node.last_asked());
 }
 

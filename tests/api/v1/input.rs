@@ -130,15 +130,6 @@ async fn every_error_has_the_same_body() {
     }
 }
 
-#[tokio::test]
-async fn a_trace_does_not_make_a_message_need_feature_level_2() {
-    let service = Service::start(RestOptions::default()).await;
-    let body = br#"{"queue":"q","body":{"text":"m"}}"#;
-    let trace = "traceparent: 00-0123456789abcdef0123456789abcdef-0123456789abcdef-01\r\n";
-    service.ask_at(service.addresses[0], "POST", "/v1/queue/send", trace, body).await;
-    assert!(matches!(service.node.last_asked(), Some(Request::Enqueue(_))));
-}
-
 #[test]
 fn words_are_closed_in_requests_and_open_in_answers() {
     let schemas = &Api::start(1).description["components"]["schemas"];

@@ -84,13 +84,8 @@ impl Api {
         answer
     }
 
-    /// Repeats a request that was not done because a node on a busy machine has renewed its bus lease too late.
     fn ask(&self, route: &str, body: &dyn ToString) -> Answer {
-        wait::until_blocking("a node with a bus lease", SOON, || {
-            let answer = self.finish(self.begin(route, "", body));
-            let has_lapsed = answer.status == 503 && answer.json()["code"] == "BusLeaseLapsed";
-            (!has_lapsed).then_some(answer)
-        })
+        self.finish(self.begin(route, "", body))
     }
 
     #[track_caller]

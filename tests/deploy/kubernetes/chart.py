@@ -27,7 +27,7 @@ from control_plane import (
 )
 
 ALL: Object = yaml.safe_load(Path(__file__).with_name("all-options.yaml").read_text())
-RELEASED_COMMIT = "1ea15b4"
+RELEASED_COMMIT = "9b44010"
 MANUAL = "".join((ROOT / "docs" / page).read_text() for page in ["operate/kubernetes.md", "reference/helm-chart.md", "reference/versions.md"])
 BACKUP: Object = {"backup": {"enabled": True}}
 RESTORE: Object = {"restore": {"claim": "trine-backup", "file": "last"}}
@@ -212,6 +212,15 @@ class Chart(unittest.TestCase):
                 helm("upgrade trine", INSTALLED | change)
         self.assertEqual(versions(), before)
         helm("upgrade trine", RESPELLED)
+        helm("upgrade trine", INSTALLED)
+
+    def test_the_nodes_of_an_old_release_are_stopped_before_they_are_upgraded(self) -> None:
+        enter_namespace("old")
+        helm("install trine", INSTALLED, self.released)
+        kubectl("label --overwrite statefulset trine app.kubernetes.io/version=0.4.0")
+        with self.assertRaisesRegex(Failed, "stop the nodes with replicas=0"):
+            helm("upgrade trine", INSTALLED)
+        helm("upgrade trine", INSTALLED | {"replicas": 0})
         helm("upgrade trine", INSTALLED)
 
     def test_without_lookup_the_api_server_refuses_what_cannot_change(self) -> None:

@@ -10,9 +10,9 @@ use trine_protocol::cache::{Got, LineState, Source, Version, Written, WrittenBac
 use trine_protocol::cluster::{GroupStatus, Kept, NodeAddresses, NodeStanding, NodeStatus, Role, SessionOpened};
 use trine_protocol::lock::{Fenced, ForceReleased, Granted, HolderView, LockExplained, Observed, Released};
 use trine_protocol::queue::{
-    AckWhich, Acked, AckedMany, Attempt, AttemptEnd, Cause, Declared, Delivery, Dequeued, Enqueued, ExplainedQueue,
-    Extended, Flow, FlowSet, GivenBack, MessageState, Nacked, Peek, Peeked, PeekedMessage, Policy, Purged, QueueLine,
-    QueueShown, Queues, Redriven, Undeclared,
+    AckWhich, Acked, AckedAndDequeued, AckedBatch, AckedMany, Amended, Attempt, AttemptEnd, Cause, Declared, Delivery,
+    Dequeued, Enqueued, ExplainedQueue, Extended, Flow, FlowSet, GivenBack, MessageState, Nacked, Peek, Peeked,
+    PeekedMessage, Policy, Purged, QueueLimits, QueueLine, QueueShown, Queues, Redriven, Undeclared,
 };
 use trine_protocol::{Error, ErrorCode, Request, Response};
 
@@ -93,7 +93,7 @@ impl Fake {
             ],
             nodes_version: 0,
             outside: String::new(),
-            level: 1,
+            level: trine_protocol::command::LEVEL_MAX,
             build: trine_protocol::build::Build::default(),
             security: Box::default(),
             near_limits: Vec::new(),
@@ -323,6 +323,17 @@ impl World {
             }
             Request::GiveBack(_) => Response::GiveBack(GivenBack::default()),
             Request::AckMany(_) => Response::AckMany(AckedMany { refused: Vec::new() }),
+            Request::AckAndDequeue(step) => {
+                let taken = self.answer_queue(step.dequeue.into(), index)?;
+                let Response::Dequeue(Dequeued { deliveries }) = taken else { panic!("{taken:?}") };
+                Response::AckAndDequeue(AckedAndDequeued { acked: AckedBatch::default(), deliveries })
+            }
+            Request::Amend(amend) => {
+                let made = !self.policies.contains_key(&amend.queue);
+                let (policy, mut limits) = (self.policies.entry(amend.queue).or_default(), QueueLimits::default());
+                amend.settings.iter().for_each(|setting| setting.apply(policy, &mut limits));
+                Response::Amend(Amended { made, policy: Box::new(policy.clone()), limits })
+            }
             Request::Declare(declare) => {
                 let before = self.policies.insert(declare.queue, declare.policy);
                 Response::Declare(Declared { made: before.is_none() })

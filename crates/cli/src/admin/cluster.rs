@@ -165,14 +165,14 @@ impl Wait {
             }
         };
         let new = by.node.clone();
-        // Below feature level 6, the cluster takes any unknown name for a repeated request.
+        // For a mistyped name, this error lists the right ones. A repeated request finds the new node as a voter.
         let status = client.status().await?;
         if !is_voter(&status, &new) {
             check_listed(&status, node)?;
         }
         let version = self.reshape(&client, Reshaping::Replace { node: node.into(), by }).await?;
         let reached = match new == node {
-            true => self.until_released(&client, node, version, &|_| Ok(()), true).await?,
+            true => self.until_released(&client, node, version, &|_| Ok(())).await?,
             false => self.until_gone(&client, node, version).await?,
         };
         let detail = format!("{new} took its place");
@@ -273,7 +273,7 @@ impl Wait {
         };
         // The keys come first, because the command cannot be repeated once the node is forgotten.
         let departure = tokio::select! {
-            departure = self.until_released(client, node, version, &has_exited, false) => departure?,
+            departure = self.until_released(client, node, version, &has_exited) => departure?,
             () = taken_back(client, node, version) => {
                 let line = format!("the removal of {node} was taken back, by an operator or for its StatefulSet");
                 return Err(Failure::refused(line));
@@ -286,15 +286,13 @@ impl Wait {
         Ok(departure)
     }
 
-    /// Like [`Wait::until`], and then releases the cache keys that the old node has not written back. `is_readmitted`
-    /// says that its replacement has the same name.
+    /// Like [`Wait::until`], and then releases the cache keys that the old node has not written back.
     async fn until_released(
         &self,
         client: &Client,
         node: &str,
         version: u64,
         done: &dyn Fn(&Answers) -> Result<(), String>,
-        is_readmitted: bool,
     ) -> Result<Departure, Failure> {
         let reached = self.until(client, version, done).await?;
         if !matches!(reached, Reached::End) {
@@ -304,8 +302,8 @@ impl Wait {
         let mut tally = former_owner::Tally::default();
         // A node that has just died keeps its bus lease for a second, so this waits even with `--wait 0`.
         let released = poll(Duration::from_secs(self.wait).max(FOLLOWERS_WITHIN), async || {
-            let released = former_owner::release(client, node, version, is_readmitted, &mut tally).await;
-            released_keys = released.map_err(|error| error.message)?;
+            let released = former_owner::release(client, node, version, &mut tally).await;
+            released_keys = Some(released.map_err(|error| error.message)?);
             Ok(())
         });
         released.await.map_err(|why| {

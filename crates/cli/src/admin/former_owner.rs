@@ -7,7 +7,6 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use trine_core::level;
 use trine_protocol::cache::{Evacuate, Evacuated, ReleaseKeys};
 use trine_protocol::client::Client;
 use trine_protocol::operations::ask;
@@ -33,25 +32,12 @@ impl Tally {
     }
 }
 
-/// Releases the keys of a former member in all groups, and returns their number. `is_readmitted`: the node is a member
-/// again, with a new data directory. Returns None if the cluster's feature level is too low for that case.
-pub(crate) async fn release(
-    client: &Client,
-    node: &str,
-    nodes_version: u64,
-    is_readmitted: bool,
-    tally: &mut Tally,
-) -> Result<Option<u64>, Error> {
-    let refusal = if client.status().await?.level >= level::FORMER_OWNERS {
-        in_all_groups(client, tally, |group| ReleaseKeys::new(group, node, nodes_version)).await?
-    } else if is_readmitted {
-        // The older command cannot tell the node's old keys from those that it has written since its return.
-        return Ok(None);
-    } else {
-        in_all_groups(client, tally, |group| Evacuate { group, node: node.to_owned() }).await?
-    };
+/// Releases the keys of a former member in all groups, and returns their number. The node may be a member again,
+/// with a new data directory.
+pub(crate) async fn release(client: &Client, node: &str, nodes_version: u64, tally: &mut Tally) -> Result<u64, Error> {
+    let refusal = in_all_groups(client, tally, |group| ReleaseKeys::new(group, node, nodes_version)).await?;
     // A group refuses while the node still has its bus lease there, so the caller has to try again.
-    refusal.map_or(Ok(Some(tally.total())), Err)
+    refusal.map_or(Ok(tally.total()), Err)
 }
 
 /// Gives up the writes that only this dead node has, in all groups. Returns the number of keys.

@@ -17,15 +17,6 @@ const LOG_TARGET: &str = "trine::admin::log";
 const LEVELS: &str = "expected off, error, warn, info, debug or trace";
 /// The prefixes of the targets of Trine's events.
 const TARGETS: [&str; 2] = ["trine", "audit"];
-/// Targets that filters of 0.2.0 may name, each with the module that has its events now.
-const MOVED: [(&str, &str); 6] = [
-    ("trine::transport", "trine::api::native"),
-    ("trine::rest", "trine::api::http"),
-    ("trine::cli::config", "trine::admin::settings"),
-    ("trine::cli", "trine::admin"),
-    ("trine::server::stateful_set", "trine::server::kubernetes"),
-    ("trine::server::room", "trine::server::free_space"),
-];
 
 /// Starts the log that the flags ask for.
 pub fn start(args: &ServeArgs) -> Result<LogFilter, Failure> {
@@ -87,12 +78,6 @@ fn level(word: &str) -> Option<LevelFilter> {
     if word.eq_ignore_ascii_case("warning") { Some(LevelFilter::WARN) } else { word.parse().ok() }
 }
 
-/// Today's name of a target that may be in `MOVED`.
-fn current(target: &str) -> String {
-    let moved = MOVED.iter().find_map(|(old, new)| Some(format!("{new}{}", target.strip_prefix(old)?)));
-    moved.unwrap_or_else(|| target.to_owned())
-}
-
 /// Parses a filter in the syntax of `RUST_LOG`. Directives about spans select nothing, as a node has no spans.
 fn filter(text: &str) -> Result<Filter, String> {
     let mut depth = 0_usize;
@@ -111,14 +96,14 @@ fn filter(text: &str) -> Result<Filter, String> {
         targets = match (directive.split_once('='), level(directive)) {
             (Some((target, word)), _) => {
                 let wrong = || format!("the level of `{directive}` is unknown: {LEVELS}");
-                targets.with_target(current(target), level(word).ok_or_else(wrong)?)
+                targets.with_target(target, level(word).ok_or_else(wrong)?)
             }
             (None, Some(level)) => targets.with_default(level),
             (None, None) => {
                 if !TARGETS.iter().any(|own| directive.starts_with(own)) {
                     unknown.push(directive.to_owned());
                 }
-                targets.with_target(current(directive), LevelFilter::TRACE)
+                targets.with_target(directive, LevelFilter::TRACE)
             }
         };
     }
@@ -164,10 +149,13 @@ mod tests {
         let logs = |text: &str, target: &str, level| filter(text).unwrap().targets.would_enable(target, &level);
         use tracing::Level;
         assert!(logs("info", "trine::server", Level::INFO) && !logs("info", "trine::server", Level::DEBUG));
-        assert!(logs("trine::transport=debug, info", "trine::api::native::peer", Level::DEBUG));
-        assert!(!logs("trine::transport=debug,info", "trine::server", Level::DEBUG));
+        assert!(logs("trine::api::native=debug, info", "trine::api::native::peer", Level::DEBUG));
+        assert!(!logs("trine::api::native=debug,info", "trine::server", Level::DEBUG));
         assert!(logs("warn,audit=info", "audit", Level::INFO) && !logs("warn,audit=info", "trine", Level::INFO));
-        assert!(logs("trine::rest", "trine::api::http", Level::TRACE) && !logs("trine::rest", "trine", Level::ERROR));
+        assert!(
+            logs("trine::api::http", "trine::api::http", Level::TRACE)
+                && !logs("trine::api::http", "trine", Level::ERROR)
+        );
         assert!(!logs("off", "trine", Level::ERROR));
         assert!(logs("", "trine", Level::ERROR) && !logs("", "trine", Level::WARN));
         assert!(!logs("warn,trine[request{a=1,b=2}]=debug", "trine", Level::DEBUG));

@@ -60,11 +60,6 @@ pub(crate) async fn ask_each(client: &Client, args: &ClientArgs) -> Result<Asked
     if answers.values().any(Result::is_err)
         && let Ok(Response::Survey(surveyed)) = client.call(Survey {}).await
     {
-        for older in &surveyed.older {
-            if let Some(Err(error)) = answers.get_mut(&older.node) {
-                *error = findings::too_old(&older.node, &older.version);
-            }
-        }
         for status in &surveyed.nodes {
             if let Some(answer @ Err(_)) = answers.get_mut(&status.node) {
                 through.insert(status.node.clone(), surveyed.nodes[0].node.clone());

@@ -59,7 +59,6 @@ fn nodes(shown: &PlacementShown) -> String {
 fn moves(shown: &PlacementShown) -> String {
     if shown.moving.is_none() && shown.planned.is_empty() {
         let why = match shown.state.as_str() {
-            "fixed" => ": that needs feature level 5",
             "inherited" => ": after an upgrade, `trine cluster resume` begins the balancing",
             _ => "",
         };

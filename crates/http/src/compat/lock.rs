@@ -17,7 +17,7 @@ use crate::http::service::RestService;
 use crate::http::unknown::NAME_CHARS_MAX;
 
 /// The answer of every route that makes or renews a grant.
-pub(super) fn grant(lock: &str, client: &str, granted: &Granted) -> Reply {
+fn grant(lock: &str, client: &str, granted: &Granted) -> Reply {
     Reply::ok(&json!({
         "status": "acquired",
         "lock": lock,

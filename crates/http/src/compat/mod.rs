@@ -2,12 +2,13 @@
 //! routes belong to [`v1`](super::v1).
 //!
 //! Trine replaces a system of three FastAPI services, whose callers rely on its paths, field names, status codes and
-//! error format. `extras` has the few further routes that were released in the same style.
+//! error format.
+//!
 //! The style cannot grow safely: a route ignores unknown names, so an older node would execute a request without a
 //! condition that a newer one understands.
 //!
 //! ```text
-//!   table ──> field ──> queue │ lock │ cache │ extras ──> Gateway
+//!   table ──> field ──> queue │ lock │ cache ──> Gateway
 //!   (the      (422, as
 //!    routes)   FastAPI)
 //! ```
@@ -20,7 +21,6 @@
 //!   one.
 
 pub(crate) mod cache;
-pub(crate) mod extras;
 pub(crate) mod field;
 pub(crate) mod lock;
 pub(crate) mod openapi;

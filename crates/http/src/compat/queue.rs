@@ -120,13 +120,13 @@ pub(crate) async fn ack(service: &RestService, mut arguments: Arguments) -> Resu
 }
 
 /// An invalid receipt gets the same error as that of a delivery that is no longer in flight.
-pub(super) fn read_receipt(text: &str) -> Result<Receipt, Error> {
+fn read_receipt(text: &str) -> Result<Receipt, Error> {
     let not_in_flight = || Error::new(ErrorCode::NotInFlight, ErrorCode::NotInFlight.meaning());
     receipt::read(text).map(|(id, token)| Receipt { id, token }).ok_or_else(not_in_flight)
 }
 
 /// Returns the name of this node, and of the queue that the request means.
-pub(super) fn node_and_queue(service: &RestService, arguments: &mut Arguments) -> (String, String) {
+fn node_and_queue(service: &RestService, arguments: &mut Arguments) -> (String, String) {
     let node = service.node().to_owned();
     let queue = arguments.text_if("queue").unwrap_or_else(|| format!("queue:{node}"));
     (node, queue)

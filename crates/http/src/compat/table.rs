@@ -1,7 +1,7 @@
 //! The routes for compatibility: their paths, methods and fields are fixed.
 
 use hyper::Method;
-use trine_protocol::limits::{BACK_OFF_MS_MAX, KEY_BYTES_MAX, LEASE_MS_MAX, NAME_BYTES_MAX, VISIBILITY_MS_MAX};
+use trine_protocol::limits::{KEY_BYTES_MAX, LEASE_MS_MAX, NAME_BYTES_MAX, VISIBILITY_MS_MAX};
 
 use super::field::{Field, Kind, Presence};
 use crate::http::WAIT_MS_MAX;
@@ -13,16 +13,8 @@ pub(crate) enum Operation {
     Enqueue,
     Dequeue,
     Ack,
-    Nack,
-    Extend,
-    ShowQueue,
-    ExplainQueue,
     LockAcquire,
     LockRelease,
-    LockExplain,
-    LockRenew,
-    LockForce,
-    LockFence,
     CacheRead,
     CacheWrite,
     CacheWriteBack,
@@ -51,12 +43,9 @@ const NUMBER: Kind = Kind::Integer { min: 0, max: u64::MAX };
 const LEASE_SEC: Kind = Kind::Integer { min: 1, max: LEASE_MS_MAX as u64 / 1000 };
 
 const QUEUE: Field = optional("queue", NAME);
-const RECEIPT: Field = required("receipt", Kind::Text);
 const VISIBILITY_MS: Field = optional("visibility_ms", Kind::Integer { min: 1, max: VISIBILITY_MS_MAX as u64 });
-const DELAY_MS: Field = optional("delay_ms", Kind::Integer { min: 0, max: BACK_OFF_MS_MAX as u64 });
 const LOCK: Field = required("lock_name", NAME);
 const CLIENT: Field = required("client_id", NAME);
-const TOKEN: Field = required("fencing_token", NUMBER);
 const LEASE: Field = Field { name: "timeout_sec", kind: LEASE_SEC, presence: Presence::Default(10) };
 const WAIT_MS: Field = optional("wait_ms", Kind::Integer { min: 0, max: WAIT_MS_MAX as u64 });
 const KEY: Field = required("key", Kind::Name { bytes_max: KEY_BYTES_MAX });
@@ -75,10 +64,6 @@ pub(crate) const ROUTES: &[Route] = &[
         &[],
         &[LOCK, CLIENT, optional("timeout_sec", LEASE_SEC), optional("fencing_token", NUMBER)],
     ),
-    get("/v1/locks/explain", Operation::LockExplain, &[LOCK]),
-    post("/v1/locks/renew", Operation::LockRenew, &[], &[LOCK, CLIENT, TOKEN, LEASE]),
-    post("/v1/locks/force-release", Operation::LockForce, &[], &[LOCK]),
-    post("/v1/locks/fence", Operation::LockFence, &[], &[required("resource", NAME), TOKEN]),
     get("/cache/read", Operation::CacheRead, &[KEY]),
     post("/cache/write", Operation::CacheWrite, &[], &[KEY, required("data", Kind::Any)]),
     post("/cache/writeback", Operation::CacheWriteBack, &[KEY], &[]),
@@ -88,14 +73,6 @@ pub(crate) const ROUTES: &[Route] = &[
     get("/healthz", Operation::Healthz, &[]),
     get("/readyz", Operation::Readyz, &[]),
     get("/metrics", Operation::Metrics, &[]),
-    post("/v1/queues/nack", Operation::Nack, &[QUEUE], &[RECEIPT, DELAY_MS, optional("reason", Kind::Text)]),
-    post("/v1/queues/extend", Operation::Extend, &[QUEUE], &[RECEIPT, VISIBILITY_MS]),
-    get("/v1/queues/show", Operation::ShowQueue, &[QUEUE]),
-    get(
-        "/v1/queues/explain",
-        Operation::ExplainQueue,
-        &[QUEUE, optional("message", NUMBER), optional("consumer", Kind::Text)],
-    ),
 ];
 
 const fn required(name: &'static str, kind: Kind) -> Field {

@@ -128,9 +128,8 @@ type Extent = { examined: number; total: number; next?: string };
  * A page of messages. lib/search.js adds the flags:
  * - `goesOn`: the page is not full yet, and the next request adds to it.
  * - `wasLong`: it took several requests, so it is not refreshed by itself.
- * - `isPeeked`: it comes from `queue/peek`, and not from a search.
  */
-type Listing = Extent & { messages: Found[]; goesOn?: boolean; wasLong?: boolean; isPeeked?: boolean };
+type Listing = Extent & { messages: Found[]; goesOn?: boolean; wasLong?: boolean };
 type CauseGroup = { cause: string; count: number; first_ms?: number; example: Failure };
 type Step = {
   name: string;
@@ -299,7 +298,6 @@ type Answers = {
   "queue/traffic": QueueTraffic;
   "queue/finished": { since_ms: number; jobs: FinishedJob[]; tasks: TaskFigures[] };
   "queue/sources": { queues: string[] };
-  "queue/peek": { messages: Message[]; partition?: number; next?: string };
   "queue/state": Job;
   "queue/send": Sent;
   "queue/run": unknown;

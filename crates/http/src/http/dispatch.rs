@@ -32,7 +32,7 @@ use super::unknown::Unknown;
 use super::{BODY_BYTES_MAX, RestOptions, authorization, body, docs, encoding, host, node, origin};
 use crate::compat::field::{Arguments, Checked, check_body, check_query};
 use crate::compat::table::{Operation, ROUTES, Route};
-use crate::compat::{cache, extras, lock, openapi, queue};
+use crate::compat::{cache, lock, openapi, queue};
 use crate::{console, sqs, v1};
 
 const LOG_TARGET: &str = "trine::api::http::dispatch";
@@ -356,16 +356,8 @@ async fn perform(
         Operation::Enqueue => queue::enqueue(service, arguments).await,
         Operation::Dequeue => queue::dequeue(service, arguments).await,
         Operation::Ack => queue::ack(service, arguments).await,
-        Operation::Nack => extras::queues::nack(service, arguments).await,
-        Operation::Extend => extras::queues::extend(service, arguments).await,
-        Operation::ShowQueue => extras::queues::show(service, arguments).await,
-        Operation::ExplainQueue => extras::queues::explain(service, arguments).await,
         Operation::LockAcquire => lock::acquire(service, arguments, head).await,
         Operation::LockRelease => lock::release(service, arguments, head).await,
-        Operation::LockExplain => extras::locks::explain(service, arguments).await,
-        Operation::LockRenew => extras::locks::renew(service, arguments).await,
-        Operation::LockForce => extras::locks::force(service, arguments).await,
-        Operation::LockFence => extras::locks::fence(service, arguments).await,
         Operation::CacheRead => cache::read(service, arguments).await,
         Operation::CacheWrite => cache::write(service, arguments).await,
         Operation::CacheWriteBack => cache::write_back(service, arguments).await,

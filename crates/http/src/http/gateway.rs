@@ -32,7 +32,6 @@ pub(crate) trait DynGateway: Send + Sync {
     fn review(&self, has_copies: bool) -> Result<(), Error>;
     fn bootstrapped(&self) -> BoxFuture<'_, Roster>;
     fn status(&self) -> NodeStatus;
-    fn level(&self) -> u32;
     fn inquire(&self, question: Question) -> BoxFuture<'_, Result<Inquired, Error>>;
     fn client_permissions(&self) -> ClientPermissions;
     fn readiness(&self) -> Result<(), String>;
@@ -87,10 +86,6 @@ impl<G: Gateway> DynGateway for G {
 
     fn status(&self) -> NodeStatus {
         Gateway::status(self)
-    }
-
-    fn level(&self) -> u32 {
-        Gateway::level(self)
     }
 
     fn inquire(&self, question: Question) -> BoxFuture<'_, Result<Inquired, Error>> {

@@ -182,10 +182,6 @@ impl Call for RestService {
         self.call_waiting(request, wait_ms)
     }
 
-    fn level(&self) -> u32 {
-        self.gateway.level()
-    }
-
     fn call_all(&self, requests: Vec<Request>) -> BoxFuture<'_, Vec<Result<Response, Error>>> {
         Box::pin(self.call_in_rounds(requests))
     }

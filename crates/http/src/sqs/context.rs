@@ -7,7 +7,7 @@ use trine_common::gateway::inquiry::ClientPermissions;
 use trine_core::node::claim::Won;
 use trine_protocol::needs::{Action, Need};
 use trine_protocol::operations::{Call, ask};
-use trine_protocol::{Error, ErrorCode, Rpc};
+use trine_protocol::{Error, Rpc};
 
 use super::Endpoint;
 use super::fault::{Fault, Kind};
@@ -44,11 +44,7 @@ pub(super) struct Context<'a> {
 impl<'a> Context<'a> {
     /// Executes a command with the permissions of the client.
     pub(super) async fn ask<R: Rpc>(&self, request: R) -> Result<R::Answer, Error> {
-        ask(self.node, request).await.map_err(|error| match error.code {
-            // The cluster is in an upgrade, or this node has just started and does not know the level yet.
-            ErrorCode::InvalidArgument if !self.node.has_batches() => Error { code: ErrorCode::NotReady, ..error },
-            _ => error,
-        })
+        ask(self.node, request).await
     }
 
     pub(super) fn has_time(&self) -> bool {

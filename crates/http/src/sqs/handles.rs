@@ -57,7 +57,7 @@ async fn delete_all(cx: &Context<'_>, queue: &str, entries: &[Input<'_>]) -> Res
         }
     };
     let results = ack(receipts.clone()).await?;
-    // A second step, because a cluster below feature level 4 would refuse that token for the newest handle too.
+    // The handles that were refused may be old ones, which still delete the message of a standard queue.
     let old = receipts.iter().zip(&results).filter(|(_, result)| !in_time && result.is_err());
     let old = old.map(|(receipt, _)| Receipt { token: Receipt::ANY_TOKEN, ..*receipt }).collect();
     ack(old).await?;

@@ -36,8 +36,8 @@ const HEADERS: Form = plain(Kind::Map { names: &Kind::Text, of: &Kind::Text, max
 static NO_ATTRIBUTES: Attributes =
     Attributes { priority: 0, key: String::new(), tenant: String::new(), headers: Vec::new() };
 
-/// Deliveries with their receipts, and with their terms unless the cluster is too old to tell them.
-type Messages = Vec<(Delivery, String, Option<DeliveryTerms>)>;
+/// Deliveries with their receipts and their terms.
+type Messages = Vec<(Delivery, String, DeliveryTerms)>;
 /// The value of a job's result, and how long it stays.
 type JobResult = (Bytes, u64);
 
@@ -71,20 +71,20 @@ answers! {
         key?: TEXT, "The key, if it has one.";
         tenant?: TEXT, "The tenant, if it has one.";
     };
-    DELIVERED = Delivery(delivery: Delivery, receipt: String, terms: Option<DeliveryTerms>) {
+    DELIVERED = Delivery(delivery: Delivery, receipt: String, terms: DeliveryTerms) {
         id: ID;
         *receipt: RECEIPT;
         token: NUMBER, "The fencing token of this delivery.";
         deliveries: NUMBER, "How often it has been delivered, including this time.";
-        attempt?: NUMBER, "The same since its last redrive. Absent below feature level 4, like the next three."
-            => terms.map(|terms| delivery.deliveries.saturating_sub(terms.forgiven));
-        visibility_ms?: NUMBER, "How long it is hidden." => terms.map(|terms| terms.visibility_ms);
+        attempt?: NUMBER, "The same since its last redrive."
+            => Some(delivery.deliveries.saturating_sub(terms.forgiven));
+        visibility_ms?: NUMBER, "How long it is hidden." => Some(terms.visibility_ms);
         max_attempts?: NUMBER, "Present if the message or its queue limits them."
-            => terms.map_or(0, |terms| terms.max_deliveries);
+            => terms.max_deliveries;
         excused?: NUMBER, "The attempts that belong to its steps. Add them to a task's limit; `max_attempts` has them."
-            => terms.map_or(0, |terms| terms.excused);
+            => terms.excused;
         back_off_ms?: NUMBER, "The wait after a failure, if the message or its queue has a back-off."
-            => terms.and_then(|terms| terms.back_off_ms);
+            => terms.back_off_ms;
         keep_ms?: NUMBER, "Present if a step or a join waits for the result: store one for this long."
             => operations::result_wanted_ms(delivery);
         body: BODY;
@@ -307,12 +307,10 @@ fn hand_out(
     let Received { queue, partition, deliveries } = received;
     let won = Won::Messages { queue, receipts: deliveries.iter().map(Delivery::receipt).collect() };
     caller.note(effect((!deliveries.is_empty()).then(|| Box::new(won))));
-    let has_terms = caller.node.gateway().level() >= trine_core::level::DELIVERY_LIMITS;
     let with_terms = |delivery: Delivery| {
-        let terms = delivery.terms.as_deref().copied().or(has_terms.then(DeliveryTerms::default)).map(|terms| {
-            let named = [asked.visibility_ms, terms.visibility_ms].into_iter().find(|ms| *ms > 0);
-            DeliveryTerms { visibility_ms: named.unwrap_or(VISIBILITY_MS_DEFAULT), ..terms }
-        });
+        let terms = delivery.terms.as_deref().copied().unwrap_or_default();
+        let named = [asked.visibility_ms, terms.visibility_ms].into_iter().find(|ms| *ms > 0);
+        let terms = DeliveryTerms { visibility_ms: named.unwrap_or(VISIBILITY_MS_DEFAULT), ..terms };
         let receipt = receipt::write_in(partition, &delivery);
         (delivery, receipt, terms)
     };

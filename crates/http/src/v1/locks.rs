@@ -1,19 +1,16 @@
 //! Locks, semaphores and fences.
 
-use std::pin::pin;
-use std::time::Duration;
-
 use trine_core::node::claim::Claim;
 use trine_protocol::limits::{
     LEASE_MS_MAX, LEFT_BYTES_MAX, LOCK_DELAY_MS_MAX, LOCKS_TOGETHER_MAX, NOTE_BYTES_MAX, PERMITS_MAX, PLACE_MS_MAX,
 };
 use trine_protocol::lock::{
-    Acquire, AcquireInLine, Ending, ExplainLock, Fence, FenceFor, Granted, HoldAtLeast, HolderView, KeepPlace,
-    LockExplained, Mode, PlaceKept, Previous, Release, Released, Renew, SeenReleased, Unfence, Unfenced, WaiterView,
+    Acquire, AcquireInLine, Ending, ExplainLock, Fence, FenceFor, Granted, HoldAtLeast, HolderView, LockExplained,
+    Mode, Previous, Release, Released, Renew, SeenReleased, Unfence, Unfenced, WaiterView,
 };
 use trine_protocol::operations::{answer, force_release, unfence_prefix};
 use trine_protocol::queue::{QueueReceipt, Transact};
-use trine_protocol::{Command, Error, ErrorCode, Request};
+use trine_protocol::{Error, Request};
 
 use crate::http::reply::Effect;
 
@@ -226,44 +223,11 @@ routes! {
 
 async fn acquire(caller: Caller<'_>, acquire: Acquire, keep_ms: u32) -> Result<Granted, Error> {
     let wait_ms = acquire.wait_ms;
-    if keep_ms > 0 && caller.node.gateway().level() >= Command::AcquireInLine.level() {
-        let request = Request::from(AcquireInLine::new(acquire.clone(), keep_ms));
-        let claim = Claim::of(&request, None);
-        match caller.node.call_waiting(request, wait_ms).await {
-            Ok(response) => {
-                caller.note(Effect::Undoable(claim.and_then(|claim| claim.won(&response)).map(Box::new)));
-                return answer::<AcquireInLine>(response);
-            }
-            // The lock's group may learn of a new level a moment later. An invalid request is refused again below.
-            Err(error) if error.code == ErrorCode::InvalidArgument => {}
-            Err(error) => return Err(error),
-        }
-    }
-    let keep = (wait_ms > 0 && keep_ms > 0).then(|| KeepPlace::new(&acquire, keep_ms));
-    let request = Request::from(acquire);
+    let request: Request = if keep_ms > 0 { AcquireInLine::new(acquire, keep_ms).into() } else { acquire.into() };
     let claim = Claim::of(&request, None);
-    let mut waiting = pin!(caller.node.call_waiting(request, wait_ms));
-    let response = match keep {
-        None => waiting.await,
-        Some(keep) => tokio::select! {
-            biased;
-            response = &mut waiting => response,
-            () = keep_position(caller, keep, wait_ms) => waiting.await,
-        },
-    }?;
+    let response = caller.node.call_waiting(request, wait_ms).await?;
     caller.note(Effect::Undoable(claim.and_then(|claim| claim.won(&response)).map(Box::new)));
-    answer::<Acquire>(response)
-}
-
-/// Below feature level 5, `keep_ms` takes a second command, which works only once the waiter is in line. A failover can
-/// delay that, so the command is repeated. The sleep comes first, so that a quick grant needs no command.
-async fn keep_position(caller: Caller<'_>, keep: KeepPlace, wait_ms: u32) {
-    while caller.node.gateway().level() >= Command::KeepPlace.level() {
-        tokio::time::sleep(Duration::from_millis((wait_ms / 4).clamp(1, 1_000).into())).await;
-        if let Ok(PlaceKept { is_waiting: true }) = caller.ask(keep.clone()).await {
-            return;
-        }
-    }
+    if keep_ms > 0 { answer::<AcquireInLine>(response) } else { answer::<Acquire>(response) }
 }
 
 /// Returns the highest token before.

@@ -71,7 +71,7 @@ routes! {
         execute: |caller| caller.ask(TakeStep::new(delivery.queue, delivery.receipt, "", StepAction::Begin)).await?,
     }
 
-    /// Like `/v1/queue/steps`, for a worker that stores failures. Needs feature level 5, like the next three.
+    /// Like `/v1/queue/steps`, for a worker that stores failures.
     changes "/v1/queue/resume-steps" {
         example: r#"{"queue": "jobs", "receipt": "a-c"}"#,
         request: ResumeStepsRequest(delivery: QueueReceipt) { ..DELIVERY; ..ENCODING },

@@ -34,7 +34,7 @@ answers! {
     pub(super) PUBLISHED = Published(published: Publication) {
         id: NUMBER, "The message's id in the topic. Each copy gets another one in its queue." => published.submitted.id;
         duplicate: FLAG, "Whether `id` is that of an earlier message with this `dedup_id`." => published.submitted.duplicate;
-        subscriptions?: NUMBER, "The number of queues that get it. With 0, it is dropped. From feature level 6.";
+        subscriptions?: NUMBER, "The number of queues that get it. With 0, it is dropped.";
     };
     pub(super) SUBSCRIBED = QueueSubscribed(subscribed: QueueSubscribed, warning: Option<String>) {
         made: FLAG, "False if it was subscribed already. After a renewal, true means that it may have missed messages.";

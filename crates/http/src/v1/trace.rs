@@ -5,8 +5,6 @@ use trine_protocol::queue::Header;
 
 use super::node::Caller;
 
-/// The feature level from which messages have headers.
-const HEADERS_LEVEL: u32 = 2;
 /// A node may add one header after the trace, which has a queue's name and some numbers: that of a call or of a member.
 const RESERVED_BYTES: usize = NAME_BYTES_MAX + 128;
 const TRACEPARENT: &str = "traceparent";
@@ -20,10 +18,6 @@ pub(super) fn of(caller: Caller<'_>) -> Vec<Header> {
         [parent] if is_valid(parent) => Header::new(TRACEPARENT, parent),
         _ => return Vec::new(),
     };
-    // Proxies add a trace unasked, so it must not make a request fail on an older cluster.
-    if caller.node.gateway().status().level < HEADERS_LEVEL {
-        return Vec::new();
-    }
     // Several lines are one list.
     let state = values(TRACESTATE).into_iter().filter(|line| !line.is_empty()).collect::<Vec<_>>().join(",");
     [parent].into_iter().chain((!state.is_empty()).then(|| Header::new(TRACESTATE, state))).collect()

@@ -5,7 +5,6 @@ use std::io::{self, Read, Seek};
 use std::path::Path;
 
 use trine_common::{clock, log_lines};
-use trine_protocol::ErrorCode;
 use trine_protocol::cluster::NoteBackup;
 use trine_protocol::operations::ask;
 use trine_storage::backup::file::Partial;
@@ -159,10 +158,7 @@ impl Made {
         if client.status().await?.cluster_id != self.backup.header.cluster_id {
             return Err(Failure::refused("another cluster answers at --endpoints now"));
         }
-        match ask(&client, NoteBackup { every_ms: args.every.or(args.period).unwrap_or(0) }).await {
-            // Older nodes do not watch the age of backups.
-            Err(error) if error.code != ErrorCode::UnknownCommand => Err(error.into()),
-            _ => Ok(()),
-        }
+        ask(&client, NoteBackup { every_ms: args.every.or(args.period).unwrap_or(0) }).await?;
+        Ok(())
     }
 }

@@ -213,9 +213,6 @@ impl Copying<'_> {
                         return Ok(copied);
                     }
                     Err(Broken::File(failure)) => return Err(failure),
-                    Err(Broken::Node(error)) if is_stale && error.code == ErrorCode::UnknownCommand => {
-                        return Err(Failure::new(Exit::NotDone, format!("group {group} has no leader: {from_disk}")));
-                    }
                     Err(Broken::Node(error)) => {
                         if error.code == ErrorCode::Internal {
                             print_error(&format!(
@@ -233,7 +230,6 @@ impl Copying<'_> {
     }
 
     async fn attempt(&mut self, node: &Client, group: u32, leads: bool, is_stale: bool) -> Result<Copied, Broken> {
-        // Older versions know only `Backup`.
         let request: Request =
             if leads && !is_stale { Backup { group }.into() } else { BackupReplica { group, stale: is_stale }.into() };
         let begun = match within(self.nodes.deadline, node.call(request)).await? {

@@ -7,16 +7,12 @@ use trine_common::findings::{
     self, Answers, Check, Evidence, Finding, Measured, Severity, machines, owners, queues, workers,
 };
 use trine_protocol::client::Client;
-use trine_protocol::cluster::NodeStatus;
-use trine_protocol::{Error, ErrorCode};
+use trine_protocol::{ErrorCode, Reason};
 
 use crate::admin::nodes::{Asked, ask_each, examine};
 use crate::terminal::Failure;
 
 use super::DoctorArgs;
-
-/// The lowest feature level whose nodes know `Survey` and `Examine`.
-const EXAMINE_LEVEL: u32 = 3;
 
 #[derive(Default)]
 pub(super) struct Visit {
@@ -37,7 +33,6 @@ impl Visit {
         // Behind a load balancer, only the first connection is sure to lead to that node.
         asked.clients.entry(asked.first.node.clone()).or_insert_with(|| client.clone());
         asked.answers.entry(asked.first.node.clone()).or_insert_with(|| Ok(asked.first.clone()));
-        excuse_hidden_nodes(&mut asked);
         let Asked { answers, clients, mut expiries, .. } = asked;
         let (mut vitals, mut more) = measure(&answers, &clients).await;
         let queues::Survey { queues, findings: of_queues, mut notes, .. } =
@@ -85,27 +80,10 @@ impl Visit {
     }
 }
 
-fn is_old(status: &NodeStatus) -> bool {
-    status.build.level_max < EXAMINE_LEVEL
-}
-
-/// An old node asks no others. If it is ready and the only one reached, a majority runs out of this machine's sight.
-fn excuse_hidden_nodes(Asked { first, answers, clients, .. }: &mut Asked) {
-    if is_old(first) && clients.len() == 1 && findings::why_not_ready(first).is_none() {
-        for (node, answer) in answers.iter_mut().filter(|(_, answer)| answer.is_err()) {
-            let why = format!(
-                "this machine does not reach {node}, and {} ({}) is too old to ask it",
-                first.node, first.version
-            );
-            *answer = Err(Error::new(ErrorCode::UnsupportedVersion, why));
-        }
-    }
-}
-
 /// The vitals, and findings for the nodes that answer and give none. One node tells of all that it reaches.
 async fn measure(answers: &Answers, clients: &BTreeMap<String, Client>) -> (Measured, Vec<Finding>) {
     let (mut vitals, mut failure) = (Measured::new(), None);
-    for status in answers.values().flatten().filter(|status| !is_old(status)) {
+    for status in answers.values().flatten() {
         let Some(client) = clients.get(&status.node).filter(|_| !vitals.contains_key(&status.node)) else { continue };
         match examine(client).await {
             Ok(measured) => vitals.extend(measured),
@@ -115,10 +93,10 @@ async fn measure(answers: &Answers, clients: &BTreeMap<String, Client>) -> (Meas
     let mut missing = BTreeMap::<_, Vec<&str>>::new();
     for status in answers.values().flatten().filter(|status| !vitals.contains_key(&status.node)) {
         let cause = match &failure {
-            _ if is_old(status) => ("versions before 0.2.0 do not tell", "upgrade all nodes"),
             Some(error) if error.code == ErrorCode::Forbidden => {
                 (error.message.as_str(), "ask with the permission `node:metrics`")
             }
+            Some(error) if error.reason() == Some(Reason::NeedsLevel) => (error.message.as_str(), "upgrade all nodes"),
             Some(error) => (error.message.as_str(), "ask again"),
             None => ("no answer within a second", "ask again"),
         };

@@ -399,8 +399,8 @@ fn job_text(job: &Job) -> String {
 fn job_json(Job { queue, partition, shown, progress, result }: &Job) -> Value {
     let mut json = shown.message.as_deref().map_or_else(|| json!({}), message_json);
     if let Value::Object(object) = &mut json {
-        // The answer has no body and no headers, and `events` says the same as `history`.
-        object.retain(|name, _| !["message", "headers", "history"].contains(&name.as_str()));
+        // The answer has no body and no headers.
+        object.retain(|name, _| !["message", "headers"].contains(&name.as_str()));
     }
     (json["queue"], json["id"], json["state"]) = (queue.as_str().into(), shown.id.into(), shown.state.name().into());
     json["summary"] = shown.summary.as_str().into();

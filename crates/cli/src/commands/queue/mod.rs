@@ -151,7 +151,7 @@ pub(super) enum QueueCommand {
     Declare(Box<policy::DeclareArgs>),
     /// Changes the named settings of a queue's policy and prints them on standard error. The others stay.
     ///
-    /// With --partitions, and below feature level 3, the command reads the policy and declares it again. If another
+    /// With --partitions, the command reads the policy and declares it again. If another
     /// client changes the policy in between, that change is lost.
     Set(Box<policy::SetArgs>),
     /// Removes the policy of a queue. Its messages stay; a queue with partitions has to be empty.
@@ -195,7 +195,7 @@ pub(super) enum QueueCommand {
     /// Starts to move the ready messages of a declared queue to another one, and prints the id of the move.
     ///
     /// The cluster does the work by itself; `show` tells how far it is. Each message arrives exactly once, even
-    /// after a crash. Until an upgrade has reached feature level 5, that is at least once.
+    /// after a crash.
     Move(profile::MoveArgs),
     /// Deletes the messages of a queue.
     Purge {

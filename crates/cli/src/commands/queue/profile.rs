@@ -13,9 +13,6 @@ use crate::commands::delivery::{header, headers_json};
 use crate::terminal::client::ClientArgs;
 use crate::terminal::{Exit, Failure, print_error};
 
-/// The feature level from which messages can move to a queue with partitions.
-const PARTITIONED_TARGET_LEVEL: u32 = 5;
-
 /// The changes of a profile that a command line names.
 #[derive(Debug, Args)]
 pub(super) struct ProfileSettings {
@@ -67,13 +64,8 @@ pub(super) async fn print_changes(connected: &Client, mut profile: Profile, sett
 
 /// Why no message can move to this queue. None if messages can, or if this client may not inspect the queue.
 async fn unfit_target(connected: &Client, to: &str) -> Option<String> {
-    match connected.show_queue(given(to)?).await.ok()?.policy {
-        None => Some(format!("queue '{to}' is not declared: declare it")),
-        Some(policy) if policy.partitions > 1 && connected.status().await.ok()?.level < PARTITIONED_TARGET_LEVEL => {
-            Some(format!("queue '{to}' has partitions: name one without, or run `trine cluster upgrade`"))
-        }
-        Some(_) => None,
-    }
+    let policy = connected.show_queue(given(to)?).await.ok()?.policy;
+    policy.is_none().then(|| format!("queue '{to}' is not declared: declare it"))
 }
 
 /// None for an empty text, which the protocol uses for "not set".

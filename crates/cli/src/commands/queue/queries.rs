@@ -88,13 +88,11 @@ pub(super) async fn show(client: &ClientArgs, queue: &str) -> Result<Exit, Failu
         feeds.feeds.iter().for_each(|feed| print_error(&feed.to_string()));
         return Err(no_queue(&connected, queue).await);
     }
-    let policy = shown.policy.as_ref().map(|policy| format!("{policy:?}"));
     let kind = operations::kind_of(&connected, &shown.line).await?;
     let mut json = line_json(&shown.line, kind);
     json["feeds"] = feeds.feeds.iter().map(objects::feed).collect();
     json["more_feeds"] = feeds.more.into();
     json["group"] = shown.group.into();
-    json["policy"] = policy.into();
     json["policy_settings"] = shown.policy.as_deref().map(settings_json).into();
     json["limits"] = shown.limits.map(limits_json).into();
     if let Some(profile) = &shown.profile {
@@ -156,7 +154,6 @@ pub(super) fn with_partition(mut object: Value, partition: Option<u32>) -> Value
 }
 
 pub(super) fn message_json(message: &PeekedMessage) -> Value {
-    let attempts: Vec<String> = message.history.iter().map(|attempt| format!("{attempt:?}")).collect();
     let fields = json!({
         "id": message.id,
         "state": state_name(message.state),
@@ -170,7 +167,6 @@ pub(super) fn message_json(message: &PeekedMessage) -> Value {
         "headers": headers_json(&message.attributes.headers),
         "dead": message.dead.as_ref().map(|dead| reason_name(dead.reason)),
         "note": message.dead.as_ref().map(|dead| dead.note.clone()),
-        "history": attempts,
         "events": message.history.iter().map(attempt_json).collect::<Vec<_>>(),
     });
     merged(with_text(json!({}), "message", &message.body), fields)
@@ -213,7 +209,7 @@ pub(super) async fn explain(
     };
     let all = operations::explain(&client.connect().await?, queue, &about).await?;
     let (mut summaries, mut lines) = (Vec::new(), Vec::new());
-    let (mut names, mut sentences, mut details) = (Vec::new(), Vec::new(), Vec::new());
+    let (mut sentences, mut details) = (Vec::new(), Vec::new());
     for explanation in &all {
         let (Explanation { queue: name, partition, explained }, causes) = (explanation, explanation.causes());
         let prefix = if partition.is_some() { format!("{name}: ") } else { String::new() };
@@ -228,11 +224,10 @@ pub(super) async fn explain(
             let sentence = format!("{prefix}{cause}");
             lines.push(line(&cause.to_string()));
             sentences.push(sentence);
-            names.push(cause.name());
             details.push(with_partition(cause_json(cause), *partition));
         }
     }
-    let json = json!({ "summary": summaries.join("; "), "causes": names, "sentences": sentences, "details": details });
+    let json = json!({ "summary": summaries.join("; "), "sentences": sentences, "details": details });
     client.answer_lines(lines.join("\n"), &json)
 }
 

@@ -21,13 +21,6 @@ export class TurnedAway extends ApiError {
   }
 }
 
-/** Whether a request needs a feature that the cluster gets only at the end of its upgrade. */
-export const needsUpgrade = (/** @type {unknown} */ error) =>
-  error instanceof ApiError &&
-  error.code === "InvalidArgument" &&
-  // Behind a load balancer, a node up to 0.4.0 may answer, which says it only in words.
-  (error.hint === "needs_level" || error.message.includes("needs feature level"));
-
 /** @type {WeakMap<object, number>} */
 const sizes = new WeakMap();
 
@@ -99,9 +92,6 @@ export async function call(route, request, bearer = token()) {
   }
   if (response.ok) return answer;
   if (!answer.code && !answer.detail && turnsAway(response)) throw new TurnedAway();
-  // Behind a load balancer, a node up to 0.4.0 may answer, which lacks these routes.
-  if (response.status === 404 && !answer.code && route.startsWith("job/"))
-    throw new ApiError("InvalidArgument", "this node has not been upgraded yet", "needs_level");
   const doubt = answer.outcome === "unknown" ? " (it may have been done all the same)" : "";
   throw new ApiError(answer.code ?? "NoAnswer", `${answer.detail ?? `status ${response.status}`}${doubt}`, answer.hint);
 }

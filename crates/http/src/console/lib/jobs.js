@@ -1,6 +1,6 @@
-// The history of jobs: one job's record, and the search in all queues. A cluster has both from feature level 6.
+// The history of jobs: one job's record, and the search in all queues.
 
-import { call, needsUpgrade } from "./api.js";
+import { call } from "./api.js";
 import { live } from "./live.js";
 import { href } from "./route.js";
 
@@ -29,7 +29,7 @@ export const jobName = ({ id, task }) => `${task ? "Job" : "Message"} ${id}`;
 export const isUnfinished = ({ state }) => ["waiting", "delayed", "running"].includes(state);
 
 /**
- * What the history keeps of a queue. No data means that the cluster has no history yet.
+ * What the history keeps of a queue.
  * @param {string} [queue] Without it, the default of all queues.
  */
 export const retention = (queue) => live("job/retention", { queue }, { everyMs: 60_000, retryMs: RETRY_MS });
@@ -46,16 +46,13 @@ export function jobRecord({ queue, id }, slot, stage) {
 }
 
 /**
- * Whether the caller of a dead job has gone on without it. Undefined if no node says so or denies it.
+ * Whether the caller of a dead job has gone on without it. Undefined if the node does not answer.
  * @param {JobLink} job
  * @returns {Promise<boolean | undefined>}
  */
 export async function isGivenUp({ queue, id }) {
   const shown = await call("job/show", { queue, id }).catch(() => undefined);
-  if (shown) return !!shown.job?.given_up;
-  // Below feature level 6, a node says it only in words.
-  const explained = await call("queue/explain", { queue, id }).catch(() => undefined);
-  return explained?.causes.some(({ name, sentence }) => name === "Steps" && sentence.includes("its caller has gone on without it"));
+  return shown && !!shown.job?.given_up;
 }
 
 /**
@@ -78,8 +75,7 @@ export function foundJobs(request, size, isRefreshed) {
     if (goesOn) return 0;
     return isRefreshed ? Math.max(5_000, PAUSE_FACTOR * tookMs) : Infinity;
   }
-  const state = live("job/search", request, { everyMs, retryMs: RETRY_MS, load });
-  return needsUpgrade(state.error) ? undefined : state;
+  return live("job/search", request, { everyMs, retryMs: RETRY_MS, load });
 }
 
 /** @param {JobListing} page @param {JobFilter} filter @param {number} size @returns {Promise<JobListing>} */

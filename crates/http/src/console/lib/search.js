@@ -3,7 +3,7 @@
 // A count or a search returns `as_of`, which names its moment. A change that passes this on spares every message that has come or changed
 // its state since. So if a job dies while the user reads "Delete 12 dead messages?", it is not deleted with the twelve.
 
-import { call, needsUpgrade } from "./api.js";
+import { call } from "./api.js";
 import { live } from "./live.js";
 
 const PAGE = 25;
@@ -11,45 +11,16 @@ const PAGE = 25;
 const CAUSE_REQUESTS_MAX = 5;
 
 /**
- * One answer of a search. Before an upgrade is complete, a peek takes its place, which knows only states and ids.
+ * One answer of a search.
  * @param {Criteria} criteria
  * @param {string | undefined} after
  * @param {number} count_max
- * @param {State} state Where a peek looks.
  * @returns {Promise<Listing>}
  */
-export async function find(criteria, after, count_max, state = criteria.state ?? "ready") {
-  try {
-    const page = await call("queue/search", { ...criteria, after, count_max });
-    for (const message of page.messages) message.as_of = page.as_of;
-    return page;
-  } catch (error) {
-    if (!needsUpgrade(error)) throw error;
-  }
-  return peek(criteria, after, count_max, state);
-}
-
-/**
- * Gives the answer of a peek the form of a search.
- * @param {Criteria} criteria
- * @param {string | undefined} after
- * @param {number} count_max
- * @param {State} state
- * @returns {Promise<Listing>}
- */
-async function peek({ queue, ids }, after, count_max, state) {
-  // A peek has retrying messages among the delayed ones. It finds an id by a cursor that stands just before it.
-  const asked = state === "scheduled" ? "delayed" : state;
-  const from = ids ? `0.${ids[0] - 1}` : after;
-  /** @type {Answers["queue/peek"]} */
-  const page = state === "retrying" ? { messages: [] } : await call("queue/peek", { queue, state: asked, after: from, count_max });
-  const messages = page.messages.map((it) => ({
-    ...it,
-    state,
-    partition: page.partition,
-    failure: it.dead?.note ? { reason: it.dead.note } : undefined,
-  }));
-  return Object.assign(page, { messages, examined: messages.length, total: 0, isPeeked: true });
+export async function find(criteria, after, count_max) {
+  const page = await call("queue/search", { ...criteria, after, count_max });
+  for (const message of page.messages) message.as_of = page.as_of;
+  return page;
 }
 
 /**
@@ -65,7 +36,7 @@ export function listing(criteria, after, isHeld) {
     const page = await find(criteria, begun?.next ?? after, PAGE - (begun?.messages.length ?? 0));
     const messages = [...(begun?.messages ?? []), ...page.messages];
     // If every examined message matched, a short answer was cut for its large bodies, and the rest is not worth a second request.
-    const isFull = messages.length >= PAGE || page.isPeeked || page.messages.length === page.examined;
+    const isFull = messages.length >= PAGE || page.messages.length === page.examined;
     return Object.assign(page, {
       messages,
       examined: page.examined + (begun?.examined ?? 0),
@@ -139,18 +110,13 @@ export async function countAll(criteria, isWanted) {
 }
 
 /**
- * Counts the jobs among some messages that have a step or a signal. Undefined if the cluster cannot tell before its upgrade.
+ * Counts the jobs among some messages that have a step or a signal.
  * @param {Criteria[]} parts
  * @param {() => boolean} isWanted
  */
 export async function countHalfDone(parts, isWanted) {
-  try {
-    const begun = parts.map(({ queue, state, ids, cause }) => countAll({ queue, state, ids, cause, steps: "begun" }, isWanted));
-    return (await Promise.all(begun)).reduce((sum, { messages }) => sum + messages, 0);
-  } catch (error) {
-    if (needsUpgrade(error)) return undefined;
-    throw error;
-  }
+  const begun = parts.map(({ queue, state, ids, cause }) => countAll({ queue, state, ids, cause, steps: "begun" }, isWanted));
+  return (await Promise.all(begun)).reduce((sum, { messages }) => sum + messages, 0);
 }
 
 /**

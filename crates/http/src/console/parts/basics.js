@@ -101,8 +101,10 @@ export function sinceWhen(atMs) {
 export const progress = (label, share) =>
   h("progress", { "aria-label": label, value: share !== undefined && Number.isFinite(share) ? share.toFixed(3) : null });
 
-/** @param {{ code: string, message: string }} error */
-function failed({ code, message }) {
+/** @param {{ code: string, message: string, hint?: string }} error */
+function failed({ code, message, hint }) {
+  if (hint === "needs_level")
+    return empty("warning", "The cluster needs an upgrade", "Upgrade the nodes first, then run this command.", "trine cluster upgrade");
   if (code !== "InvalidArgument")
     return empty("warning", code === "Forbidden" ? "Not allowed" : "This cannot be shown now", sentence(message));
   const { path, query } = here();

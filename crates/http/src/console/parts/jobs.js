@@ -31,9 +31,6 @@ export const jobLink = (job) => h("a", { href: jobHref(job) }, `Job ${job.id} of
 export const completeness = (sinceMs) =>
   sinceMs ? `The history is complete for jobs sent since ${instant(sinceMs)}.` : "The history is complete.";
 
-export const noHistoryYet = () =>
-  empty("jobs", "The cluster's upgrade is not complete", "Until then, search on the page of a queue.", "trine cluster upgrade");
-
 /** @param {Child} title */
 export const givenUpWarning = (title) =>
   notice(

@@ -1,7 +1,6 @@
 // Two cards of a queue's view that group its messages. One groups failed messages by their cause, with buttons for each group. The other
 // groups the jobs that wait in a step by what they wait for. Each row has a bar, whose length is its share of the largest group.
 
-import { needsUpgrade } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { count, counted } from "../lib/format.js";
 import { here, withQuery } from "../lib/route.js";
@@ -47,7 +46,7 @@ export function waitingInSteps(queue) {
  */
 export function waitsCard(queue) {
   const waits = causes(queue, "scheduled");
-  const hasContent = waits.error ? !needsUpgrade(waits.error) : !!waits.data?.groups.length;
+  const hasContent = !!waits.error || !!waits.data?.groups.length;
   if (!hasContent) return null;
   /** @param {CauseGroup} group @param {number} largest */
   const row = (group, largest) =>

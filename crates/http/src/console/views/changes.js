@@ -23,12 +23,12 @@ const messagesIn = (number, state) => counted(number, `${STATES[state].toLowerCa
 export const ofCause = (cause) => cause !== undefined && h("code.quoted", cause);
 
 /**
- * @param {number | undefined} jobs Undefined if the cluster cannot count them.
+ * @param {number} jobs
  * @param {string} [where]
  */
 export function halfDoneWarning(jobs, where = "") {
   if (jobs === 0) return null;
-  const title = jobs ? `${counted(jobs, "job")}${where} ${jobs === 1 ? "is" : "are"} half done. ` : "Jobs with steps may be half done. ";
+  const title = `${counted(jobs, "job")}${where} ${jobs === 1 ? "is" : "are"} half done. `;
   return notice("warning", title, h("span.muted", "A job that is removed neither finishes its steps nor undoes them."));
 }
 
@@ -94,7 +94,7 @@ export function purge({ queue, feeds = [] }, shown) {
           text: `This removes the messages for good. ${ONLY_THESE} So do the queue and its policy.`,
           fields: [
             field("Remove", h("select", { name: "state" }, options)),
-            halfDoneWarning(counts.at(-1)?.halfDone, " of this queue"),
+            halfDoneWarning(counts.at(-1)?.halfDone ?? 0, " of this queue"),
             underWayWarning(feeds),
           ],
           verb: "Purge",

@@ -2,7 +2,7 @@
 
 import { h } from "../lib/dom.js";
 import { clock, count, duration, visible } from "../lib/format.js";
-import { jobName, retention } from "../lib/jobs.js";
+import { jobName } from "../lib/jobs.js";
 import { live } from "../lib/live.js";
 import { partitionName } from "../lib/queues.js";
 import { href } from "../lib/route.js";
@@ -25,12 +25,11 @@ const time = (/** @type {number | undefined} */ ms) => (ms === undefined ? h("sp
 export function finished(queue) {
   if (!may("queue:take", queue)) return card("Last jobs", null, forbidden(`queue:take ${queue}`, "these jobs"));
   const state = finishedJobs(queue);
-  const hasHistory = !!retention(queue).data;
   return [
-    !!state.data?.tasks.length && card("Tasks", `since ${clock(state.data.since_ms)}`, taskTable(queue, state.data.tasks, hasHistory)),
+    !!state.data?.tasks.length && card("Tasks", `since ${clock(state.data.since_ms)}`, taskTable(queue, state.data.tasks)),
     card(
       "Last jobs",
-      ["newest first", hasHistory && h("a", { href: href(["jobs"], { queue, state: "finished" }) }, "Search the history")],
+      ["newest first", h("a", { href: href(["jobs"], { queue, state: "finished" }) }, "Search the history")],
       loaded(
         state,
         (data) =>
@@ -43,10 +42,9 @@ export function finished(queue) {
   ];
 }
 
-/** @param {string} queue @param {TaskFigures[]} rows @param {boolean} hasCharts */
-function taskTable(queue, rows, hasCharts) {
-  const address = (/** @type {string} */ task) =>
-    hasCharts ? href(["jobs", queue, task]) : href(["queues", queue], { by: "task", find: task });
+/** @param {string} queue @param {TaskFigures[]} rows */
+function taskTable(queue, rows) {
+  const address = (/** @type {string} */ task) => href(["jobs", queue, task]);
   /** @type {import("../parts/table.js").Column<TaskFigures>} */
   const unreported = { title: "Acknowledged", class: "number", cell: (row) => figure(row.acknowledged ?? 0) };
   const name = (/** @type {TaskFigures} */ { task }) =>

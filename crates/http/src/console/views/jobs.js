@@ -11,7 +11,7 @@ import { may } from "../lib/session.js";
 import { card, empty, forbidden, heading } from "../parts/basics.js";
 import { field } from "../parts/dialog.js";
 import { icon } from "../parts/icons.js";
-import { jobList, noHistoryYet } from "../parts/jobs.js";
+import { jobList } from "../parts/jobs.js";
 
 const PAGE = 25;
 const NAMES = { unique: "Unique key or Celery id", id: "Id" };
@@ -45,7 +45,6 @@ function results() {
   const filter = { queue, task, schedule, state, since_ms: msOf(since), until_ms: msOf(until), ...(find ? sought : {}) };
   const isSearch = Object.values(filter).some(Boolean);
   const found = foundJobs({ ...filter, after }, PAGE, !isSearch && !after);
-  if (!found) return h("section.card", noHistoryYet());
   const title = isSearch ? "Found jobs" : "Latest jobs";
   const other = after ? "further " : "";
   const none = () => empty("search", isSearch ? `No ${other}job matches` : `No ${other}jobs`, whatIsKept(queue));

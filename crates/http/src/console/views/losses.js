@@ -20,7 +20,6 @@ const TITLES = {
   transfer_blocked: "Messages for another queue are stuck.",
 };
 
-/** Empty until the cluster has the feature level that records them. */
 export const lossesOf = (/** @type {string} */ queue) => live("queue/losses", { queue }, { everyMs: 5_000 }).data?.losses ?? [];
 
 /** @param {string} queue @param {Loss[]} losses */

@@ -1,10 +1,9 @@
 // One job or message: its state and why, its body, its steps, its attempts and its traceback.
 //
 // `queue/state` tells most of that, and a search adds the `content`. If the job has left its queue, the list of the last finished jobs may
-// still say how it has `ended`. The history adds its `record`, but the page has to work without one: plain messages usually have none, and
-// neither has any job below feature level 6.
+// still say how it has `ended`. The history adds its `record`, but the page has to work without one: plain messages usually have none.
 
-import { call, needsUpgrade } from "../lib/api.js";
+import { call } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { age, count, duration, instant, sentence, visible } from "../lib/format.js";
 import { jobHref, jobName, jobRecord } from "../lib/jobs.js";
@@ -47,7 +46,7 @@ async function load(queue, id, before) {
   const state = STATE_OF_JOB[job.state];
   const isKnown = before?.content && stageOf(before) === stageOf(job);
   if (isKnown || !state || !mayTake) return Object.assign(job, { content: before?.content });
-  const { messages } = await find({ queue, ids: [id] }, undefined, 1, state);
+  const { messages } = await find({ queue, ids: [id] }, undefined, 1);
   return Object.assign(job, { content: messages.find((message) => message.id === id) ?? before?.content });
 }
 
@@ -162,7 +161,7 @@ function endNotice({ state, summary, error, moved_to, steps }) {
 
 /** @param {import("../lib/api.js").ApiError} error */
 const historyTrouble = (error) =>
-  !needsUpgrade(error) && error.code !== "NoAnswer" && notice("warning", "Its history cannot be read now. ", sentence(error.message));
+  error.code !== "NoAnswer" && notice("warning", "Its history cannot be read now. ", sentence(error.message));
 
 /** @param {Job} job @param {FinishedJob | undefined} ended @param {JobShown | undefined} history */
 function stateNotice({ state, summary, message, moved_to }, ended, history) {

@@ -4,7 +4,7 @@
 
 import { h } from "../lib/dom.js";
 import { age, count, counted, visible } from "../lib/format.js";
-import { jobName, retention } from "../lib/jobs.js";
+import { jobName } from "../lib/jobs.js";
 import { redraw, msSinceAnswer } from "../lib/live.js";
 import { canRetry, partitionName, STATES } from "../lib/queues.js";
 import { here, href, replace, withQuery } from "../lib/route.js";
@@ -79,7 +79,7 @@ export function messages(queue, state, shown, narrower) {
     loaded(
       found,
       (page) => {
-        const mayChoose = may("queue:manage", queue) && !page.isPeeked && !found.isStale;
+        const mayChoose = may("queue:manage", queue) && !found.isStale;
         const all = [...(mayChoose ? [checkboxes(page.messages)] : []), ...columns(queue, state, msSinceAnswer(found))];
         const isSearch = !!(find || cause);
         const rows =
@@ -109,7 +109,7 @@ function scopeLink(state, narrower) {
 function noMessages(queue, state, shown, isSearch) {
   if (isSearch || !state) {
     const { by, find } = here().query;
-    const address = retention(queue).data ? href(["jobs"], { queue, by, find }) : href(["queues", queue], { state: "finished" });
+    const address = href(["jobs"], { queue, by, find });
     const link = h("a", { href: address }, "finished");
     return empty("search", "No message matches", ["The job may have ", link, "."]);
   }
@@ -124,9 +124,8 @@ function noMessages(queue, state, shown, isSearch) {
  * @param {boolean} isSearch
  * @param {boolean} isHeld
  */
-function extent({ examined, total, goesOn, next, isPeeked }, isSearch, isHeld) {
+function extent({ examined, total, goesOn, next }, isSearch, isHeld) {
   if (isHeld) return "The list stands still while rows are chosen.";
-  if (isPeeked) return "Oldest first";
   if (!isSearch && !goesOn) return "Newest first";
   let portion = total === 1 ? "" : "all";
   if (here().query.after) portion = `${count(examined)} more of`;

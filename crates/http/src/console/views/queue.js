@@ -1,9 +1,8 @@
 // One queue: what fails and why it waits, its messages, its traffic and its consumers.
 //
 // From the top, the view has notices, a tile for each state, and two columns. The tiles are tabs: the left column has the messages of the
-// chosen one, or those of a search. A cluster whose upgrade is not complete lacks search and history, so those parts are left out.
+// chosen one, or those of a search.
 
-import { needsUpgrade } from "../lib/api.js";
 import { HOUR_MS, perSecond } from "../lib/cluster.js";
 import { h } from "../lib/dom.js";
 import { age, count, sentence, short, visible } from "../lib/format.js";
@@ -47,16 +46,14 @@ export function queueView(queue) {
   const shown = live("queue/show", { queue });
   const { data } = shown;
   const lastHour = live("queue/traffic", { queue }, { everyMs: 5_000 });
-  const isUpgraded = !needsUpgrade(lastHour.error);
   const series = traffic(lastHour.data);
   const sources = (may("queue:look", whole) && sourcesOf(queue).data?.queues) || [];
   const isTopic = data?.kind === "topic";
   const { query } = here();
-  const showsFinished = isUpgraded && query.state === "finished";
+  const showsFinished = query.state === "finished";
   const state = showsFinished ? undefined : (STATE_NAMES.find((name) => name === query.state) ?? "ready");
-  const isSearch = isUpgraded && !!query.find;
+  const isSearch = !!query.find;
   const searchesAllStates = isSearch && !query.only;
-  const showsGroups = isUpgraded && !isSearch;
   // The ready messages of a dead-letter queue have failed elsewhere.
   const hasFailed = state && (canRetry(state) || (state === "ready" && sources.length > 0));
   return [
@@ -67,28 +64,27 @@ export function queueView(queue) {
         data.flow !== "open" && badge(data.flow, "warning"),
         data.policy?.partitions > 1 && badge(`${data.policy?.partitions} partitions`),
       ],
-      actions: data && actions(data, isUpgraded && (state ?? "ready")),
+      actions: data && actions(data, state ?? "ready"),
     }),
-    !isUpgraded && upgradeNotice(),
     isTopic && notice("info", "This is the backlog of a topic. ", h("a", { href: href(["topics", queue]) }, "Show its subscriptions")),
     failures(shown),
     lossNotices(queue, lossesOf(queue)),
     sources.length > 0 && sourcesNotice(sources),
     explanation(queue, shown, series, sources.length > 0),
     data && lastMove(data),
-    tiles(queue, data, isUpgraded && lastHour, searchesAllStates ? "" : (state ?? "finished")),
+    tiles(queue, data, lastHour, searchesAllStates ? "" : (state ?? "finished")),
     h(
       "div.split",
       h(
         "div.stack",
-        isUpgraded && may("queue:take", queue) && searchField(),
-        showsGroups && hasFailed && data && countOf(data, state) > 0 && causesCard(queue, state, countOf(data, state)),
-        showsGroups && state === "scheduled" && waitsCard(queue),
+        may("queue:take", queue) && searchField(),
+        !isSearch && hasFailed && data && countOf(data, state) > 0 && causesCard(queue, state, countOf(data, state)),
+        !isSearch && state === "scheduled" && waitsCard(queue),
         isSearch || state ? messages(queue, searchesAllStates ? undefined : state, data, state) : finished(queue),
       ),
       h(
         "div.stack",
-        isUpgraded && chart("Traffic", ["per second", spans(series)], series, TRAFFIC, short),
+        chart("Traffic", ["per second", spans(series)], series, TRAFFIC, short),
         !isTopic && consumers(queue),
         data && feedsCard(data),
         policy(shown),
@@ -97,13 +93,6 @@ export function queueView(queue) {
     ),
   ];
 }
-
-const upgradeNotice = () =>
-  notice(
-    "info",
-    "The cluster's upgrade is not complete. ",
-    h("span.muted", "Search, causes, history and actions on many messages need ", h("code", "trine cluster upgrade"), "."),
-  );
 
 /**
  * The rates of the last hour, with zeros for the periods without traffic, which a node leaves out. The last period is under way, and counts
@@ -126,10 +115,10 @@ function traffic(lastHour) {
 }
 
 /**
- * `lastHour` is false until the cluster's upgrade is complete. `current` names the chosen tile, and is empty for none.
+ * `current` names the chosen tile, and is empty for none.
  * @param {string} queue
  * @param {Queue | undefined} data
- * @param {Live<QueueTraffic> | false} lastHour
+ * @param {Live<QueueTraffic>} lastHour
  * @param {string} current
  */
 function tiles(queue, data, lastHour, current) {
@@ -145,18 +134,18 @@ function tiles(queue, data, lastHour, current) {
   /** @type {Partial<Record<State, Child>>} */
   const remarks = {
     ready: !!data?.ready && `oldest ${age(data.oldest_ready_ms)}`,
-    scheduled: lastHour && data && countOf(data, "scheduled") > 0 && waitingInSteps(queue),
+    scheduled: data && countOf(data, "scheduled") > 0 && waitingInSteps(queue),
   };
-  const done = lastHour ? lastHour.data?.samples.reduce((sum, sample) => sum + sample.acknowledged, 0) : undefined;
+  const done = lastHour.data?.samples.reduce((sum, sample) => sum + sample.acknowledged, 0);
   return h(
     "nav.tiles.six",
     { "aria-label": "Messages by state" },
     STATE_NAMES.map((name) => tile(name, STATES[name], data && countOf(data, name), remarks[name])),
-    lastHour && tile("finished", "Finished", done, "in the last hour"),
+    tile("finished", "Finished", done, "in the last hour"),
   );
 }
 
-/** @param {Queue} data @param {State | false} state The state that a purge suggests. False hides the purge, before an upgrade. */
+/** @param {Queue} data @param {State} state The state that a purge suggests. */
 function actions(data, state) {
   const { queue, kind, flow } = data;
   return [
@@ -166,7 +155,7 @@ function actions(data, state) {
       flow === "open"
         ? button("Pause", "pause", () => setFlow(data, "paused"))
         : button("Resume", "play", () => setFlow(data, "open"), "primary"),
-      state && button("Purge", "remove", () => purge(data, state), "danger"),
+      button("Purge", "remove", () => purge(data, state), "danger"),
     ],
   ];
 }

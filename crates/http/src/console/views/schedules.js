@@ -3,7 +3,7 @@
 import { call } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { count, counted, duration, instant, sentence, visible } from "../lib/format.js";
-import { foundJobs, jobHref, jobRecord, retention } from "../lib/jobs.js";
+import { foundJobs, jobHref, jobRecord } from "../lib/jobs.js";
 import { live } from "../lib/live.js";
 import { here, href } from "../lib/route.js";
 import { may } from "../lib/session.js";
@@ -33,7 +33,7 @@ const lastRun = ({ last_ms }) => (last_ms ? moment(last_ms) : h("span.zero", "ne
 
 /** @param {Schedule} line */
 function lastOutcome({ queue, schedule, last_id }) {
-  const job = last_id && retention().data && jobRecord({ queue, id: last_id }, JSON.stringify([queue, schedule])).data?.job;
+  const job = last_id && jobRecord({ queue, id: last_id }, JSON.stringify([queue, schedule])).data?.job;
   return job ? h("a", { href: jobHref(job), title: job.error }, outcome(job.state)) : h("span.zero", "–");
 }
 

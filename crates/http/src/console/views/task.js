@@ -9,7 +9,7 @@ import { here, href } from "../lib/route.js";
 import { may } from "../lib/session.js";
 import { card, forbidden, heading, loaded } from "../parts/basics.js";
 import { chart, spans } from "../parts/chart.js";
-import { jobList, noHistoryYet } from "../parts/jobs.js";
+import { jobList } from "../parts/jobs.js";
 
 const PAGE = 10;
 
@@ -22,7 +22,6 @@ export function taskView(queue, task) {
   ];
   if (!may("queue:take", queue)) return [heading(task, { trail }), h("section.card", forbidden(`queue:take ${queue}`, "this task"))];
   const found = foundJobs({ queue, task, after: here().query.after }, PAGE, true);
-  if (!found) return [heading(task, { trail }), h("section.card", noHistoryYet())];
   const shown = live("job/tasks", { queue }, { everyMs: 5_000 });
   const none = () => h("p.remark", "Neither the queue nor its history has any.");
   return [

@@ -2,7 +2,7 @@
 //
 // A topic keeps its backlog in a queue of the same name, so the permissions of queues apply to it.
 
-import { call, needsUpgrade } from "../lib/api.js";
+import { call } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { age, count, counted, sentence, visible } from "../lib/format.js";
 import { live } from "../lib/live.js";
@@ -28,10 +28,6 @@ export function topicsView() {
   if (!may("queue:look")) return [heading("Topics"), h("section.card", forbidden("queue:look", "topics"))];
   const { prefix, after } = here().query;
   const state = live("topic/list", { prefix, after, count_max: PAGE }, { slot: "table" });
-  if (needsUpgrade(state.error)) {
-    const why = "Topics need the cluster's upgrade to be complete.";
-    return [heading("Topics"), h("section.card", empty("topics", "No topics yet", why, "trine cluster upgrade"))];
-  }
   return [
     heading("Topics", { actions: may("queue:manage") && button("Declare a topic", "topics", declare) }),
     h("section.card", h("header", filter("prefix", "Filter by the start of the name")), loaded(state, topicTable, 5)),

@@ -1,6 +1,5 @@
 // The worker processes, as they have described themselves in the last seconds.
 
-import { needsUpgrade } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { age, count, counted, visible } from "../lib/format.js";
 import { jobHref, jobName } from "../lib/jobs.js";
@@ -21,9 +20,7 @@ const JOBS_LISTED_MAX = 100;
 export function workersView() {
   if (!may("queue:look")) return [heading("Workers"), h("section.card", forbidden("queue:look", "workers"))];
   const state = live("job/workers", { queue: here().query.queue }, { slot: "table", everyMs: 3_000 });
-  const list = needsUpgrade(state.error)
-    ? empty("workers", "The cluster's upgrade is not complete", "The page of a queue lists its consumers.", "trine cluster upgrade")
-    : loaded(state, (data) => workerTable(data, msSinceAnswer(state)), 5);
+  const list = loaded(state, (data) => workerTable(data, msSinceAnswer(state)), 5);
   return [heading("Workers"), h("section.card.workers", h("header", filter("queue", "Filter by the exact name of a queue")), list)];
 }
 
@@ -31,7 +28,7 @@ export function workersView() {
 function workerTable({ workers, more }, passedMs) {
   const { queue, after } = here().query;
   if (workers.length === 0) {
-    const text = "Workers from version 0.5.0 list themselves here. The page of a queue has all its consumers.";
+    const text = "Trine's workers list themselves here. The page of a queue has all its consumers.";
     return empty("workers", queue ? `No worker of “${queue}”` : "No workers", text);
   }
   // The address has the position of the page's first worker, and workers may have stopped since.
