@@ -1,8 +1,8 @@
 //! The stable interface: commands, flags and exit codes, fields of `--json`, routes, metrics, services of compose, values of
 //! the chart.
 //!
-//! `released.txt` lists the surface of 0.3.0, with all of the earlier releases in it, one fact a line. Each line must stay true in every
-//! later version.
+//! `released.txt` lists the surface of the newest release, 0.5.0, one fact a line. Each line must stay true. If a release
+//! removes something on purpose, delete its lines, and give the changelog an upgrade step.
 //! `TRINE_LIST_SURFACE=/path/to/trine cargo test --test all surface::` writes the listing of a binary to `list.txt`. Some facts depend
 //! on the moment: a release lists what several runs have in common.
 
