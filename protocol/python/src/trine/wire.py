@@ -101,7 +101,7 @@ HEADERS_BYTES_MAX = 4_096
 DEDUP_ID_BYTES_MAX = 128
 # Bytes of a consumer's name; above it TooLarge. Sixty-four of them share a record on disk.
 CONSUMER_BYTES_MAX = 64
-# Bytes of the reason for returning a message. A node cuts a longer one; before version 0.2.0 it answers TooLarge.
+# Bytes of the reason for returning a message. A node cuts a longer one.
 REASON_BYTES_MAX = 256
 # How long a message's deduplication id is remembered if the queue's policy does not say, in milliseconds.
 DEDUP_WINDOW_MS_DEFAULT = 300_000
@@ -211,8 +211,7 @@ TASK_SAMPLE_MS = 60_000
 WORKER_ITEMS_MAX = 100
 # Milliseconds for which a worker is listed after its announcement.
 WORKER_LISTED_MS = 20_000
-# Longest back-off, or delay of a nack, in milliseconds, 45 days; above it InvalidArgument. More than 12 hours need
-# feature level 4.
+# Longest back-off, or delay of a nack, in milliseconds, 45 days; above it InvalidArgument.
 BACK_OFF_MS_MAX = 3_888_000_000
 # Deliveries in one period of a rate; above it InvalidArgument.
 RATE_COUNT_MAX = 100_000
@@ -559,7 +558,7 @@ class NodeStatus(NamedTuple):
         was created.
     outside: Why the node is not part of the cluster; empty if it is.
     level: The cluster's feature level, as this node knows it; 0 if the node does not say.
-    build: The feature levels that the node reads. Version 0.1.0, which reads level 1, leaves it out.
+    build: The feature levels that the node reads.
     security: How the node is protected.
     near_limits: The tables and quotas that are at least four fifths full, the fullest first. An identity sees only its
         own quotas, unless it administers the cluster.
@@ -601,7 +600,8 @@ class OpenSession(NamedTuple):
 class SessionOpened(NamedTuple):
     """Answer to OpenSession.
 
-    session: The id, for the headers of its commands: never 0, and below 2^53. Only version 0.1.1 uses all 64 bits.
+    session: The id, for the headers of its commands: never 0, and below 2^53. A stored session that version 0.1.1 has
+        opened may use all 64 bits.
     timeout_ms: The session expires after this many milliseconds of log time without a command.
     """
 
@@ -746,7 +746,7 @@ class BackupStands(NamedTuple):
     wall_ms: Wall clock of that entry in milliseconds since 1970.
     voters: Names of the voters.
     learners: Names of the learners.
-    last_move: No entry of the backup after this index has moved a message to another queue. Nil before version 0.3.0.
+    last_move: No entry of the backup after this index has moved a message to another queue.
     """
 
     index: int  # type: ignore[assignment]
@@ -805,7 +805,7 @@ class RefusalsListed(NamedTuple):
 
 
 class BackupReplica(NamedTuple):
-    """Starts a Backup on any node that has a replica of the group. Since version 0.2.0.
+    """Starts a Backup on any node that has a replica of the group.
 
     group: The group, 0 to groups - 1.
     stale: Takes what the node has applied, which needs no leader and may lack what was acknowledged. Otherwise a
@@ -822,7 +822,7 @@ class BackupReplica(NamedTuple):
 
 
 class Survey(NamedTuple):
-    """Returns the Status of all nodes, for a client that reaches only one of them. Since version 0.2.0."""
+    """Returns the Status of all nodes, for a client that reaches only one of them."""
 
     def answer(self, raw: object) -> Surveyed:
         """Reads the answer to this command."""
@@ -831,7 +831,7 @@ class Survey(NamedTuple):
 
 
 class OlderNode(NamedTuple):
-    """A node of a version before 0.2.0.
+    """A node that is too old to be asked. No cluster at feature level 6 has one.
 
     node: Name of the node.
     version: Version of its binary.
@@ -853,7 +853,7 @@ class Surveyed(NamedTuple):
 
 
 class Examine(NamedTuple):
-    """Returns what each node measures of its machine and its links, for trine doctor. Since version 0.2.0."""
+    """Returns what each node measures of its machine and its links, for trine doctor."""
 
     def answer(self, raw: object) -> Examined:
         """Reads the answer to this command."""
@@ -873,7 +873,7 @@ class Examined(NamedTuple):
 
 class NoteBackup(NamedTuple):
     """Records that a backup of the whole cluster has just been verified. The asked node stores the time, and passes it
-    on to the nodes that it reaches. The request needs no leader. Since version 0.2.0.
+    on to the nodes that it reaches. The request needs no leader.
 
     every_ms: Milliseconds from one backup to the next, from which the nodes tell when a backup is overdue; 0 if not
         known.
@@ -893,7 +893,7 @@ class BackupNoted(NamedTuple):
 
 class HoldMoves(NamedTuple):
     """Pauses the moves of messages to other queues (dead letters and move tasks) for MOVES_HOLD_MS. The asked node
-    passes the request on to the nodes that it reaches. The request needs no leader. Since version 0.3.0.
+    passes the request on to the nodes that it reaches. The request needs no leader.
 
     backup: A random number. The request replaces an earlier one with that number.
     first_group: The first group that the backup has yet to copy. A number beyond the last group ends the pause.
@@ -919,7 +919,7 @@ class MovesHeld(NamedTuple):
 
 class ShowTimeline(NamedTuple):
     """Returns samples of the last hour, and the last events. The asked node merges what it remembers with what the
-    others tell it within a second. The request needs no leader. Since version 0.3.0.
+    others tell it within a second. The request needs no leader.
 
     since_ms: Only samples from this time on, in milliseconds since 1970.
     """
@@ -990,9 +990,7 @@ class Timeline(NamedTuple):
 
 
 class ShowPlacement(NamedTuple):
-    """Returns the placement of the replicas as the asked node knows it. The request needs no leader. Since version
-    0.4.0.
-    """
+    """Returns the placement of the replicas as the asked node knows it. The request needs no leader."""
 
     def answer(self, raw: object) -> PlacementShown:
         """Reads the answer to this command."""
@@ -1063,8 +1061,8 @@ class ReplicaMove(NamedTuple):
 class PlacementShown(NamedTuple):
     """Answer to ShowPlacement.
 
-    state: active; paused by an operator; inherited from a version before 0.4.0, and not balanced yet; or fixed, below
-        feature level 5. Later versions add states.
+    state: active; paused by an operator; inherited from the data of a version before 0.4.0, and not balanced yet; or
+        fixed, if the nodes plan no moves. Later versions add states.
     nodes: The nodes that may vote, also those that are being removed, ordered by name.
     groups: All groups, ordered by number.
     moving: The move that is under way.
@@ -1097,7 +1095,7 @@ class HoldPlacement(NamedTuple):
 
 class DrainNode(NamedTuple):
     """Marks a node as draining, or removes that mark. Its replicas move to other nodes, and it stays a member. This is
-    a command of group 0, sent in a session of that group. Needs feature level 6.
+    a command of group 0, sent in a session of that group.
 
     node: Name of the node.
     drain: True to begin the drain, and false to end it.
@@ -1297,7 +1295,7 @@ class DeliveryTerms(NamedTuple):
     back_off_ms: The wait after a failure of this delivery; nil if there is no back-off.
     forgiven: The deliveries before the last redrive, which do not count as attempts.
     excused: The attempts since then that belong to the job's steps. max_deliveries is raised by them, and a worker has
-        to add them to a limit of its own. From feature level 5.
+        to add them to a limit of its own.
     """
 
     visibility_ms: int
@@ -1315,7 +1313,7 @@ class Delivery(NamedTuple):
     deliveries: Number of deliveries of the message, including this one.
     body: The body as it was enqueued.
     attributes: Attributes, which most messages do not have.
-    terms: From feature level 4; nil there if all of them have their defaults.
+    terms: Nil if all of them have their defaults.
     """
 
     id: int
@@ -1367,8 +1365,8 @@ class Receipt(NamedTuple):
     """Identifies one delivery of a message.
 
     id: Delivery.id.
-    token: Delivery.token. From feature level 4, an acknowledgement with the highest value removes a message that was
-        ever delivered, whoever has it now.
+    token: Delivery.token. An acknowledgement with the highest value removes a message that was ever delivered, whoever
+        has it now.
     """
 
     id: int
@@ -1410,8 +1408,7 @@ class Nack(NamedTuple):
     receipt: The delivery.
     delay_ms: Milliseconds of log time until the next delivery, 0 to BACK_OFF_MS_MAX; nil for the back-off of the
         message or its queue.
-    reason: The reason, for the message's history. The node cuts it to REASON_BYTES_MAX bytes; version 0.1 refuses a
-        longer one with TooLarge.
+    reason: The reason, for the message's history. The node cuts it to REASON_BYTES_MAX bytes.
     reject: Marks the message dead at once, because no consumer can process it.
     if_token: The lock grant that must be active, if any.
     """
@@ -1861,8 +1858,8 @@ class QueueLine(NamedTuple):
     bytes: Total size of all bodies.
     oldest_ready_ms: Age of the oldest ready message, in milliseconds of log time; 0 if there is none.
     waiting: Dequeues that wait at the leader.
-    traffic: From feature level 3, what has happened in the queue, also if it became empty a short while ago.
-    health: From feature level 4, what goes wrong in the queue; nil if there is nothing to tell.
+    traffic: What has happened in the queue, also if it became empty a short while ago.
+    health: What goes wrong in the queue; nil if there is nothing to tell.
     """
 
     queue: str
@@ -1925,7 +1922,7 @@ class QueueLimits(NamedTuple):
     by: The scope of rate and in_flight_max.
     dead_ms_max: A dead message is removed after this many milliseconds, or up to a twentieth later; 0 for never.
     burst: With a rate, so many deliveries may go at once after an idle time, up to RATE_COUNT_MAX; 0 means 1. A period
-        then has up to this many more than its count, less one. Needs feature level 4.
+        then has up to this many more than its count, less one.
     """
 
     rate: Rate | None = None
@@ -2034,7 +2031,7 @@ class ExplainedQueue(NamedTuple):
 
     summary: The first cause, as a sentence for people to read.
     causes: The causes, most important first; at most CAUSES_MAX.
-    further: From feature level 3, the causes that Cause has no case for. Show them before causes.
+    further: The causes that Cause has no case for. Show them before causes.
     """
 
     summary: str
@@ -2204,7 +2201,7 @@ class Unsubscribed(NamedTuple):
 
 class GiveBack(NamedTuple):
     """Returns deliveries that no consumer has seen: the messages are back at their positions at once. The deliveries do
-    not count towards the maximum, and are not in the history. Needs feature level 2; below it, use Nack.
+    not count towards the maximum, and are not in the history.
 
     queue: Name of the queue.
     receipts: 1 to BATCH_MAX.
@@ -2248,8 +2245,8 @@ class Fence(NamedTuple):
 
 class Transact(NamedTuple):
     """A HandOff that may also write one cache key, present a token, give its message headers, and depend on a delivery.
-    All steps take effect in one log entry, or none does. It needs at least one step, and feature level 2. All names
-    must belong to one group.
+    All steps take effect in one log entry, or none does. It needs at least one step. All names must belong to one
+    group.
 
     if_delivery: The condition: this delivery could still be acknowledged; otherwise the error is StaleReceipt. That
         ends when the message is delivered again, returned or removed; a visibility timeout alone does not end it.
@@ -2283,13 +2280,12 @@ class Put(NamedTuple):
     only_if: The condition of the write.
     ttl_ms: Time to live in milliseconds of log time, counted from the write, up to TTL_MS_MAX; 0 for no expiry, also if
         the previous value had one: see WriteKey.keep_ttl. A write with a time to live is a write-through.
-    through: Demands a write-through: the acknowledgement waits for a majority. False leaves the choice to the node.
-        From feature level 5, it writes through unless the key has one of its write-back prefixes. Below that level, it
-        writes back by default. To ask for write-back, use WriteKey.
+    through: Demands a write-through: the acknowledgement waits for a majority. False leaves the choice to the node. It
+        writes through unless the key has one of its write-back prefixes. To ask for write-back, use WriteKey.
     content_type: The content type, for readers; at most CONTENT_TYPE_BYTES_MAX bytes, or empty.
     fill: The token of the fill lease under which the value was computed, see GetOrFill; 0 for none.
     if_token: The lock grant that must be active, if any. A write with one is a write-through. If the key is ephemeral
-        under this very grant, and ttl_ms is 0, it stays ephemeral; that needs feature level 5.
+        under this very grant, and ttl_ms is 0, it stays ephemeral.
     """
 
     key: str
@@ -2388,8 +2384,7 @@ class Transacted(NamedTuple):
 
 class Repartition(NamedTuple):
     """One step of a change of partitions. Clients do not need this command: the node that receives a
-    Declare(super::Declare) or an Undeclare(super::Undeclare) of a partitioned queue sends it. Needs feature level 3 of
-    the cluster.
+    Declare(super::Declare) or an Undeclare(super::Undeclare) of a partitioned queue sends it.
 
     queue: Name of the queue, or for Close and Settle of one partition.
     step: The step.
@@ -2464,7 +2459,7 @@ class Member(NamedTuple):
 
 
 class Submit(NamedTuple):
-    """An Enqueue whose message may be unique, wait for a join, or be a member of one. Needs feature level 3.
+    """An Enqueue whose message may be unique, wait for a join, or be a member of one.
 
     enqueue: The message.
     headers: As in Transact.headers.
@@ -2507,7 +2502,7 @@ class Submitted(NamedTuple):
 
 
 class ShowJob(NamedTuple):
-    """Returns the state of one job, at once or when it has ended. Needs feature level 3.
+    """Returns the state of one job, at once or when it has ended.
 
     queue: Name of the queue.
     job: The job.
@@ -2610,10 +2605,10 @@ class JobShown(NamedTuple):
     unique: Its unique key; empty for none.
     replaced_by: The job that has replaced it; 0 for none.
     join: Its members, if it is a join.
-    max_deliveries: The message's own EnqueueOptions.max_deliveries, 0 for none. Nil below feature level 4, and if the
-        job has left its queue without a move.
-    moves: From feature level 4, its other ids if it has moved. Then max_deliveries is present too.
-    run: From feature level 4, if the job has terms or steps. Then moves is present too.
+    max_deliveries: The message's own EnqueueOptions.max_deliveries, 0 for none. Nil if the job has left its queue
+        without a move.
+    moves: Its other ids if it has moved. Then max_deliveries is present too.
+    run: If the job has terms or steps. Then moves is present too.
     """
 
     id: int
@@ -2630,7 +2625,7 @@ class JobShown(NamedTuple):
 
 class CancelJob(NamedTuple):
     """Removes one job in any state. The receipt of a running job is void, and its errors have the hint cancelled.
-    Cancelling it again succeeds while its end is remembered. Needs feature level 3.
+    Cancelling it again succeeds while its end is remembered.
 
     queue: Name of the queue.
     job: The job. An id needs the permission queue:manage, a unique key queue:send.
@@ -2658,7 +2653,7 @@ class JobCancelled(NamedTuple):
 
 class RunJob(NamedTuple):
     """Makes a delayed or dead job ready now, also a join whose members are not done. Leaves a waiting or running job as
-    it is. Needs feature level 3.
+    it is.
 
     queue: Name of the queue.
     job: The job. An id needs the permission queue:manage, a unique key queue:send.
@@ -2685,7 +2680,7 @@ class JobReadied(NamedTuple):
 
 
 class ListMembers(NamedTuple):
-    """Lists the members of a join by index, for as long as its job is in the queue. Needs feature level 3.
+    """Lists the members of a join by index, for as long as its job is in the queue.
 
     queue: The queue of the job that waits.
     id: The id of that job.
@@ -2730,7 +2725,7 @@ class Members(NamedTuple):
 
 class Amend(NamedTuple):
     """Changes some settings of a queue in one step and keeps the others, so two clients lose no change of each other.
-    Declares the queue if necessary. Each partition needs the command too. Needs feature level 3.
+    Declares the queue if necessary. Each partition needs the command too.
 
     queue: Name of the queue.
     settings: The changes, in their order; at most SETTINGS_MAX.
@@ -2762,8 +2757,7 @@ class Amended(NamedTuple):
 
 class Snooze(NamedTuple):
     """Puts a delivery off: the message comes again after a delay, and the delivery does not count as an attempt. The
-    message holds its key meanwhile. A step that the delivery waits for ends the delay early: see TakeStep. Needs
-    feature level 3.
+    message holds its key meanwhile. A step that the delivery waits for ends the delay early: see TakeStep.
 
     queue: Name of the queue.
     receipt: The delivery.
@@ -2793,7 +2787,7 @@ class Snoozed(NamedTuple):
 
 
 class Hold(NamedTuple):
-    """Stops the deliveries of a queue, a key or a tenant for a time, with or without a limit. Needs feature level 3.
+    """Stops the deliveries of a queue, a key or a tenant for a time, with or without a limit.
 
     queue: Name of the queue.
     by: The kind of subject.
@@ -2824,7 +2818,7 @@ class Held(NamedTuple):
 class DeleteQueue(NamedTuple):
     """Deletes a queue: its messages in all states, its declaration, its deduplication ids and its holds. The cluster
     finishes the work by itself. Until then the queue delivers nothing, and an enqueue gets QueueDraining. Schedules
-    stay. Needs feature level 3.
+    stay.
 
     queue: Name of the queue.
     if_queue: The condition on the queue, if any.
@@ -2893,7 +2887,7 @@ class Schedule(NamedTuple):
 
 class PutSchedule(NamedTuple):
     """Creates a schedule, or replaces its definition. A pause stays. With the same timing the next fire time stays too,
-    so any number of programs may put the same schedule. Needs feature level 3.
+    so any number of programs may put the same schedule.
 
     queue: The queue that gets the messages. Of a queue with partitions, the first one gets them.
     schedule: 1 to SCHEDULE_NAME_BYTES_MAX bytes.
@@ -2922,7 +2916,7 @@ class SchedulePut(NamedTuple):
 
 
 class ChangeSchedule(NamedTuple):
-    """Pauses, resumes or removes a schedule. Needs feature level 3.
+    """Pauses, resumes or removes a schedule.
 
     queue: Its queue.
     schedule: Its name.
@@ -2949,7 +2943,7 @@ class ScheduleChanged(NamedTuple):
 
 
 class ShowSchedule(NamedTuple):
-    """Returns a schedule with its message. To run it by hand, submit that message. Needs feature level 3.
+    """Returns a schedule with its message. To run it by hand, submit that message.
 
     queue: Its queue.
     schedule: Its name.
@@ -3011,8 +3005,7 @@ class ScheduleLine(NamedTuple):
     next_ms: The next fire time; 0 if it has none.
     runs: Its past.
     window: Its start, end and jitter. Nil if it has none, unless foreign follows.
-    foreign: In a list, from feature level 4: it belongs to another identity than the client's, so no put of the client
-        moves it.
+    foreign: In a list: it belongs to another identity than the client's, so no put of the client moves it.
     """
 
     schedule: str
@@ -3040,7 +3033,7 @@ class ScheduleShown(NamedTuple):
 
 
 class ListSchedules(NamedTuple):
-    """Lists the schedules of a group, ordered by name and queue. Needs feature level 3.
+    """Lists the schedules of a group, ordered by name and queue.
 
     group: The group.
     schedule: Only the schedules with this name; empty for all.
@@ -3104,7 +3097,7 @@ class BatchMessage(NamedTuple):
 
 class EnqueueBatch(NamedTuple):
     """Appends messages to one queue in their order. Each is stored or refused by itself, as an Enqueue or a Submit
-    would be, unless the batch is atomic. Needs feature level 3.
+    would be, unless the batch is atomic.
 
     queue: Name of the queue.
     messages: 1 to BATCH_MAX, with at most ENQUEUE_BATCH_BYTES_MAX bytes of bodies and headers.
@@ -3171,7 +3164,7 @@ class EnqueuedBatch(NamedTuple):
 
 class AckBatch(NamedTuple):
     """Acknowledges deliveries of one queue. Unlike AckMany, it gives each refused receipt its whole error, and can be
-    atomic. Needs feature level 3.
+    atomic.
 
     queue: Name of the queue.
     receipts: 1 to BATCH_MAX.
@@ -3203,7 +3196,7 @@ class AckedBatch(NamedTuple):
 
 class AckAndDequeue(NamedTuple):
     """Acknowledges deliveries and then takes the next messages, in one log entry. So the messages that waited for the
-    keys or the limits of the acknowledged ones are among them. Needs feature level 3.
+    keys or the limits of the acknowledged ones are among them.
 
     ack: The first step.
     dequeue: The second step, at any queue of the same group. Its wait_ms is 0: if it finds nothing, wait with a
@@ -3317,7 +3310,7 @@ class CountDead(NamedTuple):
 
 
 class DeadGroup(NamedTuple):
-    """Dead messages with the same reason and note. From feature level 4, their notes only need to have one cause.
+    """Dead messages with the same reason and note. Their notes only need to have one cause.
 
     reason: Their reason.
     note: The reason that their last consumer gave. If those differ, their CauseGroup.cause.
@@ -3349,7 +3342,7 @@ class FindDead(NamedTuple):
 
     queue: Name of the queue.
     reason: Only those that died of this; nil for any.
-    note: Only those with exactly this note, or from feature level 4 with this cause; nil for any.
+    note: Only those with exactly this note, or with this cause; nil for any.
     after: Only messages with a higher id: for the next page, next of the previous one.
     count_max: Maximum number of messages, 1 to BATCH_MAX; 0 means 1.
     """
@@ -3381,7 +3374,7 @@ class RedriveNoted(NamedTuple):
     """A Redrive of only those dead messages that have a certain note.
 
     redrive: The queue, the other criteria, and the pace.
-    note: The whole note, or from feature level 4 a cause; empty for the messages without a note.
+    note: The whole note, or a cause; empty for the messages without a note.
     """
 
     redrive: Redrive
@@ -3454,7 +3447,7 @@ class MessageFilter(NamedTuple):
     tenant: Their tenant.
     text: A text in their body, headers, keys, tenant or reasons, in any case. At most REASON_BYTES_MAX bytes.
     cause: A CauseGroup.cause.
-    steps: How far their steps are. Needs feature level 5.
+    steps: How far their steps are.
     """
 
     state: SearchState | None = None
@@ -3492,7 +3485,7 @@ class Moment(NamedTuple):
 
 class SearchMessages(NamedTuple):
     """Scans the next SEARCH_LOOKS_MAX messages of a queue, and fewer if it reads their bodies. Repeat it with after for
-    the rest. Needs feature level 4.
+    the rest.
 
     queue: Name of the queue.
     filter: The messages to find.
@@ -3501,7 +3494,7 @@ class SearchMessages(NamedTuple):
     as_of: Only messages that have been in their state since this moment of an earlier answer; nil for all.
     count_max: Maximum number of messages or picks, 1 to BATCH_MAX; 0 means that limit.
     recorded_since_ms: The search may skip the jobs that were sent from this time on and whose arguments are in the
-        history. In milliseconds since 1970. Needs feature level 6.
+        history. In milliseconds since 1970.
     """
 
     queue: str
@@ -3551,7 +3544,7 @@ class FoundMessage(NamedTuple):
     unique: Its unique key; empty for none.
     task: Its task; empty for none.
     failure: Why it has died, here or before it became a dead letter, or else why its last attempt has failed.
-    wait: What it waits for in its steps. From feature level 5.
+    wait: What it waits for in its steps.
     """
 
     message: PeekedMessage
@@ -3630,13 +3623,12 @@ class RetryPace(NamedTuple):
 
 
 class ChangeMessages(NamedTuple):
-    """Removes or retries the messages that are still as they were picked. Needs feature level 4.
+    """Removes or retries the messages that are still as they were picked.
 
     queue: Name of the queue.
     picks: At most BATCH_MAX.
     retry: Retries dead and retrying messages like this; nil removes the messages.
-    bury: Makes retrying messages dead instead of removing them, so that they wait for a retry by hand. Needs feature
-        level 5.
+    bury: Makes retrying messages dead instead of removing them, so that they wait for a retry by hand.
     """
 
     queue: str
@@ -3661,7 +3653,7 @@ class MessagesChanged(NamedTuple):
 
 class ShowHistory(NamedTuple):
     """Returns the traffic of a queue in the last hour, or its last jobs. A group keeps that for the HISTORIES_MAX
-    queues that were used last. Needs feature level 4.
+    queues that were used last.
 
     queue: Name of the queue.
     jobs: Returns the jobs and the tasks in place of the samples.
@@ -3751,7 +3743,7 @@ class QueueHistory(NamedTuple):
 
 
 class Receive(NamedTuple):
-    """A Dequeue with more options, which waits and may be repeated in the same way. Needs feature level 3.
+    """A Dequeue with more options, which waits and may be repeated in the same way.
 
     dequeue: The queue, and the options of every dequeue.
     if_queue: The condition on the queue, if any.
@@ -3817,8 +3809,7 @@ class NewTimeout(NamedTuple):
 
 class Retime(NamedTuple):
     """Sets the visibility timeouts of deliveries, each by itself. Unlike Extend, it also takes a delivery that has
-    timed out, if the message is ready, has no key, and its queue has no rate and no maximum in flight. Needs feature
-    level 3.
+    timed out, if the message is ready, has no key, and its queue has no rate and no maximum in flight.
 
     queue: Name of the queue.
     timeouts: 1 to BATCH_MAX.
@@ -3845,7 +3836,7 @@ class Retimed(NamedTuple):
 
 class StartMove(NamedTuple):
     """Moves the ready messages of a declared queue to another one, where they are new messages. The cluster does the
-    work by itself. It never loses a message, and from feature level 5 never doubles one. Needs feature level 3.
+    work by itself. It never loses a message, and never doubles one.
 
     queue: Name of the queue.
     to: A declared queue of any group. If empty, each message goes back to the queue in which it died, provided that
@@ -3873,7 +3864,7 @@ class MoveStarted(NamedTuple):
 
 
 class CancelMove(NamedTuple):
-    """Stops a move. The messages that have moved stay at their target. Needs feature level 3.
+    """Stops a move. The messages that have moved stay at their target.
 
     queue: Name of the queue.
     task: MoveTask.task.
@@ -3899,7 +3890,7 @@ class MoveCancelled(NamedTuple):
 
 class SettleMove(NamedTuple):
     """Removes messages whose copies another queue has stored, and records how their move goes. The leader of the
-    queue's group sends this itself. Needs feature level 3.
+    queue's group sends this itself.
 
     queue: Name of the queue.
     task: MoveTask.task, or 0 for dead messages.
@@ -3930,7 +3921,7 @@ class MoveSettled(NamedTuple):
 
 
 class ListSources(NamedTuple):
-    """Lists the queues of a group whose dead messages move to one queue, ordered by name. Needs feature level 3.
+    """Lists the queues of a group whose dead messages move to one queue, ordered by name.
 
     group: The group.
     queue: Their Profile.dead_to.
@@ -4033,7 +4024,7 @@ class MovedMessage(NamedTuple):
 
 class RecordMove(NamedTuple):
     """Removes messages whose copies another queue has stored, and remembers where they are. The leader of the queue's
-    group sends this itself. Needs feature level 4.
+    group sends this itself.
 
     queue: Name of the queue.
     task: MoveTask.task, or 0 for dead messages.
@@ -4070,7 +4061,7 @@ class MoveRecorded(NamedTuple):
 
 
 class StartMoveByCause(NamedTuple):
-    """A StartMove of only the dead letters that have died of one cause. Needs feature level 4.
+    """A StartMove of only the dead letters that have died of one cause.
 
     start: The queue, the target and the pace.
     cause: A CauseGroup.cause.
@@ -4097,7 +4088,7 @@ class MoveByCauseStarted(NamedTuple):
 class TakeStep(NamedTuple):
     """Reads or stores a step of the job that a delivery belongs to. The first outcome of a step is final, so the
     command may be repeated. The steps stay with the job while it is dead, move with it, and end with it. A job with
-    steps has no time to live, and is not replaced. Needs feature level 4.
+    steps has no time to live, and is not replaced.
 
     queue: Name of the queue.
     receipt: The delivery.
@@ -4117,7 +4108,7 @@ class TakeStep(NamedTuple):
 
 
 class Signal(NamedTuple):
-    """Ends a job's wait with this name, also one that the job has not reached yet. Needs feature level 4.
+    """Ends a job's wait with this name, also one that the job has not reached yet.
 
     queue: Name of the queue.
     job: The job.
@@ -4151,7 +4142,7 @@ class Signalled(NamedTuple):
 
 class SubmitFenced(NamedTuple):
     """A Submit and a Fence of its group in one log entry: both take effect, or neither does. So the fence tells for as
-    long as it stays that the job was sent, also as a duplicate. Needs feature level 4.
+    long as it stays that the job was sent, also as a duplicate.
 
     job: The job.
     fence: The token to present.
@@ -4176,7 +4167,7 @@ class FencedSubmitted(NamedTuple):
 
 
 class PutScheduleWithin(NamedTuple):
-    """A PutSchedule with a start, an end or jitter. A plain put removes the three. Needs feature level 4.
+    """A PutSchedule with a start, an end or jitter. A plain put removes the three.
 
     put: The schedule.
     window: Its start, end and jitter.
@@ -4202,7 +4193,6 @@ class SchedulePutWithin(NamedTuple):
 
 class SendJob(NamedTuple):
     """Sends a job, as Submit does, with further options. New options of a send are added here, as fields at the end.
-    Needs feature level 5.
 
     job: The job.
     fence: A token to present in the same log entry, as in SubmitFenced: either both the job and the fence take effect,
@@ -4242,9 +4232,9 @@ class JobSent(NamedTuple):
 class Decline(NamedTuple):
     """Returns a delivery for which no handler has begun, for example because the worker does not know its task. The
     message moves behind the ready ones. For 1 second to 1 minute, it is hidden from the consumers that have declined a
-    message for the same reason; from all if this one has no name, or below feature level 6. The delivery does not count
-    as an attempt, unless declines in a row have delayed it for 24 hours. Then it is dead after its maximum of
-    deliveries, or after 10 if it has none. Needs feature level 5.
+    message for the same reason; from all if this one has no name. The delivery does not count as an attempt, unless
+    declines in a row have delayed it for 24 hours. Then it is dead after its maximum of deliveries, or after 10 if it
+    has none.
 
     queue: Name of the queue.
     receipt: The delivery.
@@ -4280,8 +4270,7 @@ class Declined(NamedTuple):
 
 
 class ShowJobs(NamedTuple):
-    """Returns the states of several jobs of one queue, which is much cheaper than a ShowJob for each. Needs feature
-    level 5.
+    """Returns the states of several jobs of one queue, which is much cheaper than a ShowJob for each.
 
     queue: Name of the queue.
     ids: 1 to BATCH_MAX.
@@ -4303,7 +4292,7 @@ class JobBrief(NamedTuple):
 
     state: Its state. A job that has moved to another queue is Removed.
     suspicion: Whether its deliveries have timed out. None once the running one has lasted long enough to clear it.
-    given_up: It is dead, and its caller has gone on without it. From feature level 6.
+    given_up: It is dead, and its caller has gone on without it.
     """
 
     state: JobState
@@ -4321,7 +4310,7 @@ class JobsShown(NamedTuple):
 
 
 class StartMoveBySource(NamedTuple):
-    """A StartMove of only the dead letters that have come from one queue. Needs feature level 5.
+    """A StartMove of only the dead letters that have come from one queue.
 
     start: The queue, the target and the pace.
     source: The queue in which they have died. It includes its partitions.
@@ -4348,11 +4337,11 @@ class MoveBySourceStarted(NamedTuple):
 
 
 class DeclareTopic(NamedTuple):
-    """Creates a topic, unless it exists. Topics and queues share their names. Needs feature level 5.
+    """Creates a topic, unless it exists. Topics and queues share their names.
 
     topic: Name of the topic.
     refuse_unrouted: Whether the topic refuses a message that matches no subscription, instead of dropping it. Nil keeps
-        the setting, which is false at first. Needs feature level 6.
+        the setting, which is false at first.
     """
 
     topic: str
@@ -4375,7 +4364,7 @@ class TopicDeclared(NamedTuple):
 
 class SubscribeQueue(NamedTuple):
     """Gives a queue the messages that are published to a topic from now on. If the queue is subscribed already,
-    replaces its options and renews its lease. Needs feature level 5.
+    replaces its options and renews its lease.
 
     topic: Name of the topic.
     queue: A queue of any group. It need not be declared, and may have partitions.
@@ -4410,7 +4399,7 @@ class QueueSubscribed(NamedTuple):
 
 
 class UnsubscribeQueue(NamedTuple):
-    """Ends a subscription, and drops the messages that still wait in the topic for its queue. Needs feature level 5.
+    """Ends a subscription, and drops the messages that still wait in the topic for its queue.
 
     topic: Name of the topic.
     queue: Name of the queue.
@@ -4439,7 +4428,7 @@ class QueueUnsubscribed(NamedTuple):
 
 
 class ShowTopic(NamedTuple):
-    """Returns a topic with its subscriptions, ordered by queue. Needs feature level 5.
+    """Returns a topic with its subscriptions, ordered by queue.
 
     topic: Name of the topic.
     """
@@ -4502,7 +4491,7 @@ class TopicShown(NamedTuple):
 
 
 class ListTopics(NamedTuple):
-    """Lists the topics of a group, ordered by name. Needs feature level 5.
+    """Lists the topics of a group, ordered by name.
 
     group: The group.
     prefix: Only topics whose names begin so.
@@ -4532,7 +4521,7 @@ class Topics(NamedTuple):
 
 class ListLosses(NamedTuple):
     """Lists what the queues and topics of a group have refused or lost within LOSS_SHOWN_MS, ordered by queue. A queue
-    is listed even if it has vanished with its last message. Needs feature level 5.
+    is listed even if it has vanished with its last message.
 
     group: The group.
     prefix: Only queues whose names begin so.
@@ -4582,7 +4571,7 @@ class Losses(NamedTuple):
 
 class UpdateSteps(NamedTuple):
     """Reads or changes the history of the job that a delivery belongs to. Outcomes other than failures are stored with
-    TakeStep. Every change but Finish and RejectUnstored may be repeated. Needs feature level 5.
+    TakeStep. Every change but Finish and RejectUnstored may be repeated.
 
     queue: Name of the queue.
     receipt: The delivery.
@@ -4660,7 +4649,7 @@ class StepHistory(NamedTuple):
 
 
 class Publish(NamedTuple):
-    """An EnqueueBatch that only a topic takes, and that tells how many queues get each message. Needs feature level 6.
+    """An EnqueueBatch that only a topic takes, and that tells how many queues get each message.
 
     batch: The messages, with the topic as their queue.
     """
@@ -4686,7 +4675,7 @@ class PublishedBatch(NamedTuple):
 
 
 class DescribeTopic(NamedTuple):
-    """A ShowTopic that also tells the topic's settings. Needs feature level 6.
+    """A ShowTopic that also tells the topic's settings.
 
     topic: Name of the topic.
     """
@@ -4715,7 +4704,7 @@ class TopicDescribed(NamedTuple):
 
 
 class ListFeeds(NamedTuple):
-    """Lists the topics, queues and schedules of a group that send messages to one queue. Needs feature level 6.
+    """Lists the topics, queues and schedules of a group that send messages to one queue.
 
     group: The group.
     queue: The queue that they feed.
@@ -4761,7 +4750,7 @@ class Feeds(NamedTuple):
 
 class SetRetention(NamedTuple):
     """Changes what one group keeps of the jobs of a queue, or of all queues without a setting of their own. Send it to
-    every group, because partitions and moved jobs may be in any. Needs feature level 6.
+    every group, because partitions and moved jobs may be in any.
 
     group: The group.
     queue: Name of the queue; empty for the cluster's default, which needs the permission cluster:change.
@@ -4789,7 +4778,7 @@ class RetentionSet(NamedTuple):
 
 
 class EraseHistory(NamedTuple):
-    """Erases the history of one job, or that of a queue in one group. Needs feature level 6.
+    """Erases the history of one job, or that of a queue in one group.
 
     queue: Name of the queue. Without an id, this includes its partitions.
     id: The job; nil for all that were sent so far.
@@ -4836,7 +4825,7 @@ class AttemptReport(NamedTuple):
 
 class ReportAttempts(NamedTuple):
     """Adds to the history what only a worker knows of its deliveries. It changes no job, and may come before or after
-    the end of a delivery. Needs feature level 6.
+    the end of a delivery.
 
     queue: Name of the queue or partition.
     reports: 1 to REPORTS_MAX.
@@ -4856,7 +4845,7 @@ class AttemptsReported(NamedTuple):
 
 
 class ShowRetention(NamedTuple):
-    """Returns what a group keeps of the jobs of a queue. Needs feature level 6.
+    """Returns what a group keeps of the jobs of a queue.
 
     group: The group.
     queue: Name of the queue; empty for the cluster's default.
@@ -4888,7 +4877,7 @@ class Retention(NamedTuple):
 
 class ShowTasks(NamedTuple):
     """Returns the last hour of each task of a queue. Like ShowHistory, it knows what the leader has seen since its
-    start. Needs feature level 6.
+    start.
 
     queue: Name of the queue.
     """
@@ -4980,7 +4969,7 @@ class JobFilter(NamedTuple):
 class SearchJobs(NamedTuple):
     """Finds waiting, running and finished jobs in the queues that the client may see. Jobs with a history come first,
     newest first, and then the other messages of each queue. One request does a bounded amount of work, so a page may be
-    empty although more follow. Needs feature level 6.
+    empty although more follow.
 
     filter: The jobs to find.
     after: next of the answer before; empty at first.
@@ -5120,7 +5109,7 @@ class JobsFound(NamedTuple):
 
 
 class ShowJobRecord(NamedTuple):
-    """Returns all that is known of one job. Needs feature level 6.
+    """Returns all that is known of one job.
 
     queue: Name of the queue or partition.
     id: The job's id.
@@ -5750,7 +5739,7 @@ class FencePage(NamedTuple):
 
 class HoldAtLeast(NamedTuple):
     """Sets the minimum hold time of an exclusive grant: no acquire gets its locks until so long after the grant, even
-    if the holder releases them or dies. Only ForceRelease ends that time early. Needs feature level 4.
+    if the holder releases them or dies. Only ForceRelease ends that time early.
 
     lock: Name of the lock.
     client: The holder.
@@ -5776,7 +5765,7 @@ class HeldAtLeast(NamedTuple):
 
 
 class ForceReleaseSeen(NamedTuple):
-    """A ForceRelease of only the grants that an operator has seen. Later grants stay. Needs feature level 4.
+    """A ForceRelease of only the grants that an operator has seen. Later grants stay.
 
     lock: The lock.
     through_token: The highest token of those grants.
@@ -5806,7 +5795,7 @@ class SeenReleased(NamedTuple):
 
 class KeepPlace(NamedTuple):
     """Lets a client that can only make short requests keep its place in line from one Acquire to the next. Send it
-    while each of them waits. Needs feature level 4.
+    while each of them waits.
 
     lock: Name of the lock.
     client: The client that waits.
@@ -5834,8 +5823,7 @@ class PlaceKept(NamedTuple):
 
 
 class AcquireInLine(NamedTuple):
-    """An Acquire for a client that cannot continue a wait in a session, such as one that uses REST. Needs feature level
-    5.
+    """An Acquire for a client that cannot continue a wait in a session, such as one that uses REST.
 
     acquire: The acquire.
     keep_ms: As in KeepPlace.keep_ms. Unless it is 0, the acquire also takes over the client's earlier wait for the same
@@ -6059,7 +6047,7 @@ class Keys(NamedTuple):
 
 class DeletePrefix(NamedTuple):
     """Deletes all keys with a prefix in all groups, each as if by its own write-through Delete, also if its owner is
-    away. A key written in the meantime may remain. From feature level 4, the fill leases of such keys end too.
+    away. A key written in the meantime may remain. The fill leases of such keys end too.
 
     prefix: 1 to KEY_BYTES_MAX bytes.
     """
@@ -6284,7 +6272,7 @@ class CopiesDropped(NamedTuple):
 
 class AddExpiring(NamedTuple):
     """An Add to a counter that expires. The time to live starts if the key is missing or has none, and later additions
-    leave it, so the counter counts one fixed window. Always a write-through. Needs feature level 3.
+    leave it, so the counter counts one fixed window. Always a write-through.
 
     key: 1 to KEY_BYTES_MAX bytes.
     by: The amount to add; may be negative.
@@ -6306,7 +6294,7 @@ class AddExpiring(NamedTuple):
 class WriteKeys(NamedTuple):
     """Writes and deletes keys. The keys of each group take one log entry, and a majority has them before the answer. No
     node owns them afterwards. Each write succeeds or fails by itself, unless atomic is set. Writes of one key are done
-    in their order. Below feature level 3 each write takes its own entry, and no value is evictable.
+    in their order.
 
     writes: 1 to MULTI_MAX writes, with values of MULTI_BYTES_MAX bytes in total.
     atomic: All writes or none, at one instant. Their keys and locks must be in one group.
@@ -6480,15 +6468,14 @@ class KeyWatched(NamedTuple):
 
 
 class WriteKey(NamedTuple):
-    """Writes one key, as Put, Delete or Add does, with further options. Nodes before version 0.4.0 do not know this
-    command.
+    """Writes one key, as Put, Delete or Add does, with further options.
 
     write: The write. A put under a fill lease has no use for these options, and is refused.
     write_back: Asks for write-back: the asked node becomes the owner of the key, and acknowledges its further write-
         backs as soon as they are on its own disk. Those are lost with that disk, and the key is unavailable while its
         owner is down. It has no effect on a write that is always a write-through, such as one with a time to live.
     keep_ttl: The new value ends when the old one would have: it keeps the time to live or the lock grant, and stays
-        evictable if the old one was. Only for a Put without ttl_ms. Needs feature level 5.
+        evictable if the old one was. Only for a Put without ttl_ms.
     if_delivery: The delivery that must still be acknowledgeable, as in Transact.
     """
 
@@ -6516,7 +6503,7 @@ class KeyWritten(NamedTuple):
 
 class ListOwnersAway(NamedTuple):
     """Lists the owners of one group's keys that cannot be asked for their values. Reads of those keys get OwnerAway.
-    Any node forwards the request to the leader of the group. Needs feature level 5.
+    Any node forwards the request to the leader of the group.
 
     group: The group, 0 to groups - 1.
     with_keys: Whether the answer names some of the keys. That needs the permission to look at all keys.
@@ -6555,7 +6542,7 @@ class OwnersAway(NamedTuple):
 
 class ReleaseKeys(NamedTuple):
     """Ends the ownerships of a node that has been removed or replaced, like Evacuate. It never touches the keys of a
-    member, so a node that was readmitted under its name keeps what it has written since. Needs feature level 5.
+    member, so a node that was readmitted under its name keeps what it has written since.
 
     group: The group, 0 to groups - 1.
     node: Name of the node, 1 to NAME_BYTES_MAX bytes.
@@ -6575,7 +6562,7 @@ class ReleaseKeys(NamedTuple):
 
 class LeaveRedis(NamedTuple):
     """Takes one step in moving a group's values from Redis to the nodes. The group's leader works in the background, so
-    repeat the request until the step is done. Needs feature level 6.
+    repeat the request until the step is done.
 
     group: The group, 0 to groups - 1.
     step: What to do.
@@ -6605,7 +6592,6 @@ class LeaveProgress(NamedTuple):
 
 class WatchPrefix(NamedTuple):
     """Waits until a key with a prefix appears, disappears or gets another version. The node checks twice a second.
-    Below feature level 6 it compares only the names.
 
     prefix: The common start of the keys, of at most KEY_BYTES_MAX bytes.
     seen: The PrefixWatched.state that the client knows, from any node. Nil gets the keys at once.
@@ -6635,7 +6621,7 @@ class PrefixWatched(NamedTuple):
 
 class ReadVersions(NamedTuple):
     """A step of WatchPrefix, which the node takes by itself. Reads the versions of keys of one group from its main
-    memory, and takes no key from its owner. Needs feature level 6.
+    memory, and takes no key from its owner.
 
     group: The group.
     keys: 1 to MULTI_MAX.
