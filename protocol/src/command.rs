@@ -410,8 +410,6 @@ commands! {
         0x0241 Retime: queue -> Retimed, InSession, level 3;
         0x0242 StartMove: queue -> MoveStarted, InSession, level 3;
         0x0243 CancelMove: queue -> MoveCancelled, InSession, level 3;
-        0x0244 SettleMove: queue -> MoveSettled, InSession, level 3;
-        0x0247 RecordMove: queue -> MoveRecorded, InSession, level 4;
         0x0248 StartMoveByCause: queue -> MoveByCauseStarted, InSession, level 4;
         0x024b SubmitFenced: queue -> FencedSubmitted, InSession, level 4;
         0x0249 TakeStep: queue -> JobSteps, InSession, level 4;
@@ -481,7 +479,6 @@ commands! {
         0x0235 SearchMessages: queue -> MessagesFound, Freely, level 4;
         0x0237 ShowHistory: queue -> QueueHistory, Freely, level 4;
         0x0245 ListSources: queue -> Sources, Freely, level 3;
-        0x0246 PeekMove: queue -> MovePage, Freely, level 4;
         0x024f ShowJobs: queue -> JobsShown, Freely, level 5;
         0x0251 ReadTransfer: queue -> TransferRead, Freely, level 5;
         0x0256 ShowTopic: queue -> TopicShown, Freely, level 5;

@@ -18,7 +18,7 @@ pub enum ServeError {
     /// The flags contradict the data directory.
     #[error("{0}")]
     Flags(String),
-    /// This version cannot read what the cluster writes.
+    /// This version cannot read what the cluster writes, or the running nodes are too old for it.
     #[error("{0}")]
     Level(String),
     /// A group's state on disk cannot be read.

@@ -3,7 +3,6 @@
 //! A client behind a forwarded port or a load balancer may find nothing at their addresses, or nodes of another
 //! cluster.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -61,11 +60,6 @@ impl Others {
             node.incarnation = met.map_or(0, |incarnation| incarnation.0);
         }
         nodes
-    }
-
-    /// Name and version of each connected node that is too old for a survey.
-    pub(super) fn older(&self) -> BTreeMap<String, String> {
-        self.outbox.older()
     }
 
     /// The report of each other node that answers in time.

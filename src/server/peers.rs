@@ -27,15 +27,16 @@ use trine_core::node::effect::Input;
 use trine_core::node::message::GroupMessage;
 use trine_core::node::start::{Introduction, Progress, Reaction};
 use trine_protocol::build::{Build, Life};
-use trine_protocol::{Error, ErrorCode, phrases};
+use trine_protocol::{Error, ErrorCode};
 use trine_storage::{DataDirectory, Outdated, StorageError};
 
-use crate::api::native::PeerHandler;
 use crate::api::native::peer::{Age, OLD_COPY};
+use crate::api::native::{NodeIdentity, Outbox, PeerHandler};
 
 use super::free_space::FreeSpace;
 use super::hangs::{Watched, Work};
 use super::inbox::Inbox;
+use super::older_cluster::{self, OlderNode};
 use super::standing::Standing;
 
 /// Handles the peers of a node. Clones lead to the same node.
@@ -52,6 +53,9 @@ struct Admissions {
     directory: Mutex<DataDirectory>,
     heard: Mutex<Heard>,
     exits: Exits,
+    /// For inquiries.
+    outbox: Outbox,
+    identity: Arc<NodeIdentity>,
 }
 
 /// The facts that connections read and write without waiting for the directory, which is locked during disk writes.
@@ -83,10 +87,48 @@ impl NodePeers {
         space: Arc<FreeSpace>,
         mut directory: DataDirectory,
         exits: Exits,
+        (outbox, identity): (Outbox, Arc<NodeIdentity>),
     ) -> Self {
         let heard = Mutex::new(Heard { own: directory.lives().own().to_vec(), ..Heard::default() });
         let directory = Mutex::new(directory);
-        Self { admissions: Arc::new(Admissions { standing, inboxes, space, directory, heard, exits }) }
+        Self {
+            admissions: Arc::new(Admissions { standing, inboxes, space, directory, heard, exits, outbox, identity }),
+        }
+    }
+
+    /// Asks all peers what they run, and exits if the cluster is too old for this node. `met` has just connected.
+    /// Returns the nodes of earlier releases that have answered.
+    pub(super) async fn exit_beside_older_nodes(&self, met: Option<OlderNode>) -> Result<Vec<OlderNode>, Error> {
+        let Admissions { standing, outbox, identity, exits, .. } = &*self.admissions;
+        let listed = standing.located().nodes.into_iter().map(|(node, listed)| (node, listed.peer));
+        let mut addresses: BTreeSet<(NodeId, String)> = listed.collect();
+        // A node that joins may have no list that names the peer.
+        if let Some(OlderNode { node, .. }) = met {
+            addresses.extend(self.ways_to(node).into_iter().map(|address| (node, address)));
+        }
+        let answered = older_cluster::find(outbox, identity, addresses).await;
+        let known = Vec::from_iter(met.into_iter().chain(answered.iter().cloned()));
+        match older_cluster::judge(&known, &identity.build) {
+            Ok(()) => Ok(answered),
+            Err(advice) => {
+                (exits.fatal)(&advice);
+                Err(Error::new(ErrorCode::UnsupportedVersion, advice))
+            }
+        }
+    }
+
+    /// Decides on a node of an earlier release, while this node does not know that the cluster has the level at which
+    /// it serves. No refusal has a hint.
+    async fn check_earlier_release(&self, node: NodeId, build: &Build) -> Result<(), Error> {
+        let met = OlderNode { node, build: Some(build.clone()), level: None };
+        let answered = self.exit_beside_older_nodes(Some(met)).await?;
+        let is_vouched_for = |peer: &OlderNode| peer.node == node || peer.level >= Some(level::LOWEST_SERVED);
+        if build.level_max >= level::LOWEST_SERVED && answered.iter().any(is_vouched_for) {
+            return Ok(());
+        }
+        let own = self.admissions.identity.node;
+        let why = format!("{own} does not know yet that it can work with Trine {} on {node}", build.version);
+        Err(Error::new(ErrorCode::UnsupportedVersion, why))
     }
 
     /// Stores a roster on disk. Blocks.
@@ -289,11 +331,14 @@ impl PeerHandler for NodePeers {
         if heard.lost_entries.contains(&node) { Err(outdated(node, Outdated::LostEntries)) } else { Ok(()) }
     }
 
-    fn check_build(&self, node: NodeId, build: Build) -> Result<(), Error> {
-        let roster = self.admissions.standing.roster.borrow();
+    async fn check_build(&self, node: NodeId, build: Build) -> Result<(), Error> {
+        let roster = self.admissions.standing.roster.borrow().clone();
         let needed = roster.version_needed();
         level::check(&build, roster.level(), needed)
             .map_err(|why| Error::new(ErrorCode::UnsupportedVersion, why).with_hint(needed))?;
+        if roster.level() < level::LOWEST_SERVED && older_cluster::is_earlier_release(&build) {
+            self.check_earlier_release(node, &build).await?;
+        }
         // Group 0 keeps the list of nodes, and with it the cluster's feature level.
         if let Some(inbox) = self.admissions.inboxes.first() {
             inbox.put(Input::PeerBuild { node, build });
@@ -327,13 +372,9 @@ impl PeerHandler for NodePeers {
         }
         match error.code {
             ErrorCode::LostData if error.hint == OLD_COPY => admissions.give_up_old_copy(error),
-            ErrorCode::LostData => admissions.hear_from(by, &Introduction::of_lost_data()),
             // Only a refusal because of the cluster's feature level names a version.
             ErrorCode::UnsupportedVersion if !error.hint.is_empty() => (admissions.exits.fatal)(&error.message),
-            // 0.1.0 and 0.1.1 report only in the message that they do not list this node.
-            ErrorCode::WrongCluster if error.hint == has_data(by) || phrases::is_not_a_member(error) => {
-                admissions.hear_of_cluster_at(by);
-            }
+            ErrorCode::WrongCluster if error.hint == has_data(by) => admissions.hear_of_cluster_at(by),
             _ => {}
         }
     }
@@ -372,7 +413,10 @@ mod tests {
         let standing = Standing::of_node1(trine_common::config::roster_of(&[1, 2, 3].map(member), 3));
         let space = Arc::new(FreeSpace::new(node, Vec::new()));
         let exits = Exits { fatal: |_| {}, restart: |_| {}, accepts_old_copy: false };
-        NodePeers::new(Arc::new(standing), vec![Arc::default()], space, directory, exits)
+        let (incarnation, build) = (directory.identity().incarnation, level::this_build(false));
+        let identity = NodeIdentity { node, incarnation, cluster_id: 5, groups: 3, credentials: Bytes::new(), build };
+        let inquiries = (Outbox::default(), Arc::new(identity));
+        NodePeers::new(Arc::new(standing), vec![Arc::default()], space, directory, exits, inquiries)
     }
 
     #[tokio::test]

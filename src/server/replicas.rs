@@ -29,7 +29,6 @@ use super::latencies::Latencies;
 use super::lines::SharedLines;
 use super::main_memory;
 use super::meter::Meter;
-use super::movers::Due;
 use super::replica_task::{self, GroupHealth, Shell};
 use super::reply_table::ReplyTable;
 use super::transfers::WorkList;
@@ -39,7 +38,6 @@ use super::transfers::WorkList;
 pub(super) struct GroupHandle {
     pub(super) inbox: Arc<Inbox>,
     pub(super) health: watch::Receiver<GroupHealth>,
-    pub(super) moves: watch::Receiver<Due>,
     pub(super) work: Arc<WorkList>,
     pub(super) last_move: Arc<AtomicU64>,
 }
@@ -74,13 +72,11 @@ impl SharedResources {
         for ((number, replica), inbox) in (0..).zip(replicas).zip(inboxes) {
             let group = GroupId(number);
             let (health_sender, health) = watch::channel(replica_task::not_started(group));
-            let moves = watch::Sender::new(None);
             let work = Arc::<WorkList>::default();
             let last_move = Arc::new(AtomicU64::new(0));
             groups.push(GroupHandle {
                 inbox: Arc::clone(inbox),
                 health,
-                moves: moves.subscribe(),
                 work: Arc::clone(&work),
                 last_move: Arc::clone(&last_move),
             });
@@ -93,7 +89,6 @@ impl SharedResources {
                 disk: Arc::clone(&self.disk),
                 health: health_sender,
                 history: Arc::clone(&self.history),
-                moves,
                 work,
                 last_move,
                 received_roster: self.received_roster.clone(),

@@ -19,6 +19,7 @@ use tokio_util::task::TaskTracker;
 use trine_common::clock;
 use trine_common::gateway::inquiry::Question;
 use trine_core::ids::{GroupId, NodeId, ReplicaId};
+use trine_core::level;
 use trine_core::node::Roster;
 use trine_core::node::effect::Input;
 use trine_protocol::cluster::{NodeAddresses, Role};
@@ -79,6 +80,11 @@ impl RosterTask {
     }
 
     async fn apply(&self, roster: Roster, stored: &watch::Sender<Roster>) {
+        let is_first = stored.borrow().version == 0;
+        if is_first && roster.level() < level::LOWEST_SERVED && self.peers.exit_beside_older_nodes(None).await.is_err()
+        {
+            return;
+        }
         let peers = self.peers.clone();
         let to_store = roster.clone();
         let written = tokio::task::spawn_blocking(move || peers.store_roster(&to_store)).await;

@@ -1,15 +1,15 @@
 //! Starts a node, runs it, and shuts it down.
 //!
 //! ```text
-//!   start: try the ports -> check data, plan the start -> replicas -> repair data -> bind ports -> storage threads
-//!            -> replica tasks -> peers -> clients, HTTP
+//!   start: try the ports -> look for an older cluster -> check data, plan the start -> replicas -> repair data
+//!            -> bind ports -> storage threads -> replica tasks -> peers -> clients, HTTP
 //!
 //!   stop:  accept nothing new -> drain (transfer leadership, write dirty lines back; 10 s at most)
 //!            -> goodbye to clients -> stop replicas -> flush storage -> goodbye to peers; all of it 14 s at most
 //! ```
 //!
 //! # Invariants
-//! - Nothing is written if a port is in use at the start.
+//! - Nothing is written if a port is in use at the start, or the running nodes are too old.
 //! - The ports are closed while the node loads its data, which can take many seconds. A client or a load balancer whose
 //!   connection is refused goes elsewhere at once, but would wait at a port that is open and silent.
 //! - An error of the disk or of a replica makes the process exit with code 1 and one log line. Nothing is acknowledged
@@ -63,7 +63,7 @@ use super::standing::Standing;
 use super::start::Started;
 use super::timeline::SAMPLE_MS;
 use super::transfers::Transfers;
-use super::{hangs, movers, process, rebuild, start, systemd};
+use super::{hangs, older_cluster, process, rebuild, start, systemd};
 
 /// Longest drain at a shutdown. The journal keeps the lines that are not written back by then.
 const DRAIN_MAX: Duration = Duration::from_secs(10);
@@ -84,6 +84,7 @@ pub async fn run(config: ServeConfig, shutdown: CancellationToken) -> Result<(),
     let (tls, access) = read_protection(&config)?;
     // A port in use must not leave a new data directory behind.
     drop(Ports::bind(&config).await?);
+    older_cluster::check_at_start(&config, &tls).await.map_err(ServeError::Level)?;
     let task_config = config.clone();
     let opened = tokio::task::spawn_blocking(move || start::open(&task_config)).await.expect("opening does not panic");
     let mut started = match opened {
@@ -275,7 +276,14 @@ impl Node {
 
         let space = node.watch_free_space(config, inboxes.clone());
         let exits = Exits { fatal: die, restart, accepts_old_copy: config.flags.accept_old_copy };
-        let peers = NodePeers::new(Arc::clone(&standing), inboxes, space, directory, exits);
+        let peers = NodePeers::new(
+            Arc::clone(&standing),
+            inboxes,
+            space,
+            directory,
+            exits,
+            (shared.outbox.clone(), Arc::clone(&node.identity)),
+        );
         node.accept_peers(ports.peer, Acceptor::new(tls, config.tls_peer, Port::Peer), peers.clone(), arrivals);
         let replica = ReplicaId::of(config.flags.node, incarnation, joins);
         let roster_task = node.roster_task(replica, peers, shared.outbox);
@@ -366,8 +374,6 @@ impl Node {
 
     fn move_messages(&self, access: &Arc<Access>) {
         for (group, handle) in (0..).zip(&self.groups) {
-            let (gateway, holds) = (self.gateway.clone(), self.gateway.move_holds());
-            self.peer_tasks.spawn(boxed(movers::run(gateway, Arc::clone(access), holds, group, handle.moves.clone())));
             let transfers = Transfers::new(self.gateway.clone(), Arc::clone(access), group, self.groups.len());
             self.peer_tasks.spawn(boxed(transfers.run(Arc::clone(&handle.work), self.stages.close_peers.clone())));
         }

@@ -95,7 +95,7 @@ impl Standing {
     /// The copies that each group is meant to have.
     pub(super) fn copies_meant(&self) -> u32 {
         self.ask(|peers, roster, _| {
-            // Below feature level 4, only the bootstrap shows that a cluster has lost nodes.
+            // If a cluster has lost nodes below feature level 4, only the bootstrap shows that.
             let Start { joins, bootstrap, .. } = peers.start();
             let wants_replicas = roster.wants_replicas() || (!joins && bootstrap.roster.wants_replicas());
             if wants_replicas { roster.replicas } else { 1 }
@@ -115,7 +115,7 @@ impl Standing {
     }
 
     pub(super) fn level(&self) -> u32 {
-        self.roster.borrow().level()
+        self.roster.borrow().served_level()
     }
 
     /// The roster with the newest addresses.

@@ -1,4 +1,4 @@
-//! Does a group's work with other groups while this node leads it, from feature level 5. The rules are in
+//! Does a group's work with other groups while this node leads it. The rules are in
 //! [`trine_core::queue::transfers`].
 //!
 //! Each piece of work, such as a move or a topic's subscription, has one *runner*. That works in *rounds*, each of

@@ -94,6 +94,10 @@ bugs! {
         OutageGuessed,
         /// A leader writes what only the next version reads before the cluster's feature level has risen.
         NewLevelWrittenEarly,
+        /// Only group 0 gets a barrier. The others go on under their old rules until a command announces the level.
+        BarrierOnlyInFirstGroup,
+        /// A replica applies the entries before the barrier under the rules of the level at which it serves.
+        OldEntriesUnderNewRules,
     }
 
     /// Bugs of queues.

@@ -27,8 +27,13 @@ pub struct Fingerprint(u64);
 impl Fingerprint {
     /// Begins with the command's name in lower-case words, such as `ack many`.
     pub fn of(command: Command) -> Self {
+        Self::of_name(command.name())
+    }
+
+    /// The same for any command of the log, which need not be in the protocol's table.
+    pub fn of_name(name: &str) -> Self {
         let (mut words, mut length) = ([0; 64], 0);
-        for letter in command.name().bytes() {
+        for letter in name.bytes() {
             if letter.is_ascii_uppercase() && length > 0 {
                 words[length] = b' ';
                 length += 1;

@@ -5,11 +5,14 @@
 //! when every node reads the next one, and never falls.
 //!
 //! ```text
-//!   level 1:  node1 0.1.0   node2 0.1.0   node3 0.1.0
-//!   level 1:  node1 0.1.1   node2 0.1.0   node3 0.1.0     each may go back to its old version
-//!   level 1:  node1 0.1.1   node2 0.1.1   node3 0.1.1     `trine cluster upgrade`, or a day later by itself
-//!   level 2:  node1 0.1.1   node2 0.1.1   node3 0.1.1     none may go back
+//!   level 6:  node1 0.5.0   node2 0.5.0   node3 0.5.0
+//!   level 6:  node1 0.6.0   node2 0.5.0   node3 0.5.0     each may go back to its old version
+//!   level 6:  node1 0.6.0   node2 0.6.0   node3 0.6.0     `trine cluster upgrade`, or a day later by itself
+//!   level 7:  node1 0.6.0   node2 0.6.0   node3 0.6.0     none may go back
 //! ```
+//!
+//! A node reads the data of every level, but serves only from [`LOWEST_SERVED`]. The leader of a group with older data
+//! first writes a *barrier*, an entry that raises the group to that level. Earlier entries keep the rules of their time.
 //!
 //! # To add a command, a field or a record
 //! 1. If [`HIGHEST`] is released, raise it, and name the version in `VERSIONS`.
@@ -23,6 +26,7 @@
 //!
 //! # Invariants
 //! - Nothing of a level is written before the cluster has reached it.
+//! - No group serves below [`LOWEST_SERVED`].
 //! - A replica that cannot read an entry stops before it applies it, and never skips it.
 
 use trine_protocol::Command;
@@ -32,21 +36,30 @@ use trine_protocol::build::Build;
 pub const FIRST: u32 = 1;
 /// The highest level that this build reads.
 pub const HIGHEST: u32 = trine_protocol::command::LEVEL_MAX;
+/// The lowest level at which this build serves, and the highest one of the previous release.
+pub const LOWEST_SERVED: u32 = 6;
+/// From here on, the newest edit of a unique job wins, and a unique key belongs to one task at a time.
+pub const QUEUE_RULES_V7: u32 = 7;
+/// From here on, a write-through can leave its line in M.
+pub const KEPT_LINES: u32 = 7;
+/// The level after the highest. Tests and the simulator rehearse an upgrade to it.
+pub const REHEARSAL: u32 = HIGHEST + 1;
+
+// Replay only: these tell the level of a stored entry or record, and the rules for the entries before a barrier.
+
 /// From here on, an entry leaves work beyond its budget to the next entries: drops, purges, redrives, changes of
 /// policy, expiries.
 pub const GRADUAL: u32 = 2;
-/// The lowest level that this build reads.
-pub const LOWEST: u32 = FIRST;
-/// From here on, a delivery can be given back without being counted.
-pub const GIVES_BACK: u32 = Command::GiveBack.level();
-/// From here on, the leader takes back a grant whose client is gone.
-pub const ABANDONED_ACQUIRES: u32 = 2;
 /// From here on, the log knows the wall clock's offset from elapsed time.
 pub const WALL_CLOCK: u32 = 2;
 /// From here on, a session id cannot be guessed, and encodes its owner.
 pub const OWNED_SESSIONS: u32 = 2;
 /// From here on, delays and times to live that begin right after an outage of all replicas last as long as any other.
 pub const COUNTS_GAPS: u32 = 2;
+/// A delivery names its limits.
+pub const DELIVERY_LIMITS: u32 = 4;
+/// From here on, the keys of a former member can be released without touching those of its successor.
+pub const FORMER_OWNERS: u32 = Command::ReleaseKeys.level();
 /// From here on, a snapshot is sent in pieces.
 pub const PIECES: u32 = 2;
 /// From here on, there are transactions, and with them headers and writes that depend on a delivery.
@@ -57,13 +70,11 @@ pub const TOKEN_FLOOR: u32 = 3;
 pub const ADDRESS_CHANGES: u32 = 3;
 /// From here on, there are unique jobs, joins, limits and schedules.
 pub const JOBS: u32 = Command::Submit.level();
-/// From here on, the line of a queue has its traffic.
-pub const FIGURES: u32 = Command::RankQueues.level();
 /// From here on, an entry says who pays for it, and a session compares the whole of a repeated command.
 pub const QUOTAS: u32 = 3;
 /// From here on, the cache's cells are stored in slabs, and its large values in files.
 pub const PACKED_CELLS: u32 = 3;
-/// From here on, the cache puts many keys into one entry, and nodes report their evictions and hits to the home.
+/// From here on, the cache puts many keys into one entry.
 pub const CACHE_BATCHES: u32 = Command::WriteKeys.level();
 /// From here on, many messages are one entry, and so ids are ahead of log indexes.
 pub const BATCHES: u32 = Command::EnqueueBatch.level();
@@ -72,43 +83,27 @@ pub const HISTORY: u32 = 4;
 /// From here on, queues bound how often a message is passed over, limits count work that runs, and a job that moves
 /// stays the same job.
 pub const QUEUE_RULES_V4: u32 = 4;
-/// From here on, the leader asks a node before its waiting dequeue takes messages, and the entry names that dequeue.
+/// From here on, the entry of a dequeue that has waited names that dequeue.
 pub const PROBES: u32 = 4;
-/// From here on, a key's time to live counts outages, and a fill says how long its value lasts.
+/// From here on, a key's time to live counts outages.
 pub const EXACT_EXPIRY: u32 = 4;
-/// From here on, the deletion of a prefix ends the fills under way.
-pub const ENDS_FILLS: u32 = Command::EndFills.level();
-/// From here on, the leader evicts for the room of every replica, and its followers know which keys are read.
-pub const SHARED_EVICTION: u32 = 4;
-/// From here on, the followers also know the hit rates by which the leader evicts.
-pub const SHARED_HIT_RATES: u32 = 5;
 /// From here on, a value can get a new time to live, or end with the grant of a lock.
 pub const LIFETIMES: u32 = Command::SetTtl.level();
 /// From here on, each acquire of permits is judged by the size that it names.
 pub const RESIZES: u32 = 4;
-/// From here on, the line of a queue has its health.
-pub const HEALTH: u32 = Command::SearchMessages.level();
-/// A delivery names its limits.
-pub const DELIVERY_LIMITS: u32 = 4;
-/// From here on, a client without a session gets the lock that it waits for only if its node confirms the wait.
-pub const CONFIRMED_WAITS: u32 = Command::AcquireInLine.level();
-/// From here on, the cache writes through by default, and the writes that wait for one key share an entry.
+/// From here on, the writes that wait for one key share an entry.
 pub const COMBINED_WRITES: u32 = 5;
 /// From here on, a put can keep a key's time to live, a batch under the grant of an ephemeral key keeps it ephemeral,
 /// and Redis knows which values are ephemeral.
 pub const KEPT_LIFETIMES: u32 = 5;
-/// From here on, the list of nodes has a table of the replicas, and nodes report to its planner.
+/// From here on, the list of nodes has a table of the replicas.
 pub const PLACEMENT: u32 = Command::HoldPlacement.level();
-/// From here on, the keys of a former member can be released without touching those of its successor.
-pub const FORMER_OWNERS: u32 = Command::ReleaseKeys.level();
 /// From here on, a queue keeps suspects apart, forgets the deduplication ids of finished sends early, and transfers
 /// jobs in numbered streams.
 pub const QUEUE_RULES_V5: u32 = 5;
 /// From here on, the least holding time of a lock also passes during an outage, and in a backup.
 pub const ELAPSED_LEAST_TIMES: u32 = 5;
-/// From here on, replicas ask each other for damaged bodies, and a damaged node is rebuilt from the others.
-pub const REPAIRS: u32 = 5;
-/// From here on, nodes offer sessions, which their first command opens.
+/// From here on, the first command of an offered session opens it.
 pub const OFFERED_SESSIONS: u32 = 5;
 /// From here on, a consumer may hold several suspects, and a declined message stays ready for other consumers.
 pub const QUEUE_RULES_V6: u32 = 6;
@@ -116,12 +111,6 @@ pub const QUEUE_RULES_V6: u32 = 6;
 pub const REDIS_STAGES: u32 = Command::LeaveRedis.level();
 /// From here on, a removal can be taken back, and the placement table has marks for nodes that drain or are in trouble.
 pub const DRAINS: u32 = Command::DrainNode.level();
-/// From here on, the newest edit of a unique job wins, and a unique key belongs to one task at a time.
-pub const QUEUE_RULES_V7: u32 = 7;
-/// From here on, a write-through can leave its line in M.
-pub const KEPT_LINES: u32 = 7;
-/// The level after the highest. Tests and the simulator rehearse an upgrade to it.
-pub const REHEARSAL: u32 = HIGHEST + 1;
 
 /// The first version that reads each level, from [`FIRST`].
 const VERSIONS: [&str; HIGHEST as usize] = ["0.1.0", "0.1.1", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0"];
@@ -129,7 +118,7 @@ const VERSIONS: [&str; HIGHEST as usize] = ["0.1.0", "0.1.1", "0.2.0", "0.3.0", 
 /// This build. With `rehearses` it is the next one, which reads [`REHEARSAL`] too.
 pub fn this_build(rehearses: bool) -> Build {
     let level_max = if rehearses { REHEARSAL } else { HIGHEST };
-    Build { level_min: LOWEST, level_max, version: env!("CARGO_PKG_VERSION").to_owned() }
+    Build { level_min: FIRST, level_max, version: env!("CARGO_PKG_VERSION").to_owned() }
 }
 
 /// The first version that reads a level, as far as this build knows.

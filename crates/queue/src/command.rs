@@ -11,13 +11,15 @@ use std::slice;
 use serde::{Deserialize, Serialize};
 use trine_base::fingerprint::Fingerprint;
 use trine_base::ids::{At, Index};
+use trine_base::level;
 use trine_protocol::queue::{self as wire, AckWhich, Receipt};
-use trine_protocol::spec::Spec;
+use trine_protocol::spec::{Effect, Spec};
 use trine_protocol::{Command as Row, Error, Request, Response};
 
 use crate::answer::{DeliveredMessage, Received};
 use crate::commands::settings::declare;
 use crate::commands::{Handle, dequeue, enqueue, receive};
+use crate::legacy::rounds::{MoveRecorded, MoveSettled, RecordMove, SettleMove};
 use crate::lifecycle::Engine;
 use crate::request::{Progress, UnseenDeliveries};
 
@@ -36,6 +38,10 @@ macro_rules! commands {
             AckAndDequeue(Box<wire::AckAndDequeue>),
             /// A dequeue with more options.
             Receive(Box<wire::Receive>),
+            /// Replay only: a round of a move at feature level 4.
+            RecordMove(RecordMove),
+            /// Replay only: the end of a round of a move at feature level 3 or 4.
+            SettleMove(SettleMove),
             $(
                 #[doc = concat!("[`wire::", stringify!($name), "`]")]
                 $name(#[serde(serialize_with = "trine_protocol::codec::out_of_line")] wire::$name),
@@ -59,6 +65,10 @@ macro_rules! commands {
             AckedAndDelivered(wire::AckedBatch, Vec<DeliveredMessage>),
             /// The consumer has these messages.
             Received(Box<Received>),
+            /// Replay only: the answer to [`Command::RecordMove`].
+            MoveRecorded(MoveRecorded),
+            /// Replay only: the answer to [`Command::SettleMove`].
+            MoveSettled(MoveSettled),
             $(
                 #[doc = concat!("[`wire::", stringify!($answer), "`]")]
                 $answer(#[serde(serialize_with = "trine_protocol::codec::out_of_line")] wire::$answer),
@@ -72,50 +82,75 @@ macro_rules! commands {
                 None
             }
 
-            /// Its row in the table.
-            pub fn row(&self) -> Row {
+            /// The name of its request.
+            fn name(&self) -> &'static str {
                 match self {
-                    Self::Enqueue(_) => Row::Enqueue,
-                    Self::Dequeue(_) => Row::Dequeue,
-                    Self::DeclareGradual(_) => Row::Declare,
-                    Self::AckAndDequeue(_) => Row::AckAndDequeue,
-                    Self::Receive(_) => Row::Receive,
-                    $(Self::$name(_) => Row::$name,)*
+                    Self::Enqueue(_) => Row::Enqueue.name(),
+                    Self::Dequeue(_) => Row::Dequeue.name(),
+                    Self::DeclareGradual(_) => Row::Declare.name(),
+                    Self::AckAndDequeue(_) => Row::AckAndDequeue.name(),
+                    Self::Receive(_) => Row::Receive.name(),
+                    Self::RecordMove(_) => "RecordMove",
+                    Self::SettleMove(_) => "SettleMove",
+                    $(Self::$name(_) => Row::$name.name(),)*
                 }
             }
 
-            pub fn spec(&self) -> &dyn Spec {
-                match self {
+            /// The lowest feature level that has this command with these fields.
+            pub fn level(&self) -> u32 {
+                let (row, request): (Row, &dyn Spec) = match self {
+                    Self::Enqueue(request) => (Row::Enqueue, request),
+                    Self::Dequeue(request) => (Row::Dequeue, request),
+                    Self::DeclareGradual(request) => (Row::Declare, request),
+                    Self::AckAndDequeue(request) => (Row::AckAndDequeue, &**request),
+                    Self::Receive(request) => (Row::Receive, &**request),
+                    Self::RecordMove(_) => return level::QUEUE_RULES_V4,
+                    Self::SettleMove(_) => return level::JOBS,
+                    $(Self::$name(request) => (Row::$name, request),)*
+                };
+                row.level().max(request.level())
+            }
+
+            /// The effects of its request.
+            pub fn effect(&self) -> Effect<'_> {
+                let request: &dyn Spec = match self {
                     Self::Enqueue(request) => request,
                     Self::Dequeue(request) => request,
                     Self::DeclareGradual(request) => request,
                     Self::AckAndDequeue(request) => &**request,
                     Self::Receive(request) => &**request,
-                    $(Self::$name(request) => std::borrow::Borrow::<wire::$name>::borrow(request),)*
-                }
+                    Self::RecordMove(_) | Self::SettleMove(_) => return Effect::NONE,
+                    $(Self::$name(request) => request,)*
+                };
+                request.effect()
             }
 
             pub fn fingerprint(&self) -> Fingerprint {
-                let print = Fingerprint::of(self.row());
+                let print = Fingerprint::of_name(self.name());
                 match self {
                     Self::Enqueue(request) => print.enqueue(request),
                     Self::Dequeue(request) => print.text(&request.queue).text(&request.consumer),
                     Self::DeclareGradual(request) => print.all(request),
                     Self::AckAndDequeue(request) => print.all(request),
                     Self::Receive(request) => print.all(request),
+                    Self::RecordMove(request) => print.all(request),
+                    Self::SettleMove(request) => print.all(request),
                     $(Self::$name(request) => print.all(request),)*
                 }
             }
         }
 
         impl Answer {
-            fn row(&self) -> Row {
+            /// The name of the request that it answers.
+            fn name(&self) -> &'static str {
                 match self {
-                    Self::Enqueued { .. } => Row::Enqueue,
-                    Self::Delivered(_) => Row::Dequeue,
-                    Self::AckedAndDelivered(..) => Row::AckAndDequeue,
-                    Self::Received(_) => Row::Receive,
-                    $(Self::$answer(_) => Row::$name,)*
+                    Self::Enqueued { .. } => Row::Enqueue.name(),
+                    Self::Delivered(_) => Row::Dequeue.name(),
+                    Self::AckedAndDelivered(..) => Row::AckAndDequeue.name(),
+                    Self::Received(_) => Row::Receive.name(),
+                    Self::MoveRecorded(_) => "RecordMove",
+                    Self::MoveSettled(_) => "SettleMove",
+                    $(Self::$answer(_) => Row::$name.name(),)*
                 }
             }
 
@@ -123,6 +158,8 @@ macro_rules! commands {
             pub fn into_response(self) -> Option<Response> {
                 match self {
                     Self::Enqueued { .. } | Self::Delivered(_) | Self::AckedAndDelivered(..) | Self::Received(_) => None,
+                    // No client waits for a replayed entry.
+                    Self::MoveRecorded(_) | Self::MoveSettled(_) => None,
                     $(Self::$answer(answer) => Some(Response::$name(answer)),)*
                 }
             }
@@ -143,6 +180,8 @@ macro_rules! commands {
                     }
                     Self::Receive(request) => Ok(Answer::Received(Box::new(receive::receive(engine, at, request)?))),
                     Self::DeclareGradual(request) => declare::declare(engine, at, request, true).map(Answer::Declared),
+                    Self::RecordMove(record) => Ok(Answer::MoveRecorded(record.replay(engine, at))),
+                    Self::SettleMove(settle) => Ok(Answer::MoveSettled(settle.replay(engine))),
                     $(Self::$name(request) => <wire::$name as Handle>::handle(request, engine, at, from).map(Answer::$answer),)*
                 }
             }
@@ -208,7 +247,7 @@ impl Command {
         match (self, answer) {
             (Self::Ack(wire::Ack { which: AckWhich::Receipt { id, .. }, .. }), Answer::Acked(acked)) => *id == acked.id,
             (Self::Extend(extend), Answer::Extended(extended)) => extend.receipt.id == extended.id,
-            _ => self.row() == answer.row(),
+            _ => self.name() == answer.name(),
         }
     }
 }

@@ -1,8 +1,12 @@
 //! The rules that differ between feature levels.
 //!
-//! A replica must give an old log entry the result that it had when it was written, or replicas of different versions
-//! would diverge. So a release never changes a rule in place. It adds a field here, which is false below the new
-//! level, and the code asks for that field by name.
+//! A replica must give an old log entry the result that it had when it was written, or stored work would be lost or
+//! doubled. So a release never changes a rule in place. It adds a field here, which is false below the new level, and
+//! the code asks for that field by name.
+//!
+//! Every field that is true at [`level::LOWEST_SERVED`] is for **replay only**: it is false only for the entries before
+//! a group's barrier, and no request is answered by that branch. The field stays, because the data of every release
+//! must open.
 //!
 //! # Invariants
 //! - No derived index depends on the rules, so nothing has to be rebuilt when a group reaches a new level.

@@ -93,6 +93,8 @@ bank! {
     DelaysByWallClock 0 10 leaping_clocks "rabbitmq-delayed-message-exchange 167: a delay is longer by the leap of a clock";
     OutageGuessed 116 10 leaping_outages "rabbitmq-delayed-message-exchange 167, after an outage: a delay keeps the leap";
     NewLevelWrittenEarly 1 10 two_versions "Trine 0.1.0: a replica that skips an entry of a newer version differs from then on";
+    BarrierOnlyInFirstGroup 0 3 old_logs "Trine 0.5.0: an idle group keeps its old rules after the level has risen";
+    OldEntriesUnderNewRules 0 3 old_logs "a log of requests: a dequeue takes another message, and done work returns";
     StaleReceiptTaken 1 10 busy_queues "bullmq 3183: the stalled worker and its replacement both finish";
     BatchHalfDone 5 10 batches "a batch that fails half-way and reports that nothing was done";
     BatchesForgottenAtRestart 16 10 batches "an index in memory that a restart does not rebuild";
@@ -100,7 +102,7 @@ bank! {
     PackOutOfOrder 0 10 steady_moves "a batch that is gathered from the wrong end";
     KeyTakenBackLate 0 10 steady_moves "a heartbeat after the timeout gives a group two consumers";
     ChangedAttemptRepeated 0 10 steady_moves "SQS repeats an attempt only while none of its messages has changed";
-    RemovedWithoutCopy 5 10 old_moves "dead letters that are sent without a confirmation";
+    RemovedWithoutCopy 0 10 transfers "dead letters that are sent without a confirmation";
     RepeatedBatchStored 2 10 transfers "Trine itself: a retry beside a move doubles a batch of jobs";
     RepeatedPublishStored 3 10 transfers "transactional outbox: a relay that restarts sends its last messages again";
     SecondAdmission 18 30 transfers "Trine itself: a topic that holds the whole quota never makes a copy";
@@ -298,12 +300,6 @@ fn moves(swarm: &mut Swarm) {
     swarm.hazards.hang_up_per_mille = 30;
 }
 
-/// As [`moves`] at feature level 4, where a move copies a message and then removes it.
-fn old_moves(swarm: &mut Swarm) {
-    moves(swarm);
-    swarm.before_streams = true;
-}
-
 /// Busy clients move jobs and publish to topics, and hang up now and then.
 fn transfers(swarm: &mut Swarm) {
     swarm.use_transfers();
@@ -429,6 +425,11 @@ fn leaping_outages(swarm: &mut Swarm) {
 /// Disks that are replaced by old copies of themselves, and an operator who replaces such nodes.
 fn old_disks(swarm: &mut Swarm) {
     swarm.process = ProcessFaults { old_copy: Some(500_000), churn: Some(1_000_000), ..ProcessFaults::none() };
+}
+
+/// The nodes start on the disks that an old release has left.
+fn old_logs(swarm: &mut Swarm) {
+    swarm.old_logs = true;
 }
 
 /// Nodes run two versions, and each restart may install either.

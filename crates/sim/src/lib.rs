@@ -47,6 +47,8 @@
 //!   (`faults::mistakes`), or restores a backup (`faults::restores`).
 //! - In one seed of four Redis is the cache's main memory. It answers late, loses connections and goes away (`redis`).
 //! - One seed in four runs two versions of Trine in one cluster, and installs them node by node (`cluster::versions`).
+//! - One seed in six starts from the logs of an old feature level, with unequal checkpoints and uncommitted tails
+//!   (`cluster::old_logs`).
 //! - In two seeds of three, workers use transactions: bookmarks under a delivery, hand-offs with headers and a cache
 //!   write.
 //! - In one seed of two, clients write keys in batches. In half of these, evictable values fill a small main memory.
@@ -106,6 +108,7 @@
 //!   and in order, and everything arrives after the faults.
 //! - For steps, likewise: no outcome changes, no signal or result is lost, no call is sent twice, no bulk retry runs a
 //!   call that was given up, and every job that waits is woken.
+//! - For old logs: their messages stay or stay acknowledged, and no group serves before its barrier.
 //! - For damage: a damaged body ends no node and is repaired in the end, and a rebuild gives up no write.
 //!   One world of the bank damages every copy of a message, and each replica must report that (`faults::last_copy`).
 //! - For sends: an id is remembered for its `dedup_ms`, and a job passes a shortage only with `uses_reserve`.

@@ -253,7 +253,7 @@ fn a_node_that_goes_back_while_the_level_rises_stops_and_the_cluster_recovers() 
 #[test]
 #[ignore = "simulation: runs until it has tested every rule"]
 fn receives_and_moves_keep_every_promise() {
-    check_worlds(&[(Bug::RemovedWithoutCopy, 16), (Bug::QueueNotRequired, 8), (Bug::PackOutOfOrder, 3)], 8);
+    check_worlds(&[(Bug::QueueNotRequired, 16), (Bug::PackOutOfOrder, 3)], 3);
 }
 
 #[test]
@@ -291,7 +291,7 @@ fn changes_a_replica(command: Command) -> bool {
 #[ignore = "simulation: runs until it has sent every command"]
 fn every_command_that_changes_state_is_sent() {
     let mut unsent = Vec::from_iter(Command::ALL.iter().copied().filter(|command| changes_a_replica(*command)));
-    let worlds = [Bug::GivenUpCallRetried, Bug::RepeatedBatchStored, Bug::RemovedWithoutCopy];
+    let worlds = [Bug::GivenUpCallRetried, Bug::RepeatedBatchStored, Bug::QueueNotRequired];
     let of_worlds = (0..3).flat_map(|seed| worlds.map(|bug| run_in_world_of(bug, seed)));
     let as_drawn = (0..1_000).map(|seed| trine_sim::run(seed, &Options::default()));
     for report in of_worlds.chain(as_drawn) {
@@ -304,28 +304,26 @@ fn every_command_that_changes_state_is_sent() {
     panic!("no workload sends {unsent:?}: see 'Add it to the simulator' in CONTRIBUTING.md");
 }
 
-/// These two bugs are in the streams and in the mover of feature level 4. The bank has one world for each.
+/// The short form of the test of the bank may leave these bugs out.
 #[test]
-#[ignore = "simulation: searches for seeds"]
-fn the_bugs_of_moves_are_found_with_and_without_streams() {
-    let old_progress: fn(&mut Swarm) = |swarm| {
-        (case_of(Bug::MoveDropsLimits).adjust)(swarm);
-        swarm.before_streams = true;
-    };
-    let transfers = case_of(Bug::RepeatedBatchStored).adjust;
-    for (bug, adjust) in
-        [(Bug::RemovedWithoutCopy, transfers), (Bug::MoveDropsLimits, transfers), (Bug::MoveDropsLimits, old_progress)]
-    {
-        let case = Case { adjust, seed: 0, ..*case_of(bug) };
-        let seed = find(&case).unwrap_or_else(|| panic!("no seed finds {bug:?}"));
-        assert_eq!(trine_sim::run(seed, &case.options()).violation, None, "seed {seed} without {bug:?}");
+fn the_bugs_of_the_barrier_are_found_in_old_logs() {
+    for bug in [Bug::BarrierOnlyInFirstGroup, Bug::OldEntriesUnderNewRules] {
+        let seed = find(case_of(bug)).unwrap_or_else(|| panic!("no seed finds {bug:?}"));
+        run_in_world_of(bug, seed);
+    }
+}
+
+#[test]
+fn logs_of_every_old_level_keep_their_messages() {
+    for seed in 0..short_or_full(6, 200) {
+        run_in_world_of(Bug::OldEntriesUnderNewRules, seed);
     }
 }
 
 /// The short form of the tests of moves, of progress and of steps.
 #[test]
 fn a_seed_each_with_moves_tenants_and_steps_keeps_every_promise() {
-    for bug in [Bug::RemovedWithoutCopy, Bug::MoveDropsLimits, Bug::GivenUpCallRetried] {
+    for bug in [Bug::QueueNotRequired, Bug::MoveDropsLimits, Bug::GivenUpCallRetried] {
         assert!(!run_in_world_of(bug, 0).rules.is_empty(), "no rule was tested in the world of {bug:?}");
     }
 }

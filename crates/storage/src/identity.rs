@@ -327,6 +327,13 @@ impl DataDirectory {
         write_json(&self.path.join("founding"), &file)
     }
 
+    /// Reads the identity and the list of nodes of a directory, without locking or creating it. Each is None if it is
+    /// missing or unreadable.
+    pub fn peek(path: &Path) -> (Option<Identity>, Option<Roster>) {
+        let identity = read_json(&path.join("identity"), "identity").ok().flatten();
+        (identity, read_json(&path.join("nodes"), "list of nodes").ok().flatten())
+    }
+
     /// Returns the newest stored list of nodes.
     ///
     /// # Errors

@@ -4,35 +4,11 @@ use serde::{Deserialize, Serialize};
 
 use super::{BackOff, BatchMessage, Header, JobSteps, PeekedMessage};
 use crate::command::Request;
-use crate::spec::specs;
 
 /// The deduplication id of a moved message begins like this, from feature level 4.
 pub const MOVED_DEDUP_PREFIX: &str = "trine:moved:";
 /// The earlier ids that a job keeps. Each can cost a read of the cache when a worker looks for the job's progress.
 pub const EARLIER_MAX: usize = 8;
-
-/// Reads the messages that a move takes next. At feature level 4, the leader of the queue's group sends this itself.
-///
-/// Errors: `QueuePartitioned`.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct PeekMove {
-    /// Name of the queue.
-    pub queue: String,
-    /// [`super::MoveTask::task`], or 0 for dead messages.
-    pub task: u64,
-    /// 1 to [`crate::limits::BATCH_MAX`].
-    pub count_max: u32,
-}
-
-/// Answer to [`PeekMove`]. Joins and their members do not move, and are left out.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct MovePage {
-    /// Ordered by id.
-    pub messages: Vec<MovingMessage>,
-    /// In place of messages: the task's next ones belong to joins, up to this id. Otherwise 0.
-    pub stays_through: u64,
-}
 
 /// A message with the options that move with it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -52,45 +28,6 @@ pub struct MovingMessage {
     pub steps: Option<JobSteps>,
 }
 
-/// Removes messages whose copies another queue has stored, and remembers where they are. The leader of the queue's
-/// group sends this itself. Needs feature level 4.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct RecordMove {
-    /// Name of the queue.
-    pub queue: String,
-    /// [`super::MoveTask::task`], or 0 for dead messages.
-    pub task: u64,
-    /// The queue that has the copies.
-    pub to: String,
-    /// At most [`crate::limits::BATCH_MAX`].
-    pub moved: Vec<MovedMessage>,
-    /// The task leaves the messages up to this id where they are, or this one dead message stays; 0 for none.
-    pub stays_through: u64,
-    /// Records only that the task begins to copy messages. The queue delivers nothing until the task's next record, for
-    /// 10 s at most.
-    pub begins: bool,
-    /// The messages up to `stays_through` stay because the task is for another cause, so the task does not fail.
-    #[serde(default)]
-    pub unwanted: bool,
-}
-
-/// A message and its copy.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct MovedMessage {
-    /// Its id in the queue that it leaves.
-    pub id: u64,
-    /// Its id in the other queue.
-    pub new_id: u64,
-}
-
-/// Answer to [`RecordMove`].
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct MoveRecorded {
-    /// The messages that were still in the queue.
-    pub removed: u32,
-}
-
 /// The other ids of a job that has moved.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JobMoves {
@@ -107,20 +44,6 @@ pub struct JobPlace {
     pub queue: String,
     /// The id.
     pub id: u64,
-}
-
-impl PeekMove {
-    /// Asks for so many messages of a task.
-    pub fn new(queue: impl Into<String>, task: u64, count_max: u32) -> Self {
-        Self { queue: queue.into(), task, count_max }
-    }
-}
-
-impl RecordMove {
-    /// Says that these messages of a task have moved.
-    pub fn new(queue: impl Into<String>, task: u64, to: impl Into<String>, moved: Vec<MovedMessage>) -> Self {
-        Self { queue: queue.into(), task, to: to.into(), moved, ..Self::default() }
-    }
 }
 
 impl JobPlace {
@@ -183,27 +106,5 @@ impl Request {
             }
             _ => {}
         }
-    }
-}
-
-specs! {
-    PeekMove { queue, task, count_max } {
-        check: [name("queue", queue), in_range("count_max", *count_max, 1, BATCH_MAX)],
-        needs: [On(QueueTake, queue)],
-        routing: Names,
-        class: { sends: Sends::Nothing, begins_work: false, frees_room: false, applies_to_topic: false },
-        effect: Effect::NONE,
-    }
-    RecordMove { queue, task, to, moved, stays_through, begins, unwanted } {
-        check: [
-            name("queue", queue),
-            at_most("to", to.len(), NAME_BYTES_MAX),
-            validate::holds(to != queue, "messages cannot move to their own queue: name another one"),
-            count("moved", moved, 0, BATCH_MAX as usize),
-        ],
-        needs: [On(QueueManage, queue)],
-        routing: Names,
-        class: { sends: Sends::Nothing, begins_work: false, frees_room: !moved.is_empty(), applies_to_topic: false },
-        effect: Effect::NONE,
     }
 }

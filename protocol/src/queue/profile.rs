@@ -174,29 +174,6 @@ pub struct MoveCancelled {
     pub moved: u64,
 }
 
-/// Removes messages whose copies another queue has stored, and records how their move goes. The leader of the queue's
-/// group sends this itself. Needs feature level 3.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SettleMove {
-    /// Name of the queue.
-    pub queue: String,
-    /// [`MoveTask::task`], or 0 for dead messages.
-    pub task: u64,
-    /// At most [`crate::limits::BATCH_MAX`].
-    pub ids: Vec<u64>,
-    /// Why the next message cannot move, at most [`crate::limits::REASON_BYTES_MAX`] bytes; empty if it can.
-    pub trouble: String,
-    /// Whether the task is over. With `trouble` it has failed.
-    pub ends: bool,
-}
-
-/// Answer to [`SettleMove`].
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct MoveSettled {
-    /// The messages that were still in the queue.
-    pub removed: u32,
-}
-
 /// Lists the queues of a group whose dead messages move to one queue, ordered by name. Needs feature level 3.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListSources {
@@ -286,17 +263,6 @@ specs! {
         needs: [On(QueueManage, queue)],
         routing: Names,
         class: { sends: Sends::Nothing, begins_work: false, frees_room: false, applies_to_topic: false },
-        effect: Effect::NONE,
-    }
-    SettleMove { queue, task, ids, trouble, ends } {
-        check: [
-            name("queue", queue),
-            count("ids", ids, 0, BATCH_MAX as usize),
-            at_most("trouble", trouble.len(), REASON_BYTES_MAX),
-        ],
-        needs: [On(QueueManage, queue)],
-        routing: Names,
-        class: { sends: Sends::Nothing, begins_work: false, frees_room: !ids.is_empty(), applies_to_topic: false },
         effect: Effect::NONE,
     }
     ListSources { group, queue, after } {

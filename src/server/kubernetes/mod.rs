@@ -16,8 +16,6 @@
 //!
 //! # Caveats
 //! - The kubelet kills a pod that still waits at the end of its grace period.
-//! - Nodes before 0.2.0 cannot be asked. They count as fit while they are connected, and no change is made while one
-//!   leads a group.
 
 mod rules;
 #[cfg(test)]
@@ -108,11 +106,10 @@ impl Pod {
     /// Asks the listed nodes, and the first so many pods.
     async fn observe(&self, pods: usize) -> Observation<'_> {
         let roster = self.standing.located();
-        let older = self.outbox.older();
         let listed = roster.nodes.iter().map(|(node, listed)| (*node, listed.peer.clone()));
         let pods = self.set.pods.iter().take(pods).map(|pod| (pod.name, pod.peer.to_string()));
         let mut others: BTreeMap<_, _> = listed.chain(pods).collect_by_insert();
-        others.retain(|node, _| *node != self.identity.node && !older.contains_key(node.as_str()));
+        others.retain(|node, _| *node != self.identity.node);
         let ask = async |(node, address)| {
             let asked = self.outbox.inquire_at(node, address, &self.identity, &Question::Status);
             Some((node, tokio::time::timeout(ANSWER_MAX, asked).await.ok()??))
@@ -120,7 +117,7 @@ impl Pod {
         let mut reports: BTreeMap<_, _> =
             join_all(others.into_iter().map(ask)).await.into_iter().flatten().collect_by_insert();
         reports.insert(self.identity.node, self.gateway.clone().report(Question::Status).await);
-        Observation { set: &self.set, roster, reports, older: older.into_keys().collect() }
+        Observation { set: &self.set, roster, reports }
     }
 
     /// The same for a node whose own list may lack pods.

@@ -4,7 +4,7 @@
 //! the bootstrap. It *places* a group on the replicas that should vote there; `false` leaves out the learners. An
 //! *incarnation* is the random id of a data directory.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use trine_common::config::StatefulSet;
 use trine_common::findings::Answers;
@@ -23,8 +23,6 @@ pub(super) struct Observation<'a> {
     pub(super) roster: Roster,
     /// The nodes that answer, this one included.
     pub(super) reports: BTreeMap<NodeId, Report>,
-    /// The names of the connected nodes that are too old to be asked.
-    pub(super) older: BTreeSet<String>,
 }
 
 impl Observation<'_> {
@@ -129,7 +127,7 @@ impl Observation<'_> {
         assume_quorum: bool,
     ) -> Option<String> {
         let (mut away, mut unfit) = (0, Vec::new());
-        for voter in voters.iter().filter(|voter| *voter != own && !self.older.contains(node_of(voter))) {
+        for voter in voters.iter().filter(|voter| *voter != own) {
             let answer = self.voter(voter, view.group);
             // A replica gets no vote while it is away or behind.
             if !view.voters.contains(voter) && !matches!(answer, Some((PodState::Stopping, _))) {
@@ -175,10 +173,12 @@ impl Observation<'_> {
             listed.map(|listed| (listed.node.clone(), Err(Error::new(ErrorCode::Unreachable, "")))).collect();
         answers.extend(self.reports.values().map(|report| (report.status.node.clone(), Ok(report.status.clone()))));
         let why = match self.leaders() {
-            Ok(_) if !self.may_grow() => "a set with one founder does not grow, so restore its backup into a set with three".to_owned(),
+            Ok(_) if !self.may_grow() => {
+                "a set with one founder does not grow, so restore its backup into a set with three".to_owned()
+            }
             Ok(_) => "the leader of group 0 does that, or says in its log why not".to_owned(),
             Err(group) => majority::advice(&answers).unwrap_or_else(|| {
-                format!("it reaches no leader of group {group} with version 0.2.0 or later, so no majority is known to have all data")
+                format!("it reaches no leader of group {group}, so no majority is known to have all data")
             }),
         };
         format!("{} has no data, and waits to be let in: {why}", self.node())

@@ -34,7 +34,7 @@ fn healthy(set: &StatefulSet, nodes: usize) -> Observation<'_> {
         (node, Report::from(serde_json::from_value::<NodeStatus>(status).unwrap()))
     };
     let reports = roster.names().into_iter().map(report).collect();
-    Observation { set, roster, reports, older: Default::default() }
+    Observation { set, roster, reports }
 }
 
 fn node(ordinal: usize) -> NodeId {
@@ -92,7 +92,6 @@ fn a_removal_is_taken_back_when_the_set_grows_again() {
     let set = set(0);
     let mut observed = healthy(&set, 5);
     observed.roster.nodes.get_mut(&node(4)).unwrap().standing = NodeStanding::Leaving;
-    assert_eq!(observed.next_change(5, |_| false), None, "older nodes would refuse it");
     observed.roster.raised = trine_core::node::roster::Raised::to(trine_core::level::DRAINS);
     observed.roster.table = Some(Arc::default());
     let changes = [0, 4, 5].map(|pods| observed.next_change(pods, |_| false));
@@ -122,7 +121,6 @@ fn a_pod_stays_while_that_keeps_a_majority() {
         }),
         "node2 is about to get the vote of node4"
     );
-    assert!(!stays(3, |observed| observed.older.extend(observed.reports.remove(&node(1)).map(|it| it.status.node))));
 }
 
 #[test]

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use trine_common::clock;
 use trine_common::gateway::Gateway;
 use trine_common::gateway::inquiry::{Inquired, Question};
-use trine_protocol::cluster::{BackupNoted, Examined, HoldMoves, MovesHeld, NoteBackup, OlderNode, Surveyed};
+use trine_protocol::cluster::{BackupNoted, Examined, HoldMoves, MovesHeld, NoteBackup, Surveyed};
 use trine_protocol::small_code::CollectByInsert;
 use trine_protocol::{Error, Response};
 
@@ -15,10 +15,10 @@ use super::{NodeGateway, NodeInfo};
 
 impl NodeGateway {
     pub(super) async fn survey(self) -> Result<Response, Error> {
-        let Inquired { reports, older } = self.inquire(Question::Status).await?;
+        let Inquired { reports } = self.inquire(Question::Status).await?;
         Ok(Response::Survey(Surveyed {
             nodes: reports.into_iter().map(|report| report.status).collect(),
-            older: older.into_iter().map(|(node, version)| OlderNode { node, version }).collect(),
+            older: Vec::new(),
         }))
     }
 

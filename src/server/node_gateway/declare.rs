@@ -1,7 +1,7 @@
 //! `Declare` and `Undeclare`, which may change the number of a queue's partitions.
 //!
 //! The node guards the change, because released clients send these commands without any check. The module
-//! `queue::partitions` of the core explains the steps. Below feature level 3, and for a name so long that not every
+//! `queue::partitions` of the core explains the steps. For a name so long that not every
 //! number fits behind it, the node only checks that the partitions are empty.
 //!
 //! A change *closes* the partitions to new messages, and then changes their number. At last it *settles* them: those
@@ -21,7 +21,7 @@ use trine_protocol::limits::{NAME_BYTES_MAX, PARTITIONS_MAX};
 use trine_protocol::operations::{Call, ask, call_each, check_empty, partition_count, partition_names};
 use trine_protocol::placement::partition_name;
 use trine_protocol::queue::{Repartition, RepartitionStep, Repartitioned};
-use trine_protocol::{Command, Error, ErrorCode, Request, Response};
+use trine_protocol::{Error, ErrorCode, Request, Response};
 
 use super::{GRACE, Router};
 
@@ -58,7 +58,7 @@ impl Router {
     async fn guard(&self, change: Declaration, options: CallOptions) -> Result<Response, Error> {
         let Declaration { queue, partitions, request } = change;
         let names_fit = partition_name(&queue, PARTITIONS_MAX - 1).len() <= NAME_BYTES_MAX;
-        if !names_fit || self.node.standing.located().level() < Command::Repartition.level() {
+        if !names_fit {
             return self.execute_if_empty(&queue, partitions, request, options).await;
         }
         let steps = Steps { router: self, payer: options.payer.clone() };
@@ -67,10 +67,6 @@ impl Router {
             // A queue without partitions begins too: a node may have died while it removed them.
             let begun = match steps.step(&queue, RepartitionStep::Begin { partitions }).await {
                 Ok(Repartitioned { token: 0, .. }) => return self.execute(request, options).await,
-                // The group's replica learns of a raised level a moment after the node.
-                Err(error) if error.code == ErrorCode::InvalidArgument => {
-                    return self.execute_if_empty(&queue, partitions, request, options).await;
-                }
                 begun => begun?,
             };
             let prepared =

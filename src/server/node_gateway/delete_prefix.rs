@@ -10,12 +10,10 @@ use futures_util::future::join_all;
 use trine_common::clock;
 use trine_common::gateway::CallOptions;
 use trine_common::mutex::Mutex;
-use trine_core::level;
 use trine_protocol::cache::{Delete, DeletePrefix, DeletedPrefix, EndFills, KeyWrite, Keys, ListKeys, OnlyIf};
 use trine_protocol::limits::MULTI_MAX;
 use trine_protocol::operations::answer;
 use trine_protocol::{Error, ErrorCode, Response};
-use trine_storage::redis::{MemoryError, Server};
 
 use super::Router;
 use super::multi::rest_of;
@@ -63,16 +61,11 @@ impl Router {
             began_us: clock::mono_us(),
             tally: Mutex::default(),
         };
-        let level = self.node.standing.roster.borrow().level();
-        let mut results = deletion.in_groups(level >= level::ENDS_FILLS).await;
+        let mut results = deletion.in_groups(true).await;
         // A key leaves the log only once Redis has it. With Redis first, a key could move there after the scan, and
         // leave the log before its group is listed.
-        if self.node.redis.is_some() && level >= level::REDIS_STAGES {
+        if self.node.redis.is_some() {
             results.extend(deletion.in_groups(false).await);
-        } else if let Some(redis) = &self.node.redis {
-            // An older leader does not list the keys in Redis.
-            let deleting = tokio::time::timeout(deletion.rest().deadline, deletion.in_redis(redis));
-            results.push(deleting.await.unwrap_or_else(|_| Err(out_of_time())));
         }
         let mut tally = std::mem::take(&mut *deletion.tally.lock());
         results.into_iter().filter_map(Result::err).for_each(|error| tally.fail(error));
@@ -123,21 +116,6 @@ impl Deletion<'_> {
             return answer::<ListKeys>(router.execute(ListKeys { group, prefix, after }.into(), self.rest()).await?);
         }
         answer::<EndFills>(router.execute(EndFills { group, prefix, after }.into(), self.rest()).await?)
-    }
-
-    /// Deletes the keys that only Redis has, like any other, so that their copies go too.
-    async fn in_redis(&self, redis: &Server) -> Result<(), Error> {
-        let away = |error: MemoryError| Error::new(ErrorCode::MainMemoryAway, error.to_string()).retry_after(500);
-        let mut scan = redis.scan(&self.prefix).await.map_err(away)?;
-        while let Some(keys) = scan.page().await.map_err(away)? {
-            // Stops early only if something was deleted. A repeat scans from the start, so it would otherwise get no
-            // further.
-            if self.tally.lock().deleted > 0 {
-                self.check_time()?;
-            }
-            self.delete_page(&keys).await;
-        }
-        Ok(())
     }
 
     async fn delete_page(&self, keys: &[String]) {

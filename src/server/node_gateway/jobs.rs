@@ -73,6 +73,6 @@ impl NodeGateway {
                 }
             }
         }
-        Ok(Inquired { reports, older: others.older() })
+        Ok(Inquired { reports })
     }
 }

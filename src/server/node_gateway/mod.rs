@@ -616,7 +616,7 @@ impl Gateway for NodeGateway {
             groups: self.groups(),
             nodes_version: roster.version,
             outside: standing.outside(),
-            level: roster.level(),
+            level: roster.served_level(),
             build: identity.build.clone(),
             security: Box::new(protection.status()),
             near_limits: near_limits(self.levels()),
@@ -630,7 +630,7 @@ impl Gateway for NodeGateway {
         let NodeInfo { others, identity, .. } = &self.router.node;
         Box::pin(async move {
             let (own, rest) = tokio::join!(self.clone().report(question.clone()), others.survey(identity, &question));
-            Ok(Inquired { reports: [own].into_iter().chain(rest?).collect(), older: others.older() })
+            Ok(Inquired { reports: [own].into_iter().chain(rest?).collect() })
         })
     }
 

@@ -17,7 +17,7 @@ use trine_core::queue::transfers::{Located, locate, located};
 use trine_protocol::operations::{answer, partition_names};
 use trine_protocol::placement::{partition, partition_name};
 use trine_protocol::queue::{JobPlace, JobState, ReadTransfer, ShowJob, WhichJob};
-use trine_protocol::{Command, Error, ErrorCode, Request, Response};
+use trine_protocol::{Error, ErrorCode, Request, Response};
 
 use super::Router;
 
@@ -57,9 +57,6 @@ impl Router {
         mut result: Result<Response, Error>,
         options: CallOptions,
     ) -> Result<Response, Error> {
-        if self.node.standing.located().level() < Command::ReadTransfer.level() {
-            return result;
-        }
         if let Request::ShowJob(show) = request {
             return self.check_shown(show, result?, CallOptions::within(options.deadline)).await;
         }

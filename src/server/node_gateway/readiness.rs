@@ -77,12 +77,10 @@ impl NodeGateway {
         if ready.is_empty() || unready.iter().all(|group| group.bus_lease) {
             return Vec::new();
         }
-        let Ok(Inquired { reports, older }) = self.inquire(Question::Status).await else { return Vec::new() };
+        let Ok(Inquired { reports }) = self.inquire(Question::Status).await else { return Vec::new() };
         let roster = self.router.node.standing.roster.borrow().clone();
-        let takes_part = |node: &str| {
-            older.contains_key(node)
-                || reports.iter().any(|report| report.status.node == node && report.status.outside.is_empty())
-        };
+        let takes_part =
+            |node: &str| reports.iter().any(|report| report.status.node == node && report.status.outside.is_empty());
         let unserved = |group: u32| {
             let is_served =
                 reports.iter().any(|report| report.status.groups.get(group as usize).is_some_and(|view| view.ready));

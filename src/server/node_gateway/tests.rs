@@ -3,7 +3,6 @@ use futures_util::FutureExt;
 use tokio::sync::watch;
 use trine_core::cache::{LeaseTag, Line, LineChange, Versioned, Visits};
 use trine_core::ids::{Incarnation, NodeId};
-use trine_core::level;
 use trine_core::node::Roster;
 use trine_core::node::effect::{Input, SessionRef};
 use trine_protocol::build::Build;
@@ -29,12 +28,7 @@ struct Bench {
 }
 
 fn bench() -> Bench {
-    bench_at(level::CACHE_BATCHES)
-}
-
-fn bench_at(level: u32) -> Bench {
-    let raised = serde_json::from_value(serde_json::json!({ "level": level, "version": "" })).unwrap();
-    bench_with(Roster { raised, ..Roster::default() })
+    bench_with(Roster::default())
 }
 
 fn bench_with(roster: Roster) -> Bench {
@@ -49,7 +43,6 @@ fn bench_with(roster: Roster) -> Bench {
             last_move: Arc::default(),
             inbox: Arc::clone(inbox),
             health: health.subscribe(),
-            moves: watch::channel(None).1,
             work: Arc::default(),
         })
         .collect();
@@ -258,11 +251,10 @@ fn readiness_names_what_is_missing_and_a_shutdown_refuses() {
 /// Executes a request, while replicas give these answers to each write. Each group lists one key.
 /// Also returns the requests that the replicas got.
 async fn execute(
-    level: u32,
     request: impl Into<Request>,
     answer: impl Fn(u32, &KeyWrite) -> Option<ErrorCode>,
 ) -> (Result<Response, ErrorCode>, Vec<Request>) {
-    let bench = bench_at(level);
+    let bench = bench();
     let mut call = std::pin::pin!(bench.gateway.call(request.into(), CallOptions::default()));
     let mut asked = Vec::new();
     loop {
@@ -278,9 +270,7 @@ async fn execute(
                 let Input::Request { id, request, .. } = input else { panic!("{input:?}") };
                 asked.push((*request).clone());
                 let outcome = match *request {
-                    Request::ListKeys(_) => Ok(Response::ListKeys(Keys { keys: vec![key_in(group)], more: false })),
-                    Request::Put(put) => written(&KeyWrite::Put(put)).map(Response::Put),
-                    Request::Delete(delete) => written(&KeyWrite::Delete(delete)).map(Response::Delete),
+                    Request::EndFills(_) => Ok(Response::EndFills(Keys { keys: vec![key_in(group)], more: false })),
                     Request::WriteKeys(keys) => {
                         Ok(Response::WriteKeys(KeysWritten { results: keys.writes.iter().map(written).collect() }))
                     }
@@ -303,15 +293,13 @@ fn put_in(group: u32) -> Put {
 }
 
 #[tokio::test]
-async fn a_batch_has_a_request_for_each_group_and_round_or_writes_through_on_an_older_cluster() {
+async fn a_batch_has_a_request_for_each_group_and_round() {
     let batch = |groups: &[u32]| {
         let writes = groups.iter().map(|group| KeyWrite::Put(put_in(*group))).collect();
         Request::from(WriteKeys { writes, atomic: false, evictable: true })
     };
-    let (_, asked) = execute(level::CACHE_BATCHES, batch(&[2, 0, 2]), |_, _| None).await;
+    let (_, asked) = execute(batch(&[2, 0, 2]), |_, _| None).await;
     assert_eq!(asked, [batch(&[0]), batch(&[2]), batch(&[2])]);
-    let (_, asked) = execute(level::CACHE_BATCHES - 1, batch(&[2, 0, 2]), |_, _| None).await;
-    assert_eq!(asked, [0, 2, 2].map(|group| Request::from(Put { through: true, ..put_in(group) })));
 }
 
 #[tokio::test]
@@ -321,7 +309,7 @@ async fn a_batch_fails_as_a_whole_only_if_all_its_writes_may_be_sent_again() {
     let batch = WriteKeys { writes: puts.iter().cloned().map(KeyWrite::Put).collect(), ..WriteKeys::default() };
     let codes = async |request: Request, of_first: Option<ErrorCode>| {
         let answer = |group: u32, _: &KeyWrite| if group == 1 { of_first } else { Some(Overloaded) };
-        let results = match execute(level::CACHE_BATCHES, request, answer).await.0? {
+        let results = match execute(request, answer).await.0? {
             Response::WriteKeys(KeysWritten { results }) | Response::MultiPut(MultiWritten { results }) => results,
             other => panic!("{other:?}"),
         };
@@ -359,8 +347,8 @@ async fn a_multi_get_fetches_few_values_that_its_answer_has_no_room_for() {
     }
 }
 
-async fn delete_prefix(level: u32, answer: impl Fn(u32, &KeyWrite) -> Option<ErrorCode>) -> Result<u64, ErrorCode> {
-    match execute(level, DeletePrefix { prefix: "p:".into() }, answer).await.0? {
+async fn delete_prefix(answer: impl Fn(u32, &KeyWrite) -> Option<ErrorCode>) -> Result<u64, ErrorCode> {
+    match execute(DeletePrefix { prefix: "p:".into() }, answer).await.0? {
         Response::DeletePrefix(deleted) => Ok(deleted.deleted),
         other => panic!("{other:?}"),
     }
@@ -368,26 +356,24 @@ async fn delete_prefix(level: u32, answer: impl Fn(u32, &KeyWrite) -> Option<Err
 
 #[tokio::test]
 async fn a_key_that_cannot_be_deleted_stops_no_other_one() {
-    for level in [level::FIRST, level::CACHE_BATCHES] {
-        let away = |group: u32, write: &KeyWrite| {
-            (group == 0 && write.only_if() == OnlyIf::Present).then_some(ErrorCode::OwnerAway)
-        };
-        assert_eq!(delete_prefix(level, away).await, Ok(3), "a deletion without a condition needs no owner");
-        let gone = |group: u32, _: &KeyWrite| (group == 1).then_some(ErrorCode::ConditionFailed);
-        assert_eq!(delete_prefix(level, gone).await, Ok(2), "somebody else deleted it first");
-        let deleted = std::cell::Cell::new(0);
-        let full = |group: u32, _: &KeyWrite| {
-            deleted.set(deleted.get() + u32::from(group > 0));
-            (group == 0).then_some(ErrorCode::Overloaded)
-        };
-        assert_eq!(delete_prefix(level, full).await, Err(ErrorCode::Overloaded));
-        assert_eq!(deleted.get(), 2, "the other groups' keys are gone all the same");
-    }
+    let away = |group: u32, write: &KeyWrite| {
+        (group == 0 && write.only_if() == OnlyIf::Present).then_some(ErrorCode::OwnerAway)
+    };
+    assert_eq!(delete_prefix(away).await, Ok(3), "a deletion without a condition needs no owner");
+    let gone = |group: u32, _: &KeyWrite| (group == 1).then_some(ErrorCode::ConditionFailed);
+    assert_eq!(delete_prefix(gone).await, Ok(2), "somebody else deleted it first");
+    let deleted = std::cell::Cell::new(0);
+    let full = |group: u32, _: &KeyWrite| {
+        deleted.set(deleted.get() + u32::from(group > 0));
+        (group == 0).then_some(ErrorCode::Overloaded)
+    };
+    assert_eq!(delete_prefix(full).await, Err(ErrorCode::Overloaded));
+    assert_eq!(deleted.get(), 2, "the other groups' keys are gone all the same");
 }
 
 #[tokio::test]
 async fn a_deletion_that_runs_out_of_time_says_how_far_it_got() {
-    let bench = bench_at(level::ENDS_FILLS);
+    let bench = bench();
     let mut call =
         std::pin::pin!(bench.gateway.call(DeletePrefix { prefix: "p:".into() }.into(), CallOptions::default()));
     let error = loop {

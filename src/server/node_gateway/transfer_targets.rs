@@ -10,7 +10,7 @@ use futures_util::future::join_all;
 use trine_common::gateway::CallOptions;
 use trine_core::queue::transfers::{ask_is_target, is_target};
 use trine_protocol::queue::{ReadTransfer, Setting, ShowTopic};
-use trine_protocol::{Command, Error, ErrorCode, Request, Response, Rpc};
+use trine_protocol::{Error, ErrorCode, Request, Response, Rpc};
 
 use super::Router;
 
@@ -45,9 +45,7 @@ impl Router {
         request: Request,
         options: CallOptions,
     ) -> Result<Response, Error> {
-        if self.node.standing.level() >= Command::DeclareTopic.level()
-            && let Some(why) = self.find_conflict(&request).await
-        {
+        if let Some(why) = self.find_conflict(&request).await {
             return Err(Error::new(ErrorCode::InvalidArgument, why));
         }
         self.execute(request, options).await

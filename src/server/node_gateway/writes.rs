@@ -2,13 +2,12 @@
 //! this node's session.
 //!
 //! One entry writes a key once. So the writes are done in *rounds*, and a key that comes again begins the next one.
-//! A write goes by itself, as a write-through, below feature level 3, or if only Redis can check its condition.
+//! A write goes by itself, as a write-through, if only Redis can check its condition.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use trine_common::clock;
 use trine_common::gateway::CallOptions;
-use trine_core::level;
 use trine_protocol::cache::{Delete, KeyWrite, KeysWritten, OnlyIf, Put, WriteKeys, Written};
 use trine_protocol::error::Outcome;
 use trine_protocol::operations::mismatch;
@@ -75,10 +74,9 @@ impl Router {
 impl Writes {
     fn submit_round(&mut self, router: &Router) {
         let options = rest_of(&self.options, self.began_us);
-        let has_batches = router.node.standing.roster.borrow().level() >= level::CACHE_BATCHES;
         let mut groups: BTreeMap<u32, (Vec<KeyWrite>, Vec<usize>)> = BTreeMap::new();
-        for (index, write) in self.take_round(has_batches) {
-            if has_batches && !router.goes_alone(&write) {
+        for (index, write) in self.take_round() {
+            if !router.goes_alone(&write) {
                 let (writes, indexes) = groups.entry(router.ring.group_of_key(write.key())).or_default();
                 writes.push(write);
                 indexes.push(index);
@@ -97,10 +95,10 @@ impl Writes {
         }
     }
 
-    /// Takes the first write of each key. Writes that go by themselves keep their order anyway.
-    fn take_round(&mut self, has_batches: bool) -> Vec<(usize, KeyWrite)> {
+    /// Takes the first write of each key.
+    fn take_round(&mut self) -> Vec<(usize, KeyWrite)> {
         let mut keys = foldhash::HashSet::with_capacity_and_hasher(self.later.len(), Default::default());
-        let firsts: Vec<bool> = self.later.iter().map(|(_, write)| keys.insert(write.key()) || !has_batches).collect();
+        let firsts: Vec<bool> = self.later.iter().map(|(_, write)| keys.insert(write.key())).collect();
         let mut firsts = firsts.into_iter();
         let (round, later): (Vec<_>, Vec<_>) = self.later.drain(..).partition(|_| firsts.next() == Some(true));
         self.later = later.into();

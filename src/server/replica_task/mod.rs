@@ -48,7 +48,6 @@ use super::inbox::Inbox;
 use super::latencies::Latencies;
 use super::lines::SharedLines;
 use super::meter::{Meter, Sample};
-use super::movers::Due;
 use super::queue_sample::QueueSample;
 use super::repair_sample::RepairSample;
 use super::reply_table::ReplyTable;
@@ -80,9 +79,6 @@ pub(super) trait Replicated: Send + 'static {
     fn is_replaying(&self) -> bool;
     /// The health without the measurements.
     fn health(&self, now: Now) -> GroupHealth;
-    fn due_moves(&self) -> Due {
-        None
-    }
     fn announce_work(&mut self, _: &WorkList) {}
     fn feed_history(&mut self, _: &NodeHistory, _: GroupId, _checkpoints: bool) {}
     fn last_move(&self) -> Index {
@@ -123,12 +119,6 @@ impl Replicated for Replica {
         }
     }
 
-    fn due_moves(&self) -> Due {
-        let queues = self.machine()?.queue();
-        let due = queues.due_moves();
-        (!queues.uses_streams() && !due.is_empty() && self.commit_of_leader().is_some()).then(|| Arc::clone(due))
-    }
-
     fn feed_history(&mut self, history: &NodeHistory, group: GroupId, checkpoints: bool) {
         history.take_from(group, self, checkpoints);
     }
@@ -136,7 +126,7 @@ impl Replicated for Replica {
     fn announce_work(&mut self, list: &WorkList) {
         let new = self.take_new_work();
         let all = || self.machine().map(|machine| machine.queue().due_work()).unwrap_or_default();
-        list.update(self.commit_of_leader().is_some(), new, all);
+        list.update(self.leads_past_barrier(), new, all);
     }
 
     fn last_move(&self) -> Index {
@@ -229,9 +219,6 @@ pub(super) struct Shell<D> {
     pub(super) outbox: Outbox,
     pub(super) disk: Arc<D>,
     pub(super) health: watch::Sender<GroupHealth>,
-    /// The moves between queues that have work to do, if this node leads. From feature level 5, `work` has them
-    /// instead.
-    pub(super) moves: watch::Sender<Due>,
     pub(super) work: Arc<WorkList>,
     pub(super) history: Arc<NodeHistory>,
     /// [`Replica::last_move`]. It is stored before any answer or checkpoint shows that entry.
@@ -342,11 +329,6 @@ impl<D: Disk> Shell<D> {
         }
         replica.measure_locks(&self.meter);
         replica.announce_work(&self.work);
-        let due = replica.due_moves();
-        // The queues copy the shared list when they change it, so comparing pointers is enough.
-        if due.as_ref().map(Arc::as_ptr) != self.moves.borrow().as_ref().map(Arc::as_ptr) {
-            self.moves.send_replace(due);
-        }
         Ok(())
     }
 

@@ -135,7 +135,6 @@ fn start(script: impl FnOnce(&Arc<ReplyTable>, &Arc<SharedLines>) -> Vec<Effects
         main_memory: None,
         meter: Meter::new(GROUP),
         queue_metrics: QueueMetricsArgs::default(),
-        moves: watch::Sender::new(None),
         work: Arc::default(),
         last_move: Arc::default(),
         latencies: Latencies::default(),

@@ -263,8 +263,8 @@ async fn after_a_flipped_bit_a_node_names_the_file_and_the_way_out() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_recovery_at_the_first_feature_level_warns_of_stale_groups() {
-    let mut cluster = Cluster::start_in(Sandbox::new(TRINE), &["--no-auto-upgrade"]).await;
+async fn a_recovery_from_one_directory_warns_of_stale_groups() {
+    let mut cluster = Cluster::start(TRINE).await;
     cluster.node(3).kill();
     fill(&cluster.sandbox.patient_client(&[1]).await).await;
     cluster.node(1).kill();

@@ -1,11 +1,15 @@
 //! The history of jobs through kills, restarts, damage and an upgrade.
 
 use rustix::process::Signal;
+use trine_core::ids::NodeId;
+use trine_core::node::Roster;
+use trine_core::node::start::{Bootstrap, MadeBy};
 use trine_protocol::client::Client;
 use trine_protocol::operations::{self, ask};
 use trine_protocol::queue::{AckMany, Dequeue, JobFilter, JobsFound, SearchJobs, SetRetention};
+use trine_storage::{Claim, DataDirectory};
 use trine_testkit::cluster::{Cluster, GROUPS, others};
-use trine_testkit::sandbox::Sandbox;
+use trine_testkit::sandbox::{CLUSTER_ID, Sandbox};
 use trine_testkit::wait::{self, PATIENCE};
 
 const TRINE: &str = env!("CARGO_BIN_EXE_trine");
@@ -69,12 +73,17 @@ async fn a_node_without_history_asks_the_others() {
 
 #[tokio::test]
 async fn an_upgraded_cluster_keeps_arguments_only_once_it_is_told_to() {
-    let cluster = Cluster::start_in(Sandbox::new(TRINE), &["--no-auto-upgrade"]).await;
+    // A cluster that an older version has founded does not record the level at which it began.
+    let sandbox = Sandbox::new(TRINE);
+    for node in 1..=3 {
+        let cluster = u64::from_str_radix(CLUSTER_ID, 16).ok();
+        let claim = Claim { node: NodeId::numbered(node), cluster, groups: GROUPS, joins: false };
+        let bootstrap = Bootstrap { roster: Roster::default(), made_by: MadeBy::OlderVersion, made_ms: 0 };
+        DataDirectory::open(&sandbox.data(node), &claim).unwrap().keep_bootstrap(&bootstrap).unwrap();
+    }
+    let cluster = Cluster::start_in(sandbox, &[]).await;
     let sandbox = &cluster.sandbox;
     let client = sandbox.patient_client(&[1, 2, 3]).await;
-    finish(&client, 16).await;
-    assert!(!sandbox.data(1).join("history").exists());
-    sandbox.run(["cluster", "upgrade", "--endpoints", &sandbox.endpoints(&[1])]);
     for node in 1..=3 {
         search(sandbox, node).await;
     }

@@ -9,14 +9,13 @@ use trine_protocol::client::{Client, SubscriptionConfig};
 use trine_protocol::operations::{self, Sent};
 use trine_protocol::placement::partition_of;
 use trine_protocol::queue::{
-    Amend, BackOff, CANCELLED, Declare, Delivery, Dequeue, Enqueue, EnqueueBatch, EnqueueOptions, HandOff,
-    INSTANT_HEADER, JobState, Join, Member, Nack, Policy, PutSchedule, PutScheduleWithin, Rate, Schedule,
-    ScheduleChange, ScheduleWindow, Setting, Submit, Timing, Transact, Unique,
+    Amend, BackOff, CANCELLED, Delivery, Dequeue, Enqueue, EnqueueOptions, INSTANT_HEADER, JobState, Join, Member,
+    Nack, Policy, PutSchedule, PutScheduleWithin, Rate, Schedule, ScheduleChange, ScheduleWindow, Setting, Submit,
+    Timing, Unique,
 };
-use trine_protocol::{ErrorCode, Request, Response};
+use trine_protocol::{ErrorCode, Response};
 use trine_testkit::clients::drain;
 use trine_testkit::cluster::{Cluster, others};
-use trine_testkit::sandbox::Sandbox;
 use trine_testkit::wait;
 
 use crate::TRINE;
@@ -255,40 +254,6 @@ async fn a_rerun_a_used_burst_a_long_back_off_and_a_schedules_end_outlive_the_le
     // On a busy machine, a takeover may take long enough to count as an outage.
     let last_ms = end_ms.max(runs.last_ms);
     assert_eq!((last_ms - instants.first().unwrap()) / EVERY_MS + 1, runs.sent + runs.missed, "{instants:?}");
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn again_bursts_long_back_offs_and_windows_need_the_fourth_feature_level() {
-    let cluster = Cluster::start_in(Sandbox::new(TRINE), &["--no-auto-upgrade"]).await;
-    let client = cluster.sandbox.patient_client(&[1, 2, 3]).await;
-    let (queue, ms) = (|| "q".to_owned(), 12 * HOUR_MS as u32 + 1);
-    let back_off = BackOff::Fixed { ms };
-    let options = EnqueueOptions { back_off: Some(back_off), ..EnqueueOptions::default() };
-    let (slow, again) = (with(options, job("q", "m")), unique("k", false, job("q", "m")).again());
-    let definition =
-        Box::new(Schedule { timing: Timing { every_ms: HOUR_MS, ..Timing::default() }, ..Schedule::default() });
-    let put = PutSchedule { queue: queue(), schedule: "s".into(), definition };
-    let mut slow_put = put.clone();
-    slow_put.definition.options = slow.enqueue.options.clone();
-    let requests: [Request; 13] = [
-        again.clone().into(),
-        EnqueueBatch::new("q", [again.into()]).into(),
-        Amend::new("q", vec![Setting::Burst(2)]).into(),
-        Amend::new("q", vec![Setting::BackOff(back_off)]).into(),
-        Declare { queue: queue(), policy: Policy { back_off, ..Policy::default() } }.into(),
-        Nack { queue: queue(), delay_ms: Some(ms), ..Nack::default() }.into(),
-        slow.enqueue.clone().into(),
-        Transact::enqueue(slow.enqueue.clone(), Vec::new()).into(),
-        HandOff { enqueue: Some(slow.enqueue.clone()), ..HandOff::default() }.into(),
-        EnqueueBatch::new("q", [slow.clone().into()]).into(),
-        slow.into(),
-        slow_put.into(),
-        PutScheduleWithin::new(put, ScheduleWindow::new(0, 0, 1)).into(),
-    ];
-    for request in requests {
-        let error = client.call(request.clone()).await.unwrap_err();
-        assert!(error.message.contains("needs feature level 4"), "{request:?}: {error}");
-    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -13,8 +13,6 @@ use trine_protocol::queue::{
 };
 use trine_testkit::clients::{bodies, drain, name_where};
 use trine_testkit::cluster::Cluster;
-use trine_testkit::sandbox::Sandbox;
-use trine_testkit::wait;
 
 use crate::TRINE;
 
@@ -26,10 +24,6 @@ const LONG_MS: u32 = 3_600_000;
 
 async fn start() -> (Cluster, Client) {
     let cluster = Cluster::start(TRINE).await;
-    for node in 1..=3 {
-        let raised = async || cluster.sandbox.status(node).await.filter(|status| status.level >= 2);
-        wait::until("feature level 2", Duration::from_secs(30), raised).await;
-    }
     let client = cluster.sandbox.patient_client(&[1, 2, 3]).await;
     (cluster, client)
 }
@@ -203,17 +197,6 @@ async fn a_refused_hand_off_leaves_its_message_with_the_subscription() {
     assert_eq!(refused.unwrap_err().code, ErrorCode::InvalidArgument);
     jobs.close().await;
     assert_eq!(take(&client, LONG_MS).await.id, delivery.id);
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cluster_of_the_first_feature_level_refuses_transactions() {
-    let cluster = Cluster::start_in(Sandbox::new(TRINE), &["--no-auto-upgrade"]).await;
-    let client = cluster.sandbox.patient_client(&[1, 2, 3]).await;
-    for transact in [Transact::enqueue(message(QUEUE), Vec::new()), Transact::write(CacheWrite::Put(put("new")))] {
-        let error = client.transact(transact).await.unwrap_err();
-        assert!(error.message.contains("needs feature level 2"), "{error}");
-    }
-    assert_eq!(client.get(KEY).await.unwrap().value, None);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

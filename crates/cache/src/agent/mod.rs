@@ -126,12 +126,13 @@ pub struct AgentTurn<'a> {
     pub out: &'a mut AgentOut,
 }
 
-/// What an agent does only in some clusters.
+/// The optional parts of an agent. A node always sends reports and combines writes; models and scripts leave those out to
+/// stay small.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Features {
-    /// Every home reads reports of evictions and hits. From feature level 3.
+    /// The agent reports its evictions and hits to the home.
     pub sends_reports: bool,
-    /// Every replica applies an entry that stands for several writes of a key. From feature level 5.
+    /// The writes that wait for one key share an entry.
     pub combines_writes: bool,
     /// Redis is main memory, and does not know which node wrote a value.
     pub has_redis: bool,
@@ -216,7 +217,7 @@ impl Agent {
         agent
     }
 
-    /// Sets what the cluster supports.
+    /// Sets the optional parts.
     pub fn set_features(&mut self, features: Features) {
         self.features = features;
     }

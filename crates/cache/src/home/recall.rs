@@ -1,5 +1,5 @@
-//! Room in the directory. Nodes report the copies that they evict, and the home forgets those. A report may be lost,
-//! and nodes below feature level 3 send none. When the directory is almost full, the home therefore takes copies back
+//! Room in the directory. Nodes report the copies that they evict, and the home forgets those. A report may be lost.
+//! When the directory is almost full, the home therefore takes copies back
 //! for each new entry, going round the keys in their order.
 //!
 //! A copy whose lease has expired goes at once. Other copies are invalidated as for a write, and their entry goes when

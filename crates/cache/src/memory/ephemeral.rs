@@ -36,10 +36,6 @@ impl Memory {
         self.keeps_grants = keeps;
     }
 
-    pub(crate) fn keeps_grants(&self) -> bool {
-        self.keeps_grants
-    }
-
     /// Notes that nobody holds a lock under this token any more.
     pub fn grant_ended(&mut self, lock: &str, token: u64) {
         let expiry = expiry_of_grant(lock, token);

@@ -13,8 +13,7 @@
 //! - Time stands still while no key is read again, so a scan does not make the other keys look unused.
 //!
 //! # Caveats
-//! - Followers get no ages, so a new leader takes all keys for just used. Below feature level 5 they get no hit rates
-//!   either, and a new leader evicts by the counts until it has measured its own.
+//! - Followers get no ages, so a new leader takes all keys for just used.
 //! - No count is on disk: if all replicas restart at once, the age of the values decides until they are read again.
 
 mod hit_rates;
@@ -136,7 +135,7 @@ pub struct UsesNews {
     /// The size of its table: a follower may not have the keys yet.
     buckets: usize,
     counts: Vec<(u64, u8)>,
-    /// What the hit rates are computed from. Empty if no value was written lately, and below feature level 5.
+    /// What the hit rates are computed from. Empty if no value was written lately.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     tallies: Vec<Tally>,
 }
@@ -275,8 +274,7 @@ impl Uses {
     }
 
     /// The next counts for the followers. If they are lost, the next read of each key or its halving fixes that.
-    /// `with_tallies`: all nodes understand tallies, so those may be sent too.
-    pub fn take_news(&mut self, with_tallies: bool) -> Option<UsesNews> {
+    pub fn take_news(&mut self) -> Option<UsesNews> {
         let mut counts = Vec::new();
         for _ in 0..self.untold.min(TOLD_MAX) {
             if counts.len() + SLOTS > TOLD_MAX {
@@ -291,7 +289,7 @@ impl Uses {
             }
             (self.untold, self.unknown) = (self.untold - 1, self.unknown.saturating_sub(1));
         }
-        let tells_tallies = with_tallies && std::mem::take(&mut self.tallies_are_news);
+        let tells_tallies = std::mem::take(&mut self.tallies_are_news);
         let tallies = if tells_tallies { self.tallies.to_vec() } else { Vec::new() };
         let has_news = tells_tallies || !counts.is_empty();
         has_news.then_some(UsesNews { buckets: self.buckets.len(), counts, tallies })

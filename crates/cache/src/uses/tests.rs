@@ -17,7 +17,7 @@ fn count(uses: &Uses, number: u64) -> u8 {
 
 fn tell(leader: &mut Uses, follower: &mut Uses) {
     while leader.untold > 0 {
-        leader.take_news(true).iter().for_each(|news| follower.hear(news));
+        leader.take_news().iter().for_each(|news| follower.hear(news));
     }
 }
 
@@ -78,15 +78,10 @@ fn an_age_does_not_wrap_around_and_a_put_resets_it() {
 }
 
 #[test]
-fn news_without_tallies_has_the_form_of_feature_level_4() {
+fn news_survives_its_encoding() {
     let mut leader = Uses::default();
     (0..100).for_each(|_| leader.note(key(1), Use::Update, size(1)));
-    let news = leader.clone().take_news(false).expect("a count is new");
-    let of_level_4 = codec::encode(&(news.buckets, &news.counts));
-    assert_eq!(codec::encode(&news), of_level_4);
-    assert_eq!(codec::decode("UsesNews", &of_level_4), Ok(news));
-
-    let news = leader.take_news(true).expect("a count is new");
+    let news = leader.take_news().expect("a count is new");
     assert!(!news.tallies.is_empty());
     assert_eq!(codec::decode("UsesNews", &codec::encode(&news)), Ok(news));
 }

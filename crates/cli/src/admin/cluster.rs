@@ -181,17 +181,11 @@ impl Wait {
 
     pub(crate) async fn upgrade(&self, level: Option<u32>) -> Result<Exit, Failure> {
         let client = self.client.connect().await?;
-        // The request goes to the leader, whose version must know feature levels.
+        // Asked for no level, a node of 0.5.0 settles for the one that all nodes read, which may be the present one.
+        // Asked for a number, any node names the one that is in the way.
         let (_, answers) = nodes::ask(&client, &self.client).await?;
-        let old = answers.values().flatten().filter(|status| status.level == 0);
-        let old: Vec<String> = old.map(|status| format!("{} ({})", status.node, status.version)).collect();
-        if !old.is_empty() {
-            let line =
-                format!("these nodes run a version without feature levels, upgrade them first: {}", old.join(", "));
-            return Err(Failure::refused(line));
-        }
-        // Nodes read 0 as "the highest that every node reads".
-        let version = self.reshape(&client, Reshaping::Upgrade(level.unwrap_or(0))).await?;
+        let highest = answers.values().flatten().map(|status| status.build.level_max).max();
+        let version = self.reshape(&client, Reshaping::Upgrade(level.or(highest).unwrap_or(0))).await?;
         let known = |answers: &Answers| {
             behind(answers, version).map_or(Ok(()), |node| Err(format!("{node} to learn of the new level")))
         };

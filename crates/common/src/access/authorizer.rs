@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use futures_util::future::{BoxFuture, Either};
 use futures_util::stream::{self, BoxStream, StreamExt};
-use trine_core::level;
 use trine_core::node::Roster;
 use trine_core::node::claim::Won;
 use trine_core::node::effect::SessionRef;
@@ -291,7 +290,6 @@ impl<G: Gateway> Authorizer<G> {
             as_client: &AsClient(self, &options),
             unchecked: &WithOptions(&self.gateway, &options),
             groups: self.gateway.group_count(),
-            level: self.gateway.level(),
             deadline: options.deadline,
         };
         node.answer(request).await
@@ -465,7 +463,7 @@ impl<G: Gateway> Gateway for Authorizer<G> {
 
     fn greeting(&self) -> Option<Greeting> {
         let status = self.status();
-        if status.level < level::OFFERED_SESSIONS || !status.outside.is_empty() {
+        if !status.outside.is_empty() {
             return None;
         }
         // The offer of a replica that is behind may have lapsed already.

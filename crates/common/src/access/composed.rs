@@ -6,7 +6,7 @@ use std::time::Duration;
 use trine_protocol::cache::WatchPrefix;
 use trine_protocol::operations::{self, Call, ask};
 use trine_protocol::queue::{About, Cause, ExplainQueue, ExplainedQueue, Feed, Feeds, FurtherCause};
-use trine_protocol::{Command, Error, Request, Response};
+use trine_protocol::{Error, Request, Response};
 
 /// A watch ends this long before its deadline, which leaves time for its last listing.
 const LAST_LISTING: Duration = Duration::from_millis(250);
@@ -16,7 +16,6 @@ pub(super) struct Node<'a> {
     pub(super) as_client: &'a dyn Call,
     pub(super) unchecked: &'a dyn Call,
     pub(super) groups: u32,
-    pub(super) level: u32,
     pub(super) deadline: Duration,
 }
 
@@ -32,7 +31,7 @@ impl Node<'_> {
     pub(super) async fn answer(&self, request: Request) -> Result<Response, Error> {
         match request {
             Request::WatchPrefix(watch) => self.watch(watch).await,
-            Request::ExplainQueue(explain) if self.level >= Command::ListFeeds.level() => self.explain(explain).await,
+            Request::ExplainQueue(explain) => self.explain(explain).await,
             other => self.as_client.call(other).await,
         }
     }
@@ -42,7 +41,7 @@ impl Node<'_> {
         let left_ms = self.deadline.saturating_sub(LAST_LISTING).as_millis();
         watch.wait_ms = watch.wait_ms.min(left_ms.try_into().unwrap_or(u32::MAX));
         // The permission to list keys is enough, because the client gets only a hash of their versions.
-        let reader = (self.level >= Command::ReadVersions.level()).then_some(self.unchecked);
+        let reader = Some(self.unchecked);
         operations::poll_prefix(self.as_client, reader, self.groups, &watch).await.map(Response::WatchPrefix)
     }
 

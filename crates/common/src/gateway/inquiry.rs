@@ -2,8 +2,6 @@
 //!
 //! [`Question`] and [`Report`] also travel between nodes, so new cases and fields come last.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use trine_core::ids::NodeId;
@@ -34,17 +32,17 @@ pub enum Question {
     Note(NoteBackup),
     /// The status, after the node has paused its moves.
     Hold(HoldMoves),
-    /// The status, and the node's samples from this time on. From version 0.3.0.
+    /// The status, and the node's samples from this time on.
     Timeline(u64),
-    /// The status, and what a damaged node needs to know before it rebuilds itself. From version 0.4.0.
+    /// The status, and what a damaged node needs to know before it rebuilds itself.
     Rebuild,
-    /// The status, after the node has tried to let a rebuilding node in. From version 0.4.0.
+    /// The status, after the node has tried to let a rebuilding node in.
     Readmit(Readmit),
-    /// The status, after a node that was away has considered this list from a node that has joined since. From version 0.4.0.
+    /// The status, after a node that was away has considered this list from a node that has joined since.
     Roster(NodeId, Box<Roster>),
-    /// The status, and the jobs in the node's history. From version 0.5.0.
+    /// The status, and the jobs in the node's history.
     Jobs(Box<Query>),
-    /// The status, and the workers of these queues that have announced themselves to the node. From version 0.5.0.
+    /// The status, and the workers of these queues that have announced themselves to the node.
     Workers(Scope),
 }
 
@@ -67,8 +65,6 @@ impl Question {
 pub struct Inquired {
     /// That of the asked node, and then those of the nodes that have answered within a second.
     pub reports: Vec<Report>,
-    /// Name and version of each connected node that is too old to be asked.
-    pub older: BTreeMap<String, String>,
 }
 
 /// One node's answer to a [`Question`].
@@ -158,7 +154,7 @@ pub struct Activity {
     /// The state of its machine and its links.
     #[serde(default)]
     pub vitals: Vitals,
-    /// Its clients' reads of the cache that have found a value, and those that have not. From version 0.3.0.
+    /// Its clients' reads of the cache that have found a value, and those that have not.
     #[serde(default)]
     pub reads: Option<(u64, u64)>,
 }

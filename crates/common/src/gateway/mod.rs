@@ -19,7 +19,6 @@ pub mod request_memory;
 pub mod test_clock;
 pub mod vitals;
 
-use std::collections::BTreeMap;
 use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
@@ -203,7 +202,7 @@ pub trait Gateway: Clone + Send + Sync + 'static {
     /// # Errors
     /// `Forbidden`; `Overloaded` if too many questions about keys are running.
     fn inquire(&self, _question: Question) -> BoxFuture<'_, Result<Inquired, Error>> {
-        Box::pin(std::future::ready(Ok(Inquired { reports: vec![self.status().into()], older: BTreeMap::new() })))
+        Box::pin(std::future::ready(Ok(Inquired { reports: vec![self.status().into()] })))
     }
     /// Who the client is, and what it may do.
     fn client_permissions(&self) -> ClientPermissions {

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use trine_base::refusal::invalid;
 use trine_protocol::cache::Written;
 use trine_protocol::queue::{
-    AckedAndDequeued, Cause, Delivery, Dequeued, ExplainedQueue, MessageContent, MovePage, MovingMessage, Peeked,
-    PeekedMessage, ReceivedMessages, TransferRead,
+    AckedAndDequeued, Cause, Delivery, Dequeued, ExplainedQueue, MessageContent, Peeked, PeekedMessage,
+    ReceivedMessages, TransferRead,
 };
 use trine_protocol::{Error, Request, Response};
 
@@ -23,7 +23,6 @@ pub(crate) type ReplyTo = (Option<NodeId>, u64);
 pub(crate) enum WithoutBodies {
     Delivered(Delivered),
     Peeked(Peeked),
-    Moving(MovePage),
     /// The result of a query of a transfer, and the messages whose contents it needs.
     Transfer(Vec<u8>, Vec<Index>),
     Searched(Box<queue::Scan>),
@@ -66,14 +65,6 @@ impl WithoutBodies {
                 return Response::ReadTransfer(TransferRead { result: result.into(), contents });
             }
             Self::Searched(scan) => return Response::SearchMessages(scan.finish(&filled)),
-            Self::Moving(MovePage { messages, stays_through }) => {
-                let fill = |moving: MovingMessage| {
-                    let message = filled(moving.message)?;
-                    Some(MovingMessage { message, ..moving })
-                };
-                let messages = messages.into_iter().filter_map(fill).collect();
-                return Response::PeekMove(MovePage { messages, stays_through });
-            }
         };
         if let Some(deliveries) = deliveries_of(&mut response) {
             deliveries.reserve_exact(messages.len());

@@ -5,7 +5,7 @@
 
 use trine_protocol::lock::{Acquire, Cancel, Release};
 use trine_protocol::placement::Ring;
-use trine_protocol::queue::{AckedAndDequeued, Delivery, Dequeued, Nack, Receipt, ReceivedMessages};
+use trine_protocol::queue::{AckedAndDequeued, Delivery, Dequeued, Receipt, ReceivedMessages};
 use trine_protocol::{Request, Response, requests};
 
 use crate::node::effect::SessionRef;
@@ -110,12 +110,6 @@ pub(crate) fn no_messages(request: &Request) -> Response {
         Request::Receive(_) => Response::Receive(ReceivedMessages::default()),
         _ => Response::Dequeue(Dequeued { deliveries: Vec::new() }),
     }
-}
-
-/// The command that gives back a delivery that no consumer has seen.
-pub(crate) fn nack(queue: &str, receipt: Receipt) -> Request {
-    let reason = "its consumer was gone before it came".to_owned();
-    Nack { queue: queue.to_owned(), receipt, delay_ms: Some(0), reason, ..Nack::default() }.into()
 }
 
 /// The command that cancels an acquire whose client will not get the answer, and releases any grant.

@@ -41,9 +41,9 @@ pub enum GroupMessage {
     Room(Room),
     /// From the leader: how often keys of the cache are read.
     Uses(UsesNews),
-    /// To the leader of group 0, from feature level 5: the zone of the sender, and the state of its groups.
+    /// To the leader of group 0: the zone of the sender, and the state of its groups.
     NodeReport(Box<NodeReport>),
-    /// The sender's copy of the body with this id is damaged. From feature level 5.
+    /// The sender's copy of the body with this id is damaged.
     BodyWanted(Index),
     /// The answer of a replica whose state has that body.
     BodyCopy(BodyCopy),
@@ -75,10 +75,10 @@ pub struct Forward {
     /// Position among the commands that the node sends. Commands without one are accepted in any order.
     #[serde(default)]
     pub at: Position,
-    /// Who pays for it, from feature level 3.
+    /// Who pays for it.
     #[serde(default)]
     pub payer: Payer,
-    /// [`SessionRef::opens`](super::effect::SessionRef::opens), from feature level 5.
+    /// [`SessionRef::opens`](super::effect::SessionRef::opens).
     #[serde(default)]
     pub opens: u64,
 }

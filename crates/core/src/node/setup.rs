@@ -36,7 +36,7 @@ pub struct Setup {
     pub addresses: Option<Addresses>,
     /// The newest list of nodes that this node knows.
     pub roster: Roster,
-    /// None leaves the replicas where the order of the names puts them, at any feature level.
+    /// None leaves the replicas where the order of the names puts them.
     pub planning: Option<Planning>,
     /// The nodes that the group was created with, its first leader first. Empty if the node joins later.
     pub founders: Vec<NodeId>,

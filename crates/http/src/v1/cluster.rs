@@ -245,12 +245,11 @@ fn report_of<'a>(reports: &'a [Report], node: &str) -> Option<&'a Report> {
 
 async fn show(caller: Caller<'_>, question: Question, with_queues: bool) -> Result<Cluster, Error> {
     let inquired = caller.node.gateway().inquire(question).await?;
-    let Inquired { reports, older } = &inquired;
+    let Inquired { reports } = &inquired;
     let own = &reports[0].status;
-    let answer = |node: &str| match (report_of(reports, node), older.get(node)) {
-        (Some(report), _) => Ok(report.status.clone()),
-        (None, Some(version)) => Err(findings::too_old(node, version)),
-        (None, None) => Err(Error::new(ErrorCode::Unreachable, "no answer")),
+    let answer = |node: &str| match report_of(reports, node) {
+        Some(report) => Ok(report.status.clone()),
+        None => Err(Error::new(ErrorCode::Unreachable, "no answer")),
     };
     // A node that waits to be admitted is not on its own list.
     let names = own.nodes.iter().map(|listed| &listed.node).chain([&own.node]);
@@ -292,7 +291,7 @@ fn node_summary(
     let placed = placement.nodes.iter().find(|placed| placed.node == listed.node);
     let report = report_of(&inquired.reports, &listed.node);
     let status = report.map(|report| &report.status);
-    let version = status.map(|status| &status.version).or_else(|| inquired.older.get(&listed.node));
+    let version = status.map(|status| &status.version);
     NodeSummary {
         listed: listed.clone(),
         zone: placed.map(|placed| placed.zone.clone()).unwrap_or_default(),

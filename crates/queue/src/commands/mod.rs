@@ -24,7 +24,7 @@ pub(crate) mod dequeue;
 pub(crate) mod enqueue;
 mod give_back;
 mod history;
-mod moves;
+pub(crate) mod moves;
 mod nack;
 pub(crate) mod receive;
 pub(crate) mod schedules;

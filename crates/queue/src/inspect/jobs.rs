@@ -1,24 +1,17 @@
-//! Shows jobs, and the next messages of a move. Their times are elapsed times.
+//! Shows jobs. Their times are elapsed times.
 
-use trine_base::bugs::{self, Bug};
 use trine_base::ids::Index;
 use trine_protocol::Error;
-use trine_protocol::limits::STEPS_BYTES_MAX;
 use trine_protocol::queue::{
-    About, Cause, JobBrief, JobMoves, JobRun, JobShown, JobState, JobsShown, MessageState, MovePage, MovingMessage,
-    PeekMove, PeekedMessage, ShowJobs, Suspicion, WhichJob,
+    About, Cause, JobBrief, JobMoves, JobRun, JobShown, JobState, JobsShown, ShowJobs, Suspicion, WhichJob,
 };
 
 use super::explain::{self, Waiters};
-use crate::jobs::moves::DEAD_LETTERS;
 use crate::jobs::tombstones::describe_end;
 use crate::lifecycle::Engine;
 use crate::lifecycle::lookup::is_in_queue;
 use crate::store::StoredState;
 use crate::time::Instants;
-
-/// The steps in one page of a move, which has to fit a frame beside its bodies.
-const PAGE_STEP_BYTES_MAX: usize = 2 * STEPS_BYTES_MAX;
 
 pub(crate) fn show(engine: &Engine, now: Instants, name: &str, job: &WhichJob) -> Result<JobShown, Error> {
     let Engine { store, jobs, .. } = engine;
@@ -119,51 +112,4 @@ pub(crate) fn show_ended(engine: &Engine, id: Index, state: JobState) -> JobShow
 pub(crate) fn show_moved(engine: &Engine, queue: &str, id: Index) -> Option<JobShown> {
     let id = engine.jobs.moves.latest_id(&engine.store, queue, id);
     Some(engine.jobs.moves.forwarding(queue, id)?.show(id))
-}
-
-/// The next messages of a move at feature level 4.
-pub(crate) fn peek_move(engine: &Engine, now: Instants, peek: &PeekMove) -> Result<MovePage, Error> {
-    let Engine { store, jobs, .. } = engine;
-    peek.check()?;
-    let Some(slot) = store.find_unpartitioned(&peek.queue)? else { return Ok(MovePage::default()) };
-    let queue = &store.queues[slot];
-    let (candidates, _) = if peek.task == DEAD_LETTERS {
-        store.page(now, queue, MessageState::Dead, jobs.moves.dead_letters(store, slot), peek.count_max)
-    } else {
-        let skipped = store.profiles.stored(&peek.queue).and_then(|stored| stored.skipped).unwrap_or(0);
-        // The number of a task is the first id that it does not take.
-        let of_task = || queue.in_state(MessageState::Ready, skipped).take_while(|id| *id < peek.task);
-        let stays = |id: &Index| jobs.joins.involves(store, *id);
-        // If the first messages cannot move, the mover has to skip those before it gets any.
-        if let Some(stays_through) = of_task().take(store.capacity.budget.scans_max).take_while(stays).last() {
-            return Ok(MovePage { messages: Vec::new(), stays_through });
-        }
-        store.page(now, queue, MessageState::Ready, of_task().take_while(|id| !stays(id)), peek.count_max)
-    };
-
-    let mut page = MovePage::default();
-    let mut step_bytes = 0;
-    for message in candidates {
-        step_bytes += jobs.steps.bytes_of(message.id);
-        if step_bytes > PAGE_STEP_BYTES_MAX {
-            break;
-        }
-        page.messages.push(moving_message(engine, now, message));
-    }
-    Ok(page)
-}
-
-/// A message with everything that its copy has to take along.
-fn moving_message(engine: &Engine, now: Instants, message: PeekedMessage) -> MovingMessage {
-    let store = &engine.store;
-    let id = message.id;
-    let attributes = if bugs::has(Bug::MoveDropsLimits) { None } else { store.attributes.get(&id) };
-    MovingMessage {
-        message: PeekedMessage { history: Vec::new(), ..message },
-        max_deliveries: attributes.map_or(0, |attributes| attributes.max_deliveries),
-        back_off: attributes.and_then(|attributes| attributes.back_off),
-        keep_ms: store.job_options.get(&id).map_or(0, |options| options.keep_ms),
-        unique: store.unique_key_of(id).unwrap_or_default().to_owned(),
-        steps: engine.jobs.steps.show(store, id, now.log_ms),
-    }
 }

@@ -24,7 +24,9 @@ pub(crate) mod step_details;
 mod task;
 pub(crate) mod transfer;
 
-pub(crate) use moved_copy::{CopyKind, MovedCopy, TASK_PREFIX, steps_header};
+#[cfg(test)]
+pub(crate) use moved_copy::steps_header;
+pub(crate) use moved_copy::{CopyKind, MovedCopy, TASK_PREFIX};
 pub use receipts::ONLY_UNREPEATED;
 pub(crate) use receipts::{Acknowledgement, UnseenDeliveries};
 pub(crate) use routes::Routes;

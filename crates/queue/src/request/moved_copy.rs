@@ -94,6 +94,7 @@ fn has_room_for_headers(message: &BatchMessage) -> bool {
 }
 
 /// The header in which steps travel with a copy: their record, with one character for each byte.
+#[cfg(test)]
 pub(crate) fn steps_header(steps: &JobSteps) -> Header {
     let text: String = record::encode(steps).into_iter().map(char::from).collect();
     Header::new(Header::STEPS, text)

@@ -7,10 +7,10 @@ use trine_base::ids::Index;
 use trine_base::ledger::{Identity, Payer, Usage};
 use trine_protocol::queue::{
     About, Consumers, DeadCounted, DeadFound, Enqueue, ExplainedQueue, Feeds, FindDead, JobShown, JobState, JobsShown,
-    ListFeeds, ListLosses, ListMembers, ListSchedules, ListTopics, Losses, Members, MovePage, Peek, PeekMove,
-    PeekedMessage, PutSchedule, QueueHistory, QueueLine, QueueRanking, QueueReceipt, QueueShown, QueueTraffic,
-    RankQueues, ReadTransfer, Receipt, Receive, ScheduleShown, Schedules, SearchMessages, ShowHistory, ShowJobs,
-    TopicDescribed, TopicShown, Topics, WhichJob,
+    ListFeeds, ListLosses, ListMembers, ListSchedules, ListTopics, Losses, Members, Peek, PeekedMessage, PutSchedule,
+    QueueHistory, QueueLine, QueueRanking, QueueReceipt, QueueShown, QueueTraffic, RankQueues, ReadTransfer, Receipt,
+    Receive, ScheduleShown, Schedules, SearchMessages, ShowHistory, ShowJobs, TopicDescribed, TopicShown, Topics,
+    WhichJob,
 };
 use trine_protocol::{Error, Request};
 
@@ -106,12 +106,12 @@ impl State {
         self.engine.find_in_flight(queue, receipt).is_ok()
     }
 
-    /// The moves that have work to do. A caller that keeps a clone sees a change by the pointer.
+    /// The moves that have work to do.
     pub fn due_moves(&self) -> &Arc<DueMoves> {
         self.engine.jobs.moves.due()
     }
 
-    /// Whether [`State::due_work`] has the moves, and not [`State::due_moves`].
+    /// Whether jobs move in streams. Before the barrier of an old group, [`State::due_work`] has no moves.
     pub fn uses_streams(&self) -> bool {
         self.engine.store.rules.uses_streams
     }
@@ -262,11 +262,6 @@ impl State {
     /// large for one answer.
     pub fn peek(&self, now: Instants, peek: &Peek) -> Result<(Vec<PeekedMessage>, bool), Error> {
         queries::peek(&self.engine.store, now, peek)
-    }
-
-    /// The next messages of a move.
-    pub fn peek_move(&self, now: Instants, peek: &PeekMove) -> Result<MovePage, Error> {
-        jobs::peek_move(&self.engine, now, peek)
     }
 
     /// The result of a transfer's query, and the messages whose contents belong to the answer.

@@ -9,8 +9,7 @@
 //!
 //! # Caveats
 //! - An id that arrives in the first seconds after every replica was down counts in log time: the lag of elapsed time is
-//!   not known yet. Below feature level 2 of the cluster, such ids are forgotten too early: by as much time as the
-//!   replicas were down.
+//!   not known yet.
 
 use std::collections::BTreeMap;
 

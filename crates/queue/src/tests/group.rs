@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use trine_base::ids::At;
 use trine_base::ledger::Payer;
 use trine_protocol::queue::{BatchMessage, MessageContent, MessageState, Peek, Peeked, PeekedMessage, TransferRead};
-use trine_protocol::{Error, ErrorCode, Request, Response};
+use trine_protocol::{Error, Request, Response};
 
 use super::SwitchRules;
 use super::disk::Disk;
 use crate::transfers::{Next, Stepper};
-use crate::{Command, Instants, Rules, State};
+use crate::{Answer, Command, Instants, Rules, State};
 
 /// The date at log time 0.
 pub(super) const DATE_MS: u64 = 7_000;
@@ -25,7 +25,7 @@ pub(super) struct Group {
     /// Whether it is below feature level 4.
     pub is_below_level_4: bool,
     /// Whether it is at feature level 4, unless it `is_below_level_4`.
-    pub has_mover: bool,
+    pub is_at_level_4: bool,
     pub token_floor: u64,
     pub generation: u16,
     /// Who sends the next commands.
@@ -39,7 +39,7 @@ impl Group {
         self.state = self.disk.restore(self.state.engine.store.capacity);
         self.state.set_below_level_4(self.is_below_level_4);
         self.state.set_budgeted(true);
-        if self.has_mover && !self.is_below_level_4 {
+        if self.is_at_level_4 && !self.is_below_level_4 {
             self.state.set_rules(Rules::at(4));
         }
     }
@@ -52,14 +52,6 @@ impl Group {
 
     pub(super) fn execute(&mut self, request: Request) -> Result<Response, Error> {
         let command = match request {
-            request if self.is_below_level_4 && request.level() > 3 => {
-                return Err(Error::new(ErrorCode::InvalidArgument, ""));
-            }
-            Request::PeekMove(peek) => {
-                let mut page = self.state.peek_move(self.now(), &peek)?;
-                page.messages.iter_mut().for_each(|moving| self.fill(&mut moving.message));
-                return Ok(Response::PeekMove(page));
-            }
             Request::ReadTransfer(read) => {
                 let (result, ids) = self.state.read_transfer(self.now(), &read)?;
                 let content = |id| {
@@ -73,6 +65,10 @@ impl Group {
             Request::Peek(peek) => return self.peek(&peek).map(Response::Peek),
             other => Command::of(other).unwrap(),
         };
+        Ok(self.apply(command)?.into_response().unwrap())
+    }
+
+    pub(super) fn apply(&mut self, command: Command) -> Result<Answer, Error> {
         let at = self.next_entry();
         self.state.ledger().set_payer(self.payer.clone());
         let answer = self.state.apply(at, &command);
@@ -87,7 +83,7 @@ impl Group {
             self.contents.extend((self.state.engine.store.first_id(at)..).zip(batch.messages.clone()));
             self.state.use_ids(&batch);
         }
-        Ok(answer?.into_response().unwrap())
+        answer
     }
 
     /// Does the due work until it ends or keeps failing, as the only group. Returns the pauses of its rates.

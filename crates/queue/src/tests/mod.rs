@@ -8,7 +8,7 @@ mod job_steps;
 #[cfg(target_os = "linux")]
 mod memory;
 mod model;
-mod mover;
+mod moves;
 mod pairs;
 mod passed_over;
 mod profile_steps;

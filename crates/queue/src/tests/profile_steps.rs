@@ -7,7 +7,7 @@ use trine_protocol::queue::*;
 
 use super::job_steps::Words;
 use super::steps::Step;
-use crate::{Command, State};
+use crate::{Command, SettleMove, State};
 
 type Outcome<T> = Result<T, Box<dyn Error>>;
 

@@ -11,6 +11,7 @@
 //! agrees with real time. A message's id is the index of its entry, or above it in a seed with batches.
 
 mod availability;
+pub(crate) mod barrier;
 mod batches;
 pub(crate) mod bus;
 pub(crate) mod cache;
@@ -50,6 +51,7 @@ pub(crate) const UNCHECKED_PREFIX: &str = "available-";
 /// All checkers that remember something. They read the world, and change only themselves.
 pub(crate) struct Checkers {
     pub(crate) consensus: raft::RaftChecker,
+    pub(crate) barrier: barrier::BarrierChecker,
     pub(crate) services: Services,
     pub(crate) availability: availability::Availability,
     pub(crate) leaders: recovery::Leaders,
@@ -66,6 +68,7 @@ impl Checkers {
     pub(crate) fn new(swarm: &Swarm) -> Self {
         Self {
             consensus: Default::default(),
+            barrier: Default::default(),
             services: Services::new(swarm),
             availability: Default::default(),
             leaders: Default::default(),

@@ -1,7 +1,6 @@
 //! What must hold inside a replica, and between the replicas of a group, after each step.
 
 use trine_core::ids::{GroupId, Index, Term};
-use trine_core::level;
 use trine_core::marks::records_handled;
 use trine_core::node::Replica;
 use trine_core::node::effect::Effects;
@@ -72,6 +71,7 @@ impl Checkers {
         let replica = &world.nodes[node_index].replicas[&group];
         let now = world.now_at(node_index);
         self.load.stepped(group, replica, effects)?;
+        self.barrier.stepped(group, replica, effects)?;
         replica.check_invariants();
         if world.swarm.hazards.windows && group == windows::GROUP {
             self.services.cache.windows.observe(replica, now);
@@ -94,10 +94,6 @@ impl Checkers {
         let is_deposed = after.leads && self.consensus.newest_term(group) > term;
         if is_deposed && raft.lease_until_us().is_some_and(|until_us| now.mono_us < until_us) {
             return Err(format!("{group}: node {node_index} holds the lease of term {term} after a later election"));
-        }
-        if after.leads && raft.uncounted_ms(now) > 0 && replica.roster().level() < level::COUNTS_GAPS {
-            // Until the leader counts the time in which no replica ran, new messages live longer by that time.
-            self.services.managed.leader_changed(group, world.now_us());
         }
         if let Some(leader) = new_leader {
             check_no_other_lease(world, group, leader)?;
@@ -123,6 +119,7 @@ impl Checkers {
         if self.compared.insert((node_index, group), (node.boots, index)) == Some((node.boots, index)) {
             return Ok(());
         }
+        self.barrier.check_state(group, machine, &self.consensus)?;
         self.consensus.state(group, node_index, index, hash_of(index, &machine.records()))
     }
 }

@@ -16,8 +16,6 @@ use crate::workload::{moves, progress, rare, transfers, workflows};
 
 /// The name in an entry that gives deliveries back.
 const GIVE_BACK: &[u8] = b"GiveBack";
-/// The end of the reason in the `Nack` that does so at the first feature level.
-const GONE: &str = "before it came";
 
 /// The checkers of the three services.
 #[derive(Debug, Default)]
@@ -46,25 +44,17 @@ impl Services {
         self.jobs.wrote(group, entries);
         entries.iter().for_each(|entry| self.work_queue.wrote(group, entry.elapsed_ms));
         let has = |entry: &Entry, word: &[u8]| entry.data.windows(word.len()).any(|part| part == word);
-        for entry in entries.iter().filter(|entry| has(entry, GIVE_BACK) || has(entry, GONE.as_bytes())) {
-            let Ok(Some(Command::Once(Once { operation: Entered::Queue(command), .. }))) =
+        for entry in entries.iter().filter(|entry| has(entry, GIVE_BACK)) {
+            let Ok(Some(Command::Once(Once { operation: Entered::Queue(QueueCommand::GiveBack(back)), .. }))) =
                 Command::read(entry, u32::MAX)
             else {
                 continue;
             };
-            match command {
-                QueueCommand::GiveBack(back) => {
-                    let ids = back.receipts.iter().map(|receipt| receipt.id);
-                    self.queue.gave_back(group, &back.queue, ids.clone());
-                    self.work_queue.gave_back(group, &back.queue, ids.clone());
-                    self.managed.gave_back(group, &back.queue, ids);
-                    back.receipts
-                        .into_iter()
-                        .try_for_each(|receipt| self.deliveries.note(group, receipt, Fate::GivenBack))?;
-                }
-                QueueCommand::Nack(nack) => self.deliveries.note(group, nack.receipt, Fate::GivenBack)?,
-                _ => {}
-            }
+            let ids = back.receipts.iter().map(|receipt| receipt.id);
+            self.queue.gave_back(group, &back.queue, ids.clone());
+            self.work_queue.gave_back(group, &back.queue, ids.clone());
+            self.managed.gave_back(group, &back.queue, ids);
+            back.receipts.into_iter().try_for_each(|receipt| self.deliveries.note(group, receipt, Fate::GivenBack))?;
         }
         Ok(())
     }

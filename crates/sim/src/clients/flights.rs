@@ -178,7 +178,7 @@ impl Flight {
         let known = |maybe_executed| if maybe_executed { Verdict::Unknown } else { Verdict::NotExecuted(code) };
         // The protocol lets a node give this before it looks into the session, as one does that is behind the
         // cluster's feature level. Only commands of a later level get that leeway here.
-        let is_early = code == ErrorCode::InvalidArgument && self.operation.request.level() > level::FIRST;
+        let is_early = code == ErrorCode::InvalidArgument && self.operation.request.level() > level::LOWEST_SERVED;
         match code.outcome() {
             Outcome::Refused if is_early => return Some(known(self.maybe_executed)),
             // In a session this is the answer of the only execution, whichever send brought it.

@@ -90,7 +90,7 @@ impl Clients {
         let operation = self.flights.begin(now_us, client, planned.group, request, planned.session);
         world.note(|| format!("c{client} begins o{} {}", operation.number, debug_short(&operation.request)));
         checkers.services.sent(&operation);
-        if self.uses_send_job(world, &operation) {
+        if self.uses_send_job(&operation) {
             self.flights.use_send_job(operation.number);
         }
         self.hang_ups.planned.extend(hangs_up.then_some(operation.number));
@@ -144,15 +144,11 @@ impl Clients {
         }
     }
 
-    /// Whether a client sends this operation as a `SendJob`. It does so with about half of its `Submit`s, once its node
-    /// knows that the cluster has the feature level. `Clients::answer` unwraps the answer, so the checkers see a
-    /// `Submit`.
-    fn uses_send_job(&self, world: &World, operation: &Operation) -> bool {
+    /// Whether a client sends this operation as a `SendJob`. It does so with about half of its `Submit`s.
+    /// `Clients::answer` unwraps the answer, so the checkers see a `Submit`.
+    fn uses_send_job(&self, operation: &Operation) -> bool {
         let is_of_audit = operation.client >= self.workload.clients();
-        if is_of_audit || operation.request.command() != Command::Submit || !operation.number.is_multiple_of(2) {
-            return false;
-        }
-        world.has_level(self.workload.node_index(operation.client), operation.group, Command::SendJob.level())
+        !is_of_audit && operation.request.command() == Command::Submit && operation.number.is_multiple_of(2)
     }
 
     /// Sends an operation to the node that its client is connected to.

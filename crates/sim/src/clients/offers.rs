@@ -5,7 +5,6 @@
 //! get a second id for that message.
 
 use trine_core::ids::GroupId;
-use trine_core::level;
 use trine_core::node::effect::{Input, RequestId, SessionRef};
 use trine_core::node::session_id::{self, Owner};
 use trine_protocol::handshake::offers::{OFFERED_SESSION_MS, SessionOffer};
@@ -52,9 +51,6 @@ impl Offers {
     /// Unlike a real node, this one makes offers however far behind it is.
     pub(crate) fn offer_of(&mut self, world: &World, node_index: NodeIndex, group: GroupId) -> Option<SessionOffer> {
         let replica = world.nodes[node_index].replicas.get(&group)?;
-        if replica.roster().level() < level::OFFERED_SESSIONS {
-            return None;
-        }
         let opens = replica.machine()?.applied().index + 1;
         self.made += 1;
         Some(SessionOffer { group: group.0, session: session_id::new(self.made, Owner::Unknown), opens })

@@ -5,7 +5,6 @@
 
 use std::collections::BTreeMap;
 
-use trine_core::level;
 use trine_core::node::effect::RequestId;
 use trine_protocol::cache::{Added, KeyWritten, WriteKey, Written};
 use trine_protocol::{Command, Error, Request, Response};
@@ -33,8 +32,7 @@ impl Wrapped {
     /// In a seed with mixed modes, adds `write_back` to half of the writes. Half of the other puts keep their line, as
     /// those of `/cache/write` do, and a few puts get `keep_ttl`.
     pub(crate) fn wrap(&mut self, world: &World, sending: Sending) -> Sending {
-        let has_level = world.has_level(sending.node_index, sending.group, level::KEPT_LIFETIMES);
-        if of_seed(world) != WriteMode::Mixed || !has_level || work_queue::is_named(&sending.request) {
+        if of_seed(world) != WriteMode::Mixed || work_queue::is_named(&sending.request) {
             return sending;
         }
         let asks_write_back = sending.number.is_multiple_of(2);

@@ -10,6 +10,7 @@
 
 mod effects;
 mod handshakes;
+pub(crate) mod old_logs;
 mod pauses;
 mod processes;
 mod requests;

@@ -3,7 +3,6 @@
 use trine_core::cache::Found;
 use trine_core::ids::GroupId;
 use trine_core::ledger::{Identity, Payer, Table, Terms};
-use trine_core::level;
 use trine_core::node::effect::{Input, RequestId};
 use trine_protocol::cache::{Got, Source};
 use trine_protocol::lock::AcquireInLine;
@@ -84,7 +83,7 @@ impl Cluster {
             let queue = (group, queue.clone());
             self.checkers.services.order.handed(node_index, boot, session.is_some(), number, queue);
         }
-        let request = if session.is_none() { keeping_its_position(world, node_index, group, request) } else { request };
+        let request = if session.is_none() { keeping_its_position(world, request) } else { request };
         let deadline_us = world.now_at(node_index).mono_us + world.swarm.deadline_us;
         self.handle(
             node_index,
@@ -135,11 +134,10 @@ impl Cluster {
 
 /// Adds the seed's `keep_ms` to an acquire, as the REST API does. `Clients::answer` unwraps the answer, so the
 /// checkers hold it to the rules of any other acquire.
-fn keeping_its_position(world: &World, node_index: NodeIndex, group: GroupId, request: Request) -> Request {
+fn keeping_its_position(world: &World, request: Request) -> Request {
     let keep_ms = world.swarm.hazards.keep_ms;
-    let has_level = world.has_level(node_index, group, level::CONFIRMED_WAITS);
     match request {
-        Request::Acquire(acquire) if keep_ms > 0 && has_level => AcquireInLine::new(acquire, keep_ms).into(),
+        Request::Acquire(acquire) if keep_ms > 0 => AcquireInLine::new(acquire, keep_ms).into(),
         other => other,
     }
 }
@@ -152,9 +150,7 @@ fn payer(world: &World, request: &Request) -> Payer {
     }
     let mut terms = Terms { identity: Identity::named("team"), administers: true, ..Terms::default() };
     let is_of_transfers = transfers::is_named(request) || matches!(request, Request::ApplyTransfer(_));
-    // Below this level, transfers wait at a quota, and some clusters never reach it.
-    let drains_at_quota = world.nodes.iter().any(|node| node.roster.level() >= trine_core::level::QUEUE_RULES_V6);
-    if world.swarm.transfers && drains_at_quota && is_of_transfers {
+    if world.swarm.transfers && is_of_transfers {
         terms.identity = Identity::named("shop");
         terms.shares.push((Table::Messages as u8, transfers::quota(world.seed)));
     }

@@ -3,7 +3,8 @@
 //! Nodes of the next version know one more feature level, [`level::REHEARSAL`], and use what it adds once the cluster
 //! has reached it. The cluster raises its level on its own, soon after every node runs the next version.
 //!
-//! Seeds in which jobs move go from level 4 to level 5 instead, so that streams take over in the middle of moves.
+//! Seeds with jobs go from the level of the previous release to the highest one instead, so that the rules change while
+//! jobs run.
 //!
 //! ```text
 //!   a node starts ──▶ which version? ── the cluster's level allows both ──▶ either; later in the run rather the next one
@@ -38,8 +39,6 @@ const RISES_AFTER_US: u64 = 300_000;
 const HANDSHAKE_US: u64 = 2_000;
 /// The shortest and longest time between two restarts that install another version.
 const RESTART_US: (u64, u64) = (200_000, 1_500_000);
-/// The same if the next version brings streams.
-const BEFORE_STREAMS_US: (u64, u64) = (3_000_000, 6_000_000);
 
 /// The operator who installs versions.
 #[derive(Debug)]
@@ -49,8 +48,8 @@ pub(crate) struct Versions {
     pub(crate) two: bool,
     /// The feature level that only the next version reads.
     next_level: u32,
-    /// Whether the cluster stays at the first feature level, as one of the first release that nobody upgrades.
-    first: bool,
+    /// Whether the cluster stays at the level at which it begins, as one that nobody upgrades.
+    stays: bool,
     /// The nodes whose next start installs the old version. None until the level is about to rise.
     going_back: Option<BTreeSet<NodeIndex>>,
 }
@@ -61,19 +60,10 @@ impl Versions {
         let mut random = Random::new(seed ^ STREAM);
         let drawn = random.chance(PER_MILLE) && draws && !swarm.hazards.unequal_machines;
         let two = swarm.two_versions || drawn;
-        let upgrades_moves = drawn && (swarm.progress || swarm.transfers) && swarm.mistakes.is_none();
-        let upgrades_suspects = drawn && swarm.jobs && swarm.mistakes.is_none();
-        let next_level = if swarm.before_streams || upgrades_moves {
-            level::QUEUE_RULES_V5
-        } else if upgrades_suspects {
-            level::QUEUE_RULES_V6
-        } else {
-            level::REHEARSAL
-        };
-        let needs_later_level =
-            swarm.transfers || swarm.workflows || swarm.hazards.zones.is_some() || swarm.hazards.damaged_bodies;
-        let first = !two && !needs_later_level && seed % 8 == 7;
-        Self { random, two, next_level, first, going_back: None }
+        let has_jobs = swarm.jobs || swarm.progress || swarm.transfers;
+        let next_level = if drawn && has_jobs && swarm.mistakes.is_none() { level::HIGHEST } else { level::REHEARSAL };
+        let stays = !two && seed % 8 == 7;
+        Self { random, two, next_level, stays, going_back: None }
     }
 
     /// The build of the old version, or of the next one.
@@ -88,37 +78,24 @@ impl Versions {
         command.level() >= self.next_level && matches!(command, Command::Upgrade(_) | Command::Found(_))
     }
 
-    /// Whether the upgrade brings streams. Moves have to run before and after it, so no node goes back.
-    fn brings_streams(&self) -> bool {
-        self.next_level == level::QUEUE_RULES_V5
-    }
-
     /// When a cluster that can have a higher feature level has it: with two versions after a while, and otherwise at
     /// once. A cluster that `is_bootstrapped` by this version does not need that.
     pub(crate) fn rises_after_us(&self, is_bootstrapped: bool) -> Option<u64> {
         let of_one_version = if is_bootstrapped { Timing::default().auto_upgrade_us } else { Some(0) };
-        if self.two { Some(RISES_AFTER_US) } else { of_one_version.filter(|_| self.may_rise()) }
-    }
-
-    /// Whether the cluster may leave the first feature level.
-    pub(crate) fn may_rise(&self) -> bool {
-        !self.first
+        if self.two { Some(RISES_AFTER_US) } else { of_one_version.filter(|_| !self.stays) }
     }
 
     /// Schedules the next installation, if this seed has two versions.
     pub(crate) fn schedule(&mut self, world: &mut World) {
         if self.two {
-            let (shortest_us, longest_us) = if self.brings_streams() { BEFORE_STREAMS_US } else { RESTART_US };
-            let delay_us = self.random.between(shortest_us, longest_us);
+            let delay_us = self.random.between(RESTART_US.0, RESTART_US.1);
             world.schedule.after(delay_us, Event::OtherVersion);
         }
     }
 
-    /// Any node, or one of the old version where no node may go back.
-    pub(crate) fn next_to_restart(&mut self, world: &World) -> Option<NodeIndex> {
-        let any = self.random.below(world.nodes.len() as u64) as NodeIndex;
-        let old = world.nodes.iter().position(|node| node.is_up() && !node.next_version);
-        if self.brings_streams() { old } else { Some(any) }
+    /// The node that gets another version next.
+    pub(crate) fn next_to_restart(&mut self, world: &World) -> NodeIndex {
+        self.random.below(world.nodes.len() as u64) as NodeIndex
     }
 
     /// If a replica has just appended the first entry that raises the level, most nodes restart with the old version
@@ -151,8 +128,6 @@ impl Versions {
         let hurries = world.swarm.hazards.goes_back && self.going_back.is_none();
         let per_mille = if hurries { 800 } else { 300 } + late_per_mille;
         let next = (self.random.chance(per_mille) && !goes_back) || world.phase != Phase::Faulty;
-        // One node begins with the old version, and keeps the cluster at its level for the first part of the run.
-        let next = if self.brings_streams() { node_index > 0 || world.now_us() >= BEFORE_STREAMS_US.0 } else { next };
         world.nodes[node_index].next_version = next || needed;
         let version = if next || needed { "next" } else { "old" };
         world.note(|| format!("n{node_index} runs the {version} version"));

@@ -12,7 +12,6 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use trine_core::ids::{GroupId, Incarnation, Index};
-use trine_core::level;
 use trine_core::node::Replica;
 use trine_core::node::repair::ScrubTiming;
 use trine_core::node::repair::rebuild::{self, Readmit, Reports};
@@ -184,8 +183,7 @@ fn damageable_bodies(world: &World, node_index: NodeIndex, group: GroupId) -> Ve
     let (Some(raft), Some(machine)) = (replica.raft(), replica.machine()) else { return Vec::new() };
     let machine_of = |id| world.nodes.iter().find(|other| other.id == id)?.replicas.get(&group)?.machine();
     let voters: Option<Vec<_>> = raft.membership().all_voters().iter().map(|voter| machine_of(voter.node)).collect();
-    let has_level = node.roster.level().min(replica.roster().level()) >= level::REPAIRS;
-    let Some(voters) = voters.filter(|_| has_level) else { return Vec::new() };
+    let Some(voters) = voters else { return Vec::new() };
     let last_id = voters.iter().map(|voter| voter.last_id()).min().unwrap_or(0);
     let next_blob = voters.iter().map(|voter| voter.memory().next_blob()).min().unwrap_or(0);
     // Consumers are about to read the oldest messages.

@@ -114,7 +114,7 @@ impl CarelessOperator {
     pub(crate) fn set_up(&mut self, cluster: &mut Cluster) -> Check {
         let world = &mut cluster.world;
         let mistakes = world.swarm.mistakes.clone().unwrap_or_default();
-        if mistakes.absent_founder && cluster.versions.may_rise() {
+        if mistakes.absent_founder {
             world.nodes[world.swarm.nodes - 1].lost = true;
         }
         let node_indexes: Vec<NodeIndex> =

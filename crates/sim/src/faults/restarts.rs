@@ -28,9 +28,8 @@ pub(crate) fn at_once(cluster: &mut Cluster, node_index: NodeIndex) {
 /// Restarts a node, which may install another version.
 pub(crate) fn for_another_version(cluster: &mut Cluster) {
     if cluster.world.phase == Phase::Faulty {
-        if let Some(node_index) = cluster.versions.next_to_restart(&cluster.world) {
-            cluster.crash(node_index, false);
-        }
+        let node_index = cluster.versions.next_to_restart(&cluster.world);
+        cluster.crash(node_index, false);
         cluster.versions.schedule(&mut cluster.world);
     }
 }

@@ -35,7 +35,7 @@ impl CarelessOperator {
     pub(crate) fn restore_if_due(&mut self, cluster: &mut Cluster) -> Check {
         let world = &mut cluster.world;
         let is_due = world.swarm.mistakes.as_mut().is_some_and(|mistakes| std::mem::take(&mut mistakes.restore));
-        if !is_due || world.swarm.redis.is_some() || cluster.versions.two || !cluster.versions.may_rise() {
+        if !is_due || world.swarm.redis.is_some() || cluster.versions.two {
             return Ok(());
         }
         let node_indexes: Vec<NodeIndex> =

@@ -8,7 +8,6 @@ use trine_core::node::effect::{Input, RequestId};
 use trine_core::node::free_space::{Shortage, Shortages};
 use trine_core::queue::Instants;
 use trine_core::random::Random;
-use trine_protocol::Command;
 use trine_protocol::queue::{Declare, Enqueue, EnqueueOptions, Policy, SendJob, Submit};
 
 use crate::checker::send_options::{DEDUP_MS, RESERVE_BYTES, SentJob};
@@ -91,7 +90,7 @@ impl LowSpace {
     fn send(&mut self, cluster: &mut Cluster) -> Check {
         let Cluster { world, checkers, .. } = cluster;
         let node_index = self.random.below(world.nodes.len() as u64) as usize;
-        if !world.has_level(node_index, GROUP, Command::SendJob.level()) {
+        if !world.nodes[node_index].is_up() {
             return Ok(());
         }
         self.requests += 1;

@@ -65,6 +65,7 @@ impl Run {
     fn begin(&mut self) -> Check {
         let swarm = &self.cluster.world.swarm;
         self.cluster.world.trace.note(0, || format!("{swarm:?}"));
+        self.cluster.write_old_logs()?;
         self.faults.careless.set_up(&mut self.cluster)?;
         let Cluster { world, clients, versions, .. } = &mut self.cluster;
         clients.schedule(world);

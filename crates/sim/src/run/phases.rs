@@ -67,9 +67,9 @@ impl Run {
 
     /// Whether all that the faults have left behind is dealt with.
     fn has_healed(&mut self) -> Result<bool, String> {
-        let Cluster { world, clients, versions, .. } = &mut self.cluster;
+        let Cluster { world, clients, .. } = &mut self.cluster;
         let is_repaired = self.faults.damage.is_repaired(world)?;
-        let is_roster_checked = world.swarm.mistakes.is_some() && versions.may_rise();
+        let is_roster_checked = world.swarm.mistakes.is_some();
         let is_roster_right = !is_roster_checked || recovery::is_roster_right(world);
         Ok(is_repaired && is_roster_right && clients.flights.is_empty() && self.faults.operator.is_idle())
     }
@@ -131,10 +131,10 @@ impl Run {
     /// If the seed says so: all disks but one are lost, and the operator starts the empty nodes with the flags of the
     /// first day. Returns whether the run goes on, with new clients and checkers.
     pub(crate) fn bootstrap_again(&mut self) -> bool {
-        let Cluster { world, versions, .. } = &mut self.cluster;
+        let Cluster { world, .. } = &mut self.cluster;
         let is_due = world.swarm.mistakes.as_ref().is_some_and(|mistakes| mistakes.bootstrapped_again);
         let survivor = (0..world.swarm.nodes).find(|node| world.nodes[*node].is_up() && !world.is_stranded(*node));
-        let Some(survivor) = survivor.filter(|_| is_due && versions.may_rise()) else { return false };
+        let Some(survivor) = survivor.filter(|_| is_due) else { return false };
         mistakes::count(world, mistakes::BOOTSTRAPPED_AGAIN, survivor);
 
         let fresh = Self::new(world.seed, &world.options);

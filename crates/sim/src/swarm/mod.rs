@@ -26,6 +26,8 @@ pub(crate) const SYNCED_WALL_ERROR_MS_MAX: u64 = 100;
 /// Selects the seeds with managed queues. The number is chosen so that the seeds of the bank have none unless their
 /// world asks for them.
 const MANAGED_STREAM: u64 = 2_226_479 << 20;
+/// Selects the seeds that start from old logs.
+const OLD_LOGS_STREAM: u64 = 3_118_409 << 20;
 /// Mixed into the seed that decides about old copies of disks.
 const OLD_COPIES_STREAM: u64 = 0x01d_c0b1e5;
 /// The same for transactions.
@@ -125,9 +127,8 @@ pub struct Swarm {
     pub wall_error_ms: u64,
     /// Forces nodes to run two versions. One seed in four does so anyway.
     pub two_versions: bool,
-    /// Whether nodes run a version that reads only feature level 4, where jobs move without streams. With two versions,
-    /// the next one reads level 5. Needs an operator who makes no mistakes.
-    pub before_streams: bool,
+    /// Whether the nodes start on the disks that an old release has left. Needs an operator who makes no mistakes.
+    pub old_logs: bool,
     /// Whether workers write bookmarks under their deliveries, and hand off with headers and cache writes.
     pub transactions: bool,
     /// Whether clients use unique jobs, joins, cancels, limits and schedules.
@@ -252,6 +253,7 @@ impl Swarm {
                 }
                 swarm.choose_zones(seed, options.zones);
                 swarm.choose_shortages(seed);
+                swarm.old_logs = swarm.mistakes.is_none() && split_mix(&mut (seed ^ OLD_LOGS_STREAM)) % 4 == 0;
             }
         }
         swarm

@@ -134,11 +134,8 @@ fn queue_of(request: &Request) -> Option<&str> {
         Request::DeleteQueue(it) => &it.queue,
         Request::StartMove(it) => &it.queue,
         Request::CancelMove(it) => &it.queue,
-        Request::SettleMove(it) => &it.queue,
         Request::ShowQueue(it) => &it.queue,
         Request::Peek(it) => &it.queue,
-        Request::PeekMove(it) => &it.queue,
-        Request::RecordMove(it) => &it.queue,
         Request::Ack(it) => &it.queue,
         Request::Nack(it) => &it.queue,
         Request::Snooze(it) => &it.queue,
@@ -235,7 +232,7 @@ impl Workload {
             _ if self.clients[client].sessions.is_some() && random.chance(20) => {
                 (group, KeepAlive { group: group.0 }.into())
             }
-            _ if self.moves.is_some() && random.chance(950) => self.next_move(random, now_us, client),
+            _ if self.moves.is_some() && random.chance(950) => self.next_move(random),
             _ if self.jobs.is_some() && random.chance(700) => self.next_job_request(random, now_us, client, group),
             _ if self.managed.is_some() && drawn < queue && random.chance(500) => {
                 self.next_managed_queue_request(random, client, group)

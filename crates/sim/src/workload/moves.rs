@@ -1,18 +1,15 @@
 //! How clients use receives and conditions, and move messages between the queues of two groups.
 //!
-//! At feature level 4, any client may run a round of the real [`Mover`], as the leader of a group does. So rounds
-//! overlap, stall and stop at every step. From level 5, [`runners`](super::runners) move the messages. An operator
-//! amends the queues, deletes them and creates them again.
+//! [`runners`](super::runners) move the messages. An operator amends the queues, deletes them and creates them again.
 
 use std::collections::BTreeMap;
 
 use trine_core::ids::GroupId;
-use trine_core::queue::{MoveStep, Mover};
 use trine_core::random::Random;
 use trine_protocol::limits::HEADERS_BYTES_MAX;
 use trine_protocol::queue::{
     AckBatch, Amend, BatchMessage, CancelMove, DeleteQueue, Delivery, Dequeue, EnqueueBatch, EnqueueOptions, Header,
-    IfQueue, NewTimeout, PeekedMessage, Receipt, Receive, Retime, Setting, ShowQueue, StartMove,
+    IfQueue, NewTimeout, Receipt, Receive, Retime, Setting, ShowQueue, StartMove,
 };
 use trine_protocol::{Request, Response};
 
@@ -22,15 +19,11 @@ use crate::checker::{Operation, Verdict};
 /// The queues, with their groups. Dead messages mostly move to [`DEAD`].
 pub(crate) const QUEUES: [(&str, GroupId); 3] = [("far", GroupId(0)), ("near", GroupId(1)), (DEAD, GroupId(1))];
 const DEAD: &str = "dead";
-/// The header that tells the checker which message a copy is of, as `ID@QUEUE`.
-pub(crate) const ORIGIN: &str = "origin";
 
 /// The clients' shared view of these queues.
 #[derive(Debug, Default)]
 pub(super) struct Known {
     queues: BTreeMap<String, KnownQueue>,
-    /// By client.
-    rounds: BTreeMap<usize, Round>,
 }
 
 #[derive(Debug, Default)]
@@ -40,14 +33,6 @@ struct KnownQueue {
     /// The move that runs, or 0.
     task: u64,
     receipts: Vec<Receipt>,
-}
-
-#[derive(Debug)]
-struct Round {
-    mover: Mover,
-    request: Request,
-    /// When the request is sent; None once it was.
-    due_us: Option<u64>,
 }
 
 /// The queue of a request and its group, if it is one of these.
@@ -64,13 +49,9 @@ impl Known {
     /// Learns from a verdict.
     pub(super) fn ended(&mut self, operation: &Operation, verdict: &Verdict) {
         let Some((name, _)) = queue_of(&operation.request) else { return };
-        let mut result = verdict.result();
+        let result = verdict.result();
         let queue = self.queues.entry(name.to_owned()).or_default();
-        let mark = |message: &mut PeekedMessage| {
-            message.attributes.headers.retain(|header| header.name != ORIGIN);
-            message.attributes.headers.push(Header::new(ORIGIN, format!("{}@{name}", message.id)));
-        };
-        match &mut result {
+        match &result {
             Ok(Response::ShowQueue(shown)) => {
                 let profile = shown.profile.clone().unwrap_or_default();
                 (queue.is_declared, queue.version) = (shown.line.declared, profile.version);
@@ -79,48 +60,15 @@ impl Known {
             Ok(Response::Amend(_)) => queue.is_declared = true,
             Ok(Response::StartMove(started)) => queue.task = started.task,
             Ok(Response::Receive(got)) => queue.receipts.extend(got.deliveries.iter().map(Delivery::receipt)),
-            Ok(Response::Peek(peeked)) => peeked.messages.iter_mut().for_each(mark),
-            Ok(Response::PeekMove(page)) => page.messages.iter_mut().map(|it| &mut it.message).for_each(mark),
             _ => {}
         }
         forget_oldest(&mut queue.receipts);
-        let round = self.rounds.get_mut(&operation.client);
-        let Some(round) = round.filter(|round| round.due_us.is_none() && round.request == operation.request) else {
-            return;
-        };
-        match round.mover.next(result, operation.sent_us / 1_000) {
-            MoveStep::Ask(request) => (round.request, round.due_us) = (*request, Some(0)),
-            MoveStep::Pause(_) | MoveStep::Retry => drop(self.rounds.remove(&operation.client)),
-        }
-    }
-
-    /// The next request of the client's round, if it has one or begins one.
-    fn go_on(&mut self, random: &mut Random, now_us: u64, client: usize) -> Option<Request> {
-        let (name, _) = *random.pick(&QUEUES);
-        let task = self.queues.get(name).filter(|_| random.chance(800)).map_or(0, |queue| queue.task);
-        if random.chance(200)
-            && let (mover, MoveStep::Ask(request)) = Mover::begin(name, task)
-        {
-            self.rounds.entry(client).or_insert(Round { mover, request: *request, due_us: Some(0) });
-        }
-        let round = self.rounds.get_mut(&client).filter(|round| round.due_us.is_some_and(|due_us| due_us <= now_us))?;
-        match random.below(100) {
-            0..5 => drop(self.rounds.remove(&client)),
-            5..12 => round.due_us = Some(now_us + random.below(1_500_000)),
-            _ => return round.due_us.take().map(|_| round.request.clone()),
-        }
-        None
     }
 }
 
 impl Workload {
-    pub(super) fn next_move(&mut self, random: &mut Random, now_us: u64, client: usize) -> Drawn {
+    pub(super) fn next_move(&mut self, random: &mut Random) -> Drawn {
         let known = self.moves.as_mut().expect("asked only where there are moves");
-        if self.swarm.before_streams
-            && let Some(request) = known.go_on(random, now_us, client)
-        {
-            return (queue_of(&request).expect("a mover asks about these queues").1, request);
-        }
         let (name, group) = *random.pick(&QUEUES);
         let (queue, known) = (name.to_owned(), known.queues.entry(name.to_owned()).or_default());
         let if_queue = Some(if random.chance(300) { IfQueue::Version(known.version) } else { IfQueue::Declared });

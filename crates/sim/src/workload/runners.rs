@@ -1,7 +1,6 @@
 //! Clients do the work of a group's leader: they move jobs, poll calls, and copy the messages of topics.
 //!
-//! They run the real code, a request at a time: a [`Stepper`] from feature level 5, and a [`Mover`] below it. Any client
-//! sends the next request of any runner. Several runners may have the same work, as an old leader and a new one do, and
+//! They run the real code, a request at a time: a [`Stepper`]. Any client sends the next request of any runner. Several runners may have the same work, as an old leader and a new one do, and
 //! each may stall or stop at any step.
 //!
 //! # Caveats
@@ -9,11 +8,10 @@
 //!   about new work, so a missing notice goes unseen here.
 
 use trine_core::ids::GroupId;
-use trine_core::queue::transfers::{Move, MoveKind, Next, Stepper, Work, retry_ms};
-use trine_core::queue::{MoveStep, Mover};
+use trine_core::queue::transfers::{Next, Stepper, Work, retry_ms};
 use trine_core::random::Random;
 use trine_protocol::queue::Header;
-use trine_protocol::{Error, ErrorCode, Request, Response};
+use trine_protocol::{Error, Request, Response};
 
 use super::{Drawn, moves, progress, queue_of, transfers, workflows};
 use crate::checker::jobs::JobsChecker;
@@ -30,8 +28,6 @@ const STALL_US_MAX: u64 = 1_500_000;
 pub(crate) struct Origin {
     pub(crate) group: GroupId,
     pub(crate) id: u64,
-    /// The token of its last delivery when a [`Mover`] read it; 0 in a stream.
-    pub(crate) token: u64,
 }
 
 impl Origin {
@@ -40,28 +36,20 @@ impl Origin {
     pub(crate) fn read(headers: &[Header]) -> Option<Self> {
         let mut words = Header::find(headers, Self::HEADER)?.split(' ');
         let group = GroupId(words.next()?.parse().ok()?);
-        Some(Self { group, id: words.next()?.parse().ok()?, token: words.next()?.parse().ok()? })
+        Some(Self { group, id: words.next()?.parse().ok()? })
     }
 
     fn write(self, headers: &mut Vec<Header>) {
         headers.retain(|header| header.name != Self::HEADER);
-        headers.push(Header::new(Self::HEADER, format!("{} {} {}", self.group.0, self.id, self.token)));
+        headers.push(Header::new(Self::HEADER, format!("{} {}", self.group.0, self.id)));
     }
 }
 
 fn add_origins(group: GroupId, response: &mut Response) {
-    match response {
-        Response::ReadTransfer(read) => {
-            for content in &mut read.contents {
-                Origin { group, id: content.id, token: 0 }.write(&mut content.headers);
-            }
+    if let Response::ReadTransfer(read) = response {
+        for content in &mut read.contents {
+            Origin { group, id: content.id }.write(&mut content.headers);
         }
-        Response::PeekMove(page) => {
-            for message in page.messages.iter_mut().map(|moving| &mut moving.message) {
-                Origin { group, id: message.id, token: message.token }.write(&mut message.attributes.headers);
-            }
-        }
-        _ => {}
     }
 }
 
@@ -70,33 +58,16 @@ fn add_origins(group: GroupId, response: &mut Response) {
 struct Due {
     group: GroupId,
     work: Work,
-    uses_streams: bool,
 }
 
 fn due_work(seen: &JobsChecker) -> Vec<Due> {
-    let mut due = Vec::new();
-    for (group, state) in seen.states() {
-        let uses_streams = state.uses_streams();
-        let old_moves = state.due_moves().keys().filter(|_| !uses_streams).map(|(queue, task)| {
-            let kind = if *task == 0 { MoveKind::DeadLetters } else { MoveKind::Task(*task) };
-            Work::Move(Move { queue: queue.to_string(), kind })
-        });
-        due.extend(old_moves.chain(state.due_work()).map(|work| Due { group, work, uses_streams }));
-    }
-    due
-}
-
-#[derive(Debug)]
-enum Driver {
-    Streams(Box<Stepper>),
-    /// One round, and its next step.
-    Old(Box<Mover>, MoveStep),
+    seen.states().flat_map(|(group, state)| state.due_work().into_iter().map(move |work| Due { group, work })).collect()
 }
 
 #[derive(Debug)]
 struct Runner {
     due: Due,
-    driver: Driver,
+    stepper: Stepper,
     /// The client that has sent its request, and when.
     sent: Option<(usize, u64)>,
     /// It pauses or stalls until then.
@@ -106,22 +77,15 @@ struct Runner {
 impl Runner {
     /// None once it is done.
     fn request(&self) -> Option<&Request> {
-        match &self.driver {
-            Driver::Streams(stepper) => stepper.request(),
-            Driver::Old(_, MoveStep::Ask(request)) => Some(request),
-            Driver::Old(..) => None,
-        }
+        self.stepper.request()
     }
 
     fn answer(&mut self, now_us: u64, result: Result<Response, Error>) {
         self.sent = None;
-        match &mut self.driver {
-            Driver::Streams(stepper) => match stepper.answer(result) {
-                Some(Next::Pause(pause_ms)) => self.resumes_us = now_us + 1_000 * pause_ms,
-                Some(Next::Retry(failures)) => self.resumes_us = now_us + 1_000 * retry_ms(failures, 1),
-                Some(Next::Done) | None => {}
-            },
-            Driver::Old(mover, step) => *step = mover.next(result, now_us / 1_000),
+        match self.stepper.answer(result) {
+            Some(Next::Pause(pause_ms)) => self.resumes_us = now_us + 1_000 * pause_ms,
+            Some(Next::Retry(failures)) => self.resumes_us = now_us + 1_000 * retry_ms(failures, 1),
+            Some(Next::Done) | None => {}
         }
     }
 }
@@ -134,7 +98,7 @@ pub(crate) struct Runners {
 }
 
 impl Runners {
-    /// None if the seed needs none. The workload of moves runs the [`Mover`] itself.
+    /// None if the seed needs none.
     pub(super) fn new(swarm: &Swarm) -> Option<Self> {
         let group_of = if swarm.transfers {
             transfers::group_of
@@ -142,7 +106,7 @@ impl Runners {
             workflows::group_of
         } else if swarm.progress {
             progress::placement(swarm.groups)
-        } else if swarm.moves && !swarm.before_streams {
+        } else if swarm.moves {
             moves::group_of
         } else {
             return None;
@@ -203,13 +167,11 @@ impl Runners {
         };
         let Some(position) = self.running.iter().position(has_sent) else { return };
         let mut runner = self.running.remove(position);
-        // The client's node is behind the feature level, which the leader that runs a real round is not.
-        let is_node_behind = *verdict == Verdict::NotExecuted(ErrorCode::InvalidArgument);
         // The checkers have to see a copy before its original is removed.
         let stores = matches!(operation.request, Request::ApplyTransfer(_) | Request::EnqueueBatch(_));
         // Likewise the end of a called job before its caller learns of it.
         let polls = matches!(runner.due.work, Work::Calls { .. });
-        if is_node_behind || ((stores || polls) && seen.is_behind(operation.group)) {
+        if (stores || polls) && seen.is_behind(operation.group) {
             return;
         }
         let mut result = verdict.result();
@@ -223,14 +185,8 @@ impl Runners {
     }
 
     fn start(&mut self, now_us: u64, due: Due) {
-        let driver = match &due.work {
-            Work::Move(Move { queue, kind }) if !due.uses_streams => {
-                let (mover, step) = Mover::begin(queue, if let MoveKind::Task(task) = kind { *task } else { 0 });
-                Driver::Old(Box::new(mover), step)
-            }
-            work => Driver::Streams(Box::new(Stepper::new(due.group.0, work.clone(), self.group_of, now_us / 1_000))),
-        };
-        self.running.push(Runner { due, driver, sent: None, resumes_us: 0 });
+        let stepper = Stepper::new(due.group.0, due.work.clone(), self.group_of, now_us / 1_000);
+        self.running.push(Runner { due, stepper, sent: None, resumes_us: 0 });
     }
 
     fn send(&mut self, position: usize, now_us: u64, client: usize) -> Drawn {
@@ -240,7 +196,7 @@ impl Runners {
         let group = match &request {
             Request::ApplyTransfer(it) => it.group,
             Request::ReadTransfer(it) => it.group,
-            other => (self.group_of)(queue_of(other).expect("a mover asks about a queue")),
+            other => (self.group_of)(queue_of(other).expect("a runner asks about a queue")),
         };
         (GroupId(group), request)
     }

@@ -193,7 +193,7 @@ impl Users {
             return routed(report(random, queue, receipt));
         }
         // A copy from a topic would make a plain queue of one that has yet to get its partitions.
-        let has_topics = || seen.states().any(|(_, state)| state.uses_streams()) && show(seen, SHARDS).line.declared;
+        let has_topics = || show(seen, SHARDS).line.declared;
         routed(match random.below(100) {
             0..14 if model.messages() < MESSAGES_MAX => self.send(random),
             14..32 if has_topics() => self.use_topic(random, seen, model),
@@ -261,7 +261,7 @@ impl Users {
         let (topic, queue) = *random.pick(&SUBSCRIPTIONS);
         if !show(seen, topic).line.declared {
             // Adopted messages outlast a seed, and so fill a small quota for good. Most seeds should have none.
-            let is_early = seen.topics_adopt_messages(GroupId(group_of(topic))) && random.chance(200);
+            let is_early = random.chance(200);
             return if is_early {
                 EnqueueBatch::new(topic, self.events(random)).into()
             } else {

@@ -108,6 +108,26 @@ impl NodeDisk {
         Ok(new)
     }
 
+    /// A disk on which these logs are durable, each perhaps with the state at one of its entries.
+    pub(crate) fn written(
+        faults: DiskFaults,
+        groups: u32,
+        logs: &[(Write, Option<Snapshot>)],
+    ) -> Result<Self, StorageError> {
+        let mut new = Self::new(faults);
+        new.disk.start(groups)?;
+        for (write, state) in logs {
+            new.disk.append(write)?;
+            new.disk.hand_over()?;
+            new.disk.sync()?;
+            if let Some(state) = state {
+                new.disk.state().install(write.group, state)?;
+            }
+        }
+        new.die(&mut Random::new(0), false);
+        Ok(new)
+    }
+
     /// A record of the state store.
     pub(crate) fn read(&mut self, group: GroupId, key: &[u8]) -> Option<Vec<u8>> {
         self.disk.state().read(group, key).ok().flatten().map(Vec::from)

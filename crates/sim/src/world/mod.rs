@@ -150,11 +150,6 @@ impl World {
         self.nodes.iter().filter_map(move |node| node.replicas.get(&group)?.machine())
     }
 
-    /// Whether a replica runs, and knows that the cluster has reached this feature level.
-    pub(crate) fn has_level(&self, node_index: NodeIndex, group: GroupId, level: u32) -> bool {
-        self.nodes[node_index].replicas.get(&group).is_some_and(|replica| replica.roster().level() >= level)
-    }
-
     /// Whether the process of this boot is still alive.
     pub(crate) fn is_up(&self, node_index: NodeIndex, boot: u64) -> bool {
         self.nodes[node_index].is_up() && self.nodes[node_index].boots == boot

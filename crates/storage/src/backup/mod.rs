@@ -51,9 +51,9 @@ pub use write::{Cut, Mark, Writer};
 pub const MAGIC: &[u8; 8] = b"trinebak";
 /// The newest version of the format. A later one keeps the first block, so that this version can say what to install.
 pub const FORMAT_VERSION: u32 = 2;
-/// The format of a backup below [`NAMED_LEVEL`], so that a cluster that goes back to an older version can restore it.
+/// The format in which versions up to 0.5.0 wrote a backup below [`NAMED_LEVEL`]. It is only read.
 const FORMAT_FIRST: u32 = 1;
-/// From this feature level on, the header names the level, and the summary the stale groups.
+/// A backup in the first format is below this feature level. It names neither its level nor its stale groups.
 const NAMED_LEVEL: u32 = 3;
 /// Maximum length of a block's payload: a part of a copy, and the data that identifies it.
 pub const BLOCK_BYTES_MAX: usize = 1024 * 1024 + 4096;
@@ -104,8 +104,7 @@ pub struct Header {
 impl Header {
     /// The header of a backup that this program begins, of a cluster with this feature level.
     pub fn new(cluster_id: u64, groups: u32, begun_ms: u64, level: Raised) -> Self {
-        let level = Some(level).filter(|raised| raised.level >= NAMED_LEVEL);
-        Self { cluster_id, groups, begun_ms, program: env!("CARGO_PKG_VERSION").to_owned(), level }
+        Self { cluster_id, groups, begun_ms, program: env!("CARGO_PKG_VERSION").to_owned(), level: Some(level) }
     }
 
     /// Whether the header is right for records of this feature level.

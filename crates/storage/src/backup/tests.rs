@@ -7,7 +7,8 @@ use trine_core::record::Change;
 use super::*;
 
 fn header() -> Header {
-    Header { cluster_id: 0xfeed, groups: 2, begun_ms: 1_800_000_000_000, program: "0.1.0".into(), level: None }
+    let level = Raised::to(level::LOWEST_SERVED);
+    Header { cluster_id: 0xfeed, groups: 2, begun_ms: 1_800_000_000_000, program: "0.5.0".into(), level }
 }
 
 fn end(group: u32, records: u64, bytes: u64) -> GroupEnd {
@@ -57,6 +58,18 @@ fn backup_round_trips() {
     assert_eq!((verified.groups.len(), verified.bytes), (2, bytes.len() as u64));
     let expected = [(0, pair(b"qa", Some(b"first"))), (0, pair(b"la", Some(b"second"))), (1, pair(b"qa", None))];
     assert_eq!(all, expected);
+}
+
+#[test]
+fn a_backup_in_the_first_format_is_read() {
+    let header = Header { groups: 0, program: "0.1.0".into(), level: None, ..header() };
+    let mut bytes = Writer::begin(Vec::new(), &header).unwrap().finish(&summary()).unwrap().0;
+    bytes.truncate(bytes.len() - DIGEST_BYTES);
+    bytes[11] = FORMAT_FIRST as u8;
+    let digest = <sha2::Sha256 as sha2::Digest>::digest(&bytes);
+    bytes.extend(digest);
+    assert_eq!(read(&bytes).unwrap().0.header, header);
+    assert!(header.covers(2) && !header.covers(3));
 }
 
 #[test]
@@ -134,17 +147,18 @@ fn clusters_restored_from_different_files_have_different_ids() {
 }
 
 #[test]
-fn a_backup_names_its_level_unless_an_older_version_must_read_it() {
+fn a_backup_names_its_level() {
     let written = |level: u32, version: &str| {
         let header = Header::new(7, 0, 0, Raised { level, version: version.into(), founded_at: None });
         let summary = Summary { stale: vec![0], ..summary() };
         Writer::begin(Vec::new(), &header).unwrap().finish(&summary).unwrap().0
     };
-    let (older, named) = (written(2, "0.1.1"), written(3, "0.2.0"));
-    assert_eq!((older[11], named[11]), (1, 2), "the formats");
-    let (older, named) = (read(&older).unwrap().0, read(&named).unwrap().0);
-    assert_eq!((older.header.level, older.summary.stale), (None, Vec::new()));
-    assert_eq!((named.header.level.map(|it| it.level), named.summary.stale), (Some(3), vec![0]));
+    for level in [level::FIRST, level::HIGHEST] {
+        let bytes = written(level, level::version_of(level));
+        assert_eq!(u32::from(bytes[11]), FORMAT_VERSION);
+        let named = read(&bytes).unwrap().0;
+        assert_eq!((named.header.level.map(|it| it.level), named.summary.stale), (Some(level), vec![0]));
+    }
 
     let mut newer = written(level::HIGHEST + 1, "9.1.0");
     newer[11] += 1;

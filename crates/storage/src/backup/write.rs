@@ -7,7 +7,7 @@ use sha2::{Digest, Sha256};
 
 use trine_core::record;
 
-use super::{FORMAT_FIRST, FileDigest, GroupEnd, Header, Kind, MAGIC, PREAMBLE_BYTES, Summary, checksum};
+use super::{FORMAT_VERSION, FileDigest, GroupEnd, Header, Kind, MAGIC, PREAMBLE_BYTES, Summary, checksum};
 
 /// The output of a backup.
 pub trait Cut: Write {
@@ -42,7 +42,6 @@ impl Cut for Vec<u8> {
 #[derive(Debug)]
 pub struct Writer<W> {
     out: W,
-    format: u32,
     at: Mark,
 }
 
@@ -60,10 +59,9 @@ impl<W: Cut> Writer<W> {
     /// # Errors
     /// If the disk fails.
     pub fn begin(out: W, header: &Header) -> io::Result<Self> {
-        let format = header.format();
-        let mut writer = Self { out, format, at: Mark { bytes: 0, number: 0, digest: Sha256::new() } };
+        let mut writer = Self { out, at: Mark { bytes: 0, number: 0, digest: Sha256::new() } };
         writer.put(MAGIC)?;
-        writer.put(&format.to_be_bytes())?;
+        writer.put(&FORMAT_VERSION.to_be_bytes())?;
         assert_eq!(writer.at.bytes, PREAMBLE_BYTES);
         writer.block(Kind::Header, &record::encode(header))?;
         Ok(writer)
@@ -90,11 +88,7 @@ impl<W: Cut> Writer<W> {
     /// # Errors
     /// If the disk fails.
     pub fn finish(mut self, summary: &Summary) -> io::Result<(W, u64, FileDigest)> {
-        let mut summary = summary.clone();
-        if self.format == FORMAT_FIRST {
-            summary.stale.clear();
-        }
-        self.block(Kind::End, &record::encode(&summary))?;
+        self.block(Kind::End, &record::encode(summary))?;
         let digest: FileDigest = self.at.digest.clone().finalize().into();
         self.put(&digest)?;
         Ok((self.out, self.at.bytes, digest))

@@ -3897,38 +3897,6 @@ class MoveCancelled(NamedTuple):
     moved: int
 
 
-class SettleMove(NamedTuple):
-    """Removes messages whose copies another queue has stored, and records how their move goes. The leader of the
-    queue's group sends this itself. Needs feature level 3.
-
-    queue: Name of the queue.
-    task: MoveTask.task, or 0 for dead messages.
-    ids: At most BATCH_MAX.
-    trouble: Why the next message cannot move, at most REASON_BYTES_MAX bytes; empty if it can.
-    ends: Whether the task is over. With trouble it has failed.
-    """
-
-    queue: str
-    task: int
-    ids: Sequence[int]
-    trouble: str
-    ends: bool
-
-    def answer(self, raw: object) -> MoveSettled:
-        """Reads the answer to this command."""
-        answer: MoveSettled = READERS[MoveSettled](raw)
-        return answer
-
-
-class MoveSettled(NamedTuple):
-    """Answer to SettleMove.
-
-    removed: The messages that were still in the queue.
-    """
-
-    removed: int
-
-
 class ListSources(NamedTuple):
     """Lists the queues of a group whose dead messages move to one queue, ordered by name. Needs feature level 3.
 
@@ -3956,117 +3924,6 @@ class Sources(NamedTuple):
 
     queues: Sequence[str]
     more: bool
-
-
-class PeekMove(NamedTuple):
-    """Reads the messages that a move takes next. At feature level 4, the leader of the queue's group sends this itself.
-
-    queue: Name of the queue.
-    task: MoveTask.task, or 0 for dead messages.
-    count_max: 1 to BATCH_MAX.
-    """
-
-    queue: str
-    task: int
-    count_max: int
-
-    def answer(self, raw: object) -> MovePage:
-        """Reads the answer to this command."""
-        answer: MovePage = READERS[MovePage](raw)
-        return answer
-
-
-class JobSteps(NamedTuple):
-    """Steps of one job. Answer to TakeStep, with all steps for Begin, and otherwise with one.
-
-    key: Names the job for as long as it lives. With a colon and a step's name, it is an idempotency key.
-    steps: In the order of their first use.
-    blocks_key: The job or one of its callers blocks an ordering key while it waits. Such a job calls no job with a key,
-        because that could wait behind it for ever.
-    """
-
-    key: str
-    steps: Sequence[StepLine]
-    blocks_key: bool
-
-
-class MovingMessage(NamedTuple):
-    """A message with the options that move with it.
-
-    message: The message, without its history.
-    max_deliveries: As in EnqueueOptions.max_deliveries.
-    back_off: As in EnqueueOptions.back_off.
-    keep_ms: As in Submit.keep_ms.
-    unique: Its unique key; empty for none.
-    steps: Its steps, if it has begun any.
-    """
-
-    message: PeekedMessage
-    max_deliveries: int
-    back_off: BackOff | None
-    keep_ms: int
-    unique: str
-    steps: JobSteps | None = None
-
-
-class MovePage(NamedTuple):
-    """Answer to PeekMove. Joins and their members do not move, and are left out.
-
-    messages: Ordered by id.
-    stays_through: In place of messages: the task's next ones belong to joins, up to this id. Otherwise 0.
-    """
-
-    messages: Sequence[MovingMessage]
-    stays_through: int
-
-
-class MovedMessage(NamedTuple):
-    """A message and its copy.
-
-    id: Its id in the queue that it leaves.
-    new_id: Its id in the other queue.
-    """
-
-    id: int
-    new_id: int
-
-
-class RecordMove(NamedTuple):
-    """Removes messages whose copies another queue has stored, and remembers where they are. The leader of the queue's
-    group sends this itself. Needs feature level 4.
-
-    queue: Name of the queue.
-    task: MoveTask.task, or 0 for dead messages.
-    to: The queue that has the copies.
-    moved: At most BATCH_MAX.
-    stays_through: The task leaves the messages up to this id where they are, or this one dead message stays; 0 for
-        none.
-    begins: Records only that the task begins to copy messages. The queue delivers nothing until the task's next record,
-        for 10 s at most.
-    unwanted: The messages up to stays_through stay because the task is for another cause, so the task does not fail.
-    """
-
-    queue: str
-    task: int
-    to: str
-    moved: Sequence[MovedMessage]
-    stays_through: int
-    begins: bool
-    unwanted: bool = False
-
-    def answer(self, raw: object) -> MoveRecorded:
-        """Reads the answer to this command."""
-        answer: MoveRecorded = READERS[MoveRecorded](raw)
-        return answer
-
-
-class MoveRecorded(NamedTuple):
-    """Answer to RecordMove.
-
-    removed: The messages that were still in the queue.
-    """
-
-    removed: int
 
 
 class StartMoveByCause(NamedTuple):
@@ -4114,6 +3971,20 @@ class TakeStep(NamedTuple):
         """Reads the answer to this command."""
         answer: JobSteps = READERS[JobSteps](raw)
         return answer
+
+
+class JobSteps(NamedTuple):
+    """Steps of one job. Answer to TakeStep, with all steps for Begin, and otherwise with one.
+
+    key: Names the job for as long as it lives. With a colon and a step's name, it is an idempotency key.
+    steps: In the order of their first use.
+    blocks_key: The job or one of its callers blocks an ordering key while it waits. Such a job calls no job with a key,
+        because that could wait behind it for ever.
+    """
+
+    key: str
+    steps: Sequence[StepLine]
+    blocks_key: bool
 
 
 class Signal(NamedTuple):
@@ -6910,20 +6781,12 @@ READERS[StartMove] = struct(StartMove, text, text, integer)
 READERS[MoveStarted] = struct(MoveStarted, integer)
 READERS[CancelMove] = struct(CancelMove, text, integer)
 READERS[MoveCancelled] = struct(MoveCancelled, integer)
-READERS[SettleMove] = struct(SettleMove, text, integer, listed(integer), text, boolean)
-READERS[MoveSettled] = struct(MoveSettled, integer)
 READERS[ListSources] = struct(ListSources, integer, text, text)
 READERS[Sources] = struct(Sources, listed(text), boolean)
-READERS[PeekMove] = struct(PeekMove, text, integer, integer)
-READERS[JobSteps] = struct(JobSteps, text, listed(READERS[StepLine]), boolean)
-READERS[MovingMessage] = struct(MovingMessage, READERS[PeekedMessage], integer, optional(case), integer, text, optional(READERS[JobSteps]))
-READERS[MovePage] = struct(MovePage, listed(READERS[MovingMessage]), integer)
-READERS[MovedMessage] = struct(MovedMessage, integer, integer)
-READERS[RecordMove] = struct(RecordMove, text, integer, text, listed(READERS[MovedMessage]), integer, boolean, boolean)
-READERS[MoveRecorded] = struct(MoveRecorded, integer)
 READERS[StartMoveByCause] = struct(StartMoveByCause, READERS[StartMove], text)
 READERS[MoveByCauseStarted] = struct(MoveByCauseStarted, integer)
 READERS[TakeStep] = struct(TakeStep, text, READERS[Receipt], text, case)
+READERS[JobSteps] = struct(JobSteps, text, listed(READERS[StepLine]), boolean)
 READERS[Signal] = struct(Signal, text, case, text, text)
 READERS[Signalled] = struct(Signalled, integer, boolean, boolean)
 READERS[SubmitFenced] = struct(SubmitFenced, READERS[Submit], READERS[Fence])
@@ -7170,10 +7033,7 @@ COMMANDS: dict[type, Command] = {
     Retime: Command(0x0241, "Retime", "queue", "InSession"),
     StartMove: Command(0x0242, "StartMove", "queue", "InSession"),
     CancelMove: Command(0x0243, "CancelMove", "queue", "InSession"),
-    SettleMove: Command(0x0244, "SettleMove", "queue", "InSession"),
     ListSources: Command(0x0245, "ListSources", "queue", "Freely"),
-    PeekMove: Command(0x0246, "PeekMove", "queue", "Freely"),
-    RecordMove: Command(0x0247, "RecordMove", "queue", "InSession"),
     StartMoveByCause: Command(0x0248, "StartMoveByCause", "queue", "InSession"),
     TakeStep: Command(0x0249, "TakeStep", "queue", "InSession"),
     Signal: Command(0x024a, "Signal", "queue", "InSession"),

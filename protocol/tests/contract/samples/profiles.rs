@@ -28,9 +28,6 @@ pub(super) fn requests() -> Vec<(&'static str, Request)> {
     let ack = AckBatch { queue: mail(), receipts: vec![RECEIPT], in_time: true, ..AckBatch::default() };
     let empty = DeleteQueue { queue: mail(), if_queue: Some(IfQueue::Version(30)), keeps_declaration: true };
     let timeouts = vec![NewTimeout { receipt: RECEIPT, visibility_ms: 60_000 }];
-    let settle = SettleMove { queue: failed(), task: 50, ids: vec![41, 42], trouble: "full".into(), ends: true };
-    let mut record = RecordMove::new(failed(), 50, mail(), vec![MovedMessage { id: 41, new_id: 7 }]);
-    record.stays_through = 40;
     vec![
         ("amend, a new profile", Amend { queue: mail(), settings, if_queue: Some(IfQueue::Undeclared) }.into()),
         ("enqueue a batch, if the queue is declared", batch.into()),
@@ -44,10 +41,7 @@ pub(super) fn requests() -> Vec<(&'static str, Request)> {
             StartMoveByCause::new(StartMove { queue: failed(), ..StartMove::default() }, "order *").into(),
         ),
         ("cancel move", CancelMove { queue: failed(), task: 50 }.into()),
-        ("settle move", settle.into()),
         ("list sources", ListSources { group: 2, queue: failed(), after: "jobs".into() }.into()),
-        ("peek move", PeekMove::new(failed(), 50, 20).into()),
-        ("record move", record.into()),
     ]
 }
 
@@ -82,8 +76,6 @@ answers! {
     let refused = vec![RefusedMessages { place: 0, count: 1, error: Error::new(ErrorCode::StaleReceipt, "too late") }];
     let shown = QueueShown { limits: Some(QueueLimits::default()), profile: Some(Box::new(profile())), ..QueueShown::default() };
     let messages = vec![PeekedMessage { id: 41, first_delivery_ms: Some(WALL_MS), ..PeekedMessage::default() }];
-    let (message, back_off) = (PeekedMessage::default(), Some(BackOff::Fixed { ms: 500 }));
-    let moving = MovingMessage { message, max_deliveries: 2, back_off, keep_ms: 60_000, unique: "digest:7".into(), steps: None };
     let (to, earlier) = (Some(JobPlace { queue: failed(), id: 7 }), vec![JobPlace { queue: mail(), id: 30 }]);
     let moves = vec![MoveTask { cause: Some("order *".into()), ..profile().moves.remove(0) }];
     let (limits, only_moves) = (Some(QueueLimits::default()), Some(Box::new(Profile { moves, ..Profile::default() })));
@@ -95,13 +87,10 @@ answers! {
         ("answer to start move", Response::StartMove(MoveStarted { task: 50 })),
         ("answer to start move by cause", Response::StartMoveByCause(MoveByCauseStarted { task: 50 })),
         ("answer to cancel move", Response::CancelMove(MoveCancelled { moved: 2 })),
-        ("answer to settle move", Response::SettleMove(MoveSettled { removed: 2 })),
         ("answer to list sources", Response::ListSources(Sources { queues: vec![mail()], more: false })),
         ("answer to show queue, with a profile", Response::ShowQueue(shown)),
         ("answer to peek, after a receive", Response::Peek(Peeked { messages, more: false })),
         ("answer to show queue, with a move by cause", Response::ShowQueue(by_cause)),
-        ("answer to peek move", Response::PeekMove(MovePage { messages: vec![moving], stays_through: 40 })),
-        ("answer to record move", Response::RecordMove(MoveRecorded { removed: 1 })),
         ("answer to show job, after a move", Response::ShowJob(moved)),
     ]
 }

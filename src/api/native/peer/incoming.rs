@@ -117,7 +117,7 @@ pub async fn serve<H, S>(
         let node = name_of(hello)?;
         let incarnation = Incarnation(hello.incarnation);
         handler.admit(node, incarnation, introduction_of_sender(frame)?).await?;
-        handler.check_build(node, Build::of_sender(frame)?)?;
+        handler.check_build(node, Build::of_sender(frame)?).await?;
         handler.meet(node, incarnation, Life::of_sender(frame)?).await?;
         // A peer has no identity of the access file, and gets no administrator's slot.
         slot.as_mut().map_or(Ok(()), |slot| slot.confirm("", false))?;

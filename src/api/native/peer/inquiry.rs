@@ -22,9 +22,9 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use trine_common::gateway::inquiry::{Question, Report};
 use trine_common::tls::Dialer;
 use trine_core::ids::NodeId;
-use trine_protocol::codec;
 use trine_protocol::frame::{Frame, Kind};
 use trine_protocol::handshake::{Hello, Role, Welcome};
+use trine_protocol::{ErrorCode, codec};
 
 use crate::api::native::{Connection, NodeIdentity};
 
@@ -54,19 +54,52 @@ pub(in crate::api::native) fn is_inquiry(hello: &Hello) -> bool {
     hello.role == Role::Client && hello.cluster_id != 0 && hello.incarnation != 0
 }
 
+/// Why an inquiry has brought no report.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum NoReport {
+    /// The node does not answer at this address.
+    NoAnswer,
+    /// A node of this cluster answers there, and its version knows no inquiries.
+    TooOld,
+}
+
 /// The report of a node; None if that node does not answer at this address. `had_tls` is as in [`Dialer::connect`].
 pub(super) async fn ask(
-    (dialer, mut had_tls): (Dialer, bool),
+    way: (Dialer, bool),
     node: NodeId,
     address: String,
     own: &NodeIdentity,
     question: &Question,
 ) -> Option<Report> {
-    let mut connection = Connection::new(dialer.connect(&address, node.as_str(), &mut had_tls).await.ok()?.ok()?);
-    let hello = Hello::peer(own.node.as_str(), own.incarnation.0, own.cluster_id, own.credentials.clone());
-    connection.put_frame(&Hello { role: Role::Client, ..hello }.to_frame()).ok()?;
-    Welcome::from_frame(&connection.read_frame().await.ok()??).ok()?;
-    connection.put_frame(&Frame::peer(codec::encode(question))).ok()?;
-    let frame = connection.read_frame().await.ok()?.filter(|frame| frame.kind == Kind::Peer)?;
-    Report::decode(&frame.body).filter(|report| report.status.node == node.as_str())
+    try_ask(way, node, address, own, question).await.ok()
+}
+
+/// Like [`ask`], with the reason for a missing report.
+pub(super) async fn try_ask(
+    (dialer, mut had_tls): (Dialer, bool),
+    node: NodeId,
+    address: String,
+    own: &NodeIdentity,
+    question: &Question,
+) -> Result<Report, NoReport> {
+    let greeting = async {
+        let mut connection = Connection::new(dialer.connect(&address, node.as_str(), &mut had_tls).await.ok()?.ok()?);
+        let hello = Hello::peer(own.node.as_str(), own.incarnation.0, own.cluster_id, own.credentials.clone());
+        connection.put_frame(&Hello { role: Role::Client, ..hello }.to_frame()).ok()?;
+        let answer = connection.read_frame().await.ok()??;
+        Some((connection, answer))
+    };
+    let (mut connection, answer) = greeting.await.ok_or(NoReport::NoAnswer)?;
+    match Welcome::from_frame(&answer) {
+        Ok(_) => {}
+        // A node checks the id of the cluster before the role, and only a wrong role has this code.
+        Err(refusal) if refusal.code == ErrorCode::InvalidArgument => return Err(NoReport::TooOld),
+        Err(_) => return Err(NoReport::NoAnswer),
+    }
+    let asking = async {
+        connection.put_frame(&Frame::peer(codec::encode(question))).ok()?;
+        let frame = connection.read_frame().await.ok()?.filter(|frame| frame.kind == Kind::Peer)?;
+        Report::decode(&frame.body).filter(|report| report.status.node == node.as_str())
+    };
+    asking.await.ok_or(NoReport::NoAnswer)
 }

@@ -14,7 +14,7 @@
 
 pub mod batch;
 mod incoming;
-pub(super) mod inquiry;
+pub(crate) mod inquiry;
 mod outage;
 mod outgoing;
 
@@ -96,9 +96,10 @@ pub trait PeerHandler: Clone + Send + Sync + 'static {
     /// Records the build that an admitted node runs.
     ///
     /// # Errors
-    /// `UnsupportedVersion` if the node cannot read what this cluster writes. The hint names the version to install.
-    fn check_build(&self, _node: NodeId, _build: Build) -> Result<(), Error> {
-        Ok(())
+    /// `UnsupportedVersion` if the two nodes cannot work together. A hint names the version that the other node has to
+    /// install, and makes it exit.
+    fn check_build(&self, _node: NodeId, _build: Build) -> impl Future<Output = Result<(), Error>> + Send {
+        std::future::ready(Ok(()))
     }
 
     /// This node's lives, which its peers keep, the present one last.
@@ -130,7 +131,7 @@ pub trait PeerHandler: Clone + Send + Sync + 'static {
     /// Reports that another node refuses this one.
     fn refused(&self, by: NodeId, error: &Error);
 
-    /// The news that this node sends with each ping, and at once when they change. Nodes of the first release get none.
+    /// The news that this node sends with each ping, and at once when they change.
     fn news(&self) -> watch::Receiver<Bytes> {
         watch::Sender::new(Bytes::new()).subscribe()
     }

@@ -46,6 +46,7 @@ use trine_protocol::{Error, ErrorCode};
 use crate::api::native::{Connection, NodeIdentity};
 
 use super::batch;
+use super::inquiry::NoReport;
 use super::outage::Outage;
 use super::{Age, PeerHandler};
 
@@ -67,12 +68,6 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// it founds a cluster.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_millis(400);
-
-/// The lowest feature level whose nodes read the news in a ping. Only one process reads a connection, and its handshake
-/// states its level; so the level of the cluster does not matter here.
-const NEWS_LEVEL: u32 = 2;
-/// The same for an inquiry. An older node would refuse each one, and log that.
-const INQUIRY_LEVEL: u32 = 3;
 
 /// When a peer counts as gone.
 #[derive(Clone, Copy, Debug)]
@@ -107,8 +102,6 @@ struct PeerQueue {
     sender: mpsc::Sender<Queued>,
     /// Whether the peer is connected without TLS.
     is_plain: Arc<AtomicBool>,
-    /// The peer's version, while it is connected and too old for an inquiry.
-    older: watch::Receiver<Option<String>>,
     link: watch::Receiver<Link>,
 }
 
@@ -137,15 +130,9 @@ impl Outbox {
             }
             let (sender, queue) = mpsc::channel(QUEUE_MESSAGES_MAX);
             let is_plain = Arc::default();
-            let older = watch::Sender::new(None);
             let link = watch::Sender::new(Link::default());
-            let peer = PeerQueue {
-                address: address.clone(),
-                sender,
-                is_plain: Arc::clone(&is_plain),
-                older: older.subscribe(),
-                link: link.subscribe(),
-            };
+            let peer =
+                PeerQueue { address: address.clone(), sender, is_plain: Arc::clone(&is_plain), link: link.subscribe() };
             queues.insert(node, peer);
             let connected = metrics::peer_connected(node.as_str());
             let dialer = self.dialer.clone();
@@ -159,14 +146,13 @@ impl Outbox {
                 dialer,
                 had_tls: false,
                 is_plain,
-                older,
                 link,
             });
         }
         senders
     }
 
-    /// One future for each peer that may know inquiries, which asks the peer the question.
+    /// One future for each peer, which asks the peer the question.
     pub(crate) fn inquire<'a>(
         &self,
         own: &'a NodeIdentity,
@@ -175,7 +161,6 @@ impl Outbox {
         let queues = self.queues.read().unwrap_or_else(PoisonError::into_inner);
         queues
             .iter()
-            .filter(|(_, queue)| queue.older.borrow().is_none())
             .map(|(node, queue)| {
                 super::inquiry::ask(self.way(Some(queue)), *node, queue.address.clone(), own, question)
             })
@@ -194,16 +179,21 @@ impl Outbox {
         super::inquiry::ask(way, node, address, own, question).await
     }
 
+    /// Asks one node for its status, and tells a node before 0.2.0 from one that does not answer. This comes before the
+    /// first connection to that node, and chooses between TLS and plain text as that does.
+    pub(crate) async fn ask_status(
+        &self,
+        node: NodeId,
+        address: String,
+        own: &NodeIdentity,
+    ) -> Result<Report, NoReport> {
+        super::inquiry::try_ask((self.dialer.clone(), false), node, address, own, &Question::Status).await
+    }
+
     /// The dialer of an inquiry, and whether it needs TLS. The secret goes without TLS only to a peer that has such a
     /// connection anyway.
     fn way(&self, queue: Option<&PeerQueue>) -> (Dialer, bool) {
         (self.dialer.clone(), !queue.is_some_and(|queue| queue.is_plain.load(Ordering::Relaxed)))
-    }
-
-    /// Name and version of each connected peer that is too old for an inquiry.
-    pub(crate) fn older(&self) -> BTreeMap<String, String> {
-        let queues = self.queues.read().unwrap_or_else(PoisonError::into_inner);
-        queues.iter().filter_map(|(node, queue)| Some((node.to_string(), queue.older.borrow().clone()?))).collect()
     }
 
     /// The state of the connection to each peer.
@@ -245,7 +235,6 @@ pub struct PeerSender {
     /// Whether the peer has spoken TLS since this node started.
     had_tls: bool,
     is_plain: Arc<AtomicBool>,
-    older: watch::Sender<Option<String>>,
     link: watch::Sender<Link>,
 }
 
@@ -291,20 +280,18 @@ impl PeerSender {
                 () = close.cancelled() => return,
             };
             let broken = match connection {
-                Ok((connection, build)) => {
+                Ok(connection) => {
                     tracing::info!(peer = %self.node, address = self.address, "connected to peer");
                     (pause, failures) = (PAUSE_MIN, 0);
                     self.connected.set(1.0);
                     self.report(None, None);
                     self.is_plain.store(!self.had_tls, Ordering::Relaxed);
-                    self.older.send_replace((build.level_max < INQUIRY_LEVEL).then(|| build.version.clone()));
-                    let news = (build.level_max >= NEWS_LEVEL).then(|| handler.news());
+                    let news = handler.news();
                     let connected_us = clock::mono_us();
                     let end = self.converse(connection, &handler, news, &close).await;
                     outage.take_if(|_| Outage::is_ended_by(connected_us, clock::mono_us()));
                     self.connected.set(0.0);
                     self.is_plain.store(false, Ordering::Relaxed);
-                    self.older.send_replace(None);
                     match end {
                         Ok(()) => return,
                         Err(broken) => broken,
@@ -350,7 +337,7 @@ impl PeerSender {
         &mut self,
         mut connection: Connection<Socket>,
         handler: &H,
-        mut news: Option<watch::Receiver<Bytes>>,
+        mut news: watch::Receiver<Bytes>,
         close: &CancellationToken,
     ) -> Result<(), LinkError> {
         let mut ping = tokio::time::interval(self.silence.ping_every);
@@ -409,20 +396,15 @@ impl PeerSender {
 }
 
 /// Waits until the news change.
-async fn changed(news: &mut Option<watch::Receiver<Bytes>>) {
-    let ended = match news {
-        Some(news) => news.changed().await.is_err(),
-        None => true,
-    };
-    if ended {
+async fn changed(news: &mut watch::Receiver<Bytes>) {
+    if news.changed().await.is_err() {
         std::future::pending::<()>().await;
     }
 }
 
-/// A ping with this node's age and latest news, unless the peer's version reads neither. The peer compares its wall
-/// clock with the ping's id.
-fn ping_with<H: PeerHandler>(handler: &H, news: &mut Option<watch::Receiver<Bytes>>) -> Frame {
-    let body = news.as_mut().map_or_else(Bytes::new, |news| Age::of(&handler.lives()).join(&news.borrow_and_update()));
+/// A ping with this node's age and latest news. The peer compares its wall clock with the ping's id.
+fn ping_with<H: PeerHandler>(handler: &H, news: &mut watch::Receiver<Bytes>) -> Frame {
+    let body = Age::of(&handler.lives()).join(&news.borrow_and_update());
     Frame { body, ..Frame::ping(clock::wall_ms()) }
 }
 
@@ -439,7 +421,7 @@ async fn connect<H: PeerHandler>(
     (dialer, had_tls): (&Dialer, &mut bool),
     identity: &NodeIdentity,
     handler: &H,
-) -> Result<(Connection<Socket>, Build), LinkError> {
+) -> Result<Connection<Socket>, LinkError> {
     let connecting = async {
         let stream = match dialer.connect(address, node.as_str(), had_tls).await? {
             Ok(stream) => stream,
@@ -467,10 +449,9 @@ async fn connect<H: PeerHandler>(
         }
         let incarnation = Incarnation(welcome.incarnation);
         handler.admit(node, incarnation, introduction_of_sender(&frame)?).await.map_err(LinkError::NotAdmitted)?;
-        let build = Build::of_sender(&frame)?;
-        handler.check_build(node, build.clone()).map_err(LinkError::NotAdmitted)?;
+        handler.check_build(node, Build::of_sender(&frame)?).await.map_err(LinkError::NotAdmitted)?;
         handler.meet(node, incarnation, Life::of_sender(&frame)?).await.map_err(LinkError::NotAdmitted)?;
-        Ok((connection, build))
+        Ok(connection)
     };
     timeout(CONNECT_TIMEOUT, connecting).await.unwrap_or(Err(LinkError::Silent(CONNECT_TIMEOUT)))
 }

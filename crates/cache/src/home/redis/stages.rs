@@ -15,8 +15,6 @@ const GIVE_UP_AFTER_US: u64 = 10_000_000;
 /// The home's work towards the next stage.
 #[derive(Clone, Debug, Default, Hash)]
 pub(in crate::home) struct StageWork {
-    /// The cluster's feature level has the stages beyond `AllKeys`.
-    has_stages: bool,
     /// The cluster comes from a backup.
     is_restored: bool,
     /// When Redis was last seen to answer.
@@ -31,10 +29,9 @@ pub(in crate::home) struct StageWork {
 }
 
 impl Home {
-    /// Says whether the cluster has feature level 6, and whether it comes from a backup.
-    pub fn describe_cluster(&mut self, has_stages: bool, is_restored: bool) {
+    /// Says whether the cluster comes from a backup.
+    pub fn describe_cluster(&mut self, is_restored: bool) {
         self.stage.is_restored = is_restored;
-        self.stage.has_stages = has_stages;
     }
 
     /// Works towards the next stage, and stores what Redis lacks.
@@ -45,19 +42,17 @@ impl Home {
         if turn.leader.redis == RedisStatus::Ready {
             self.stage.reached_us = turn.now_us();
         }
-        let has_stages = self.stage.has_stages;
         let unreached = if self.stage.is_restored { RedisStage::Restored } else { RedisStage::Unreached };
         match (turn.memory.redis_stage(), turn.leader.redis) {
             (RedisStage::Unused, RedisStatus::None) => return,
-            (RedisStage::Unused, _) if has_stages => self.change_stage(turn, unreached),
-            (RedisStage::Unused, RedisStatus::Ready) => self.change_stage(turn, RedisStage::AllKeys),
+            (RedisStage::Unused, _) => self.change_stage(turn, unreached),
             (RedisStage::Unreached | RedisStage::Restored, RedisStatus::None) => {
                 self.change_stage(turn, RedisStage::Unused)
             }
             (RedisStage::Unreached | RedisStage::Restored, RedisStatus::Ready) => {
                 self.change_stage(turn, RedisStage::Importing)
             }
-            (RedisStage::AllKeys, _) if has_stages => self.change_stage(turn, RedisStage::Importing),
+            (RedisStage::AllKeys, _) => self.change_stage(turn, RedisStage::Importing),
             (RedisStage::Importing, _) => self.scan_for(turn, Purpose::ImportCoordination),
             (RedisStage::Leaving, _) if self.stage.failure.is_some() => self.change_stage(turn, RedisStage::InUse),
             (RedisStage::Leaving, _) => self.scan_for(turn, Purpose::ImportAll),

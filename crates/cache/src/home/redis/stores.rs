@@ -211,8 +211,7 @@ impl Home {
 }
 
 fn lifetime_in_redis(turn: &HomeTurn<'_>, value: &Versioned) -> Lifetime {
-    // A home below feature level 5 cannot read the mark of an ephemeral value.
-    if value.is_ephemeral() && turn.memory.keeps_grants() {
+    if value.is_ephemeral() {
         return Lifetime::Ephemeral;
     }
     match turn.leader.clocks.left_ms(value.expires_ms) {

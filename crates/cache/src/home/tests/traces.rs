@@ -87,7 +87,7 @@ impl Scene {
     fn change_leader(&mut self) {
         let mut old = std::mem::take(&mut self.uses);
         old.tell_all();
-        std::iter::from_fn(|| old.take_news(true)).for_each(|news| self.uses.hear(&news));
+        std::iter::from_fn(|| old.take_news()).for_each(|news| self.uses.hear(&news));
         self.home = Home::new(self.home.node, self.home.term + 1, self.home.config.clone(), self.now_us);
     }
 }

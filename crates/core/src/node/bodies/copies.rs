@@ -9,7 +9,6 @@ use bytes::Bytes;
 
 use crate::bugs::{self, Bug};
 use crate::ids::{Index, NodeId};
-use crate::level;
 use crate::marks::{Rare, mark};
 use crate::node::bodies::repairs::needs_body;
 use crate::node::bodies::{Bodies, FetchFor};
@@ -90,7 +89,7 @@ impl Bodies {
         if let Some(copy) = self.body_in_memory(group, id) {
             return self.repairs.resolve(id, Some(copy));
         }
-        let peers = if group.roster.level() >= level::REPAIRS { peers_with_copies(group) } else { Vec::new() };
+        let peers = peers_with_copies(group);
         let repairs = &mut self.repairs;
         let Some(wanted) = repairs.wanted.get_mut(&id) else { return };
         if wanted.attempts == 0 {
@@ -148,7 +147,7 @@ impl Bodies {
 }
 
 /// The other nodes with a replica of the group.
-pub(super) fn peers_with_copies(group: &Group) -> Vec<NodeId> {
+fn peers_with_copies(group: &Group) -> Vec<NodeId> {
     let membership = group.raft.membership();
     let replicas = membership.all_voters().into_iter().chain(membership.learners.iter().copied());
     replicas.map(|replica| replica.node).filter(|node| *node != group.setup.node).collect()

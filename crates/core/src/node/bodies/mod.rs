@@ -88,7 +88,6 @@ impl Bodies {
         let ids: Vec<Index> = match &answer {
             WithoutBodies::Delivered(delivered) => delivered.messages.iter().map(|message| message.id).collect(),
             WithoutBodies::Peeked(peeked) => peeked.messages.iter().map(|message| message.id).collect(),
-            WithoutBodies::Moving(page) => page.messages.iter().map(|moving| moving.message.id).collect(),
             WithoutBodies::Searched(scan) => scan.unread(),
             WithoutBodies::Transfer(_, ids) => ids.clone(),
         };

@@ -8,10 +8,8 @@ use trine_protocol::queue::{Receipt, Snooze};
 use trine_protocol::{Error, ErrorCode, Request};
 
 use crate::ids::{Index, Term};
-use crate::level;
 use crate::marks::{Rare, mark};
 use crate::node::answer::WithoutBodies;
-use crate::node::bodies::copies::peers_with_copies;
 use crate::node::bodies::repairs::needs_body;
 use crate::node::bodies::{Bodies, FetchFor};
 use crate::node::group::Group;
@@ -20,7 +18,7 @@ use crate::node::machine::body::Contents;
 use crate::node::message::{BodyCopy, GroupMessage};
 use crate::node::step::Step;
 use crate::raft::Piece;
-use crate::record::{SLAB_FIRST, body_key};
+use crate::record::body_key;
 
 /// Reads that wait for copies. Beyond it the oldest answer is dropped, and the node of its client asks again.
 const STALLED_READS_MAX: usize = 32;
@@ -63,7 +61,6 @@ impl Bodies {
             }
             FetchFor::Bodies { .. } | FetchFor::Value(_) => {
                 mark(Rare::ReadWaitsForCopy);
-                stop_if_unable_to_ask(group);
                 let (fetches, stalled) = (&mut self.fetches, &mut self.repairs.stalled);
                 let is_answer = |read: &Stalled| matches!(fetches.get(&read.ticket), Some(FetchFor::Bodies { .. }));
                 if stalled.len() >= STALLED_READS_MAX
@@ -87,9 +84,6 @@ impl Bodies {
         damaged_id: Index,
     ) {
         self.note_damage(group, step, damaged_id);
-        if damaged_id < SLAB_FIRST {
-            stop_if_unable_to_ask(group);
-        }
         // The follower may have the only intact copy, in entries that it does not know to be committed.
         group.raft.probe_snapshot_receiver(step.now);
         let until_us = step.now.mono_us + group.setup.timing.heartbeat_us;
@@ -133,9 +127,7 @@ impl Bodies {
                     };
                     let receipt = Receipt { id: message.id, token: message.token };
                     let snooze = Request::from(Snooze { queue, receipt, delay_ms: WITHHELD_MS, hold: false });
-                    if snooze.level() <= group.roster.level() {
-                        step.hand_off(ToRequests::SendOwn(snooze));
-                    }
+                    step.hand_off(ToRequests::SendOwn(snooze));
                 }
                 self.add_bodies(group, step, reply_to, WithoutBodies::Delivered(delivered), &Contents::new());
             }
@@ -150,17 +142,5 @@ impl Bodies {
             Some(FetchFor::Value(blob)) => self.value_unreadable(group, step, blob),
             Some(FetchFor::Slabs | FetchFor::Copy { .. }) | None => {}
         }
-    }
-}
-
-/// Older versions send no copies. This node then has to make way for a leader that can read the body.
-fn stop_if_unable_to_ask(group: &mut Group) {
-    if group.roster.level() < level::REPAIRS && !peers_with_copies(group).is_empty() {
-        group.fatal.get_or_insert(format!(
-            "a stored body is damaged, and other nodes send copies only from feature level {}. Start this node and \
-                 run `trine cluster upgrade`, or rebuild it with `trine cluster replace {} --data-dir DIR`",
-            level::REPAIRS,
-            group.setup.node
-        ));
     }
 }

@@ -24,7 +24,7 @@ use crate::node::group::Group;
 use crate::node::handoff::ToLeader;
 use crate::node::redis::MainMemory;
 use crate::node::step::Step;
-use crate::{level, record};
+use crate::record;
 
 /// Bytes of the values that one replica reads at a time. A fill beyond it is dropped, and its node asks again.
 const READING_BYTES_MAX: u64 = 32 * 1024 * 1024;
@@ -81,12 +81,7 @@ fn blob_of(memory: &Memory, key: &str, value: &Versioned) -> Option<BlobRef> {
 impl Bodies {
     /// Hands out the home's messages to nodes and to Redis, each as soon as it has its value.
     pub(super) fn send_for_home(&mut self, group: &mut Group, step: &mut Step, out: HomeOut) {
-        for (node, mut message) in out.to_node {
-            if let ToNode::Filled { left_ms, .. } = &mut message
-                && group.roster.level() < level::EXACT_EXPIRY
-            {
-                *left_ms = None;
-            }
+        for (node, message) in out.to_node {
             let blob = match &message {
                 ToNode::Filled { key, value, .. } => blob_of(group.machine.memory(), key, value),
                 _ => None,

@@ -1,11 +1,10 @@
-//! The messages that replicas exchange for eviction, from feature level 4. Each replica reports to the leader how much
+//! The messages that replicas exchange for eviction. Each replica reports to the leader how much
 //! room it has, and the leader reports to them how often keys are read.
 
 use std::collections::BTreeMap;
 
 use crate::cache::Room;
 use crate::ids::{NodeId, Now};
-use crate::level;
 use crate::node::cache_node::CacheNode;
 use crate::node::group::Group;
 use crate::node::message::GroupMessage;
@@ -51,7 +50,7 @@ impl CacheNode {
     /// Forgets old reports. Returns whether the replicas exchange their messages at this tick.
     pub(crate) fn tick_rooms(&mut self, group: &Group, now: Now) -> bool {
         self.rooms.others.retain(|_, (_, until_us)| now.mono_us < *until_us);
-        let is_due = now.mono_us >= self.rooms.heartbeat_us && group.roster.level() >= level::SHARED_EVICTION;
+        let is_due = now.mono_us >= self.rooms.heartbeat_us;
         if is_due {
             self.rooms.heartbeat_us = group.heartbeat_after_us(now.mono_us);
         }

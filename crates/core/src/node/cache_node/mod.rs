@@ -24,7 +24,6 @@ use trine_protocol::cache::Explained;
 use crate::bugs::{self, Bug};
 use crate::cache::{self, Agent, AgentOut, AgentTurn, ClientCopies, JournalRecord, LineChange, Watches};
 use crate::ids::Now;
-use crate::level;
 use crate::node::Setup;
 use crate::node::cache_node::eviction::Rooms;
 use crate::node::group::Group;
@@ -142,8 +141,8 @@ impl CacheNode {
 
     pub(crate) fn tick(&mut self, group: &Group, step: &mut Step, sequences: &mut Sequences) {
         self.agent.set_features(cache::Features {
-            sends_reports: group.roster.level() >= level::CACHE_BATCHES,
-            combines_writes: group.roster.level() >= level::COMBINED_WRITES,
+            sends_reports: true,
+            combines_writes: true,
             has_redis: group.setup.redis,
         });
         self.with_agent(step, sequences, |agent, turn| agent.tick(turn));

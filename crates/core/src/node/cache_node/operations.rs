@@ -59,11 +59,11 @@ impl CacheNode {
                 Asked::Pending(CacheReply::Plain)
             }
             _ => {
-                let payer = group.payer_to_send(caller.payer);
+                let payer = caller.payer.clone();
                 let (key, mut operation) = operation_of(&request, payer).ok_or_else(not_for_a_group)?;
                 if let CacheOperation::Write(mutation) = &mut operation {
                     mutation.through |= caller.must_write_through || !may_write_back(group, &request, &key);
-                    mutation.keeps_line = asks_for_line(&request) && group.roster.level() >= level::KEPT_LINES;
+                    mutation.keeps_line = asks_for_line(&request) && group.level() >= level::KEPT_LINES;
                 }
                 self.begin_operation(step, id, key, operation);
                 Asked::Pending(CacheReply::to(request))
@@ -74,10 +74,8 @@ impl CacheNode {
 
 /// Whether a write may make this node the owner of its key. It still writes through if it demands that.
 fn may_write_back(group: &Group, request: &Request, key: &str) -> bool {
-    // Below this level, every write of a hot key would wait for an entry of its own.
-    let is_default = group.roster.level() < level::COMBINED_WRITES && !asks_for_line(request);
     let is_asked_for = matches!(request, Request::WriteKey(write) if write.write_back);
-    is_default || is_asked_for || group.setup.timing.cache.has_write_back_prefix(key)
+    is_asked_for || group.setup.timing.cache.has_write_back_prefix(key)
 }
 
 fn asks_for_line(request: &Request) -> bool {

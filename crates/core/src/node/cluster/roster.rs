@@ -17,7 +17,7 @@
 //! removal back.
 //!
 //! # Placement
-//! From feature level 5, a [table](super::placement) says which nodes hold which group. Below that level, and at a
+//! A [table](super::placement) says which nodes hold which group. In a list from before feature level 5, and at a
 //! cluster's first start, the voters of group *g* are consecutive nodes in the order of their names, starting with the
 //! *g*th and wrapping around, as many as there are replicas. The first one should lead.
 //!
@@ -188,6 +188,12 @@ impl Roster {
     /// The cluster's feature level.
     pub fn level(&self) -> u32 {
         self.raised.as_ref().map_or(level::FIRST, |raised| raised.level)
+    }
+
+    /// The level at which a node with this list serves. The list has a lower one until the node learns of the bootstrap
+    /// or of the barrier in group 0.
+    pub fn served_level(&self) -> u32 {
+        self.level().max(level::LOWEST_SERVED)
     }
 
     /// Whether the cluster has had a history of jobs from its start.
@@ -365,7 +371,7 @@ impl Roster {
         let others = self.nodes.iter().filter(|(name, _)| **name != node);
         for (name, listed) in others {
             if let Some(address) = addresses(new).intersection(&addresses(listed)).next() {
-                // Sessions store this text, so it must stay as it is below feature level 6.
+                // Replay only: sessions store this text, and it was shorter below feature level 6.
                 let advice = if self.level() < level::DRAINS {
                     String::new()
                 } else {
@@ -379,7 +385,7 @@ impl Roster {
 
     fn promote(&mut self, node: &NodeId) -> Result<(), Error> {
         if self.nodes[node].standing == NodeStanding::Leaving && self.has_departed(*node) {
-            // Sessions store this text, so it must stay as it is below feature level 6.
+            // Replay only: sessions store this text, and it was shorter below feature level 6.
             let advice = if self.level() < level::DRAINS {
                 ""
             } else {

@@ -12,13 +12,24 @@ use trine_protocol::{Error, ErrorCode, Request};
 
 use crate::bugs::{self, Bug};
 use crate::ids::NodeId;
-use crate::ledger::Payer;
 use crate::level;
 use crate::node::Roster;
 use crate::node::effect::SessionRef;
 use crate::node::group::Group;
 
 impl Group {
+    /// The level at which this node serves.
+    pub(crate) fn level(&self) -> u32 {
+        self.roster.served_level()
+    }
+
+    /// Whether the applied state is past the barrier. In group 0, that includes its list of nodes once it has one.
+    pub(crate) fn may_serve(&self) -> bool {
+        let roster = self.machine.roster();
+        let has_old_roster = self.setup.group.0 == 0 && roster.version > 0 && roster.level() < level::LOWEST_SERVED;
+        (self.machine.level() >= level::LOWEST_SERVED && !has_old_roster) || bugs::has(Bug::BarrierOnlyInFirstGroup)
+    }
+
     /// Notes the build of a node that has connected.
     pub(crate) fn hear_build(&mut self, node: NodeId, build: Build) {
         if self.setup.group.0 == 0 {
@@ -44,7 +55,7 @@ impl Group {
         Ok(common)
     }
 
-    /// Checks that the other nodes can read a request. An upgrade to "as high as possible" gets its number here.
+    /// Checks that the other nodes can read a request. An upgrade without a level gets the highest that any node reads.
     ///
     /// # Errors
     /// `InvalidArgument` if the cluster's level is too low, or a node is in the way of raising it.
@@ -53,7 +64,7 @@ impl Group {
             return self.check_upgrade(level);
         }
         let needed = request.level();
-        let level = self.roster.level();
+        let level = self.level();
         if needed <= level {
             return Ok(());
         }
@@ -71,15 +82,18 @@ impl Group {
     /// # Errors
     /// Those of [`Self::check_level_of`], and `NotReady` if this node may be behind.
     pub(crate) fn check_level_in(&self, session: SessionRef, request: &mut Request) -> Result<(), Error> {
-        if request.level() > self.roster.level() {
-            let Self { raft, machine, .. } = self;
-            let has_applied = machine.applied().term == raft.term() && machine.applied().index >= raft.commit();
-            let is_current = self.roster.version > 0 && self.leader().is_some() && (has_applied || !self.takes_part());
-            if !is_current || machine.sessions().result(session.session, session.sequence).is_some() {
-                return Err(self.level_unknown());
-            }
+        if request.level() > self.level() && self.may_miss_level_of(session) {
+            return Err(self.level_unknown());
         }
         self.check_level_of(request)
+    }
+
+    /// Whether another node may have accepted this command at a level of which this one has not heard.
+    pub(crate) fn may_miss_level_of(&self, session: SessionRef) -> bool {
+        let Self { raft, machine, .. } = self;
+        let has_applied = machine.applied().term == raft.term() && machine.applied().index >= raft.commit();
+        let is_current = self.roster.version > 0 && self.leader().is_some() && (has_applied || !self.takes_part());
+        !is_current || machine.sessions().result(session.session, session.sequence).is_some()
     }
 
     /// Like [`Self::check_level_of`], at the leader. The node that forwarded the request has checked it, and levels
@@ -88,8 +102,7 @@ impl Group {
     /// # Errors
     /// Those of [`Self::check_level_of`], and `NotReady` if this node is behind that one.
     pub(crate) fn check_level_of_forwarded(&self, request: &mut Request) -> Result<(), Error> {
-        let is_early_call = self.roster.level() < level::QUEUE_RULES_V5 && crate::queue::sends_watched_call(request);
-        if request.level() > self.roster.level() || is_early_call {
+        if request.level() > self.level() {
             return Err(self.level_unknown());
         }
         self.check_level_of(request)
@@ -107,11 +120,14 @@ impl Group {
         let common = self.common_level().map_err(|node| {
             invalid(format!("{node} is not connected, so nobody knows what it runs: start it, or remove it"))
         })?;
+        let listed = self.builds.iter().filter(|(node, _)| self.roster.nodes.contains_key(node));
+        let builds = listed.filter(|(node, _)| !self.roster.is_gone(**node));
         if *level == 0 {
-            *level = common.max(self.roster.level());
+            let highest = builds.clone().map(|(_, build)| build.level_max).fold(self.setup.build.level_max, u32::max);
+            *level = highest.max(self.level());
         }
         if *level > common {
-            let behind = self.builds.iter().find(|(_, build)| build.level_max < *level);
+            let behind = builds.clone().find(|(_, build)| build.level_max < *level);
             let (node, build) = behind.unwrap_or((&self.setup.node, &self.setup.build));
             let version = &build.version;
             let reads = build.level_max;
@@ -128,23 +144,6 @@ impl Group {
         if let Err(why) = level::check(&self.setup.build, roster.level(), roster.version_needed()) {
             self.fatal.get_or_insert(why);
         }
-    }
-
-    /// Refuses a command that would open an offered session, while this node does not know that all nodes can read it.
-    pub(crate) fn check_level_of_offer(&self, opens: u64) -> Result<(), Error> {
-        if opens != 0 && self.roster.level() < level::OFFERED_SESSIONS {
-            let what = format!(
-                "offered sessions need feature level {}: try again, or use OpenSession",
-                level::OFFERED_SESSIONS
-            );
-            return Err(Error::new(ErrorCode::NotReady, what).retry_after(50));
-        }
-        Ok(())
-    }
-
-    /// The payer to send to other nodes. Below feature level 3 that is nobody, because some nodes cannot read a payer.
-    pub(crate) fn payer_to_send(&self, payer: &Payer) -> Payer {
-        if self.roster.level() >= level::QUOTAS { payer.clone() } else { Payer::default() }
     }
 
     /// Whether this node writes data that only the next version can read.

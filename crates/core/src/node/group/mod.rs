@@ -194,7 +194,7 @@ impl Group {
 
     /// The table with which a cluster of this list begins. None if it cannot have one.
     pub(crate) fn first_table(&self, roster: &Roster) -> Option<Table> {
-        let planning = self.setup.planning.as_ref().filter(|_| roster.level() >= level::PLACEMENT)?;
+        let planning = self.setup.planning.as_ref()?;
         Some(Table::by_names(roster, planning.groups))
     }
 
@@ -203,9 +203,11 @@ impl Group {
         if self.takes_part() && !self.machine.is_discarded { Some(&self.machine) } else { None }
     }
 
-    /// Whether all entries of earlier terms are applied. A leader's term begins with a no-op, which shows that.
+    /// Whether all entries of earlier terms are applied, and the barrier. A leader's term begins with a no-op, which
+    /// shows the former.
     pub(crate) fn is_settled(&self) -> bool {
-        bugs::has(Bug::HomeBeforeNoOp) || self.machine.applied().term == self.raft.term()
+        let has_earlier_terms = bugs::has(Bug::HomeBeforeNoOp) || self.machine.applied().term == self.raft.term();
+        has_earlier_terms && self.may_serve()
     }
 
     /// Lets time pass for raft. Without `may_campaign`, this node stands for no election.
@@ -227,6 +229,6 @@ impl Group {
 
     /// Whether this is the group whose leader places the replicas, in a cluster that is ready for that.
     pub(crate) fn plans_placement(&self) -> bool {
-        self.setup.group.0 == 0 && self.roster.version > 0 && self.roster.level() >= level::PLACEMENT
+        self.setup.group.0 == 0 && self.roster.version > 0
     }
 }

@@ -1,4 +1,4 @@
-//! Entries that the cache shares among many keys, from feature level 3: a client's batch of writes, and the home's
+//! Entries that the cache shares among many keys: a client's batch of writes, and the home's
 //! write-backs and removals of one step.
 //!
 //! # Invariants
@@ -23,7 +23,7 @@ use crate::node::leader::requests::entry_for;
 use crate::node::leader::results::{Waiter, marked_if_stored, response_to};
 use crate::node::machine::command::{Answer, Command, Once, Operation, Outcome};
 use crate::node::step::Step;
-use crate::{level, record};
+use crate::record;
 
 /// Batches at one home, and their bytes; one more gets `Overloaded`.
 const BATCHES_MAX: usize = 4_096;
@@ -150,9 +150,6 @@ impl Leadership {
             cache::Command::Import(import) => import.key.len() + import.value.bytes(),
             _ => return Some(proposal),
         };
-        if group.roster.level() < level::CACHE_BATCHES {
-            return Some(proposal);
-        }
         let batches = &mut self.cache_entries;
         batches.batched.push(proposal);
         batches.batched_bytes += bytes;

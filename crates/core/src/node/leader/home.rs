@@ -15,7 +15,6 @@ use trine_protocol::{Error, ErrorCode, Response};
 
 use crate::cache::{Home, HomeOut, HomeTurn, LeaderView, ToNode};
 use crate::ids::{NodeId, Now};
-use crate::level;
 use crate::node::group::Group;
 use crate::node::handoff::ToBodies;
 use crate::node::leader::Leadership;
@@ -128,15 +127,14 @@ impl Leadership {
     /// Lets time pass for the home. `room_bytes` is how much of the evictable values fits on all replicas.
     pub(crate) fn tick_home(&mut self, group: &Group, step: &mut Step, room_bytes: Option<u64>) {
         self.close_unused_redis(group, step);
-        self.home.describe_cluster(group.roster.level() >= level::REDIS_STAGES, group.roster.is_restored());
+        self.home.describe_cluster(group.roster.is_restored());
         self.home.set_bounds(group.setup.timing.cache.memory_bytes_max, room_bytes);
         self.with_home(group, step, |home, turn| home.tick(turn));
     }
 
     /// Tells the followers how often keys were read since the last call.
     pub(crate) fn share_uses(&mut self, group: &Group, step: &mut Step) {
-        let with_tallies = group.roster.level() >= level::SHARED_HIT_RATES;
-        let Some(news) = self.standby.uses.take_news(with_tallies) else { return };
+        let Some(news) = self.standby.uses.take_news() else { return };
         for follower in group.raft.followers().iter().filter(|follower| follower.active) {
             step.send(follower.replica.node, GroupMessage::Uses(news.clone()));
         }
@@ -162,10 +160,7 @@ impl Leadership {
 }
 
 pub(super) fn list_keys(group: &Group, step: &Step, list: &ListKeys) -> Result<Response, Error> {
-    // Below `EXACT_EXPIRY`, copies outlive the expiry of their key. Deleting a prefix must find those keys too, so
-    // the list is made at time 0, when nothing has expired.
-    let now = if group.roster.level() >= level::EXACT_EXPIRY { group.clocks(step.now) } else { Default::default() };
-    group.machine.memory().list(&list.prefix, &list.after, now).map(Response::ListKeys)
+    group.machine.memory().list(&list.prefix, &list.after, group.clocks(step.now)).map(Response::ListKeys)
 }
 
 pub(super) fn read_versions(group: &Group, read: &ReadVersions) -> Response {

@@ -145,17 +145,13 @@ fn answer_job(
     mut result: Result<JobShown, Error>,
     with_values: bool,
 ) {
-    if let Ok(JobShown { message: Some(message), max_deliveries, moves, run, .. }) = &mut result {
+    if let Ok(JobShown { message: Some(message), run, .. }) = &mut result {
         if !with_values && let Some(run) = run {
             for job_step in &mut run.steps {
                 job_step.value.clear();
             }
         }
         convert_to_wall_clock(group, step, message);
-        // An older node that forwards the answer could not read the field.
-        if moves.is_none() && group.roster.level() < crate::level::QUEUE_RULES_V4 {
-            *max_deliveries = None;
-        }
     }
     step.answer(reply_to, result.map(Response::ShowJob));
 }

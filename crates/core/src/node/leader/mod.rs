@@ -87,6 +87,8 @@ pub(crate) struct Leadership {
     commands: VecDeque<(Index, Command)>,
     /// Reads that wait until a majority has confirmed the leader.
     reads: BTreeMap<u64, Read>,
+    /// The tickets of those among them that are confirmed, and wait for the barrier.
+    reads_before_barrier: Vec<u64>,
     /// Dequeues that wait for messages.
     dequeues: WaitingDequeues,
     /// Requests that wait for a lock to change hands.
@@ -116,6 +118,7 @@ impl Leadership {
             under_way: BTreeMap::new(),
             commands: VecDeque::new(),
             reads: BTreeMap::new(),
+            reads_before_barrier: Vec::new(),
             dequeues: WaitingDequeues::default(),
             lock_waits: LockWaits::default(),
             job_waits: job_waits::JobWaits::default(),

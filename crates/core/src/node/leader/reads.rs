@@ -15,7 +15,6 @@ use trine_protocol::queue::{
 use trine_protocol::{Error, ErrorCode, Request, Response, requests};
 
 use crate::ledger::Payer;
-use crate::level;
 use crate::node::answer::{ReplyTo, WithoutBodies};
 use crate::node::group::Group;
 use crate::node::leader::Leadership;
@@ -53,6 +52,18 @@ impl Leadership {
         }
     }
 
+    /// Notes that a majority has confirmed the lead for these reads, and returns the reads that can be answered now.
+    ///
+    /// Raft confirms a read once the no-op of this term is applied. The barrier is a later entry.
+    pub(crate) fn take_answerable_reads(&mut self, group: &Group, mut confirmed: Vec<u64>) -> Vec<u64> {
+        if !group.may_serve() {
+            self.reads_before_barrier.append(&mut confirmed);
+        } else if !self.reads_before_barrier.is_empty() {
+            confirmed.splice(..0, self.reads_before_barrier.drain(..));
+        }
+        confirmed
+    }
+
     /// Answers a read from the current state, once a majority has confirmed the lead.
     pub(crate) fn answer_read(&mut self, group: &mut Group, step: &mut Step, ticket: u64) {
         let now = instants(group, step);
@@ -62,10 +73,8 @@ impl Leadership {
         let queues = machine.queue();
         let locks = machine.lock();
         let waiting = |queue: &str| dequeues.count_at(queue);
-        // Below this level, an older node that forwards the answer could not read the traffic.
-        let shows_traffic = group.roster.level() >= level::FIGURES;
-        let traffic = |queue: &str| if shows_traffic { queues.traffic(now, queue) } else { None };
-        let complete = |queue: &str, line| QueueLine { waiting: waiting(queue), traffic: traffic(queue), ..line };
+        let complete =
+            |queue: &str, line| QueueLine { waiting: waiting(queue), traffic: queues.traffic(now, queue), ..line };
         let result = match &request {
             Request::Backup(_) => Ok(Response::Backup(BackupBegun { backup: 0, index: machine.applied().index })),
             Request::ListQueues(list) => {
@@ -86,9 +95,6 @@ impl Leadership {
                 Ok(explain_queue(group, now, explain, waiters))
             }
             Request::Peek(peek) => return answer_peek(group, step, now, reply_to, peek),
-            Request::PeekMove(peek) => {
-                return answer_or_refuse(step, reply_to, queues.peek_move(now, peek).map(WithoutBodies::Moving));
-            }
             Request::ReadTransfer(read) => {
                 let read = queues.read_transfer(now, read).map(|(result, ids)| WithoutBodies::Transfer(result, ids));
                 return answer_or_refuse(step, reply_to, read);
@@ -142,7 +148,7 @@ impl Leadership {
             Request::ListKeys(list) => return self.list_in_redis(group, step, ticket, reply_to, list),
             requests!(Queue, Lock, Log, Leader, Cache, Node, Connection) => Err(not_for_the_leader(&request)),
         };
-        step.answer(reply_to, result.map(|response| for_level(group, response)));
+        step.answer(reply_to, result);
     }
 
     fn begin_observing(&mut self, group: &Group, step: &mut Step, reply_to: ReplyTo, payer: Payer, observe: &Observe) {
@@ -190,26 +196,6 @@ fn answer_peek(group: &Group, step: &mut Step, now: Instants, reply_to: ReplyTo,
     step.answer_with_bodies(reply_to, peeked);
 }
 
-/// Leaves out the health of queues while an older node that forwards the answer could not read it.
-fn for_level(group: &Group, mut response: Response) -> Response {
-    if group.roster.level() >= level::HEALTH {
-        return response;
-    }
-    if let Response::ListQueues(Queues { queues, .. }) = &mut response {
-        for line in queues {
-            line.health = None;
-        }
-    } else if let Response::ShowQueue(shown) = &mut response {
-        shown.line.health = None;
-    } else if let Response::RankQueues(ranking) = &mut response {
-        for ranked in &mut ranking.queues {
-            ranked.line.health = None;
-        }
-        ranking.sums.health = None;
-    }
-    response
-}
-
 /// Wall-clock time minus elapsed time.
 fn wall_offset_ms(group: &Group, step: &Step) -> i64 {
     let elapsed_ms = instants(group, step).elapsed_ms;
@@ -250,17 +236,11 @@ fn show_schedule(group: &Group, step: &Step, show: &ShowSchedule) -> Result<Resp
 }
 
 fn list_schedules(group: &Group, step: &Step, list: &ListSchedules, payer: &Payer) -> Response {
-    // An older node that forwards the answer could not read that a schedule belongs to another identity.
-    let asker = if group.roster.level() >= level::QUEUE_RULES_V4 { Some(payer) } else { None };
-    Response::ListSchedules(group.machine.queue().list_schedules(list, asker, wall_clock_ms(group, step)))
+    Response::ListSchedules(group.machine.queue().list_schedules(list, Some(payer), wall_clock_ms(group, step)))
 }
 
 fn explain_queue(group: &Group, now: Instants, explain: &ExplainQueue, waiters: Waiters) -> Response {
-    let mut explained = group.machine.queue().explain(now, &explain.queue, &explain.about, waiters);
-    if group.roster.level() < level::JOBS {
-        // An older node that forwards the answer could not read the further causes.
-        explained.further.clear();
-    }
+    let explained = group.machine.queue().explain(now, &explain.queue, &explain.about, waiters);
     Response::ExplainQueue(group.explain_shortage(&explain.about, explained))
 }
 

@@ -15,9 +15,6 @@
 //! - The voters are only exchanged while a majority of the new ones answers, so that a change does not cost the group
 //!   its quorum.
 //! - A learner becomes a voter only when it has caught up.
-//!
-//! # Caveats
-//! - Below feature level 5, the log and the state of a removed replica stay on its node.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -31,7 +31,7 @@ use crate::node::machine::command::{Answer, Command, Once, Operation};
 use crate::node::machine::session::BY_NODE;
 use crate::node::recent_acquires::{AcquireId, Recent};
 use crate::node::step::Step;
-use crate::{level, lock, record};
+use crate::{lock, record};
 
 /// A node resends a waiting acquire at least once in this time.
 const ELSEWHERE_US: u64 = 8_000_000;
@@ -153,9 +153,7 @@ impl Leadership {
         let knows_all = if is_granted { sole_recipient.is_some() } else { machine.applied().term == group.raft.term() };
         let is_unheard =
             knows_all && recipients.len() <= 1 && recipients.iter().all(|recipient| precedes(*recipient, from));
-        // A node that sets `give_back` runs 0.1.1, and may have passed the grant to another of its connections. A
-        // leader of the first release would answer a repeated acquire with the stored grant.
-        let may_release = is_unheard && !cancel.give_back && group.roster.level() >= level::ABANDONED_ACQUIRES;
+        let may_release = is_unheard && !cancel.give_back;
         cancel.give_back = may_release || bugs::has(Bug::SilentHolderLosesItsLock);
         if is_granted && !cancel.give_back {
             mark(Rare::GrantLeftToItsLease);
@@ -179,11 +177,7 @@ impl Leadership {
         if step.now.mono_us.saturating_sub(heard_us) < group.setup.timing.silent_us {
             return false;
         }
-        // A leader of the first release would answer a repeated acquire with the stored grant.
-        if group.roster.level() < level::ABANDONED_ACQUIRES {
-            return false;
-        }
-        // This leader would too, if the repeated acquire is in the log before the cancellation.
+        // If a repeated acquire is in the log before the cancellation, it is answered with the stored grant.
         if self.requests_under_way((session, cancel.sequence)).next().is_some() {
             return false;
         }

@@ -92,7 +92,7 @@ impl Leadership {
     /// Proposes a client's command.
     fn propose(&mut self, group: &mut Group, step: &mut Step, forward: Forward, from: Option<NodeId>) {
         let Forward { id, session, sequence, acked_below, mut request, at, payer, opens } = forward;
-        let checked = group.check_level_of_offer(opens).and_then(|()| check_command(group, &mut request));
+        let checked = check_command(group, &mut request);
         let number = self.number_in_log(group, step, (from, id), (session, sequence), &mut request);
         let sequence = match number {
             Ok(Some(sequence_in_log)) => sequence_in_log,
@@ -100,18 +100,15 @@ impl Leadership {
             Err(_) => sequence,
         };
         let rehearsed = group.rehearses();
-        let level = group.roster.level();
         let command = match request {
             Request::OpenSession(open) if session != 0 && !payer.is_nobody() => {
                 Some(Command::OpenSessionBy(session, open.timeout_ms, payer))
             }
-            Request::OpenSession(open) if session != 0 && level >= level::OWNED_SESSIONS => {
-                Some(Command::OpenSessionAs(session, open.timeout_ms))
-            }
+            Request::OpenSession(open) if session != 0 => Some(Command::OpenSessionAs(session, open.timeout_ms)),
             Request::OpenSession(OpenSession { timeout_ms: 0, .. }) => Some(Command::OpenSession),
             Request::OpenSession(open) => Some(Command::OpenSessionFor(open.timeout_ms)),
             request => Operation::of(request).map(|operation| {
-                let once = Once::new(session, sequence, acked_below, operation.at_level(level));
+                let once = Once::new(session, sequence, acked_below, operation.in_logged_form());
                 let sent = (opens != 0).then(|| Sent { opens, ..Sent::default() });
                 entry_for(group, step.now, payer, Once { sent, rehearsed, ..once })
             }),
@@ -229,17 +226,13 @@ fn check_command(group: &Group, request: &mut Request) -> Result<(), Error> {
 
 /// The entry for a session's command, with its payer, and its times converted to the log's clock.
 pub(crate) fn entry_for(group: &Group, now: Now, payer: Payer, mut once: Once) -> Command {
-    // If the forwarding node sent a payer, the cluster has reached `QUOTAS`, even if this node does not know yet.
-    if group.roster.level() >= level::QUOTAS || !payer.is_nobody() || once.rehearsed {
-        let reached = group.roster.level().min(level::HIGHEST);
-        let announces = reached >= level::QUEUE_RULES_V4 && group.machine.level() < reached;
-        let announced_level = if announces { reached } else { 0 };
-        once.sent = Some(Sent { payer, digest: None, level: announced_level, opens: once.opens() });
-    }
+    let reached = group.level().min(level::HIGHEST);
+    let announced_level = if group.machine.level() < reached { reached } else { 0 };
+    once.sent = Some(Sent { payer, digest: None, level: announced_level, opens: once.opens() });
     // A jump of elapsed time would cut the command's durations short, so they count in log time while one may come.
     let raft = &group.raft;
     let has_durations = once.operation.effect().has_spans;
-    let counts_gaps = group.roster.level() >= level::COUNTS_GAPS && !bugs::has(Bug::OutageGuessed);
+    let counts_gaps = !bugs::has(Bug::OutageGuessed);
     let counts_by_log = has_durations && counts_gaps && raft.elapsed_time_may_jump(now);
     let gap_ms = counts_by_log.then(|| raft.uncounted_ms(now));
     let needs_conversion = |options: &&mut EnqueueOptions| {

@@ -19,7 +19,7 @@ use crate::node::leader::Leadership;
 use crate::node::machine::command::Command;
 use crate::node::step::Step;
 use crate::queue::{Firing, ScheduleKey};
-use crate::{level, record};
+use crate::record;
 
 /// Firings in the log that are not applied yet. The commands of clients get in between two such rounds.
 const ROUND_MAX: usize = 128;
@@ -138,7 +138,7 @@ pub(super) fn firing_time_ms(group: &Group, now: Now) -> Option<u64> {
     let raft = &group.raft;
     let machine = &group.machine;
     let is_current = group.leads() && machine.applied().term == raft.term() && !raft.awaits_gap();
-    if !is_current || group.roster.level() < level::JOBS {
+    if !is_current || !group.may_serve() {
         return None;
     }
     let own_offset_ms = raft.wall_offset_ms(now)?;

@@ -27,7 +27,7 @@
 //!   receives. A later one gets the same deliveries again.
 //! - A node repeats its dequeues in each [`resend_us`](crate::node::Timing). One that is not repeated in time gets no
 //!   messages, because its node may be gone. If three repeats are missing, it is forgotten.
-//! - From [`level::PROBES`], the dequeue of another node is proposed only at the moment at which that node sends it.
+//! - The dequeue of another node is proposed only at the moment at which that node sends it.
 //!   Messages stay ready for one that was probed, until it is repeated or overdue.
 //!
 //! # Caveats
@@ -53,7 +53,7 @@ use crate::node::machine::command::Command;
 use crate::node::message::GroupMessage;
 use crate::node::step::Step;
 use crate::queue::{self, Waiters};
-use crate::{level, record};
+use crate::record;
 
 /// Dequeues that can wait at one leader; one more gets `Overloaded`. Each takes about 300 bytes.
 pub const POLLS_MAX: usize = 65_536;
@@ -80,17 +80,13 @@ impl WaitingDequeue {
     }
 
     /// The dequeue's log entry. Given this node's id as `leader`, the entry also identifies the request.
-    fn entry(&self, leader: Option<NodeId>) -> Command {
+    fn entry(&self, leader: NodeId) -> Command {
         let (node, id) = self.reply_to;
-        let named = |leader, command| Command::PollFor(node.unwrap_or(leader), id, Box::new(command));
-        match (&*self.request, leader) {
-            (Request::Receive(receive), Some(leader)) => {
-                named(leader, queue::Command::Receive(Box::new(receive.clone())))
-            }
-            (Request::Receive(receive), None) => Command::PollReceive(Box::new(receive.clone())),
-            (_, Some(leader)) => named(leader, queue::Command::Dequeue(self.dequeue().clone())),
-            (_, None) => Command::Poll(self.dequeue().clone()),
-        }
+        let command = match &*self.request {
+            Request::Receive(receive) => queue::Command::Receive(Box::new(receive.clone())),
+            _ => queue::Command::Dequeue(self.dequeue().clone()),
+        };
+        Command::PollFor(node.unwrap_or(leader), id, Box::new(command))
     }
 
     /// How many of the queue's messages are meant for it.
@@ -337,7 +333,6 @@ impl Leadership {
         }
         let heard_us = step.now.mono_us.saturating_sub(group.setup.timing.resend_overdue_us());
         let queues = group.machine.queue();
-        let probes = group.roster.level() >= level::PROBES;
         let arriving = &mut self.dequeues.arriving;
         arriving.forget_through(group.machine.applied().index);
         let expected = if queues.holds_back(queue) { 0 } else { arriving.count_at(queue) };
@@ -345,15 +340,13 @@ impl Leadership {
             let waiting = self.dequeues.by_ticket.get_mut(&ticket).expect("it waits");
             // The dequeue of another node is proposed only at the moment at which that node sends it.
             if let (Some(node), id) = waiting.reply_to
-                && probes
                 && waiting.heard_us < step.now.mono_us
             {
                 waiting.probed = true;
                 step.send(node, GroupMessage::Probe(id));
                 continue;
             }
-            let leader = if probes { Some(group.setup.node) } else { None };
-            let command = waiting.entry(leader);
+            let command = waiting.entry(group.setup.node);
             // If the log is full, the next sweep tries again.
             let Ok(index) = group.raft.propose(step.now, record::encode(&command).into()) else {
                 self.dequeues.unserved.insert(queue.to_owned());
@@ -379,7 +372,7 @@ impl Leadership {
 
     /// Serves the dequeues that wait for messages which the last entries made ready.
     pub(crate) fn wake_dequeues(&mut self, group: &mut Group, step: &mut Step) {
-        if !self.dequeues.is_current && group.machine.applied().term == group.raft.term() {
+        if !self.dequeues.is_current && group.machine.applied().term == group.raft.term() && group.may_serve() {
             self.dequeues.is_current = true;
             for queue in Vec::from_iter(self.dequeues.by_queue.keys().cloned()) {
                 self.serve_dequeues(group, step, &queue);

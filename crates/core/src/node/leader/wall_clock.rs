@@ -6,9 +6,8 @@
 //! # Invariants
 //! - If a wall clock jumps, the log learns of it only after the clock has kept the new time for a while
 //!   (`raft::wall_clock`).
-//! - Nothing of this is written before the cluster has feature level [`level::WALL_CLOCK`]. Until the log knows the
-//!   offset, the leader converts a message's wall-clock time to a delay. Setting the clock later has no effect on that
-//!   delay.
+//! - Until the log knows the offset, the leader converts a message's wall-clock time to a delay. Setting the clock later
+//!   has no effect on that delay.
 //!
 //! # Caveats
 //! - If the clocks of two leaders differ, so do their offsets.
@@ -17,7 +16,7 @@ use crate::node::group::Group;
 use crate::node::leader::Leadership;
 use crate::node::machine::command::Command;
 use crate::node::step::Step;
-use crate::{level, record};
+use crate::record;
 
 /// A difference that is not worth an entry.
 const NEAR_MS: u64 = 20;
@@ -26,7 +25,7 @@ impl Leadership {
     /// Proposes the wall clock's offset from elapsed time, if this node leads and the log lacks it.
     pub(super) fn tick_wall_clock(&mut self, group: &mut Group, step: &mut Step) {
         let now_us = step.now.mono_us;
-        if group.roster.level() < level::WALL_CLOCK || now_us < self.standby.wall_clock_us || !group.is_settled() {
+        if now_us < self.standby.wall_clock_us || !group.is_settled() {
             return;
         }
         if !group.leads() {

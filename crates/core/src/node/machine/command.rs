@@ -38,7 +38,7 @@ pub enum Command {
     Found(Roster),
     /// Opens a session that expires after this many milliseconds without a command.
     OpenSessionFor(u32),
-    /// A dequeue that waited for messages. It belongs to no session.
+    /// Replay only: a dequeue that waited for messages. It belongs to no session.
     Poll(Dequeue),
     /// The cluster's feature level rises to this one, in group 0.
     Upgrade(u32),
@@ -62,10 +62,10 @@ pub enum Command {
     OpenSessionBy(u64, u32, Payer),
     /// Several commands of the cache's home, about different keys.
     Buses(Vec<cache::Command>),
-    /// Like [`Command::Poll`], for a receive.
+    /// Replay only: like [`Command::Poll`], for a receive.
     PollReceive(Box<Receive>),
-    /// Like [`Command::Poll`] and [`Command::PollReceive`], with the client's node and that node's number for the
-    /// request.
+    /// A dequeue or a receive that waited for messages, with the client's node and that node's number for the request.
+    /// It belongs to no session.
     PollFor(NodeId, u64, Box<queue::Command>),
     /// The placement of the replicas changes, in group 0, if the list of nodes still has this version.
     Place(Index, Arc<Table>),
@@ -230,7 +230,7 @@ impl Command {
             Self::Fire(_) => level::JOBS,
             Self::Bus(command) => command.level(),
             Self::Buses(commands) => commands.iter().map(cache::Command::level).fold(level::CACHE_BATCHES, u32::max),
-            Self::PollFor(.., dequeue) => level::PROBES.max(dequeue.spec().level()),
+            Self::PollFor(.., dequeue) => level::PROBES.max(dequeue.level()),
             Self::PollReceive(receive) => Row::Receive.level().max(receive.level()),
             Self::Date(_) => level::WALL_CLOCK,
             Self::Rehearse => level::REHEARSAL,
@@ -287,7 +287,7 @@ impl Once {
         match &self.operation {
             _ if self.rehearsed => level::REHEARSAL,
             Operation::Queue(queue::Command::DeclareGradual(declare)) => level::GRADUAL.max(declare.level()),
-            Operation::Queue(command) => command.row().level().max(command.spec().level()),
+            Operation::Queue(command) => command.level(),
             Operation::Lock(command) => command.row().level().max(command.spec().level()),
             Operation::HoldPlacement(_) => level::PLACEMENT,
             Operation::DrainNode(_) => level::DRAINS,
@@ -327,11 +327,9 @@ impl Operation {
         }
     }
 
-    /// The operation as a cluster of this feature level writes it.
-    pub(crate) fn at_level(self, level: u32) -> Self {
-        if level >= level::GRADUAL
-            && let Self::Queue(queue::Command::Declare(declare)) = self
-        {
+    /// The operation as a leader writes it. A plain `Declare` in the log means the rules of feature level 1.
+    pub(crate) fn in_logged_form(self) -> Self {
+        if let Self::Queue(queue::Command::Declare(declare)) = self {
             return Self::Queue(queue::Command::DeclareGradual(declare));
         }
         self
@@ -475,7 +473,7 @@ impl Operation {
         }
     }
 
-    /// Whether it removes messages whose copies another queue has stored, below feature level 5.
+    /// Replay only: whether it removes messages whose copies another queue has stored, below feature level 5.
     pub(crate) fn ends_move(&self) -> bool {
         matches!(self, Self::Queue(queue::Command::SettleMove(settle)) if !settle.ids.is_empty())
             || matches!(self, Self::Queue(queue::Command::RecordMove(record)) if !record.moved.is_empty())
@@ -508,7 +506,7 @@ impl Operation {
     /// The effects of its request that the log needs: the lock grant that it requires, and whether it has durations.
     pub(crate) fn effect(&self) -> Effect<'_> {
         match self {
-            Self::Queue(command) => command.spec().effect(),
+            Self::Queue(command) => command.effect(),
             Self::Lock(command) => command.spec().effect(),
             Self::HandOff(hand_off) => hand_off.effect(),
             Self::Transact(transact) => transact.effect(),

@@ -5,6 +5,9 @@
 //! timeouts and sessions expire by log time, before the entry that carries the time is applied. From feature level 2
 //! on, an entry expires a bounded number of them, and the next entries continue.
 //!
+//! Every comparison with a level up to [`level::LOWEST_SERVED`] is for replay only: it gives an entry before the group's
+//! barrier the result that it had when it was written.
+//!
 //! | module | job |
 //! | --- | --- |
 //! | `command` | the commands in the log, and their results |
@@ -162,7 +165,8 @@ impl Machine {
         let packs_cells = command.is_some_and(|command| command.level() >= level::PACKED_CELLS);
         self.memory.begin_entry(index, packs_cells);
         self.note_level(command);
-        let level = self.level();
+        let level =
+            if bugs::has(Bug::OldEntriesUnderNewRules) { self.level().max(level::LOWEST_SERVED) } else { self.level() };
         self.memory.set_keeps_grants(level >= level::KEPT_LIFETIMES);
         self.expire(at, level);
         let Some(command) = command else { return Outcome::Nothing };

@@ -17,7 +17,6 @@
 //! # Caveats
 //! - Any client may use a session from below feature level [`OWNED_SESSIONS`](crate::level::OWNED_SESSIONS), until it
 //!   expires.
-//! - A node of 0.1.1 checks no seal. It lets a client of another identity use the session, if that client knows the id.
 
 use trine_protocol::{Error, ErrorCode};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};

@@ -19,8 +19,6 @@
 //!   nothing.
 //!
 //! # Caveats
-//! - The floor needs feature level 3. With an older version among them, or with `--no-auto-upgrade`, the founders wait
-//!   for each other.
 //! - The floor is above earlier tokens if the clock is right, the earlier cluster wrote under 32,000 entries a second
 //!   to a group on average, and was not restored from a backup. The tokens of a restored cluster stay higher, and
 //!   none repeats.
@@ -33,6 +31,7 @@ use crate::node::cluster::token_floor::{EPOCH_MS, TOKEN_FLOOR_BITS, TOKEN_FLOOR_
 use crate::node::group::Group;
 use crate::node::machine::command::Command;
 use crate::node::membership::Membership;
+use crate::node::membership::barrier::{announce_level, raise_roster};
 use crate::{level, record};
 
 /// An objection counts for this long. Peers repeat theirs at least twice as often.
@@ -90,10 +89,6 @@ impl Membership {
         if absent.is_empty() {
             return None;
         }
-        // A bootstrap in the log shows that the founders have met, so a majority may complete it.
-        if bootstrap_level(group) < level::TOKEN_FLOOR && !has_found_entry(group) {
-            return Some(format!("{}: below feature level 3, all founders are needed", list(&absent)));
-        }
         if now.mono_us < since_us + timing.gather_us {
             return Some(list(&absent));
         }
@@ -111,16 +106,17 @@ fn absent_founders(group: &Group) -> Vec<NodeId> {
 
 /// The highest feature level that all founders who have met can read.
 fn bootstrap_level(group: &Group) -> u32 {
-    if group.setup.timing.auto_upgrade_us.is_none() {
-        return level::FIRST;
-    }
     let levels = group.roster.names().into_iter().filter_map(|node| group.level_read_by(node));
-    levels.min().unwrap_or(level::FIRST)
+    levels.min().unwrap_or(level::LOWEST_SERVED)
 }
 
 /// The first list of nodes, as this node would bootstrap the cluster now.
 pub(super) fn first_roster(group: &Group, now: Now) -> Roster {
-    let roster = first_nodes(group, now);
+    let mut roster = first_nodes(group, now);
+    // An older version has made or restored the data directory, and has stopped before it wrote the first list.
+    if roster.level() < level::LOWEST_SERVED {
+        roster.raised = Raised::to(level::LOWEST_SERVED);
+    }
     Roster { table: group.first_table(&roster).map(Into::into), ..roster }
 }
 
@@ -138,12 +134,8 @@ fn first_nodes(group: &Group, now: Now) -> Roster {
     }
     let level = bootstrap_level(group);
     let is_whole = absent_founders(group).is_empty();
-    // An absent founder may run an older version. Only the floor justifies shutting that version out.
-    if is_whole || level >= level::TOKEN_FLOOR {
-        let founded_at = (level >= level::QUEUE_RULES_V6).then_some(level);
-        roster.raised = Raised::to(level).map(|raised| Raised { founded_at, ..raised });
-    }
-    if !is_whole && level >= level::TOKEN_FLOOR && !bugs::has(Bug::TokensBeginAgain) {
+    roster.raised = Raised::to(level).map(|raised| Raised { founded_at: Some(level), ..raised });
+    if !is_whole && !bugs::has(Bug::TokensBeginAgain) {
         let seconds = match now.wall_ms.saturating_sub(EPOCH_MS) / 1_000 {
             // The clock is not set. A random floor at least keeps tokens from repeating.
             0 => (1 << 25) | (group.setup.seed >> 39),
@@ -162,10 +154,11 @@ fn has_found_entry(group: &Group) -> bool {
 
 /// Writes the entries that must precede the commands of clients, as a newly elected leader.
 pub(crate) fn begin_term(group: &mut Group, now: Now) {
+    announce_level(group, now);
     let machine = &group.machine;
     let command = match group.setup.group.0 {
-        0 if needs_bootstrap(group) && !has_found_entry(group) => Command::Found(first_roster(group, now)),
-        0 => return,
+        0 if machine.roster().version > 0 || has_found_entry(group) => return raise_roster(group, now),
+        0 => Command::Found(first_roster(group, now)),
         _ if group.roster.token_floor > machine.token_floor() => Command::TokenFloor(group.roster.token_floor),
         _ => return,
     };

@@ -4,6 +4,7 @@
 //! | module | job |
 //! | --- | --- |
 //! | `bootstrap` | writes the first entries of a cluster |
+//! | `barrier` | raises a group with older data to the level at which it serves |
 //! | `moves` | follows a node to other addresses |
 //! | `upgrade` | raises the feature level |
 //! | `reports` | tells the planner about this node and its groups |
@@ -12,6 +13,7 @@
 //! # Invariants
 //! - The version of the list of nodes, and the feature level, only rise.
 
+mod barrier;
 mod bootstrap;
 mod discard;
 mod moves;

@@ -2,10 +2,6 @@
 //!
 //! A node's own flags give its addresses. If the list differs, the node keeps reporting them to the leader of group 0
 //! until the list agrees. No node reports for another, so an outdated flag of a peer moves nothing back.
-//!
-//! # Caveats
-//! - Below feature level [`level::ADDRESS_CHANGES`] the list stays as it is. Nodes then know each other's addresses
-//!   from their handshakes alone.
 
 use crate::ids::NodeId;
 use crate::node::cluster::roster::Addresses;
@@ -14,7 +10,7 @@ use crate::node::machine::command::Command;
 use crate::node::membership::Membership;
 use crate::node::message::GroupMessage;
 use crate::node::step::Step;
-use crate::{level, record};
+use crate::record;
 
 impl Membership {
     /// Reports this node's addresses to the leader of group 0, if the list of nodes has others.
@@ -48,5 +44,5 @@ pub(crate) fn hear_of_move(group: &mut Group, step: &Step, node: NodeId, address
 
 fn is_move(group: &Group, node: NodeId, to: &Addresses) -> bool {
     let is_elsewhere = group.roster.nodes.get(&node).is_some_and(|listed| !listed.is_at(to));
-    group.roster.version > 0 && group.roster.level() >= level::ADDRESS_CHANGES && is_elsewhere && to.check().is_ok()
+    group.roster.version > 0 && is_elsewhere && to.check().is_ok()
 }

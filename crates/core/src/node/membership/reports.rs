@@ -6,7 +6,6 @@
 use std::collections::BTreeMap;
 
 use crate::ids::{GroupId, NodeId, Term};
-use crate::level;
 use crate::node::cluster::placement::reports::Hardware;
 use crate::node::cluster::placement::{Capacity, GroupReport, Members, NodeReport, Space};
 use crate::node::group::Group;
@@ -52,13 +51,9 @@ impl Membership {
             return;
         }
         self.reporter.sent = Some((term, now_us + group.setup.timing.resend_us));
-        let (spare, hardware) = match self.reporter.capacity {
-            Some(capacity) if group.roster.level() >= level::DRAINS => {
-                (Some(capacity.spare), Some(Hardware { size: capacity.size, disk_hangs: self.reporter.disk_hangs }))
-            }
-            // Without the size, the planner knows no watermark.
-            capacity => (capacity.map(Capacity::spare_to_upper_mark), None),
-        };
+        let Reporter { capacity, disk_hangs, .. } = self.reporter;
+        let spare = capacity.map(|capacity| capacity.spare);
+        let hardware = capacity.map(|capacity| Hardware { size: capacity.size, disk_hangs });
         let report = NodeReport { zone: planning.zone.clone(), groups: self.reporter.groups.clone(), spare, hardware };
         if leader == group.setup.node {
             step.hand_off(ToLeader::Report(report));
@@ -79,8 +74,7 @@ pub(crate) fn group_report(group: &Group, lacks_space: bool, lacks_copy: impl Fn
     let answering = followers.iter().filter(|follower| follower.active && !follower.lost);
     let caught_up = followers.iter().filter(|follower| group.has_caught_up(follower));
     let roster = &group.roster;
-    let leaving =
-        roster.nodes.keys().copied().filter(|node| roster.level() >= level::DRAINS && roster.is_leaving(*node));
+    let leaving = roster.nodes.keys().copied().filter(|node| roster.is_leaving(*node));
     let owns_keys = |node: &NodeId| group.machine.memory().owners().any(|(_, owner)| owner.node == *node);
     Some(GroupReport::Leads(Box::new(Members {
         leaving_owners: leaving.filter(owns_keys).collect(),

@@ -26,7 +26,7 @@ impl Membership {
         }
         let may_raise = group.roster.version > 0 && group.leads();
         let next = match group.common_level() {
-            Ok(common) if may_raise && common > group.roster.level() => common,
+            Ok(common) if may_raise && common > group.level() => common,
             _ => {
                 self.next_level = None;
                 return;

@@ -17,7 +17,6 @@ use serde::{Deserialize, Serialize};
 use trine_protocol::cluster::{NewNode, NodeStanding, Reshape, Reshaping};
 
 use crate::ids::{Incarnation, NodeId};
-use crate::level;
 use crate::node::Roster;
 use crate::node::cluster::roster::Addresses;
 
@@ -97,9 +96,6 @@ pub fn decide(
 }
 
 fn check_roster(roster: &Roster, node: NodeId, incarnation: Incarnation) -> Result<(), String> {
-    if roster.level() < level::REPAIRS {
-        return Err(format!("the cluster is below feature level {}", level::REPAIRS));
-    }
     if roster.nodes.len() < 3 {
         return Err("the cluster has fewer than three nodes".to_owned());
     }
@@ -132,7 +128,7 @@ pub fn readmission(roster: &Roster, Readmit { node, former, new }: Readmit) -> O
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::node::roster::{self, Raised};
+    use crate::node::roster::{self};
 
     const DAMAGED: Incarnation = Incarnation(7);
 
@@ -149,7 +145,7 @@ mod tests {
 
     impl Evidence {
         fn new() -> Self {
-            let roster = Roster { raised: Raised::to(level::REPAIRS), ..roster::testing::of(&[1, 2, 3].map(node)) };
+            let roster = roster::testing::of(&[1, 2, 3].map(node));
             let voters = vec![(node(1), true), (node(2), true), (node(3), false)];
             let lead = LeaderReport { voters, is_changing: false, away: [(node(3), 0)].into() };
             Self { roster, lead, of_node2: vec![ReplicaReport { is_healthy: true, lead: None }] }
@@ -165,7 +161,7 @@ mod tests {
     fn any_doubt_keeps_the_data_of_a_damaged_node_in_place() {
         assert_eq!(Evidence::new().decide(), Ok(()));
         type Doubt = fn(&mut Evidence);
-        let doubts: [(Doubt, &str); 11] = [
+        let doubts: [(Doubt, &str); 10] = [
             (|it| it.of_node2.clear(), "no healthy replica on node2"),
             (|it| it.of_node2[0].is_healthy = false, "no healthy replica on node2"),
             (|it| it.lead.voters[1].1 = false, "no healthy replica on node2"),
@@ -174,7 +170,6 @@ mod tests {
             (|it| it.lead.is_changing = true, "changing its members"),
             (|it| it.lead.away.clear(), "has not noticed"),
             (|it| it.lead.away = [(node(3), 1)].into(), "write-back"),
-            (|it| it.roster.raised = Raised::to(4), "feature level 5"),
             (|it| it.roster.nodes.get_mut(&node(3)).unwrap().standing = NodeStanding::Leaving, "does not list"),
             (|it| it.roster.nodes.get_mut(&node(3)).unwrap().incarnation = Some(Incarnation(8)), "does not list"),
         ];

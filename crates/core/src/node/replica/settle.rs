@@ -70,17 +70,19 @@ impl Replica {
         if let Some(persist) = ready.persist {
             self.durability.write_raft(&self.group, step, persist);
         }
-        let applied_term = self.group.machine.applied().term;
+        let before = (self.group.machine.applied().term, self.group.may_serve());
         for entry in ready.committed {
             self.apply(step, &entry);
         }
-        if self.group.machine.applied().term != applied_term {
-            // A new home accepts registrations only once the first entry of its term is committed.
+        if (self.group.machine.applied().term, self.group.may_serve()) != before {
+            // A new home accepts registrations only once it has applied the first entry of its term, and the barrier.
             self.with_agent(step, |agent, turn| agent.repeat_registration(turn));
             announce_home(&self.group, step);
         }
         self.wake_dequeues(step);
-        for ticket in ready.reads {
+        let leadership = self.role.leadership_mut();
+        let reads = leadership.map(|leadership| leadership.take_answerable_reads(&self.group, ready.reads));
+        for ticket in reads.unwrap_or_default() {
             if let Some(leadership) = self.role.leadership_mut() {
                 leadership.answer_read(&mut self.group, step, ticket);
                 self.pass_on(step);

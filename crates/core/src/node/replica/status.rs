@@ -27,6 +27,11 @@ impl Replica {
         self.group.applied_state()
     }
 
+    /// Whether this node leads the group, and has applied the barrier.
+    pub fn leads_past_barrier(&self) -> bool {
+        self.group.leads() && self.group.may_serve()
+    }
+
     /// The last applied entry that may have moved messages to another queue. A checkpoint or a snapshot does not tell,
     /// so its last entry counts as one.
     pub fn last_move(&self) -> Index {

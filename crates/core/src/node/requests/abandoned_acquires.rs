@@ -18,8 +18,8 @@
 //! - A client that has received a grant keeps it. Only an answer that did not reach its connection counts as
 //!   undelivered.
 //! - A client that asks again after its grant was taken back gets `WaitCancelled`, and not the stored grant.
-//! - A node never asks for a release, only for the end of the wait. A leader of 0.1.1 would release a grant that the
-//!   client has received through another node.
+//! - A node never asks for a release, only for the end of the wait: the client may have received the grant through
+//!   another node.
 //!
 //! # Caveats
 //! - A grant is sent to a node that died less than [`Timing::silent_us`](crate::node::Timing::silent_us) before. The

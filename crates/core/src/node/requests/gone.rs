@@ -19,14 +19,12 @@
 //! # Caveats
 //! - A command in the client's own session is not abandoned: the client may ask for its result through another
 //!   connection. For acquires see `requests::abandoned_acquires`.
-//! - Below [`level::PROBES`], a dequeue that waits is forgotten with its leader.
 
 use trine_protocol::limits::BATCH_MAX;
 use trine_protocol::queue::{GiveBack, Receive};
 use trine_protocol::{Error, ErrorCode, Request, Response};
 
 use crate::bugs::{self, Bug};
-use crate::level;
 use crate::node::claim::{self, Claim, Won};
 use crate::node::effect::RequestId;
 use crate::node::group::Group;
@@ -155,7 +153,7 @@ impl Requests {
             self.end_wait(group, step, id);
             return true;
         }
-        let next_leader_knows = error.code == ErrorCode::NotLeader && group.roster.level() >= level::PROBES;
+        let next_leader_knows = error.code == ErrorCode::NotLeader;
         let is_forgotten_dequeue = waits::dequeue_wait_ms(&sent.request) > 0 && !next_leader_knows;
         // The request is settled if no duplicate of it could still win something.
         let settled = sent.sends <= 1 || error.is_stored() || is_forgotten_dequeue;
@@ -165,37 +163,19 @@ impl Requests {
         settled
     }
 
-    /// Forgets the abandoned dequeues, unless a new leader can tell what they have won.
-    pub(super) fn forget_abandoned_dequeues(&mut self, group: &Group, step: &mut Step) {
-        if group.roster.level() >= level::PROBES {
-            return;
-        }
-        for id in self.table.matching(|sent| waits::dequeue_wait_ms(&sent.request) > 0) {
-            if self.is_abandoned(id) {
-                self.reply(group, step, id, Err(Error::new(ErrorCode::NoLeader, "the leader has changed")));
-            }
-        }
-    }
-
     /// Gives back the resource that an answer brought to a client that is gone.
     pub(crate) fn take_back(&mut self, group: &Group, step: &mut Step, won: Won) {
         match won {
             _ if bugs::has(Bug::GrantLeftToWhoIsGone) => {}
-            Won::Messages { queue, receipts } if group.roster.level() >= level::GIVES_BACK => {
+            Won::Messages { queue, receipts } => {
                 self.send_own_request(group, step, GiveBack { queue, receipts }.into());
             }
-            Won::Messages { queue, receipts } => {
-                for receipt in receipts {
-                    step.hand_off(ToRequests::SendOwn(claim::nack(&queue, receipt)));
-                }
-            }
-            Won::Named { queue, receipts } if group.roster.level() >= level::QUEUE_RULES_V4 => {
+            Won::Named { queue, receipts } => {
                 for receipts in receipts.chunks(BATCH_MAX as usize - 1) {
                     let receipts = [&[ONLY_UNREPEATED], receipts].concat();
                     step.hand_off(ToRequests::SendOwn(GiveBack { queue: queue.clone(), receipts }.into()));
                 }
             }
-            Won::Named { .. } => {}
             Won::Locks(release) => self.send_own_request(group, step, release.into()),
             Won::Fill { key, token } => step.hand_off(ToCache::ReturnFill { key, token }),
         }

@@ -52,7 +52,7 @@ use crate::node::effect::{RequestId, SessionRef};
 use crate::node::group::Group;
 use crate::node::handoff::RequestTask;
 use crate::node::requests::abandoned_acquires::AbandonedAcquires;
-use crate::node::requests::own_sessions::{OwnSessions, SessionSlot, chooses_session};
+use crate::node::requests::own_sessions::{OwnSessions, SessionSlot};
 use crate::node::requests::polls::EndedPolls;
 use crate::node::requests::table::{Entry, Kind, LeaderRequest, Table};
 use crate::node::requests::waits::check_without_session;
@@ -174,10 +174,7 @@ impl Requests {
     ) -> Result<(), Error> {
         let Asker { client, session, deadline_us, payer } = asker;
         match session {
-            Some(session) => {
-                group.check_level_of_offer(session.opens)?;
-                group.check_level_in(session, &mut request)?;
-            }
+            Some(session) => group.check_level_in(session, &mut request)?,
             None => group.check_level_of(&mut request)?,
         }
         if matches!(request, Request::Backup(_)) && !group.takes_part() {
@@ -192,7 +189,7 @@ impl Requests {
         let own_session = session.is_none() && !is_sessionless;
         let slot = match session {
             // The slot carries the id of the session to open.
-            Some(SessionRef { session, .. }) if chooses_session(group, &request) => {
+            Some(SessionRef { session, .. }) if matches!(request, Request::OpenSession(_)) => {
                 Some(SessionSlot { session, ..SessionSlot::default() })
             }
             _ if is_sessionless => Some(SessionSlot::default()),

@@ -13,7 +13,6 @@ use trine_protocol::{Error, ErrorCode, Request};
 
 use crate::bugs::{self, Bug};
 use crate::cache::ToNode;
-use crate::level;
 use crate::node::group::Group;
 use crate::node::machine::session_id::{self, Owner};
 use crate::node::requests::Requests;
@@ -142,12 +141,9 @@ impl Requests {
 
     fn open_session(&mut self, group: &Group, step: &Step) -> u64 {
         let request = Request::OpenSession(OpenSession { group: group.setup.group.0, timeout_ms: 0 });
-        let mut slot = SessionSlot::default();
-        if chooses_session(group, &request) {
-            let mut seed = group.setup.seed ^ self.table.next_id();
-            let random = split_mix(&mut seed);
-            slot.session = session_id::new(random, Owner::Node);
-        }
+        let mut seed = group.setup.seed ^ self.table.next_id();
+        let slot =
+            SessionSlot { session: session_id::new(split_mix(&mut seed), Owner::Node), ..SessionSlot::default() };
         self.insert_own(group, step, request, Some(slot))
     }
 
@@ -172,9 +168,4 @@ impl Requests {
             *error = Error::new(ErrorCode::OutcomeUnknown, what);
         }
     }
-}
-
-/// Whether this request opens a session whose id comes with the request, and not from the log.
-pub(super) fn chooses_session(group: &Group, request: &Request) -> bool {
-    matches!(request, Request::OpenSession(_)) && group.roster.level() >= level::OWNED_SESSIONS
 }

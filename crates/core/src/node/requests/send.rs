@@ -20,7 +20,7 @@ use crate::node::step::Step;
 impl Requests {
     /// The message that brings a request to the leader, in its session and at its position of the stream. None if one
     /// of them is missing: the request is sent as soon as it is there.
-    fn forward(&mut self, id: u64, payer: Payer, now_us: u64, shortest_us: u64, level: u32) -> Option<Forward> {
+    fn forward(&mut self, id: u64, payer: Payer, now_us: u64, shortest_us: u64) -> Option<Forward> {
         let has_client = self.table.has_client(id);
         let sent = self.table.for_leader_mut(id)?;
         let renumbered = bugs::has(Bug::RepeatedUnderANewNumber) && sent.sends > 0 && sent.own_session;
@@ -37,7 +37,7 @@ impl Requests {
         sent.sends += 1;
         let acked_below = if sent.own_session { self.sessions.acked_below(slot.session) } else { slot.acked_below };
         let SessionSlot { session, sequence, opens, .. } = slot;
-        let request = for_leader(sent, has_client, level);
+        let request = for_leader(sent, has_client);
         let forward = Forward { id, session, sequence, acked_below, request, at, payer, opens };
         self.table.send_at(id, again_us);
         Some(forward)
@@ -47,8 +47,8 @@ impl Requests {
     pub(super) fn dispatch(&mut self, group: &Group, step: &mut Step, id: u64) {
         let Some((leader, _)) = group.leader() else { return };
         let shortest_us = group.setup.timing.resend_us;
-        let payer = group.payer_to_send(self.table.payer(id));
-        let Some(forward) = self.forward(id, payer, step.now.mono_us, shortest_us, group.roster.level()) else {
+        let payer = self.table.payer(id).clone();
+        let Some(forward) = self.forward(id, payer, step.now.mono_us, shortest_us) else {
             return;
         };
         if leader == group.setup.node {
@@ -66,7 +66,6 @@ impl Requests {
         if is_new {
             let was_deposed = previous.is_some_and(|(node, _)| node == group.setup.node && node != leader);
             step.hand_off(ToHealth::LeaderChanged { was_deposed });
-            self.forget_abandoned_dequeues(group, step);
         }
         if is_new || interrupted {
             self.send_all(group, step);

@@ -9,7 +9,6 @@ use trine_protocol::lock::{Acquire, AcquireInLine, Cancel};
 use trine_protocol::queue::Receive;
 use trine_protocol::{Error, ErrorCode, Request};
 
-use crate::level;
 use crate::lock::{ALIVE_MS_MAX, ALIVE_MS_MIN};
 use crate::node::claim::{cancellation, no_messages};
 use crate::node::group::Group;
@@ -95,9 +94,9 @@ pub(super) fn unwrap_acquire(request: &mut Request) -> Option<u32> {
 /// | whose node is stopping | `AcquireInLine` without a wait | that ends the wait, and keeps the position for `keep_ms` |
 /// | whose client is there | `AcquireInLine` | |
 /// | whose client has gone | plain `Acquire` | it must neither take the lock, nor replace a newer wait of that client |
-pub(super) fn for_leader(sent: &LeaderRequest, has_client: bool, level: u32) -> Request {
+pub(super) fn for_leader(sent: &LeaderRequest, has_client: bool) -> Request {
     let Request::Acquire(acquire) = &sent.request else { return sent.request.clone() };
-    let must_confirm_turn = sent.own_session && acquire.wait_ms > 0 && level >= level::CONFIRMED_WAITS;
+    let must_confirm_turn = sent.own_session && acquire.wait_ms > 0;
     if !must_confirm_turn && sent.keep_ms.is_none() {
         return sent.request.clone();
     }

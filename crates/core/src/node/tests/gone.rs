@@ -4,6 +4,8 @@ use trine_protocol::cluster::OpenSession;
 use trine_protocol::lock::{Acquire, Cancel, Release};
 use trine_protocol::queue::{Delivery, Flow, SetFlow};
 
+use trine_protocol::queue::Receipt;
+
 use super::*;
 use crate::node::claim::{self, Claim, Won};
 
@@ -162,7 +164,7 @@ fn a_grant_in_a_session_whose_answer_nobody_took_is_released() {
 fn what_the_leader_grants_to_a_client_that_has_gone_goes_back() {
     let mut follower = Follower::with_session();
     let asked = |request: &Request| matches!(request, Request::Dequeue(_));
-    let returned = |request: &Request| matches!(request, Request::Nack(_));
+    let returned = |request: &Request| matches!(request, Request::GiveBack(_));
     let request = dequeue(LONG_MS).into();
     let deadline_us = follower.now.mono_us + 60_000_000;
     let input = request_input(1, None, deadline_us, request);
@@ -177,7 +179,7 @@ fn what_the_leader_grants_to_a_client_that_has_gone_goes_back() {
     let effects = follower.receive(GroupMessage::Answer(Box::new(answer)));
     assert!(effects.reply.is_empty(), "the client was answered already");
     let back = sent(&effects, returned);
-    assert!(matches!(&back[0].request, Request::Nack(nack) if nack.receipt.id == 7 && nack.receipt.token == 9));
+    assert!(matches!(&back[0].request, Request::GiveBack(back) if back.receipts == [Receipt { id: 7, token: 9 }]));
     // The request has to succeed, so a temporary refusal is retried.
     let refused = Err(Error::new(ErrorCode::Overloaded, ""));
     follower.receive(GroupMessage::Answer(Box::new(Answer { id: back[0].id, result: refused })));
@@ -201,9 +203,10 @@ fn what_a_leader_granted_while_it_was_out_of_sight_goes_back() {
     let delivery = Delivery { id: 7, token: 9, deliveries: 1, ..Delivery::default() };
     let dequeued = trine_protocol::queue::Dequeued { deliveries: vec![delivery] };
     let answer = Answer { id: first[0].id, result: Ok(Response::Dequeue(dequeued)) };
-    let back =
-        sent(&follower.receive(GroupMessage::Answer(Box::new(answer))), |request| matches!(request, Request::Nack(_)));
-    assert!(matches!(&back[0].request, Request::Nack(nack) if nack.receipt.id == 7 && nack.receipt.token == 9));
+    let back = sent(&follower.receive(GroupMessage::Answer(Box::new(answer))), |request| {
+        matches!(request, Request::GiveBack(_))
+    });
+    assert!(matches!(&back[0].request, Request::GiveBack(back) if back.receipts == [Receipt { id: 7, token: 9 }]));
 }
 
 #[test]
@@ -227,7 +230,7 @@ fn a_node_that_sends_no_copies_gets_no_messages() {
 #[test]
 fn a_cancellation_that_an_overloaded_leader_refuses_is_sent_again() {
     let opens = |request: &Request| matches!(request, Request::OpenSession(_));
-    let acquires = |request: &Request| matches!(request, Request::Acquire(_));
+    let acquires = |request: &Request| matches!(request, Request::AcquireInLine(_));
     let cancels = |request: &Request| matches!(request, Request::Cancel(_));
     let answer = |id, result| GroupMessage::Answer(Box::new(Answer { id, result }));
     let mut follower = Follower::new();

@@ -186,28 +186,6 @@ fn an_identity_without_marks_is_refused_at_its_share_while_others_write_marked_v
 }
 
 #[test]
-fn a_late_duplicate_of_a_batch_that_came_before_its_level_is_not_executed() {
-    use trine_protocol::queue::{BatchMessage, EnqueueBatch};
-    for request in [Request::from(batch('a', 0, 1, 1)), EnqueueBatch::new("q", [BatchMessage::new("m")]).into()] {
-        let mut alone = Alone::new();
-        let is_proposed = |alone: &mut Alone, stream| {
-            let (at, request, payer) = (Position { stream, position: 1 }, request.clone(), Payer::default());
-            let forward = Forward { id: 1, session: 9, sequence: 1, acked_below: 1, opens: 0, request, at, payer };
-            let before = alone.entries();
-            alone.handle(Input::Peer {
-                from: NodeId::numbered(1),
-                message: Box::new(GroupMessage::Forward(Box::new(forward))),
-            });
-            alone.entries() > before
-        };
-        let raised = alone.replica.group.roster.raised.take();
-        assert!(!is_proposed(&mut alone, 7));
-        alone.replica.group.roster.raised = raised;
-        assert!(!is_proposed(&mut alone, 7) && is_proposed(&mut alone, 8));
-    }
-}
-
-#[test]
 fn evictable_values_use_the_little_that_others_leave_and_bring_no_limit_nearer() {
     let mut alone = with_room(100_000);
     assert_eq!(alone.writes(Payer::NOBODY, batch('u', 0, 96, 992)), []);

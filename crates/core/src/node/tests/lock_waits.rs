@@ -109,8 +109,8 @@ impl Group {
 
 #[test]
 fn a_draining_node_ends_its_waits_at_once() {
-    for (at, auto_upgrade_us) in [(0, Some(0)), (1, Some(0)), (1, None)] {
-        let mut group = Group::with(Timing { auto_upgrade_us, ..Timing::default() });
+    for at in [0, 1] {
+        let mut group = Group::with_held_lock();
         group.request(at, FIRST, acquire("waits"));
         group.inputs.push_back((at, group.input(SECOND, acquire("on its way"))));
         group.handle(at, Input::Drain);
@@ -186,17 +186,15 @@ fn a_waiter_keeps_its_turn_through_a_failover_and_a_lost_message() {
 
 #[test]
 fn a_grant_that_crosses_the_drain_is_either_delivered_and_kept_or_never_made() {
-    for auto_upgrade_us in [Some(0), None] {
-        let mut group = Group::with(Timing { auto_upgrade_us, ..Timing::default() });
-        group.request(1, FIRST, acquire("first"));
-        let release = Release { lock: "l".into(), client: "holder".into(), ..Release::default() };
-        group.inputs.push_back((0, group.input(RELEASE, release)));
-        group.handle(1, Input::Drain);
-        group.pass_ms(1_000);
-        let is_held = group.replicas[0].group.machine.lock().holder("l").is_some();
-        assert_eq!(group.outcome(FIRST), Some(if is_held { Ok(()) } else { Err(ErrorCode::ShuttingDown) }));
-        assert_eq!(group.grants(), u64::from(is_held));
-    }
+    let mut group = Group::with_held_lock();
+    group.request(1, FIRST, acquire("first"));
+    let release = Release { lock: "l".into(), client: "holder".into(), ..Release::default() };
+    group.inputs.push_back((0, group.input(RELEASE, release)));
+    group.handle(1, Input::Drain);
+    group.pass_ms(1_000);
+    let is_held = group.replicas[0].group.machine.lock().holder("l").is_some();
+    assert_eq!(group.outcome(FIRST), Some(if is_held { Ok(()) } else { Err(ErrorCode::ShuttingDown) }));
+    assert_eq!(group.grants(), u64::from(is_held));
 }
 
 #[test]

@@ -18,6 +18,7 @@ use crate::raft::{Body, Message};
 use crate::record::Change;
 use crate::{level, queue, raft};
 
+mod barrier;
 #[cfg(target_os = "linux")]
 mod budget;
 mod gone;
@@ -433,9 +434,8 @@ fn a_delay_that_begins_right_after_every_replica_was_down_is_marked() {
     let id = EnqueueOptions { dedup_id: "id".into(), ..EnqueueOptions::default() };
     let delay = EnqueueOptions { delay_ms: 60_000, ..EnqueueOptions::default() };
     let priority = EnqueueOptions { priority: 1, ..EnqueueOptions::default() };
-    for (level, options, expected) in [(1, &id, 0), (2, &id, 1), (2, &delay, 1), (2, &priority, 0)] {
+    for (options, expected) in [(&id, 1), (&delay, 1), (&priority, 0)] {
         let mut alone = after_an_outage();
-        alone.replica.group.roster.raised = Some(roster::Raised { level, version: String::new(), founded_at: None });
         alone.hanging = Some(Vec::new());
         let now_ms = alone.now.wall_ms;
         let options = Some(Box::new(options.clone()));
@@ -445,7 +445,7 @@ fn a_delay_that_begins_right_after_every_replica_was_down_is_marked() {
             let command = Command::read(entry, u32::MAX).expect("our own entry");
             matches!(command, Some(Command::OnceBeforeGap(_, gap_ms)) if entry.elapsed_ms + gap_ms == now_ms)
         });
-        assert_eq!(counted.count(), expected, "level {level}: {:?}", alone.replies);
+        assert_eq!(counted.count(), expected, "{:?}", alone.replies);
     }
 }
 
@@ -472,15 +472,6 @@ fn a_leader_forgets_the_offset_of_an_entry_that_was_deleted() {
     assert!(alone.replica.group.raft.elapsed_time_may_jump(alone.now));
     alone.wait();
     assert!(!alone.replica.group.raft.elapsed_time_may_jump(alone.now));
-}
-
-#[test]
-fn at_the_first_level_a_delay_is_longer_by_the_time_that_every_replica_was_down() {
-    let mut alone = after_an_outage();
-    alone.replica.group.roster.raised = Some(roster::Raised { level: 1, version: String::new(), founded_at: None });
-    let now_ms = alone.now.wall_ms;
-    let options = EnqueueOptions { delay_ms: 60_000, ttl_ms: 90_000, ..EnqueueOptions::default() };
-    assert_eq!(times_in_log(&mut alone, options), (now_ms + 60_000, now_ms + 90_000, 0));
 }
 
 #[test]

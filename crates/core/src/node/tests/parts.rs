@@ -26,15 +26,19 @@ fn new_group() -> (Group, Step) {
     (group, new_step(Now { mono_us: 5_000_000, ..start }))
 }
 
-/// Lets the node win its election, and applies the first entry of its term.
+/// Lets the node win its election, and applies the first entries of its term.
 fn elect(group: &mut Group, now: Now) {
     group.tick(now, true);
+    let mut has_begun = false;
     while let Some(ready) = group.raft.ready_if_any(now, &mut 0) {
         if let Some(persist) = ready.persist {
             group.raft.persisted(now, persist.sequence);
         }
         for entry in ready.committed {
-            group.apply(&entry, None);
+            group.apply(&entry, Command::read(&entry, u32::MAX).unwrap().as_ref());
+        }
+        if group.leads() && !std::mem::replace(&mut has_begun, true) {
+            crate::node::membership::begin_term(group, now);
         }
     }
     assert!(group.leads() && group.is_settled());
@@ -100,8 +104,9 @@ fn a_follower_refuses_the_command_that_a_leader_proposes() {
 
     elect(&mut group, step.now);
     assert_eq!(role.update(&group, &mut step), Some(RoleChange::Elected));
+    let before = group.raft.last_index();
     role.take_forward(&mut group, &mut step, forward, None);
-    assert_eq!((group.raft.last_index(), handoffs(&mut step).len()), (2, 0));
+    assert_eq!((group.raft.last_index(), handoffs(&mut step).len()), (before + 1, 0));
     role.check_invariants(&group);
 }
 
@@ -114,8 +119,9 @@ fn the_log_is_compacted_only_once_its_checkpoint_is_durable() {
     assert!(durability.is_checkpoint_due(&group, &step, false));
     durability.start_checkpoint(&group, &mut step, Vec::new());
     assert_eq!((step.effects.checkpoint.len(), group.raft.base().index), (1, 0));
-    assert!(durability.checkpointed(&mut group, &mut step, 1));
-    assert_eq!(group.raft.base().index, 1);
+    let applied = group.machine.applied().index;
+    assert!(durability.checkpointed(&mut group, &mut step, applied));
+    assert_eq!(group.raft.base().index, applied);
     durability.check_invariants(&group);
 }
 

@@ -4,8 +4,7 @@ use trine_protocol::queue::{Delivery, Dequeued, EnqueueOptions, Flow, Receive, S
 
 use super::*;
 use crate::node::claim::Claim;
-use crate::node::cluster::roster::Raised;
-use crate::{level, record};
+use crate::record;
 
 fn poll() -> Dequeue {
     Dequeue { queue: "q".into(), visibility_ms: 3_600_000, wait_ms: 30_000, ..Dequeue::default() }
@@ -154,10 +153,11 @@ impl Follower {
     }
 }
 
-/// The ids of the messages that a node of the first feature level gives back.
+/// The ids of the messages that a node gives back.
 fn given_back(effects: &Effects) -> Vec<u64> {
-    let id = |forward: Forward| if let Request::Nack(nack) = forward.request { Some(nack.receipt.id) } else { None };
-    requests(effects).into_iter().filter_map(id).collect()
+    let receipts =
+        |forward: Forward| if let Request::GiveBack(back) = forward.request { back.receipts } else { Vec::new() };
+    requests(effects).into_iter().flat_map(receipts).map(|receipt| receipt.id).collect()
 }
 
 #[test]
@@ -195,7 +195,6 @@ fn what_a_dead_leader_delivered_goes_back_after_a_long_outage() {
 #[test]
 fn a_node_asks_the_next_leader_what_its_gone_client_has_won() {
     let (mut follower, id) = Follower::polling();
-    follower.replica.group.roster.raised = Raised::to(level::PROBES);
     follower.replica.handle(follower.now, Input::Gone { id: RequestId(1) });
     follower.answer(id, Err(Error::new(ErrorCode::NotLeader, "")));
     (0..50).for_each(|_| drop(follower.wait(1_000_000)));
@@ -226,7 +225,6 @@ fn a_node_whose_answer_was_lost_gets_the_same_message_again() {
 fn a_new_leader_answers_with_what_the_dead_one_delivered() {
     for commit in [3, 4] {
         let mut next = Follower::new();
-        next.replica.group.roster.raised = Raised::to(level::PROBES);
         next.append((1, 70), 1, commit);
         (0..100).for_each(|_| drop(next.wait(50_000)));
         for body in [Body::PreVoteReply { granted: true }, Body::VoteReply { granted: true }] {

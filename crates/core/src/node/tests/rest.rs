@@ -18,6 +18,7 @@ fn pass(alone: &mut Alone, skips: bool) -> (usize, BTreeMap<RequestId, u64>) {
             ticks += 1;
             alone.handle(Input::Tick);
         }
+        alone.answer_fetches();
         for id in alone.replies.keys() {
             answered.entry(*id).or_insert(alone.now.mono_us);
         }

@@ -57,30 +57,34 @@ fn the_next_versions_entries_are_read_by_the_next_version_only() {
 }
 
 #[test]
-fn a_majority_completes_a_founding_of_the_first_level_that_is_in_its_log() {
-    let mut replica = follower(level::this_build(false));
-    (replica.group.setup.bootstraps, replica.group.setup.timing.auto_upgrade_us) = (true, None);
-    let from = NodeId::numbered(1);
-    replica.handle(NOW, Input::PeerBuild { node: from, build: level::this_build(false) });
-    let later = Now { mono_us: 60 * NOW.mono_us, ..NOW };
-    assert!(
-        replica.membership.gathers(&replica.group, NOW, false)
-            && replica.membership.gathers(&replica.group, later, false),
-        "the third founder is absent"
-    );
-    let data = crate::record::encode(&crate::node::Command::Found(replica.group.roster.clone())).into();
-    let entries = vec![Entry { index: 1, term: 1, log_ms: 1, elapsed_ms: 0, data, membership: None }];
-    let body = Body::Append {
-        prev_index: 0,
-        prev_term: 0,
-        entries,
-        commit: 0,
-        round: 1,
-        log_time_ms: 1,
-        outages_counted: false,
-    };
-    replica.handle(later, Input::Peer { from, message: Box::new(GroupMessage::Raft(Message::new(1, body))) });
-    assert!(replica.group.roster.version == 0 && !replica.membership.gathers(&replica.group, later, false));
+fn founders_begin_at_the_highest_level_that_they_share_even_without_auto_upgrade() {
+    for reads in [level::LOWEST_SERVED, level::HIGHEST] {
+        let mut replica = follower(level::this_build(false));
+        (replica.group.setup.bootstraps, replica.group.setup.timing.auto_upgrade_us) = (true, None);
+        let (from, build) = (NodeId::numbered(1), Build { level_max: reads, ..level::this_build(false) });
+        replica.handle(NOW, Input::PeerBuild { node: from, build });
+        let mut now = NOW;
+        while !replica.group.leads() {
+            now.mono_us += 50_000;
+            assert!(now.mono_us < 60 * NOW.mono_us, "a majority of the founders is enough");
+            let mut inputs = vec![Input::Tick];
+            for body in [Body::PreVoteReply { granted: true }, Body::VoteReply { granted: true }] {
+                let message = Box::new(GroupMessage::Raft(Message::new(1, body)));
+                inputs.extend(
+                    (replica.group.raft.role() != raft::Role::Follower).then_some(Input::Peer { from, message }),
+                );
+            }
+            for input in inputs {
+                for write in replica.handle(now, input).persist {
+                    replica.handle(now, Input::Persisted { sequence: write.sequence });
+                }
+            }
+        }
+        let raft = &replica.group.raft;
+        let commands = (1..=raft.last_index()).filter_map(|index| Command::read(raft.entry(index)?, u32::MAX).unwrap());
+        let levels = commands.filter(|command| matches!(command, Command::Found(_))).map(|found| found.level());
+        assert_eq!(Vec::from_iter(levels), [reads]);
+    }
 }
 
 fn asked(replica: &mut Replica, to: u32) -> Result<(), String> {
@@ -108,15 +112,17 @@ fn the_level_does_not_rise_above_what_every_node_reads() {
         replica.handle(NOW, Input::PeerBuild { node: NodeId::numbered(node), build });
     };
     hears(&mut replica, 1, level::this_build(false));
-    assert!(asked(&mut replica, 2).unwrap_err().starts_with("node3 is not connected"));
-    hears(&mut replica, 3, Build::default());
-    let old = asked(&mut replica, 2).unwrap_err();
-    assert_eq!(
-        old,
-        "node3 runs Trine 0.1.0, which reads up to feature level 1: level 2 needs 0.1.1 or later on every node"
-    );
+    assert!(asked(&mut replica, 7).unwrap_err().starts_with("node3 is not connected"));
+    hears(&mut replica, 3, Build { level_min: 1, level_max: 6, version: "0.5.0".into() });
+    // 0 stands for the highest level.
+    for level in [7, 0] {
+        assert_eq!(
+            asked(&mut replica, level).unwrap_err(),
+            "node3 runs Trine 0.5.0, which reads up to feature level 6: level 7 needs 0.6.0 or later on every node"
+        );
+    }
     hears(&mut replica, 3, level::this_build(false));
-    assert_eq!(asked(&mut replica, 2), Ok(()));
+    assert_eq!((asked(&mut replica, 7), asked(&mut replica, 0)), (Ok(()), Ok(())));
     assert!(asked(&mut replica, level::REHEARSAL).unwrap_err().contains("needs a newer version"));
 }
 
@@ -133,29 +139,11 @@ fn a_node_that_hears_of_a_level_above_its_own_stops() {
 
 #[test]
 fn only_a_node_that_is_up_to_date_refuses_a_command_of_a_higher_level_for_good() {
-    let transact = || Request::from(trine_protocol::queue::Transact::default());
-    let refusal = |replica: &mut Replica| {
-        let session = Some(SessionRef { session: 3, sequence: 1, acked_below: 1, opens: 0 });
-        let input = Input::Request {
-            id: RequestId(1),
-            session,
-            deadline_us: 2 * NOW.mono_us,
-            payer: Default::default(),
-            request: Box::new(transact()),
-        };
-        replica.handle(NOW, input).reply.remove(0).1.unwrap_err().code
-    };
+    let session = SessionRef { session: 3, sequence: 1, acked_below: 1, opens: 0 };
     let mut replica = follower(level::this_build(false));
-    assert_eq!(refusal(&mut replica), ErrorCode::NotReady, "it has no list of nodes");
+    assert!(replica.group.may_miss_level_of(session), "it has no list of nodes");
     replica.handle(NOW, Input::Roster(Box::new(Roster { version: 1, ..replica.group.roster.clone() })));
-    assert_eq!(refusal(&mut replica), ErrorCode::NotReady, "it hears no leader");
+    assert!(replica.group.may_miss_level_of(session), "it hears no leader");
     commit(&mut replica, b"\xa4Tick");
-    assert_eq!(refusal(&mut replica), ErrorCode::InvalidArgument);
-    assert_eq!(replica.group.check_level_of_forwarded(&mut transact()).unwrap_err().code, ErrorCode::NotReady);
-
-    // The caller's group has level 5 already, and expects this one to keep the result.
-    replica.group.roster.raised = roster::Raised::to(4);
-    let mut call = trine_protocol::queue::Submit::default();
-    call.unique.get_or_insert_default().key = format!("step:watched:{:032x}", 7);
-    assert_eq!(replica.group.check_level_of_forwarded(&mut call.into()).unwrap_err().code, ErrorCode::NotReady);
+    assert!(!replica.group.may_miss_level_of(session));
 }

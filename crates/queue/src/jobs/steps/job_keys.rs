@@ -5,7 +5,6 @@
 
 use trine_base::ids::Index;
 use trine_base::record;
-use trine_protocol::Request;
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::step::Step;
@@ -35,17 +34,6 @@ fn ends_with_hash(key: &str) -> bool {
 /// Whether this is the unique key of a job whose result the cluster takes to its caller.
 pub(crate) fn is_watched(store: &Store, key: &str) -> bool {
     store.rules.watches_calls && has_watched_form(key)
-}
-
-/// Whether a request sends such a job. A group that does not know of feature level 5 yet would drop its result.
-#[expect(clippy::wildcard_enum_match_arm, reason = "steps send their jobs with no other command")]
-pub fn sends_watched_call(request: &Request) -> bool {
-    let unique = match request {
-        Request::Submit(job) => &job.unique,
-        Request::SendJob(send) => &send.job.unique,
-        _ => return false,
-    };
-    unique.as_ref().is_some_and(|unique| has_watched_form(&unique.key))
 }
 
 fn has_watched_form(key: &str) -> bool {

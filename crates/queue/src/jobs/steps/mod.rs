@@ -37,7 +37,6 @@ use std::collections::BTreeSet;
 
 use calls::{CallKey, Watch};
 pub(crate) use job_keys::is_watched;
-pub use job_keys::sends_watched_call;
 use results::Results;
 use serde::{Deserialize, Serialize};
 use step::{Failure, Step, StepList};

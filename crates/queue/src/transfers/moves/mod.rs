@@ -73,7 +73,7 @@ pub(super) struct MoveRunner {
     /// The jobs of a task that their targets have rejected. A page may be read again, and they must not be sent again.
     rejected: BTreeSet<Index>,
     /// Whether it has sent a batch. The first one is sent even to a full target, which may be full of copies of these
-    /// very jobs that the mover of feature level 4 has stored. The target recognises them as duplicates only for a
+    /// very jobs that a round of feature level 4 has stored. The target recognises them as duplicates only for a
     /// time.
     has_sent: bool,
     /// See [`MovePage::needs_standings`].
@@ -114,7 +114,7 @@ impl MoveRunner {
         self.needs_standings = page.needs_standings;
         let terms = page.terms.take();
         page.candidates.retain(|job| !self.rejected.contains(&job.id));
-        // A former leader, or the mover of feature level 4, may have recorded an error after this runner's first round.
+        // A former leader, or a round of feature level 4, may have recorded an error after this runner's first round.
         let shown = terms.as_ref().map(|terms| &terms.task.trouble);
         if self.recorded.is_none() || shown.is_some_and(|error| !error.is_empty()) {
             self.recorded = shown.cloned();

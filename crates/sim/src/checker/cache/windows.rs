@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 
 use trine_core::cache::Clocks;
 use trine_core::ids::{GroupId, Now, Term};
-use trine_core::level;
 use trine_core::node::Replica;
 use trine_protocol::Response;
 use trine_protocol::cache::{CopyGot, Version};
@@ -38,7 +37,7 @@ impl Windows {
         }
         self.now = replica.clocks(now);
         if let Some(cell) = replica.machine().and_then(|machine| machine.memory().summary(KEY)) {
-            let is_exact = replica.roster().level() >= level::EXACT_EXPIRY && !raft.elapsed_time_may_jump(now);
+            let is_exact = !raft.elapsed_time_may_jump(now);
             let is_own = raft.term_at(cell.version.epoch) == Some(self.term);
             self.expiries.entry(cell.version).or_insert((is_exact && is_own).then_some(cell.expires_ms));
         }

@@ -31,7 +31,7 @@ impl<'a> Load<'a> {
         for job in jobs {
             let counts = |by: &LimitBy| match job.state {
                 State::Running { .. } | State::Left(_) => true,
-                State::BackingOff { yields, .. } => *by == LimitBy::Key && (has_order || !yields),
+                State::BackingOff { .. } => *by == LimitBy::Key && has_order,
                 _ => false,
             };
             job.subjects().filter(|(by, _)| counts(by)).for_each(|subject| *load.entry(subject).or_default() += 1);

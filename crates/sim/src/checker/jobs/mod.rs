@@ -176,10 +176,6 @@ impl JobsChecker {
         self.groups[&id].witness.queues()
     }
 
-    pub(crate) fn topics_adopt_messages(&self, id: GroupId) -> bool {
-        self.groups[&id].witness.level() >= trine_core::level::QUEUE_RULES_V6
-    }
-
     /// Whether clients may have answers that the witness has yet to see: see [`Self::leader_left`].
     pub(crate) fn is_behind(&self, id: GroupId) -> bool {
         self.groups.get(&id).is_some_and(|group| group.unjudged.is_some())
@@ -213,7 +209,7 @@ impl JobsChecker {
     }
 
     /// A node writes entries.
-    pub(super) fn wrote(&mut self, group: GroupId, entries: &[Entry]) {
+    pub(crate) fn wrote(&mut self, group: GroupId, entries: &[Entry]) {
         let Some(Group { written, witness, .. }) = self.groups.get_mut(&group) else { return };
         let new = entries.iter().filter(|entry| entry.index > witness.index());
         written.extend(new.map(|entry| ((entry.index, entry.term), entry.clone())));

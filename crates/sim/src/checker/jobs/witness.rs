@@ -56,16 +56,8 @@ pub(super) struct Applied {
     pub(super) by_log: bool,
     /// The deliveries of all queues that have timed out with it.
     pub(super) timed_out: u64,
-    /// Whether the group is below [`QUEUE_RULES_V4`](trine_core::level::QUEUE_RULES_V4).
-    pub(super) before_level_4: bool,
-    /// Whether timeouts put jobs under suspicion.
-    pub(super) isolates: bool,
-    /// Whether consumers have windows for suspects, and declined jobs stay ready.
-    pub(super) has_windows: bool,
     /// Whether a replacement runs after a holder that it cannot replace, and a topic keeps later messages with the adopted.
     pub(super) from_level_7: bool,
-    /// Whether a unique key that no job holds names the newest dead job.
-    pub(super) keys_find_dead_jobs: bool,
 }
 
 impl Applied {
@@ -99,10 +91,6 @@ impl Witness {
         self.machine.applied().index
     }
 
-    pub(super) fn level(&self) -> u32 {
-        self.machine.level()
-    }
-
     pub(super) fn queues(&self) -> &queue::State {
         self.machine.queue()
     }
@@ -117,9 +105,6 @@ impl Witness {
         let before = timed_out(&self.machine);
         let id = entry.index + self.machine.queue().id_offset();
         let outcome = self.machine.apply(entry, command.as_ref());
-        let before_level_4 = self.machine.level() < trine_core::level::QUEUE_RULES_V4;
-        let isolates = self.machine.level() >= trine_core::level::QUEUE_RULES_V5;
-        let keys_find_dead_jobs = self.machine.level() >= trine_core::level::QUEUE_RULES_V5;
         let by_log = matches!(command, Some(Command::OnceBeforeGap(..)));
         let event = match (command, outcome) {
             (
@@ -131,12 +116,6 @@ impl Witness {
             {
                 event_of(Operation::Queue(*dequeue), result.map(Answer::Queue))
             }
-            (Some(Command::PollReceive(receive)), Outcome::Polled(result)) => {
-                event_of(Operation::Queue(queue::Command::Receive(receive)), result.map(Answer::Queue))
-            }
-            (Some(Command::Poll(dequeue)), Outcome::Polled(Ok(answer))) => {
-                Event::Queue(Box::new(queue::Command::Dequeue(dequeue)), answer)
-            }
             (Some(Command::Fire(firing)), _) => Event::Fire(firing, self.machine.queue().is_live(id)),
             (Some(Command::Date(ahead_ms)), _) => Event::WallClock(ahead_ms),
             _ => Event::Nothing,
@@ -145,11 +124,7 @@ impl Witness {
             event,
             id,
             by_log,
-            before_level_4,
-            isolates,
-            has_windows: self.machine.level() >= trine_core::level::QUEUE_RULES_V6,
             from_level_7: self.machine.level() >= trine_core::level::QUEUE_RULES_V7,
-            keys_find_dead_jobs,
             timed_out: timed_out(&self.machine) - before,
         })
     }

@@ -96,7 +96,7 @@ impl Shop {
         client: usize,
         seen: &JobsChecker,
     ) -> Option<Drawn> {
-        let model = seen.workflows.as_ref().filter(|_| seen.states().all(|(_, state)| state.uses_streams()))?;
+        let model = seen.workflows.as_ref()?;
         if let Some(request) = self.declare(random, seen) {
             return Some(routed(request));
         }

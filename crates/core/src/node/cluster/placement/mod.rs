@@ -88,7 +88,7 @@ pub struct Table {
     pub is_outdated: bool,
     /// The version of the list after an operator's last change. The planner's versions void no request of an operator.
     pub reshaped_at: Index,
-    /// Empty below feature level 6.
+    /// Empty in a table from below feature level 6.
     #[serde(default, skip_serializing_if = "Marks::is_empty")]
     pub marks: Marks,
 }
@@ -136,9 +136,9 @@ pub struct Move {
 pub enum Reason {
     /// Restores a copy that was on a dead node, or has failed.
     Repair,
-    /// Relieves a node that is nearly full. From feature level 6.
+    /// Relieves a node that is nearly full.
     Room,
-    /// Empties a node for an operator. From feature level 6.
+    /// Empties a node for an operator.
     Drain,
     /// Spreads a group over more zones.
     Spread,

@@ -34,11 +34,6 @@ impl Capacity {
         self.size.map(|bytes| (bytes / 100 * 10).min(4 * GIB))
     }
 
-    /// What the node can take before it is nearly full.
-    pub(crate) fn spare_to_upper_mark(self) -> Space {
-        self.spare.zip(self.upper_mark(), u64::saturating_sub)
-    }
-
     pub(super) fn is_nearly_full(self) -> bool {
         !self.spare.covers(self.upper_mark())
     }

@@ -24,7 +24,7 @@ pub struct NodeReport {
     pub(crate) groups: BTreeMap<GroupId, GroupReport>,
     /// None if the node does not measure it.
     pub(crate) spare: Option<Space>,
-    /// From feature level 6.
+    /// None until the node has measured its disk and memory.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) hardware: Option<Hardware>,
 }
@@ -76,7 +76,7 @@ pub struct Members {
     pub(crate) size: Space,
     /// A body has no intact copy, so no snapshot can be completed.
     pub(crate) is_damaged: bool,
-    /// The leaving nodes that still own cache keys. From feature level 6.
+    /// The leaving nodes that still own cache keys.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) leaving_owners: BTreeSet<NodeId>,
 }

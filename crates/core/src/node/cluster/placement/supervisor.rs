@@ -18,7 +18,6 @@ use trine_protocol::cluster::NodeStanding;
 
 use crate::bugs::{self, Bug};
 use crate::ids::{GroupId, Index, NodeId, ReplicaId};
-use crate::level;
 use crate::node::free_space::Shortages;
 use crate::node::roster::NODES_MAX;
 use crate::node::{Roster, Timing};
@@ -27,7 +26,7 @@ use super::learners::update_learners;
 use super::obstacles::Obstacles;
 use super::planner::{GroupState, NodeState, Planner};
 use super::troubles::{Trouble, Troubles};
-use super::{Capacity, GroupReport, Marks, Members, Move, NodeReport, Reason, Table};
+use super::{Capacity, GroupReport, Members, Move, NodeReport, Reason, Table};
 
 /// A node is away after this long without a report. It sends six in that time.
 pub(super) const AWAY_US: u64 = 3_000_000;
@@ -153,7 +152,6 @@ impl Supervisor {
         if self.awaits_first_reports(facts, current) {
             return None;
         }
-        let has_marks = facts.roster.level() >= level::DRAINS;
         let mut table = current.clone();
         self.ended.retain(|(_, ended_us)| facts.now_us < ended_us + AWAY_US);
         self.update_nodes(facts, &mut table);
@@ -184,13 +182,6 @@ impl Supervisor {
         self.count_copies(facts, &mut table);
         self.note_departures(facts, &mut table);
         table.is_outdated = false;
-        if !has_marks {
-            // Older nodes could not read these.
-            table.marks = Marks::default();
-            if let Some(moving) = table.moving.as_mut().filter(|moving| moving.reason <= Reason::Drain) {
-                moving.reason = Reason::Repair;
-            }
-        }
         (table != *current).then_some(table)
     }
 
@@ -295,15 +286,13 @@ impl Supervisor {
             let mut groups = (0..table.voters.len() as u32).filter_map(|group| self.members(now_us, GroupId(group)));
             let owns_keys = groups.any(|members| members.leaving_owners.contains(&id.node));
             let observed = self.nodes.entry(id).or_default();
-            // The leaders of the groups need time to hear of the removal, and report its keys only from level 6.
-            let are_keys_reported =
-                roster.level() < level::DRAINS || now_us >= *observed.unneeded_us.get_or_insert(now_us) + AWAY_US;
+            // The leaders of the groups need time to hear of the removal, and to report its keys.
+            let are_keys_reported = now_us >= *observed.unneeded_us.get_or_insert(now_us) + AWAY_US;
             // A node whose disk hangs cannot store the list, and so never exits by itself.
             let has_stopped = observed.hangs() || now_us >= observed.heard_us + AWAY_US;
             if owns_keys || !are_keys_reported || !has_stopped {
                 continue;
             }
-            // Below feature level 6, this is all that the table can say.
             table.dead.insert(id.node);
             let forgotten = &mut table.marks.forgotten;
             forgotten.push(id.node);

@@ -496,17 +496,6 @@ fn a_useless_copy_is_replaced_in_time_although_it_flaps_and_the_leader_changes()
 }
 
 #[test]
-fn a_removal_below_level_6_writes_only_what_older_nodes_read() {
-    let mut world = World { down: vec![node(3)], ..World::new(4, 4, false) };
-    world.roster.raised = roster::Raised::to(crate::level::PLACEMENT);
-    world.reshape(removal(3));
-    world.run(60);
-    assert!(world.held_by(3) == 0 && world.moves.iter().all(|made| made.reason == Reason::Repair));
-    assert!(world.roster.is_gone(node(3)));
-    assert_eq!(crate::record::encode(world.table())[0], 0x9c, "an array of twelve fields");
-}
-
-#[test]
 fn a_drain_does_not_wait_out_the_long_pause_of_an_earlier_move() {
     let mut world = World { slow: vec![node(4)], ..World::new(4, 1, false) };
     world.reshape(removal(3));
@@ -561,11 +550,9 @@ fn a_node_whose_first_report_is_late_gets_its_share_at_once() {
 #[test]
 fn a_removed_node_is_forgotten_once_it_has_exited_and_owns_no_key() {
     let mut world = World { trouble: |it| it.leaving_owners = [node(3)].into(), ..World::new(4, 1, false) };
-    world.roster.raised = roster::Raised::to(crate::level::PLACEMENT);
     world.reshape(removal(3));
     world.run(10);
     world.down = vec![node(3)];
-    world.reshape(Reshaping::Upgrade(crate::level::DRAINS));
     world.run(10);
     assert!(world.roster.is_leaving(node(3)));
     world.trouble = |_| {};
@@ -618,11 +605,10 @@ fn a_removed_node_whose_disk_hangs_is_forgotten_although_it_cannot_exit() {
 }
 
 #[test]
-fn a_rise_to_level_6_waits_for_the_leaders_to_report_the_keys_of_a_removed_node() {
+fn a_removal_from_before_the_barrier_waits_for_the_leaders_to_report_the_keys_of_a_removed_node() {
     let mut world = World { down: vec![node(3)], ..World::new(4, 1, false) };
     world.roster.raised = roster::Raised::to(crate::level::PLACEMENT);
     world.reshape(removal(3));
-    world.run(20);
     world.reshape(Reshaping::Upgrade(crate::level::DRAINS));
     world.run(1);
     world.trouble = |it| it.leaving_owners = [node(3)].into();

@@ -3,8 +3,6 @@
 //! The id of a cluster does not distinguish it from one that was bootstrapped again with the same flags. The data
 //! directories of its founders do. Any two majorities of the founders share a name, so two nodes of different
 //! bootstraps know one founder with different directories.
-//!
-//! 0.1.0 and 0.1.1 send no introduction, and skip the one that they get.
 
 use std::collections::BTreeSet;
 
@@ -74,12 +72,6 @@ pub struct Introduction {
 }
 
 impl Introduction {
-    /// The introduction implied by an older version that refuses a node with `LostData`. No directory has the
-    /// incarnation 0.
-    pub fn of_lost_data() -> Self {
-        Self { knows_as: Some(Incarnation(0)), progress: Progress::HasData, ..Self::default() }
-    }
-
     /// Whether the sender has data, and counts this node among its own.
     pub fn claims(&self, node: NodeId) -> bool {
         self.to == Some(node) && self.progress > Progress::Blank

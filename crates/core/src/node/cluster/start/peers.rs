@@ -100,8 +100,8 @@ impl Peers {
         }
     }
 
-    /// Decides whether a node's messages are accepted, and learns from a node that is accepted. Older versions give no
-    /// introduction.
+    /// Decides whether a node's messages are accepted, and learns from a node that is accepted. Versions before 0.2.0 give
+    /// no introduction, and are refused for their build afterwards.
     ///
     /// # Errors
     /// `LostData` for another data directory of a member, and `WrongCluster` for any other stranger.
@@ -337,8 +337,7 @@ impl Peers {
         self.start.joins && roster.version == 0
     }
 
-    /// The list of nodes with the newest addresses: the cluster's list follows a move only when it has a leader and
-    /// feature level 3.
+    /// The list of nodes with the newest addresses: the cluster's list follows a move only when it has a leader.
     pub fn locate(&self, roster: &Roster) -> Roster {
         let mut located = roster.clone();
         for (node, listed) in &mut located.nodes {

@@ -12,7 +12,6 @@ impl Ledger {
         let job = &self.jobs[&id];
         let has_maximum = self.throttles.get(&job.queue).is_some_and(Throttle::has_maximum);
         if let State::Running { until_ms } = job.state
-            && !self.now.before_level_4
             && (has_maximum || !job.key.is_empty() || job.unique.is_some())
         {
             self.held_slots.insert(id, until_ms);

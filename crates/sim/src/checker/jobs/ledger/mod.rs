@@ -36,10 +36,6 @@ pub(super) struct Now {
     pub(super) elapsed_ms: u64,
     /// Whether its delays count in log time.
     pub(super) by_log: bool,
-    before_level_4: bool,
-    isolates: bool,
-    has_windows: bool,
-    keys_find_dead_jobs: bool,
     replacements_rerun: bool,
     /// The true time of its commit.
     true_us: u64,
@@ -51,7 +47,7 @@ pub(super) enum State {
     Scheduled { until_ms: u64, by_log: bool },
     Joining,
     Running { until_ms: u64 },
-    BackingOff { until_ms: u64, yields: bool },
+    BackingOff { until_ms: u64 },
     // It waits for the slot of a job with its unique key.
     Following(Index),
     // It is the rerun of this holder of its unique key.
@@ -80,8 +76,6 @@ pub(super) struct Job {
     attempts: u32,
     attempts_max: u32,
     suspicion: Suspicion,
-    /// It has timed out at feature level 5, and has not been delivered at a later one. So it may still run alone.
-    timed_out_before_windows: bool,
     hidden: suspects::Hidden,
     /// Its key has had an order since it became ready. If it was set aside then, it still holds that key.
     pub(super) may_hold_key: bool,
@@ -233,10 +227,6 @@ impl Ledger {
             log_ms,
             elapsed_ms,
             by_log: applied.by_log,
-            before_level_4: applied.before_level_4,
-            isolates: applied.isolates,
-            has_windows: applied.has_windows,
-            keys_find_dead_jobs: applied.keys_find_dead_jobs,
             replacements_rerun: applied.from_level_7,
             true_us,
         };
@@ -298,7 +288,7 @@ impl Ledger {
     fn set(&mut self, id: Index, state: State) {
         let true_us = self.now.true_us;
         let state = if state == State::Ready { self.ready_or_blocked(id) } else { state };
-        let may_hold_key = self.has_order(&self.jobs[&id].queue) || !self.now.has_windows;
+        let may_hold_key = self.has_order(&self.jobs[&id].queue);
         let job = self.job_mut(id);
         job.may_hold_key = may_hold_key || (job.may_hold_key && job.state == State::Ready);
         let was_dead = std::mem::replace(&mut job.state, state) == State::Dead;
@@ -330,7 +320,7 @@ impl Ledger {
             let job = &self.jobs[id];
             let (until_ms, now_ms, next) = match job.state {
                 State::Running { until_ms } if job.attempts >= job.attempts_max => (until_ms, log_ms, State::Dead),
-                State::Running { until_ms } | State::BackingOff { until_ms, .. } => (until_ms, log_ms, State::Ready),
+                State::Running { until_ms } | State::BackingOff { until_ms } => (until_ms, log_ms, State::Ready),
                 State::Scheduled { until_ms, by_log } => {
                     (until_ms, if by_log { log_ms } else { elapsed_ms }, State::Ready)
                 }
@@ -367,7 +357,7 @@ impl Ledger {
 
     /// Whether a job is a failed join that only `RunJob` starts.
     fn lacks_member(&self, job: &Job) -> bool {
-        let Some(join) = job.join.as_ref().filter(|join| join.has_failed && !self.now.before_level_4) else {
+        let Some(join) = job.join.as_ref().filter(|join| join.has_failed) else {
             return false;
         };
         let is_lost = |id: &Index| matches!(self.jobs[id].state, State::Left(end) if end != JobState::Done);
@@ -391,7 +381,7 @@ impl Ledger {
     /// Ends a delivery. The job comes again after this delay.
     fn put_back(&mut self, receipt: Receipt, counts: bool, delay_ms: u64, dies: bool) -> Check {
         self.check_receipt(receipt)?;
-        let (until_ms, yields) = (self.now.log_ms + delay_ms, !self.now.before_level_4);
+        let until_ms = self.now.log_ms + delay_ms;
         let job = self.job_mut(receipt.id);
         expect(JobState::Running, job.state())?;
         job.token = None;
@@ -399,7 +389,7 @@ impl Ledger {
         let state = match delay_ms {
             _ if dies || job.attempts >= job.attempts_max => State::Dead,
             0 => State::Ready,
-            _ => State::BackingOff { until_ms, yields },
+            _ => State::BackingOff { until_ms },
         };
         self.set(receipt.id, state);
         Ok(())
@@ -436,10 +426,9 @@ impl Ledger {
     fn check_found(&self, queue: &str, job: &WhichJob, id: Index, was: JobState) -> Check {
         let right = match job {
             WhichJob::Id(id) => Some(*id),
-            WhichJob::Unique(key) => self.holder(queue, key).or_else(|| {
-                let newest_dead = self.ids(queue, |job| job.unique.as_ref() == Some(key)).pop();
-                newest_dead.filter(|_| self.now.keys_find_dead_jobs)
-            }),
+            WhichJob::Unique(key) => {
+                self.holder(queue, key).or_else(|| self.ids(queue, |job| job.unique.as_ref() == Some(key)).pop())
+            }
         };
         expect((Some(id), was), (right, self.job(id)?.state()))
     }
@@ -458,7 +447,7 @@ impl Ledger {
 
     /// A delivery for which no handler has begun does not use up the rate.
     fn refund_rate(&mut self, queue: &str, receipt: Receipt) {
-        if let Some(throttle) = self.throttles.get_mut(queue).filter(|_| !self.now.before_level_4) {
+        if let Some(throttle) = self.throttles.get_mut(queue) {
             throttle.give_back(&self.jobs[&receipt.id], receipt.token, self.now.log_ms);
         }
     }
@@ -576,9 +565,7 @@ impl Ledger {
                 return Err(format!("{} gets job {id}, although {objection}", dequeue.consumer));
             }
             self.served.insert(dequeue.consumer.clone());
-            let has_windows = self.now.has_windows;
             let job = self.job_mut(*id);
-            job.timed_out_before_windows &= !has_windows;
             job.consumer.clone_from(&dequeue.consumer);
             job.attempts += 1;
             job.token = Some(*token);
@@ -648,7 +635,7 @@ impl Ledger {
         if let Some(holder) = self.holder_for(submit).filter(is_replaceable) {
             self.set(holder, State::Left(JobState::Replaced));
         }
-        if let Some(unique) = unique.as_ref().filter(|unique| unique.replace && !self.now.before_level_4) {
+        if let Some(unique) = unique.as_ref().filter(|unique| unique.replace) {
             let is_older = |job: &Job| job.unique.as_ref() == Some(&unique.key) && job.member_of.is_none();
             self.ids(&enqueue.queue, is_older).into_iter().for_each(|id| self.job_mut(id).is_outdated = true);
         }
@@ -681,7 +668,6 @@ impl Ledger {
             attempts: 0,
             attempts_max: options.max_deliveries,
             suspicion: Suspicion::None,
-            timed_out_before_windows: false,
             hidden: suspects::Hidden::default(),
             may_hold_key: false,
             consumer: String::new(),

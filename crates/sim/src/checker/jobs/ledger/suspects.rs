@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use trine_core::ids::Index;
 use trine_protocol::queue::{Decline, Declined, MessageState, Suspicion};
 
-use super::{Job, Ledger, Now, State, expect};
+use super::{Job, Ledger, State, expect};
 use crate::checker::Check;
 
 /// A queue forgets a consumer so long after its last change.
@@ -59,12 +59,10 @@ impl Ledger {
 
     /// Raises the suspicion of a job whose time is over, if that was the time of a delivery.
     pub(super) fn suspect_if_running(&mut self, id: Index) {
-        let Now { isolates, has_windows, .. } = self.now;
         let job = self.job_mut(id);
-        if isolates && is_running(job) && !job.consumer.is_empty() {
+        if is_running(job) && !job.consumer.is_empty() {
             let is_suspect = job.suspicion != Suspicion::None || job.attempts + 1 >= job.attempts_max;
             job.suspicion = if is_suspect { Suspicion::Suspect } else { Suspicion::TimedOut };
-            job.timed_out_before_windows = !has_windows;
             self.reset_window(id);
         }
     }
@@ -72,7 +70,7 @@ impl Ledger {
     /// A handler reports on a job, so that job has not crashed it. Call this before the job leaves its state.
     pub(super) fn clear_suspicion(&mut self, id: Index) -> Check {
         let job = self.job(id)?;
-        if self.now.has_windows && is_running(job) && job.suspicion == Suspicion::Suspect {
+        if is_running(job) && job.suspicion == Suspicion::Suspect {
             let held =
                 self.held_by(&job.queue, &job.consumer).filter(|held| held.suspicion == Suspicion::Suspect).count();
             self.update_consumer(id, |consumer| consumer.window = consumer.window.max(held).saturating_mul(2));
@@ -83,7 +81,7 @@ impl Ledger {
 
     pub(super) fn decline(&mut self, decline: &Decline, answer: Declined) -> Check {
         let (id, now_ms) = (decline.receipt.id, self.now.log_ms);
-        let stays_ready = self.now.has_windows && !self.job(id)?.consumer.is_empty();
+        let stays_ready = !self.job(id)?.consumer.is_empty();
         if !stays_ready {
             return self.put_back(decline.receipt, answer.counted, answer.delay_ms.into(), false);
         }
@@ -109,7 +107,7 @@ impl Ledger {
 
     fn runs_alone(&self, job: &Job) -> bool {
         let is_last_attempt = job.attempts + u32::from(!is_running(job)) >= job.attempts_max;
-        job.suspicion == Suspicion::Suspect && (is_last_attempt || !self.now.has_windows)
+        job.suspicion == Suspicion::Suspect && is_last_attempt
     }
 
     /// Why a consumer must not get a ready job now, if it must not.
@@ -132,10 +130,7 @@ impl Ledger {
     /// Whether a ready job may have to wait for another consumer than this one.
     pub(super) fn may_keep_apart(&self, job: &Job, name: &str) -> bool {
         // A timed-out job does not overtake one that waits to run alone. The model does not know their order.
-        let goes_first = |other: &Job| {
-            let has_old_rule = other.timed_out_before_windows && other.suspicion == Suspicion::Suspect;
-            has_old_rule || (other.state == State::Ready && self.runs_alone(other))
-        };
+        let goes_first = |other: &Job| other.state == State::Ready && self.runs_alone(other);
         let may_give_way = job.suspicion != Suspicion::None
             && self.held_by(&job.queue, name).next().is_some()
             && self.in_queue(&job.queue).any(|(_, other)| goes_first(other));

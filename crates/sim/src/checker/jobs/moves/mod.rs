@@ -2,14 +2,13 @@
 //!
 //! - A message stays until it is acknowledged, its queue is deleted, or another queue has stored its copy.
 //! - A delivery holds up the later messages of its key, which keeps its order in moves too.
-//! - A queue delivers nothing while a round of its task copies messages.
 //! - A command is refused for its condition if and only if that fails.
 //! - A message is a duplicate if and only if its queue has seen its id since the last deletion.
 //! - Clients see what the log says. Waiting receives are woken, and in a world without faults served in time.
 //!
 //! # Caveats
-//! - Movers stop with the faults, so only `progress` requires that a move ends.
-//! - From feature level 5 the model only follows the messages that streams take and bring. `transfers` judges those.
+//! - Runners stop with the faults, so only `progress` requires that a move ends.
+//! - The model only follows the messages that streams take and bring. `transfers` judges those.
 
 mod model;
 
@@ -20,16 +19,14 @@ use trine_core::ids::GroupId;
 use trine_core::queue::{Answer, Command, DeliveredMessage, Instants, State};
 use trine_core::raft::Entry;
 use trine_protocol::limits::DEDUP_WINDOW_MS_DEFAULT;
-use trine_protocol::queue::{
-    BatchMessage, Delivery, Header, IfQueue, Receipt, Receive, Setting, SettleMove, Submitted,
-};
+use trine_protocol::queue::{BatchMessage, Delivery, IfQueue, Receipt, Receive, Setting, Submitted};
 use trine_protocol::{Error, ErrorCode, Request, Response};
 
 use super::witness::{Applied, Event};
 use super::{Reached, arrivals, newly_stored, same, usable};
 use crate::checker::received::{Deliveries, Fate};
 use crate::checker::{Check, Operation};
-use crate::workload::moves::{ORIGIN, QUEUES};
+use crate::workload::moves::QUEUES;
 use model::{Message, Queue};
 
 type Name = &'static str;
@@ -63,8 +60,6 @@ fn subject(command: &Command) -> Option<(&str, Option<IfQueue>)> {
         Command::AckBatch(it) => (&it.queue, None),
         Command::Retime(it) => (&it.queue, None),
         Command::GiveBack(it) => (&it.queue, None),
-        Command::SettleMove(it) => (&it.queue, None),
-        Command::RecordMove(it) => (&it.queue, None),
         _ => return None,
     })
 }
@@ -89,12 +84,10 @@ impl MovesChecker {
     ) -> Check {
         for (name, _) in QUEUES.into_iter().filter(|(_, home)| *home == group) {
             let version = self.queues[name].version;
-            self.queue(name).before_level_4 = applied.before_level_4;
             self.queue(name).advance(entry.index, entry.log_ms);
             self.judge((name, group), entry, applied).map_err(|what| format!("queue {name}: {what}"))?;
             self.follow_transfer(name, applied, state);
             let shown = state.show(Instants::default(), name);
-            self.queue(name).task = shown.profile.and_then(|profile| profile.running().map(|running| running.task));
             let (queue, line) = (&self.queues[name], shown.line);
             same("ready, in flight and dead", (name, [line.ready, line.in_flight, line.dead]), (name, queue.counts()))?;
             let (is_servable, has_changed) = (queue.next().is_some(), queue.version != version);
@@ -140,7 +133,7 @@ impl MovesChecker {
             }
             (Command::DeleteQueue(delete), _) => {
                 queue.version.take_if(|_| !delete.keeps_declaration);
-                (queue.messages, queue.dedup, queue.attempts, queue.departed, queue.held_ms) = Default::default();
+                (queue.messages, queue.dedup, queue.attempts) = Default::default();
             }
             (Command::EnqueueBatch(batch), Answer::EnqueuedBatch(got)) => {
                 for (message, result) in batch.messages.iter().zip(got.results(batch.messages.len())) {
@@ -169,12 +162,6 @@ impl MovesChecker {
                     back.receipts.iter().filter(|receipt| queue.give_back(&back.receipts, **receipt)).collect();
                 taken.into_iter().try_for_each(|receipt| self.deliveries.note(group, *receipt, Fate::GivenBack))?;
             }
-            (Command::RecordMove(record), _) if record.begins => queue.hold(record.task, true),
-            (Command::SettleMove(settle), _) => self.settled(name, settle)?,
-            (Command::RecordMove(record), _) => {
-                let ids = record.moved.iter().map(|moved| moved.id).collect();
-                self.settled(name, &SettleMove { task: record.task, ids, ..SettleMove::default() })?;
-            }
             _ => return Err(format!("{command:?} is answered by {answer:?}")),
         }
         Ok(())
@@ -192,8 +179,6 @@ impl MovesChecker {
     }
 
     fn enqueued(&mut self, name: Name, elapsed_ms: u64, message: &BatchMessage, got: Submitted) -> Check {
-        let origin = Header::find(&message.headers, ORIGIN);
-        self.reached.note("repeated copy", origin.is_some() && got.duplicate);
         let queue = self.queue(name);
         let dedup_id = message.options.as_ref().map(|options| &options.dedup_id).filter(|id| !id.is_empty());
         // An id that came right after an outage lasts for longer in elapsed time.
@@ -206,47 +191,6 @@ impl MovesChecker {
         queue.dedup.extend(dedup_id.map(|id| (id.clone(), (got.id, elapsed_ms))));
         queue.messages.insert(got.id, Message::new(message));
         self.stored.insert((name, got.id), message.clone());
-        origin.map_or(Ok(()), |origin| self.copied(origin, message))
-    }
-
-    fn copied(&mut self, origin: &str, copy: &BatchMessage) -> Check {
-        let of_queue = |(name, _): (Name, _)| Some((name, origin.strip_suffix(name)?.strip_suffix('@')?.parse().ok()?));
-        let (name, id): (Name, u64) = QUEUES.into_iter().find_map(of_queue).ok_or("a copy of nothing")?;
-        let content = |message: &BatchMessage| {
-            (message.body.clone(), message.headers.first().cloned(), Message::new(message).key)
-        };
-        same("a copy", Some(content(copy)), self.stored.get(&(name, id)).map(content))?;
-        let messages = &self.queues[name].messages;
-        let Some(original) = messages.get(&id) else { return Ok(()) };
-        let died_in = |id: u64| Header::find(&self.stored[&(name, id)].headers, Header::DIED_IN);
-        // Whoever has seen the original has seen these too, on their way to the same target.
-        let goes_first = |other: u64, message: &Message| match Header::find(&copy.headers, Header::DIED_IN) {
-            Some(_) => message.died.is_some() && message.died <= original.died,
-            None => message.token == 0 && died_in(other) == died_in(id),
-        };
-        if let Some((other, _)) =
-            messages.range(..id).find(|(other, message)| !message.is_copied && goes_first(**other, message))
-        {
-            return Err(format!("the copy of {origin} overtakes message {other}"));
-        }
-        self.queue(name).messages.entry(id).and_modify(|original| original.is_copied = true);
-        Ok(())
-    }
-
-    fn settled(&mut self, name: Name, settle: &SettleMove) -> Check {
-        self.reached.note("target that refuses", !settle.trouble.is_empty());
-        self.queue(name).hold(settle.task, false);
-        for id in &settle.ids {
-            let is_copied = self.queues[name].messages.get(id).map(|message| message.is_copied);
-            self.reached.note("late round", is_copied.is_none());
-            self.reached.note("dead message moved", is_copied.is_some() && settle.task == 0);
-            self.reached.note("message moved by a task", is_copied.is_some() && settle.task > 0);
-            match is_copied {
-                Some(true) => self.queue(name).depart(*id),
-                Some(false) => return Err(format!("message {id} is removed, and no queue has stored its copy")),
-                None => {}
-            }
-        }
         Ok(())
     }
 

@@ -5,9 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use trine_core::queue::ONLY_UNREPEATED;
 use trine_protocol::queue::{BatchMessage, IfQueue, NewTimeout, Receipt, Receive};
 
-/// The longest time for which a round of a task stops the deliveries of its queue.
-const HOLD_MS: u64 = 10_000;
-
 #[derive(Debug, Default)]
 pub(super) struct Message {
     pub(super) key: String,
@@ -23,8 +20,6 @@ pub(super) struct Message {
     until_ms: Option<u64>,
     /// The entry with which it died.
     pub(super) died: Option<u64>,
-    /// Whether another queue has stored a copy.
-    pub(super) is_copied: bool,
     /// If it was requeued at the back: the id that it stands behind, and how far.
     position: Option<(u64, u64)>,
 }
@@ -50,14 +45,6 @@ pub(super) struct Queue {
     pub(super) dedup: BTreeMap<String, (u64, u64)>,
     /// The messages of each named receive that can be repeated.
     pub(super) attempts: BTreeMap<String, Vec<u64>>,
-    /// Below that feature level, a message that returns always keeps its position.
-    pub(super) before_level_4: bool,
-    /// The task that runs.
-    pub(super) task: Option<u64>,
-    /// The log time until which a round of it stops the deliveries.
-    pub(super) held_ms: u64,
-    /// The messages that have moved away in flight. Each holds its key until its delivery ends.
-    pub(super) departed: BTreeMap<u64, Message>,
     /// The messages that a stream has taken. They count in the states in which they have left.
     in_transit: BTreeMap<u64, Message>,
     /// The current entry and its log time.
@@ -87,22 +74,6 @@ impl Queue {
         let ends = self.messages.iter().filter_map(|(id, message)| Some((message.until_ms?, *id)));
         let due: BTreeSet<(u64, u64)> = ends.filter(|(until_ms, _)| *until_ms <= now_ms).collect();
         due.into_iter().for_each(|(_, id)| self.hide(id, 0));
-        self.departed.retain(|_, message| message.until_ms > Some(now_ms));
-    }
-
-    /// A round of this task begins or ends.
-    pub(super) fn hold(&mut self, task: u64, begins: bool) {
-        if self.task == Some(task) {
-            self.held_ms = if begins { self.now_ms + HOLD_MS } else { 0 };
-        }
-    }
-
-    /// Removes a message that has moved.
-    pub(super) fn depart(&mut self, id: u64) {
-        let message = self.remove(id);
-        if message.until_ms.is_some() && !message.key.is_empty() && !self.before_level_4 {
-            self.departed.insert(id, message);
-        }
     }
 
     /// Sets aside the messages that a stream has taken, and puts back those that it has returned.
@@ -116,17 +87,12 @@ impl Queue {
         }
     }
 
-    /// A worker has stopped.
-    fn report(&mut self, receipt: Receipt) {
-        self.departed.retain(|&id, message| receipt != Receipt { id, token: message.token });
-    }
-
     fn first(&self, is: impl Fn(&Message) -> bool) -> Option<u64> {
         self.messages.iter().find(|(_, message)| is(message)).map(|(id, _)| *id)
     }
 
     pub(super) fn next(&self) -> Option<u64> {
-        self.offered().first().map(|(_, id)| *id).filter(|_| self.held_ms <= self.now_ms)
+        self.offered().first().map(|(_, id)| *id)
     }
 
     /// The positions and ids of the messages that may be delivered. A key offers its oldest ready message if nobody
@@ -142,7 +108,6 @@ impl Queue {
         let ready = self.messages.iter().filter(|(_, message)| message.is_ready());
         let oldest = ready.filter(|(_, message)| message.key.is_empty() || keys.insert(message.key.clone()));
         let free = oldest.filter(|(id, message)| !is_held(&message.key) || returns(**id, message));
-        let free = free.filter(|(_, message)| self.departed.values().all(|gone| gone.key != message.key));
         free.map(|(id, message)| (message.position.unwrap_or((*id, 0)), *id)).collect()
     }
 
@@ -194,7 +159,7 @@ impl Queue {
         self.change(id).until_ms = (visibility_ms > 0).then_some(self.now_ms + u64::from(visibility_ms));
         if visibility_ms == 0 && self.is_exhausted(id) && !self.moves_dead {
             self.change(id).died = Some(self.index);
-        } else if visibility_ms == 0 && !self.before_level_4 && !keeps_position {
+        } else if visibility_ms == 0 && !keeps_position {
             self.requeue_at_back(id);
         }
     }
@@ -241,7 +206,6 @@ impl Queue {
 
     /// Returns whether the receipt is accepted.
     pub(super) fn ack(&mut self, receipt: Receipt, in_time: bool) -> bool {
-        self.report(receipt);
         let is_accepted = self.delivered(receipt).is_some_and(|message| !in_time || message.until_ms.is_some());
         if is_accepted {
             self.remove(receipt.id);
@@ -251,11 +215,9 @@ impl Queue {
 
     /// Returns whether the receipt is accepted.
     pub(super) fn retime(&mut self, NewTimeout { receipt, visibility_ms }: NewTimeout) -> bool {
-        if visibility_ms == 0 {
-            self.report(receipt);
-        }
+        if visibility_ms == 0 {}
         let Some(message) = self.delivered(receipt) else { return false };
-        let is_free = message.is_ready() && message.key.is_empty() && self.held_ms <= self.now_ms;
+        let is_free = message.is_ready() && message.key.is_empty();
         let changes = message.until_ms.is_some() || (visibility_ms > 0 && is_free);
         if changes {
             self.hide(receipt.id, visibility_ms);
@@ -265,9 +227,7 @@ impl Queue {
 
     /// Returns whether this one of the receipts is accepted.
     pub(super) fn give_back(&mut self, receipts: &[Receipt], receipt: Receipt) -> bool {
-        self.report(receipt);
-        let is_unseen =
-            |message: &Message| receipts[0] != ONLY_UNREPEATED || !(message.is_repeated || self.before_level_4);
+        let is_unseen = |message: &Message| receipts[0] != ONLY_UNREPEATED || !message.is_repeated;
         let is_accepted =
             self.delivered(receipt).is_some_and(|message| message.until_ms.is_some() && is_unseen(message));
         if is_accepted {

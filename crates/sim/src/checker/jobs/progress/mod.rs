@@ -21,8 +21,8 @@ use trine_core::ids::GroupId;
 use trine_core::queue::{Answer, Command, DeliveredMessage, Instants, State};
 use trine_protocol::placement::{partition, partition_of};
 use trine_protocol::queue::{
-    BatchMessage, Dequeue, Enqueue, EnqueueOptions, Header, JobPlace, JobShown, JobState, MoveState, MovedMessage,
-    Policy, Receipt, WhichJob,
+    BatchMessage, Dequeue, Enqueue, EnqueueOptions, Header, JobPlace, JobShown, JobState, MoveState, Policy, Receipt,
+    WhichJob,
 };
 use trine_protocol::{ErrorCode, Request, Response};
 
@@ -139,12 +139,6 @@ impl ProgressChecker {
                     (0..).zip(&it.receipts).filter(|(at, _)| got.refused.iter().all(|no| no.place != *at));
                 accepted.try_for_each(|(_, receipt)| self.line(name).give_back(*receipt))
             }
-            (Command::RecordMove(it), _) if it.queue == name => {
-                // A late round of the old mover leaves the jobs that a stream has taken since.
-                let mut moved = it.moved.clone();
-                moved.retain(|moved| self.lines[name].jobs.get(&moved.id).is_some_and(|job| !job.is_in_transit));
-                moved.iter().try_for_each(|moved| self.leave(name, &it.to, moved, state))
-            }
             (Command::ApplyTransfer(_), _) => self.follow_transit(name, state),
             _ => Ok(()),
         }
@@ -215,18 +209,16 @@ impl ProgressChecker {
         for id in gone {
             let to = show(state, name, id).moves.and_then(|moves| moves.to);
             let to = to.ok_or_else(|| format!("job {id} is removed, and its id leads nowhere"))?;
-            self.leave(name, &to.queue, &MovedMessage { id, new_id: to.id }, state)?;
+            self.leave(name, id, to, state)?;
         }
         Ok(())
     }
 
-    fn leave(&mut self, name: Name, to: &str, moved: &MovedMessage, state: &State) -> Check {
-        let Some(job) = self.line(name).jobs.remove(&moved.id) else { return Ok(()) };
-        same("the copy of a job that leaves", self.stored.get(&(to.to_owned(), moved.new_id)), Some(&job.sent.body))?;
-        let shown = show(state, name, moved.id);
-        same("its old id says dead", shown.state == JobState::Dead, job.stage == Stage::Dead)?;
-        let target = JobPlace { queue: to.to_owned(), id: moved.new_id };
-        same("its old id leads to", shown.moves.and_then(|moves| moves.to), Some(target))
+    fn leave(&mut self, name: Name, id: u64, to: JobPlace, state: &State) -> Check {
+        let Some(job) = self.line(name).jobs.remove(&id) else { return Ok(()) };
+        same("the copy of a job that leaves", self.stored.get(&(to.queue.clone(), to.id)), Some(&job.sent.body))?;
+        let shown = show(state, name, id);
+        same("its old id says dead", shown.state == JobState::Dead, job.stage == Stage::Dead)
     }
 
     fn follow_moves(&mut self, name: Name, has_dead: bool, state: &State) -> Check {

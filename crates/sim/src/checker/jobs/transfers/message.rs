@@ -35,16 +35,6 @@ impl Content {
     }
 }
 
-/// A copy that was made below feature level 5, where the original stays usable.
-#[derive(Debug)]
-pub(super) struct OldCopy {
-    pub(super) queue: Name,
-    /// The token of the original's last delivery. After another one, the target does not recognise the job.
-    pub(super) token: u64,
-    /// The elapsed time at which the target forgets the copy.
-    pub(super) until_ms: u64,
-}
-
 #[derive(Debug, Default)]
 pub(super) struct Transit {
     /// None for a job that goes back to a queue of its past without being a dead letter.
@@ -72,7 +62,6 @@ pub(super) struct Message {
     pub(super) was_unready: bool,
     /// Set while no consumer can reach it.
     pub(super) transit: Option<Transit>,
-    pub(super) old_copies: Vec<OldCopy>,
 }
 
 impl Message {
@@ -94,7 +83,7 @@ impl Message {
         // A job stays behind if its unique key is held at the target.
         let may_stay = self.was_unready || self.content.unique.is_some();
         let has_left = self.transit.as_ref().is_some_and(|transit| transit.copy.is_some() || transit.is_purged);
-        has_same_key && is_wanted_too && !may_stay && !has_left && self.old_copies.is_empty()
+        has_same_key && is_wanted_too && !may_stay && !has_left
     }
 }
 

@@ -26,7 +26,6 @@ use trine_core::ids::GroupId;
 use trine_core::queue::{Answer, Command, DeliveredMessage, Instants, State};
 use trine_core::raft::Entry;
 use trine_core::random::Random;
-use trine_protocol::limits::DEDUP_WINDOW_MS_DEFAULT;
 use trine_protocol::queue::{
     BatchMessage, JobPlace, JobShown, MessageState, MoveState, Pick, Profile, Publish, PublishedBatch, StartMove,
     WhichJob,
@@ -38,7 +37,7 @@ use super::{GlobalId, Reached, arrivals, newly_stored, same, usable};
 use crate::checker::Check;
 use crate::workload::runners::Origin;
 use crate::workload::transfers::{LISTENER, QUEUES, SHARDS, TOPICS, group_of, partition_for, whole};
-use message::{Content, Message, OldCopy, Task, Transit};
+use message::{Content, Message, Task, Transit};
 use topics::Topics;
 
 type Name = &'static str;
@@ -114,7 +113,7 @@ impl TransfersChecker {
                 if let Command::ApplyTransfer(_) = **command {
                     self.topics.follow_listeners(group, state, &mut self.reached);
                 }
-                self.judge(group, entry, (command, answer), state)?;
+                self.judge(group, (command, answer), state)?;
             }
             // A queue with partitions purges what is on its way to them before it refuses the command.
             Event::Refused(command, ErrorCode::QueuePartitioned) => {
@@ -126,7 +125,7 @@ impl TransfersChecker {
         }
         for (queue, id, copy) in arrivals(applied, state) {
             let queue = name_of(queue).ok_or("a transfer has an unknown target")?;
-            self.arrive(queue, (group, id), entry, copy, state)
+            self.arrive(queue, (group, id), copy, state)
                 .map_err(|what| format!("{queue} stores {:?} as {id}: {what}", copy.body))?;
         }
         self.observe(group, state)?;
@@ -134,12 +133,12 @@ impl TransfersChecker {
         self.check_ended_tasks(group, state)
     }
 
-    fn judge(&mut self, group: GroupId, entry: &Entry, executed: (&Command, &Answer), state: &State) -> Check {
+    fn judge(&mut self, group: GroupId, executed: (&Command, &Answer), state: &State) -> Check {
         match executed {
             (Command::EnqueueBatch(batch), Answer::EnqueuedBatch(got))
             | (Command::Publish(Publish { batch, .. }), Answer::PublishedBatch(PublishedBatch { batch: got, .. })) => {
                 let Some(queue) = name_of(&batch.queue) else { return Ok(()) };
-                newly_stored(batch, got).for_each(|(id, sent)| self.enqueued(queue, (group, id), entry, sent));
+                newly_stored(batch, got).for_each(|(id, sent)| self.enqueued(queue, (group, id), sent));
             }
             (Command::Dequeue(it), Answer::Delivered(got)) if name_of(&it.queue).is_some() => {
                 self.delivered(group, got)?
@@ -163,8 +162,6 @@ impl TransfersChecker {
             (Command::DeleteQueue(it), _) => {
                 self.purge(&it.queue, None, state);
                 self.tasks.remove(&it.queue);
-                let old_copies = self.messages.values_mut().flat_map(|message| &mut message.old_copies);
-                old_copies.filter(|copy| copy.queue == it.queue).for_each(|copy| copy.until_ms = 0);
             }
             (Command::StartMove(it), Answer::MoveStarted(got)) => self.start_task(got.task, it, None, None),
             (Command::StartMoveByCause(it), Answer::MoveByCauseStarted(got)) => {
@@ -219,16 +216,10 @@ impl TransfersChecker {
         });
     }
 
-    /// A client or the mover of feature level 4 has sent a message.
-    fn enqueued(&mut self, queue: Name, global_id: GlobalId, entry: &Entry, sent: &BatchMessage) {
+    /// A client has sent a message.
+    fn enqueued(&mut self, queue: Name, global_id: GlobalId, sent: &BatchMessage) {
         if TOPICS.contains(&queue) {
             return self.topics.publish(queue, global_id, sent);
-        }
-        if let Some(Origin { group, id, token }) = Origin::read(&sent.headers)
-            && let Some(original) = self.messages.get_mut(&(group, id))
-        {
-            let until_ms = entry.elapsed_ms + u64::from(DEDUP_WINDOW_MS_DEFAULT);
-            original.old_copies.push(OldCopy { queue, token, until_ms });
         }
         self.store(global_id, Message::new(queue, sent));
     }
@@ -251,8 +242,8 @@ impl TransfersChecker {
 
 /// Transfers.
 impl TransfersChecker {
-    fn arrive(&mut self, queue: Name, global_id: GlobalId, entry: &Entry, copy: &BatchMessage, state: &State) -> Check {
-        let Origin { group, id, .. } = Origin::read(&copy.headers).ok_or("it is a copy of nothing")?;
+    fn arrive(&mut self, queue: Name, global_id: GlobalId, copy: &BatchMessage, state: &State) -> Check {
+        let Origin { group, id } = Origin::read(&copy.headers).ok_or("it is a copy of nothing")?;
         let origin = (group, id);
         let mut message = Message::new(queue, copy);
         if let Some(published) = self.topics.published(origin) {
@@ -260,7 +251,7 @@ impl TransfersChecker {
             message.subscription = Some(self.topics.copied(origin, queue, copy, &mut self.reached)?);
             self.reached.note("copy from a topic", true);
         } else {
-            self.check_may_arrive(origin, &message, entry)?;
+            self.check_may_arrive(origin, &message)?;
             let original = self.messages.get_mut(&origin).expect("it was checked");
             original.transit.get_or_insert_default().copy = Some(JobPlace { queue: queue.to_owned(), id: global_id.1 });
             message.signals.clone_from(&original.signals);
@@ -282,15 +273,10 @@ impl TransfersChecker {
         Ok(())
     }
 
-    fn check_may_arrive(&self, origin: GlobalId, copy: &Message, entry: &Entry) -> Check {
+    fn check_may_arrive(&self, origin: GlobalId, copy: &Message) -> Check {
         let original = self.messages.get(&origin).ok_or("it has left its source before")?;
         let transit = original.transit.as_ref().ok_or_else(|| format!("it is usable in {} too", original.queue))?;
         same("it has arrived before", &transit.copy, &None)?;
-        let is_remembered =
-            |old: &OldCopy| old.queue == copy.queue && old.token == original.token && entry.elapsed_ms < old.until_ms;
-        if original.old_copies.iter().any(is_remembered) {
-            return Err("it has arrived before the upgrade".to_owned());
-        }
         same("its content", &copy.content, &original.content)?;
         let died_in = (original.state == MessageState::Dead).then_some(original.queue);
         same("where it has died", copy.died_in.as_deref(), died_in)?;
@@ -353,7 +339,6 @@ impl TransfersChecker {
                 }
             }
             Some(Transit { is_purged: true, .. }) => {}
-            transit if !message.old_copies.is_empty() => self.reached.note("upgrade in mid-move", transit.is_some()),
             _ if queue == LISTENER && message.subscription.is_some_and(|number| self.topics.has_ended(number)) => {
                 self.reached.note("temporary queue that is emptied", true);
             }

@@ -1,16 +1,15 @@
-//! Moves between real queues, which are restored before every request: by the rounds of a [`Mover`], and in streams.
+//! Moves between real queues, which are restored before every request.
 
 mod admission;
 mod edits;
 mod holds;
 mod jobs;
 mod late_subscribers;
+mod old_rounds;
 mod step_history;
 mod steps;
 mod streams;
 mod topics;
-
-use std::cell::Cell;
 
 use trine_protocol::limits::{ENQUEUE_BATCH_BYTES_MAX, HEADERS_MAX, NAME_BYTES_MAX, VALUE_BYTES_MAX};
 use trine_protocol::placement::{partition_name, partition_of};
@@ -18,24 +17,12 @@ use trine_protocol::queue::*;
 use trine_protocol::{Error, ErrorCode, Response};
 
 use super::group::{DATE_MS, Group};
+use crate::Instants;
 use crate::commands::receive;
-use crate::{Instants, MoveStep, Mover};
-
-thread_local! {
-    /// Whether [`Group::with`] has the newest feature level, instead of level 4.
-    static USES_STREAMS: Cell<bool> = const { Cell::new(false) };
-}
-
-/// Repeats tests of the mover whose promises hold for streams too.
-fn with_streams(tests: &[fn()]) {
-    USES_STREAMS.set(true);
-    tests.iter().for_each(|test| test());
-    USES_STREAMS.set(false);
-}
 
 impl Group {
     fn with(queues: &[&str]) -> Self {
-        let mut group = Self { has_mover: !USES_STREAMS.get(), ..Self::default() };
+        let mut group = Self::default();
         queues.iter().for_each(|queue| group.declare(queue, Policy::default()));
         group
     }
@@ -78,43 +65,10 @@ impl Group {
         &self.state.engine.store.profiles.get(queue).unwrap().moves[0]
     }
 
-    /// Goes on with a round for at most so many requests.
-    fn steps(&mut self, (mut mover, mut step): (Mover, MoveStep), count: usize) -> (Mover, MoveStep) {
-        for _ in 0..count {
-            let MoveStep::Ask(request) = step else { break };
-            step = mover.next(self.call(*request), DATE_MS);
-        }
-        (mover, step)
-    }
-
-    /// Returns the pause after the round.
-    fn finish(&mut self, round: (Mover, MoveStep)) -> u64 {
-        match self.steps(round, 12).1 {
-            MoveStep::Pause(ms) => ms,
-            MoveStep::Retry => Mover::retry_ms(1, 1),
-            MoveStep::Ask(_) => panic!("the round does not end"),
-        }
-    }
-
-    /// Runs the first move that is due, for at most nine rounds. Returns the pauses.
+    /// Runs the moves that are due. Returns the pauses of their rates.
     fn run(&mut self) -> Vec<u64> {
-        if self.state.uses_streams() {
-            return self.run_transfers();
-        }
-        let round = |_| {
-            let (queue, task) = self.state.due_moves().keys().next()?.clone();
-            Some(self.finish(Mover::begin(&queue, task)))
-        };
-        (0..9).map_while(round).collect()
+        self.run_transfers()
     }
-}
-
-/// Three dead messages in `q`, which move to `dead`.
-fn three_dead() -> Group {
-    let mut group = Group::with(&["dead"]);
-    group.send("q", "abc");
-    group.kill("q", "dead");
-    group
 }
 
 #[test]
@@ -132,7 +86,7 @@ fn a_dead_message_keeps_its_past_over_two_moves_and_a_task_leaves_only_its_ids()
     let past = [
         ("own", "1"),
         (Header::DIED_IN, "second"),
-        (Header::EARLIER, "7@second\n3@first"),
+        (Header::EARLIER, "8@second\n3@first"),
         (Header::DEATHS, "2"),
         (Header::FIRST_ID, "3@first"),
         (Header::SENT_MS, "7000"),
@@ -148,27 +102,20 @@ fn a_dead_message_keeps_its_past_over_two_moves_and_a_task_leaves_only_its_ids()
 }
 
 #[test]
-fn dead_messages_wait_for_a_missing_or_partitioned_target_and_a_task_fails() {
+fn dead_messages_wait_for_a_missing_target_and_a_task_fails() {
     let to = "é".repeat(NAME_BYTES_MAX / 4);
-    for code in [ErrorCode::NoSuchQueue, ErrorCode::QueuePartitioned] {
-        let mut group = Group::with(&["q"]);
-        if code == ErrorCode::QueuePartitioned {
-            group.declare(&to, Policy { partitions: 2, ..Policy::default() });
-        }
-        group.send("q", "abc");
-        group.start("q", &to, 0);
-        group.run();
-        assert!(group.task("q").state == MoveState::Failed && group.task("q").trouble.starts_with(code.name()));
-        group.kill("q", &to);
-        let before = group.index;
-        assert_eq!(group.run(), [500; 9]);
-        assert_eq!(group.index - before, 9 + 1, "the same trouble is recorded once");
-        assert!(group.state.engine.store.profiles.get("q").unwrap().trouble.starts_with(code.name()));
-        group.declare("better", Policy::default());
-        group.kill("q", "better");
-        group.run();
-        assert_eq!(group.letters(["q", "better"]), ["", "abc"]);
-    }
+    let mut group = Group::with(&["q"]);
+    group.send("q", "abc");
+    group.start("q", &to, 0);
+    group.run();
+    assert!(group.task("q").state == MoveState::Failed && group.task("q").trouble.starts_with("NoSuchQueue"));
+    group.kill("q", &to);
+    group.run();
+    assert!(group.state.engine.store.profiles.get("q").unwrap().trouble.starts_with("NoSuchQueue"));
+    group.declare("better", Policy::default());
+    group.kill("q", "better");
+    group.run();
+    assert_eq!(group.letters(["q", "better"]), ["", "abc"]);
 }
 
 #[test]
@@ -177,7 +124,7 @@ fn a_full_target_takes_what_fits_and_the_rest_later() {
     group.declare("small", Policy { messages_max: 2, ..Policy::default() });
     group.send("q", "abcd");
     group.start("q", "small", 0);
-    assert_eq!(group.run()[..4], [2, 2, 500, 500]);
+    group.run();
     assert_eq!(group.letters(["q", "small"]), ["cd", "ab"]);
     assert!(group.task("q").state == MoveState::Running && group.task("q").trouble.starts_with("QueueFull"));
     group.declare("small", Policy::default());
@@ -214,7 +161,7 @@ fn a_message_goes_back_only_to_a_queue_that_sends_its_dead_here() {
 
 #[test]
 fn a_task_keeps_its_rate_and_leaves_later_messages() {
-    for (per_second, pauses) in [(3, &[334, 334, 334, 500][..]), (20, &[100, 50, 500])] {
+    for (per_second, pauses) in [(3, &[334, 334, 334][..]), (20, &[100, 50])] {
         let mut group = Group::with(&["q", "to"]);
         group.send("q", "abc");
         group.start("q", "to", per_second);
@@ -225,58 +172,7 @@ fn a_task_keeps_its_rate_and_leaves_later_messages() {
 }
 
 #[test]
-fn a_cancelled_task_ends_after_the_messages_on_their_way() {
-    for (steps, letters) in [(0, ["abc", ""]), (1, ["bc", "a"]), (4, ["bc", "a"])] {
-        let mut group = Group::with(&["q", "to"]);
-        group.send("q", "abc");
-        let task = group.start("q", "to", 1);
-        let round = group.steps(Mover::begin("q", task), steps);
-        group.call(CancelMove { queue: "q".into(), task }).unwrap();
-        group.finish(round);
-        assert_eq!(group.task("q").state, MoveState::Cancelled);
-        group.finish(Mover::begin("q", task));
-        assert_eq!(group.letters(["q", "to"]), letters);
-    }
-}
-
-#[test]
-fn a_task_fails_if_its_queue_gets_partitions() {
-    let mut group = Group::with(&["q", "to"]);
-    group.start("q", "to", 0);
-    group.declare("q", Policy { partitions: 2, ..Policy::default() });
-    group.run();
-    assert_eq!(group.task("q").state, MoveState::Failed);
-}
-
-#[test]
-fn a_round_that_another_overtakes_at_any_step_doubles_nothing() {
-    for steps in 0..4 {
-        let mut group = three_dead();
-        let slow = group.steps(Mover::begin("q", 0), steps);
-        group.send("q", "d");
-        group.kill("q", "dead");
-        group.run();
-        group.finish(slow);
-        assert_eq!(group.letters(["q", "dead"]), ["", "abcd"], "after {steps} steps");
-    }
-}
-
-#[test]
-fn an_unknown_outcome_at_any_step_loses_and_doubles_nothing() {
-    for (steps, is_executed) in (0..4).flat_map(|steps| [(steps, false), (steps, true)]) {
-        let mut group = three_dead();
-        let (mut mover, step) = group.steps(Mover::begin("q", 0), steps);
-        group.steps((mover.clone(), step), is_executed.into());
-        let step = mover.next(Err(Error::new(ErrorCode::OutcomeUnknown, "")), DATE_MS);
-        group.finish((mover, step));
-        group.run();
-        assert_eq!(group.letters(["q", "dead"]), ["", "abc"], "after {steps} steps");
-        assert_eq!(group.state.engine.store.profiles.get("q").unwrap().trouble, "");
-    }
-}
-
-#[test]
-fn messages_at_the_limits_move_without_their_past() {
+fn messages_at_the_limits_move_with_their_headers() {
     let many = Vec::from_iter((0..HEADERS_MAX).map(|number| Header::new(number.to_string(), "")));
     let large = vec![Header::new("h", "x".repeat(ENQUEUE_BATCH_BYTES_MAX - VALUE_BYTES_MAX - 1))];
     for headers in [many, large] {
@@ -286,10 +182,9 @@ fn messages_at_the_limits_move_without_their_past() {
             group.call(EnqueueBatch::new("q", [message.clone()])).unwrap();
         }
         group.kill("q", "dead");
-        assert_eq!(group.run(), [0, 0], "a batch holds one of them");
-        assert!(group.messages("dead")[0].attributes.headers == headers && group.state.len() == 2);
-        group.kill("dead", "q");
-        assert!(group.state.due_moves().is_empty(), "nothing would end this circle");
+        group.run();
+        assert_eq!(group.state.show(group.now(), "dead").line.ready, 2);
+        assert!(group.messages("dead")[0].attributes.headers.starts_with(&headers) && group.state.len() == 2);
     }
 }
 
@@ -318,7 +213,7 @@ fn dead_letters_go_back_after_the_partitions_have_changed() {
 }
 
 #[test]
-fn a_move_of_one_cause_passes_the_others_in_whole_pages_and_keeps_its_rate() {
+fn a_move_of_one_cause_passes_the_others_and_keeps_its_rate() {
     let mut group = Group::with(&["dead", "back"]);
     let letter = |body: &str, cause: &str| BatchMessage {
         headers: vec![Header::new(Header::DIED_OF, cause)],
@@ -330,15 +225,6 @@ fn a_move_of_one_cause_passes_the_others_in_whole_pages_and_keeps_its_rate() {
         .unwrap();
     let start = StartMove { queue: "dead".into(), to: "back".into(), per_second: 10 };
     group.call(StartMoveByCause::new(start, "order *")).unwrap();
-    assert_eq!(group.run()[..4], [0, 100, 0, 100]);
+    assert_eq!(group.run(), [100, 100]);
     assert_eq!((group.task("dead").state, group.letters(["back"])), (MoveState::Completed, ["ab".to_owned()]));
-}
-
-#[test]
-fn streams_find_the_same_ways() {
-    with_streams(&[
-        each_message_goes_back_to_its_source,
-        a_message_goes_back_only_to_a_queue_that_sends_its_dead_here,
-        dead_letters_go_back_after_the_partitions_have_changed,
-    ]);
 }

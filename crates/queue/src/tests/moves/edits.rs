@@ -76,7 +76,6 @@ impl Group {
 
 fn group_with_partitions(partitions: u32) -> Group {
     let mut group = with_dead_letters();
-    group.has_mover = false;
     if partitions > 1 {
         group.repartition(partitions).unwrap();
     }

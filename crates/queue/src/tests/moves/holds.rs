@@ -47,7 +47,6 @@ fn the_partitions_do_not_change_during_a_hold() {
     for (partitions, name) in [(1, "q"), (2, "q#1")] {
         for (by, subject) in [(LimitBy::Queue, ""), (LimitBy::Key, "k")] {
             let mut group = with_dead_letters();
-            group.has_mover = false;
             if partitions > 1 {
                 group.repartition(partitions).unwrap();
             }

@@ -68,24 +68,21 @@ fn join_of_two(group: &mut Group, rule: Join) -> u64 {
 
 #[test]
 fn a_job_comes_back_with_its_limits_its_key_and_its_ending() {
-    for is_below_level_4 in [false, true] {
-        let mut group = Group { is_below_level_4, ..with_dead_letters() };
-        group.submit("q", "a", unique("k"));
-        group.nack("q", true);
-        group.run();
-        assert_eq!(group.state.totals().jobs.unique_keys, 0, "a dead letter holds no key");
-        group.move_on("dead", "");
-        let id = group.messages("q")[0].id;
-        group.nack("q", false);
-        let shown = group.job("q", id);
-        let kept = (shown.unique.as_str(), shown.message.unwrap().due_in_ms, shown.moves.is_some());
-        assert_eq!(kept, if is_below_level_4 { ("", 0, false) } else { ("k", 70, true) });
-        group.call(RunJob { queue: "q".into(), job: id.into() }).unwrap();
-        group.nack("q", false);
-        assert_eq!(group.job("q", id).state, if is_below_level_4 { JobState::Waiting } else { JobState::Dead });
-        group.call(Purge { queue: "q".into(), state: None }).unwrap();
-        assert_eq!(group.job("q", id).state, if is_below_level_4 { JobState::Gone } else { JobState::Removed });
-    }
+    let mut group = with_dead_letters();
+    group.submit("q", "a", unique("k"));
+    group.nack("q", true);
+    group.run();
+    assert_eq!(group.state.totals().jobs.unique_keys, 0, "a dead letter holds no key");
+    group.move_on("dead", "");
+    let id = group.messages("q")[0].id;
+    group.nack("q", false);
+    let shown = group.job("q", id);
+    assert_eq!((shown.unique.as_str(), shown.message.unwrap().due_in_ms, shown.moves.is_some()), ("k", 70, true));
+    group.call(RunJob { queue: "q".into(), job: id.into() }).unwrap();
+    group.nack("q", false);
+    assert_eq!(group.job("q", id).state, JobState::Dead);
+    group.call(Purge { queue: "q".into(), state: None }).unwrap();
+    assert_eq!(group.job("q", id).state, JobState::Removed);
 }
 
 #[test]
@@ -94,7 +91,7 @@ fn a_task_has_its_default_limit_except_as_a_dead_letter() {
         let id = group.messages(queue)[0].id;
         group.state.engine.store.has_default_limit(id)
     };
-    let mut group = Group { has_mover: false, ..with_dead_letters() };
+    let mut group = with_dead_letters();
     group.submit("q", r#"{"task":"pay","sent_with_default":"both"}"#, BatchJob::default());
     group.nack("q", true);
     group.run();
@@ -150,17 +147,6 @@ fn a_job_whose_key_is_held_stays_and_holds_up_no_other() {
 }
 
 #[test]
-fn a_repeated_round_does_not_take_its_own_copy_for_another_holder() {
-    let mut group = Group::with(&["q", "to"]);
-    group.submit("q", "a", unique("k"));
-    let task = group.start("q", "to", 0);
-    group.steps(Mover::begin("q", task), 4);
-    assert_eq!(group.letters(["q", "to"]), ["a", "a"]);
-    group.run();
-    assert_eq!((group.letters(["q", "to"]), group.task("q").state), (["".into(), "a".into()], MoveState::Completed));
-}
-
-#[test]
 fn joins_and_members_stay_while_other_messages_move() {
     let mut group = with_dead_letters();
     let join = join_of_two(&mut group, Join::default());
@@ -196,13 +182,6 @@ fn a_join_that_has_lost_a_member_runs_only_by_hand() {
         group.call(RunJob { queue: "q".into(), job: join.into() }).unwrap();
         assert_eq!(group.job("q", join).state, JobState::Waiting);
     }
-}
-
-#[test]
-fn only_many_moves_in_trouble_back_off() {
-    assert_eq!([1, 2, 99].map(|retries| Mover::retry_ms(retries, 3)), [500; 3]);
-    assert_eq!([1, 2, 3, 99].map(|retries| Mover::retry_ms(retries, 1_000)), [500, 1_000, 2_000, 20_000]);
-    assert_eq!(Mover::retry_ms(u32::MAX, 100_000), 60_000);
 }
 
 #[test]
@@ -253,35 +232,6 @@ fn a_circle_of_dead_letter_queues_ends() {
 }
 
 #[test]
-fn a_round_that_is_repeated_at_the_next_level_doubles_nothing() {
-    for steps in [3, 4] {
-        let mut group = Group { is_below_level_4: true, ..three_dead() };
-        let old = group.steps(Mover::begin("q", 0), steps);
-        group.is_below_level_4 = false;
-        group.run();
-        group.finish(old);
-        assert_eq!(group.letters(["q", "dead"]), ["", "abc"]);
-    }
-}
-
-#[test]
-fn a_round_holds_its_queue_until_it_ends_or_is_given_up() {
-    let mut group = Group::with(&["q"]);
-    group.declare("small", Policy { messages_max: 1, ..Policy::default() });
-    group.send("q", "abc");
-    let task = group.start("q", "small", 0);
-    group.run();
-    assert_eq!(group.state.deliverable("q"), 2, "a full target holds nothing up");
-    let round = group.steps(Mover::begin("q", task), 3);
-    assert_eq!(group.state.deliverable("q"), 2, "nor does one that has not answered yet");
-    group.steps(round, 1);
-    assert!(group.state.deliverable("q") == 0 && group.explained("q", About::Queue).contains("a move is copying"));
-    group.now_ms = 10_000;
-    group.next_entry();
-    assert_eq!(group.state.deliverable("q"), 2);
-}
-
-#[test]
 fn a_body_that_the_target_can_never_hold_stays_and_holds_up_no_other() {
     for overflow in [Overflow::Reject, Overflow::DropOldest] {
         let mut group = Group::with(&["q"]);
@@ -327,34 +277,6 @@ fn a_job_goes_back_along_a_chain_and_past_one_without_a_home() {
     group.move_on("third", "");
     group.move_on("second", "");
     assert_eq!(group.letters(["first", "second", "third"]), ["a", "", "xy"]);
-}
-
-#[test]
-fn a_job_whose_copy_is_on_its_way_is_not_replaced() {
-    let mut group = Group::with(&["q", "to"]);
-    group.submit("q", "a", unique("k"));
-    let task = group.start("q", "to", 0);
-    let round = group.steps(Mover::begin("q", task), 3);
-    let unique = Some(Unique { key: "k".into(), replace: true, latest_ms: 0 });
-    let edit = Submit { unique, ..Submit::new(Enqueue { queue: "q".into(), ..Enqueue::default() }) };
-    assert_eq!(group.call(edit.clone()).unwrap_err().code, ErrorCode::Overloaded);
-    group.finish(round);
-    assert!(matches!(group.call(edit), Ok(Response::Submit(Submitted { replaced: 0, .. }))));
-}
-
-#[test]
-fn a_job_keeps_as_much_in_a_stream() {
-    with_streams(&[
-        a_job_comes_back_with_its_limits_its_key_and_its_ending,
-        a_job_whose_key_is_held_stays_and_holds_up_no_other,
-        joins_and_members_stay_while_other_messages_move,
-        an_edit_that_a_newer_one_has_replaced_does_not_come_back,
-        a_job_that_comes_back_waits_for_the_worker_of_a_cancelled_one,
-        a_circle_of_dead_letter_queues_ends,
-        a_body_that_the_target_can_never_hold_stays_and_holds_up_no_other,
-        a_job_that_goes_round_takes_its_unique_key_again_or_stays_dead,
-        a_job_goes_back_along_a_chain_and_past_one_without_a_home,
-    ]);
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! What moves promise from feature level 5.
+//! What moves promise while jobs are in transit.
 
 use trine_base::ledger::{Identity, Table, Terms};
 
@@ -10,12 +10,12 @@ const WEEK_MS: u64 = 604_800_000;
 
 /// `q` moves its dead messages to `dead`.
 fn group() -> Group {
-    Group { has_mover: false, ..with_dead_letters() }
+    with_dead_letters()
 }
 
 impl Group {
     /// Runs the first piece of work until jobs are in transit, and then crashes its leader.
-    fn depart(&mut self) {
+    pub(super) fn depart(&mut self) {
         let mut stepper = Stepper::new(0, self.state.due_work().pop_first().unwrap(), |_| 0, DATE_MS);
         while !self.state.engine.store.has_jobs_in_transit() {
             stepper.answer(self.call(stepper.request().unwrap().clone()));
@@ -218,24 +218,6 @@ fn a_message_with_all_its_headers_gets_its_past_and_finds_its_way_back() {
 }
 
 #[test]
-fn what_the_mover_has_left_at_any_step_arrives_once_after_the_upgrade() {
-    for (steps, is_task) in (0..6).flat_map(|steps| [(steps, false), (steps, true)]) {
-        let mut group = with_dead_letters();
-        group.send("q", "abc");
-        let task = if is_task { group.start("q", "dead", 0) } else { 0 };
-        if !is_task {
-            group.kill("q", "dead");
-        }
-        let old = group.steps(Mover::begin("q", task), steps);
-        group.has_mover = false;
-        group.restart();
-        group.run();
-        group.finish(old);
-        assert_eq!(group.letters(["q", "dead"]), ["", "abc"], "after {steps} steps");
-    }
-}
-
-#[test]
 fn refusals_and_losses_outlast_their_queue_and_a_restart_for_an_hour() {
     let mut group = group();
     group.declare("full", Policy { messages_max: 1, ..Policy::default() });
@@ -277,11 +259,19 @@ fn rejected_jobs_do_not_use_up_the_room_of_their_target() {
 }
 
 #[test]
-fn a_late_round_of_the_mover_does_not_end_a_task_with_jobs_in_transit() {
-    let mut group = group();
-    group.send("q", "a");
-    let task = group.start("q", "dead", 0);
-    group.depart();
-    group.finish(Mover::begin("q", task));
-    assert_eq!(group.task("q").state, MoveState::Running);
+fn a_cancelled_task_ends_after_the_messages_on_their_way() {
+    for (has_departed, letters) in [(false, ["abc", ""]), (true, ["bc", "a"])] {
+        let mut group = Group::with(&["q", "to"]);
+        group.send("q", "abc");
+        let task = group.start("q", "to", 1);
+        if has_departed {
+            group.depart();
+        }
+        group.call(CancelMove { queue: "q".into(), task }).unwrap();
+        group.run();
+        assert_eq!(
+            (group.task("q").state, group.letters(["q", "to"])),
+            (MoveState::Cancelled, letters.map(Into::into))
+        );
+    }
 }

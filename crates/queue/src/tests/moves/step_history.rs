@@ -333,11 +333,11 @@ fn a_higher_limit_reopens_a_failure_unless_it_was_handled() {
 #[test]
 fn the_worker_looks_again_at_a_failed_call_from_level_4() {
     let (mut group, receipt) = running();
-    group.has_mover = true;
+    group.is_at_level_4 = true;
     group.call_ship(receipt);
     group.step(receipt, "ship", StepAction::CallFailed("it is dead".into()));
     group.end_attempt(receipt, false);
-    group.has_mover = false;
+    group.is_at_level_4 = false;
     let (_, entry) = group.resume();
     assert_eq!((entry.step.state, entry.awaited), (StepState::Waiting, false));
 }

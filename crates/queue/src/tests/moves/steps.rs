@@ -172,10 +172,6 @@ fn steps_move_to_the_dead_letter_queue_and_back() {
     group.step(receipt, "nap", StepAction::Sleep(9_000));
     let before = group.try_step(receipt, "", StepAction::Begin).unwrap();
     group.call(Nack { queue: "q".into(), receipt, reject: true, ..Nack::default() }).unwrap();
-    if group.has_mover {
-        let refusal = group.call(Signal::new("q", receipt.id.into(), "go", "")).unwrap_err();
-        assert_eq!(refusal.code, ErrorCode::Overloaded, "its copy may be on its way");
-    }
     group.run();
     assert_eq!(group.job("dead", group.messages("dead")[0].id).steps(), before.steps);
     group.move_on("dead", "");
@@ -230,7 +226,7 @@ fn a_look_at_a_called_job_costs_no_rate() {
 
 #[test]
 fn at_level_4_half_of_a_quota_is_for_begun_jobs_and_those_that_they_call() {
-    let mut group = Group::with(&[]);
+    let mut group = Group { is_at_level_4: true, ..Group::default() };
     let [begun, new, called] = ["a", "b", "step:c"].map(|key| {
         group.submit("q", "a", unique(key));
         group.take("q")
@@ -249,7 +245,7 @@ fn at_level_4_half_of_a_quota_is_for_begun_jobs_and_those_that_they_call() {
 #[test]
 fn at_level_4_a_job_that_is_gone_is_called_anew_only_after_a_redrive() {
     let (mut group, mut receipt) = running();
-    group.has_mover = true;
+    group.is_at_level_4 = true;
     let mut keys = Vec::new();
     let take = |group: &mut Group, receipt, action| group.try_step(receipt, "b", action).unwrap().steps.remove(0);
     for id in 1..3 {
@@ -292,9 +288,4 @@ fn a_late_step_makes_only_the_job_dead_that_still_waits_for_its_delivery() {
             assert_eq!(group.job("q", receipt.id).state, JobState::Running);
         }
     }
-}
-
-#[test]
-fn steps_move_in_a_stream_too() {
-    with_streams(&[steps_move_to_the_dead_letter_queue_and_back]);
 }
