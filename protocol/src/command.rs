@@ -410,6 +410,7 @@ commands! {
         0x0241 Retime: queue -> Retimed, InSession, level 3;
         0x0242 StartMove: queue -> MoveStarted, InSession, level 3;
         0x0243 CancelMove: queue -> MoveCancelled, InSession, level 3;
+        // 0x0244, 0x0246 and 0x0247 stay unused: nodes up to 0.5.0 read them as the commands of their moves.
         0x0248 StartMoveByCause: queue -> MoveByCauseStarted, InSession, level 4;
         0x024b SubmitFenced: queue -> FencedSubmitted, InSession, level 4;
         0x0249 TakeStep: queue -> JobSteps, InSession, level 4;

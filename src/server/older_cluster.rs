@@ -10,7 +10,8 @@
 //! The list on this node's disk proves nothing, because the level may have risen while the node was down.
 //!
 //! # Invariants
-//! - It is this node that exits. An older node that is refused with a version in the hint would exit too, so it gets none.
+//! - It is this node that exits. An older node that is refused with a version in the hint would exit too, so it gets
+//!   none.
 //! - An inquiry leaves no trace on the asked node.
 
 use std::collections::BTreeSet;
@@ -80,14 +81,15 @@ pub(super) fn judge(older: &[OlderNode], own: &Build) -> Result<(), String> {
     if let Some(OlderNode { node, build, .. }) = older.iter().find(cannot_rise) {
         let version = build.as_ref().map_or("0.1", |build| &build.version);
         return Err(format!(
-            "{node} runs Trine {version}, and a rolling upgrade to {own} works only from {previous}: make a backup, {full_stop}. \
-             Until then, this node can run its old version"
+            "{node} runs Trine {version}, and a rolling upgrade to {own} works only from {previous}: make a \
+             backup, {full_stop}. Until then, this node can run its old version"
         ));
     }
     match older.iter().find_map(|peer| Some((peer.node, peer.level?))) {
         Some((node, level)) => Err(format!(
-            "{node} runs Trine {previous} at feature level {level}, and a rolling upgrade to {own} needs level {SERVED}: start \
-             this node with {previous}, and run `trine cluster upgrade` first. Or make a backup, {full_stop}"
+            "{node} runs Trine {previous} at feature level {level}, and a rolling upgrade to {own} needs level \
+             {SERVED}: start this node with {previous}, and run `trine cluster upgrade` first. \
+             Or make a backup, {full_stop}"
         )),
         // The founders have yet to bootstrap their cluster.
         None => Ok(()),

@@ -12,7 +12,8 @@
 //! ```
 //!
 //! A node reads the data of every level, but serves only from [`LOWEST_SERVED`]. The leader of a group with older data
-//! first writes a *barrier*, an entry that raises the group to that level. Earlier entries keep the rules of their time.
+//! first writes a *barrier*, an entry that raises the group to that level. Earlier entries keep the rules of their
+//! time.
 //!
 //! # To add a command, a field or a record
 //! 1. If [`HIGHEST`] is released, raise it, and name the version in `VERSIONS`.

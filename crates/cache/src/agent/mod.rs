@@ -126,8 +126,8 @@ pub struct AgentTurn<'a> {
     pub out: &'a mut AgentOut,
 }
 
-/// The optional parts of an agent. A node always sends reports and combines writes; models and scripts leave those out to
-/// stay small.
+/// The optional parts of an agent. A node always sends reports and combines writes; models and scripts leave those out
+/// to stay small.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Features {
     /// The agent reports its evictions and hits to the home.

@@ -97,7 +97,7 @@ impl Handle for CancelMove {
         let Some(&MoveTask { moved, .. }) = running_task(&engine.store, queue, *task) else {
             return Err(Error::new(ErrorCode::NoSuchJob, format!("queue '{queue}' has no running move {task}")));
         };
-        // A round may be under way, so the mover ends the task when it settles that.
+        // A round may be under way, so the leader ends the task when it settles that.
         engine.store.profiles.update(queue, |stored| stored.profile.moves[0].state = MoveState::Cancelling);
         Ok(MoveCancelled { moved })
     }

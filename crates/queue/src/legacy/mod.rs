@@ -1,8 +1,8 @@
 //! Replay only: code that the logs and records of old feature levels need.
 //!
-//! A node must give the entries before a group's barrier their old results. So this code stays, but serves no request and
-//! gains no features. A difference of only a line or two is not here: it is a branch on a field
-//! of [`Rules`](crate::rules::Rules), next to the current behaviour.
+//! A node must give the entries before a group's barrier their old results. So this code stays, but serves no request
+//! and gains no features. A difference of only a line or two is not here: it is a branch on a field of
+//! [`Rules`](crate::rules::Rules), next to the current behaviour.
 //!
 //! | module | below level | what it does |
 //! | --- | --- | --- |

@@ -105,7 +105,8 @@ impl Cluster {
         let setup = Setup { redis: self.world.swarm.redis.is_some(), planning, generation: GENERATION, ..setup };
         match self.world.swarm.mistakes {
             Some(_) => setup,
-            // Without handshakes no node learns what the other founders read, so the cluster begins at the lowest level.
+            // Without handshakes no node learns what the other founders read, so the cluster begins at the lowest
+            // level.
             None => Setup { bootstraps: false, lived_before: boot > 1 || node.joins, ..setup },
         }
     }

@@ -1,7 +1,7 @@
 //! Clients do the work of a group's leader: they move jobs, poll calls, and copy the messages of topics.
 //!
-//! They run the real code, a request at a time: a [`Stepper`]. Any client sends the next request of any runner. Several runners may have the same work, as an old leader and a new one do, and
-//! each may stall or stop at any step.
+//! They run the real code, a request at a time: a [`Stepper`]. Any client sends the next request of any runner. Several
+//! runners may have the same work, as an old leader and a new one do, and each may stall or stop at any step.
 //!
 //! # Caveats
 //! - Runners are started from the list of all due work. A server reads that only when it takes over, and is then told

@@ -6,8 +6,8 @@
 //! # Invariants
 //! - If a wall clock jumps, the log learns of it only after the clock has kept the new time for a while
 //!   (`raft::wall_clock`).
-//! - Until the log knows the offset, the leader converts a message's wall-clock time to a delay. Setting the clock later
-//!   has no effect on that delay.
+//! - Until the log knows the offset, the leader converts a message's wall-clock time to a delay. Setting the clock
+//!   later has no effect on that delay.
 //!
 //! # Caveats
 //! - If the clocks of two leaders differ, so do their offsets.

@@ -5,8 +5,8 @@
 //! timeouts and sessions expire by log time, before the entry that carries the time is applied. From feature level 2
 //! on, an entry expires a bounded number of them, and the next entries continue.
 //!
-//! Every comparison with a level up to [`level::LOWEST_SERVED`] is for replay only: it gives an entry before the group's
-//! barrier the result that it had when it was written.
+//! Every comparison with a level up to [`level::LOWEST_SERVED`] is for replay only: it gives an entry before the
+//! group's barrier the result that it had when it was written.
 //!
 //! | module | job |
 //! | --- | --- |

@@ -38,8 +38,8 @@ pub(super) fn announce_level(group: &mut Group, now: Now) {
     propose(group, now, &Command::Once(Once { sent: Some(sent), ..Once::new(0, 0, 0, Operation::KeepAlive) }));
 }
 
-/// Raises the list of nodes as a newly elected leader of group 0, unless the applied one has the level. If a list in the
-/// log has a higher one, the machine ignores the entry.
+/// Raises the list of nodes as a newly elected leader of group 0, unless the applied one has the level. If a list in
+/// the log has a higher one, the machine ignores the entry.
 pub(super) fn raise_roster(group: &mut Group, now: Now) {
     if group.machine.roster().level() < level::LOWEST_SERVED {
         propose(group, now, &Command::Upgrade(level::LOWEST_SERVED));

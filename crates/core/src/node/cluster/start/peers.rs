@@ -100,8 +100,8 @@ impl Peers {
         }
     }
 
-    /// Decides whether a node's messages are accepted, and learns from a node that is accepted. Versions before 0.2.0 give
-    /// no introduction, and are refused for their build afterwards.
+    /// Decides whether a node's messages are accepted, and learns from a node that is accepted. Versions before 0.2.0
+    /// give no introduction, and are refused for their build afterwards.
     ///
     /// # Errors
     /// `LostData` for another data directory of a member, and `WrongCluster` for any other stranger.
