@@ -174,40 +174,6 @@ def wire(schema: Json) -> str:
     return "\n".join([*lines, "}", ""])
 
 
-def shapes(schema: Json) -> str:
-    """The module with the exact types of all requests. Annotations do not tell the width of a number or the cases of an enum."""
-    types, found = Types(schema["types"]), dict[str, Json]()
-
-    def shape(kind: Json) -> Json:
-        if isinstance(kind, str):
-            return kind
-        if "name" not in kind:
-            return {wrapper: shape(inner) for wrapper, inner in kind.items()}
-        name = kind["name"]
-        if name in types.structs:
-            found[name] = fields(types.structs[name])
-        else:
-            found[name] = {"cases": {case["name"]: content(case) for case in types.enums[name]}}
-        return name
-
-    def fields(struct: Json) -> Json:
-        return {"fields": {field["name"]: shape(field["type"]) for field in struct["fields"]}}
-
-    def content(case: Json) -> Json:
-        if "value" in case:
-            return shape(case["value"])
-        return fields(case) if "fields" in case else None
-
-    for command in schema["commands"]:
-        shape({"name": command["name"]})
-    lines = ['"""The types and bounds in requests. Written by generate.py from protocol/schema.json: do not edit."""', ""]
-    lines += ["from typing import Any", "", "SHAPES: dict[str, Any] = {"]
-    lines += [f'    "{name}": {json.dumps(found[name]).replace("null", "None")},' for name in sorted(found)]
-    lines += ["}", "", "# The lowest and the highest value of a number, or length of a text or list. `*` stands for each element of a list."]
-    lines += ["BOUNDS: dict[str, tuple[int, int]] = {", *('    "{of}": ({min:_}, {max:_}),'.format(**row) for row in schema["bounds"])]
-    return "\n".join([*lines, "}", ""])
-
-
 SPECS = '''"""The facts that a client needs of each command. Written by generate.py from protocol/schema.json: do not edit."""
 
 from typing import Literal, NamedTuple, TypeAlias
@@ -334,8 +300,6 @@ from collections.abc import Sequence
 from functools import cached_property
 from typing import Any, ClassVar
 
-from .phrases import has_phrase_of
-
 
 class TrineError(Exception):
     """An error of a node or of the client.
@@ -354,10 +318,7 @@ class TrineError(Exception):
     @cached_property
     def reason(self) -> str:
         """A stable name for the cause, where the class leaves that open: a key of `REASONS`, or empty."""
-        possible = [reason for reason, codes in REASONS.items() if self.code in codes]
-        if self.hint in ("", "stored"):
-            return next((reason for reason in possible if has_phrase_of(reason, self.message)), "")
-        return self.hint if self.hint in possible else ""
+        return self.hint if self.code in REASONS.get(self.hint, ()) else ""
 
     def __str__(self) -> str:
         return f"{self.message} ({type(self).__name__})"
@@ -604,7 +565,7 @@ def main() -> int:
     for part in ("commands", "types"):
         schema[part] = [row for row in schema[part] if row["name"] not in OF_NODES]
     differing = []
-    modules = {"wire.py": wire(schema), "errors.py": errors(schema), "testing/shapes.py": shapes(schema), "sync.py": sync()}
+    modules = {"wire.py": wire(schema), "errors.py": errors(schema), "sync.py": sync()}
     modules |= {"jobs/table.py": settings(schema), "specs.py": specs(schema)}
     for name, module in modules.items():
         path = PACKAGE / name

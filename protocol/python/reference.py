@@ -33,7 +33,6 @@ NAMES = {
     "cached": ["Cached"],
     "fixture/__init__": ["Node", "RunOptions"],
     "fixture/drain": ["Outcome"],
-    "testing/__init__": ["connect", "Testing", "job", "use"],
 }
 SPECIAL = {"__aenter__": "async with {}", "__aiter__": "async for ... in {}", "__call__": "{}(...)"}
 HEAD = """# Python reference
@@ -78,7 +77,7 @@ def page() -> str:
     for module, names in NAMES.items():
         tree = ast.parse((HERE / f"src/trine/{module}.py").read_text(encoding="utf-8"))
         found = {node.name: node for node in tree.body if isinstance(node, (ast.ClassDef, ast.FunctionDef))}
-        package = f"trine.{module.partition('/')[0]}" if module.startswith(("fixture", "testing")) else "trine"
+        package = "trine.fixture" if module.startswith("fixture/") else "trine"
         for node in (found[name] for name in names):
             title = f"{package}.{node.name}".removeprefix("trine.")
             links.append(f"[{title}](#{title.lower().replace('.', '')})")

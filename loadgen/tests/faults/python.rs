@@ -46,6 +46,7 @@ impl Load {
         let nodes: Vec<usize> = (0..NODES).map(|index| (number + index) % NODES + 1).collect();
         let mut program = command(&self.python);
         program.env("PYTHONPATH", python::package().join("src")).arg(python::package().join("tests/load.py"));
+        program.env("TRINE_BINARY", crate::trine());
         program.args([role, &number.to_string(), &sandbox.endpoints(&nodes)]);
         (number, Process::spawn(&mut program, sandbox.folder(), &format!("python{number}")))
     }

@@ -15,7 +15,7 @@ from urllib.request import urlopen
 
 from trine.worker.metrics import serving
 
-from .cluster import OnNodes, eventually, needs_nodes
+from .cluster import eventually
 from .test_verbs import WithWorker
 
 DASHBOARDS = Path(__file__).resolve().parents[3] / "grafana/dashboards"
@@ -48,8 +48,7 @@ def shows_something(prometheus: str, query: str) -> bool:
         return False  # It is still starting.
 
 
-@needs_nodes
-class Tasks(OnNodes, WithWorker):
+class Tasks(WithWorker):
     async def test_each_panel_shows_something_even_for_a_single_failure(self) -> None:
         panels = [panel for file in DASHBOARDS.iterdir() for panel in json.loads(file.read_text())["panels"]]
         queries = [target["expr"] for panel in panels for target in panel.get("targets", ()) if "trine_worker_" in target["expr"]]

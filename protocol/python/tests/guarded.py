@@ -9,7 +9,6 @@ import socket
 import subprocess
 import tempfile
 import time
-import unittest
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack, suppress
 from pathlib import Path
@@ -17,7 +16,6 @@ from pathlib import Path
 import trine.sync
 from trine import wire
 
-needs_binary = unittest.skipUnless(os.environ.get("TRINE"), "TRINE is not set: the binary to test with")
 PATIENCE_S = 60
 
 

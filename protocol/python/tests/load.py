@@ -3,7 +3,7 @@
 It records what it does in `NUMBER.history`, for `trine-loadgen judge`.
 
     load     sends and runs tasks, holds locks, and writes and reads keys, until it is killed
-    fake     the same on a cluster in its own memory, which the judge has to notice
+    fake     the same on a node of its own, from the binary of TRINE_BINARY, which the judge has to notice
     last     runs the tasks that are left, reads each key through every node, and ends
 """
 
@@ -20,7 +20,7 @@ from contextlib import suppress
 from typing import Any
 
 import trine
-import trine.testing
+import trine.fixture
 from trine import errors, wire
 from trine.clock import lease_time
 from trine.worker import Worker
@@ -148,7 +148,9 @@ async def insist(call: Callable[..., Awaitable[Any]], *arguments: object, **name
 
 
 async def main(role: str, number: str, endpoints: str) -> None:
-    async with trine.testing.connect() if role == "fake" else trine.connect(endpoints) as t:
+    if role == "fake":
+        trine.fixture.Node()  # It ends with this process.
+    async with trine.connect(endpoints) as t:
         load = Load(t, int(number))
         await (load.finish(endpoints.split(",")) if role == "last" else load.load())
 

@@ -45,10 +45,10 @@ class Node:
         self.pongs: list[int] = []
         self.is_silent = False
         self.makes_offers = False
-        """Whether its welcome has sessions and the status, as from feature level 5."""
+        """Whether its welcome has sessions and the status."""
         self.statuses = 0
         self.address = ""
-        self.status = wire.NodeStatus("fake", 77, 1, "0", 1, (), ())
+        self.status = wire.NodeStatus("fake", 77, 1, "0.6.0", 1, (), (), level=7, build=wire.Build(1, 7, "0.6.0"))
         self._writers: list[asyncio.StreamWriter] = []
         self._tasks: list[asyncio.Task[None] | None] = []
 

@@ -54,7 +54,7 @@ class OwnNodes:
             with suppress(trine.TrineError):
                 async with trine.connect(self._addresses[name][0]) as t:
                     status = await t.status()
-                if all(group.ready and group.leader for group in status.groups) and status.level >= 4:
+                if all(group.ready and group.leader for group in status.groups) and status.level >= 6:
                     return status
             await asyncio.sleep(0.1)
         raise RuntimeError(f"{name} is not ready:\n{self._log(name).read_text()[-4000:]}")

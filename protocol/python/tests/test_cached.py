@@ -21,10 +21,10 @@ from typing import Any
 from unittest.mock import patch
 from uuid import UUID
 
-import trine.testing
+import trine
 from trine import errors, wire
 
-from .cluster import OnMemory, OnNodes, needs_nodes
+from .cluster import OnNodes, needs_nodes
 from .kinds import Charge, Colour, Fee, Level, Page, Refund, Row, Size, Sku
 from .test_values import DAY, ID, NOON, PRICE
 
@@ -50,7 +50,7 @@ def keys(key: str, *hints: Any) -> Any:
     parameters = [inspect.Parameter(name, inspect.Parameter.POSITIONAL_OR_KEYWORD, annotation=hint) for name, hint in zip("ab", hints)]
     vars(function)["__signature__"] = inspect.Signature(parameters)
     ignore = [parameter.name for parameter in parameters if "{" + parameter.name not in key]
-    return trine.testing.connect().cached(key, ignore=ignore)(function).key
+    return trine.connect().cached(key, ignore=ignore)(function).key
 
 
 class Keys(unittest.TestCase):
@@ -173,7 +173,7 @@ class Keys(unittest.TestCase):
                 keys(key, hint)(value)
 
     def test_a_unique_key_follows_the_annotations_too(self) -> None:
-        @trine.testing.connect().task(unique="digest:{user}:{page}:{more}")
+        @trine.connect().task(unique="digest:{user}:{page}:{more}")
         def digest(user: int, page: int = None, *more: int) -> None: ...  # type: ignore[assignment]  # noqa: RUF013
 
         unique_key: Any = digest.unique_key
@@ -182,7 +182,7 @@ class Keys(unittest.TestCase):
             unique_key("seven")
 
     def test_a_method_is_cached_if_it_gets_its_object(self) -> None:
-        t = trine.testing.connect()
+        t = trine.connect()
 
         class Shop:
             number = 4
@@ -229,7 +229,7 @@ class Keys(unittest.TestCase):
             ("k:{year}", Account().invoices, ["self"]),
             ("k:{year}:{paid}", functools.partial(invoices, "ann"), ["user"]),
         ]
-        t = trine.testing.connect()
+        t = trine.connect()
         for key, function, left_out in samples:
             with self.subTest(key=key, function=function):
                 with self.assertRaises(ValueError) as refused:
@@ -241,14 +241,14 @@ class Keys(unittest.TestCase):
         self.assertEqual(len({search_key(1), search_key(1, "a"), search_key(1, a="b"), search_key(1, a="c")}), 4)
 
     def test_a_wrong_ignore_is_refused(self) -> None:
-        t = trine.testing.connect()
+        t = trine.connect()
         with self.assertRaisesRegex(TypeError, "a list of parameters"):
             t.cached("k", ignore="db")
         with self.assertRaisesRegex(ValueError, r"names \['bd'\], but the parameters are \['db'\]"):
             t.cached("k", ignore=["bd"])(lambda db: None)
 
 
-class Values(OnMemory):
+class Values(OnNodes):
     def functions(self, result: object, hint: Any, runs: list[object]) -> list[Any]:
         """An async function and a synchronous one with this result and return type, both to await."""
 
@@ -389,9 +389,6 @@ class Values(OnMemory):
             await function.invalidate(self.tag)
         self.assertEqual((failures, await self.t.cache.get(self.tag)), ({}, None))
 
-
-@needs_nodes
-class ValuesOnNodes(OnNodes, Values):
     async def test_a_function_that_outlasts_its_lease_says_why_it_is_not_stored(self) -> None:
         async def slow(key: str) -> str:
             # This caller gets the lease only when the first one's has ended.

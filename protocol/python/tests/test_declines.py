@@ -12,7 +12,7 @@ from trine import wire
 from trine.worker import Worker
 from trine.worker.history import earlier_outcomes
 
-from .cluster import OnNodes, needs_nodes, taken, until
+from .cluster import OnNodes, eventually, intercepted, taken, until
 from .test_outcomes import WithWorker
 
 
@@ -26,7 +26,6 @@ def message(task: str, *args: object, **kwargs: object) -> dict[str, object]:
     return {"task": task, "args": args, "kwargs": kwargs}
 
 
-@needs_nodes
 class Declines(OnNodes):
     async def asyncSetUp(self) -> None:
         await super().asyncSetUp()
@@ -97,18 +96,23 @@ class Declines(OnNodes):
         self.assertEqual(await run_until_dead(3), [False, True])
 
 
-class WithoutDeclines(WithWorker):
-    """The cluster in memory does not know the command, like an old node."""
+class UnknownFields(WithWorker):
+    async def declined(self, count: int) -> list[str]:
+        """Runs a worker until so many attempts have ended, and returns the reasons of the declines."""
+        with intercepted(self.t, wire.Decline) as declines:
+            self.start(concurrency=1)
+            await self.outcomes(count)
+        return list(dict.fromkeys(each.args[0].reason for each in declines.call_args_list))
 
-    async def test_an_unknown_task_or_field_fails_and_a_wrong_argument_keeps_its_reason(self) -> None:
+    async def test_an_unknown_task_or_field_is_declined_and_a_wrong_argument_keeps_its_reason(self) -> None:
         @self.t.task(name="bill")
         async def bill(line: Line) -> None: ...
 
         messages = [message("added"), message("bill", dry_run=True), message("bill", {"cents": 1, "tax": 2}), message("bill", 1, 2), message("bill")]
         await self.t.queue("tasks").send_many(messages, max_attempts=1)
-        self.start()
-        await self.outcomes(5)
-        heads = [reason.partition(":")[0] for reason in await self.dead()]
+        declined = await self.declined(5)
+        await eventually(self.dead)
+        heads = [reason.partition(":")[0] for reason in (*declined, *await self.dead())]
         fields = [f"unknown field '{name}' in a job of task 'bill'" for name in ("dry_run", "tax", "args[1]")]
         self.assertEqual(heads, ["unknown task 'added'", *fields, "TypeError"])
 
@@ -117,9 +121,8 @@ class WithoutDeclines(WithWorker):
         async def bill(job: trine.Job, cents: int) -> None: ...
 
         await self.t.queue("tasks").send(message("bill", 1, 2), max_attempts=1)
-        self.start()
-        await self.outcomes(1)
-        self.assertEqual(await self.dead(), ["unknown field 'args[1]' in a job of task 'bill': deploy a worker whose task takes it, or cancel the job"])
+        reason = "unknown field 'args[1]' in a job of task 'bill': deploy a worker whose task takes it, or cancel the job"
+        self.assertEqual(await self.declined(1), [reason])
 
     async def test_a_task_can_ignore_unknown_fields(self) -> None:
         @self.t.task(name="bill", ignore_unknown_fields=True)

@@ -1,4 +1,4 @@
-"""The examples of the pages on Python run in their order, without a server. Every Python example of the manual has a test."""
+"""The examples of the pages on Python run in their order, each page on an empty node. Every Python example of the manual has a test."""
 
 from __future__ import annotations
 
@@ -11,11 +11,12 @@ import runpy
 import types
 import unittest
 from pathlib import Path
-from unittest.mock import patch
 
+import trine.fixture
 import trine.sync
-import trine.testing
 from trine.worker.metrics import FAMILIES, PREFIX
+
+from .cluster import BINARY, needs_binary
 
 ROOT = Path(__file__).resolve().parents[3]
 PAGE = ROOT / "docs/clients/python.md"
@@ -56,8 +57,7 @@ class Examples(unittest.IsolatedAsyncioTestCase):
         self.assertTrue(blocks)
         names: dict[str, object] = {"__name__": "app"}
         printed = io.StringIO()
-        in_memory = patch("trine.connect", trine.testing.connect), patch("trine.sync.connect", lambda: trine.sync.Trine(trine.testing.connect()))
-        with in_memory[0], in_memory[1], contextlib.redirect_stdout(printed):
+        with contextlib.closing(trine.fixture.Node(BINARY)), contextlib.redirect_stdout(printed):
             for number, block in enumerate(blocks):
                 with self.subTest(block):
                     # Annotations stay objects, as in a program without the line of this file's `__future__`.
@@ -67,7 +67,8 @@ class Examples(unittest.IsolatedAsyncioTestCase):
                         await ended
         return printed.getvalue()
 
-    async def test_they_run_in_memory(self) -> None:
+    @needs_binary
+    async def test_they_run(self) -> None:
         for name, printed in PRINTED.items():
             with self.subTest(name):
                 self.assertRegex(await self.run_page(ROOT / name), printed)

@@ -1,16 +1,14 @@
-"""An error has its reason from its hint, from the field after that, or else from the words of an older node."""
+"""An error has its reason from its hint or from the field after that, and never from its words."""
 
 from __future__ import annotations
 
-import json
 import unittest
-from pathlib import Path
 
 from trine import errors, phrases, wire
 from trine.codec import packer
 from trine.connection import answer_of
 
-from .cluster import OnNodes, needs_nodes, taken
+from .cluster import OnNodes, taken
 
 
 def reason_of(kind: type[errors.TrineError], message: str, *hint_and_reason: str) -> str:
@@ -32,14 +30,11 @@ class Reasons(unittest.TestCase):
         notes = (phrases.DIED, phrases.REPLACED, phrases.NOT_STORED, phrases.MOVING)
         self.assertEqual(notes, ("ProcessDied", ", and its process is replaced", "[not stored] ", "[moving to the cache] "))
 
-    def test_the_words_of_an_older_node_are_those_of_the_contract(self) -> None:
-        reasons = json.loads((Path(__file__).parents[2] / "schema.json").read_text())["reasons"]
-        self.assertEqual(phrases.OF_REASON, {reason["name"]: tuple(reason["phrases"]) for reason in reasons if reason["phrases"]})
-        self.assertEqual(reason_of(errors.QueueFull, "the group holds 3 messages", "stored"), "group_full")
-        self.assertEqual(reason_of(errors.QueueFull, "queue 'q' is full", "stored"), "")
+    def test_words_make_no_reason(self) -> None:
+        self.assertEqual(reason_of(errors.QueueFull, "the group holds 3 messages", "stored"), "")
+        self.assertEqual(reason_of(errors.InvalidArgument, "'needs feature level' is no name", ""), "")
 
 
-@needs_nodes
 class OfNodes(OnNodes):
     async def test_an_ended_send_has_its_reason_as_the_hint(self) -> None:
         queue = self.t.queue(self.tag)
@@ -53,7 +48,7 @@ class OfNodes(OnNodes):
         queue = self.t.queue(self.tag)
         await queue.send("job")
         job = await taken(queue)
-        self.assertTrue(await job.claim.reject_unstored("NaN"))
+        await job.claim.reject_unstored("NaN")
         (message,) = (await self.t.call(wire.Peek(self.tag, "Dead"))).messages
         assert message.dead
         self.assertEqual((message.dead.reason, message.dead.note), ("Rejected", "NaN"))

@@ -190,7 +190,7 @@ class Freezes(WithNodes):
     async def test_a_late_hello_is_repeated_and_a_bad_one_is_not(self) -> None:
         client = Client(Settings([self.only.address], "test", deadline_s=20))
         self.addAsyncCleanup(client.close)
-        self.only._refuse = errors.BadFrame("no handshake within 2000 ms")
+        self.only._refuse = errors.NotReady("no handshake within 2000 ms")
         sending = asyncio.create_task(client.call(DELETE))
         await until(lambda: self.only.hellos)
         self.only._refuse = None

@@ -16,12 +16,12 @@ from trine import wire
 from trine.guards import Guard
 from trine.worker import Worker
 
-from .cluster import OnMemory, OnNodes, needs_nodes, taken, until
+from .cluster import OnNodes, taken, until
 
 SCHEMA = json.loads((Path(__file__).resolve().parents[2] / "schema.json").read_text(encoding="utf-8"))
 
 
-class InMemory(OnMemory):
+class Guards(OnNodes):
     @asynccontextmanager
     async def lost_lock(self) -> AsyncIterator[None]:
         """A body that has not been cancelled yet, as after it has blocked the event loop."""
@@ -119,8 +119,3 @@ class InMemory(OnMemory):
         guard.end()
         line = (await self.t.call(wire.ShowQueue(f"{self.tag}q"))).line
         self.assertEqual((await keeping.result(sent, timeout=0), line.ready, line.in_flight), (7, 0, 0))
-
-
-@needs_nodes
-class OnCluster(OnNodes, InMemory):
-    pass

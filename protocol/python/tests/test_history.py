@@ -13,7 +13,7 @@ import trine.sync
 from trine import errors, reporting, wire
 from trine.worker import Worker
 
-from .cluster import OnNodes, eventually, needs_nodes, until
+from .cluster import eventually, intercepted, until
 from .test_verbs import HOUR, WithWorker
 
 
@@ -21,8 +21,7 @@ def charge() -> None:
     raise LookupError("no such card")
 
 
-@needs_nodes
-class History(OnNodes, WithWorker):
+class History(WithWorker):
     async def tracebacks(self, sent: wire.Enqueued, count: int = 1) -> list[str]:
         found: list[str] = []
 
@@ -100,12 +99,11 @@ class Troubles(WithWorker):
     def test_the_version_is_that_of_the_package(self) -> None:
         self.assertIn(f'\nversion = "{reporting.VERSION}"\n', (Path(__file__).parents[1] / "pyproject.toml").read_text())
 
-    async def test_a_cluster_without_the_commands_is_asked_once(self) -> None:
+    async def test_a_cluster_that_forbids_the_commands_is_asked_once(self) -> None:
         await self.t.task(queue=self.queue.name, max_deliveries=1)(charge).send_many([()] * 5)
         with (
             mock.patch.multiple(reporting, GATHER_S=0, ANNOUNCE_S=0.001),
-            mock.patch("trine.jobs.offers.LEVEL_S", HOUR),
-            mock.patch.object(self.t.caller, "call", wraps=self.t.caller.call) as call,
+            intercepted(self.t, wire.ReportAttempts, wire.AnnounceWorker, side_effect=errors.Forbidden("no")) as call,
             self.assertLogs("trine.worker"),
         ):
             await Worker(self.t, concurrency=1, max_jobs=5).run()

@@ -1,4 +1,4 @@
-"""The token of a delivery protects writes, bookmarks, results and hand-offs. In memory and on real nodes."""
+"""The token of a delivery protects writes, bookmarks, results and hand-offs."""
 
 from __future__ import annotations
 
@@ -12,16 +12,15 @@ from typing import Any
 
 import trine
 import trine.sync
-import trine.testing
 from trine import errors, wire
 from trine.jobs.record import RESULT
 from trine.placement import Ring, tag_of
 
-from .cluster import OnMemory, OnNodes, eventually, needs_nodes, taken
+from .cluster import OnNodes, eventually, taken
 from .node import Asked, Cut, Node
 
 
-class Jobs(OnMemory):
+class Jobs(OnNodes):
     async def job(self, **how: Any) -> trine.Job:
         self.queue = self.t.queue(f"{self.tag}a")
         self.sent = await self.queue.send("x")
@@ -182,11 +181,6 @@ class Jobs(OnMemory):
         self.assertEqual((await self.queue.size(), await self.queue.result(self.sent)), (0, 1))
 
 
-@needs_nodes
-class JobsOnNodes(OnNodes, Jobs):
-    pass
-
-
 class WithoutCluster(unittest.IsolatedAsyncioTestCase):
     def test_each_queue_has_a_tag_in_its_group(self) -> None:
         for groups in (1, 3, 16):
@@ -194,11 +188,6 @@ class WithoutCluster(unittest.IsolatedAsyncioTestCase):
             for queue in ("orders", "orders#0", "orders#2", "{eu}orders#63", "{}orders", "a}b", "{a"):
                 self.assertEqual(ring.group("key", f"{tag_of(queue, groups)}:x"), ring.group("queue", queue), queue)
         self.assertEqual([tag_of(queue, 1) for queue in ("orders", "{eu}orders", "orders#2")], ["{orders}", "{eu}", "{orders#2.0}"])
-
-    async def test_a_job_for_tests_has_headers_and_a_bookmark(self) -> None:
-        job = trine.testing.job(headers={"a": "b"}, bookmark=3)
-        await job.save(await job.bookmark(0) + 1)
-        self.assertEqual((job.headers, await job.bookmark(0)), ({"a": "b"}, 4))
 
     async def scripted(self, *answers: object) -> tuple[Node, trine.Trine, trine.Job]:
         left = [wire.Dequeued((wire.Delivery(41, 45, 1, b"x"),)), *answers]
@@ -218,7 +207,7 @@ class WithoutCluster(unittest.IsolatedAsyncioTestCase):
         node, t, job = await self.scripted(Cut())
         with self.assertRaises(errors.OutcomeUnknown):
             await t.cache.add("{a}n", if_delivery=job)
-        self.assertEqual([asked.header.session for asked in node.of(wire.Transact)], [0])
+        self.assertEqual([asked.header.session for asked in node.of(wire.WriteKey)], [0])
 
     async def test_a_bookmark_is_repeated_only_over_the_version_that_was_read(self) -> None:
         got = wire.Got(b"1", wire.Version(7, 0), "E", "LocalCache")

@@ -10,12 +10,11 @@ import trine.sync
 from trine import errors, wire
 from trine.cache import Cache
 
-from .cluster import ADDRESSES, OnNodes, needs_nodes, taken
+from .cluster import ADDRESSES, OnNodes, taken
 from .node import Asked, Cut
 from .test_routes import WithNodes
 
 
-@needs_nodes
 class Lifetimes(OnNodes):
     async def test_a_time_to_live_changes_without_the_value(self) -> None:
         cache, key = self.t.cache, f"{self.tag}session"
@@ -118,26 +117,7 @@ class Listings(WithNodes):
             with self.assertRaises(errors.Forbidden):
                 await anext(members)
 
-    async def test_a_watcher_lists_the_keys_of_an_older_node_and_yields_only_changes(self) -> None:
-        steps: list[list[str] | Exception] = [["a"], errors.Internal("a bug"), Cut(), ["a"], ["a", "b"], errors.Forbidden("no")]
 
-        def answer(asked: Asked) -> wire.Keys:
-            if isinstance(asked.message, wire.WatchPrefix):
-                raise errors.UnknownCommand("unknown")
-            step = [] if asked.message.group else steps.pop(0)
-            if isinstance(step, Exception):
-                raise step
-            return wire.Keys(step, False)
-
-        members = Cache(await self.client(await self.node("node1", 1, answer))).watch_keys("")
-        with patch("trine.cache.LISTING_S", 0):
-            (await anext(members)).clear()
-            self.assertEqual(await anext(members), ["a", "b"])
-            with self.assertRaises(errors.Forbidden):
-                await anext(members)
-
-
-@needs_nodes
 class EphemeralKeys(OnNodes):
     async def asyncSetUp(self) -> None:
         await super().asyncSetUp()

@@ -7,7 +7,7 @@ from typing import Any
 
 import trine.sync
 
-from .cluster import OnMemory, taken
+from .cluster import OnNodes, taken
 
 MISSING: Any = None
 
@@ -16,7 +16,7 @@ def note(text: str) -> None:
     pass
 
 
-class MissingGuards(OnMemory):
+class MissingGuards(OnNodes):
     async def refuses(self, name: str, value: object, writes: list[Callable[..., Awaitable[object]]]) -> None:
         for index, write in enumerate(writes):
             with self.subTest(name=name, value=value, write=index), self.assertRaisesRegex(ValueError, f"`{name}` is .*leave it out"):

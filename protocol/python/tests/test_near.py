@@ -12,12 +12,11 @@ from unittest.mock import patch
 
 import trine
 import trine.sync
-import trine.testing
 from trine import errors, wire
 from trine.codec import pack
 from trine.near.cache import COPY_BYTES, REPORT_S, REPORTS_MAX, NearCache
 
-from .cluster import ADDRESSES, OnMemory, OnNodes, needs_nodes, until
+from .cluster import ADDRESSES, OnNodes, own_node, until
 from .node import Asked, Node
 from .program import Mail
 
@@ -131,8 +130,6 @@ class Frames(unittest.IsolatedAsyncioTestCase):
                 if isinstance(count := self.deletions.pop(0), str):
                     raise errors.DeadlineExceeded("there are more", 0, count)
                 return wire.DeletedPrefix(count)
-            case wire.ReportCopies(keys=["old"]):
-                raise errors.UnknownCommand("this node is older")
             case wire.ReportCopies():
                 return wire.CopiesReported()
             case wire.DropCopies():
@@ -152,9 +149,6 @@ class Frames(unittest.IsolatedAsyncioTestCase):
         self.assertEqual([await self.t.near.get("a"), await self.t.near.get("a")], [b"v", b"v"])
         await until(lambda: self.node.of(wire.ReportCopies))
         self.assertEqual(self.node.of(wire.ReportCopies)[0].message[2:], (("a",), 1, 0))
-        self.assertEqual([await self.t.near.get("old"), await self.t.near.get("old")], [b"v", b"v"])
-        await until(lambda: self.node.of(wire.Get))
-        self.assertEqual([asked.message.key for asked in self.node.of(wire.Get)], ["old"])
 
     async def test_the_deletion_of_a_prefix_goes_on_while_it_gets_further(self) -> None:
         self.deletions = ["7", "5", 1, "4", "0"]
@@ -178,8 +172,8 @@ class Frames(unittest.IsolatedAsyncioTestCase):
 
     async def test_a_cluster_for_tests_does_not_see_real_copies(self) -> None:
         await self.t.near.get("a")
-        with trine.testing.use(self.t):
-            self.assertIsNone(await self.t.near.get("a"))
+        own_node(self)
+        self.assertIsNone(await self.t.near.get("a"))
 
     async def test_each_event_loop_keeps_its_connection(self) -> None:
         blocking = trine.sync.Trine(self.t)
@@ -190,7 +184,7 @@ class Frames(unittest.IsolatedAsyncioTestCase):
         self.assertEqual(len(self.node.hellos), 2)
 
 
-class Functions(OnMemory):
+class Functions(OnNodes):
     async def test_one_caller_computes_until_the_result_is_invalidated(self) -> None:
         calls = []
 
@@ -230,9 +224,6 @@ class Functions(OnMemory):
         found = await asyncio.wait_for(asyncio.gather(*(divide(self.tag) for _ in range(4)), return_exceptions=True), 20)
         self.assertCountEqual(map(type, found), [ZeroDivisionError, ZeroDivisionError, int, int])
 
-
-@needs_nodes
-class OnRealNodes(OnNodes, Functions):
     async def copied(self) -> None:
         hits = self.t.near.stats.hits
         while self.t.near.stats.hits == hits:

@@ -1,4 +1,4 @@
-"""Queues, locks, elections and the cache, each on the cluster in memory and on real nodes: both have to behave the same."""
+"""Queues, locks, elections and the cache."""
 
 from __future__ import annotations
 
@@ -11,10 +11,10 @@ import trine
 from trine import errors, wire
 from trine.placement import Ring
 
-from .cluster import REDIS_SERVER, OnMemory, OnNodes, eventually, needs_nodes
+from .cluster import REDIS_SERVER, OnNodes, eventually
 
 
-class Queues(OnMemory):
+class Queues(OnNodes):
     def setUp(self) -> None:
         self.maxDiff = None
 
@@ -211,7 +211,7 @@ class Queues(OnMemory):
             await self.t.queue(f"{self.tag}a").send("x", priority=32)
 
 
-class Locks(OnMemory):
+class Locks(OnNodes):
     async def test_one_holds_and_the_other_waits(self) -> None:
         name, order = f"{self.tag}l", []
 
@@ -313,7 +313,7 @@ class Locks(OnMemory):
         await seen.aclose()  # type: ignore[attr-defined]
 
 
-class Cache(OnMemory):
+class Cache(OnNodes):
     async def test_values_versions_and_conditions(self) -> None:
         cache, key = self.t.cache, f"{self.tag}k"
         self.assertIsNone(await cache.get(key))
@@ -356,8 +356,7 @@ class Cache(OnMemory):
     async def test_a_batch_of_keys_is_atomic_if_that_is_asked_for(self) -> None:
         cache, (a, b, c) = self.t.cache, (f"{self.tag}{name}" for name in "abc")
         await cache.set_many({a: "1", b: "1", c: "1"}, atomic=True, evictable=True)
-        refuses_conditions = REDIS_SERVER and isinstance(self, OnNodes)
-        with self.assertRaises(errors.InvalidArgument if refuses_conditions else errors.ConditionFailed):
+        with self.assertRaises(errors.InvalidArgument if REDIS_SERVER else errors.ConditionFailed):
             await self.t.call(wire.WriteKeys([{"Delete": wire.Delete(a)}, {"Put": wire.Put(b, b"2", "Absent")}], atomic=True))
         with self.assertRaises(errors.NotColocated):
             await cache.delete_many([a, *(f"{self.tag[1:-1]}{number}" for number in range(50))], atomic=True)
@@ -397,21 +396,6 @@ class Cache(OnMemory):
         found = await asyncio.gather(*(clients[number % 2].cache.get_or_fill(key, fill, ttl=60) for number in range(6)))
         self.assertEqual((calls, set(found)), (1, {b'{"made":1}'}))
         self.assertEqual(await self.t.cache.get_or_fill(key, lambda: "not asked"), b'{"made":1}')
-
-
-@needs_nodes
-class QueuesOnNodes(OnNodes, Queues):
-    pass
-
-
-@needs_nodes
-class LocksOnNodes(OnNodes, Locks):
-    pass
-
-
-@needs_nodes
-class CacheOnNodes(OnNodes, Cache):
-    pass
 
 
 if __name__ == "__main__":

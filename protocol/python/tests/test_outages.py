@@ -19,7 +19,7 @@ from trine.connection import Failure
 from trine.jobs.job import give_back_all
 from trine.worker import Worker
 
-from .cluster import ADDRESSES, OnNodes, eventually, needs_nodes, taken, until
+from .cluster import ADDRESSES, OnNodes, eventually, taken, until
 from .test_outcomes import WithWorker
 
 
@@ -79,7 +79,7 @@ class Consumers(WithWorker):
             await until_repeated(failed, wire.Snooze)
         with self.assertRaises(ValueError):
             await consuming
-        self.t.advance(2)
+        self.node.advance(2)
         await self.assert_back_in_first_attempt()
 
     async def test_a_call_to_another_cluster_uses_the_attempt_of_a_block(self) -> None:
@@ -90,17 +90,15 @@ class Consumers(WithWorker):
 
     async def test_a_lock_that_is_lost_in_an_outage(self) -> None:
         """The cluster is back when the block ends, so only the lock's renewals have found it away."""
-        self.t.caller.endpoints = ["memory"]
         with self.assertRaises(trine.Lost):
             async with await self.take(), self.t.lock("a"):
                 with outage(self.t):
                     await asyncio.Event().wait()
-        self.t.advance(2)
+        self.node.advance(2)
         self.assertEqual(await self.dead(), [])
         await self.assert_back_in_first_attempt()
 
     async def test_a_lock_that_a_blocked_loop_loses_uses_the_attempt(self) -> None:
-        self.t.caller.endpoints = ["memory"]
         with self.assertRaises(trine.Lost):
             async with await self.take(), self.t.lock("a", lease=0.1):
                 time.sleep(0.2)  # noqa: ASYNC251
@@ -135,7 +133,6 @@ class Consumers(WithWorker):
             await until(lambda: any(isinstance(each.args[0], wire.Extend) for each in call.call_args_list))
 
 
-@needs_nodes
 class SynchronousTasks(OnNodes):
     async def test_a_call_that_fails_in_a_step(self) -> None:
         ran: list[object] = []
@@ -166,7 +163,6 @@ class SynchronousTasks(OnNodes):
         self.assertEqual(ran, [1, 1])
 
 
-@needs_nodes
 class SecondClients(OnNodes):
     async def run_call(self, call: Callable[[], Awaitable[object]]) -> list[bool]:
         """Makes a call in a task with one attempt, and then in a step. Returns whether each has run again."""

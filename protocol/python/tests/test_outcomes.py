@@ -1,4 +1,4 @@
-"""How a job ends, whatever its task returns or raises: a worker in this process, without a server."""
+"""How a job ends, whatever its task returns or raises: a worker in this process, with a node of its own."""
 
 from __future__ import annotations
 
@@ -12,10 +12,9 @@ import os
 import threading
 from collections.abc import AsyncIterator, Callable, Iterator
 from typing import Any, NoReturn
-from unittest import IsolatedAsyncioTestCase, mock
+from unittest import mock
 
 import trine
-import trine.testing
 from trine import errors, wire
 from trine.jobs.reasons import TRACEBACK_BYTES_MAX, reason_of
 from trine.worker import Lines, Worker
@@ -23,7 +22,7 @@ from trine.worker.attempt import CLEAN_UP_S
 from trine.worker.runner import REPORTS_S
 
 from .clock import ManualClock
-from .cluster import until
+from .cluster import OnOwnNode, intercepted, until
 from .kinds import Charge, Colour, Refund
 
 
@@ -36,9 +35,9 @@ def raising(error: BaseException) -> NoReturn:
     raise error
 
 
-class WithWorker(IsolatedAsyncioTestCase):
+class WithWorker(OnOwnNode):
     def setUp(self) -> None:
-        self.t = trine.testing.connect()
+        super().setUp()
         self.ran: list[object] = []
         self.clock = ManualClock()
         logging.getLogger("trine.worker").setLevel(logging.CRITICAL)
@@ -158,7 +157,7 @@ class Outcomes(WithWorker):
 
         await self.t.queue("tasks").declare(visibility_ms=1500)
         await task.send()
-        with mock.patch.object(self.t.memory.queues, "Extend", side_effect=errors.StaleReceipt("it is another's")) as extended:
+        with intercepted(self.t, wire.Extend, side_effect=errors.StaleReceipt("it is another's")) as extended:
             self.start()
             self.assertEqual((await self.outcomes(1), extended.called), ({"task lost": 1}, True))
 
@@ -218,20 +217,21 @@ class Outcomes(WithWorker):
 
     async def test_a_message_without_limits_gets_those_of_its_task(self) -> None:
         self.t.task(name="task", max_deliveries=3, back_off=60)(lambda: raising(OSError("down")))
+        self.t.task(name="usual")(lambda: raising(OSError("down")))
 
         @self.t.task(name="returns", max_deliveries=3, back_off=60)
         async def returns(job: trine.Job) -> None:
             await job.nack()
 
-        await self.t.queue("tasks").send_many({"task": name, "args": [], "kwargs": {}} for name in ("task", "returns", "unknown"))
+        await self.t.queue("tasks").send_many({"task": name, "args": [], "kwargs": {}} for name in ("task", "returns", "usual"))
         self.start()
         ended = 0
         for attempt in range(1, 11):
             ended += 3 if attempt <= 3 else 1
             counted = await self.outcomes(ended)
             self.assertEqual(len(await self.messages("Delayed")), 3 if attempt < 3 else 1 if attempt < 10 else 0)
-            self.t.advance(600)
-        self.assertEqual(counted, {"task failed": 2, "task dead": 1, "returns returned": 2, "returns dead": 1, "failed": 9, "dead": 1})
+            self.node.advance(600)
+        self.assertEqual(counted, {"task failed": 2, "task dead": 1, "returns returned": 2, "returns dead": 1, "usual failed": 9, "usual dead": 1})
 
     async def test_a_redrive_grants_a_message_without_limits_its_attempts_again(self) -> None:
         self.t.task(name="task", max_deliveries=2, back_off=0)(lambda: raising(OSError("down")))
@@ -258,7 +258,7 @@ class Outcomes(WithWorker):
             return "x" if is_large else object()
 
         sent = await task.send_many([(False,), (True,)])
-        with mock.patch("trine.testing.transact", side_effect=errors.TooLarge("the value is too large")):
+        with intercepted(self.t, wire.Transact, side_effect=errors.TooLarge("the value is too large")):
             self.start()
             self.assertEqual((await self.outcomes(2), self.ran), ({"task rejected": 2}, [False, True]))
         for one, cause in zip(sent, ("TypeError", "TooLarge")):
@@ -290,7 +290,7 @@ class Outcomes(WithWorker):
 
         await self.t.queue("tasks").declare(visibility_ms=1500)
         await task.send()
-        refusing = mock.patch.object(self.t.memory.queues, "Extend", side_effect=errors.StaleReceipt("it is another's"))
+        refusing = intercepted(self.t, wire.Extend, side_effect=errors.StaleReceipt("it is another's"))
         with refusing, mock.patch("trine.worker.attempt.earlier_outcomes", slow_history):
             self.start(grace=20)
             await self.outcomes(2)
@@ -299,14 +299,14 @@ class Outcomes(WithWorker):
     async def test_a_failure_is_reported_again_until_the_cluster_has_it(self) -> None:
         await self.t.task(name="task", max_deliveries=1)(lambda: raising(OSError("down"))).send()
         answers: list[Any] = [errors.Unreachable("away"), mock.DEFAULT]
-        with mock.patch.object(self.t.memory.queues, "Nack", wraps=self.t.memory.queues.Nack, side_effect=answers):
+        with intercepted(self.t, wire.Nack, side_effect=answers):
             self.start()
             self.assertEqual(await self.outcomes(1), {"task dead": 1})
 
     async def test_a_worker_that_stops_gives_back_what_the_cluster_will_not_acknowledge(self) -> None:
         await self.t.task(name="task", keep=60)(lambda: self.ran.append(1)).send()
         worker = self.clock.worker(self.t, grace=0)
-        refusing = mock.patch("trine.testing.transact", side_effect=errors.Overloaded("short of room"))
+        refusing = intercepted(self.t, wire.Transact, side_effect=errors.Overloaded("short of room"))
         with refusing as refused:
             running = asyncio.create_task(worker.run())
             await until(lambda: refused.call_count > 1)
@@ -322,44 +322,27 @@ class Outcomes(WithWorker):
         async def task() -> None: ...
 
         await task.send_many([()] * 8)
-        with mock.patch.object(self.t.memory.queues, "AckBatch", wraps=self.t.memory.queues.AckBatch) as acknowledged:
+        with intercepted(self.t, wire.AckBatch, wire.AckAndDequeue) as acknowledged:
             self.start()
             self.assertEqual((await self.outcomes(8), acknowledged.call_count), ({"task done": 8}, 1))
 
-    async def test_a_busy_worker_takes_its_next_jobs_with_its_acknowledgements_unless_the_cluster_is_older(self) -> None:
+    async def test_a_busy_worker_takes_its_next_jobs_with_its_acknowledgements(self) -> None:
         @self.t.task(name="task")
         async def task() -> None: ...
 
-        queues, old = self.t.memory.queues, errors.UnknownCommand("an older node")
         await task.send_many([()] * 100)
-        with mock.patch.object(queues, "AckAndDequeue", wraps=queues.AckAndDequeue) as both:
+        with intercepted(self.t, wire.AckAndDequeue) as both:
             self.start()
             self.assertEqual((await self.outcomes(100), both.called), ({"task done": 100}, True))
-        with mock.patch.multiple(queues, **{name: mock.Mock(side_effect=old) for name in ("EnqueueBatch", "AckBatch", "AckAndDequeue")}):
-            await task.send_many([()] * 100)
-            self.assertEqual(await self.outcomes(200), {"task done": 200})
 
-    async def test_send_many_repeats_nothing_that_one_partition_has_taken_at_the_moment_of_an_upgrade(self) -> None:
-        queues = self.t.memory.queues
-        store = queues.EnqueueBatch
-        for name, second in (("stored", None), ("unknown", errors.OutcomeUnknown("cut off"))):
-            queue = self.t.queue(name)
-            refusals: list[errors.TrineError | None] = [second, errors.UnknownCommand("an older node")]
-            await queue.declare(partitions=2)
-            await queue.send("first")
-
-            def answer(*args: object, refusals: list[errors.TrineError | None] = refusals) -> object:
-                if refusal := refusals.pop():
-                    raise refusal
-                return store(*args)  # type: ignore[arg-type]
-
-            with mock.patch.object(queues, "EnqueueBatch", answer), mock.patch("trine.jobs.offers.LEVEL_S", 0):
-                if second:
-                    with self.assertRaises(errors.OutcomeUnknown):
-                        await queue.send_many(list("abcd"))
-                else:
-                    self.assertEqual(len(await queue.send_many(list("abcd"))), 4)
-            self.assertEqual((refusals, await queue.size()), ([], 1 if second else 5))
+    async def test_send_many_repeats_nothing_after_an_unknown_outcome_in_one_partition(self) -> None:
+        queue = self.t.queue("q")
+        await queue.declare(partitions=2)
+        await queue.send("first")
+        refusals = [errors.QueuePartitioned("it has three now", 0, "3"), errors.OutcomeUnknown("cut off")]
+        with intercepted(self.t, wire.EnqueueBatch, side_effect=refusals) as batches, self.assertRaises(errors.OutcomeUnknown):
+            await queue.send_many(list("abcd"))
+        self.assertEqual((batches.call_count, await queue.size()), (2, 1))
 
     async def test_send_many_sends_nothing_if_a_call_is_wrong(self) -> None:
         task = self.t.task(name="task")(lambda number: None)

@@ -17,7 +17,7 @@ from trine.connection import Connection
 from trine.values import Calls
 from trine.worker import Worker, intake
 
-from .cluster import OnNodes, needs_nodes, until
+from .cluster import OnNodes, until
 from .test_verbs import HOUR, WithWorker
 
 
@@ -64,7 +64,6 @@ class Overhead(WithWorker):
         self.assertTrue(await asyncio.wait_for(earlier_job_is_freed, 30))
 
 
-@needs_nodes
 class Writes(OnNodes):
     async def test_a_result_and_the_next_take_are_written_together(self) -> None:
         writes: list[list[int]] = []

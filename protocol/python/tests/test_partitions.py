@@ -1,4 +1,4 @@
-"""Partitions give the results of the Rust client, REST and the command line: in memory, on nodes, and with a cluster that guards nothing."""
+"""Partitions give the results of the Rust client, REST and the command line."""
 
 from __future__ import annotations
 
@@ -11,18 +11,16 @@ from unittest import mock
 
 import trine
 import trine.sync
-import trine.testing
 from trine import errors, wire
 from trine.jobs.queue import Taker
-from trine.testing.queues import Queues
 from trine.worker import Worker
 
-from .cluster import OnMemory, OnNodes, needs_nodes, taken, until
+from .cluster import OnNodes, OnOwnNode, intercepted, taken, until
 
 SCENARIOS = Path(__file__).resolve().parents[2] / "tests/scenarios/partitions.json"
 
 
-class Partitions(OnMemory):
+class Partitions(OnNodes):
     async def step(self, queue: trine.Queue, step: dict[str, Any]) -> int | None:
         """Returns the number that the step has found, if it looks for one."""
         match step["do"]:
@@ -180,23 +178,18 @@ class Partitions(OnMemory):
             await queue.purge("dead")  # type: ignore[arg-type]
 
 
-@needs_nodes
-class PartitionsOnNodes(OnNodes, Partitions):
-    pass
-
-
-class OtherClusters(OnMemory):
-    async def test_the_client_checks_for_a_cluster_that_does_not(self) -> None:
+class Refusals(OnOwnNode):
+    async def test_a_change_that_would_strand_messages_touches_no_partition(self) -> None:
         queue = self.t.queue("q")
         await queue.declare(partitions=3)
         await queue.send("m")
-        with mock.patch.object(Queues, "Declare") as declare, self.assertRaises(errors.QueuePartitioned):
+        with intercepted(self.t, wire.Declare) as declare, self.assertRaises(errors.QueuePartitioned):
             await queue.declare()
         declare.assert_not_called()
 
     async def test_no_operation_needs_the_permission_to_look(self) -> None:
         queue = self.t.queue("q")
-        with mock.patch.object(Queues, "ShowQueue", side_effect=errors.Forbidden("no queue:look")):
+        with intercepted(self.t, wire.ShowQueue, side_effect=errors.Forbidden("no queue:look")):
             await queue.declare(partitions=3)
             await queue.pause()
             await queue.send_many(list("abc"))
@@ -207,11 +200,13 @@ class OtherClusters(OnMemory):
 
     async def test_a_purge_that_stops_half_way_does_not_claim_that_nothing_was_done(self) -> None:
         answers = [wire.Purged(7, True), errors.NoLeader("none")]
-        with mock.patch.object(Queues, "Purge", side_effect=answers), self.assertRaisesRegex(errors.OutcomeUnknown, "after 7 messages"):
+        with intercepted(self.t, wire.Purge, side_effect=answers), self.assertRaisesRegex(errors.OutcomeUnknown, "after 7 messages"):
             await self.t.queue("q").purge()
 
     def test_the_methods_are_there_without_await(self) -> None:
-        queue = trine.sync.Trine(trine.testing.connect()).queue("q")
+        t = trine.sync.connect()
+        self.addCleanup(t.close)
+        queue = t.queue("q")
         queue.declare(partitions=2)
         queue.send_many(list("ab"))
         self.assertEqual((queue.pause(), queue.get(), queue.resume()), ("Open", None, "Paused"))

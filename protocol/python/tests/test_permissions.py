@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 import logging
+from contextlib import ExitStack
 from typing import Any
 from unittest import IsolatedAsyncioTestCase, mock
 
@@ -14,8 +16,8 @@ from trine.jobs.record import key_of
 from trine.schedules import is_held
 from trine.worker import Worker
 
-from .cluster import eventually, until
-from .guarded import PATIENCE_S, GuardedNode, needs_binary
+from .cluster import eventually, intercepted, needs_binary, until
+from .guarded import PATIENCE_S, GuardedNode
 from .test_outcomes import WithWorker
 
 IDENTITIES = {
@@ -39,22 +41,25 @@ async def fail() -> None:
 
 
 class FailedChecks(WithWorker):
+    def setUp(self) -> None:
+        super().setUp()
+        self.patches = ExitStack()
+        self.addCleanup(self.patches.close)
+
     def answer_with(self, *answers: Any) -> None:
         """The last answer is repeated."""
-        real, left = self.t.memory._send, list(answers)
+        left = list(answers)
 
-        async def answer(request: Any, *how: Any) -> Any:
-            if not isinstance(request, wire.CheckPermissions):
-                return await real(request, *how)
+        def answer(_: object) -> wire.PermissionsChecked:
             given = left.pop(0) if len(left) > 1 else left[0]
             if isinstance(given, Exception):
                 raise given
             return wire.PermissionsChecked(*given)
 
-        self.t.memory._send = answer  # type: ignore[method-assign, assignment]
+        self.patches.enter_context(intercepted(self.t, wire.CheckPermissions, side_effect=answer))
 
-    async def test_an_old_node_allows_everything(self) -> None:
-        self.answer_with(errors.UnknownCommand("no such command"))
+    async def test_a_node_that_cannot_answer_counts_as_allowing_everything(self) -> None:
+        self.answer_with(errors.Internal("a bug"))
         task = self.t.task(keep=60)(double)
         self.start()
         self.assertEqual(await task.result(await task.send(2)), 4)
@@ -68,21 +73,13 @@ class FailedChecks(WithWorker):
 
     async def test_a_worker_outlasts_a_leader_that_gets_the_new_access_file_later(self) -> None:
         self.answer_with(["shop", [], []])
-        real, refusals = self.t.memory._send, 0
-
-        async def refuse_at_first(request: Any, *how: Any) -> Any:
-            nonlocal refusals
-            if isinstance(request, (wire.Receive, wire.Dequeue)) and refusals < 10:
-                refusals += 1
-                raise errors.Forbidden("'shop' may not queue:take 'tasks'")
-            return await real(request, *how)
-
-        self.t.memory._send = refuse_at_first  # type: ignore[method-assign, assignment]
+        refusals = itertools.chain([errors.Forbidden("'shop' may not queue:take 'tasks'")] * 10, itertools.repeat(mock.DEFAULT))
+        takes = self.patches.enter_context(intercepted(self.t, wire.Receive, wire.Dequeue, side_effect=refusals))
         task = self.t.task(keep=60)(double)
         with mock.patch("trine.worker.permissions.RECHECK_S", 0):
             self.start()
             self.assertEqual(await asyncio.wait_for(task.result(await task.send(2)), PATIENCE_S), 4)
-        self.assertEqual(refusals, 10)
+        self.assertGreater(takes.call_count, 10)
 
     async def test_a_warning_is_logged_once(self) -> None:
         self.answer_with(["shop", [], ["a certificate ends soon"]])

@@ -11,7 +11,7 @@ from trine import errors, wire
 from trine.placement import Ring, hashed
 from trine.requests import group_of, level_of
 
-from .cluster import OnNodes, needs_nodes, taken
+from .cluster import taken
 from .node import Asked, Cut, Node
 from .test_verbs import WithWorker
 
@@ -44,17 +44,17 @@ class Calls(unittest.IsolatedAsyncioTestCase):
         node = await Node(lambda _: wire.Amended(False, wire.Policy(), wire.QueueLimits())).start()
         self.addAsyncCleanup(node.stop)
         async with trine.connect(node.address) as t:
-            with mock.patch.dict(wire.NEWER_SETTINGS, DeadMsMax=4, AgeingMs=5):
+            with mock.patch.dict(wire.NEWER_SETTINGS, DeadMsMax=7, AgeingMs=8):
                 await t.queue("q").amend(fair=True)
                 await t.queue("q").amend(fair=True, dead_ms_max=1)
                 await t.queue("q").amend(ageing_ms=1, dead_ms_max=1)
-        self.assertEqual([asked.level for asked in node.of(wire.Amend)], [0, 4, 5])
+        self.assertEqual([asked.level for asked in node.of(wire.Amend)], [6, 7, 8])
 
-    def test_a_burial_states_its_level_so_that_no_older_node_removes_the_messages(self) -> None:
-        self.assertEqual([level_of(wire.ChangeMessages("q", (), None, bury)) for bury in (False, True)], [0, 5])
+    def test_a_burial_states_its_level_so_that_no_node_ignores_it_and_removes_the_messages(self) -> None:
+        self.assertEqual(level_of(wire.ChangeMessages("q", (), None, bury=True)), 6)
 
 
-class LargeHeaders(WithWorker):
+class Profiles(WithWorker):
     async def test_a_worker_retries_the_message_and_hands_it_off(self) -> None:
         headers, onward = {"stamps": "x" * wire.VALUE_BYTES_MAX}, self.t.queue(f"{self.tag}b")
 
@@ -73,9 +73,6 @@ class LargeHeaders(WithWorker):
         self.assertTrue((await taken(onward)).headers == headers)
         self.assertEqual((await taken(onward)).text, "next")
 
-
-@needs_nodes
-class Profiles(OnNodes, LargeHeaders):
     async def test_new_partitions_move_their_dead_messages_too(self) -> None:
         failed = self.t.queue(f"{self.tag}failed")
         await failed.declare()

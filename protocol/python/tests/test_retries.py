@@ -1,4 +1,4 @@
-"""Attempts and back-off come from the job, its queue, the worker's task or the defaults. In memory and on real nodes."""
+"""Attempts and back-off come from the job, its queue, the worker's task or the defaults."""
 
 from __future__ import annotations
 
@@ -6,12 +6,12 @@ from typing import Any
 
 import trine
 
-from .cluster import OnMemory, OnNodes, needs_nodes, taken, until
+from .cluster import OnNodes, taken, until
 from .test_verbs import HOUR, WithWorker
 
 
-class Messages(OnMemory):
-    async def test_a_message_has_the_defaults_for_older_nodes_and_names_them_last(self) -> None:
+class Messages(OnNodes):
+    async def test_a_message_has_the_defaults_and_names_them_last(self) -> None:
         task = self.t.task()(lambda: None)
         cases: list[tuple[Any, bytes]] = [
             ({}, b'10,"sent_with_default":"both"'),
@@ -67,9 +67,6 @@ class Retries(WithWorker):
     async def test_a_chosen_back_off_wins_and_leaves_ten_attempts(self) -> None:
         await self.assert_attempts(10, {"back_off": HOUR}, {"back_off": 0})
 
-
-@needs_nodes
-class RetriesOnNodes(OnNodes, Retries):
     async def test_the_defaults_yield_to_the_task_of_the_worker(self) -> None:
         were_last: dict[int, list[bool]] = {3: [], 12: []}
 

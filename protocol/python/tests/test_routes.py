@@ -216,23 +216,6 @@ class Routes(WithNodes):
             await t.cache.set_many(dict.fromkeys("abcd", 1), evictable=True)
         self.assertEqual([len(asked.message.writes) for asked in node.asked], [4, 2, 2])
 
-    async def test_an_older_node_gets_the_older_commands_and_no_atomic_batch(self) -> None:
-        def answer(asked: Asked) -> object:
-            if isinstance(asked.message, wire.WriteKeys):
-                raise errors.UnknownCommand("0x0412")
-            busy = {"Err": wire.Error(errors.Overloaded.code, "busy")}
-            return wire.MultiWritten([{"Ok": WRITTEN}, busy]) if isinstance(asked.message, wire.MultiPut) else WRITTEN
-
-        node = await self.node("node1", 1, answer)
-        async with trine.connect(node.address, deadline=20) as t:
-            await t.cache.set_many({"a": 1, "b": 2}, evictable=True)
-            self.assertEqual(await t.cache.set("a", 1, evictable=True), WRITTEN.version)
-            await t.cache.delete_many(["a", "b"])
-            with self.assertRaisesRegex(errors.UnknownCommand, "too old"):
-                await t.cache.set_many({"a": 1, "b": 2}, atomic=True)
-        commands = [type(asked.message).__name__ for asked in node.asked]
-        self.assertEqual(commands, ["WriteKeys", "MultiPut", "Put", "Put", "Delete", "Delete", "WriteKeys"])
-
     async def test_a_restored_cluster_behind_all_endpoints_is_refused_with_the_way_out(self) -> None:
         first, second = await self.node("node1", 1), await self.node("node2", 2)
         client = await self.client(first, second)

@@ -1,4 +1,4 @@
-"""Schedules, and the workers that keep those of `t.cron`. In memory and on real nodes."""
+"""Schedules, and the workers that keep those of `t.cron`."""
 
 from __future__ import annotations
 
@@ -9,12 +9,11 @@ from typing import Any
 from unittest import mock
 
 import trine
-import trine.testing
 from trine import errors, wire
 from trine.worker import Worker, crons
 
 from .clock import ManualClock
-from .cluster import OnNodes, needs_nodes, taken, until
+from .cluster import taken, until
 from .test_verbs import HOUR, WithWorker
 
 # No test runs into an instant of these.
@@ -28,6 +27,15 @@ class WithSchedules(WithWorker):
         patch = mock.patch.object(crons, "log_event", lambda event, *_, **__: self.events.append(event))
         patch.start()
         self.addCleanup(patch.stop)
+
+    async def asyncSetUp(self) -> None:
+        await super().asyncSetUp()
+        self.addAsyncCleanup(self.remove_all)
+
+    async def remove_all(self) -> None:
+        async with self.t:
+            for line in await self.t.schedules.list(queue_prefix=self.tag):
+                await self.t.call(wire.ChangeSchedule(line.queue, line.schedule, "Remove"))
 
     async def asyncTearDown(self) -> None:
         self.addAsyncCleanup(super().asyncTearDown)
@@ -98,16 +106,11 @@ class Schedules(WithSchedules):
         with self.assertRaisesRegex(ValueError, "has no time zone"):
             await schedules.put(name, message, OLD, end=past.replace(tzinfo=None))
 
-    async def test_a_key_of_another_partition_needs_real_nodes(self) -> None:
+    async def test_a_key_of_another_partition_leads_the_job_there(self) -> None:
         await self.queue.declare(partitions=3)
-        if isinstance(self, OnNodes):
-            await self.t.schedules.put(f"{self.tag}s", self.queue.prepare(1, key="a"), OLD)
-            await self.t.schedules.run(f"{self.tag}s")
-            self.assertEqual((await taken(self.t.queue(f"{self.queue.name}#2"))).json(), 1)
-            return
-        with self.assertRaisesRegex(errors.InvalidArgument, f"belongs to '{self.queue.name}#2'"):
-            await self.t.schedules.put(f"{self.tag}s", self.queue.prepare(1, key="a"), OLD)
-        self.assertTrue(await self.t.schedules.put(f"{self.tag}s", self.queue.prepare(1, key="b"), OLD))
+        await self.t.schedules.put(f"{self.tag}s", self.queue.prepare(1, key="a"), OLD)
+        await self.t.schedules.run(f"{self.tag}s")
+        self.assertEqual((await taken(self.t.queue(f"{self.queue.name}#2"))).json(), 1)
 
     async def test_a_schedule_is_put_listed_run_paused_and_removed(self) -> None:
         schedules, name, message = self.t.schedules, f"{self.tag}s", self.queue.prepare({"a": 1}, priority=3, headers={"h": "v"})
@@ -146,7 +149,6 @@ class Schedules(WithSchedules):
         async def weekly(job: trine.Job) -> datetime | None:
             return job.scheduled_for
 
-        self.assertEqual(await weekly(trine.testing.job(scheduled_for=monday)), monday)
         sent = await self.t.schedules.run(weekly.name, instant=monday)
         await self.start(self.t)
         self.assertEqual(await weekly.result(sent), monday)
@@ -277,18 +279,6 @@ class Schedules(WithSchedules):
         self.assertEqual([line.schedule for line in await new.schedules.stale()], [f"{self.tag}former"])
         await self.start(self.program(), prune_schedules=True)
         self.assertEqual(await self.stored(), [("by hand", "a", OLD, False), ("nightly", "a", OLD, False)])
-
-
-@needs_nodes
-class SchedulesOnNodes(OnNodes, Schedules):
-    async def asyncSetUp(self) -> None:
-        await super().asyncSetUp()
-        self.addAsyncCleanup(self.remove_all)
-
-    async def remove_all(self) -> None:
-        async with self.t:
-            for line in await self.t.schedules.list(queue_prefix=self.tag):
-                await self.t.call(wire.ChangeSchedule(line.queue, line.schedule, "Remove"))
 
     async def test_each_instant_runs_once_with_several_workers(self) -> None:
         instants: list[int] = []

@@ -12,7 +12,7 @@ from unittest import mock
 from trine.worker.stalls import LOOK_S
 from trine.worker.supervisor import Supervisor
 
-from .cluster import OnNodes, needs_nodes, until
+from .cluster import OnNodes, until
 from .test_outcomes import WithWorker
 from .test_processes import PACKAGE
 
@@ -66,7 +66,6 @@ class Stalls(WithWorker):
         self.assertEqual(list(await self.warnings_within(250)), [220])
 
 
-@needs_nodes
 class BlockedLoop(OnNodes):
     async def test_the_supervisor_names_the_job(self) -> None:
         sent = await self.t.queue(self.tag).send({"task": "blocker", "args": [], "kwargs": {}})

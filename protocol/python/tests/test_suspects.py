@@ -1,4 +1,4 @@
-"""Jobs whose deliveries have timed out, and the end of the default drain: a worker on the cluster in memory."""
+"""Jobs whose deliveries have timed out: a worker on a clock that the test moves."""
 
 from __future__ import annotations
 
@@ -9,10 +9,10 @@ from unittest import mock
 
 from trine import wire
 from trine.jobs.job import give_back_all
-from trine.worker import deadlines, suspects
+from trine.worker import suspects
 from trine.worker.journal import State
 
-from .cluster import taken, until
+from .cluster import intercepted, taken
 from .test_outcomes import WithWorker
 
 
@@ -41,7 +41,7 @@ class WithGates(WithWorker):
         await self.clock.advance(0)
         while not condition():
             self.assertLess(self.clock.now(), end)
-            self.t.advance(suspects.QUIET_S)
+            self.node.advance(suspects.QUIET_S)
             await self.clock.advance(suspects.QUIET_S)
 
 
@@ -60,10 +60,9 @@ class Suspects(WithGates):
         for queue, attempts in (("last", 2), ("other", 10)):
             await self.send(queue, queue, attempts=attempts)
             await self.time_out(queue)
-        queues = self.t.memory.queues
-        with mock.patch.object(queues, "Snooze", wraps=queues.Snooze) as snoozed:
+        with intercepted(self.t, wire.Decline) as declined:
             self.start(self.clock, queues=["last", "other"])
-            await self.tick_until(lambda: self.ran and snoozed.called)
+            await self.tick_until(lambda: self.ran and declined.called)
         self.assertEqual(len(self.ran), 1)
         self.gates["last"].set()
         self.gates["other"].set()
@@ -145,7 +144,6 @@ class Suspects(WithGates):
         pool = self.worker.pool
         pool.is_supervised = lambda: True
         pool.set_busy_elsewhere(1)
-        # The cluster in memory has no declines, and a snooze would end the suspicion.
         with mock.patch.object(suspects, "_put_off") as put_off:
             self.gates["suspect"].set()
             await self.tick_until(lambda: "mail" in self.ran)
@@ -164,21 +162,3 @@ class Suspects(WithGates):
         self.assertIn(State.SUSPECT, [record.state for record in pool.journal.records()])
         self.gates["mail"].set()
         self.worker.stop()
-
-
-class DefaultDrain(WithGates):
-    async def test_it_gives_the_job_back_and_ends_although_a_stop_hook_hangs(self) -> None:
-        self.t.on_worker_stop(asyncio.Event().wait)
-        await self.send("tasks", "long", attempts=1)
-        worker = self.clock.worker(self.t)
-        running = asyncio.create_task(worker.run())
-        await until(lambda: self.ran)
-        worker.stop()
-        await self.clock.advance(deadlines.GRACE_S - 1)
-        self.assertEqual(await self.messages("Ready"), [])
-        await self.clock.advance(1)
-        await until(lambda: not worker.pool.held)
-        self.assertFalse(running.done())
-        await self.clock.advance(deadlines.GIVE_UP_S - deadlines.GRACE_S)
-        await asyncio.wait_for(running, 20)
-        self.assertEqual([message.deliveries for message in await self.messages("Ready")], [0])

@@ -7,39 +7,39 @@ import sys
 import threading
 import time
 import unittest
-import uuid
 from concurrent.futures import ThreadPoolExecutor
 
 import trine
 import trine.sync
-import trine.testing
 from trine import wire
 
-from .cluster import ADDRESSES, needs_nodes
+from .cluster import ADDRESSES, needs_nodes, new_tag
 
 
+@needs_nodes
 class Fork(unittest.TestCase):
     def test_a_child_works_although_its_parent_was_in_the_middle_of_a_call(self) -> None:
         program = """if True:
-            import os, signal, trine.portal, trine.sync, trine.testing
+            import os, signal, sys, trine.portal, trine.sync
             trine.portal.PORTAL.starting.acquire()
             if os.fork():
                 os.wait()
             else:
                 signal.alarm(10)
-                print(trine.sync.Trine(trine.testing.connect()).cache.add("n"))
+                print(trine.sync.connect(sys.argv[1]).cache.add(sys.argv[2], ttl=60))
         """
-        self.assertEqual(subprocess.check_output([sys.executable, "-B", "-c", program]), b"1\n")
+        self.assertEqual(subprocess.check_output([sys.executable, "-B", "-c", program, ADDRESSES, new_tag()]), b"1\n")
 
 
-class OnMemory(unittest.TestCase):
+@needs_nodes
+class Objects(unittest.TestCase):
     def setUp(self) -> None:
-        self.tag = f"{{py-{uuid.uuid4().hex[:12]}}}"
+        self.tag = new_tag()
         self.t = self.connect()
         self.addCleanup(self.t.close)
 
     def connect(self) -> trine.sync.Trine:
-        return trine.sync.Trine(trine.testing.connect())
+        return trine.sync.connect(ADDRESSES)
 
     def test_queues(self) -> None:
         queue = self.t.queue(f"{self.tag}a")
@@ -130,12 +130,6 @@ class OnMemory(unittest.TestCase):
         self.assertEqual(double(4), 8)
         self.assertFalse(double.send(4).duplicate)
         self.assertFalse(double.options(delay=60).send(4).duplicate)
-
-
-@needs_nodes
-class OnNodes(OnMemory):
-    def connect(self) -> trine.sync.Trine:
-        return trine.sync.connect(ADDRESSES)
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""Tasks and their worker: in this process without a server, and as a process of its own with real nodes."""
+"""Tasks and their worker in this process."""
 
 from __future__ import annotations
 
@@ -15,7 +15,6 @@ from unittest import mock
 
 import trine
 import trine.sync
-import trine.testing
 from trine import errors, wire
 from trine.worker import Lines, Worker, load
 from trine.worker.attempt import CLEAN_UP_S
@@ -23,15 +22,13 @@ from trine.worker.metrics import Metrics, serving
 
 from . import program
 from .clock import ManualClock
-from .cluster import until
+from .cluster import OnOwnNode, taken, until
 
 
-class Tasks(unittest.IsolatedAsyncioTestCase):
+class Tasks(OnOwnNode):
     async def asyncSetUp(self) -> None:
         program.done.clear()
-        using = trine.testing.use(program.t)
-        self.t = using.__enter__()
-        self.addCleanup(using.__exit__, None, None, None)
+        self.addAsyncCleanup(program.t.close)
         logging.getLogger("trine.worker").setLevel(logging.CRITICAL)
 
     async def work(self, until: int) -> None:
@@ -64,9 +61,12 @@ class Tasks(unittest.IsolatedAsyncioTestCase):
 
     async def test_a_task_is_still_its_function(self) -> None:
         self.assertEqual(await program.send(program.Mail("ann", date.today()), 3), 3)
+        queue = self.t.queue(program.QUEUE)
+        await queue.send("any")
+        await (await taken(queue)).nack(delay=0)
         with self.assertRaises(RuntimeError):
-            await program.fail(trine.testing.job(attempt=4))
-        self.assertEqual(program.done[-1], 4)
+            await program.fail(await taken(queue))
+        self.assertEqual(program.done[-1], 2)
         self.assertEqual(program.send.name, "tests.program:send")
 
     async def test_tasks_run_with_their_types(self) -> None:
@@ -74,7 +74,7 @@ class Tasks(unittest.IsolatedAsyncioTestCase):
         await program.send.send(mail, copies=2)
         await program.send.options(delay=60).send(mail)
         await program.in_thread.send("sync")
-        self.t.advance(60)
+        self.node.advance(60)
         await self.work(3)
         self.assertCountEqual(program.done, [(mail, 2), (mail, 1), ("sync", True)])
 
@@ -93,11 +93,9 @@ class Tasks(unittest.IsolatedAsyncioTestCase):
 
     async def test_what_is_no_task_is_rejected(self) -> None:
         await self.t.queue(program.QUEUE).send("hello")
-        await self.t.queue(program.QUEUE).send({"task": "tests.program:gone", "args": [], "kwargs": {}}, max_deliveries=1)
         await self.work(0)
-        notes = await self.dead()
-        self.assertIn("no task", notes[0])
-        self.assertIn("tests.program:gone", notes[1])
+        (note,) = await self.dead()
+        self.assertIn("no task", note)
 
     async def test_a_second_stop_gives_the_jobs_back(self) -> None:
         await program.stuck.send()
@@ -120,7 +118,7 @@ class Tasks(unittest.IsolatedAsyncioTestCase):
         await self.work(0)
         result: date = await program.due.result(sent)
         self.assertEqual(result, date(2026, 2, 3))
-        self.t.advance(60)
+        self.node.advance(60)
         with self.assertRaises(TimeoutError):
             await program.due.result(sent, timeout=0)
         with self.assertRaisesRegex(ValueError, "keeps no results"):
@@ -129,13 +127,14 @@ class Tasks(unittest.IsolatedAsyncioTestCase):
     async def test_a_task_that_cannot_be_acknowledged_yet_runs_once(self) -> None:
         for keep in (None, 60):
             await self.runs_once(keep)
-        await self.runs_once(60, refusal=errors.InvalidArgument("Transact needs feature level 2"))
+        await self.runs_once(60, refusal=errors.InvalidArgument("the node has just started", 0, "needs_level"))
 
     async def test_a_task_is_done_if_only_the_answer_to_its_acknowledgement_is_lost(self) -> None:
         await self.runs_once(None, is_executed=True)
 
     async def runs_once(self, keep: int | None, is_executed: bool = False, refusal: errors.TrineError | None = None) -> None:
-        t, runs = trine.testing.connect(), list[int]()
+        t, runs = trine.connect(), list[int]()
+        self.addAsyncCleanup(t.close)
         failures, call = [refusal or errors.Overloaded("short of room"), errors.DeadlineExceeded("late")], t.caller.call
 
         async def failing(request: Any, *args: Any, **kwargs: Any) -> Any:
@@ -159,7 +158,7 @@ class Tasks(unittest.IsolatedAsyncioTestCase):
         self.assertEqual((runs, failures, worker.metrics.samples.get('jobs_total{task="charge",outcome="done"}')), ([1], [], 1))
 
     async def test_a_thread_that_has_outlived_its_job_writes_nothing(self) -> None:
-        t = trine.testing.connect()
+        t = self.t
         program.gate.clear()
         self.addCleanup(program.gate.set)
         has_begun = threading.Event()

@@ -11,7 +11,7 @@ import trine.sync
 from trine import errors, wire
 from trine.requests import ordered_queue
 
-from .cluster import ADDRESSES, OnNodes, eventually, needs_nodes, taken, until
+from .cluster import ADDRESSES, eventually, taken, until
 from .test_verbs import WithWorker
 
 
@@ -20,8 +20,7 @@ async def body_or_gap(listener: trine.Listener, skipping: bytes | None = None) -
     return await asyncio.wait_for(anext(each async for each in heard if each != skipping), 60)
 
 
-@needs_nodes
-class Topics(OnNodes, WithWorker):
+class Topics(WithWorker):
     async def test_a_queue_gets_the_messages_and_tasks_that_its_filter_matches(self) -> None:
         topic, queue = self.t.topic(f"{self.tag}orders"), self.queue
         with self.assertRaisesRegex(errors.NoSuchQueue, "no topic"):
@@ -86,13 +85,8 @@ class Topics(OnNodes, WithWorker):
         await topic.declare()
         self.assertEqual((await topic.show()).adopted, 1)
 
-    async def test_an_older_cluster_gets_a_batch_which_has_the_same_place_among_the_sends(self) -> None:
-        topic, caller = self.t.topic(f"{self.tag}orders"), self.t.caller
-        await topic.declare()
-        with mock.patch.object(caller, "known_level", return_value=5), mock.patch.object(caller, "call", wraps=caller.call) as call:
-            self.assertIsNone((await topic.publish("")).subscriptions)
-        (batch,) = [each.args[0] for each in call.call_args_list]
-        self.assertEqual((batch.if_queue, ordered_queue(batch), ordered_queue(wire.Publish(batch))), ("Declared", topic.name, topic.name))
+    def test_a_publish_keeps_its_place_among_the_sends(self) -> None:
+        self.assertEqual(ordered_queue(wire.Publish(wire.EnqueueBatch("orders", []))), "orders")
 
     async def test_a_filter_in_another_syntax_gets_one_warning(self) -> None:
         topic = self.t.topic(f"{self.tag}orders")

@@ -6,15 +6,14 @@ from collections.abc import Callable
 from typing import Any
 from unittest.mock import MagicMock, patch
 
-import trine.testing
-from trine import errors, tracing
+from trine import tracing
 
-from .cluster import OnMemory, OnNodes, needs_nodes, taken
+from .cluster import OnNodes, taken
 
 TRACE = {"traceparent": f"00-{'1a' * 16}-{'2b' * 8}-01", "tracestate": "a=b"}
 
 
-class Headers(OnMemory):
+class Headers(OnNodes):
     async def test_a_job_passes_its_trace_on(self) -> None:
         queue, full = self.t.queue(self.tag), {"a": "x" * 4095}
         await queue.send("x", headers={**TRACE, "private": "1"})
@@ -58,18 +57,3 @@ class Headers(OnMemory):
             for tracer in (at_start, at_end):
                 tracing._warn_once.cache_clear()
                 self.assertEqual(await self.sent_with(broken, own, tracer), [own] * 3)
-
-
-@needs_nodes
-class HeadersOnNodes(OnNodes, Headers):
-    pass
-
-
-class OldCluster(OnMemory):
-    async def test_it_gets_messages_without_their_trace_but_not_without_their_headers(self) -> None:
-        with patch("trine.testing.transact", side_effect=errors.UnknownCommand("too old")):
-            async with trine.testing.job(headers=TRACE):
-                await self.t.queue("a").send("x")
-                with self.assertRaises(errors.UnknownCommand):
-                    await self.t.queue("a").send("x", headers={"a": "b"})
-        self.assertEqual(await self.t.queue("a").size(), 1)

@@ -1,4 +1,4 @@
-"""How the queues of a worker share its slots. In memory and on real nodes."""
+"""How the queues of a worker share its slots."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from trine.worker import Worker, intake
 from trine.worker.command import make_parser
 
 from .clock import ManualClock
-from .cluster import OnNodes, needs_nodes, taken, until
+from .cluster import taken, until
 from .test_verbs import WithWorker
 
 
@@ -104,9 +104,6 @@ class Turns(WithWorker):
             Worker(self.t, weights={self.queue.name: 0})
         self.assertEqual(make_parser().parse_args(["app:t", "--weight", "a=b=3"]).weight, [("a=b", 3)])
 
-
-@needs_nodes
-class TurnsOnNodes(OnNodes, Turns):
     async def test_a_queue_with_a_rate_keeps_the_only_slot_as_long_as_the_job_before_it(self) -> None:
         def lasting(letter: str, seconds: float) -> Any:
             async def task() -> None:

@@ -1,4 +1,4 @@
-"""A send of the async client from synchronous code, which nobody awaits. In memory."""
+"""A send of the async client from synchronous code, which nobody awaits."""
 
 from __future__ import annotations
 
@@ -10,12 +10,15 @@ from functools import partial
 from typing import Any
 from unittest import mock
 
-import trine.testing
+import trine
+
+from .cluster import own_node
 
 
 class Unawaited(unittest.TestCase):
     def setUp(self) -> None:
-        self.t = trine.testing.connect()
+        own_node(self)
+        self.t = trine.connect()
         self.task: Any = self.t.task(name="task")(lambda number=0: None)
 
     def refused(self) -> Any:

@@ -6,14 +6,12 @@ import asyncio
 import math
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
-from unittest.mock import patch
 
 import trine.sync
 from trine import errors, wire
 from trine.cache import Cache
 
-from . import cluster
-from .cluster import ADDRESSES, needs_nodes, taken
+from .cluster import ADDRESSES, OnNodes, taken
 from .node import Asked, Cut
 from .test_routes import WRITTEN, WithNodes
 
@@ -22,7 +20,7 @@ def increment(value: bytes) -> int:
     return int(value) + 1
 
 
-class OnMemory(cluster.OnMemory):
+class Updates(OnNodes):
     async def test_all_contending_callers_finish_and_each_counts(self) -> None:
         caches = [self.t.cache, self.new().cache] * 20
         values = await asyncio.gather(*(cache.update(self.tag, increment, default=b"0") for cache in caches))
@@ -85,9 +83,6 @@ class OnMemory(cluster.OnMemory):
             with self.assertRaises(ValueError):
                 await self.t.cache.set(self.tag, "v", **options)
 
-
-@needs_nodes
-class OnNodes(cluster.OnNodes, OnMemory):
     async def assert_ttl(self, seconds: float) -> None:
         self.assertAlmostEqual(await self.t.cache.ttl(self.tag) or 0, seconds, delta=300)
 
@@ -101,26 +96,6 @@ class OnNodes(cluster.OnNodes, OnMemory):
         await self.assert_ttl(7200)
         await cache.update(self.tag, increment, ttl=0)
         await self.assert_ttl(math.inf)
-
-    async def test_an_older_cluster_makes_no_key_permanent(self) -> None:
-        cache, call = self.t.cache, self.t.caller.call
-
-        def old(request: Any, *args: Any, **kwargs: Any) -> Any:
-            if isinstance(request, wire.WriteKey):
-                raise errors.UnknownCommand("no such command")
-            return call(request, *args, **kwargs)
-
-        with patch.object(self.t.caller, "call", old):
-            for ttl in (0, 3600):
-                await cache.set(self.tag, 1, ttl=ttl, write_back=True)
-                self.assertEqual(await cache.update(self.tag, increment), b"2")
-                await self.assert_ttl(ttl or math.inf)
-            with self.assertRaises(errors.UnknownCommand):
-                await cache.set(self.tag, 3, keep_ttl=True)
-            async with self.new().cache.ephemeral(f"{self.tag}theirs", 1), cache.ephemeral(f"{self.tag}ours", 1):
-                self.assertEqual(await cache.update(f"{self.tag}ours", increment), b"2")
-                with self.assertRaisesRegex(errors.Refused, "feature level 5"):
-                    await cache.update(f"{self.tag}theirs", increment)
 
     async def test_only_write_back_leaves_a_key_modified_at_its_node(self) -> None:
         cache, states = self.t.cache, []
@@ -155,7 +130,7 @@ class Requests(WithNodes):
                 await Cache(await self.client(node)).update("n", increment)
             self.assertEqual([type(asked.message) for asked in node.asked], [wire.Get, wire.WriteKey])
 
-    async def test_a_write_without_these_options_is_one_that_every_node_knows(self) -> None:
+    async def test_a_write_without_these_options_is_a_plain_command(self) -> None:
         node = await self.node("node1", 1, lambda asked: wire.Added(1, WRITTEN.version) if isinstance(asked.message, wire.Add) else WRITTEN)
         cache = Cache(await self.client(node))
         await cache.set("n", 0)

@@ -19,7 +19,6 @@ from uuid import UUID
 from zoneinfo import ZoneInfo, available_timezones
 
 import trine
-import trine.testing
 from trine.values import Kind, encode, read, write
 from trine.values.hints import Scope
 from trine.values.untagged import dump
@@ -72,7 +71,7 @@ def exactly(value: Any) -> Any:
 
 def called(function: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
     """The result of the function for the message of a call."""
-    task = trine.testing.connect().task(name="task")(function)
+    task = trine.connect().task(name="task")(function)
     message = json.loads(task.definition.pack(args, kwargs))
     bound = task.definition.unpack(message["args"], message["kwargs"])
     return function(*bound.args, **bound.kwargs)
@@ -176,7 +175,7 @@ class Values(unittest.TestCase):
         }
         for version, program in programs.items():
             if sys.version_info >= version:
-                names = {**vars(kinds), "PRICE": PRICE, "ID": ID, "json": json, "t": trine.testing.connect()}
+                names = {**vars(kinds), "PRICE": PRICE, "ID": ID, "json": json, "t": trine.connect()}
                 exec(compile(program, "program", "exec", dont_inherit=True), names)  # noqa: S102 - older Pythons cannot parse it
                 self.assertEqual(called(names["task"], names["value"]), names["value"])
 

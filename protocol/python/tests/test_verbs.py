@@ -1,4 +1,4 @@
-"""Unique jobs, one job by its id or key, snoozes, limits and joins. In memory and on real nodes."""
+"""Unique jobs, one job by its id or key, snoozes, limits and joins."""
 
 from __future__ import annotations
 
@@ -14,7 +14,6 @@ from unittest import mock
 
 import trine
 import trine.sync
-import trine.testing
 from trine import errors, wire
 from trine.jobs import batches, joins
 from trine.jobs.limits import Limits
@@ -22,7 +21,7 @@ from trine.jobs.record import RESULT
 from trine.worker import Worker
 
 from .clock import ManualClock
-from .cluster import OnMemory, OnNodes, needs_nodes, taken, until
+from .cluster import OnNodes, taken, until
 from .node import Asked, Node
 
 HOUR = 3600
@@ -33,7 +32,7 @@ class Sum:
     value: int
 
 
-class WithWorker(OnMemory):
+class WithWorker(OnNodes):
     @property
     def queue(self) -> trine.Queue:
         return self.t.queue(f"{self.tag}a")
@@ -436,9 +435,7 @@ class Verbs(WithWorker):
         async def task() -> None:
             raise OSError
 
-        # Only nodes tell whether a claim is true. Otherwise it is believed twice.
-        on_nodes = isinstance(self, OnNodes)
-        attempts = {0: 2, -1: 2, 2**70: 2, 3: 2 if on_nodes else 6} | ({10**9: 2} if on_nodes else {})
+        attempts = {0: 2, -1: 2, 2**70: 2, 3: 2, 10**9: 2}
         await self.queue.send_many({"task": "task", "args": [], "kwargs": {}, "sent_with_max_deliveries": claim} for claim in attempts)
         await task.options(max_deliveries=5).send()
         await self.outcomes(self.work(), sum(attempts.values()) + 5)
@@ -480,9 +477,6 @@ class Verbs(WithWorker):
         self.work(s._it)
         self.assertEqual(await asyncio.to_thread(program), 6)
 
-
-@needs_nodes
-class VerbsOnNodes(OnNodes, Verbs):
     async def test_a_worker_gives_a_message_without_limits_a_back_off_of_days(self) -> None:
         sent, limits = await self.queue.send("m"), Limits.of({"back_off": 48 * HOUR})
         self.assertEqual(await limits.after(self.t.caller, self.queue.name, sent.id, 1), (False, 48_000 * HOUR))
@@ -506,7 +500,7 @@ class VerbsOnNodes(OnNodes, Verbs):
 
 
 class WithRefusals(unittest.IsolatedAsyncioTestCase):
-    """An older cluster, and permissions that were enough for it."""
+    """A client that may not ask for the state of a job."""
 
     async def connect(self, refuse: Any) -> tuple[Node, trine.Queue]:
         gets = [wire.Got(None, wire.Version(0, 0), "I", "MainMemory"), wire.Got(b"7", wire.Version(1, 0), "E", "LocalCache", RESULT)]
@@ -525,14 +519,6 @@ class WithRefusals(unittest.IsolatedAsyncioTestCase):
         t = trine.connect(node.address)
         self.addAsyncCleanup(t.close)
         return node, t.queue("a")
-
-    async def test_keep_and_result_work_below_feature_level_3(self) -> None:
-        for error in (errors.UnknownCommand("0x0217"), errors.InvalidArgument("Submit needs feature level 3, and the cluster has 2")):
-            node, queue = await self.connect(lambda message, error=error: isinstance(message, (wire.Submit, wire.ShowJob)) and error)
-            sent = [await queue.send("x", keep=60) for _ in range(3)]
-            self.assertEqual((await queue.result(sent[0]), len(node.of(wire.Submit)), len(node.of(wire.Enqueue))), (7, 1, 3))
-            with self.assertRaisesRegex(type(error), "too old for Submit|feature level 3"):
-                await queue.send("x", unique="k")
 
     async def test_a_result_needs_no_new_permission_and_asks_once_for_one_that_it_lacks(self) -> None:
         for may_take, asked in ((True, 4), (False, 2)):

@@ -176,7 +176,7 @@ def compare(fault: str) -> list[Harm]:
         project = partial(Project, nodes.endpoints, task_ignore_result=True, broker_transport_options={"visibility_timeout": VISIBILITY_S})
         url = f"redis://{redis.endpoints}"
         on_trine, on_redis = stack.enter_context(project()), stack.enter_context(project(broker_url=url, result_backend=url))
-        until(lambda: on_trine.t.status().level >= 5)
+        until(lambda: on_trine.t.status().level >= 6)
         with ThreadPoolExecutor() as threads:
             return list(threads.map(lambda trial: trial.run(fault), [Trial(on_trine, nodes), Trial(on_redis, redis)]))
 

@@ -1,4 +1,4 @@
-"""Writes and deletes many cache keys with one `WriteKeys`. On an older cluster, the older commands do that, and make no value evictable.
+"""Writes and deletes many cache keys with one `WriteKeys`.
 
 Such a write leaves its node no copy, so any node may take it. One that uses a fill lease goes the way by which the lease came, because
 that node counts the unused fill leases of an identity.
@@ -6,7 +6,6 @@ that node counts the unused fill leases of an identity.
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, TypeAlias
 
@@ -14,7 +13,6 @@ from . import wire
 from .client import Caller
 from .errors import ConditionFailed, NotDone, TooLarge, TrineError, error_of
 from .jobs.batches import in_parts
-from .jobs.offers import unless_too_old
 
 KeyWrite: TypeAlias = wire.Put | wire.Delete
 Result: TypeAlias = wire.Version | TrineError
@@ -29,7 +27,7 @@ async def write_all(caller: Caller, writes: Sequence[KeyWrite], *, evictable: bo
 async def write_each(caller: Caller, writes: Iterable[KeyWrite], *, evictable: bool = False, anywhere: bool = False) -> list[wire.Version]:
     """Writes distinct keys. Raises the first error in the end, so that one refusal stops no other write.
 
-    anywhere: Applies to the older commands, and to a fill lease.
+    anywhere: Any node may also take a write that uses a fill lease.
     """
     parts = in_parts(writes, lambda write: len(getattr(write, "value", b"")), wire.MULTI_MAX, wire.MULTI_BYTES_MAX)
     results = [result for part in parts for result in await _write_or_halve(caller, part, evictable, anywhere)]
@@ -82,9 +80,7 @@ async def _write_or_halve(caller: Caller, part: Sequence[KeyWrite], evictable: b
 async def _write_part(caller: Caller, part: Sequence[KeyWrite], evictable: bool, anywhere: bool) -> list[Result]:
     request = _request(part, atomic=False, evictable=evictable)
     uses_fill_lease = isinstance(part[0], wire.Put) and part[0].fill
-    written = await unless_too_old(caller, "batches of keys", lambda: caller.call(request, anywhere=anywhere or not uses_fill_lease))
-    if written is None:
-        return await _write_on_older_cluster(caller, part, anywhere)
+    written = await caller.call(request, anywhere=anywhere or not uses_fill_lease)
     results = _results(written.results)
     # If no write was done, the request fails as a whole, and the call has repeated it until its deadline.
     again = [index for index, result in enumerate(results) if isinstance(result, NotDone)]
@@ -93,19 +89,3 @@ async def _write_part(caller: Caller, part: Sequence[KeyWrite], evictable: bool,
         for index, result in zip(again, retried):
             results[index] = result
     return results
-
-
-async def _write_on_older_cluster(caller: Caller, part: Sequence[KeyWrite], anywhere: bool) -> list[Result]:
-    async def alone(write: KeyWrite) -> Result:
-        try:
-            return (await caller.call(write, anywhere=anywhere)).version
-        except TrineError as error:
-            return error
-
-    puts = [write for write in part if isinstance(write, wire.Put)]
-    has_deletes = len(puts) < len(part)
-    if has_deletes or len(puts) < 2:
-        return await asyncio.gather(*map(alone, part))
-    results = _results((await caller.call(wire.MultiPut(puts), anywhere=anywhere)).results)
-    # Alone, a write has more time.
-    return [await alone(put) if isinstance(result, NotDone) else result for put, result in zip(puts, results)]

@@ -1,8 +1,8 @@
 """`Cache`, the public class of the cache: one value for each key, which every process sees as soon as it is written.
 
-Each write uses the oldest command that has its options, so that it works on older clusters. Two helpers of `trine.ephemeral` appear in most
-writes, and matter only for keys that this client holds with `ephemeral`: `own_grant` keeps such a key tied to its lock, and `on_purpose`
-keeps the client's own write from being reported as a loss. Methods that end in `_here` serve `trine.sync`.
+Two helpers of `trine.ephemeral` appear in most writes, and matter only for keys that this client holds with `ephemeral`: `own_grant` keeps
+such a key tied to its lock, and `on_purpose` keeps the client's own write from being reported as a loss. Methods that end in `_here` serve
+`trine.sync`.
 """
 
 from __future__ import annotations
@@ -14,7 +14,6 @@ import math
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
-from functools import partial
 from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
 
 from . import wire
@@ -22,23 +21,19 @@ from .batches import KeyWrite, write_all, write_each
 from .bodies import to_bytes
 from .client import Caller
 from .conditions import LEFT_OUT, check_conditions
-from .connection import Request
 from .ephemeral import CHECK_S, EphemeralKey, on_purpose, own_grant, under_own_grant
 from .errors import (
     ConditionFailed,
     DeadlineExceeded,
-    InvalidArgument,
     NotDone,
     OutcomeUnknown,
     Overloaded,
     Refused,
-    TooLarge,
     TrineError,
     Unknown,
 )
 from .fill import FillLease
 from .hold import Duration, ms
-from .jobs.offers import unless_too_old
 from .locks import Held, Lock, if_token_of
 from .placement import placement_key
 from .routes import Backoff
@@ -51,8 +46,8 @@ A = TypeVar("A")
 
 # How long the first request for a change waits, and each later one. The node keeps a request whose caller is cancelled.
 FIRST_WATCH_S, WATCH_S = 1.0, 10.0
-# The pause between two listings of `watch_keys`, and the most keys that it lists.
-LISTING_S, WATCHED_KEYS_MAX = 0.5, 1000
+# The pause between two requests of `watch_keys`.
+LISTING_S = 0.5
 LOG = logging.getLogger("trine.cache")
 
 # These may return an awaitable, too.
@@ -132,9 +127,7 @@ class Cache:
         with on_purpose(self._caller, [put]):
             if evictable:
                 return (await write_each(self._caller, [put._replace(through=True)], evictable=True))[0]
-            if keep_ttl:
-                return (await self._caller.call(_write_key(put, if_delivery, write_back=write_back, keep_ttl=True))).version
-            version: wire.Version = (await self._write(put, if_delivery, write_back)).version
+            version: wire.Version = (await self._write(put, if_delivery, write_back=write_back, keep_ttl=keep_ttl)).version
             return version
 
     async def _put_ephemeral(self, put: wire.Put, grant: wire.IfToken, if_delivery: Job | None = None) -> wire.Version:
@@ -142,15 +135,11 @@ class Cache:
             request = wire.PutEphemeral(put.key, put.value, grant, put.only_if, put.content_type)
             with on_purpose(self._caller, [request]):
                 return (await self._caller.call(request)).version
-        # `PutEphemeral` takes no further fence. Below feature level 5 this detaches the key, which its holder then hears of.
+        # `PutEphemeral` takes no further fence. A put that keeps the key's lifetime does.
         put = put._replace(if_token=put.if_token or grant)
         with on_purpose(self._caller, [put]):
-            version: wire.Version = (await self._try_keeping_ttl(put, if_delivery) or await self._write(put, if_delivery)).version
+            version: wire.Version = (await self._write(put, if_delivery, keep_ttl=True)).version
             return version
-
-    async def _try_keeping_ttl(self, put: wire.Put, if_delivery: Job | None) -> wire.KeyWritten | None:
-        """None if the cluster is too old for that."""
-        return await unless_too_old(self._caller, "keep_ttl", lambda: self._caller.call(_write_key(put, if_delivery, keep_ttl=True)))
 
     async def update(
         self,
@@ -212,16 +201,7 @@ class Cache:
             await self._put_ephemeral(put, grant, if_delivery)
             return
         with on_purpose(self._caller, [put]):
-            if keep_ttl:
-                if await self._try_keeping_ttl(put, if_delivery):
-                    return
-                # An older cluster cannot keep it, so it is read and written back. If somebody changes it in between, the key gets a new
-                # version, and the conditional put fails.
-                left = await self._caller.call(wire.GetTtl(put.key))
-                if left.ephemeral:
-                    raise InvalidArgument(f"'{put.key}' is ephemeral, and keeping it so needs feature level 5: upgrade the cluster, or give a `ttl`")
-                put = put._replace(ttl_ms=left.ttl_ms)
-            await self._write(put, if_delivery)
+            await self._write(put, if_delivery, keep_ttl=keep_ttl)
 
     def ephemeral(self, key: str, value: object, *, lease: Duration = 10.0, wait: Duration | None = None) -> Lock:
         """A key that exists while the body of `async with` runs, and a moment longer. The body holds the lock `{key}`, or `key` if that has a tag.
@@ -320,33 +300,21 @@ class Cache:
 
     async def watch_keys(self, prefix: str) -> AsyncIterator[list[str]]:
         """The sorted keys that begin so, now and whenever one appears, goes, or is replaced or rewritten. So two lists in a row may be equal.
-        Below feature level 6, only the names are compared. The node checks twice a second, so it may miss a key that exists only briefly.
-        An outage does not end the watch. With more than 1,000 keys the error is `TooLarge`.
+        The node checks twice a second, so it may miss a key that exists only briefly. An outage does not end the watch. With more than 1,000
+        keys the error is `TooLarge`.
         """
-        seen: list[str] | None = None
         state: int | None = None
         while True:
             wait_s = 0 if state is None else WATCH_S
-            watch = partial(self._caller.call, wire.WatchPrefix(prefix, state, ms(wait_s)), wait_s)
             try:
-                watched = await unless_too_old(self._caller, "watch prefix", watch)
-                keys = list(watched.keys) if watched else await self._list_watched(prefix)
+                watched = await self._caller.call(wire.WatchPrefix(prefix, state, ms(wait_s)), wait_s)
             except (NotDone, Unknown):
                 pass
             else:
-                has_changed = watched.state != state if watched else keys != seen
-                if has_changed:
-                    seen, state = keys, watched.state if watched else None
-                    yield list(keys)
+                if watched.state != state:
+                    state = watched.state
+                    yield list(watched.keys)
             await asyncio.sleep(LISTING_S)
-
-    async def _list_watched(self, prefix: str) -> list[str]:
-        keys: list[str] = []
-        async for key in self.keys(prefix):
-            keys.append(key)
-            if len(keys) > WATCHED_KEYS_MAX:
-                raise TooLarge(f"more than {WATCHED_KEYS_MAX:,} keys begin with '{prefix}': watch a longer prefix, or list them with `keys`")
-        return sorted(keys)
 
     async def set_many(self, values: Mapping[str, object], *, ttl: Duration = 0, atomic: bool = False, evictable: bool = False) -> None:
         """Writes several keys, each for itself. Raises the first error; the others may be written all the same.
@@ -358,7 +326,7 @@ class Cache:
         if atomic:
             await self._write_many([under_own_grant(self._caller, put) for put in puts], atomic, evictable)
             return
-        # Unlike a batch, a write of its own keeps a key ephemeral at any feature level, and also if the key is gone.
+        # Unlike a batch, a write of its own makes the key ephemeral also if it is gone.
         grants = [(put, own_grant(self._caller, put)) for put in puts]
         await self._write_many([put for put, grant in grants if not grant], atomic, evictable)
         for put, grant in grants:
@@ -389,7 +357,7 @@ class Cache:
             if if_delivery:
                 raise ValueError("a counter that expires takes no `if_delivery`: set it with a `ttl` first, which `add` keeps")
             return (await self._caller.call(wire.AddExpiring(key, by, ms(ttl), if_token_of(if_token)))).sum
-        total: int = (await self._write(wire.Add(key, by, through=False, if_token=if_token_of(if_token)), if_delivery, write_back)).sum
+        total: int = (await self._write(wire.Add(key, by, through=False, if_token=if_token_of(if_token)), if_delivery, write_back=write_back)).sum
         return total
 
     async def delete(
@@ -405,17 +373,16 @@ class Cache:
         check_conditions(if_token=if_token, if_delivery=if_delivery)
         delete = wire.Delete(key, condition(only_if), through=False, if_token=if_token_of(if_token))
         with on_purpose(self._caller, [delete]):
-            await self._write(delete, if_delivery, write_back)
+            await self._write(delete, if_delivery, write_back=write_back)
 
-    async def _write(self, write: wire.Put | wire.Add | wire.Delete, if_delivery: Job | None, write_back: bool = False) -> Any:
-        """Sends the oldest command that has the options. Each answer has the fields of the write's own."""
-        # A node that lacks `WriteKey` writes back by default.
-        if write_back and not if_delivery:
-            asking = _write_key(write, None, write_back=True)
-            if written := await unless_too_old(self._caller, "write_back", lambda: self._caller.call(asking)):
-                return written
-        request: Request[Any] = wire.Transact(if_delivery.claim.named, write={type(write).__name__: write}) if if_delivery else write
-        return await self._caller.call(request)
+    async def _write(
+        self, write: wire.Put | wire.Add | wire.Delete, if_delivery: Job | None, *, write_back: bool = False, keep_ttl: bool = False
+    ) -> Any:
+        """Sends a `WriteKey`, or the write itself if it has no option. Either answer has the fields of the write's own."""
+        if not (if_delivery or write_back or keep_ttl):
+            return await self._caller.call(write)
+        delivery = if_delivery.claim.named if if_delivery else None
+        return await self._caller.call(wire.WriteKey({type(write).__name__: write}, write_back, keep_ttl, delivery))
 
     async def delete_many(self, keys: Iterable[str], *, atomic: bool = False) -> None:
         """Deletes several keys, each for itself. Raises the first error; the others may be deleted all the same.
@@ -490,10 +457,6 @@ class Cache:
             value = to_bytes(wait(made) if inspect.isawaitable(made) else made)
             wait(filling.store(wire.Put(key, value, ttl_ms=ms(ttl)), evictable))
             return value
-
-
-def _write_key(write: wire.Put | wire.Add | wire.Delete, job: Job | None, *, write_back: bool = False, keep_ttl: bool = False) -> wire.WriteKey:
-    return wire.WriteKey({type(write).__name__: write}, write_back, keep_ttl, job.claim.named if job else None)
 
 
 async def repeated(write: Callable[[], Awaitable[A]], within_s: float, errors: tuple[type[TrineError], ...] = (OutcomeUnknown,)) -> A:

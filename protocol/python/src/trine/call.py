@@ -62,6 +62,7 @@ from .errors import (
     Unreachable,
     WaitCancelled,
 )
+from .levels import needs_upgrade, with_advice
 from .order import Ticket, take_ticket
 from .requests import group_of, ordered_queue, wait_ms_of, writes_of
 from .routes import FAILOVER_WAIT_S_MAX, Backoff, Endpoint
@@ -83,7 +84,7 @@ ABOUT_ONE_NODE |= {wire.GetCopy, wire.KeepCopies, wire.DropCopies, wire.ReportCo
 FOR_CHOSEN_NODE = {kind for kind, spec in SPECS.items() if spec.answered_by == "Cache"} | {wire.WriteKeys} | ABOUT_ONE_NODE
 # How long to try to cancel a wait. After that, the cluster has given up the waiter by itself.
 CANCEL_S = 20.0
-# One request waits no longer than this. It is how long a node of version 0.1.0 may keep what nobody waits for.
+# One request waits no longer than this. That bounds how long a node keeps a request whose caller is cancelled.
 WAIT_S_MAX = 5.0
 # The hint of a `NotDone` that a session keeps as the answer to its sequence.
 STORED = "stored"
@@ -430,9 +431,8 @@ class Call:
     def final_error(self, failure: Failure) -> TrineError:
         """The error for the caller. If an earlier attempt may have been executed, the failure of the last one does not settle the outcome."""
         error = failure.error
-        if isinstance(error, UnknownCommand):
-            name = wire.COMMANDS[type(self.request)].name
-            error = UnknownCommand(f"the node is too old for {name}: upgrade the cluster to the version of this package; it says: {error.message}")
+        if needs_upgrade(error):
+            error = with_advice(error)
         # A node may give these before it looks into the session. A wait that ends so is cancelled.
         is_early = isinstance(error, (UnknownCommand, Forbidden, InvalidArgument)) and not self.waits
         answered = failure.how == "answered" and isinstance(error, Refused) and not is_early

@@ -27,6 +27,7 @@ from .connection import Connection, Failure, Request, hello_of
 from .errors import Refused, SessionExpired, TrineError, Unknown, Unreachable
 from .guards import before_write, unguarded
 from .handover import Handover
+from .levels import check_node
 from .loops import ClientsByLoop, hang_up_when_thread_ends
 from .names import Names
 from .near.link import Link, Linker
@@ -69,7 +70,7 @@ class Settings(NamedTuple):
 
 
 class Caller(ABC):
-    """The part of a client that the everyday objects need. The deprecated `trine.testing` has one without a server."""
+    """The part of a client that the everyday objects need."""
 
     endpoints: Sequence[str] = ()
     has_several_endpoints = False
@@ -79,7 +80,7 @@ class Caller(ABC):
     def __init__(self, name: str, deadline_s: float) -> None:
         self.name, self.deadline_s = name, deadline_s
         self.refused: dict[tuple[str, str], tuple[float, TrineError]] = {}
-        """The commands that the cluster has refused lately, each with the time until which that holds. See `trine.jobs.offers`."""
+        """The commands that the cluster has forbidden lately, each with the time until which that holds. See `trine.jobs.forbidden`."""
         self.unreleased: dict[tuple[str, str], list[Grant]] = {}
         """The grants that the cluster may still have, by holder and lock. See `trine.locks`."""
         self.ephemeral_keys: dict[str, EphemeralKey] = {}
@@ -122,10 +123,6 @@ class Caller(ABC):
         """
         return await work()
 
-    async def known_level(self) -> int:
-        """The feature level that a node has told lately, or 0. The cluster may have a higher one by now."""
-        return 0
-
     @abstractmethod
     def _send(self, request: Request[A], wait_s: float, late: Callable[[A], None] | None, anywhere: bool) -> Coroutine[Any, Any, A]: ...
 
@@ -157,8 +154,6 @@ class Client(Caller):
         self.has_several_endpoints = len(settings.endpoints) > 1
         self.ring: Ring | None = None
         self.cluster_id = self._groups = 0
-        self.level = 0
-        self.follows_level = False
         self.routes = Routes(settings.endpoints, self._open)
         self.cache = self.routes.configured[0]
         self.substitutes = Substitutes()
@@ -229,7 +224,8 @@ class Client(Caller):
                 wait_s = backoff.next_in_outage()
                 if refused or time.monotonic() + wait_s >= until:
                     messages = dict.fromkeys(error.message for error in errors)
-                    raise type(refused or errors[0])("; ".join(messages)) from errors[0]
+                    decisive = refused or errors[0]
+                    raise type(decisive)("; ".join(messages), 0, decisive.reason) from errors[0]
                 await asyncio.sleep(wait_s)
         assert self.ring
         return self.ring
@@ -255,11 +251,6 @@ class Client(Caller):
 
     async def groups(self) -> int:
         return (await self.start()).groups
-
-    async def known_level(self) -> int:
-        await self.start()
-        self.follows_level = True
-        return self.level
 
     async def link(self) -> Link | None:
         """The connection for the client-side cache, unless it cannot be opened now."""
@@ -288,11 +279,11 @@ class Client(Caller):
             status = status or await connection.request(wire.RequestHeader(), wire.Status(), within_s)
         except Failure:
             return None
+        check_node(status)
         if status.outside:
             self.routes.leave_outsider(endpoint)
         else:
             self.routes.learn_all(status, endpoint)
-            self.level = max(self.level, status.level)
         if self._following is None and may_work_when_idle():
             self._follow_later()
         return status
@@ -317,7 +308,7 @@ class Client(Caller):
     def refresh_members(self) -> None:
         """Asks in the background where the nodes are and which are back, at most once a second."""
         self.routes.try_again()
-        if (len(self.routes.members) > 1 or self.follows_level) and self.routes.may_refresh():
+        if len(self.routes.members) > 1 and self.routes.may_refresh():
             self.spawn(self._ask_for_leaders())
 
     def refresh(self, group: int | None) -> None:
@@ -606,15 +597,6 @@ class PerLoop(Caller):
 
     async def groups(self) -> int:
         return await self._current().groups()
-
-    async def known_level(self) -> int:
-        if asyncio._get_running_loop() is not None:
-            return await self._current().known_level()
-        with suppress(Unavailable):
-            if (client := self.of_portal()).follows_level:
-                return client.level
-        level: int = PORTAL.wait(self.known_level())
-        return level
 
     def spawn(self, work: Coroutine[Any, Any, object]) -> None:
         self._current().spawn(work)

@@ -43,7 +43,6 @@ from .errors import (
     error_of,
 )
 from .permits import Permits
-from .phrases import is_late_hello
 from .requests import level_of
 from .session import OFFER_S, Offer
 from .tls import DOMAIN, Tls, judge
@@ -131,7 +130,7 @@ class _Pending:
 
 
 class _Extras(NamedTuple):
-    """What follows the fields of `wire.Welcome`, from feature level 5."""
+    """What follows the fields of `wire.Welcome`."""
 
     offers: tuple[Offer, ...] = ()
     status: wire.NodeStatus | None = None
@@ -232,8 +231,8 @@ class Connection(asyncio.BufferedProtocol):
             raise Unreachable(f"no connection to {address}: {str(error) or 'no answer'}") from error
         except BadFrame as error:
             connection.close()
-            # A node up to version 0.4.0 answers a late hello so. In place of a TLS handshake, its words cannot be read.
-            if is_late_hello(error.message) or time.monotonic() >= until:
+            # A node tells a client that it is late without TLS. In place of a TLS handshake, that cannot be read.
+            if time.monotonic() >= until:
                 raise Unreachable(f"no connection to {address}: the handshake took too long") from error
             raise
         except Unauthenticated as error:
@@ -571,9 +570,7 @@ class Connection(asyncio.BufferedProtocol):
         return bool(self._pending) and all(pending.answer.cancelled() for pending in self._pending.values())
 
     async def drain(self, within_s: float) -> None:
-        """Ends the connection, and first lets the node answer what it has. Closing our half ends the waits at once; nodes of version 0.1.0
-        answer them in their time.
-        """
+        """Ends the connection, and first lets the node answer what it has. Closing our half ends the waits at once."""
         if self._transport and not self.lost and self._pending and within_s:
             has_halves = self._transport.can_write_eof()
             if not has_halves:  # asyncio closes TLS only as a whole; a goodbye says the same

@@ -9,8 +9,6 @@ from collections.abc import Sequence
 from functools import cached_property
 from typing import Any, ClassVar
 
-from .phrases import has_phrase_of
-
 
 class TrineError(Exception):
     """An error of a node or of the client.
@@ -29,10 +27,7 @@ class TrineError(Exception):
     @cached_property
     def reason(self) -> str:
         """A stable name for the cause, where the class leaves that open: a key of `REASONS`, or empty."""
-        possible = [reason for reason, codes in REASONS.items() if self.code in codes]
-        if self.hint in ("", "stored"):
-            return next((reason for reason in possible if has_phrase_of(reason, self.message)), "")
-        return self.hint if self.hint in possible else ""
+        return self.hint if self.code in REASONS.get(self.hint, ()) else ""
 
     def __str__(self) -> str:
         return f"{self.message} ({type(self).__name__})"

@@ -13,6 +13,8 @@ from __future__ import annotations
 
 import asyncio
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager
 from contextvars import ContextVar
 
 from .errors import TrineError
@@ -20,6 +22,18 @@ from .within import within
 
 # For this long after a stored error, the line sends one message at a time. Several at once would overtake each other, and fail.
 CROWDED_S = 2.0
+
+UNORDERED: ContextVar[bool] = ContextVar("unordered", default=False)
+
+
+@contextmanager
+def unordered() -> Iterator[None]:
+    """The sends in this block take no ticket. One that waits in line may get the error of an earlier send, and not the queue's own answer."""
+    token = UNORDERED.set(True)
+    try:
+        yield
+    finally:
+        UNORDERED.reset(token)
 
 
 class Line:

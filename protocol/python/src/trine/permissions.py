@@ -12,13 +12,11 @@ import logging
 from abc import ABC, abstractmethod
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
-from functools import partial
 from typing import NamedTuple
 
 from . import wire
 from .client import Caller
 from .errors import Forbidden, Internal, NotDone, TrineError, Unknown
-from .jobs.offers import unless_too_old
 from .phrases import MISSING_PERMISSION
 from .within import within
 
@@ -34,11 +32,11 @@ class Use(NamedTuple):
     is_needed: bool = False
 
 
-async def permitted(caller: Caller, actions: str, names: Sequence[str]) -> list[str] | None:
-    """Those of the names on which the client has these actions. None if the node is too old to tell."""
+async def permitted(caller: Caller, actions: str, names: Sequence[str]) -> list[str]:
+    """Those of the names on which the client has these actions."""
     request = wire.CheckPermissions((), [f"{actions} {name}" for name in names])
-    answer = await unless_too_old(caller, "permissions", partial(caller.call, request))
-    return None if answer is None else [name for name in names if f"{actions} {name}" not in answer.missing]
+    answer = await caller.call(request)
+    return [name for name in names if f"{actions} {name}" not in answer.missing]
 
 
 def decline_reason(line: str) -> str:

@@ -1,21 +1,14 @@
 """The phrases that must never be reworded, because programs decide by them.
 
-Nodes up to 0.4.0 tell some things only in words, and so do stored steps and the histories of jobs. For anything else, decide by the class
-of an error and by its `reason`. The node's side is `phrases.rs` in the Rust crate.
+Stored steps and the histories of jobs tell some things only in words. For anything else, decide by the class of an error and by its
+`reason`. The node's side is `phrases.rs` in the Rust crate.
 """
 
 from __future__ import annotations
 
 import re
 
-OF_REASON = {
-    "needs_level": ("needs feature level",),
-    "send_ended": ("of the stream of id",),
-    "short_of_space": ("short of space",),
-    "group_full": ("quota of message", "limit of message", "the group holds"),
-    "needs_tls": ("TLS",),
-}
-# Below feature level 6, only these words tell a queue that a rejected job has done its work.
+# Begins the reason of a job that has done its work, and is dead only of its result.
 RESULT_NOT_STORED = "ResultNotStored: "
 # By these words in a reason, any worker of the cluster recognises a job that has ended a process.
 DIED = "ProcessDied"
@@ -28,15 +21,6 @@ MISSING_PERMISSION = "the worker may not store the result: "
 _DECLINES = ("unknown task ", "unknown field ", "waiting for another job ", MISSING_PERMISSION)
 # The last worker's reason, in the words of a node or else in those of `record.dead`.
 _NOTE = re.compile(r"it is dead: [^,]*(?:, '(.*)')?$|' is dead: (.*)", re.DOTALL)
-
-
-def has_phrase_of(reason: str, message: str) -> bool:
-    return any(phrase in message for phrase in OF_REASON.get(reason, ()))
-
-
-def is_late_hello(message: str) -> bool:
-    """Whether a `BadFrame` is the answer of a node up to 0.4.0 to a hello that came too late."""
-    return "no handshake within" in message
 
 
 def unknown_task_reason(name: str) -> str:
@@ -52,7 +36,7 @@ def death_in(failed_call: str) -> tuple[str, str] | None:
     """The message and the last worker's reason in the stored value of a failed call. None if the called job is gone, and not dead."""
     if " is dead" not in failed_call:
         return None
-    # Version 0.3.0 has stored the name of the class too.
+    # The steps that Trine 0.3.0 has stored end with the name of the class.
     message = failed_call.removesuffix(" (Dead)")
     note = _NOTE.search(message)
     return message, (note[1] or note[2] or "") if note else ""

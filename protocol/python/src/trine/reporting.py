@@ -1,7 +1,7 @@
 """Tells the cluster what only a worker knows: the details of its attempts for the history of jobs, and that it is there.
 
 Trine's worker and Celery's both use this. No job depends on it, so it runs in the background, keeps a bounded backlog, and raises no error.
-A cluster that lacks the commands is asked again only now and then (see `trine.jobs.offers`).
+A command that the client lacks the permission for is tried again only now and then (see `trine.jobs.forbidden`).
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from .background import detached
 from .client import Caller
 from .connection import Request
 from .errors import NotDone, TrineError
-from .jobs.offers import LEVEL_S, if_offered, is_too_old
+from .jobs.forbidden import if_permitted
 from .jobs.reasons import cut
 from .within import within
 
@@ -126,11 +126,7 @@ class Reporting:
         queue, now = batch[0].queue, time.monotonic()
         reports = [waiting.report._replace(ago_ms=elapsed_ms(now - waiting.ended_at)) for waiting in batch]
         error = await self._try(queue, wire.ReportAttempts(queue, reports))
-        if error and is_too_old(error) and not self._stopping.is_set():
-            # That refusal may be a remembered one, from before the level has risen.
-            self._waiting.extend(waiting for waiting in batch if now - waiting.ended_at <= LEVEL_S)
-            await self._pause(GATHER_S)
-        elif isinstance(error, NotDone) and not self._stopping.is_set():
+        if isinstance(error, NotDone) and not self._stopping.is_set():
             # After an unknown outcome, a second report could count a task twice.
             self._waiting.extend(batch)
             await self._pause(GATHER_S)
@@ -154,7 +150,7 @@ class Reporting:
     async def _try(self, queue: str, request: Request[Any]) -> TrineError | None:
         command = type(request).__name__
         try:
-            await if_offered(self._caller, (queue, command), partial(self._caller.call, request))
+            await if_permitted(self._caller, (queue, command), partial(self._caller.call, request))
         except TrineError as error:
             LOG.debug("%s has failed: %s", command, error)
             return error

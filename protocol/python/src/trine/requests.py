@@ -10,20 +10,15 @@ from itertools import islice
 from typing import Any
 
 from . import wire
+from .levels import LEVEL_MIN
+from .order import UNORDERED
 from .placement import Ring
 from .specs import SPECS, Path
 
-# This header lets a unique job follow a holder that has begun. An older node would ignore it, so its request states the level.
-AGAIN_HEADER, AGAIN_LEVEL = "trine:again", 4
-# An older node would ignore `bury`, and so remove the messages.
-BURY_LEVEL = 5
-# An older node would ignore `refuse_unrouted`, and so drop the messages.
-UNROUTED_LEVEL = 6
-# An older node would take these cases of `wire.StepChange` for a malformed request.
-STEP_CHANGE_LEVELS = {"LiftDefaultLimit": 6, "RejectUnstored": 6}
-# A send that waits in line may get the error of an earlier one. Celery, which sends `SendJob`, needs the queue's own answer: a queue
-# refuses no duplicate, so `QueueFull` proves that the job is not stored. The outbox, which sends `SubmitFenced`, orders its rows itself.
-OUTSIDE_ORDER = (wire.SendJob, wire.SubmitFenced)
+# This header lets a unique job follow a holder that has begun.
+AGAIN_HEADER = "trine:again"
+# The commands with a field or a case that has a higher feature level than the command itself.
+WITH_LATER_FIELDS = {wire.Amend, wire.ChangeMessages, wire.DeclareTopic, wire.EnqueueBatch, wire.Submit, wire.UpdateSteps}
 
 
 def _at(part: Any, path: Path) -> Iterator[Any]:
@@ -62,7 +57,7 @@ def group_of(ring: Ring, request: Any) -> int | None:
 def ordered_queue(request: object) -> str | None:
     """The queue of a request that only sends, and so keeps its place among the client's other sends."""
     spec = SPECS[type(request)]
-    if not spec.sends_to or type(request) in OUTSIDE_ORDER:
+    if not spec.sends_to or UNORDERED.get():
         return None
     for step in spec.other_steps:
         if getattr(request, step):
@@ -79,30 +74,12 @@ def wait_ms_of(request: Any) -> int:
     return max([0, *_at(request, path)]) if path else 0
 
 
-def runs_again(unique: object, headers: object) -> bool:
-    """Whether a job with these fields follows a holder of its unique key that has begun."""
-    return bool(unique) and AGAIN_HEADER in _at(headers, ("*", "name"))
-
-
 def level_of(request: object) -> int:
-    """The feature level that a request has to state, or 0."""
-    if type(request) is wire.Submit:
-        return AGAIN_LEVEL if runs_again(request.unique, request.headers) else 0
-    if type(request) is wire.EnqueueBatch:
-        jobs = (message for message in _at(request, ("messages", "*")) if getattr(message, "job", None))
-        return AGAIN_LEVEL if any(runs_again(getattr(job.job, "unique", None), job.headers) for job in jobs) else 0
-    if type(request) is wire.ChangeMessages:
-        return BURY_LEVEL if request.bury else 0
-    if type(request) is wire.DeclareTopic:
-        return 0 if request.refuse_unrouted is None else UNROUTED_LEVEL
-    if type(request) is wire.UpdateSteps:
-        # A case with a value is a map with one entry, and a case without one is its name.
-        change = next(iter(request.change), "") if isinstance(request.change, Mapping) else str(request.change)
-        return STEP_CHANGE_LEVELS.get(change, 0)
-    if type(request) is not wire.Amend:
+    """The feature level that a request has to state, or 0. That keeps a node from skipping a field or a case that it does not know."""
+    if type(request) not in WITH_LATER_FIELDS:
         return 0
     cases = [case for setting in _at(request, ("settings", "*")) if isinstance(setting, Mapping) for case in setting]
-    return max((wire.NEWER_SETTINGS.get(case, 0) for case in cases), default=0)
+    return max([LEVEL_MIN, *(wire.NEWER_SETTINGS.get(case, 0) for case in cases)])
 
 
 def writes_of(request: wire.WriteKeys) -> Iterator[Any]:

@@ -1,7 +1,7 @@
 """Reads secrets and certificates as editors and shells save them, by the rules of the command line.
 
-A secret is sent as it is given, and from a file without its last line break, because nodes up to 0.1.1 compare exactly these bytes. Later
-nodes compare only what is visible. `protocol/tests/secrets.json` has the cases that both readers agree on.
+A secret is sent as it is given, and from a file without its last line break. Nodes compare only what is visible.
+`protocol/tests/secrets.json` has the cases that both readers agree on.
 """
 
 from __future__ import annotations

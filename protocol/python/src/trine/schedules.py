@@ -24,8 +24,8 @@ from .codec import packer
 from .errors import Forbidden, NoSuchSchedule, OutcomeUnknown, TrineError
 from .hold import Duration, ms
 from .jobs import Prepared, Sent
+from .jobs.forbidden import if_permitted
 from .jobs.job import FIRE_TIME_HEADER, SCHEDULE_HEADER
-from .jobs.offers import if_offered
 from .jobs.options import headers_to_wire
 from .jobs.partitions import Partitions
 from .jobs.reasons import cut
@@ -83,8 +83,7 @@ class Defined(NamedTuple):
         return source.startswith(PROGRAM_PREFIXES) and source != program and not source.startswith(f"{program} ")
 
     async def permitted_locks(self, caller: Caller, action: str) -> Sequence[str]:
-        names = await permitted(caller, f"lock:{action}", self.locks)
-        return self.locks[:1] if names is None else names
+        return await permitted(caller, f"lock:{action}", self.locks)
 
 
 def window_of(start: datetime | None, end: datetime | None, jitter: Duration) -> wire.ScheduleWindow:
@@ -272,7 +271,7 @@ class Schedules:
 async def elsewhere(schedules: Schedules, caller: Caller, own: Defined) -> list[wire.ScheduleLine]:
     """The schedule as this identity had it in other queues, as far as it may look at them."""
     with suppress(Forbidden):
-        lines = await if_offered(caller, ("", "list"), lambda: schedules.list(own.name)) if own.name else ()
+        lines = await if_permitted(caller, ("", "list"), lambda: schedules.list(own.name)) if own.name else ()
         return [line for line in lines if line.queue != own.queue and line.source == own.definition.source and not line.foreign]
     return []
 
@@ -304,6 +303,6 @@ async def is_held(caller: Caller, defined: Defined) -> bool:
     """Whether a worker with this definition runs, as far as this client may know."""
     with suppress(Forbidden):
         for lock in await defined.permitted_locks(caller, "look"):
-            if (await if_offered(caller, ("", "inspect"), partial(caller.call, wire.Inspect(lock)))).token:
+            if (await if_permitted(caller, ("", "inspect"), partial(caller.call, wire.Inspect(lock)))).token:
                 return True
     return False

@@ -151,8 +151,8 @@ class Cache(Twin):
 
     def watch_keys(self, prefix: str) -> Iterator[list[str]]:
         """The sorted keys that begin so, now and whenever one appears, goes, or is replaced or rewritten. So two lists in a row may be equal.
-        Below feature level 6, only the names are compared. The node checks twice a second, so it may miss a key that exists only briefly.
-        An outage does not end the watch. With more than 1,000 keys the error is `TooLarge`.
+        The node checks twice a second, so it may miss a key that exists only briefly. An outage does not end the watch. With more than 1,000
+        keys the error is `TooLarge`.
         """
         answer: Iterator[list[str]] = self._iterate(self._it.watch_keys(prefix))
         return answer
@@ -1103,7 +1103,7 @@ class Topic(Twin):
         """Creates the topic, unless it exists. Returns whether it is new.
 
         refuse_unrouted: Whether a message that matches no subscription raises `InvalidArgument` with the reason "unrouted", instead of
-            being dropped. None keeps the setting, which is False at first. Needs feature level 6.
+            being dropped. None keeps the setting, which is False at first.
         """
         answer: bool = self._wait(self._it.declare(refuse_unrouted=refuse_unrouted))
         return answer

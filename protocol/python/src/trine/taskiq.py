@@ -16,7 +16,6 @@ import math
 import weakref
 from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
 from contextlib import suppress
-from functools import partial
 from typing import Any, TypeVar, cast
 
 from pydantic import BaseModel
@@ -54,12 +53,6 @@ LABELS: dict[str, tuple[str, Callable[[Any], object]]] = {
 async def _repeat(report: Callable[[], Awaitable[None]]) -> None:
     """Outlasts a cluster that is away, so that the task does not run again. taskiq acknowledges a message even if its result is not stored."""
     await repeated(report, math.inf, (NotDone, Unknown))
-
-
-async def _decline(job: Job, reason: str) -> None:
-    """Leaves a job to a newer worker. On a cluster that cannot do that, the attempt fails."""
-    if not await job.claim.decline(reason):
-        await job.nack(reason)
 
 
 async def _turn_away(job: Job, report: Callable[[str], Awaitable[None]], reason: str) -> None:
@@ -144,7 +137,7 @@ class TrineBroker(AsyncBroker):
             await _turn_away(job, job.reject, f"no task: {describe(error)}")
             return False
         if self.find_task(message.task_name) is None:
-            await _turn_away(job, partial(_decline, job), unknown_task_reason(message.task_name))
+            await _turn_away(job, job.claim.decline, unknown_task_reason(message.task_name))
             return False
         return True
 

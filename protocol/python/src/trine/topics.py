@@ -22,7 +22,6 @@ from .errors import Forbidden, InvalidArgument, NoSuchQueue, TrineError
 from .hold import Duration, ms
 from .jobs import Job, JobOptions, Options, Prepared, Sent, checked, manage
 from .jobs.batches import Outgoing, errors_of, sent_of
-from .jobs.offers import unless_too_old
 from .jobs.options import headers_to_wire, with_headers
 from .listener import ROUTING_KEY_HEADER, Listener
 from .locks import Held, if_token_of
@@ -32,8 +31,6 @@ if TYPE_CHECKING:
     from typing_extensions import Unpack
 
 LOG = logging.getLogger("trine.topics")
-# The one feature level that has topics, but not `wire.Publish`.
-UNCOUNTED_LEVEL = 5
 # The signs of another system's syntax in a filter, each with its advice. The node's side is `filter_warning` in the Rust crate.
 FOREIGN_SYNTAX = {
     r"(^|[./])>([./]|$)|^%|%$": "'#' stands for any number of words",
@@ -72,7 +69,7 @@ class Topic:
         """Creates the topic, unless it exists. Returns whether it is new.
 
         refuse_unrouted: Whether a message that matches no subscription raises `InvalidArgument` with the reason "unrouted", instead of
-            being dropped. None keeps the setting, which is False at first. Needs feature level 6.
+            being dropped. None keeps the setting, which is False at first.
         """
         return (await self._caller.call(wire.DeclareTopic(self._name, refuse_unrouted))).made
 
@@ -133,7 +130,7 @@ class Topic:
         batch = partial(wire.EnqueueBatch, self._name, atomic=True, if_token=if_token_of(if_token), if_delivery=delivery)
 
         async def send(trace: Sequence[wire.Header]) -> wire.PublishedBatch:
-            return await self._store(batch([_with_trace(message.outgoing, trace) for message in messages]))
+            return await self._caller.call(wire.Publish(batch([_with_trace(message.outgoing, trace) for message in messages])))
 
         answer = await with_headers(self._name, (message.outgoing.job.enqueue.body for message in messages), {}, send)
         for error in errors_of(answer.batch.refused).values():
@@ -142,16 +139,6 @@ class Topic:
         for sent, count in zip(published, answer.subscriptions):
             sent.subscriptions = count
         return published
-
-    async def _store(self, batch: wire.EnqueueBatch) -> wire.PublishedBatch:
-        # Just trying `Publish` on an older cluster would let later messages overtake the refused one.
-        may_count = await self._caller.known_level() != UNCOUNTED_LEVEL
-        if may_count and (answer := await unless_too_old(self._caller, "publish", partial(self._caller.call, wire.Publish(batch)))):
-            return answer
-        try:
-            return wire.PublishedBatch(await self._caller.call(batch._replace(if_queue="Declared")), ())
-        except NoSuchQueue as refusal:
-            raise NoSuchQueue(f"there is no topic '{self._name}': declare it first") from refusal
 
     async def subscribe(self, queue: str, *filters: str, lease: Duration = 0, temporary: bool = False) -> bool:
         """Gives a queue the messages that are published from now on, or replaces its subscription. Returns whether that is new.
@@ -190,9 +177,7 @@ class Topic:
 
     async def show(self) -> TopicStatus:
         """The topic's summary, subscriptions and settings."""
-        described = await unless_too_old(self._caller, "describe topic", partial(self._caller.call, wire.DescribeTopic(self._name)))
-        if described is None:
-            return TopicStatus(*await self._caller.call(wire.ShowTopic(self._name)))
+        described = await self._caller.call(wire.DescribeTopic(self._name))
         status = TopicStatus(*described.shown)
         status.refuse_unrouted, status.adopted = described.refuse_unrouted, described.adopted
         return status

@@ -174,7 +174,7 @@ class OwnProject(unittest.TestCase):
         self.addCleanup(nodes.close)
         nodes.start(*nodes.NAMES)
         project = self.project(nodes.endpoints, nodes.token, nodes.ca)
-        until(lambda: project.t.status().level >= 5)
+        until(lambda: project.t.status().level >= 6)
         return nodes, project
 
 
@@ -263,8 +263,8 @@ class WithoutWorker(OwnProject):
 
     def test_a_producer_is_told_that_the_cluster_is_too_old(self) -> None:
         project = self.project()
-        too_old = AsyncMock(return_value=project.t.status()._replace(level=4))
-        with patch.object(caller_of(parse(project.url)), "call", too_old), self.assertRaisesRegex(exceptions.OperationalError, "needs feature level 5"):
+        too_old = AsyncMock(return_value=project.t.status()._replace(level=5))
+        with patch.object(caller_of(parse(project.url)), "call", too_old), self.assertRaisesRegex(exceptions.OperationalError, "needs feature level 6"):
             kombu.Connection(project.url).ensure_connection(max_retries=0)
 
     def test_a_postponed_size_completes_its_chord(self) -> None:
@@ -855,7 +855,7 @@ class Lifetimes(OwnProject):
         self.addCleanup(nodes.close)
         nodes.start(*nodes.NAMES)
         project = self.project(nodes.endpoints, nodes.token, nodes.ca, **SHORT_VISIBILITY)
-        until(lambda: project.t.status().level >= 5)
+        until(lambda: project.t.status().level >= 6)
         project.start()
         chain = (project.call("gated", "first") | project.call("note", "second", immutable=True))()
         project.await_run("first")

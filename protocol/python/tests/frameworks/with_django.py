@@ -25,12 +25,11 @@ from trine.django import COUNTER_MAX, TrineCache
 from trine.guards import Guard
 from trine.portal import PORTAL
 
-from ..cluster import ADDRESSES, OnNodes, needs_nodes, until
+from ..cluster import ADDRESSES, OnNodes, until
 from ..node import Asked, Node
 from ..test_routes import WithNodes
 
 
-@needs_nodes
 class Django(OnNodes):
     def backend(self, location: str | list[str] = ADDRESSES, **options: Any) -> TrineCache:
         settings = {"BACKEND": "trine.django.TrineCache", "LOCATION": location, "OPTIONS": {"prefix": self.tag, **options}}
@@ -197,20 +196,6 @@ class Django(OnNodes):
             self.assertAlmostEqual(await self.t.cache.ttl(name) or 0, 3600, delta=300)
             self.assertEqual(self.other.get("a"), value)
         self.assertEqual([self.cache.touch("a", 0), self.cache.touch("a"), self.other.get("a")], [True, False, None])
-
-    async def test_touch_works_on_a_cluster_that_cannot_set_a_time_to_live(self) -> None:
-        cache = self.backend(name="on-an-old-cluster")
-        call = cache._t.caller.call
-
-        async def old(request: Any, *args: Any, **kwargs: Any) -> Any:
-            if isinstance(request, wire.SetTtl):
-                raise errors.UnknownCommand("no such command")
-            return await call(request, *args, **kwargs)
-
-        cache.set("a", "text", 60)
-        with patch.object(cache._t.caller, "call", old):
-            self.assertEqual([cache.touch("a", 3600), cache.touch("absent")], [True, False])
-        self.assertAlmostEqual(await self.t.cache.ttl(f"{self.tag}:1:a") or 0, 3600, delta=300)
 
     def test_conflicts_that_outlast_the_deadline_are_no_error(self) -> None:
         call, conflicts = self.cache._t.caller.call, list[Exception]()

@@ -22,13 +22,12 @@ import trine.sync
 from trine.transactions import NotSent
 from trine.worker import Worker
 
-from ..cluster import ADDRESSES, OnMemory, needs_nodes
+from ..cluster import ADDRESSES, OnOwnNode, needs_nodes
 from ..test_cached import User, keys
 
 
-class Connections(OnMemory):
+class Connections(OnOwnNode):
     async def asyncSetUp(self) -> None:
-        await super().asyncSetUp()
         logging.getLogger("trine.worker").setLevel(logging.CRITICAL)
         if not django.conf.settings.configured:
             django.conf.settings.configure()

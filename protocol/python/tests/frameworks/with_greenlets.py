@@ -7,7 +7,7 @@ import sys
 import tempfile
 from pathlib import Path
 
-from ..cluster import ADDRESSES, OnNodes, needs_nodes
+from ..cluster import ADDRESSES, OnNodes
 
 PROGRAM = """
 import asyncio, os, sys, time
@@ -81,7 +81,6 @@ while len(looks) < 2:
 """
 
 
-@needs_nodes
 class Greenlets(OnNodes):
     def test_greenlets_use_the_cluster_side_by_side(self) -> None:
         # A server may patch the process after it has imported the program.

@@ -15,7 +15,7 @@ from pydantic import BaseModel, Field, SecretStr
 
 from trine.values import Calls, Kind, UnknownField, UnknownMember, read_stored, write_anyhow
 
-from ..cluster import OnMemory
+from ..cluster import OnNodes
 from ..test_values import DAY, PRICE, arrived, sent
 
 T = TypeVar("T")
@@ -69,7 +69,7 @@ class Item:
 Event = importlib.import_module("msgspec").defstruct("Event", [("due_day", date)], rename="camel")
 
 
-class Models(OnMemory):
+class Models(OnNodes):
     def test_a_model_arrives_as_it_was(self) -> None:
         cat = Cat(Name="Tom", born=DAY)
         samples: list[tuple[object, Any]] = [

@@ -8,12 +8,11 @@ from unittest.mock import patch
 import trine.sync
 from trine import errors
 
-from ..cluster import OnNodes, needs_nodes, taken, until
+from ..cluster import taken, until
 from ..test_verbs import WithWorker
 
 
-@needs_nodes
-class OpenTelemetry(OnNodes, WithWorker):
+class OpenTelemetry(WithWorker):
     def setUp(self) -> None:
         modules = ("trace", "trace.export", "trace.export.in_memory_span_exporter")
         sdk, export, memory = (importlib.import_module(f"opentelemetry.sdk.{name}") for name in modules)

@@ -9,8 +9,9 @@ from typing import Any
 
 from celery import chord  # type: ignore[import-untyped]
 
+from tests.cluster import needs_binary
 from tests.frameworks.celery_project import WAIT_S, Project, until
-from tests.guarded import GuardedNode, needs_binary
+from tests.guarded import GuardedNode
 from trine import wire
 from trine.channels import TrineChannelLayer
 from trine.django import TrineCache

@@ -14,14 +14,13 @@ from taskiq.receiver import Receiver
 from trine import errors, wire
 from trine.taskiq import NoResult, TrineBroker, TrineResultBackend
 
-from ..cluster import OnNodes, needs_nodes, taken
+from ..cluster import OnNodes, taken
 
 
 async def divide(a: int, b: int) -> float:
     return a / b
 
 
-@needs_nodes
 class Taskiq(OnNodes):
     async def asyncSetUp(self) -> None:
         await super().asyncSetUp()

@@ -4,8 +4,7 @@ The body is stored in `trine.parts`, and a *stub* with the reference is sent in 
 They are never evicted, and the worker that has acknowledged the stub deletes them. For a stub that ends in any other way, or is never sent,
 the workers sweep: the stub has a unique key, by which the cluster finds it in any state, also after a move.
 
-A stub is a valid message with a content type of its own. So a client of 0.4.0 can revoke it, and a worker of 0.4.0 makes it a dead message,
-which the sweep sends back. That worker would skip the stub of a broadcast, so broadcasts have none.
+A stub is a valid message with a content type of its own. Broadcasts have none.
 """
 
 from __future__ import annotations
@@ -163,13 +162,12 @@ class LargeMessages:
             return True
 
     async def _has_job(self, owner: Owner) -> bool:
-        """Whether the stub is in its queue, or where that has moved it. Redrives one that an older worker has rejected for its content
-        type.
-        """
+        """Whether the stub is in its queue, or where that has moved it."""
         queue, job = await One(self._caller, owner.queue, owner.key).show()
         if job.moves and job.moves.to:
             job = await show(self._caller, job.moves.to.queue, {"Id": job.moves.to.id})
         elif job.message and job.message.dead and CONTENT_TYPE in job.message.dead.note:
+            # A queue may still store the stubs that workers of Trine 0.4.0 have rejected for their content type.
             await self._caller.call(wire.Redrive(queue, wire.RedriveFilter(ids=[job.id]), 1))
         return job.state in (*UNFINISHED, "Dead") or bool(job.moves and job.moves.to)
 

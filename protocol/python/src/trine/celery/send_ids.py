@@ -22,6 +22,7 @@ from ..errors import InvalidArgument
 from ..jobs import Job
 from ..jobs.partitions import Partitions, Sent
 from ..jobs.sending import partition_key, submitted_to
+from ..order import unordered
 from .doubt import Doubt
 from .process import WORKER
 
@@ -67,7 +68,8 @@ class SendId(NamedTuple):
 
         async def attempt(count: int) -> Sent:
             enqueue = job.enqueue._replace(queue=partitions.address(partition_key(job), count))
-            with doubt.attempt(self.keep_s):
+            # The doubt needs the queue's own answer: a queue refuses no duplicate, so `QueueFull` proves that the job is not stored.
+            with doubt.attempt(self.keep_s), unordered():
                 answer = await partitions.caller.call(self.request(job._replace(enqueue=enqueue)))
             return submitted_to(enqueue.queue, answer.job)
 

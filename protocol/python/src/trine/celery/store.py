@@ -1,7 +1,7 @@
 """Stores Celery's results, chords and postponed writes in the cache: in any size, on a majority, and never evictable. All is safe to
 repeat.
 
-A value above the size limit is stored in `trine.parts`. It is not compressed, because clients of 0.4.0 read it too.
+A value above the size limit is stored in `trine.parts`, without compression.
 """
 
 from __future__ import annotations

@@ -22,6 +22,7 @@ from kombu.transport import base
 
 from .. import wire
 from ..errors import NotDone, Unknown
+from ..levels import LEVEL_MIN, too_old
 from ..portal import PORTAL
 from .broker import Broker
 from .channel import EXCHANGE_KINDS, Channel
@@ -34,8 +35,6 @@ A = TypeVar("A")
 
 # A project that has one of these options has numbered its priorities for Redis.
 REDIS_PRIORITY_OPTIONS = {"priority_steps", "queue_order_strategy"}
-# The feature level that the cluster needs.
-LEVEL_MIN = 5
 # The clusters that this process has reached.
 REACHED: set[Url] = set()
 
@@ -127,9 +126,9 @@ class Transport(base.Transport):  # type: ignore[misc]
                 status = PORTAL.wait(caller.unless_down(lambda: caller.call(wire.Status())))
             except (NotDone, Unknown) as error:
                 raise NotConnected(str(error)) from error
-            # No worker could run what a producer sends. A new cluster raises its level by itself, so this is worth a retry.
+            # No worker could run what a producer sends. The level rises during an upgrade, so this is worth a retry.
             if status.level < LEVEL_MIN and url not in REACHED:
-                raise NotConnected(f"trine.celery needs feature level {LEVEL_MIN}, and the cluster has {status.level}: upgrade it")
+                raise NotConnected(too_old(f"the cluster has {status.level}").message)
             REACHED.add(url)
         return self
 

@@ -43,7 +43,6 @@ from ..errors import ConditionFailed, DeadlineExceeded, NotANumber, NotDone, Tri
 from ..fill import LOG
 from ..guards import unguarded
 from ..hold import ms
-from ..jobs.offers import unless_too_old
 from ..parts import IN_PARTS
 from ..portal import PORTAL
 from ..routes import Backoff
@@ -254,10 +253,7 @@ class TrineCache(BaseCache):  # type: ignore[misc]
                 if stored.isdigit():
                     # Adding 0 protects the counter from eviction. A new time to live alone would leave it evictable.
                     self._add(name, 0)
-                if (existed := self._wait(partial(self._set_ttl, name, write.ttl_ms))) is not None:
-                    return existed
-                if self._write_if(got.version, name, stored, timeout, evictable=not stored.isdigit(), content_type=got.content_type):
-                    return True
+                return self._wait(partial(self._set_ttl, name, write.ttl_ms))
         return False
 
     def incr(self, key: str, delta: Any = 1, version: int | None = None, *, ignore_key_check: bool = False) -> Any:
@@ -549,27 +545,23 @@ class TrineCache(BaseCache):  # type: ignore[misc]
 
     async def _time_left(self, name: str) -> float | None:
         """The timeout with which a write keeps the expiry of a key. `keep_ttl` would also keep a counter evictable."""
-        caller = self._t.caller
         asked = time.monotonic()
-        left = await unless_too_old(caller, "times to live", lambda: caller.call(wire.GetTtl(name)))
-        if left is None:
-            default: float | None = self.default_timeout
-            return default
+        left = await self._t.caller.call(wire.GetTtl(name))
         if not left.ttl_ms:
             return None
         # About one round trip passes until the write. Without this, a busy counter would keep putting its expiry off.
         round_trip_s = time.monotonic() - asked
         return max(left.ttl_ms / 1000 - round_trip_s, 0.001)
 
-    async def _set_ttl(self, name: str, ttl_ms: int) -> bool | None:
-        """Whether the key exists. None if the cluster is too old for this."""
+    async def _set_ttl(self, name: str, ttl_ms: int) -> bool:
+        """Returns whether the key exists."""
         caller = self._t.caller
         request = wire.SetTtl(name, ttl_ms)
         try:
-            written = await unless_too_old(caller, "times to live", lambda: repeated(lambda: caller.call(request), caller.deadline_s))
+            await repeated(lambda: caller.call(request), caller.deadline_s)
         except ConditionFailed:
             return False
-        return None if written is None else True
+        return True
 
     def _request(
         self, name: str, stored: bytes | None, timeout: float | None = None, only_if: wire.Version | wire.OnlyIf = "Anything", content_type: str = ""

@@ -24,7 +24,6 @@ from ..cache import Cache, repeated
 from ..client import Caller
 from ..errors import Forbidden, TooLarge, TrineError
 from ..fill import LOG
-from ..jobs.offers import is_too_old
 from ..parts import WRITE_S_MAX, IndexedParts, compress, keys_of
 
 # How often a process that writes lists the large values, and how often it sweeps them.
@@ -93,7 +92,7 @@ class LargeValues:
             await send(put._replace(value=reference))
         except TrineError as error:
             await self.parts.undo(reference, error)
-            if isinstance(error, (TooLarge, Forbidden)) or is_too_old(error):
+            if isinstance(error, (TooLarge, Forbidden)):
                 raise NotStored(error.message) from error
             raise
         await parts.finish(reference, put.key, put.ttl_ms)

@@ -1,7 +1,7 @@
 """`send_many`: cuts messages into parts that fit one `EnqueueBatch`, and sends each part to its partitions.
 
-On an older cluster, and while tracing is on, each message is a command of its own. Messages are known throughout by their index in the
-caller's list, so that none is sent twice when a part has to start over.
+While tracing is on, each message is a command of its own. Messages are known throughout by their index in the caller's list, so that
+none is sent twice when a part has to start over.
 """
 
 from __future__ import annotations
@@ -14,15 +14,11 @@ from typing import NamedTuple, TypeVar
 from .. import tracing, wire
 from ..errors import NotColocated, NotDone, QueuePartitioned, TooLarge, TrineError, error_of
 from ..order import BATCH_POSITION, BatchPosition
-from .offers import unless_too_old
 from .options import JobOptions, headers_to_wire, own_headers, with_headers
 from .partitions import Partitions, Sent
 from .sending import partition_key, send, submitted_to, together
 
 A = TypeVar("A")
-
-# The name under which `offers` remembers that a cluster has no batch commands.
-OFFER = "batches"
 
 
 class Outgoing(NamedTuple):
@@ -48,18 +44,13 @@ async def send_many(partitions: Partitions, messages: Sequence[Outgoing], *, ato
         whole = partial(_send_whole, partitions, [message.job for message in messages])
         bodies = (message.job.enqueue.body for message in messages)
         return await with_headers(job.enqueue.queue, bodies, options, lambda headers: partitions.follow(partial(whole, headers)))
-    done: dict[int, Sent] = {}
     # A traced message has a span of its own, and goes without its trace if that does not fit.
-    if not tracing.is_on():
-        indexed = enumerate(map(_with_own_headers, messages))
-        for part in in_parts(indexed, _bytes_of, wire.BATCH_MAX, wire.ENQUEUE_BATCH_BYTES_MAX):
-            await _send_part(partitions, dict(part), done)
-            if any(index not in done for index, _ in part):
-                break  # The cluster is too old.
-    # During an upgrade, one partition may take its batch while another refuses.
-    rest = [index for index in range(len(messages)) if index not in done]
-    sent_singly = await together([partial(send, partitions, *messages[index]) for index in rest])
-    done.update(zip(rest, sent_singly))
+    if tracing.is_on():
+        return await together([partial(send, partitions, *message) for message in messages])
+    done: dict[int, Sent] = {}
+    indexed = enumerate(map(_with_own_headers, messages))
+    for part in in_parts(indexed, _bytes_of, wire.BATCH_MAX, wire.ENQUEUE_BATCH_BYTES_MAX):
+        await _send_part(partitions, dict(part), done)
     return [done[index] for index in range(len(messages))]
 
 
@@ -96,10 +87,7 @@ async def _send_part(partitions: Partitions, part: dict[int, Outgoing], done: di
         # `gather` runs this in a task of its own, so the variable ends with it.
         in_line = BatchPosition(queue)
         BATCH_POSITION.set(in_line)
-        call = partial(partitions.caller.call, _batch(queue, [part[index].job for index in indexes]))
-        answer = await unless_too_old(partitions.caller, OFFER, call)
-        if answer is None:
-            return
+        answer = await partitions.caller.call(_batch(queue, [part[index].job for index in indexes]))
         errors = errors_of(answer.refused)
         for position, sent in enumerate(sent_of(queue, answer, len(indexes))):
             if position not in errors:

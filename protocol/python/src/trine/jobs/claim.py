@@ -16,11 +16,11 @@ from typing import TYPE_CHECKING, Any
 from .. import wire
 from ..call import AWAY_S, FOUND_AWAY
 from ..client import Caller
-from ..errors import InvalidArgument, Refused, TrineError, UnknownCommand
+from ..errors import InvalidArgument, Refused, TrineError
 from ..hold import Hold
+from ..levels import needs_upgrade
 from ..within import within
 from .limits import DEFAULTS, Limits
-from .offers import unless_too_old
 from .outages import OUTAGE_ERRORS, through_outage, unserved_calls
 from .reasons import cut
 from .record import Record
@@ -50,14 +50,9 @@ async def _give_back_later(request: Callable[[], Awaitable[None]]) -> None:
 
 
 async def request_give_back(caller: Caller, queue: str, deliveries: Sequence[wire.Delivery]) -> None:
-    """One try of `give_back`, which raises its error. Nodes that lack the command count the deliveries as failed."""
+    """One try of `give_back`, which raises its error."""
     receipts = [wire.Receipt(delivery.id, delivery.token) for delivery in deliveries]
-    try:
-        await caller.call(wire.GiveBack(queue, receipts))
-    except (UnknownCommand, InvalidArgument):
-        for receipt in receipts:
-            with suppress(Refused):
-                await caller.call(wire.Nack(queue, receipt, 0, "nobody has seen it"))
+    await caller.call(wire.GiveBack(queue, receipts))
 
 
 class Claim:
@@ -151,7 +146,7 @@ class Claim:
         if terms:
             # The cluster says how many of the deliveries do not count as attempts, such as those before a redrive.
             return 0 < self.attempts_max <= self.delivery.deliveries - terms.forgiven - terms.excused
-        # The message has no limit of its own, or the cluster is too old to tell.
+        # Neither the message nor its queue has a limit.
         if not self.limits:
             return False
         deliveries_max = self.limits.claimed or self.limits.deliveries_max
@@ -190,39 +185,38 @@ class Claim:
     async def is_due_to_outage(self, error: BaseException | None) -> bool:
         return bool(unserved_calls(error)) and (self.is_known_outage(error) or await self.finds_outage())
 
-    async def decline(self, reason: str) -> bool:
-        """Returns a job for which no function has begun, without using an attempt. Returns False if the cluster is too old for that."""
-        request = wire.Decline(self.queue, self.receipt, cut(reason))
-        declined = await unless_too_old(self.caller, "decline", lambda: self.caller.call(request))
-        if declined is None:
-            return False
+    async def decline(self, reason: str) -> None:
+        """Returns a job for which no function has begun, without using an attempt."""
+        declined = await self.caller.call(wire.Decline(self.queue, self.receipt, cut(reason)))
         self.reason = reason
         self.end("dead" if declined.state == "Dead" else "declined")
-        return True
 
     async def _watch(self) -> None:
         if await await_cancel(self.caller, self.queue, self.delivery.id):
             self.is_cancelled = True
             self.hold.lose("it was cancelled")
 
-    async def reject_unstored(self, reason: str) -> bool:
-        """Rejects a job that has done its work, so that its caller compensates nothing. Returns False if the cluster is too old for that."""
-        request = wire.UpdateSteps(self.queue, self.receipt, {"RejectUnstored": cut(reason)})
-        if await unless_too_old(self.caller, "reject unstored", lambda: self.caller.call(request)) is None:
-            return False
+    async def reject_unstored(self, reason: str) -> None:
+        """Rejects a job that has done its work, so that its caller compensates nothing."""
+        await self.caller.call(wire.UpdateSteps(self.queue, self.receipt, {"RejectUnstored": cut(reason)}))
         self.reason = reason
         self.end("rejected")
-        return True
 
     async def finish_call(self, result: str) -> bool:
-        """Acknowledges a called job with its result. Returns False if it was called below feature level 5, so that its caller reads the record."""
-        request = wire.UpdateSteps(self.queue, self.receipt, {"Finish": result})
-        with suppress(InvalidArgument), self.hold.ending():
-            if await unless_too_old(self.caller, "steps", lambda: self.caller.call(request)) is not None:
+        """Acknowledges a called job with its result. Returns False if the cluster does not pass that on.
+
+        A queue may still store jobs that were called below feature level 5. Their callers read the result from the record.
+        """
+        try:
+            with self.hold.ending():
+                await self.caller.call(wire.UpdateSteps(self.queue, self.receipt, {"Finish": result}))
                 self.end()
-                self.drop_bookmark()
-                return True
-        return False
+        except InvalidArgument as error:
+            if needs_upgrade(error):
+                raise
+            return False
+        self.drop_bookmark()
+        return True
 
     def ending(self, error: BaseException | None, *, may_commit: bool = False) -> BaseException | None:
         """What the attempt ends with. A step that has halted the job decides that, whatever the function has caught."""
@@ -240,7 +234,7 @@ class Claim:
         allows_more = self.attempts_max == 0 or self.attempts_max > default
         # Well ahead, because the next attempts may end in crashes. Most jobs succeed sooner, and need no such request.
         if task_decides and allows_more and self.delivery.deliveries >= default // 2:
-            with suppress(Refused):  # An older cluster applies no default, and the report meets any other refusal too.
+            with suppress(Refused):  # The report meets the same refusal.
                 await self.caller.call(wire.UpdateSteps(self.queue, self.receipt, "LiftDefaultLimit"))
 
     async def has_used_up(self, attempts: int) -> bool:

@@ -356,7 +356,7 @@ class Job(Scoped[None]):
     async def _hand_off(
         self, enqueue: wire.Enqueue | None, headers: Sequence[wire.Header], write: wire.CacheWrite | None, release: Held | None, other: Job | None
     ) -> wire.Enqueued | None:
-        """Acknowledges the job atomically with the other changes. `HandOff` is preferred to `Transact`, since older clusters have it too."""
+        """Acknowledges the job atomically with the other changes."""
         step = {"Release": release.grant.release()} if release else None
         caller = self.claim.caller
         writes = list(write.values()) if isinstance(write, Mapping) else []
@@ -368,11 +368,8 @@ class Job(Scoped[None]):
         # The cluster may apply this request, and then refuse a renewal of the job or the lock. If that refusal arrives first, it looks like
         # a loss. `ending` keeps it from counting as one.
         with self.claim.hold.ending(), release.grant.hold.ending() if release else nullcontext(), on_purpose(caller, writes):
-            if headers or write or other:
-                transact = wire.Transact(other.claim.named if other else None, self.claim.named, enqueue, headers, step, None, write)
-                enqueued = (await self._transact(transact)).enqueued
-            else:
-                enqueued = (await self.claim.caller.call(wire.HandOff(self.claim.named, enqueue, step))).enqueued
+            transact = wire.Transact(other.claim.named if other else None, self.claim.named, enqueue, headers, step, None, write)
+            enqueued = (await self._transact(transact)).enqueued
             self.claim.end()
             if release:
                 release.grant.stop()

@@ -16,10 +16,10 @@ from .state import show
 
 DEFAULTS: Options = {"max_deliveries": 10, "back_off": (1.0, 600.0)}
 
-# The field of a body with the `max_deliveries` of its message, which a delivery does not tell below feature level 4.
+# The field of a body with the `max_deliveries` that it was sent with. It is part of the stored format of tasks.
 LIMIT = "sent_with_max_deliveries"
-# A sender sets the defaults on each message, because older nodes and workers rely on them. This field names those that nobody has chosen.
-# From feature level 6, a node lets them yield to the queue's policy and the worker's task. It finds the field only at the end of a body.
+# A sender sets the defaults on each message, and this field names those that nobody has chosen. A node lets them yield to the queue's
+# policy and the worker's task. It finds the field only at the end of a body.
 UNCHOSEN = "sent_with_default"
 
 
@@ -68,21 +68,14 @@ class Limits(NamedTuple):
         shown = None
         with suppress(Refused):
             shown = await show(caller, queue, {"Id": identity}, as_consumer=True)
-        if shown and shown.max_deliveries is not None:
-            terms = (shown.run and shown.run.terms) or wire.DeliveryTerms(0, 0, None, 0)
-            attempt -= terms.forgiven + terms.excused
-            own_ms = self._wait_ms(attempt, wire.BACK_OFF_MS_MAX) if terms.back_off_ms is None else None
-            return not terms.max_deliveries and 0 < self.deliveries_max <= attempt, own_ms
-        # An older cluster does not tell. A message that outlives its claim was redriven, or has no limit.
-        if self.claimed:
-            return attempt > self.claimed and attempt % self.claimed == 0, None
-        policy = wire.Policy()
-        with suppress(Refused):  # This client may take messages, and not look at the queue.
-            policy = (await caller.call(wire.ShowQueue(queue))).policy or policy
-        # It also refuses a longer wait than this.
-        wait_ms = self._wait_ms((attempt - 1) % self.deliveries_max + 1 if self.deliveries_max else attempt, wire.VISIBILITY_MS_MAX)
-        return not policy.max_deliveries and self.is_last(attempt), wait_ms if policy.back_off == "None" else None
+        if shown is None or shown.max_deliveries is None:
+            # The job has left its queue, or the worker has just lost its permission. The report is refused then too.
+            return False, self._wait_ms(attempt)
+        terms = (shown.run and shown.run.terms) or wire.DeliveryTerms(0, 0, None, 0)
+        attempt -= terms.forgiven + terms.excused
+        own_ms = self._wait_ms(attempt) if terms.back_off_ms is None else None
+        return not terms.max_deliveries and 0 < self.deliveries_max <= attempt, own_ms
 
-    def _wait_ms(self, attempt: int, most_ms: int) -> int:
-        wait_ms = min(self.first_ms << min(max(attempt - 1, 0), 32), self.longest_ms, most_ms)
+    def _wait_ms(self, attempt: int) -> int:
+        wait_ms = min(self.first_ms << min(max(attempt - 1, 0), 32), self.longest_ms, wire.BACK_OFF_MS_MAX)
         return wait_ms - (random.randint(0, wait_ms * JITTER_PERCENT // 100) if self.first_ms != self.longest_ms else 0)

@@ -8,19 +8,15 @@ from __future__ import annotations
 
 import json
 from collections.abc import Awaitable, Sequence
-from contextlib import suppress
 from typing import Any, TypeVar
 
 from .. import wire
 from ..client import Caller
-from ..errors import Forbidden, InvalidArgument, OutcomeUnknown, QueuePartitioned, TooLarge, TrineError, UnknownCommand
+from ..errors import Forbidden, InvalidArgument, OutcomeUnknown, QueuePartitioned, TooLarge, TrineError
 from .partitions import NO_ID, Partitions, count_of, partition_names, probe
 from .settings import limits_to_settings
 
 A = TypeVar("A")
-
-# From this feature level on, the cluster itself refuses a change of partitions that would strand messages.
-GUARDING_LEVEL = 3
 
 
 class Message(wire.PeekedMessage):
@@ -64,9 +60,8 @@ async def declare(caller: Caller, queue: str, policy: wire.Policy, limits: Seque
     # The queue's limits, which each partition gets too.
     inherited = shown.limits if shown else None
     if new and not shown:
-        with suppress(UnknownCommand, InvalidArgument):  # An older cluster has no limits.
-            # An empty amendment reads them without the permission to look at the queue.
-            made, _, inherited = await caller.call(wire.Amend(queue, ()))
+        # An empty amendment reads them without the permission to look at the queue.
+        made, _, inherited = await caller.call(wire.Amend(queue, ()))
     if new and _is_shared(inherited):
         # The queue would refuse partitions with the limits that it has, so the new ones come first.
         inherited = (await caller.call(wire.Amend(queue, limits))).limits
@@ -120,10 +115,7 @@ async def _check_empty(caller: Caller, queue: str, count: int) -> None:
         try:
             line = (await caller.call(wire.ShowQueue(name))).line
         except Forbidden:
-            # Every cluster checks a queue that has no partitions yet.
-            if count == 1 or (await caller.call(wire.Status())).level >= GUARDING_LEVEL:
-                return
-            raise
+            return  # The cluster checks this too.
         if messages := line.ready + line.delayed + line.in_flight + line.dead:
             why = f"the partitions cannot change while '{name}' has {messages} messages: consume or purge them"
             raise QueuePartitioned(why, 0, str(count)) if count > 1 else InvalidArgument(why)

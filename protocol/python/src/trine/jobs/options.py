@@ -9,7 +9,7 @@ from typing import TypedDict, TypeVar, cast
 
 from .. import tracing, wire
 from ..conditions import missing_value
-from ..errors import InvalidArgument, TooLarge, UnknownCommand
+from ..errors import InvalidArgument, TooLarge
 from ..hold import Duration, ms
 from ..requests import AGAIN_HEADER
 
@@ -149,7 +149,7 @@ async def with_headers(queue: str, bodies: Iterable[bytes], options: Options, se
     own = own_headers(options)
     with tracing.sending(queue, tracing.task_of(bodies)) as of_trace:
         for added in tracing.choices(of_trace, own):
-            # The cluster may be too old for headers, or they may not fit. The message matters more than its trace and baggage.
-            with suppress(UnknownCommand, InvalidArgument, TooLarge):
+            # The headers may not fit. The message matters more than its trace and baggage.
+            with suppress(InvalidArgument, TooLarge):
                 return await send(headers_to_wire({**added, **own}))
         return await send(headers_to_wire(own))

@@ -37,7 +37,7 @@ class Sent(wire.Enqueued):
     queue: The queue, or the partition of it.
     running: Whether the holder of its unique key is running, and so may have read its data before this `send`.
     replaced: The id of the job that it has replaced; 0 for none.
-    subscriptions: After `Topic.publish`, the number of queues that get it; with 0 it is dropped. None below feature level 6, and after a `send`.
+    subscriptions: After `Topic.publish`, the number of queues that get it; with 0 it is dropped. None after a `send`.
     """
 
     queue: str

@@ -2,7 +2,7 @@
 
     ValueError: no such customer [at shop.py:41 in find, from tasks.py:12 in bill]
 
-A node keeps `REASON_BYTES_MAX` bytes, and older nodes refuse more. So the innermost frame comes first, and a long text leaves space for it.
+A node keeps `REASON_BYTES_MAX` bytes. So the innermost frame comes first, and a long text leaves space for it.
 """
 
 from __future__ import annotations

@@ -35,7 +35,7 @@ EARLIER_HEADER = "trine:earlier"
 # here and in the nodes.
 TRACEBACKS_MAX = 4_093
 TRACEBACK_S = 604_800
-# Where a cluster does not tell the end of a job, the pauses between two polls for its result double within these bounds.
+# If a client may not ask for the end of a job, the pauses between two polls for its result double within these bounds.
 POLL_S_MIN, POLL_S_MAX = 0.005, 0.25
 
 
@@ -135,7 +135,7 @@ class Record:
             await self._caller.call(wire.Delete(await self.key(), through=True), anywhere=True)
 
     async def poll(self, until: float) -> Any:
-        """The result, for a client that may not ask for the state of a job, or a cluster below feature level 3."""
+        """The result, for a client that may not ask for the state of a job."""
         pause_s, may_peek = POLL_S_MIN, True
         while (value := await self.read(RESULT)) is None:
             left_s = until - time.monotonic()

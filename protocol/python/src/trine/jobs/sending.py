@@ -1,10 +1,4 @@
-"""Sends one message with the oldest command that can carry it, so that a program without new options works on an older cluster.
-
-| the message has | command |
-| --- | --- |
-| a unique key, a part in a join, or `keep` | `Submit` |
-| headers, or another delivery as its condition | `Transact` |
-| none of these | `Enqueue` |
+"""Sends one message: as an `Enqueue` if that has room for all its options, and otherwise as a `SendJob`.
 
 Until that choice, every message is held as a `wire.Submit`, which has room for all options.
 """
@@ -19,7 +13,6 @@ from typing import TYPE_CHECKING, TypeVar
 from .. import tracing, wire
 from ..hold import Duration, ms
 from ..locks import Held, if_token_of
-from .offers import unless_too_old
 from .options import JobOptions, options_to_wire, split, with_headers
 from .partitions import Partitions, Sent, sent_to
 
@@ -76,18 +69,11 @@ async def send(partitions: Partitions, job: wire.Submit, options: JobOptions) ->
 async def _attempt(partitions: Partitions, job: wire.Submit, headers: Sequence[wire.Header], count: int) -> Sent:
     enqueue = job.enqueue if count == 1 else job.enqueue._replace(queue=partitions.address(partition_key(job), count))
     caller, queue = partitions.caller, enqueue.queue
-    if job.unique or job.join or job.member or job.keep_ms:
-        submit = partial(caller.call, job._replace(enqueue=enqueue, headers=headers))
-        if job.unique or job.join or job.member:
-            return submitted_to(queue, await submit())
-        # An older cluster lacks only the state of the finished job.
-        if submitted := await unless_too_old(caller, "submit", submit):
-            return submitted_to(queue, submitted)
-    if not job.if_delivery and not headers:
+    is_plain = not (headers or job.unique or job.keep_ms or job.join or job.member or job.if_delivery)
+    if is_plain:
         return sent_to(queue, await caller.call(enqueue))
-    enqueued = (await caller.call(wire.Transact(job.if_delivery, enqueue=enqueue, headers=headers))).enqueued
-    assert enqueued
-    return sent_to(queue, enqueued)
+    submit = wire.Submit(enqueue, headers, job.if_delivery, job.unique, job.keep_ms, job.join, job.member)
+    return submitted_to(queue, (await caller.call(wire.SendJob(submit))).job)
 
 
 def submitted_to(queue: str, answer: wire.Submitted, reached: wire.Durability | None = None) -> Sent:

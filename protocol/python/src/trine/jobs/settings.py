@@ -76,7 +76,6 @@ def settings_to_wire(fields: Mapping[str, Any]) -> list[wire.Setting]:
 
 
 def limits_to_settings(limits: wire.QueueLimits) -> list[wire.Setting]:
-    """The settings that give another queue these limits. An unused one that older clusters lack is left out."""
+    """The settings that give another queue these limits."""
     limits = limits._replace(rate=limits.rate or wire.Rate(0, 0))
-    values = {_case_of(name): getattr(limits, field) for name, field in LIMITS.items()}
-    return [{case: value} for case, value in values.items() if value or case not in wire.NEWER_SETTINGS]
+    return [{_case_of(name): getattr(limits, field)} for name, field in LIMITS.items()]

@@ -22,7 +22,7 @@ from ..hold import Duration, ms
 from ..placement import partition
 from ..routes import Backoff
 from ..within import within
-from .offers import REFUSALS, if_offered
+from .forbidden import if_permitted
 from .partitions import Partitions, Sent, sent_to
 from .record import BOOKMARK, RESULT, Record, dead
 
@@ -96,8 +96,8 @@ async def show(caller: Caller, queue: str, which: wire.WhichJob, wait_s: float =
     request = wire.ShowJob(queue, which, ms(wait_s), as_consumer)
     if not as_consumer:
         with suppress(Forbidden):
-            return await if_offered(caller, (queue, "look"), lambda: caller.call(request, wait_s))
-    return await if_offered(caller, (queue, "take"), lambda: caller.call(request._replace(as_consumer=True), wait_s))
+            return await if_permitted(caller, (queue, "look"), lambda: caller.call(request, wait_s))
+    return await if_permitted(caller, (queue, "take"), lambda: caller.call(request._replace(as_consumer=True), wait_s))
 
 
 async def await_end(caller: Caller, queue: str, job_id: int, until: float, *, as_consumer: bool = False) -> wire.JobShown:
@@ -223,7 +223,7 @@ class One:
     async def progress(self) -> Any:
         try:
             queue, shown = await self.show()
-        except (*REFUSALS, ValueError):  # The state is not to be had. The record is enough, unless the job has moved.
+        except (Forbidden, ValueError):  # The state is not to be had. The record is enough, unless the job has moved.
             record = await self._record()
             saved = await record.read(BOOKMARK)
         else:
@@ -241,7 +241,7 @@ class One:
             status = status._replace(attempt=message.deliveries, consumer=message.consumer, reason=reason)
         with suppress(Forbidden):  # A client without permissions for the cache still sees the state.
             record = Record(self._caller, queue, shown.id)
-            got = await if_offered(self._caller, (queue, "record"), record.get)
+            got = await if_permitted(self._caller, (queue, "record"), record.get)
             if got.value is None and shown.moves and (saved := await record.inherit(shown.moves.earlier)):
                 return status._replace(progress=json.loads(saved))
             if got.value is not None and got.content_type == BOOKMARK:
@@ -257,7 +257,7 @@ class One:
             raise UnknownJob(f"no job of '{self._queue}' holds the unique key '{self._which}'")
         try:
             shown = await await_end(self._caller, record.queue, record.job_id, until)
-        except (*REFUSALS, QueuePartitioned):
+        except (Forbidden, QueuePartitioned):
             return await record.poll(until)
         # A job that has moved back has another id, and maybe another partition.
         queue, shown = await self._follow_moves(record.queue, shown)

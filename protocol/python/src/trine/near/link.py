@@ -17,7 +17,7 @@ from ..call import is_of_endpoint, may_be_of_another_node
 from ..clock import lease_time
 from ..codec import unpack
 from ..connection import Connection, Failure
-from ..errors import DeadlineExceeded, Forbidden, TrineError, Unreachable
+from ..errors import Forbidden, TrineError, Unreachable
 from ..routes import Backoff, Endpoint, Routes
 from .cache import Lease, NearCache
 
@@ -25,10 +25,6 @@ from .cache import Lease, NearCache
 RENEW_S = wire.COPY_LEASE_MS / 3000
 # The node notes each refusal, so the client remembers this many keys that it may not copy.
 FORBIDDEN_MAX = 4096
-# A cluster below feature level 4 refuses reports. For `REFUSED_S` after that, the client reads up to `READS_MAX` keys of each report
-# instead, which also shows that they are in use.
-REFUSED_S = 60.0
-READS_MAX = 16
 
 
 class Link:
@@ -42,7 +38,6 @@ class Link:
         # The node knows the holder of these copies by this number, which is never 0.
         self._holder_id = secrets.randbits(64) | 1
         self._forbidden: set[str] = set()
-        self._reports_at = 0.0
         self._keeping = detached(self._keep())
         connection.on_push, connection.on_end = self._pushed, self._ended
 
@@ -87,25 +82,14 @@ class Link:
 
     async def _report(self, group: int, keys: list[str]) -> None:
         reads = self.cache.take_reads()
-        if (keys or any(reads)) and time.monotonic() >= self._reports_at:
-            try:
+        if keys or any(reads):
+            with suppress(Failure):  # The next report names the keys that are still being read.
                 await self.connection.request(wire.RequestHeader(), wire.ReportCopies(group, self._holder_id, keys, *reads), RENEW_S)
-                return
-            except Failure as failure:
-                if isinstance(failure.error, DeadlineExceeded):
-                    return
-                self._reports_at = time.monotonic() + REFUSED_S
-        sample = secrets.SystemRandom().sample(keys, min(len(keys), READS_MAX))
-        await asyncio.gather(*map(self._read, sample))
 
     async def close(self) -> None:
         if any(reads := self.cache.take_reads()) and not self.connection.lost:
             self.connection.tell(wire.ReportCopies(0, self._holder_id, [], *reads))
         await self.connection.drain(0)
-
-    async def _read(self, key: str) -> None:
-        with suppress(Failure):
-            await self.connection.request(wire.RequestHeader(), wire.Get(key), RENEW_S)
 
     async def _renew(self, group: int, lease: Lease) -> None:
         sent = lease_time()

@@ -11,7 +11,7 @@ A table may have a *prefix*, which begins the names of its relays' locks and fen
 and so would send rows twice. Two rules prevent that:
 
 - The prefix is in the name of the column with the UUIDs, as in `uuid:shop.`, which no writer names. A relay cannot read a row without that
-  column, so it reads none under another prefix. Unlike a comment on the table, this also stops a relay of 0.4.0, and costs a poll nothing.
+  column, so it reads none under another prefix. Unlike a comment on the table, this costs a poll nothing.
 - The prefix changes only while the table is empty. So a row has one prefix for life, and no fences need to move. A failover that brings
   back older rows brings back their prefix too.
 """

@@ -10,7 +10,6 @@ which their fences are removed together.
 TAG, such as `{outbox.2.0}`, puts a fence into one Raft group. `tags` has one for each group. A *digest* is a short hash of a row's key.
 
 A group has room for only 100,000 fences, hence the summaries. Nothing depends on a clock, so an outage of any length forgets nothing.
-Relays of 0.3.0 share the first kind of fence, and ignore the second.
 """
 
 from __future__ import annotations

@@ -34,10 +34,11 @@ from ..errors import (
     TrineError,
     UniqueHeld,
 )
-from ..jobs.offers import is_too_old
 from ..jobs.partitions import Partitions
 from ..jobs.sending import partition_key
+from ..levels import needs_upgrade
 from ..locks import Held, if_token_of
+from ..order import unordered
 from ..placement import Ring
 from . import signals
 from .conflicts import Conflict, conflict_of, is_plain
@@ -54,12 +55,12 @@ def is_of_row(error: TrineError) -> bool:
     """Whether the cluster would always refuse this row. `TooLarge` with a hint means a full table."""
     if isinstance(error, TooLarge):
         return not error.hint
-    return isinstance(error, (InvalidArgument, MalformedBody, NoSuchJob)) and not is_too_old(error)
+    return isinstance(error, (InvalidArgument, MalformedBody, NoSuchJob)) and not needs_upgrade(error)
 
 
 def is_of_queue(error: TrineError) -> bool:
     """Whether the row was certainly not sent, for a reason that concerns only its queue or itself. Any other error ends the term."""
-    return isinstance(error, (NotDone, Forbidden, QueuePartitioned, TooLarge, UniqueHeld)) or is_too_old(error) or is_of_row(error)
+    return isinstance(error, (NotDone, Forbidden, QueuePartitioned, TooLarge, UniqueHeld)) or needs_upgrade(error) or is_of_row(error)
 
 
 def _tags(ring: Ring, prefix: str) -> Iterator[str]:
@@ -131,7 +132,8 @@ class Passage:
             name = partitions.address(partition_key(job), count)
             group = self._ring.group("queue", name)
             enqueue = job.enqueue._replace(queue=name, if_token=if_token_of(self._locks[group]))
-            await self._caller.call(wire.SubmitFenced(job._replace(enqueue=enqueue), self._fence(row, generation, group)))
+            with unordered():  # The relay orders its rows itself.
+                await self._caller.call(wire.SendJob(job._replace(enqueue=enqueue), self._fence(row, generation, group)))
             self.history.note(row.key, generation, group)
 
         try:

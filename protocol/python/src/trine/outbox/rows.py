@@ -118,7 +118,6 @@ def values_of(job: wire.Submit) -> tuple[str, str, str]:
 
 
 def values_of_signal(queue: str, signal: Signal) -> tuple[str, str, str]:
-    """A relay of 0.3.0 parks a row with an option that it does not know, so it never takes a signal for a job."""
     return queue, signal.value, json.dumps({"signal": {"unique": signal.unique, "name": signal.name}})
 
 

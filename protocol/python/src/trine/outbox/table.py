@@ -119,7 +119,7 @@ GROUP BY command"""
 MEASURE = f"""
 SELECT coalesce((SELECT extract(epoch FROM clock_timestamp() - created_at) FROM {TABLE} WHERE error IS NULL AND isfinite(created_at) ORDER BY id LIMIT 1), 0),
     (SELECT count(*) FROM {TABLE} WHERE error IS NOT NULL)"""
-# How a relay of 0.3.0 begins the error of a signal.
+# How the stored error begins in the row of a signal that a relay of Trine 0.3.0 has parked.
 SIGNAL_UNKNOWN = "`options` has no member 'signal'"
 NEW_PREFIX = "the prefix of the outbox has changed, so the relay starts over"
 

@@ -32,7 +32,8 @@ from contextlib import suppress
 from .. import wire
 from ..app import Trine
 from ..errors import InvalidArgument, TooLarge, TrineError
-from ..jobs.offers import if_offered, is_too_old
+from ..jobs.forbidden import if_permitted
+from ..levels import needs_upgrade
 from ..locks import Held
 from ..schedules import Defined, elsewhere, is_held, move, stored
 from .clock import Clock
@@ -76,7 +77,7 @@ class Crons:
                     try:
                         await self._reconcile(own, search=search)
                     except TrineError as error:
-                        if isinstance(error, (InvalidArgument, TooLarge)) and not is_too_old(error):
+                        if isinstance(error, (InvalidArgument, TooLarge)) and not needs_upgrade(error):
                             raise ValueError(f"the schedule of {own.name} is wrong: {error.message}") from error
                         self._log_once("cannot put a schedule", logging.ERROR, own.queue, own.name, error=str(error))
                 self._has_started = True
@@ -166,7 +167,7 @@ class Crons:
             with suppress(TrineError):  # The schedule matters more than its lock.
                 if names := await own.permitted_locks(self._t.caller, "hold"):
                     lock = self._t.lock(names[0], shared=True, wait=0, lease=LEASE_S)
-                    self._locks[own.name] = await if_offered(self._t.caller, ("", "acquire"), lock.acquire)
+                    self._locks[own.name] = await if_permitted(self._t.caller, ("", "acquire"), lock.acquire)
 
     async def _scan_for_stale(self) -> None:
         """Removes the schedules that are no longer in the code, or warns of them."""
@@ -176,13 +177,13 @@ class Crons:
                 for line in removed:
                     log_event("schedule removed", logging.WARNING, schedule=line.schedule, queue=line.queue)
             else:
-                stale = await if_offered(self._t.caller, ("", "list"), self._schedules.stale)
+                stale = await if_permitted(self._t.caller, ("", "list"), self._schedules.stale)
                 remedy = "trine-worker --prune-schedules, or t.schedules.prune()"
                 for line in stale:
                     event = "a schedule has left the code and still sends"
                     self._log_once(event, logging.WARNING, line.queue, line.schedule, remedy=remedy)
         except TrineError as error:
-            # A program without schedules needs neither their permissions nor their feature level.
+            # A program without schedules does not need their permissions.
             level = logging.WARNING if self._prune else logging.DEBUG
             log_event("cannot look for stale schedules", level, error=str(error))
 

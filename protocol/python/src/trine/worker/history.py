@@ -14,7 +14,7 @@ from .. import wire
 from ..client import Caller
 from ..errors import TrineError
 from ..jobs import Job
-from ..jobs.offers import if_offered
+from ..jobs.forbidden import if_permitted
 from ..phrases import DIED, REPLACED, is_decline
 
 # The outcome of an attempt whose visibility timeout has passed without a report.
@@ -60,7 +60,7 @@ async def is_cleared(job: Job) -> bool | None:
     caller = job.claim.caller
     request = wire.ShowJobs(job.queue, [job.id], as_consumer=True)
     with suppress(TrineError):
-        shown = await if_offered(caller, (job.queue, "suspicion"), lambda: caller.call(request))
+        shown = await if_permitted(caller, (job.queue, "suspicion"), lambda: caller.call(request))
         return shown.jobs[0].state != "Running" or shown.jobs[0].suspicion == "None"
     return None
 

@@ -78,7 +78,6 @@ class Source:
         self.has_had_job = False
         # Whether the queue has a rate limit, or the worker could not read its settings to find out.
         self.may_have_rate = False
-        self.reserve_s = RESERVE_S
         # By the name of the partition.
         self.long_polls: dict[str, asyncio.Task[None]] = {}
         self.backoff = Backoff()
@@ -184,7 +183,6 @@ class Intake:
         if not jobs:
             return
         source.slots -= len(jobs)
-        source.reserve_s = RESERVE_S
         self._virtual_time = max(source.virtual_time, self._virtual_time)
         source.virtual_time = self._virtual_time + len(jobs) / source.weight
         self._take_turn(source)
@@ -224,9 +222,6 @@ class Intake:
         if not unstarted:
             return
         source.pending = [job for job in source.pending if job not in unstarted]
-        # Below feature level 4, giving a job back costs the queue one interval of its rate. The reservation doubles until it outlasts
-        # that interval, so that a job finally finds a slot.
-        source.reserve_s *= 2
         source.wake.set()
         self._pool.t.caller.spawn(give_back_all(unstarted))
 
@@ -336,7 +331,7 @@ class Intake:
         source.slots = min(source.slots, 1) if may_reserve else 0
         source.is_busy = False
         source.has_had_job = False
-        reserved_until = self._clock.now() + source.reserve_s
+        reserved_until = self._clock.now() + RESERVE_S
 
         while not source.is_busy:
             self._pool.suspects.catching_up.discard(source.queue)

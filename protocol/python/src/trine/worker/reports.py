@@ -23,17 +23,18 @@ from .. import wire
 from ..batches import write_each
 from ..client import Caller
 from ..connection import corked
-from ..errors import InvalidArgument, Lost, NotDone, NotInFlight, Refused, StaleReceipt, TrineError, Unknown
+from ..errors import Lost, NotDone, NotInFlight, Refused, StaleReceipt, TrineError, Unknown
 from ..guards import unguarded
 from ..hold import Duration
 from ..jobs import Job, Reject, Snooze
-from ..jobs.acks import Unexplained, acknowledge
+from ..jobs.acks import acknowledge
 from ..jobs.claim import request_give_back
+from ..jobs.forbidden import if_permitted
 from ..jobs.job import give_back_all
-from ..jobs.offers import if_offered
 from ..jobs.outages import SNOOZE_S
 from ..jobs.queue import Taker
 from ..jobs.reasons import describe, reason_of, traceback_of
+from ..levels import needs_upgrade
 from ..phrases import RESULT_NOT_STORED
 from ..routes import Backoff
 from .clock import Clock
@@ -41,7 +42,7 @@ from .journal import State
 from .logs import log, log_event
 from .metrics import Metrics
 
-# How long a refused result is retried. It needs a feature level, and a node that has just started may not know yet that its cluster has it.
+# A node that has just started may not know its cluster's feature level yet. A result that it refuses for that is retried this long.
 LEVEL_S = 30.0
 # How long a dead job stays in the journal while its traceback is being stored.
 TRACEBACK_WAIT_S = 1.0
@@ -165,7 +166,7 @@ class Reporter:
             except Reject as refusal:  # The job's steps allow no further snooze.
                 verdict = Verdict(State.REJECTED, str(refusal), refusal)
             except (TrineError, TypeError, ValueError, RecursionError) as error:
-                if verdict.result and isinstance(error, InvalidArgument) and self._clock.now() < begun + LEVEL_S:
+                if verdict.result and needs_upgrade(error) and self._clock.now() < begun + LEVEL_S:
                     backoff = backoff or Backoff()
                     await asyncio.sleep(backoff.next())
                 elif verdict.result and not isinstance(error, Lost):
@@ -190,10 +191,10 @@ class Reporter:
             await job.snooze(verdict.snooze.delay, hold=verdict.snooze.hold)
         elif verdict.state is State.DONE:
             await job.ack()
+        elif verdict.is_unstored:
+            await job.claim.reject_unstored(verdict.reason)
         elif verdict.state is State.REJECTED:
-            is_rejected = verdict.is_unstored and await job.claim.reject_unstored(verdict.reason)
-            if not is_rejected:
-                await job.reject(verdict.reason)
+            await job.reject(verdict.reason)
         elif verdict.state is State.UNFINISHED:
             await request_give_back(job.claim.caller, job.queue, [job.claim.delivery])
             job.claim.end("lost" if job.is_lost else "given back")
@@ -203,10 +204,8 @@ class Reporter:
             await job.nack(verdict.reason)
 
     async def decline(self, job: Job, reason: str) -> None:
-        """Leaves a job to a newer worker. On a cluster that cannot do that, the attempt fails."""
-        is_declined = await job.claim.decline(reason)
-        if not is_declined:
-            await job.nack(reason)
+        """Leaves a job to a newer worker."""
+        await job.claim.decline(reason)
 
     async def _store_traceback(self, job: Job, error: BaseException) -> None:
         """Tries once: the job has its reason, and the log has the traceback anyway."""
@@ -216,7 +215,7 @@ class Reporter:
             put = await job.claim.record.traceback_put(job.token, traceback_of(error))
             # Unless they are evictable, the tracebacks of many queues could fill the cache for a week.
             write = partial(write_each, self._caller, [put], evictable=True, anywhere=True)
-            await asyncio.wait_for(if_offered(self._caller, (job.queue, "traceback"), write), TRACEBACK_WAIT_S)
+            await asyncio.wait_for(if_permitted(self._caller, (job.queue, "traceback"), write), TRACEBACK_WAIT_S)
 
     def record(self, task: str, outcome: str, verdict: Verdict, seconds: float, job_fields: dict[str, Any]) -> None:
         """Counts the outcome in the metrics, and logs it."""
@@ -323,8 +322,6 @@ class Reporter:
         batch = self._batches.setdefault(job.queue, [])
         batch.append((job, answer))
         error = await answer
-        if isinstance(error, Unexplained):
-            return  # The job has no outcome yet, so `report` acknowledges it alone and learns the cause.
         if error:
             raise error
         job.claim.end()

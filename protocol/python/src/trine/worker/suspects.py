@@ -28,7 +28,6 @@ from .. import wire
 from ..errors import TrineError
 from ..jobs import Job
 from ..jobs.job import give_back_all
-from ..jobs.offers import unless_too_old
 from ..placement import partition
 from .clock import Clock
 from .history import is_cleared
@@ -252,8 +251,8 @@ async def _put_off(job: Job, conflicts: list[Job], clock: Clock) -> float:
     would_return_together = any(other.queue == job.queue for other in conflicts)
     decline = wire.Decline(job.queue, job.claim.receipt, WAITING, waits_for_suspect=True)
     with suppress(TrineError):
-        if not would_return_together and (declined := await unless_too_old(caller, "decline", lambda: caller.call(decline))):
-            return declined.delay_ms / 1000
+        if not would_return_together:
+            return (await caller.call(decline)).delay_ms / 1000
         await job.snooze(SNOOZE_S)
         return SNOOZE_S
     await give_back_all([job])

@@ -18,10 +18,12 @@ from ..partitions import Partitions
 from ..record import RESULT, Dead, Record
 from ..sending import send
 from ..state import UNFINISHED, NoResult, One, no_result
-from .history import FULL_MS, History, Key
+from .history import History, Key
 
 # So long a send may wait for room in another queue.
 SEND_S = 1.0
+# If it finds none, the caller comes again after this time.
+FULL_MS = 5_000
 
 
 def error_of_call(why: str) -> Exception:

@@ -174,8 +174,6 @@ class Control:
         # The stored failures that steps have raised in this run, by the `id` of the exception.
         self.raised: dict[int, Raised] = {}
         self.steps_taken = 0
-        # Below feature level 5: the failures that the task has got in its last attempt.
-        self.unstored: dict[str, BaseException] = {}
         # Describes the replayed values that are not of their annotated class, by the names of their types. The task gets them all the same.
         self.misfits: dict[str, str] = {}
         self._has_ended_with_error = False
@@ -248,7 +246,7 @@ class Control:
 
     def drop_tracebacks(self) -> None:
         """Lets go of the program's frames. The exceptions stay, because they decide how the attempt ends."""
-        errors = [self.interruption, *self.unstored.values()]
+        errors = [self.interruption]
         errors += [raised.error for raised in self.raised.values()]
         errors += [halt.error for halt in self.root.halts]
         for error in errors:
@@ -319,10 +317,6 @@ class Control:
 
     def _snooze(self) -> Exception:
         """The snooze for the root's waits, or the error that forbids one. The cluster ends it early when any of the steps is due."""
-        for name, failure in self.unstored.items():
-            refusal = RuntimeError(f"step '{name}' would run again after the wait: catch its exception inside the step")
-            refusal.__cause__ = failure
-            return refusal
         waits = [halt.left_ms for halt in self.root.halts if halt.why is not Why.ABANDONED]
         if not waits:
             name = self.root.halts[0].key.name

@@ -13,18 +13,15 @@ from typing import NamedTuple, TypeVar
 
 from ... import wire
 from ...connection import Request
-from ...errors import NotDone, NotInFlight, QueueFull, StaleReceipt, TooLarge, Unknown
+from ...errors import NotDone, NotInFlight, StaleReceipt, TooLarge, Unknown
 from ...guards import unguarded
 from ...routes import Backoff
 from ..claim import Claim
-from ..offers import unless_too_old
 from ..outages import OUTAGE_ERRORS
 
 A = TypeVar("A")
 
 
-# A job that lacks room for its steps, or for a job that it calls, comes again after this time.
-FULL_MS = 5_000
 ATTEMPTS_MAX = 2**32 - 1
 
 
@@ -46,8 +43,6 @@ class History:
         self.idempotency_prefix = ""
         # Whether later jobs with this job's ordering key wait for it.
         self.blocks_key = False
-        # False below feature level 5.
-        self.stores_failures = False
         # The state and value of every known step.
         self.lines: dict[Key, wire.StepLine] = {}
         # Failure counts and marks, for the steps from earlier deliveries and those that have failed in this one.
@@ -70,9 +65,7 @@ class History:
         async with self._beginning:
             if self.idempotency_prefix or self._wait_ms:
                 return self._wait_ms
-            history = await unless_too_old(self.claim.caller, "steps", lambda: self._update("", "Resume"))
-            self.stores_failures = history is not None
-            history = history or await self._begin_without_failures()
+            history = await self._update("", "Resume")
             for entry in history.steps:
                 self._note(entry)
             self.failure_bytes = sum(len(line.value) for line in self.lines.values() if line.state == "Failed")
@@ -84,15 +77,6 @@ class History:
             self.blocks_key = history.blocks_key
             self._wait_ms = history.wait_ms
             return self._wait_ms
-
-    async def _begin_without_failures(self) -> wire.StepHistory:
-        """Reads the steps from a cluster below feature level 5."""
-        try:
-            begun = await self._ask("", wire.TakeStep(self.claim.queue, self.claim.receipt, "", "Begin"))
-        except QueueFull:
-            return wire.StepHistory(key="", blocks_key=False, steps=[], wait_ms=FULL_MS)
-        entries = [wire.StepEntry(line, failures=0, handled=line.state == "Failed", awaited=False, abandoned=False) for line in begun.steps]
-        return wire.StepHistory(begun.key, begun.blocks_key, entries, 0)
 
     def outcome(self, key: Key) -> wire.StepLine | None:
         line = self.lines.get(key)
@@ -112,7 +96,7 @@ class History:
         taken = await self._ask(name, wire.TakeStep(self.claim.queue, self.claim.receipt, name, action))
         line = taken.steps[0]
         key = Key(line.kind, name)
-        if self.stores_failures and (line.state == "Done" or key not in self.lines):
+        if line.state == "Done" or key not in self.lines:
             self.claim.has_advanced = True
         self.lines[key] = line
         return line
@@ -130,7 +114,7 @@ class History:
     async def reopen(self, key: Key) -> wire.StepLine | None:
         """Gives a failed function one more attempt, by failing it again under the highest limit. Returns None if its failure is final."""
         failed = self.outcome(key)
-        if key.kind != "Run" or not failed or not self.stores_failures or self.is_handled(key):
+        if key.kind != "Run" or not failed or self.is_handled(key):
             return None
         line = await self.fail(key.name, failed.value, ATTEMPTS_MAX)
         return line if line.state == "Waiting" else None
@@ -142,8 +126,7 @@ class History:
 
     async def ignore(self, keys: Collection[Key]) -> None:
         """Tells the cluster not to wake the job for these steps, until it takes them again."""
-        if self.stores_failures:
-            await self._stop_waiting("Ignore", keys)
+        await self._stop_waiting("Ignore", keys)
 
     async def abandon(self, uses: Collection[tuple[Key, int]]) -> None:
         """Like `ignore`, and marks the waits, so that a replay stops at them even if their signal has come since."""
@@ -203,9 +186,6 @@ class History:
             except TooLarge as error:
                 raise StepNotStored(f"step '{name}' is not stored: {error}") from error
             except (NotDone, Unknown) as error:
-                # Before its first step, a job waits for room in its queue rather than in a worker.
-                if isinstance(error, QueueFull) and not self.idempotency_prefix:
-                    raise
                 if isinstance(error, Unknown) and _stops_waiting(request):
                     self.may_ignore_late = True
                 claim.has_met_outage = claim.has_met_outage or isinstance(error, OUTAGE_ERRORS)

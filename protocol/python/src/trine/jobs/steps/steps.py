@@ -178,7 +178,7 @@ class Steps:
     def is_last_attempt(self) -> bool:
         """Inside a step, this is about the attempts of that step."""
         run = INSIDE.get()
-        if run and run.steps is self and self.history.stores_failures:
+        if run and run.steps is self:
             entry = self.history.entries.get(run.key)
             attempt = entry.failures + 1 if entry else 1
             return 0 < (run.attempts or self._claim.attempts_max) <= attempt
@@ -196,7 +196,7 @@ class Steps:
             with suppress(TrineError):  # The report finds out if the job is lost.
                 self.control.interruption = self.control.interruption or await self._count_snooze()
         for halt in self.control.root.halts:
-            if halt.why is Why.CANCELLED and self.history.stores_failures:
+            if halt.why is Why.CANCELLED:
                 with suppress(TrineError, StepNotStored):  # The attempt fails in any case.
                     await self._fail_cancelled(halt, ended_without_error)
 
@@ -215,7 +215,7 @@ class Steps:
         Only their number tells them apart. The cluster counts them as the failures of a step, which a redrive resets.
         """
         history, failed = self.history, self._last_failed
-        if not failed or not history.stores_failures or not history.is_handled(failed) or self._claim.has_advanced:
+        if not failed or not history.is_handled(failed) or self._claim.has_advanced:
             return None
         done = sum(line.state == "Done" for line in history.lines.values())
         why = f"no snooze runs step '{failed.name}' again, since a step has followed its failure: raise Snooze inside a step"
@@ -271,19 +271,17 @@ class Steps:
                 raise Suspended
             failures = list(branch.failures)
             abandoned = list(branch.abandoned)
-            if self.history.stores_failures:
-                # Calls come first: one may turn out to have been redriven. The task may then take another way, so nothing else is final
-                # yet.
-                for key in sorted(failures, key=lambda key: key.kind != "Call"):
-                    if key.kind != "Call":
-                        self.control.check_not_halted(branch)
-                    if self.history.is_handled(key):
-                        continue
-                    entry = await self.history.handle(key)
-                    if not entry.handled:
-                        self.control.halt(branch, Halt(Why.GIVING_UP, key, entry.step.left_ms))
-                self.control.check_not_halted(branch)
-                await self.history.abandon(abandoned)
+            # Calls come first: one may turn out to have been redriven. The task may then take another way, so nothing else is final yet.
+            for key in sorted(failures, key=lambda key: key.kind != "Call"):
+                if key.kind != "Call":
+                    self.control.check_not_halted(branch)
+                if self.history.is_handled(key):
+                    continue
+                entry = await self.history.handle(key)
+                if not entry.handled:
+                    self.control.halt(branch, Halt(Why.GIVING_UP, key, entry.step.left_ms))
+            self.control.check_not_halted(branch)
+            await self.history.abandon(abandoned)
             # Other tasks may have appended more during the requests. Those stay for the next step.
             del branch.failures[: len(failures)], branch.abandoned[: len(abandoned)]
 
@@ -327,7 +325,7 @@ class Steps:
                 # and threads the time to begin their steps before the suspension, as it did in the first run.
                 line = history.lines[key] if is_parallel and key in history.awaited else await take()
             elif line.state == "Failed" and not history.is_handled(key):
-                # The cluster does not notice the redrive of a job that was called below feature level 5.
+                # A queue may still store jobs that were called below feature level 5. The cluster does not notice their redrive.
                 line = await take()
             if line.state == "Waiting":
                 await self.order.idle()
@@ -374,7 +372,6 @@ class Steps:
             begun = {other.key for other in list(self._running) if other.has_begun}
             if len({run.key, *begun, *lines}) > wire.STEPS_MAX:
                 raise StepNotStored(f"step '{run.name}' has not run, because a job may have {wire.STEPS_MAX} steps: go on in a new job")
-        self.control.unstored.pop(run.name, None)
         run.has_begun = True
         return None
 
@@ -409,8 +406,6 @@ class Steps:
 
     async def _refuse_result(self, run: Run, why: str) -> StepNotStored:
         """Stores a fatal failure for a result that cannot be stored. The work is done, so no redrive may repeat it, nor the task undo it."""
-        if not self.history.stores_failures:
-            return StepNotStored(why)
         refusal = StepNotStored(f"{why}; rename the step to run it again")
         self.control.interruption = refusal
         await self.history.fail(run.name, write_failure(refusal, is_fatal=True), 1)
@@ -428,17 +423,11 @@ class Steps:
         claim.hold.check()
         if is_in_worker:
             claim.step_traceback = traceback_of(error)
-        if self.history.stores_failures:
-            attempts = 1 if isinstance(error, Reject) else run.attempts
-            line = await self.history.fail(run.name, self._write_failure(run, error), attempts)
-            if line.state != "Waiting":
-                return line
-            control.halt(run.branch, Halt(Why.RETRY, run.key, line.left_ms, error))
-        elif self._is_last_without_history():
-            control.unstored[run.name] = error
-            return wire.StepLine(run.name, "Run", "Failed", "", 0, 0, None, "")
-        else:
-            control.halt(run.branch, Halt(Why.ERROR, run.key, error=error))
+        attempts = 1 if isinstance(error, Reject) else run.attempts
+        line = await self.history.fail(run.name, self._write_failure(run, error), attempts)
+        if line.state != "Waiting":
+            return line
+        control.halt(run.branch, Halt(Why.RETRY, run.key, line.left_ms, error))
         control.suspend(run.branch)
 
     def _write_failure(self, run: Run, error: Exception) -> str:
@@ -450,11 +439,6 @@ class Steps:
         self.history.failure_bytes += len(text)
         return text
 
-    def _is_last_without_history(self) -> bool:
-        """Below feature level 5 the cluster counts no attempts of steps, so those of the job decide."""
-        claim = self._claim
-        return claim.is_last_attempt if claim.attempts_max else claim.delivery.deliveries >= DEFAULTS["max_deliveries"]
-
     def _result(self, run: Run, line: wire.StepLine) -> Any:
         if line.state == "Done":
             return self._value(line, run.kind)
@@ -462,7 +446,7 @@ class Steps:
         if stored.get("fatal"):
             raise StepNotStored(stored["message"])
         error = read_failure(stored) if run.error is None else run.error
-        has_limit = self.history.stores_failures and bool(run.attempts or self._claim.attempts_max or stored.get("reject"))
+        has_limit = bool(run.attempts or self._claim.attempts_max or stored.get("reject"))
         self._raise_failure(run.branch, run.key, error, has_limit=has_limit)
 
     def _value(self, line: wire.StepLine, kind: Kind) -> Any:
@@ -497,9 +481,6 @@ class Steps:
                 branch.failures.append(run.key)
         elif not run.has_begun:
             self.control.halt_for(branch, run.key, error)
-        elif not self.history.stores_failures and self._is_last_without_history():
-            self.control.unstored[run.name] = error
-            self.used.discard(run.key)
         elif all(halt.why is Why.CANCELLED for halt in branch.halts):
             # If the outcome of another step has caused this, as in a `TaskGroup`, each retry would be cancelled too.
             attempts = 1 if branch.failures or self.order.releasing else run.attempts
