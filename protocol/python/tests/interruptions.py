@@ -22,6 +22,7 @@ from unittest.mock import patch
 
 import trine.sync
 from trine import listener, wire
+from trine.clock import certain_until, lease_time
 
 from .cluster import ADDRESSES
 
@@ -45,12 +46,12 @@ class Tracer:
     def __init__(self, at: int, is_traced: Callable[[FrameType], bool], act: Callable[[], object] = interrupt) -> None:
         self._at, self._is_traced, self._act = at, is_traced, act
         self.functions: list[str] = []
-        self._began = time.monotonic()
+        self._began = lease_time()
 
     @property
     def has_outlasted_lease(self) -> bool:
-        """If so, a lock may have ended between its grant and the next request of its entry, which the cluster then refuses."""
-        return time.monotonic() - self._began >= LEASE_S
+        """Only then may the holder have lost its lock or its job."""
+        return lease_time() >= certain_until(self._began, round(LEASE_S * 1000))
 
     def start(self) -> None:
         sys._getframe().f_trace_opcodes = True  # Python 3.12 reports bytecodes only if a frame has asked for them before.
@@ -118,9 +119,7 @@ class Interrupting(unittest.TestCase):
                 use(subject)
             except Interruption as error:
                 self.errors.append(error)
-            except trine.Lost:
-                pass  # The machine has stalled for a lease.
-            except trine.errors.LockNotHeld:
+            except (trine.Lost, trine.errors.LockNotHeld):
                 if not tracer.has_outlasted_lease:
                     raise
             finally:

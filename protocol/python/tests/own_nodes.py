@@ -25,14 +25,17 @@ class OwnNodes:
 
     async def start(self) -> None:
         """Starts the nodes that do not run, and waits until all are ready."""
+        self.launch()
+        for name in NAMES:
+            await self._ready(name)
+
+    def launch(self) -> None:
         members = [f"--member={name},{','.join(addresses)}" for name, addresses in self._addresses.items()]
         environment = {name: value for name, value in os.environ.items() if name == "TRINE_THREADS" or not name.startswith("TRINE_")}
         for name in set(NAMES) - set(self._processes):
             command = [os.environ.get("TRINE", "trine"), "serve", f"--node={name}", f"--data-dir={self._folder / name}", "--cluster-id=57e9", *members]
             with self._log(name).open("a") as log:
-                self._processes[name] = subprocess.Popen(command, stdout=log, stderr=log, env=environment)  # noqa: ASYNC220
-        for name in NAMES:
-            await self._ready(name)
+                self._processes[name] = subprocess.Popen(command, stdout=log, stderr=log, env=environment)
 
     async def leader(self, queue: str) -> str:
         groups = (await self._ready(NAMES[0])).groups

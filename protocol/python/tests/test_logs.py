@@ -26,12 +26,12 @@ class Formatters(WithWorker):
         async def bill(job: trine.Job) -> None:
             await job.reject("100% unknown\ncustomer")
 
-        await bill.send()
+        sent = await bill.send()
         with self.assertLogs("trine.worker", logging.ERROR) as logged:
             self.start()
             await self.outcomes(1)
         (record,) = logged.records
-        details = r'rejected queue="tasks" job=1 attempt=1 task="bill" .*error="100% unknown\\ncustomer"[^"]*$'
+        details = rf'rejected queue="tasks" job={sent.id} attempt=1 task="bill" .*error="100% unknown\\ncustomer"[^"]*$'
         self.assertRegex(logging.Formatter().format(record), f"^{details}")
         self.assertRegex(Lines(as_json=False).format(record), f"Z ERROR {details}")
         self.assertEqual(json.loads(Lines(as_json=True).format(record))["message"], "rejected")

@@ -17,7 +17,7 @@ import trine.sync
 from trine import errors, wire
 from trine.worker import deaths
 
-from .cluster import needs_nodes, until
+from .cluster import intercepted, needs_nodes, until
 from .test_harm import WithHarm
 from .test_outcomes import WithWorker, raising
 
@@ -135,8 +135,10 @@ class DeadJobs(WithWorker):
         await rejects.send()
         await queue.send("no JSON")
         await queue.send({"task": "unknown", "args": [], "kwargs": {}}, max_deliveries=1)
-        self.start()
-        await self.outcomes(8)
+        # A node gives this answer once declines have delayed a job for a day, which takes over a thousand of them.
+        with intercepted(self.t, wire.Decline, side_effect=[wire.Declined("Dead", 0, True)]):
+            self.start()
+            await self.outcomes(8)
         await until(lambda: len(self.ran) >= 5)
         expected = {"fails": "3 OSError('down')", "hangs": "1 TimeoutError", "rejects": "1 no such customer", "": "1 no task", "unknown": "1 unknown task"}
         self.assertEqual({task: seen[task][: len(expected[task])] for task in seen}, expected)

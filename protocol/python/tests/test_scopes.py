@@ -297,9 +297,7 @@ class Tasks(Interrupting):
                 await self.task
             except (Interruption, asyncio.CancelledError) as error:
                 self.errors.append(error)
-            except trine.Lost:
-                pass  # The machine has stalled for a lease.
-            except trine.errors.LockNotHeld:
+            except (trine.Lost, trine.errors.LockNotHeld):
                 if not tracer.has_outlasted_lease:
                     raise
             finally:

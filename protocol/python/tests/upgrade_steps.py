@@ -1,4 +1,4 @@
-"""Jobs with steps that version 0.3.0 has begun finish after an upgrade, whether the workers or the nodes come first.
+"""Jobs with steps that version 0.3.0 has begun finish after an upgrade of the nodes, with the old workers or with new ones.
 
     TRINE=/path/to/trine PYTHONPATH=src python3 -m tests.upgrade_steps /path/to/trine-0.3.0
 
@@ -8,6 +8,7 @@ The old package comes from the repository's history. Both packages import this f
 from __future__ import annotations
 
 import asyncio
+import json
 import os
 import shutil
 import subprocess
@@ -87,7 +88,7 @@ def worker(package: Path) -> Iterator[None]:
             process.terminate()
 
 
-async def begin(t: trine.Trine, batch: str) -> dict[str, trine.Sent]:
+async def begin(t: trine.Trine, batch: str) -> dict[str, int]:
     orders = t.queue("orders")
     jobs = {way: await orders.send({"task": "fulfil", "args": [f"{batch}, {way}", way], "kwargs": {}}) for way in WAYS}
     for way, (state, _) in WAYS.items():
@@ -96,10 +97,27 @@ async def begin(t: trine.Trine, batch: str) -> dict[str, trine.Sent]:
             if status.state == state and (way != "catches call" or status.steps[-1].name == "go"):
                 break
             await asyncio.sleep(0.05)
-    return jobs
+    return {way: sent.id for way, sent in jobs.items()}
 
 
-async def finish(t: trine.Trine, folder: Path, batch: str, jobs: dict[str, trine.Sent]) -> None:
+async def begin_on_old_nodes() -> None:
+    """Runs with the old package, because today's refuses those nodes. Prints the jobs."""
+    async with trine.connect(deadline=TRIAL_S) as t:
+        while (await t.status()).level < 4:
+            await asyncio.sleep(0.1)
+        print(json.dumps({batch: await begin(t, batch) for batch in ("new nodes", "both new")}))
+
+
+async def check_refusal(t: trine.Trine) -> None:
+    try:
+        await t.queue("orders").send("too early")
+    except trine.errors.InvalidArgument as error:
+        assert error.reason == "needs_level" and "runs Trine 0.3.0: upgrade the nodes first" in error.message, error
+    else:
+        raise AssertionError("today's package has sent a job to the old nodes")
+
+
+async def finish(t: trine.Trine, folder: Path, batch: str, jobs: dict[str, int]) -> None:
     orders, shipping = t.queue("orders"), t.queue("shipping")
     for way, sent in jobs.items():
         order = f"{batch}, {way}"
@@ -117,12 +135,13 @@ async def finish(t: trine.Trine, folder: Path, batch: str, jobs: dict[str, trine
 async def upgrade(folder: Path, nodes: OwnNodes, old_binary: str) -> None:
     new_binary, old_package = os.environ["TRINE"], folder / "old"
     os.environ.update(TRINE=old_binary, TRINE_ENDPOINTS=nodes.endpoints, TEST_FOLDER=str(folder))
-    await nodes.start()
+    nodes.launch()
     async with trine.connect(deadline=30) as t:
         with worker(old_package):
-            jobs = {batch: await begin(t, batch) for batch in ("new workers", "new nodes", "both new")}
-        with worker(PACKAGE / "src"):
-            await finish(t, folder, "new workers", jobs.pop("new workers"))
+            command = [sys.executable, "-B", "-m", "tests.upgrade_steps", "begin"]
+            environment = os.environ | {"PYTHONPATH": str(old_package)}
+            jobs = json.loads(await asyncio.to_thread(subprocess.check_output, command, cwd=PACKAGE, env=environment, timeout=TRIAL_S))
+        await check_refusal(t)
         nodes.kill()
         os.environ["TRINE"] = new_binary
         await nodes.start()
@@ -149,4 +168,7 @@ def main(old_binary: str) -> None:
 
 
 if __name__ == "__main__":
-    main(sys.argv[1])
+    if sys.argv[1] == "begin":
+        asyncio.run(begin_on_old_nodes())
+    else:
+        main(sys.argv[1])

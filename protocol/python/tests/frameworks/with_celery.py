@@ -488,7 +488,7 @@ class SendsOfWorkers(OwnProject):
 
     def test_a_task_in_the_cache_is_in_doubt_after_its_sender_dies(self) -> None:
         project = self.forgetful()
-        with patch("trine.celery.sender.KEEP_S", 0.001), patch.object(Broker, "publish", side_effect=QueueFull("quota of messages")):
+        with patch("trine.celery.sender.KEEP_S", 0.001), patch.object(Broker, "publish", side_effect=QueueFull("the quota is used up", 0, "group_full")):
             project.send("echo", 1)
         postponed = project.app.connection().transport.sender.postponed
         with patch.object(postponed._store, "delete", side_effect=RuntimeError("dies after the send")):
@@ -660,7 +660,7 @@ class SendsOfWorkers(OwnProject):
             attempts.append(sent := await send(*args))
             if len(attempts) <= 2:
                 args[-1].note_unknown(time.time())
-                raise QueueFull("node1 is short of space")
+                raise QueueFull("node1 is short of space", 0, "short_of_space")
             return sent
 
         with patch.object(SendId, "send", run_out_of_space), self.assertLogs("trine.celery") as logs:

@@ -60,7 +60,6 @@ class Prefix(WithRelay):
         self.db.execute(SCHEMA + prefix_sql("shop."))
 
     async def test_a_relay_that_has_missed_the_change_reads_no_row(self) -> None:
-        """A relay of 0.4.0 is like the first of these, since it knows only the column `uuid`."""
         for prefix in ("shop.", "store.", ""):
             async with open_table(Address(self.url)) as stale:
                 await stale.prepare_to_take()
