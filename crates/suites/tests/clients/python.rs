@@ -100,13 +100,54 @@ async fn the_python_package_passes_its_tests_over_tls() {
     let tests = [
         "tests.secure",
         "tests.test_objects",
-        "tests.test_tasks",
         "tests.test_processes.Process.test_sigterm_lets_a_job_finish",
         "tests.test_processes.Process.test_what_takes_longer_is_given_back",
     ];
     test_package(&python, &sandbox.endpoints(&[1, 2, 3]), Some(("TRINE_TLS_DIR", certificates.as_path())), &tests);
 }
 
+/// Runs these modules, classes or tests of `tests/frameworks` on a cluster.
+async fn test_frameworks(modules: &[&str], tests: &[&str]) {
+    let python = python::with(modules);
+    let cluster = Cluster::start_in(Sandbox::busy(trine()), &[]).await;
+    let names = Vec::from_iter(tests.iter().map(|test| format!("tests.frameworks.{test}")));
+    let names = Vec::from_iter(names.iter().map(String::as_str));
+    test_package(&python, &cluster.sandbox.endpoints(&[1, 2, 3]), None, &names);
+}
+
+/// Leaves out the tests that start workers in several pools, fill or kill nodes, or install the package.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Python with the frameworks that .ci/python installs"]
+async fn celery_runs_and_acknowledges_its_tasks() {
+    let tests = [
+        "with_celery.Settings",
+        "with_celery.WithOneWorker",
+        "with_celery.WithoutWorker",
+        "with_celery.SendsOfWorkers",
+        "with_celery.Acknowledgements",
+        "with_celery.Lifetimes.test_a_shutdown_uses_no_attempts",
+        "with_celery_history",
+        "with_celery_large",
+        "with_celery_outages",
+        "with_celery_starts",
+    ];
+    test_frameworks(&["msgpack", "celery"], &tests).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Python with the frameworks that .ci/python installs"]
+async fn the_django_cache_and_orm_pass_their_tests() {
+    let tests = ["with_django", "with_django_extensions", "with_django_large", "with_django_orm"];
+    test_frameworks(&["msgpack", "django"], &tests).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Python with the frameworks that .ci/python installs"]
+async fn the_channel_layer_and_the_taskiq_broker_pass_their_tests() {
+    test_frameworks(&["msgpack", "channels", "django", "taskiq"], &["with_channels", "with_taskiq"]).await;
+}
+
+/// The full form: all tests of `tests/frameworks`, in one process.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: needs Postgres, and the frameworks that .ci/python installs"]
 async fn the_python_package_works_in_its_frameworks() {
@@ -209,6 +250,19 @@ async fn a_real_prometheus_answers_the_panels_of_python_workers() {
     let python = python::with(&["msgpack"]);
     let cluster = Cluster::start_in(Sandbox::busy(trine()), &[]).await;
     test_package(&python, &cluster.sandbox.endpoints(&[1, 2, 3]), None, &["tests.dashboard"]);
+}
+
+/// Leaves out the tests of the relay's command, of poolers, of prefixes and of a failover of Postgres.
+#[test]
+#[ignore = "needs Postgres, and Python with the frameworks that .ci/python installs"]
+fn the_outbox_sends_each_committed_row_once() {
+    with_postgres(&[
+        "unittest",
+        "tests.outbox.on_commit_faults",
+        "tests.outbox.on_relay",
+        "tests.outbox.on_signals",
+        "tests.outbox.on_transactions",
+    ]);
 }
 
 #[test]

@@ -781,6 +781,22 @@ class WithoutRoom(OwnProject):
         until(lambda: project.t.queue(f"{project.prefix}reader").size() == 0)
 
 
+class Acknowledgements(OwnProject):
+    def test_a_message_leaves_its_queue_before_its_task_starts_or_with_acks_late_after_it_ends(self) -> None:
+        project = self.project(**LONG_VISIBILITY)
+        project.start()
+        for task, in_flight in (("gated_acked_early", 0), ("gated", 1)):
+            with self.subTest(task):
+                result = project.send(task, task)
+                project.await_run(task)
+                self.assertEqual(project.line().in_flight, in_flight)
+                project.open_gate(task)
+                self.assertEqual(result.get(WAIT_S), task)
+                project.await_empty()
+        self.assertEqual(project.line().dead, 0)
+        self.assertEqual(project.runs(), ["gated_acked_early", "gated_acked_early ended", "gated", "gated ended"])
+
+
 class Lifetimes(OwnProject):
     def test_a_task_and_a_countdown_of_three_visibility_timeouts_run_once(self) -> None:
         projects = {pool: self.project(**SHORT_VISIBILITY) for pool in ("prefork", "threads", "gevent", "solo")}
