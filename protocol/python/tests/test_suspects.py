@@ -5,14 +5,16 @@ from __future__ import annotations
 import asyncio
 from collections import defaultdict
 from collections.abc import Callable
+from typing import Any
 from unittest import mock
 
-from trine import wire
+from trine import errors, wire
 from trine.jobs.job import give_back_all
+from trine.requests import wait_ms_of
 from trine.worker import suspects
 from trine.worker.journal import State
 
-from .cluster import intercepted, taken
+from .cluster import intercepted, taken, until
 from .test_outcomes import WithWorker
 
 
@@ -20,6 +22,21 @@ class WithGates(WithWorker):
     def setUp(self) -> None:
         super().setUp()
         self.gates: defaultdict[str, asyncio.Event] = defaultdict(asyncio.Event)
+        # The number of requests that the node is about to answer. A long poll is none of them.
+        self.under_way = 0
+        call = self.t.caller.call
+
+        async def counted(request: Any, *args: Any, **kwargs: Any) -> Any:
+            weight = int(not wait_ms_of(request))
+            self.under_way += weight
+            try:
+                return await call(request, *args, **kwargs)
+            finally:
+                self.under_way -= weight
+
+        patch = mock.patch.object(self.t.caller, "call", counted)
+        patch.start()
+        self.addCleanup(patch.stop)
 
         @self.t.task(name="wait")
         async def wait(label: str) -> None:
@@ -38,11 +55,21 @@ class WithGates(WithWorker):
     async def tick_until(self, condition: Callable[[], object]) -> None:
         """Moves the clocks of worker and cluster on in small steps, for less time than any guard of a suspect lasts."""
         end = self.clock.now() + suspects.GUARD_S
-        await self.clock.advance(0)
+        await self.react()
         while not condition():
             self.assertLess(self.clock.now(), end)
             self.node.advance(suspects.QUIET_S)
             await self.clock.advance(suspects.QUIET_S)
+            await self.react()
+
+    async def react(self) -> None:
+        """Returns once the worker has acted on all answers, so that the time of a request does not count on its clock."""
+        # This answer comes after those of the long polls that have ended.
+        await self.t.call(wire.ShowQueue("mail"))
+        await self.clock.advance(0)
+        while self.under_way:
+            await until(lambda: not self.under_way)
+            await self.clock.advance(0)
 
 
 class Suspects(WithGates):
@@ -111,17 +138,20 @@ class Suspects(WithGates):
         await self.hold_back_mail()
         await self.send("mail", "ordinary")
         await self.clock.advance(suspects.PAUSE_S - 1)
+        await self.react()
         self.assertEqual(self.ran, ["suspect"])
         await self.tick_until(lambda: "ordinary" in self.ran)
         await self.tick_until(lambda: self.worker.pool.suspects.paused)
         self.assertEqual(self.ran, ["suspect", "ordinary"])
 
     async def test_the_pause_ends_even_if_the_node_does_not_tell(self) -> None:
-        await self.hold_back_mail()
-        await self.clock.advance(suspects.LONG_S + suspects.ASK_S)
-        self.assertEqual(self.ran, ["suspect"])
-        await self.clock.jump(suspects.UNANSWERED_S)
-        await self.tick_until(lambda: "mail" in self.ran)
+        with intercepted(self.t, wire.ShowJobs, side_effect=errors.Forbidden("no")):
+            await self.hold_back_mail()
+            await self.clock.advance(suspects.LONG_S + suspects.ASK_S)
+            await self.react()
+            self.assertEqual(self.ran, ["suspect"])
+            await self.clock.jump(suspects.UNANSWERED_S)
+            await self.tick_until(lambda: "mail" in self.ran)
         self.assertEqual(self.ran, ["suspect", "mail"])
 
     async def test_under_a_supervisor_the_pause_includes_the_time_for_the_start_of_the_program(self) -> None:
@@ -132,6 +162,7 @@ class Suspects(WithGates):
 
         await self.hold_back_mail()
         await self.clock.jump(30)
+        await self.react()
         self.assertEqual(self.ran, ["suspect"])
         await self.clock.advance(suspects.GUARD_S)
         await self.tick_until(lambda: "mail" in self.ran)
