@@ -102,7 +102,7 @@ async def begin(t: trine.Trine, batch: str) -> dict[str, int]:
 
 async def begin_on_old_nodes() -> None:
     """Runs with the old package, because today's refuses those nodes. Prints the jobs."""
-    async with trine.connect(deadline=TRIAL_S) as t:
+    async with trine.connect(deadline=60) as t:
         while (await t.status()).level < 4:
             await asyncio.sleep(0.1)
         print(json.dumps({batch: await begin(t, batch) for batch in ("new nodes", "both new")}))
@@ -140,7 +140,8 @@ async def upgrade(folder: Path, nodes: OwnNodes, old_binary: str) -> None:
         with worker(old_package):
             command = [sys.executable, "-B", "-m", "tests.upgrade_steps", "begin"]
             environment = os.environ | {"PYTHONPATH": str(old_package)}
-            jobs = json.loads(await asyncio.to_thread(subprocess.check_output, command, cwd=PACKAGE, env=environment, timeout=TRIAL_S))
+            printed = await asyncio.to_thread(lambda: subprocess.check_output(command, cwd=PACKAGE, env=environment, timeout=TRIAL_S))
+            jobs = json.loads(printed)
         await check_refusal(t)
         nodes.kill()
         os.environ["TRINE"] = new_binary
