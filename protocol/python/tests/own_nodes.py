@@ -14,6 +14,7 @@ from trine.placement import Ring
 
 NAMES = ("node1", "node2", "node3")
 READY_S = 120.0
+LEVEL = 6
 
 
 class OwnNodes:
@@ -23,11 +24,11 @@ class OwnNodes:
         self._processes: dict[str, subprocess.Popen[bytes]] = {}
         self.endpoints = ",".join(client for client, *_ in self._addresses.values())
 
-    async def start(self) -> None:
-        """Starts the nodes that do not run, and waits until all are ready."""
+    async def start(self, level: int = LEVEL) -> None:
+        """Starts the nodes that do not run, and waits until all are ready and have this feature level."""
         self.launch()
         for name in NAMES:
-            await self._ready(name)
+            await self._ready(name, level)
 
     def launch(self) -> None:
         members = [f"--member={name},{','.join(addresses)}" for name, addresses in self._addresses.items()]
@@ -51,13 +52,13 @@ class OwnNodes:
     def _log(self, name: str) -> Path:
         return self._folder / f"{name}.log"
 
-    async def _ready(self, name: str) -> trine.wire.NodeStatus:
+    async def _ready(self, name: str, level: int = LEVEL) -> trine.wire.NodeStatus:
         until = time.monotonic() + READY_S
         while self._processes[name].poll() is None and time.monotonic() < until:
             with suppress(trine.TrineError):
                 async with trine.connect(self._addresses[name][0]) as t:
                     status = await t.status()
-                if all(group.ready and group.leader for group in status.groups) and status.level >= 6:
+                if all(group.ready and group.leader for group in status.groups) and status.level >= level:
                     return status
             await asyncio.sleep(0.1)
         raise RuntimeError(f"{name} is not ready:\n{self._log(name).read_text()[-4000:]}")

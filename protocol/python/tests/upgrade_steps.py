@@ -145,7 +145,7 @@ async def upgrade(folder: Path, nodes: OwnNodes, old_binary: str) -> None:
         await check_refusal(t)
         nodes.kill()
         os.environ["TRINE"] = new_binary
-        await nodes.start()
+        await nodes.start(level=4)
         await asyncio.to_thread(subprocess.check_call, [new_binary, "cluster", "upgrade"])
         with worker(old_package):
             await finish(t, folder, "new nodes", jobs.pop("new nodes"))
