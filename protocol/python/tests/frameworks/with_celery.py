@@ -174,7 +174,7 @@ class OwnProject(unittest.TestCase):
         self.addCleanup(nodes.close)
         nodes.start(*nodes.NAMES)
         project = self.project(nodes.endpoints, nodes.token, nodes.ca)
-        until(lambda: project.t.status().level >= 5)
+        until(lambda: project.t.status().level >= 6)
         return nodes, project
 
 
@@ -263,8 +263,8 @@ class WithoutWorker(OwnProject):
 
     def test_a_producer_is_told_that_the_cluster_is_too_old(self) -> None:
         project = self.project()
-        too_old = AsyncMock(return_value=project.t.status()._replace(level=4))
-        with patch.object(caller_of(parse(project.url)), "call", too_old), self.assertRaisesRegex(exceptions.OperationalError, "needs feature level 5"):
+        too_old = AsyncMock(return_value=project.t.status()._replace(level=5))
+        with patch.object(caller_of(parse(project.url)), "call", too_old), self.assertRaisesRegex(exceptions.OperationalError, "needs feature level 6"):
             kombu.Connection(project.url).ensure_connection(max_retries=0)
 
     def test_a_postponed_size_completes_its_chord(self) -> None:
@@ -488,7 +488,7 @@ class SendsOfWorkers(OwnProject):
 
     def test_a_task_in_the_cache_is_in_doubt_after_its_sender_dies(self) -> None:
         project = self.forgetful()
-        with patch("trine.celery.sender.KEEP_S", 0.001), patch.object(Broker, "publish", side_effect=QueueFull("quota of messages")):
+        with patch("trine.celery.sender.KEEP_S", 0.001), patch.object(Broker, "publish", side_effect=QueueFull("the quota is used up", 0, "group_full")):
             project.send("echo", 1)
         postponed = project.app.connection().transport.sender.postponed
         with patch.object(postponed._store, "delete", side_effect=RuntimeError("dies after the send")):
@@ -660,7 +660,7 @@ class SendsOfWorkers(OwnProject):
             attempts.append(sent := await send(*args))
             if len(attempts) <= 2:
                 args[-1].note_unknown(time.time())
-                raise QueueFull("node1 is short of space")
+                raise QueueFull("node1 is short of space", 0, "short_of_space")
             return sent
 
         with patch.object(SendId, "send", run_out_of_space), self.assertLogs("trine.celery") as logs:
@@ -781,6 +781,22 @@ class WithoutRoom(OwnProject):
         until(lambda: project.t.queue(f"{project.prefix}reader").size() == 0)
 
 
+class Acknowledgements(OwnProject):
+    def test_a_message_leaves_its_queue_before_its_task_starts_or_with_acks_late_after_it_ends(self) -> None:
+        project = self.project(**LONG_VISIBILITY)
+        project.start()
+        for task, in_flight in (("gated_acked_early", 0), ("gated", 1)):
+            with self.subTest(task):
+                result = project.send(task, task)
+                project.await_run(task)
+                self.assertEqual(project.line().in_flight, in_flight)
+                project.open_gate(task)
+                self.assertEqual(result.get(WAIT_S), task)
+                project.await_empty()
+        self.assertEqual(project.line().dead, 0)
+        self.assertEqual(project.runs(), ["gated_acked_early", "gated_acked_early ended", "gated", "gated ended"])
+
+
 class Lifetimes(OwnProject):
     def test_a_task_and_a_countdown_of_three_visibility_timeouts_run_once(self) -> None:
         projects = {pool: self.project(**SHORT_VISIBILITY) for pool in ("prefork", "threads", "gevent", "solo")}
@@ -855,7 +871,7 @@ class Lifetimes(OwnProject):
         self.addCleanup(nodes.close)
         nodes.start(*nodes.NAMES)
         project = self.project(nodes.endpoints, nodes.token, nodes.ca, **SHORT_VISIBILITY)
-        until(lambda: project.t.status().level >= 5)
+        until(lambda: project.t.status().level >= 6)
         project.start()
         chain = (project.call("gated", "first") | project.call("note", "second", immutable=True))()
         project.await_run("first")
