@@ -1,7 +1,6 @@
 package trine
 
-// This file keeps a worker in the cluster's list of workers. That list is only for people, so every error is ignored,
-// such as that of an older node.
+// This file keeps a worker in the cluster's list of workers. That list is only for people, so every error is ignored.
 //
 // An announcement is no call (call.go), and has a connection of its own. A node answers it even without a leader, so
 // its outcome says nothing about where the requests of jobs should go, and must not change that.

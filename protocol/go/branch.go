@@ -201,11 +201,7 @@ func shortestWait(halts []halt) time.Duration {
 // verdictOfHalts returns what the worker reports for a halted handler: a failure if any step has to be retried, and
 // otherwise a snooze until the first wait ends.
 func (b *branch) verdictOfHalts() error {
-	s := &b.attempt.steps
 	if retries := haltsOf(b.halts, haltRetry); len(retries) > 0 {
-		if !s.history.storesFailures {
-			return retries[0].err
-		}
 		return stepRetry{cause: retries[0].err, delay: shortestWait(retries)}
 	}
 	waits := haltsOf(b.halts, haltIdle, haltBusy)
@@ -213,7 +209,7 @@ func (b *branch) verdictOfHalts() error {
 		// Nothing would wake the job.
 		return invalid("an earlier run has left step %q for an error that has not come again: return it from a step", b.halts[0].id.name)
 	}
-	return cmp.Or(s.checkWait(), Snooze(shortestWait(waits)))
+	return Snooze(shortestWait(waits))
 }
 
 // failAttempt halts all branches for an error that is not stored, and returns it. Such an error must not decide which

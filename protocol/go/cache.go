@@ -7,7 +7,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"iter"
 	"strings"
 	"time"
@@ -248,18 +247,10 @@ func (c Cache) Update(ctx context.Context, key string, opts *UpdateOpts, change 
 			return value, nil
 		}
 		if !isRefusal(err, ErrConditionFailed) {
-			return nil, explainKeepTTL(err, keepTTL)
+			return nil, err
 		}
 		c.client.clock.sleep(ctx, retryPause(conflicts, conflictPauseMax))
 	}
-}
-
-// explainKeepTTL adds advice if a node or a cluster is too old for keep_ttl, which the caller of Update has not named.
-func explainKeepTTL(err error, keepTTL bool) error {
-	if keepTTL && needsLevel(err) {
-		return fmt.Errorf("trine: Update cannot keep the time to live; upgrade the cluster, or give a TTL: %w", err)
-	}
-	return err
 }
 
 // FillOpts has the options of [Cache.GetOrFill]. A nil pointer stands for the defaults.
@@ -360,9 +351,8 @@ func (c Cache) Watch(ctx context.Context, key string) iter.Seq2[Entry, error] {
 }
 
 // WatchKeys yields the keys that begin with a prefix, and again whenever one appears, goes, or is replaced or rewritten,
-// until an error such as the end of the context. So two lists in a row may be equal. Below feature level 6, only the
-// names are compared. It may skip a state, but never the latest. The prefix is literal, and may have up to 1,000 keys.
-// After the first answer, the watch outlasts any outage.
+// until an error such as the end of the context. So two lists in a row may be equal. It may skip a state, but never
+// the latest. The prefix is literal, and may have up to 1,000 keys. After the first answer, the watch outlasts any outage.
 func (c Cache) WatchKeys(ctx context.Context, prefix string) iter.Seq2[[]string, error] {
 	return func(yield func([]string, error) bool) {
 		answer, err := c.ask(ctx, call{request: wire.CacheWatchKeys{Prefix: prefix}})

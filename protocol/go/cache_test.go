@@ -186,25 +186,6 @@ func TestAnUpdateKeepsTheLifetimeAndTheContentType(t *testing.T) {
 	b.equal(read.Entry.ContentType, "text/plain")
 }
 
-func TestAnUpdateOnAnOlderClusterFailsUnlessItHasATTL(t *testing.T) {
-	b := setUp(t)
-	hints := map[string]string{"/keep_ttl is unknown": "", "WriteKey needs feature level 5, and the cluster has 4": "", "reworded": "needs_level"}
-	for detail, hint := range hints {
-		client := b.through(func(w http.ResponseWriter, r *http.Request, node http.Handler) {
-			if peek(r)["keep_ttl"] != nil {
-				http.Error(w, `{"code": "InvalidArgument", "outcome": "refused", "detail": "`+detail+`", "hint": "`+hint+`"}`, http.StatusBadRequest)
-				return
-			}
-			node.ServeHTTP(w, r)
-		})
-		value := must(client.Cache.Update(b.ctx, b.name, &UpdateOpts{TTL: time.Hour}, increment))
-		err := errorOf(client.Cache.Update(b.ctx, b.name, nil, increment))
-		b.is(err, ErrInvalidArgument)
-		b.has(err.Error(), "upgrade the cluster, or give a TTL")
-		b.equal(b.value(b.name), string(value))
-	}
-}
-
 func TestAnUpdateIsGuardedByAJobOrALock(t *testing.T) {
 	b := setUp(t)
 	jobs := make(chan Guard, 1)

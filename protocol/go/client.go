@@ -61,7 +61,8 @@ type Client struct {
 	clock  clock
 	http   *http.Client
 	nodes  []*node
-	// Tests raise these limits, because a loaded machine exceeds them.
+	// These limits decide when a node counts as frozen, which makes the outcome of a write unknown. A node on a loaded
+	// machine exceeds them, so the tests of this package raise them. Those in protocol/scenarios do not.
 	answerTime, probeTime, outageTime time.Duration
 	silentTicks                       int
 	// current is the node at which a call begins.
@@ -77,8 +78,6 @@ type Client struct {
 	unreleased    unreleased
 	dedup         dedupStreams
 	results       *resultWaits
-	// suspicionRefused is when a node has last lacked the route queue/suspicion.
-	suspicionRefused atomic.Pointer[instant]
 }
 
 // NewClient checks the settings. The first call connects.

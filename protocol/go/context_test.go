@@ -6,7 +6,6 @@ import (
 	"errors"
 	"net/http"
 	"sync"
-	"sync/atomic"
 	"testing"
 	"time"
 )
@@ -123,30 +122,22 @@ func TestAGrantThatCrossesTheEndOfItsWaitIsReleasedBeforeTheProgramCanExit(t *te
 	for name, opts := range map[string]*LockOpts{"exclusive": {Lease: time.Hour}, "permits": {Lease: time.Hour, Permits: 1}} {
 		name = b.name + name
 		ctx, cancel := context.WithCancel(b.ctx)
-		cancelledAt := make(chan time.Time, 1)
-		var isReleased atomic.Bool
 		var once sync.Once
 		client := b.through(func(w http.ResponseWriter, r *http.Request, node http.Handler) {
 			if request := peek(r); request["wait_ms"] != nil {
 				once.Do(func() {
 					_ = b.Do(b.ctx, "lock/acquire", request, nil)
-					cancelledAt <- time.Now()
 					cancel()
 				})
 				<-r.Context().Done()
 				return
 			}
-			if r.URL.Path == "/v1/lock/release" {
-				isReleased.Store(true)
-			}
 			node.ServeHTTP(w, r)
 		})
+		// The waiter stays for only giveUpTime.
+		stopClock(&client.clock)
 		b.is(errorOf(client.Lock(ctx, name, opts)), context.Canceled)
-		// On a slow machine, the waiter may use up the time for which it stays.
-		if !isReleased.Load() && time.Since(next(b, cancelledAt)) < giveUpTime {
-			t.Errorf("the wait for %s has ended before the release", name)
-		}
-		b.until("the lock is free", func() bool { return len(must(b.Holders(b.ctx, name))) == 0 })
+		b.equal(len(must(b.Holders(b.ctx, name))), 0)
 	}
 }
 

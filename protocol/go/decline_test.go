@@ -71,18 +71,16 @@ func TestATaskMayIgnoreUnknownFields(t *testing.T) {
 	b.equal(must(unpack[int](body, ignoreUnknownFields)), 7)
 }
 
-func TestAnOlderNodeGetsAFailureInPlaceOfADecline(t *testing.T) {
+func TestAJobWhoseDeclineIsRefusedKeepsItsOnlyAttempt(t *testing.T) {
 	b := setUp(t)
-	b.Client = b.through(func(w http.ResponseWriter, r *http.Request, node http.Handler) {
-		if r.URL.Path == "/v1/queue/decline" {
-			answerAsOldNode(w)
-			return
-		}
-		node.ServeHTTP(w, r)
-	})
-	serve(b, Task[olderArgs, int]{}, WorkerConfig{}, returnUser)
-	sent := must(Task[int, int]{Name: "added", Queue: b.name, MaxAttempts: 1}.Send(b.ctx, b.Client, 0, nil))
-	b.has(b.reach(sent, StateDead).Reason, "unknown task 'added'")
+	task := Task[int, int]{Name: "task", Queue: b.name, MaxAttempts: 1, Keep: time.Hour}
+	sent := must(task.Send(b.ctx, b.Client, 0, nil))
+	declines := make(chan struct{}, 1000)
+	client := b.refusing(func(w http.ResponseWriter) { declines <- struct{}{}; refuseForLevel(w) }, "queue/decline")
+	b.start(workerOf(client, Task[int, int]{Name: "other", Queue: b.name}))
+	next(b, declines)
+	serve(b, task, WorkerConfig{}, func(_ context.Context, job *Job[int]) (int, error) { return job.Attempt, nil })
+	b.equal(must(task.Result(b.ctx, b.Client, sent)), 1)
 }
 
 // warnings counts the lines of a log that mention a decline.

@@ -7,7 +7,7 @@ package trine
 //	trine:seq:STREAM:NUMBER:FLOOR:NONCE
 //
 // NUMBER counts up in a stream. FLOOR is the lowest number whose send had not ended when the id was made. The node
-// forgets the ids below the highest floor, and refuses a late copy of them. An older node sees ordinary ids.
+// forgets the ids below the highest floor, and refuses a late copy of them.
 
 import (
 	"container/list"

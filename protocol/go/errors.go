@@ -8,7 +8,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"strings"
 	"time"
 )
 
@@ -57,7 +56,7 @@ type Error struct {
 	causes []error
 	// isTLSFault means that the scheme or the certificates do not fit the node that was asked.
 	isTLSFault bool
-	// isNoSuchRoute means that the node does not have the route, perhaps because it is older.
+	// isNoSuchRoute means that the node does not have the route.
 	isNoSuchRoute bool
 	// foundAway is the client of the call, if that has failed because a node or a leader was away.
 	foundAway *Client
@@ -95,21 +94,24 @@ func isRefusal(err error, code Code) bool {
 	return errors.As(err, &failure) && failure.Code == code && failure.Outcome == Refused
 }
 
-// isNoSuchRoute tells whether a node or its cluster is too old for a request.
+const (
+	// hintNeedsLevel is the reason of a request that is too new for the node or its cluster.
+	hintNeedsLevel = "needs_level"
+	upgradeAdvice  = "upgrade the nodes first, then run `trine cluster upgrade`"
+)
+
 func isNoSuchRoute(err error) bool {
 	var failure *Error
-	return errors.As(err, &failure) && (failure.isNoSuchRoute || failure.Code == "UnknownCommand")
+	return errors.As(err, &failure) && failure.isNoSuchRoute
 }
 
-// needsLevel tells whether a request has a field that is too new for the node or its cluster.
+// needsLevel tells whether a request is too new for the node or its cluster.
 func needsLevel(err error) bool {
 	var failure *Error
-	if !errors.As(err, &failure) || failure.Code != ErrInvalidArgument {
+	if !errors.As(err, &failure) {
 		return false
 	}
-	// A node up to 0.4.0 says it only in words. No other code may read them.
-	isInWords := strings.Contains(failure.Detail, "needs feature level") || strings.Contains(failure.Detail, "/keep_ttl is unknown")
-	return failure.Hint == "needs_level" || isInWords
+	return failure.Code == "UnknownCommand" || (failure.Code == ErrInvalidArgument && failure.Hint == hintNeedsLevel)
 }
 
 // contextError returns the error of a wait that its context has ended, with the cause if there is one.

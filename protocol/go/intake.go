@@ -166,9 +166,10 @@ func (in *intake) poll(slots int) ([]delivery, instant, error) {
 	if err := in.client.do(ctx, receive, &answer); err != nil {
 		return nil, asked, err
 	}
-	// An older node does not tell the visibility timeout, without which no lease can be renewed in time.
+	// The first poll may be ahead of checkLevel, and no lease can be renewed in time without the visibility timeout.
 	if len(answer.Messages) > 0 && answer.Messages[0].VisibilityMs == 0 {
-		return nil, asked, invalid("the node is older than this worker, which needs Trine 0.3")
+		detail := "a delivery lacks its visibility timeout, and this package needs feature level 6; " + upgradeAdvice
+		return nil, asked, &Error{Code: ErrInvalidArgument, Outcome: Refused, Hint: hintNeedsLevel, Detail: detail}
 	}
 	return answer.Messages, asked, nil
 }
@@ -261,7 +262,7 @@ func (in *intake) ackAndReceive(jobs []*attempt) {
 	var answer batchAnswer
 	asked := in.client.clock.now()
 	if batch.request != nil && in.client.do(in.reporting, batch, &answer) != nil {
-		// Drop whatever was decoded of an answer that did not fit. A node up to 0.4.0 refuses a batch with results.
+		// Drop whatever was decoded of an answer that did not fit.
 		answer = batchAnswer{}
 	}
 

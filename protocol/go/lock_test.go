@@ -85,6 +85,8 @@ func TestAWaiterAsksForItsPositionAgainAndOutlastsACut(t *testing.T) {
 
 func TestKindsOfLocks(t *testing.T) {
 	b := setUp(t)
+	// A release that is sent twice cannot tell whether its own first try has freed the lock.
+	stopClock(&b.clock)
 	try := func(name string, o LockOpts) (*Lock, error) {
 		o.NoWait, o.Lease = true, time.Hour
 		return b.Lock(b.ctx, b.name+name, &o)
@@ -96,18 +98,9 @@ func TestKindsOfLocks(t *testing.T) {
 	b.is(errorOf(try("read", LockOpts{})), ErrLockHeld)
 	b.is(errorOf(try("permits", LockOpts{Permits: 2})), ErrLockHeld)
 
-	b.until("a release reports a forced one", func() bool {
-		forced := must(try("forced", LockOpts{}))
-		b.ok(b.Do(b.ctx, "lock/force-release", fields{"lock": forced.Name}, nil))
-		began := time.Now()
-		err := forced.Release(b.ctx)
-		// A slow release is sent again, and then its own first try may be what has freed the lock.
-		if err == nil && time.Since(began) >= overlapTimeMax {
-			return false
-		}
-		b.is(err, ErrLost)
-		return true
-	})
+	forced := must(try("forced", LockOpts{}))
+	b.ok(b.Do(b.ctx, "lock/force-release", fields{"lock": forced.Name}, nil))
+	b.is(forced.Release(b.ctx), ErrLost)
 
 	released := must(try("released", LockOpts{}))
 	b.ok(released.Release(b.ctx))

@@ -92,7 +92,7 @@ func (c *Client) giveUp(ctx context.Context, lock *Lock, acquire wire.LockAcquir
 		}
 		isWaiting := c.sweepOnce(ctx, abandoned)
 		close(hasLeft)
-		// An older cluster leaves the request in line.
+		// The request is still in line if its withdrawal has failed, or has overtaken it.
 		if isWaiting {
 			c.sweep(ctx, abandoned)
 		}

@@ -9,17 +9,19 @@ import (
 	"time"
 )
 
-// recorded returns a new client, and the routes of its first requests. Those that a worker makes by the clock are left
-// out: its announcements, its checks, and the extension of a job that a slow machine has held for 2 seconds.
+// recorded returns a new client, and the routes of its first requests. The announcements and the checks of a worker
+// are left out. Its clock is stopped, so it extends no job and overlaps no try.
 func (b *bench) recorded() (*Client, <-chan string) {
 	routes := make(chan string, 100)
-	return b.through(func(w http.ResponseWriter, r *http.Request, node http.Handler) {
+	client := b.through(func(w http.ResponseWriter, r *http.Request, node http.Handler) {
 		route, isCall := strings.CutPrefix(r.URL.Path, "/v1/")
-		if isCall && !isAnnouncement(r) && route != "access/check" && route != "queue/extend" && len(routes) < cap(routes) {
+		if isCall && !isAnnouncement(r) && route != "access/check" && route != "job/tasks" && len(routes) < cap(routes) {
 			routes <- route
 		}
 		node.ServeHTTP(w, r)
-	}), routes
+	})
+	stopClock(&client.clock)
+	return client, routes
 }
 
 func TestNoRequestPrecedesTheFirstSend(t *testing.T) {
@@ -61,8 +63,8 @@ func TestAWorkerThatCannotStoreResultsStopsTakingJobs(t *testing.T) {
 	client := b.through(func(w http.ResponseWriter, r *http.Request, node http.Handler) {
 		switch r.URL.Path {
 		case "/v1/queue/ack-and-receive":
-			// As a node up to 0.4.0 does.
-			http.Error(w, `{"code":"InvalidArgument","outcome":"refused","detail":"is unknown"}`, http.StatusUnprocessableEntity)
+			// Each job then sends its result alone.
+			http.Error(w, `{"code":"InvalidArgument","outcome":"refused","detail":"no"}`, http.StatusUnprocessableEntity)
 			return
 		case "/v1/queue/ack":
 			if _, isRepeated := waiting.LoadOrStore(peek(r)["receipt"], true); !isRepeated {

@@ -4,6 +4,7 @@ package trine
 //
 // A need is a permission without which some jobs have to wait. A want is one that the worker can do without. Both are
 // lines of the access file. If a check fails, the worker goes on with what it knew before.
+// No job starts before a check, so the check includes the feature level (level.go).
 
 import (
 	"context"
@@ -68,12 +69,15 @@ type permissions struct {
 	wants        []string
 	// wake starts the next check at once.
 	wake chan struct{}
+	// queues are those of the worker, and hasLevel is set once checkLevel has passed. Only loop uses them.
+	queues   []string
+	hasLevel bool
 
 	mutex sync.Mutex
 	// needs has those of the tasks, and those that jobs have added. The value tells whether jobs need not await a check.
 	needs   map[string]bool
 	missing []string
-	// isRefused means that the node has refused the check itself, as an older one does.
+	// isRefused means that the node has refused the check itself.
 	isRefused bool
 	// nextCheck closes at the end of the next check that begins.
 	nextCheck      chan struct{}
@@ -83,7 +87,8 @@ type permissions struct {
 
 func newPermissions(run *workerRun, queues map[string]int) *permissions {
 	p := &permissions{run: run, needs: map[string]bool{}, wake: make(chan struct{}, 1), nextCheck: make(chan struct{})}
-	for queue := range queues {
+	p.queues = slices.Sorted(maps.Keys(queues))
+	for _, queue := range p.queues {
 		take, write := permissionToTake(queue), permissionToStore(queue, nil)
 		p.wants = append(p.wants, write)
 		hasTask := false
@@ -197,11 +202,18 @@ func (p *permissions) check() {
 	if err != nil && !hasOutcome(err, Refused) {
 		return
 	}
+	isPermitted := func(queue string) bool { return !slices.Contains(answer.Missing, permissionToTake(queue)) }
+	if i := slices.IndexFunc(p.queues, isPermitted); i >= 0 && !p.hasLevel {
+		p.hasLevel = p.run.checkLevel(p.queues[i])
+	}
 	p.mutex.Lock()
 	defer p.mutex.Unlock()
 	p.missing, p.isRefused = answer.Missing, err != nil
-	for _, need := range needs {
-		p.needs[need] = true
+	// While the level is unknown, the first job waits for another check.
+	if p.hasLevel {
+		for _, need := range needs {
+			p.needs[need] = true
+		}
 	}
 	p.reportLocked(answer)
 }

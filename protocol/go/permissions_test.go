@@ -35,7 +35,7 @@ func openShop(t *testing.T, permissions string) shop {
 	s := shop{bench: setUp(t)}
 	s.address, s.folder = s.guardedNode(accessWith(permissions))
 	s.Client = s.as("admin")
-	s.until("the new cluster has its feature level", func() bool { return s.Do(s.ctx, "topic/list", fields{}, nil) == nil })
+	s.awaitLevel()
 	return s
 }
 
@@ -143,11 +143,7 @@ func TestAWorkerThatStartsInAnOutageChecksBeforeItsFirstJob(t *testing.T) {
 func TestAForbiddenPollEndsAWorkerIfItsNodeCannotCheck(t *testing.T) {
 	b := setUp(t)
 	client := b.through(func(w http.ResponseWriter, r *http.Request, _ http.Handler) {
-		if r.URL.Path == "/v1/queue/receive" {
-			http.Error(w, `{"code": "Forbidden", "outcome": "refused"}`, http.StatusForbidden)
-		} else {
-			http.Error(w, noSuchPath, http.StatusNotFound)
-		}
+		http.Error(w, `{"code": "Forbidden", "outcome": "refused"}`, http.StatusForbidden)
 	})
 	b.is(next(b, b.start(workerOf(client, Task[int, int]{Name: "task"}))), ErrForbidden)
 }

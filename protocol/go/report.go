@@ -27,8 +27,7 @@ const (
 	declineWarningTime = 10 * time.Second
 )
 
-// errUnstored marks a job that has done its work, so that its caller compensates nothing. A node up to 0.4.0 looks for
-// these very words.
+// errUnstored marks a job that has done its work, so that its caller compensates nothing.
 var errUnstored = errors.New("the result cannot be stored")
 
 // setResult encodes the job's result. It rejects a result that has no JSON.
@@ -58,19 +57,16 @@ func (a *attempt) ack() {
 	a.fail(unstored(refusal))
 }
 
-// reportSuccess keeps the result of a called job out of the cache, unless the node is too old for that.
+// reportSuccess keeps the result of a called job out of the cache.
 func (a *attempt) reportSuccess() error {
 	if _, isCalled := a.Headers[callerHeader]; isCalled && a.result != nil {
-		finish := wire.QueueFinishCall{QueueReceipt: a.job.delivery(), Result: a.result.Value}
-		if err := a.report(finish); !isNoSuchRoute(err) {
-			return err
-		}
+		return a.report(wire.QueueFinishCall{QueueReceipt: a.job.delivery(), Result: a.result.Value})
 	}
 	return a.report(wire.QueueAck{QueueReceipt: a.job.delivery(), Result: a.result})
 }
 
-// suspectSnooze delays a job that waits for a suspect if the node cannot decline. It is the delay of a first decline.
-const suspectSnooze = time.Second
+// declineSnooze delays a job whose decline is refused. It is the delay of a first decline.
+const declineSnooze = time.Second
 
 // fail reports an error, as a decline or a snooze if it is one, and otherwise as a nack.
 func (a *attempt) fail(err error) {
@@ -86,12 +82,12 @@ func (a *attempt) fail(err error) {
 		err = Snooze(0)
 	}
 	var reason declined
-	if errors.As(err, &reason) && a.decline(reason) {
-		return
-	}
-	if reason == errWaitsForSuspect {
-		// The node has refused the decline. A nack would use up the attempt that the wait is meant to save.
-		err = Snooze(suspectSnooze)
+	if errors.As(err, &reason) {
+		if a.decline(reason) {
+			return
+		}
+		// The job has not run, so it must not lose an attempt by timing out.
+		err = Snooze(declineSnooze)
 	}
 	if errors.As(err, new(outageError)) {
 		a.log("trine: a job goes back without using an attempt, because the cluster is or was away", err)
@@ -113,7 +109,7 @@ func (a *attempt) retryDefaults() *wire.RetryDefaults {
 	return &wire.RetryDefaults{MaxDeliveries: int64(a.handler.maxAttempts), BackOff: a.handler.backOff.toWire()}
 }
 
-// decline gives the job back without using an attempt. It returns false if the node refuses that, as an older one does.
+// decline gives the job back without using an attempt. It returns false if the node refuses that.
 func (a *attempt) decline(reason declined) bool {
 	request := wire.QueueDecline{QueueReceipt: a.job.delivery(), Reason: string(reason), WaitsForSuspect: reason == errWaitsForSuspect}
 	var answer struct {
@@ -121,8 +117,7 @@ func (a *attempt) decline(reason declined) bool {
 	}
 	refusal := a.reportWithAnswer(request, &answer)
 	if reason == errWaitsForSuspect {
-		// An older node does not tell the delay.
-		a.in.suspects.expectBack(a, max(fromMs(answer.DelayMs), suspectSnooze))
+		a.in.suspects.expectBack(a, max(fromMs(answer.DelayMs), declineSnooze))
 	}
 	if refusal != nil {
 		return false
@@ -148,9 +143,7 @@ func (a *attempt) nack(err error, nack wire.QueueNack) {
 		refusal = a.report(nack)
 	}
 	if refusal != nil {
-		// The node refuses a setting of the task, or is too old for the flag. Without them, the job still comes to an end,
-		// with its reason.
-		nack.ResultNotStored = false
+		// The node refuses a setting of the task. Without those, the job still comes to an end, with its reason.
 		nack.Defaults = &wire.RetryDefaults{}
 		_ = a.report(nack)
 	}
@@ -174,7 +167,7 @@ func (a *attempt) traceback(err error) string {
 }
 
 // report repeats a request about the delivery through any outage. It returns an error only if the node refuses the
-// content, or lacks the route.
+// request itself.
 func (a *attempt) report(request wire.Request) error {
 	return a.reportWithAnswer(request, nil)
 }
@@ -193,12 +186,9 @@ func (a *attempt) reportWithAnswer(request wire.Request, answer any) error {
 	if errors.Is(err, ErrStaleReceipt) || errors.Is(err, ErrNotInFlight) {
 		return nil
 	}
-	if isNoSuchRoute(err) {
-		return err
-	}
 	a.log("trine: cannot report on a job", err)
 	isContentRefused := errors.Is(err, ErrInvalidArgument) || errors.Is(err, ErrTooLarge) || errors.Is(err, ErrForbidden)
-	if isContentRefused {
+	if isContentRefused || needsLevel(err) {
 		return err
 	}
 	return nil

@@ -9,20 +9,17 @@ import (
 	"time"
 )
 
-func TestAnUnstoredResultIsFlaggedUnlessTheNodeRefusesTheFlag(t *testing.T) {
+func TestAnUnstoredResultIsFlagged(t *testing.T) {
 	b := setUp(t)
-	// A slow try is joined by another, so each report may come more than once.
 	var wasFlagged atomic.Bool
-	olderNode := b.through(func(w http.ResponseWriter, r *http.Request, node http.Handler) {
+	client := b.through(func(w http.ResponseWriter, r *http.Request, node http.Handler) {
 		if r.URL.Path == "/v1/queue/nack" && peek(r)["result_not_stored"] == true {
 			wasFlagged.Store(true)
-			http.Error(w, `{"code": "InvalidArgument", "outcome": "refused", "detail": "unknown"}`, http.StatusUnprocessableEntity)
-			return
 		}
 		node.ServeHTTP(w, r)
 	})
 	task := Task[int, float64]{Name: "task", Queue: b.name, Keep: time.Hour}
-	worker := NewWorker(olderNode, WorkerConfig{})
+	worker := NewWorker(client, WorkerConfig{})
 	task.Handle(worker, func(context.Context, *Job[int]) (float64, error) { return math.NaN(), nil })
 	b.start(worker)
 

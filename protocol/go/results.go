@@ -3,8 +3,6 @@ package trine
 // Each long poll takes a connection, and a node limits the connections of an address. So only the first few waits for
 // results poll by themselves. The others stand in a line for each queue or partition, and a few pollers take turns with
 // the lines: one request of queue/ended watches up to 256 jobs. A wait whose job has ended then fetches the result.
-//
-// If the cluster refuses queue/ended, as an older one does, the waits take turns with short polls of their own.
 
 import (
 	"context"
@@ -69,8 +67,8 @@ type resultLine struct {
 type sharedWait struct {
 	ctx context.Context
 	id  uint64
-	// fetch tells the wait to ask for its result, and how long the node may hold that request back.
-	fetch chan time.Duration
+	// ended gets nil when the job has ended, or else the refusal of the request that watches it.
+	ended chan error
 }
 
 func newResultWaits(client *Client) *resultWaits {
@@ -110,21 +108,24 @@ func (w *resultWaits) ask(ctx context.Context, job JobRef, wait time.Duration) (
 // nextShared returns the status of a job when that may have ended. For a unique key it does so at once, to learn the id.
 func (w *resultWaits) nextShared(ctx context.Context, job JobRef) (Status, error) {
 	if job.ID == 0 {
-		return w.fetch(ctx, job, 0)
+		return w.fetch(ctx, job)
 	}
-	shared := &sharedWait{ctx: ctx, id: job.ID, fetch: make(chan time.Duration, 1)}
+	shared := &sharedWait{ctx: ctx, id: job.ID, ended: make(chan error, 1)}
 	line := resultLine{queue: job.Queue, partition: orZero(job.Partition), hasPartition: job.Partition != nil}
 	w.join(line, shared)
 	select {
-	case wait := <-shared.fetch:
-		return w.fetch(ctx, job, wait)
+	case refusal := <-shared.ended:
+		if refusal != nil {
+			return Status{}, refusal
+		}
+		return w.fetch(ctx, job)
 	case <-ctx.Done():
 		return Status{}, contextError(ctx)
 	}
 }
 
 // fetch asks for the status of a job when a connection is free.
-func (w *resultWaits) fetch(ctx context.Context, job JobRef, wait time.Duration) (Status, error) {
+func (w *resultWaits) fetch(ctx context.Context, job JobRef) (Status, error) {
 	for {
 		select {
 		case w.fetches <- struct{}{}:
@@ -133,7 +134,7 @@ func (w *resultWaits) fetch(ctx context.Context, job JobRef, wait time.Duration)
 		}
 		// Without a time limit, the jobs of a Raft group that is down would occupy all connections.
 		turn, cancel := context.WithTimeout(ctx, answerTime)
-		status, err := w.ask(turn, job, wait)
+		status, err := w.ask(turn, job, 0)
 		cancel()
 		<-w.fetches
 		if err != nil && ctx.Err() != nil {
@@ -219,17 +220,15 @@ func (w *resultWaits) watch(turn resultTurn) []*sharedWait {
 	ended, err := w.askEnded(turn)
 	var failure *Error
 	if errors.As(err, &failure) && failure.isFinal() {
-		// Each wait asks by itself, and so gets its result or a refusal of its own.
-		<-w.client.clock.after(turn.length)
 		for _, wait := range turn.waits {
-			wait.fetch <- turnTimeMin
+			wait.ended <- err
 		}
 		return nil
 	}
 	var unfinished []*sharedWait
 	for _, wait := range turn.waits {
 		if slices.Contains(ended, wait.id) {
-			wait.fetch <- 0
+			wait.ended <- nil
 		} else {
 			unfinished = append(unfinished, wait)
 		}

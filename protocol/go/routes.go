@@ -3,10 +3,10 @@ package trine
 // This file has the facts about routes that the OpenAPI description lacks. call.go needs them to repeat a request
 // safely, and try.go to tell the answer of a node from that of a proxy.
 
-// newRoutes are those that nodes of version 0.3 lack, so that their 404 is a refusal and no outage.
+// newRoutes are those that a node before 0.5.0 may lack, so that their 404 asks for an upgrade and is no outage. The
+// routes of a running job are not among them, because a worker starts none on such a node.
 var newRoutes = []string{
-	"access/check", "queue/decline", "queue/suspicion", "queue/ended",
-	"queue/resume-steps", "queue/fail-step", "queue/handle-step", "queue/ignore-steps", "queue/finish-call",
+	"access/check", "job/tasks", "queue/decline", "queue/ended", "cache/watch-keys",
 	"topic/declare", "topic/publish-batch", "topic/subscribe", "topic/unsubscribe", "topic/show", "topic/list", "topic/delete",
 }
 
@@ -19,6 +19,8 @@ var routes = map[string]struct {
 	mayOverlap bool
 }{
 	"access/check":          {"missing", true},
+	"cluster/show":          {"groups", true},
+	"job/tasks":             {"tasks", true},
 	"queue/send":            {"id", true},
 	"queue/send-batch":      {"results", true},
 	"queue/receive":         {"messages", false},
@@ -35,7 +37,6 @@ var routes = map[string]struct {
 	"queue/result":          {"state", true},
 	"queue/ended":           {"ids", true},
 	"queue/cancel":          {"id", true},
-	"queue/steps":           {"steps", true},
 	"queue/step":            {"state", true},
 	"queue/resume-steps":    {"steps", true},
 	"queue/fail-step":       {"state", true},

@@ -97,17 +97,6 @@ func (b *bench) callee(queue string, handler func(*Job[int]) (int, error)) Task[
 	return task
 }
 
-// beforeUpgrade returns a client whose node lacks the routes of feature level 5 until the flag is set.
-func (b *bench) beforeUpgrade(isUpgraded *atomic.Bool) *Client {
-	return b.through(func(w http.ResponseWriter, r *http.Request, node http.Handler) {
-		if !isUpgraded.Load() && slices.Contains(newRoutes, strings.TrimPrefix(r.URL.Path, "/v1/")) {
-			answerAsOldNode(w)
-			return
-		}
-		node.ServeHTTP(w, r)
-	})
-}
-
 func signalBranch(name string) Branch[int] {
 	return Branch[int]{name, func(ctx context.Context) (int, error) { return Wait[int](ctx, name, 0) }}
 }
@@ -416,7 +405,7 @@ func TestTheQuotaOfStepsHoldsUpOnlyNewJobs(t *testing.T) {
 	address, folder := b.guardedNode(`mode = "enforce"
 		identity.admin = {may = ["queue:* *", "cache:* *"], shares = {step_bytes = 2000}}`)
 	b.Client = b.connect(Config{URLs: []string{address}, TLS: must(LoadTLS(filepath.Join(folder, "admin.pem")))})
-	b.until("the new cluster has its feature level", func() bool { return b.Do(b.ctx, "topic/list", fields{}, nil) == nil })
+	b.awaitLevel()
 	large := func(context.Context) (string, error) { return strings.Repeat("x", 3000), nil }
 	task := serve(b, Task[int, int]{MaxAttempts: 1}, WorkerConfig{Concurrency: 1}, func(ctx context.Context, _ *Job[int]) (int, error) {
 		return 0, errors.Join(errorOf(Step(ctx, "load", large)), errorOf(Wait[int](ctx, "go", 0)), errorOf(Step(ctx, "render", large)))
@@ -436,28 +425,6 @@ func TestARefusedRequestStartsNoCompensation(t *testing.T) {
 	})
 	b.reach(job, StateDead)
 	b.equal(e.String(), "")
-}
-
-func TestAnOldNodeGetsCompensationOnlyInTheLastAttempt(t *testing.T) {
-	b, e := setUp(t), new(effects)
-	var isUpgraded atomic.Bool
-	b.Client = b.beforeUpgrade(&isUpgraded)
-	one := b.callee(b.name+"one", func(*Job[int]) (int, error) { return 1, nil })
-	job := b.flow(func(ctx context.Context) error {
-		if isUpgraded.Load() {
-			_ = e.step(ctx, "stored", Reject(errDown))
-			return Sleep(ctx, "nap", 50*time.Millisecond)
-		}
-		if result, err := one.Call(ctx, "one", 0, nil); result != 1 {
-			return err
-		}
-		return Reject(e.saga(errDown, errDown, errDown)(ctx))
-	})
-	b.reach(job, StateDead)
-	isUpgraded.Store(true)
-	b.runNow(job)
-	b.reach(job, StateDone)
-	b.equal(e.String(), "charge ship ship ship refund stored")
 }
 
 func TestSnoozesAfterAFinalFailureEndUntilARedrive(t *testing.T) {

@@ -6,7 +6,6 @@ package trine
 import (
 	"context"
 	"crypto/sha256"
-	"errors"
 	"fmt"
 	"math"
 	"slices"
@@ -15,9 +14,6 @@ import (
 
 	"trine.example/trine/internal/wire"
 )
-
-// fullTime is how long a job waits below feature level 5 if the cluster has no room for its steps.
-const fullTime = 5 * time.Second
 
 const stepsMax = 1000
 
@@ -61,8 +57,6 @@ type history struct {
 	key string
 	// roomTime is how long the job has to wait before it may begin its steps.
 	roomTime time.Duration
-	// storesFailures is false below feature level 5.
-	storesFailures bool
 
 	// handling lets parallel branches share the request that handles a failure.
 	handling sync.Mutex
@@ -73,22 +67,14 @@ type history struct {
 	failureBytes int
 }
 
-// loadHistory always tries the newer route first, because the cluster may be upgraded at any time.
 func loadHistory(ctx context.Context, job *JobInfo, lease *lease) (*history, error) {
-	h := &history{job: job, lease: lease, storesFailures: true, steps: map[stepID]step{}}
+	h := &history{job: job, lease: lease, steps: map[stepID]step{}}
 	var answer struct {
 		Key    string
 		Steps  []step
 		WaitMs int64 `json:"wait_ms"`
 	}
 	err := h.ask(ctx, wire.QueueResumeSteps{QueueReceipt: job.delivery()}, &answer)
-	if isNoSuchRoute(err) || errors.Is(err, ErrInvalidArgument) {
-		h.storesFailures = false
-		err = h.ask(ctx, wire.QueueSteps{QueueReceipt: job.delivery()}, &answer)
-	}
-	if errors.Is(err, ErrQueueFull) {
-		answer.WaitMs, err = ms(fullTime), nil
-	}
 	h.key, h.roomTime = answer.Key, fromMs(answer.WaitMs)
 	for _, stored := range answer.Steps {
 		h.steps[stepID{stored.Kind, stored.Name}] = stored
@@ -192,14 +178,7 @@ func (h *history) fail(ctx context.Context, id stepID, request wire.QueueFailSte
 func (h *history) store(ctx context.Context, id stepID, request wire.QueueStep) (step, error) {
 	request.QueueReceipt = h.job.delivery()
 	request.Name = id.name
-	for {
-		stored, err := h.update(ctx, id, request)
-		// Below feature level 5, a step may lack room. For a call, it is a queue that is full.
-		if id.kind == "call" || !errors.Is(err, ErrQueueFull) || h.lease.ctx.Err() != nil {
-			return stored, err
-		}
-		h.job.client.clock.sleep(h.lease.ctx, time.Second)
-	}
+	return h.update(ctx, id, request)
 }
 
 // reopen gives a failed function one more attempt, unless its failure is final.
@@ -216,7 +195,7 @@ func (h *history) reopen(ctx context.Context, id stepID) (step, error) {
 func (h *history) handle(ctx context.Context, id stepID) (*halt, error) {
 	h.handling.Lock()
 	defer h.handling.Unlock()
-	if !h.storesFailures || h.find(id).Handled {
+	if h.find(id).Handled {
 		return nil, nil
 	}
 	var answer step
@@ -237,9 +216,6 @@ func (h *history) handle(ctx context.Context, id stepID) (*halt, error) {
 // succeeds, the handler waits for one of the steps again, and only then the first request arrives. The job would sleep
 // through the end of that wait. Once the delivery is over, the node refuses the late request.
 func (h *history) ignore(ctx context.Context, ids []stepID, abandon bool) error {
-	if !h.storesFailures {
-		return nil
-	}
 	var names []wire.StepName
 	for _, id := range ids {
 		names = append(names, wire.StepName{Kind: id.kind, Name: id.name})
@@ -272,7 +248,7 @@ func (h *history) abandon(ctx context.Context, all []abandonment) error {
 	var ids, markers []stepID
 	for _, missing := range slices.DeleteFunc(all, h.hasAbandoned) {
 		ids = append(ids, missing.id)
-		if missing.count > 1 && h.storesFailures {
+		if missing.count > 1 {
 			markers = append(markers, missing.marker())
 		}
 	}

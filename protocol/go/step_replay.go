@@ -40,7 +40,7 @@ func (b *branch) follow(ctx context.Context, next stepID) error {
 			continue
 		}
 		failure := s.markAnswered(failed)
-		if failure == nil || !s.history.storesFailures {
+		if failure == nil {
 			continue
 		}
 		err := cmp.Or(b.interruption(ctx), s.history.checkFollower(failed, failure, follower))

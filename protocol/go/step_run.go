@@ -228,7 +228,7 @@ func (b *branch) store(ctx context.Context, id stepID, request wire.QueueStep) (
 	s := &b.attempt.steps
 	isProgress := id.kind == "run" || s.history.find(id).State == ""
 	stored, err := s.history.store(ctx, id, request)
-	if err == nil && isProgress && s.history.storesFailures {
+	if err == nil && isProgress {
 		s.locked(func() { s.renewedAttempts = b.attempt.ownAttempts() })
 	}
 	return stored, err
@@ -281,23 +281,18 @@ func (b *branch) failFunction(ctx context.Context, id stepID, maxAttempts int, f
 	if isRejection(failure) {
 		maxAttempts = 1
 	}
-	if s.history.storesFailures {
-		reason, isShortened := s.history.encodeFailure(failure)
-		request := wire.QueueFailStep{Reason: reason, Attempts: int64(maxAttempts), Defaults: b.attempt.retryDefaults()}
-		stored, err := s.history.fail(ctx, id, request)
-		if err != nil {
-			return step{}, nil, fmt.Errorf("the failure of step %q is not stored: %w; it was: %v", id.name, err, failure)
-		}
-		if stored.State == "waiting" {
-			return step{}, &halt{why: haltRetry, id: id, wait: fromMs(stored.LeftMs), err: failure}, nil
-		}
-		if isShortened {
-			// This run must not decide by what a replay lacks.
-			failure = decodeError(reason)
-		}
-	} else if !isRejection(failure) && !b.attempt.job.beganAsLastAttempt() {
-		// Below feature level 5, a step has no attempts of its own, and uses those of its job.
-		return step{}, &halt{why: haltRetry, id: id, err: failure}, nil
+	reason, isShortened := s.history.encodeFailure(failure)
+	request := wire.QueueFailStep{Reason: reason, Attempts: int64(maxAttempts), Defaults: b.attempt.retryDefaults()}
+	stored, err := s.history.fail(ctx, id, request)
+	if err != nil {
+		return step{}, nil, fmt.Errorf("the failure of step %q is not stored: %w; it was: %v", id.name, err, failure)
+	}
+	if stored.State == "waiting" {
+		return step{}, &halt{why: haltRetry, id: id, wait: fromMs(stored.LeftMs), err: failure}, nil
+	}
+	if isShortened {
+		// This run must not decide by what a replay lacks.
+		failure = decodeError(reason)
 	}
 	s.locked(func() { s.returned[id] = returnedError{err: failure} })
 	return step{State: "failed"}, nil, nil
@@ -307,9 +302,6 @@ func (b *branch) failFunction(ctx context.Context, id stepID, maxAttempts int, f
 func (b *branch) refuseResult(ctx context.Context, id stepID, cause error) error {
 	history := b.attempt.steps.history
 	refusal := fmt.Errorf("the result of %q cannot be stored (rename the step to run it again): %w", id.name, cause)
-	if !history.storesFailures {
-		return Reject(refusal)
-	}
 	// true marks the failure as fatal: a replay rejects the job, and does not let the handler compensate.
 	reason := encodeError(refusal, true, stepErrorBytesMax)
 	_, err := history.fail(ctx, id, wire.QueueFailStep{Reason: reason, Attempts: 1})

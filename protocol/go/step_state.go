@@ -173,7 +173,7 @@ func (s *steps) rejectIfFinal(err error) error {
 		isQuoted := !isHandled && quotes(err, returned.err)
 		// Until the failure of a call is handled, the next attempt may find its job redriven.
 		isFinal := id.kind == "run" || (isHandled && !s.expectsRetry)
-		if s.history.storesFailures && isFinal && (isSame || isQuoted) {
+		if isFinal && (isSame || isQuoted) {
 			return Reject(err)
 		}
 	}
@@ -189,18 +189,6 @@ func (s *steps) isLastAttempt(wasLast bool) bool {
 	isLast := isStillLast || len(s.inLastAttempt) > 0
 	s.expectsRetry = s.expectsRetry || !isLast
 	return isLast
-}
-
-// checkWait refuses a wait after a failure that is not stored. The next run might take another way from there.
-func (s *steps) checkWait() error {
-	s.mutex.Lock()
-	defer s.mutex.Unlock()
-	for id, returned := range s.returned {
-		if id.kind == "run" && !s.history.storesFailures {
-			return invalid("step %q has failed, and would run again after the wait: handle its error inside the step: %v", id.name, returned.err)
-		}
-	}
-	return nil
 }
 
 // decide sets the verdict unless there is one, and tells whether it did.

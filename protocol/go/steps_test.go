@@ -101,21 +101,6 @@ func TestAStepOfAnotherGoroutineEndsTheJobAlsoAfterAWait(t *testing.T) {
 	b.has(b.reach(late, StateDead).Reason, "comes beside a wait")
 }
 
-func TestAnOldNodeRefusesAWaitAfterAnIgnoredFailureUnlessTheStepWasRepeated(t *testing.T) {
-	b := setUp(t)
-	b.Client = b.beforeUpgrade(new(atomic.Bool))
-	task := serve(b, Task[bool, int]{MaxAttempts: 1}, WorkerConfig{}, func(ctx context.Context, job *Job[bool]) (int, error) {
-		_, err := Step(ctx, "charge", func(context.Context) (int, error) { return 0, errors.New("declined") })
-		if err != nil && job.Args {
-			_ = count(ctx, "charge", new(atomic.Int64))
-		}
-		_ = Sleep(ctx, "night", time.Hour)
-		return 0, nil
-	})
-	b.has(b.reach(must(task.Send(b.ctx, b.Client, false, nil)), StateDead).Reason, "inside the step")
-	b.reach(must(task.Send(b.ctx, b.Client, true, nil)), StateDelayed)
-}
-
 func TestBadUsesOfStepsAreRefused(t *testing.T) {
 	b := setUp(t)
 	b.is(Sleep(b.ctx, "outside a job", 0), ErrInvalidArgument)

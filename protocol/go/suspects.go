@@ -48,9 +48,6 @@ const (
 // errWaitsForSuspect is the decline that a node does not count as a failure.
 const errWaitsForSuspect = declined("waiting for another job that may have crashed a worker")
 
-// suspicionRefusedTime is how long a client asks no more after an older node has refused the question.
-const suspicionRefusedTime = time.Minute
-
 // A suspicion is what a node holds against a job.
 type suspicion string
 
@@ -365,19 +362,11 @@ func (s *suspects) extendTurn(length time.Duration) {
 	}
 }
 
-// askSuspicion returns an empty suspicion after any error, such as that of an older node.
+// askSuspicion returns an empty suspicion after any error.
 func (a *attempt) askSuspicion(ctx context.Context) suspicion {
-	client := a.in.client
-	if refused := client.suspicionRefused.Load(); refused != nil && client.clock.age(*refused) < suspicionRefusedTime {
-		return ""
-	}
 	ctx, cancel := context.WithTimeout(ctx, answerTime)
 	defer cancel()
 	var answer struct{ Suspicion suspicion }
-	err := client.do(ctx, call{request: wire.QueueSuspicion{QueueReceipt: a.job.delivery()}}, &answer)
-	if isNoSuchRoute(err) {
-		refused := client.clock.now()
-		client.suspicionRefused.Store(&refused)
-	}
+	_ = a.in.client.do(ctx, call{request: wire.QueueSuspicion{QueueReceipt: a.job.delivery()}}, &answer)
 	return answer.Suspicion
 }

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"net/http"
 	"strings"
-	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -180,25 +179,4 @@ func TestTheReportOfASuspectMakesTheNextOneWaitButNotDecline(t *testing.T) {
 	close(gate)
 	b.gatedWorker(client, process, b.name, 2, gate)
 	b.equal(next(b, atReport), counts{held: 0, waitedFor: 1})
-}
-
-func TestAnOlderNodeIsNotAskedAboutEveryRetry(t *testing.T) {
-	b := setUp(t)
-	var questions atomic.Int64
-	var receipts sync.Map
-	b.Client = b.through(func(w http.ResponseWriter, r *http.Request, node http.Handler) {
-		if r.URL.Path == "/v1/queue/suspicion" {
-			if _, isRepeated := receipts.LoadOrStore(peek(r)["receipt"], true); !isRepeated {
-				questions.Add(1)
-			}
-			answerAsOldNode(w)
-			return
-		}
-		node.ServeHTTP(w, r)
-	})
-	task := Task[int, int]{MaxAttempts: 5, BackOff: BackOff{First: time.Millisecond}}
-	task = serve(b, task, WorkerConfig{}, func(context.Context, *Job[int]) (int, error) { return 0, fmt.Errorf("down") })
-	b.reach(must(task.Send(b.ctx, b.Client, 0, nil)), StateDead)
-	// Four retries would ask four questions.
-	b.equal(questions.Load() > 0 && questions.Load() < 4, true)
 }

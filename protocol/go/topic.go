@@ -34,7 +34,7 @@ type TopicOpts struct {
 	RefuseUnrouted bool
 }
 
-// DeclareWith creates the topic, unless it exists, and gives it these settings. It needs feature level 6.
+// DeclareWith creates the topic, unless it exists, and gives it these settings.
 func (t Topic) DeclareWith(ctx context.Context, opts TopicOpts) error {
 	return t.do(ctx, wire.TopicDeclare{Topic: t.name, RefuseUnrouted: &opts.RefuseUnrouted}, nil)
 }
@@ -54,7 +54,7 @@ type Published struct {
 	ID uint64
 	// Duplicate means that the message is an earlier one with the same DedupID.
 	Duplicate bool
-	// Subscriptions counts the queues that get the message. With 0, it is dropped. It is -1 below feature level 6.
+	// Subscriptions counts the queues that get the message. With 0, it is dropped.
 	Subscriptions int
 }
 
@@ -97,7 +97,7 @@ func (t Topic) PublishMany(ctx context.Context, publications []Publication) ([]P
 		Results []struct {
 			ID            uint64
 			Duplicate     bool
-			Subscriptions *int
+			Subscriptions int
 		}
 	}
 	if err := t.do(ctx, wire.TopicPublishBatch{Topic: t.name, Messages: messages}, &answer); err != nil {
@@ -108,10 +108,7 @@ func (t Topic) PublishMany(ctx context.Context, publications []Publication) ([]P
 		result := answer.Results[i]
 		// With a made-up id, the message can be a duplicate only of a try whose answer was lost.
 		hasOwnID := orZero(publication.Opts).DedupID != ""
-		published[i] = Published{ID: result.ID, Duplicate: result.Duplicate && hasOwnID, Subscriptions: -1}
-		if result.Subscriptions != nil {
-			published[i].Subscriptions = *result.Subscriptions
-		}
+		published[i] = Published{ID: result.ID, Duplicate: result.Duplicate && hasOwnID, Subscriptions: result.Subscriptions}
 	}
 	return published, nil
 }

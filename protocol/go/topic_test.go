@@ -79,12 +79,6 @@ func TestAPublisherLearnsThatNobodyGetsItsMessage(t *testing.T) {
 	b.is(errorOf(topic.Publish(b.ctx, "payed", nil, nil)), ErrInvalidArgument)
 	b.ok(topic.DeclareWith(b.ctx, TopicOpts{}))
 	b.equal(must(topic.Publish(b.ctx, "payed", nil, nil)).Subscriptions, 0)
-
-	olderNode := b.through(func(w http.ResponseWriter, r *http.Request, _ http.Handler) {
-		peek(r)
-		_, _ = w.Write([]byte(`{"results": [{"id": 7, "duplicate": false}]}`))
-	})
-	b.equal(must(olderNode.Topic(topic.name).Publish(b.ctx, "", nil, nil)), Published{ID: 7, Subscriptions: -1})
 }
 
 // losingMade returns a client that never gets the answer to a request which has made a subscription.

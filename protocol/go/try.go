@@ -114,6 +114,9 @@ func (r reply) decodeFailure() *Error {
 	if failure.Outcome != Refused && failure.Outcome != NotDone {
 		failure.Outcome = Unknown
 	}
+	if needsLevel(&failure) {
+		failure.Detail += "; " + upgradeAdvice
+	}
 	return &failure
 }
 
@@ -122,13 +125,16 @@ func (r reply) foreignError(route string) *Error {
 	detail := fmt.Sprintf("%s/v1/%s answers with %d and %.200q, which is not the answer of a node", r.node.url, route, r.status, r.text)
 	_, isOwnRoute := routes[route]
 	isNoSuchPath := string(bytes.TrimSpace(r.text)) == noSuchPath
-	mayBeWrongPath := !isOwnRoute || slices.Contains(newRoutes, route) || strings.HasSuffix(r.node.url, "/v1")
+	mayBeWrongPath := !isOwnRoute || strings.HasSuffix(r.node.url, "/v1")
 	// A proxy may answer with these after it has passed the request on. With any other 3xx or 4xx, it has not.
 	isInterrupted := r.status == http.StatusRequestTimeout || r.status == statusClientClosed
 	switch {
 	case isNoSuchPath && mayBeWrongPath:
 		detail = fmt.Sprintf("%s/v1/%s does not exist; check the route, and give the address without /v1", r.node.url, route)
 		return &Error{Code: ErrUnreachable, Outcome: Refused, Detail: detail, isNoSuchRoute: true}
+	case isNoSuchPath && slices.Contains(newRoutes, route):
+		detail = fmt.Sprintf("%s lacks /v1/%s, and this package needs Trine 0.5.0 at feature level 6; %s", r.node.url, route, upgradeAdvice)
+		return &Error{Code: ErrInvalidArgument, Outcome: Refused, Hint: hintNeedsLevel, Detail: detail, isNoSuchRoute: true}
 	case r.status == http.StatusRequestEntityTooLarge:
 		return &Error{Code: ErrTooLarge, Outcome: Refused, Detail: detail + "; raise the proxy's limit on request bodies"}
 	case r.status >= 300 && r.status < 500 && !isInterrupted:

@@ -326,9 +326,3 @@ func TestAScheduleOfAnotherProgramIsNeitherMovedNorReplaced(t *testing.T) {
 	b.is(schedule("report", "theirs"), Code("InvalidArgument"))
 	b.equal(source(), another)
 }
-
-func TestTheDefaultDrainGivesJobsBackWithin30Seconds(t *testing.T) {
-	if givenBack := graceDefault + stopTime; givenBack >= drainDefault || drainDefault >= 30*time.Second {
-		t.Fatalf("jobs go back after %v, and the drain ends after %v", givenBack, drainDefault)
-	}
-}

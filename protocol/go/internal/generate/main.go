@@ -22,9 +22,10 @@ import (
 var verbsByArea = map[string]string{
 	"queue": `send send-batch receive ack ack-batch ack-and-receive nack decline suspicion extend snooze progress
 		state result ended cancel signal show set-flow search retry
-		steps step late-step resume-steps fail-step handle-step ignore-steps finish-call`,
+		step late-step resume-steps fail-step handle-step ignore-steps finish-call`,
 	"access":   "check",
-	"job":      "announce-worker",
+	"job":      "announce-worker tasks",
+	"cluster":  "show",
 	"topic":    "declare publish-batch subscribe unsubscribe show list delete",
 	"schedule": "put show delete",
 	"lock":     "acquire renew hold-at-least release explain",

@@ -108,6 +108,13 @@ type CallStep struct {
 	Queue string `json:"queue"`
 }
 
+type ClusterShow struct {
+	Activity bool `json:"activity,omitzero"`
+	Queues   bool `json:"queues,omitzero"`
+}
+
+func (ClusterShow) Route() string { return "cluster/show" }
+
 type ExponentialBackOff struct {
 	FirstMs       int64 `json:"first_ms"`
 	JitterPercent int   `json:"jitter_percent,omitzero"`
@@ -142,6 +149,12 @@ type JobResult struct {
 	KeepMs int64 `json:"keep_ms,omitzero"`
 	Value  Data  `json:"value"`
 }
+
+type JobTasks struct {
+	Queue string `json:"queue"`
+}
+
+func (JobTasks) Route() string { return "job/tasks" }
 
 type Join struct {
 	Members     int    `json:"members"`
@@ -499,13 +512,6 @@ type QueueStep struct {
 }
 
 func (QueueStep) Route() string { return "queue/step" }
-
-type QueueSteps struct {
-	QueueReceipt
-	Encoding string `json:"encoding,omitzero"`
-}
-
-func (QueueSteps) Route() string { return "queue/steps" }
 
 type QueueSuspicion struct {
 	QueueReceipt
