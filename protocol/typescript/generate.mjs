@@ -8,7 +8,8 @@ const ROUTES = {
     "send send-batch receive ack ack-batch ack-and-receive nack extend snooze progress state result cancel run declare " +
     "steps step late-step resume-steps fail-step handle-step ignore-steps finish-call signal show set-flow search retry decline suspicion ended",
   access: "check",
-  job: "announce-worker",
+  job: "announce-worker tasks",
+  cluster: "show",
   topic: "declare publish-batch subscribe unsubscribe show list delete",
   schedule: "put show run pause resume delete",
   lock: "acquire renew hold-at-least release explain",

@@ -1,5 +1,5 @@
 // Keeps a worker in the cluster's list of workers. Runs in the background thread, so the list also shows a job that blocks the event loop.
-// That list is only for people, so every error is ignored, such as that of an older node.
+// That list is only for people, so every error is ignored.
 //
 // An announcement is no `Call`, and has a connection of its own. A node answers it even without a leader, so its outcome says nothing about
 // where the requests of jobs should go, and must not change that.

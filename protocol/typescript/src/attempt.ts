@@ -35,8 +35,6 @@ const CALLER_HEADER = "trine-caller";
 export const NOTICE_MS = 5_000;
 /** After that time too, the background thread takes the event loop for blocked. */
 const BLOCKED_MS = 2_000;
-/** The delay of a job that waits for a permission, if the cluster cannot decline it. */
-const UNPERMITTED_MS = 1_000;
 /** Leaves room for the advice in a reason. */
 const NAME_CHARS_MAX = 100;
 
@@ -120,7 +118,7 @@ export class Attempt {
     const goOn = () => {
       if (!usesCache || !permissions.isMissing(need)) return this.#admit();
       const reason = `the worker may not store the result: it needs "${need}"`;
-      this.#end(this.#decline(reason, this.#failure(new Snooze(UNPERMITTED_MS))));
+      this.#end(this.#decline(reason));
     };
     if (permissions.isChecked(need)) {
       goOn();
@@ -217,14 +215,13 @@ export class Attempt {
     // worker never gets such a report, so the limit is applied here.
     const nodeHasLimit = this.#delivery.max_attempts !== undefined;
     const isOverLimit = !nodeHasLimit && this.job.attempt > this.job.maxAttempts;
-    const lost = isOverLimit ? this.#rejection("WorkerLost: the worker of the last attempt has never reported") : undefined;
 
     // Only a worker that knows the task knows its limit.
     if (!task?.handler) {
       const reason = `unknown task '${envelope.task.slice(0, NAME_CHARS_MAX)}': start a worker that has a handler for it`;
-      return this.#decline(reason, lost ?? this.#failure(new ReferenceError(reason)));
+      return this.#decline(reason);
     }
-    if (lost) return lost;
+    if (isOverLimit) return this.#rejection("WorkerLost: the worker of the last attempt has never reported");
     const unpacked = task.unpack(envelope.args, envelope.kwargs);
     if ("extra" in unpacked) return this.#declineField(unpacked.extra, "list all arguments in the task's option params");
     this.job.data = unpacked.data;
@@ -244,7 +241,7 @@ export class Attempt {
 
   #declineField(name: string, advice: string): Verdict {
     const reason = `unknown field '${name.slice(0, NAME_CHARS_MAX)}' in a job of task '${this.job.name}': ${advice}`;
-    return this.#decline(reason, this.#failure(new TypeError(reason)));
+    return this.#decline(reason);
   }
 
   /** Runs the handler inside the program's `tracing.around`, whose own errors count only if the handler has not started. */
@@ -355,10 +352,9 @@ export class Attempt {
     const keepMs = this.#keepMs;
     if (!keepMs) return { result, report: ACK };
     try {
-      const stored = { value: encode(result), keep_ms: keepMs };
-      const ack: Report = { route: "ack", result: stored };
+      const value = encode(result);
       const isCalled = CALLER_HEADER in this.#delivery.headers;
-      return { result, report: isCalled ? { route: "finish-call", result: stored.value, fallback: ack } : ack };
+      return { result, report: isCalled ? { route: "finish-call", result: value } : { route: "ack", result: { value, keep_ms: keepMs } } };
     } catch (error) {
       const report = { ...unstoredResult(error), traceback: describe(error).traceback };
       return { error: new UnrecoverableError(report.reason), report };
@@ -385,9 +381,9 @@ export class Attempt {
     return { error, report: showsOutage(unserved, this.context.nodes) ? snooze : { ...nack, fallback: snooze } };
   }
 
-  /** Gives back a job whose handler has not begun. `fallback` is for a cluster that is too old for that. */
-  #decline(reason: string, fallback: Verdict): Verdict {
-    return { error: fallback.error, report: { route: "decline", reason, fallback: fallback.report } };
+  /** Gives back a job whose handler has not begun. */
+  #decline(reason: string): Verdict {
+    return { report: { route: "decline", reason } };
   }
 
   /** Makes the job dead at once. */

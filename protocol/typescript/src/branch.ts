@@ -17,7 +17,7 @@ export interface Halt {
    */
   why: "idle" | "abandoned" | "busy" | "retry";
   step: StepName;
-  /** A retry has none below feature level 5, where the job's own attempts and back-off apply. */
+  /** An abandoned wait has none. */
   waitMs?: number;
   error?: unknown;
 }

@@ -5,7 +5,7 @@ import { checkOptions, ms, warnOnce } from "./check.js";
 import { after, left, type Moment, moment } from "./clock.js";
 import { checkSafeguards, type KeyConditions, keyConditions } from "./conditions.js";
 import { GUARDS, type Guards, guards } from "./context.js";
-import { hasCode, needsLevel, TrineError } from "./errors.js";
+import { hasCode, type TrineError } from "./errors.js";
 import type { Abortable, Answer, Nodes } from "./http.js";
 import { decode, encode } from "./json.js";
 import { Outage } from "./outage.js";
@@ -73,14 +73,9 @@ export interface FillOptions extends Keeping {
 const WRITE_OPTIONS = [...GUARDS, "through", "writeBack", "signal"];
 const CONDITIONS = [...WRITE_OPTIONS, "ifVersion", "ifExists"];
 
-/** An older node refuses a field that it does not know, even if that is false. */
-function flag(isSet: boolean | undefined): boolean | undefined {
-  return isSet === false ? undefined : isSet;
-}
-
 function writeOptions(options: WriteMode & Guards) {
   checkSafeguards(options);
-  return { ...guards(options), through: options.through, write_back: flag(options.writeBack) };
+  return { ...guards(options), through: options.through, write_back: options.writeBack };
 }
 
 function conditions(options: DeleteOptions) {
@@ -89,7 +84,7 @@ function conditions(options: DeleteOptions) {
 
 function putRequest(key: string, value: unknown, options: SetOptions) {
   const { ttl, keepTtl, evictable } = options;
-  return { key, value: encode(value), ttl_ms: ms(ttl), keep_ttl: flag(keepTtl), evictable, ...conditions(options) };
+  return { key, value: encode(value), ttl_ms: ms(ttl), keep_ttl: keepTtl, evictable, ...conditions(options) };
 }
 
 /** A write whose answer is lost throws with the outcome `unknown`: a repetition could undo a later write, or count twice. */
@@ -152,7 +147,7 @@ export class Cache {
         return decode(put.value);
       } catch (error) {
         const hasLostRace = hasCode(error, "ConditionFailed") && error.outcome === "refused";
-        if (!hasLostRace) throw keepTtl ? explainKeepTtl(error) : error;
+        if (!hasLostRace) throw error;
       }
       await pause(backOff(conflicts, CONFLICT_PAUSE_MS_MAX), signal);
     }
@@ -243,8 +238,8 @@ export class Cache {
 
   /**
    * Yields the keys that begin with a prefix, and again whenever one appears, goes, or is replaced or rewritten. So two lists in a row may
-   * be equal. Below feature level 6, only the names are compared. It may skip a state, but never the latest. The prefix is literal, and may
-   * have up to 1,000 keys. After the first answer, the watch outlasts any outage.
+   * be equal. It may skip a state, but never the latest. The prefix is literal, and may have up to 1,000 keys. After the first answer, the
+   * watch outlasts any outage.
    */
   async *watchKeys(prefix: string, options: Abortable = {}): AsyncGenerator<string[], void, undefined> {
     checkOptions(options, "cache.watchKeys", ["signal"]);
@@ -258,13 +253,6 @@ export class Cache {
       } while (!answer.changed);
     }
   }
-}
-
-/** Adds advice if a node or a cluster is too old for `keep_ttl`, which the caller of `update` has not named. */
-function explainKeepTtl(error: unknown): unknown {
-  if (!needsLevel(error)) return error;
-  const advice = "cache.update cannot keep the time to live; upgrade the cluster, or give a ttl";
-  return new TrineError(error.code, error.outcome, `${advice}: ${error.detail}`, error.hint);
 }
 
 /**

@@ -12,7 +12,7 @@ import { afterReading, type Exchange, errorOf, post, read } from "./exchange.js"
 import type { CallOptions, Nodes, Turn } from "./http.js";
 import { stringifyRequest } from "./json.js";
 import { ROUTES, type Traits } from "./routes.js";
-import { type Clock, clearTimeout, queueMicrotask, setTimeout } from "./timers.js";
+import { type Clock, queueMicrotask, realClock } from "./timers.js";
 import type { Routes } from "./wire.js";
 
 /** A node answers within 5 s and the request's wait. */
@@ -84,16 +84,16 @@ export function listen(signal: AbortSignal, abort: () => void): () => void {
 }
 
 /** Waits for a time, or throws the reason of the signal. */
-export function pause(ms: number, signal?: AbortSignal): Promise<void> {
+export function pause(ms: number, signal?: AbortSignal, clock = realClock): Promise<void> {
   return new Promise((resolve, reject) => {
     signal?.throwIfAborted();
     const end = () => {
-      clearTimeout(timer);
+      clock.clearTimeout(timer);
       unlisten?.();
       if (signal?.aborted) reject(signal.reason);
       else resolve();
     };
-    const timer = setTimeout(end, ms);
+    const timer = clock.setTimeout(end, ms);
     const unlisten = signal && listen(signal, end);
   });
 }

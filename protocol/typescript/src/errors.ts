@@ -73,9 +73,15 @@ export function isRefusal(error: unknown): error is TrineError & { outcome: "ref
   return error instanceof TrineError && error.outcome === "refused";
 }
 
-/** Whether a request has a field that is too new for the node or its cluster. */
-export function needsLevel(error: unknown): error is TrineError {
-  if (!hasCode(error, "InvalidArgument")) return false;
-  // A node up to 0.4.0 says it only in words. No other code may read them.
-  return error.hint === "needs_level" || /needs feature level|\/keep_ttl is unknown/.test(error.detail);
+export const UPGRADE_ADVICE = "upgrade the nodes first, then run `trine cluster upgrade`";
+
+/** The error for a node that lacks a route or a field. */
+export function tooOld(sign: string): TrineError {
+  const detail = `${sign}, and this package needs Trine 0.5.0 at feature level 6; ${UPGRADE_ADVICE}`;
+  return new TrineError("UnknownCommand", "refused", detail, "needs_level");
+}
+
+/** Whether a request is too new for the node or its cluster. */
+export function needsLevel({ code, hint }: { code: string; hint?: string }): boolean {
+  return code === "UnknownCommand" || (code === "InvalidArgument" && hint === "needs_level");
 }

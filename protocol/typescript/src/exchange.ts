@@ -2,7 +2,7 @@
 // have been. `call.ts` decides what follows.
 
 import type { Address } from "./addresses.js";
-import { TrineError } from "./errors.js";
+import { needsLevel, TrineError, tooOld, UPGRADE_ADVICE } from "./errors.js";
 import { parse } from "./json.js";
 import { ROUTES } from "./routes.js";
 import { clearTimeout, patience, realClock, setImmediate } from "./timers.js";
@@ -92,7 +92,8 @@ function broken(url: string, { code = "", message }: NodeJS.ErrnoException, isSe
 export function errorOf({ code, outcome, detail, hint, retry_after_ms }: Failure): TrineError {
   // A newer node may have outcomes that this client does not know.
   const knownOutcome = outcome === "refused" || outcome === "not_done" ? outcome : "unknown";
-  return new TrineError(code, knownOutcome, detail, hint, retry_after_ms);
+  const advised = needsLevel({ code, hint }) ? `${detail}; ${UPGRADE_ADVICE}` : detail;
+  return new TrineError(code, knownOutcome, advised, hint, retry_after_ms);
 }
 
 /** Returns a node's answer, which has `member`, or throws. Only a node can refuse: a proxy that restarts may answer with any status. */
@@ -111,13 +112,14 @@ export function read(address: Address, route: string, status: number, text: stri
 
   const detail = `${address.url}/v1/${route} answers ${status}: ${answer?.detail ?? text.slice(0, 200)}`;
   const traits = ROUTES[route as keyof typeof ROUTES];
-  const mayBeWrongPath = !traits || traits.isNew || address.url.endsWith("/v1");
+  const mayBeWrongPath = !traits || address.url.endsWith("/v1");
   if (mayBeWrongPath && text.trim() === NO_SUCH_PATH) {
     throw new TrineError("UnknownCommand", "refused", `${detail}; check the route, and give the address without /v1`);
   }
+  if (traits?.isNew && text.trim() === NO_SUCH_PATH) throw tooOld(`${address.url} lacks /v1/${route}`);
   if (status === 413) throw new TrineError("TooLarge", "refused", `${detail}; raise the proxy's limit on request bodies`);
   if (status >= 500 || INTERRUPTED.includes(status)) throw new TrineError("NoAnswer", "unknown", detail);
   address.seems ??= "wrong";
-  const advice = `${detail}; check that this is the HTTP address of a node of Trine 0.3 or newer`;
+  const advice = `${detail}; check that this is the HTTP address of a node of Trine 0.5.0 or newer`;
   throw status < 300 ? new TrineError("NoAnswer", "unknown", advice) : new TrineError("Unreachable", "not_done", advice);
 }

@@ -11,10 +11,19 @@
 // process holds one, jobs in their last attempt are *declined*, which returns them without using that attempt.
 
 import { type Moment, moment, now } from "./clock.js";
-import { hasCode, TrineError } from "./errors.js";
+import { hasCode, TrineError, tooOld } from "./errors.js";
 import type { CallOptions, Nodes, Request } from "./http.js";
 import { decode } from "./json.js";
-import { GIVE_BACK, type IntakeConfig, type Report, type ThreadEvent, unstoredResult, WAITS_FOR_SUSPECT } from "./messages.js";
+import {
+  DECLINE_REFUSED,
+  type EventOf,
+  GIVE_BACK,
+  type IntakeConfig,
+  type Report,
+  type ThreadEvent,
+  unstoredResult,
+  WAITS_FOR_SUSPECT,
+} from "./messages.js";
 import { Renewal } from "./renewal.js";
 import { useFreeRestart } from "./restarts.js";
 import { claim, offer } from "./starts.js";
@@ -275,9 +284,7 @@ export class Intake {
     this.#batchesInFlight++;
     const plain = jobs.filter((job) => !job.result);
     const receipts = plain.map((job) => job.delivery.receipt);
-    const finished = jobs.flatMap(({ delivery, result }) => (result ? [{ receipt: delivery.receipt, result }] : []));
-    // A node up to 0.4.0 refuses a batch that has this member.
-    const with_results = finished.length > 0 ? finished : undefined;
+    const with_results = jobs.flatMap(({ delivery, result }) => (result ? [{ receipt: delivery.receipt, result }] : []));
     let results: AckResult[] = [];
     let hasSentResults = false;
     let batchError: TrineError | undefined;
@@ -338,9 +345,9 @@ export class Intake {
     const job: HeldJob = { id: lastId, cell: this.#freeCells.pop() as number, delivery, intake: this, renewal, heldSince: now() };
     heldJobs.set(job.id, job);
 
-    // An older node does not tell the visibility timeout, without which no lease can be renewed in time.
+    // The first poll may be ahead of `checkLevel`, and no lease can be renewed in time without the visibility timeout.
     if (!visibility_ms) {
-      this.#emitError({ code: "UnknownCommand", detail: "a node is older than Trine 0.3, which a worker needs" }, { isFatal: true });
+      this.#emitError(tooOld("a delivery lacks its visibility timeout"), { isFatal: true });
       this.stop();
       this.end(job, GIVE_BACK);
       return;
@@ -434,21 +441,16 @@ export class Intake {
   }
 
   #onReportRefused(job: HeldJob, report: Report, error: TrineError, mayBeDone: boolean): void {
-    const { code, outcome, detail, message } = error;
+    const { outcome, detail, message } = error;
     if (hasCode(error, "StaleReceipt", "NotInFlight")) {
       // The receipt is void because the job is lost, or because an earlier try of this report has worked.
       const mayHaveWorked = mayBeDone || outcome === "unknown";
       this.#settle(job, mayHaveWorked ? undefined : detail);
       return;
     }
-    if (report.route === "decline" || (report.route === "finish-call" && code === "UnknownCommand")) {
+    if (report.route === "decline") {
       job.hasFallenBack = true;
-      void this.#sendReport(job, report.fallback, { mayBeDone: outcome === "unknown" });
-      return;
-    }
-    if (report.route === "nack" && report.result_not_stored) {
-      // An older node does not know the flag.
-      void this.#sendReport(job, { ...report, result_not_stored: undefined }, { mayBeDone: outcome === "unknown" });
+      void this.#sendReport(job, DECLINE_REFUSED, { mayBeDone: outcome === "unknown" });
       return;
     }
     const hasResult = "result" in report;
@@ -473,7 +475,7 @@ export class Intake {
   }
 
   /** Copies the fields of the error, because a message between threads would lose them. */
-  #emitError({ code, detail }: { code: string; detail: string }, { isFatal }: { isFatal: boolean }): void {
-    this.emit({ type: "error", worker: this.config.worker, error: { code, detail }, isFatal });
+  #emitError({ code, detail, hint }: EventOf<"error">["error"], { isFatal }: { isFatal: boolean }): void {
+    this.emit({ type: "error", worker: this.config.worker, error: { code, detail, hint }, isFatal });
   }
 }

@@ -7,7 +7,7 @@
 import { randomUUID } from "node:crypto";
 import { hostname } from "node:os";
 import { checkInteger, checkOptions, ms } from "./check.js";
-import { left, type Moment, moment, now } from "./clock.js";
+import { left, type Moment, moment } from "./clock.js";
 import { type Context, scope } from "./context.js";
 import { hasCode, isRefusal, LostError, TrineError } from "./errors.js";
 import type { Nodes, Request } from "./http.js";
@@ -79,8 +79,8 @@ export async function withLock<T>(context: Context, lock: string, holder: Holder
     throw new TypeError("atLeast needs an exclusive lock; leave out shared and permits");
   if (typeof holder !== "function") throw new TypeError("withLock takes a name, a function, and then the options");
   const waitMs = options.wait ?? Infinity;
-  const until = now() + waitMs;
-  const end = now() + context.nodes.limitFor(waitMs);
+  const until = context.nodes.clock.now() + waitMs;
+  const end = context.nodes.clock.now() + context.nodes.limitFor(waitMs);
   for (;;) {
     const thread = context.thread();
     const releaseThread = thread.retain();
@@ -133,7 +133,7 @@ async function acquire({ nodes, unreleased }: Context, lock: string, wait: Wait,
   const { lease: lease_ms = 10_000, signal, shared, permits, note } = options;
   const mode = shared ? ("shared" as const) : undefined;
   const waitMsMax = nodes.addresses.length === 1 ? BALANCED_WAIT_MS_MAX : WAIT_MS_MAX;
-  const callOptions = (waitMs = 0) => ({ signal, deadline: Math.min(end - now() - waitMs, nodes.connection.deadline) });
+  const callOptions = (waitMs = 0) => ({ signal, deadline: Math.min(end - nodes.clock.now() - waitMs, nodes.connection.deadline) });
   let client = newHolderName();
 
   /** Repeats the failed releases of this lock, whose grants would keep it from being granted. */
@@ -150,7 +150,7 @@ async function acquire({ nodes, unreleased }: Context, lock: string, wait: Wait,
   }
 
   async function ask(): Promise<Grant> {
-    const waitLeft = Math.max(until - now(), 0);
+    const waitLeft = Math.max(until - nodes.clock.now(), 0);
     const wait_ms = ms(Math.min(waitLeft, waitMsMax));
     // If the wait needs another request, the node has to keep the position in line for it.
     // Only such a request can be withdrawn by another, which a signal may make necessary.
@@ -175,7 +175,7 @@ async function acquire({ nodes, unreleased }: Context, lock: string, wait: Wait,
     } catch (error) {
       if (!(error instanceof TrineError)) throw error;
       const hasWrongCertificates = error.code === "Tls" && !nodes.hasReachedNode;
-      if (hasWrongCertificates || now() >= end) throw error;
+      if (hasWrongCertificates || nodes.clock.now() >= end) throw error;
 
       // Each holder has a name of its own, so the only deadlock is a wait for its own earlier try.
       const mayBeGranted = error.outcome === "unknown" || error.code === "Deadlock";
@@ -186,14 +186,14 @@ async function acquire({ nodes, unreleased }: Context, lock: string, wait: Wait,
         // That grant is not safe to use. The node that could not deliver it may come back, find its client gone, and release the lock while
         // the function works under it. So the next round releases it, and asks again.
         if (token) unreleased.add({ lock, client, token });
-        if (now() >= end) throw error;
+        if (nodes.clock.now() >= end) throw error;
         if (token) continue;
       } else {
         // The last request of a wait may have no time left, which the node takes for one that does not wait.
         if (error.code === "LockHeld" && options.wait) throw new TrineError("LockTimeout", "refused", error.detail, error.hint);
         const hasRequestEnded = error.code === "LockTimeout" || error.code === "WaitCancelled";
         const isFinal = error.outcome === "refused" && !hasRequestEnded;
-        if (isFinal || now() >= until) throw error;
+        if (isFinal || nodes.clock.now() >= until) throw error;
       }
 
       // A wait without a limit would hide a wrong address for ever.
@@ -213,7 +213,8 @@ async function acquire({ nodes, unreleased }: Context, lock: string, wait: Wait,
 /** Repeats a request without its wait, which gives up its position. Closing the connection is not enough, since a proxy may keep it. */
 async function leaveLine(nodes: Nodes, request: Request<"lock/acquire">): Promise<void> {
   const { lock, client } = request;
-  const timeLimit = AbortSignal.timeout(LEAVE_MS);
+  const timeLimit = new AbortController();
+  const timer = nodes.clock.setTimeout(() => timeLimit.abort(), LEAVE_MS);
   try {
     const { token } = await nodes.call("lock/acquire", { ...request, wait_ms: 0 }, { once: true, deadline: LEAVE_MS });
     // Its turn had just come.
@@ -222,8 +223,9 @@ async function leaveLine(nodes: Nodes, request: Request<"lock/acquire">): Promis
     // `LockHeld` is the usual answer. After any other failure, the position or the grant expires by itself.
   }
   // The first request may have been granted meanwhile. The caller waits for that release, because its program may exit next.
-  await sweepOnce(nodes, lock, client, timeLimit).catch(() => {});
-  // An older cluster leaves the request in line.
+  await sweepOnce(nodes, lock, client, timeLimit.signal).catch(() => {});
+  nodes.clock.clearTimeout(timer);
+  // The request is still in line if its withdrawal has failed, or has overtaken it.
   sweep(nodes, lock, client, AbortSignal.timeout(WAIT_MS_MAX + KEEP_MS)).catch(() => {});
 }
 

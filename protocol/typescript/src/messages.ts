@@ -14,11 +14,11 @@ export type Report = ReportTo<"ack"> | Nack | ReportTo<"snooze"> | Decline | Fin
 /** After a timeout or a call that no node has served, `fallback` is sent instead if the cluster was away. */
 type Nack = ReportTo<"nack"> & { fallback?: Report };
 
-/** Acknowledges a job that a step has called. An older node lacks the route, and gets `fallback`. */
-type FinishCall = ReportTo<"finish-call"> & { fallback: Report };
+/** Acknowledges a job that a step has called. */
+type FinishCall = ReportTo<"finish-call">;
 
-/** No handler has begun, so the job loses no attempt. An older cluster cannot do that, and gets `fallback`. */
-type Decline = { route: "decline"; reason: string; waits_for_suspect?: boolean; fallback: Report };
+/** No handler has begun, so the job loses no attempt. */
+type Decline = { route: "decline"; reason: string; waits_for_suspect?: boolean };
 
 /** Acknowledges a job that has no result to store. */
 export const ACK: Report = { route: "ack" };
@@ -26,7 +26,13 @@ export const ACK: Report = { route: "ack" };
 /** Returns a job to its queue without using an attempt. */
 export const GIVE_BACK: Report = { route: "snooze", delay_ms: 0 };
 
-/** Rejects a job that has done its work, so that its caller compensates nothing. A node up to 0.4.0 looks for these very words. */
+/** The delay of a first decline. */
+export const DECLINE_MS = 1_000;
+
+/** A job whose decline is refused has not run, so it must not lose an attempt by timing out. */
+export const DECLINE_REFUSED: Report = { route: "snooze", delay_ms: DECLINE_MS };
+
+/** Rejects a job that has done its work, so that its caller compensates nothing. */
 export function unstoredResult(why: unknown): ReportTo<"nack"> {
   return { route: "nack", reason: `the result cannot be stored: ${why}`, reject: true, result_not_stored: true };
 }
@@ -36,8 +42,6 @@ export const WAITS_FOR_SUSPECT: Report = {
   route: "decline",
   reason: "waiting for another job that may have crashed a worker",
   waits_for_suspect: true,
-  // The delay of a first decline. Without one, the job would come back at once.
-  fallback: { route: "snooze", delay_ms: 1_000 },
 };
 
 /** The positions in the shared array that describes the job whose code has the event loop. Outside any job, its id is 0. */
@@ -89,7 +93,7 @@ export type ThreadEvent =
    * background thread has given the job back before its start. `delayMs`: when a declined job returns.
    */
   | { type: "reported"; id: number; refusal?: string; hasFallenBack?: boolean; isWithdrawn?: boolean; delayMs?: number }
-  | { type: "error"; worker: number; error: { code: string; detail: string }; isFatal: boolean }
+  | { type: "error"; worker: number; error: { code: string; detail: string; hint?: string }; isFatal: boolean }
   /** One queue of the worker has no request and no job left. */
   | { type: "stopped"; worker: number };
 

@@ -1,14 +1,16 @@
 // Asks the cluster which permissions a worker lacks, so that no job does its work and then dies for one.
 //
 // A *need* is a permission without which some jobs have to wait. A *want* is one that the worker can do without. Both are lines of the
-// access file. If a check fails, the worker goes on with what it knew before.
+// access file. If a check fails, the worker goes on with what it knew before. No job starts before a check, so the check includes the
+// feature level (`level.ts`).
 
 import { pause } from "./call.js";
 import { now } from "./clock.js";
-import { hasCode, isRefusal, TrineError } from "./errors.js";
+import { isRefusal, needsLevel, TrineError } from "./errors.js";
 import { type Answer, type Connection, Nodes } from "./http.js";
+import { checkLevel } from "./level.js";
 import type { Task } from "./task.js";
-import { patience } from "./timers.js";
+import { type Clock, patience } from "./timers.js";
 
 /** The time between two checks while a need is missing, and otherwise. */
 const RECHECK_MS = 2_000;
@@ -56,8 +58,10 @@ export class Permissions {
   /** The needs for whose check no job has to wait. */
   readonly #checked = new Set<string>();
   #missing = new Set<string>();
-  /** The node has refused the check itself, as an older one does. */
+  /** The node has refused the check itself. */
   #isRefused = false;
+  /** Is set once `checkLevel` has passed. */
+  #hasLevel = false;
   #dueAt = 0;
   #lastCheck = Promise.resolve();
   #isCheckWaiting = false;
@@ -66,6 +70,7 @@ export class Permissions {
 
   constructor(
     connection: Connection,
+    private readonly clock: Clock,
     private readonly queues: string[],
     tasks: Task<unknown, unknown>[],
     private readonly listeners: Listeners,
@@ -133,17 +138,33 @@ export class Permissions {
     try {
       answer = await this.#ask(needs, this.#wants);
     } catch (error) {
-      if (!isRefusal(error) && !hasCode(error, "UnknownCommand")) return;
+      if (!isRefusal(error)) return;
     }
+    const permitted = this.queues.find((queue) => !answer?.missing.includes(permissionToTake(queue)));
+    if (permitted !== undefined && !this.#hasLevel) await this.#checkLevel(permitted);
     this.#isRefused = !answer;
     this.#missing = new Set(answer?.missing);
-    for (const need of needs) this.#checked.add(need);
+    // While the level is unknown, the first job waits for another check.
+    if (this.#hasLevel) for (const need of needs) this.#checked.add(need);
     if (answer) this.#report(answer);
   }
 
+  async #checkLevel(queue: string): Promise<void> {
+    try {
+      await checkLevel(this.#nodes, queue, this.#limits, this.clock);
+      this.#hasLevel = true;
+    } catch (error) {
+      if (error instanceof TrineError && needsLevel(error)) this.listeners.onRefusal(error);
+    }
+  }
+
+  get #limits(): { deadline: number; signal: AbortSignal } {
+    return { deadline: Math.max(CHECK_MS, patience.ms), signal: this.#stopped.signal };
+  }
+
   async #ask(needs: string[], wants: string[]): Promise<Answer<"access/check">> {
-    const options = { deadline: Math.max(CHECK_MS, patience.ms), signal: this.#stopped.signal };
-    const answer = await this.#nodes.call("access/check", { needs: needs.slice(0, LINES_MAX), wants: wants.slice(0, LINES_MAX) }, options);
+    const request = { needs: needs.slice(0, LINES_MAX), wants: wants.slice(0, LINES_MAX) };
+    const answer = await this.#nodes.call("access/check", request, this.#limits);
     if (Math.max(needs.length, wants.length) <= LINES_MAX) return answer;
     const rest = await this.#ask(needs.slice(LINES_MAX), wants.slice(LINES_MAX));
     return { ...answer, missing: [...answer.missing, ...rest.missing] };

@@ -6,10 +6,8 @@
 
 import { listen } from "./call.js";
 import { TIMER_MS_MAX } from "./check.js";
-import { now } from "./clock.js";
-import { isRefusal } from "./errors.js";
 import type { Nodes } from "./http.js";
-import { clearTimeout, setImmediate, setTimeout, sleep } from "./timers.js";
+import { clearTimeout, setImmediate, setTimeout } from "./timers.js";
 
 const OWN_REQUESTS_MAX = 16;
 const POLLERS_MAX = 8;
@@ -18,8 +16,6 @@ const IDS_MAX = 256;
 /** The pollers aim to ask about each job within this time. */
 const ROUND_MS = 1_000;
 const POLL_MS_MIN = 20;
-/** After a refusal of `queue/ended`, the cluster counts as too old for so long. */
-const REFUSED_MS = 60_000;
 
 export interface JobAddress {
   queue: string;
@@ -49,7 +45,6 @@ export class ResultWaits {
   readonly #filling = new Map<string, Wait[]>();
   /** Aborts when the last wait is over, so that no poll keeps the process alive. */
   #needed = new AbortController();
-  #refusedAt = -Infinity;
 
   constructor(private readonly nodes: Nodes) {}
 
@@ -134,38 +129,14 @@ export class ResultWaits {
   async #poll(waits: Wait[], signal: AbortSignal): Promise<void> {
     const turnsPerRound = 1 + Math.ceil(this.#line.length / POLLERS_MAX);
     const waitMs = Math.max(Math.floor(ROUND_MS / turnsPerRound), POLL_MS_MIN);
-    if (now() - this.#refusedAt < REFUSED_MS) return this.#pollEach(waits, waitMs, signal);
     const { queue, partition } = waits[0] as Wait;
     const ids = [...new Set(waits.map((wait) => BigInt(wait.id)))];
-    try {
-      const answer = await this.nodes.call("queue/ended", { queue, partition, ids, wait_ms: waitMs }, { signal });
-      const ended = new Set(answer.ids.map(BigInt));
-      for (const wait of waits) {
-        if (ended.has(BigInt(wait.id))) wait.wake();
-        else wait.wasSeen = true;
-      }
-    } catch (error) {
-      if (!isRefusal(error)) throw error;
-      this.#refusedAt = now();
-    }
-  }
-
-  /** For an older cluster: asks about one job after the other, and then pauses. */
-  async #pollEach(waits: Wait[], pauseMs: number, signal: AbortSignal): Promise<void> {
+    const answer = await this.nodes.call("queue/ended", { queue, partition, ids, wait_ms: waitMs }, { signal });
+    const ended = new Set(answer.ids.map(BigInt));
     for (const wait of waits) {
-      if (wait.isOver) continue;
-      const { queue, partition, id } = wait;
-      try {
-        const { state } = await this.nodes.call("queue/state", { queue, partition, job: { id } }, { signal });
-        if (isUnfinished(state)) wait.wasSeen = true;
-        else wait.wake();
-      } catch (error) {
-        if (!isRefusal(error)) throw error;
-        wait.fail(error);
-      }
+      if (ended.has(BigInt(wait.id))) wait.wake();
+      else wait.wasSeen = true;
     }
-    // The timer of each wait keeps the process alive.
-    await sleep(pauseMs, { ref: false });
   }
 }
 

@@ -12,12 +12,17 @@ export interface Traits<Member = string> {
   wins?: boolean;
   /** The shortest wait that a node accepts, if that is more than 1 ms. */
   waitMsMin?: number;
-  /** A node of version 0.3 does not have the route, so its 404 is a refusal and no outage. */
+  /**
+   * A node before 0.5.0 may lack the route, so its 404 asks for an upgrade and is no outage. The routes of a running job do not need this,
+   * because a worker starts none on such a node.
+   */
   isNew?: boolean;
 }
 
 export const ROUTES: { [R in keyof Routes]?: Traits<keyof Routes[R]["answer"]> } = {
   "access/check": { member: "missing", mayOverlap: true, isNew: true },
+  "cluster/show": { member: "groups", mayOverlap: true },
+  "job/tasks": { member: "tasks", mayOverlap: true, isNew: true },
   "queue/send": { member: "id", mayOverlap: true },
   "queue/send-batch": { member: "results", mayOverlap: true },
   "queue/receive": { member: "messages", wins: true },
@@ -26,7 +31,7 @@ export const ROUTES: { [R in keyof Routes]?: Traits<keyof Routes[R]["answer"]> }
   "queue/ack-and-receive": { member: "messages", wins: true },
   "queue/nack": { member: "state", mayOverlap: true },
   "queue/decline": { member: "state", mayOverlap: true, isNew: true },
-  "queue/suspicion": { member: "suspicion", mayOverlap: true, isNew: true },
+  "queue/suspicion": { member: "suspicion", mayOverlap: true },
   "queue/ended": { member: "ids", mayOverlap: true, isNew: true },
   "queue/show": { member: "flow", mayOverlap: true },
   "queue/search": { member: "messages", mayOverlap: true },
@@ -41,11 +46,11 @@ export const ROUTES: { [R in keyof Routes]?: Traits<keyof Routes[R]["answer"]> }
   "queue/run": { member: "id" },
   "queue/steps": { member: "steps", mayOverlap: true },
   "queue/step": { member: "state", mayOverlap: true },
-  "queue/resume-steps": { member: "steps", mayOverlap: true, isNew: true },
-  "queue/fail-step": { member: "state", mayOverlap: true, isNew: true },
-  "queue/handle-step": { member: "handled", mayOverlap: true, isNew: true },
-  "queue/ignore-steps": { member: "id", isNew: true },
-  "queue/finish-call": { member: "id", mayOverlap: true, isNew: true },
+  "queue/resume-steps": { member: "steps", mayOverlap: true },
+  "queue/fail-step": { member: "state", mayOverlap: true },
+  "queue/handle-step": { member: "handled", mayOverlap: true },
+  "queue/ignore-steps": { member: "id" },
+  "queue/finish-call": { member: "id", mayOverlap: true },
   "queue/signal": { member: "late", mayOverlap: true },
   "topic/declare": { member: "made", isNew: true },
   "topic/publish-batch": { member: "results", mayOverlap: true, isNew: true },
@@ -66,7 +71,7 @@ export const ROUTES: { [R in keyof Routes]?: Traits<keyof Routes[R]["answer"]> }
   "cache/put": { member: "version" },
   "cache/delete": { member: "version" },
   "cache/delete-prefix": { member: "deleted" },
-  "cache/watch-keys": { member: "state", mayOverlap: true },
+  "cache/watch-keys": { member: "state", mayOverlap: true, isNew: true },
   "cache/add": { member: "sum" },
   "cache/fill": { member: "status", wins: true, waitMsMin: 100 },
 };

@@ -6,17 +6,12 @@
 // *Room* is space in the cluster's limited memory for steps. A step is *late* if it begins when a wait has already ended the attempt.
 
 import { createHash } from "node:crypto";
-import { hasCode, Snooze, TrineError } from "./errors.js";
+import { Snooze, TrineError } from "./errors.js";
 import type { Answer, CallOptions, Nodes, Request } from "./http.js";
 import { encode } from "./json.js";
 import type { Lease } from "./lease.js";
-import { sleep } from "./timers.js";
 import type { QueueReceipt, Step, StepEntry, StepName } from "./wire.js";
 
-/** Below feature level 5, a job that lacks room for its steps comes again after this time. */
-const FULL_MS = 5_000;
-/** Below feature level 5, a step that has run, and lacks room, asks again after this time. */
-const ROOM_MS = 1_000;
 /** So long the report of a late step outlasts an outage. It keeps the process alive meanwhile. */
 const LATE_MS = 600_000;
 const STEPS_MAX = 1_000;
@@ -27,7 +22,6 @@ const BATCH_MAX = 256;
 export type StoredStep = Step & Partial<StepEntry>;
 export type StepFields = Pick<Request<"queue/step">, "sleep_ms" | "wait" | "call" | "result">;
 type Patience = Pick<CallOptions<unknown>, "deadline" | "onTry">;
-type Begun = { key: string; steps: StoredStep[]; wait_ms?: number; storesFailures: boolean };
 
 /** A job may go on without the same wait more than once, as in a loop. `count` starts at 1. */
 export interface Abandonment {
@@ -49,26 +43,9 @@ function markerOf({ step, count }: Abandonment): StepName {
   return { kind: "run", name: `trine:abandoned:${count}:${digestOf(step)}` };
 }
 
-/** Each delivery tries the newer route first, because the cluster may be upgraded at any time. */
-export async function beginSteps(nodes: Nodes, delivery: QueueReceipt, patience: Patience): Promise<Begun> {
-  try {
-    return { ...(await nodes.call("queue/resume-steps", delivery, patience)), storesFailures: true };
-  } catch (error) {
-    if (!hasCode(error, "UnknownCommand", "InvalidArgument")) throw error;
-  }
-  try {
-    return { ...(await nodes.call("queue/steps", delivery, patience)), storesFailures: false };
-  } catch (error) {
-    if (!hasCode(error, "QueueFull")) throw error;
-    return { key: "", steps: [], wait_ms: FULL_MS, storesFailures: false };
-  }
-}
-
 export class StepHistory {
   /** The start of the job's idempotency keys. */
   key = "";
-  /** False below feature level 5. */
-  storesFailures = false;
   /** This delivery has stored a new step. Progress resets the job's attempts, so this one now counts as the first. */
   hasRenewedAttempts = false;
   readonly #steps = new Map<string, StoredStep>();
@@ -97,9 +74,8 @@ export class StepHistory {
 
   /** Reads the steps at its first call. Resolves to the time for which the job has to wait for room, or to 0. */
   load(): Promise<number> {
-    this.#loading ??= beginSteps(this.nodes, this.delivery, this.#patience).then(({ key, steps, wait_ms, storesFailures }) => {
+    this.#loading ??= this.nodes.call("queue/resume-steps", this.delivery, this.#patience).then(({ key, steps, wait_ms }) => {
       this.key = key;
-      this.storesFailures = storesFailures;
       for (const step of steps) this.#note(step);
       return wait_ms ?? 0;
     });
@@ -127,21 +103,12 @@ export class StepHistory {
   }
 
   async store(step: StepName, fields: StepFields): Promise<StoredStep> {
-    // `job.call` fails if the queue of the called task is full. Waiting could deadlock, since that queue may be waiting for this job.
-    const mayWaitForRoom = step.kind !== "call";
     // A function's result is always new, even if its step is known from a failed attempt. Other steps are new only the first time.
     const isProgress = step.kind === "run" || !this.find(step);
-    for (;;) {
-      try {
-        const stored = await this.nodes.call("queue/step", { ...this.delivery, name: step.name, ...fields }, this.#patience);
-        this.hasRenewedAttempts ||= isProgress && this.storesFailures;
-        // The other ages are from the start of this delivery, so this outcome is newer than all of them.
-        return this.#note({ ...stored, age_ms: 0, abandoned: this.find(step)?.abandoned });
-      } catch (error) {
-        if (!mayWaitForRoom || !hasCode(error, "QueueFull") || this.lease.isStopped()) throw error;
-        await sleep(ROOM_MS);
-      }
-    }
+    const stored = await this.nodes.call("queue/step", { ...this.delivery, name: step.name, ...fields }, this.#patience);
+    this.hasRenewedAttempts ||= isProgress;
+    // The other ages are from the start of this delivery, so this outcome is newer than all of them.
+    return this.#note({ ...stored, age_ms: 0, abandoned: this.find(step)?.abandoned });
   }
 
   /** Counts a failure of a function. The step still waits if it has attempts left. */
@@ -162,7 +129,7 @@ export class StepHistory {
   /** Makes a failure final. Resolves to a time if the job has to wait for that. */
   async handle(step: StepName): Promise<number | undefined> {
     const stored = this.find(step);
-    if (!this.storesFailures || !stored || stored.handled) return undefined;
+    if (!stored || stored.handled) return undefined;
     const id = stepId(step);
     const handling = this.#handling.get(id) ?? this.nodes.call("queue/handle-step", { ...this.delivery, ...step }, this.#patience);
     this.#handling.set(id, handling);
@@ -179,7 +146,6 @@ export class StepHistory {
    * delivery is over, the node refuses the late request.
    */
   async ignore(steps: StepName[], abandon = false): Promise<void> {
-    if (!this.storesFailures) return;
     for (let start = 0; start < steps.length; start += BATCH_MAX) {
       const batch = steps.slice(start, start + BATCH_MAX);
       try {
@@ -202,7 +168,6 @@ export class StepHistory {
 
   /** Stores that the job has gone on without these waits, unless that is stored already. */
   async abandon(abandonments: Abandonment[]): Promise<void> {
-    if (!this.storesFailures) return;
     const missing = abandonments.filter((abandonment) => !this.hasAbandoned(abandonment));
     const steps = missing.map(({ step }) => step);
     await this.ignore(steps, true);

@@ -120,7 +120,6 @@ export class StepRunner {
    * `expectsRetry`: the handler has asked whether this is its last attempt, and was told that it is not.
    */
   isFinal(error: unknown, expectsRetry: boolean): boolean {
-    if (!this.history.storesFailures) return false;
     return [...this.#thrown.values()].some((thrown) => {
       const isHandled = this.history.find(thrown.step)?.handled;
       // The next attempt may find the called job redriven, or the handler may keep its clean-up for the last one.
@@ -173,14 +172,6 @@ export class StepRunner {
       const follower: Follower = { id: stepId(next), className };
       await this.history.store(this.history.followerMarker(failed), { result: encode(follower) });
     }
-  }
-
-  /** Below feature level 5, the next run might take another way after a failure that the handler has caught. */
-  refusalOfWait(): Error | undefined {
-    const caught = [...this.#thrown.values()].find(({ step }) => step.kind === "run");
-    if (!caught || this.history.storesFailures) return undefined;
-    const { step, error: cause } = caught;
-    return new TypeError(`the step '${step.name}' would run again after the wait: catch its error inside the step`, { cause });
   }
 
   /** Notes that a branch abandons a wait. That is stored before its next step begins. */
@@ -337,22 +328,16 @@ export class StepRunner {
     this.lease.check();
     if (error instanceof Snooze || (await isDueToOutage(error, this.history.nodes, this.history.delivery))) throw error;
     const reject = error instanceof UnrecoverableError;
-    let thrown = error;
-    if (this.history.storesFailures) {
-      const { reason, isShortened } = this.#encodeFailure(error, reject);
-      const attempts = reject ? 1 : action.attempts;
-      const stored = await this.history.fail({ name: step.name, reason, attempts, defaults: this.limits.defaults });
-      if (stored.state === "waiting") return { halt: { why: "retry", step, error, waitMs: stored.left_ms ?? 0 } };
-      const classes = action.errors ?? [];
-      const className = lostClass(error, classes);
-      if (className) this.#lostClasses.set(stepId(step), className);
-      // This run must not decide by a text or a property that a replay lacks.
-      const ownClass = error instanceof Error ? [error.constructor as ErrorClass] : [];
-      if (isShortened) thrown = restoreError(decodeError(reason), [...classes, ...ownClass]);
-    } else if (!reject && !this.limits.isLastAttempt) {
-      // Below feature level 5, a step has no attempts of its own, and uses those of its job.
-      return { halt: { why: "retry", step, error } };
-    }
+    const { reason, isShortened } = this.#encodeFailure(error, reject);
+    const attempts = reject ? 1 : action.attempts;
+    const stored = await this.history.fail({ name: step.name, reason, attempts, defaults: this.limits.defaults });
+    if (stored.state === "waiting") return { halt: { why: "retry", step, error, waitMs: stored.left_ms ?? 0 } };
+    const classes = action.errors ?? [];
+    const className = lostClass(error, classes);
+    if (className) this.#lostClasses.set(stepId(step), className);
+    // This run must not decide by a text or a property that a replay lacks.
+    const ownClass = error instanceof Error ? [error.constructor as ErrorClass] : [];
+    const thrown = isShortened ? restoreError(decodeError(reason), [...classes, ...ownClass]) : error;
     this.#thrown.set(stepId(step), { step, error: thrown, times: 1 });
     return { error: thrown };
   }
@@ -369,10 +354,8 @@ export class StepRunner {
   async #refuseResult(step: StepName, cause: unknown): Promise<never> {
     const error = new UnrecoverableError(`the result of '${step.name}' cannot be stored (rename the step to run it again): ${cause}`);
     this.noteFault(error);
-    if (this.history.storesFailures) {
-      await this.history.fail({ name: step.name, reason: encodeError(error, { fatal: true }), attempts: 1 });
-      await this.history.handle(step);
-    }
+    await this.history.fail({ name: step.name, reason: encodeError(error, { fatal: true }), attempts: 1 });
+    await this.history.handle(step);
     throw error;
   }
 }

@@ -356,8 +356,7 @@ export class Steps {
     const [retry] = retries;
     // A rejection outranks a retry, which outranks any other fault.
     if (fault && (fault.reject || !retry)) this.attempt.fail(fault.error, fault.reject);
-    else if (retry?.waitMs !== undefined) this.attempt.retry(retry.error, shortestWaitMs(retries));
-    else if (retry) this.attempt.fail(retry.error, false);
+    else if (retry) this.attempt.retry(retry.error, shortestWaitMs(retries));
     return this.#mustFail(this.#main);
   }
 
@@ -373,7 +372,7 @@ export class Steps {
   #suspend(): void {
     this.#state = "closed";
     if (this.#failIfHalted()) return;
-    const mistake = this.#mistake ?? this.runner.refusalOfWait() ?? this.#refusalOfAbandoned();
+    const mistake = this.#mistake ?? this.#refusalOfAbandoned();
     if (mistake) {
       this.attempt.fail(mistake, false);
       return;

@@ -15,8 +15,8 @@
 
 import { randomBytes } from "node:crypto";
 import { hostname } from "node:os";
-import { hasCode } from "./errors.js";
 import type { Nodes } from "./http.js";
+import { DECLINE_MS } from "./messages.js";
 import { processClock as clock, sleep } from "./timers.js";
 import type { QueueReceipt } from "./wire.js";
 
@@ -24,8 +24,6 @@ import type { QueueReceipt } from "./wire.js";
 const PAUSE_MS = 250;
 /** A cluster that does not answer must not hold up a job for long. */
 const ASK_MS = 5_000;
-/** How long a client asks no more after an older node has refused the question. */
-const REFUSED_MS = 60_000;
 /** During a round, the slots of declined last attempts stay empty for so long. */
 const SLOT_REST_MS = 10_000;
 /** Then they decline one job after another for so long, to reach the jobs behind those, and rest again. */
@@ -34,8 +32,6 @@ const SLOT_PASS_MS = 2_000;
 const TURN_MS_MAX = 30_000;
 /** What a turn allows for the delivery of a job that has returned. */
 const FETCH_MS = 1_000;
-/** The delay of a first decline, for an older node that does not tell it. */
-const DECLINE_MS = 1_000;
 /** How often a job that waits looks again. Such waits follow only a crash, so polling will do. */
 const CHECK_MS = 50;
 /** Bounds a suspect's wait for the last attempts, one of which may run for hours. */
@@ -103,8 +99,6 @@ let turnEnd = -Infinity;
 let hasSurvivedSuspect = false;
 /** Tells the background threads whether there is a round: 1 or 0. */
 export const suspectFlag: Int32Array = new Int32Array(new SharedArrayBuffer(4));
-/** When a node of each client has last lacked the route. */
-const refusedAt = new WeakMap<Nodes, number>();
 
 /** Admits a job that needs no question to a node, as most do. After `false`, call `admit`. */
 export function admitAtOnce(job: Candidate): boolean {
@@ -261,15 +255,12 @@ async function askIfTimedOut(nodes: Nodes, candidate: Candidate): Promise<TimedO
   return { source: `${queue}#${partition}`, isLast, isSuspect: isLast || suspicion === "suspect" };
 }
 
-/** Resolves to `undefined` after any error, such as that of an older node. */
+/** Resolves to `undefined` after any error. */
 async function askSuspicion(nodes: Nodes, { queue, receipt }: QueueReceipt): Promise<string | undefined> {
-  const sinceRefusalMs = clock.now() - (refusedAt.get(nodes) ?? -Infinity);
-  if (sinceRefusalMs < REFUSED_MS) return undefined;
   try {
     const answer = await nodes.call("queue/suspicion", { queue, receipt }, { deadline: ASK_MS });
     return answer.suspicion;
-  } catch (error) {
-    if (hasCode(error, "UnknownCommand")) refusedAt.set(nodes, clock.now());
+  } catch {
     return undefined;
   }
 }

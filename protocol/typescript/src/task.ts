@@ -2,7 +2,6 @@
 
 import { inspect } from "node:util";
 import { checkInteger, checkOptions, ms, TIMER_MS_MAX, unixMs } from "./check.js";
-import { now } from "./clock.js";
 import { checkSafeguards } from "./conditions.js";
 import { type Context, GUARDS, inSpan } from "./context.js";
 import { hasCode, JobError, TimeoutError } from "./errors.js";
@@ -176,7 +175,9 @@ export class Task<Data = void, Result = void> {
     checkOptions(options, "result", ["timeout", "signal"]);
     if (!this.options.keep) throw new TypeError(`the task '${this.name}' keeps no results: give it a time, as in { keep: 3_600_000 }`);
     const { timeout = 30_000, signal } = options;
-    const limits = { waitEnd: now() + timeout, callEnd: now() + this.context.nodes.limitFor(timeout), signal };
+    const { nodes } = this.context;
+    const began = nodes.clock.now();
+    const limits = { waitEnd: began + timeout, callEnd: began + nodes.limitFor(timeout), signal };
     let named = which(job);
     for (;;) {
       const shown = await this.#awaitEnd(named, limits);
@@ -184,7 +185,7 @@ export class Task<Data = void, Result = void> {
       if (state === "done" && shown.result) return result as Result;
       const text = `the job of '${this.name}' is ${state}: ${reason ?? summary}`;
       if (!isUnfinished(state)) throw new JobError(state, text, traceback);
-      if (now() >= limits.waitEnd) throw new TimeoutError(text);
+      if (nodes.clock.now() >= limits.waitEnd) throw new TimeoutError(text);
       // Go on by the id. If the job ended between two requests, its unique key would name no job, or a later one.
       if (shown.id !== undefined) named = { job: { id: shown.id }, partition: shown.partition };
     }
@@ -317,10 +318,10 @@ export class Task<Data = void, Result = void> {
     const { queue } = this;
     const { nodes, resultWaits } = this.context;
     const show = (wait_ms: number) => {
-      const deadline = Math.min(callEnd - now() - wait_ms, nodes.connection.deadline);
+      const deadline = Math.min(callEnd - nodes.clock.now() - wait_ms, nodes.connection.deadline);
       return nodes.call("queue/result", { queue, ...named, wait_ms }, { deadline, signal });
     };
-    const waitLeft = waitEnd - now();
+    const waitLeft = waitEnd - nodes.clock.now();
     if (waitLeft <= 0) return show(0);
     if (resultWaits.hasRoomForOwnRequest) return resultWaits.ownRequest(show(ms(Math.min(waitLeft, RESULT_WAIT_MS))));
     const { id } = named.job;
@@ -330,7 +331,7 @@ export class Task<Data = void, Result = void> {
     const wasUnfinished = await resultWaits.share({ queue, partition: named.partition, id }, waitLeft, signal);
     return show(0).catch((error) => {
       // Thousands of waits may time out together, and not all of them get a last look in time.
-      const hasTimedOut = wasUnfinished && now() >= waitEnd && hasCode(error, "Unreachable", "NoAnswer");
+      const hasTimedOut = wasUnfinished && nodes.clock.now() >= waitEnd && hasCode(error, "Unreachable", "NoAnswer");
       throw hasTimedOut ? new TimeoutError(`the job of '${this.name}' has not ended in time`) : error;
     });
   }

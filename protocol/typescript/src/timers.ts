@@ -19,7 +19,10 @@ export interface Clock {
 export const realClock: Clock = { now, setTimeout, clearTimeout };
 /** The clock of what all clients of a process share: its suspects and its signals. Tests replace its methods. */
 export const processClock: Clock = { ...realClock };
-/** The least wait for a connection, a probe or an answer. Tests raise it, because a loaded machine exceeds the usual limits. */
+/**
+ * The least wait for a connection, a probe or an answer. After it a node counts as frozen, which makes the outcome of a write unknown. A node
+ * on a loaded machine exceeds the usual limits, so the tests of this package raise it. Those in `protocol/scenarios` do not.
+ */
 export const patience = { ms: 0 };
 
 /** With `ref: false`, the wait does not keep the process alive. */

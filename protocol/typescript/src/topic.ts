@@ -20,13 +20,13 @@ const PUBLISH_OPTIONS = [...MESSAGE_OPTIONS, "at", "routingKey", "dedupId"];
 export interface TopicOptions extends Abortable {
   /**
    * Whether a message that matches no subscription is refused with `InvalidArgument`, instead of being dropped. If absent, the setting
-   * stays, which is false at first. Needs feature level 6.
+   * stays, which is false at first.
    */
   refuseUnrouted?: boolean;
 }
 
 export interface Published extends Sent {
-  /** The number of queues that get the message. With 0, it is dropped. Absent below feature level 6. */
+  /** The number of queues that get the message. With 0, it is dropped. */
   subscriptions?: number;
 }
 
@@ -74,7 +74,7 @@ export interface TopicSubscription {
 
 export interface TopicStatus extends TopicSummary {
   subscriptions: TopicSubscription[];
-  /** As in `TopicOptions`. A node before version 0.5 tells neither this nor `adopted`. */
+  /** As in `TopicOptions`. */
   refuseUnrouted?: boolean;
   /** The adopted messages that it keeps for new subscriptions. */
   adopted?: number;
@@ -190,7 +190,7 @@ export class Topic<Data = unknown> {
     return results.map(({ id, duplicate, subscriptions }, index) => ({
       id: String(id),
       duplicate: duplicate && hasOwnId[index] === true,
-      ...(subscriptions !== undefined && { subscriptions }),
+      subscriptions,
     }));
   }
 }

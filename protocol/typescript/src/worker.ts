@@ -11,7 +11,7 @@ import { checkInteger, checkOptions, TIMER_MS_MAX } from "./check.js";
 import type { Context } from "./context.js";
 import { LostError, TrineError } from "./errors.js";
 import type { Job } from "./job.js";
-import type { EventOf, ThreadEvent } from "./messages.js";
+import { DECLINE_REFUSED, type EventOf, type ThreadEvent } from "./messages.js";
 import { Permissions } from "./permissions.js";
 import { closeOnSignals, programHandlesSignals, stopClosingOnSignals } from "./signals.js";
 import { newStartCells, type StartCells } from "./starts.js";
@@ -99,7 +99,7 @@ function chooseQueues(tasks: ReadonlyMap<string, Task<unknown, unknown>>, option
 
 export class Worker {
   /**
-   * Resolves after a drain. Rejects if the cluster refuses the worker, or if its permissions allow none of its tasks.
+   * Resolves after a drain. Rejects if the cluster refuses the worker, is below feature level 6, or permits none of its tasks.
    *
    * A drain takes up to 2 seconds for an idle worker, whose poll has to end, and at most 15 seconds more than the grace period. If the
    * worker could not report a job's outcome to any node by then, it emits an `error` event for that job, which may run again.
@@ -171,7 +171,7 @@ export class Worker {
       const config = { worker: this.#id, queue, concurrency, consumer, visibility, attempts, startCells };
       this.#thread.outbox.add({ type: "startIntake", config });
     }
-    this.#permissions = new Permissions(context.nodes.connection, [...queues], [...tasks.values()], {
+    this.#permissions = new Permissions(context.nodes.connection, this.#clock, [...queues], [...tasks.values()], {
       onQueues: (permitted) => this.#thread.outbox.add({ type: "serveQueues", worker: this.#id, consumer, queues: permitted, concurrency }),
       onRefusal: (error) => this.#closeWith(error),
     });
@@ -243,12 +243,12 @@ export class Worker {
     }
   }
 
-  #onIntakeError({ error: { code, detail }, isFatal }: EventOf<"error">): void {
+  #onIntakeError({ error: { code, detail, hint }, isFatal }: EventOf<"error">): void {
     if (!isFatal) {
       this.#emitError(new TrineError(code, "not_done", detail));
       return;
     }
-    const refusal = new TrineError(code, "refused", detail);
+    const refusal = new TrineError(code, "refused", detail, hint);
     if (code === "Forbidden") void this.#onForbiddenPoll(refusal);
     else this.#closeWith(refusal);
   }
@@ -301,8 +301,9 @@ export class Worker {
   /** Tells the program how an attempt has ended, once its report is over. A snooze has no event. */
   #emitEnd({ job, verdict, lease }: Attempt, { refusal, hasFallenBack }: EventOf<"reported">): void {
     const isAccepted = refusal === undefined;
-    const report = hasFallenBack && verdict && "fallback" in verdict.report ? verdict.report.fallback : verdict?.report;
-    const isExcusedByOutage = report?.route === "snooze" && verdict?.report.route !== "decline" && verdict?.error !== undefined;
+    const fallback = verdict?.report.route === "nack" ? verdict.report.fallback : DECLINE_REFUSED;
+    const report = hasFallenBack ? fallback : verdict?.report;
+    const isExcusedByOutage = report?.route === "snooze" && verdict?.error !== undefined;
     if (isAccepted && (report?.route === "ack" || report?.route === "finish-call")) {
       this.#emit("completed", job, verdict?.result);
     } else if (isAccepted && report?.route === "nack") {

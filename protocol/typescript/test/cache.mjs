@@ -128,18 +128,6 @@ describe("the cache", { concurrency: true, timeout: 3 * PATIENCE_MS }, () => {
     await trine.withLock(key, updateEphemeral, LONG_LEASE);
   });
 
-  test("fails an update on an older cluster, unless it has a ttl", async (t) => {
-    const { queue: key } = fixture(t);
-    for (const detail of ["/keep_ttl is unknown", "WriteKey needs feature level 5, and the cluster has 4"]) {
-      const refusal = { code: "InvalidArgument", outcome: "refused", detail };
-      const { cache } = await proxied((_, body, pass) => ("keep_ttl" in body || "write_back" in body ? refusal : pass()));
-      await cache.set(key, 1, { keepTtl: false, writeBack: false });
-      await cache.update(key, increment, { ttl: 600_000 });
-      await assert.rejects(cache.update(key, increment), { code: "InvalidArgument", message: /upgrade the cluster, or give a ttl/ });
-      assert.equal(await cache.get(key), 2);
-    }
-  });
-
   test("guards an update with a job or a lock", async (t) => {
     const { trine, queue, task, work } = fixture(t);
     const key = `{${queue}}count`;

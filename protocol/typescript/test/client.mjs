@@ -4,13 +4,16 @@ import assert from "node:assert/strict";
 import { createHash } from "node:crypto";
 import { once } from "node:events";
 import { mkdirSync, readFileSync, writeFileSync } from "node:fs";
+import { createRequire } from "node:module";
 import { join } from "node:path";
 import { json } from "node:stream/consumers";
 import { describe, test } from "node:test";
+import { stoppedClock } from "./clock.cjs";
 import {
   api,
   ephemeral,
   fixture,
+  internalPath,
   LONG_LEASE,
   PATIENCE_MS,
   program,
@@ -19,8 +22,8 @@ import {
   run,
   standIn,
   start,
-  unlessSlow,
   until,
+  untilLevelKnown,
   url,
   WAIT,
 } from "./setup.mjs";
@@ -43,28 +46,41 @@ hold("asks", (_, signal) => { slept[0] += 600_000; console.log(signal.aborted); 
   hold("listens", (_, signal) => new Promise((resolve) => { signal.onabort = resolve; slept[0] += 600_000; })));
 `;
 
-/** Repeats a call whose outcome is unknown. On a busy machine a second try may be in flight when the first is refused. */
-const settled = (call) => call().catch((error) => (error.outcome === "unknown" ? settled(call) : Promise.reject(error)));
+const internal = (name) => createRequire(import.meta.url)(internalPath(`${name}.js`));
 
 describe("a client", { concurrency: true, timeout: 3 * PATIENCE_MS }, () => {
   test("needs one request for its first send, and one for each job of a backlog", async (t) => {
-    // A worker whose event loop is blocked stops asking for jobs, and gives back those that it cannot start.
-    await unlessSlow(async () => {
-      const proxy = await recorder();
-      const { task, work } = fixture(t, { urls: proxy.url });
-      const [short, kept] = [task("short", () => {}, { keep: undefined }), task("kept", () => 1)];
-      for (const each of [short, kept, short]) await each.send();
-      assert.equal(proxy.seen[0].route, "queue/send");
-      const { completed } = work({ concurrency: 1 });
-      await until(() => completed.length === 3);
-      // A job is extended once it has been held for 2 seconds.
-      const routes = proxy.seen.map(({ route }) => route).filter((route) => /^queue\/(?!send$|extend$)/.test(route));
-      assert.deepEqual(routes.slice(0, 4), ["queue/receive", ...Array(3).fill("queue/ack-and-receive")]);
-    });
+    const proxy = await recorder();
+    const { queue, task } = fixture(t, { urls: proxy.url, clock: stoppedClock() });
+    for (let count = 0; count < 3; count++) await task(`note${count}`).send();
+    const routes = () => proxy.seen.map(({ route }) => route).filter((route) => route !== "queue/extend");
+    assert.deepEqual(routes(), Array(3).fill("queue/send"));
+
+    // A whole worker gives jobs back if its event loop stalls for a second. An intake in this thread has no such watchdog.
+    const { Intake, heldJobs } = internal("intake");
+    const nodes = new (internal("http").Nodes)({ urls: [proxy.url], deadline: PATIENCE_MS }, stoppedClock());
+    const startCells = internal("starts").newStartCells(1);
+    const config = { worker: 1, queue, concurrency: 1, consumer: queue, visibility: 3_600_000, attempts: new Map(), startCells };
+    const events = [];
+    const intake = new Intake(nodes, config, (event) => events.push(event));
+    const next = (type) => until(() => events.find((event) => event.type === type));
+    intake.mayTake = true;
+    intake.pump();
+    for (const result of [undefined, { value: { text: "1" }, keep_ms: 600_000 }, undefined]) {
+      const { id } = await next("job");
+      events.length = 0;
+      intake.end(heldJobs.get(id), { route: "ack", result });
+      intake.pump();
+    }
+    intake.stop();
+    await next("stopped");
+    assert.deepEqual(routes().slice(3), ["queue/receive", ...Array(3).fill("queue/ack-and-receive")]);
   });
 
   test("names a bad setting", async (t) => {
-    const { trine, task } = fixture(t);
+    // If a second try is in flight when the first is refused, the outcome is unknown.
+    const clock = stoppedClock();
+    const { trine, task } = fixture(t, { clock });
     assert.throws(() => new Trine({ urls: "localhost:8000" }), /not the HTTP address/);
     assert.throws(() => new Trine({ url }), /no option 'url'/);
     assert.throws(() => new Trine({ urls: url, tls: { ca: "x" } }), /https/);
@@ -75,16 +91,10 @@ describe("a client", { concurrency: true, timeout: 3 * PATIENCE_MS }, () => {
     assert.throws(() => task("good"), /defined twice/);
     assert.throws(() => task("bad", undefined, { backoff: { type: "random", delay: 1 } }), /its type is/);
     await assert.rejects(good.send(1, { jobId: "a" }), /no option 'jobId'/);
-    await assert.rejects(
-      settled(() => good.send(1, { priority: 99 })),
-      { code: "InvalidArgument", outcome: "refused" },
-    );
+    await assert.rejects(good.send(1, { priority: 99 }), { code: "InvalidArgument", outcome: "refused" });
     await assert.rejects(good.state("digest:7"), /names no job/);
-    const misdirected = new Trine({ urls: `${url}/v1` });
-    await assert.rejects(
-      settled(() => misdirected.cache.get("a")),
-      { outcome: "refused", message: /\/v1\/v1\/cache\/get/ },
-    );
+    const misdirected = new Trine({ urls: `${url}/v1` }, clock);
+    await assert.rejects(misdirected.cache.get("a"), { outcome: "refused", message: /\/v1\/v1\/cache\/get/ });
     await assert.rejects(trine.request("queue/misspelled", {}), { code: "UnknownCommand", outcome: "refused" });
     assert.equal(await new Trine({ urls: ` ${url}/, ${url}//,` }).cache.get("missing"), undefined);
   });
@@ -125,15 +135,15 @@ describe("a client", { concurrency: true, timeout: 3 * PATIENCE_MS }, () => {
   });
 
   test("sends under a guard to a queue with partitions", async (t) => {
-    const { trine, queue, task } = fixture(t, { deadline: PATIENCE_MS });
+    const { trine, queue, task } = fixture(t, { clock: stoppedClock() });
     // After a change of their number, partitions refuse more.
-    for (const partitions of [2, 8]) await settled(() => trine.request("queue/declare", { queue, policy: { partitions } }));
+    for (const partitions of [2, 8]) await trine.request("queue/declare", { queue, policy: { partitions } });
     const [lock, note] = [`{${queue}}lock`, task("note")];
     const sendUnder = (token) => note.sendMany(Array(20).keys(), { ifToken: { lock, token } });
     const sent = await trine.withLock(lock, sendUnder, { lease: 3_600_000 });
     for (const job of sent) assert.equal((await note.state(job)).state, "waiting");
     for (const name of "abcdefgh") {
-      const elsewhere = settled(() => note.send(1, { ifToken: { lock: `${name}/l`, token: 1n } }));
+      const elsewhere = note.send(1, { ifToken: { lock: `${name}/l`, token: 1n } });
       await assert.rejects(elsewhere, { outcome: "refused" });
     }
   });
@@ -146,12 +156,13 @@ describe("a client", { concurrency: true, timeout: 3 * PATIENCE_MS }, () => {
   });
 
   test("ends a wait for a lock at its limit or its signal", async (t) => {
-    const { trine, queue } = fixture(t);
+    const clock = stoppedClock();
+    const proxy = await recorder(({ body }) => (body.wait_ms === 50 ? clock.advance(50) : undefined));
+    const { trine, queue } = fixture(t, { urls: proxy.url, clock });
     const waiters = async () => (await trine.request("lock/explain", { lock: queue })).waiters_total;
     async function waitInVain() {
       await assert.rejects(trine.withLock(queue, assert.fail, { wait: 0 }), { code: "LockHeld" });
-      // A node that answers seconds after the limit is not waited for, and the error then says so.
-      await unlessSlow(() => assert.rejects(trine.withLock(queue, assert.fail, { wait: 50 }), { code: "LockTimeout" }));
+      await assert.rejects(trine.withLock(queue, assert.fail, { wait: 50 }), { code: "LockTimeout" });
       const stop = new AbortController();
       const waiting = trine.withLock(queue, assert.fail, { signal: stop.signal });
       await until(waiters);
@@ -167,13 +178,12 @@ describe("a client", { concurrency: true, timeout: 3 * PATIENCE_MS }, () => {
     ["although its own release is turned away at first", { code: "NoLeader", outcome: "not_done", detail: "no leader" }],
   ]) {
     test(`reports a forced release ${when}`, async (t) => {
-      // A slow release is sent again, and then its own first try may be what has freed the lock.
-      await unlessSlow(async () => {
-        const faults = [fault];
-        const { trine, queue } = fixture(t, { urls: await standIn((path) => path === "/v1/lock/release" && faults.shift()) });
-        const force = () => trine.request("lock/force-release", { lock: queue });
-        await assert.rejects(trine.withLock(queue, force, LONG_LEASE), LostError);
-      });
+      const faults = [fault];
+      const urls = await standIn((path) => path === "/v1/lock/release" && faults.shift());
+      // A release that is sent twice cannot tell whether its own first try has freed the lock.
+      const { trine, queue } = fixture(t, { urls, clock: stoppedClock() });
+      const force = () => trine.request("lock/force-release", { lock: queue });
+      await assert.rejects(trine.withLock(queue, force, LONG_LEASE), LostError);
     });
   }
 
@@ -296,8 +306,7 @@ describe("a client", { concurrency: true, timeout: 3 * PATIENCE_MS }, () => {
     const urls = `https://${http}`;
     const admin = fixture(t, { urls, tls: join(cwd, "admin.pem"), deadline: PATIENCE_MS });
     const [fine, broken] = ["fine", "broken"].map((name) => admin.task(name, undefined, { attempts: 1 }));
-    // A new cluster takes a moment to reach its feature level.
-    await until(() => fine.state("1").catch(() => false));
+    await untilLevelKnown(() => fine.state("1"));
     const jobs = [await fine.send(), await broken.send()];
     await assert.rejects(new Trine({ urls }).cache.get("a"), { code: "Tls" });
 

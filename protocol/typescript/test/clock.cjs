@@ -33,3 +33,48 @@ exports.testClock = () => {
     },
   };
 };
+
+/** Covers the pauses between the tries of a call. */
+const SHORT_MS = 100;
+
+/**
+ * A clock that moves only when a test says so. However slow the machine is, no deadline passes, and no try is joined by another. Only short
+ * timers also fire by themselves.
+ */
+exports.stoppedClock = () => {
+  const pending = new Map();
+  let nowMs = 0;
+
+  function cancel(timer) {
+    clearTimeout(timer);
+    pending.delete(timer);
+  }
+
+  function fire(timer) {
+    const { call } = pending.get(timer);
+    cancel(timer);
+    call();
+  }
+
+  return {
+    now: () => nowMs,
+    isWaiting: () => pending.size > 0,
+    clearTimeout: cancel,
+    setTimeout(call, ms) {
+      const timer = ms <= SHORT_MS ? setTimeout(() => fire(timer), ms) : setTimeout(() => {}, 0);
+      pending.set(timer, { call, dueAt: nowMs + ms });
+      return timer;
+    },
+    /** Fires each timer at its time, including those that are set on the way. */
+    advance(ms) {
+      const end = nowMs + ms;
+      for (;;) {
+        const [first] = [...pending].sort(([, one], [, other]) => one.dueAt - other.dueAt);
+        if (!first || first[1].dueAt > end) break;
+        nowMs = first[1].dueAt;
+        fire(first[0]);
+      }
+      nowMs = end;
+    },
+  };
+};

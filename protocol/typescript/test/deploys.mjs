@@ -5,7 +5,7 @@ import { once } from "node:events";
 import { createRequire } from "node:module";
 import { describe, test } from "node:test";
 import { testClock } from "./clock.cjs";
-import { ephemeral, fixture, internalPath, OLD_NODE, PATIENCE_MS, recorder, start, TESTS_AT_ONCE, until, url, WAIT } from "./setup.mjs";
+import { ephemeral, fixture, internalPath, PATIENCE_MS, recorder, start, TESTS_AT_ONCE, until, url, WAIT } from "./setup.mjs";
 
 const HOUR_MS = 3_600_000;
 const ASK_INTERVAL_MS = 5_000;
@@ -78,14 +78,18 @@ describe("a worker in a deploy", { concurrency: TESTS_AT_ONCE, timeout: 3 * PATI
     assert.equal(child.log.match(/warning.*unknown task 'added'/g).length, 1);
   });
 
-  test("fails an unknown task if the node cannot decline", async (t) => {
-    const { task, work } = fixture(t, { urls: (await recorder(OLD_NODE)).url });
-    task("known", () => {});
-    const { failed, declined } = work();
-    const added = task("added", undefined, { attempts: 2, backoff: 1 });
-    await assert.rejects(added.result(await added.send(), WAIT), /dead: ReferenceError: unknown task 'added'/);
-    await until(() => failed.length === 2);
-    assert.deepEqual(declined, []);
+  test("uses no attempt of a job whose decline is refused", async (t) => {
+    const { queue, task, work } = fixture(t);
+    const added = task("added", (job) => job.attempt, { attempts: 1 });
+    const job = await added.send();
+    const proxy = await recorder(({ route }) => route === "queue/decline" && { code: "InvalidArgument", outcome: "refused", detail: "no" });
+    const other = fixture(t, { urls: proxy.url });
+    other.task("known", () => {}, { queue });
+    const { failed, declined } = other.work({ visibility: 3_600_000 });
+    await until(() => proxy.to("queue/decline").length);
+    work();
+    assert.equal(await added.result(job, WAIT), 1);
+    assert.deepEqual([failed, declined], [[], []]);
   });
 
   test("tells a handler whether its attempt is the last", async (t) => {
@@ -237,7 +241,8 @@ describe("a worker with suspects", { timeout: 3 * PATIENCE_MS }, () => {
     const singles = fixture(t).queue;
     await trine.request("queue/send", { queue: singles, body: { json: { task: "single" } } });
     // A blocked worker soon stops polling, so the proxy makes it repeat its first poll until the block has begun.
-    const proxy = await recorder(({ body }) => body.queue === singles && !child.lines.includes("blocks") && 502);
+    const isPollOfSingles = ({ route, body }) => route === "queue/receive" && body.queue === singles;
+    const proxy = await recorder((noted) => isPollOfSingles(noted) && !child.lines.includes("blocks") && 502);
     const child = start("node", ["-e", BLOCKED_BY_SUSPECT, queue, singles], { TRINE_URLS: proxy.url });
     t.after(() => child.kill("SIGKILL"));
     const decline = await until(() => proxy.to("queue/decline")[0]);
@@ -322,16 +327,5 @@ describe("a worker with suspects", { timeout: 3 * PATIENCE_MS }, () => {
     const { messages } = await trine.request("queue/peek", { queue, state: "in_flight" });
     await trine.request("queue/cancel", { queue, job: { id: messages[0].id } });
     await risky.result(await risky.send(), WAIT);
-  });
-
-  test("does not ask an older node about the suspicion of every retry", async (t) => {
-    const proxy = await recorder(OLD_NODE);
-    const { task, work } = fixture(t, { urls: proxy.url });
-    const failing = task("failing", () => assert.fail("down"), { attempts: 5, backoff: 1 });
-    work();
-    await assert.rejects(failing.result(await failing.send(), WAIT), { state: "dead" });
-    // The tries of one question have the same receipt. Four retries would ask four questions.
-    const questions = new Set(proxy.to("queue/suspicion").map(({ body }) => body.receipt)).size;
-    assert.ok(questions > 0 && questions < 4, `${questions} questions`);
   });
 });

@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { createRequire } from "node:module";
 import { json } from "node:stream/consumers";
 import { describe, test } from "node:test";
-import { testClock } from "./clock.cjs";
+import { stoppedClock, testClock } from "./clock.cjs";
 import { BE_PATIENT, fixture, internalPath, LONG_LEASE, PATIENCE_MS, run, standIn, until, url, WAIT } from "./setup.mjs";
 
 const HOUR_MS = 3_600_000;
@@ -68,9 +68,17 @@ describe("a client in an outage", { concurrency: true, timeout: 3 * PATIENCE_MS 
   });
 
   test("says what has answered at a wrong address", async (t) => {
-    const { trine } = fixture(t, { urls: await standIn(() => 404), deadline: 200 });
-    await until(() => trine.cache.get("a").catch(({ message }) => /answers 404.*address of a node/.test(message)));
-    await until(() => trine.withLock("a", assert.fail).catch(({ message }) => /answers 404/.test(message)));
+    const calls = { "cache/get": (trine) => trine.cache.get("a"), "lock/acquire": (trine) => trine.withLock("a", assert.fail) };
+    for (const [route, call] of Object.entries(calls)) {
+      const clock = stoppedClock();
+      let tries = 0;
+      const urls = await standIn((path) => {
+        // The second try shows that the client has read the first answer.
+        if (path === `/v1/${route}` && ++tries === 2) clock.advance(2 * PATIENCE_MS);
+        return 404;
+      });
+      await assert.rejects(call(fixture(t, { urls, clock }).trine), /answers 404.*address of a node/);
+    }
   });
 
   test("does not repeat a signal for a unique key, which another job may hold by then", async (t) => {

@@ -8,7 +8,7 @@ import { createServer } from "node:https";
 import { join } from "node:path";
 import { describe, test } from "node:test";
 import tls from "node:tls";
-import { testClock } from "./clock.cjs";
+import { stoppedClock } from "./clock.cjs";
 import {
   BE_PATIENT,
   fixture,
@@ -21,7 +21,6 @@ import {
   source,
   start,
   TESTS_AT_ONCE,
-  unlessSlow,
   until,
   url,
   WAIT,
@@ -80,7 +79,7 @@ describe("a guest", { concurrency: TESTS_AT_ONCE, timeout: 3 * PATIENCE_MS }, ()
   });
 
   test("acknowledges a job that ends after the grace period without having looked at its signal", async (t) => {
-    const clock = testClock();
+    const clock = stoppedClock();
     const { task, work } = fixture(t, { clock });
     let finish;
     const deaf = task("deaf", () => new Promise((resolve) => (finish = resolve)));
@@ -91,8 +90,6 @@ describe("a guest", { concurrency: TESTS_AT_ONCE, timeout: 3 * PATIENCE_MS }, ()
     clock.advance(1);
     finish();
     await closed;
-    // A drain waits only so long for a slow node.
-    await until(async () => (await deaf.state(job)).state !== "running");
     assert.equal((await deaf.state(job)).state, "done");
   });
 
@@ -128,19 +125,20 @@ describe("a guest", { concurrency: TESTS_AT_ONCE, timeout: 3 * PATIENCE_MS }, ()
   });
 
   test("leaves no poll and no wait for a lock behind a proxy that keeps requests alive", async (t) => {
-    const proxy = await recorder();
-    const { trine, queue, task, work } = fixture(t, { urls: proxy.url });
+    // A waiter that gives up stays for only 2 seconds to tell the cluster.
+    const clock = stoppedClock();
+    const proxy = await recorder(({ body }) => (body.wait_ms === 50 ? clock.advance(50) : undefined));
+    const { trine, queue, task, work } = fixture(t, { urls: proxy.url, clock });
     task("note", () => {});
     const { worker } = work();
-    // A worker does not wait for a slow answer to its last announcement or to a check of its permissions, which can win no job.
-    const open = () => [...proxy.open].filter(({ route }) => !["job/announce-worker", "access/check"].includes(route));
+    // A worker does not wait for a slow answer to its last announcement or to a check, which can win no job.
+    const open = () => [...proxy.open].filter(({ route }) => !["job/announce-worker", "access/check", "job/tasks"].includes(route));
     await until(() => open().length);
     await worker.close();
     assert.deepEqual(open(), []);
 
     const waiters = async () => (await trine.request("lock/explain", { lock: queue })).waiters_total;
     async function giveUpTwice() {
-      await until(async () => (await waiters()) === 0);
       const stop = new AbortController();
       const waiting = trine.withLock(queue, assert.fail, { signal: stop.signal });
       await until(waiters);
@@ -150,28 +148,22 @@ describe("a guest", { concurrency: TESTS_AT_ONCE, timeout: 3 * PATIENCE_MS }, ()
       await assert.rejects(trine.withLock(queue, assert.fail, { wait: 50, signal: t.signal }), { code: "LockTimeout" });
       assert.equal(await waiters(), 0);
     }
-    // A waiter that gives up stays for only 2 seconds to tell the cluster.
-    await fixture(t).trine.withLock(queue, () => unlessSlow(giveUpTwice), LONG_LEASE);
+    await fixture(t).trine.withLock(queue, giveUpTwice, LONG_LEASE);
   });
 
   for (const [kind, permits] of [["lock"], ["permit", { count: 1, of: 1 }]]) {
     test(`releases a ${kind} that was granted as its waiter gave up, before the program can exit`, async (t) => {
       const { trine: direct, queue: lock } = fixture(t);
       const stop = new AbortController();
-      let abortedAt;
       const proxy = await recorder(async ({ body }) => {
         if (!body.wait_ms) return undefined;
         await direct.request("lock/acquire", body);
-        abortedAt = performance.now();
         stop.abort(new Error("enough"));
         return 504;
       });
-      const { trine } = fixture(t, { urls: proxy.url });
+      const { trine } = fixture(t, { urls: proxy.url, clock: stoppedClock() });
       await assert.rejects(trine.withLock(lock, assert.fail, { permits, lease: 3_600_000, signal: stop.signal }), /enough/);
-      // On a slow machine, the waiter may use up the 2 seconds for which it stays.
-      const hasStayed = performance.now() - abortedAt > 1_000;
-      assert(hasStayed || proxy.to("lock/release").some(({ isAnswered }) => isAnswered), "the call has ended before the release");
-      await until(async () => (await direct.request("lock/explain", { lock })).holders_total === 0);
+      assert.equal((await direct.request("lock/explain", { lock })).holders_total, 0);
     });
   }
 

@@ -190,7 +190,9 @@ function examples(page) {
 }
 
 /** Runs the bundle, and lets a job block its event loop under a lock for longer than the leases of both. */
-async function blockBeyondLease(t, leaseMs) {
+async function blockBeyondLease(t) {
+  // Both threads count a lease in real time, so it has to outlast the stalls of a loaded machine.
+  const leaseMs = 25_000;
   const { trine, queue, task } = fixture(t);
   const worker = start(process.execPath, ["../app.mjs", queue, queue, `${leaseMs}`], { TRINE_URLS: url });
   try {
@@ -233,7 +235,6 @@ describe("the installed package", { concurrency: true }, () => {
   test("keeps in a bundle its lock and its job while the event loop is blocked", async (t) => {
     writeFileSync(join(project, "app.mjs"), BUNDLED);
     await run("esbuild", ["app.mjs", "--bundle", "--minify", "--keep-names", "--platform=node", "--format=esm", "--outfile=../app.mjs"]);
-    // A stall of 2.3 seconds may cost the short lease. A bundle that does not renew loses the long one too.
-    await blockBeyondLease(t, 4_000).catch(() => blockBeyondLease(t, 25_000));
+    await blockBeyondLease(t);
   });
 });

@@ -4,7 +4,8 @@ import assert from "node:assert/strict";
 import { createRequire } from "node:module";
 import { join } from "node:path";
 import { describe, test } from "node:test";
-import { api, fixture, OLD_NODE, PATIENCE_MS, program, project, recorder, timesOut, until, WAIT } from "./setup.mjs";
+import { stoppedClock } from "./clock.cjs";
+import { api, fixture, PATIENCE_MS, program, project, recorder, until, WAIT } from "./setup.mjs";
 
 function readId(id) {
   const [, stream, number, floor] = /^trine:seq:([0-9a-f]{16}):([0-9a-f]{12}):([0-9a-f]{12}):[0-9a-f]{8}$/.exec(id) ?? assert.fail(id);
@@ -48,33 +49,30 @@ describe("jobs", { concurrency: true, timeout: 3 * PATIENCE_MS }, () => {
     assert.equal(Math.max(...numbers) - Math.min(...numbers), 128);
   });
 
-  for (const [node, fault] of [
-    ["a node", undefined],
-    ["an older node", OLD_NODE],
-  ]) {
-    test(`are awaited on few connections to ${node}, and no wait starves`, async (t) => {
-      const proxy = await recorder(fault);
-      const { trine, queue, task, work } = fixture(t, { urls: proxy.url });
-      await trine.request("queue/declare", { queue, policy: { partitions: 12 } });
-      const echo = task("echo", (job) => (job.data === "bad" ? assert.fail("broken") : job.data), { attempts: 1 });
-      const stop = new AbortController();
-      const late = await echo.sendMany(Array(300).keys(), { delay: 3_600_000 });
-      const waits = Promise.allSettled(late.map((job) => echo.result(job, { timeout: Infinity, signal: stop.signal })));
-      const [good, bad] = await echo.sendMany(["good", "bad"]);
-      await echo.send("keyed", { unique: "u", delay: 3_600_000 });
-      const keyed = echo.result({ unique: "u" }, WAIT);
-      await timesOut(() => echo.result(good, { timeout: 50 }));
-      await until(() => proxy.to("queue/result").some(({ body, isAnswered }) => body.job.unique && isAnswered));
-      const results = [echo.result(good, WAIT), keyed, echo.result(bad, WAIT).catch((error) => error.state)];
-      work();
-      await echo.runNow({ unique: "u" });
-      assert.deepEqual(await Promise.all(results), ["good", "keyed", "dead"]);
-      // 16 waits and 8 pollers may each have a second try on a slow machine.
-      assert(proxy.mostOpen < 100, `${proxy.mostOpen} requests at a time`);
-      stop.abort();
-      for (const { reason } of await waits) assert.equal(reason, stop.signal.reason);
-    });
-  }
+  test("are awaited on few connections, and no wait starves", async (t) => {
+    const [proxy, clock] = [await recorder(), stoppedClock()];
+    const { trine, queue, task, work } = fixture(t, { urls: proxy.url, clock });
+    await trine.request("queue/declare", { queue, policy: { partitions: 12 } });
+    const echo = task("echo", (job) => (job.data === "bad" ? assert.fail("broken") : job.data), { attempts: 1 });
+    const stop = new AbortController();
+    const late = await echo.sendMany(Array(300).keys(), { delay: 3_600_000 });
+    const waits = Promise.allSettled(late.map((job) => echo.result(job, { timeout: Infinity, signal: stop.signal })));
+    const [good, bad] = await echo.sendMany(["good", "bad"]);
+    await echo.send("keyed", { unique: "u", delay: 3_600_000 });
+    const keyed = echo.result({ unique: "u" }, WAIT);
+    const brief = echo.result(good, { timeout: 50 });
+    clock.advance(50);
+    await assert.rejects(brief, api.TimeoutError);
+    await until(() => proxy.to("queue/result").some(({ body, isAnswered }) => body.job.unique && isAnswered));
+    const results = [echo.result(good, WAIT), keyed, echo.result(bad, WAIT).catch((error) => error.state)];
+    work();
+    await echo.runNow({ unique: "u" });
+    assert.deepEqual(await Promise.all(results), ["good", "keyed", "dead"]);
+    // There are 16 waits and 8 pollers. The rest is for the worker, and for the results that are fetched.
+    assert(proxy.mostOpen < 50, `${proxy.mostOpen} requests at a time`);
+    stop.abort();
+    for (const { reason } of await waits) assert.equal(reason, stop.signal.reason);
+  });
 
   test("become rows of the outbox, whose options are those of a send", async (t) => {
     const { trine, queue, task, work } = fixture(t);

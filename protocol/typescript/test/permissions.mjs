@@ -5,7 +5,7 @@ import { createHash } from "node:crypto";
 import { renameSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { after, before, describe, mock, test } from "node:test";
-import { fixture, PATIENCE_MS, program, project, recorder, run, standIn, start, until, WAIT } from "./setup.mjs";
+import { fixture, PATIENCE_MS, program, project, recorder, run, standIn, start, until, untilLevelKnown, WAIT } from "./setup.mjs";
 
 // On a loopback address of its own, the node finds its ports free.
 const host = `127.${1 + ((process.pid >> 8) % 254)}.${process.pid % 256}.2`;
@@ -41,8 +41,7 @@ describe("permissions", { concurrency: true, timeout: 3 * PATIENCE_MS }, () => {
     const flags = `--node node1 --cluster-id 8 --groups 2 --member node1,${endpoint},${peer},${http} --until-stdin-closes`;
     node = start(program, `serve ${flags} --memory-mb 64 --memory-reserve 0 --data-dir roles --access roles.toml`.split(" "));
     const { trine } = as(undefined, "admin");
-    // A new cluster takes a moment to reach its feature level.
-    await until(() => trine.topics().catch(() => false));
+    await untilLevelKnown(() => trine.topics());
   });
 
   after(() => {
@@ -105,7 +104,7 @@ describe("permissions", { concurrency: true, timeout: 3 * PATIENCE_MS }, () => {
   });
 
   test("end a worker at a forbidden poll if its node cannot check them", async (t) => {
-    const refuse = (path) => ({ code: path === "/v1/access/check" ? "UnknownCommand" : "Forbidden", outcome: "refused", detail: "no" });
+    const refuse = () => ({ code: "Forbidden", outcome: "refused", detail: "no" });
     const { trine, task } = fixture(t, { urls: await standIn(refuse) });
     task("note", attemptOf);
     await assert.rejects(trine.worker({ signals: false }).closed, { code: "Forbidden" });

@@ -78,26 +78,10 @@ export async function until(ask) {
   assert.fail(`never true: ${ask}`);
 }
 
-/** Expects a short wait to time out. On a stalled machine it may get no answer at all, and is then repeated. */
-export async function timesOut(wait) {
-  const unlessUnanswered = (error) => !["NoAnswer", "Unreachable"].includes(error.code) && error;
-  const error = await until(() => wait().then(() => assert.fail("the wait has a result"), unlessUnanswered));
-  assert(error instanceof api.TimeoutError, error);
-}
-
-/**
- * Runs a check of what the package promises only while nothing is slow, such as a number of requests. A failure counts unless the check has
- * taken a second, which is when a worker takes its event loop for blocked. Other limits are longer. A slow check is repeated.
- */
-export async function unlessSlow(check) {
-  for (const end = performance.now() + PATIENCE_MS; ; ) {
-    const began = performance.now();
-    try {
-      return await check();
-    } catch (error) {
-      if (performance.now() - began < 1_000 || performance.now() > end) throw error;
-    }
-  }
+/** Waits for a node that has just founded its cluster, and may not know the feature level yet. */
+export function untilLevelKnown(call) {
+  const unlessBelowLevel = (error) => (error.hint === "needs_level" ? false : Promise.reject(error));
+  return until(() => call().then(() => true, unlessBelowLevel));
 }
 
 export async function ephemeral() {
@@ -165,10 +149,6 @@ export async function recorder(fault = () => undefined) {
   await once(server.listen(0, "127.0.0.1").unref(), "listening");
   return Object.assign(proxy, { url: `http://127.0.0.1:${server.address().port}` });
 }
-
-/** The fault by which a `recorder` lacks the routes that version 0.3 lacks. */
-export const OLD_NODE = ({ route }) =>
-  /^queue\/(decline|suspicion|ended|(resume|fail|handle|ignore)-steps?|finish-call)$/.test(route) && 404;
 
 /** A client, a queue of its own, and workers that end with the test. */
 export function fixture(test, { clock, ...options } = {}) {

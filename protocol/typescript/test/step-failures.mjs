@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { once } from "node:events";
 import { describe, test } from "node:test";
 import { inherits } from "node:util";
-import { api, fixture, OLD_NODE, PATIENCE_MS, recorder, until, WAIT } from "./setup.mjs";
+import { api, fixture, PATIENCE_MS, recorder, until, WAIT } from "./setup.mjs";
 
 const DAY_MS = 86_400_000;
 const DOWN = new Error("down");
@@ -250,23 +250,6 @@ describe("a step that fails", { concurrency: true, timeout: 3 * PATIENCE_MS }, (
     await job.runNow();
     await assert.rejects(job.result(), /rename the step/);
     assert.equal(job.effects(), "large");
-  });
-
-  test("is compensated only in the job's last attempt until the cluster is upgraded", async (t) => {
-    let isUpgraded = false;
-    const proxy = await recorder((noted) => !isUpgraded && OLD_NODE(noted));
-    const own = fixture(t, { urls: proxy.url });
-    const one = own.task("one", () => 1);
-    const job = await start(own, async (job, step) => {
-      if (isUpgraded) return step("stored", REFUSED).catch(() => job.sleep("nap", 50));
-      assert.equal(await job.call("one", one), 1);
-      return saga(DOWN, DOWN, DOWN)(job, step).catch(() => Promise.reject(REFUSED));
-    });
-    await assert.rejects(job.result(), /refused/);
-    isUpgraded = true;
-    await job.runNow();
-    await job.result();
-    assert.equal(job.effects(), "charge ship ship ship refund stored");
   });
 });
 

@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { describe, test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
-import { fixture, OLD_NODE, PATIENCE_MS, recorder, standIn, until, WAIT } from "./setup.mjs";
+import { fixture, PATIENCE_MS, recorder, standIn, until, WAIT } from "./setup.mjs";
 
 const DAY_MS = 86_400_000;
 const ONCE = { attempts: 1 };
@@ -159,19 +159,6 @@ describe("a job with steps", { concurrency: true, timeout: 3 * PATIENCE_MS }, ()
     }
   });
 
-  test("refuses a wait after a caught failure on an old node, unless the step has worked since", async (t) => {
-    const { task, work } = fixture(t, { urls: (await recorder(OLD_NODE)).url });
-    const flow = task("flow", async (job) => {
-      await job.step("charge", () => assert.fail("declined")).catch(() => job.data && job.step("charge", () => {}));
-      // A short sleep may be over when a slow request for it is repeated, and is then no wait.
-      await job.sleep("nap", job.data ? 300 : DAY_MS);
-      return "done";
-    });
-    work();
-    await assert.rejects(flow.result(await flow.send(false, ONCE), WAIT), /'charge' would run again .* inside the step/);
-    assert.equal(await flow.result(await flow.send(true, ONCE), WAIT), "done");
-  });
-
   test("is woken by its signal although a request to ignore that wait arrives late", async (t) => {
     const { trine, queue, task } = fixture(t);
     const proxy = await recorder(async (noted) => {
@@ -195,11 +182,9 @@ describe("a job with steps", { concurrency: true, timeout: 3 * PATIENCE_MS }, ()
     assert.equal(await flow.result(job, WAIT), 7);
   });
 
-  test("repeats a request and not the work while the cluster is full or away, and uses no attempt", async (t) => {
-    const full = { code: "QueueFull", outcome: "not_done", detail: "no room" };
+  test("repeats a request and not the work while the cluster is away, and uses no attempt", async (t) => {
     const away = { code: "NoLeader", outcome: "not_done", detail: "no leader", retry_after_ms: 1_100 };
-    const old = { code: "UnknownCommand", outcome: "refused", detail: "below level 5" };
-    const faults = { "/v1/queue/resume-steps": [old], "/v1/queue/steps": [full], "/v1/queue/step": [away, full] };
+    const faults = { "/v1/queue/resume-steps": [away], "/v1/queue/step": [away] };
     const { queue, task } = fixture(t);
     const { trine, work } = fixture(t, { urls: await standIn((path) => faults[path]?.shift()), deadline: 1_000 });
     let runs = 0;

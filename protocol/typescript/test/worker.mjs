@@ -7,7 +7,8 @@ import { writeFileSync } from "node:fs";
 import { createRequire } from "node:module";
 import { join } from "node:path";
 import { describe, test } from "node:test";
-import { api, fixture, PATIENCE_MS, project, recorder, standIn, start, TESTS_AT_ONCE, timesOut, until, url, WAIT } from "./setup.mjs";
+import { stoppedClock } from "./clock.cjs";
+import { api, fixture, PATIENCE_MS, project, recorder, standIn, start, TESTS_AT_ONCE, until, url, WAIT } from "./setup.mjs";
 
 const internal = (name) => createRequire(import.meta.url)(join(project, `node_modules/trine/dist/cjs/${name}.js`));
 const never = () => new Promise(() => {});
@@ -307,7 +308,8 @@ describe("a worker", { concurrency: TESTS_AT_ONCE, timeout: 3 * PATIENCE_MS }, (
   });
 
   test("snoozes without using an attempt, and shows progress", async (t) => {
-    const { task, work } = fixture(t);
+    const clock = stoppedClock();
+    const { task, work } = fixture(t, { clock });
     const busy = task("busy", async (job) => {
       await job.updateProgress({ attempt: job.attempt });
       throw new api.Snooze(86_400_000);
@@ -316,7 +318,9 @@ describe("a worker", { concurrency: TESTS_AT_ONCE, timeout: 3 * PATIENCE_MS }, (
     const job = await busy.send(undefined, { attempts: 1 });
     await until(async () => (await busy.state(job)).state === "delayed");
     assert.deepEqual((await busy.state(job)).progress, { attempt: 1 });
-    await timesOut(() => busy.result(job, { timeout: 1 }));
+    const waiting = busy.result(job, { timeout: 1 });
+    clock.advance(1);
+    await assert.rejects(waiting, api.TimeoutError);
   });
 
   test("names the arguments of another language by params", async (t) => {
@@ -353,17 +357,11 @@ describe("a worker", { concurrency: TESTS_AT_ONCE, timeout: 3 * PATIENCE_MS }, (
   });
 });
 
-test("the default drain gives jobs back within 30 seconds", () => {
-  const { GRACE_MS_DEFAULT, DRAIN_MS_DEFAULT } = internal("worker");
-  assert.ok(GRACE_MS_DEFAULT + internal("attempt").NOTICE_MS < DRAIN_MS_DEFAULT);
-  assert.ok(DRAIN_MS_DEFAULT < 30_000);
-});
-
 test("a worker that cannot store results stops taking jobs", async (t) => {
   let mayStore = false;
   const proxy = await recorder(async ({ route, body }) => {
-    // As a node up to 0.4.0 does.
-    if (body.with_results) return { code: "InvalidArgument", outcome: "refused", detail: "/with_results is unknown" };
+    // Each job then sends its result alone.
+    if (body.with_results?.length) return { code: "InvalidArgument", outcome: "refused", detail: "no" };
     if (route === "queue/ack") await until(() => mayStore);
     return undefined;
   });
