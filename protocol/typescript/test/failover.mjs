@@ -68,13 +68,12 @@ describe("a client in an outage", { concurrency: true, timeout: 3 * PATIENCE_MS 
   });
 
   test("says what has answered at a wrong address", async (t) => {
-    const calls = { "cache/get": (trine) => trine.cache.get("a"), "lock/acquire": (trine) => trine.withLock("a", assert.fail) };
-    for (const [route, call] of Object.entries(calls)) {
+    for (const call of [(trine) => trine.cache.get("a"), (trine) => trine.withLock("a", assert.fail)]) {
       const clock = stoppedClock();
       let tries = 0;
       const urls = await standIn((path) => {
-        // The second try shows that the client has read the first answer.
-        if (path === `/v1/${route}` && ++tries === 2) clock.advance(2 * PATIENCE_MS);
+        // A second request shows that the client has read the first answer, so its deadline may pass.
+        if (path.startsWith("/v1/") && ++tries >= 2) clock.advance(2 * PATIENCE_MS);
         return 404;
       });
       await assert.rejects(call(fixture(t, { urls, clock }).trine), /answers 404.*address of a node/);
