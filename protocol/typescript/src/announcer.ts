@@ -9,6 +9,7 @@ import { Address, showsRunningNode } from "./addresses.js";
 import { warn } from "./blocked.js";
 import { pause } from "./call.js";
 import { now } from "./clock.js";
+import { giveUpAfter } from "./exchange.js";
 import type { Nodes, Request } from "./http.js";
 import { type HeldJob, heldJobs, taskOf } from "./intake.js";
 import { stringifyRequest } from "./json.js";
@@ -46,7 +47,7 @@ function describeJob(job: HeldJob): AnnouncedJob {
 function post(address: Address, body: string): Promise<boolean> {
   return new Promise((resolve) => {
     const request = address.open("POST", "/v1/job/announce-worker");
-    const limit = setTimeout(() => request.destroy(), ANSWER_MS);
+    const limit = giveUpAfter(ANSWER_MS, () => request.destroy());
     request.on("close", () => clearTimeout(limit));
     request.on("error", () => resolve(false));
     request.on("response", (response) => response.resume().on("close", () => resolve(showsRunningNode(response))));

@@ -34,7 +34,7 @@ Object.assign(require(${JSON.stringify(internalPath("timers.js"))}).processClock
 const trine = new (require("trine").Trine)({}, clock);`;
 const ROUND_TRIP = `const echo = trine.task("echo", { queue, keep: 600_000, timeout: 600_000 }, (job) => job.step("s", () => job.data));
 const worker = trine.worker();
-echo.send(7).then((job) => echo.result(job)).then(console.log).then(() => worker.close());`;
+echo.send(7).then((job) => echo.result(job, ${JSON.stringify(WAIT)})).then(console.log).then(() => worker.close());`;
 
 function runProgram(t, code, env = { TRINE_URLS: url }) {
   return run(process.execPath, ["-e", HEAD + code, fixture(t).queue], { env, timeout: PATIENCE_MS });
@@ -121,7 +121,7 @@ describe("a guest", { concurrency: TESTS_AT_ONCE, timeout: 3 * PATIENCE_MS }, ()
     const settings = [`process.env.NODE_TLS_REJECT_UNAUTHORIZED = "0";`];
     if (tls.setDefaultCACertificates) settings.push(`require("node:tls").setDefaultCACertificates([${JSON.stringify(cert)}]);`);
     const env = { TRINE_URLS: `https://127.0.0.1:${front.address().port}` };
-    for (const setting of settings) assert.equal(await runProgram(t, setting + CLIENT + ROUND_TRIP, env), "7\n");
+    for (const setting of settings) assert.equal(await runProgram(t, setting + BE_PATIENT + CLIENT + ROUND_TRIP, env), "7\n");
   });
 
   test("leaves no poll and no wait for a lock behind a proxy that keeps requests alive", async (t) => {
