@@ -25,6 +25,7 @@ func (r *workerRun) checkLevel(queue string) bool {
 		if !needsLevel(err) {
 			return err == nil || hasOutcome(err, Refused)
 		}
+		r.isLevelRefused.Store(true)
 		isNodeTooOld := isNoSuchRoute(err)
 		if !isNodeTooOld && !r.hasLeaders() {
 			lastLeaderless = clock.read()

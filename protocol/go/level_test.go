@@ -67,7 +67,17 @@ func TestAWorkerBelowLevel6EndsAndCostsNoAttempt(t *testing.T) {
 			b := setUp(t)
 			task := Task[int, int]{Name: "task", Queue: b.name, MaxAttempts: 1, Keep: time.Hour}
 			sent := must(task.Send(b.ctx, b.Client, 0, nil))
-			client := b.refusing(refuse, "job/tasks")
+			var hasPolled atomic.Bool
+			client := b.through(func(w http.ResponseWriter, r *http.Request, node http.Handler) {
+				if r.URL.Path == "/v1/job/tasks" {
+					refuse(w)
+					return
+				}
+				if r.URL.Path == "/v1/queue/receive" {
+					hasPolled.Store(true)
+				}
+				node.ServeHTTP(w, r)
+			})
 			clock := stopClock(&client.clock)
 			worker := NewWorker(client, WorkerConfig{Visibility: time.Hour})
 			task.Handle(worker, func(context.Context, *Job[int]) (int, error) { return 0, Reject(errors.New("has run")) })
@@ -79,6 +89,7 @@ func TestAWorkerBelowLevel6EndsAndCostsNoAttempt(t *testing.T) {
 				return len(ended) > 0
 			})
 			b.asksForUpgrade(<-ended)
+			b.equal(hasPolled.Load(), false)
 
 			serve(b, task, WorkerConfig{}, func(_ context.Context, job *Job[int]) (int, error) { return job.Attempt, nil })
 			b.equal(must(task.Result(b.ctx, b.Client, sent)), 1)

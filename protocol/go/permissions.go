@@ -121,6 +121,10 @@ func (p *permissions) start() {
 	select {
 	case <-first:
 	case <-p.run.client.clock.after(firstCheckTime):
+		// A cluster that is too old may not take back a job that it has delivered, which would then lose an attempt.
+		if p.run.isLevelRefused.Load() {
+			<-first
+		}
 	}
 }
 

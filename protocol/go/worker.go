@@ -10,6 +10,7 @@ import (
 	"reflect"
 	"runtime"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
@@ -147,6 +148,8 @@ type workerRun struct {
 	// announcer keeps the worker and its running jobs in the list of workers.
 	announcer   *announcer
 	permissions *permissions
+	// isLevelRefused is set by the first refusal that checkLevel gets.
+	isLevelRefused atomic.Bool
 }
 
 // Run works until the context ends, and then drains: running jobs have the grace period to finish. After that their

@@ -15,8 +15,11 @@ const ASK_AGAIN_MS = 2_000;
 
 type Limits = Abortable & { deadline: number };
 
-/** Throws an error with `needsLevel` if the level is too low, and another if no node answers. The worker may take from the queue. */
-export async function checkLevel(nodes: Nodes, queue: string, limits: Limits, clock: Clock): Promise<void> {
+/**
+ * Throws an error with `needsLevel` if the level is too low, and another if no node answers. The worker must be permitted to take from the
+ * queue. `onDoubt` learns of each refusal that may be premature.
+ */
+export async function checkLevel(nodes: Nodes, queue: string, limits: Limits, clock: Clock, onDoubt: () => void): Promise<void> {
   let lastLeaderless = clock.now();
   for (;;) {
     try {
@@ -25,6 +28,7 @@ export async function checkLevel(nodes: Nodes, queue: string, limits: Limits, cl
     } catch (error) {
       if (!isRefusal(error) || error.code === "UnknownCommand") throw error;
       if (!needsLevel(error)) return;
+      onDoubt();
       if (!(await hasLeaders(nodes, limits))) lastLeaderless = clock.now();
       if (clock.now() - lastLeaderless >= DOUBT_MS) throw error;
     }

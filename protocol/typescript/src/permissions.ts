@@ -62,6 +62,7 @@ export class Permissions {
   #isRefused = false;
   /** Is set once `checkLevel` has passed. */
   #hasLevel = false;
+  #wasLevelRefused = false;
   #dueAt = 0;
   #lastCheck = Promise.resolve();
   #isCheckWaiting = false;
@@ -121,6 +122,8 @@ export class Permissions {
     const { signal } = this.#stopped;
     const rest = (ms: number) => pause(ms, signal).catch(() => {});
     await Promise.race([this.refresh(), rest(FIRST_CHECK_MS)]);
+    // A cluster that is too old may not take back a job that it has delivered, which would then lose an attempt.
+    if (this.#wasLevelRefused) await this.#lastCheck;
     while (!signal.aborted) {
       // Even without a change, because an intake whose poll was forbidden waits for this.
       this.listeners.onQueues(this.queues.filter((queue) => !this.isMissing(permissionToTake(queue))));
@@ -151,7 +154,9 @@ export class Permissions {
 
   async #checkLevel(queue: string): Promise<void> {
     try {
-      await checkLevel(this.#nodes, queue, this.#limits, this.clock);
+      await checkLevel(this.#nodes, queue, this.#limits, this.clock, () => {
+        this.#wasLevelRefused = true;
+      });
       this.#hasLevel = true;
     } catch (error) {
       if (error instanceof TrineError && needsLevel(error)) this.listeners.onRefusal(error);
