@@ -269,15 +269,15 @@ describe("a worker", { concurrency: TESTS_AT_ONCE, timeout: 3 * PATIENCE_MS }, (
     assert.deepEqual(events.completed, []);
   });
 
-  test("rejects such a result without its flag if the report with it is refused", async (t) => {
-    const proxy = await recorder(({ body }) => body.result_not_stored && 413);
+  test("flags such a result, so that its caller compensates nothing", async (t) => {
+    const proxy = await recorder();
     const { task, work } = fixture(t, { urls: proxy.url });
     const odd = task("odd", () => Number.NaN);
     work();
     await assert.rejects(odd.result(await odd.send(), WAIT), /dead: the result cannot be stored/);
     const flags = proxy.to("queue/nack").map(({ body }) => body.result_not_stored);
     // A slow try is joined by another, so each report may come more than once.
-    assert.deepEqual([...new Set(flags)], [true, undefined]);
+    assert.deepEqual([...new Set(flags)], [true]);
   });
 
   test("rejects a result on which a node would hang up", async (t) => {
