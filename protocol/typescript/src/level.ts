@@ -2,7 +2,7 @@
 // of steps. So a worker asks for something of that level before it starts its first job.
 
 import { pause } from "./call.js";
-import { isRefusal, needsLevel } from "./errors.js";
+import { isRefusal, needsLevel, TrineError } from "./errors.js";
 import type { Abortable, Nodes } from "./http.js";
 import type { Clock } from "./timers.js";
 
@@ -26,8 +26,12 @@ export async function checkLevel(nodes: Nodes, queue: string, limits: Limits, cl
       await nodes.call("job/tasks", { queue }, limits);
       return;
     } catch (error) {
-      if (!isRefusal(error) || error.code === "UnknownCommand") throw error;
-      if (!needsLevel(error)) return;
+      if (!(error instanceof TrineError) || error.code === "UnknownCommand") throw error;
+      // The outcome of a refusal is unknown if a second try is in flight, so only the code and the hint count here.
+      if (!needsLevel(error)) {
+        if (isRefusal(error)) return;
+        throw error;
+      }
       onDoubt();
       if (!(await hasLeaders(nodes, limits))) lastLeaderless = clock.now();
       if (clock.now() - lastLeaderless >= DOUBT_MS) throw error;

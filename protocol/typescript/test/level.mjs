@@ -6,7 +6,7 @@ import { stoppedClock } from "./clock.cjs";
 import { api, fixture, PATIENCE_MS, recorder, until, WAIT } from "./setup.mjs";
 
 const BELOW_LEVEL = { code: "InvalidArgument", outcome: "refused", detail: "too new", hint: "needs_level" };
-const ASKS_FOR_UPGRADE = { outcome: "refused", hint: "needs_level", message: /upgrade the nodes first, then run `trine cluster upgrade`/ };
+const ASKS_FOR_UPGRADE = { hint: "needs_level", message: /upgrade the nodes first, then run `trine cluster upgrade`/ };
 const DOUBT_MS = 10_000;
 
 describe("an upgrade", { concurrency: true, timeout: 3 * PATIENCE_MS }, () => {
