@@ -4,13 +4,11 @@
 use std::fs;
 use std::time::Duration;
 
-use rustix::process::Signal;
 use trine_testkit::process::Process;
 use trine_testkit::sandbox::{Ended, Sandbox};
 use trine_testkit::wait;
 
 use super::Nodes;
-use super::release::{FIRST, LEVEL};
 use crate::PATIENCE;
 use crate::generator::{Generator, UNTIL_ENDED};
 
@@ -102,9 +100,7 @@ fn certificates_and_their_ca_are_replaced_without_a_failed_call() {
 /// Starts each node again with these arguments, one after the other, as an operator does.
 fn restart(nodes: &mut Nodes, trine: &std::path::Path, more: impl Fn(usize) -> Vec<String>) {
     for node in 1..=3 {
-        let old = &mut nodes.processes[node - 1];
-        old.signal(Signal::TERM);
-        assert!(old.exit_within(PATIENCE).success(), "node{node} drains and ends");
+        nodes.stop(node);
         let more = more(node);
         let arguments: Vec<&str> = more.iter().map(String::as_str).collect();
         nodes.processes[node - 1] = Nodes::serve(&nodes.sandbox, trine, node, &arguments);
@@ -117,18 +113,16 @@ fn restart(nodes: &mut Nodes, trine: &std::path::Path, more: impl Fn(usize) -> V
 }
 
 #[test]
-#[ignore = "upgrades: needs the released binaries"]
-fn a_cluster_of_the_first_release_starts_to_enforce_tls_node_by_node() {
-    let mut nodes = Nodes::of(&FIRST);
+#[ignore = "upgrades: three rolling restarts under load"]
+fn a_cluster_starts_to_enforce_tls_node_by_node() {
     let new = crate::trine();
+    let mut nodes = Nodes::start(&new);
     done(&nodes.sandbox, "cert authority");
     done(&nodes.sandbox, "cert client load");
     (1..=3).for_each(|node| drop(done(&nodes.sandbox, &format!("cert node node{node}"))));
     let mut open = Generator::start(&nodes.sandbox, &[1, 2, 3], UNTIL_ENDED);
 
     let words = |text: String| text.split(' ').map(str::to_owned).collect::<Vec<_>>();
-    nodes.install(&new, &[]);
-    assert_eq!(nodes.upgrade()["level"], LEVEL);
     restart(&mut nodes, &new, |node| words(format!("--tls-dir node{node}.pem")));
     let access = nodes.sandbox.folder().join("access.toml");
     let rules = |mode: &str| {

@@ -3,16 +3,16 @@
     jobs.py fill  SQS_ADDRESS    leaves some of each, and their ids in jobs.json
     jobs.py check SQS_ADDRESS    finds all of that, and runs the stored tasks
 
-`program.rs` runs the first with the package of 0.2.0, and the second with today's.
+A fixture has what the first left with the package of its release. `program.rs` runs the second.
 """
 
 import asyncio
 import dataclasses
 import enum
 import json
-import random
 import subprocess
 import sys
+import time
 import urllib.request
 from pathlib import Path
 from typing import Any
@@ -21,10 +21,12 @@ import trine
 
 t = trine.connect(deadline=20)
 IDS = Path("jobs.json")
-MONTH = 30 * 86400
+YEAR = 365 * 86400
+# Nearly the longest time for which a cluster remembers the end of a job.
+KEEP = 9 * YEAR
 WORDS = ["a", "queue", "and", "a", "lock"]
 # A node keeps a value of this size in a file, and small ones in runs.
-VALUES = {"atlas": random.Random(1).randbytes(300_000)} | {f"page:{number}": b"%d" % number for number in range(200)}
+VALUES = {"atlas": bytes(range(251)) * 1200} | {f"page:{number}": b"%d" % number for number in range(200)}
 PARCELS = [f"parcel {number}".encode() for number in range(150)]
 LABEL = {"weight": {"DataType": "Number.grams", "StringValue": "250"}, "stamp": {"DataType": "Binary", "BinaryValue": "AAH+"}}
 
@@ -43,17 +45,17 @@ class Locker:
     street: str
 
 
-@t.task(queue="post", name="deliver", unique="order:{order}", keep=MONTH)
+@t.task(queue="post", name="deliver", unique="order:{order}", keep=KEEP)
 async def deliver(order: int, to: Home | Locker, speed: Speed) -> str:
     return f"{order} {type(to).__name__} {to.street} {speed.name}"
 
 
-@t.task(queue="{text}words", name="measure", keep=MONTH)
+@t.task(queue="{text}words", name="measure", keep=KEEP)
 async def measure(word: str) -> int:
     return len(word)
 
 
-@t.task(queue="text", name="lengths", keep=MONTH)
+@t.task(queue="text", name="lengths", keep=KEEP)
 async def lengths(job: trine.Job) -> list[int]:
     return await measure.results(job)
 
@@ -78,7 +80,7 @@ def send_letter(text: str) -> Any:
 async def fill_package() -> dict[str, Any]:
     async with t:
         await t.schedules.put("new-year", measure.prepare("january"), "0 0 1 1 *", tz="Europe/Lisbon")
-        await t.schedules.put("resting", measure.prepare("never"), every=MONTH)
+        await t.schedules.put("resting", measure.prepare("never"), every=YEAR)
         await t.schedules.pause("resting")
         await t.queue("calls").declare(in_flight_max=2)
         await t.queue("calls").send_many(range(5))
@@ -87,7 +89,8 @@ async def fill_package() -> dict[str, Any]:
         await deliver.cancel(cancelled)
         return {
             "cancelled": cancelled.id,
-            "delayed": (await deliver.options(delay=MONTH).send(2, Locker("Mill Lane"), Speed.EXPRESS)).id,
+            "kept until": time.time() + KEEP - 3600,
+            "delayed": (await deliver.options(delay=1000 * YEAR).send(2, Locker("Mill Lane"), Speed.EXPRESS)).id,
             "join": (await lengths.after(map(measure.prepare, WORDS)).send()).id,
             "parcels": [sent.id for sent in await t.queue("parcels").send_many(PARCELS)],
         }
@@ -103,7 +106,8 @@ def fill_sqs() -> dict[str, Any]:
 
 async def check_package(ids: dict[str, Any]) -> None:
     async with t:
-        assert (await deliver.state(ids["cancelled"])).state == "Cancelled"
+        if time.time() < ids["kept until"]:
+            assert (await deliver.state(ids["cancelled"])).state == "Cancelled"
         second = await deliver.send(2, Home("elsewhere"), Speed.EXPRESS)
         assert (second.duplicate, second.id) == (True, ids["delayed"]), second
         assert await deliver.run_now(second)

@@ -1,6 +1,8 @@
-//! Two versions in one cluster: a released one and this one, forth and back under load, and then the new feature level.
+//! Upgrades: from the last release node by node and under load, and from the data of every release with a full stop.
 
 mod enforce_tls;
+mod fixtures;
+mod older;
 mod program;
 mod release;
 mod removal;
@@ -8,19 +10,18 @@ mod replicas;
 mod stored;
 
 use std::path::Path;
-use std::process::Command;
 use std::time::Duration;
 
 use rustix::process::Signal;
 use serde_json::{Value, json};
-use trine_testkit::ports::QUEUE_HTTP;
+use trine_core::level::HIGHEST as HIGHEST_LEVEL;
+use trine_testkit::ports::{QUEUE_HTTP, SQS};
 use trine_testkit::process::{self, Process};
 use trine_testkit::sandbox::Sandbox;
 use trine_testkit::{http, wait};
 
 use crate::PATIENCE;
 use crate::generator::{Generator, UNTIL_ENDED};
-use release::{FIFTH, FIRST, FOURTH, LEVEL, Release, SECOND, SIXTH, THIRD};
 
 /// Three nodes that may run different versions.
 pub(crate) struct Nodes {
@@ -30,20 +31,31 @@ pub(crate) struct Nodes {
 
 impl Nodes {
     pub(crate) fn start(trine: &Path) -> Self {
+        Self::start_with(trine, &[])
+    }
+
+    fn start_with(trine: &Path, more: &[&str]) -> Self {
+        Self::start_each(|sandbox, node| Self::serve(sandbox, trine, node, more))
+    }
+
+    fn start_with_sqs(trine: &Path) -> Self {
+        Self::start_each(|sandbox, node| {
+            Self::serve(sandbox, trine, node, &["--listen-sqs", &sandbox.address(SQS, node).to_string()])
+        })
+    }
+
+    fn start_each(serve: impl Fn(&Sandbox, usize) -> Process) -> Self {
         let sandbox = Sandbox::busy(crate::trine());
-        let processes = (1..=3).map(|node| Self::serve(&sandbox, trine, node, &[])).collect();
-        let nodes = Self { processes, sandbox };
+        let nodes = Self { processes: (1..=3).map(|node| serve(&sandbox, node)).collect(), sandbox };
         nodes.wait_until_ready();
         nodes
     }
 
-    /// A cluster of a release, at the feature level of that release.
-    pub(crate) fn of(release: &Release) -> Self {
-        let nodes = Self::start(&release.file("trine"));
-        // A new cluster of 0.1.1 may stay at level 1.
-        if release.level > FIRST.level {
-            assert_eq!(nodes.upgrade()["level"], release.level);
-        }
+    /// A new cluster of the last release, which has the feature level of that release.
+    fn of_last_release() -> Self {
+        let old = release::file("trine");
+        let nodes = Self::start(&old);
+        assert_eq!(nodes.level(&old), release::LEVEL);
         nodes
     }
 
@@ -62,12 +74,28 @@ impl Nodes {
     /// Installs a version on every node, one after the other, as an operator does.
     pub(crate) fn install(&mut self, trine: &Path, more: &[&str]) {
         for node in 1..=3 {
-            let old = &mut self.processes[node - 1];
-            old.signal(Signal::TERM);
-            assert!(old.exit_within(PATIENCE).success(), "node{node} drains and ends");
-            self.processes[node - 1] = Self::serve(&self.sandbox, trine, node, more);
-            self.wait_until_ready();
+            self.install_on(node, trine, more);
         }
+    }
+
+    fn install_on(&mut self, node: usize, trine: &Path, more: &[&str]) {
+        self.stop(node);
+        self.processes[node - 1] = Self::serve(&self.sandbox, trine, node, more);
+        self.wait_until_ready();
+    }
+
+    fn stop(&mut self, node: usize) {
+        let process = &mut self.processes[node - 1];
+        process.signal(Signal::TERM);
+        assert!(process.exit_within(PATIENCE).success(), "node{node} drains and ends");
+    }
+
+    /// The feature level, as this command line reports it.
+    fn level(&self, trine: &Path) -> u32 {
+        let mut command = process::command(trine);
+        command.args(["status", "--json", "--endpoints", &self.sandbox.endpoints(&[1, 2, 3])]);
+        let status: Value = serde_json::from_slice(&command.output().expect("it starts").stdout).expect("one object");
+        serde_json::from_value(status["level"].clone()).unwrap_or_else(|_| panic!("no level: {status}"))
     }
 
     pub(crate) fn upgrade(&self) -> Value {
@@ -78,68 +106,53 @@ impl Nodes {
     }
 }
 
-fn go_forth_and_back_under_load(release: &Release) {
-    let (old, mut nodes) = (release.file("trine"), Nodes::of(release));
-    let new = crate::trine();
+#[test]
+#[ignore = "upgrades: needs the last release"]
+fn a_rolling_upgrade_under_load_fails_no_call_and_can_be_taken_back_until_the_level_rises() {
+    let (old, new) = (release::file("trine"), crate::trine());
+    let mut nodes = Nodes::of_last_release();
     let mut generator = Generator::start(&nodes.sandbox, &[1, 2, 3], UNTIL_ENDED);
     for version in [&new, &old, &new] {
         nodes.install(version, &[]);
+        generator.works_on();
     }
-    assert_eq!(nodes.upgrade()["level"], LEVEL);
+    assert_eq!(nodes.upgrade()["level"], HIGHEST_LEVEL);
     generator.works_on();
     generator.end_load();
-    generator.finish();
+    let report = generator.finish();
+    for (name, operation) in report["operations"].as_object().expect("operations by name") {
+        assert!(operation["failed"] == 0 && operation["unknown"] == 0, "{name}: {operation}");
+    }
     replicas::assert_they_agree(&nodes.sandbox);
 
     nodes.processes[0].kill();
     nodes.processes[0] = Nodes::serve(&nodes.sandbox, &old, 1, &[]);
     assert!(!nodes.processes[0].exit_within(PATIENCE).success());
     let printed = nodes.processes[0].printed();
-    let why = if release.level == FIRST.level { "this program reads format 1" } else { "install Trine 0.6.0 or later" };
-    assert!(printed.contains(why), "{printed}");
+    assert!(printed.contains("install Trine 0.6.0 or later"), "{printed}");
 }
 
 #[test]
-#[ignore = "upgrades: needs the released binaries"]
-fn nodes_of_the_first_release_go_to_the_new_version_and_back_under_load_and_the_level_rises_at_the_end() {
-    go_forth_and_back_under_load(&FIRST);
+#[ignore = "upgrades: needs the last release"]
+fn cluster_upgrade_fails_while_a_node_of_the_last_release_is_left() {
+    let new = crate::trine();
+    let mut nodes = Nodes::of_last_release();
+    for node in [1, 2] {
+        nodes.install_on(node, &new, &[]);
+    }
+    let ended = nodes.sandbox.run(["cluster", "upgrade", "--endpoints", &nodes.sandbox.endpoints(&[1, 2, 3])]);
+    assert!(ended.code != 0 && ended.printed.contains("node3"), "{ended:?}");
+    assert_eq!(nodes.level(&new), release::LEVEL);
+
+    nodes.install_on(3, &new, &[]);
+    assert_eq!(nodes.upgrade()["level"], HIGHEST_LEVEL);
 }
 
 #[test]
-#[ignore = "slow: needs the released binaries"]
-fn nodes_of_the_second_release_go_to_the_new_version_and_back_under_load_and_the_level_rises_at_the_end() {
-    go_forth_and_back_under_load(&SECOND);
-}
-
-#[test]
-#[ignore = "slow: needs the released binaries"]
-fn nodes_of_the_third_release_go_to_the_new_version_and_back_under_load_and_the_level_rises_at_the_end() {
-    go_forth_and_back_under_load(&THIRD);
-}
-
-#[test]
-#[ignore = "slow: needs the released binaries"]
-fn nodes_of_the_fourth_release_go_to_the_new_version_and_back_under_load_and_the_level_rises_at_the_end() {
-    go_forth_and_back_under_load(&FOURTH);
-}
-
-#[test]
-#[ignore = "upgrades: needs the released binaries"]
-fn nodes_of_the_fifth_release_go_to_the_new_version_and_back_under_load() {
-    go_forth_and_back_under_load(&FIFTH);
-}
-
-#[test]
-#[ignore = "upgrades: needs the released binaries"]
-fn nodes_of_the_sixth_release_go_to_the_new_version_and_back_under_load() {
-    go_forth_and_back_under_load(&SIXTH);
-}
-
-#[test]
-#[ignore = "upgrades: needs the released binaries"]
+#[ignore = "upgrades: needs the last release"]
 fn the_doctor_and_the_backups_of_both_versions_work_in_the_middle_of_an_upgrade() {
-    let (old, new) = (THIRD.file("trine"), crate::trine());
-    let mut nodes = Nodes::of(&THIRD);
+    let (old, new) = (release::file("trine"), crate::trine());
+    let mut nodes = Nodes::of_last_release();
     nodes.processes[0].kill();
     nodes.processes[0] = Nodes::serve(&nodes.sandbox, &new, 1, &[]);
     nodes.wait_until_ready();
@@ -153,7 +166,7 @@ fn the_doctor_and_the_backups_of_both_versions_work_in_the_middle_of_an_upgrade(
             Some(run(asks, "doctor", node)).filter(|said| said.status.code() == Some(7))
         });
         let said = String::from_utf8_lossy(&said.stdout);
-        assert!(said.contains("node2 (0.2.0), node3 (0.2.0)") && !said.contains("[measurements]"), "{said}");
+        assert!(said.contains("node2 (0.5.0), node3 (0.5.0)") && !said.contains("[measurements]"), "{said}");
         // Until the level rises, whoever goes back to the old version can restore each backup.
         let saved = run(asks, "backup mixed.bak --force", node);
         assert!(saved.status.success(), "{saved:?}");
@@ -163,9 +176,9 @@ fn the_doctor_and_the_backups_of_both_versions_work_in_the_middle_of_an_upgrade(
 }
 
 #[test]
-#[ignore = "upgrades: needs the released binaries"]
+#[ignore = "upgrades: needs the last release"]
 fn a_new_node_takes_older_ones_for_neither_dead_nor_lost() {
-    let mut nodes = Nodes::of(&SECOND);
+    let mut nodes = Nodes::of_last_release();
     nodes.processes[0].kill();
     nodes.processes[0] = Nodes::serve(&nodes.sandbox, &crate::trine(), 1, &[]);
     nodes.wait_until_ready();
@@ -175,17 +188,7 @@ fn a_new_node_takes_older_ones_for_neither_dead_nor_lost() {
         wait::until_blocking(what, PATIENCE, || Some(show()).filter(is_it))
     };
     let shown = until_shown("no problem", &|shown| shown["problems"] == json!([]));
-    assert!(
-        shown["warnings"][0].as_str().is_some_and(|it| it.starts_with("node2 is connected and runs 0.1.1")),
-        "{shown}"
-    );
-    assert_eq!(shown["nodes"][2]["version"], "0.1.1");
-    for endpoint in [1, 2].map(|node| nodes.sandbox.endpoints(&[node])) {
-        let said = wait::until_blocking("a doctor that finds no problem", PATIENCE, || {
-            Some(nodes.sandbox.run(["doctor", "--endpoints", &endpoint])).filter(|said| said.code == 7)
-        });
-        assert!(said.printed.contains("[versions]") && said.printed.contains("node2, node3 are unknown"), "{said:?}");
-    }
+    assert_eq!(shown["nodes"][2]["version"], release::VERSION, "{shown}");
     nodes.processes[2].kill();
     until_shown("a dead node", &|shown| shown["problems"] == json!(["node3 does not answer"]));
 }
@@ -198,7 +201,7 @@ fn what_the_next_version_adds_is_written_once_every_node_reads_it() {
     let mut nodes = Nodes::start(&new);
     nodes.install(&new, &next);
     let generator = Generator::start(&nodes.sandbox, &[1, 2, 3], Duration::from_secs(10));
-    assert_eq!(nodes.upgrade()["level"], LEVEL + 1);
+    assert_eq!(nodes.upgrade()["level"], HIGHEST_LEVEL + 1);
     generator.finish();
     replicas::assert_they_agree(&nodes.sandbox);
     // The version before it cannot go on from here, and says what to install.
@@ -206,28 +209,20 @@ fn what_the_next_version_adds_is_written_once_every_node_reads_it() {
     nodes.processes[0] = Nodes::serve(&nodes.sandbox, &new, 1, &[]);
     assert!(!nodes.processes[0].exit_within(PATIENCE).success());
     let printed = nodes.processes[0].printed();
-    assert!(printed.contains(&format!("the cluster has feature level {}", LEVEL + 1)), "{printed}");
+    assert!(printed.contains(&format!("the cluster has feature level {}", HIGHEST_LEVEL + 1)), "{printed}");
 }
 
 #[test]
-#[ignore = "upgrades: needs the released binaries"]
+#[ignore = "upgrades: needs the last release"]
 fn the_old_command_line_and_load_generator_work_with_new_nodes_and_the_new_ones_with_old_nodes() {
-    std::thread::scope(|scope| {
-        for release in [FIRST, SECOND, THIRD, FOURTH] {
-            scope.spawn(move || clients_and_nodes_mix(&release));
-        }
-    });
-}
-
-fn clients_and_nodes_mix(release: &Release) {
-    let (old, old_loadgen) = (release.file("trine"), release.file("trine-loadgen"));
+    let (old, old_loadgen) = (release::file("trine"), release::file("trine-loadgen"));
     let new = crate::trine();
     let new_loadgen = Path::new(env!("CARGO_BIN_EXE_trine-loadgen"));
     for (serves, asks, loads) in [(&new, &old, old_loadgen.as_path()), (&old, &new, new_loadgen)] {
         let nodes = Nodes::start(serves);
         let endpoints = nodes.sandbox.endpoints(&[1, 2, 3]);
         let run = |program: &Path, arguments: &[&str]| {
-            let mut command: Command = process::command(program);
+            let mut command = process::command(program);
             let output = command.args(arguments).args(["--endpoints", &endpoints]).output().expect("it starts");
             let printed = String::from_utf8_lossy(&output.stdout).trim().to_owned();
             assert!(output.status.success(), "{arguments:?}: {output:?}");

@@ -3,16 +3,15 @@
 use trine_testkit::ports::{CLIENT, QUEUE_HTTP};
 use trine_testkit::{http, process, wait};
 
-use super::Nodes;
-use super::release::{FIFTH, LEVEL};
+use super::{HIGHEST_LEVEL, Nodes, release};
 use crate::PATIENCE;
 use crate::generator::{Generator, UNTIL_ENDED};
 
 #[test]
-#[ignore = "upgrades: needs the released binaries"]
-fn a_removal_that_the_fifth_release_began_finishes_after_the_upgrade() {
-    let (old, new) = (FIFTH.file("trine"), crate::trine());
-    let Nodes { mut processes, sandbox } = Nodes::of(&FIFTH);
+#[ignore = "upgrades: needs the last release"]
+fn a_removal_that_the_last_release_began_finishes_after_the_upgrade() {
+    let (old, new) = (release::file("trine"), crate::trine());
+    let Nodes { mut processes, sandbox } = Nodes::of_last_release();
     let operate = |trine, words: &[&str]| {
         let mut command = process::command(trine);
         command.arg("cluster").args(words).env("TRINE_ENDPOINTS", sandbox.endpoints(&[1, 3, 4]));
@@ -33,7 +32,7 @@ fn a_removal_that_the_fifth_release_began_finishes_after_the_upgrade() {
     assert!(processes[1].exit_within(PATIENCE).success(), "the removed node ends by itself");
     operate(&new, &["remove", "node2"]);
     assert!(!operate(&new, &["status"]).contains("node2"));
-    assert!(operate(&new, &["upgrade", "--json"]).contains(&format!("\"level\":{LEVEL}")));
+    assert!(operate(&new, &["upgrade", "--json"]).contains(&format!("\"level\":{HIGHEST_LEVEL}")));
     generator.works_on();
     generator.end_load();
     generator.finish();

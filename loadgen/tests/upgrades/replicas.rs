@@ -50,17 +50,25 @@ fn with_loose_cells(records: Records) -> Records {
     records
 }
 
-/// The state of every group as this node has it.
-fn state(sandbox: &Sandbox, endpoints: &str, node: &str) -> Vec<Records> {
-    let file = sandbox.folder().join("replica.bak");
-    // A calm cluster spreads its leaders by itself, so the node may lose a group before the backup ends.
+/// Makes a node lead every group, and returns the first result of `work` after which it still does. A calm cluster spreads
+/// its leaders by itself, so the node may lose a group before the work ends.
+pub(super) fn while_leading<T>(sandbox: &Sandbox, node: usize, mut work: impl FnMut() -> Option<T>) -> T {
+    let (endpoints, node) = (sandbox.endpoints(&[1, 2, 3]), format!("node{node}"));
     wait::until_blocking("a node to lead every group", PATIENCE, || {
         for group in 0..GROUPS {
-            sandbox.run(["cluster", "transfer", &group.to_string(), node, "--endpoints", endpoints]);
+            sandbox.run(["cluster", "transfer", &group.to_string(), &node, "--endpoints", &endpoints]);
         }
-        let path = file.display().to_string();
-        let ended = sandbox.run(["backup", &path, "--force", "--endpoints", endpoints]);
-        (ended.code == 0 && leaders(sandbox, endpoints)?.iter().all(|leader| leader == node)).then_some(())
+        let result = work()?;
+        leaders(sandbox, &endpoints)?.iter().all(|leader| *leader == node).then_some(result)
+    })
+}
+
+/// The state of every group as this node has it.
+fn state(sandbox: &Sandbox, endpoints: &str, node: usize) -> Vec<Records> {
+    let file = sandbox.folder().join("replica.bak");
+    let path = file.display().to_string();
+    while_leading(sandbox, node, || {
+        (sandbox.run(["backup", &path, "--force", "--endpoints", endpoints]).code == 0).then_some(())
     });
     let mut reader = Reader::open(BufReader::new(File::open(file).expect("the backup"))).expect("it is whole");
     let mut groups: Vec<Records> = Vec::new();
@@ -87,11 +95,11 @@ fn state(sandbox: &Sandbox, endpoints: &str, node: &str) -> Vec<Records> {
 /// Fails if two replicas differ.
 pub(crate) fn assert_they_agree(sandbox: &Sandbox) {
     let endpoints = sandbox.endpoints(&[1, 2, 3]);
-    let of_all = || ["node1", "node2", "node3"].map(|node| state(sandbox, &endpoints, node));
+    let of_all = || [1, 2, 3].map(|node| state(sandbox, &endpoints, node));
     // A leader may still plan a schedule. The cluster was at rest if the first node has the same state afterwards.
     let [first, others @ ..] = wait::until_blocking("the cluster to be at rest", PATIENCE, || {
         Some(of_all()).filter(|[first, others @ ..]| {
-            others.iter().all(|it| it == first) || *first == state(sandbox, &endpoints, "node1")
+            others.iter().all(|it| it == first) || *first == state(sandbox, &endpoints, 1)
         })
     });
     assert!(first.iter().all(|records| !records.is_empty()), "there is state to compare");

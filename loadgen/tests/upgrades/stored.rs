@@ -1,14 +1,12 @@
-//! Data stored by a released version is readable by this one, before and after the feature level rises. Until it
-//! rises, the released version reads the data again.
+//! Data stored by the last release is readable by this one, before and after the feature level rises. Until it
+//! rises, that release reads the data again.
 
 use std::path::Path;
 
 use serde_json::Value;
 use trine_testkit::{process, wait};
 
-use super::Nodes;
-use super::release::{FIFTH, FIRST, FOURTH, LEVEL, Release, SECOND, SIXTH, THIRD};
-use super::replicas;
+use super::{HIGHEST_LEVEL, Nodes, release, replicas};
 
 /// One of everything that outlives a restart. `RECEIPT` stands for what the last `queue pull` printed.
 const STORES: [&str; 24] = [
@@ -60,8 +58,8 @@ const QUESTIONS: [&str; 18] = [
     "cache ls",
 ];
 
-/// What feature level 3 adds to [`STORES`].
-const STORES_OF_LEVEL_3: [&str; 15] = [
+/// The same for jobs, schedules and limits.
+const JOB_STORES: [&str; 15] = [
     "queue push jobs running --unique running --keep 30d --header lang=en",
     "queue push jobs waiting --unique waiting --delay 30d",
     "queue pull jobs --json --visibility-ms 3600000",
@@ -79,8 +77,8 @@ const STORES_OF_LEVEL_3: [&str; 15] = [
     "cache add window 3 --ttl 30d",
 ];
 
-/// What feature level 3 adds to [`QUESTIONS`].
-const QUESTIONS_OF_LEVEL_3: [&str; 10] = [
+/// Questions about [`JOB_STORES`].
+const JOB_QUESTIONS: [&str; 10] = [
     "queue state jobs --unique running",
     "queue state jobs --unique waiting",
     "queue state joined --unique sum",
@@ -117,7 +115,7 @@ fn lasting(value: &mut Value) {
             members.values_mut().for_each(lasting);
         }
         Value::Array(items) => items.iter_mut().for_each(lasting),
-        // The first release prints an attempt as one text, which ends with its time.
+        // The field `history` has each attempt as one text, which ends with its time.
         Value::String(text) => text.truncate(text.find("ended_ms: ").unwrap_or(text.len())),
         _ => {}
     }
@@ -143,50 +141,12 @@ fn assert_same(stored: &[Answer], now: &[Answer], when: &str) {
 }
 
 #[test]
-#[ignore = "upgrades: needs the released binaries"]
-fn what_the_first_release_stored_is_there_with_this_one() {
-    assert_nothing_is_lost_of(&FIRST);
-}
-
-#[test]
-#[ignore = "upgrades: needs the released binaries"]
-fn what_the_second_release_stored_is_there_with_this_one() {
-    assert_nothing_is_lost_of(&SECOND);
-}
-
-#[test]
-#[ignore = "upgrades: needs the released binaries"]
-fn what_the_third_release_stored_is_there_with_this_one() {
-    assert_nothing_is_lost_of(&THIRD);
-}
-
-#[test]
-#[ignore = "upgrades: needs the released binaries"]
-fn what_the_fourth_release_stored_is_there_with_this_one() {
-    assert_nothing_is_lost_of(&FOURTH);
-}
-
-#[test]
-#[ignore = "upgrades: needs the released binaries"]
-fn what_the_fifth_release_stored_is_there_with_this_one() {
-    assert_nothing_is_lost_of(&FIFTH);
-}
-
-#[test]
-#[ignore = "upgrades: needs the released binaries"]
-fn what_the_sixth_release_stored_is_there_with_this_one() {
-    assert_nothing_is_lost_of(&SIXTH);
-}
-
-fn assert_nothing_is_lost_of(release: &Release) {
-    let (old, mut nodes) = (release.file("trine"), Nodes::of(release));
-    let new = crate::trine();
+#[ignore = "upgrades: needs the last release"]
+fn what_the_last_release_stored_is_there_with_this_one_and_after_a_rollback() {
+    let (old, new) = (release::file("trine"), crate::trine());
+    let mut nodes = Nodes::of_last_release();
     let endpoints = nodes.sandbox.endpoints(&[1, 2, 3]);
-    let (stores, questions) = if release.level >= THIRD.level {
-        ([&STORES_OF_LEVEL_3[..], &STORES].concat(), [&QUESTIONS_OF_LEVEL_3[..], &QUESTIONS].concat())
-    } else {
-        (STORES.to_vec(), QUESTIONS.to_vec())
-    };
+    let (stores, questions) = ([&JOB_STORES[..], &STORES].concat(), [&JOB_QUESTIONS[..], &QUESTIONS].concat());
     let mut receipt = String::new();
     for line in stores {
         let (code, printed) = run(&old, &endpoints, &line.replace("RECEIPT", &receipt), &[]);
@@ -199,19 +159,10 @@ fn assert_nothing_is_lost_of(release: &Release) {
     // A backup has all cache writes written back, which `cache ls` lists.
     let backup = format!("backup {}/stored.bak", nodes.sandbox.folder().display());
     assert_eq!(run(&old, &endpoints, &backup, &[]).0, 0);
-    if release.level == THIRD.level {
-        // Its nodes cannot hold back the dead messages of a later group, and the file is replaced all the same.
-        for line in ["queue declare risky", "queue set risky --dead-to buried"] {
-            assert_eq!(run(&old, &endpoints, line, &[]).0, 0);
-        }
-        assert_eq!(run(&new, &endpoints, &backup, &["--force"]).0, 7);
-    }
-    if release.level >= THIRD.level {
-        // The leader writes it in a later log entry than the schedule.
-        wait::until_blocking("the first fire time", crate::PATIENCE, || {
-            run(&old, &endpoints, "schedule ls", &["--json"]).1.contains(r#""next":""#).then_some(())
-        });
-    }
+    // The leader writes it in a later log entry than the schedule.
+    wait::until_blocking("the first fire time", crate::PATIENCE, || {
+        run(&old, &endpoints, "schedule ls", &["--json"]).1.contains(r#""next":""#).then_some(())
+    });
     // The old binary asks each time: what newer ones add to an answer is not compared.
     let ask = || answers(&old, &endpoints, &questions);
     let stored = ask();
@@ -225,7 +176,7 @@ fn assert_nothing_is_lost_of(release: &Release) {
         nodes.wait_until_ready();
         assert_same(&stored, &ask(), when);
     }
-    assert_eq!(nodes.upgrade()["level"], LEVEL);
+    assert_eq!(nodes.upgrade()["level"], HIGHEST_LEVEL);
     assert_same(&stored, &ask(), "at the new feature level");
     // The message that was in flight is still its consumer's.
     assert_eq!(run(&new, &endpoints, &format!("queue ack managed {receipt}"), &[]).0, 0);

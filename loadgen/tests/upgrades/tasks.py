@@ -3,7 +3,7 @@
     tasks.py fill  HTTP_ADDRESS    leaves tasks, a result, headers and cached values, and their ids in tasks.json
     tasks.py check HTTP_ADDRESS    finds all of that, runs the stored tasks, and uses the package once more
 
-`program.rs` runs the first with the package of a release, and the second with today's.
+A fixture has what the first left with the package of its release. `program.rs` runs the second.
 """
 
 import asyncio
@@ -66,7 +66,7 @@ async def fill() -> None:
         exported = await export.send(40)
         await t.queue("py-done").send("done before")
         job = await t.queue("py-done").get()
-        await job.ack(result={"rows": 3}, keep=YEARS)
+        await job.ack(result={"rows": 3}, keep=0)
         await profile(7)
     mail = {"body": {"json": {"to": "ada"}}, "headers": {"lang": "en", "n": "é"}, "priority": 4, "key": "k", "tenant": "eu"}
     post("queue/send", {"queue": "v1-mail", **mail})
