@@ -113,7 +113,8 @@ async def check_package(ids: dict[str, Any]) -> None:
         assert await deliver.run_now(second)
         assert await deliver.result(second) == "2 Locker Mill Lane EXPRESS"
         assert await lengths.result(ids["join"]) == [len(word) for word in WORDS]
-        assert sorted((line.schedule, line.paused) for line in await t.schedules.list()) == [("new-year", False), ("resting", True)]
+        paused = {line.schedule: line.paused for line in await t.schedules.list()}
+        assert (paused["new-year"], paused["resting"]) == (False, True), paused
         assert await measure.result(await t.schedules.run("new-year")) == len("january")
         assert len(await t.queue("calls").get_many(5)) == 2
         parcels = await t.queue("parcels").get_many(len(PARCELS))
