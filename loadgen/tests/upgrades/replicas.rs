@@ -92,6 +92,13 @@ fn state(sandbox: &Sandbox, endpoints: &str, node: usize) -> Vec<Records> {
     groups
 }
 
+fn differences(one: &Records, two: &Records) -> Vec<String> {
+    let differs = |key: &&Vec<u8>| one.get(*key) != two.get(*key);
+    let show = |bytes: Option<&Vec<u8>>| bytes.map(|bytes| bytes.escape_ascii().to_string());
+    let describe = |key: &Vec<u8>| format!("{}: {:?} {:?}", key.escape_ascii(), show(one.get(key)), show(two.get(key)));
+    one.keys().chain(two.keys().filter(|key| !one.contains_key(*key))).filter(differs).map(describe).collect()
+}
+
 /// Fails if two replicas differ.
 pub(crate) fn assert_they_agree(sandbox: &Sandbox) {
     let endpoints = sandbox.endpoints(&[1, 2, 3]);
@@ -99,19 +106,19 @@ pub(crate) fn assert_they_agree(sandbox: &Sandbox) {
     // A leader may still plan a schedule. The cluster was at rest if the first node has the same state afterwards.
     let [first, others @ ..] = wait::until_blocking("the cluster to be at rest", PATIENCE, || {
         Some(of_all()).filter(|[first, others @ ..]| {
-            others.iter().all(|it| it == first) || *first == state(sandbox, &endpoints, 1)
+            if others.iter().all(|it| it == first) {
+                return true;
+            }
+            let again = state(sandbox, &endpoints, 1);
+            let changed: Vec<String> = first.iter().zip(&again).flat_map(|(one, two)| differences(one, two)).collect();
+            println!("records that have changed meanwhile: {changed:#?}");
+            changed.is_empty()
         })
     });
     assert!(first.iter().all(|records| !records.is_empty()), "there is state to compare");
     for other in others {
         for (group, (one, two)) in first.iter().zip(&other).enumerate() {
-            let differs = |key: &&Vec<u8>| one.get(*key) != two.get(*key);
-            let different: Vec<String> = one
-                .keys()
-                .chain(two.keys())
-                .filter(differs)
-                .map(|key| format!("{key:x?}: {:x?} {:x?}", one.get(key), two.get(key)))
-                .collect();
+            let different = differences(one, two);
             assert!(different.is_empty(), "replicas of group {group} differ in {different:#?}");
         }
     }
