@@ -50,17 +50,25 @@ fn with_loose_cells(records: Records) -> Records {
     records
 }
 
-/// The state of every group as this node has it.
-fn state(sandbox: &Sandbox, endpoints: &str, node: &str) -> Vec<Records> {
-    let file = sandbox.folder().join("replica.bak");
-    // A calm cluster spreads its leaders by itself, so the node may lose a group before the backup ends.
+/// Makes a node lead every group, and returns the first result of `work` after which it still does. A calm cluster spreads
+/// its leaders by itself, so the node may lose a group before the work ends.
+pub(super) fn while_leading<T>(sandbox: &Sandbox, node: usize, mut work: impl FnMut() -> Option<T>) -> T {
+    let (endpoints, node) = (sandbox.endpoints(&[1, 2, 3]), format!("node{node}"));
     wait::until_blocking("a node to lead every group", PATIENCE, || {
         for group in 0..GROUPS {
-            sandbox.run(["cluster", "transfer", &group.to_string(), node, "--endpoints", endpoints]);
+            sandbox.run(["cluster", "transfer", &group.to_string(), &node, "--endpoints", &endpoints]);
         }
-        let path = file.display().to_string();
-        let ended = sandbox.run(["backup", &path, "--force", "--endpoints", endpoints]);
-        (ended.code == 0 && leaders(sandbox, endpoints)?.iter().all(|leader| leader == node)).then_some(())
+        let result = work()?;
+        leaders(sandbox, &endpoints)?.iter().all(|leader| *leader == node).then_some(result)
+    })
+}
+
+/// The state of every group as this node has it.
+fn state(sandbox: &Sandbox, endpoints: &str, node: usize) -> Vec<Records> {
+    let file = sandbox.folder().join("replica.bak");
+    let path = file.display().to_string();
+    while_leading(sandbox, node, || {
+        (sandbox.run(["backup", &path, "--force", "--endpoints", endpoints]).code == 0).then_some(())
     });
     let mut reader = Reader::open(BufReader::new(File::open(file).expect("the backup"))).expect("it is whole");
     let mut groups: Vec<Records> = Vec::new();
@@ -84,26 +92,33 @@ fn state(sandbox: &Sandbox, endpoints: &str, node: &str) -> Vec<Records> {
     groups
 }
 
+fn differences(one: &Records, two: &Records) -> Vec<String> {
+    let differs = |key: &&Vec<u8>| one.get(*key) != two.get(*key);
+    let show = |bytes: Option<&Vec<u8>>| bytes.map(|bytes| bytes.escape_ascii().to_string());
+    let describe = |key: &Vec<u8>| format!("{}: {:?} {:?}", key.escape_ascii(), show(one.get(key)), show(two.get(key)));
+    one.keys().chain(two.keys().filter(|key| !one.contains_key(*key))).filter(differs).map(describe).collect()
+}
+
 /// Fails if two replicas differ.
 pub(crate) fn assert_they_agree(sandbox: &Sandbox) {
     let endpoints = sandbox.endpoints(&[1, 2, 3]);
-    let of_all = || ["node1", "node2", "node3"].map(|node| state(sandbox, &endpoints, node));
+    let of_all = || [1, 2, 3].map(|node| state(sandbox, &endpoints, node));
     // A leader may still plan a schedule. The cluster was at rest if the first node has the same state afterwards.
     let [first, others @ ..] = wait::until_blocking("the cluster to be at rest", PATIENCE, || {
         Some(of_all()).filter(|[first, others @ ..]| {
-            others.iter().all(|it| it == first) || *first == state(sandbox, &endpoints, "node1")
+            if others.iter().all(|it| it == first) {
+                return true;
+            }
+            let again = state(sandbox, &endpoints, 1);
+            let changed: Vec<String> = first.iter().zip(&again).flat_map(|(one, two)| differences(one, two)).collect();
+            println!("records that have changed meanwhile: {changed:#?}");
+            changed.is_empty()
         })
     });
     assert!(first.iter().all(|records| !records.is_empty()), "there is state to compare");
     for other in others {
         for (group, (one, two)) in first.iter().zip(&other).enumerate() {
-            let differs = |key: &&Vec<u8>| one.get(*key) != two.get(*key);
-            let different: Vec<String> = one
-                .keys()
-                .chain(two.keys())
-                .filter(differs)
-                .map(|key| format!("{key:x?}: {:x?} {:x?}", one.get(key), two.get(key)))
-                .collect();
+            let different = differences(one, two);
             assert!(different.is_empty(), "replicas of group {group} differ in {different:#?}");
         }
     }
