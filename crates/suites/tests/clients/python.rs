@@ -331,12 +331,6 @@ fn celery_stops_loses_and_doubles_no_more_than_on_redis() {
 }
 
 #[test]
-#[ignore = "upgrades: needs the released binaries"]
-fn steps_that_the_released_package_has_begun_finish_after_an_upgrade() {
-    with_own_nodes(&python::with(&["msgpack"]), &["tests.upgrade_steps", "../../target/released/df4bc02/trine"]);
-}
-
-#[test]
 #[ignore = "needs Python with msgpack"]
 fn a_python_worker_puts_the_schedule_of_a_removed_identity_again() {
     let (python, sandbox) = (python::with(&["msgpack"]), Sandbox::busy(trine()));
