@@ -51,7 +51,7 @@ jobs:
     # The stages install Debian's packages, so they run in Debian. Those that need Docker, mounts or network namespaces
     # run on the machine itself, which an empty image selects.
     container:
-      image: ${{ !contains(fromJSON('["wheels", "cuts", "privileged", "btrfs", "containers", "kubernetes", "hosts", "walkthrough", "release"]'), matrix.stage) && 'rust:1-bookworm' || '' }}
+      image: ${{ !contains(fromJSON('["privileged", "deploy", "kubernetes", "release"]'), matrix.stage) && 'rust:1-bookworm' || '' }}
       options: --init --shm-size 2g
     steps:
       - uses: actions/checkout@v5

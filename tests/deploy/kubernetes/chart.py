@@ -1,4 +1,4 @@
-"""Checks what the Helm chart renders, and that a real API server accepts it. No pod runs. Start it with `.ci/run chart`."""
+"""Checks what the Helm chart renders, and that a real API server accepts it. No pod runs. Start it with `.ci/run kubernetes`."""
 
 import json
 import re

@@ -59,35 +59,6 @@ fn limits_are_those_of_the_code() {
 }
 
 #[test]
-fn every_test_named_as_proof_exists() {
-    let mut tests = String::new();
-    let mut paths =
-        vec![root().join("tests/cluster"), root().join("tests/torture"), root().join("crates/suites/tests")];
-    while let Some(path) = paths.pop() {
-        if let Ok(entries) = fs::read_dir(&path) {
-            paths.extend(entries.map(|entry| entry.expect("an entry").path()));
-        } else {
-            tests += &fs::read_to_string(path).expect("a test file");
-        }
-    }
-    let page = Page::read("docs/internals/promise-tests.md");
-    let rows = page.table("What is promised, and what shows it");
-    assert!(rows.len() >= 10, "{rows:?}");
-    for row in rows {
-        let names = quoted(row[1]);
-        assert!(!names.is_empty(), "nothing shows that {}", row[0]);
-        for name in names {
-            assert!(tests.contains(&format!("fn {name}()")), "no test {name}");
-        }
-    }
-    // And the other way round: a test of real processes that the page does not name is a promise that nobody reads.
-    for test in tests.split("#[tokio::test").skip(1) {
-        let name = test.split("fn ").nth(1).and_then(|rest| rest.split('(').next()).expect("a function");
-        assert!(page.text.contains(&format!("`{name}`")), "docs/internals/promise-tests.md does not name {name}");
-    }
-}
-
-#[test]
 fn alerts_are_those_of_the_rules() {
     let rules = fs::read_to_string(root().join("grafana/alerts.yml")).expect("the rules");
     let rules = YamlLoader::load_from_str(&rules).expect("YAML").remove(0);

@@ -29,6 +29,13 @@ fn every_client_passes_the_scenarios() {
     passes("run.py", &[]);
 }
 
+/// The leader freezes, so its connections stay open and tell the client nothing.
+#[test]
+#[ignore = "needs Python with msgpack, node, tsc and go"]
+fn every_client_outlasts_a_frozen_leader() {
+    passes("run.py", &["--long", "--jobs", "4", "one bad node causes no error and costs no lock (freeze, leader)"]);
+}
+
 #[test]
 #[ignore = "long: 60 clusters with a bad node, some behind HAProxy or nginx"]
 fn every_client_outlasts_each_fault_of_one_node() {

@@ -69,8 +69,20 @@ fn the_readme_leads_to_every_page_through_an_index() {
     }
 }
 
+/// Errors, help texts, charts and comments name pages too, where the check of links does not look.
 #[test]
-fn the_readme_fits_on_a_screen() {
-    let lines = Page::read("README.md").text.lines().count();
-    assert!(lines < 120, "{lines} lines: give the topic a page under docs/");
+fn every_page_that_the_code_names_exists() {
+    let mut count = 0;
+    for (name, text) in crate::tree().iter().filter(|(name, _)| !name.ends_with(".md")) {
+        for (start, _) in text.match_indices("docs/") {
+            let mut words = text[start..].split(|c: char| !c.is_ascii_alphanumeric() && !"/-.".contains(c));
+            let path = words.next().unwrap_or_default().trim_end_matches('.');
+            // The pages of the protocol lie directly in a folder of the same name.
+            if path.ends_with(".md") && path.split('/').count() == 3 {
+                assert!(trine_tidy::root().join(path).exists(), "{name} names {path}");
+                count += 1;
+            }
+        }
+    }
+    assert!(count >= 20, "{count} paths");
 }

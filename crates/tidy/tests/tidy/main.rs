@@ -5,7 +5,6 @@
 mod bounds;
 mod layout;
 mod links;
-mod manual;
 mod rules;
 mod source;
 

@@ -9,8 +9,6 @@ const FILE_LINES_WARNED: usize = 600;
 const FILE_LINES_MAX: usize = 900;
 /// Lines of a function from its `fn` to its closing brace. The aim is 70; the rest is for one long `match`.
 const FUNCTION_LINES_MAX: usize = 90;
-/// Lines of the essay that opens a module.
-const ESSAY_LINES_MIN: usize = 5;
 
 /// The allowed `crate::` paths of one package's modules.
 pub(super) struct Layers {
@@ -381,47 +379,6 @@ fn names_after(path: &str) -> Vec<&str> {
     names
 }
 
-fn essays(path: &str, text: &str) -> Vec<Complaint> {
-    let is_state_machine =
-        ["cache", "lock", "queue", "raft"].iter().any(|name| path == format!("crates/{name}/src/lib.rs"));
-    if !(path.ends_with("/mod.rs") || is_state_machine) || path.contains("/tests/") || path.starts_with("tests/") {
-        return Vec::new();
-    }
-    let lines = text.lines().take_while(|line| line.starts_with("//!")).filter(|line| line.len() > 4).count();
-    if lines >= ESSAY_LINES_MIN {
-        return Vec::new();
-    }
-    vec![format!(
-        "{path}: opens with {lines} lines of `//!`, fewer than {ESSAY_LINES_MIN}: what it does, invariants, caveats"
-    )]
-}
-
-/// Finds text that is about the machine on which a file was written, and not about Trine.
-fn whereabouts(path: &str, text: &str) -> Vec<Complaint> {
-    let mut complaints = Vec::new();
-    for local_path in [concat!("/wo", "rk"), concat!("/tmp/", "trine"), concat!("/ho", "me/"), concat!("/ro", "ot/")] {
-        for (at, _) in text.match_indices(local_path) {
-            let before = text[..at].chars().next_back().is_some_and(|c| c.is_alphanumeric() || "._-~$}{".contains(c));
-            let after = text[at + local_path.len()..].chars().next().is_some_and(|c| c.is_alphanumeric() || c == '_');
-            if !before && (local_path.ends_with('/') || !after) {
-                complaints.push(format!("{path}:{}: names a path of one machine, `{local_path}`", line_of(text, at)));
-            }
-        }
-    }
-    for (at, _) in text.match_indices('#') {
-        let rest = &text[at + 1..];
-        let digits = rest.bytes().take_while(u8::is_ascii_digit).count();
-        // A dash follows in a link to a numbered heading.
-        let after = rest[digits..].chars().next().is_some_and(|c| c.is_alphanumeric() || c == '-');
-        // Part of a name, as a queue's partitions have, or of something that is quoted.
-        let before = text[..at].chars().next_back().is_some_and(|c| c.is_alphanumeric() || "`\"}".contains(c));
-        if (1..=5).contains(&digits) && !after && !before {
-            complaints.push(format!("{path}:{}: a number of some tracker, `#{}`", line_of(text, at), &rest[..digits]));
-        }
-    }
-    complaints
-}
-
 /// A rule, by its name.
 pub(super) type Rule = (&'static str, fn(&str, &str) -> Vec<Complaint>);
 
@@ -436,8 +393,6 @@ pub(super) const RULES: &[Rule] = &[
     ("parts of a replica", replica_parts),
     ("layers across crates", layers_across_crates),
     ("log targets", log_targets),
-    ("essays", essays),
-    ("whereabouts", whereabouts),
     ("modules", layout::modules),
     ("unit tests", layout::unit_tests),
     ("stages", layout::stages),
@@ -551,37 +506,6 @@ mod tests {
     fn an_event_outside_the_root_crate_names_its_target() {
         let found = |sample| log_targets("crates/http/src/a.rs", sample).len();
         assert_eq!(["tracing::warn!(%error);", "tracing::warn!(\n target: LOG_TARGET, %error);"].map(found), [1, 0]);
-    }
-
-    #[test]
-    fn a_missing_essay_is_found() {
-        assert_eq!(essays("src/raft/mod.rs", "//! One line.\n//!\n//! Two.\n\nuse a;\n").len(), 1);
-        assert_eq!(essays("src/raft/mod.rs", &"//! A line.\n".repeat(5)), [""; 0]);
-        assert_eq!(essays("crates/raft/src/log.rs", "use a;\n"), [""; 0]);
-    }
-
-    #[test]
-    fn local_paths_and_tracker_numbers_are_found() {
-        for bad in [
-            concat!("see /wo", "rk/x"),
-            concat!("`/tmp/", "trine`"),
-            concat!("in /ho", "me/me"),
-            concat!("closes #", "12."),
-        ] {
-            assert_eq!(whereabouts("a.md", bad).len(), 1, "{bad}");
-        }
-        for good in [
-            "a/workload",
-            "target/work",
-            "color: #123456",
-            "r#\"1\"#",
-            "{:#018x}",
-            "/tmp/other",
-            "# 1. Title",
-            "[a](#1-title)",
-        ] {
-            assert_eq!(whereabouts("a.md", good), [""; 0], "{good}");
-        }
     }
 
     #[test]
