@@ -217,22 +217,9 @@ class Schedules(WithSchedules):
         await self.more_rounds()
         self.assertEqual(await self.stored(), both)
 
-    async def test_a_schedule_of_an_unnamed_program_moves_once_the_old_workers_have_ended(self) -> None:
-        old = await self.start(self.unnamed("a"))
-        await self.t.schedules.pause(f"{self.tag}nightly")
-        new = await self.start(self.unnamed("b"))
-        await self.stop(old)
-        await self.more_rounds()
-        self.assertEqual(await self.stored(), [("nightly", "b", OLD, True)])
-        await self.stop(new)
-        await self.start(self.unnamed("c"))
-        self.assertEqual(await self.stored(), [("nightly", "c", OLD, True)])
-
-    async def test_after_the_time_of_a_deploy_only_a_program_that_serves_the_old_queue_removes_the_schedule(self) -> None:
+    async def test_an_unnamed_program_removes_a_stopped_ones_schedule_only_if_it_serves_that_queue(self) -> None:
         first, second = await self.start(self.unnamed("a")), self.unnamed("b")
-        with mock.patch.object(crons, "DEPLOY_ROUNDS", 2):
-            await self.start(second)
-            await self.more_rounds()
+        await self.start(second)
         await self.stop(first)
         await self.more_rounds()
         self.assertEqual(await self.queues(), ["a", "b"])

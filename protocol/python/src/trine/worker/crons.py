@@ -13,10 +13,8 @@ So an old worker that restarts late changes nothing while others of its version 
 for the lock, the versions take turns while both run.
 
 That needs the certainty that the other definition is of the same program. Without a name from `connect`, two programs may have the same
-source, such as `python:app`. So their schedule in another queue is removed only while no worker has it, and only with a sign of a move:
-
-- This worker has just created the schedule in its own queue, and the other one was there by then.
-- This program takes the jobs of the other queue, and so would run the task twice.
+source, such as `python:app`. A stopped program then looks just like the last version of this one. So their schedule in another queue is
+removed only if no worker has it, and this program takes the jobs of that queue and would run the task twice. Otherwise workers warn of it.
 
 A schedule in the own queue whose source is another program is never replaced.
 """
@@ -43,8 +41,6 @@ from .logs import log_event
 ROUND_S = 15.0
 # If a schedule is up to date, the other queues are searched for copies of it only once in this many rounds.
 SEARCH_ROUNDS = 8
-# For so many rounds after it has created a schedule, a worker expects the old workers of a deploy to end. That is an hour.
-DEPLOY_ROUNDS = 240
 # The lease of the lock of a definition, and how long a worker that ends tries to release it.
 LEASE_S = 30.0
 RELEASE_S = 1.0
@@ -60,8 +56,6 @@ class Crons:
         self._locks: dict[str, Held] = {}
         # By name, whether no other worker had this definition when this one started. False once `_reconcile` has completed.
         self._is_first: dict[str, bool] = {}
-        # By name, the other queues that had the schedule when this worker created it, until the deploy is over.
-        self._former_queues: dict[str, set[str]] = {}
         self._served_queues = {task.settings.queue for task in t.program.tasks.values()}
         self._has_started = False
         self._logged: set[tuple[str, ...]] = set()
@@ -71,8 +65,6 @@ class Crons:
         try:
             for round_number in itertools.count():
                 search = round_number % SEARCH_ROUNDS == 0
-                if round_number >= DEPLOY_ROUNDS:
-                    self._former_queues.clear()
                 for own in self._own:
                     try:
                         await self._reconcile(own, search=search)
@@ -104,11 +96,9 @@ class Crons:
         if current and current.is_of_another_program(own.definition.source) and not await self._may_take_over(current, own):
             return
         in_other_queues = []
-        if search or not is_up_to_date or self._former_queues.get(own.name):
+        if search or not is_up_to_date:
             in_other_queues = await elsewhere(self._schedules, caller, own)
         if not self._t.program.is_named:
-            if current is None:
-                self._former_queues[own.name] = {line.queue for line in in_other_queues}
             in_other_queues = [line for line in in_other_queues if await self._is_left_behind(line)]
         rivals = [] if is_up_to_date else [current]
         for line in in_other_queues:
@@ -155,7 +145,7 @@ class Crons:
 
     async def _is_left_behind(self, line: wire.ScheduleLine) -> bool:
         """Whether a schedule in another queue counts as an earlier one of this program, which has no name."""
-        if line.queue not in self._served_queues and line.queue not in self._former_queues.get(line.schedule, ()):
+        if line.queue not in self._served_queues:
             return False
         other = await stored(self._t.caller, line.queue, line.schedule)
         return other is not None and not await is_held(self._t.caller, other)
