@@ -4,6 +4,7 @@ package trine
 // runs each of them.
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -35,6 +36,8 @@ type delivery struct {
 	MaxAttempts  int   `json:"max_attempts"`
 	VisibilityMs int64 `json:"visibility_ms"`
 	KeepMs       int64 `json:"keep_ms"`
+	// isAskedInRound means that its request has promised to start no last attempt.
+	isAskedInRound bool
 }
 
 // An intake takes the jobs of one queue, and never more than it can start at once.
@@ -126,7 +129,8 @@ func (in *intake) pollLoop() {
 		if slots == 0 {
 			return
 		}
-		deliveries, asked, err := in.poll(slots)
+		holdsBackFrom := in.holdsBackFrom()
+		deliveries, asked, err := in.poll(slots, holdsBackFrom)
 		if errors.Is(err, ErrForbidden) && in.permissions.refresh() {
 			// The other queues may still be permitted. Nor do all nodes get a new access file at the same moment.
 			in.client.config.Logger.Warn("trine: the worker cannot take jobs, and keeps trying", "queue", in.queue, "error", err)
@@ -135,22 +139,39 @@ func (in *intake) pollLoop() {
 			in.stop(err)
 			return
 		}
-		in.startJobs(deliveries, asked, slots)
+		in.startJobs(deliveries, asked, slots, holdsBackFrom > 0)
 	}
 }
 
+// holdsBackFrom is 0 unless the process is in a round of suspects. Then it is the lowest limit of attempts among the
+// queue's tasks. A request with it promises to start no last attempt, and so a crash costs those no attempt.
+func (in *intake) holdsBackFrom() int64 {
+	if !in.suspects.isInRound() {
+		return 0
+	}
+	lowest := 0
+	for _, h := range in.handlers {
+		limit := cmp.Or(h.maxAttempts, attemptsDefault)
+		if h.queue == in.queue && (lowest == 0 || limit < lowest) {
+			lowest = limit
+		}
+	}
+	return int64(cmp.Or(lowest, attemptsDefault))
+}
+
 // poll waits for jobs, through any outage. It also returns the time from which their leases count.
-func (in *intake) poll(slots int) ([]delivery, instant, error) {
+func (in *intake) poll(slots int, holdsBackFrom int64) ([]delivery, instant, error) {
 	ctx, cancel := context.WithCancel(in.reporting)
 	defer cancel()
 	var asked instant
 	receive := call{
 		request: wire.QueueReceive{
-			Queue:        in.queue,
-			CountMax:     slots,
-			Consumer:     consumerName(),
-			VisibilityMs: ms(in.config.Visibility),
-			WaitMs:       ms(receiveWait),
+			Queue:         in.queue,
+			CountMax:      slots,
+			Consumer:      consumerName(),
+			VisibilityMs:  ms(in.config.Visibility),
+			WaitMs:        ms(receiveWait),
+			HoldsBackFrom: holdsBackFrom,
 		},
 		wait:         receiveWait,
 		retryForever: true,
@@ -175,10 +196,11 @@ func (in *intake) poll(slots int) ([]delivery, instant, error) {
 }
 
 // startJobs gives a slot to each of these jobs, and frees the rest.
-func (in *intake) startJobs(deliveries []delivery, asked instant, slots int) {
+func (in *intake) startJobs(deliveries []delivery, asked instant, slots int, isAskedInRound bool) {
 	in.busy.Add(len(deliveries))
 	in.running.Add(int64(len(deliveries)))
 	for _, d := range deliveries {
+		d.isAskedInRound = isAskedInRound
 		go in.work(d, asked)
 	}
 	in.releaseSlots(slots - len(deliveries))
@@ -246,14 +268,16 @@ func (in *intake) ackAndReceive(jobs []*attempt) {
 		}
 	}
 	batch := call{once: true}
+	holdsBackFrom := in.holdsBackFrom()
 	if in.taking.Err() == nil {
 		batch.request = wire.QueueAckAndReceive{
-			Queue:        in.queue,
-			Receipts:     receipts,
-			WithResults:  finished,
-			CountMax:     len(jobs),
-			Consumer:     consumerName(),
-			VisibilityMs: ms(in.config.Visibility),
+			Queue:         in.queue,
+			Receipts:      receipts,
+			WithResults:   finished,
+			CountMax:      len(jobs),
+			HoldsBackFrom: holdsBackFrom,
+			Consumer:      consumerName(),
+			VisibilityMs:  ms(in.config.Visibility),
 		}
 	} else if len(receipts) > 0 {
 		batch.request = wire.QueueAckBatch{Queue: in.queue, Receipts: receipts}
@@ -283,7 +307,7 @@ func (in *intake) ackAndReceive(jobs []*attempt) {
 			break
 		}
 	}
-	in.startJobs(answer.Messages, asked, len(jobs))
+	in.startJobs(answer.Messages, asked, len(jobs), holdsBackFrom > 0)
 }
 
 // ackAlone takes over from a batch, which is sent only once. A request of the job's own is repeated through any outage.

@@ -146,10 +146,20 @@ func (a *attempt) isolate() error {
 	return nil
 }
 
+func (s *suspects) isInRound() bool {
+	s.mutex.Lock()
+	defer s.mutex.Unlock()
+	return s.round != nil
+}
+
 func (s *suspects) admitLastAttempt(a *attempt) error {
 	s.mutex.Lock()
 	defer s.mutex.Unlock()
 	if s.round == nil {
+		if a.isAskedInRound {
+			// The round is over, but the node still relies on the promise of the request.
+			return errWaitsForSuspect
+		}
 		if s.isTurn(fetchTime) {
 			s.startedInTurn[a] = struct{}{}
 		}

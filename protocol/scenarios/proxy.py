@@ -23,7 +23,7 @@ from trine import wire
 
 # What a scenario calls a request, with its routes and its native commands.
 KINDS = {
-    "send": "queue/send queue/send-batch Enqueue Submit EnqueueBatch",
+    "send": "queue/send queue/send-batch Enqueue SendJob EnqueueBatch",
     "ack": "queue/ack queue/ack-batch queue/ack-and-receive Ack AckBatch AckAndDequeue Transact",
     "step": "queue/step TakeStep",
     "acquire": "lock/acquire Acquire",

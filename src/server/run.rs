@@ -266,24 +266,13 @@ impl Node {
             left: CancellationToken::new(),
             pod: None,
         };
-        let close = || node.stages.close_peers.clone();
         node.peer_tasks.spawn(boxed(warning));
-        node.peer_tasks.spawn(boxed(hangs::report(config.flags.data_dir.clone(), close())));
-        node.peer_tasks.spawn(boxed(tls.clone().watch(close())));
-        node.peer_tasks.spawn(boxed(update_metrics(node.gateway.clone(), close())));
-        node.peer_tasks.spawn(boxed(node.gateway.clone().watch_groups(close())));
-        node.peer_tasks.spawn(boxed(take_samples(node.gateway.clone(), close())));
+        node.start_watchers(config, tls);
 
         let space = node.watch_free_space(config, inboxes.clone());
         let exits = Exits { fatal: die, restart, accepts_old_copy: config.flags.accept_old_copy };
-        let peers = NodePeers::new(
-            Arc::clone(&standing),
-            inboxes,
-            space,
-            directory,
-            exits,
-            (shared.outbox.clone(), Arc::clone(&node.identity)),
-        );
+        let own = (shared.outbox.clone(), Arc::clone(&node.identity));
+        let peers = NodePeers::new(Arc::clone(&standing), inboxes, space, directory, exits, own);
         node.accept_peers(ports.peer, Acceptor::new(tls, config.tls_peer, Port::Peer), peers.clone(), arrivals);
         let replica = ReplicaId::of(config.flags.node, incarnation, joins);
         let roster_task = node.roster_task(replica, peers, shared.outbox);
@@ -299,8 +288,18 @@ impl Node {
         node.serve_sqs(config, tls, ports.sqs, &access, &options);
         node.move_messages(&access);
         node.serve_http(ports.http, ports.metrics, node.authorizer(&access, config.tls_http), options);
-        node.peer_tasks.spawn(boxed(follow(access, close())));
+        node.peer_tasks.spawn(boxed(follow(access, node.stages.close_peers.clone())));
         Ok(node)
+    }
+
+    /// Starts the tasks that watch the disk, the certificates and the groups, and that keep the metrics current.
+    fn start_watchers(&self, config: &ServeConfig, tls: &Tls) {
+        let close = || self.stages.close_peers.clone();
+        self.peer_tasks.spawn(boxed(hangs::report(config.flags.data_dir.clone(), close())));
+        self.peer_tasks.spawn(boxed(tls.clone().watch(close())));
+        self.peer_tasks.spawn(boxed(update_metrics(self.gateway.clone(), close())));
+        self.peer_tasks.spawn(boxed(self.gateway.clone().watch_groups(close())));
+        self.peer_tasks.spawn(boxed(take_samples(self.gateway.clone(), close())));
     }
 
     /// Starts to measure the free space of this node, to report it to the other nodes, and to keep the history within it.

@@ -1,5 +1,9 @@
 //! A script deletes messages only with `--accept-loss`. These talk to a real node; `screen` has the questions.
 
+use trine_protocol::placement::partition_name;
+use trine_protocol::queue::ShowQueue;
+use trine_protocol::{ErrorCode, operations};
+
 use super::jobs::Real;
 use super::{NOTHING, USAGE};
 
@@ -23,6 +27,21 @@ async fn rm_counts_the_messages_of_every_state_and_partition() {
     }
     node.ok("queue declare empty --partitions 2").await;
     assert_eq!(node.ok("queue rm empty").await, "deleted empty with 0 messages");
+}
+
+#[tokio::test]
+async fn a_message_that_arrives_after_the_count_keeps_its_queue_and_all_settings() {
+    let node = Real::start().await;
+    node.ok("queue declare wide --partitions 3 --max-deliveries 2").await;
+    let client = node.sandbox.patient_client(&[1]).await;
+    let last = partition_name("wide", 2);
+    client.enqueue(&last, "m").await.unwrap();
+    let refusal = operations::delete_if_empty(&client, "wide").await.unwrap_err();
+    assert_eq!(refusal.code, ErrorCode::VersionMismatch);
+    for (partition, ready) in [(0, 0), (1, 0), (2, 1)] {
+        let shown = operations::ask(&client, ShowQueue { queue: partition_name("wide", partition) }).await.unwrap();
+        assert_eq!((shown.line.ready, shown.policy.map(|policy| policy.max_deliveries)), (ready, Some(2)));
+    }
 }
 
 #[tokio::test]

@@ -142,7 +142,7 @@ async fn a_cut_at_each_sync_of_a_snapshot_takes_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "cuts: mounts file systems"]
+#[ignore = "privileged: mounts file systems"]
 async fn three_nodes_on_ext4_and_xfs_survive_power_cuts() {
     let _turn = Turn::alone();
     let machines = vec![

@@ -57,12 +57,6 @@ pub const WALL_CLOCK: u32 = 2;
 pub const OWNED_SESSIONS: u32 = 2;
 /// From here on, delays and times to live that begin right after an outage of all replicas last as long as any other.
 pub const COUNTS_GAPS: u32 = 2;
-/// A delivery names its limits.
-pub const DELIVERY_LIMITS: u32 = 4;
-/// From here on, the keys of a former member can be released without touching those of its successor.
-pub const FORMER_OWNERS: u32 = Command::ReleaseKeys.level();
-/// From here on, a snapshot is sent in pieces.
-pub const PIECES: u32 = 2;
 /// From here on, there are transactions, and with them headers and writes that depend on a delivery.
 pub const TRANSACTS: u32 = Command::Transact.level();
 /// From here on, tokens may begin above the index of the log.

@@ -17,9 +17,9 @@ use trine_protocol::spec::{Effect, Spec};
 use trine_protocol::{Command as Row, Error, Request, Response};
 
 use crate::answer::{DeliveredMessage, Received};
+use crate::commands::old_rounds::{MoveRecorded, MoveSettled, RecordMove, SettleMove};
 use crate::commands::settings::declare;
 use crate::commands::{Handle, dequeue, enqueue, receive};
-use crate::legacy::rounds::{MoveRecorded, MoveSettled, RecordMove, SettleMove};
 use crate::lifecycle::Engine;
 use crate::request::{Progress, UnseenDeliveries};
 

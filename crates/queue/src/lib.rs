@@ -109,6 +109,7 @@ pub mod transfers;
 
 pub use answer::{DeliveredMessage, Received};
 pub use command::{Answer, Command};
+pub use commands::old_rounds::{MoveRecorded, MoveSettled, MovedMessage, RecordMove, SettleMove};
 pub use inspect::explain::Waiters;
 pub use inspect::queries::{Stats, Totals};
 pub use inspect::search::Scan;
@@ -120,9 +121,8 @@ pub use jobs::schedules::{Calendar, Firing, Permissions, SCHEDULE_BYTES_MAX, SCH
 pub use jobs::steps::STEP_BYTES_MAX;
 pub use jobs::tombstones::TOMBSTONES_MAX;
 pub use jobs::topics::TOPIC_SUBSCRIPTIONS_PER_GROUP_MAX;
-pub use legacy::rounds::{MoveRecorded, MoveSettled, MovedMessage, RecordMove, SettleMove};
 pub use lifecycle::Finishing;
-pub use request::{ONLY_UNREPEATED, Progress};
+pub use request::{ONLY_UNREPEATED, Progress, task_of_call};
 pub use rules::Rules;
 pub use state::State;
 pub use store::counts::Counts;

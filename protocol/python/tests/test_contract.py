@@ -20,14 +20,14 @@ CONTRACT = PACKAGE.parent / "README.md"
 def as_sent(value: Any) -> Any:
     """The value as nodes send it: they leave out the last fields of these while they are empty."""
     growing = (wire.Attributes, wire.QueueLine, wire.QueueShown, wire.ExplainedQueue, wire.HolderView, wire.WaiterView, wire.PeekedMessage)
-    requests = (wire.EnqueueBatch, wire.AckBatch, wire.Amend, wire.DeleteQueue, wire.ChangeMessages)
-    others = (wire.JobShown, wire.ScheduleLine, wire.Runs, wire.QueueLimits, wire.MoveTask, wire.Delivery, wire.MovingMessage)
+    requests = (wire.EnqueueBatch, wire.AckBatch, wire.Amend, wire.DeleteQueue, wire.Dequeue, wire.ChangeMessages)
+    others = (wire.JobShown, wire.ScheduleLine, wire.Runs, wire.QueueLimits, wire.MoveTask, wire.Delivery)
     with_steps = (wire.MessageFilter, wire.FoundMessage, wire.DeliveryTerms)
     with_history = (wire.SearchMessages, wire.JobBrief)
     if isinstance(value, wire.DeclareTopic) and value.refuse_unrouted is None:
         return (value.topic,)
     if isinstance(value, (*growing, *others, *requests, *with_steps, *with_history)):
-        counts = {wire.QueueLine: 2, wire.QueueShown: 2, wire.DeleteQueue: 2, wire.JobShown: 3, wire.ScheduleLine: 2}
+        counts = {wire.QueueLine: 2, wire.QueueShown: 2, wire.DeleteQueue: 3, wire.JobShown: 3, wire.ScheduleLine: 2}
         for _ in range(counts.get(type(value), 1)):
             value = value if value[-1] else value[:-1]
     return tuple.__new__(type(value), map(as_sent, value)) if isinstance(value, tuple) else value

@@ -114,6 +114,29 @@ class Suspects(WithGates):
         await self.tick_until(lambda: len(self.ran) == 3)
         self.assertEqual(self.ran, ["first", "mail", "second"])
 
+    async def test_an_only_attempt_that_was_asked_for_beside_a_suspect_goes_back_after_its_end_too(self) -> None:
+        await self.send("exports", "suspect")
+        await self.time_out("exports", times=2)
+        self.start(self.clock, queues=["exports", "mail"])
+        await self.tick_until(lambda: self.ran)
+        with intercepted(self.t, wire.Dequeue, wire.GiveBack) as sent:
+
+            def requests() -> list[wire.Dequeue | wire.GiveBack]:
+                return [call.args[0] for call in sent.call_args_list if call.args[0].queue == "mail"]
+
+            def is_polling() -> bool:
+                return any(isinstance(request, wire.Dequeue) and request.wait_ms > 1 and request.holds_back_from for request in requests())
+
+            # An ordinary job ends the long poll that began before the suspect.
+            self.gates["reset"].set()
+            await self.send("mail", "reset")
+            await self.tick_until(is_polling)
+            self.gates["suspect"].set()
+            await self.tick_until(lambda: not self.worker.pool.suspects.guarded)
+            await self.send("mail", "letter", attempts=1)
+            await self.tick_until(lambda: "letter" in self.ran)
+            self.assertEqual(sum(isinstance(request, wire.GiveBack) for request in requests()), 1)
+
     async def hold_back_mail(self) -> None:
         await self.send("exports", "suspect")
         await self.time_out("exports", times=2)

@@ -4,7 +4,7 @@ use super::{Call, ask, call_each, count_in_refusal, count_of, partition_names, s
 use crate::error::{Error, ErrorCode};
 use crate::limits::{NAME_BYTES_MAX, REDRIVE_MAX};
 use crate::queue::{
-    Amend, Amended, Declare, DeleteQueue, Flow, MessageState, Policy, Purge, QueueLimits, QueueShown, Redrive,
+    Amend, Amended, Declare, DeleteQueue, Flow, IfQueue, MessageState, Policy, Purge, QueueLimits, QueueShown, Redrive,
     RedriveFilter, RedriveNoted, Redriven, SetFlow, Setting, StartMove, StartMoveByCause, Undeclare,
 };
 use crate::validate;
@@ -256,6 +256,34 @@ pub async fn delete(node: &dyn Call, queue: &str, has_time: &(dyn Fn() -> bool +
         }
     }
     Ok(deleted)
+}
+
+/// Deletes a queue with its partitions, but no message.
+///
+/// # Errors
+/// `VersionMismatch` if it has a message. Its empty partitions may have lost their deduplication ids and holds by then. Those of `DeleteQueue` and
+/// `Undeclare`.
+pub async fn delete_if_empty(node: &dyn Call, queue: &str) -> Result<Deleted, Error> {
+    let request = |name: &str| DeleteQueue { if_empty: true, ..DeleteQueue::new(name) };
+    let count = match ask(node, request(queue)).await {
+        Ok(deleted) => return Ok(Deleted { existed: deleted.existed, ..Deleted::default() }),
+        Err(error) => count_in_refusal(&error).ok_or(error)?,
+    };
+    for partition in partition_names(queue, count) {
+        // A later partition may have a message. The queue then stays, and this partition needs its settings.
+        let emptying =
+            DeleteQueue { if_queue: Some(IfQueue::Declared), keeps_declaration: true, ..request(&partition) };
+        match ask(node, emptying).await {
+            Err(error) if error.code == ErrorCode::NoSuchQueue => ask(node, request(&partition)).await?,
+            emptied => emptied?,
+        };
+    }
+    match remove_declarations(node, queue, count).await {
+        Err(error) if error.code == ErrorCode::QueuePartitioned => {
+            Err(Error::new(ErrorCode::VersionMismatch, format!("queue '{queue}' is not empty: {}", error.message)))
+        }
+        removed => removed.map(|_| Deleted { existed: true, ..Deleted::default() }),
+    }
 }
 
 /// Starts to delete each of these queues, and then waits for one after the other.

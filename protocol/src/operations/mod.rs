@@ -64,8 +64,8 @@ pub use jobs::{
     cancel_job, hold, join, members, progress_steps, result_steps, run_job, show_job,
 };
 pub use manage::{
-    Deleted, Progress, Replaced, amend, check_empty, declare, declare_with_limits, delete, purge, redrive,
-    redrive_noted, set_flow, start_move, undeclare,
+    Deleted, Progress, Replaced, amend, check_empty, declare, declare_with_limits, delete, delete_if_empty, purge,
+    redrive, redrive_noted, set_flow, start_move, undeclare,
 };
 pub use messages::{Executed, Queue, Received, Sent, execute, plain};
 pub use prefix_watch::{KeySet, await_keys, poll_prefix};

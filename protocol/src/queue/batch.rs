@@ -338,5 +338,6 @@ specs! {
         routing: Names,
         class: { sends: Sends::Nothing, begins_work: false, frees_room: true, applies_to_topic: false },
         effect: crate::spec::Spec::effect(ack),
+        level: crate::spec::Spec::level(dequeue),
     }
 }

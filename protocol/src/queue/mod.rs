@@ -186,6 +186,11 @@ pub struct Dequeue {
     /// empty.
     #[serde(default)]
     pub consumer: String,
+    /// Not 0 while the consumer runs a suspect. It then promises to start no message of this dequeue in its last attempt,
+    /// so such a delivery uses no attempt if it times out. The number is the lowest limit of attempts that the consumer
+    /// applies to messages without one. Has no effect below feature level 7.
+    #[serde(default, skip_serializing_if = "settings::is_zero")]
+    pub holds_back_from: u32,
 }
 
 /// Answer to [`Dequeue`].
@@ -354,7 +359,7 @@ specs! {
         },
         level: options.as_deref().map_or(1, EnqueueOptions::level),
     }
-    Dequeue { queue, visibility_ms, count_max, wait_ms, consumer } {
+    Dequeue { queue, visibility_ms, count_max, wait_ms, consumer, holds_back_from } {
         check: [
             name("queue", queue),
             in_range("visibility_ms", *visibility_ms, 0, VISIBILITY_MS_MAX),
@@ -372,6 +377,7 @@ specs! {
             applies_to_topic: false,
         },
         effect: Effect { waits: *wait_ms > 0, ..Effect::NONE },
+        level: if *holds_back_from > 0 { 7 } else { 1 },
     }
     Ack { queue, which, if_token } {
         check: [

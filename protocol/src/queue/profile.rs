@@ -174,7 +174,7 @@ pub struct MoveCancelled {
     pub moved: u64,
 }
 
-/// Lists the queues of a group whose dead messages move to one queue, ordered by name. Needs feature level 3.
+/// Lists the queues of a group whose dead messages move to one queue, ordered by name.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListSources {
     /// The group.

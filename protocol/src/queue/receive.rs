@@ -97,6 +97,7 @@ specs! {
         routing: Names,
         class: { sends: Sends::Nothing, begins_work: true, frees_room: false, applies_to_topic: false },
         effect: crate::spec::Spec::effect(dequeue),
+        level: crate::spec::Spec::level(dequeue),
     }
     Retime { queue, timeouts } {
         check: [

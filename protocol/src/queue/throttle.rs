@@ -1,6 +1,6 @@
 //! Commands that change single settings of a queue, hold its deliveries back, or delete it.
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 
 use super::{IfQueue, LimitBy, Policy, QueueLimits, Receipt, Setting};
 use crate::spec::specs;
@@ -83,8 +83,8 @@ pub struct Held {
 /// finishes the work by itself. Until then the queue delivers nothing, and an enqueue gets `QueueDraining`. Schedules
 /// stay.
 ///
-/// Errors: `QueuePartitioned`; those of `if_queue`.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+/// Errors: `QueuePartitioned`; those of `if_queue` and `if_empty`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 pub struct DeleteQueue {
     /// Name of the queue.
     pub queue: String,
@@ -94,6 +94,25 @@ pub struct DeleteQueue {
     /// Only empties the queue: its declaration stays, with its limits and its profile. Needs `if_queue`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub keeps_declaration: bool,
+    /// Changes nothing if the queue has a message, in any state, and fails with `VersionMismatch`. Needs feature level 7.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub if_empty: bool,
+}
+
+/// Leaves out the last fields while they have their defaults.
+impl Serialize for DeleteQueue {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let Self { queue, if_queue, keeps_declaration, if_empty } = self;
+        if *if_empty {
+            (queue, if_queue, keeps_declaration, if_empty).serialize(serializer)
+        } else if *keeps_declaration {
+            (queue, if_queue, keeps_declaration).serialize(serializer)
+        } else if if_queue.is_some() {
+            (queue, if_queue).serialize(serializer)
+        } else {
+            (queue,).serialize(serializer)
+        }
+    }
 }
 
 /// Answer to [`DeleteQueue`].
@@ -178,7 +197,7 @@ specs! {
         class: { sends: Sends::Nothing, begins_work: false, frees_room: false, applies_to_topic: false },
         effect: Effect { grows: (*for_ms > 0).then_some(Growth::Other), ..Effect::NONE },
     }
-    DeleteQueue { queue, if_queue, keeps_declaration } {
+    DeleteQueue { queue, if_queue, keeps_declaration, if_empty } {
         check: [
             name("queue", queue),
             validate::holds(!keeps_declaration || if_queue.is_some(), "keeps_declaration needs if_queue: give Declared"),
@@ -187,5 +206,6 @@ specs! {
         routing: Names,
         class: { sends: Sends::Nothing, begins_work: false, frees_room: true, applies_to_topic: true },
         effect: Effect::NONE,
+        level: if *if_empty { 7 } else { 1 },
     }
 }

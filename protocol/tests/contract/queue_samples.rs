@@ -112,7 +112,14 @@ fn hand_off() -> HandOff {
 
 pub(crate) fn requests() -> Vec<(&'static str, Request)> {
     let queue = orders;
-    let whole = Dequeue { queue: queue(), visibility_ms: 1, count_max: 2, wait_ms: 20_000, consumer: "worker1".into() };
+    let whole = Dequeue {
+        queue: queue(),
+        visibility_ms: 1,
+        count_max: 2,
+        wait_ms: 20_000,
+        consumer: "worker1".into(),
+        holds_back_from: 0,
+    };
     let filter = RedriveFilter {
         reason: Some(DeadReason::Rejected),
         key: "customer:9".into(),
@@ -137,6 +144,7 @@ pub(crate) fn requests() -> Vec<(&'static str, Request)> {
     };
     vec![
         ("enqueue: everything", with_options.into()),
+        ("dequeue beside a suspect", Dequeue { holds_back_from: 10, ..whole.clone() }.into()),
         ("dequeue: everything", whole.into()),
         ("extend", Extend { queue: queue(), receipt: RECEIPT, visibility_ms: 30_000 }.into()),
         ("nack", Nack { queue: queue(), receipt: RECEIPT, ..Nack::default() }.into()),

@@ -30,6 +30,8 @@ import { claim, offer } from "./starts.js";
 import type { AckResult, Delivery, JobResult } from "./wire.js";
 
 const BATCH_MAX = 256;
+/** The highest limit of attempts that a node reads. */
+const ATTEMPTS_MAX = 2 ** 32 - 1;
 /** Keeps the results of a batch below the size of a request, even if each character takes several bytes. */
 const BATCH_RESULT_CHARACTERS_MAX = 512 * 1024;
 /** A worker that stops waits for its poll. And behind a balancer, only the end of a poll shows that it has gone to a frozen node. */
@@ -53,6 +55,8 @@ export interface HeldJob {
   task?: string;
   /** Fires if the main thread has not ended the attempt long after its timeout. */
   overdueTimer?: NodeJS.Timeout;
+  /** Its request has promised to start no last attempt. */
+  isAskedInRound: boolean;
   /** The main thread knows of the job. */
   isHandedOver?: boolean;
   /** Its report is decided, although perhaps not sent yet. */
@@ -219,7 +223,10 @@ export class Intake {
     const reserved = this.#jobsWanted();
     this.#freeSlots -= reserved;
     const { queue, consumer, visibility } = this.config;
-    const fields = { queue, consumer, count_max: reserved, visibility_ms: visibility };
+    // Beside a suspect, the request promises to start no last attempt. In return, a crash costs those no attempt.
+    const isAskedInRound = mainThread.holdsSuspect();
+    const holds_back_from = isAskedInRound ? Math.min(ATTEMPTS_MAX, ...this.config.attempts.values()) : undefined;
+    const fields = { queue, consumer, count_max: reserved, visibility_ms: visibility, holds_back_from };
     let asked = moment();
     let deliveries: Delivery[] = [];
     try {
@@ -242,7 +249,7 @@ export class Intake {
       else this.stop();
     }
     this.#freeSlots += reserved - deliveries.length;
-    for (const delivery of deliveries) this.#hold(delivery, asked);
+    for (const delivery of deliveries) this.#hold(delivery, asked, isAskedInRound);
     if (deliveries.length > 0 && this.#pendingAcks.length > 0) this.#startLingering();
   }
 
@@ -332,7 +339,7 @@ export class Intake {
   }
 
   /** Starts to renew the lease of a delivery. The main thread gets the job as soon as that lease is certain. */
-  #hold(delivery: Delivery, asked: Moment): void {
+  #hold(delivery: Delivery, asked: Moment, isAskedInRound: boolean): void {
     const { queue } = this.config;
     const { receipt, visibility_ms = 0 } = delivery;
     const renewal = new Renewal({
@@ -342,7 +349,8 @@ export class Intake {
       onLost: (why) => this.#onLost(job, why),
     });
     lastId++;
-    const job: HeldJob = { id: lastId, cell: this.#freeCells.pop() as number, delivery, intake: this, renewal, heldSince: now() };
+    const cell = this.#freeCells.pop() as number;
+    const job: HeldJob = { id: lastId, cell, delivery, intake: this, renewal, heldSince: now(), isAskedInRound };
     heldJobs.set(job.id, job);
 
     // The first poll may be ahead of `checkLevel`, and no lease can be renewed in time without the visibility timeout.
@@ -362,7 +370,8 @@ export class Intake {
     }
     const { id, cell, delivery } = job;
     // A suspect may block the event loop until it crashes, and the main thread could then decline nothing.
-    const isDeclined = mainThread.holdsSuspect() && delivery.attempt === this.#maxAttempts(delivery);
+    const holdsBack = job.isAskedInRound || mainThread.holdsSuspect();
+    const isDeclined = holdsBack && delivery.attempt === this.#maxAttempts(delivery);
     if (!this.#acceptsJobs) {
       this.end(job, isDeclined && !this.#isStopping ? WAITS_FOR_SUSPECT : GIVE_BACK);
       return;

@@ -31,7 +31,8 @@ function checkLeases(): void {
   }
 }
 
-setInterval(checkLeases, CLOCK_POLL_MS);
+// The port of the background thread keeps that alive.
+setInterval(checkLeases, CLOCK_POLL_MS).unref();
 
 export interface Renewable {
   leaseMs: number;

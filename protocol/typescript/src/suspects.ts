@@ -77,7 +77,7 @@ interface Round {
 export interface HeldBack {
   /** Timed-out last attempts get no turn after a conflict: they run one by one anyway, and the process would stand idle between them. */
   getsTurn: boolean | Promise<boolean>;
-  /** The slot stays taken meanwhile. A free one would fetch and decline one job after another, and a crash would kill those in flight. */
+  /** The slot stays taken meanwhile. A free one would fetch and decline a whole backlog again and again. */
   restsDuring?: Round;
 }
 

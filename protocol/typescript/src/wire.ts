@@ -64,7 +64,7 @@ export interface Routes {
 }
 
 export type AccessChecked = { identity: string; missing: string[]; warnings: string[] };
-export type AckAndReceiveRequest = { queue: string; receipts: string[]; with_results?: FinishedJob[]; atomic?: boolean; if_token?: LockToken; count_max?: number; wait_ms?: number; visibility_ms?: number; consumer?: string; encoding?: Encoding };
+export type AckAndReceiveRequest = { queue: string; receipts: string[]; with_results?: FinishedJob[]; atomic?: boolean; if_token?: LockToken; count_max?: number; wait_ms?: number; visibility_ms?: number; consumer?: string; holds_back_from?: number; encoding?: Encoding };
 export type AckBatchRequest = { queue: string; receipts: string[]; atomic?: boolean; if_token?: LockToken };
 export type AckRequest = { queue: string; receipt: string; if_token?: LockToken; result?: JobResult };
 export type AckResult = { id?: number | bigint; error?: Failure };
@@ -180,7 +180,7 @@ export type QueueShown = { queue: string; kind: string; declared: boolean; flow:
 export type QueueSubscribed = { made: boolean; warning?: string };
 export type QueueUnsubscribed = { existed: boolean; dropped: number };
 export type Rate = { count: number; per_ms?: number };
-export type ReceiveRequest = { queue: string; count_max?: number; wait_ms?: number; visibility_ms?: number; consumer?: string; encoding?: Encoding };
+export type ReceiveRequest = { queue: string; count_max?: number; wait_ms?: number; visibility_ms?: number; consumer?: string; holds_back_from?: number; encoding?: Encoding };
 export type Received = { messages: Delivery[] };
 export type ReleaseRequest = { lock: string; client: string; token: number | bigint; left?: string; also?: string[] };
 export type Released = { was_held: boolean };

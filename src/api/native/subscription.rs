@@ -249,7 +249,8 @@ impl<G: Gateway> Subscriptions<G> {
         subscription.polling = true;
         let Subscribe { queue, consumer, visibility_ms, .. } = subscription.subscribe.clone();
         let count_max = subscription.credit.min(BATCH_MAX);
-        let dequeue = Dequeue { queue: queue.clone(), visibility_ms, count_max, wait_ms: WAIT_MS, consumer };
+        let dequeue =
+            Dequeue { queue: queue.clone(), visibility_ms, count_max, wait_ms: WAIT_MS, consumer, holds_back_from: 0 };
         let gateway = self.gateway.clone();
         let stop = subscription.stop.clone();
         self.polls.push(Box::pin(async move {

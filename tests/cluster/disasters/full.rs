@@ -180,7 +180,7 @@ async fn a_follower_whose_snapshot_does_not_fit_can_be_replaced() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "btrfs: needs root, and a kernel with btrfs"]
+#[ignore = "privileged: needs root, and a kernel with btrfs"]
 async fn a_queue_is_drained_on_a_full_disk_that_copies_on_write() {
     let sandbox = Sandbox::new(TRINE);
     let disk = SmallDisk::btrfs(&sandbox.data(1), 300 * MIB);

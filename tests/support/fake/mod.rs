@@ -11,8 +11,8 @@ use trine_protocol::cluster::{GroupStatus, Kept, NodeAddresses, NodeStanding, No
 use trine_protocol::lock::{Fenced, ForceReleased, Granted, HolderView, LockExplained, Observed, Released};
 use trine_protocol::queue::{
     AckWhich, Acked, AckedAndDequeued, AckedBatch, AckedMany, Amended, Attempt, AttemptEnd, Cause, Declared, Delivery,
-    Dequeued, Enqueued, ExplainedQueue, Extended, Flow, FlowSet, GivenBack, MessageState, Nacked, Peek, Peeked,
-    PeekedMessage, Policy, Purged, QueueLimits, QueueLine, QueueShown, Queues, Redriven, Undeclared,
+    Dequeue, Dequeued, Enqueued, ExplainedQueue, Extended, Flow, FlowSet, GivenBack, MessageState, Nacked, Peek,
+    Peeked, PeekedMessage, Policy, Purged, QueueLimits, QueueLine, QueueShown, Queues, Redriven, Undeclared,
 };
 use trine_protocol::{Error, ErrorCode, Request, Response};
 
@@ -280,6 +280,17 @@ impl World {
         })
     }
 
+    fn take(&mut self, dequeue: &Dequeue, index: u64) -> Vec<Delivery> {
+        let count_max = dequeue.count_max as usize;
+        let waiting = self.queues.get_mut(&dequeue.queue).into_iter();
+        let taken = waiting.flat_map(|waiting| waiting.drain(..waiting.len().min(count_max)));
+        let deliver =
+            |(id, body)| Delivery { id, token: 1 << 48 | index, deliveries: 1, body, attributes: None, terms: None };
+        let deliveries: Vec<_> = taken.map(deliver).collect();
+        self.in_flight.extend(deliveries.iter().map(|one| (dequeue.queue.clone(), one.clone())));
+        deliveries
+    }
+
     fn answer_queue(&mut self, request: Request, index: u64) -> Result<Response, Error> {
         let refuse = |code| Err(Error::new(code, "refused by the fake"));
         Ok(match request {
@@ -287,22 +298,7 @@ impl World {
                 self.queues.entry(enqueue.queue).or_default().push_back((index, enqueue.body));
                 Response::Enqueue(Enqueued { id: index, ..Enqueued::default() })
             }
-            Request::Dequeue(dequeue) => {
-                let count_max = dequeue.count_max as usize;
-                let waiting = self.queues.get_mut(&dequeue.queue).into_iter();
-                let taken = waiting.flat_map(|waiting| waiting.drain(..waiting.len().min(count_max)));
-                let deliver = |(id, body)| Delivery {
-                    id,
-                    token: 1 << 48 | index,
-                    deliveries: 1,
-                    body,
-                    attributes: None,
-                    terms: None,
-                };
-                let deliveries: Vec<_> = taken.map(deliver).collect();
-                self.in_flight.extend(deliveries.iter().map(|one| (dequeue.queue.clone(), one.clone())));
-                Response::Dequeue(Dequeued { deliveries })
-            }
+            Request::Dequeue(dequeue) => Response::Dequeue(Dequeued { deliveries: self.take(&dequeue, index) }),
             Request::Ack(ack) => {
                 let found = self.in_flight.iter().position(|(queue, delivery)| {
                     *queue == ack.queue
@@ -324,8 +320,7 @@ impl World {
             Request::GiveBack(_) => Response::GiveBack(GivenBack::default()),
             Request::AckMany(_) => Response::AckMany(AckedMany { refused: Vec::new() }),
             Request::AckAndDequeue(step) => {
-                let taken = self.answer_queue(step.dequeue.into(), index)?;
-                let Response::Dequeue(Dequeued { deliveries }) = taken else { panic!("{taken:?}") };
+                let deliveries = self.take(&step.dequeue, index);
                 Response::AckAndDequeue(AckedAndDequeued { acked: AckedBatch::default(), deliveries })
             }
             Request::Amend(amend) => {

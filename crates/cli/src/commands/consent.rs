@@ -1,16 +1,15 @@
 //! The consent that a deletion needs before it drops messages: `--accept-loss`, or a yes at a prompt.
 //!
-//! # Caveats
-//! - The protocol has no deletion on the condition that nothing is lost. A message that arrives between the count and
-//!   the deletion goes too, so [`Consent::check`] turns that into a failure.
+//! A message may arrive between the count and the deletion. So without that consent, the cluster deletes only an empty
+//! queue or topic.
 
 use trine_protocol::client::Client;
-use trine_protocol::operations;
+use trine_protocol::operations::{self, Deleted};
 use trine_protocol::words::counted;
-use trine_protocol::{Error, ErrorCode};
+use trine_protocol::{Error, ErrorCode, Reason};
 
 use crate::terminal::client::ClientArgs;
-use crate::terminal::{Exit, Failure, prompt};
+use crate::terminal::{Failure, prompt};
 
 /// What a command is about to do.
 pub(super) struct Deletion {
@@ -69,26 +68,15 @@ impl Deletion {
     }
 }
 
-impl Consent {
-    /// Fails if the deletion has dropped messages that nobody has agreed to lose.
-    pub(super) fn check(self, dropped: u64) -> Result<(), Failure> {
-        if self == Self::ToLoss || dropped == 0 {
-            return Ok(());
+/// Deletes a queue or a topic in which the command has counted no message.
+pub(super) async fn delete_without_loss(connected: &Client, name: &str) -> Result<Deleted, Failure> {
+    match operations::delete_if_empty(connected, name).await {
+        Err(error) if error.code == ErrorCode::VersionMismatch => Err(Failure::usage(format!(
+            "a message has just arrived in '{name}', and is kept: stop the producers, or repeat the command with --accept-loss"
+        ))),
+        Err(error) if error.reason() == Some(Reason::NeedsLevel) => {
+            Err(Failure::refused(format!("{}; until then, a deletion needs --accept-loss", error.message)))
         }
-        let messages = messages_text(Some(dropped));
-        let line =
-            format!("the deletion is done, but has dropped {messages} that arrived after the check for messages");
-        Err(Failure::new(Exit::Incomplete, line))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_loss_that_nobody_has_agreed_to_is_no_success() {
-        assert!(Consent::ToLoss.check(2).is_ok() && Consent::ToNoLoss.check(0).is_ok());
-        assert_eq!(Consent::ToNoLoss.check(2).unwrap_err().exit, Exit::Incomplete);
+        deleted => Ok(deleted?),
     }
 }

@@ -13,7 +13,7 @@ use trine_http::v1::objects;
 use trine_protocol::client::{Client, Listener};
 use trine_protocol::error::Outcome;
 use trine_protocol::limits::{BATCH_MAX, LEASE_MS_MAX, SESSION_MS_MIN};
-use trine_protocol::operations::{Queue, ask, describe_topic};
+use trine_protocol::operations::{Deleted, Queue, ask, describe_topic};
 use trine_protocol::queue::{
     BatchMessage, DeclareTopic, Delivery, Dequeue, Flow, Header, ShowQueue, SubscribeQueue, SubscriptionLine,
     TopicDescribed, TopicLine, TopicShown, filter_warning,
@@ -21,7 +21,7 @@ use trine_protocol::queue::{
 use trine_protocol::words::counted;
 use trine_protocol::{Error, ErrorCode};
 
-use super::consent::{Consent, Deletion, if_visible, messages_in, messages_text};
+use super::consent::{Consent, Deletion, delete_without_loss, if_visible, messages_in, messages_text};
 use super::delivery::{self, headers_json};
 use super::queue::PushOptions;
 use crate::terminal::client::{ClientArgs, value_or_input, with_text};
@@ -234,15 +234,14 @@ async fn end_of_subscription(connected: &Client, topic: &str, queue: &str) -> Re
 
 async fn unsubscribe(client: &ClientArgs, topic: &str, queue: &str, accept_loss: bool) -> Result<Exit, Failure> {
     let connected = client.connect().await?;
-    let consent = match accept_loss {
-        true => Consent::ToLoss,
-        false => end_of_subscription(&connected, topic, queue).await?.ask(client).await?,
-    };
+    // What is published between the count and the end of the subscription was published after the user asked for that end.
+    if !accept_loss {
+        end_of_subscription(&connected, topic, queue).await?.ask(client).await?;
+    }
     let ended = connected.unsubscribe_queue(topic, queue).await?;
     if !ended.existed {
         return Err(Failure::new(Exit::Nothing, format!("queue '{queue}' is not subscribed to topic '{topic}'")));
     }
-    consent.check(ended.dropped)?;
     let text = match ended.dropped {
         0 => "unsubscribed".to_owned(),
         dropped => format!("unsubscribed, and dropped {}", counted(dropped, "message", "messages")),
@@ -322,11 +321,18 @@ async fn delete(client: &ClientArgs, topic: &str, accept_loss: bool) -> Result<E
         true => Consent::ToLoss,
         false => deletion(&connected, topic).await?.ask(client).await?,
     };
-    let deleted = connected.delete_topic(topic).await?;
+    let deleted = match consent {
+        Consent::ToLoss => connected.delete_topic(topic).await?,
+        Consent::ToNoLoss => match connected.show_topic(topic).await {
+            // The name may belong to a queue.
+            Err(error) if error.code == ErrorCode::NoSuchQueue => Deleted::default(),
+            Err(error) => return Err(error.into()),
+            Ok(_) => delete_without_loss(&connected, topic).await?,
+        },
+    };
     if !deleted.existed {
         return Err(Failure::new(Exit::Nothing, format!("there is no topic '{topic}'")));
     }
-    consent.check(deleted.progress.messages)?;
     let messages = counted(deleted.progress.messages, "message", "messages");
     client.answer(format!("deleted {topic} with {messages}"), &objects::topic_deleted(&deleted))
 }

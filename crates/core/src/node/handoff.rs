@@ -15,7 +15,7 @@ use trine_protocol::{Error, Request, Response};
 
 use crate::bugs;
 use crate::cache::{CacheOperation, HomeOut, RedisAnswer};
-use crate::ids::{NodeId, Term};
+use crate::ids::{Index, NodeId, Term};
 use crate::node::answer::{ReplyTo, WithoutBodies};
 use crate::node::cluster::placement::NodeReport;
 use crate::node::effect::RequestId;
@@ -133,6 +133,8 @@ pub(crate) enum ToCache {
 pub(crate) enum ToBodies {
     /// Send this answer with the bodies of its messages.
     Answer(ReplyTo, WithoutBodies),
+    /// Read the task of this unique job from its body, and propose it.
+    NameTask(Index),
     /// Send these messages of the home with their large values.
     SendForHome(HomeOut),
     /// The connection to Redis has changed, and the home has forgotten its calls.

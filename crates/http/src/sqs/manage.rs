@@ -68,7 +68,7 @@ async fn create_once(cx: &Context<'_>, name: &str, given: &Given, tags: &Tags<'_
 /// DeleteQueue, or with `keeps_declaration` PurgeQueue.
 pub(super) async fn delete(cx: &Context<'_>, input: Input<'_>, keeps_declaration: bool) -> Result<Value, Fault> {
     let queue = cx.name(input, Action::QueueManage)?.to_owned();
-    cx.ask(DeleteQueue { queue, if_queue: Some(IfQueue::Declared), keeps_declaration }).await?;
+    cx.ask(DeleteQueue { queue, if_queue: Some(IfQueue::Declared), keeps_declaration, if_empty: false }).await?;
     Ok(Value::Null)
 }
 

@@ -106,7 +106,14 @@ impl Asked<'_> {
             let visibility_ms = self.visibility_seconds.unwrap_or(0) * 1_000;
             let (queue, consumer) = (self.queue.to_owned(), CONSUMER.to_owned());
             let receive = Receive {
-                dequeue: Dequeue { queue, visibility_ms, count_max: self.count_max, wait_ms, consumer },
+                dequeue: Dequeue {
+                    queue,
+                    visibility_ms,
+                    count_max: self.count_max,
+                    wait_ms,
+                    consumer,
+                    holds_back_from: 0,
+                },
                 if_queue: Some(settings.unchanged),
                 visible: self.visibility_seconds.map_or(settings.hides_nothing, |seconds| seconds == 0),
                 runs: is_fifo(self.queue),

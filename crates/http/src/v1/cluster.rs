@@ -245,7 +245,7 @@ fn report_of<'a>(reports: &'a [Report], node: &str) -> Option<&'a Report> {
 
 async fn show(caller: Caller<'_>, question: Question, with_queues: bool) -> Result<Cluster, Error> {
     let inquired = caller.node.gateway().inquire(question).await?;
-    let Inquired { reports } = &inquired;
+    let reports = &inquired.reports;
     let own = &reports[0].status;
     let answer = |node: &str| match report_of(reports, node) {
         Some(report) => Ok(report.status.clone()),

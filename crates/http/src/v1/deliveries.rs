@@ -51,6 +51,9 @@ requests! {
         wait_ms?: range(0, WAIT_MS_MAX), "How long to wait if none is ready; by default 0.";
         visibility_ms?: VISIBILITY_MS;
         consumer?: CONSUMER, "Your name, for `peek` and `explain`.";
+        holds_back_from?: range(0, u32::MAX),
+            "For a worker that runs a suspect: the lowest limit of attempts among its tasks. It promises to start no message \
+            of this answer in its last attempt, so such a delivery uses no attempt if it times out.";
         ..ENCODING;
     };
     pub(super) DEFAULTS = RetryDefaults(retries: Retries) {

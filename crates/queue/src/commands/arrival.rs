@@ -114,7 +114,8 @@ pub(super) fn store_copy(
         ..DeadFlags::default()
     };
     if copy.unique_key.is_some() || copy.keep_ms > 0 || flags.cannot_move {
-        let task = copy.unique_key.map(|_| task_of_call(message.body, &engine.store.rules)).unwrap_or_default();
+        let has_task = copy.unique_key.is_some() && engine.store.rules.keys_tell_tasks_apart;
+        let task = has_task.then(|| task_of_call(message.body));
         let options = JobOptions { first_ms: at.log_ms, keep_ms: copy.keep_ms, flags, task, ..JobOptions::default() };
         engine.store.job_options.insert(id, options);
     }

@@ -105,6 +105,9 @@ pub(super) fn take_ready(engine: &mut Engine, at: At, dequeue: &Dequeue, mode: M
             break;
         }
         delivered.push(engine.deliver(at, slot, id, deadline_ms, &dequeue.consumer, !consumer.is_empty()));
+        if dequeue.holds_back_from > 0 && !consumer.is_empty() {
+            engine.order().note_held_back(slot, id, dequeue.holds_back_from);
+        }
     }
     Ok(Received { messages: delivered, dates: Vec::new(), died: died as u32 })
 }

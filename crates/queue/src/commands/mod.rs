@@ -26,6 +26,7 @@ mod give_back;
 mod history;
 pub(crate) mod moves;
 mod nack;
+pub(crate) mod old_rounds;
 pub(crate) mod receive;
 pub(crate) mod schedules;
 pub(crate) mod settings;

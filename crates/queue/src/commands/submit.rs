@@ -24,6 +24,7 @@
 use trine_base::bugs::{self, Bug};
 use trine_base::ids::{At, Index};
 use trine_base::refusal::invalid;
+use trine_protocol::limits::BATCH_MAX;
 use trine_protocol::queue::{
     FencedSubmitted, JobSent, Member, MessageState, Overflow, SendJob, Submit, SubmitFenced, Submitted, WhichJob,
 };
@@ -37,6 +38,9 @@ use crate::lifecycle::{Engine, overflow};
 use crate::request::{Delay, NewJob, NewMessage, Progress, UniqueKey, Via, task_of_call};
 use crate::store::StoredState;
 use crate::store::job_options::{DeadFlags, JobOptions, MemberKey};
+
+/// The time that a leader needs to read a job's body and to commit its task.
+const READ_TASK_MS: u32 = 20;
 
 impl Handle for Submit {
     fn handle(&self, engine: &mut Engine, at: At, _: Progress) -> Result<Submitted, Error> {
@@ -100,8 +104,9 @@ pub(super) fn submit(engine: &mut Engine, at: At, id: Index, job: &NewJob<'_>) -
             first => return Ok(duplicate_of(engine, first)),
         }
     }
-    let task = job.unique.map(|_| task_of_call(job.message.body, &engine.store.rules)).unwrap_or_default();
-    check_task_of_holder(engine, job, &task)?;
+    let has_task = job.unique.is_some() && engine.store.rules.keys_tell_tasks_apart;
+    let task = has_task.then(|| task_of_call(job.message.body));
+    check_task_of_holder(engine, job, task.as_deref().unwrap_or_default())?;
     let succession = match resolve_conflict(engine, at, job) {
         Conflict::Duplicate(first) => return Ok(duplicate_of(engine, first)),
         Conflict::Stored(succession) => succession,
@@ -164,8 +169,11 @@ fn check_suits_queue(engine: &Engine, job: &NewJob<'_>) -> Result<(), Error> {
 
 /// Refuses a job if the holder of its key, or the rerun, calls another task. As a duplicate the new job would be lost, and
 /// as a replacement it would remove the other task's work.
-fn check_task_of_holder(engine: &Engine, job: &NewJob<'_>, task: &str) -> Result<(), Error> {
-    let Engine { store, jobs, .. } = engine;
+///
+/// A holder that was stored below feature level 7 has its task only in its body, which may be on disk. The sender then has
+/// to try again, and the leader reads that body meanwhile.
+fn check_task_of_holder(engine: &mut Engine, job: &NewJob<'_>, task: &str) -> Result<(), Error> {
+    let Engine { store, jobs, tasks_to_read, .. } = engine;
     let NewMessage { queue, via, options, .. } = job.message;
     // The key of a schedule only keeps its runs apart, whichever task it has by now.
     let Some(UniqueKey { key, .. }) = job.unique.filter(|_| !task.is_empty() && via != Via::Schedule) else {
@@ -173,7 +181,13 @@ fn check_task_of_holder(engine: &Engine, job: &NewJob<'_>, task: &str) -> Result
     };
     let Some(holder) = jobs.unique_keys.holder(store, queue, key) else { return Ok(()) };
     for id in std::iter::once(holder).chain(jobs.unique_keys.rerun_of_same_key(store, holder)) {
-        let other = store.job_options.get(&id).map_or("", |options| &options.task);
+        let Some(Some(other)) = store.job_options.get(&id).map(|options| &options.task) else {
+            if tasks_to_read.len() < BATCH_MAX as usize && !tasks_to_read.contains(&id) {
+                tasks_to_read.push(id);
+            }
+            let why = format!("the task of job {id}, which holds the unique key '{key}', is being read: try again");
+            return Err(Error::new(ErrorCode::Overloaded, why).retry_after(READ_TASK_MS));
+        };
         // If the job was stored before the other task took the key, this is only a retry of that send.
         let is_retry = || options.is_some_and(|options| find_duplicate(store, queue, options.dedup_id).is_some());
         if !other.is_empty() && other != task && !is_retry() {
@@ -338,7 +352,7 @@ fn take_unique_key(engine: &mut Engine, job: JobRef, queue: &str, unique: &Uniqu
 }
 
 /// Stores the options that the parts need later, unless the job has none.
-fn store_job_options(engine: &mut Engine, stored: JobRef, job: &NewJob<'_>, first_ms: u64, task: String) {
+fn store_job_options(engine: &mut Engine, stored: JobRef, job: &NewJob<'_>, first_ms: u64, task: Option<String>) {
     let has_options = job.unique.is_some() || job.keep_ms > 0 || job.join.is_some() || job.member.is_some();
     if !has_options {
         return;

@@ -7,9 +7,7 @@
 //! | module | below level | what it does |
 //! | --- | --- | --- |
 //! | `passes` | 4 | orders the tenants of a fair queue by how much of its share each has used |
-//! | `rounds` | 5 | removes messages whose copies another queue has stored |
 //! | `copy_ids` | 5 | the deduplication ids of messages that move |
 
 pub(crate) mod copy_ids;
 pub(crate) mod passes;
-pub(crate) mod rounds;

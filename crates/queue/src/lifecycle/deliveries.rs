@@ -76,6 +76,7 @@ impl Engine {
             details.marks.set_aside = false;
             details.marks.frees_key = false;
             details.marks.has_outlasted = false;
+            details.marks.is_held_back = false;
         }
         self.store.mark_dirty(id);
         self.leave_ready(slot, id);
@@ -143,6 +144,20 @@ impl Engine {
         self.store.timers.timeouts.insert(deadline_ms, id);
         self.monitor.changes.note(id);
         self.order().hold_key(slot, id);
+    }
+
+    /// Ends a delivery whose consumer has crashed before it could decline it. No handler has begun, so it uses no attempt.
+    pub(crate) fn time_out_held_back(&mut self, slot: Slot, id: Index, now: Instants) {
+        self.emit(
+            JobRef { id, slot },
+            JobEvent::DeliveryUnused { token: self.store.queues[slot].deliveries[id].token },
+        );
+        self.undo_delivery(slot, id);
+        // Without a limit of its own, the message may have had attempts to spare, and may have run and caused the crash.
+        if self.store.max_deliveries(&self.store.queues[slot], id) == 0 {
+            self.order().raise_suspicion(slot, id, now.log_ms);
+        }
+        self.requeue(id, now);
     }
 
     /// Ends a delivery in flight as timed out. Its receipt stays valid until the message is delivered again.

@@ -63,6 +63,8 @@ pub(crate) struct Engine {
     pub(crate) removed: Vec<Index>,
     /// How far the last command has come, if it needs another entry.
     pub(crate) unfinished: Option<Progress>,
+    /// The unique jobs whose unknown task a command has needed, at most `BATCH_MAX`. Only a leader takes this list.
+    pub(crate) tasks_to_read: Vec<Index>,
     /// The work with other groups that has come up since the replica last took this list.
     pub(crate) new_work: BTreeSet<Work>,
     /// Whether jobs have arrived, or have left for good, since the replica last asked. A backup needs to know.

@@ -96,6 +96,9 @@ impl Engine {
             if is_back_off {
                 self.leave_state(slot, id);
                 self.requeue_retry(id, now);
+            } else if self.store.queues[slot].deliveries[id].marks().is_held_back {
+                self.time_out_held_back(slot, id, now);
+                timed_out += 1;
             } else {
                 self.time_out(slot, id, now);
                 timed_out += 1;

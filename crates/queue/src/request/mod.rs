@@ -34,7 +34,7 @@ pub(crate) use send::{
     Delay, MessageOptions, NewJob, NewMessage, UniqueKey, Via, check_body, dedup_id_of, job_of_batch, routing_key_in,
 };
 use serde::{Deserialize, Serialize};
-pub(crate) use task::task_of_call;
+pub use task::task_of_call;
 use trine_base::ids::Index;
 
 /// The last error of a move task that has had to skip messages, as the entries of feature level 4 store it.

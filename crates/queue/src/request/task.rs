@@ -3,16 +3,14 @@
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
-use crate::rules::Rules;
-
 /// A job with a longer name counts as calling no task, which bounds the memory of a unique job.
 const TASK_BYTES_MAX: usize = 200;
 
-/// The task of a body in the task format. Empty for any other body, and at a feature level that stores no tasks.
+/// The task of a body in the task format. Empty for any other body.
 ///
 /// Plain data may have a member `task` too, such as the text of a to-do item. So a call must also have arguments, which
 /// every client writes even if they are empty.
-pub(crate) fn task_of_call(body: &[u8], rules: &Rules) -> String {
+pub fn task_of_call(body: &[u8]) -> String {
     #[derive(Deserialize)]
     struct Call {
         task: String,
@@ -20,7 +18,7 @@ pub(crate) fn task_of_call(body: &[u8], rules: &Rules) -> String {
         kwargs: Option<IgnoredAny>,
     }
     // Serde would read the struct from an array too.
-    if !rules.keys_tell_tasks_apart || !body.trim_ascii_start().starts_with(b"{") {
+    if !body.trim_ascii_start().starts_with(b"{") {
         return String::new();
     }
     match serde_json::from_slice(body) {

@@ -12,6 +12,9 @@
 //! A suspect that merely runs long must not hold the others up. A crash tends to come at the same point of a job each
 //! time. So a delivery leaves the window, as a success, once it has run twice as long as the ones that timed out.
 //!
+//! A worker that runs a suspect declines every other last attempt, and says so in its dequeues. If the suspect crashes it
+//! before such a decline, that delivery uses no attempt.
+//!
 //! A message is a *suspect* after two timeouts in a row, or after one if it has only one attempt left. It is *set
 //! aside* while it waits for a consumer that may get it, so that the messages behind it go on.
 //!
@@ -76,6 +79,20 @@ impl Order<'_> {
         marks.is_last_attempt = (!is_guess).then_some(is_last);
         if is_last {
             marks.suspicion = Suspicion::Suspect;
+        }
+    }
+
+    /// Marks a new delivery if its consumer, which runs a suspect, may hold it back as a last attempt. `consumer_limit`
+    /// stands in for the limit of a message that has none.
+    pub(crate) fn note_held_back(&mut self, slot: Slot, id: Index, consumer_limit: u32) {
+        let queue = &self.store.queues[slot];
+        let attempts_max = match self.store.max_deliveries(queue, id) {
+            0 => consumer_limit,
+            max => max,
+        };
+        let is_last = self.store.counted_deliveries(queue, id) >= attempts_max;
+        if is_last && queue.marks_of(id).suspicion == Suspicion::None {
+            self.marks_mut(slot, id).is_held_back = true;
         }
     }
 

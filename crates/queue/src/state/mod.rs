@@ -79,6 +79,17 @@ impl State {
         schedules::fire(&mut self.engine, at, firing);
     }
 
+    /// The unique jobs that were stored without their task, and whose task a command has needed since the last call. The
+    /// leader reads each with [`task_of_call`](crate::task_of_call), and proposes an entry for [`State::name_task`].
+    pub fn take_tasks_to_read(&mut self) -> Vec<Index> {
+        std::mem::take(&mut self.engine.tasks_to_read)
+    }
+
+    /// Stores the task of a unique job, unless that job is gone.
+    pub fn name_task(&mut self, id: Index, task: &str) {
+        self.engine.store.job_options.update(&id, |options| options.task = Some(task.to_owned()));
+    }
+
     /// Moves on behind the ids of a batch. Call this at the end of every entry that has one, executed or not.
     pub fn use_ids(&mut self, batch: &EnqueueBatch) {
         self.engine.store.use_ids(batch.messages.len());

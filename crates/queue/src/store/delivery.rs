@@ -73,13 +73,38 @@ pub(crate) struct Marks {
     /// It is set aside, and the other messages of its key go on meanwhile. From feature level 6.
     #[serde(default)]
     pub frees_key: bool,
+    /// The consumer of the delivery in flight runs a suspect, and holds this message back if it is in its last attempt.
+    /// From feature level 7.
+    #[serde(default)]
+    pub is_held_back: bool,
 }
 
-/// Leaves out the fields of feature level 6 while they have their defaults.
+/// Leaves out the fields of feature levels 6 and 7 while they have their defaults.
 impl Serialize for Marks {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let Self { suspicion, set_aside, crash_after_ms, has_outlasted, declined_ms, is_last_attempt, frees_key } =
-            *self;
+        let Self {
+            suspicion,
+            set_aside,
+            crash_after_ms,
+            has_outlasted,
+            declined_ms,
+            is_last_attempt,
+            frees_key,
+            is_held_back,
+        } = *self;
+        if is_held_back {
+            return (
+                suspicion,
+                set_aside,
+                crash_after_ms,
+                has_outlasted,
+                declined_ms,
+                is_last_attempt,
+                frees_key,
+                true,
+            )
+                .serialize(serializer);
+        }
         if is_last_attempt.is_none() && !frees_key {
             return (suspicion, set_aside, crash_after_ms, has_outlasted, declined_ms).serialize(serializer);
         }

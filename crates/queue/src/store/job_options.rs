@@ -21,15 +21,16 @@ pub(crate) struct JobOptions {
     pub(crate) member: Option<MemberKey>,
     #[serde(default)]
     pub(crate) flags: DeadFlags,
-    /// The task of a unique job; empty for none. From feature level 7.
+    /// The task of a unique job; empty if it calls none. None for any other job, and for one that was stored below
+    /// feature level 7 until the leader has read its body.
     #[serde(default)]
-    pub(crate) task: String,
+    pub(crate) task: Option<String>,
 }
 
 impl Serialize for JobOptions {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let Self { unique, first_ms, keep_ms, member, flags, task } = self;
-        if !task.is_empty() {
+        if task.is_some() {
             (unique, first_ms, keep_ms, member, flags, task).serialize(serializer)
         } else if !flags.is_default() {
             (unique, first_ms, keep_ms, member, flags).serialize(serializer)

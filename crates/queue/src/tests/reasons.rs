@@ -27,7 +27,7 @@ fn a_full_group_names_its_reason_from_level_6() {
         state.engine.store.capacity.messages_max = 1;
         send(&mut state, 1, "q", "").unwrap();
         let error = send(&mut state, 2, "q", "").unwrap_err();
-        assert_eq!((error.hint.as_str(), error.reason()), (hint, Some(Reason::GroupFull)));
+        assert_eq!((error.hint.as_str(), error.reason()), (hint, (level == 6).then_some(Reason::GroupFull)));
     }
 }
 
@@ -38,7 +38,7 @@ fn an_ended_send_names_its_reason_from_level_6() {
         let mut state = group_at(level);
         send(&mut state, 1, "q", &id(2)).unwrap();
         let error = send(&mut state, 2, "q", &id(1)).unwrap_err();
-        assert_eq!((error.hint.as_str(), error.reason()), (hint, Some(Reason::SendEnded)));
+        assert_eq!((error.hint.as_str(), error.reason()), (hint, (level == 6).then_some(Reason::SendEnded)));
     }
 }
 

@@ -262,6 +262,7 @@ fn the_largest_record_stays_below_64_kib() {
         reception: None,
         yields: true,
         marks: Marks {
+            is_held_back: false,
             suspicion: Suspicion::Suspect,
             set_aside: true,
             crash_after_ms: u64::MAX,

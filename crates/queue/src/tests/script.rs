@@ -337,7 +337,8 @@ impl Runner {
                 let options = steps::options(options)?;
                 Command::Enqueue(Enqueue { queue: expand(queue), body, options, ..Enqueue::default() })
             }
-            Step::Dequeue { queue, count, visibility, by } => Command::Dequeue(Dequeue {
+            Step::Dequeue { queue, count, visibility, by, holds_back_from } => Command::Dequeue(Dequeue {
+                holds_back_from: *holds_back_from,
                 queue: expand(queue),
                 visibility_ms: *visibility,
                 count_max: *count,
@@ -443,9 +444,12 @@ impl Runner {
             Step::Hold(queue, by, subject, for_ms) => {
                 Command::Hold(Hold { queue, by: job_steps::limit_by(&by)?, subject, for_ms })
             }
-            Step::Delete { queue, when, keep } => {
-                Command::DeleteQueue(DeleteQueue { queue, if_queue: condition(&when)?, keeps_declaration: keep })
-            }
+            Step::Delete { queue, when, keep, if_empty } => Command::DeleteQueue(DeleteQueue {
+                queue,
+                if_queue: condition(&when)?,
+                keeps_declaration: keep,
+                if_empty,
+            }),
             Step::Schedule { name, queue, words } => job_steps::put_schedule(queue, name, Words(words))?,
             Step::Change(schedule, queue, change) => {
                 Command::ChangeSchedule(ChangeSchedule { queue, schedule, change: job_steps::change(&change)? })

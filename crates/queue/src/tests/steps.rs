@@ -21,9 +21,11 @@ pub(super) enum Step {
         #[arg(key, many, optional)]
         options: BTreeMap<String, String>,
     },
-    /// `dequeue QUEUE [count=1] [visibility=30000] [by=CONSUMER]`
+    /// `dequeue QUEUE [count=1] [visibility=30000] [by=CONSUMER] [holds_back_from=ATTEMPT]`
     Dequeue {
         queue: String,
+        #[arg(key, optional)]
+        holds_back_from: u32,
         #[arg(key, optional)]
         count: u32,
         #[arg(key, optional)]
@@ -168,9 +170,11 @@ pub(super) enum Step {
     SetAside(String, String),
     /// `hold QUEUE queue|key|tenant SUBJECT MS`
     Hold(String, String, String, u64),
-    /// `delete QUEUE [when=CONDITION] [keep=true]`
+    /// `delete QUEUE [when=CONDITION] [keep=true] [if_empty=true]`
     Delete {
         queue: String,
+        #[arg(key, optional)]
+        if_empty: bool,
         #[arg(key, optional)]
         when: String,
         #[arg(key, optional)]

@@ -101,7 +101,7 @@ fn command() -> impl Strategy<Value = Command> {
     });
     let consumer = prop::sample::select(vec!["", "c", "c", "d"]).prop_map(str::to_owned);
     let dequeue = (queue(), 1..120_u32, 1..4_u32, consumer).prop_map(|(queue, visibility_ms, count_max, consumer)| {
-        Command::Dequeue(Dequeue { queue, visibility_ms, count_max, wait_ms: 0, consumer })
+        Command::Dequeue(Dequeue { queue, visibility_ms, count_max, wait_ms: 0, consumer, holds_back_from: 0 })
     });
     let flow = prop::sample::select(vec![Flow::Open, Flow::Open, Flow::Paused, Flow::Draining]);
     let state =

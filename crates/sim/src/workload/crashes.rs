@@ -41,6 +41,10 @@ impl Workload {
         }
         let visibility_ms = if is_crashing { 300 } else { 1_000 };
         let wait_ms = sometimes(random, 100, 100, 1_500) as u32;
-        (GROUP, Dequeue { queue, visibility_ms, count_max: 8, wait_ms, consumer: format!("c{client}") }.into())
+        (
+            GROUP,
+            Dequeue { queue, visibility_ms, count_max: 8, wait_ms, consumer: format!("c{client}"), holds_back_from: 0 }
+                .into(),
+        )
     }
 }

@@ -119,7 +119,8 @@ impl Known {
         if is_declared && random.chance(150) {
             *due_us = now_us + random.below(400_000);
             let undeclares = !is_judged(&queue) && random.chance(500);
-            return Some(if undeclares { Undeclare { queue }.into() } else { DeleteQueue::new(queue).into() });
+            let delete = DeleteQueue { if_empty: !is_judged(&queue) && now_us % 2 == 0, ..DeleteQueue::new(&queue) };
+            return Some(if undeclares { Undeclare { queue }.into() } else { delete.into() });
         }
         *due_us = now_us + random.between(500_000, 4_000_000) / if is_judged(&queue) { 1 } else { 4 };
         Some(Amend { settings: settings(random, &queue), queue, if_queue: None }.into())
@@ -161,7 +162,10 @@ impl Workload {
             260..350 => Submit { join: Some(join(random)), ..without_delay(self.job(random, queue)) }.into(),
             350..730 => {
                 let (visibility_ms, count_max) = (random.between(100, 2_000) as u32, random.between(1, 4) as u32);
-                Dequeue { queue, visibility_ms, count_max, wait_ms, consumer: format!("c{client}") }.into()
+                // The model knows no consumer that runs a suspect.
+                let holds_back_from = if is_judged(&queue) { 0 } else { client as u32 % 3 };
+                Dequeue { queue, visibility_ms, count_max, wait_ms, consumer: format!("c{client}"), holds_back_from }
+                    .into()
             }
             730..790 => ShowJob { queue, job, wait_ms, as_consumer: false }.into(),
             790..840 => CancelJob { queue, job }.into(),
@@ -204,7 +208,13 @@ impl Workload {
         let keep_ms = if is_judged(&queue) { FAR_MS * random.below(2) } else { sometimes(random, 500, 1, 2_000) };
         let headers =
             if random.chance(200) { vec![Header::new("number", self.values.to_string())] } else { Vec::new() };
-        let enqueue = Enqueue { queue, body: self.value(random), options: Some(Box::new(options)), if_token: None };
+        let mut body = self.value(random);
+        if unique.is_some() && !is_judged(&queue) {
+            // Two tasks compete for the keys. After an upgrade, the leader has to read the task of an older holder.
+            let (task, value) = (self.values % 2, String::from_utf8_lossy(&body));
+            body = format!(r#"{{"task":"t{task}","args":["{value}"]}}"#).into();
+        }
+        let enqueue = Enqueue { queue, body, options: Some(Box::new(options)), if_token: None };
         Submit { headers, unique, keep_ms, ..Submit::new(enqueue) }
     }
 

@@ -79,9 +79,13 @@ impl Workload {
                 Amend { queue, settings: settings(random, name), if_queue: Some(IfQueue::Undeclared) }.into()
             }
             0..25 => Amend { queue, settings: settings(random, name), if_queue }.into(),
-            25..40 => {
-                DeleteQueue { queue, if_queue, keeps_declaration: random.chance(300) && if_queue.is_some() }.into()
+            25..40 => DeleteQueue {
+                queue,
+                if_queue,
+                keeps_declaration: random.chance(300) && if_queue.is_some(),
+                if_empty: false,
             }
+            .into(),
             40..50 => CancelMove { queue, task: known.task }.into(),
             50..100 => ShowQueue { queue }.into(),
             100..400 if name == DEAD || random.chance(20) => {

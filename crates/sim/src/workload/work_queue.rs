@@ -43,6 +43,7 @@ impl Workload {
                 Enqueue { queue, body: self.value(random), options, ..Enqueue::default() }.into()
             }
             46..91 => Dequeue {
+                holds_back_from: 0,
                 queue,
                 visibility_ms: random.between(100, 2_500) as u32,
                 count_max: random.between(1, 6) as u32,

@@ -258,16 +258,17 @@ type QueueAck struct {
 func (QueueAck) Route() string { return "queue/ack" }
 
 type QueueAckAndReceive struct {
-	Atomic       bool          `json:"atomic,omitzero"`
-	Consumer     string        `json:"consumer,omitzero"`
-	CountMax     int           `json:"count_max,omitzero"`
-	Encoding     string        `json:"encoding,omitzero"`
-	IfToken      *LockToken    `json:"if_token,omitzero"`
-	Queue        string        `json:"queue"`
-	Receipts     []string      `json:"receipts"`
-	VisibilityMs int64         `json:"visibility_ms,omitzero"`
-	WaitMs       int64         `json:"wait_ms,omitzero"`
-	WithResults  []FinishedJob `json:"with_results,omitzero"`
+	Atomic        bool          `json:"atomic,omitzero"`
+	Consumer      string        `json:"consumer,omitzero"`
+	CountMax      int           `json:"count_max,omitzero"`
+	Encoding      string        `json:"encoding,omitzero"`
+	HoldsBackFrom int64         `json:"holds_back_from,omitzero"`
+	IfToken       *LockToken    `json:"if_token,omitzero"`
+	Queue         string        `json:"queue"`
+	Receipts      []string      `json:"receipts"`
+	VisibilityMs  int64         `json:"visibility_ms,omitzero"`
+	WaitMs        int64         `json:"wait_ms,omitzero"`
+	WithResults   []FinishedJob `json:"with_results,omitzero"`
 }
 
 func (QueueAckAndReceive) Route() string { return "queue/ack-and-receive" }
@@ -380,12 +381,13 @@ type QueueReceipt struct {
 }
 
 type QueueReceive struct {
-	Consumer     string `json:"consumer,omitzero"`
-	CountMax     int    `json:"count_max,omitzero"`
-	Encoding     string `json:"encoding,omitzero"`
-	Queue        string `json:"queue"`
-	VisibilityMs int64  `json:"visibility_ms,omitzero"`
-	WaitMs       int64  `json:"wait_ms,omitzero"`
+	Consumer      string `json:"consumer,omitzero"`
+	CountMax      int    `json:"count_max,omitzero"`
+	Encoding      string `json:"encoding,omitzero"`
+	HoldsBackFrom int64  `json:"holds_back_from,omitzero"`
+	Queue         string `json:"queue"`
+	VisibilityMs  int64  `json:"visibility_ms,omitzero"`
+	WaitMs        int64  `json:"wait_ms,omitzero"`
 }
 
 func (QueueReceive) Route() string { return "queue/receive" }

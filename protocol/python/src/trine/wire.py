@@ -1247,6 +1247,9 @@ class Dequeue(NamedTuple):
     wait_ms: If nothing is ready, waits this many milliseconds, 0 to WAIT_MS_MAX, but not beyond the request's deadline.
         A waiting request has no session: messages in a lost answer become visible again after their visibility timeout.
     consumer: Name of the consumer, for explain, peek and Suspicion; at most CONSUMER_BYTES_MAX bytes, may be empty.
+    holds_back_from: Not 0 while the consumer runs a suspect. It then promises to start no message of this dequeue in
+        its last attempt, so such a delivery uses no attempt if it times out. The number is the lowest limit of attempts
+        that the consumer applies to messages without one. Has no effect below feature level 7.
     """
 
     queue: str
@@ -1254,6 +1257,7 @@ class Dequeue(NamedTuple):
     count_max: int = 0
     wait_ms: int = 0
     consumer: str = ""
+    holds_back_from: int = 0
 
     def answer(self, raw: object) -> Dequeued:
         """Reads the answer to this command."""
@@ -2823,11 +2827,14 @@ class DeleteQueue(NamedTuple):
     queue: Name of the queue.
     if_queue: The condition on the queue, if any.
     keeps_declaration: Only empties the queue: its declaration stays, with its limits and its profile. Needs if_queue.
+    if_empty: Changes nothing if the queue has a message, in any state, and fails with VersionMismatch. Needs feature
+        level 7.
     """
 
     queue: str
     if_queue: IfQueue | None = None
     keeps_declaration: bool = False
+    if_empty: bool = False
 
     def answer(self, raw: object) -> QueueDeleted:
         """Reads the answer to this command."""
@@ -6602,7 +6609,7 @@ READERS[EnqueueOptions] = struct(EnqueueOptions, integer, text, text, integer, i
 READERS[Enqueue] = struct(Enqueue, text, data, optional(READERS[IfToken]), optional(READERS[EnqueueOptions]))
 READERS[Durability] = struct(Durability, integer, integer, integer, integer, boolean)
 READERS[Enqueued] = struct(Enqueued, integer, boolean, optional(READERS[Durability]))
-READERS[Dequeue] = struct(Dequeue, text, integer, integer, integer, text)
+READERS[Dequeue] = struct(Dequeue, text, integer, integer, integer, text, integer)
 READERS[Header] = struct(Header, text, text)
 READERS[Attributes] = struct(Attributes, integer, text, text, listed(READERS[Header]))
 READERS[DeliveryTerms] = struct(DeliveryTerms, integer, integer, optional(integer), integer, integer)
@@ -6700,7 +6707,7 @@ READERS[Snooze] = struct(Snooze, text, READERS[Receipt], integer, boolean)
 READERS[Snoozed] = struct(Snoozed, optional(case))
 READERS[Hold] = struct(Hold, text, case, text, integer)
 READERS[Held] = struct(Held, integer)
-READERS[DeleteQueue] = struct(DeleteQueue, text, optional(case), boolean)
+READERS[DeleteQueue] = struct(DeleteQueue, text, optional(case), boolean, boolean)
 READERS[QueueDeleted] = struct(QueueDeleted, boolean, integer)
 READERS[Timing] = struct(Timing, text, text, integer)
 READERS[Schedule] = struct(Schedule, READERS[Timing], data, listed(READERS[Header]), optional(READERS[EnqueueOptions]), integer, case, boolean, text)

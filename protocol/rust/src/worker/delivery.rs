@@ -10,14 +10,14 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use tokio::task::{JoinError, JoinHandle};
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 use tracing::Instrument;
 use trine_protocol::limits::VISIBILITY_MS_DEFAULT;
 use trine_protocol::operations::{self, Retries, result_wanted_ms};
 use trine_protocol::queue::{Delivery, DeliveryTerms, QueueReceipt};
 
 use super::handler::Handler;
-use super::intake::{Intake, Slots};
+use super::intake::{Asked, Intake, Slots};
 use super::lease::Lease;
 use super::panics;
 use super::permissions;
@@ -58,14 +58,14 @@ struct Work<'a> {
     stuck: Option<JoinHandle<Outcome>>,
 }
 
-/// Runs one job and reports on it. `queue` may be a partition, and the lease counts from `asked`.
-pub(super) async fn work(intake: Arc<Intake>, queue: String, delivery: Delivery, slot: Slots, asked: Instant) {
+/// Runs one job and reports on it. `queue` may be a partition.
+pub(super) async fn work(intake: Arc<Intake>, queue: String, delivery: Delivery, slot: Slots, asked: Asked) {
     let client = &intake.service.client;
     let receipt = &QueueReceipt { queue, receipt: delivery.receipt() };
     let terms = delivery.terms.as_deref().copied().unwrap_or_default();
     let visibility_ms = if terms.visibility_ms == 0 { VISIBILITY_MS_DEFAULT } else { terms.visibility_ms };
     let was_late = &AtomicBool::new(false);
-    let first_lease = Lease { client, delivery: receipt, visibility_ms, since: asked, was_late };
+    let first_lease = Lease { client, delivery: receipt, visibility_ms, since: asked.at, was_late };
     let mut lease = first_lease;
     let mut work = Work {
         intake: &intake,
@@ -75,7 +75,7 @@ pub(super) async fn work(intake: Arc<Intake>, queue: String, delivery: Delivery,
         visibility_ms,
         has_timed_out: false,
         handler: None,
-        admission: Admission::default(),
+        admission: Admission::new(asked.holds_back),
         stuck: None,
     };
 
@@ -111,7 +111,7 @@ pub(super) async fn work(intake: Arc<Intake>, queue: String, delivery: Delivery,
     if let Some(round_over) = work.admission.held_back_until.take()
         && let Some(slot) = slot.take()
     {
-        // A free slot would fetch and decline one job of a backlog after another, and a crash would catch one of them.
+        // A free slot would fetch and decline a whole backlog again and again.
         tokio::spawn(intake.service.stopping.clone().run_until_cancelled_owned(async move {
             suspects::rest_slot(round_over).await;
             drop(slot);

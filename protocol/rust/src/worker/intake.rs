@@ -20,12 +20,13 @@ use tokio::time::{Instant, sleep, timeout_at};
 use trine_protocol::ErrorCode;
 use trine_protocol::limits::BATCH_MAX;
 use trine_protocol::operations::{Acks, Queue, Received, ack_all};
-use trine_protocol::queue::{Dequeue, QueueReceipt};
+use trine_protocol::queue::{ATTEMPTS_DEFAULT, Dequeue, QueueReceipt};
 
 use super::delivery;
 use super::handler::Handler;
 use super::permissions::{self, RECHECK_AFTER};
 use super::service::{CONSUMER, Service};
+use super::suspects;
 use crate::clock;
 use crate::error::Error;
 use crate::failure::Outcome;
@@ -58,6 +59,21 @@ pub(super) struct Intake {
     results_without_slot: Semaphore,
     /// The slots of handlers that block a thread although they were stopped.
     stuck: AtomicUsize,
+}
+
+/// What a job has to know of the request that has brought it.
+#[derive(Clone, Copy)]
+pub(super) struct Asked {
+    /// Its lease counts from here.
+    pub(super) at: Instant,
+    /// The request has promised to start no last attempt.
+    pub(super) holds_back: bool,
+}
+
+impl Asked {
+    fn now(request: &Dequeue) -> Self {
+        Self { at: clock::now(), holds_back: request.holds_back_from > 0 }
+    }
 }
 
 /// A job that waits for a batch of acknowledgements.
@@ -130,7 +146,14 @@ impl Intake {
 
     fn request_for(&self, slots: &Slots, wait_ms: u32) -> Dequeue {
         let count_max = slots.num_permits() as u32;
-        Dequeue { queue: self.queue.clone(), visibility_ms: 0, count_max, wait_ms, consumer: CONSUMER.clone() }
+        let holds_back_from = if suspects::is_in_round() { self.lowest_attempt_limit() } else { 0 };
+        let (queue, consumer) = (self.queue.clone(), CONSUMER.clone());
+        Dequeue { queue, visibility_ms: 0, count_max, wait_ms, consumer, holds_back_from }
+    }
+
+    fn lowest_attempt_limit(&self) -> u32 {
+        let limits = self.handlers.values().map(|handler| handler.task.retries().max_deliveries);
+        limits.min().unwrap_or(ATTEMPTS_DEFAULT)
     }
 
     async fn poll_until_stopped(self: Arc<Self>) {
@@ -147,8 +170,9 @@ impl Intake {
             if let Ok(more) = free.clone().try_acquire_many_owned(more as u32) {
                 slots.merge(more);
             }
-            let asked = clock::now();
-            match self.partitions().receive(&service.client, &self.request_for(&slots, POLL_WAIT_MS)).await {
+            let request = self.request_for(&slots, POLL_WAIT_MS);
+            let asked = Asked::now(&request);
+            match self.partitions().receive(&service.client, &request).await {
                 Ok(received) => {
                     is_in_outage = false;
                     self.start_jobs(received, slots, asked);
@@ -178,8 +202,8 @@ impl Intake {
         (!is_refusal(error) || error.code == ErrorCode::QueuePartitioned).then(|| pause_after(error))
     }
 
-    /// Gives a slot to each job, and frees the rest. Their leases count from `asked`.
-    fn start_jobs(self: &Arc<Self>, received: Received, mut slots: Slots, asked: Instant) {
+    /// Gives a slot to each job, and frees the rest.
+    fn start_jobs(self: &Arc<Self>, received: Received, mut slots: Slots, asked: Asked) {
         for delivery in received.deliveries {
             let slot = slots.split(1).expect("a node delivers no more jobs than it is asked for");
             self.running.fetch_add(1, Relaxed);
@@ -240,11 +264,13 @@ impl Intake {
 
     /// Acknowledges jobs, and fills their slots with new ones unless the worker stops.
     async fn acknowledge_and_take(self: &Arc<Self>, Batch { acks, waiting, slots }: Batch) {
-        let (client, asked) = (&self.service.client, clock::now());
+        let client = &self.service.client;
         let results = match slots.filter(|_| !self.service.stopping.is_cancelled()) {
             None => ack_all(client, &acks).await,
             Some(slots) => {
-                let answer = self.partitions().ack_and_receive(client, &acks, &self.request_for(&slots, 0)).await;
+                let request = self.request_for(&slots, 0);
+                let asked = Asked::now(&request);
+                let answer = self.partitions().ack_and_receive(client, &acks, &request).await;
                 answer.map(|(results, received)| {
                     self.start_jobs(received, slots, asked);
                     results

@@ -46,6 +46,12 @@ fn process() -> MutexGuard<'static, Process> {
     PROCESS.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
+/// Whether the process holds last attempts back now. Its requests for jobs say so, and then a crash costs those that are on
+/// their way no attempt.
+pub(super) fn is_in_round() -> bool {
+    process().round.is_some()
+}
+
 #[derive(Default)]
 struct Process {
     admitted: BTreeMap<u64, TimedOutJob>,
@@ -98,11 +104,20 @@ pub(super) struct Admission {
     /// Timed-out last attempts get no turn after a conflict: they run one by one in any order, and the process would
     /// stand idle between them.
     gets_turn: bool,
+    /// The job's request was made during a round. The node relies on its not starting as a last attempt, even if that round
+    /// is over.
+    is_asked_in_round: bool,
     /// The end of the round that has kept this last attempt from starting.
     pub(super) held_back_until: Option<CancellationToken>,
 }
 
 impl Admission {
+    pub(super) fn new(is_asked_in_round: bool) -> Self {
+        let mut admission = Self::default();
+        admission.is_asked_in_round = is_asked_in_round;
+        admission
+    }
+
     /// Returns true when the job may start, or false if it has to be declined.
     pub(super) async fn admit(
         &mut self,
@@ -131,6 +146,10 @@ impl Admission {
     fn admit_last_attempt(&mut self) -> bool {
         let mut process = process();
         let Some(round) = &mut process.round else {
+            if self.is_asked_in_round {
+                self.gets_turn = true;
+                return false;
+            }
             self.started_in_turn = process.is_turn(FETCH_TIME).then(|| process.started_in_turn.token());
             return true;
         };
@@ -333,6 +352,11 @@ mod tests {
             assert!(await_last_attempts().await);
             assert_eq!(clock::now() - began, LAST_ATTEMPTS_WAIT);
         }
+    }
+
+    #[test]
+    fn a_last_attempt_that_was_asked_for_in_a_round_does_not_start_after_it() {
+        assert!(!Admission::new(true).admit_last_attempt());
     }
 
     #[tokio::test(start_paused = true)]

@@ -135,6 +135,7 @@ pub(super) fn requests() -> Vec<(&'static str, Request)> {
         ("snooze", Snooze { queue: mail(), receipt: RECEIPT, delay_ms: 30_000, hold: true }.into()),
         ("hold", Hold { queue: mail(), by: LimitBy::Tenant, subject: "eu".into(), for_ms: 30_000 }.into()),
         ("delete queue", DeleteQueue::new(mail()).into()),
+        ("delete queue if it is empty", DeleteQueue { if_empty: true, ..DeleteQueue::new(mail()) }.into()),
         ("put schedule", PutSchedule { queue: mail(), schedule: nightly(), definition: definition() }.into()),
         ("change schedule", ChangeSchedule { queue: mail(), schedule: nightly(), change }.into()),
         ("show schedule", ShowSchedule { queue: mail(), schedule: nightly() }.into()),

@@ -26,7 +26,8 @@ pub(super) fn requests() -> Vec<(&'static str, Request)> {
     let settings = vec![Setting::DeadTo(failed()), Setting::Attribute(team()), Setting::NoAttribute("owner".into())];
     let batch = EnqueueBatch { if_queue, ..EnqueueBatch::new(mail(), [BatchMessage::new("one")]) };
     let ack = AckBatch { queue: mail(), receipts: vec![RECEIPT], in_time: true, ..AckBatch::default() };
-    let empty = DeleteQueue { queue: mail(), if_queue: Some(IfQueue::Version(30)), keeps_declaration: true };
+    let empty =
+        DeleteQueue { queue: mail(), if_queue: Some(IfQueue::Version(30)), keeps_declaration: true, if_empty: false };
     let timeouts = vec![NewTimeout { receipt: RECEIPT, visibility_ms: 60_000 }];
     vec![
         ("amend, a new profile", Amend { queue: mail(), settings, if_queue: Some(IfQueue::Undeclared) }.into()),

@@ -6,7 +6,7 @@ use syn::{Attribute, Expr, ExprLit, Fields, GenericArgument, Item, Lit, Meta, Pa
 
 use super::{Case, Content, Definition, Field, Shape, Type};
 
-/// A public type that derives `Serialize`.
+/// A public type that derives `Deserialize`.
 struct Declared {
     /// The top module that has it.
     module: String,
@@ -38,7 +38,7 @@ impl Source {
                     Item::Enum(item) => (item.ident.to_string(), &item.attrs, &item.vis),
                     _ => continue,
                 };
-                let is_sent = arguments(attributes, "derive").iter().any(|derive| derive.ends_with("Serialize"));
+                let is_sent = arguments(attributes, "derive").iter().any(|derive| derive.ends_with("Deserialize"));
                 if is_sent && matches!(visibility, syn::Visibility::Public(_)) {
                     declared.push(Declared { module: module.into(), name, item });
                 }

@@ -84,9 +84,7 @@ impl Home {
             return;
         }
         let from = turn.memory.redis_stage();
-        let command =
-            if to == RedisStage::AllKeys { Command::UseRedis } else { Command::ChangeRedisStage { from, to } };
-        turn.propose_standalone(command);
+        turn.propose_standalone(Command::ChangeRedisStage { from, to });
     }
 
     /// A change of the stage was applied or rejected. Another store may decide a key now, so all copies are checked.

@@ -6,13 +6,16 @@ use trine_protocol::cache::OnlyIf;
 use super::*;
 use crate::Expires;
 use crate::home::redis::FETCHES_MAX;
-use crate::memory::BLOB_BYTES_MIN;
+use crate::memory::{BLOB_BYTES_MIN, RedisStage};
 
 /// A home whose values are in Redis, and node 1 with a lease.
 fn with_redis() -> (Scene, LeaseTag) {
     let mut scene = Scene::new();
     scene.redis = RedisStatus::Ready;
-    apply(&mut scene, Command::UseRedis);
+    let stages = [RedisStage::Unused, RedisStage::Unreached, RedisStage::Importing, RedisStage::InUse];
+    for pair in stages.windows(2) {
+        apply(&mut scene, Command::ChangeRedisStage { from: pair[0], to: pair[1] });
+    }
     let tag = scene.registers(1).expect("a lease");
     (scene, tag)
 }
@@ -158,13 +161,11 @@ fn a_value_that_expires_may_be_replaced_from_outside_and_only_our_own_is_deleted
     let [RedisCall::Expire { ticket, version: expired, .. }] = out.redis[..] else { panic!("{:?}", out.redis) };
     assert_eq!(expired, version, "Redis checks whether it still has this one");
     let out = answers(&mut scene, RedisAnswer::Expired { ticket, key: "k".into(), result: Ok(()) });
-    assert!(matches!(&out.propose[..], [Proposal { command: Command::Remove(_), .. }]), "{:?}", out.propose);
+    assert!(matches!(&out.propose[..], [Proposal { command: Command::DropReminder(_), .. }]), "{:?}", out.propose);
     let applied = scene.apply(&out.propose[0]);
     let out =
         scene.act(scene.leader(), |home, turn| home.committed(turn, &out.propose[0], Committed::Applied(applied)));
-    assert!(out.redis.is_empty(), "no deletion follows: {:?}", out.redis);
-    assert!(matches!(&out.propose[..], [Proposal { command: Command::Flushed(_), .. }]), "{:?}", out.propose);
-    scene.commit(&out.propose[0]);
+    assert!(out.redis.is_empty() && out.propose.is_empty(), "no deletion follows: {:?} {:?}", out.redis, out.propose);
     assert!(scene.memory.cell("k").is_none());
 }
 

@@ -13,7 +13,7 @@ use trine_protocol::operations::{self, Deleted};
 use trine_protocol::queue::{CancelMove, DeadReason, Flow, MessageState, Redrive, RedriveFilter};
 use trine_protocol::words::counted;
 
-use crate::commands::consent::{Consent, Deletion, messages_in, messages_text};
+use crate::commands::consent::{Consent, Deletion, delete_without_loss, messages_in, messages_text};
 use crate::terminal::client::{ClientArgs, one_of};
 use crate::terminal::{Exit, Failure, print_error};
 
@@ -76,7 +76,10 @@ pub(super) async fn remove(client: &ClientArgs, queue: &str, accept_loss: bool) 
         true => Consent::ToLoss,
         false => deletion(&connected, queue, fed.is_some()).await?.ask(client).await?,
     };
-    let Deleted { existed, progress } = connected.delete_queue(queue).await?;
+    let Deleted { existed, progress } = match consent {
+        Consent::ToLoss => connected.delete_queue(queue).await?,
+        Consent::ToNoLoss => delete_without_loss(&connected, queue).await?,
+    };
     if !existed {
         return Err(no_queue(&connected, queue).await);
     }
@@ -87,7 +90,6 @@ pub(super) async fn remove(client: &ClientArgs, queue: &str, accept_loss: bool) 
         );
         return Err(Failure::new(Exit::Incomplete, line));
     }
-    consent.check(messages)?;
     let json = json!({ "status": "deleted", "queue": queue, "messages": messages });
     client.answer(format!("deleted {queue} with {}", counted(messages, "message", "messages")), &json)
 }

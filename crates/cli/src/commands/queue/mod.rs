@@ -338,7 +338,7 @@ impl QueueCommand {
             }
             Self::Pull { queue, count, visibility, wait_ms, wait, consumer, ack, client } => {
                 let (visibility_ms, wait_ms) = (visibility.ms(), wait.unwrap_or(wait_ms));
-                let dequeue = Dequeue { queue, visibility_ms, count_max: count, wait_ms, consumer };
+                let dequeue = Dequeue { queue, visibility_ms, count_max: count, wait_ms, consumer, holds_back_from: 0 };
                 messages::pull(dequeue, ack, &client).await
             }
             Self::Nack { queue, receipt, delay_ms, delay, reason, reject, client } => {

@@ -33,9 +33,10 @@ use crate::node::effect::Fetch;
 use crate::node::group::Group;
 use crate::node::handoff::ToBodies;
 use crate::node::machine::body::{Content, Contents, body_key};
+use crate::node::machine::command::Command;
 use crate::node::message::{BodyCopy, GroupMessage};
 use crate::node::step::Step;
-use crate::{cache, record};
+use crate::{cache, queue, record};
 
 #[derive(Debug, Default)]
 pub(crate) struct Bodies {
@@ -53,6 +54,8 @@ enum FetchFor {
     /// The bodies for an answer. `found` has those that were still in the log, because compaction may remove them
     /// before the others arrive.
     Bodies { reply_to: ReplyTo, answer: WithoutBodies, found: Contents },
+    /// The body of a unique job whose task is unknown.
+    Task(Index),
     /// A large value of the cache.
     Value(cache::BlobRef),
     /// The oldest slabs of the cache's cells.
@@ -65,6 +68,10 @@ impl Bodies {
     pub(crate) fn handle(&mut self, group: &mut Group, step: &mut Step, work: ToBodies) {
         match work {
             ToBodies::Answer(reply_to, answer) => self.add_bodies(group, step, reply_to, answer, &Contents::new()),
+            ToBodies::NameTask(id) => match group.content(id) {
+                Some(content) => propose_task(group, step, id, &content),
+                None => self.fetch(group, step, vec![body_key(id)], FetchFor::Task(id)),
+            },
             ToBodies::SendForHome(out) => self.send_for_home(group, step, out),
             ToBodies::ForgetRedisCalls => self.reading.forget_stores(),
         }
@@ -156,6 +163,11 @@ impl Bodies {
                 }
                 self.add_bodies(group, step, reply_to, answer, &bodies);
             }
+            Some(FetchFor::Task(id)) => {
+                if let Some(content) = bodies.get(&id) {
+                    propose_task(group, step, id, content);
+                }
+            }
             Some(FetchFor::Value(blob)) => {
                 let value = records.first().and_then(|(_, value)| value.as_ref());
                 self.value_read(group, step, blob, value);
@@ -194,4 +206,10 @@ impl Bodies {
             assert!(self.fetches.contains_key(&read.ticket), "fetch {} has ended, and still waits", read.ticket);
         }
     }
+}
+
+/// If the entry cannot be proposed, the next send that needs the task has it read again.
+fn propose_task(group: &mut Group, step: &Step, id: Index, content: &Content) {
+    let command = Command::NameTask(id, queue::task_of_call(&content.body));
+    let _ = group.raft.propose(step.now, record::encode(&command).into());
 }

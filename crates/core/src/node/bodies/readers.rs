@@ -56,6 +56,8 @@ impl Bodies {
         damaged.iter().for_each(|id| self.note_damage(group, step, *id));
         match purpose {
             FetchFor::Slabs => self.slabs_read(group, step, &[]),
+            // The sender tries again, and so has the body read again after its repair.
+            FetchFor::Task(_) => {}
             FetchFor::Copy { to, id } => {
                 step.send(to, GroupMessage::BodyCopy(BodyCopy { id, stored: self.body_in_memory(group, id) }));
             }
@@ -140,7 +142,7 @@ impl Bodies {
                 step.answer(reply_to, Err(Error::new(ErrorCode::Internal, what)));
             }
             Some(FetchFor::Value(blob)) => self.value_unreadable(group, step, blob),
-            Some(FetchFor::Slabs | FetchFor::Copy { .. }) | None => {}
+            Some(FetchFor::Slabs | FetchFor::Task(_) | FetchFor::Copy { .. }) | None => {}
         }
     }
 }

@@ -56,7 +56,7 @@ impl Reading {
                     bytes += blob.bytes;
                 }
                 FetchFor::Slabs => cleanings += 1,
-                FetchFor::Bodies { .. } | FetchFor::Copy { .. } => {}
+                FetchFor::Bodies { .. } | FetchFor::Task(_) | FetchFor::Copy { .. } => {}
             }
         }
         assert_eq!((values, bytes), (self.values.len(), self.bytes), "values that are being read");

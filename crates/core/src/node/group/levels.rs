@@ -55,6 +55,19 @@ impl Group {
         Ok(common)
     }
 
+    /// A worker sets `holds_back_from` only after a crash. A refusal would end it just then, so until all nodes can read
+    /// that field, the dequeue goes on without it.
+    pub(crate) fn leave_out_unread_hints(&self, request: &mut Request) {
+        let dequeue = match request {
+            Request::Dequeue(dequeue) => dequeue,
+            Request::AckAndDequeue(step) => &mut step.dequeue,
+            _ => return,
+        };
+        if self.roster.level() < level::QUEUE_RULES_V7 {
+            dequeue.holds_back_from = 0;
+        }
+    }
+
     /// Checks that the other nodes can read a request. An upgrade without a level gets the highest that any node reads.
     ///
     /// # Errors

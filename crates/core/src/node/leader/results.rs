@@ -8,6 +8,7 @@ use crate::cache::{self, Committed, Proposal, WriteId};
 use crate::ids::Index;
 use crate::node::answer::{Delivered, ReplyTo, WithoutBodies};
 use crate::node::group::Group;
+use crate::node::handoff::ToBodies;
 use crate::node::leader::Leadership;
 use crate::node::leader::requesters::taken_back;
 use crate::node::machine::command::{Answer, Command, Outcome, Stored};
@@ -44,6 +45,9 @@ impl Leadership {
         self.report_ended_jobs(group, step);
         if let Some(Command::Fire(firing)) = command {
             self.fired(group, step, firing);
+        }
+        for id in group.machine.queue.take_tasks_to_read() {
+            step.hand_off(ToBodies::NameTask(id));
         }
         self.continue_unfinished_work(group, step, entry, command, outcome);
     }

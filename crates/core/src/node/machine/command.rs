@@ -69,6 +69,8 @@ pub enum Command {
     PollFor(NodeId, u64, Box<queue::Command>),
     /// The placement of the replicas changes, in group 0, if the list of nodes still has this version.
     Place(Index, Arc<Table>),
+    /// A unique job that was stored below feature level 7 calls this task; empty for none.
+    NameTask(Index, String),
 }
 
 /// See [`Command::Once`].
@@ -225,6 +227,7 @@ impl Command {
             Self::Found(roster) => roster.level(),
             Self::TokenFloor(_) => level::TOKEN_FLOOR,
             Self::Place(..) => level::PLACEMENT,
+            Self::NameTask(..) => level::QUEUE_RULES_V7,
             Self::Move(..) => level::ADDRESS_CHANGES,
             Self::Fire(firing) if firing.payer.is_some() => level::QUEUE_RULES_V4,
             Self::Fire(_) => level::JOBS,
@@ -238,7 +241,8 @@ impl Command {
             Self::OpenSessionBy(..) => level::QUOTAS,
             Self::OpenSessionAs(..) => level::OWNED_SESSIONS,
             Self::OnceBeforeGap(once, _) => once.level().max(level::COUNTS_GAPS),
-            Self::Tick | Self::OpenSession | Self::OpenSessionFor(_) | Self::Poll(_) => level::FIRST,
+            Self::Poll(dequeue) => dequeue.level(),
+            Self::Tick | Self::OpenSession | Self::OpenSessionFor(_) => level::FIRST,
         }
     }
 }

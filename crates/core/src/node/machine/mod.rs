@@ -151,9 +151,8 @@ impl Machine {
         Ok(finished)
     }
 
-    /// Applies the next entry, with its command as [`Command::read`] found it.
-    pub fn apply(&mut self, entry: &Entry, command: Option<&Command>) -> Outcome {
-        assert_eq!(entry.index, self.applied.index + 1, "entries are applied in order, each once");
+    /// Makes an entry the last applied one, and returns the position and the times at which its command runs.
+    fn advance_to(&mut self, entry: &Entry) -> At {
         let Entry { index, term, log_ms, elapsed_ms, .. } = *entry;
         let membership = entry.membership.clone().or_else(|| self.applied.membership.take());
         if term != self.applied.term {
@@ -161,9 +160,15 @@ impl Machine {
         }
         self.applied = SnapshotMeta { index, term, log_ms, elapsed_ms, membership };
         let log_ms = if bugs::has(Bug::LeasesByWallClock) { elapsed_ms } else { log_ms };
-        let at = At { index, log_ms, elapsed_ms, generation: self.generation, token_floor: self.token_floor };
+        At { index, log_ms, elapsed_ms, generation: self.generation, token_floor: self.token_floor }
+    }
+
+    /// Applies the next entry, with its command as [`Command::read`] found it.
+    pub fn apply(&mut self, entry: &Entry, command: Option<&Command>) -> Outcome {
+        assert_eq!(entry.index, self.applied.index + 1, "entries are applied in order, each once");
+        let at = self.advance_to(entry);
         let packs_cells = command.is_some_and(|command| command.level() >= level::PACKED_CELLS);
-        self.memory.begin_entry(index, packs_cells);
+        self.memory.begin_entry(at.index, packs_cells);
         self.note_level(command);
         let level =
             if bugs::has(Bug::OldEntriesUnderNewRules) { self.level().max(level::LOWEST_SERVED) } else { self.level() };
@@ -232,6 +237,10 @@ impl Machine {
             }
             Command::Fire(firing) => {
                 self.queue.fire(at, firing);
+                Outcome::Nothing
+            }
+            Command::NameTask(id, task) => {
+                self.queue.name_task(*id, task);
                 Outcome::Nothing
             }
             Command::Rehearse => {

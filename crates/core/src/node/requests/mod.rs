@@ -173,6 +173,7 @@ impl Requests {
         mut request: Request,
     ) -> Result<(), Error> {
         let Asker { client, session, deadline_us, payer } = asker;
+        group.leave_out_unread_hints(&mut request);
         match session {
             Some(session) => group.check_level_in(session, &mut request)?,
             None => group.check_level_of(&mut request)?,

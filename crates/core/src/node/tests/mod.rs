@@ -34,6 +34,7 @@ mod replay;
 mod rest;
 mod snapshots;
 mod stored;
+mod unique_tasks;
 mod upgrade;
 
 /// A replica on one of the nodes that the group was created with.

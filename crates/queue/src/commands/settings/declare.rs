@@ -6,6 +6,7 @@ use trine_base::refusal::{check_name, invalid};
 use trine_protocol::queue::{
     Declare, Declared, DeleteQueue, Flow, FlowSet, Policy, QueueDeleted, SetFlow, Undeclare, Undeclared,
 };
+use trine_protocol::words::counted;
 use trine_protocol::{Error, ErrorCode};
 
 use super::{check_may_end_fairness, find_or_check_room, remove_declaration, set_declaration};
@@ -111,14 +112,19 @@ impl Handle for DeleteQueue {
     fn handle(&self, engine: &mut Engine, _: At, _: Progress) -> Result<QueueDeleted, Error> {
         self.check()?;
         engine.store.check_condition(&self.queue, self.if_queue)?;
+        let messages = engine.store.queues.get(&self.queue).map_or(0, |queue| queue.len());
+        if self.if_empty && messages > 0 {
+            let why =
+                format!("queue '{}' is not empty: it has {}", self.queue, counted(messages, "message", "messages"));
+            return Err(Error::new(ErrorCode::VersionMismatch, why));
+        }
         // A partitioned queue refuses the command, and its client goes on with the partitions. Nothing else would reach the
         // messages that are on their way to those.
         if engine.store.queues.get(&self.queue).is_some_and(|queue| queue.policy().partitions > 1 && queue.len() > 0) {
             engine.begin_deletion(&self.queue);
         }
         let store = &engine.store;
-        let slot = store.find_unpartitioned(&self.queue)?;
-        let messages = slot.map_or(0, |slot| store.queues[slot].len());
+        store.find_unpartitioned(&self.queue)?;
         let existed = store.declarations.contains_key(self.queue.as_str()) || messages > 0;
         if !self.keeps_declaration {
             remove_declaration(engine, &self.queue);

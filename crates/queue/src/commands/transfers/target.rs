@@ -85,7 +85,7 @@ pub(super) fn arrive(
     verdict
 }
 
-/// The copy that an [old round](crate::legacy::rounds) has stored of a job, if its log ends before the original's
+/// The copy that an [old round](crate::commands::old_rounds) has stored of a job, if its log ends before the original's
 /// removal.
 fn copy_from_level_4(store: &Store, queue: &str, of: &Move, job: &JobRecord, message: &BatchMessage) -> Option<Index> {
     if store.dedup.len() == 0 {

@@ -83,6 +83,8 @@ class Claim:
         self.expects_retry = False
         # The results of members that were read, which the acknowledgement deletes.
         self.read: Sequence[Record] = ()
+        # Its request has promised to start no last attempt.
+        self.is_asked_beside_suspect = False
         # A worker sets them, in case the message has none of its own.
         self.limits: Limits | None = None
         # Tells when the worker's supervisor has last renewed the delivery.
@@ -137,6 +139,11 @@ class Claim:
         if terms and terms.max_deliveries:
             return terms.max_deliveries - terms.excused
         return self.limits.deliveries_max if self.limits else 0
+
+    @property
+    def must_not_start(self) -> bool:
+        """Whether the node relies on this delivery's not starting, and so would not count its timeout."""
+        return self.is_asked_beside_suspect and self.is_last_attempt
 
     @property
     def is_last_attempt(self) -> bool:

@@ -7,7 +7,7 @@ whole. All of them hide whether the queue has partitions.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 from weakref import WeakKeyDictionary
@@ -336,7 +336,9 @@ class Queue:
 class Taker:
     """Takes the messages of a queue, from all its partitions."""
 
-    def __init__(self, partitions: Partitions) -> None:
+    def __init__(self, partitions: Partitions, holds_back_from: Callable[[], int] = lambda: 0) -> None:
+        """holds_back_from: Gives that field of each `wire.Dequeue`."""
+        self._holds_back_from = holds_back_from
         self._caller = partitions.caller
         self.name = partitions.queue
         self._partitions = partitions
@@ -375,9 +377,9 @@ class Taker:
         if not receipts:
             return {}, await self.take(self.name, count, 0, visibility_ms, consumer)
         taken = lease_time()
-        dequeue = wire.Dequeue(self.name, visibility_ms, count, 0, consumer)
+        dequeue = wire.Dequeue(self.name, visibility_ms, count, 0, consumer, self._holds_back_from())
         errors, deliveries = await acknowledge(self._caller, wire.AckBatch(self.name, receipts), dequeue)
-        return errors, [Job(self._caller, self.name, delivery, taken, visibility_ms) for delivery in deliveries]
+        return errors, self._jobs_of(dequeue, deliveries, taken)
 
     async def own_visibility_ms(self) -> int:
         """The visibility timeout in the policy of the queue. The renewal of a job depends on it, and a delivery does not tell it."""
@@ -418,9 +420,16 @@ class Taker:
             """The caller was cancelled before this answer came. Its jobs would stay hidden until their visibility timeout."""
             self._caller.spawn(give_back(self._caller, queue, dequeued.deliveries))
 
-        dequeue = wire.Dequeue(queue, visibility_ms, count, ms(wait_s), consumer)
+        dequeue = wire.Dequeue(queue, visibility_ms, count, ms(wait_s), consumer, self._holds_back_from())
         dequeued = await self._caller.call(dequeue, wait_s, late)
-        return [Job(self._caller, queue, delivery, taken, visibility_ms) for delivery in dequeued.deliveries]
+        return self._jobs_of(dequeue, dequeued.deliveries, taken)
+
+    def _jobs_of(self, dequeue: wire.Dequeue, deliveries: Sequence[wire.Delivery], taken: float) -> list[Job]:
+        jobs = [Job(self._caller, dequeue.queue, delivery, taken, dequeue.visibility_ms) for delivery in deliveries]
+        if dequeue.holds_back_from:
+            for job in jobs:
+                job.claim.is_asked_beside_suspect = True
+        return jobs
 
     async def _take_any(self, names: list[str], count: int, left: float, visibility_ms: int, consumer: str) -> list[Job]:
         """Takes from the first partition with messages; otherwise waits at all of them."""

@@ -188,8 +188,8 @@ class Attempt:
     async def run(self) -> Report:
         job = self.job
         JOB_FIELDS.set(self._log_fields)
-        # A retry may have crashed a worker before. A first attempt needs keeping apart only while a suspect starts here.
-        if (job.attempt > 1 or self._pool.suspects.guarded) and not self.verdict:
+        # A retry may have crashed a worker before. A first attempt needs keeping apart only if it has arrived beside a suspect.
+        if (job.attempt > 1 or self._pool.suspects.guarded or job.claim.must_not_start) and not self.verdict:
             report = await self._prepare()
             if report:
                 return report

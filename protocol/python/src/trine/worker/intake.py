@@ -41,6 +41,7 @@ from ..jobs.queue import ROUND_S, Taker
 from ..placement import partition
 from ..routes import Backoff
 from .pool import LINGER_S, Pool
+from .suspects import Suspects
 
 # How long the request of a busy queue waits at the node. It is not 0, because only for a request that waits does the node take the jobs
 # back if the consumer has disconnected meanwhile.
@@ -58,12 +59,12 @@ TURN_S_MAX = 1.0
 class Source:
     """The state of one of the worker's queues."""
 
-    def __init__(self, partitions: Partitions, weight: int) -> None:
+    def __init__(self, partitions: Partitions, weight: int, suspects: Suspects) -> None:
         self.name = partitions.queue
         # It differs from the name if the worker serves a single partition.
         self.queue, _ = partition(self.name)
         self.partitions = partitions
-        self.taker = Taker(partitions)
+        self.taker = Taker(partitions, lambda: suspects.holds_back_from(self.queue))
         self.weight = weight
         self.is_busy = True
         # The slots that are assigned to the queue and have no job yet.
@@ -95,7 +96,7 @@ class Intake:
         self._pool = pool
         self._clock = pool.clock
         # The order breaks ties. A queue moves to the end when it starts a job, so the last one is the one whose turn it is.
-        self._sources = [Source(Partitions(pool.t.caller, name), weight) for name, weight in weights.items()]
+        self._sources = [Source(Partitions(pool.t.caller, name), weight, pool.suspects) for name, weight in weights.items()]
         # The virtual time of the latest job. No queue counts as further behind, so an idle queue does not save up credit.
         self._virtual_time = 0.0
         # When the current turn began, and until when its queue has priority.

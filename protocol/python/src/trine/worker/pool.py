@@ -138,7 +138,8 @@ class Pool:
         for job in jobs:
             journal_slot = self.free_journal_slots.pop()
             attempt = Attempt(self, job, journal_slot, replays)
-            self.journal.enter(journal_slot, attempt.entry)
+            # After a crash, the supervisor gives an unfinished job back, and lets the next process run one that is taken.
+            self.journal.enter(journal_slot, attempt.entry, State.UNFINISHED if job.claim.must_not_start else State.TAKEN)
             self._running[attempt] = queue
             self._batch.add(attempt)
             self.held[attempt] = loop.create_task(self._work(attempt))

@@ -5,8 +5,8 @@ timed-out jobs a process gets, but it sees only one queue or partition, and not 
 
 - A timed-out last attempt never runs beside another timed-out job. Whichever comes second goes back to the cluster for a while.
 - Nor do the suspects of different queues or partitions run together, until the process has outlived a suspect.
-- No other last attempt runs while a suspect starts. It goes back too, because a crash would also kill a job that only waits here. Its
-  queue is *paused*, or else the next delivery would always be on its way. That queue then has a turn before the next suspect. Under a
+- No other last attempt runs while a suspect starts. It goes back too, and the worker's requests tell the node so. Its
+  queue is *paused*, or else the worker would fetch the same jobs again and again. That queue then has a turn before the next suspect. Under a
   supervisor, a suspect goes to another process if a last attempt outlasts its wait.
 
 A long pause would block the jobs behind those that are held back. So after each `PAUSE_S`, the queues go on for `PASS_S`. The last attempts
@@ -28,6 +28,7 @@ from .. import wire
 from ..errors import TrineError
 from ..jobs import Job
 from ..jobs.job import give_back_all
+from ..jobs.limits import DEFAULTS
 from ..placement import partition
 from .clock import Clock
 from .history import is_cleared
@@ -97,6 +98,13 @@ class Suspects:
         self.catching_up: set[str] = set()
         self._turn_ends = 0.0
 
+    def holds_back_from(self, queue: str) -> int:
+        """That field of a request for jobs. While it is not 0, a crash costs the last attempts that are on their way no attempt."""
+        if not self.guarded:
+            return 0
+        limits = [task.definition.limits.deliveries_max for task in self._pool.t.program.tasks.values() if task.settings.queue == queue]
+        return min((limit for limit in limits if limit > 0), default=DEFAULTS["max_deliveries"])
+
     async def admit(self, attempt: Attempt, timeouts: int) -> Admission:
         """Waits until a job may start, or has left this process.
 
@@ -104,6 +112,10 @@ class Suspects:
         """
         job = attempt.job
         is_last = job.claim.is_last_attempt
+        if job.claim.must_not_start and not self.guarded:
+            # The guard is over, but the node still relies on the promise of the request.
+            await give_back_all([job])
+            return Admission.RETURNED
         if not timeouts:
             if is_last and self.guarded:
                 self._hold_back(job)

@@ -215,7 +215,6 @@ impl Queue {
 
     /// Returns whether the receipt is accepted.
     pub(super) fn retime(&mut self, NewTimeout { receipt, visibility_ms }: NewTimeout) -> bool {
-        if visibility_ms == 0 {}
         let Some(message) = self.delivered(receipt) else { return false };
         let is_free = message.is_ready() && message.key.is_empty();
         let changes = message.until_ms.is_some() || (visibility_ms > 0 && is_free);

@@ -6,7 +6,7 @@
 //!
 //! In one such *round* the leader copied some messages to their target, and then had the originals removed. A log may
 //! end anywhere in a round. A stream then sends the messages again, and the target recognises those that it has by
-//! their [deduplication ids](super::copy_ids).
+//! their [deduplication ids](crate::legacy::copy_ids).
 //!
 //! These commands were on the wire with the codes 0x0244 and 0x0247, so a node had validated them before it logged
 //! them.
