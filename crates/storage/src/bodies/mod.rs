@@ -63,7 +63,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use trine_core::ids::{GroupId, Index};
+use trine_core::ids::GroupId;
+#[cfg(any(test, feature = "simulation"))]
+use trine_core::ids::Index;
 use trine_core::marks::{Rare, mark};
 use trine_core::node::effect::Checkpoint;
 use trine_core::raft::{Snapshot, SnapshotMeta};
