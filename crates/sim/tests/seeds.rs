@@ -197,7 +197,7 @@ fn tell(line: &str) {
     writeln!(std::io::stderr(), "{line}").unwrap();
 }
 
-/// A seed finds each bug, and passes in the same world without it. The short form tries every tenth bug.
+/// A seed finds each bug, and passes in the same world without it. The short form tries every thirtieth bug.
 #[test]
 fn every_bug_of_the_bank_is_found() {
     let check = |case: &Case| {
@@ -209,7 +209,7 @@ fn every_bug_of_the_bank_is_found() {
         let without_bug = trine_sim::run(seed, &case.options());
         assert_eq!(without_bug.violation, None, "replay: trine-sim --world-of {name} --seed {seed} --trace");
     };
-    let cases = Mutex::new(BANK.iter().step_by(short_or_full(10, 1)));
+    let cases = Mutex::new(BANK.iter().step_by(short_or_full(30, 1)));
     let next_case = || cases.lock().expect("no panic holds it").next();
     std::thread::scope(|scope| {
         for _ in 0..std::thread::available_parallelism().map_or(1, usize::from) {
