@@ -57,7 +57,7 @@ pub struct Sent {
     pub partition: Option<u32>,
     /// The answer of its group.
     pub submitted: Submitted,
-    /// As in [`Enqueued::reached`], for a plain message without headers, and for the messages of a batch.
+    /// As in [`Enqueued::reached`].
     pub reached: Option<Durability>,
 }
 
@@ -174,7 +174,7 @@ impl Queue {
             send.job.enqueue.queue.clone_from(&queue);
             async move {
                 let sent = ask(node, send).await?;
-                Ok(Sent { queue, partition, submitted: sent.job, reached: None })
+                Ok(Sent { queue, partition, submitted: sent.job, reached: sent.reached })
             }
         };
         self.with_count(node, attempt).await

@@ -5,7 +5,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Header, Submit, Submitted};
+use super::{Durability, Header, Submit, Submitted};
 use crate::error::Error;
 use crate::limits::{HEADERS_BYTES_MAX, HEADERS_MAX};
 use crate::lock::Fence;
@@ -47,6 +47,9 @@ pub struct SendJob {
 pub struct JobSent {
     /// The answer for the job.
     pub job: Submitted,
+    /// As in [`super::Enqueued::reached`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reached: Option<Durability>,
 }
 
 impl SendJob {
@@ -99,7 +102,7 @@ impl SendJob {
 impl JobSent {
     /// The answer for a job with this result.
     pub fn new(job: Submitted) -> Self {
-        Self { job }
+        Self { job, reached: None }
     }
 }
 

@@ -4102,9 +4102,11 @@ class JobSent(NamedTuple):
     """Answer to SendJob.
 
     job: The answer for the job.
+    reached: As in Enqueued.reached.
     """
 
     job: Submitted
+    reached: Durability | None = None
 
 
 class Decline(NamedTuple):
@@ -6787,7 +6789,7 @@ READERS[FencedSubmitted] = struct(FencedSubmitted, READERS[Submitted])
 READERS[PutScheduleWithin] = struct(PutScheduleWithin, READERS[PutSchedule], READERS[ScheduleWindow])
 READERS[SchedulePutWithin] = struct(SchedulePutWithin, READERS[SchedulePut])
 READERS[SendJob] = struct(SendJob, READERS[Submit], optional(READERS[Fence]), boolean, integer, boolean)
-READERS[JobSent] = struct(JobSent, READERS[Submitted])
+READERS[JobSent] = struct(JobSent, READERS[Submitted], optional(READERS[Durability]))
 READERS[Decline] = struct(Decline, text, READERS[Receipt], text, boolean)
 READERS[Declined] = struct(Declined, case, integer, boolean)
 READERS[ShowJobs] = struct(ShowJobs, text, listed(integer), boolean)

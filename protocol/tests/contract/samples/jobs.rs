@@ -13,6 +13,12 @@ fn limits() -> QueueLimits {
     QueueLimits { rate, in_flight_max: 4, by: LimitBy::Key, dead_ms_max: 86_400_000, ..QueueLimits::default() }
 }
 
+fn sent_to_two_replicas() -> JobSent {
+    let mut sent = JobSent::new(Submitted { id: 44, ..Submitted::default() });
+    sent.reached = Some(Durability { term: 2, index: 44, replicas: 2, voters: 3, flushed: true });
+    sent
+}
+
 fn mail() -> String {
     "mail".to_owned()
 }
@@ -205,6 +211,7 @@ answers! {
         ("answer to amend, a burst", Response::Amend(Amended { made: false, policy: Box::default(), limits: QueueLimits { burst: 20, ..limits() } })),
         ("answer to decline", Response::Decline(Declined::new(MessageState::Delayed, 1_000, false))),
         ("answer to show jobs", Response::ShowJobs(JobsShown::new(vec![JobBrief::new(JobState::Running, Suspicion::Suspect)]))),
+        ("answer to send job that tells its replicas", Response::SendJob(sent_to_two_replicas())),
         ("answer to send job", Response::SendJob(JobSent::new(Submitted { id: 44, duplicate: true, running: true, replaced: 0 }))),
     ]
 }

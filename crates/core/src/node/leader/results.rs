@@ -185,6 +185,10 @@ pub(super) fn response_to(group: &Group, result: Stored) -> Result<Response, Err
             published.batch.reached = enqueue_answer(group, published.batch.first_id, false).reached;
             Response::Publish(published)
         }
+        Answer::Queue(queue::Answer::JobSent(mut sent)) => {
+            sent.reached = enqueue_answer(group, sent.job.id, false).reached.filter(|_| !sent.job.duplicate);
+            Response::SendJob(sent)
+        }
         Answer::Queue(answer) => answer.into_response().ok_or_else(internal)?,
         Answer::HandedOff { acked, enqueued } => {
             let enqueued = enqueued.map(|(id, duplicate)| enqueue_answer(group, id, duplicate));

@@ -73,7 +73,8 @@ async def _attempt(partitions: Partitions, job: wire.Submit, headers: Sequence[w
     if is_plain:
         return sent_to(queue, await caller.call(enqueue))
     submit = wire.Submit(enqueue, headers, job.if_delivery, job.unique, job.keep_ms, job.join, job.member)
-    return submitted_to(queue, (await caller.call(wire.SendJob(submit))).job)
+    answer = await caller.call(wire.SendJob(submit))
+    return submitted_to(queue, answer.job, answer.reached)
 
 
 def submitted_to(queue: str, answer: wire.Submitted, reached: wire.Durability | None = None) -> Sent:
