@@ -36,8 +36,8 @@ use crate::jobs::event::JobRef;
 use crate::jobs::steps::is_watched;
 use crate::lifecycle::{Engine, overflow};
 use crate::request::{Delay, NewJob, NewMessage, Progress, UniqueKey, Via, task_of_call};
-use crate::store::StoredState;
 use crate::store::job_options::{DeadFlags, JobOptions, MemberKey};
+use crate::store::{Store, StoredState};
 
 /// The time that a leader needs to read a job's body and to commit its task.
 const READ_TASK_MS: u32 = 20;
@@ -169,25 +169,16 @@ fn check_suits_queue(engine: &Engine, job: &NewJob<'_>) -> Result<(), Error> {
 
 /// Refuses a job if the holder of its key, or the rerun, calls another task. As a duplicate the new job would be lost, and
 /// as a replacement it would remove the other task's work.
-///
-/// A holder that was stored below feature level 7 has its task only in its body, which may be on disk. The sender then has
-/// to try again, and the leader reads that body meanwhile.
 fn check_task_of_holder(engine: &mut Engine, job: &NewJob<'_>, task: &str) -> Result<(), Error> {
-    let Engine { store, jobs, tasks_to_read, .. } = engine;
     let NewMessage { queue, via, options, .. } = job.message;
     // The key of a schedule only keeps its runs apart, whichever task it has by now.
     let Some(UniqueKey { key, .. }) = job.unique.filter(|_| !task.is_empty() && via != Via::Schedule) else {
         return Ok(());
     };
-    let Some(holder) = jobs.unique_keys.holder(store, queue, key) else { return Ok(()) };
-    for id in std::iter::once(holder).chain(jobs.unique_keys.rerun_of_same_key(store, holder)) {
-        let Some(Some(other)) = store.job_options.get(&id).map(|options| &options.task) else {
-            if tasks_to_read.len() < BATCH_MAX as usize && !tasks_to_read.contains(&id) {
-                tasks_to_read.push(id);
-            }
-            let why = format!("the task of job {id}, which holds the unique key '{key}', is being read: try again");
-            return Err(Error::new(ErrorCode::Overloaded, why).retry_after(READ_TASK_MS));
-        };
+    check_tasks_are_known(engine, queue, &mut std::iter::once(key))?;
+    let store = &engine.store;
+    for id in jobs_with_key(engine, queue, key) {
+        let other = stored_task(store, id).unwrap_or_default();
         // If the job was stored before the other task took the key, this is only a retry of that send.
         let is_retry = || options.is_some_and(|options| find_duplicate(store, queue, options.dedup_id).is_some());
         if !other.is_empty() && other != task && !is_retry() {
@@ -199,6 +190,39 @@ fn check_task_of_holder(engine: &mut Engine, job: &NewJob<'_>, task: &str) -> Re
         }
     }
     Ok(())
+}
+
+/// Refuses a send until the tasks of the jobs with these unique keys are known.
+///
+/// A job that was stored below feature level 7 has its task only in its body, which may be on disk. The sender's client
+/// then tries again, and the leader reads those bodies meanwhile.
+pub(super) fn check_tasks_are_known(
+    engine: &mut Engine,
+    queue: &str,
+    keys: &mut dyn Iterator<Item = &str>,
+) -> Result<(), Error> {
+    let jobs = keys.flat_map(|key| jobs_with_key(engine, queue, key));
+    let unknown = Vec::from_iter(jobs.filter(|id| stored_task(&engine.store, *id).is_none()));
+    let Some(&first) = unknown.first() else { return Ok(()) };
+    for id in unknown {
+        if engine.tasks_to_read.len() < BATCH_MAX as usize && !engine.tasks_to_read.contains(&id) {
+            engine.tasks_to_read.push(id);
+        }
+    }
+    let why = format!("the task of job {first}, which holds a unique key of this send, is being read: try again");
+    Err(Error::new(ErrorCode::Overloaded, why).retry_after(READ_TASK_MS))
+}
+
+/// The holder of a unique key, and the job that runs after it.
+fn jobs_with_key(engine: &Engine, queue: &str, key: &str) -> impl Iterator<Item = Index> + use<> {
+    let Engine { store, jobs, .. } = engine;
+    let holder = jobs.unique_keys.holder(store, queue, key);
+    let rerun = holder.and_then(|holder| jobs.unique_keys.rerun_of_same_key(store, holder));
+    holder.into_iter().chain(rerun)
+}
+
+fn stored_task(store: &Store, id: Index) -> Option<&str> {
+    store.job_options.get(&id)?.task.as_deref()
 }
 
 fn member_key(member: &Member) -> MemberKey {
