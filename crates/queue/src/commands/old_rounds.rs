@@ -10,11 +10,6 @@
 //!
 //! These commands were on the wire with the codes 0x0244 and 0x0247, so a node had validated them before it logged
 //! them.
-//!
-//! # Caveats
-//! - The target forgets those ids after its deduplication window, in elapsed time. A long outage counts towards that a
-//!   few seconds after the target's group has a leader again. If the source's group has none by then, the messages of
-//!   that round arrive twice, as they would have at their own level.
 
 use serde::{Deserialize, Serialize};
 use trine_base::ids::At;

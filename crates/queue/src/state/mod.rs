@@ -43,6 +43,14 @@ impl State {
         self.engine.store.rules = rules;
     }
 
+    /// Notes that the next entry is the first after an upgrade in which all nodes were stopped. Call it before
+    /// `set_rules`.
+    pub fn begin_after_upgrade(&mut self, at: At) {
+        if !self.engine.store.rules.uses_streams {
+            crate::legacy::copy_ids::keep_through_upgrade(&mut self.engine.store, at);
+        }
+    }
+
     /// Starts an entry. Without this call, a search cannot tell which messages have changed.
     pub fn begin_entry(&mut self, at: At) {
         self.engine.monitor.changes.begin_entry(at, self.engine.store.first_id(at));

@@ -148,6 +148,19 @@ impl Dedup {
         self.expiries.insert(remembered.deadline(), message);
     }
 
+    /// All ids with their first messages and their deadlines.
+    pub(crate) fn newest_first(&self) -> impl Iterator<Item = (Index, &str, Deadline)> {
+        self.by_message.iter().rev().map(|(message, known)| (*message, known.id.as_str(), known.deadline()))
+    }
+
+    /// Changes when the id of a message is forgotten.
+    pub(crate) fn set_deadline(&mut self, message: Index, until: Deadline) {
+        let remembered = self.by_message.get_mut(&message).expect("the id is remembered");
+        self.expiries.remove(remembered.deadline(), message);
+        (remembered.until_ms, remembered.by_log) = (until.ms, until.clock == Clock::Log);
+        self.expiries.insert(until, message);
+    }
+
     /// Forgets the ids whose window has ended, up to `count_max` on each clock.
     pub(crate) fn expire(&mut self, ledger: &mut Ledger, time: &Time, count_max: usize) {
         for clock in [Clock::Elapsed, Clock::Log] {

@@ -169,6 +169,9 @@ impl Machine {
         let at = self.advance_to(entry);
         let packs_cells = command.is_some_and(|command| command.level() >= level::PACKED_CELLS);
         self.memory.begin_entry(at.index, packs_cells);
+        if command.is_some_and(Command::is_barrier_after_stop) {
+            self.queue.begin_after_upgrade(at);
+        }
         self.note_level(command);
         let level =
             if bugs::has(Bug::OldEntriesUnderNewRules) { self.level().max(level::LOWEST_SERVED) } else { self.level() };

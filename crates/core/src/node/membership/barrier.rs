@@ -10,8 +10,8 @@
 //! tail as after any election.
 //!
 //! The barrier is a command without a session that announces the level. In group 0 an `Upgrade` follows, which raises
-//! the list of nodes. Version 0.5.0 applies both alike. A new group and an idle group of that version get a barrier
-//! too, because no entry has announced a level to them.
+//! the list of nodes. A new group and an idle group of version 0.5.0 get a barrier too, because no entry has announced
+//! a level to them. Replicas of that version apply both entries as this one does, and never meet [`AFTER_STOP`].
 //!
 //! # Invariants
 //! - A leader writes the barrier before any other command of its term. That needs no list of nodes, because a node
@@ -33,9 +33,31 @@ pub(super) fn announce_level(group: &mut Group, now: Now) {
     if group.machine.level() >= level::LOWEST_SERVED || is_left_out {
         return;
     }
-    // No session has the id 0. The machine notes the level before it refuses the command.
-    let sent = Sent { level: group.level().min(level::HIGHEST), ..Sent::default() };
-    propose(group, now, &Command::Once(Once { sent: Some(sent), ..Once::new(0, 0, 0, Operation::KeepAlive) }));
+    let started_with = &group.setup.roster;
+    let is_after_stop = started_with.version > 0 && started_with.level() < level::LOWEST_SERVED;
+    let barrier = Command::barrier(group.level().min(level::HIGHEST), is_after_stop);
+    propose(group, now, &barrier);
+}
+
+/// The sequence of a barrier whose leader has started with older data. All nodes were stopped for that upgrade, so no
+/// replica of version 0.5.0 applies the entry, and it may do more than raise the level.
+const AFTER_STOP: u64 = 1;
+
+impl Command {
+    /// No session has the id 0. The machine notes the level before it refuses the command.
+    pub(crate) fn barrier(level: u32, is_after_stop: bool) -> Self {
+        let sent = Sent { level, ..Sent::default() };
+        let sequence = if is_after_stop { AFTER_STOP } else { 0 };
+        Self::Once(Once { sent: Some(sent), ..Once::new(0, sequence, 0, Operation::KeepAlive) })
+    }
+
+    pub(crate) fn is_barrier_after_stop(&self) -> bool {
+        let Self::Once(Once { session: 0, sequence: AFTER_STOP, operation: Operation::KeepAlive, sent, .. }) = self
+        else {
+            return false;
+        };
+        sent.as_ref().is_some_and(|sent| sent.level >= level::LOWEST_SERVED)
+    }
 }
 
 /// Raises the list of nodes as a newly elected leader of group 0, unless the applied one has the level. If a list in

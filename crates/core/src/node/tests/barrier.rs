@@ -1,6 +1,6 @@
 //! A new leader of a group with older data.
 
-use trine_protocol::queue::ShowQueue;
+use trine_protocol::queue::{EnqueueOptions, ShowQueue};
 
 use super::*;
 use crate::node::roster::Raised;
@@ -131,4 +131,28 @@ fn old_data_without_a_list_of_nodes_gets_one_at_the_served_level() {
     let mut leader = NewLeader::with(0, roster_at(0, 1), &old_enqueue());
     leader.commit(5);
     assert_eq!((leader.replica.roster().version, leader.replica.roster().level()), (5, level::LOWEST_SERVED));
+}
+
+/// Whether a deduplication id from before the barrier is still known after a week's outage.
+fn outlasts_upgrade(dedup_id: &str, started_at_level: u32) -> bool {
+    let send = |sequence| {
+        let options = EnqueueOptions { dedup_id: dedup_id.into(), ..EnqueueOptions::default() };
+        let enqueue = Enqueue { queue: "q".into(), options: Some(options.into()), ..Enqueue::default() };
+        Command::Once(Once::new(1, sequence, 0, Operation::Queue(queue::Command::Enqueue(enqueue))))
+    };
+    let mut leader = NewLeader::with(1, roster_at(2, started_at_level), &[Command::OpenSession, send(1)]);
+    leader.commit(4);
+    let machine = &mut leader.replica.group.machine;
+    let (log_ms, elapsed_ms) = (machine.applied().log_ms, machine.applied().elapsed_ms + 7 * 24 * 3_600_000);
+    let entry = Entry { index: 5, term: 2, log_ms, elapsed_ms, data: Default::default(), membership: None };
+    machine.apply(&entry, Some(&send(2)));
+    machine.queue().len() == 1
+}
+
+#[test]
+fn the_copy_of_a_half_done_move_is_recognised_however_long_the_upgrade_took() {
+    let id_of_copy = "moved:5eed0f1e2d3c4b5a69788796a5b4c3d2";
+    assert!(outlasts_upgrade(id_of_copy, 3));
+    assert!(!outlasts_upgrade("moved:order-7", 3), "a sender's own id keeps its window");
+    assert!(!outlasts_upgrade(id_of_copy, 6), "a replica of version 0.5.0 would disagree");
 }

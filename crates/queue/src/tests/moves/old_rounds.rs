@@ -23,6 +23,8 @@ impl Group {
     }
 
     fn pass_barrier(&mut self) {
+        let at = self.next_entry();
+        self.state.begin_after_upgrade(at);
         (self.is_below_level_4, self.is_at_level_4) = (false, false);
         self.restart();
     }
@@ -90,6 +92,8 @@ fn whatever_a_round_has_left_arrives_once_after_the_barrier() {
                 group.replay(removal);
             }
             group.pass_barrier();
+            // The source's group finds a leader only after the target's deduplication window.
+            group.now_ms += 2 * u64::from(trine_protocol::limits::DEDUP_WINDOW_MS_DEFAULT);
             group.run();
             assert_eq!(group.letters(["q", "dead"]), ["", "abc"], "level {level}, task {task}, {entries} entries");
             assert!(!is_task || group.task("q").state == MoveState::Completed);
