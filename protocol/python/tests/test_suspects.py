@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import Any
 from unittest import mock
 
@@ -115,11 +115,21 @@ class Suspects(WithGates):
         self.assertEqual(self.ran, ["first", "mail", "second"])
 
     async def test_an_only_attempt_that_was_asked_for_beside_a_suspect_goes_back_after_its_end_too(self) -> None:
+        await self.check_returned_once(lambda: self.send("mail", "letter", attempts=1))
+
+    async def test_so_does_a_redriven_job_although_it_has_earlier_deliveries(self) -> None:
+        await self.send("mail", "letter", attempts=1)
+        await (await taken(self.t.queue("mail"))).reject("no such address")
+        await self.check_returned_once(self.t.queue("mail").redrive)
+
+    async def check_returned_once(self, make_ready: Callable[[], Awaitable[object]]) -> None:
+        """Lets the job `letter` answer a poll that began beside a suspect, after that suspect has ended."""
         await self.send("exports", "suspect")
         await self.time_out("exports", times=2)
         self.start(self.clock, queues=["exports", "mail"])
         await self.tick_until(lambda: self.ran)
-        with intercepted(self.t, wire.Dequeue, wire.GiveBack) as sent:
+        journal = self.worker.pool.journal
+        with intercepted(self.t, wire.Dequeue, wire.GiveBack) as sent, mock.patch.object(journal, "enter", wraps=journal.enter) as enter:
 
             def requests() -> list[wire.Dequeue | wire.GiveBack]:
                 return [call.args[0] for call in sent.call_args_list if call.args[0].queue == "mail"]
@@ -133,9 +143,12 @@ class Suspects(WithGates):
             await self.tick_until(is_polling)
             self.gates["suspect"].set()
             await self.tick_until(lambda: not self.worker.pool.suspects.guarded)
-            await self.send("mail", "letter", attempts=1)
+            enter.reset_mock()
+            await make_ready()
             await self.tick_until(lambda: "letter" in self.ran)
             self.assertEqual(sum(isinstance(request, wire.GiveBack) for request in requests()), 1)
+            # If the process had died with the first delivery, its supervisor would have given that back instead of running it.
+            self.assertEqual([call.args[2] for call in enter.call_args_list], [State.UNFINISHED, State.TAKEN])
 
     async def hold_back_mail(self) -> None:
         await self.send("exports", "suspect")
