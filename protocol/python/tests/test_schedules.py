@@ -202,29 +202,36 @@ class Schedules(WithSchedules):
         await self.more_rounds()
         self.assertEqual(await self.stored(), [("nightly", "b", OLD, True), ("nightly", "c", OLD, False)])
 
-    async def test_programs_with_the_same_package_and_task_keep_their_schedules(self) -> None:
+    async def test_an_unnamed_program_is_refused_a_schedule_that_its_package_has_in_another_queue(self) -> None:
+        first = await self.start(self.unnamed("a"))
+        for is_stopped in (False, True):
+            if is_stopped:
+                await self.stop(first)
+            with self.assertRaisesRegex(ValueError, f"program='shop'.*trine schedule rm {self.tag}nightly --queue {self.tag}a"):
+                await asyncio.wait_for(Worker(self.unnamed("b")).run(), 30)
+            self.assertEqual(await self.queues(), ["a"])
+        await self.t.schedules.remove(f"{self.tag}nightly")
+        await self.start(self.unnamed("b"))
+        self.assertEqual(await self.queues(), ["b"])
+
+    async def test_a_name_lets_a_second_program_have_the_same_task(self) -> None:
         first = await self.start(self.unnamed("a"))
         await self.t.schedules.pause(f"{self.tag}nightly")
-        second = await self.start(self.unnamed("b"))
-        both = [("nightly", "a", OLD, True), ("nightly", "b", OLD, False)]
-        await self.more_rounds()
-        self.assertEqual(await self.stored(), both)
-        # Each is stopped for a while, and the other one restarts meanwhile.
+        second = await self.start(self.program(queue="b"))
+        # Each is stopped for a while, and restarts meanwhile.
         await self.stop(second)
-        await self.more_rounds()
         await self.stop(first)
-        await self.start(self.unnamed("b"))
+        await self.start(self.unnamed("a"))
+        await self.start(self.program(queue="b"))
         await self.more_rounds()
-        self.assertEqual(await self.stored(), both)
+        self.assertEqual(await self.stored(), [("nightly", "a", OLD, True), ("nightly", "b", OLD, False)])
 
-    async def test_an_unnamed_program_removes_a_stopped_ones_schedule_only_if_it_serves_that_queue(self) -> None:
-        first, second = await self.start(self.unnamed("a")), self.unnamed("b")
-        await self.start(second)
-        await self.stop(first)
-        await self.more_rounds()
-        self.assertEqual(await self.queues(), ["a", "b"])
-        self.assertIn(f"{self.tag}a", [line.queue for line in await second.schedules.stale()])
+    async def test_an_unnamed_program_moves_its_schedule_out_of_a_queue_that_it_serves(self) -> None:
+        old = await self.start(self.unnamed("a"))
         await self.start(self.unnamed("b", also_serves="a"))
+        self.assertEqual(await self.queues(), ["a", "b"])
+        await self.stop(old)
+        await self.more_rounds()
         self.assertEqual(await self.queues(), ["b"])
 
     async def test_a_worker_refuses_to_replace_the_schedule_of_another_program_in_its_queue(self) -> None:

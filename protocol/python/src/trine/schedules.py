@@ -48,17 +48,9 @@ class Defined(NamedTuple):
     definition: wire.Schedule
     window: wire.ScheduleWindow
 
-    @property
-    def request(self) -> wire.PutSchedule | wire.PutScheduleWithin:
-        """The oldest command that puts it."""
-        put = wire.PutSchedule(self.queue, self.name, self.definition)
-        return wire.PutScheduleWithin(put, self.window) if any(self.window) else put
-
     async def put(self, caller: Caller) -> wire.SchedulePut:
-        request = self.request
-        if isinstance(request, wire.PutSchedule):
-            return await caller.call(request)
-        return (await caller.call(request)).put
+        put = wire.PutSchedule(self.queue, self.name, self.definition)
+        return (await caller.call(wire.PutScheduleWithin(put, self.window))).put
 
     @property
     def locks(self) -> tuple[str, str]:
@@ -66,7 +58,9 @@ class Defined(NamedTuple):
 
         Workers of 0.4.0 know only the first. No role covers that one, because its prefix is the same for all applications.
         """
-        digest = hashlib.sha256(packer()(self.request)).hexdigest()[:32]
+        # During a deploy, workers of the last release must derive the same name, and they leave out an empty window.
+        plain = (self.queue, self.name, self.definition)
+        digest = hashlib.sha256(packer()((plain, self.window) if any(self.window) else plain)).hexdigest()[:32]
         end = f"}}:schedule:{digest}"
         return f"schedules/{digest}", cut("{" + placement_key("queue", self.queue), wire.NAME_BYTES_MAX - len(end)) + end
 

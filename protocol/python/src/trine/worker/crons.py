@@ -13,8 +13,9 @@ So an old worker that restarts late changes nothing while others of its version 
 for the lock, the versions take turns while both run.
 
 That needs the certainty that the other definition is of the same program. Without a name from `connect`, two programs may have the same
-source, such as `python:app`. A stopped program then looks just like the last version of this one. So their schedule in another queue is
-removed only if no worker has it, and this program takes the jobs of that queue and would run the task twice. Otherwise workers warn of it.
+source, such as `python:app`, and the other one then looks just like the last version of this one. To remove its schedule could lose its
+jobs, and to leave it could fill a queue that nobody reads. So a worker refuses to create the second schedule. The exception is a schedule
+in a queue that this program serves: that one is its own, and moves once no worker has it.
 
 A schedule in the own queue whose source is another program is never replaced.
 """
@@ -56,12 +57,14 @@ class Crons:
         self._locks: dict[str, Held] = {}
         # By name, whether no other worker had this definition when this one started. False once `_reconcile` has completed.
         self._is_first: dict[str, bool] = {}
+        # The names of the schedules that this worker has seen in their own queue.
+        self._established: set[str] = set()
         self._served_queues = {task.settings.queue for task in t.program.tasks.values()}
         self._has_started = False
         self._logged: set[tuple[str, ...]] = set()
 
     async def run(self) -> None:
-        """Raises `ValueError` for a schedule that no cluster accepts, or that another program has."""
+        """Raises `ValueError` for a schedule that no cluster accepts, or that another program has or may have."""
         try:
             for round_number in itertools.count():
                 search = round_number % SEARCH_ROUNDS == 0
@@ -99,6 +102,9 @@ class Crons:
         if search or not is_up_to_date:
             in_other_queues = await elsewhere(self._schedules, caller, own)
         if not self._t.program.is_named:
+            if current is None and own.name not in self._established:
+                self._refuse_namesakes(own, in_other_queues)
+            self._established.add(own.name)
             in_other_queues = [line for line in in_other_queues if await self._is_left_behind(line)]
         rivals = [] if is_up_to_date else [current]
         for line in in_other_queues:
@@ -142,6 +148,16 @@ class Crons:
             raise ValueError(why)
         self._log_once("cannot put a schedule", logging.ERROR, own.queue, own.name, error=why)
         return False
+
+    def _refuse_namesakes(self, own: Defined, in_other_queues: Sequence[wire.ScheduleLine]) -> None:
+        """Raises `ValueError` if a schedule in another queue may be of this program, which has no name, or of another one."""
+        for line in in_other_queues:
+            if line.queue not in self._served_queues:
+                raise ValueError(
+                    f"queue '{line.queue}' already has a schedule {own.name} of {line.source}, and this worker would add one to '{own.queue}'. "
+                    "If that is another program, name this one, as in `trine.connect(program='shop')`. If the task has moved, "
+                    f"stop its old workers and run `trine schedule rm {own.name} --queue {line.queue}`"
+                )
 
     async def _is_left_behind(self, line: wire.ScheduleLine) -> bool:
         """Whether a schedule in another queue counts as an earlier one of this program, which has no name."""
