@@ -1,4 +1,8 @@
-"""The attempts and the back-off of a task: what a sender gives its message, and what a worker applies if message and queue have none."""
+"""The attempts and the back-off of a task: what a sender gives its message, and what a worker applies if message and queue have none.
+
+The queue applies the defaults that a sender has set, so such a job ends even with a plain consumer. If only the worker's task allows more
+attempts, the worker lifts that limit when it reports a failure of the fifth to ninth attempt.
+"""
 
 from __future__ import annotations
 

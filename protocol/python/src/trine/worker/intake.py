@@ -21,6 +21,9 @@ A queue with a rate limit cannot catch up on the time that it spends waiting for
 - When it competes for slots, its turn is a period and not a single job: it has priority for as long as the previous queue's turn took. So
   it runs all the jobs that its rate allows, and is long-polling again, before a long job of another queue gets the slot.
 
+That period is scaled by the weights, and lasts a second at most. It also ends as soon as the rate limiter has no job for the queue. So
+beside long jobs, a turn of quick ones runs at most two for each key: one that arrived while the slot was busy, and one that is due now.
+
 A queue is *paused* while it waits for a *suspect*, which is a job that may have crashed a worker (see `suspects`).
 """
 

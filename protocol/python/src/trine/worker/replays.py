@@ -2,6 +2,11 @@
 
 The jobs run in groups. Each group has a *head start*, during which no other job starts in its process. A group that kills its process is
 divided again. After the head start, the process retires with the group, or, if there is no room for a successor, lets the next jobs join.
+
+A first SIGKILL may have come from outside, so its jobs all start again at once. After any other death there are three groups: the likeliest
+culprit, and each half of the rest. The head start grows with each further death, up to twice the time that the group had run.
+
+There is room for a successor only if no retired process lives, because a lack of memory may have caused the crashes.
 """
 
 from __future__ import annotations

@@ -1,6 +1,8 @@
 """Warns when all slots have been busy for unusually long, because tasks have no timeout by default.
 
 It only looks at the running jobs every few seconds, so a job pays nothing for it. The workers of all languages have the same rule.
+
+The warning has the task, id and age of the ten oldest jobs, and is repeated whenever the age of the newest has doubled.
 """
 
 from __future__ import annotations

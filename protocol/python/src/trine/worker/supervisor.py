@@ -6,6 +6,8 @@ successor waits for the next change instead.
 
 A process that *retires* takes no more jobs, and finishes those that it has. Its successor starts meanwhile. If that one is unfit, it
 may need a port or a file that the old process still has, so it gets another try after that process has ended.
+
+A process whose event loop is blocked cannot warn of a stall, so the supervisor does.
 """
 
 from __future__ import annotations
