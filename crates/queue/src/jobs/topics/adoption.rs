@@ -19,6 +19,11 @@
 //! *begins again* under a new id. New messages wait under that id at once. When the backlog of the old one has gone, the
 //! queue closes that id, so that no late copy arrives behind newer ones. Then the kept messages are put in front of the
 //! new ones, and the new id takes over.
+//!
+//! Until the adoption ends, the topic's bounds are raised by all that the keeper holds. With `drop_oldest`, it drops
+//! those messages first instead. A listener does not start the lease, and the unmatched messages stay for further
+//! leases while a queue is behind. Of the messages that the end of a queue's last subscription has dropped, up to 256
+//! count as delivered to it, and are not offered again.
 
 use std::collections::{BTreeMap, BTreeSet};
 

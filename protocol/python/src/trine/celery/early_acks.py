@@ -3,6 +3,8 @@ worker starts the task.
 
 That takes a sure answer. A new request after a lost answer cannot give one: the message is gone both if the first request has removed it,
 and if another worker has run it meanwhile. So the request is repeated in its session, which remembers the answer.
+
+The session keeps the answer for a minute, not counting outages of the cluster. A warm shutdown waits for it as for a running task.
 """
 
 from __future__ import annotations

@@ -15,6 +15,10 @@ before an attempt, and loses it after a certain refusal. That is a stopwatch whi
     add --> a job in the queue `celery-postponed.NAME` --> `_repeat_job` --> the write is made
       |                  | no room for any message                                ^
       '---> a key `celery-postponed:{NAME}:...` ---------> `_repeat_key` ---------'
+
+The queues may use the first half of the nodes' reserve. At the quota of messages, tasks that are already postponed move to the cache too,
+which frees their share. If a worker has died while it repeated such a task, that move waits for 10 minutes, since its request may still
+arrive. If the cache is full as well, they stay in their queue, and the worker logs both limits each minute.
 """
 
 from __future__ import annotations

@@ -3,6 +3,8 @@
     {"type": "Declined", "message": "no funds", "data": {"classes": ["shop:Declined"], "fields": {"args": {"tuple": ["no funds"]}}}}
 
 Any worker of the queue can store such a text. So reading it imports nothing, and calls no constructor of an exception.
+
+If a failure has to be cut, the first run gets the cut copy too, so that it decides as a replay does.
 """
 
 from __future__ import annotations

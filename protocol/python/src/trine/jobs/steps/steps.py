@@ -10,6 +10,9 @@ redrive may run the failed shipment again.
 
 Only a branch's own task may wait, because nothing tells when other asyncio tasks have taken their steps. A step of theirs that comes after
 the job is suspended makes the job dead, which could otherwise wait for that step for ever.
+
+A replayed value that its annotation does not describe is passed on as it is. An `AttributeError` or `TypeError` that names the type of such
+a value starts no compensation, because the stored form has caused it.
 """
 
 from __future__ import annotations
