@@ -12,6 +12,9 @@
 //! With `keep_ms`, a waiter that times out leaves a *reservation*: a waiter without a session, which gets no lock
 //! until its client's next acquire takes it over. The waiter of an `AcquireInLine` has one more step: see `confirm`.
 //! A waiter's ticket is the index of its log entry, which keeps the wait queues in log order.
+//!
+//! A waiter whose node has just died may still be alive here when its turn comes. Such a grant lasts until its lease
+//! ends, because the cluster takes one back only if it is certain that the client never learned of it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -3,6 +3,8 @@
 // `withLock` has two halves. `acquire` asks until the lock is granted: a long wait consists of many requests, between which the node keeps
 // the position in line. `hold` runs the function, and releases the grant. The rest frees grants that a fault has left without a user, which
 // would keep everybody waiting until their leases end.
+//
+// A waiter that is cancelled tells the cluster before it returns, because a proxy may keep its request alive.
 
 import { randomUUID } from "node:crypto";
 import { hostname } from "node:os";

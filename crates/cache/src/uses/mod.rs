@@ -7,6 +7,9 @@
 //! Each key also has the time of its last use. Time is counted in writes, because only they push values out.
 //! `hit_rates` measures what a count and an age say about the next read.
 //!
+//! Reads, additions and changes of a time to live count as uses. A put makes a key recent, but does not raise its
+//! count. Clients report the reads from their own copies: up to 1,900 keys a second, and each key at most once in 5 s.
+//!
 //! # Invariants
 //! - No call does work in proportion to the table.
 //! - Unread keys push no key that was read out of a bucket of which they have half.

@@ -2,6 +2,11 @@
 
 A signal cannot share a log entry with a fence, so a relay may repeat it. A job ignores a repetition, but by then its unique key may belong
 to a later job. So the relay first writes into the row which job it has found, and then signals that job by its id.
+
+If that job has ended by the time of a repetition, the relay logs a warning and deletes the row.
+
+At a full queue, the row of the signal's own job passes the waiting rows too, if the queue accepts it. Only a duplicate passes a row with
+the same ordering key. A row that would become the rerun of a job with steps waits.
 """
 
 from __future__ import annotations
