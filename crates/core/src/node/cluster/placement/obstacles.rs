@@ -2,6 +2,13 @@
 //!
 //! Both watermarks count the room above a node's reserve, on the disk and in memory. A node gets groups only below the
 //! lower one, and sheds them above the upper one. The gap between the two keeps a group from moving back and forth.
+//!
+//! A group's size is that of its messages and values, plus 64 bytes for each message. An automatic move must leave the
+//! group half as much room to grow as the tightest of its other copies has. A drain uses a smaller node only if no
+//! other can take the group.
+//!
+//! After a failed move, the other groups go first. A node that ran out of room is tried again after `--dead-after`, or
+//! in a drain after 30 s, times the number of failures.
 
 use std::collections::{BTreeMap, BTreeSet};
 
