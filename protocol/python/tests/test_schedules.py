@@ -229,7 +229,8 @@ class Schedules(WithSchedules):
     async def test_an_unnamed_program_moves_its_schedule_out_of_a_queue_that_it_serves(self) -> None:
         old = await self.start(self.unnamed("a"))
         await self.start(self.unnamed("b", also_serves="a"))
-        self.assertEqual(await self.queues(), ["a", "b"])
+        await self.more_rounds()
+        self.assertEqual(await self.queues(), ["a"], "two schedules would each send the job")
         await self.stop(old)
         await self.more_rounds()
         self.assertEqual(await self.queues(), ["b"])

@@ -15,7 +15,7 @@ for the lock, the versions take turns while both run.
 That needs the certainty that the other definition is of the same program. Without a name from `connect`, two programs may have the same
 source, such as `python:app`, and the other one then looks just like the last version of this one. To remove its schedule could lose its
 jobs, and to leave it could fill a queue that nobody reads. So a worker refuses to create the second schedule. The exception is a schedule
-in a queue that this program serves: that one is its own, and moves once no worker has it.
+in a queue that this program serves: that one is its own. It stays the only one until no worker has it, and then moves.
 
 A schedule in the own queue whose source is another program is never replaced.
 """
@@ -105,16 +105,17 @@ class Crons:
             if current is None and own.name not in self._established:
                 self._refuse_namesakes(own, in_other_queues)
             self._established.add(own.name)
-            in_other_queues = [line for line in in_other_queues if await self._is_left_behind(line)]
-        rivals = [] if is_up_to_date else [current]
-        for line in in_other_queues:
-            rivals.append(await stored(caller, line.queue, own.name))
+            in_other_queues = [line for line in in_other_queues if line.queue in self._served_queues]
 
-        if not self._is_first[own.name]:
-            for rival in rivals:
-                if rival and await is_held(caller, rival):
-                    self._log_once("other workers define a schedule differently", logging.WARNING, rival.queue, own.name)
-                    return
+        is_deploy = self._is_first[own.name]
+        rivals = [] if is_up_to_date or is_deploy else [current]
+        # The old workers of a program without a name would not know a moved schedule as theirs, and would put it back.
+        if not is_deploy or not self._t.program.is_named:
+            rivals += [await stored(caller, line.queue, own.name) for line in in_other_queues]
+        for rival in rivals:
+            if rival and await is_held(caller, rival):
+                self._log_once("other workers define a schedule differently", logging.WARNING, rival.queue, own.name)
+                return
 
         if not is_up_to_date:
             await own.put(caller)
@@ -158,13 +159,6 @@ class Crons:
                     "If that is another program, name this one, as in `trine.connect(program='shop')`. If the task has moved, "
                     f"stop its old workers and run `trine schedule rm {own.name} --queue {line.queue}`"
                 )
-
-    async def _is_left_behind(self, line: wire.ScheduleLine) -> bool:
-        """Whether a schedule in another queue counts as an earlier one of this program, which has no name."""
-        if line.queue not in self._served_queues:
-            return False
-        other = await stored(self._t.caller, line.queue, line.schedule)
-        return other is not None and not await is_held(self._t.caller, other)
 
     async def _hold_lock(self, own: Defined) -> None:
         """Takes the shared lock that tells other workers that this definition is in use."""
