@@ -9,6 +9,7 @@ mod removal;
 mod replicas;
 mod stored;
 
+use std::net::TcpStream;
 use std::path::Path;
 use std::time::Duration;
 
@@ -137,15 +138,36 @@ fn a_rolling_upgrade_under_load_fails_no_call_and_can_be_taken_back_until_the_le
 fn cluster_upgrade_fails_while_a_node_of_the_last_release_is_left() {
     let new = crate::trine();
     let mut nodes = Nodes::of_last_release();
+    let endpoints = nodes.sandbox.endpoints(&[1, 2, 3]);
+    let ended = nodes.sandbox.run(["cluster", "upgrade", "--endpoints", &endpoints]);
+    assert!(ended.code != 0 && ended.printed.contains("runs Trine 0.5.0"), "{ended:?}");
+
     for node in [1, 2] {
         nodes.install_on(node, &new, &[]);
     }
-    let ended = nodes.sandbox.run(["cluster", "upgrade", "--endpoints", &nodes.sandbox.endpoints(&[1, 2, 3])]);
+    let ended = nodes.sandbox.run(["cluster", "upgrade", "--endpoints", &endpoints]);
     assert!(ended.code != 0 && ended.printed.contains("node3"), "{ended:?}");
     assert_eq!(nodes.level(&new), release::LEVEL);
 
     nodes.install_on(3, &new, &[]);
     assert_eq!(nodes.upgrade()["level"], HIGHEST_LEVEL);
+}
+
+#[test]
+#[ignore = "upgrades: needs the last release"]
+fn a_node_of_the_last_release_is_not_added_to_a_cluster_whose_level_it_cannot_read() {
+    let nodes = Nodes::start(&crate::trine());
+    let sandbox = &nodes.sandbox;
+    let _joining = Nodes::serve(sandbox, &release::file("trine"), 4, &[]);
+    let (endpoints, address) = (sandbox.endpoints(&[1, 2, 3]), sandbox.endpoints(&[4]));
+    wait::until_blocking("node4 to listen", PATIENCE, || TcpStream::connect(&address).ok());
+
+    for change in [&["add", &address][..], &["replace", "node3", &address]] {
+        let ended = sandbox.run([&["cluster"], change, &["--endpoints", &endpoints]].concat());
+        assert!(ended.code != 0 && ended.printed.contains("install Trine 0.6.0 or later"), "{ended:?}");
+    }
+    let status = sandbox.run(["status", "--endpoints", &endpoints]);
+    assert!(!status.printed.contains("node4"), "{status:?}");
 }
 
 #[test]

@@ -17,6 +17,7 @@ use clap::Args;
 use serde_json::json;
 use trine_common::clock;
 use trine_common::findings::{Answers, majority, placement};
+use trine_core::level;
 use trine_protocol::client::Client;
 use trine_protocol::cluster::{DrainNode, NewNode, NodeStanding, NodeStatus, PlacementShown, Reshape, Reshaping, Role};
 use trine_protocol::operations::ask;
@@ -184,8 +185,8 @@ impl Wait {
         // Asked for no level, a node of 0.5.0 settles for the one that all nodes read, which may be the present one.
         // Asked for a number, any node names the one that is in the way.
         let (_, answers) = nodes::ask(&client, &self.client).await?;
-        let highest = answers.values().flatten().map(|status| status.build.level_max).max();
-        let version = self.reshape(&client, Reshaping::Upgrade(level.or(highest).unwrap_or(0))).await?;
+        let highest = answers.values().flatten().map(|status| status.build.level_max).fold(level::HIGHEST, u32::max);
+        let version = self.reshape(&client, Reshaping::Upgrade(level.unwrap_or(highest))).await?;
         let known = |answers: &Answers| {
             behind(answers, version).map_or(Ok(()), |node| Err(format!("{node} to learn of the new level")))
         };
@@ -419,6 +420,9 @@ fn as_new_node(first: &NodeStatus, address: &str, answer: Result<NodeStatus, Err
             status.node, first.cluster_id
         );
         return Err(Failure::refused(line));
+    }
+    if let Err(why) = level::check(&status.build, first.level, level::version_of(first.level)) {
+        return Err(Failure::refused(format!("{} at {address} cannot join: {why}", status.node)));
     }
     let own = status.nodes.iter().find(|listed| listed.node == status.node).cloned();
     let own = own.ok_or_else(|| Failure::refused(format!("{address} does not report its own addresses")))?;
