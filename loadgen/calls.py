@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Counts the system calls of three real nodes for one round of each row of `trine-count`, and prints a table.
+"""Counts the system calls of three real nodes for one round of each row of `trine-instruction-counts`, and prints a table.
 
     PYTHONPATH=protocol/python/src python3 loadgen/calls.py target/release/trine
 
@@ -35,7 +35,7 @@ KINDS = {
 
 
 class Rounds:
-    """One round of each kind of work, as `trine-count` defines it."""
+    """One round of each kind of work, as `trine-instruction-counts` defines it."""
 
     def __init__(self, endpoints: str) -> None:
         self.nodes = [trine.sync.connect(endpoint) for endpoint in endpoints.split(",")]

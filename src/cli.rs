@@ -7,11 +7,11 @@ use futures_util::FutureExt;
 use rustix::process::{Resource, getrlimit};
 use trine_cli::admin::ephemeral::EphemeralArgs;
 use trine_cli::terminal::{Exit, Failure};
-use trine_common::config::{ServeArgs, ServeConfig, default_threads};
-use trine_common::runtime;
+use trine_settings::{ServeArgs, ServeConfig, default_threads};
 
-use crate::admin::{ephemeral, serve};
-use crate::server::{self, single_thread};
+use crate::commands::{ephemeral, serve};
+use crate::node;
+use crate::node::single_thread;
 
 /// Without optimisation, the parser of the arguments alone takes over 1 MiB of stack.
 const STACK_BYTES_MIN: usize = 4 << 20;
@@ -35,18 +35,18 @@ impl trine_cli::Server for Server {
         let outcome = if threads == 1 {
             single_thread::run(node.boxed())
         } else {
-            runtime::block_on(threads, node.boxed_local())
+            trine_runtime::block_on(threads, node.boxed_local())
         };
         outcome.map_err(Failure::no_runtime)?
     }
 
     fn serve_ephemeral(&self, args: EphemeralArgs) -> Result<Exit, Failure> {
-        runtime::block_on(1, ephemeral::run(args).boxed_local()).map_err(Failure::no_runtime)?
+        trine_runtime::block_on(1, ephemeral::run(args).boxed_local()).map_err(Failure::no_runtime)?
     }
 
     fn check(&self, config: &ServeConfig) -> Result<(), Box<dyn Error>> {
-        server::read_protection(config)?;
-        server::redis_server(config, config.flags.cluster_id.unwrap_or_default())?;
+        node::read_protection(config)?;
+        node::redis_server(config, config.flags.cluster_id.unwrap_or_default())?;
         Ok(())
     }
 }

@@ -1,4 +1,4 @@
-//! The fuzz targets: each kind of untrusted input, with the code that parses it. A fuzzer (`crates/fuzz`) looks for
+//! The fuzz targets: each kind of untrusted input, with the code that parses it. A fuzzer (`crates/dev/fuzz`) looks for
 //! bytes that make the code panic, contradict itself or take too much memory, and a test tries small mutations of valid
 //! messages.
 //!
@@ -16,9 +16,8 @@
 
 use bytes::{Bytes, BytesMut};
 use tokio_util::codec::{Decoder, Encoder};
-use trine_common::access::{Keys, Rules};
-use trine_http::http;
-use trine_http::sqs;
+use trine_access::{Keys, Rules};
+use trine_http::{http, sqs};
 use trine_protocol::build::{Build, Life};
 use trine_protocol::frame::{Frame, FrameCodec, Kind};
 use trine_protocol::handshake::{Hello, Welcome};
@@ -28,7 +27,7 @@ use trine_protocol::{Request, Response, codec};
 use trine_storage::backup::Reader;
 use trine_storage::backup::pairs::Pairs;
 
-use crate::api::native::peer::batch;
+use crate::native::peer::batch;
 
 /// Parses an input, and panics if the code has a bug.
 type FuzzTarget = fn(&[u8]);

@@ -11,7 +11,7 @@
 use std::env;
 use std::process::ExitCode;
 
-use trine::server::execute_again;
+use trine_runtime::process::execute_again;
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

@@ -62,7 +62,7 @@ type Client struct {
 	http   *http.Client
 	nodes  []*node
 	// These limits decide when a node counts as frozen, which makes the outcome of a write unknown. A node on a loaded
-	// machine exceeds them, so the tests of this package raise them. Those in protocol/scenarios do not.
+	// machine exceeds them, so the tests of this package raise them. Those in protocol/conformance do not.
 	answerTime, probeTime, outageTime time.Duration
 	silentTicks                       int
 	// current is the node at which a call begins.

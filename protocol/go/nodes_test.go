@@ -1,5 +1,5 @@
 // These tests run on real nodes of the program that TRINE_BIN names. They hold what is Go's own; what all clients
-// share is in protocol/scenarios.
+// share is in protocol/conformance.
 package trine
 
 import (

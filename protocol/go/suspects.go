@@ -12,7 +12,7 @@ package trine
 //     Its slot then rests, but not for the whole round, or the jobs behind it would wait too.
 //  3. After the round comes a turn for the jobs that were held back, during which the next suspects wait.
 //
-// protocol/scenarios/README.md has the exact rules, which are the same in TypeScript and Rust.
+// protocol/conformance/README.md has the exact rules, which are the same in TypeScript and Rust.
 
 import (
 	"cmp"

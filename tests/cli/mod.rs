@@ -12,8 +12,8 @@ use tokio::net::TcpListener;
 use tokio::process::Command;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
-use trine::api::native::{NodeIdentity, Permits, listener, session};
-use trine_core::ids::{Incarnation, NodeId};
+use trine::native::{NodeIdentity, Permits, listener, session};
+use trine_primitives::ids::{Incarnation, NodeId};
 use trine_protocol::limits::VALUE_BYTES_MAX;
 use trine_protocol::{ErrorCode, Request};
 use trine_testkit::ports::{ClosedPort, PortOffset};
@@ -173,7 +173,7 @@ async fn a_value_may_come_from_standard_input_and_be_any_bytes() {
 async fn a_name_acts_in_no_answer_and_json_keeps_its_value() {
     let node = Node::start().await;
     let name = "k\u{1b}[2J\u{7f}\u{9b}\u{202e}";
-    let is_harmless = |text: &str| text.lines().all(|line| trine::text::printable::escaped(line) == line);
+    let is_harmless = |text: &str| text.lines().all(|line| trine_text::printable::escaped(line) == line);
     let of_lock = ["acquire", "release"].map(|verb| format!("lock {verb} {name} --client a"));
     for line in [format!("cache put {name} {name}")].into_iter().chain(of_lock) {
         let ended = node.trine(&line).await;

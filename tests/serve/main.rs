@@ -11,14 +11,14 @@ use std::time::Duration;
 use clap::{Args, Command, FromArgMatches};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
-use trine::config::{ServeArgs, ServeConfig};
-use trine::server::{self, ServeError};
+use trine::node::{self, ServeError};
 use trine_protocol::cache::{Get, LineState, Source};
 use trine_protocol::client::Client;
 use trine_protocol::cluster::Role;
 use trine_protocol::lock::Acquire;
 use trine_protocol::queue::{Dequeue, Enqueue, ShowQueue};
 use trine_protocol::{ErrorCode, Request, Response};
+use trine_settings::{ServeArgs, ServeConfig};
 use trine_testkit::ports::PEER;
 use trine_testkit::sandbox::Sandbox;
 use trine_testkit::wait;
@@ -34,7 +34,7 @@ struct Running {
 impl Running {
     fn start(config: ServeConfig) -> Self {
         let stop = CancellationToken::new();
-        Self { task: tokio::spawn(server::run(config, stop.clone())), stop }
+        Self { task: tokio::spawn(node::run(config, stop.clone())), stop }
     }
 
     async fn stop(self) {
@@ -168,7 +168,7 @@ async fn two_installations_of_the_package_have_different_cluster_ids_and_keep_th
 }
 
 async fn refusal(config: ServeConfig) -> String {
-    let run = tokio::time::timeout(PATIENCE, server::run(config, CancellationToken::new()));
+    let run = tokio::time::timeout(PATIENCE, node::run(config, CancellationToken::new()));
     run.await.expect("it does not start").unwrap_err().to_string()
 }
 

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
-use trine_core::node::Machine;
-use trine_core::raft::SnapshotMeta;
-use trine_core::record;
+use trine_primitives::record;
 use trine_protocol::client::Client;
 use trine_protocol::cluster::{BackupRead, BackupReplica};
 use trine_protocol::error::ErrorCode;
 use trine_protocol::operations::answer;
+use trine_raft::SnapshotMeta;
+use trine_replica::Machine;
 use trine_storage::backup::pairs::Pairs;
 use trine_testkit::wait;
 

@@ -62,7 +62,7 @@
 //!
 //! # What each rule is for
 //!
-//! Each rule has a [`Bug`](trine_base::bugs::Bug) that leaves it out. The model in `tests/model` then finds what breaks,
+//! Each rule has a [`Bug`](trine_primitives::bugs::Bug) that leaves it out. The model in `tests/model` then finds what breaks,
 //! from the start that the table names, by the shortest way there is; with the rule it finds nothing. The simulator's
 //! bank also has a seed of a whole cluster for each bug, but for those that its list `MODELLED` names.
 //!

@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use trine_base::ids::{Incarnation, Index, NodeId, Term};
+use trine_primitives::ids::{Incarnation, Index, NodeId, Term};
 use trine_protocol::Error;
 use trine_protocol::cache::{LineState, Version};
 

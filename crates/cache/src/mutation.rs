@@ -9,7 +9,7 @@ use std::mem::take;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize, Serializer};
-use trine_base::ledger::{Payer, Table};
+use trine_primitives::ledger::{Payer, Table};
 use trine_protocol::cache::{OnlyIf, Version};
 use trine_protocol::lock::IfToken;
 use trine_protocol::queue::LockStep;

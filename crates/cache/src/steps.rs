@@ -4,8 +4,8 @@
 use std::hash::{Hash, Hasher};
 
 use serde::{Deserialize, Serialize};
-use trine_base::ids::Index;
-use trine_base::record;
+use trine_primitives::ids::Index;
+use trine_primitives::record;
 use trine_protocol::lock::Fenced;
 use trine_protocol::queue::{Enqueued, Transact, Transacted};
 

@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Unbounded};
 use std::sync::Arc;
 
-use trine_base::bugs::{self, Bug};
+use trine_primitives::bugs::{self, Bug};
 use trine_protocol::cache::{Got, KeyWatched, Version};
 use trine_protocol::{Error, Response};
 

@@ -2,7 +2,7 @@
 
 use std::error::Error;
 
-use trine_common::config::{ServeArgs, ServeConfig};
+use trine_settings::{ServeArgs, ServeConfig};
 
 use crate::admin::ephemeral::EphemeralArgs;
 use crate::terminal::{Exit, Failure};

@@ -19,7 +19,7 @@ use tokio_rustls::rustls::crypto::ring;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName};
 use tokio_rustls::rustls::{ClientConfig, RootCertStore};
-use trine_common::config::StatefulSet;
+use trine_settings::StatefulSet;
 
 const ANSWER_MAX: Duration = Duration::from_secs(5);
 /// More than the API server stores for one object.

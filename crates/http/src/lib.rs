@@ -1,4 +1,4 @@
-//! The HTTP APIs of a node. Each is an adapter over [`trine_common::gateway::Gateway`].
+//! The HTTP APIs of a node. Each is an adapter over [`trine_gateway::Gateway`].
 //!
 //! | folder | speaks |
 //! | --- | --- |

@@ -6,10 +6,10 @@
 
 use std::sync::Arc;
 
-use trine_base::bugs::{self, Bug};
-use trine_base::ids::At;
-use trine_base::ledger::Identity;
-use trine_base::refusal::invalid;
+use trine_primitives::bugs::{self, Bug};
+use trine_primitives::ids::At;
+use trine_primitives::ledger::Identity;
+use trine_primitives::refusal::invalid;
 use trine_protocol::lock::{Acquire, AcquireInLine, Granted, Mode, Previous};
 use trine_protocol::{Error, ErrorCode};
 

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use trine_base::ledger::{Identity, Payer};
+use trine_primitives::ledger::{Identity, Payer};
 
 use super::grant::Grant;
 use super::state::State;

@@ -6,11 +6,10 @@
 #![deny(clippy::wildcard_enum_match_arm)]
 
 use serde::{Deserialize, Serialize};
-use trine_base::fingerprint::Fingerprint;
-use trine_base::ids::At;
-use trine_protocol::lock as wire;
+use trine_primitives::fingerprint::Fingerprint;
+use trine_primitives::ids::At;
 use trine_protocol::spec::Spec;
-use trine_protocol::{Command as Row, Error, Request, Response, Rpc};
+use trine_protocol::{Command as Row, Error, Request, Response, Rpc, lock as wire};
 
 use super::wait::WaitOptions;
 use super::{Caller, State};

@@ -12,7 +12,7 @@
 
 use std::collections::BTreeSet;
 
-use trine_base::ids::At;
+use trine_primitives::ids::At;
 use trine_protocol::lock::{Acquire, AcquireInLine, Mode};
 
 use super::Caller;

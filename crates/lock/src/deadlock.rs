@@ -31,7 +31,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use trine_base::ledger::Payer;
+use trine_primitives::ledger::Payer;
 use trine_protocol::lock::Mode;
 use trine_protocol::{Error, ErrorCode};
 

@@ -6,9 +6,9 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use trine_base::ids::At;
-use trine_base::ledger::{Identity, Table};
-use trine_base::refusal::invalid;
+use trine_primitives::ids::At;
+use trine_primitives::ledger::{Identity, Table};
+use trine_primitives::refusal::invalid;
 use trine_protocol::Error;
 use trine_protocol::lock::{HeldAtLeast, HoldAtLeast, Mode};
 

@@ -10,9 +10,9 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use trine_base::bugs::{self, Bug};
-use trine_base::ids::At;
-use trine_base::ledger::Identity;
+use trine_primitives::bugs::{self, Bug};
+use trine_primitives::ids::At;
+use trine_primitives::ledger::Identity;
 use trine_protocol::lock::Ending;
 use trine_protocol::{Error, ErrorCode};
 

@@ -7,7 +7,7 @@
 use std::ops::Bound;
 use std::sync::Arc;
 
-use trine_base::ledger::{Identity, Payer};
+use trine_primitives::ledger::{Identity, Payer};
 use trine_protocol::limits::{HOLDERS_SHOWN_MAX, LOCKS_SHOWN_MAX, WAITERS_SHOWN_MAX};
 use trine_protocol::lock::{
     ClientExplained, ClientHold, ClientWait, HolderView, LockExplained, LockPage, LockView, Observed, WaiterView,

@@ -16,10 +16,10 @@
 use std::ops::Bound;
 use std::sync::Arc;
 
-use trine_base::ids::At;
-use trine_base::ledger::{Fill, Identity, Table};
-use trine_base::record::{self, BadRecord};
-use trine_base::refusal::{check_name, invalid};
+use trine_primitives::ids::At;
+use trine_primitives::ledger::{Fill, Identity, Table};
+use trine_primitives::record::{self, BadRecord};
+use trine_primitives::refusal::{check_name, invalid};
 use trine_protocol::limits::FENCES_LISTED_MAX;
 use trine_protocol::lock::{
     Fence, FenceFor, FencePage, FenceView, Fenced, FencedFor, ListFences, PrefixUnfenced, Unfence, UnfencePrefix,

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use trine_base::ledger::Identity;
+use trine_primitives::ledger::Identity;
 use trine_protocol::lock::{Acquire, Mode};
 
 /// The deadline of grants and waits that have none.

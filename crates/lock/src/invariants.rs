@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use trine_base::ledger::{Ledger, Table};
+use trine_primitives::ledger::{Ledger, Table};
 use trine_protocol::lock::Mode;
 
 use super::grant::{Grant, Lock, NEVER_MS};
@@ -15,7 +15,7 @@ impl State {
     /// # Panics
     /// If an invariant is violated, which is a bug in this module.
     pub fn check_invariants(&self) {
-        trine_base::bugs::check_invariants(|| self.check_all());
+        trine_primitives::bugs::check_invariants(|| self.check_all());
     }
 
     fn check_all(&self) {

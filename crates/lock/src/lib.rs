@@ -56,7 +56,7 @@
 //! `Fence` does it for resources that cannot store a token.
 //!
 //! A token is the index of the log entry that made the grant, with the cluster's generation in the
-//! upper bits ([`At::token`](trine_base::ids::At::token)). There is no counter that could be lost.
+//! upper bits ([`At::token`](trine_primitives::ids::At::token)). There is no counter that could be lost.
 //! Grants made by one entry share a token: several locks acquired together, and sharers admitted
 //! together. Two successive grants of a lock never share one, nor do two grants of one client for
 //! the same lock. In those cases the second grant is left to a later entry.

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
-use trine_base::ledger::{Identity, Ledger, Table};
+use trine_primitives::ledger::{Identity, Ledger, Table};
 use trine_protocol::lock::Ending;
 
 use super::grant::Grant;

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use trine_base::ids::At;
-use trine_base::refusal::{check_name, invalid};
+use trine_primitives::ids::At;
+use trine_primitives::refusal::{check_name, invalid};
 use trine_protocol::limits::{LEASE_MS_MAX, LEFT_BYTES_MAX, LOCKS_TOGETHER_MAX};
 use trine_protocol::lock::{
     Ending, ForceRelease, ForceReleaseSeen, ForceReleased, Granted, Release, Released, Renew, SeenReleased,

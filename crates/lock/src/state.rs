@@ -7,8 +7,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use trine_base::ids::At;
-use trine_base::ledger::{Fill, Identity, Ledger, Table, Usage};
+use trine_primitives::ids::At;
+use trine_primitives::ledger::{Fill, Identity, Ledger, Table, Usage};
 use trine_protocol::lock::{Acquire, Ending, Granted, Mode};
 use trine_protocol::{Error, ErrorCode};
 

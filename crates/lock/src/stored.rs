@@ -16,9 +16,9 @@
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
-use trine_base::ledger::{Identity, Table};
-use trine_base::record::{self, BadRecord, Change, prefix};
-use trine_base::refusal::check_name;
+use trine_primitives::ledger::{Identity, Table};
+use trine_primitives::record::{self, BadRecord, Change, prefix};
+use trine_primitives::refusal::check_name;
 
 use super::delay::LeastTime;
 use super::fence::KeptFence;

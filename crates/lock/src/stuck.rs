@@ -189,7 +189,7 @@ impl Search {
 
 #[cfg(test)]
 pub(super) mod tests {
-    use trine_base::ids::At;
+    use trine_primitives::ids::At;
     use trine_protocol::lock::Acquire;
 
     use super::*;
@@ -255,7 +255,7 @@ pub(super) mod tests {
         for number in (0..WAITERS_PER_LOCK_MAX - 1).rev() {
             assert_eq!(acquire(&format!("c{number:06}")), Ok(Answer::Waiting));
         }
-        let processor_seconds = || trine_base::testing::processor_time().as_secs();
+        let processor_seconds = || trine_primitives::testing::processor_time().as_secs();
         let before = processor_seconds();
         assert_eq!(acquire("first"), Ok(Answer::Waiting), "the second one may release its permit");
         assert!(processor_seconds() - before <= 1, "the search grows faster than the line");

@@ -20,20 +20,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize, Serializer};
-use trine_base::bugs::{self, Bug};
-use trine_base::ids::At;
-use trine_base::ledger::{Identity, Table};
-use trine_base::marks::{Rare, mark};
+use trine_primitives::bugs::{self, Bug};
+use trine_primitives::ids::At;
+use trine_primitives::ledger::{Identity, Table};
+use trine_primitives::marks::{Rare, mark};
 use trine_protocol::limits::WAIT_MS_FOREVER;
 use trine_protocol::lock::{Acquire, Cancel, Cancelled, Ending, KeepPlace, Mode, PlaceKept};
 use trine_protocol::{Error, ErrorCode};
 
-use super::Handle;
 use super::confirm::Turns;
 use super::grant::{Grant, NEVER_MS};
 use super::state::{Due, State};
 use super::stored::Record;
-use super::{ALIVE_MS_MAX, ALIVE_MS_MIN, Answer, Caller, EndedWait, MEASUREMENTS_MAX};
+use super::{ALIVE_MS_MAX, ALIVE_MS_MIN, Answer, Caller, EndedWait, Handle, MEASUREMENTS_MAX};
 
 /// An acquire that waits.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]

@@ -2,7 +2,7 @@
 //! answers on the wire. Sessions store them.
 
 use serde::{Deserialize, Serialize};
-use trine_base::ids::Index;
+use trine_primitives::ids::Index;
 use trine_protocol::queue::{Attributes, DeliveryTerms, MessageDates};
 
 /// One delivered message, without its body.

@@ -9,9 +9,9 @@ use std::borrow::Cow;
 use std::slice;
 
 use serde::{Deserialize, Serialize};
-use trine_base::fingerprint::Fingerprint;
-use trine_base::ids::{At, Index};
-use trine_base::level;
+use trine_primitives::fingerprint::Fingerprint;
+use trine_primitives::ids::{At, Index};
+use trine_primitives::level;
 use trine_protocol::queue::{self as wire, AckWhich, Receipt};
 use trine_protocol::spec::{Effect, Spec};
 use trine_protocol::{Command as Row, Error, Request, Response};

@@ -44,7 +44,7 @@
 //!   without end. Priorities, keys and tenants change the order (`scheduling`). The messages of one key keep
 //!   their order even if they are delivered repeatedly.
 //! * **Token.** All deliveries of one `Dequeue` carry the token of its log entry
-//!   ([`At::token`](trine_base::ids::At::token)). Id and token are the receipt. The token grows with each delivery of a
+//!   ([`At::token`](trine_primitives::ids::At::token)). Id and token are the receipt. The token grows with each delivery of a
 //!   message, so a worker can pass it on as a fencing token, like a lock holder.
 //! * **Time** is the log's, the same on every replica; `time` says which of its clocks counts for what. A
 //!   delivery times out at the first entry whose log time has reached the deadline, because [`State::expire`] runs

@@ -11,7 +11,7 @@
 //! # Invariants
 //! - No derived index depends on the rules, so nothing has to be rebuilt when a group reaches a new level.
 
-use trine_base::level;
+use trine_primitives::level;
 use trine_protocol::{Error, Reason};
 
 /// The rules for the entries of a group at one feature level. Each field says what happens if it is true.

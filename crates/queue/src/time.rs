@@ -11,7 +11,7 @@
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
-use trine_base::ids::{At, Index};
+use trine_primitives::ids::{At, Index};
 
 /// A moment, by the two clocks that every log entry carries.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

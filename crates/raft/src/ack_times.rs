@@ -4,7 +4,7 @@
 //! counts as slow too, as does one that replays its log.
 //! The leader times at most one entry per heartbeat, which keeps the cost off the hot path.
 
-use trine_base::ids::Index;
+use trine_primitives::ids::Index;
 
 /// The median of this many samples ignores two slow syncs in a row, which healthy disks have too.
 const SAMPLES: usize = 5;

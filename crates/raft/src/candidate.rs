@@ -11,8 +11,8 @@
 
 use std::collections::BTreeSet;
 
-use trine_base::ids::{Index, ReplicaId, Term};
-use trine_base::marks::{Rare, mark};
+use trine_primitives::ids::{Index, ReplicaId, Term};
+use trine_primitives::marks::{Rare, mark};
 
 use super::common::{RaftCore, RoleState};
 use super::membership::Membership;

@@ -24,8 +24,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use trine_base::bugs::{self, Bug};
-use trine_base::ids::{Index, NodeId, Now, ReplicaId};
+use trine_primitives::bugs::{self, Bug};
+use trine_primitives::ids::{Index, NodeId, Now, ReplicaId};
 
 use super::common::{RaftCore, RoleState};
 use super::membership::Membership;

@@ -1,6 +1,6 @@
 //! The settings of one replica.
 
-use trine_base::ids::{Incarnation, NodeId, ReplicaId};
+use trine_primitives::ids::{Incarnation, NodeId, ReplicaId};
 
 use super::quorum::VOTERS_MAX;
 

@@ -7,8 +7,8 @@
 //! - Only a replica whose removal is committed discards its state. A majority of the remaining voters has all of it.
 //! - Without its state a replica takes and applies no entry, so only a snapshot can make it a member again.
 
-use trine_base::ids::ReplicaId;
-use trine_base::marks::{Rare, mark};
+use trine_primitives::ids::ReplicaId;
+use trine_primitives::marks::{Rare, mark};
 
 use super::common::{RaftCore, RoleState};
 use super::message::{Body, Entry, SnapshotMeta};

@@ -10,9 +10,9 @@
 //! It then acknowledges further entries only once they are applied, so that the leader's window
 //! bounds the unapplied log. Heartbeats are still answered immediately.
 
-use trine_base::bugs::{self, Bug};
-use trine_base::ids::{Index, ReplicaId, Term};
-use trine_base::marks::{Rare, mark};
+use trine_primitives::bugs::{self, Bug};
+use trine_primitives::ids::{Index, ReplicaId, Term};
+use trine_primitives::marks::{Rare, mark};
 
 use super::common::{RaftCore, RoleState};
 use super::message::{Body, Entry};

@@ -35,7 +35,8 @@ impl RaftCore {
                 assert_eq!((self.leader, self.hard_state.vote), (Some(id), Some(id)), "a leader voted for itself");
                 assert_eq!(on_disk.term, term, "a leader whose vote is not durable");
                 assert_eq!(self.installing, None, "a leader installs a snapshot");
-                let known = |other: &trine_base::ids::ReplicaId| *other == id || leader.followers.contains_key(other);
+                let known =
+                    |other: &trine_primitives::ids::ReplicaId| *other == id || leader.followers.contains_key(other);
                 assert!(membership.replicas().iter().all(known), "a leader does not track all of {membership:?}");
                 for progress in leader.followers.values() {
                     progress.check(last, self.config.in_flight_max);

@@ -25,9 +25,9 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use trine_base::bugs::{self, Bug};
-use trine_base::ids::{Index, NodeId, Now, ReplicaId, Term};
-use trine_base::marks::{Rare, mark};
+use trine_primitives::bugs::{self, Bug};
+use trine_primitives::ids::{Index, NodeId, Now, ReplicaId, Term};
+use trine_primitives::marks::{Rare, mark};
 
 use super::ProposeError;
 use super::ack_times::AckTimes;

@@ -132,7 +132,7 @@ pub use reads::ReadError;
 pub use ready::{Persist, PieceWanted, Ready, Snapshot, Stage};
 pub use sending::Piece;
 pub use stats::Stats;
-use trine_base::ids::{Index, NodeId, Now, ReplicaId, Term};
+use trine_primitives::ids::{Index, NodeId, Now, ReplicaId, Term};
 
 /// The state that storage recovered when the node started.
 #[derive(Clone, Debug, Default, PartialEq)]

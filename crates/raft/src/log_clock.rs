@@ -41,9 +41,9 @@
 //! - Before the cluster has feature level 2, the difference is unknown. A wall clock that was set forward while the
 //!   group ran then counts as time in which every replica was down, once they all start again.
 
-use trine_base::bugs::{self, Bug};
-use trine_base::ids::{Now, Term};
-use trine_base::marks::{Rare, mark};
+use trine_primitives::bugs::{self, Bug};
+use trine_primitives::ids::{Now, Term};
+use trine_primitives::marks::{Rare, mark};
 
 use super::wall_clock::{SETTLES_US, WallClock};
 

@@ -25,7 +25,7 @@
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
-use trine_base::ids::{NodeId, ReplicaId};
+use trine_primitives::ids::{NodeId, ReplicaId};
 
 use super::quorum::{Tally, VOTERS_MAX, reached_by_majority, tally};
 

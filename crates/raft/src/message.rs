@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use trine_base::ids::{Incarnation, Index, ReplicaId, Term};
+use trine_primitives::ids::{Incarnation, Index, ReplicaId, Term};
 
 use super::membership::Membership;
 

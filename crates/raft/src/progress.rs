@@ -19,8 +19,8 @@
 
 use std::collections::VecDeque;
 
-use trine_base::ids::Index;
-use trine_base::marks::{Rare, mark};
+use trine_primitives::ids::Index;
+use trine_primitives::marks::{Rare, mark};
 
 use super::ack_times::AckTimes;
 

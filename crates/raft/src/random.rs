@@ -1,7 +1,7 @@
 //! A small random generator for election timeouts. The seed is an input, so that runs can be
 //! repeated.
 
-use trine_base::random::split_mix;
+use trine_primitives::random::split_mix;
 
 /// SplitMix64: a counter and a mixing function. Good enough to keep timeouts apart, but not for
 /// anything else.

@@ -25,8 +25,8 @@
 
 use std::collections::VecDeque;
 
-use trine_base::bugs::{self, Bug};
-use trine_base::ids::{Index, NodeId, Now};
+use trine_primitives::bugs::{self, Bug};
+use trine_primitives::ids::{Index, NodeId, Now};
 
 use super::common::{RaftCore, RoleState};
 use super::progress::Progress;

@@ -1,7 +1,7 @@
 //! The work that a replica hands out after its inputs, in the order in which it must be done.
 
 use bytes::Bytes;
-use trine_base::ids::{Index, NodeId};
+use trine_primitives::ids::{Index, NodeId};
 
 use super::message::{Entry, HardState, Message, SnapshotMeta};
 

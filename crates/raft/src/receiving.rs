@@ -9,8 +9,8 @@
 //! a piece, or if the leader sends entries after all. A restart discards it too.
 
 use bytes::Bytes;
-use trine_base::ids::{Now, ReplicaId, Term};
-use trine_base::marks::{Rare, mark};
+use trine_primitives::ids::{Now, ReplicaId, Term};
+use trine_primitives::marks::{Rare, mark};
 
 use super::common::{RaftCore, RoleState};
 use super::message::{Body, SnapshotMeta};

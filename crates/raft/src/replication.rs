@@ -1,6 +1,6 @@
 //! The leader's messages. They are chosen once per `ready()`, so that all earlier inputs share the same messages.
 
-use trine_base::ids::ReplicaId;
+use trine_primitives::ids::ReplicaId;
 
 use super::common::{RaftCore, RoleState};
 use super::config::Config;

@@ -21,8 +21,8 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use trine_base::ids::{Index, NodeId, Now, ReplicaId};
-use trine_base::marks::{Rare, mark};
+use trine_primitives::ids::{Index, NodeId, Now, ReplicaId};
+use trine_primitives::marks::{Rare, mark};
 
 use super::common::{RaftCore, RoleState};
 use super::log::entry_bytes;

@@ -3,8 +3,8 @@
 //! A snapshot replaces state and log in one atomic write, and is acknowledged when that write is durable. `sending` and
 //! `receiving` carry its bytes.
 
-use trine_base::ids::ReplicaId;
-use trine_base::marks::{Rare, mark};
+use trine_primitives::ids::ReplicaId;
+use trine_primitives::marks::{Rare, mark};
 
 use super::common::RaftCore;
 use super::message::{Body, SnapshotMeta};

@@ -1,6 +1,6 @@
 //! Statistics of a replica, which the server publishes as metrics. They never affect a decision.
 
-use trine_base::ids::{Index, NodeId, ReplicaId, Term};
+use trine_primitives::ids::{Index, NodeId, ReplicaId, Term};
 
 use super::common::{RaftCore, RoleState};
 use super::progress::Progress;

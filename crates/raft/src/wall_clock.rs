@@ -13,7 +13,7 @@
 //! # Caveats
 //! - A clock that is wrong for longer than that is believed. No node can tell which of its two times is right.
 
-use trine_base::ids::Now;
+use trine_primitives::ids::Now;
 
 /// Corrections below this are no leaps.
 const NEAR_MS: u64 = 1_000;

@@ -16,8 +16,8 @@
 
 use std::collections::VecDeque;
 
-use trine_base::ids::{Index, ReplicaId};
-use trine_base::marks::{Rare, mark};
+use trine_primitives::ids::{Index, ReplicaId};
+use trine_primitives::marks::{Rare, mark};
 
 use super::message::{HardState, Message};
 
@@ -198,7 +198,7 @@ impl std::hash::Hash for Writes {
 
 #[cfg(test)]
 mod tests {
-    use trine_base::ids::NodeId;
+    use trine_primitives::ids::NodeId;
 
     use super::super::message::Body;
     use super::*;

@@ -20,18 +20,17 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use bytes::Bytes;
-use trine_core::ids::GroupId;
-use trine_core::marks::{Rare, mark};
-use trine_core::node::effect::Write;
-use trine_core::raft::{HardState, Persist, Snapshot, SnapshotMeta};
-use trine_core::record::{SLAB_FIRST, body_key, slab_key};
+use trine_primitives::ids::GroupId;
+use trine_primitives::marks::{Rare, mark};
+use trine_primitives::record::{SLAB_FIRST, body_key, slab_key};
+use trine_raft::{HardState, Persist, Snapshot, SnapshotMeta};
+use trine_replica::effect::Write;
 
 use super::identity::{Claim, DataDirectory, Identity};
 use super::log::{FoundLog, LogsRecovered};
-use super::state_disk;
 use super::{
     LogOptions, LogRecovered, LogStore, Part, Records, Recovered, SegmentLog, StateDisk, StateLoad, StateOptions,
-    StateStore, StorageError,
+    StateStore, StorageError, state_disk,
 };
 
 /// Bytes that [`read_records`] loads at a time.
@@ -299,7 +298,7 @@ pub fn assemble(
 
 #[cfg(test)]
 mod tests {
-    use trine_core::record::Change;
+    use trine_primitives::record::Change;
 
     use super::super::testing::*;
     use super::*;

@@ -1,6 +1,6 @@
 //! Answers a replica's reads, so that one damaged body does not fail the others.
 
-use trine_core::node::effect::{Fetch, Input};
+use trine_replica::effect::{Fetch, Input};
 
 use crate::{FetchedRecords, StateStore, StorageError};
 

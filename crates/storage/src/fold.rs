@@ -25,10 +25,10 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use trine_core::cache::{JournalRecord, Versioned};
-use trine_core::ids::{Index, Term};
-use trine_core::node::effect::Write;
-use trine_core::raft::{Entry, HardState, SnapshotMeta};
+use trine_cache::{JournalRecord, Versioned};
+use trine_primitives::ids::{Index, Term};
+use trine_raft::{Entry, HardState, SnapshotMeta};
+use trine_replica::effect::Write;
 
 /// A write that contradicts the ones before it, by a gap, an overlap, a decreasing term or a second vote.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -3,7 +3,7 @@
 //! ```text
 //! <data>/lock        locked with flock while a process uses the directory; holds its process id
 //! <data>/identity    format, node, incarnation, cluster, groups; rewritten rarely, see below
-//! <data>/founding    the first list of nodes, see [`start`](trine_core::node::start)
+//! <data>/founding    the first list of nodes, see [`start`](trine_replica::start)
 //! <data>/peers       the incarnation of each founder that this node has met or heard of
 //! <data>/lives       the lives of this node and the newest of each peer, see [`lives`](super::lives)
 //! <data>/nodes       the newest known list of nodes
@@ -36,19 +36,17 @@ use std::path::{Path, PathBuf};
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use trine_primitives::ids::{GroupId, Incarnation, NodeId};
+use trine_primitives::level;
+use trine_replica::start::{Bootstrap, Disk, Known, Start};
+use trine_replica::{Recovered, Roster};
 
-use trine_core::ids::{GroupId, Incarnation, NodeId};
-use trine_core::level;
-use trine_core::node::start::{Bootstrap, Disk, Known, Start};
-use trine_core::node::{Recovered, Roster};
-
-use super::StorageError;
 use super::files::{create_directory, failed, names_in, read_if_exists, replace, sync_ancestors, sync_directory};
 use super::lives::Lives;
 use super::lock::{Locked, lock_file};
 use super::permissions::{DirectoryAccess, restrict_permissions};
 use super::recovery::Recovery;
-use super::{last_backup, outdated, rebuilding};
+use super::{StorageError, last_backup, outdated, rebuilding};
 
 /// The format of a new data directory. Every version of the program reads it.
 pub const FORMAT_VERSION: u32 = 1;
@@ -585,7 +583,7 @@ mod tests {
         let mut roster = Roster::default();
         open.keep_roster(&roster).unwrap();
         assert_eq!(format(), 1, "the first release reads it");
-        roster.raised = Some(trine_core::node::roster::Raised { level: 2, version: "0.1.1".into(), founded_at: None });
+        roster.raised = Some(trine_replica::roster::Raised { level: 2, version: "0.1.1".into(), founded_at: None });
         open.keep_roster(&roster).unwrap();
         assert_eq!(format(), 2);
         drop(open);

@@ -10,8 +10,8 @@
 //! Numbers are big-endian, so keys sort by group, by generation, and then by the record's own key. No value in sled is
 //! larger than [`STORED_BYTES_MAX`]: sled puts larger pages into files that it never syncs.
 
-use trine_core::ids::GroupId;
-use trine_core::record::{Change, prefix};
+use trine_primitives::ids::GroupId;
+use trine_primitives::record::{Change, prefix};
 
 /// Maximum bytes of a value in sled. A leaf holds 16 values and must stay below a quarter of sled's segment.
 pub(super) const STORED_BYTES_MAX: usize = 64 * 1024;
@@ -162,12 +162,12 @@ pub(super) fn encode_changes(changes: &[Change]) -> Vec<u8> {
         .iter()
         .map(|change| (bytes::Bytes::copy_from_slice(&change.key), change.value.clone().map(bytes::Bytes::from)))
         .collect();
-    trine_core::record::encode(&pairs)
+    trine_primitives::record::encode(&pairs)
 }
 
 /// Decodes the output of [`encode_changes`].
-pub(super) fn decode_changes(bytes: &[u8]) -> Result<Vec<Change>, trine_core::record::BadRecord> {
-    let pairs: Vec<(bytes::Bytes, Option<bytes::Bytes>)> = trine_core::record::decode(b"staged", bytes)?;
+pub(super) fn decode_changes(bytes: &[u8]) -> Result<Vec<Change>, trine_primitives::record::BadRecord> {
+    let pairs: Vec<(bytes::Bytes, Option<bytes::Bytes>)> = trine_primitives::record::decode(b"staged", bytes)?;
     Ok(pairs.into_iter().map(|(key, value)| Change { key: key.into(), value: value.map(Into::into) }).collect())
 }
 

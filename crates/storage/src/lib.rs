@@ -87,12 +87,12 @@ pub use state_disk::{StateDisk, StateOptions};
 pub use state_reader::{LookupResult, ScannedRecord, StateReader};
 pub use stats::{SYNC_BUCKETS_US, StorageStats, SyncTimes};
 
-use trine_core::ids::{GroupId, Index};
-pub use trine_core::node::{Records, Recovered};
+use trine_primitives::ids::{GroupId, Index};
+pub use trine_replica::{Records, Recovered};
 
-use trine_core::node::effect::{Checkpoint, Write};
-use trine_core::raft::{Snapshot, SnapshotMeta};
-use trine_core::record::Change;
+use trine_primitives::record::Change;
+use trine_raft::{Snapshot, SnapshotMeta};
+use trine_replica::effect::{Checkpoint, Write};
 
 /// Any of these errors but [`StorageError::NoSpace`] and [`StorageError::DamagedBody`] stops the node: an
 /// acknowledgement could otherwise rest on nothing.

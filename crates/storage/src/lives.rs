@@ -24,8 +24,8 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
-use trine_core::bugs::{self, Bug};
-use trine_core::ids::{Incarnation, NodeId};
+use trine_primitives::bugs::{self, Bug};
+use trine_primitives::ids::{Incarnation, NodeId};
 use trine_protocol::build::Life;
 
 use super::StorageError;

@@ -16,11 +16,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use trine_core::ids::{GroupId, Index};
-use trine_core::marks::{Rare, mark};
-use trine_core::node::effect::{Checkpoint, SnapshotIo, SnapshotIoDone};
-use trine_core::raft::{Piece, PieceWanted, SnapshotMeta, Stage};
-use trine_core::record::{self, Change, prefix};
+use trine_primitives::ids::{GroupId, Index};
+use trine_primitives::marks::{Rare, mark};
+use trine_primitives::record::{self, Change, prefix};
+use trine_raft::{Piece, PieceWanted, SnapshotMeta, Stage};
+use trine_replica::effect::{Checkpoint, SnapshotIo, SnapshotIoDone};
 
 use super::assemble::load_part;
 use super::{Part, StateStore, StorageError};

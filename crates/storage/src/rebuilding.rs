@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use serde::{Deserialize, Serialize};
-use trine_core::ids::{Incarnation, NodeId};
+use trine_primitives::ids::{Incarnation, NodeId};
 
 use crate::StorageError;
 use crate::files::{failed, names_in, sync_directory};

@@ -18,10 +18,9 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
-
-use trine_core::ids::NodeId;
-use trine_core::node::Roster;
-use trine_core::node::start::Bootstrap;
+use trine_primitives::ids::NodeId;
+use trine_replica::Roster;
+use trine_replica::start::Bootstrap;
 
 use super::backup::RestoreId;
 use super::files::{create_directory, failed, sync_directory};

@@ -12,12 +12,12 @@
 
 use std::path::{Path, PathBuf};
 
-use trine_core::ids::GroupId;
-use trine_core::node::effect::Checkpoint;
-use trine_core::node::start::Bootstrap;
-use trine_core::node::{Machine, body_key};
-use trine_core::raft::SnapshotMeta;
-use trine_core::record::Change;
+use trine_primitives::ids::GroupId;
+use trine_primitives::record::Change;
+use trine_raft::SnapshotMeta;
+use trine_replica::effect::Checkpoint;
+use trine_replica::start::Bootstrap;
+use trine_replica::{Machine, body_key};
 
 use super::assemble::{assemble_groups, read_records};
 use super::files::{create_directory, failed, is_empty, replace, sync_directory};
@@ -121,12 +121,12 @@ impl Restoring {
 
 #[cfg(test)]
 mod tests {
-    use crate::open;
-    use trine_core::ids::NodeId;
-    use trine_core::node::machine::GENERATION_KEY;
-    use trine_core::record;
+    use trine_primitives::ids::NodeId;
+    use trine_primitives::record;
+    use trine_replica::machine::GENERATION_KEY;
 
     use super::*;
+    use crate::open;
 
     const G: GroupId = GroupId(1);
 
@@ -135,7 +135,7 @@ mod tests {
     }
 
     fn bootstrap() -> Bootstrap {
-        Bootstrap::restored(trine_core::node::Roster::default(), 0)
+        Bootstrap::restored(trine_replica::Roster::default(), 0)
     }
 
     fn meta() -> SnapshotMeta {

@@ -2,7 +2,7 @@
 //!
 //! sled allows other threads to read its trees during writes. A reader sees each record as it was at some instant, so
 //! several records together show no single instant. A backup therefore notes which records were written meanwhile, and
-//! reads those again (`src/server/backup` in the binary). To a reader the body of a live message is one record,
+//! reads those again (`src/node/background/backup` in the binary). To a reader the body of a live message is one record,
 //! although it lies in a body file.
 //!
 //! # Caveats
@@ -13,10 +13,9 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, PoisonError, RwLock};
 
 use bytes::Bytes;
-
-use trine_core::ids::{GroupId, Index};
-use trine_core::node::body_key;
-use trine_core::record;
+use trine_primitives::ids::{GroupId, Index};
+use trine_primitives::record;
+use trine_replica::body_key;
 
 use super::bodies::{self, BodyLocation, BodyReader};
 use super::keys::{self, Stored};

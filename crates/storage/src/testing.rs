@@ -1,14 +1,13 @@
 //! Short constructors for the data that tests write.
 
 use bytes::Bytes;
+use trine_cache::{JournalRecord, Versioned};
+use trine_primitives::ids::{GroupId, Incarnation, Index, NodeId, ReplicaId, Term};
+use trine_primitives::random::split_mix;
+use trine_primitives::record::{Change, encode_records};
 use trine_protocol::cache::Version;
-
-use trine_core::cache::{JournalRecord, Versioned};
-use trine_core::ids::{GroupId, Incarnation, Index, NodeId, ReplicaId, Term};
-use trine_core::node::effect::{Checkpoint, Write};
-use trine_core::raft::{Entry, HardState, Persist, Snapshot, SnapshotMeta};
-use trine_core::random::split_mix;
-use trine_core::record::{Change, encode_records};
+use trine_raft::{Entry, HardState, Persist, Snapshot, SnapshotMeta};
+use trine_replica::effect::{Checkpoint, Write};
 
 use super::identity::{FORMAT_VERSION, Identity};
 

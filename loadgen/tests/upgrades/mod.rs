@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use rustix::process::Signal;
 use serde_json::{Value, json};
-use trine_core::level::HIGHEST as HIGHEST_LEVEL;
+use trine_primitives::level::HIGHEST as HIGHEST_LEVEL;
 use trine_testkit::ports::{QUEUE_HTTP, SQS};
 use trine_testkit::process::{self, Process};
 use trine_testkit::sandbox::Sandbox;

@@ -6,8 +6,8 @@ use std::fs::File;
 use std::io::BufReader;
 
 use serde_json::Value;
-use trine_core::cache::Memory;
-use trine_core::record::{self, prefix};
+use trine_cache::Memory;
+use trine_primitives::record::{self, prefix};
 use trine_storage::backup::pairs::Pairs;
 use trine_storage::backup::{Item, Reader};
 use trine_testkit::cluster::GROUPS;

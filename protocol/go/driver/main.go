@@ -1,4 +1,4 @@
-// The driver by which the scenarios of all clients use this one. protocol/scenarios/README.md defines it.
+// The driver by which the scenarios of all clients use this one. protocol/conformance/README.md defines it.
 package main
 
 import (
@@ -92,7 +92,7 @@ func codeOf(err error) string {
 
 func millis(ms int) time.Duration { return time.Duration(ms) * time.Millisecond }
 
-// task has the settings of the tasks that protocol/scenarios/README.md lists.
+// task has the settings of the tasks that protocol/conformance/README.md lists.
 func task[A any](queue, name string) trine.Task[A, any] {
 	t := trine.Task[A, any]{Name: name, Queue: queue}
 	switch name {

@@ -1,4 +1,4 @@
-"""The driver of protocol/scenarios/README.md. Its worker is `trine-worker`, which imports this module."""
+"""The driver of protocol/conformance/README.md. Its worker is `trine-worker`, which imports this module."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-//! The driver of `protocol/scenarios/README.md`, on the public API of this crate and of the native client.
+//! The driver of `protocol/conformance/README.md`, on the public API of this crate and of the native client.
 
 mod client;
 mod tasks;

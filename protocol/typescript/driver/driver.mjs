@@ -1,4 +1,4 @@
-// The driver that protocol/scenarios/README.md describes, by which the scenarios of all clients use this one.
+// The driver that protocol/conformance/README.md describes, by which the scenarios of all clients use this one.
 //
 // As a client, it reads `COMMANDS` from its standard input, and prints their answers. As a worker, it runs jobs whose argument is a list of
 // `ACTS`, and prints events for the scenario to check.

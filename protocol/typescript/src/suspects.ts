@@ -8,7 +8,7 @@
 //    Its slot then rests, but not for the whole round, or the jobs behind it would wait too.
 // 3. After the round comes a turn for the jobs that were held back, during which the next suspects wait.
 //
-// protocol/scenarios/README.md has the exact rules, which are the same in Go and Rust.
+// protocol/conformance/README.md has the exact rules, which are the same in Go and Rust.
 //
 // A job is a *suspect* if its last two deliveries have timed out, or the last one has and only one attempt is left. Its node *clears* it
 // once it has run for long enough.

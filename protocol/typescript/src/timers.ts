@@ -21,7 +21,7 @@ export const realClock: Clock = { now, setTimeout, clearTimeout };
 export const processClock: Clock = { ...realClock };
 /**
  * The least wait for a connection, a probe or an answer. After it a node counts as frozen, which makes the outcome of a write unknown. A node
- * on a loaded machine exceeds the usual limits, so the tests of this package raise it. Those in `protocol/scenarios` do not.
+ * on a loaded machine exceeds the usual limits, so the tests of this package raise it. Those in `protocol/conformance` do not.
  */
 export const patience = { ms: 0 };
 

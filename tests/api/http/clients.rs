@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use serde_json::json;
-use trine::api::http::{BODY_BYTES_MAX, RestOptions};
+use trine_http::http::{BODY_BYTES_MAX, RestOptions};
 use trine_protocol::limits::VALUE_BYTES_MAX;
 
 use super::plain::Service;

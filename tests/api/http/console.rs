@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use trine::api::http::RestOptions;
+use trine_http::http::RestOptions;
 
 use super::plain::Service;
 

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use serde_json::json;
-use trine::api::http::RestOptions;
+use trine_http::http::RestOptions;
 use trine_protocol::cache::LineState;
 use trine_protocol::cluster::Role;
 use trine_protocol::error::Outcome;

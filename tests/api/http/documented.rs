@@ -1,7 +1,7 @@
 //! The service does what `/openapi.json` says: every documented operation is sent and its answer compared.
 
 use serde_json::{Value, json};
-use trine::api::http::RestOptions;
+use trine_http::http::RestOptions;
 use trine_testkit::http::Answer;
 
 use super::plain::Service;

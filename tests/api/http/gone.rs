@@ -4,7 +4,7 @@ use std::io::Write;
 use std::net::{Shutdown, TcpStream};
 
 use serde_json::json;
-use trine::api::http::RestOptions;
+use trine_http::http::RestOptions;
 use trine_testkit::wait;
 
 use super::plain::{Service, read};

@@ -1,7 +1,7 @@
 //! Invalid requests, and valid ones in an unusual form.
 
 use serde_json::{Value, json};
-use trine::api::http::{BODY_BYTES_MAX, RestOptions};
+use trine_http::http::{BODY_BYTES_MAX, RestOptions};
 use trine_protocol::limits::{KEY_BYTES_MAX, NAME_BYTES_MAX, VALUE_BYTES_MAX};
 use trine_testkit::http::Answer;
 

@@ -6,8 +6,8 @@ use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::time::timeout;
-use trine::api::http::RestOptions;
-use trine::gateway::request_memory::RequestMemory;
+use trine_gateway::request_memory::RequestMemory;
+use trine_http::http::RestOptions;
 use trine_protocol::limits::VALUE_BYTES_MAX;
 use trine_testkit::http::Answer;
 

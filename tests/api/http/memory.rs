@@ -1,8 +1,8 @@
 //! An answer for which there is no memory tells the truth about what was done.
 
 use serde_json::json;
-use trine::api::http::RestOptions;
-use trine::gateway::request_memory::RequestMemory;
+use trine_gateway::request_memory::RequestMemory;
+use trine_http::http::RestOptions;
 use trine_protocol::Request;
 
 use super::plain::Service;

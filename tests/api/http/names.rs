@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use serde_json::Value;
-use trine::api::http::RestOptions;
+use trine_http::http::RestOptions;
 
 use super::plain::Service;
 

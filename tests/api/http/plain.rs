@@ -6,7 +6,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
-use trine::api::http::{RestOptions, serve};
+use trine_http::http::{RestOptions, serve};
 use trine_testkit::http::Answer;
 
 use crate::support::fake::Fake;

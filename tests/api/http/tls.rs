@@ -1,12 +1,12 @@
 //! HTTPS beside HTTP, and what is answered to those who are not let in.
 
-use trine::api::http::RestOptions;
-use trine::config::TlsMode;
-use trine::tls::{Acceptor, Port, Tls};
-use trine_core::ids::NodeId;
+use trine_http::http::RestOptions;
+use trine_primitives::ids::NodeId;
 use trine_protocol::tls::{self, Files};
+use trine_settings::TlsMode;
 use trine_testkit::certificates::CertificateAuthority;
 use trine_testkit::http::{Answer, over_tls};
+use trine_tls::{Acceptor, Port, Tls};
 
 use super::plain::Service;
 

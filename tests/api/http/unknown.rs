@@ -1,7 +1,7 @@
 //! Names that a route does not know: ignored as ever, and listed at the end of the answer.
 
 use serde_json::{Value, json};
-use trine::api::http::RestOptions;
+use trine_http::http::RestOptions;
 use trine_testkit::http::Answer;
 
 use super::documented::is_v1;

@@ -12,12 +12,10 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{oneshot, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
-use trine::api::native::{Connection, NodeIdentity, Permits, listener, session};
-use trine::gateway::request_memory::RequestMemory;
-use trine::gateway::{CallOptions, Credentials, Gateway, Pushes};
-use trine::tls::Acceptor;
-use trine_core::ids::{Incarnation, NodeId};
-use trine_core::node::claim::Won;
+use trine::native::{Connection, NodeIdentity, Permits, listener, session};
+use trine_gateway::request_memory::RequestMemory;
+use trine_gateway::{CallOptions, Credentials, Gateway, Pushes};
+use trine_primitives::ids::{Incarnation, NodeId};
 use trine_protocol::cache::{Got, LineState, Source, Version};
 use trine_protocol::cluster::NodeStatus;
 use trine_protocol::command::RequestHeader;
@@ -25,6 +23,8 @@ use trine_protocol::frame::{Frame, Kind};
 use trine_protocol::handshake::{Hello, Welcome};
 use trine_protocol::queue::{Delivery, Dequeued, Enqueued};
 use trine_protocol::{Error, ErrorCode, Request, Response};
+use trine_replica::claim::Won;
+use trine_tls::Acceptor;
 
 /// Longest wait for anything that must come.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(20);

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use trine::api::native::Permits;
+use trine::native::Permits;
 use trine_protocol::ErrorCode;
 use trine_protocol::cache::Get;
 use trine_protocol::frame::{Frame, Kind};

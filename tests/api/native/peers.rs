@@ -9,16 +9,16 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
-use trine::api::native::peer::{self, Arrivals, QUEUE_MESSAGES_MAX, Silence};
-use trine::api::native::{Connection, Outbox, PeerHandler, Permits, listener};
-use trine::tls::Acceptor;
-use trine_core::ids::{GroupId, Incarnation, NodeId};
-use trine_core::node::message::GroupMessage;
-use trine_core::raft;
+use trine::native::peer::{self, Arrivals, QUEUE_MESSAGES_MAX, Silence};
+use trine::native::{Connection, Outbox, PeerHandler, Permits, listener};
+use trine_primitives::ids::{GroupId, Incarnation, NodeId};
 use trine_protocol::frame::{Frame, Kind};
 use trine_protocol::handshake::{Hello, Welcome};
 use trine_protocol::{Error, ErrorCode};
+use trine_raft as raft;
+use trine_replica::message::GroupMessage;
 use trine_testkit::wait;
+use trine_tls::Acceptor;
 
 use super::bench::{CLUSTER, PATIENCE, local};
 

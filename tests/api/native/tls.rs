@@ -6,24 +6,24 @@ use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_util::sync::CancellationToken;
-use trine::api::native::{Connection, Outbox};
-use trine::config::TlsMode;
-use trine::tls::{Acceptor, Dialer, Port};
-use trine_core::ids::NodeId;
+use trine::native::{Connection, Outbox};
+use trine_primitives::ids::NodeId;
 use trine_protocol::frame::{Frame, Kind};
 use trine_protocol::handshake::Hello;
 use trine_protocol::tls::{Files, Tls};
+use trine_settings::TlsMode;
 use trine_testkit::certificates::CertificateAuthority;
+use trine_tls::{Acceptor, Dialer, Port};
 
 use super::bench::{Bench, CLUSTER, PATIENCE, local};
 use super::peers::{RecordingHandler, listen_behind, until_connected};
 
 /// The certificates of a node, as it reads them.
-fn of_node(text: &str, node: usize) -> trine::tls::Tls {
+fn of_node(text: &str, node: usize) -> trine_tls::Tls {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("node.pem");
     std::fs::write(&path, text).unwrap();
-    trine::tls::Tls::read(&path, NodeId::numbered(node)).unwrap()
+    trine_tls::Tls::read(&path, NodeId::numbered(node)).unwrap()
 }
 
 fn of_client(text: &str) -> Tls {

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use tokio_util::sync::CancellationToken;
-use trine::api::native::{Connection, session};
+use trine::native::{Connection, session};
 use trine_protocol::Request;
 use trine_protocol::command::RequestHeader;
 use trine_protocol::frame::Frame;

@@ -1,14 +1,13 @@
 //! Requests that break their schema, and errors that no handler makes.
 
 use serde_json::json;
-use trine::api::http::RestOptions;
+use trine_http::http::RestOptions;
 use trine_protocol::limits::VALUE_BYTES_MAX;
 use trine_protocol::{ErrorCode, Request};
 
+use super::{Api, with};
 use crate::api::http::documented::{compare, is_v1};
 use crate::api::http::plain::Service;
-
-use super::{Api, with};
 
 #[test]
 fn every_route_takes_its_example_and_nothing_beside_it() {

@@ -10,7 +10,7 @@ use sha2::{Digest, Sha256};
 use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
-use trine::api::native::Connection;
+use trine::native::Connection;
 use trine_protocol::cache::{Get, ListKeys, Put};
 use trine_protocol::client::{Client, ClientConfig};
 use trine_protocol::command::RequestHeader;

@@ -9,7 +9,7 @@ use rustix::process::Signal;
 use serde_json::json;
 use sha2::{Digest, Sha256};
 use tokio::net::TcpStream;
-use trine::api::native::Connection;
+use trine::native::Connection;
 use trine_protocol::cache::{Get, Put, WriteKey};
 use trine_protocol::cluster::{OpenSession, Status};
 use trine_protocol::command::RequestHeader;

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use sha2::{Digest, Sha256};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
-use trine::api::native::Connection;
+use trine::native::Connection;
 use trine_protocol::cache::{GetOrFill, Put};
 use trine_protocol::client::{Client, ClientConfig};
 use trine_protocol::command::RequestHeader;

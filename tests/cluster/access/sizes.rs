@@ -10,9 +10,9 @@ use sha2::{Digest, Sha256};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
-use trine::api::native::Connection;
-use trine::gateway::request_memory::REQUESTS_BYTES_MAX;
-use trine_core::random::Random;
+use trine::native::Connection;
+use trine_gateway::request_memory::REQUESTS_BYTES_MAX;
+use trine_primitives::random::Random;
 use trine_protocol::cache::{DeletePrefix, Get};
 use trine_protocol::cluster::ListRefusals;
 use trine_protocol::command::RequestHeader;
@@ -102,7 +102,7 @@ impl Node {
         assert!(self.process.exit_within(PATIENCE).success());
         let mut events = Vec::new();
         for line in self.process.printed().lines() {
-            assert!(line.len() <= LINE_BYTES_MAX && trine::text::printable::escaped(line) == line, "{line:.300?}");
+            assert!(line.len() <= LINE_BYTES_MAX && trine_text::printable::escaped(line) == line, "{line:.300?}");
             let event = match serde_json::from_str::<Value>(line) {
                 Ok(json) => json["fields"]["message"].as_str().filter(|_| json["target"] == "audit").map(str::to_owned),
                 Err(_) => line.split_once(" audit: ").map(|(_, event)| event.to_owned()),

@@ -6,15 +6,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
-use trine::api::native::Connection;
+use trine::native::Connection;
 use trine_protocol::frame::Kind;
 use trine_protocol::handshake::Hello;
 use trine_protocol::tls::{Files, Tls};
-use trine_testkit::http;
 use trine_testkit::ports::{CACHE_HTTP, CLIENT, PEER, QUEUE_HTTP};
 use trine_testkit::process::Process;
 use trine_testkit::sandbox::{Ended, Sandbox};
-use trine_testkit::wait;
+use trine_testkit::{http, wait};
 
 use crate::TRINE;
 

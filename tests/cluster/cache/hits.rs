@@ -165,7 +165,7 @@ async fn a_write_takes_every_other_copy_before_it_is_answered() {
         let (value, state, source) = read(&reader, "key").await;
         assert_eq!((value, source), (round.to_string(), Source::MainMemory), "round {round}");
         // Slow messages are repeated, and a read that meets the repeat of an invalidation keeps no copy.
-        let may_be_repeated = began.elapsed().as_micros() >= trine_core::cache::Config::default().retry_us.into();
+        let may_be_repeated = began.elapsed().as_micros() >= trine_cache::Config::default().retry_us.into();
         // The writer keeps no copy, so the reader has the only one.
         assert!(state == LineState::E || (state == LineState::I && may_be_repeated), "round {round}: {state:?}");
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use rustix::process::Signal;
 use serde_json::Value;
-use trine_core::level;
+use trine_primitives::level;
 use trine_protocol::client::Client;
 use trine_testkit::clients::{bodies, drain};
 use trine_testkit::cluster::{Cluster, GROUPS, NODES};

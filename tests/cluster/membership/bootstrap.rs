@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use trine_core::level;
+use trine_primitives::level;
 use trine_protocol::client::{Client, ClientConfig};
 use trine_testkit::clients::{bodies, drain};
 use trine_testkit::cluster::{Cluster, GROUPS};

@@ -1,7 +1,7 @@
 //! The feature level of a new cluster, and `trine cluster upgrade`. Upgrades from released binaries are in the load
 //! generator's tests.
 
-use trine_core::level;
+use trine_primitives::level;
 use trine_testkit::cluster::Cluster;
 use trine_testkit::sandbox::Sandbox;
 

@@ -1,12 +1,12 @@
 //! The history of jobs through kills, restarts, damage and an upgrade.
 
 use rustix::process::Signal;
-use trine_core::ids::NodeId;
-use trine_core::node::Roster;
-use trine_core::node::start::{Bootstrap, MadeBy};
+use trine_primitives::ids::NodeId;
 use trine_protocol::client::Client;
 use trine_protocol::operations::{self, ask};
 use trine_protocol::queue::{AckMany, Dequeue, JobFilter, JobsFound, SearchJobs, SetRetention};
+use trine_replica::Roster;
+use trine_replica::start::{Bootstrap, MadeBy};
 use trine_storage::{Claim, DataDirectory};
 use trine_testkit::cluster::{Cluster, GROUPS, others};
 use trine_testkit::sandbox::{CLUSTER_ID, Sandbox};

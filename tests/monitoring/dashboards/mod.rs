@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 
 use grafana::{DASHBOARDS, Panel, dashboard, metrics_of, panels, read};
 use serde_json::Value;
-use trine::metrics::{MetricKind, TABLE};
+use trine_telemetry::metrics::{MetricKind, TABLE};
 
 /// Labels that do not come from a node: Prometheus' own, and those that `grafana/prometheus.yml` gives each target.
 const LABELS_OF_PROMETHEUS: &[&str] = &["le", "node", "job"];
@@ -40,7 +40,7 @@ fn labels_of(query: &str) -> BTreeSet<&str> {
 }
 
 /// The metric in the table that a series belongs to. A histogram has three series.
-fn metric_of(series: &str) -> Option<&'static trine::metrics::Metric> {
+fn metric_of(series: &str) -> Option<&'static trine_telemetry::metrics::Metric> {
     let of_histogram = ["_bucket", "_sum", "_count"].iter().find_map(|suffix| series.strip_suffix(suffix));
     TABLE.iter().find(|metric| match metric.kind {
         MetricKind::Histogram => Some(metric.name) == of_histogram,

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
-use trine::api::native::Connection;
+use trine::native::Connection;
 use trine_protocol::frame::Kind;
 use trine_protocol::handshake::Hello;
 use trine_testkit::ports::PEER;

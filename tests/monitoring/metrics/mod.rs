@@ -7,11 +7,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use rustix::process::Signal;
-use trine::metrics::{Metric, MetricKind, TABLE};
 use trine_protocol::ErrorCode;
 use trine_protocol::cache::{KeyWrite, Put, WriteKeys};
 use trine_protocol::client::{Client, Subscription, SubscriptionConfig};
 use trine_protocol::queue::{EnqueueOptions, MessageState, Overflow, Policy, Redrive};
+use trine_telemetry::metrics::{Metric, MetricKind, TABLE};
 use trine_testkit::ports::LOCK_HTTP;
 use trine_testkit::process::Process;
 use trine_testkit::sandbox::{CLUSTER_ID, Sandbox};

@@ -3,10 +3,10 @@
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
 
+use trine_repo_checks::{Page, root};
 use trine_testkit::ports::CLIENT;
 use trine_testkit::sandbox::Sandbox;
 use trine_testkit::{process, python};
-use trine_tidy::{Page, root};
 
 /// Runs a line of shell with the programs of a reader in the path, and a Python with these modules. Returns
 /// what it prints.

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 
-use trine_tidy::{Page, quoted, root};
+use trine_repo_checks::{Page, quoted, root};
 
 use super::tables::help;
 use crate::support::help::subcommands;

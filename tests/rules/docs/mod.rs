@@ -1,4 +1,4 @@
-//! The documentation against the code: its tables and commands. `trine-tidy` checks its links.
+//! The documentation against the code: its tables and commands. `trine-repo-checks` checks its links.
 //!
 //! | file | what it holds |
 //! | --- | --- |

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use trine_protocol::cache::Put;
 use trine_protocol::client::{Client, ClientConfig, SubscriptionConfig};
 use trine_protocol::queue::{CacheWrite, Delivery, Enqueue, HandOff, QueueReceipt, Transact};
-use trine_tidy::Page;
+use trine_repo_checks::Page;
 
 type Done = Result<(), Box<dyn Error>>;
 

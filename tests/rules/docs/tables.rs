@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::fmt::Write;
 use std::fs;
 
-use trine::metrics::TABLE;
 use trine_protocol::limits;
-use trine_tidy::{Page, quoted, root};
+use trine_repo_checks::{Page, quoted, root};
+use trine_telemetry::metrics::TABLE;
 use yaml_rust2::{Yaml, YamlLoader};
 
 /// A limit such as "64 KiB" or "45 days", in the unit that the name of its constant has.
@@ -34,19 +34,19 @@ fn limits_are_those_of_the_code() {
     let rows = page.table("Limits");
     assert!(rows.len() >= 10, "{rows:?}");
     let of_the_nodes = [
-        ("MEMBERS_MAX", trine::config::MEMBERS_MAX),
-        ("LOCKS_MAX", trine_core::lock::LOCKS_MAX),
-        ("WAITERS_MAX", trine_core::lock::WAITERS_MAX),
-        ("WAITERS_PER_LOCK_MAX", trine_core::lock::WAITERS_PER_LOCK_MAX),
-        ("FENCES_MAX", trine_core::lock::FENCES_MAX),
-        ("MESSAGES_MAX", trine_core::queue::MESSAGES_MAX),
-        ("QUEUES_MAX", trine_core::queue::QUEUES_MAX),
-        ("POLLS_MAX", trine_core::node::POLLS_MAX),
-        ("DEDUP_IDS_MAX", trine_core::queue::DEDUP_IDS_MAX),
-        ("TOMBSTONES_MAX", trine_core::queue::TOMBSTONES_MAX),
-        ("JOIN_MEMBERS_PER_GROUP_MAX", trine_core::queue::JOIN_MEMBERS_PER_GROUP_MAX),
-        ("LIMITERS_MAX", trine_core::queue::LIMITERS_MAX),
-        ("SCHEDULES_MAX", trine_core::queue::SCHEDULES_MAX),
+        ("MEMBERS_MAX", trine_settings::MEMBERS_MAX),
+        ("LOCKS_MAX", trine_lock::LOCKS_MAX),
+        ("WAITERS_MAX", trine_lock::WAITERS_MAX),
+        ("WAITERS_PER_LOCK_MAX", trine_lock::WAITERS_PER_LOCK_MAX),
+        ("FENCES_MAX", trine_lock::FENCES_MAX),
+        ("MESSAGES_MAX", trine_queue::MESSAGES_MAX),
+        ("QUEUES_MAX", trine_queue::QUEUES_MAX),
+        ("POLLS_MAX", trine_replica::POLLS_MAX),
+        ("DEDUP_IDS_MAX", trine_queue::DEDUP_IDS_MAX),
+        ("TOMBSTONES_MAX", trine_queue::TOMBSTONES_MAX),
+        ("JOIN_MEMBERS_PER_GROUP_MAX", trine_queue::JOIN_MEMBERS_PER_GROUP_MAX),
+        ("LIMITERS_MAX", trine_queue::LIMITERS_MAX),
+        ("SCHEDULES_MAX", trine_queue::SCHEDULES_MAX),
     ];
     for row in rows {
         let name = quoted(row[0])[0];

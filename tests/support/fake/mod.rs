@@ -4,8 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
-use trine::gateway::{CallOptions, Gateway, Pushes};
-use trine_core::node::claim::Won;
+use trine_gateway::{CallOptions, Gateway, Pushes};
 use trine_protocol::cache::{Got, LineState, Source, Version, Written, WrittenBack};
 use trine_protocol::cluster::{GroupStatus, Kept, NodeAddresses, NodeStanding, NodeStatus, Role, SessionOpened};
 use trine_protocol::lock::{Fenced, ForceReleased, Granted, HolderView, LockExplained, Observed, Released};
@@ -15,6 +14,7 @@ use trine_protocol::queue::{
     Peeked, PeekedMessage, Policy, Purged, QueueLimits, QueueLine, QueueShown, Queues, Redriven, Undeclared,
 };
 use trine_protocol::{Error, ErrorCode, Request, Response};
+use trine_replica::claim::Won;
 
 /// The fake node; all clones are the same one.
 #[derive(Clone, Debug)]

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use serde_json::Value;
-use trine_core::random::Random;
+use trine_primitives::random::Random;
 use trine_protocol::limits::FRAME_BYTES_MAX;
 use trine_protocol::{Command, Request};
 

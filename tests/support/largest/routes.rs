@@ -1,7 +1,7 @@
 //! The requests over HTTP.
 
 use serde_json::{Value, json};
-use trine::api::http::{BODY_BYTES_MAX, HEAD_BYTES_MAX};
+use trine_http::http::{BODY_BYTES_MAX, HEAD_BYTES_MAX};
 use trine_protocol::limits::VALUE_BYTES_MAX;
 
 /// Bytes of a field that fills a body, and of one that fills a head.

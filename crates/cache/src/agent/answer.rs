@@ -1,8 +1,8 @@
 //! The home's answers: to reads, to writes and to write-backs.
 
-use trine_base::bugs::{self, Bug};
-use trine_base::ids::{Index, NodeId};
-use trine_base::marks::{Rare, mark};
+use trine_primitives::bugs::{self, Bug};
+use trine_primitives::ids::{Index, NodeId};
+use trine_primitives::marks::{Rare, mark};
 use trine_protocol::cache::{LineState, Source, Version};
 use trine_protocol::error::Outcome;
 use trine_protocol::queue::Transacted;

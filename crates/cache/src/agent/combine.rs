@@ -17,8 +17,8 @@
 //! - A write with a condition, a lock grant, a fill lease or steps is never part of a run.
 //! - If the home refuses a run, its writes are sent again one by one. So none fails because of another.
 
-use trine_base::ids::Index;
-use trine_base::marks::{Rare, mark};
+use trine_primitives::ids::Index;
+use trine_primitives::marks::{Rare, mark};
 use trine_protocol::cache::{LineState, OnlyIf, Source, Version};
 use trine_protocol::error::Outcome;
 use trine_protocol::{Error, Response};

@@ -10,9 +10,9 @@
 
 use std::collections::VecDeque;
 
-use trine_base::bugs::{self, Bug};
-use trine_base::ids::Term;
-use trine_base::marks::{Rare, mark};
+use trine_primitives::bugs::{self, Bug};
+use trine_primitives::ids::Term;
+use trine_primitives::marks::{Rare, mark};
 use trine_protocol::{Error, ErrorCode};
 
 use super::slot::{CacheOperation, Leaving, State};
@@ -460,7 +460,8 @@ mod tests {
     #[test]
     fn a_write_does_not_end_with_the_refusal_of_its_first_request() {
         assert_eq!((replies_if_refused(0), replies_if_refused(1)), (0, 1));
-        let planted = trine_base::bugs::with(trine_base::bugs::Bug::FirstRefusalCounts, || replies_if_refused(0));
+        let planted =
+            trine_primitives::bugs::with(trine_primitives::bugs::Bug::FirstRefusalCounts, || replies_if_refused(0));
         assert_eq!(planted, 1, "this test would notice");
     }
 }

@@ -68,9 +68,9 @@ use lines::Lines;
 pub use slot::CacheOperation;
 use slot::{Leaving, Owned, Slot, State};
 pub use stats::{Counts, Stats};
-use trine_base::bugs::{self, Bug};
-use trine_base::ids::{GroupId, Incarnation, Index, NodeId};
-use trine_base::sequence::Sequences;
+use trine_primitives::bugs::{self, Bug};
+use trine_primitives::ids::{GroupId, Incarnation, Index, NodeId};
+use trine_primitives::sequence::Sequences;
 use trine_protocol::{Error, Response};
 use write_back_all::FullWriteBack;
 

@@ -4,8 +4,8 @@
 //! write goes to the home. A client sees the same states as after a write-back. Another node's read turns M into S,
 //! and a request to write it back, or a pause of the writes, turns it into E.
 
-use trine_base::ids::Index;
-use trine_base::marks::{Rare, mark};
+use trine_primitives::ids::Index;
+use trine_primitives::marks::{Rare, mark};
 use trine_protocol::cache::LineState;
 
 use super::slot::{Clean, State};

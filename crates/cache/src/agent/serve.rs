@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use trine_base::bugs::{self, Bug};
-use trine_base::ids::NodeId;
+use trine_primitives::bugs::{self, Bug};
+use trine_primitives::ids::NodeId;
 use trine_protocol::cache::{Added, Got, LineState, Source, TtlGot, Version, Written, WrittenBack};
 use trine_protocol::{Error, ErrorCode, Response};
 

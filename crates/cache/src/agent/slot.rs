@@ -3,8 +3,8 @@
 use std::collections::VecDeque;
 use std::hash::{Hash, Hasher};
 
-use trine_base::bugs::{self, Bug};
-use trine_base::ids::{Index, NodeId};
+use trine_primitives::bugs::{self, Bug};
+use trine_primitives::ids::{Index, NodeId};
 use trine_protocol::cache::{LineState, Version};
 
 use super::combine::Run;

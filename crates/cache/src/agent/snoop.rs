@@ -1,7 +1,7 @@
 //! The home's snoops: they ask a node to drop a copy, or to hand over an owned line.
 
-use trine_base::bugs::{self, Bug};
-use trine_base::marks::{Rare, mark};
+use trine_primitives::bugs::{self, Bug};
+use trine_primitives::marks::{Rare, mark};
 use trine_protocol::cache::LineState;
 
 use super::slot::State;

@@ -1,7 +1,7 @@
 //! An agent on its own, for unit tests.
 
-use trine_base::ids::{GroupId, Incarnation, NodeId};
-use trine_base::sequence::Sequences;
+use trine_primitives::ids::{GroupId, Incarnation, NodeId};
+use trine_primitives::sequence::Sequences;
 use trine_protocol::cache::LineState;
 
 use super::slot::State;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use trine_base::testing::{in_own_process, processor_time, resident_bytes};
+use trine_primitives::testing::{in_own_process, processor_time, resident_bytes};
 use trine_protocol::cache::Version;
 
 use super::testing::Scene;

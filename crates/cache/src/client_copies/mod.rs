@@ -40,8 +40,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
 
 use by_key::HoldersByKey;
-use trine_base::bugs::{self, Bug};
-use trine_base::ids::GroupId;
+use trine_primitives::bugs::{self, Bug};
+use trine_primitives::ids::GroupId;
 use trine_protocol::cache::{CopiesGone, CopyLease};
 use trine_protocol::limits::{CONNECTIONS_MAX, COPIES_MAX, COPY_LEASE_MS};
 

@@ -1,7 +1,7 @@
 //! Waits for clients' copies, and their length.
 
-use trine_base::bugs::{self, Bug};
-use trine_base::ids::Incarnation;
+use trine_primitives::bugs::{self, Bug};
+use trine_primitives::ids::Incarnation;
 use trine_protocol::cache::LineState;
 
 use super::*;

@@ -22,10 +22,10 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use trine_base::bugs::{self, Bug};
-use trine_base::ids::NodeId;
-use trine_base::ledger::{Identity, Payer};
-use trine_base::marks::{Rare, mark};
+use trine_primitives::bugs::{self, Bug};
+use trine_primitives::ids::NodeId;
+use trine_primitives::ledger::{Identity, Payer};
+use trine_primitives::marks::{Rare, mark};
 use trine_protocol::cache::{KeyWrite, OnlyIf, WriteKeys};
 
 use super::directory::{BusRequest, Phase, RequestKind, Transaction};

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use trine_base::ids::{Index, NodeId};
+use trine_primitives::ids::{Index, NodeId};
 use trine_protocol::Error;
 use trine_protocol::cache::Version;
 

@@ -27,8 +27,8 @@ use std::collections::BTreeMap;
 #[cfg(test)]
 use std::hash::{Hash, Hasher};
 
-use trine_base::ledger::Payer;
-use trine_base::marks::{Rare, mark};
+use trine_primitives::ledger::Payer;
+use trine_primitives::marks::{Rare, mark};
 use trine_protocol::cache::KeyWrite;
 
 use super::directory::{BusRequest, RequestKind};

@@ -8,8 +8,8 @@
 
 use std::collections::BTreeSet;
 
-use trine_base::bugs::{self, Bug};
-use trine_base::marks::{Rare, mark};
+use trine_primitives::bugs::{self, Bug};
+use trine_primitives::marks::{Rare, mark};
 use trine_protocol::cache::Keys;
 use trine_protocol::limits::KEYS_MAX;
 use trine_protocol::{Error, ErrorCode};

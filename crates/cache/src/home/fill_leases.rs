@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use trine_base::ids::NodeId;
+use trine_primitives::ids::NodeId;
 use trine_protocol::cache::{EndFills, Keys};
 use trine_protocol::limits::KEYS_MAX;
 use trine_protocol::{Error, ErrorCode};

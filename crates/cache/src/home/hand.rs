@@ -9,7 +9,7 @@
 //! - The hand passes the keys that are not evictable, or are in the other tier, too. If those are nearly all of
 //!   millions, writes wait for it.
 
-use trine_base::ids::Index;
+use trine_primitives::ids::Index;
 
 use crate::uses::{Class, HitRates, UNREAD, Uses};
 

@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use trine_base::bugs::{self, Bug};
-use trine_base::ids::{Incarnation, Index, NodeId, Term};
-use trine_base::marks::{Rare, mark};
+use trine_primitives::bugs::{self, Bug};
+use trine_primitives::ids::{Incarnation, Index, NodeId, Term};
+use trine_primitives::marks::{Rare, mark};
 
 use super::directory::BusRequest;
 use super::{Home, HomeTurn};

@@ -72,8 +72,8 @@ pub use redis::{Fetched, Lifetime, RedisAnswer, RedisCall, RedisStatus, ScanPage
 use redis::{RedisTraffic, StageWork};
 use sharers::Directory;
 pub use space::Room;
-use trine_base::bugs::{self, Bug};
-use trine_base::ids::{NodeId, Term};
+use trine_primitives::bugs::{self, Bug};
+use trine_primitives::ids::{NodeId, Term};
 use trine_protocol::Error;
 
 use super::clocks::Clocks;

@@ -8,8 +8,8 @@
 //! - No other node gets a copy while the line may be served in M. A read waits until the holder has turned it into S,
 //!   or until the holder's lease has expired.
 
-use trine_base::ids::NodeId;
-use trine_base::marks::{Rare, mark};
+use trine_primitives::ids::NodeId;
+use trine_primitives::marks::{Rare, mark};
 use trine_protocol::cache::LineState;
 
 use super::directory::{BusRequest, DirectoryEntry, Phase, RequestKind, Sharer};

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use trine_base::bugs::{self, Bug};
-use trine_base::ids::{Index, NodeId};
-use trine_base::marks::{Rare, mark};
+use trine_primitives::bugs::{self, Bug};
+use trine_primitives::ids::{Index, NodeId};
+use trine_primitives::marks::{Rare, mark};
 use trine_protocol::cache::LineState;
 use trine_protocol::{Error, ErrorCode};
 

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use trine_base::ids::{Incarnation, NodeId};
+use trine_primitives::ids::{Incarnation, NodeId};
 use trine_protocol::cache::OwnerAway;
 use trine_protocol::{Error, ErrorCode};
 

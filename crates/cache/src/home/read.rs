@@ -1,7 +1,7 @@
 //! Reads: the answer to a `BusRd`, and who has a copy from then on.
 
-use trine_base::ids::NodeId;
-use trine_base::marks::{Rare, mark};
+use trine_primitives::ids::NodeId;
+use trine_primitives::marks::{Rare, mark};
 use trine_protocol::cache::LineState;
 
 use super::directory::{BusRequest, Sharer};

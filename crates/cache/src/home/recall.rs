@@ -5,9 +5,9 @@
 //! A copy whose lease has expired goes at once. Other copies are invalidated as for a write, and their entry goes when
 //! all nodes have acknowledged that. Until then a node that reads another key gets the value, but may not keep it.
 
-use trine_base::bugs::{self, Bug};
-use trine_base::ids::NodeId;
-use trine_base::marks::{Rare, mark};
+use trine_primitives::bugs::{self, Bug};
+use trine_primitives::ids::NodeId;
+use trine_primitives::marks::{Rare, mark};
 
 use super::directory::{BusRequest, RequestKind};
 use super::{Home, HomeTurn};

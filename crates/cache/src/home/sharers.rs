@@ -12,7 +12,7 @@ use std::collections::btree_map::Entry;
 use std::ops::Bound;
 use std::sync::Arc;
 
-use trine_base::ids::NodeId;
+use trine_primitives::ids::NodeId;
 
 use super::directory::{DirectoryEntry, Phase, Sharer, Transaction};
 use super::redis::CopiedValue;

@@ -3,8 +3,8 @@
 //! The first two refuse a write if eviction cannot help. The room bounds only the evictable values, and refuses nothing.
 
 use serde::{Deserialize, Serialize};
-use trine_base::bugs::{self, Bug};
-use trine_base::ledger::{Fill, Identity, Payer, Table};
+use trine_primitives::bugs::{self, Bug};
+use trine_primitives::ledger::{Fill, Identity, Payer, Table};
 
 use super::Home;
 use super::batch::Reserved;

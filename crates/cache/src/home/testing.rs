@@ -1,6 +1,6 @@
 //! The home's view of a key, as tests print it.
 
-use trine_base::ids::NodeId;
+use trine_primitives::ids::NodeId;
 
 use super::Home;
 use super::directory::{BusRequest, DirectoryEntry, Phase, RequestKind, Transaction};

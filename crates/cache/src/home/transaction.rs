@@ -13,8 +13,8 @@
 
 use std::collections::BTreeMap;
 
-use trine_base::bugs::{self, Bug};
-use trine_base::marks::{Rare, mark};
+use trine_primitives::bugs::{self, Bug};
+use trine_primitives::marks::{Rare, mark};
 use trine_protocol::cache::Version;
 use trine_protocol::{Error, ErrorCode};
 

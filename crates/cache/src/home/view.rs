@@ -1,6 +1,6 @@
 //! The home's reports about its keys, for operators and for the nodes' auditors.
 
-use trine_base::ids::NodeId;
+use trine_primitives::ids::NodeId;
 use trine_protocol::cache::{HomeView, Version};
 
 use super::directory::{Phase, RequestKind, Transaction};

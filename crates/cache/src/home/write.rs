@@ -9,10 +9,10 @@
 //! - A write with steps enters the log only after the copies are gone. Its steps show at once, so the next holder of a
 //!   lock that it releases would otherwise read the old value.
 
-use trine_base::bugs::{self, Bug};
-use trine_base::ids::NodeId;
-use trine_base::ledger::Table;
-use trine_base::marks::{Rare, mark};
+use trine_primitives::bugs::{self, Bug};
+use trine_primitives::ids::NodeId;
+use trine_primitives::ledger::Table;
+use trine_primitives::marks::{Rare, mark};
 use trine_protocol::cache::{OnlyIf, Version};
 use trine_protocol::{Error, ErrorCode};
 

@@ -4,10 +4,10 @@
 //! the entry when no node serves a copy of any of them. A key that still has an owner then is one whose owner is away.
 
 use serde::{Deserialize, Serialize};
-use trine_base::bugs::{self, Bug};
-use trine_base::ids::{At, Index, NodeId};
-use trine_base::ledger::{Fill, Payer, Table};
-use trine_base::record;
+use trine_primitives::bugs::{self, Bug};
+use trine_primitives::ids::{At, Index, NodeId};
+use trine_primitives::ledger::{Fill, Payer, Table};
+use trine_primitives::record;
 use trine_protocol::cache::{KeyWrite, KeysWritten, OnlyIf, Version, WriteKeys, Written};
 use trine_protocol::lock::IfToken;
 use trine_protocol::{Error, ErrorCode};

@@ -2,8 +2,8 @@
 
 use serde::ser::SerializeSeq;
 use serde::{Deserialize, Serialize, Serializer};
-use trine_base::ids::{Incarnation, Index, NodeId};
-use trine_base::ledger::Identity;
+use trine_primitives::ids::{Incarnation, Index, NodeId};
+use trine_primitives::ledger::Identity;
 use trine_protocol::cache::Version;
 
 use super::Tier;

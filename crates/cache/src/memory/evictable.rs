@@ -1,6 +1,6 @@
 //! The sums of the evictable values. They depend on this node's settings, so no entry's result depends on them.
 
-use trine_base::ledger::{Identity, Ledger, Table, Usage};
+use trine_primitives::ledger::{Identity, Ledger, Table, Usage};
 use trine_protocol::cache::EVICT_LAST_CONTENT_TYPE;
 
 use super::packed::Parts;

@@ -1,6 +1,6 @@
 //! When the values of main memory end.
 
-use trine_base::ids::{At, Index};
+use trine_primitives::ids::{At, Index};
 use trine_protocol::cache::Version;
 
 use super::{Applied, Cell, Memory, Own, Remove};

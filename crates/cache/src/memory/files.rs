@@ -15,8 +15,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use trine_base::ids::Index;
-use trine_base::record::{self, BadRecord, Change, prefix};
+use trine_primitives::ids::Index;
+use trine_primitives::record::{self, BadRecord, Change, prefix};
 
 use super::packed::Parts;
 use super::{BlobRef, Cell, Memory};

@@ -46,10 +46,10 @@ use serde::ser::SerializeStruct as _;
 use serde::{Deserialize, Serialize, Serializer};
 use slabs::Slabs;
 use table::{Cells, Entry};
-use trine_base::ids::{At, Incarnation, Index, NodeId};
-use trine_base::ledger::{Identity, Ledger, Payer, Table};
-use trine_base::level;
-use trine_base::record::{self, BadRecord, Change, prefix};
+use trine_primitives::ids::{At, Incarnation, Index, NodeId};
+use trine_primitives::ledger::{Identity, Ledger, Payer, Table};
+use trine_primitives::level;
+use trine_primitives::record::{self, BadRecord, Change, prefix};
 use trine_protocol::cache::Version;
 use trine_protocol::lock::IfToken;
 

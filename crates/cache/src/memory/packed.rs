@@ -15,8 +15,8 @@ use std::cmp::Ordering;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use trine_base::ids::NodeId;
-use trine_base::ledger::Identity;
+use trine_primitives::ids::NodeId;
+use trine_primitives::ledger::Identity;
 use trine_protocol::cache::Version;
 
 use super::Tier;

@@ -12,9 +12,9 @@ use std::collections::BTreeSet;
 use std::ops::Bound;
 
 use serde::{Deserialize, Serialize};
-use trine_base::bugs::{self, Bug};
-use trine_base::ids::NodeId;
-use trine_base::record::{self, BadRecord, Change, prefix};
+use trine_primitives::bugs::{self, Bug};
+use trine_primitives::ids::NodeId;
+use trine_primitives::record::{self, BadRecord, Change, prefix};
 use trine_protocol::cache::Version;
 
 use super::coordination::{is_coordination_name, is_lock};
@@ -317,7 +317,7 @@ impl Memory {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use trine_base::ids::{At, Incarnation};
+    use trine_primitives::ids::{At, Incarnation};
 
     use super::*;
     use crate::memory::{Clocks, Command, Own};

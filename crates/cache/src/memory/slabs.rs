@@ -21,8 +21,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use trine_base::marks::{Rare, mark};
-use trine_base::record::{self, BadRecord, Change, prefix};
+use trine_primitives::marks::{Rare, mark};
+use trine_primitives::record::{self, BadRecord, Change, prefix};
 
 use super::packed::{self, Packed};
 use super::{Cell, Memory};

@@ -4,15 +4,15 @@
 //! its home's term and number. The tables' key, `k`, is omitted.
 
 use bytes::Bytes;
-use trine_base::ids::NodeId;
+use trine_primitives::ids::NodeId;
 use trine_protocol::cache::{Filling, KeyWrite, LineState, OnlyIf, Version};
 use trine_protocol::{Error, Response};
 
 use crate::message::FillAnswer;
 use crate::{
-    Applied, Command, JournalRecord, LeaseTag, LineChange, OwnerMark, Snooped, ToHome, ToNode, Versioned, WriteId,
+    Applied, Batch, BatchDone, Command, JournalRecord, LeaseTag, LineChange, Mutation, MutationKind, OwnerMark,
+    Snooped, ToHome, ToNode, Versioned, WriteId,
 };
-use crate::{Batch, BatchDone, Mutation, MutationKind};
 
 /// The key of the tables.
 pub(super) const KEY: &str = "k";

@@ -5,10 +5,10 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use trine_base::bugs::{self, Bug};
-use trine_base::ids::{At, GroupId, Incarnation, NodeId};
-use trine_base::sequence::Sequences;
-use trine_base::testing::short_or_full;
+use trine_primitives::bugs::{self, Bug};
+use trine_primitives::ids::{At, GroupId, Incarnation, NodeId};
+use trine_primitives::sequence::Sequences;
+use trine_primitives::testing::short_or_full;
 use trine_protocol::cache::{LineState, Version};
 use trine_protocol::{Error, ErrorCode, Response};
 

@@ -1,10 +1,10 @@
-use trine_base::testing::short_or_full;
+use trine_primitives::testing::short_or_full;
 use trine_protocol::codec;
 
 use super::*;
 
 fn key(mut number: u64) -> u64 {
-    trine_base::random::split_mix(&mut number)
+    trine_primitives::random::split_mix(&mut number)
 }
 
 fn size(keys: usize) -> Size {

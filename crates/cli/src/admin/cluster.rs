@@ -15,14 +15,14 @@ use std::time::Duration;
 
 use clap::Args;
 use serde_json::json;
-use trine_common::clock;
-use trine_common::findings::{Answers, majority, placement};
-use trine_core::level;
+use trine_diagnostics::{Answers, majority, placement};
+use trine_primitives::level;
 use trine_protocol::client::Client;
 use trine_protocol::cluster::{DrainNode, NewNode, NodeStanding, NodeStatus, PlacementShown, Reshape, Reshaping, Role};
 use trine_protocol::operations::ask;
 use trine_protocol::words::counted;
 use trine_protocol::{Error, ErrorCode};
+use trine_runtime::clock;
 
 use crate::admin::directory_lock::DirectoryLock;
 use crate::admin::{damage, former_owner, nodes};

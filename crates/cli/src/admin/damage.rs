@@ -2,10 +2,10 @@
 
 use std::path::Path;
 
-use trine_common::config::ServeConfig;
-use trine_common::findings::{Answers, majority};
-use trine_core::ids::NodeId;
+use trine_diagnostics::{Answers, majority};
+use trine_primitives::ids::NodeId;
 use trine_protocol::cluster::{NodeStatus, Role};
+use trine_settings::ServeConfig;
 use trine_storage::{Claim, DataDirectory};
 
 use super::owner::Owner;

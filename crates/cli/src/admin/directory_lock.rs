@@ -13,7 +13,7 @@ use std::time::Duration;
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 use tokio::time::{sleep, timeout};
-use trine_common::process::STOP_MAX;
+use trine_runtime::process::STOP_MAX;
 
 /// Longest wait for a process that is stopping: a node's longest shutdown, and a moment for its process to exit.
 pub(crate) const STOPPING_MAX: Duration = STOP_MAX.saturating_add(Duration::from_secs(1));

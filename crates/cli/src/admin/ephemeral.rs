@@ -4,8 +4,8 @@ use std::ffi::OsString;
 use std::path::Path;
 
 use clap::{Args, Command, FromArgMatches, Parser};
-use trine_common::config::{GROUPS_DEFAULT, ServeArgs, default_memory_mb};
 use trine_protocol::limits::GROUPS_MAX;
+use trine_settings::{GROUPS_DEFAULT, ServeArgs, default_memory_mb};
 
 /// Starts one node for tests, on free ports and in a temporary directory, and prints its addresses as one line of JSON.
 /// It syncs nothing, ignores all TRINE_* variables, and ends with its parent. POST /v1/clock/advance moves its clock.

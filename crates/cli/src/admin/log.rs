@@ -6,9 +6,9 @@ use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{Registry, reload};
-use trine_common::config::{LogFormat, ServeArgs};
-use trine_common::log_lines;
-use trine_common::text::printable::escaped;
+use trine_settings::{LogFormat, ServeArgs};
+use trine_telemetry::log_lines;
+use trine_text::printable::escaped;
 
 use crate::terminal::Failure;
 

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use trine_common::findings::{self, Answers};
+use trine_diagnostics::Answers;
 use trine_protocol::client::Client;
 use trine_protocol::cluster::{Examine, NodeAddresses, NodeStatus, Survey};
 use trine_protocol::{Error, ErrorCode, Response};
@@ -71,7 +71,7 @@ pub(crate) async fn ask_each(client: &Client, args: &ClientArgs) -> Result<Asked
 }
 
 /// The vitals of a node, and of all others that it reaches.
-pub(crate) async fn examine(client: &Client) -> Result<findings::Measured, Error> {
+pub(crate) async fn examine(client: &Client) -> Result<trine_diagnostics::Measured, Error> {
     serde_json::from_str(&trine_protocol::operations::ask(client, Examine {}).await?.vitals)
         .map_err(|error| Error::new(ErrorCode::MalformedBody, format!("this version cannot read the answer: {error}")))
 }

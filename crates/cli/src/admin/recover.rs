@@ -18,11 +18,11 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use serde_json::json;
-use trine_common::clock;
-use trine_common::config::{parse_cluster_id, roster_of};
-use trine_core::node::Roster;
-use trine_core::node::roster::Listed;
 use trine_protocol::cluster::NodeStanding;
+use trine_replica::Roster;
+use trine_replica::roster::Listed;
+use trine_runtime::clock;
+use trine_settings::{parse_cluster_id, roster_of};
 use trine_storage::backup::{Stopped, Wishes};
 use trine_storage::{Recovery, RecoveryPlan};
 

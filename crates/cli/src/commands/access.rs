@@ -6,11 +6,11 @@ use std::path::PathBuf;
 
 use clap::Subcommand;
 use serde_json::json;
-use trine_common::access::{Digest, Key, Keys, Permission, Rules, missing, new_token, refusal};
-use trine_common::clock;
+use trine_access::{Digest, Key, Keys, Permission, Rules, missing, new_token, refusal};
 use trine_protocol::cluster::{ListRefusals, RefusalView};
 use trine_protocol::operations::ask;
 use trine_protocol::{Error, ErrorCode};
+use trine_runtime::clock;
 
 use super::status::duration;
 use crate::terminal::client::ClientArgs;
@@ -104,7 +104,7 @@ fn token(identity: &str, json: bool) -> Result<Exit, Failure> {
         print(format!("{token}\n").as_bytes())?;
         let advice = "For the access file. If it has this identity already, only add the digest to its tokens:";
         output::print_aside(format!("\n{advice}\n"));
-        trine_common::log_lines::print(lines(&digest));
+        trine_telemetry::log_lines::print(lines(&digest));
     }
     Ok(Exit::Done)
 }

@@ -3,8 +3,8 @@
 use std::fmt::Write;
 
 use serde_json::{Value, json};
-use trine_common::text::printable::escaped;
 use trine_protocol::cache::{Explained, HomeView};
+use trine_text::printable::escaped;
 
 use crate::admin::nodes;
 use crate::terminal::client::ClientArgs;

@@ -6,10 +6,9 @@
 
 use clap::Args;
 use serde_json::json;
-use trine_common::findings::{majority, why_not_ready};
+use trine_diagnostics::{majority, why_not_ready};
 
 use crate::admin::nodes;
-
 use crate::terminal::client::ClientArgs;
 use crate::terminal::{Exit, Failure};
 

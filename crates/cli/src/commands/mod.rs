@@ -34,8 +34,8 @@ use clap::error::ErrorKind;
 use clap::parser::ValueSource;
 use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand};
 use futures_util::future::LocalBoxFuture;
-use trine_common::process::execute_again;
-use trine_common::{log_lines, runtime};
+use trine_runtime::process::execute_again;
+use trine_telemetry::log_lines;
 
 use crate::admin::ephemeral::EphemeralArgs;
 use crate::admin::{backup, cert, doctor, init, recover, restore, settings, up};
@@ -72,7 +72,7 @@ enum Command {
     /// Writes all files of a secured cluster on several machines.
     Init(init::InitArgs),
     /// Runs one node of a cluster.
-    Serve(Box<trine_common::config::ServeArgs>),
+    Serve(Box<trine_settings::ServeArgs>),
     /// Checks settings files.
     #[command(subcommand)]
     Config(settings::ConfigCommand),
@@ -208,12 +208,12 @@ fn finish(outcome: Result<Exit, Failure>) -> ExitCode {
 
 /// Runs a subcommand, which is boxed because the runtime would otherwise be compiled once for each.
 fn in_one_thread(subcommand: LocalBoxFuture<'static, Result<Exit, Failure>>) -> Result<Exit, Failure> {
-    runtime::block_on(1, subcommand).map_err(Failure::no_runtime)?
+    trine_runtime::block_on(1, subcommand).map_err(Failure::no_runtime)?
 }
 
 #[cfg(test)]
 mod tests {
-    use trine_common::config::parse_flags;
+    use trine_settings::parse_flags;
 
     use super::*;
 

@@ -1,10 +1,10 @@
 //! `trine cluster plan`, and the commands that stop and resume the moves of replicas.
 
 use serde_json::json;
-use trine_common::findings::placement::findings;
-use trine_common::text::printable::escaped;
+use trine_diagnostics::placement::findings;
 use trine_protocol::cluster::{HoldPlacement, PlacedNode, PlacementShown, ReplicaMove, ShowPlacement};
 use trine_protocol::operations::ask;
+use trine_text::printable::escaped;
 
 use crate::admin::cluster::let_followers_learn;
 use crate::terminal::client::ClientArgs;

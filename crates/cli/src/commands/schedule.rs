@@ -6,10 +6,6 @@ use clap::{Args, Subcommand};
 use jiff::tz::TimeZone;
 use jiff::{Timestamp, ZonedDateTime};
 use serde_json::{Value, json};
-use trine_common::text::duration;
-use trine_common::text::missing;
-use trine_common::text::printable::escaped;
-use trine_core::queue::Calendar;
 use trine_protocol::Error;
 use trine_protocol::client::Client;
 use trine_protocol::limits::{EVERY_MS_MIN, TTL_MS_MAX};
@@ -17,6 +13,9 @@ use trine_protocol::operations::{self, Scheduled};
 use trine_protocol::queue::{
     CatchUp, Header, PutSchedule, Runs, Schedule, ScheduleChange, ScheduleLine, ScheduleShown, ScheduleWindow, Timing,
 };
+use trine_queue::Calendar;
+use trine_text::printable::escaped;
+use trine_text::{duration, missing};
 
 use super::delivery::{self, headers_json};
 use super::queue::{PushOptions, sent_id, sent_json};
@@ -31,7 +30,7 @@ pub(super) enum ScheduleCommand {
     /// Lists the schedules, each with its next and its last fire time.
     Ls {
         /// List only those of the queues whose names begin with this.
-        #[arg(long, value_name = "PREFIX", default_value = "", value_parser = trine_common::config::prefix::argument)]
+        #[arg(long, value_name = "PREFIX", default_value = "", value_parser = trine_settings::prefix::argument)]
         queue: String,
         #[command(flatten)]
         client: ClientArgs,

@@ -8,17 +8,14 @@ use std::collections::BTreeMap;
 
 use clap::Args;
 use serde_json::{Value, json};
-use trine_common::clock;
-use trine_common::findings::{
-    self, Answers, Measured, limits, majority, role, security, standing, upgrade, why_not_ready,
-};
-use trine_common::text::printable::escaped;
-use trine_common::tls::CERTIFICATE_DAYS_MIN;
+use trine_diagnostics::{Answers, Measured, limits, majority, role, security, standing, upgrade, why_not_ready};
 use trine_protocol::cluster::NodeStatus;
 use trine_protocol::tls::date;
+use trine_runtime::clock;
+use trine_text::printable::escaped;
+use trine_tls::CERTIFICATE_DAYS_MIN;
 
 use crate::admin::nodes::{Asked, Expiries, ask_each, examine};
-
 use crate::terminal::client::ClientArgs;
 use crate::terminal::{Exit, Failure, layout, print_json, print_prose};
 
@@ -35,7 +32,7 @@ pub(super) async fn run(args: StatusArgs) -> Result<Exit, Failure> {
     let Asked { first, answers, expiries, through, .. } = asked?;
     // A status needs no permission, so it leaves out Redis and the repairs for a client that may not read the vitals.
     let vitals = vitals.unwrap_or_default();
-    let placement = findings::placement::show(&client).await;
+    let placement = trine_diagnostics::placement::show(&client).await;
     if args.client.json {
         let mut object = object(&first, &answers, &expiries, &through, &vitals);
         object["placement"] = json!(placement);
@@ -43,7 +40,7 @@ pub(super) async fn run(args: StatusArgs) -> Result<Exit, Failure> {
     } else {
         let near: String = limits::lines(&answers).iter().map(|line| format!("{line}\n")).collect();
         let near = if near.is_empty() { near } else { format!("\n{near}") };
-        let found = [findings::redis::state(&vitals), findings::repairs::findings(&vitals)].concat();
+        let found = [trine_diagnostics::redis::state(&vitals), trine_diagnostics::repairs::findings(&vitals)].concat();
         let found: String = found.iter().map(|finding| format!("\n{}\n", escaped(&finding.text))).collect();
         let notes = super::placement::notes(&placement)
             + &found
@@ -70,7 +67,7 @@ fn text(first: &NodeStatus, answers: &Answers, over_tls: bool) -> String {
     for node in &first.nodes {
         let (version, up, state) = match &answers[&node.node] {
             Ok(status) => {
-                let state = findings::state(answers, status).unwrap_or_else(|| "ready".into());
+                let state = trine_diagnostics::state(answers, status).unwrap_or_else(|| "ready".into());
                 (status.version.clone(), duration(status.uptime_ms), state)
             }
             Err(error) => ("-".into(), "-".into(), format!("no answer: {error}")),
@@ -88,9 +85,11 @@ fn text(first: &NodeStatus, answers: &Answers, over_tls: bool) -> String {
     head.extend(first.nodes.iter().map(|node| node.node.clone()));
     let mut groups = vec![head];
     for group in &first.groups {
-        let newest = findings::newest(answers, group.group).unwrap_or(group);
-        let committed =
-            findings::views(answers, group.group).map(|view| view.commit_index).max().unwrap_or(group.commit_index);
+        let newest = trine_diagnostics::newest(answers, group.group).unwrap_or(group);
+        let committed = trine_diagnostics::views(answers, group.group)
+            .map(|view| view.commit_index)
+            .max()
+            .unwrap_or(group.commit_index);
         let leader = newest.leader.clone().unwrap_or_else(|| "none".into());
         let mut row = vec![group.group.to_string(), leader, newest.term.to_string(), committed.to_string()];
         row.extend(first.nodes.iter().map(|node| {
@@ -101,10 +100,14 @@ fn text(first: &NodeStatus, answers: &Answers, over_tls: bool) -> String {
         groups.push(row);
     }
     out += &layout::table(&groups);
-    for line in majority::advice(answers).into_iter().chain(findings::full(answers)).chain(findings::changes(answers)) {
+    for line in majority::advice(answers)
+        .into_iter()
+        .chain(trine_diagnostics::full(answers))
+        .chain(trine_diagnostics::changes(answers))
+    {
         out += &format!("\n{}\n", escaped(&line));
     }
-    let lines = security::lines(&findings::protection(answers));
+    let lines = security::lines(&trine_diagnostics::protection(answers));
     if !lines.is_empty() {
         out += &format!("\n{}\n", lines.join("\n"));
     }

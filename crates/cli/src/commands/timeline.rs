@@ -1,9 +1,9 @@
 //! `trine cluster timeline`: the last hour of the cluster, a minute in each row.
 
-use trine_common::text::printable::escaped;
 use trine_http::v1::objects;
 use trine_protocol::cluster::{ClusterSample, ShowTimeline};
 use trine_protocol::operations::ask;
+use trine_text::printable::escaped;
 
 use super::queue::ago;
 use crate::terminal::client::ClientArgs;

@@ -7,8 +7,6 @@ use clap::builder::NonEmptyStringValueParser as NonEmpty;
 use clap::{Args, Subcommand};
 use futures_util::future::join_all;
 use serde_json::json;
-use trine_common::text::duration;
-use trine_common::text::printable::escaped;
 use trine_http::v1::objects;
 use trine_protocol::client::{Client, Listener};
 use trine_protocol::error::Outcome;
@@ -20,6 +18,8 @@ use trine_protocol::queue::{
 };
 use trine_protocol::words::counted;
 use trine_protocol::{Error, ErrorCode};
+use trine_text::duration;
+use trine_text::printable::escaped;
 
 use super::consent::{Consent, Deletion, delete_without_loss, if_visible, messages_in, messages_text};
 use super::delivery::{self, headers_json};

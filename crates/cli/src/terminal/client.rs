@@ -11,14 +11,14 @@ use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser, Value
 use futures_util::future::join_all;
 use serde_json::Value;
 use tokio::net::TcpStream;
-use trine_common::config::Secret;
-use trine_common::text::duration;
-use trine_common::text::printable::escaped;
 use trine_protocol::client::{Client, ClientConfig};
 use trine_protocol::cluster::NodeStatus;
 use trine_protocol::limits::{DEADLINE_MS_DEFAULT, DEADLINE_MS_MAX, VALUE_BYTES_MAX};
 use trine_protocol::tls::Tls;
 use trine_protocol::{Error, ErrorCode};
+use trine_settings::Secret;
+use trine_text::duration;
+use trine_text::printable::escaped;
 
 use super::prompt::is_typed;
 use super::{Exit, Failure, print_answer, print_data};

@@ -1,6 +1,6 @@
 //! Durations and sizes as people read them: `1m26s`, `3.4 MiB`. Scripts rely on the exact numbers, so a pipe gets those.
 
-pub(crate) use trine_common::text::units::{size, span};
+pub(crate) use trine_text::units::{size, span};
 
 use super::output::is_for_people;
 

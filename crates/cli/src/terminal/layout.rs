@@ -11,7 +11,7 @@ use std::borrow::Cow;
 
 use textwrap::core::display_width;
 use textwrap::{Options, WordSplitter};
-use trine_common::text::printable::escaped;
+use trine_text::printable::escaped;
 
 use super::output;
 

@@ -14,9 +14,9 @@ use std::os::fd::AsFd;
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use serde_json::Value;
-use trine_common::access::without_tokens;
-use trine_common::log_lines;
-use trine_common::text::printable::{escaped, harmless};
+use trine_access::without_tokens;
+use trine_telemetry::log_lines;
+use trine_text::printable::{escaped, harmless};
 
 use super::{Exit, Failure, layout};
 

@@ -13,7 +13,7 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 
 use clap::{Arg, ArgAction, Command};
-use trine_common::config::Secret;
+use trine_settings::Secret;
 
 /// The variables of a command and its subcommands that clap would misread, each with a corrected value.
 pub(crate) fn tidied(command: &Command, read: &impl Fn(&str) -> Option<String>) -> BTreeMap<String, String> {

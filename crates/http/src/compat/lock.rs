@@ -3,12 +3,12 @@
 use hyper::header::HeaderValue;
 use hyper::http::request::Parts;
 use serde_json::json;
-use trine_core::node::claim::Claim;
 use trine_protocol::cluster::Role;
 use trine_protocol::lock::{Acquire, Granted, Mode, Release};
 use trine_protocol::operations::{ask, mismatch};
 use trine_protocol::placement::Ring;
 use trine_protocol::{Error, ErrorCode, Response};
+use trine_replica::claim::Claim;
 
 use super::field::Arguments;
 use crate::http::node::{http_address, scheme};

@@ -6,11 +6,11 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use serde::Serialize;
 use serde_json::json;
-use trine_core::node::claim::Claim;
 use trine_protocol::limits::VALUE_BYTES_MAX;
 use trine_protocol::operations::{answer, ask, mismatch};
 use trine_protocol::queue::{Ack, AckWhich, Delivery, Dequeue, Enqueue, Receipt};
 use trine_protocol::{Error, ErrorCode, Response};
+use trine_replica::claim::Claim;
 
 use super::field::Arguments;
 use super::shown;

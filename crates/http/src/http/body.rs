@@ -11,7 +11,7 @@ use hyper::header::EXPECT;
 use hyper::http::request::Parts;
 use serde::de::{Deserializer, MapAccess, Visitor};
 use serde_json::value::RawValue;
-use trine_common::metrics::{self, Refused};
+use trine_telemetry::metrics::{self, Refused};
 
 use super::RestOptions;
 use super::memory::Memory;

@@ -16,18 +16,18 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
-use trine_common::gateway::connection_slots::{Slot, Slots};
-use trine_common::gateway::{keepalive, log_limit};
-use trine_common::metrics::{self, Refused};
-use trine_common::tls::{FirstByte, PLAIN_REFUSED, Proof, Stream};
+use trine_gateway::connection_slots::{Slot, Slots};
+use trine_gateway::{keepalive, log_limit};
 use trine_protocol::{Error, ErrorCode};
+use trine_telemetry::metrics::{self, Refused};
+use trine_tls::{FirstByte, PLAIN_REFUSED, Proof, Stream};
 
-use super::dispatch::Arrival;
+use super::HEAD_BYTES_MAX;
+use super::dispatch::{self, Arrival};
 use super::io::WriteTimeout;
 use super::reply::outcome_of;
 use super::service::RestService;
 use super::socket::{self, ClientSocket, Watch};
-use super::{HEAD_BYTES_MAX, dispatch};
 use crate::sqs;
 
 const LOG_TARGET: &str = "trine::api::http::connection";

@@ -13,13 +13,13 @@ use hyper::http::request::Parts;
 use hyper::http::uri::Scheme;
 use hyper::{Method, Request, Response, StatusCode};
 use percent_encoding::percent_decode_str;
-use trine_common::gateway::connection_slots::{Full as NoSlot, Slot};
-use trine_common::gateway::{Credentials, log_limit};
-use trine_common::metrics::{self, Refused};
-use trine_common::tls::{Pass, Proof};
-use trine_core::node::claim::Won;
+use trine_gateway::connection_slots::{Full as NoSlot, Slot};
+use trine_gateway::{Credentials, log_limit};
 use trine_protocol::needs::{Action, Need};
 use trine_protocol::{Error, ErrorCode};
+use trine_replica::claim::Won;
+use trine_telemetry::metrics::{self, Refused};
+use trine_tls::{Pass, Proof};
 
 use super::connection::LAST_ANSWER_MAX;
 use super::gateway::SharedGateway;

@@ -7,14 +7,14 @@ use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
-use trine_common::gateway::inquiry::{ClientPermissions, Inquired, Question};
-use trine_common::gateway::request_memory::RequestMemory;
-use trine_common::gateway::{CallOptions, Credentials, Gateway, OwnMemory};
-use trine_core::node::Roster;
-use trine_core::node::claim::Won;
+use trine_gateway::inquiry::{ClientPermissions, Inquired, Question};
+use trine_gateway::request_memory::RequestMemory;
+use trine_gateway::{CallOptions, Credentials, Gateway, OwnMemory};
 use trine_protocol::cluster::NodeStatus;
 use trine_protocol::needs::Need;
 use trine_protocol::{Error, Request, Response};
+use trine_replica::Roster;
+use trine_replica::claim::Won;
 
 pub(crate) type SharedGateway = Arc<dyn DynGateway>;
 

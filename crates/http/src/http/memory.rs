@@ -3,9 +3,9 @@
 //! Both use the same share, so an answer that is no longer than what the request has held always fits.
 
 use bytes::Bytes;
-use trine_common::gateway::request_memory::{FREE_BYTES, Share};
-use trine_common::metrics::{self, Refused};
+use trine_gateway::request_memory::{FREE_BYTES, Share};
 use trine_protocol::Error;
+use trine_telemetry::metrics::{self, Refused};
 
 #[derive(Debug)]
 pub(crate) struct Memory(pub(crate) Share);
@@ -36,7 +36,7 @@ impl Memory {
 
 #[cfg(test)]
 mod tests {
-    use trine_common::gateway::request_memory::RequestMemory;
+    use trine_gateway::request_memory::RequestMemory;
     use trine_protocol::ErrorCode;
 
     use super::*;

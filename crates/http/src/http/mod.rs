@@ -71,11 +71,11 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
-use trine_common::gateway::Gateway;
-use trine_common::gateway::request_memory::RequestMemory;
-use trine_common::gateway::test_clock::TestClock;
-use trine_common::tls::Acceptor;
+use trine_gateway::Gateway;
+use trine_gateway::request_memory::RequestMemory;
+use trine_gateway::test_clock::TestClock;
 use trine_protocol::limits::{DEADLINE_MS_DEFAULT, VALUE_BYTES_MAX};
+use trine_tls::Acceptor;
 
 use crate::sqs;
 
@@ -109,7 +109,7 @@ pub struct RestOptions {
     /// Whether an address with `only_health` also serves the metrics that name queues.
     pub public_queue_metrics: bool,
     /// Connections at once, over all listeners; further ones get 503, unless they are probes or it is their identity's
-    /// turn. `trine_common::gateway::connection_slots` explains how identities share the connections.
+    /// turn. `trine_gateway::connection_slots` explains how identities share the connections.
     pub connections_max: usize,
     /// Those of them that may come from one address. A proxy needs many; the rest is for others.
     pub connections_of_address_max: usize,

@@ -7,9 +7,9 @@ use hyper::header::{
 };
 use hyper::{Response, StatusCode};
 use serde::Serialize;
-use trine_core::node::claim::Won;
 use trine_protocol::error::Outcome;
 use trine_protocol::{Error, ErrorCode};
+use trine_replica::claim::Won;
 
 use super::host::ForeignHost;
 use super::memory::Memory;

@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use trine_common::clock;
-use trine_common::gateway::{CallOptions, Credentials};
-use trine_core::node::Roster;
+use trine_gateway::{CallOptions, Credentials};
 use trine_protocol::operations::Call;
 use trine_protocol::{Error, ErrorCode, Request, Response};
+use trine_replica::Roster;
+use trine_runtime::clock;
 
 use super::RestOptions;
 use super::gateway::SharedGateway;

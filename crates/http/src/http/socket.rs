@@ -29,8 +29,8 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::Sleep;
-use trine_common::clock;
-use trine_common::metrics::{self, Refused};
+use trine_runtime::clock;
+use trine_telemetry::metrics::{self, Refused};
 
 /// The first bytes of every answer, whatever its version and status.
 const ANSWER_START: &[u8] = b"HTTP/1.";

@@ -7,7 +7,7 @@ use serde::Serialize;
 
 use crate::compat::field::Field;
 use crate::compat::table::Route;
-pub(crate) use trine_common::text::missing::nearest_of;
+pub(crate) use trine_text::missing::nearest_of;
 
 /// The most names that an answer lists.
 pub(crate) const NAMES_MAX: usize = 16;

@@ -2,12 +2,12 @@
 
 use std::sync::Mutex;
 
-use trine_common::clock;
-use trine_common::gateway::inquiry::ClientPermissions;
-use trine_core::node::claim::Won;
+use trine_gateway::inquiry::ClientPermissions;
 use trine_protocol::needs::{Action, Need};
 use trine_protocol::operations::{Call, ask};
 use trine_protocol::{Error, Rpc};
+use trine_replica::claim::Won;
+use trine_runtime::clock;
 
 use super::Endpoint;
 use super::fault::{Fault, Kind};

@@ -10,17 +10,11 @@ use hyper::header::{CONTENT_TYPE, HOST};
 use hyper::http::request::Parts;
 use hyper::{Method, Request};
 use serde_json::{Value, json};
-use trine_common::clock;
-use trine_common::gateway::request_memory::FREE_BYTES;
-use trine_common::gateway::{Credentials, Signed};
-use trine_common::metrics::{self, Refused};
+use trine_gateway::request_memory::FREE_BYTES;
+use trine_gateway::{Credentials, Signed};
 use trine_protocol::Error;
-
-use crate::http::dispatch::{self, Arrival};
-use crate::http::reply::{Failure, Reply};
-use crate::http::service::RestService;
-use crate::http::socket::Watch;
-use crate::http::{body, node, origin};
+use trine_runtime::clock;
+use trine_telemetry::metrics::{self, Refused};
 
 use super::context::Context;
 use super::fault::{Fault, Kind};
@@ -31,6 +25,11 @@ use super::seeds::Seeds;
 use super::send::Outgoing;
 use super::signature::Signature;
 use super::{BODY_BYTES_MAX, Endpoint, attributes, message, perform, receive};
+use crate::http::dispatch::{self, Arrival};
+use crate::http::reply::{Failure, Reply};
+use crate::http::service::RestService;
+use crate::http::socket::Watch;
+use crate::http::{body, node, origin};
 
 pub(super) const TARGET: &str = "x-amz-target";
 /// The region in ARNs for a request without a signature.

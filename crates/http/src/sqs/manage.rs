@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
-use trine_common::clock;
 use trine_protocol::needs::Action;
 use trine_protocol::queue::{Amend, DeleteQueue, Header, IfQueue, Redrive, Setting};
 use trine_protocol::small_code::CollectByInsert;
+use trine_runtime::clock;
 
 use super::attributes::{self, Given, NOT_BEFORE, REDRIVE};
 use super::context::Context;

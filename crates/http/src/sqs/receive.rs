@@ -7,11 +7,12 @@ use std::time::Duration;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
-use trine_common::{clock, metrics};
-use trine_core::node::claim::Won;
 use trine_protocol::needs::Action;
 use trine_protocol::queue::{Delivery, Dequeue, Header, MessageDates, Receive, ReceivedMessages};
 use trine_protocol::small_code::SharedSort;
+use trine_replica::claim::Won;
+use trine_runtime::clock;
+use trine_telemetry::metrics;
 
 use super::attributes::{VISIBILITY_SECONDS_MAX, WAIT_SECONDS_MAX};
 use super::batch::ENTRIES_MAX;

@@ -1,12 +1,12 @@
 //! The seeds of the ids that clients see: MessageIds, receipt handles and the handles of move tasks.
 //!
-//! A message keeps the seed of the cluster that made it, through every restore; see [`trine_core::node::history`].
+//! A message keeps the seed of the cluster that made it, through every restore; see [`trine_replica::history`].
 
-use trine_core::ids::GroupId;
-use trine_core::node::Roster;
-use trine_core::node::history::History;
+use trine_primitives::ids::GroupId;
 use trine_protocol::Error;
 use trine_protocol::placement::Ring;
+use trine_replica::Roster;
+use trine_replica::history::History;
 
 #[derive(Debug)]
 pub(super) struct Seeds {

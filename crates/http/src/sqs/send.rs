@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use serde_json::Value;
 use sha2::{Digest, Sha256};
-use trine_common::clock;
 use trine_protocol::ErrorCode;
 use trine_protocol::limits::TENANT_BYTES_MAX;
 use trine_protocol::needs::Action;
 use trine_protocol::queue::{BatchMessage, EnqueueBatch, EnqueueOptions, Header};
+use trine_runtime::clock;
 
 use super::attributes::DELAY_SECONDS_MAX;
 use super::batch::{self, Results};

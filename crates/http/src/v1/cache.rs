@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use trine_core::node::claim::Won;
 use trine_protocol::cache::{
     Add, AddExpiring, Added, Delete, DeletePrefix, DeletedPrefix, Get, GetOrFill, GetTtl, Got, KeyWatched, KeyWrite,
     KeysWritten, MultiGet, MultiGot, OnlyIf, Put, PutEphemeral, SetTtl, TtlGot, Version, WatchKey, WriteKey, WriteKeys,
@@ -14,15 +13,15 @@ use trine_protocol::lock::IfToken;
 use trine_protocol::operations::{KeySet, answer, await_keys, write_key};
 use trine_protocol::queue::{CacheWrite, QueueReceipt};
 use trine_protocol::{Error, ErrorCode};
-
-use crate::http::WAIT_MS_MAX;
-use crate::http::reply::Effect;
+use trine_replica::claim::Won;
 
 use super::common::{ENCODING, IF_DELIVERY, IF_TOKEN, PAIR, TTL_MS};
 use super::error::{ERROR, FAILED, failed, refusal};
 use super::form::{DATA, FLAG, Form, NUMBER, SIGNED, Shown, choice, nonempty, plain, range, text};
 use super::node::Caller;
 use super::shape::{Kind, Pattern, Rule};
+use crate::http::WAIT_MS_MAX;
+use crate::http::reply::Effect;
 
 /// A shorter wait would often expire before the key's home has answered.
 const FILL_WAIT_MS_MIN: u32 = 100;

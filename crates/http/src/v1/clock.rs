@@ -1,6 +1,6 @@
 //! The clock of an ephemeral node.
 
-use trine_common::gateway::test_clock::{AHEAD_MS_MAX, Advanced};
+use trine_gateway::test_clock::{AHEAD_MS_MAX, Advanced};
 use trine_protocol::{Error, ErrorCode};
 
 use super::form::{Form, NUMBER, plain};

@@ -2,15 +2,15 @@
 //!
 //! The asked node asks the others, because a client may reach only that one.
 
-use trine_common::clock;
-use trine_common::findings::queues::{Problem, ProblemKind, Survey};
-use trine_common::findings::{self, Answers, Evidence, Finding, Severity, queues};
-use trine_common::gateway::inquiry::{ClientPermissions, Granted, GroupCounts, Inquired, Question, Report};
-use trine_common::metrics::REQUEST_SECONDS;
+use trine_diagnostics::queues::{self, Problem, ProblemKind, Survey};
+use trine_diagnostics::{Answers, Evidence, Finding, Severity};
+use trine_gateway::inquiry::{ClientPermissions, Granted, GroupCounts, Inquired, Question, Report};
 use trine_protocol::cache::{Explain, Explained, HomeView, Transition};
 use trine_protocol::cluster::{CheckPermissions, GroupStatus, NodeAddresses, PermissionsChecked, PlacementShown};
 use trine_protocol::limits::LIST_MAX;
 use trine_protocol::{Error, ErrorCode, Request};
+use trine_runtime::clock;
+use trine_telemetry::metrics::REQUEST_SECONDS;
 
 use super::cache::KEY;
 use super::common::PAIR;
@@ -89,7 +89,7 @@ answers! {
     };
     REPLICA = ReplicaSummary(view: GroupStatus) {
         group: GROUP;
-        role: ROLE, "Its role." => findings::role(view.role);
+        role: ROLE, "Its role." => trine_diagnostics::role(view.role);
         applied: NUMBER, "The last entry that it has applied." => view.applied_index;
     };
     REQUESTS = RequestCounts(command: String, buckets: Vec<u64>) {
@@ -102,7 +102,7 @@ answers! {
     };
     NODE_SUMMARY = NodeSummary(node: NodeSummary) {
         node: NODE => node.listed.node;
-        standing: STANDING, "Its part in the cluster." => findings::standing(node.listed.standing);
+        standing: STANDING, "Its part in the cluster." => trine_diagnostics::standing(node.listed.standing);
         client: TEXT, "`host:port` of the native protocol." => node.listed.client;
         http: TEXT, "`host:port` of REST." => node.listed.http;
         zone?: TEXT, "Its zone, if it votes and has one.";
@@ -257,16 +257,16 @@ async fn show(caller: Caller<'_>, question: Question, with_queues: bool) -> Resu
     let mut survey = Survey::default();
     if with_queues {
         survey = queues::examine(caller.node, &answers, queues::AGE_MS_DEFAULT).await;
-        survey.findings.extend(findings::workers::examine(caller.node, &answers).await.findings);
+        survey.findings.extend(trine_diagnostics::workers::examine(caller.node, &answers).await.findings);
         // `true`: the findings name some keys, if the client may look at them.
-        survey.findings.extend(findings::owners::examine(caller.node, &answers, true).await);
+        survey.findings.extend(trine_diagnostics::owners::examine(caller.node, &answers, true).await);
     }
     let vitals_of = |report: &Report| Some((report.status.node.clone(), report.activity.as_ref()?.vitals.clone()));
     let vitals = reports.iter().filter_map(vitals_of).collect();
-    let placement = &findings::placement::show(caller.node).await;
+    let placement = &trine_diagnostics::placement::show(caller.node).await;
     let evidence =
         Evidence { placement, answers: &answers, vitals: &vitals, now: clock::wall_seconds(), backup_age_ms: None };
-    let findings = findings::judge(&evidence, std::mem::take(&mut survey.findings));
+    let findings = trine_diagnostics::judge(&evidence, std::mem::take(&mut survey.findings));
     let mut problems: Vec<_> = findings.iter().map(|finding| finding.text.clone()).collect();
     let warnings = problems.split_off(findings.partition_point(|finding| finding.severity == Severity::Problem));
     Ok(Cluster {
@@ -297,7 +297,7 @@ fn node_summary(
         zone: placed.map(|placed| placed.zone.clone()).unwrap_or_default(),
         version: version.cloned().unwrap_or_default(),
         uptime_ms: status.map(|status| status.uptime_ms),
-        not_ready: status.and_then(|status| findings::state(answers, status)),
+        not_ready: status.and_then(|status| trine_diagnostics::state(answers, status)),
         replicas: status.map(|status| status.groups.clone()).unwrap_or_default(),
         requests: report.and_then(|report| Some(report.activity.as_ref()?.requests.clone())).unwrap_or_default(),
         cache_reads: report.and_then(|report| report.activity.as_ref()?.reads),
@@ -306,11 +306,11 @@ fn node_summary(
 
 fn group_summary(own_view: &GroupStatus, reports: &[Report], answers: &Answers) -> GroupSummary {
     let group = own_view.group;
-    let newest = findings::newest(answers, group).unwrap_or(own_view);
+    let newest = trine_diagnostics::newest(answers, group).unwrap_or(own_view);
     let leader = newest.leader.clone().unwrap_or_default();
     let activity = report_of(reports, &leader).and_then(|report| report.activity.as_ref());
     let counts = activity.and_then(|activity| activity.groups.get(group as usize)).copied();
-    let committed = findings::views(answers, group).map(|view| view.commit_index).max().unwrap_or(0);
+    let committed = trine_diagnostics::views(answers, group).map(|view| view.commit_index).max().unwrap_or(0);
     GroupSummary { group, leader, term: newest.term, committed, counts }
 }
 

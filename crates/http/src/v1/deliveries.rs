@@ -2,7 +2,6 @@
 
 use bytes::Bytes;
 use futures_util::future::join;
-use trine_core::node::claim::Won;
 use trine_protocol::limits::{
     BACK_OFF_MS_MAX, BATCH_MAX, CONSUMER_BYTES_MAX, HEADERS_MAX, VISIBILITY_MS_DEFAULT, VISIBILITY_MS_MAX, WAIT_MS_MAX,
 };
@@ -14,9 +13,7 @@ use trine_protocol::queue::{
     Nacked, QueueReceipt, Receipt, Suspicion, Transact,
 };
 use trine_protocol::{Error, ErrorCode};
-
-use crate::http::reply::Effect;
-use crate::receipt;
+use trine_replica::claim::Won;
 
 use super::common::{ATOMIC, DELIVERY, ENCODING, ID, IF_TOKEN, QUEUE, RECEIPT, TTL_MS, read_receipt};
 use super::error::{ERROR, FAILED, failed, refusal};
@@ -25,6 +22,8 @@ use super::node::Caller;
 use super::policy::BACK_OFF;
 use super::queries::STATES;
 use super::shape::Kind;
+use crate::http::reply::Effect;
+use crate::receipt;
 
 pub(super) const CONSUMER: Form = nonempty(CONSUMER_BYTES_MAX);
 pub(super) const BODY: Form = DATA.about("The body.");

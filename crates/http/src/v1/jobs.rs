@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use trine_common::clock;
 use trine_protocol::Error;
 use trine_protocol::limits::{BATCH_MAX, JOIN_MEMBERS_MAX, PARTITIONS_MAX, TTL_MS_MAX, WAIT_MS_MAX};
 use trine_protocol::operations::{self, Job, Joined, MemberPage, PROGRESS_MS_DEFAULT};
@@ -12,6 +11,7 @@ use trine_protocol::queue::{
     Held, Hold, JobPlace, JobState, JoinLine, LimitBy, ListMembers, MemberLine, QueueReceipt, ShowJobs, Snooze,
     Snoozed, Submit, WhichJob,
 };
+use trine_runtime::clock;
 
 use super::common::{DELIVERY, ENCODING, ID, NAME, PARTITION, QUEUE, RECEIPT, TTL_MS, read_receipt};
 use super::form::{DATA, FLAG, Form, NUMBER, TEXT, choice, plain, range};

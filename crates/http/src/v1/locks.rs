@@ -1,6 +1,5 @@
 //! Locks, semaphores and fences.
 
-use trine_core::node::claim::Claim;
 use trine_protocol::limits::{
     LEASE_MS_MAX, LEFT_BYTES_MAX, LOCK_DELAY_MS_MAX, LOCKS_TOGETHER_MAX, NOTE_BYTES_MAX, PERMITS_MAX, PLACE_MS_MAX,
 };
@@ -11,14 +10,14 @@ use trine_protocol::lock::{
 use trine_protocol::operations::{answer, force_release, unfence_prefix};
 use trine_protocol::queue::{QueueReceipt, Transact};
 use trine_protocol::{Error, Request};
-
-use crate::http::reply::Effect;
+use trine_replica::claim::Claim;
 
 use super::common::{IF_DELIVERY, LOCK, NAME, TOKEN, TTL_MS};
 use super::form::{FLAG, Form, Items, NUMBER, Plain, TEXT, choice, range, text};
 use super::node::Caller;
 use super::shape::Rule;
 use super::transact::guarded;
+use crate::http::reply::Effect;
 
 pub(super) const IDENTITY: Form = TEXT.about("Its identity in the access file, if it has one.");
 pub(super) const RESOURCE: Form = NAME.about("Name of the resource, in the group that gave the token.");

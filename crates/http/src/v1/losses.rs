@@ -1,7 +1,7 @@
 //! Shows what one queue has lately refused or lost. `/v1/cluster/show` has the worst of all queues.
 
-use trine_common::findings::losses::{self, Impact};
-use trine_common::paging;
+use trine_diagnostics::losses::{self, Impact};
+use trine_gateway::paging;
 use trine_protocol::Error;
 use trine_protocol::placement::partition;
 use trine_protocol::queue::{ListLosses, Loss};

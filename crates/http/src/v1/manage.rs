@@ -1,10 +1,10 @@
 //! Administers a whole queue, with all its partitions.
 
-use trine_common::text::feeds;
-use trine_common::text::missing::{if_no_queue, no_queue};
 use trine_protocol::limits::{BATCH_MAX, REDRIVE_MAX};
 use trine_protocol::operations::{self, Progress, Replaced};
 use trine_protocol::queue::{Amend, Amended, Declare, Flow, Purge, QueueLimits, Redrive, RedriveFilter, SetFlow};
+use trine_text::feeds;
+use trine_text::missing::{if_no_queue, no_queue};
 
 use super::common::{OF_QUEUE, QUEUE};
 use super::form::{FLAG, Form, NUMBER, TEXT, range};

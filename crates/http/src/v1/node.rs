@@ -3,15 +3,14 @@
 use std::sync::OnceLock;
 
 use hyper::HeaderMap;
-use trine_common::clock;
 use trine_protocol::operations::ask;
 use trine_protocol::placement::Ring;
 use trine_protocol::{Error, Rpc};
-
-use crate::http::reply::Effect;
-use crate::http::service::RestService;
+use trine_runtime::clock;
 
 use super::json::Encoding;
+use crate::http::reply::Effect;
+use crate::http::service::RestService;
 
 /// The node with the permissions of one client, and the head of its request.
 #[derive(Clone, Copy)]

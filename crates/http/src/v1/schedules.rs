@@ -1,7 +1,6 @@
 //! Schedules, which send a message at recurring times.
 
 use bytes::Bytes;
-use trine_common::text::missing;
 use trine_protocol::Error;
 use trine_protocol::limits::{
     CRON_BYTES_MAX, EVERY_MS_MIN, NAME_BYTES_MAX, SCHEDULE_DATE_MS_MAX, SCHEDULE_NAME_BYTES_MAX, TTL_MS_MAX,
@@ -11,6 +10,7 @@ use trine_protocol::queue::{
     Attributes, CatchUp, ListSchedules, PutSchedule, Schedule, ScheduleChange, ScheduleLine, ScheduleShown,
     ScheduleWindow, Schedules, Submit, Timing,
 };
+use trine_text::missing;
 
 use super::common::{ENCODING, NAME, QUEUE, TTL_MS};
 use super::deliveries::{ATTRIBUTES, BODY};

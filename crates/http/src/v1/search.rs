@@ -1,12 +1,12 @@
 //! Finds messages, counts them by their cause, and removes or retries exactly those that were counted.
 
-use trine_common::clock;
 use trine_protocol::Error;
 use trine_protocol::limits::{BATCH_MAX, REASON_BYTES_MAX, UNIQUE_KEY_BYTES_MAX};
 use trine_protocol::operations::{self, Changed, Cursor, Searched};
 use trine_protocol::queue::{
     CauseGroup, FoundMessage, MessageFailure, MessageFilter, SearchMessages, SearchState, StepFilter, StepWait, Wanted,
 };
+use trine_runtime::clock;
 
 use super::common::{ENCODING, ID, NAME, PARTITION, QUEUE};
 use super::form::{Form, NUMBER, TEXT, choice, nonempty, plain, range};

@@ -1,6 +1,6 @@
 //! Publishes to topics, and manages their subscriptions.
 
-use trine_common::paging::Listing;
+use trine_gateway::paging::Listing;
 use trine_protocol::Error;
 use trine_protocol::limits::{BATCH_MAX, LEASE_MS_MAX, ROUTING_KEY_BYTES_MAX, SESSION_MS_MIN, TOPIC_FILTERS_MAX};
 use trine_protocol::operations::{self, Deleted, Publication};

@@ -1,6 +1,6 @@
 //! The numbers behind the metrics: what was done to locks, and how long each was held.
 
-use trine_base::ids::At;
+use trine_primitives::ids::At;
 use trine_protocol::lock::{Acquire, Release, Renew};
 
 use crate::{Caller, Command, Counts, EndedGrant, MEASUREMENTS_MAX, State};

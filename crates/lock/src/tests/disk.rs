@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use trine_base::record::Change;
+use trine_primitives::record::Change;
 
 use crate::{Bounds, State};
 

@@ -1,6 +1,6 @@
 //! A minimum hold time passes while log time stands still, as it does in an outage or in a backup.
 
-use trine_base::ids::At;
+use trine_primitives::ids::At;
 use trine_protocol::lock::{Acquire, HoldAtLeast, Release};
 
 use crate::{Caller, Command, State};

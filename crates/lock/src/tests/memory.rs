@@ -1,7 +1,7 @@
 //! Measures the memory that a lock takes, as reported by the operating system.
 
-use trine_base::ids::At;
-use trine_base::testing::{in_own_process, resident_bytes, short_or_full};
+use trine_primitives::ids::At;
+use trine_primitives::testing::{in_own_process, resident_bytes, short_or_full};
 use trine_protocol::lock::Acquire;
 
 use crate::{Caller, Command, State};

@@ -3,7 +3,7 @@
 //! this from the end of each grant and the time.
 
 use proptest::prelude::*;
-use trine_base::ids::At;
+use trine_primitives::ids::At;
 use trine_protocol::lock::{Acquire, Granted, Release, Released, Renew};
 use trine_protocol::{Error, ErrorCode};
 

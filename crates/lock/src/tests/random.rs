@@ -7,8 +7,8 @@
 use std::collections::BTreeMap;
 
 use proptest::prelude::*;
-use trine_base::ids::At;
-use trine_base::testing::short_or_full;
+use trine_primitives::ids::At;
+use trine_primitives::testing::short_or_full;
 use trine_protocol::lock::{Acquire, AcquireInLine, Cancel, ForceRelease, Mode, Release, Renew};
 
 use super::disk::Disk;

@@ -2,8 +2,8 @@
 //! invariants.
 
 use proptest::prelude::*;
-use trine_base::ids::At;
-use trine_base::record::encode;
+use trine_primitives::ids::At;
+use trine_primitives::record::encode;
 use trine_protocol::lock::Mode;
 
 use crate::State;

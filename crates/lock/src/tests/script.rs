@@ -4,8 +4,8 @@
 use std::error::Error;
 use std::fmt::Write as _;
 
-use trine_base::ids::At;
-use trine_base::ledger::{Identity, Payer, Table, Terms};
+use trine_primitives::ids::At;
+use trine_primitives::ledger::{Identity, Payer, Table, Terms};
 use trine_protocol::limits::WAIT_MS_FOREVER;
 use trine_protocol::lock::{
     Acquire, Cancel, Fence, FenceFor, ForceRelease, ForceReleaseSeen, HoldAtLeast, KeepPlace, ListFences, Mode,
@@ -300,7 +300,7 @@ impl Runner {
 
     fn checkpoint(&mut self) -> String {
         let changes = self.disk.checkpoint(&mut self.state);
-        let one = |change: &trine_base::record::Change| match &change.value {
+        let one = |change: &trine_primitives::record::Change| match &change.value {
             Some(value) => {
                 let mut alone = State::default();
                 alone.restore(&change.key, value).unwrap();
@@ -472,5 +472,8 @@ fn run_script(path: &std::path::Path) {
 
 #[test]
 fn scripts_added_since_the_build() {
-    trine_base::testing::run_new_scripts(&trine_base::testing::scripts(env!("CARGO_MANIFEST_DIR"), 120), run_script);
+    trine_primitives::testing::run_new_scripts(
+        &trine_primitives::testing::scripts(env!("CARGO_MANIFEST_DIR"), 120),
+        run_script,
+    );
 }

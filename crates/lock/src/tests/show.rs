@@ -205,7 +205,7 @@ pub(super) fn fences(page: &trine_protocol::lock::FencePage) -> String {
     if text.is_empty() { "no fences\n".into() } else { text }
 }
 
-pub(super) fn usage(usage: impl Iterator<Item = trine_base::ledger::Usage>) -> String {
+pub(super) fn usage(usage: impl Iterator<Item = trine_primitives::ledger::Usage>) -> String {
     let mut text = String::new();
     for part in usage.filter(|part| !part.identity.is_nobody()) {
         writeln!(text, "{} pays for {} {}", part.identity, part.own, part.fill.table).unwrap();

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use trine_base::bugs::{self, Bug};
-use trine_base::ids::{At, Index};
-use trine_base::refusal::check_name;
+use trine_primitives::bugs::{self, Bug};
+use trine_primitives::ids::{At, Index};
+use trine_primitives::refusal::check_name;
 use trine_protocol::queue::{
     Ack, AckBatch, AckMany, AckWhich, Acked, AckedBatch, AckedMany, JobState, Receipt, RefusedMessages, RefusedReceipt,
 };

@@ -7,9 +7,9 @@
 
 use std::collections::BTreeSet;
 
-use trine_base::bugs::{self, Bug};
-use trine_base::ids::{At, Index};
-use trine_base::refusal::{check_name, invalid};
+use trine_primitives::bugs::{self, Bug};
+use trine_primitives::ids::{At, Index};
+use trine_primitives::refusal::{check_name, invalid};
 use trine_protocol::Error;
 use trine_protocol::limits::{PURGE_MAX, REDRIVE_MAX};
 use trine_protocol::queue::{

@@ -12,7 +12,7 @@
 //! A *move task* is a move that a client has started. An *edit* is a job that is sent to replace the one with its
 //! unique key, which is then *outdated*. A called job is *given up* once its caller has gone on without it.
 
-use trine_base::ids::{At, Index};
+use trine_primitives::ids::{At, Index};
 use trine_protocol::queue::{BatchMessage, EnqueueBatch, Submit, Submitted};
 use trine_protocol::{Error, ErrorCode};
 

@@ -18,8 +18,8 @@
 
 use std::collections::BTreeSet;
 
-use trine_base::ids::{At, Index};
-use trine_base::refusal::invalid;
+use trine_primitives::ids::{At, Index};
+use trine_primitives::refusal::invalid;
 use trine_protocol::queue::{
     BatchMessage, Enqueue, EnqueueBatch, EnqueuedBatch, MatchedMessage, Overflow, RefusedMessages, Submitted,
 };

@@ -1,6 +1,6 @@
 //! Commands for one job, which they name by its id or its unique key: cancel it, or run it now.
 
-use trine_base::ids::At;
+use trine_primitives::ids::At;
 use trine_protocol::queue::{CancelJob, JobCancelled, JobReadied, JobState, RunJob};
 use trine_protocol::{Error, ErrorCode};
 

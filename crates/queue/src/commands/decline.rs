@@ -3,7 +3,7 @@
 //! During a rolling deploy, an old worker gets jobs that only a new one knows. That must not use up their attempts. But
 //! a job with a misspelt task must not go round for ever either, so declines are free only for [`DECLINES_FREE_MS`].
 
-use trine_base::ids::{At, Index};
+use trine_primitives::ids::{At, Index};
 use trine_protocol::Error;
 use trine_protocol::queue::{
     ATTEMPTS_DEFAULT, DECLINES_FREE_MS, DeadReason, Decline, Declined, MessageState, Suspicion,

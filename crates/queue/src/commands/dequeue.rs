@@ -1,8 +1,8 @@
 //! Dequeue: delivers ready messages to a consumer. Every command that takes messages ends here.
 
-use trine_base::bugs::{self, Bug};
-use trine_base::ids::At;
-use trine_base::refusal::{check_name, invalid, too_large};
+use trine_primitives::bugs::{self, Bug};
+use trine_primitives::ids::At;
+use trine_primitives::refusal::{check_name, invalid, too_large};
 use trine_protocol::Error;
 use trine_protocol::limits::{BATCH_MAX, CONSUMER_BYTES_MAX, VISIBILITY_MS_MAX};
 use trine_protocol::queue::{AckAndDequeue, AckedBatch, DeadReason, Dequeue, Flow};

@@ -1,8 +1,8 @@
 //! Enqueue: checks that a queue accepts a message, and stores it. Every command that sends a message ends here.
 
-use trine_base::bugs::{self, Bug};
-use trine_base::ids::{At, Index};
-use trine_base::refusal::{check_name, invalid};
+use trine_primitives::bugs::{self, Bug};
+use trine_primitives::ids::{At, Index};
+use trine_primitives::refusal::{check_name, invalid};
 use trine_protocol::limits::{BATCH_MAX, DEDUP_WINDOW_MS_DEFAULT};
 use trine_protocol::queue::{Enqueue, Flow, Overflow, Submitted};
 use trine_protocol::{Error, ErrorCode, Reason};

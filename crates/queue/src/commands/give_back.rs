@@ -6,8 +6,8 @@
 //! # Caveats
 //! - In a fair queue, the delivery has used the turn of its tenant.
 
-use trine_base::bugs::{self, Bug};
-use trine_base::ids::At;
+use trine_primitives::bugs::{self, Bug};
+use trine_primitives::ids::At;
 use trine_protocol::queue::{GiveBack, GivenBack, Receipt, RefusedReceipt};
 use trine_protocol::{Error, ErrorCode};
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use trine_base::ids::At;
+use trine_primitives::ids::At;
 use trine_protocol::queue::{
     AttemptsReported, EraseHistory, HistoryErased, ReportAttempts, RetentionSet, SetRetention,
 };

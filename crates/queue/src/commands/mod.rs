@@ -35,7 +35,7 @@ mod submit;
 mod topics;
 pub(crate) mod transfers;
 
-use trine_base::ids::At;
+use trine_primitives::ids::At;
 use trine_protocol::{Error, Rpc};
 
 use crate::lifecycle::Engine;

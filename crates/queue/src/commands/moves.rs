@@ -9,7 +9,7 @@
 //! A *forwarding record* leads from a job's old id to its copy. A queue's *profile* has its `dead_to` and its tasks,
 //! newest first.
 
-use trine_base::ids::{At, Index};
+use trine_primitives::ids::{At, Index};
 use trine_protocol::limits::MOVES_KEPT_MAX;
 use trine_protocol::queue::{
     CancelMove, IfQueue, MoveByCauseStarted, MoveBySourceStarted, MoveCancelled, MoveStarted, MoveState, MoveTask,

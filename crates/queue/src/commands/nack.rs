@@ -10,7 +10,7 @@
 //! *Marks* pass from one delivery of a message to the next. One of them is the *suspicion* that the message crashes its
 //! consumers: see `scheduling::suspects`.
 
-use trine_base::ids::{At, Index};
+use trine_primitives::ids::{At, Index};
 use trine_protocol::Error;
 use trine_protocol::limits::VISIBILITY_MS_MAX;
 use trine_protocol::queue::{

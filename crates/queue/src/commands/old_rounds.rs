@@ -12,7 +12,7 @@
 //! them.
 
 use serde::{Deserialize, Serialize};
-use trine_base::ids::At;
+use trine_primitives::ids::At;
 use trine_protocol::queue::{JobPlace, JobState, MoveState};
 
 use crate::commands::moves::{is_in_queue, keep_dead_letter, running_task, set_held};

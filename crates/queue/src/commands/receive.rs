@@ -5,8 +5,8 @@
 //! the mark of its attempt while it is in flight and unchanged. A client can repeat an attempt if all its deliveries
 //! still have the mark.
 
-use trine_base::bugs::{self, Bug};
-use trine_base::ids::{At, Index};
+use trine_primitives::bugs::{self, Bug};
+use trine_primitives::ids::{At, Index};
 use trine_protocol::Error;
 use trine_protocol::limits::DEDUP_WINDOW_MS_DEFAULT;
 use trine_protocol::queue::{MessageDates, NewTimeout, Receive, RefusedMessages, Retime, Retimed};

@@ -1,6 +1,6 @@
 //! The commands for schedules, and the entry that sends a schedule's message. `jobs::schedules` keeps the schedules.
 
-use trine_base::ids::At;
+use trine_primitives::ids::At;
 use trine_protocol::Error;
 use trine_protocol::queue::{
     ChangeSchedule, PutSchedule, PutScheduleWithin, ScheduleChanged, SchedulePut, SchedulePutWithin, ScheduleWindow,

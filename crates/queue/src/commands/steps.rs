@@ -3,8 +3,8 @@
 //! A step is a part of a job whose outcome is stored, so that a later delivery need not repeat it. A *call* is a step
 //! that waits for another job. That job may be in any group, so the leader polls for its end.
 
-use trine_base::ids::{At, Index};
-use trine_base::refusal::invalid;
+use trine_primitives::ids::{At, Index};
+use trine_primitives::refusal::invalid;
 use trine_protocol::queue::{
     JobPlace, JobState, JobSteps, Nack, Receipt, Signal, Signalled, StepAction, StepChange, StepHistory, StepKind,
     StepState, TakeStep, UpdateSteps,

@@ -21,9 +21,9 @@
 //! until the holder ends. The *latest time* is `latest_ms` after the first job in a chain of replacements. A
 //! *tombstone* records how a job has ended.
 
-use trine_base::bugs::{self, Bug};
-use trine_base::ids::{At, Index};
-use trine_base::refusal::invalid;
+use trine_primitives::bugs::{self, Bug};
+use trine_primitives::ids::{At, Index};
+use trine_primitives::refusal::invalid;
 use trine_protocol::limits::BATCH_MAX;
 use trine_protocol::queue::{
     FencedSubmitted, JobSent, Member, MessageState, Overflow, SendJob, Submit, SubmitFenced, Submitted, WhichJob,

@@ -1,7 +1,7 @@
 //! The commands for topics and their subscriptions. `jobs::topics` keeps them, and any send publishes.
 
-use trine_base::ids::{At, Index};
-use trine_base::refusal::invalid;
+use trine_primitives::ids::{At, Index};
+use trine_primitives::refusal::invalid;
 use trine_protocol::limits::TOPIC_ADOPTED_MAX;
 use trine_protocol::placement::partition;
 use trine_protocol::queue::{

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use trine_base::ids::Index;
-use trine_base::ledger::Identity;
+use trine_primitives::ids::Index;
+use trine_primitives::ledger::Identity;
 use trine_protocol::limits::{NAME_BYTES_MAX, UNIQUE_KEY_BYTES_MAX};
 use trine_protocol::placement::partition;
 use trine_protocol::queue::{AttemptReport, Header, JobPlace, JobState, SCHEDULE_HEADER, StepRecord};

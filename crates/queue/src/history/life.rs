@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use trine_base::ids::Index;
+use trine_primitives::ids::Index;
 use trine_protocol::limits::{REASON_BYTES_MAX, RECORDED_ATTEMPTS_MAX};
 use trine_protocol::queue::{
     AttemptRecord, AttemptReport, JobRecord, JobState, StepKind, StepLine, StepRecord, StepState,

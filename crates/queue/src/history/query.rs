@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use trine_base::ids::Index;
+use trine_primitives::ids::Index;
 use trine_protocol::limits::REASON_BYTES_MAX;
 use trine_protocol::placement::partition;
 use trine_protocol::queue::{JobFilter, JobRecord, StepState};

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use trine_base::ledger::Identity;
+use trine_primitives::ledger::Identity;
 use trine_protocol::placement::partition;
 use trine_protocol::queue::Retention;
 

@@ -1,6 +1,6 @@
 //! Shows jobs. Their times are elapsed times.
 
-use trine_base::ids::Index;
+use trine_primitives::ids::Index;
 use trine_protocol::Error;
 use trine_protocol::queue::{
     About, Cause, JobBrief, JobMoves, JobRun, JobShown, JobState, JobsShown, ShowJobs, Suspicion, WhichJob,

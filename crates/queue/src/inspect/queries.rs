@@ -1,6 +1,6 @@
 //! Totals for metrics, lists of queues, and pages of messages.
 
-use trine_base::ids::Index;
+use trine_primitives::ids::Index;
 use trine_protocol::Error;
 use trine_protocol::limits::QUEUES_LISTED_MAX;
 use trine_protocol::queue::{

@@ -3,8 +3,8 @@
 //! A part never calls the lifecycle or another part, and never changes the state of a message. It changes its own
 //! tables, and returns an [`Effect`] for anything else that has to happen.
 
-use trine_base::ids::Index;
-use trine_base::ledger::Usage;
+use trine_primitives::ids::Index;
+use trine_primitives::ledger::Usage;
 use trine_protocol::queue::JobState;
 
 use super::keys::{HeldSlotKey, LimitKey};

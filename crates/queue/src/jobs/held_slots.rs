@@ -16,8 +16,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
-use trine_base::ids::Index;
-use trine_base::ledger::{Identity, Table};
+use trine_primitives::ids::Index;
+use trine_primitives::ledger::{Identity, Table};
 use trine_protocol::queue::{LimitBy, Receipt};
 
 use super::event::{Effect, Effects, JobEvent, JobRef, Part};

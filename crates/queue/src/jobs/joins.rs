@@ -21,10 +21,10 @@
 use std::ops::RangeInclusive;
 
 use serde::{Deserialize, Serialize};
-use trine_base::bugs::{self, Bug};
-use trine_base::ids::Index;
-use trine_base::ledger::{Fill, Identity, Table, Usage};
-use trine_base::refusal::invalid;
+use trine_primitives::bugs::{self, Bug};
+use trine_primitives::ids::Index;
+use trine_primitives::ledger::{Fill, Identity, Table, Usage};
+use trine_primitives::refusal::invalid;
 use trine_protocol::Error;
 use trine_protocol::limits::{JOIN_OPEN_MS_DEFAULT, MEMBERS_LISTED_MAX};
 use trine_protocol::queue::{JobState, Join, JoinLine, MemberLine, Members, MessageState, OnCancelled, OnDead};

@@ -1,7 +1,7 @@
 //! The keys of rows that several parts, or their effects, refer to.
 
 use serde::{Deserialize, Serialize};
-use trine_base::ids::Index;
+use trine_primitives::ids::Index;
 use trine_protocol::queue::LimitBy;
 
 use crate::store::Store;

@@ -5,7 +5,7 @@
 //! - A maximum in flight. That also counts *held slots*: cancelled jobs whose workers may still run (`held_slots`).
 //! - The deletion of the queue (`tasks`).
 
-use trine_base::ids::Index;
+use trine_primitives::ids::Index;
 use trine_protocol::queue::LimitBy;
 use trine_protocol::{Error, ErrorCode};
 

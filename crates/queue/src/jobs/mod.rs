@@ -54,8 +54,8 @@ use streams::Streams;
 use tasks::BackgroundTasks;
 use tombstones::Tombstones;
 use topics::Topics;
-use trine_base::ids::Index;
-use trine_base::record::BadRecord;
+use trine_primitives::ids::Index;
+use trine_primitives::record::BadRecord;
 use unique_keys::UniqueKeys;
 
 use crate::store::Store;

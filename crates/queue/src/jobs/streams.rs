@@ -10,7 +10,7 @@
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
-use trine_base::ids::At;
+use trine_primitives::ids::At;
 use trine_protocol::small_code::CollectByInsert;
 
 use super::event::{Effects, JobEvent, JobRef, Part};

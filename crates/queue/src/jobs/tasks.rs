@@ -5,7 +5,7 @@
 //! - A queue has at most one task of each kind. Starting it again restarts it from the beginning.
 
 use serde::{Deserialize, Serialize};
-use trine_base::ids::Index;
+use trine_primitives::ids::Index;
 use trine_protocol::{Error, ErrorCode};
 
 use super::event::{Effects, JobEvent, JobRef, Part};

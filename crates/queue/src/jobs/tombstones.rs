@@ -7,8 +7,8 @@
 //! - A job with a tombstone is in no queue.
 
 use serde::{Deserialize, Serialize};
-use trine_base::ids::Index;
-use trine_base::ledger::{Identity, Table};
+use trine_primitives::ids::Index;
+use trine_primitives::ledger::{Identity, Table};
 use trine_protocol::limits::ENDING_MS_DEFAULT;
 use trine_protocol::phrases;
 use trine_protocol::queue::JobState;

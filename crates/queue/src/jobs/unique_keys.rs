@@ -13,7 +13,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use trine_base::ids::Index;
+use trine_primitives::ids::Index;
 
 use super::event::{Effect, Effects, JobEvent, JobRef, Part};
 use crate::store::Store;

@@ -3,8 +3,8 @@
 //! A move can be under way when the level rises. Its next round then sends the same copy under a new prefix or in a
 //! stream, and the target must still see that it is a duplicate.
 
-use trine_base::ids::{At, Index};
-use trine_base::record;
+use trine_primitives::ids::{At, Index};
+use trine_primitives::record;
 use trine_protocol::queue::MOVED_DEDUP_PREFIX;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 

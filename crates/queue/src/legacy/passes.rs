@@ -12,7 +12,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use trine_base::record::{self, Change};
+use trine_primitives::record::{self, Change};
 
 use crate::store::lanes::{Lanes, Standing};
 use crate::store::queues::Queue;

@@ -15,7 +15,7 @@
 
 use std::num::NonZeroU32;
 
-use trine_base::ids::{At, Index};
+use trine_primitives::ids::{At, Index};
 use trine_protocol::queue::{Attempt, AttemptEnd, DeadReason};
 
 use super::Engine;

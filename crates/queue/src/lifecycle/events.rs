@@ -3,7 +3,7 @@
 //! An effect can cause further events, for example when the end of a job wakes its caller. The recursion is shallow,
 //! because no effect ends a job that others wait for, except by its time to live.
 
-use trine_base::ids::Index;
+use trine_primitives::ids::Index;
 use trine_protocol::queue::{JobState, Receipt};
 
 use super::Engine;

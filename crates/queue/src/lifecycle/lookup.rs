@@ -1,8 +1,8 @@
 //! Finds the job or the delivery that a command names, or says why there is none.
 
-use trine_base::bugs::{self, Bug};
-use trine_base::ids::Index;
-use trine_base::refusal::invalid;
+use trine_primitives::bugs::{self, Bug};
+use trine_primitives::ids::Index;
+use trine_primitives::refusal::invalid;
 use trine_protocol::queue::{CANCELLED, JobState, QueueReceipt, Receipt, WhichJob};
 use trine_protocol::{Error, ErrorCode};
 

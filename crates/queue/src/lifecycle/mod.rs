@@ -36,7 +36,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 pub use records::Finishing;
-use trine_base::ids::Index;
+use trine_primitives::ids::Index;
 use trine_protocol::queue::JobState;
 
 use crate::jobs::Jobs;

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use trine_base::ids::Index;
+use trine_primitives::ids::Index;
 use trine_protocol::queue::{JobState, MessageState};
 
 use super::Engine;

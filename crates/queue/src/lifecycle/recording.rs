@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use trine_base::ids::Index;
+use trine_primitives::ids::Index;
 use trine_protocol::limits::RECORDED_BYTES_MAX;
 use trine_protocol::queue::{AttemptReport, JobPlace, JobState};
 

@@ -6,8 +6,8 @@
 use std::collections::BTreeSet;
 use std::ops::Bound;
 
-use trine_base::ids::Index;
-use trine_base::record::{self, BadRecord, Change};
+use trine_primitives::ids::Index;
+use trine_primitives::record::{self, BadRecord, Change};
 
 use super::Engine;
 use crate::scheduling::Origin;

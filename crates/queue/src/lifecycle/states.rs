@@ -4,7 +4,7 @@
 //! flight. The *parts* are the features in `jobs`, which `emit` tells of each change. A *blocked* job is delayed with a
 //! deadline that never comes, until another job lets it go on.
 
-use trine_base::ids::{At, Index};
+use trine_primitives::ids::{At, Index};
 use trine_protocol::queue::{AttemptEnd, Cause, DeadLetter, DeadReason, Expired, JobState, MessageState};
 
 use super::Engine;

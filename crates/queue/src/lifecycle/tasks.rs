@@ -1,7 +1,7 @@
 //! Does one entry's part of a background task. `jobs::tasks` keeps the tasks and their cursors.
 
-use trine_base::bugs::{self, Bug};
-use trine_base::ids::Index;
+use trine_primitives::bugs::{self, Bug};
+use trine_primitives::ids::Index;
 use trine_protocol::queue::{JobState, LimitBy, MessageState};
 
 use super::Engine;

@@ -8,8 +8,8 @@
 //! - The age limit watches the ready message with the lowest id. If the age of that message was restarted, as by a
 //!   redrive, the messages behind it can expire late, by at most the limit.
 
-use trine_base::bugs::{self, Bug};
-use trine_base::ids::Index;
+use trine_primitives::bugs::{self, Bug};
+use trine_primitives::ids::Index;
 use trine_protocol::queue::{DeadReason, MessageState};
 
 use super::Engine;

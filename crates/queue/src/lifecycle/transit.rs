@@ -2,7 +2,7 @@
 //!
 //! The parts get no event for either, because to them the job is still what it was.
 
-use trine_base::ids::Index;
+use trine_primitives::ids::Index;
 use trine_protocol::queue::{DeadReason, JobState};
 
 use super::Engine;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use trine_base::ids::{At, Index};
+use trine_primitives::ids::{At, Index};
 
 use super::Engine;
 use crate::jobs::moves::DEAD_LETTERS;

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use trine_base::ids::{At, Index};
+use trine_primitives::ids::{At, Index};
 use trine_protocol::queue::Moment;
 
 #[derive(Clone, Debug, Default)]

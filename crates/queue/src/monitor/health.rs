@@ -3,7 +3,7 @@
 //! The window counts attempts and not time, because a queue whose jobs all back off for an hour makes no attempt in that
 //! hour.
 
-use trine_base::ids::Index;
+use trine_primitives::ids::Index;
 use trine_protocol::queue::{Failing, Flow, Looping, QueueHealth};
 
 use crate::store::Store;

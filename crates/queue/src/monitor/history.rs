@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use trine_base::ids::Index;
+use trine_primitives::ids::Index;
 use trine_protocol::limits::{FINISHED_MAX, HISTORIES_MAX, TASKS_MAX, TRAFFIC_SAMPLE_MS};
 use trine_protocol::queue::{
     AttemptReport, FinishedJob, JobState, QueueHistory, Receipt, ShowHistory, TaskFigures, TasksShown, TrafficSample,

@@ -22,7 +22,7 @@ mod tasks;
 
 use changes::Changes;
 use history::Histories;
-use trine_base::ids::Index;
+use trine_primitives::ids::Index;
 use trine_protocol::queue::{FinishedJob, JobState, Receipt};
 
 use crate::store::Store;

@@ -35,7 +35,7 @@ pub(crate) use send::{
 };
 use serde::{Deserialize, Serialize};
 pub use task::task_of_call;
-use trine_base::ids::Index;
+use trine_primitives::ids::Index;
 
 /// The last error of a move task that has had to skip messages, as the entries of feature level 4 store it.
 pub(crate) const SOME_STAY: &str = "some jobs stay: they belong to joins, are too large for the target, or their unique keys are held \

@@ -3,7 +3,7 @@
 //! Its headers carry the job's past. Below feature level 5 it comes in an ordinary batch, in which the prefix of its
 //! deduplication id marks it as a copy.
 
-use trine_base::record;
+use trine_primitives::record;
 use trine_protocol::limits::{ENQUEUE_BATCH_BYTES_MAX, HEADERS_BYTES_MAX, HEADERS_MAX};
 use trine_protocol::queue::{BatchMessage, Header, JobPlace, JobSteps};
 

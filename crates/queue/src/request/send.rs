@@ -1,6 +1,6 @@
 //! Requests that add a message or a job to a queue.
 
-use trine_base::refusal::too_large;
+use trine_primitives::refusal::too_large;
 use trine_protocol::Error;
 use trine_protocol::limits::VALUE_BYTES_MAX;
 use trine_protocol::queue::{
@@ -270,7 +270,7 @@ pub(crate) fn check_body(body: &[u8]) -> Result<(), Error> {
 
 #[cfg(test)]
 mod tests {
-    use trine_base::level;
+    use trine_primitives::level;
 
     use super::*;
 

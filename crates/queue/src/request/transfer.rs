@@ -5,8 +5,8 @@
 //! apply: no variant is renamed, and a new field goes last, with a default.
 
 use serde::{Deserialize, Serialize};
-use trine_base::ids::Index;
-use trine_base::ledger::{Identity, Payer};
+use trine_primitives::ids::Index;
+use trine_primitives::ledger::{Identity, Payer};
 use trine_protocol::Error;
 use trine_protocol::queue::{EnqueueOptions, JobPlace, JobSteps, MoveTask, MovingMessage, WhichJob};
 

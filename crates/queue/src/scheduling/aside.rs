@@ -21,7 +21,7 @@
 //! # Caveats
 //! - If a key gets an order while one of its messages is set aside, later messages may still overtake that one.
 
-use trine_base::ids::Index;
+use trine_primitives::ids::Index;
 use trine_protocol::queue::Flow;
 
 use super::{Order, Origin};

@@ -1,7 +1,7 @@
 //! Reads the order of a queue: which message is next, how many can be delivered, and what is ahead of one.
 
-use trine_base::bugs::{self, Bug};
-use trine_base::ids::Index;
+use trine_primitives::bugs::{self, Bug};
+use trine_primitives::ids::Index;
 use trine_protocol::queue::{Flow, LimitBy};
 
 use crate::jobs::Jobs;

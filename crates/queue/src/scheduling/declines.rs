@@ -6,7 +6,7 @@
 //!
 //! When its delay is over, a message goes to any consumer again. So a wrong guess costs no more than that delay.
 
-use trine_base::ids::Index;
+use trine_primitives::ids::Index;
 
 use super::Order;
 use crate::store::consumers::{Decliners, Hidden, Reason};

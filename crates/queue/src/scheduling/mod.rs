@@ -29,7 +29,7 @@ mod turns;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use trine_base::record::{self, BadRecord, Change};
+use trine_primitives::record::{self, BadRecord, Change};
 
 use crate::jobs::Jobs;
 use crate::legacy::passes::Passes;

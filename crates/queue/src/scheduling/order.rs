@@ -31,8 +31,8 @@
 //! - Of the ready messages with the same key, only the first may be in the lanes, and it is there if and only if the
 //!   key is free.
 
-use trine_base::bugs::{self, Bug};
-use trine_base::ids::Index;
+use trine_primitives::bugs::{self, Bug};
+use trine_primitives::ids::Index;
 use trine_protocol::queue::LimitBy;
 
 use super::{Order, Origin};

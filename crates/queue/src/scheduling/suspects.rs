@@ -25,8 +25,8 @@
 //! - A consumer is known by its name. One without a name, and every `Receive`, gets any message and raises no suspicion.
 //! - Each queue and each partition is judged alone. A worker that serves several asks with `ShowJobs`.
 
-use trine_base::bugs::{self, Bug};
-use trine_base::ids::Index;
+use trine_primitives::bugs::{self, Bug};
+use trine_primitives::ids::Index;
 use trine_protocol::queue::{ATTEMPTS_DEFAULT, Suspicion};
 
 use super::Order;

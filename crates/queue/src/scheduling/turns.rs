@@ -17,8 +17,8 @@
 
 use std::sync::Arc;
 
-use trine_base::bugs::{self, Bug};
-use trine_base::ids::Index;
+use trine_primitives::bugs::{self, Bug};
+use trine_primitives::ids::Index;
 
 use super::{Order, Origin};
 use crate::store::lanes::Standing;

@@ -12,9 +12,9 @@ mod reads;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use trine_base::ids::{At, Index};
-use trine_base::ledger::Ledger;
-use trine_base::record::{BadRecord, Change};
+use trine_primitives::ids::{At, Index};
+use trine_primitives::ledger::Ledger;
+use trine_primitives::record::{BadRecord, Change};
 use trine_protocol::Error;
 use trine_protocol::queue::{Enqueue, EnqueueBatch, Header, Receipt};
 

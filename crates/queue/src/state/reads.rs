@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use trine_base::ids::Index;
-use trine_base::ledger::{Identity, Payer, Usage};
+use trine_primitives::ids::Index;
+use trine_primitives::ledger::{Identity, Payer, Usage};
 use trine_protocol::queue::{
     About, Consumers, DeadCounted, DeadFound, Enqueue, ExplainedQueue, Feeds, FindDead, JobShown, JobState, JobsShown,
     ListFeeds, ListLosses, ListMembers, ListSchedules, ListTopics, Losses, Members, Peek, PeekedMessage, PutSchedule,
@@ -126,7 +126,7 @@ impl State {
     /// # Panics
     /// If one does not hold, which is a bug of this crate.
     pub fn check_invariants(&self) {
-        trine_base::bugs::check_invariants(|| invariants::check(&self.engine));
+        trine_primitives::bugs::check_invariants(|| invariants::check(&self.engine));
     }
 }
 

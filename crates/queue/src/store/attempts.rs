@@ -1,6 +1,6 @@
 //! Which of the last 64 attempts of a queue have failed. `monitor::health` judges the queue by them.
 
-use trine_base::ids::Index;
+use trine_primitives::ids::Index;
 
 /// After so long without a failure, the earlier ones count only while messages retry.
 const QUIET_MS: u64 = 300_000;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
-use trine_base::ids::Index;
+use trine_primitives::ids::Index;
 
 /// Consecutive ids in one bucket: the bits of a word.
 pub(crate) const BUCKET_INDICES: u64 = 64;

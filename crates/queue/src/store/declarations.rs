@@ -4,8 +4,8 @@
 //! first message has the default policy, and vanishes with its last message.
 
 use serde::{Deserialize, Serialize, Serializer};
-use trine_base::bugs::{self, Bug};
-use trine_base::refusal::invalid;
+use trine_primitives::bugs::{self, Bug};
+use trine_primitives::refusal::invalid;
 use trine_protocol::queue::{Flow, IfQueue, Policy, QueueLimits};
 use trine_protocol::{Error, ErrorCode};
 

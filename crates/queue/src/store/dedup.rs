@@ -14,9 +14,9 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use trine_base::ids::Index;
-use trine_base::ledger::{Fill, Identity, Ledger, Table};
-use trine_base::record::{self, BadRecord, Change};
+use trine_primitives::ids::Index;
+use trine_primitives::ledger::{Fill, Identity, Ledger, Table};
+use trine_primitives::record::{self, BadRecord, Change};
 use trine_protocol::{Error, ErrorCode};
 
 use super::dedup_stream::StreamId;

@@ -4,7 +4,7 @@
 use std::num::NonZeroU32;
 
 use serde::{Deserialize, Serialize, Serializer};
-use trine_base::ids::Index;
+use trine_primitives::ids::Index;
 use trine_protocol::queue::Suspicion;
 
 use super::isolation::Sharing;

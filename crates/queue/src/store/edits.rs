@@ -15,7 +15,7 @@
 //! - Its new partition has had edits for more than [`KEYS_MAX`] keys since the change.
 
 use serde::{Deserialize, Serialize};
-use trine_base::ids::Index;
+use trine_primitives::ids::Index;
 use xxhash_rust::xxh3::xxh3_64;
 
 /// The keys that one name remembers, which take 16 KiB. Replicas must agree on it: another number needs a new feature

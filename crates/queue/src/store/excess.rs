@@ -4,7 +4,7 @@
 //! dead-letter queue. To prevent that, what it has too much there counts towards its quota here.
 
 use serde::{Deserialize, Serialize};
-use trine_base::ledger::{Fill, Identity, Payer, Table};
+use trine_primitives::ledger::{Fill, Identity, Payer, Table};
 use trine_protocol::phrases::OVER_QUOTA;
 use trine_protocol::{Error, ErrorCode};
 

@@ -1,6 +1,6 @@
 //! The replicated part of the history of jobs: what is kept, and what was erased.
 
-use trine_base::ids::Index;
+use trine_primitives::ids::Index;
 
 use super::Store;
 use super::side_table::Row;

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
 
-use trine_base::ledger::Identity;
+use trine_primitives::ledger::Identity;
 use trine_protocol::queue::QueueTraffic;
 
 use crate::time::Instants;

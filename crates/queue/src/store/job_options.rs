@@ -1,7 +1,7 @@
 //! The options of a message that was sent as a job. The parts in `jobs` read them to learn which of them a job uses.
 
 use serde::{Deserialize, Serialize, Serializer};
-use trine_base::ids::Index;
+use trine_primitives::ids::Index;
 
 use super::side_table::Row;
 

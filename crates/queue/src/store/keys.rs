@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use trine_base::ids::Index;
+use trine_primitives::ids::Index;
 
 use super::positions::KeyPositions;
 

@@ -321,7 +321,7 @@ fn order_key(name: &str, standing: Standing, first: Position) -> (Standing, Opti
 
 #[cfg(test)]
 mod tests {
-    use trine_base::ids::Index;
+    use trine_primitives::ids::Index;
 
     use super::*;
 

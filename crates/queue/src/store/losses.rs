@@ -4,7 +4,7 @@
 //! with its last expired message.
 
 use serde::{Deserialize, Serialize};
-use trine_base::ledger::{Identity, Table};
+use trine_primitives::ledger::{Identity, Table};
 use trine_protocol::limits::LOSS_SHOWN_MS;
 use trine_protocol::queue::{Flow, Loss};
 use trine_protocol::words::{counted, span};

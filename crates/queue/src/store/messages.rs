@@ -4,8 +4,8 @@
 
 use std::collections::BTreeSet;
 
-use trine_base::bugs::{self, Bug};
-use trine_base::ids::Index;
+use trine_primitives::bugs::{self, Bug};
+use trine_primitives::ids::Index;
 use trine_protocol::queue::{ATTEMPTS_DEFAULT, Attempt, AttemptEnd, BackOff, DeadLetter, DeliveryTerms, MessageState};
 
 use super::Store;

@@ -84,8 +84,8 @@ use side_table::SideTable;
 use table::{Message, Slot, Table};
 use tracked::Tracked;
 use transit::InTransit;
-use trine_base::ids::{At, Index};
-use trine_base::ledger::{Identity, Ledger};
+use trine_primitives::ids::{At, Index};
+use trine_primitives::ledger::{Identity, Ledger};
 use trine_protocol::limits::DEQUEUE_BYTES_MAX;
 use trine_protocol::queue::QueueLimits;
 

@@ -19,9 +19,9 @@
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize, Serializer};
-use trine_base::ids::Index;
-use trine_base::ledger::{Identity, Ledger, Table};
-use trine_base::record::{self, Change};
+use trine_primitives::ids::Index;
+use trine_primitives::ledger::{Identity, Ledger, Table};
+use trine_primitives::record::{self, Change};
 use trine_protocol::placement::{partition, partition_of};
 use trine_protocol::{Error, ErrorCode};
 

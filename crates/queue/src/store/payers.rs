@@ -1,4 +1,4 @@
-//! Who pays for each message and each queue: see [`trine_base::ledger`].
+//! Who pays for each message and each queue: see [`trine_primitives::ledger`].
 //!
 //! The sender pays for a message. The identity whose message or declaration created a queue pays for the queue until it
 //! is gone. Both are kept apart from the messages and queues, so that those take no more memory without an access file.
@@ -10,8 +10,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
-use trine_base::ids::Index;
-use trine_base::ledger::{Fill, Identity, Table, Usage};
+use trine_primitives::ids::Index;
+use trine_primitives::ledger::{Fill, Identity, Table, Usage};
 use trine_protocol::limits::HEADERS_BYTES_MAX;
 use trine_protocol::queue::Header;
 use trine_protocol::{Error, ErrorCode, Reason};

@@ -1,7 +1,7 @@
 //! Describes messages as clients see them. The caller fills in bodies and headers, which are on disk.
 
 use bytes::Bytes;
-use trine_base::ids::Index;
+use trine_primitives::ids::Index;
 use trine_protocol::cause::has_cause;
 use trine_protocol::queue::{AttemptEnd, DeadReason, DeliveryTerms, MessageState, PeekedMessage};
 

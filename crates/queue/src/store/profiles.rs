@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use std::ops::Bound;
 
 use serde::{Deserialize, Serialize};
-use trine_base::ledger::{Fill, Identity, Payer, Table, Usage};
-use trine_base::record;
+use trine_primitives::ledger::{Fill, Identity, Payer, Table, Usage};
+use trine_primitives::record;
 use trine_protocol::Error;
 use trine_protocol::queue::{Header, MoveTask, Profile};
 use trine_protocol::small_code::CollectByInsert;

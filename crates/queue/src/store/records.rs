@@ -5,9 +5,9 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use trine_base::ids::Index;
-use trine_base::ledger::Table;
-use trine_base::record::{self, BadRecord, Change};
+use trine_primitives::ids::Index;
+use trine_primitives::ledger::Table;
+use trine_primitives::record::{self, BadRecord, Change};
 use trine_protocol::queue::Suspicion;
 
 use super::Store;

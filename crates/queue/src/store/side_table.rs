@@ -9,8 +9,8 @@ use std::ops::RangeBounds;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use trine_base::ledger::{Identity, Ledger, Table};
-use trine_base::record::{self, BadRecord, Change, prefix};
+use trine_primitives::ledger::{Identity, Ledger, Table};
+use trine_primitives::record::{self, BadRecord, Change, prefix};
 
 use super::stored::{self, Kind};
 use super::tracked::Tracked;

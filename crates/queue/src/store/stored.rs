@@ -39,9 +39,9 @@
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
-use trine_base::ids::Index;
-use trine_base::ledger::Identity;
-use trine_base::record::{self, BadRecord};
+use trine_primitives::ids::Index;
+use trine_primitives::ledger::Identity;
+use trine_primitives::record::{self, BadRecord};
 use trine_protocol::limits::{NAME_BYTES_MAX, VALUE_BYTES_MAX};
 
 use super::bitmap::BUCKET_INDICES;

@@ -7,7 +7,7 @@
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
 
-use trine_base::ids::Index;
+use trine_primitives::ids::Index;
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::bitmap::{bit_of, bucket_of, first_above, ids_of, last_below};

@@ -11,7 +11,7 @@
 //! The mark is in the body, because only that passes unchanged through older nodes, outboxes, schedules and topics.
 
 use serde::{Deserialize, Serialize};
-use trine_base::ids::Index;
+use trine_primitives::ids::Index;
 use trine_protocol::queue::{ATTEMPTS_DEFAULT, BACK_OFF_DEFAULT, BackOff};
 
 use super::Store;

@@ -1,6 +1,6 @@
 //! Builds small stores for the unit tests of the parts in `jobs`.
 
-use trine_base::ids::Index;
+use trine_primitives::ids::Index;
 
 use super::Store;
 use super::delivery::Delivery;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::Deref;
 
-use trine_base::record::{self, Change};
+use trine_primitives::record::{self, Change};
 
 /// A `BTreeMap` whose changes can be written as records.
 #[derive(Clone, Debug)]

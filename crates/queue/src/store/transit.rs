@@ -5,8 +5,8 @@
 //! target refuses the job, it can always go back as it was.
 
 use serde::{Deserialize, Serialize};
-use trine_base::ids::Index;
-use trine_base::record::BadRecord;
+use trine_primitives::ids::Index;
+use trine_primitives::record::BadRecord;
 use trine_protocol::queue::{DeadLetter, MessageState, PeekedMessage};
 
 use super::Store;

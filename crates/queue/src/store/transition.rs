@@ -1,7 +1,7 @@
 //! How far the order of a queue has followed a change of its policy. `scheduling::transition` moves it forward.
 
 use serde::{Deserialize, Serialize};
-use trine_base::ids::Index;
+use trine_primitives::ids::Index;
 use trine_protocol::queue::Policy;
 
 /// Two cursors, one over the messages and one over the keys. It is stored, so a replica that is restored in the middle

@@ -2,7 +2,7 @@
 //! take it. [`QueueLimits::check`](trine_protocol::queue::QueueLimits::check) has those that every feature level
 //! refuses.
 
-use trine_base::refusal::{invalid, too_large};
+use trine_primitives::refusal::{invalid, too_large};
 use trine_protocol::Error;
 use trine_protocol::queue::{Expired, Policy, QueueLimits};
 use trine_protocol::table::Home;

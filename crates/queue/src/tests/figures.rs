@@ -1,7 +1,7 @@
 //! The counters of each queue, rankings against a plain sort, and the bounds of the reads.
 
-use trine_base::ids::At;
-use trine_base::ledger::Payer;
+use trine_primitives::ids::At;
+use trine_primitives::ledger::Payer;
 use trine_protocol::limits::{MESSAGES_EXAMINED_MAX, QUEUES_RANKED_MAX};
 use trine_protocol::queue::{
     Ack, AckWhich, DECLINES_FREE_MS, Decline, DeleteQueue, Dequeue, Enqueue, EnqueueOptions, FindDead, ListLosses,

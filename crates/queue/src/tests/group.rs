@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use trine_base::ids::At;
-use trine_base::ledger::Payer;
+use trine_primitives::ids::At;
+use trine_primitives::ledger::Payer;
 use trine_protocol::queue::{BatchMessage, MessageContent, MessageState, Peek, Peeked, PeekedMessage, TransferRead};
 use trine_protocol::{Error, Request, Response};
 

@@ -1,7 +1,7 @@
 //! Each side table of jobs has a quota for each identity.
 
-use trine_base::ids::At;
-use trine_base::ledger::{Identity, Payer, Table, Terms};
+use trine_primitives::ids::At;
+use trine_primitives::ledger::{Identity, Payer, Table, Terms};
 use trine_protocol::queue::*;
 use trine_protocol::{Error, ErrorCode};
 
@@ -102,8 +102,8 @@ impl Group {
         let (at, key) = (self.next(now_ms), ("0".to_owned(), "q".to_owned()));
         let mut firing = self.state.plan_firing(&key, now_ms + 1, 0).unwrap();
         self.state.authorize(&mut firing, file);
-        let bytes = trine_base::record::encode(&firing);
-        self.state.fire(at, &trine_base::record::decode(&[], &bytes).unwrap());
+        let bytes = trine_primitives::record::encode(&firing);
+        self.state.fire(at, &trine_primitives::record::decode(&[], &bytes).unwrap());
         self.state.show_schedule(&key, now_ms + 1).unwrap().line.runs
     }
 }

@@ -4,8 +4,8 @@
 use std::process::Command as Process;
 
 use bytes::Bytes;
-use trine_base::ids::At;
-use trine_base::testing::{resident_bytes, short_or_full};
+use trine_primitives::ids::At;
+use trine_primitives::testing::{resident_bytes, short_or_full};
 use trine_protocol::queue::{Dequeue, Enqueue};
 
 use crate::{Command, State};

@@ -22,7 +22,7 @@ mod transfers;
 mod twins;
 mod workers;
 
-use trine_base::level;
+use trine_primitives::level;
 
 use crate::{Rules, State};
 

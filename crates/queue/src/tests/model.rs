@@ -5,8 +5,8 @@
 
 use bytes::Bytes;
 use proptest::prelude::*;
-use trine_base::ids::{At, Index};
-use trine_base::testing::short_or_full;
+use trine_primitives::ids::{At, Index};
+use trine_primitives::testing::short_or_full;
 use trine_protocol::queue::{Ack, AckWhich, Acked, Dequeue, Enqueue};
 use trine_protocol::{Error, ErrorCode};
 

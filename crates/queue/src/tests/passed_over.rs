@@ -5,9 +5,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use trine_base::ids::{At, Index};
-use trine_base::random::Random;
-use trine_base::testing::short_or_full;
+use trine_primitives::ids::{At, Index};
+use trine_primitives::random::Random;
+use trine_primitives::testing::short_or_full;
 use trine_protocol::queue::{
     AckMany, Declare, Dequeue, Enqueue, EnqueueOptions, Hold, LimitBy, Nack, Policy, Receipt, Snooze, TenantWeight,
 };

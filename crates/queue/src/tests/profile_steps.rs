@@ -2,7 +2,7 @@
 
 use std::error::Error;
 
-use trine_base::ledger::{Identity, Payer, Table, Terms};
+use trine_primitives::ledger::{Identity, Payer, Table, Terms};
 use trine_protocol::queue::*;
 
 use super::job_steps::Words;

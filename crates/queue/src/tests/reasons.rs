@@ -1,7 +1,7 @@
 //! Sessions store errors, so an error has its reason only from the feature level at which every replica gives it.
 
-use trine_base::ids::At;
-use trine_base::ledger::Payer;
+use trine_primitives::ids::At;
+use trine_primitives::ledger::Payer;
 use trine_protocol::queue::{Enqueue, EnqueueOptions};
 use trine_protocol::{Error, Reason};
 

@@ -1,8 +1,8 @@
 //! Restoring damaged or foreign records gives an error, never a panic, and never a state that breaks its invariants.
 
 use proptest::prelude::*;
-use trine_base::ids::At;
-use trine_base::record::encode;
+use trine_primitives::ids::At;
+use trine_primitives::record::encode;
 use trine_protocol::queue::{
     Ack, AckWhich, Acked, BatchMessage, Declare, Dequeue, Enqueue, EnqueueBatch, EnqueueOptions, Expired, GiveBack,
     Nack, Overflow, Policy, Receipt, Suspicion,

@@ -4,8 +4,8 @@ use std::error::Error;
 use std::fmt::Write as _;
 
 use bytes::Bytes;
-use trine_base::ids::At;
-use trine_base::ledger::Payer;
+use trine_primitives::ids::At;
+use trine_primitives::ledger::Payer;
 use trine_protocol::queue::{
     About, Ack, AckAndDequeue, AckBatch, AckMany, AckWhich, Acked, AckedBatch, AckedMany, Amend, BatchMessage,
     CancelJob, ChangeSchedule, Declare, Declared, Decline, DeleteQueue, Dequeue, Enqueue, EnqueueBatch, EnqueuedBatch,
@@ -607,5 +607,8 @@ fn run_script(path: &std::path::Path) {
 
 #[test]
 fn scripts_added_since_the_build() {
-    trine_base::testing::run_new_scripts(&trine_base::testing::scripts(env!("CARGO_MANIFEST_DIR"), 250), run_script);
+    trine_primitives::testing::run_new_scripts(
+        &trine_primitives::testing::scripts(env!("CARGO_MANIFEST_DIR"), 250),
+        run_script,
+    );
 }

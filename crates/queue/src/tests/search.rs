@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use proptest::prelude::*;
-use trine_base::ids::At;
+use trine_primitives::ids::At;
 use trine_protocol::limits::{FINISHED_MAX, SEARCH_LOOKS_MAX, TASKS_MAX};
 use trine_protocol::queue::*;
 use trine_protocol::{Error, ErrorCode};

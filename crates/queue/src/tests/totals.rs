@@ -1,6 +1,6 @@
 //! The totals for metrics follow every change, and are the same after a restart.
 
-use trine_base::ids::At;
+use trine_primitives::ids::At;
 use trine_protocol::queue::{Ack, AckWhich, Dequeue, Enqueue};
 
 use crate::{Answer, Command, Counts, State, Totals};

@@ -6,9 +6,9 @@
 
 use std::collections::BTreeMap;
 
-use trine_base::bugs::{self, Bug};
-use trine_base::random::Random;
-use trine_base::testing::short_or_full;
+use trine_primitives::bugs::{self, Bug};
+use trine_primitives::random::Random;
+use trine_primitives::testing::short_or_full;
 use trine_protocol::placement::{partition, partition_name};
 use trine_protocol::queue::*;
 use trine_protocol::{Error, ErrorCode, Request, Response};

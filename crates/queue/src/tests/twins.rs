@@ -4,8 +4,8 @@
 
 use bytes::Bytes;
 use proptest::prelude::*;
-use trine_base::ids::At;
-use trine_base::testing::short_or_full;
+use trine_primitives::ids::At;
+use trine_primitives::testing::short_or_full;
 use trine_protocol::queue::{
     AckMany, BackOff, Declare, Decline, Dequeue, Enqueue, EnqueueOptions, Expired, Extend, Flow, GiveBack,
     MessageState, Nack, Overflow, Policy, Purge, Receipt, Redrive, RedriveFilter, SetFlow, TenantWeight, Undeclare,

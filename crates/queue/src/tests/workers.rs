@@ -1,6 +1,6 @@
 //! Rules for workers that take too many deliveries for a script.
 
-use trine_base::ids::At;
+use trine_primitives::ids::At;
 use trine_protocol::queue::{
     BACK_OFF_DEFAULT, BackOff, DECLINES_FREE_MS, DeadReason, Decline, Dequeue, Enqueue, EnqueueOptions, Extend,
     MessageState, Nack, Receipt, StepChange, StepFailure, UpdateSteps,

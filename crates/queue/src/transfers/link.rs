@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use serde::de::DeserializeOwned;
-use trine_base::ids::Index;
-use trine_base::ledger::Payer;
-use trine_base::record;
+use trine_primitives::ids::Index;
+use trine_primitives::ledger::Payer;
+use trine_primitives::record;
 use trine_protocol::limits::REASON_BYTES_MAX;
 use trine_protocol::queue::{ApplyTransfer, EnqueueBatch, MessageContent, ReadTransfer};
 use trine_protocol::small_code::CollectByInsert;

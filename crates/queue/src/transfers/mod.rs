@@ -56,7 +56,7 @@ use moves::MoveRunner;
 #[cfg(any(test, feature = "simulation"))]
 pub use stepper::Stepper;
 use subscriptions::SubscriptionRunner;
-use trine_base::ledger::{Identity, Payer};
+use trine_primitives::ledger::{Identity, Payer};
 use trine_protocol::needs::Need;
 use trine_protocol::queue::{ReadTransfer, TransferRead, WhichJob};
 use trine_protocol::{Error, Request, Response};
@@ -176,7 +176,11 @@ impl Runner {
 pub fn locate(group: u32, queue: &str, job: &WhichJob, payer: &Payer) -> ReadTransfer {
     ReadTransfer::new(
         group,
-        trine_base::record::encode(&Query::Locate { queue: queue.to_owned(), job: job.clone(), payer: payer.clone() }),
+        trine_primitives::record::encode(&Query::Locate {
+            queue: queue.to_owned(),
+            job: job.clone(),
+            payer: payer.clone(),
+        }),
     )
 }
 
@@ -190,7 +194,7 @@ pub fn located(answer: &TransferRead) -> Result<Located, Error> {
 
 /// Asks a group whether it sends messages to a queue. [`is_target`] reads the answer.
 pub fn ask_is_target(group: u32, queue: &str) -> ReadTransfer {
-    ReadTransfer::new(group, trine_base::record::encode(&Query::IsTarget { queue: queue.to_owned() }))
+    ReadTransfer::new(group, trine_primitives::record::encode(&Query::IsTarget { queue: queue.to_owned() }))
 }
 
 /// Reads the answer to [`ask_is_target`].

@@ -7,7 +7,7 @@ use std::rc::Rc;
 use std::sync::{Mutex, MutexGuard};
 use std::task::{Context, Poll, Waker};
 
-use trine_base::ledger::{Identity, Payer};
+use trine_primitives::ledger::{Identity, Payer};
 use trine_protocol::needs::Need;
 use trine_protocol::{Error, Request, Response};
 

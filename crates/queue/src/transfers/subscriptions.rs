@@ -1,7 +1,7 @@
 //! Copies the messages of a topic to one subscribed queue.
 
-use trine_base::ids::Index;
-use trine_base::ledger::{Fill, Payer, Table};
+use trine_primitives::ids::Index;
+use trine_primitives::ledger::{Fill, Payer, Table};
 use trine_protocol::limits::{BATCH_MAX, LISTENER_LATE_MS, VALUE_BYTES_MAX};
 use trine_protocol::needs::{Action, Need};
 use trine_protocol::placement::partition_names;

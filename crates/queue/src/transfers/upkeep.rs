@@ -1,6 +1,6 @@
 //! Asks other groups about the jobs that have moved there.
 
-use trine_base::ledger::Identity;
+use trine_primitives::ledger::Identity;
 use trine_protocol::Error;
 
 use super::Next;

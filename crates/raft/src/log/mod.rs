@@ -17,7 +17,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use trine_base::ids::{Index, ReplicaId, Term};
+use trine_primitives::ids::{Index, ReplicaId, Term};
 
 use super::log_clock::EntryTimes;
 use super::membership::Membership;

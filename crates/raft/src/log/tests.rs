@@ -147,7 +147,9 @@ fn a_gap_on_disk_panics() {
 
 #[test]
 fn an_outgoing_voter_is_needed_until_the_commit_unless_a_majority_stays() {
-    let id = |number| ReplicaId::of(trine_base::ids::NodeId::numbered(number), trine_base::ids::Incarnation(0), false);
+    let id = |number| {
+        ReplicaId::of(trine_primitives::ids::NodeId::numbered(number), trine_primitives::ids::Incarnation(0), false)
+    };
     let set = |numbers: &[usize]| numbers.iter().copied().map(id).collect();
     for (old, new, is_needed) in [(&[0][..], &[1][..], true), (&[0, 1], &[1], true), (&[0, 1, 2], &[1, 2, 3], false)] {
         let change = |index, outgoing| {

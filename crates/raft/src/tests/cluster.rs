@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
-use trine_base::ids::{Index, NodeId, Now};
+use trine_primitives::ids::{Index, NodeId, Now};
 
 use super::safety::Safety;
 use super::trace;

@@ -2,8 +2,8 @@
 
 use std::collections::VecDeque;
 
-use trine_base::bugs::{self, Bug};
-use trine_base::ids::NodeId;
+use trine_primitives::bugs::{self, Bug};
+use trine_primitives::ids::NodeId;
 
 use super::cluster::Cluster;
 use crate::Role;

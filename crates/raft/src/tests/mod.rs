@@ -21,5 +21,8 @@ fn run_script(path: &std::path::Path) {
 
 #[test]
 fn scripts_added_since_the_build() {
-    trine_base::testing::run_new_scripts(&trine_base::testing::scripts(env!("CARGO_MANIFEST_DIR"), 341), run_script);
+    trine_primitives::testing::run_new_scripts(
+        &trine_primitives::testing::scripts(env!("CARGO_MANIFEST_DIR"), 341),
+        run_script,
+    );
 }

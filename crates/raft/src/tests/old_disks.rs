@@ -2,7 +2,7 @@
 //! only voter.
 
 use bytes::Bytes;
-use trine_base::ids::{Index, NodeId, ReplicaId, Term};
+use trine_primitives::ids::{Index, NodeId, ReplicaId, Term};
 
 use super::cluster::{Cluster, Flight};
 use crate::{Body, Conflict, Entry, HardState, Message, Role, SnapshotMeta};

@@ -1,7 +1,7 @@
 //! When a new leader counts the excess of its wall clock as time in which every replica was down.
 
 use bytes::Bytes;
-use trine_base::ids::NodeId;
+use trine_primitives::ids::NodeId;
 
 use super::cluster::Cluster;
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use trine_base::ids::{Index, NodeId, ReplicaId};
+use trine_primitives::ids::{Index, NodeId, ReplicaId};
 
 use super::cluster::{Cluster, Flight};
 use crate::{Body, Config, ENTRY_OVERHEAD_BYTES};

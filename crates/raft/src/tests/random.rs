@@ -11,9 +11,9 @@ use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use bytes::Bytes;
-use trine_base::bugs::{self, Bug};
-use trine_base::ids::{NodeId, ReplicaId};
-use trine_base::testing::short_or_full;
+use trine_primitives::bugs::{self, Bug};
+use trine_primitives::ids::{NodeId, ReplicaId};
+use trine_primitives::testing::short_or_full;
 
 use super::cluster::{Cluster, Flight};
 use crate::Role;

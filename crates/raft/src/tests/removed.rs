@@ -1,6 +1,6 @@
 //! A replica that was removed from the group while it was down.
 
-use trine_base::ids::{NodeId, ReplicaId};
+use trine_primitives::ids::{NodeId, ReplicaId};
 
 use super::cluster::Cluster;
 use crate::Role;

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use trine_base::ids::{Index, NodeId, Now, Term};
+use trine_primitives::ids::{Index, NodeId, Now, Term};
 
 use crate::{Entry, Raft, Role, Snapshot};
 

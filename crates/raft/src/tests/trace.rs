@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use trine_base::ids::{Index, NodeId, ReplicaId, Term};
+use trine_primitives::ids::{Index, NodeId, ReplicaId, Term};
 
 use crate::{Body, Conflict, Entry, Membership, Message, Persist, Raft, Role, SnapshotMeta};
 

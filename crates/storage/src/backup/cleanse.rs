@@ -12,12 +12,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use trine_core::cache::{Cell, MEMBER_PREFIX, Owner, REDIS_KEY};
-use trine_core::node::Roster;
-use trine_core::node::machine::{GENERATION_KEY, ROSTER_KEY, TOKEN_FLOOR_KEY};
-use trine_core::queue::{ID_OFFSET_KEY, can_move};
-use trine_core::record::{self, BadRecord, Change, prefix};
+use trine_cache::{Cell, MEMBER_PREFIX, Owner, REDIS_KEY};
+use trine_primitives::record::{self, BadRecord, Change, prefix};
 use trine_protocol::small_code::CollectByInsert;
+use trine_queue::{ID_OFFSET_KEY, can_move};
+use trine_replica::Roster;
+use trine_replica::machine::{GENERATION_KEY, ROSTER_KEY, TOKEN_FLOOR_KEY};
 
 use super::Missing;
 
@@ -103,10 +103,10 @@ pub fn missing(groups: &[Survey], why: impl Fn(&str) -> String) -> Vec<Missing> 
 
 #[cfg(test)]
 mod tests {
-    use trine_core::cache::Versioned;
-    use trine_core::ids::NodeId;
-    use trine_core::queue::TRANSITION_PREFIX;
+    use trine_cache::Versioned;
+    use trine_primitives::ids::NodeId;
     use trine_protocol::cache::Version;
+    use trine_queue::TRANSITION_PREFIX;
 
     use super::*;
 

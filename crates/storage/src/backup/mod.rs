@@ -37,9 +37,8 @@ mod successor;
 pub mod write;
 
 use serde::{Deserialize, Serialize};
-
-use trine_core::level;
-use trine_core::node::roster::Raised;
+use trine_primitives::level;
+use trine_replica::roster::Raised;
 
 pub use read::{Damage, Item, Reader, Verified, verify, verify_rest};
 pub use restore_id::RestoreId;

@@ -8,7 +8,7 @@
 //! Numbers are big-endian. The reader returns complete pairs and keeps the rest until more bytes come. So it holds one
 //! record at a time, however large, and reserves no memory for a length that is merely claimed.
 
-use trine_core::record::Change;
+use trine_primitives::record::Change;
 
 /// Appends one pair.
 ///

@@ -4,8 +4,7 @@ use std::io::Read;
 
 use serde::de::DeserializeOwned;
 use sha2::{Digest, Sha256};
-
-use trine_core::record::{self, Change};
+use trine_primitives::record::{self, Change};
 use trine_protocol::codec;
 
 use super::pairs::Pairs;

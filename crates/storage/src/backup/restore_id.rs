@@ -14,8 +14,8 @@ use std::fmt;
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
-use trine_core::ids::Index;
-use trine_core::node::{TOKEN_FLOOR_BITS, position_of};
+use trine_primitives::ids::Index;
+use trine_replica::{TOKEN_FLOOR_BITS, position_of};
 
 /// The bits of an index below the seconds.
 const PART: u64 = (1 << TOKEN_FLOOR_BITS) - 1;

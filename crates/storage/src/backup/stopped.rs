@@ -15,20 +15,19 @@ use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use trine_core::ids::{GroupId, Incarnation, NodeId, ReplicaId};
-use trine_core::level;
-use trine_core::node::roster::Raised;
-use trine_core::node::{Roster, Salvaged, body_key};
-use trine_core::raft::SnapshotMeta;
+use trine_primitives::ids::{GroupId, Incarnation, NodeId, ReplicaId};
+use trine_primitives::level;
 use trine_protocol::small_code::SharedSort;
+use trine_raft::SnapshotMeta;
+use trine_replica::roster::Raised;
+use trine_replica::{Roster, Salvaged, body_key};
 
+use super::cleanse::{self, Survey};
+use super::{Cut, GroupEnd, Header, Summary, Verified, Writer, check_level, pairs};
 use crate::assemble::{Stores, read_records};
 use crate::identity::{RESTORING, lock, read_json, refused, stored_bootstrap, stored_identity};
 use crate::lock::Locked;
 use crate::{Identity, Recovered, Recovery, StateDisk, StateStore as _, StorageError, StorageOptions, outdated};
-
-use super::cleanse::{self, Survey};
-use super::{Cut, GroupEnd, Header, Summary, Verified, Writer, check_level, pairs};
 
 /// The bytes of a group's stream in one block.
 const PART_BYTES: usize = 1024 * 1024;

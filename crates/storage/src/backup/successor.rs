@@ -20,12 +20,12 @@
 //!   A receipt does not, because it has a token too. Neither does an id of SQS, which has a seed.
 
 use sha2::{Digest, Sha256};
-use trine_core::ids::Index;
-use trine_core::node::history::{Ancestor, History};
-use trine_core::node::machine::ROSTER_KEY;
-use trine_core::node::{Roster, position_of};
-use trine_core::raft::SnapshotMeta;
-use trine_core::record::{self, Change};
+use trine_primitives::ids::Index;
+use trine_primitives::record::{self, Change};
+use trine_raft::SnapshotMeta;
+use trine_replica::history::{Ancestor, History};
+use trine_replica::machine::ROSTER_KEY;
+use trine_replica::{Roster, position_of};
 
 use super::cleanse::{self, Survey};
 use super::{GroupEnd, RestoreId, Verified};
@@ -142,7 +142,7 @@ fn check_clock(now_ms: u64, begun_ms: u64, of_restore: Index, of_tokens: Index) 
 
 #[cfg(test)]
 mod tests {
-    use trine_core::node::roster::Raised;
+    use trine_replica::roster::Raised;
 
     use super::super::{Header, Summary};
     use super::*;

@@ -1,8 +1,7 @@
 //! The backup format: reading returns exactly what was written, and any change is detected.
 
 use proptest::prelude::*;
-
-use trine_core::record::Change;
+use trine_primitives::record::Change;
 
 use super::*;
 
@@ -116,7 +115,7 @@ fn misplaced_block_is_detected() {
 
 fn small_header_bytes() -> usize {
     let writer = Writer::begin(Vec::new(), &header()).unwrap();
-    writer.finish(&summary()).unwrap().0.len() - 32 - 13 - trine_core::record::encode(&summary()).len()
+    writer.finish(&summary()).unwrap().0.len() - 32 - 13 - trine_primitives::record::encode(&summary()).len()
 }
 
 #[test]

@@ -4,8 +4,7 @@ use std::fs::File;
 use std::io::{self, Seek as _, SeekFrom, Write};
 
 use sha2::{Digest, Sha256};
-
-use trine_core::record;
+use trine_primitives::record;
 
 use super::{FORMAT_VERSION, FileDigest, GroupEnd, Header, Kind, MAGIC, PREAMBLE_BYTES, Summary, checksum};
 

@@ -7,16 +7,16 @@
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
-use crate::log::Medium;
-use crate::{StateLoad, StorageError};
-use trine_core::ids::{GroupId, Index};
-use trine_core::marks::{Rare, mark};
-use trine_core::node::effect::Checkpoint;
-use trine_core::record::prefix;
+use trine_primitives::ids::{GroupId, Index};
+use trine_primitives::marks::{Rare, mark};
+use trine_primitives::record::prefix;
+use trine_replica::effect::Checkpoint;
 
 use super::files::{HEADER_BYTES, Record, name_of, peek_bytes, read_unless_bad};
 use super::index::{BodyLocation, Bucket, Turnover, bucket_of, locations};
 use super::{Bodies, CARRY_BYTES};
+use crate::log::Medium;
+use crate::{StateLoad, StorageError};
 
 /// How far a file has been carried.
 #[derive(Clone, Copy, Debug)]

@@ -15,15 +15,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-
-use crate::StorageError;
-use crate::files::failed;
-use crate::log::{Medium, MediumFile as _};
-use trine_core::ids::{GroupId, Index};
-use trine_core::record::BLOB_FIRST;
+use trine_primitives::ids::{GroupId, Index};
+use trine_primitives::record::BLOB_FIRST;
 
 use super::index::{BodyLocation, Living, Turnover};
 use super::{BodyBytes, FILES_SPARE};
+use crate::StorageError;
+use crate::files::failed;
+use crate::log::{Medium, MediumFile as _};
 
 /// The extension of body files.
 const SUFFIX: &str = ".bodies";

@@ -8,9 +8,8 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-
-use trine_core::ids::{GroupId, Index};
-use trine_core::record::{self, Change, prefix};
+use trine_primitives::ids::{GroupId, Index};
+use trine_primitives::record::{self, Change, prefix};
 
 use crate::{StorageError, corrupt};
 

@@ -47,7 +47,7 @@
 //! - A body that waits for longer than a few megabytes of log is written twice, to the log and to a file here.
 //! - One message that is never acknowledged keeps its file, up to the limit above.
 //! - A removed body keeps its space until the next checkpoint, for up to
-//!   [`Timing::checkpoint_bytes`](trine_core::node::Timing) of changes.
+//!   [`Timing::checkpoint_bytes`](trine_replica::Timing) of changes.
 
 mod carry;
 mod files;
@@ -62,14 +62,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-
-use trine_core::ids::GroupId;
+use trine_primitives::ids::GroupId;
 #[cfg(any(test, feature = "simulation"))]
-use trine_core::ids::Index;
-use trine_core::marks::{Rare, mark};
-use trine_core::node::effect::Checkpoint;
-use trine_core::raft::{Snapshot, SnapshotMeta};
-use trine_core::record::{self, Change, prefix};
+use trine_primitives::ids::Index;
+use trine_primitives::marks::{Rare, mark};
+use trine_primitives::record::{self, Change, prefix};
+use trine_raft::{Snapshot, SnapshotMeta};
+use trine_replica::effect::Checkpoint;
 
 use super::log::{Folder, Medium};
 use super::{Part, Records, StateLoad, StateStore, StorageError, corrupt};

@@ -7,13 +7,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-
-use crate::log::Folder;
-use crate::{StorageError, corrupt};
-use trine_core::ids::{GroupId, Index};
+use trine_primitives::ids::{GroupId, Index};
 
 use super::files::{HEADER_BYTES, checked_body, read_body, read_unless_bad};
 use super::index::{BodyLocation, Bucket, bucket_key, bucket_of};
+use crate::log::Folder;
+use crate::{StorageError, corrupt};
 
 /// Maximum attempts to read a body that keeps moving. Each one means that a whole file was carried and removed since
 /// the last attempt.

@@ -15,12 +15,11 @@
 
 use std::path::Path;
 
+use super::files::{BodyFiles, HEADER_BYTES};
+use super::{Bodies, is_body};
 use crate::files::failed;
 use crate::log::{Folder, Medium};
 use crate::{StateLoad, StorageError};
-
-use super::files::{BodyFiles, HEADER_BYTES};
-use super::{Bodies, is_body};
 
 /// The file that holds free space.
 pub(super) const NAME: &str = "reserve";
@@ -118,8 +117,8 @@ pub(crate) fn free_space_to_start(bodies: &Path, file_bytes: u64) -> Result<(), 
 
 #[cfg(test)]
 mod tests {
-    use trine_core::ids::GroupId;
-    use trine_core::node::body_key;
+    use trine_primitives::ids::GroupId;
+    use trine_replica::body_key;
 
     use super::*;
     use crate::testing::*;

@@ -3,15 +3,15 @@
 //! A received body goes into the body files like any other. The index records that refer to it are staged with the rest
 //! of the snapshot. Until that is installed, the body counts as live, so that its file stays.
 
-use crate::log::Medium;
-use crate::{Part, Records, StateLoad, StorageError};
-use trine_core::ids::GroupId;
-use trine_core::node::body_key;
-use trine_core::raft::Snapshot;
-use trine_core::record::Change;
+use trine_primitives::ids::GroupId;
+use trine_primitives::record::Change;
+use trine_raft::Snapshot;
+use trine_replica::body_key;
 
 use super::Bodies;
 use super::index::{Bucket, Turnover, bucket_key, bucket_of, id_of_key, locations};
+use crate::log::Medium;
+use crate::{Part, Records, StateLoad, StorageError};
 
 /// Bytes of index records that are read at a time.
 const INDEX_BYTES: usize = 64 * 1024;

@@ -3,12 +3,13 @@
 use std::cell::Cell;
 use std::path::Path;
 
+use trine_primitives::testing::short_or_full;
+use trine_replica::body_key;
+
 use super::*;
 use crate::simulated::files::SimFiles;
 use crate::simulated::state::SimState;
 use crate::testing::{Random, meta};
-use trine_base::testing::short_or_full;
-use trine_core::node::body_key;
 
 const G: GroupId = GroupId(1);
 const FILE_BYTES: u64 = 4096;
@@ -209,7 +210,7 @@ fn carrying_leaves_only_damaged_bodies_behind_and_a_repair_frees_their_file() {
 
 #[test]
 fn a_snapshot_waits_at_a_damaged_body_and_goes_on_after_its_repair() {
-    use trine_core::node::effect::{SnapshotIo, SnapshotIoDone};
+    use trine_replica::effect::{SnapshotIo, SnapshotIoDone};
     let (mut layer, files) = fresh();
     let mut pieces = crate::Pieces::default();
     let mut sent = Vec::new();
@@ -220,7 +221,7 @@ fn a_snapshot_waits_at_a_damaged_body_and_goes_on_after_its_repair() {
         if first {
             damage(&layer, &files, 2);
         }
-        let read = SnapshotIo::Read(trine_core::raft::PieceWanted { number: 1, first, bytes_max: 100_000 });
+        let read = SnapshotIo::Read(trine_raft::PieceWanted { number: 1, first, bytes_max: 100_000 });
         match pieces.work(&mut layer, G, &read).unwrap().unwrap() {
             SnapshotIoDone::ReadUpToDamage { piece, id: 2, .. } if first => sent.extend(piece.data),
             SnapshotIoDone::Read { piece: Some(piece), .. } if piece.end.is_some() => sent.extend(piece.data),

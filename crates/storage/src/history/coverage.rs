@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use trine_core::queue::history::{Gap, Point};
+use trine_queue::history::{Gap, Point};
 
 /// Gaps that a group tells apart. Beyond that, the oldest two become one.
 const GAPS_MAX: usize = 32;

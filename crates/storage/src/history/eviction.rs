@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BinaryHeap};
 use std::sync::Arc;
 
-use trine_core::ids::Index;
+use trine_primitives::ids::Index;
 
 use super::History;
 use super::group::Segment;

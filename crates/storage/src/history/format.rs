@@ -16,8 +16,8 @@ use std::io::{self, Read as _};
 use std::path::Path;
 
 use serde::{Deserialize, Serialize};
-use trine_core::ids::Index;
-use trine_core::queue::history::{Life, What};
+use trine_primitives::ids::Index;
+use trine_queue::history::{Life, What};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 const MAGIC: &[u8] = b"TJH1";

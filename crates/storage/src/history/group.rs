@@ -6,9 +6,9 @@ use std::io::{self, Write as _};
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use trine_core::ids::Index;
-use trine_core::queue::history::{Batch, Erasure, Event, Life, Point, Retentions, Start, What};
-use trine_core::record;
+use trine_primitives::ids::Index;
+use trine_primitives::record;
+use trine_queue::history::{Batch, Erasure, Event, Life, Point, Retentions, Start, What};
 
 use super::coverage::Coverage;
 use super::format::{self, Contents, HEADER_BYTES_MAX, Header};

@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use memchr::memmem::Finder;
-use trine_core::ids::Index;
-use trine_core::queue::history::{Gap, Part, Position, Query, abridge};
+use trine_primitives::ids::Index;
 use trine_protocol::queue::{JobFilter, JobRecord};
+use trine_queue::history::{Gap, Part, Position, Query, abridge};
 
 use super::format::{self, Contents};
 use super::group::{Folder, GroupHistory, KEYS, Segment, has_expired};

@@ -2,9 +2,9 @@ use std::fs;
 use std::path::PathBuf;
 
 use tempfile::TempDir;
-use trine_core::ledger::Identity;
-use trine_core::queue::history::*;
+use trine_primitives::ledger::Identity;
 use trine_protocol::queue::{JobRecord, JobState};
+use trine_queue::history::*;
 
 use super::History;
 

@@ -8,15 +8,15 @@
 
 use std::collections::BTreeSet;
 
-use crate::StorageError;
-use crate::fold::{Fold, RecordLocation};
-use trine_core::cache::JournalRecord;
-use trine_core::marks::{Rare, mark};
+use trine_cache::JournalRecord;
+use trine_primitives::marks::{Rare, mark};
 use trine_protocol::codec;
 
 use super::format::{self, Carried, Kind, RECORD_HEADER_BYTES, Record};
 use super::medium::Medium;
 use super::{CARRY_AGE_SEGMENTS, CARRY_BYTES, Interval, SegmentLog};
+use crate::StorageError;
+use crate::fold::{Fold, RecordLocation};
 
 /// An interval is quiet if no more than 1/`QUIET_SHARE` of a segment was written per second.
 const QUIET_SHARE: u64 = 64;
@@ -95,7 +95,7 @@ impl<M: Medium> SegmentLog<M> {
             return Ok(0);
         }
         mark(Rare::RecordCarried);
-        let payload = trine_core::record::encode(&carried);
+        let payload = trine_primitives::record::encode(&carried);
         let location = self.put(Kind::Carried, &payload)?;
         let fold = self.groups.entry(carried.group).or_default();
         fold.carry(&carried.entries, &carried.journal, location, false).map_err(|inconsistency| {

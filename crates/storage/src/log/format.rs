@@ -18,12 +18,11 @@
 //! one.
 
 use serde::{Deserialize, Serialize};
-
-use trine_core::cache::JournalRecord;
-use trine_core::ids::{GroupId, Incarnation, Index, NODE_NAME_BYTES_MAX, NodeId};
-use trine_core::node::effect::Write;
-use trine_core::raft::{Entry, HardState, Persist, Snapshot, SnapshotMeta};
+use trine_cache::JournalRecord;
+use trine_primitives::ids::{GroupId, Incarnation, Index, NODE_NAME_BYTES_MAX, NodeId};
 use trine_protocol::codec;
+use trine_raft::{Entry, HardState, Persist, Snapshot, SnapshotMeta};
+use trine_replica::effect::Write;
 
 /// The version of the format. Segments of another version are refused.
 pub(super) const FORMAT_VERSION: u32 = 1;

@@ -58,9 +58,9 @@ mod tests;
 use std::collections::{BTreeMap, VecDeque};
 use std::path::Path;
 
-use trine_core::ids::GroupId;
-use trine_core::marks::{Rare, mark};
-use trine_core::node::effect::Write;
+use trine_primitives::ids::GroupId;
+use trine_primitives::marks::{Rare, mark};
+use trine_replica::effect::Write;
 
 use super::fold::{Fold, RecordLocation};
 use super::identity::Identity;
@@ -225,7 +225,7 @@ impl<M: Medium> SegmentLog<M> {
 
     /// Creates an empty log.
     fn create(directory: Directory<M>, options: LogOptions) -> Result<Self, StorageError> {
-        let base = trine_core::record::encode(&Base { oldest: 1, groups: Vec::new() });
+        let base = trine_primitives::record::encode(&Base { oldest: 1, groups: Vec::new() });
         let spare = directory.prepare(options.segment_bytes)?;
         let header = SegmentHeader { number: 1, first_sequence: 1, chain: 0 };
         let (start, previous_crc) = encode_start(&directory.owner, header, 0, &base);
@@ -299,7 +299,7 @@ impl<M: Medium> SegmentLog<M> {
         if payload.len() <= PAYLOAD_KEPT_BYTES_MAX {
             self.payload = payload;
         }
-        let forgets = |raft: &trine_core::raft::Persist| raft.snapshot.is_some() || raft.truncate_from.is_some();
+        let forgets = |raft: &trine_raft::Persist| raft.snapshot.is_some() || raft.truncate_from.is_some();
         self.recount |= write.compact.is_some() || write.raft.as_ref().is_some_and(forgets);
         let fold = self.groups.entry(write.group).or_default();
         // `false`: only the locations of the entries stay in memory. `suffix_kept` says whether the entries after the
@@ -351,7 +351,7 @@ impl<M: Medium> SegmentLog<M> {
         let base = Base { oldest: needed, groups: recover::group_bases(&self.groups) };
         let number = self.segment.number + 1;
         let header = SegmentHeader { number, first_sequence: self.next_sequence, chain: self.previous_crc };
-        let base = trine_core::record::encode(&base);
+        let base = trine_primitives::record::encode(&base);
         let (start, crc) = encode_start(&self.directory.owner, header, self.durable_through, &base);
         let total = self.options.segment_bytes.max(start.len() as u64 + bytes);
         let spare = match self.spare.take() {
@@ -405,8 +405,8 @@ impl<M: Medium> SegmentLog<M> {
         }
         if needed > self.needed.segment || self.marked_through < self.durable_through {
             let marked_through = std::mem::replace(&mut self.marked_through, self.durable_through);
-            let marked =
-                self.put(Kind::Mark, &trine_core::record::encode(&Mark { oldest: needed.max(self.needed.segment) }));
+            let marked = self
+                .put(Kind::Mark, &trine_primitives::record::encode(&Mark { oldest: needed.max(self.needed.segment) }));
             if marked.is_err() {
                 self.marked_through = marked_through;
                 self.recount = true;

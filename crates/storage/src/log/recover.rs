@@ -19,10 +19,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::StorageError;
-use crate::fold::{Fold, Inconsistency, RecordLocation};
-use trine_core::ids::GroupId;
-use trine_core::marks::{Rare, mark};
+use trine_primitives::ids::GroupId;
+use trine_primitives::marks::{Rare, mark};
 use trine_protocol::codec::decode_stored;
 
 use super::format::{
@@ -31,6 +29,8 @@ use super::format::{
 };
 use super::medium::Medium;
 use super::segment::{Directory, end_of_data};
+use crate::StorageError;
+use crate::fold::{Fold, Inconsistency, RecordLocation};
 
 /// The state of a recovered log, and where writing continues.
 #[derive(Debug, Default)]

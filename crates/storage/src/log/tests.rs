@@ -3,13 +3,13 @@
 use std::path::{Path, PathBuf};
 
 use tempfile::TempDir;
+use trine_primitives::testing::short_or_full;
+use trine_raft::Persist;
 
 use super::format::Record;
 use super::*;
 use crate::simulated::files::SimFiles;
 use crate::testing::*;
-use trine_base::testing::short_or_full;
-use trine_core::raft::Persist;
 
 const SMALL: LogOptions = LogOptions { segment_bytes: 4096 };
 
@@ -225,7 +225,7 @@ fn missing_segment_is_always_detected() {
 #[test]
 fn segments_of_another_node_or_format_are_refused() {
     let directory = several_segments();
-    let other = Identity { node: trine_core::ids::NodeId::numbered(2), ..identity(true) };
+    let other = Identity { node: trine_primitives::ids::NodeId::numbered(2), ..identity(true) };
     let error = SegmentLog::open(directory.path(), &other, SMALL).unwrap_err();
     assert!(matches!(&error, StorageError::Refused { what } if what.contains("belongs to node1")), "{error}");
     let file = files(directory.path()).remove(0);

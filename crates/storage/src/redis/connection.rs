@@ -12,16 +12,16 @@ use redis::{AsyncConnectionConfig, Client, ProtocolVersion, PushInfo, RedisError
 use redis::{ConnectionAddr, TlsCertificates, Value};
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
+use trine_cache::{Lifetime, ScannedKey, may_be_lock_token};
+use trine_primitives::ids::GroupId;
 use trine_protocol::cache::Version;
 use trine_protocol::codec;
+use trine_replica::redis::RedisSettings;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::errors::lost_or_refused;
 use super::pushes::{Outlet, Push};
 use super::{Fence, LINE_PREFIX, MemoryError, Scan, Stored, VALUE_PREFIX, scripts, settings};
-use trine_core::cache::{Lifetime, ScannedKey, may_be_lock_token};
-use trine_core::ids::GroupId;
-use trine_core::node::redis::RedisSettings;
 
 /// The time limit for connecting.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);

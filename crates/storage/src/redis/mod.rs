@@ -49,7 +49,7 @@ pub use pushes::Push;
 pub use scan::Scan;
 
 use bytes::Bytes;
-use trine_core::cache::Lifetime;
+use trine_cache::Lifetime;
 use trine_protocol::cache::Version;
 
 /// The prefix of the Redis key that holds a value.

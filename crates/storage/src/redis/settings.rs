@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use redis::aio::MultiplexedConnection;
 use redis::{FromRedisValue, RedisError, Value};
-use trine_core::node::redis::RedisSettings;
+use trine_replica::redis::RedisSettings;
 
 use super::{MemoryError, VALUE_PREFIX};
 

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::mpsc;
+use trine_primitives::ids::GroupId;
 use trine_protocol::cache::Version;
 
 use super::*;
-use trine_core::ids::GroupId;
 
 const GROUP: GroupId = GroupId(3);
 const CLUSTER: u64 = 0xfeed;

@@ -13,8 +13,8 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use trine_core::ids::{GroupId, Incarnation, Index, NodeId};
-use trine_core::node::effect::Write;
+use trine_primitives::ids::{GroupId, Incarnation, Index, NodeId};
+use trine_replica::effect::Write;
 
 use super::files::SimFiles;
 use super::state::SimState;

@@ -13,7 +13,7 @@ mod write_list;
 
 use std::collections::BTreeMap;
 
-use trine_core::ids::{GroupId, Index};
+use trine_primitives::ids::{GroupId, Index};
 
 pub use byte_disk::ByteDisk;
 pub use write_list::SimDisk;

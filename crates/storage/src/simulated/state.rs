@@ -21,11 +21,10 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-
-use trine_core::ids::GroupId;
-use trine_core::node::effect::{Checkpoint, Write};
-use trine_core::raft::{Snapshot, SnapshotMeta};
-use trine_core::record::{self, Change, prefix};
+use trine_primitives::ids::GroupId;
+use trine_primitives::record::{self, Change, prefix};
+use trine_raft::{Snapshot, SnapshotMeta};
+use trine_replica::effect::{Checkpoint, Write};
 
 use crate::{Part, Records, StateLoad, StateStore, StorageError, Visitor, corrupt};
 

@@ -14,8 +14,8 @@
 
 use std::collections::BTreeMap;
 
-use trine_core::ids::GroupId;
-use trine_core::node::effect::Write;
+use trine_primitives::ids::GroupId;
+use trine_replica::effect::Write;
 
 use super::state::{SimState, refused};
 use super::{Draw, Failing, SimulatedDisk};

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use trine_core::ids::GroupId;
+use trine_primitives::ids::GroupId;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::keys;

@@ -42,10 +42,10 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use sled::Batch;
 
-use trine_core::ids::GroupId;
-use trine_core::node::effect::Checkpoint;
-use trine_core::raft::{Snapshot, SnapshotMeta};
-use trine_core::record::{self, Change};
+use trine_primitives::ids::GroupId;
+use trine_primitives::record::{self, Change};
+use trine_raft::{Snapshot, SnapshotMeta};
+use trine_replica::effect::Checkpoint;
 
 use super::bodies::BodyReader;
 use super::keys::{self, STORED_BYTES_MAX, Stored};

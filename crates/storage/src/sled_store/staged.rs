@@ -1,7 +1,7 @@
 //! Snapshots that arrive in pieces: a generation of a group's records that the pointer does not refer to yet.
 
-use trine_core::ids::GroupId;
-use trine_core::record::Change;
+use trine_primitives::ids::GroupId;
+use trine_primitives::record::Change;
 
 use super::{SledStore, last_of_each};
 use crate::StorageError;

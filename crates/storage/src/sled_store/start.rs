@@ -16,16 +16,15 @@ use std::path::Path;
 use std::sync::Once;
 
 use sled::Batch;
-use trine_core::ids::GroupId;
-use trine_core::record;
-
-use crate::state_reader::SharedTree;
-use crate::{StateStore as _, StorageError, keys, outdated};
+use trine_primitives::ids::GroupId;
+use trine_primitives::record;
 
 use super::contents::Contents;
 use super::copy::Copy;
 use super::database::{self, Database};
 use super::{Pointer, SledStore};
+use crate::state_reader::SharedTree;
+use crate::{StateStore as _, StorageError, keys, outdated};
 
 /// What a store that works on a copy needs to take over.
 #[derive(Debug)]

@@ -4,18 +4,19 @@
 //! switches generations. The simulated disk with real bytes loses and tears what the log handed over. So every
 //! difference is a bug in one of them. Work that no sync has covered may survive in part, but only a prefix of it.
 
-use crate::simulated::SimDisk;
 use std::collections::BTreeMap;
 
+use trine_cache::JournalRecord;
+use trine_primitives::record::Change;
+use trine_primitives::testing::short_or_full;
+use trine_raft::{Entry, HardState, Persist};
+use trine_replica::body_key;
+use trine_replica::effect::Write;
+
 use super::suite::{BytesDisk, Disk, RealDisk};
+use crate::simulated::SimDisk;
 use crate::testing::*;
 use crate::*;
-use trine_base::testing::short_or_full;
-use trine_core::cache::JournalRecord;
-use trine_core::node::body_key;
-use trine_core::node::effect::Write;
-use trine_core::raft::{Entry, HardState, Persist};
-use trine_core::record::Change;
 
 /// The number of messages that may have a body.
 const BODIES: u64 = 150;

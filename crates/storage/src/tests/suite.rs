@@ -1,19 +1,19 @@
 //! One test suite for every kind of storage, so that simulated and real disks behave the same.
 
-use crate::simulated::{ByteDisk, Draw, SimDisk, SimulatedDisk};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use tempfile::TempDir;
+use trine_primitives::ids::{GroupId, NodeId, ReplicaId};
+use trine_primitives::random::Random;
+use trine_primitives::record::{self, Change};
+use trine_raft::{Entry, HardState, Persist, Piece, PieceWanted, Stage};
+use trine_replica::body_key;
+use trine_replica::effect::{SnapshotIo, SnapshotIoDone, Write};
 
+use crate::simulated::{ByteDisk, Draw, SimDisk, SimulatedDisk};
 use crate::testing::*;
 use crate::*;
-use trine_core::ids::{GroupId, NodeId, ReplicaId};
-use trine_core::node::body_key;
-use trine_core::node::effect::{SnapshotIo, SnapshotIoDone, Write};
-use trine_core::raft::{Entry, HardState, Persist, Piece, PieceWanted, Stage};
-use trine_core::random::Random;
-use trine_core::record::{self, Change};
 
 /// A node's storage that a test can crash and restart.
 pub(super) trait Disk {

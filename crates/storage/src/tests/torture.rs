@@ -9,11 +9,12 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::Arc;
 
+use trine_primitives::ids::NodeId;
+use trine_replica::effect::Input;
+
 use crate::testing::*;
 use crate::writer::{LogWriter, StateWriter};
 use crate::*;
-use trine_core::ids::NodeId;
-use trine_core::node::effect::Input;
 
 /// The variable that makes this process the writer, and tells it where to write.
 const DIRECTORY: &str = "TRINE_STORAGE_TORTURE";

@@ -23,7 +23,7 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tokio::sync::{Notify, oneshot};
-use trine_core::ids::GroupId;
+use trine_primitives::ids::GroupId;
 
 /// How often the log's thread looks at the borrower.
 const WATCH_EVERY: Duration = Duration::from_millis(10);

@@ -5,17 +5,17 @@ use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use crate::stats::{add, set};
-use crate::{LogStore, StorageError, StorageStats};
-use trine_core::cache::JournalRecord;
-use trine_core::ids::GroupId;
-use trine_core::node::effect::Write;
+use trine_cache::JournalRecord;
+use trine_primitives::ids::GroupId;
+use trine_replica::effect::Write;
 
 use super::delay::RoundDelay;
 use super::inbox::{EndOnDrop, Inbox, Stopped};
 use super::loan::{Loans, Round, SharedLog};
 use super::state::StateHandle;
 use super::{Fatal, LOG_WAITING_MAX, ROUND_BULK_BYTES_MAX, ROUND_BYTES_MAX, SPACE_RETRY, SharedFatal, spawn_thread};
+use crate::stats::{add, set};
+use crate::{LogStore, StorageError, StorageStats};
 
 /// Owns the log's thread.
 #[derive(Debug)]

@@ -10,13 +10,13 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 
-use crate::stats::add;
-use crate::{RecordReader, StorageError, StorageStats, answer_fetch};
-use trine_core::node::effect::Fetch;
+use trine_replica::effect::Fetch;
 
 use super::inbox::{EndOnDrop, Inbox};
 use super::state::Done;
 use super::{Fatal, STATE_ROUND_MAX, STATE_WAITING_MAX, SharedFatal, spawn_thread};
+use crate::stats::add;
+use crate::{RecordReader, StorageError, StorageStats, answer_fetch};
 
 pub(super) type ReadQueue = VecDeque<Fetch>;
 

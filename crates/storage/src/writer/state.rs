@@ -11,15 +11,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread::JoinHandle;
 
-use crate::stats::{add, set};
-use crate::{BodyBytes, Pieces, RecordReader, StateStore, StorageError, StorageStats, answer_fetch_from};
-use trine_core::ids::GroupId;
-use trine_core::node::effect::{Checkpoint, Fetch, Input, SnapshotIo, SnapshotIoDone};
-use trine_core::raft::Snapshot;
+use trine_primitives::ids::GroupId;
+use trine_raft::Snapshot;
+use trine_replica::effect::{Checkpoint, Fetch, Input, SnapshotIo, SnapshotIoDone};
 
 use super::inbox::{EndOnDrop, Inbox, Stopped};
 use super::reads::{ReadQueue, Reads};
 use super::{Fatal, PIECE_PATIENCE_US, SPACE_RETRY, STATE_ROUND_MAX, STATE_WAITING_MAX, SharedFatal, spawn_thread};
+use crate::stats::{add, set};
+use crate::{BodyBytes, Pieces, RecordReader, StateStore, StorageError, StorageStats, answer_fetch_from};
 
 /// Reports finished work to a group's replica; called by both threads.
 pub(super) type Done = Arc<dyn Fn(GroupId, Input) + Send + Sync>;

@@ -4,16 +4,16 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, mpsc};
 
 use bytes::Bytes;
+use trine_cache::{JournalRecord, Versioned};
+use trine_primitives::ids::{GroupId, NodeId};
+use trine_primitives::record::Change;
 use trine_protocol::cache::Version;
+use trine_raft::{Snapshot, Stage};
+use trine_replica::effect::{Checkpoint, Fetch, Input, SnapshotIo, SnapshotIoDone, Write};
 
 use super::*;
 use crate::testing::*;
 use crate::{Claim, LogOptions, LogStore, Opened, Part, Records, StateStore, StorageStats, open};
-use trine_core::cache::{JournalRecord, Versioned};
-use trine_core::ids::{GroupId, NodeId};
-use trine_core::node::effect::{Checkpoint, Fetch, Input, SnapshotIo, SnapshotIoDone, Write};
-use trine_core::raft::{Snapshot, Stage};
-use trine_core::record::Change;
 
 /// A clock that advances by a second with each call. Each thread has its own, so that other tests do not move it.
 fn micros() -> u64 {

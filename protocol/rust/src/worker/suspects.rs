@@ -2,7 +2,7 @@
 //!
 //! A node does that within each queue or partition. This module adds what a node cannot see: the other queues and
 //! partitions of the process, and the limits of its tasks. Suspects run in rounds, during which no last attempt starts.
-//! The jobs that a round has held back get a turn before the next one. `protocol/scenarios/README.md` has the rules,
+//! The jobs that a round has held back get a turn before the next one. `protocol/conformance/README.md` has the rules,
 //! which are the same in Go and TypeScript.
 //!
 //! A job is a *suspect* if its last two deliveries have timed out, or the last one has and only one attempt is left.

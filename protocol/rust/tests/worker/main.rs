@@ -1,4 +1,4 @@
-//! Tasks and workers against a real node. What all languages share is in `protocol/scenarios`.
+//! Tasks and workers against a real node. What all languages share is in `protocol/conformance`.
 
 mod blocking;
 mod compensation;

@@ -12,7 +12,7 @@ use proptest::sample::Index;
 use proptest::test_runner::RngSeed;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
-use trine_base::testing::short_or_full;
+use trine_primitives::testing::short_or_full;
 
 use super::super::malformed::DETAIL_CHARACTERS_MAX;
 use super::super::*;

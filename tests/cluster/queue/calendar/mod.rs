@@ -2,9 +2,9 @@
 
 use std::process::Command;
 
-use trine_core::queue::Calendar;
 use trine_protocol::ErrorCode;
 use trine_protocol::queue::Timing;
+use trine_queue::Calendar;
 use trine_testkit::python;
 
 /// 2025-01-01 and 2028-01-01.
@@ -146,7 +146,7 @@ fn the_rarest_instants_pass_the_check() {
 fn no_expression_makes_the_parser_panic() {
     let parts =
         ["*", "?", "L", "W", "#", "/", "-", ",", "+", "0", "7", "31", "255", "65535", "4294967296", "MON", "LW", "@"];
-    let mut random = trine_core::random::Random::new(7);
+    let mut random = trine_primitives::random::Random::new(7);
     let mut read = 0;
     for _ in 0..20_000 {
         let mut fields = ["0", "0", "*", "*", "*"].map(str::to_owned);

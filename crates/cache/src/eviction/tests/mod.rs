@@ -4,7 +4,7 @@ mod traces;
 
 use std::collections::BTreeMap;
 
-use trine_base::random::Random;
+use trine_primitives::random::Random;
 
 use super::*;
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use trine_base::random::Random;
+use trine_primitives::random::Random;
 
 use crate::eviction::{LineIndex, S3Fifo, SCAN_MAX};
 

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use trine_base::bugs::{self, Bug};
+use trine_primitives::bugs::{self, Bug};
 use trine_protocol::cache::Version;
 
 use super::super::directory::{BusRequest, Phase, RequestKind, Transaction};

@@ -1,6 +1,6 @@
 //! Thousands of values that expire or have to make room go in a few entries.
 
-use trine_base::ledger::{Identity, Payer, Terms};
+use trine_primitives::ledger::{Identity, Payer, Terms};
 use trine_protocol::cache::{KeyWrite, Put, WriteKeys};
 
 use super::*;

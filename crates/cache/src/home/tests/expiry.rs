@@ -1,6 +1,6 @@
 //! Requests that meet an expired value before any tick has begun to remove it.
 
-use trine_base::ledger::Payer;
+use trine_primitives::ledger::Payer;
 use trine_protocol::cache::{KeyWrite, OnlyIf, Put, WriteKeys};
 
 use super::operations::{absent, answer_of, scene, told, write};

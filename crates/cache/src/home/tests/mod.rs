@@ -7,7 +7,7 @@ mod recall;
 mod redis;
 mod traces;
 
-use trine_base::ids::{At, Incarnation, Index};
+use trine_primitives::ids::{At, Incarnation, Index};
 use trine_protocol::ErrorCode;
 use trine_protocol::cache::{LineState, Version};
 

@@ -1,6 +1,6 @@
 //! A home's commands to Redis, and their timing.
 
-use trine_base::record::prefix;
+use trine_primitives::record::prefix;
 use trine_protocol::cache::OnlyIf;
 
 use super::*;

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use trine_base::ledger::Payer;
-use trine_base::random::{Random, split_mix};
-use trine_base::testing::short_or_full;
+use trine_primitives::ledger::Payer;
+use trine_primitives::random::{Random, split_mix};
+use trine_primitives::testing::short_or_full;
 use trine_protocol::cache::{KeyWrite, Put, WriteKeys};
 
 use super::*;

@@ -122,7 +122,7 @@ fn each_field_of_a_cell_survives_the_table_and_the_record() {
             content_type: if has(2) { "text/é".into() } else { String::new() },
             expires_ms: if has(3) { 1 << 41 } else { 0 },
         };
-        let identity = trine_base::ledger::Identity::named(if has(4) { "billing" } else { "" });
+        let identity = trine_primitives::ledger::Identity::named(if has(4) { "billing" } else { "" });
         let cell = Cell { identity, flushed: has(5), evictable: has(6), blob, ..Cell::new(stored, node(1).0) };
         let packed = Packed::new(&key, &cell);
         assert_eq!((packed.key(), packed.cell(None), packed.is_tombstone()), (key.as_str(), cell.clone(), false));

@@ -1,7 +1,7 @@
 //! Slabs and blobs say what the state says, within a bound of space.
 
-use trine_base::random::Random;
-use trine_base::testing::short_or_full;
+use trine_primitives::random::Random;
+use trine_primitives::testing::short_or_full;
 
 use super::super::files::CONVERSION_ENTRIES;
 use super::*;

@@ -4,8 +4,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use trine_base::ids::NodeId;
-use trine_base::ledger::Payer;
+use trine_primitives::ids::NodeId;
+use trine_primitives::ledger::Payer;
 use trine_protocol::Error;
 use trine_protocol::cache::{KeyWrite, OnlyIf, Put, Version, WriteKeys};
 

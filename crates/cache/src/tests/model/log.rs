@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use trine_base::ids::{At, Index, Term};
+use trine_primitives::ids::{At, Index, Term};
 use trine_protocol::{Error, ErrorCode};
 
 use super::digest;

@@ -87,7 +87,7 @@ use action::Action;
 use properties::Reached;
 use starts::Start;
 use stateright::{Checker, Model, Property};
-use trine_base::bugs::{self, Bug};
+use trine_primitives::bugs::{self, Bug};
 use world::{Limits, World};
 
 /// A hash that is the same in every run.

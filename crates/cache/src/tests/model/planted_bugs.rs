@@ -1,7 +1,7 @@
 //! Known bugs, planted one at a time. The search must find each of them; otherwise finding nothing would prove nothing.
 
 use stateright::{Checker, HasDiscoveries, Model};
-use trine_base::bugs::Bug;
+use trine_primitives::bugs::Bug;
 
 use super::Bus;
 use super::starts::Start;

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use trine_base::ids::NodeId;
+use trine_primitives::ids::NodeId;
 
 use super::action::Action;
 use super::batches::BatchKind;

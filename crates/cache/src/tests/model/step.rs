@@ -3,8 +3,8 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use trine_base::bugs::{self, Bug};
-use trine_base::ids::NodeId;
+use trine_primitives::bugs::{self, Bug};
+use trine_primitives::ids::NodeId;
 use trine_protocol::cache::LineState;
 use trine_protocol::error::Outcome;
 use trine_protocol::{Error, Response};

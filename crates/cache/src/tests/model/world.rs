@@ -9,8 +9,8 @@ use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use trine_base::ids::{GroupId, Incarnation, Index, NodeId, Term};
-use trine_base::sequence::Sequences;
+use trine_primitives::ids::{GroupId, Incarnation, Index, NodeId, Term};
+use trine_primitives::sequence::Sequences;
 use trine_protocol::cache::Version;
 
 use super::batches::BatchKind;

@@ -7,9 +7,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use trine_base::ids::{At, GroupId, Incarnation, Index, NodeId, Term};
-use trine_base::ledger::Payer;
-use trine_base::sequence::Sequences;
+use trine_primitives::ids::{At, GroupId, Incarnation, Index, NodeId, Term};
+use trine_primitives::ledger::Payer;
+use trine_primitives::sequence::Sequences;
 use trine_protocol::cache::WriteKeys;
 use trine_protocol::{Error, ErrorCode, Response};
 

@@ -35,9 +35,9 @@ use std::path::PathBuf;
 use bytes::Bytes;
 use cluster::Cluster;
 use goldenscript::{ArgumentConsumer, Command, Context};
-use trine_base::bugs::{self, Bug};
-use trine_base::ids::{Incarnation, Term};
-use trine_base::ledger::{Identity, Payer, Table, Terms};
+use trine_primitives::bugs::{self, Bug};
+use trine_primitives::ids::{Incarnation, Term};
+use trine_primitives::ledger::{Identity, Payer, Table, Terms};
 use trine_protocol::cache::{Delete, KeyWrite, OnlyIf, Put, WriteKeys};
 
 use crate::{CacheOperation, Config, Mutation, MutationKind};
@@ -274,7 +274,7 @@ fn elect(cluster: &mut Cluster, arguments: &mut ArgumentConsumer<'_>) -> Result<
 }
 
 fn paths() -> Vec<PathBuf> {
-    trine_base::testing::scripts(env!("CARGO_MANIFEST_DIR"), 150)
+    trine_primitives::testing::scripts(env!("CARGO_MANIFEST_DIR"), 150)
 }
 
 test_each_file::test_each_path! { in "crates/cache/src/scripts" as scripts => run_script }
@@ -286,7 +286,7 @@ fn run_script(path: &std::path::Path) {
 
 #[test]
 fn scripts_added_since_the_build() {
-    trine_base::testing::run_new_scripts(&paths(), run_script);
+    trine_primitives::testing::run_new_scripts(&paths(), run_script);
 }
 
 /// The rules of the bus.

@@ -58,7 +58,7 @@ impl Cluster {
         }
         match flight.message {
             Message::ToHome(from, term, message) => {
-                let from = trine_base::ids::NodeId::numbered(from);
+                let from = trine_primitives::ids::NodeId::numbered(from);
                 self.home(term, |home, turn| home.handle(turn, from, message));
             }
             Message::ToNode(number, message) => {

@@ -20,7 +20,7 @@ pub(super) fn show(cluster: &Cluster, name: &str, arguments: &mut ArgumentConsum
         "home" => home(cluster, super::number(arguments)?)?,
         "memory" => memory(cluster),
         "members" => {
-            let member = |(node, life): (&trine_base::ids::NodeId, &trine_base::ids::Incarnation)| {
+            let member = |(node, life): (&trine_primitives::ids::NodeId, &trine_primitives::ids::Incarnation)| {
                 format!("{} life {}\n", notation::node(*node), life.0)
             };
             cluster.memory.members().iter().map(member).collect()
@@ -96,7 +96,7 @@ fn leases(cluster: &Cluster) -> String {
         let tag = member.agent.as_ref().and_then(|agent| agent.valid_tag(now_us));
         let held = tag.map_or("no lease".into(), notation::lease);
         let home = cluster.homes.last_key_value().map(|(_, office)| office);
-        let node = trine_base::ids::NodeId::numbered(*number);
+        let node = trine_primitives::ids::NodeId::numbered(*number);
         let given = home.is_some_and(|office| office.home.has_lease(node, cluster.clock_us(office.node)));
         let given = if given { "the home waits for it" } else { "the home waits not" };
         writeln!(shown, "n{number}: {held}, {given}").expect("a string");

@@ -1,9 +1,9 @@
 //! The home's side of the table: a key in each of its states.
 
 use bytes::Bytes;
-use trine_base::bugs::Bug;
-use trine_base::ids::{At, Incarnation, Index, NodeId, Term};
-use trine_base::ledger::Payer;
+use trine_primitives::bugs::Bug;
+use trine_primitives::ids::{At, Incarnation, Index, NodeId, Term};
+use trine_primitives::ledger::Payer;
 use trine_protocol::cache::{KeyWrite, LineState, Put, WriteKeys};
 
 use super::home_events::EVENTS;

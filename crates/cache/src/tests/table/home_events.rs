@@ -1,6 +1,6 @@
 //! The events of the home's side.
 
-use trine_base::ids::Incarnation;
+use trine_primitives::ids::Incarnation;
 use trine_protocol::{Error, ErrorCode};
 
 use super::home::{Bench, life};

@@ -12,7 +12,7 @@ mod rules;
 
 use std::collections::BTreeSet;
 
-use trine_base::bugs::{self, Bug};
+use trine_primitives::bugs::{self, Bug};
 
 const WIDTH: usize = 150;
 

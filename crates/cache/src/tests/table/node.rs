@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use trine_base::bugs::Bug;
-use trine_base::ids::{GroupId, Incarnation, Index, NodeId};
-use trine_base::sequence::Sequences;
+use trine_primitives::bugs::Bug;
+use trine_primitives::ids::{GroupId, Incarnation, Index, NodeId};
+use trine_primitives::sequence::Sequences;
 use trine_protocol::cache::{LineState, Version};
 use trine_protocol::{Error, ErrorCode};
 

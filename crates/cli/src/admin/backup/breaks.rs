@@ -18,18 +18,17 @@ use std::path::{Path, PathBuf};
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use trine_core::cache::MEMBER_PREFIX;
-use trine_core::ids::Incarnation;
-use trine_core::record;
+use trine_cache::MEMBER_PREFIX;
+use trine_primitives::ids::Incarnation;
+use trine_primitives::record;
 use trine_storage::backup::file::Partial;
 use trine_storage::backup::{self, Damage, Verified};
-
-use crate::terminal::{Failure, print_error};
 
 use super::Checked;
 use super::folder::{self, Name};
 use super::keys::Key;
 use super::source::unpacked;
+use crate::terminal::{Failure, print_error};
 
 /// What a backup has in common with the next one of its cluster.
 #[derive(Clone, Debug)]

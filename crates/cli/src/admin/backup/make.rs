@@ -4,20 +4,20 @@ use std::fs::File;
 use std::io::{self, Read, Seek};
 use std::path::Path;
 
-use trine_common::{clock, log_lines};
 use trine_protocol::cluster::NoteBackup;
 use trine_protocol::operations::ask;
+use trine_runtime::clock;
 use trine_storage::backup::file::Partial;
 use trine_storage::backup::{self, Cut, Verified};
-
-use crate::terminal::output::{is_for_people, print_aside};
-use crate::terminal::{Exit, Failure, human, print_data, print_error};
+use trine_telemetry::log_lines;
 
 use super::breaks::Lineage;
 use super::keys::Recipients;
 use super::source::unpacked;
 use super::spool::Spool;
 use super::{BackupArgs, is_stream, no_temporary, object, running, stale, stopped, text, unusable, warn_of_gaps};
+use crate::terminal::output::{is_for_people, print_aside};
+use crate::terminal::{Exit, Failure, human, print_data, print_error};
 
 /// A verified backup, in a file that is still temporary.
 pub(super) struct Made {

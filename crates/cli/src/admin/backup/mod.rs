@@ -28,11 +28,11 @@ use std::time::Duration;
 
 use clap::Args;
 use serde_json::{Value, json};
-use trine_common::text::duration;
-use trine_common::text::printable::escaped;
-use trine_core::node::Roster;
+use trine_replica::Roster;
 use trine_storage::backup::cleanse::Survey;
 use trine_storage::backup::{self, Damage, GroupEnd, Missing, Reader, Summary, Verified};
+use trine_text::duration;
+use trine_text::printable::escaped;
 
 use crate::terminal::client::ClientArgs;
 use crate::terminal::{Exit, Failure, human, print_error};

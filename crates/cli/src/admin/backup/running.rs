@@ -20,23 +20,22 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use tokio::task::JoinSet;
-use trine_common::clock;
-use trine_core::level;
-use trine_core::node::roster::Raised;
+use trine_primitives::level;
 use trine_protocol::client::Client;
 use trine_protocol::cluster::{Backup, BackupPart, BackupRead, BackupReplica, BackupStands, NodeStatus, Role};
 use trine_protocol::operations::{answer, mismatch};
 use trine_protocol::{Error, ErrorCode, Request, Response};
+use trine_replica::roster::Raised;
+use trine_runtime::clock;
 use trine_storage::backup::cleanse::{self, Survey};
 use trine_storage::backup::pairs::Pairs;
 use trine_storage::backup::{Cut, GroupEnd, Header, Mark, Summary, Verified, Writer};
 
-use crate::terminal::client::ClientArgs;
-use crate::terminal::{Exit, Failure, print_error};
-
 use super::moves::Hold;
 use super::nodes::{Nodes, within};
 use super::{PAUSE, unusable};
+use crate::terminal::client::ClientArgs;
+use crate::terminal::{Exit, Failure, print_error};
 
 /// Rounds over the replicas of one group.
 const ROUNDS_MAX: u32 = 20;

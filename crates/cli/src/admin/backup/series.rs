@@ -7,13 +7,12 @@
 use std::time::Duration;
 
 use jiff::Timestamp;
-use trine_common::clock;
-
-use crate::terminal::signals::StopSignals;
-use crate::terminal::{Exit, Failure, human, print_error};
+use trine_runtime::clock;
 
 use super::folder::{self, Name};
 use super::{BackupArgs, breaks, is_stream, make, unusable};
+use crate::terminal::signals::StopSignals;
+use crate::terminal::{Exit, Failure, human, print_error};
 
 /// The pause after the first failure. It doubles with each further one.
 const RETRY_MS_MIN: u64 = 2_000;

@@ -6,16 +6,15 @@
 
 use std::path::{Path, PathBuf};
 
-use trine_common::clock;
+use trine_runtime::clock;
 use trine_storage::StorageError;
 use trine_storage::backup::file::Partial;
 use trine_storage::backup::{Stopped, Verified, stopped};
 
+use super::unusable;
 use crate::admin::directory_lock::DirectoryLock;
 use crate::admin::up;
 use crate::terminal::{Failure, print_error};
-
-use super::unusable;
 
 pub(crate) async fn open(paths: &[PathBuf]) -> Result<Vec<Stopped>, Failure> {
     let mut directories = Vec::new();

@@ -12,14 +12,13 @@ use std::path::Path;
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, KeyUsagePurpose};
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use trine_common::access::Digest;
-use trine_common::clock;
+use trine_access::Digest;
 use trine_protocol::saved;
 use trine_protocol::tls::{Certificate, DOMAIN, date};
-
-use crate::terminal::Failure;
+use trine_runtime::clock;
 
 use super::{common_name, failed, in_days, set_dates};
+use crate::terminal::Failure;
 
 const MISSING: &str = "Make a CA with `trine cert authority`, or name yours with --authority: that of `trine up \
                        --secure` is tls/authority.pem in its data directory, by default trine-data/tls/authority.pem";

@@ -21,12 +21,12 @@ use clap::{Args, Subcommand};
 use rcgen::{CertificateParams, DistinguishedName, DnType};
 use tokio::io::AsyncWriteExt;
 use tokio_rustls::rustls::pki_types::CertificateDer;
-use trine_common::access::Rules;
-use trine_common::clock;
-use trine_common::tls::{Lists, Owner};
-use trine_core::ids::NodeId;
+use trine_access::Rules;
+use trine_primitives::ids::NodeId;
 use trine_protocol::client::addresses;
 use trine_protocol::tls::{Certificate, Certificates, Files, Name, Side, Tls, date};
+use trine_runtime::clock;
+use trine_tls::{Lists, Owner};
 
 use crate::terminal::{Exit, Failure, print_prose};
 

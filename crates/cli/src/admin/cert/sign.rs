@@ -6,12 +6,11 @@ use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 use rcgen::{CertificateParams, KeyPair, KeyUsagePurpose};
 use tokio_rustls::rustls::pki_types::PrivateKeyDer;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
-use trine_common::tls::key_digest;
 use trine_protocol::tls::DOMAIN;
-
-use crate::terminal::Failure;
+use trine_tls::key_digest;
 
 use super::{CertificateAuthority, common_name, failed, in_days, set_dates};
+use crate::terminal::Failure;
 
 /// Whom a certificate names.
 #[derive(Clone, Copy)]

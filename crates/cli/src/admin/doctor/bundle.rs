@@ -8,11 +8,10 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::PathBuf;
 
 use serde_json::{Value, json};
-use trine_common::clock;
-
-use crate::terminal::Failure;
+use trine_runtime::clock;
 
 use super::Visit;
+use crate::terminal::Failure;
 
 /// Adds the evidence to the object of `--json`.
 pub(super) fn with_evidence(mut object: Value, visit: &Visit) -> Value {

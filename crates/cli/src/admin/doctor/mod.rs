@@ -1,4 +1,4 @@
-//! `trine doctor`: gathers what the nodes know, and prints what [`trine_common::findings`] makes of it.
+//! `trine doctor`: gathers what the nodes know, and prints what [`trine_diagnostics`] makes of it.
 //!
 //! [`visit`] asks the nodes, and [`bundle`] writes the file for support. The command only reads.
 //!
@@ -15,9 +15,9 @@ use std::path::PathBuf;
 
 use clap::Args;
 use serde_json::json;
-use trine_common::findings::{Check, Finding, Severity};
-use trine_common::text::duration;
-use trine_common::text::printable::escaped;
+use trine_diagnostics::{Check, Finding, Severity};
+use trine_text::duration;
+use trine_text::printable::escaped;
 
 use crate::terminal::client::ClientArgs;
 use crate::terminal::{Exit, Failure, print};

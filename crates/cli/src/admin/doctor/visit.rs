@@ -2,17 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use trine_common::clock;
-use trine_common::findings::{
-    self, Answers, Check, Evidence, Finding, Measured, Severity, machines, owners, queues, workers,
-};
+use trine_diagnostics::{Answers, Check, Evidence, Finding, Measured, Severity, machines, owners, queues, workers};
 use trine_protocol::client::Client;
 use trine_protocol::{ErrorCode, Reason};
-
-use crate::admin::nodes::{Asked, ask_each, examine};
-use crate::terminal::Failure;
+use trine_runtime::clock;
 
 use super::DoctorArgs;
+use crate::admin::nodes::{Asked, ask_each, examine};
+use crate::terminal::Failure;
 
 #[derive(Default)]
 pub(super) struct Visit {
@@ -56,9 +53,9 @@ impl Visit {
         let now = clock::wall_seconds();
         more.extend(expiries.iter().filter_map(|(owner, ends)| machines::certificate(owner, *ends, now)));
 
-        let placement = &findings::placement::show(&client).await;
+        let placement = &trine_diagnostics::placement::show(&client).await;
         let evidence = Evidence { placement, answers: &answers, vitals: &vitals, now, backup_age_ms: args.backup_age };
-        let mut findings = findings::judge(&evidence, more);
+        let mut findings = trine_diagnostics::judge(&evidence, more);
         findings.retain(|finding| !args.skip.contains(&finding.check));
         if args.skip.contains(&Check::Losses) {
             notes.clear();
@@ -66,7 +63,7 @@ impl Visit {
         if !args.skip.contains(&Check::Workers) {
             notes.extend(stalls.notes);
         }
-        let on_clients = findings::clients::notes(&vitals, now).into_iter();
+        let on_clients = trine_diagnostics::clients::notes(&vitals, now).into_iter();
         notes.extend(on_clients.filter(|(check, _)| !args.skip.contains(check)).map(|(_, note)| note));
         Ok(Self { answers, vitals, queues, findings, notes })
     }

@@ -1,12 +1,11 @@
 //! The operator's access file, of which each node gets a copy. It is meant to be edited, so it is only appended to.
 
-use trine_common::access::{Digest, Rules, new_token};
-
-use crate::admin::cert::failed;
-use crate::terminal::Failure;
+use trine_access::{Digest, Rules, new_token};
 
 use super::render::fill;
 use super::{Folder, Plan};
+use crate::admin::cert::failed;
+use crate::terminal::Failure;
 
 const FILE: &str = "operator/access.toml";
 const TOKEN: &str = "operator/console.token";

@@ -9,7 +9,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{FlockOperation, flock};
-use trine_common::access::Digest;
+use trine_access::Digest;
 use trine_protocol::saved;
 
 use crate::admin::cert::failed;

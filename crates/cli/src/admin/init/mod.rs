@@ -20,8 +20,8 @@ use std::path::PathBuf;
 use age::secrecy::ExposeSecret;
 use clap::Args;
 use serde_json::json;
-use trine_common::config::MEMBERS_MAX;
-use trine_common::text::printable::escaped;
+use trine_settings::MEMBERS_MAX;
+use trine_text::printable::escaped;
 
 use super::cert::{CA_DAYS, CertificateAuthority, failed};
 use crate::terminal::{Exit, Failure, print, print_error, print_json};

@@ -5,12 +5,11 @@ use std::net::IpAddr;
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
-use trine_common::config::{MEMBERS_MAX, REPLICAS_DEFAULT, parse_zone};
-
-use crate::admin::cert::{failed, label};
-use crate::terminal::Failure;
+use trine_settings::{MEMBERS_MAX, REPLICAS_DEFAULT, parse_zone};
 
 use super::{Folder, InitArgs};
+use crate::admin::cert::{failed, label};
+use crate::terminal::Failure;
 
 const FILE: &str = "operator/cluster.json";
 pub(super) const CLIENT_PORT: u16 = 4101;

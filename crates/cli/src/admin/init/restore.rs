@@ -3,17 +3,16 @@
 use std::fs;
 use std::path::Path;
 
-use trine_common::clock;
-use trine_common::config::{Member, roster_of};
+use trine_runtime::clock;
+use trine_settings::{Member, roster_of};
 use trine_storage::Restoring;
 use trine_storage::backup::Wishes;
 
+use super::{BACKUP_KEY, Folder, Plan};
 use crate::admin::backup::{Source, check, refuse_break};
 use crate::admin::cert::failed;
 use crate::admin::restore::{Restore, new_restore_id, replicas_of, warn_of_gaps};
 use crate::terminal::Failure;
-
-use super::{BACKUP_KEY, Folder, Plan};
 
 /// Writes `data` in each node's folder, and makes the plan that of the restored cluster.
 pub(super) fn run(folder: &Folder, plan: &mut Plan, backup: &Path) -> Result<(), Failure> {

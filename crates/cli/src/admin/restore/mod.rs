@@ -25,13 +25,12 @@ use std::path::PathBuf;
 use clap::Args;
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
-use trine_common::clock;
-use trine_common::config::{Member, REPLICAS_DEFAULT, roster_of};
-
-use trine_core::ids::{GroupId, NodeId};
-use trine_core::level;
-use trine_core::node::Roster;
-use trine_core::node::start::Bootstrap;
+use trine_primitives::ids::{GroupId, NodeId};
+use trine_primitives::level;
+use trine_replica::Roster;
+use trine_replica::start::Bootstrap;
+use trine_runtime::clock;
+use trine_settings::{Member, REPLICAS_DEFAULT, roster_of};
 use trine_storage::backup::{self, Missing, RestoreId, Successor, Wishes};
 use trine_storage::{Claim, Restoring, StorageError};
 

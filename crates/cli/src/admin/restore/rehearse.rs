@@ -15,24 +15,23 @@ use std::time::Duration;
 use serde_json::Value;
 use tokio::process::{Child, Command};
 use tokio_util::sync::CancellationToken;
-use trine_common::clock;
-use trine_common::config::{MEMORY_MB_MIN, Member, roster_of};
-use trine_common::paging;
+use trine_gateway::paging;
 use trine_platform::program;
 use trine_protocol::cache::ListKeys;
 use trine_protocol::client::{Client, ClientConfig};
 use trine_protocol::lock::ListLocks;
 use trine_protocol::queue::QueueLine;
 use trine_protocol::{Error, operations};
+use trine_runtime::clock;
+use trine_settings::{MEMORY_MB_MIN, Member, roster_of};
 use trine_storage::Restoring;
 use trine_storage::backup::Wishes;
 
+use super::Restore;
 use crate::admin::backup::{Checked, no_temporary, object, text};
 use crate::admin::scratch::Scratch;
 use crate::terminal::signals::StopSignals;
 use crate::terminal::{Exit, Failure, human};
-
-use super::Restore;
 
 const PREFIX: &str = "trine-rehearsal-";
 /// Time for the node to start and answer, beyond the time of the restore, which has read the same records.

@@ -5,14 +5,13 @@ use std::path::PathBuf;
 
 use clap::{Arg, ArgMatches, Args, Command, FromArgMatches, Subcommand};
 use serde::Serialize;
-use trine_common::config::{Address, ServeArgs, ServeConfig};
-
-use crate::admin::log;
-use crate::server::Server;
-use crate::terminal::{Exit, Failure, layout, print, print_error, print_prose};
+use trine_settings::{Address, ServeArgs, ServeConfig};
 
 use super::file::SettingsFile;
 use super::{added, commands, listed, overrider, settings};
+use crate::admin::log;
+use crate::server::Server;
+use crate::terminal::{Exit, Failure, layout, print, print_error, print_prose};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ConfigCommand {

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use clap::{Arg, ArgAction, Command};
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
-use trine_common::config::read_saved;
+use trine_settings::read_saved;
 
 use crate::terminal::variables;
 
@@ -176,7 +176,7 @@ fn check(argument: &Arg, value: &str) -> Result<(), String> {
     match (argument.get_long(), value.parse()) {
         (Some("log"), _) if value.trim().is_empty() => return Err(EMPTY.to_owned()),
         (Some("log"), _) => return crate::admin::log::check(value),
-        (Some(flag), Ok(count)) => trine_common::config::check_count(flag, count)?,
+        (Some(flag), Ok(count)) => trine_settings::check_count(flag, count)?,
         _ => {}
     }
     let parser = argument.get_value_parser().clone();

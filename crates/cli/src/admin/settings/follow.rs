@@ -6,11 +6,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
-use trine_common::config::CACHE_MB_DEFAULT;
-
-use crate::admin::log::LogFilter;
+use trine_settings::CACHE_MB_DEFAULT;
 
 use super::file::SettingsFile;
+use crate::admin::log::LogFilter;
 
 const LOG_TARGET: &str = "trine::admin::settings::follow";
 

@@ -20,7 +20,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 use clap::{Arg, ArgAction, Args, Command};
-use trine_common::config::ServeArgs;
+use trine_settings::ServeArgs;
 
 use super::up::UpArgs;
 

@@ -8,8 +8,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, BufReader};
 use tokio_util::sync::CancellationToken;
-use trine_common::log_lines::{self, LogLines};
-use trine_common::text::printable::escaped;
+use trine_telemetry::log_lines::{self, LogLines};
+use trine_text::printable::escaped;
 
 /// Largest size of a log file. A full one is renamed to `log.1` and replaces the previous one, so the log of a node
 /// takes up to twice this.

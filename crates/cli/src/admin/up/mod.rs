@@ -44,9 +44,9 @@ use clap::Args;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
-use trine_common::config::{FileArgs, MEMORY_MB_MIN, Secret, SqsFiles, SqsNames, parse_host, parse_origin};
-use trine_common::log_lines;
 use trine_protocol::tls::Tls;
+use trine_settings::{FileArgs, MEMORY_MB_MIN, Secret, SqsFiles, SqsNames, parse_host, parse_origin};
+use trine_telemetry::log_lines;
 
 use super::cert;
 use super::directory_lock::{self, DirectoryLock};
@@ -101,7 +101,7 @@ pub(crate) struct UpArgs {
     #[arg(long)]
     pub(crate) no_restart: bool,
     /// Number of Raft groups, over which the keys, queues and locks are spread; fixed when the cluster is created.
-    #[arg(long, default_value_t = trine_common::config::GROUPS_DEFAULT)]
+    #[arg(long, default_value_t = trine_settings::GROUPS_DEFAULT)]
     pub(crate) groups: u32,
     /// Redirect lock requests over HTTP to the leader (status 307) instead of forwarding them.
     #[arg(long)]
@@ -135,7 +135,7 @@ pub(crate) struct UpArgs {
     pub(crate) main_memory_file: Option<PathBuf>,
     /// Acknowledge repeated writes of cache keys with this prefix once they are on one disk, which is faster and can
     /// lose them; may be repeated.
-    #[arg(long, value_name = "PREFIX", value_parser = trine_common::config::prefix::not_empty)]
+    #[arg(long, value_name = "PREFIX", value_parser = trine_settings::prefix::not_empty)]
     pub(crate) write_back: Vec<String>,
     /// Always write cache keys with this prefix to a majority of nodes before acknowledging them, even if a request or
     /// --write-back asks for write-back; may be repeated.
@@ -143,10 +143,10 @@ pub(crate) struct UpArgs {
     pub(crate) write_through: Vec<String>,
     /// Cache keys with this prefix may be evicted when main memory is full, whatever their writers said; may be
     /// repeated.
-    #[arg(long, value_name = "PREFIX", value_parser = trine_common::config::prefix::not_empty)]
+    #[arg(long, value_name = "PREFIX", value_parser = trine_settings::prefix::not_empty)]
     pub(crate) evictable: Vec<String>,
     /// MiB of cache keys and values in each group. Beyond it, evictable values are evicted, or writes are refused.
-    #[arg(long, env = "TRINE_CACHE_MB", value_name = "MIB", default_value_t = trine_common::config::CACHE_MB_DEFAULT, value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(long, env = "TRINE_CACHE_MB", value_name = "MIB", default_value_t = trine_settings::CACHE_MB_DEFAULT, value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) cache_mb: u32,
     /// MiB of memory for the caches and buffers of each node; None for as much as fits.
     #[arg(

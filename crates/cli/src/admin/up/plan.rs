@@ -3,9 +3,8 @@
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
-use trine_common::config::{Member, Secret};
-use trine_common::config::{default_memory_mb, default_threads};
 use trine_protocol::tls::Tls;
+use trine_settings::{Member, Secret, default_memory_mb, default_threads};
 
 use super::UpArgs;
 
@@ -261,7 +260,7 @@ fn arguments(node: &Node, members: &[String], args: &UpArgs, cluster_id: u64) ->
         path.iter().for_each(|path| flag(name, &path.to_string_lossy()));
     }
     args.sqs_names.sqs_url.iter().for_each(|url| flag("--sqs-url", url));
-    if args.sqs_names.sqs_account != trine_common::config::SQS_ACCOUNT_DEFAULT
+    if args.sqs_names.sqs_account != trine_settings::SQS_ACCOUNT_DEFAULT
         || std::env::var_os("TRINE_SQS_ACCOUNT").is_some()
     {
         // Passed only when needed: the program may have been replaced by an older one, which would refuse the flag.
@@ -282,7 +281,7 @@ fn arguments(node: &Node, members: &[String], args: &UpArgs, cluster_id: u64) ->
 #[cfg(test)]
 mod tests {
     use clap::Parser;
-    use trine_common::config::parse_flags;
+    use trine_settings::parse_flags;
 
     use super::*;
     use crate::admin::up::PORT_OFFSET_MAX;
@@ -296,7 +295,7 @@ mod tests {
     #[derive(Parser)]
     struct Serve {
         #[command(flatten)]
-        serve: trine_common::config::ServeArgs,
+        serve: trine_settings::ServeArgs,
     }
 
     fn plan(line: &str) -> Plan {
@@ -346,7 +345,7 @@ mod tests {
         let plan = plan("--all-interfaces --http-origin https://queues.example");
         let args = parse_flags::<Serve>(&plan.nodes[0].arguments).unwrap().serve;
         assert_eq!(args.http_origins, ["https://queues.example"]);
-        let config = trine_common::config::ServeConfig::new(args).unwrap();
+        let config = trine_settings::ServeConfig::new(args).unwrap();
         let http: Vec<&str> = config.listen_http.iter().map(|at| at.as_str()).collect();
         assert_eq!(http, ["0.0.0.0:8000", "0.0.0.0:9000", "0.0.0.0:7000"]);
         assert_eq!((config.listen_client.as_str(), config.listen_peer.as_str()), ("0.0.0.0:4101", "127.0.0.1:4201"));
@@ -358,9 +357,9 @@ mod tests {
     fn a_secure_cluster_requires_tls_everywhere_and_says_how_to_reach_it() {
         let plan = plan("--secure --data-dir /d");
         let args = parse_flags::<Serve>(&plan.nodes[1].arguments).unwrap().serve;
-        let config = trine_common::config::ServeConfig::new(args).unwrap();
+        let config = trine_settings::ServeConfig::new(args).unwrap();
         assert_eq!(config.flags.tls_dir, Some(PathBuf::from("/d/tls/node2.pem")));
-        assert_eq!([config.tls_peer, config.tls_client, config.tls_http], [trine_common::config::TlsMode::Demand; 3]);
+        assert_eq!([config.tls_peer, config.tls_client, config.tls_http], [trine_settings::TlsMode::Demand; 3]);
         let text = plan.announcement();
         assert!(text.contains("export TRINE_TLS_DIR=/d/tls/client.pem\n") && !text.contains("http://"), "{text}");
         assert!(text.contains("curl --cacert /d/tls/client.pem --cert /d/tls/client.pem "), "{text}");
@@ -399,7 +398,7 @@ mod tests {
             assert_eq!((args.groups, args.cluster_id, args.log_filter.as_str()), (5, Some(0xab), "warn"));
             assert_eq!((args.members.len(), args.listen_http.len()), (3, 3));
             assert_eq!(args.data_dir, PathBuf::from(format!("/d/{}/data", node.name)));
-            let config = trine_common::config::ServeConfig::new(args).unwrap();
+            let config = trine_settings::ServeConfig::new(args).unwrap();
             assert_eq!(config.own().http.as_str(), node.lock_http);
         }
     }

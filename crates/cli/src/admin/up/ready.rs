@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
-use trine_common::clock;
 use trine_protocol::tls::Tls;
+use trine_runtime::clock;
 
 use super::log::Terminal;
 use super::plan::{Node, Plan};

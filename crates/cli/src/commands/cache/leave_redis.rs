@@ -7,12 +7,12 @@ use std::time::Duration;
 use clap::Args;
 use futures_util::future::join_all;
 use serde_json::json;
-use trine_common::clock;
 use trine_protocol::cache::{LeaveProgress, LeaveRedis, LeaveStep};
 use trine_protocol::client::Client;
 use trine_protocol::operations::ask;
 use trine_protocol::words::counted;
 use trine_protocol::{Error, ErrorCode};
+use trine_runtime::clock;
 
 use crate::terminal::client::ClientArgs;
 use crate::terminal::output::print_aside;

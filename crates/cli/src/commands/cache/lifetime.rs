@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use serde_json::json;
-use trine_common::text::duration;
 use trine_protocol::ErrorCode;
 use trine_protocol::cache::{Got, Version, WatchKey};
 use trine_protocol::limits::TTL_MS_MAX;
 use trine_protocol::operations::ask;
+use trine_text::duration;
 
 use super::{done, no_key, version};
 use crate::terminal::client::{ClientArgs, with_text};
@@ -41,7 +41,7 @@ pub(in crate::commands) enum LifetimeCommand {
     Watch(WatchArgs),
     /// Prints the keys that begin with a prefix on one line, and again whenever a key appears, disappears or is written.
     WatchKeys {
-        #[arg(value_parser = trine_common::config::prefix::argument)]
+        #[arg(value_parser = trine_settings::prefix::argument)]
         prefix: String,
         #[command(flatten)]
         client: ClientArgs,

@@ -11,14 +11,14 @@ mod lifetime;
 
 use clap::{Args, Subcommand};
 use serde_json::json;
-use trine_common::paging;
-use trine_common::text::duration;
+use trine_gateway::paging;
 use trine_protocol::cache::{
     Add, Delete, KeyWrite, KeyWritten, ListKeys, OnlyIf, Put, PutEphemeral, Source, Version, WriteKey, WriteKeys,
 };
 use trine_protocol::limits::TTL_MS_MAX;
 use trine_protocol::lock::IfToken;
 use trine_protocol::operations::{ask, write_key};
+use trine_text::duration;
 
 use super::delivery::IfDelivery;
 use super::explain;
@@ -62,7 +62,7 @@ pub(super) enum CacheCommand {
     /// Lists the keys.
     Ls {
         /// List only keys that begin with this.
-        #[arg(default_value = "", value_parser = trine_common::config::prefix::argument)]
+        #[arg(default_value = "", value_parser = trine_settings::prefix::argument)]
         prefix: String,
         #[command(flatten)]
         client: ClientArgs,
@@ -87,7 +87,7 @@ pub(super) enum CacheCommand {
     LeaveRedis(leave_redis::LeaveRedisArgs),
     /// Deletes all keys that begin with a prefix.
     DeletePrefix {
-        #[arg(value_parser = trine_common::config::prefix::argument)]
+        #[arg(value_parser = trine_settings::prefix::argument)]
         prefix: String,
         #[command(flatten)]
         client: ClientArgs,

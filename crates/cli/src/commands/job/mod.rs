@@ -11,10 +11,10 @@ pub(super) mod search;
 
 use clap::builder::NonEmptyStringValueParser as NonEmpty;
 use clap::{ArgGroup, Args, Subcommand};
-use trine_common::text::duration;
 use trine_http::v1::objects;
 use trine_protocol::operations::{self, ask};
 use trine_protocol::queue::{JobPlace, ListWorkers, ListedWorker, SetRetention, ShowRetention};
+use trine_text::duration;
 
 use super::queue::history::or_dash;
 use super::queue::jobs::{Id, id};

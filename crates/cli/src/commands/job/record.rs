@@ -1,9 +1,9 @@
 //! `trine job show`.
 
-use trine_common::text::printable::escaped;
 use trine_http::v1::objects;
 use trine_protocol::operations::ask;
 use trine_protocol::queue::{AttemptRecord, JobPlace, JobRecord, ShowJobRecord, StepRecord};
+use trine_text::printable::escaped;
 
 use super::search::completeness;
 use crate::commands::queue::history::{ago, or_dash};

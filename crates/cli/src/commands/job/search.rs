@@ -2,12 +2,12 @@
 
 use clap::Args;
 use clap::builder::{NonEmptyStringValueParser as NonEmpty, PossibleValuesParser};
-use trine_common::clock;
-use trine_common::text::duration;
 use trine_http::v1::objects;
 use trine_protocol::limits::JOBS_FOUND_MAX;
 use trine_protocol::operations::ask;
 use trine_protocol::queue::{JobFilter, JobRecord, SearchJobs};
+use trine_runtime::clock;
+use trine_text::duration;
 
 use crate::commands::queue::history::{ago, or_dash};
 use crate::terminal::client::ClientArgs;

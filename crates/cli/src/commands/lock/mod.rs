@@ -17,7 +17,7 @@ mod run;
 use std::ffi::OsString;
 use std::time::Duration;
 
-use trine_common::text::duration;
+use trine_text::duration;
 
 use crate::admin::lock_run::keeper;
 use clap::{Args, Subcommand};
@@ -66,7 +66,7 @@ pub(super) enum LockCommand {
     /// Lists the locks that are held or waited for.
     Ls {
         /// List only locks whose names begin with this.
-        #[arg(default_value = "", value_parser = trine_common::config::prefix::argument)]
+        #[arg(default_value = "", value_parser = trine_settings::prefix::argument)]
         prefix: String,
         #[command(flatten)]
         client: ClientArgs,
@@ -111,7 +111,7 @@ pub(super) enum LockCommand {
     /// Lists the fences, each with its highest token.
     Fences {
         /// List only resources whose names begin with this.
-        #[arg(default_value = "", value_parser = trine_common::config::prefix::argument)]
+        #[arg(default_value = "", value_parser = trine_settings::prefix::argument)]
         prefix: String,
         #[command(flatten)]
         client: ClientArgs,
@@ -125,7 +125,7 @@ pub(super) enum LockCommand {
         #[arg(long, default_value_t = 0, hide_default_value = true)]
         token: u64,
         /// Remove the fences of all resources whose names begin with this.
-        #[arg(long, conflicts_with_all = ["resource", "token"], value_parser = trine_common::config::prefix::argument)]
+        #[arg(long, conflicts_with_all = ["resource", "token"], value_parser = trine_settings::prefix::argument)]
         prefix: Option<String>,
         #[command(flatten)]
         client: ClientArgs,

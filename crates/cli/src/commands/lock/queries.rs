@@ -3,14 +3,14 @@
 use std::fmt::Write;
 
 use serde_json::{Value, json};
-use trine_common::paging;
-use trine_common::text::printable::escaped;
+use trine_gateway::paging;
 use trine_protocol::error::Outcome;
 use trine_protocol::lock::{
     ClientExplained, ClientHold, ClientWait, Ending, HolderView, ListLocks, LockExplained, LockView, Mode, Previous,
     WaiterView,
 };
 use trine_protocol::{Error, ErrorCode};
+use trine_text::printable::escaped;
 
 use crate::terminal::client::{ClientArgs, with_text};
 use crate::terminal::output::is_for_people;

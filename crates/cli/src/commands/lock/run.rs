@@ -9,8 +9,8 @@ use std::time::Duration;
 use clap::Args;
 use serde_json::json;
 use tokio::time::timeout;
-use trine_common::text::duration;
 use trine_protocol::lock::Observed;
+use trine_text::duration;
 
 use super::{Ask, Holder, Lease};
 use crate::admin::lock_run::front;

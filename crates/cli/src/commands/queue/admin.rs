@@ -3,8 +3,6 @@
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser as NonEmpty;
 use serde_json::json;
-use trine_common::text::printable::escaped;
-use trine_common::text::{feeds, missing};
 use trine_protocol::ErrorCode;
 use trine_protocol::client::Client;
 use trine_protocol::error::Outcome;
@@ -12,6 +10,8 @@ use trine_protocol::limits::REDRIVE_MAX;
 use trine_protocol::operations::{self, Deleted};
 use trine_protocol::queue::{CancelMove, DeadReason, Flow, MessageState, Redrive, RedriveFilter};
 use trine_protocol::words::counted;
+use trine_text::printable::escaped;
+use trine_text::{feeds, missing};
 
 use crate::commands::consent::{Consent, Deletion, delete_without_loss, messages_in, messages_text};
 use crate::terminal::client::{ClientArgs, one_of};

@@ -4,10 +4,10 @@ use std::num::ParseIntError;
 
 use clap::builder::{BoolValueParser, PossibleValuesParser, TypedValueParser};
 use clap::{Arg, ArgAction, ArgGroup, ArgMatches, Args, Command, FromArgMatches, value_parser};
-use trine_common::text::duration;
 use trine_protocol::limits::{RATE_COUNT_MAX, RATE_PERIOD_MS_MAX, RATE_PERIOD_MS_MIN};
 use trine_protocol::queue::{BackOff, Policy, QueueLimits, Rate, SETTING_ROWS, Setting, TenantWeight};
 use trine_protocol::table::{Home, Kind, Row, Unit, Value};
+use trine_text::duration;
 
 /// The settings that a command line names.
 #[derive(Debug)]

@@ -1,10 +1,10 @@
 //! `trine queue finished` and `traffic`.
 
 use clap::Subcommand;
-use trine_common::clock;
 use trine_http::v1::objects;
 use trine_protocol::operations;
 use trine_protocol::queue::{FinishedJob, TaskFigures, TrafficSample};
+use trine_runtime::clock;
 
 use super::admin::warn_if_missing;
 use crate::terminal::client::ClientArgs;

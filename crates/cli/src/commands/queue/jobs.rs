@@ -7,8 +7,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
-use trine_common::text::duration;
-use trine_common::text::printable::escaped;
 use trine_protocol::limits::TTL_MS_MAX;
 use trine_protocol::operations::{Found, Job, Joined, PROGRESS_MS_DEFAULT, Sent};
 use trine_protocol::placement::{partition, partition_name};
@@ -16,14 +14,15 @@ use trine_protocol::queue::{
     Enqueue, Header, Hold, JobState, Join, LimitBy, OnCancelled, OnDead, QueueReceipt, Signal, StepLine, Submit,
     Unique, WhichJob,
 };
-
-use crate::terminal::client::{ClientArgs, one_of, value_or_input, with_text};
-use crate::terminal::output::{is_for_people, shown_body};
-use crate::terminal::{Exit, Failure, human, layout, print, print_data};
+use trine_text::duration;
+use trine_text::printable::escaped;
 
 use super::admin::warn_if_missing;
 use super::messages::read_receipt;
 use super::queries::{message_json, with_partition};
+use crate::terminal::client::{ClientArgs, one_of, value_or_input, with_text};
+use crate::terminal::output::{is_for_people, shown_body};
+use crate::terminal::{Exit, Failure, human, layout, print, print_data};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum JobCommand {

@@ -21,13 +21,13 @@ mod settings;
 
 use clap::Subcommand;
 use serde_json::json;
-use trine_common::text::duration;
 use trine_protocol::limits::{BATCH_MAX, PRIORITY_MAX, TTL_MS_MAX, WAIT_MS_MAX};
 use trine_protocol::lock::IfToken;
 use trine_protocol::operations::{Cursor, Queue, RESULT_MS_DEFAULT};
 use trine_protocol::queue::{
     AckWhich, Dequeue, Enqueue, EnqueueOptions, Flow, Header, MessageState, QueueReceipt, Receipt, SearchState, Submit,
 };
+use trine_text::duration;
 
 use super::delivery::{self, IfDelivery};
 use crate::terminal::client::{ClientArgs, one_of, value_or_input};

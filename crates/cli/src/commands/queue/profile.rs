@@ -2,12 +2,12 @@
 
 use clap::Args;
 use serde_json::{Value, json};
-use trine_common::log_lines;
-use trine_common::text::feeds;
-use trine_common::text::printable::escaped;
 use trine_protocol::client::Client;
 use trine_protocol::operations::{ask, start_move};
 use trine_protocol::queue::{CancelMove, Header, MoveState, MoveTask, Profile, Setting, StartMove, StartMoveBySource};
+use trine_telemetry::log_lines;
+use trine_text::feeds;
+use trine_text::printable::escaped;
 
 use crate::commands::delivery::{header, headers_json};
 use crate::terminal::client::ClientArgs;

@@ -7,16 +7,15 @@ use trine_protocol::queue::{About, Attempt, AttemptEnd, Cause, Flow, MessageStat
 
 pub(super) use trine_protocol::words::reason_name;
 
-use trine_common::text::printable::escaped;
-
-use crate::commands::delivery::headers_json;
-use crate::terminal::client::{ClientArgs, merged, with_text};
-use crate::terminal::output::is_for_people;
-use crate::terminal::{Exit, Failure, print, print_data, print_error};
+use trine_text::printable::escaped;
 
 use super::admin::no_queue;
 use super::settings::{limits_json, limits_text, settings_json, settings_line};
 use super::{profile, screen};
+use crate::commands::delivery::headers_json;
+use crate::terminal::client::{ClientArgs, merged, with_text};
+use crate::terminal::output::is_for_people;
+use crate::terminal::{Exit, Failure, print, print_data, print_error};
 
 pub(super) fn state_name(state: MessageState) -> &'static str {
     match state {

@@ -1,15 +1,14 @@
 //! What `ls`, `show` and `peek` print on a terminal. A pipe gets the lines of `queries`.
 
-use trine_common::text::printable::escaped;
 use trine_protocol::operations::Kind;
 use trine_protocol::queue::{AttemptEnd, Feed, Flow, PeekedMessage, QueueLine, QueueShown};
-
-use crate::terminal::human::{size, span};
-use crate::terminal::layout;
+use trine_text::printable::escaped;
 
 use super::history::id_text;
 use super::queries::{flow_name, reason_name};
 use super::settings::{self, limits_text};
+use crate::terminal::human::{size, span};
+use crate::terminal::layout;
 
 fn name(line: &QueueLine, kind: Kind) -> String {
     let marks = [(kind == Kind::Topic).then_some("topic"), (line.flow != Flow::Open).then(|| flow_name(line.flow))];

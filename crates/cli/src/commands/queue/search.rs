@@ -4,8 +4,6 @@ use std::time::Duration;
 
 use clap::builder::NonEmptyStringValueParser as NonEmpty;
 use clap::{Args, Subcommand};
-use trine_common::clock;
-use trine_common::text::duration;
 use trine_http::v1::objects;
 use trine_protocol::client::Client;
 use trine_protocol::limits::BATCH_MAX;
@@ -15,6 +13,8 @@ use trine_protocol::queue::{
     Wanted,
 };
 use trine_protocol::words::counted;
+use trine_runtime::clock;
+use trine_text::duration;
 
 use super::admin::warn_if_missing;
 use super::history::{ago, id_text};
@@ -310,7 +310,7 @@ impl Chosen {
         // A table would cut the cause, which `--cause` needs whole.
         let lines = |(CauseGroup { cause, count, first_ms, example, id }, partition): &(CauseGroup, Option<u32>)| {
             let (first, last, id) = (ago(*first_ms), ago(example.at_ms), id_text(*id, *partition));
-            let [cause, reason] = [cause, &example.reason].map(|text| trine_common::text::printable::escaped(text));
+            let [cause, reason] = [cause, &example.reason].map(|text| trine_text::printable::escaped(text));
             format!("{count}\t{cause}\n\tfirst {first}, last {last}, message {id}: {reason}")
         };
         self.client

@@ -1,15 +1,14 @@
 //! Prints the settings of a queue from their table: as JSON, for a pipe, and for a terminal.
 
 use serde_json::{Map, Value as Json, json};
-use trine_common::log_lines;
-use trine_common::text::duration::text_of;
-use trine_common::text::printable::escaped;
 use trine_protocol::queue::{BackOff, Policy, QueueLimits, Rate};
 use trine_protocol::table::{Home, Kind, Row, Unit, Value};
-
-use crate::terminal::human::size;
+use trine_telemetry::log_lines;
+use trine_text::duration::text_of;
+use trine_text::printable::escaped;
 
 use super::flags::flag_in_ms;
+use crate::terminal::human::size;
 
 /// The value as its flag takes it: a choice between two words becomes true or false.
 fn value_of(row: &Row, policy: &Policy, limits: &QueueLimits) -> Value {

@@ -1,7 +1,7 @@
 //! Amend: changes some settings of a queue in one entry, so that no client has to read and write the whole policy.
 
-use trine_base::ids::At;
-use trine_base::refusal::{invalid, too_large};
+use trine_primitives::ids::At;
+use trine_primitives::refusal::{invalid, too_large};
 use trine_protocol::Error;
 use trine_protocol::limits::{ATTRIBUTES_BYTES_MAX, ATTRIBUTES_MAX};
 use trine_protocol::queue::{Amend, Amended, Header, LimitBy, Policy, QueueLimits, Setting};

@@ -1,8 +1,8 @@
 //! Declares a queue with a whole policy, sets whether messages flow in and out, and removes the declaration or the
 //! whole queue.
 
-use trine_base::ids::At;
-use trine_base::refusal::{check_name, invalid};
+use trine_primitives::ids::At;
+use trine_primitives::refusal::{check_name, invalid};
 use trine_protocol::queue::{
     Declare, Declared, DeleteQueue, Flow, FlowSet, Policy, QueueDeleted, SetFlow, Undeclare, Undeclared,
 };
@@ -11,7 +11,6 @@ use trine_protocol::{Error, ErrorCode};
 
 use super::{check_may_end_fairness, find_or_check_room, remove_declaration, set_declaration};
 use crate::commands::Handle;
-
 use crate::lifecycle::Engine;
 use crate::request::Progress;
 use crate::store::queues::Queue;

@@ -12,8 +12,8 @@ mod repartition;
 
 use std::sync::Arc;
 
-use trine_base::ids::At;
-use trine_base::refusal::invalid;
+use trine_primitives::ids::At;
+use trine_primitives::refusal::invalid;
 use trine_protocol::Error;
 use trine_protocol::queue::{Flow, LimitBy, Policy, QueueLimits};
 

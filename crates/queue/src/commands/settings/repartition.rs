@@ -17,8 +17,8 @@
 //!   wins, and settles the partitions that the earlier one has closed. In the same way, the next declaration repairs a
 //!   change whose node died.
 
-use trine_base::ids::At;
-use trine_base::refusal::invalid;
+use trine_primitives::ids::At;
+use trine_primitives::refusal::invalid;
 use trine_protocol::placement::partition;
 use trine_protocol::queue::{LimitBy, Repartition, RepartitionStep, Repartitioned};
 use trine_protocol::{Error, ErrorCode};
@@ -136,7 +136,7 @@ fn check_token(name: &str, mark: &Mark, token: u64) -> Result<u32, Error> {
 
 #[cfg(test)]
 mod tests {
-    use trine_base::ledger::Payer;
+    use trine_primitives::ledger::Payer;
 
     use super::*;
     use crate::scheduling::choice;

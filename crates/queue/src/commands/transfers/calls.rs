@@ -1,7 +1,7 @@
 //! The steps and queries of `transfers::calls` at the queue of the called jobs.
 
-use trine_base::bugs::{self, Bug};
-use trine_base::ids::Index;
+use trine_primitives::bugs::{self, Bug};
+use trine_primitives::ids::Index;
 use trine_protocol::limits::STEPS_BYTES_MAX;
 use trine_protocol::queue::{JobState, MessageState};
 

@@ -12,9 +12,9 @@ pub(crate) mod queries;
 mod source;
 mod target;
 
-use trine_base::ids::At;
-use trine_base::record::{self, encode};
-use trine_base::refusal::invalid;
+use trine_primitives::ids::At;
+use trine_primitives::record::{self, encode};
+use trine_primitives::refusal::invalid;
 use trine_protocol::Error;
 use trine_protocol::queue::{ApplyTransfer, EnqueueBatch, TransferApplied};
 

@@ -4,11 +4,11 @@
 //! gone, and an *excess* by how much an identity is over its quota. A *dormant* limit is one that a dead letter keeps
 //! for its next queue.
 
-use trine_base::bugs::{self, Bug};
-use trine_base::ids::Index;
-use trine_base::ledger::Payer;
-use trine_base::record::{self, encode};
-use trine_base::refusal::invalid;
+use trine_primitives::bugs::{self, Bug};
+use trine_primitives::ids::Index;
+use trine_primitives::ledger::Payer;
+use trine_primitives::record::{self, encode};
+use trine_primitives::refusal::invalid;
 use trine_protocol::Error;
 use trine_protocol::limits::{BATCH_MAX, VALUE_BYTES_MAX};
 use trine_protocol::queue::{EnqueueOptions, Flow, JobPlace, MovingMessage, PeekedMessage, ReadTransfer, WhichJob};
@@ -20,9 +20,8 @@ use crate::request::transfer::{
     Batch, BatchId, Candidate, Located, Move, MoveKind, MovePage, Outgoing, PageDetails, Query, Standing,
     SubscriptionPage,
 };
-use crate::store::Store;
-use crate::store::StoredState;
 use crate::store::transit::InTransit;
+use crate::store::{Store, StoredState};
 use crate::time::{Clock, Deadline, Instants};
 
 /// Returns the result, and the messages whose contents the caller has to add.

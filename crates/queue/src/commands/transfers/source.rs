@@ -10,9 +10,9 @@
 
 use std::collections::BTreeSet;
 
-use trine_base::bugs::{self, Bug};
-use trine_base::ids::{At, Index};
-use trine_base::ledger::Identity;
+use trine_primitives::bugs::{self, Bug};
+use trine_primitives::ids::{At, Index};
+use trine_primitives::ledger::Identity;
 use trine_protocol::limits::BATCH_MAX;
 use trine_protocol::queue::{JobState, MoveState, MoveTask};
 use trine_protocol::small_code::CollectByInsert;

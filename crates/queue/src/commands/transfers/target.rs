@@ -4,10 +4,10 @@
 //! a repeated batch gets the same answer and stores nothing. A dead letter's *dormant* options, its unique key and its
 //! limit of deliveries, are remembered without being enforced in this queue.
 
-use trine_base::bugs::{self, Bug};
-use trine_base::ids::{At, Index};
-use trine_base::ledger::{Payer, Terms};
-use trine_base::refusal::invalid;
+use trine_primitives::bugs::{self, Bug};
+use trine_primitives::ids::{At, Index};
+use trine_primitives::ledger::{Payer, Terms};
+use trine_primitives::refusal::invalid;
 use trine_protocol::limits::{BATCH_MAX, LISTENER_BEHIND_BYTES_MAX, LISTENER_BEHIND_MAX, VALUE_BYTES_MAX};
 use trine_protocol::queue::{BatchMessage, Enqueue, EnqueueBatch, Header, IfQueue, MOVED_DEDUP_PREFIX, Overflow};
 use trine_protocol::{Error, ErrorCode};

@@ -1,6 +1,6 @@
 //! The causes that any queue can have: its flow, its size, the keys, the timers and the consumers.
 
-use trine_base::ids::Index;
+use trine_primitives::ids::Index;
 use trine_protocol::queue::{About, Cause, Flow, MessageState, Overflow};
 
 use super::{Explainer, Waiters};

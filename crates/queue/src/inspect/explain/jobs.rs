@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use trine_base::ids::Index;
+use trine_primitives::ids::Index;
 use trine_protocol::cause::cause_of;
 use trine_protocol::queue::{DECLINES_FREE_MS, FurtherCause, JoinLine, SearchState};
 use trine_protocol::small_code::SharedSort;

@@ -1,6 +1,6 @@
 //! The causes that keep ready messages from their consumers: rates, holds, maximums in flight, moves and deletions.
 
-use trine_base::ids::Index;
+use trine_primitives::ids::Index;
 use trine_protocol::queue::{FurtherCause, LimitBy, Rate};
 use trine_protocol::words::{counted, span};
 

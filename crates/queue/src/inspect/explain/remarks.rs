@@ -1,7 +1,7 @@
 //! What holds nothing up, but what whoever asks is likely to look for: why later messages go first, and what becomes of
 //! blocked and dead ones.
 
-use trine_base::ids::Index;
+use trine_primitives::ids::Index;
 use trine_protocol::queue::{About, FurtherCause, MoveState, MoveTask};
 use trine_protocol::words::{counted, span};
 

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::ops::Bound::{Excluded, Unbounded};
 
-use trine_base::ids::Index;
+use trine_primitives::ids::Index;
 use trine_protocol::queue::{SearchMessages, SearchPlace, SearchState, StepFilter, Wanted};
 
 use crate::lifecycle::Engine;

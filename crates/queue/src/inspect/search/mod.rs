@@ -11,7 +11,7 @@ mod text;
 
 use std::collections::BTreeMap;
 
-use trine_base::ids::Index;
+use trine_primitives::ids::Index;
 use trine_protocol::Error;
 use trine_protocol::ErrorCode::VersionMismatch;
 use trine_protocol::cause::{cause_of, has_cause};

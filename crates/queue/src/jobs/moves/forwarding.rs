@@ -2,8 +2,8 @@
 //! 4. Later levels store `traces` and `origins`, and show a trace as a [`Forwarding`].
 
 use serde::{Deserialize, Serialize};
-use trine_base::ids::Index;
-use trine_base::ledger::{Identity, Table};
+use trine_primitives::ids::Index;
+use trine_primitives::ledger::{Identity, Table};
 use trine_protocol::queue::{Cause, JobMoves, JobPlace, JobShown, JobState, PeekedMessage};
 use trine_protocol::{Error, ErrorCode};
 

@@ -32,8 +32,8 @@ pub(crate) use forwarding::Forwarding;
 use forwarding::{MovedKey, PreviousIds};
 use origins::Origins;
 use traces::Traces;
-use trine_base::ids::{At, Index};
-use trine_base::ledger::{Identity, Table};
+use trine_primitives::ids::{At, Index};
+use trine_primitives::ledger::{Identity, Table};
 use trine_protocol::queue::{JobPlace, MessageState, PeekedMessage};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128_with_seed};
 

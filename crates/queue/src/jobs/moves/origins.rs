@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
-use trine_base::ids::Index;
+use trine_primitives::ids::Index;
 use trine_protocol::queue::JobPlace;
 
 use super::key_hash;

@@ -12,8 +12,8 @@
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
-use trine_base::ids::Index;
-use trine_base::ledger::{Identity, Payer, Table};
+use trine_primitives::ids::Index;
+use trine_primitives::ledger::{Identity, Payer, Table};
 use trine_protocol::queue::{DeadLetter, DeadReason, JobPlace, MessageState, PeekedMessage};
 
 use super::{FORWARDING_MS_MIN, FORWARDINGS_MAX, Forwarding, key_hash};

@@ -9,8 +9,8 @@
 //! kept until that lead is saved up again, because a subject without a limiter has the whole burst.
 
 use serde::{Deserialize, Serialize};
-use trine_base::bugs::{self, Bug};
-use trine_base::ledger::{Identity, Table};
+use trine_primitives::bugs::{self, Bug};
+use trine_primitives::ledger::{Identity, Table};
 use trine_protocol::queue::Rate;
 
 use crate::store::side_table::Row;

@@ -24,9 +24,9 @@ use std::ops::Bound;
 
 pub(crate) use limiter::{Limiter, Spacing};
 use parking::Parking;
-use trine_base::bugs::{self, Bug};
-use trine_base::ids::Index;
-use trine_base::ledger::{Fill, Identity, Table, Usage};
+use trine_primitives::bugs::{self, Bug};
+use trine_primitives::ids::Index;
+use trine_primitives::ledger::{Fill, Identity, Table, Usage};
 use trine_protocol::Error;
 use trine_protocol::queue::{LimitBy, QueueLimits};
 

@@ -11,8 +11,8 @@
 //! - Each parked row is removed with the message that it names, so the number of messages bounds the rows.
 
 use serde::{Deserialize, Serialize};
-use trine_base::ids::Index;
-use trine_base::ledger::{Identity, Payer};
+use trine_primitives::ids::Index;
+use trine_primitives::ledger::{Identity, Payer};
 use trine_protocol::queue::LimitBy;
 
 use crate::jobs::keys::LimitKey;

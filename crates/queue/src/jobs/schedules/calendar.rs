@@ -10,7 +10,7 @@ use croner::Cron;
 use croner::parser::{CronParser, FixedTimeRule, Seconds, Year};
 use jiff::tz::{TimeZone, TimeZoneDatabase};
 use jiff::{Timestamp, ZonedDateTime};
-use trine_base::refusal::invalid;
+use trine_primitives::refusal::invalid;
 use trine_protocol::Error;
 use trine_protocol::queue::Timing;
 

@@ -27,9 +27,9 @@ use std::ops::Bound;
 pub use calendar::Calendar;
 pub use schedule::{Firing, ScheduleKey};
 use schedule::{StoredSchedule, Undated};
-use trine_base::ids::{At, Index};
-use trine_base::ledger::{Fill, Identity, Payer, Table, Terms, Usage};
-use trine_base::refusal::invalid;
+use trine_primitives::ids::{At, Index};
+use trine_primitives::ledger::{Fill, Identity, Payer, Table, Terms, Usage};
+use trine_primitives::refusal::invalid;
 use trine_protocol::limits::{SCHEDULE_LATE_MS, SCHEDULES_LISTED_MAX};
 use trine_protocol::placement::{hash, partition_name, partition_of};
 use trine_protocol::queue::{
@@ -459,7 +459,7 @@ impl Part for Schedules {
 
 #[cfg(test)]
 mod tests {
-    use trine_base::record;
+    use trine_primitives::record;
     use trine_protocol::queue::Timing;
 
     use super::*;

@@ -1,9 +1,9 @@
 //! One stored schedule, and the leader's decision about it. All times here are wall-clock times.
 
 use serde::{Deserialize, Serialize};
-use trine_base::bugs::{self, Bug};
-use trine_base::ids::{At, Index};
-use trine_base::ledger::{Identity, Payer, Table};
+use trine_primitives::bugs::{self, Bug};
+use trine_primitives::ids::{At, Index};
+use trine_primitives::ledger::{Identity, Payer, Table};
 use trine_protocol::queue::{Header, Runs, Schedule, ScheduleLine, ScheduleWindow, Submit};
 
 use super::calendar::Calendar;

@@ -18,7 +18,7 @@
 use std::ops::Bound::{Excluded, Unbounded};
 
 use serde::{Deserialize, Serialize};
-use trine_base::ids::Index;
+use trine_primitives::ids::Index;
 use trine_protocol::limits::{STEPS_BYTES_MAX, TTL_MS_MAX};
 use trine_protocol::phrases::{self, NO_RESULT};
 use trine_protocol::queue::{Cause, JobPlace, JobState, Receipt, StepAction, StepKind, StepState, TakeStep};

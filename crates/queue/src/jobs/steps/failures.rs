@@ -14,9 +14,9 @@
 //! A *function* is a step that runs code in the worker, and a *call* is one that waits for another job. A
 //! *compensation* is what a task does after it has caught a failure, such as a refund.
 
-use trine_base::bugs::{self, Bug};
-use trine_base::ids::Index;
-use trine_base::refusal::invalid;
+use trine_primitives::bugs::{self, Bug};
+use trine_primitives::ids::Index;
+use trine_primitives::refusal::invalid;
 use trine_protocol::Error;
 use trine_protocol::limits::BACK_OFF_MS_MAX;
 use trine_protocol::queue::{

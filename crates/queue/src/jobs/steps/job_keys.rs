@@ -3,8 +3,8 @@
 //! Each key follows from stored facts alone. So a repeated attempt, or a cluster that was restored from an earlier
 //! backup, derives the same key again, and the outside world sees a repeat instead of new work.
 
-use trine_base::ids::Index;
-use trine_base::record;
+use trine_primitives::ids::Index;
+use trine_primitives::record;
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::step::Step;

@@ -1,7 +1,7 @@
 //! Stores a step within the limits of its job, and the quota of whoever pays for it.
 
-use trine_base::ids::Index;
-use trine_base::ledger::{Fill, Identity, Table};
+use trine_primitives::ids::Index;
+use trine_primitives::ledger::{Fill, Identity, Table};
 use trine_protocol::limits::{STEP_ERROR_BYTES_MAX, STEPS_BYTES_MAX, STEPS_MAX};
 use trine_protocol::{Error, ErrorCode};
 

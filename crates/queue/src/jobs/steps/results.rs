@@ -1,8 +1,8 @@
 //! The results of called jobs, from their acknowledgement until their callers have them. See `calls`.
 
 use serde::{Deserialize, Serialize};
-use trine_base::ids::Index;
-use trine_base::ledger::{Identity, Table};
+use trine_primitives::ids::Index;
+use trine_primitives::ledger::{Identity, Table};
 use trine_protocol::limits::STEPS_BYTES_MAX;
 use trine_protocol::{Error, ErrorCode};
 

@@ -4,7 +4,7 @@
 //! that result to the step. Otherwise the caller's worker polls for it.
 
 use serde::{Deserialize, Serialize};
-use trine_base::ledger::{Identity, Table};
+use trine_primitives::ledger::{Identity, Table};
 use trine_protocol::limits::TTL_MS_MAX;
 use trine_protocol::queue::{JobPlace, StepEntry, StepKind, StepLine, StepState};
 

@@ -1,7 +1,7 @@
 //! Says what a job waits for in its steps, for `explain` and for searches.
 
 use serde::{Deserialize, Serialize};
-use trine_base::ids::Index;
+use trine_primitives::ids::Index;
 use trine_protocol::limits::TTL_MS_MAX;
 use trine_protocol::placement::partition;
 use trine_protocol::queue::{StepKind, StepState};

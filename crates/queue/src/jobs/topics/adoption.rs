@@ -28,7 +28,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
-use trine_base::ids::{At, Index};
+use trine_primitives::ids::{At, Index};
 use trine_protocol::limits::{TOPIC_ADOPTED_MAX, TOPIC_ADOPTED_MS, TOPIC_SUBSCRIPTIONS_MAX};
 use trine_protocol::queue::{Overflow, Policy};
 use trine_protocol::small_code::CollectByInsert;

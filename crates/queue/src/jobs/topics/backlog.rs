@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
-use trine_base::ids::Index;
+use trine_primitives::ids::Index;
 
 use crate::request::transfer::PublishNumber;
 use crate::store::bitmap::{Bitmap, bit_of, bucket_of, ids_of};

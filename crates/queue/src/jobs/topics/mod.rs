@@ -20,9 +20,9 @@ use adoption::{Adoption, is_keeper};
 use backlog::Backlog;
 
 use serde::{Deserialize, Serialize};
-use trine_base::ids::{At, Index};
-use trine_base::ledger::{Fill, Identity, Table, Usage};
-use trine_base::refusal::{invalid, too_large};
+use trine_primitives::ids::{At, Index};
+use trine_primitives::ledger::{Fill, Identity, Table, Usage};
+use trine_primitives::refusal::{invalid, too_large};
 use trine_protocol::limits::{
     ROUTING_KEY_BYTES_MAX, TOPIC_ADOPTED_MAX, TOPIC_BACKLOG_DEFAULT, TOPIC_SUBSCRIPTIONS_MAX,
 };

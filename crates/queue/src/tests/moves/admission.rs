@@ -1,6 +1,6 @@
 //! Accepted work reaches its consumers although there is no room for new work, and nothing else gets past the limits.
 
-use trine_base::ledger::{Identity, Table, Terms};
+use trine_primitives::ledger::{Identity, Table, Terms};
 use trine_protocol::limits::LISTENER_LATE_MS;
 
 use super::topics::{listener, topic_with};

@@ -1,6 +1,6 @@
 //! Steps at feature level 5: stored failures, calls that the cluster watches, and jobs that can always finish.
 
-use trine_base::ledger::{Identity, Payer, Table, Terms};
+use trine_primitives::ledger::{Identity, Payer, Table, Terms};
 use trine_protocol::limits::{STEPS_BYTES_MAX, TTL_MS_MAX};
 
 use super::jobs::unique;

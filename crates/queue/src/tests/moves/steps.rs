@@ -1,6 +1,6 @@
 //! The steps of a job: their outcomes, what wakes the job, and that they stay with it.
 
-use trine_base::ledger::{Identity, Payer, Table, Terms};
+use trine_primitives::ledger::{Identity, Payer, Table, Terms};
 use trine_protocol::limits::{SIGNALS_BYTES_MAX, STEPS_BYTES_MAX, STEPS_MAX, TTL_MS_MAX};
 
 use super::jobs::{unique, with_dead_letters};

@@ -1,6 +1,6 @@
 //! What moves promise while jobs are in transit.
 
-use trine_base::ledger::{Identity, Table, Terms};
+use trine_primitives::ledger::{Identity, Table, Terms};
 
 use super::jobs::{unique, with_dead_letters};
 use super::*;

@@ -1,6 +1,6 @@
 //! The rules of topics that need no faults. `tests::transfers` has the others.
 
-use trine_base::record::encode;
+use trine_primitives::record::encode;
 use trine_protocol::limits::{TOPIC_ADOPTED_MAX, TOPIC_ADOPTED_MS};
 use trine_protocol::{Reason, Rpc};
 

@@ -13,9 +13,9 @@ mod verbs;
 use std::collections::{BTreeMap, BTreeSet};
 
 use run::Run;
-use trine_base::bugs::{self, Bug};
-use trine_base::random::Random;
-use trine_base::testing::short_or_full;
+use trine_primitives::bugs::{self, Bug};
+use trine_primitives::random::Random;
+use trine_primitives::testing::short_or_full;
 use trine_protocol::queue::{BackOff, Rate, SETTING_ROWS, Setting, TenantWeight};
 use trine_protocol::table::{Kind, Row, Unit, Value};
 

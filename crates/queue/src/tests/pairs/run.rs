@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{Arguments, Write as _};
 
-use trine_base::random::Random;
+use trine_primitives::random::Random;
 use trine_protocol::queue::*;
 use trine_protocol::{Error, ErrorCode, Request, Response};
 

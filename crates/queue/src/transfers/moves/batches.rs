@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use trine_base::ids::Index;
-use trine_base::ledger::Payer;
+use trine_primitives::ids::Index;
+use trine_primitives::ledger::Payer;
 use trine_protocol::placement::partition;
 use trine_protocol::queue::{BatchMessage, EnqueueBatch, Header, JobPlace, MessageContent};
 use trine_protocol::{Error, ErrorCode};

@@ -12,7 +12,7 @@ mod scans;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use scans::Scan;
-use trine_base::ids::Index;
+use trine_primitives::ids::Index;
 
 use trine_protocol::error::Outcome;
 use trine_protocol::limits::BATCH_MAX;

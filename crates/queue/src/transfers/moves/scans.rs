@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use trine_base::ids::Index;
+use trine_primitives::ids::Index;
 use trine_protocol::cause::has_cause;
 use trine_protocol::placement::partition;
 use trine_protocol::queue::Header;

@@ -6,7 +6,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use trine_base::ids::{NodeId, Now};
+use trine_primitives::ids::{NodeId, Now};
 
 use super::world::{Budget, ELECTION_US, HEARTBEAT_US, Limits, World};
 use crate::Role;

@@ -2,7 +2,7 @@
 //! nothing.
 
 use stateright::{Checker, HasDiscoveries, Model};
-use trine_base::bugs::Bug;
+use trine_primitives::bugs::Bug;
 
 use super::Group;
 use super::properties::{APPLIED_IS_DURABLE, ASSERTIONS, ELECTION_SAFETY, LEADER_COMPLETENESS, STATE_MACHINE_SAFETY};

@@ -66,7 +66,7 @@ use std::sync::Arc;
 use action::Action;
 use starts::Start;
 use stateright::{Checker, Model, Property};
-use trine_base::bugs::{self, Bug};
+use trine_primitives::bugs::{self, Bug};
 use world::{Limits, World};
 
 use crate::Entry;

@@ -4,7 +4,7 @@
 //! tailored to one question: it plays a prefix like a script, and leaves budgets only for the
 //! events that matter.
 
-use trine_base::ids::NodeId;
+use trine_primitives::ids::NodeId;
 
 use super::action::Action;
 use super::properties::Reached;

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use trine_base::ids::{Index, NodeId, Now, ReplicaId, Term};
+use trine_primitives::ids::{Index, NodeId, Now, ReplicaId, Term};
 
 use super::digest;
 use crate::tests::cluster::{Disk, Flight};

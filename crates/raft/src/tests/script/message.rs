@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 use goldenscript::ArgumentConsumer;
-use trine_base::ids::{Incarnation, Index, Term};
+use trine_primitives::ids::{Incarnation, Index, Term};
 
 use super::{Result, key};
 use crate::{Body, Entry, Message, SnapshotMeta};

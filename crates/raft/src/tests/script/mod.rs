@@ -32,7 +32,7 @@ use std::error::Error;
 
 use bytes::Bytes;
 use goldenscript::{ArgumentConsumer, Command, Context};
-use trine_base::ids::{Incarnation, NodeId, ReplicaId};
+use trine_primitives::ids::{Incarnation, NodeId, ReplicaId};
 
 use super::cluster::{Cluster, Disk, Flight, Member};
 use super::trace;

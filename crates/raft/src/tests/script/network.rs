@@ -1,7 +1,7 @@
 //! Commands that deliver, drop, repeat or reverse the messages in transit, optionally filtered.
 
 use goldenscript::ArgumentConsumer;
-use trine_base::ids::NodeId;
+use trine_primitives::ids::NodeId;
 
 use super::{Result, key};
 use crate::tests::cluster::{Cluster, Flight};

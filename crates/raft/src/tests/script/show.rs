@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 
 use goldenscript::ArgumentConsumer;
-use trine_base::ids::NodeId;
+use trine_primitives::ids::NodeId;
 
 use super::{Result, nodes};
 use crate::common::RoleState;
