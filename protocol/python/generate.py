@@ -143,7 +143,7 @@ def wire(schema: Json) -> str:
         "from collections.abc import Mapping, Sequence",
         "from typing import Any, Literal, NamedTuple, TypeAlias",
         "",
-        "from .codec import Reader, boolean, case, data, integer, listed, optional, result, struct, text",
+        "from ._client.codec import Reader, boolean, case, data, integer, listed, optional, result, struct, text",
         "",
     ]
     for limit in schema["limits"]:
@@ -233,7 +233,7 @@ from collections.abc import Mapping
 from typing import Literal, TypeAlias, TypedDict
 
 from .. import wire
-from ..hold import Duration
+from .._leases.hold import Duration
 
 LimitBy: TypeAlias = Literal["queue", "key", "tenant"]
 
@@ -377,18 +377,18 @@ from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Protocol
 from . import app, cache, cached, commit, jobs, listener, locks, near, schedules, tasks, topics, wire
 from .cache import Change, Fill
 from .commit import Pending
-from .conditions import LEFT_OUT
-from .connection import Request
-from .hold import Duration
+from ._leases.conditions import LEFT_OUT
+from ._client.connection import Request
+from ._leases.hold import Duration
 from .jobs import JobOptions, JobStatus, Member, Message, OnCancelled, OnDead, Options, Prepared, Sent, Settings, Which
 from .jobs.steps import Parallel, Step
 from .listener import Gap, TopicMessage
 from .locks import Leader
 from .near import NearStats
-from .portal import bare
-from .scope import scope_of
+from ._runtime.portal import bare
+from ._leases.scope import scope_of
 from .topics import TopicStatus
-from .twin import TWINS, ScopedTwin, Twin, encoded, listed
+from ._runtime.twin import TWINS, ScopedTwin, Twin, encoded, listed
 from .writes import Write
 
 if TYPE_CHECKING:
@@ -566,7 +566,7 @@ def main() -> int:
         schema[part] = [row for row in schema[part] if row["name"] not in OF_NODES]
     differing = []
     modules = {"wire.py": wire(schema), "errors.py": errors(schema), "sync.py": sync()}
-    modules |= {"jobs/table.py": settings(schema), "specs.py": specs(schema)}
+    modules |= {"jobs/table.py": settings(schema), "_client/specs.py": specs(schema)}
     for name, module in modules.items():
         path = PACKAGE / name
         if not path.exists() or path.read_text(encoding="utf-8") != module:

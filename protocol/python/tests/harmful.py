@@ -22,7 +22,8 @@ from pathlib import Path
 
 import trine
 import trine.sync
-from trine import connection, guards
+from trine._client import connection
+from trine._leases import guards
 from trine.worker import attempt
 
 t = trine.sync.connect(os.environ.get("TRINE_ADDRESSES") or "127.0.0.1:1")

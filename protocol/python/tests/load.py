@@ -22,7 +22,7 @@ from typing import Any
 import trine
 import trine.fixture
 from trine import errors, wire
-from trine.clock import lease_time
+from trine._runtime.clock import lease_time
 from trine.worker import Worker
 
 QUEUES, LOCKS, KEYS = 3, 3, 8

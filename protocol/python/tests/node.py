@@ -7,7 +7,7 @@ from collections.abc import Callable
 from typing import Any, NamedTuple
 
 from trine import wire
-from trine.codec import HEAD, pack, unpack
+from trine._client.codec import HEAD, pack, unpack
 from trine.errors import CODES, TrineError
 
 OF_CODE = {command.code: message for message, command in wire.COMMANDS.items()}

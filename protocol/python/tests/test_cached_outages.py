@@ -10,7 +10,7 @@ from unittest.mock import patch
 import trine
 import trine.sync
 from trine import errors, wire
-from trine.call import Call
+from trine._client.call import Call
 
 from .cluster import eventually
 from .node import Asked

@@ -11,13 +11,13 @@ from unittest.mock import patch
 
 from trine import errors, wire
 from trine.cache import Cache
-from trine.call import judge
-from trine.client import Client, Settings
-from trine.codec import pack
-from trine.connection import Failure
+from trine._client.call import judge
+from trine._client.client import Client, Settings
+from trine._client.codec import pack
+from trine._client.connection import Failure
 from trine.jobs import Queue
 from trine.locks import Lock
-from trine.within import within
+from trine._runtime.within import within
 
 from .node import Asked, Cut, Hang, Node
 
@@ -26,7 +26,7 @@ DONE = wire.Enqueued(41)
 
 
 class Judgement(unittest.TestCase):
-    """The picture in `trine.call`, for every error."""
+    """The picture in `trine._client.call`, for every error."""
 
     def test_what_was_not_done_is_done_again_and_what_was_refused_is_not(self) -> None:
         for repeat in ("Freely", "InSession", "Never"):
@@ -203,7 +203,7 @@ class Calls(unittest.IsolatedAsyncioTestCase):
         client = self.client([silent, other])
         await client.call(ENQUEUE)
         silent.is_silent = True
-        with patch("trine.connection.SILENCE_S", 0.02):
+        with patch("trine._client.connection.SILENCE_S", 0.02):
             self.assertEqual(await client.call(ENQUEUE), DONE)
         self.assertEqual(len(other.of(wire.Enqueue)), 1)
 

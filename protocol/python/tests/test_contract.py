@@ -9,7 +9,8 @@ import unittest
 from pathlib import Path
 from typing import Any
 
-from trine import codec, errors, wire
+from trine._client import codec
+from trine import errors, wire
 
 from .golden import Named, Sample, samples
 

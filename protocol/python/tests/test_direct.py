@@ -15,11 +15,11 @@ from unittest.mock import patch
 
 import trine.sync
 from trine import errors, wire
-from trine.clock import lease_time
-from trine.connection import OPEN
-from trine.portal import PORTAL
-from trine.session import Session
-from trine.sockets import IDLE_S, REQUESTS_MIN, SOCKETS_MAX
+from trine._runtime.clock import lease_time
+from trine._client.connection import OPEN
+from trine._runtime.portal import PORTAL
+from trine._client.session import Session
+from trine._client.sockets import IDLE_S, REQUESTS_MIN, SOCKETS_MAX
 
 from .cluster import ADDRESSES, needs_nodes, until
 from .node import Answer, Asked, Cut, Hang, Node
@@ -84,7 +84,7 @@ class Direct(unittest.TestCase):
 
     def test_a_silent_node_is_waited_for_once(self) -> None:
         self.leader.is_silent = True
-        with patch("trine.connection.SILENCES_MAX", 1_000):
+        with patch("trine._client.connection.SILENCES_MAX", 1_000):
             self.queue.send("x")
         self.assertEqual(self.sequences(), [1])
 
@@ -121,7 +121,7 @@ class Direct(unittest.TestCase):
 
     def test_large_messages_do_not_keep_an_idle_socket_open(self) -> None:
         for share, body in ((0.6, bytes(100_000)), (1.2, b"small")):
-            with patch("trine.sockets.lease_time", return_value=lease_time() + share * IDLE_S):
+            with patch("trine._client.sockets.lease_time", return_value=lease_time() + share * IDLE_S):
                 self.queue.send(body)
         self.assertEqual([asked.connection for asked in self.leader.asked], [1, 1])
 
@@ -130,7 +130,7 @@ class Direct(unittest.TestCase):
             thread.submit(self.queue.send, bytes(100_000)).result(20)
 
     def test_a_node_that_gives_no_second_connection_is_not_asked_again_at_once(self) -> None:
-        with patch("trine.sockets.IDLE_S", 0):
+        with patch("trine._client.sockets.IDLE_S", 0):
             self.queue.send("closes the socket")
         hellos = len(self.leader.hellos)
         self.leader.status = self.leader.status._replace(incarnation=9)

@@ -80,7 +80,7 @@ class DefaultDrain(WithWorker):
 
         self.t.on_worker_stop(asyncio.Event().wait)
         await self.stop_during_job()
-        with mock.patch.object(self.t.caller, "call", hang), mock.patch("trine.reporting.STOP_S", 0):
+        with mock.patch.object(self.t.caller, "call", hang), mock.patch("trine._reporting.attempts.STOP_S", 0):
             await self.clock.advance(RETURN_S)
             self.assertTrue(self.running.done())
         self.assertEqual(self.ran, ["begun", "interrupted"])

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import unittest
 
-from trine import errors, phrases, wire
-from trine.codec import packer
-from trine.connection import answer_of
+from trine import errors, wire
+from trine._client import phrases
+from trine._client.codec import packer
+from trine._client.connection import answer_of
 
 from .cluster import OnNodes, taken
 

@@ -8,10 +8,10 @@ import time
 from unittest.mock import patch
 
 from trine import errors, wire
-from trine.client import Client, Settings
+from trine._client.client import Client, Settings
 from trine.locks import Lock
 from trine.near import Near
-from trine.within import within
+from trine._runtime.within import within
 
 from .cluster import until
 from .node import Answer, Asked, Cut, Hang, Node
@@ -57,7 +57,7 @@ class Failover(WithNodes):
         first, second = await self.pair(fails(errors.NotReady("behind", 60_000)))
         set_groups(first, ready=False)
         client = await self.client(first, second)
-        with patch("trine.routes.RETURN_S", 0):
+        with patch("trine._client.routes.RETURN_S", 0):
             while first.statuses < 5:
                 await client.call(DELETE)
             self.assertEqual(len(first.asked), 1)
@@ -151,7 +151,7 @@ class Failover(WithNodes):
 
         first, second = await self.pair(done, hint_at_first)
         client = await self.client(first, second)
-        with patch("trine.routes.RETURN_S", 600):
+        with patch("trine._client.routes.RETURN_S", 600):
             client.routes.fell_silent(client.cache, errors.Unreachable("silent"))
             await client.call(ENQUEUE)
         self.assertEqual(first.asked, [])
@@ -184,7 +184,7 @@ class Failover(WithNodes):
         await client.call(ENQUEUE)
         self.assertEqual(len(second.of(wire.Enqueue)), 1)
 
-    @patch("trine.handover.HELD_S_MAX", 20)
+    @patch("trine._client.handover.HELD_S_MAX", 20)
     async def test_a_producer_that_is_never_idle_follows_the_leader_of_a_higher_term_in_order(self) -> None:
         def answer_later(_: Asked) -> object:
             raise Hang

@@ -66,7 +66,7 @@ class FirstCommand(WithNodes):
     async def test_an_old_offer_or_one_with_another_timeout_is_not_taken(self) -> None:
         for offer_s, timeout_s in ((0, 60), (30, 10)):
             node, _ = await self.pair()
-            with patch("trine.connection.OFFER_S", offer_s):
+            with patch("trine._client.connection.OFFER_S", offer_s):
                 async with trine.connect(node.address, session_timeout=timeout_s) as t:
                     await t.call(ENQUEUE)
             self.assertEqual(kinds(node), [(wire.OpenSession, None), (wire.Enqueue, None)])
@@ -83,7 +83,7 @@ class FirstCommand(WithNodes):
         client = await self.client(first)
         unanswered = asyncio.create_task(client.call(ENQUEUE))
         await until(lambda: client.routes.endpoint(leader.address).latest)
-        with patch("trine.handover.HELD_S_MAX", 0):
+        with patch("trine._client.handover.HELD_S_MAX", 0):
             await client.call(ENQUEUE)
         unanswered.cancel()
         await asyncio.wait([unanswered])
@@ -95,7 +95,7 @@ class FirstCommand(WithNodes):
         client = await self.client(first)
         unanswered = asyncio.create_task(client.call(wire.Transact(enqueue=ENQUEUE, headers=[wire.Header("a", "b")])))
         await until(lambda: client.routes.endpoint(leader.address).latest)
-        with patch("trine.handover.HELD_S_MAX", 0):
+        with patch("trine._client.handover.HELD_S_MAX", 0):
             await client.call(ENQUEUE)
         unanswered.cancel()
         self.assertEqual([type(asked.message) for asked in first.asked], [wire.Transact, wire.Enqueue])

@@ -12,9 +12,9 @@ from unittest.mock import patch
 
 import trine.sync
 from trine import errors, wire
-from trine.client import Client, Settings
-from trine.clock import lease_time
-from trine.codec import pack
+from trine._client.client import Client, Settings
+from trine._runtime.clock import lease_time
+from trine._client.codec import pack
 
 from .cluster import until
 from .node import Answer, Asked, Cut, Hang
@@ -33,7 +33,7 @@ class Freezes(WithNodes):
         self.only = await self.node("node1", 1, self.answer)
         modules = ("call", "client", "connection", "direct", "outage", "sockets")
         clocks: dict[str, Any] = {f"trine.{module}.lease_time": lambda: lease_time() + self.frozen_s for module in modules}
-        clocks["trine.call.time"] = SimpleNamespace(monotonic=lambda: time.monotonic() + self.frozen_s)
+        clocks["trine._client.call.time"] = SimpleNamespace(monotonic=lambda: time.monotonic() + self.frozen_s)
         for name, clock in clocks.items():
             patcher = patch(name, clock)
             patcher.start()
@@ -67,7 +67,7 @@ class Freezes(WithNodes):
             self.freeze(4)
             if has_ping_waited:
                 connection.data_received(pack(wire.PING, 7))
-            with patch.object(connection, "_send"), patch("trine.connection.PONG_S", 0.01):
+            with patch.object(connection, "_send"), patch("trine._client.connection.PONG_S", 0.01):
                 self.assertEqual(await client.call(DELETE), WRITTEN)
 
     async def test_a_late_pong_lets_no_request_overtake_those_in_flight(self) -> None:
@@ -75,18 +75,18 @@ class Freezes(WithNodes):
         self.addCleanup(asyncio.create_task(client.call(ENQUEUE)).cancel)
         await until(lambda: self.only.of(wire.Enqueue))
         self.frozen_s += 2
-        with patch("trine.connection.PONG_S", 0):
+        with patch("trine._client.connection.PONG_S", 0):
             await client.call(DELETE)
         self.assertEqual(len(self.only.hellos), 1)
 
     async def test_an_idle_connection_is_kept_by_its_pings(self) -> None:
-        with patch("trine.connection.PING_S", 0.005):
+        with patch("trine._client.connection.PING_S", 0.005):
             client = await self.client(self.only)
             connection = await client.cache.connection(20)
             for _ in range(8):
                 self.frozen_s += 2
                 await until(lambda: not connection.is_quiet)
-        with patch("trine.connection.PONG_S", 20):
+        with patch("trine._client.connection.PONG_S", 20):
             await asyncio.gather(client.call(DELETE), client.call(DELETE))
         self.assertEqual(len(self.only.hellos), 1)
 
@@ -158,7 +158,7 @@ class Freezes(WithNodes):
         self.assertEqual((await client.wait(ACQUIRE, 5, None)).answer, GRANTED)
         self.assertEqual(len({asked.header.session for asked in self.only.of(wire.Acquire)}), 2)
         self.answers = [*expiry, *[fails(errors.Deadlock("me waits for you"))] * 2]
-        with patch("trine.call.CANCEL_S", 0), self.assertRaises(errors.Deadlock):
+        with patch("trine._client.call.CANCEL_S", 0), self.assertRaises(errors.Deadlock):
             await client.wait(ACQUIRE._replace(lease_ms=100), 5, None)
         self.assertEqual(self.answers, [])
 
@@ -174,7 +174,7 @@ class Freezes(WithNodes):
 
     async def test_a_client_in_the_master_of_uwsgi_comes_to_rest_and_still_works(self) -> None:
         master = SimpleNamespace(worker_id=lambda: 0, mule_id=lambda: 0)
-        with patch.dict(sys.modules, uwsgi=master), patch("trine.client.OFFERED_TIMEOUT_MS", 30):
+        with patch.dict(sys.modules, uwsgi=master), patch("trine._client.client.OFFERED_TIMEOUT_MS", 30):
             self.only.makes_offers = True
             client = Client(Settings([self.only.address], "test", deadline_s=20, session_timeout_s=0.03, near_bytes=4096))
             self.addAsyncCleanup(client.close)

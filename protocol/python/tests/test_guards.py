@@ -13,7 +13,7 @@ from unittest import mock
 
 import trine
 from trine import wire
-from trine.guards import Guard
+from trine._leases.guards import Guard
 from trine.worker import Worker
 
 from .cluster import OnNodes, taken, until
@@ -25,7 +25,7 @@ class Guards(OnNodes):
     @asynccontextmanager
     async def lost_lock(self) -> AsyncIterator[None]:
         """A body that has not been cancelled yet, as after it has blocked the event loop."""
-        with mock.patch("trine.hold.Hold.start"), self.assertRaisesRegex(trine.Lost, "its time may be over"):
+        with mock.patch("trine._leases.hold.Hold.start"), self.assertRaisesRegex(trine.Lost, "its time may be over"):
             async with self.t.lock(f"{self.tag}l", lease=0.1) as lock:
                 await until(lambda: lock.is_lost)
                 try:

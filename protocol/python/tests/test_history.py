@@ -10,7 +10,8 @@ from unittest import mock
 
 import trine
 import trine.sync
-from trine import errors, reporting, wire
+from trine import errors, wire
+from trine._reporting import attempts as reporting
 from trine.worker import Worker
 
 from .cluster import eventually, intercepted, until

@@ -7,8 +7,8 @@ from typing import NoReturn
 
 import trine
 from trine import errors, wire
-from trine.order import unordered
-from trine.requests import ordered_queue
+from trine._client.order import unordered
+from trine._client.requests import ordered_queue
 
 from .cluster import OnNodes, intercepted, taken
 from .node import Asked

@@ -15,7 +15,7 @@ from unittest.mock import patch
 
 import trine
 from trine import wire
-from trine.portal import Portal
+from trine._runtime.portal import Portal
 
 from .cluster import until
 from .node import Asked

@@ -10,8 +10,8 @@ from typing import Any
 from unittest.mock import patch
 
 from trine import errors, wire
-from trine.client import Client, Settings
-from trine.connection import host_and_port
+from trine._client.client import Client, Settings
+from trine._client.connection import host_and_port
 
 from .cluster import until
 from .node import Node
@@ -70,7 +70,7 @@ class Names(WithNodes):
         lists(self.second, "node2", node1=(self.first.address, 1), node2=(self.second.address, 2))
         await self.assert_served_by_second(self.named())
 
-    @patch("trine.names.HEAD_START_S", 20)
+    @patch("trine._client.names.HEAD_START_S", 20)
     async def test_a_name_stays_at_its_node_until_the_address_is_withdrawn(self) -> None:
         client = self.named()
         for records in ([self.first, self.second], [self.second, self.first], [self.second]):
@@ -104,7 +104,7 @@ class Names(WithNodes):
         self.records = socket.gaierror(socket.EAI_NONAME, "no such name")
         self.may_answer.set()
         await client.cache.close(0)
-        with patch("trine.names.HEAD_START_S", 20), self.assertRaisesRegex(errors.Unreachable, "no such name"):
+        with patch("trine._client.names.HEAD_START_S", 20), self.assertRaisesRegex(errors.Unreachable, "no such name"):
             await client.cache.connection(20)
 
     async def test_a_lookup_needs_no_thread_of_the_default_pool(self) -> None:

@@ -13,7 +13,7 @@ from unittest.mock import patch
 import trine
 import trine.sync
 from trine import errors, wire
-from trine.codec import pack
+from trine._client.codec import pack
 from trine.near.cache import COPY_BYTES, REPORT_S, REPORTS_MAX, NearCache
 
 from .cluster import ADDRESSES, OnNodes, own_node, until

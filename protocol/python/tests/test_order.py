@@ -6,8 +6,9 @@ import asyncio
 import unittest
 from unittest.mock import patch
 
-from trine import errors, order, wire
-from trine.client import Client, Settings
+from trine import errors, wire
+from trine._client import order
+from trine._client.client import Client, Settings
 from trine.jobs import Queue
 
 from .cluster import until

@@ -14,8 +14,8 @@ from unittest import mock
 import trine
 import trine.sync
 from trine import errors, wire
-from trine.call import Call
-from trine.connection import Failure
+from trine._client.call import Call
+from trine._client.connection import Failure
 from trine.jobs.job import give_back_all
 from trine.worker import Worker
 
@@ -107,7 +107,7 @@ class Consumers(WithWorker):
     async def test_a_block_that_loses_its_job(self) -> None:
         job = await self.take()
         with outage(self.t) as failed:
-            with self.assertRaises(trine.Lost), mock.patch("trine.hold.lease_time", lambda: job.claim.taken + 601):
+            with self.assertRaises(trine.Lost), mock.patch("trine._leases.hold.lease_time", lambda: job.claim.taken + 601):
                 async with job:
                     await asyncio.Event().wait()
             await until_repeated(failed, wire.GiveBack)
@@ -126,7 +126,7 @@ class Consumers(WithWorker):
         self.addCleanup(job.claim.hold.stop)
         has_lost = asyncio.Event()
         job.claim.hold.on_lost = has_lost.set
-        with mock.patch("trine.hold.lease_time", lambda: job.claim.taken + 3), outage(self.t):
+        with mock.patch("trine._leases.hold.lease_time", lambda: job.claim.taken + 3), outage(self.t):
             job.claim.hold.start(None)
             await has_lost.wait()
         with mock.patch.object(self.t.caller, "call", wraps=self.t.caller.call) as call:

@@ -12,8 +12,8 @@ from unittest import mock
 
 import trine
 from trine import wire
-from trine.codec import HEAD
-from trine.connection import Connection
+from trine._client.codec import HEAD
+from trine._client.connection import Connection
 from trine.values import Calls
 from trine.worker import Worker, intake
 

@@ -102,7 +102,7 @@ class OnGuardedNode(IsolatedAsyncioTestCase):
     async def asyncSetUp(self) -> None:
         asyncio.get_running_loop().set_debug(False)
         logging.getLogger("trine.worker").setLevel(logging.CRITICAL)
-        patch = mock.patch("trine.permissions.RECHECK_S", 0.1)
+        patch = mock.patch("trine._reporting.permissions.RECHECK_S", 0.1)
         patch.start()
         self.addCleanup(patch.stop)
         self.admin = self.connect("admin")

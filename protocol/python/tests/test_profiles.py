@@ -9,7 +9,7 @@ from unittest import mock
 import trine
 from trine import errors, wire
 from trine.placement import Ring, hashed
-from trine.requests import group_of, level_of
+from trine._client.requests import group_of, level_of
 
 from .cluster import taken
 from .node import Asked, Cut, Node

@@ -9,7 +9,7 @@ from unittest.mock import patch
 import trine
 from trine import errors, wire
 from trine.cache import Cache
-from trine.client import Client, Settings
+from trine._client.client import Client, Settings
 
 from .cluster import until
 from .node import Answer, Asked, Hang, Node
@@ -97,7 +97,7 @@ class Routes(WithNodes):
 
         balancer = await self.node("node1", 1, only_the_second)
         lists(balancer, "node1", node1=("127.0.0.1:1", 1))
-        with patch("trine.routes.KEPT_S", 0.01):
+        with patch("trine._client.routes.KEPT_S", 0.01):
             await (await self.client(balancer)).call(ENQUEUE)
 
     async def test_a_node_that_takes_no_part_counts_as_down_unless_it_is_the_only_one(self) -> None:
@@ -130,7 +130,7 @@ class Routes(WithNodes):
         await asyncio.wait([wait])
         await client.settle()
         self.assertIsNone(connection.lost)
-        with patch("trine.routes.KEPT_S", 0):
+        with patch("trine._client.routes.KEPT_S", 0):
             client.routes.retire(client.cache)
             self.assertIsNone(connection.lost)
             await client.call(wire.Put("key", b"x", fill=7))
@@ -143,8 +143,8 @@ class Routes(WithNodes):
             lists(node, "node1", node1=(first.address, 1), node2=(second.address, 2))
         client = await self.client(first, second)
         first.is_silent = True
-        with patch("trine.routes.RETURN_S", 600):
-            with patch("trine.connection.SILENCE_S", 0.2):
+        with patch("trine._client.routes.RETURN_S", 600):
+            with patch("trine._client.connection.SILENCE_S", 0.2):
                 await client.call(wire.Get("k"))
             connections = len(first._writers)
             for anywhere in (False, True):
@@ -152,7 +152,7 @@ class Routes(WithNodes):
                     await client.call(wire.Get(key), anywhere=anywhere)
         self.assertEqual((len(first._writers), len(second.of(wire.Get))), (connections, 13))
         first.is_silent = False
-        with patch("trine.routes.RETURN_S", 0):
+        with patch("trine._client.routes.RETURN_S", 0):
             await client.call(wire.Get("k"))
             await until(lambda: not client.cache.is_avoided)
         await client.call(wire.Get("back"))

@@ -15,7 +15,7 @@ from unittest.mock import AsyncMock, patch
 
 import trine
 import trine.sync
-from trine.portal import PORTAL
+from trine._runtime.portal import PORTAL
 
 from .cluster import ADDRESSES, needs_nodes, taken
 from .interruptions import LEASE_S, Interrupting, Interruption, block, failing_block, interrupt, managers, stacked, wrapped
@@ -74,7 +74,7 @@ class Threads(Interrupting):
         def is_outside_send(frame: FrameType | None) -> bool:
             return frame is None or (frame.f_code is not send.__code__ and is_outside_send(frame.f_back))
 
-        with patch.object(self, "is_traced", is_outside_send), patch("trine.scope.CHECK_S", 0.05):
+        with patch.object(self, "is_traced", is_outside_send), patch("trine._leases.scope.CHECK_S", 0.05):
             self.interrupt_each("client", connected, use)
         self.assertTrue(sessions)
         self.assert_ends(lambda: [session for session in sessions if not session.ended])
@@ -115,7 +115,7 @@ class Threads(Interrupting):
         self.assertTrue(held.release())
 
     def test_a_lock_stays_while_the_program_may_rely_on_it(self) -> None:
-        self.stack.enter_context(patch("trine.scope.CHECK_S", 0.001))
+        self.stack.enter_context(patch("trine._leases.scope.CHECK_S", 0.001))
 
         def lock(name: str) -> trine.sync.Lock:
             return self.t.lock(self.tag + name, lease=HOUR)
@@ -235,7 +235,7 @@ class Tasks(Interrupting):
                 await asyncio.to_thread(self.assert_ends, lambda: [name for name in self.held() if "lost" in str(name)])
                 self.assertEqual(self.held(), [self.tag + name for name in ("dropped", "open", "popped")])
 
-        with patch("trine.scope.CHECK_S", 0.001):
+        with patch("trine._leases.scope.CHECK_S", 0.001):
             asyncio.run(stacks())
 
     def test_the_steps_of_a_job_do_not_keep_a_stack_alive_that_has_lost_its_exit(self) -> None:

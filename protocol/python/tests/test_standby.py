@@ -7,7 +7,7 @@ from unittest.mock import patch
 
 import trine
 from trine import errors, wire
-from trine.clock import lease_time
+from trine._runtime.clock import lease_time
 
 from .cluster import until
 from .node import Answer, Asked
@@ -70,5 +70,5 @@ class Standby(WithNodes):
                 return GRANTED
 
             self.answers = [grant_late, *after_grant]
-            with patch("trine.call.lease_time", lambda behind_s=behind_s: lease_time() - behind_s[0]):
+            with patch("trine._client.call.lease_time", lambda behind_s=behind_s: lease_time() - behind_s[0]):
                 self.assertEqual(await self.token_of_term(), token)

@@ -10,7 +10,7 @@ from unittest import mock
 
 from trine import errors, wire
 from trine.jobs.job import give_back_all
-from trine.requests import wait_ms_of
+from trine._client.requests import wait_ms_of
 from trine.worker import suspects
 from trine.worker.journal import State
 

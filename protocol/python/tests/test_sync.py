@@ -20,8 +20,8 @@ from .cluster import ADDRESSES, needs_nodes, new_tag
 class Fork(unittest.TestCase):
     def test_a_child_works_although_its_parent_was_in_the_middle_of_a_call(self) -> None:
         program = """if True:
-            import os, signal, sys, trine.portal, trine.sync
-            trine.portal.PORTAL.starting.acquire()
+            import os, signal, sys, trine._runtime.portal, trine.sync
+            trine._runtime.portal.PORTAL.starting.acquire()
             if os.fork():
                 os.wait()
             else:

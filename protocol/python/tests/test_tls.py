@@ -13,8 +13,8 @@ from unittest import mock
 
 import trine
 from trine.errors import Unauthenticated
-from trine.saved import secret, visible
-from trine.tls import Identity, Tls, _Certificate, judge
+from trine._client.saved import secret, visible
+from trine._client.tls import Identity, Tls, _Certificate, judge
 
 
 def shown(*names: str) -> dict[str, object]:

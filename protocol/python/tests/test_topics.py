@@ -9,7 +9,7 @@ from unittest import mock
 import trine
 import trine.sync
 from trine import errors, wire
-from trine.requests import ordered_queue
+from trine._client.requests import ordered_queue
 
 from .cluster import ADDRESSES, eventually, taken, until
 from .test_verbs import WithWorker

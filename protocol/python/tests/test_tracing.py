@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import Any
 from unittest.mock import MagicMock, patch
 
-from trine import tracing
+from trine._reporting import tracing
 
 from .cluster import OnNodes, taken
 
@@ -29,7 +29,7 @@ class Headers(OnNodes):
         """The headers that arrive, for each way to send. The stand-in for OpenTelemetry injects what the test says."""
         queue = self.t.queue(self.tag)
         telemetry = MagicMock(propagate=MagicMock(inject=inject), tracer=tracer or MagicMock())
-        with patch("trine.tracing._telemetry", return_value=telemetry):
+        with patch("trine._reporting.tracing._telemetry", return_value=telemetry):
             await queue.send("x", headers=own)
             await queue.send_many(["x"], headers=own)
             await queue.send_many(["x"], headers=own, atomic=True)

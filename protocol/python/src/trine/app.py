@@ -1,6 +1,6 @@
 """`connect` and the `Trine` that it returns: the entry to queues, locks, the cache, topics and schedules.
 
-`Trine` makes the objects for those, which all send their commands through its `Caller` (see `trine.client`). Its decorators, such as `task`
+`Trine` makes the objects for those, which all send their commands through its `Caller` (see `trine._client.client`). Its decorators, such as `task`
 and `cron`, only record functions in a `Program`, which a worker reads.
 """
 
@@ -18,23 +18,23 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Protocol, TypeVar, overload
 
 from . import wire
-from .bodies import to_bytes
+from .values.bodies import to_bytes
 from .cache import Cache
 from .cached import Cached
-from .client import Caller, PerLoop, Settings
-from .conditions import LEFT_OUT, check_conditions
-from .connection import Request
-from .hold import Duration, ms
+from ._client.client import Caller, PerLoop, Settings
+from ._leases.conditions import LEFT_OUT, check_conditions
+from ._client.connection import Request
+from ._leases.hold import Duration, ms
 from .jobs import Job, JobOptions, Options, Queue, checked
 from .locks import Election, Held, Lock, TryLock
 from .near import Near
-from .requests import wait_ms_of
-from .saved import secret
+from ._client.requests import wait_ms_of
+from ._client.saved import secret
 from .schedules import Defined, Schedules, define, window_of, zone_of
-from .scope import Scope, Scoped, scope_of
+from ._leases.scope import Scope, Scoped, scope_of
 from .tasks import Settings as TaskSettings
 from .tasks import Task, name_of
-from .tls import Tls
+from ._client.tls import Tls
 from .topics import Topic
 
 if TYPE_CHECKING:

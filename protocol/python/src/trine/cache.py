@@ -1,6 +1,6 @@
 """`Cache`, the public class of the cache: one value for each key, which every process sees as soon as it is written.
 
-Two helpers of `trine.ephemeral` appear in most writes, and matter only for keys that this client holds with `ephemeral`: `own_grant` keeps
+Two helpers of `trine._cache.ephemeral` appear in most writes, and matter only for keys that this client holds with `ephemeral`: `own_grant` keeps
 such a key tied to its lock, and `on_purpose` keeps the client's own write from being reported as a loss. Methods that end in `_here` serve
 `trine.sync`.
 """
@@ -17,11 +17,11 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
 
 from . import wire
-from .batches import KeyWrite, write_all, write_each
-from .bodies import to_bytes
-from .client import Caller
-from .conditions import LEFT_OUT, check_conditions
-from .ephemeral import CHECK_S, EphemeralKey, on_purpose, own_grant, under_own_grant
+from ._cache.batches import KeyWrite, write_all, write_each
+from .values.bodies import to_bytes
+from ._client.client import Caller
+from ._leases.conditions import LEFT_OUT, check_conditions
+from ._cache.ephemeral import CHECK_S, EphemeralKey, on_purpose, own_grant, under_own_grant
 from .errors import (
     ConditionFailed,
     DeadlineExceeded,
@@ -32,11 +32,11 @@ from .errors import (
     TrineError,
     Unknown,
 )
-from .fill import FillLease
-from .hold import Duration, ms
+from ._cache.fill import FillLease
+from ._leases.hold import Duration, ms
 from .locks import Held, Lock, if_token_of
 from .placement import placement_key
-from .routes import Backoff
+from ._client.routes import Backoff
 from .writes import condition
 
 if TYPE_CHECKING:

@@ -25,15 +25,15 @@ from typing import Any, Generic, ParamSpec, TypeVar, cast
 
 from . import wire
 from .cache import repeated
-from .cached_keys import CallKeys, identity_of
-from .client import Caller
+from ._cache.cached_keys import CallKeys, identity_of
+from ._client.client import Caller
 from .errors import ConditionFailed, NotDone, Refused, Unknown
-from .fill import FillLease, Warnings
-from .guards import unguarded
-from .hold import Duration, ms
-from .key_arguments import Misfit
+from ._cache.fill import FillLease, Warnings
+from ._leases.guards import unguarded
+from ._leases.hold import Duration, ms
+from .values.key_arguments import Misfit
 from .near import HITS_PER_TURN, Near
-from .portal import PORTAL
+from ._runtime.portal import PORTAL
 from .tasks import name_of
 from .transactions import Work, with_django
 from .values import Calls, encode, read, write

@@ -13,9 +13,10 @@ from contextlib import nullcontext
 from functools import partial
 from typing import Any, Generic, NamedTuple, ParamSpec
 
-from . import tracing, wire
+from ._reporting import tracing
+from . import wire
 from .errors import TooLarge
-from .guards import before_write
+from ._leases.guards import before_write
 from .jobs.batches import Outgoing, send_many
 from .jobs.options import headers_to_wire, own_headers
 from .jobs.partitions import Partitions
@@ -24,7 +25,7 @@ from .outbox import TABLE
 from .outbox.drivers import driver_of
 from .outbox.rows import Signal, values_of, values_of_signal
 from .transactions import Work, hook_of
-from .unawaited import must_be_awaited
+from ._runtime.unawaited import must_be_awaited
 from .values import encode, write
 from .values.hints import ANY
 

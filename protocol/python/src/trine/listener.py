@@ -17,15 +17,15 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
 from . import wire
-from .client import Caller
-from .clock import certain_until, lease_time
-from .connection import Request
+from ._client.client import Caller
+from ._runtime.clock import certain_until, lease_time
+from ._client.connection import Request
 from .errors import NotDone, TrineError, Unknown
-from .guards import unguarded
-from .hold import ms
-from .routes import Backoff
-from .scope import Scope, Scoped, scope_of
-from .within import within
+from ._leases.guards import unguarded
+from ._leases.hold import ms
+from ._client.routes import Backoff
+from ._leases.scope import Scope, Scoped, scope_of
+from ._runtime.within import within
 
 if TYPE_CHECKING:
     from typing_extensions import Self

@@ -17,16 +17,16 @@ from contextlib import suppress
 from typing import Any, NamedTuple
 
 from . import wire
-from .bodies import to_bytes
-from .client import Caller
-from .clock import lease_time
-from .ephemeral import EphemeralKey
+from .values.bodies import to_bytes
+from ._client.client import Caller
+from ._runtime.clock import lease_time
+from ._cache.ephemeral import EphemeralKey
 from .errors import LockHeld, LockHeldByOther, LockNotHeld, Lost, NotDone, Refused, StaleToken, TrineError, Unknown
-from .guards import Guard
-from .hold import Duration, Hold, ms, owner
-from .routes import FAILOVER_WAIT_S_MAX
-from .scope import Scope, Scoped, scope_of
-from .within import within
+from ._leases.guards import Guard
+from ._leases.hold import Duration, Hold, ms, owner
+from ._client.routes import FAILOVER_WAIT_S_MAX
+from ._leases.scope import Scope, Scoped, scope_of
+from ._runtime.within import within
 
 # How long one request for the next leader waits.
 OBSERVE_S = 10.0

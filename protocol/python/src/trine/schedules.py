@@ -19,10 +19,10 @@ from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
 from . import wire
-from .client import Caller
-from .codec import packer
+from ._client.client import Caller
+from ._client.codec import packer
 from .errors import Forbidden, NoSuchSchedule, OutcomeUnknown, TrineError
-from .hold import Duration, ms
+from ._leases.hold import Duration, ms
 from .jobs import Prepared, Sent
 from .jobs.forbidden import if_permitted
 from .jobs.job import FIRE_TIME_HEADER, SCHEDULE_HEADER
@@ -30,7 +30,7 @@ from .jobs.options import headers_to_wire
 from .jobs.partitions import Partitions
 from .jobs.reasons import cut
 from .jobs.sending import SCHEDULE_KEY_PREFIX, send
-from .permissions import permitted
+from ._reporting.permissions import permitted
 from .placement import placement_key
 
 if TYPE_CHECKING:

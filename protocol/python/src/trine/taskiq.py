@@ -29,12 +29,12 @@ from . import wire
 from .app import Trine
 from .cache import repeated
 from .errors import NotDone, NotInFlight, StaleReceipt, TrineError, Unknown
-from .hold import Duration, ms
+from ._leases.hold import Duration, ms
 from .jobs import POLL_S, Job, Options
 from .jobs.job import give_back_all
 from .jobs.reasons import cut, describe
-from .phrases import unknown_task_reason
-from .routes import Backoff
+from ._client.phrases import unknown_task_reason
+from ._client.routes import Backoff
 
 R = TypeVar("R")
 

@@ -20,10 +20,10 @@ from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, 
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple, ParamSpec, TypeVar, overload
 
 from . import wire
-from .client import Caller
+from ._client.client import Caller
 from .commit import Binding, CommitSender, arguments_of
-from .conditions import LEFT_OUT, check_conditions
-from .hold import Duration, ms
+from ._leases.conditions import LEFT_OUT, check_conditions
+from ._leases.hold import Duration, ms
 from .jobs import Job, JobOptions, JobStatus, OnCancelled, OnDead, Prepared, Queue, Sent, Which, checked
 from .jobs.batches import Outgoing, send_many
 from .jobs.joins import Join, send_join
@@ -31,10 +31,10 @@ from .jobs.limits import DEFAULTS, Limits, last_fields
 from .jobs.options import check_unique_key
 from .jobs.partitions import Partitions
 from .jobs.sending import send, submission
-from .key_arguments import Misfit
-from .keys import Keys
+from .values.key_arguments import Misfit
+from .values.keys import Keys
 from .locks import Held
-from .unawaited import must_be_awaited
+from ._runtime.unawaited import must_be_awaited
 from .values import Arguments, Calls, encode, module_of, read_stored, signature_of, write_anyhow
 
 if TYPE_CHECKING:

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any, Literal, NamedTuple, TypeAlias
 
-from .codec import Reader, boolean, case, data, integer, listed, optional, result, struct, text
+from ._client.codec import Reader, boolean, case, data, integer, listed, optional, result, struct, text
 
 # Bytes of a frame after its length field; above it FrameTooLarge, and the connection is closed. Has room for the
 # largest value, an append batch of 1 MiB or a snapshot chunk, each with its headers.

@@ -10,7 +10,7 @@ from typing import Any
 from tests.cluster import ADDRESSES, needs_nodes
 from tests.frameworks.celery_project import WAIT_S, Project, until
 from tests.frameworks.network import Network
-from trine.session import OFFERED_TIMEOUT_MS
+from trine._client.session import OFFERED_TIMEOUT_MS
 from trine.wire import Dequeue
 
 EARLY, LATE = "gated_acked_early", "gated"

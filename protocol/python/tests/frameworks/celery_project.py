@@ -22,7 +22,7 @@ from tests.cluster import ADDRESSES, REDIS_SERVER
 from tests.frameworks import celery_app
 from trine.celery.process import caller_of
 from trine.celery.url import parse
-from trine.portal import PORTAL
+from trine._runtime.portal import PORTAL
 
 A = TypeVar("A")
 

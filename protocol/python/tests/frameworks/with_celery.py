@@ -33,7 +33,7 @@ from trine.celery.url import parse
 from trine.errors import Forbidden, NoSuchQueue, OutcomeUnknown, QueueFull, TooLarge, Unauthenticated, Unreachable
 from trine.jobs import Job, Queue
 from trine.placement import Ring
-from trine.portal import PORTAL
+from trine._runtime.portal import PORTAL
 from trine.wire import Nack, Receipt, SendJob, ShowQueue
 
 MIB = 1024 * 1024

@@ -20,8 +20,8 @@ from trine.celery.process import WORKER
 from trine.celery.send_ids import SendId
 from trine.celery.store import Store
 from trine.errors import Forbidden, OutcomeUnknown, TooLarge
-from trine.parts import Parts
-from trine.portal import PORTAL
+from trine._cache.parts import Parts
+from trine._runtime.portal import PORTAL
 
 LARGE = random.Random(1).randbytes(wire.VALUE_BYTES_MAX + 1)
 # Two parts and their entry.
@@ -41,7 +41,7 @@ class LargeMessages(unittest.TestCase):
 
     def left_by_sweep(self, after_s: float = 3600) -> float:
         """The number of messages that still have parts."""
-        with patch("trine.parts.WRITE_S_MAX", 600 - after_s):
+        with patch("trine._cache.parts.WRITE_S_MAX", 600 - after_s):
             PORTAL.wait(self.connection.transport.broker.large.sweep())
         return len(self.parts()) / KEYS_OF_ONE
 

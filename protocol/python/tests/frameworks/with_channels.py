@@ -16,7 +16,7 @@ from django.core.exceptions import ImproperlyConfigured  # type: ignore[import-u
 
 from trine import errors, wire
 from trine.channels import ForeignChannel, TrineChannelLayer
-from trine.within import within
+from trine._runtime.within import within
 
 from ..cluster import ADDRESSES, OnNodes, needs_nodes, until
 

@@ -22,8 +22,8 @@ from django.utils.functional import SimpleLazyObject  # type: ignore[import-unty
 
 from trine import errors, wire
 from trine.django import COUNTER_MAX, TrineCache
-from trine.guards import Guard
-from trine.portal import PORTAL
+from trine._leases.guards import Guard
+from trine._runtime.portal import PORTAL
 
 from ..cluster import ADDRESSES, OnNodes, until
 from ..node import Asked, Node

@@ -17,8 +17,8 @@ from tests.frameworks.celery_project import until
 from trine.django import TrineCache
 from trine.django.large import LargeValues
 from trine.errors import Forbidden, TooLarge
-from trine.parts import BYTES_MAX, Parts
-from trine.portal import PORTAL
+from trine._cache.parts import BYTES_MAX, Parts
+from trine._runtime.portal import PORTAL
 from trine.wire import VALUE_BYTES_MAX
 
 LARGE = random.Random(1).randbytes(VALUE_BYTES_MAX + 1)
@@ -111,7 +111,7 @@ class LargeValuesOfDjango(unittest.TestCase):
         self.new_process().set("other", 1)
         PORTAL.wait(self.cache._t.caller.settle())
         self.assertEqual(len(self.parts()), 2 * KEYS_OF_ONE)
-        with patch("trine.parts.WRITE_S_MAX", -60):
+        with patch("trine._cache.parts.WRITE_S_MAX", -60):
             self.new_process().set("other", 1)
             until(lambda: len(self.parts()) == KEYS_OF_ONE)
         self.assertTrue(self.cache.get("kept") == LARGE)

@@ -11,8 +11,8 @@ from unittest.mock import patch
 
 from trine.django import TrineCache
 from trine.django.lock import CacheLock, LockError
-from trine.green import greenlet_id, patched
-from trine.portal import PORTAL
+from trine._runtime.green import greenlet_id, patched
+from trine._runtime.portal import PORTAL
 
 from ..cluster import ADDRESSES, needs_nodes
 from ..interruptions import Interrupting, Interruption, block, managers
@@ -24,7 +24,7 @@ UNDER_GEVENT = "import gevent.monkey; gevent.monkey.patch_all(); import unittest
 class Django(Interrupting):
     def test_a_lock_without_a_timeout_is_free_after_an_interruption(self) -> None:
         cache = TrineCache(ADDRESSES, {"OPTIONS": {"prefix": f"{self.tag}key"}})
-        with patch("trine.scope.CHECK_S", 0.05):
+        with patch("trine._leases.scope.CHECK_S", 0.05):
             self.interrupt_each("django", cache.lock, block)
         self.assert_ends(self.held)
 
@@ -45,7 +45,7 @@ class Django(Interrupting):
         kept, interrupted = cache.lock("kept"), cache.lock("interrupted")
         with self.subTest("acquire"), patch.object(CacheLock, "acquire", return_value=False):
             self.assertRaises(LockError, block, kept)
-        with patch("trine.scope.CHECK_S", 0.001), patch.object(kept, "release"), patch.object(interrupted, "_token", side_effect=Interruption):
+        with patch("trine._leases.scope.CHECK_S", 0.001), patch.object(kept, "release"), patch.object(interrupted, "_token", side_effect=Interruption):
             block(kept)
             self.assertRaises(Interruption, block, interrupted)
         self.assertTrue(cache.lock("interrupted").acquire(blocking_timeout=20))

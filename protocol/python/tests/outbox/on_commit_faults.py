@@ -20,7 +20,7 @@ from sqlalchemy.ext.asyncio import AsyncSession
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column, sessionmaker
 
 import trine.sync
-from trine.client import PerLoop
+from trine._client.client import PerLoop
 from trine.jobs.sending import send
 
 from .base import note, until

@@ -19,7 +19,7 @@ from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import Session, scoped_session, sessionmaker
 
 import trine.sync
-from trine import tracing
+from trine._reporting import tracing
 from trine.errors import TooLarge
 
 from .base import WithDatabase, note, postgres

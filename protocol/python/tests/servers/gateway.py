@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from contextlib import closing, suppress
 
-from trine.connection import READ_BYTES, host_and_port
+from trine._client.connection import READ_BYTES, host_and_port
 
 
 class Gateway:

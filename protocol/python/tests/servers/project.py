@@ -17,7 +17,7 @@ from django.urls import path  # type: ignore[import-untyped]
 
 import trine
 import trine.sync
-from trine.portal import PORTAL
+from trine._runtime.portal import PORTAL
 
 ENDPOINTS, SITE, DEADLINE_S = os.environ["TRINE_ENDPOINTS"], os.environ["SITE"], 15
 

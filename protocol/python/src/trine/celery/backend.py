@@ -22,7 +22,7 @@ from kombu.utils import json
 
 from .. import wire
 from ..errors import ConditionFailed, InvalidArgument, NotDone, TrineError, Unknown
-from ..portal import PORTAL
+from .._runtime.portal import PORTAL
 from .channel import SEND_IDS
 from .chords import Chord, Complete
 from .failures import as_operational

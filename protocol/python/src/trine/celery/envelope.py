@@ -13,7 +13,7 @@ from typing import Any
 from kombu.utils import json
 
 from .. import wire
-from ..parts import check_size, compress
+from .._cache.parts import check_size, compress
 
 
 @dataclass

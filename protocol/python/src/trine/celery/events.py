@@ -9,7 +9,7 @@ from functools import partial
 from .. import wire
 from ..errors import TrineError
 from ..jobs.batches import in_parts
-from ..portal import PORTAL
+from .._runtime.portal import PORTAL
 from .broker import Broker
 from .process import LOG, client_loop, through_outage
 

@@ -26,13 +26,13 @@ from functools import partial
 from typing import Any
 
 from .. import wire
-from ..call import WAIT_S_MAX
-from ..clock import lease_time
+from .._client.call import WAIT_S_MAX
+from .._runtime.clock import lease_time
 from ..errors import NoSuchQueue, Refused, TrineError
 from ..jobs.partitions import Partitions
 from ..jobs.queue import Taker
 from ..listener import Gap, Listener
-from ..portal import PORTAL
+from .._runtime.portal import PORTAL
 from ..topics import Topic
 from .broker import Broker
 from .keeper import CHECK_S, Keeper, by_queue

@@ -20,8 +20,8 @@ from typing import TypeVar
 
 from .. import wire
 from ..app import connect
-from ..client import Caller
-from ..clock import lease_time
+from .._client.client import Caller
+from .._runtime.clock import lease_time
 from ..errors import TrineError
 from ..jobs.batches import errors_of
 from .process import LOG, connect_options

@@ -1,6 +1,6 @@
 """Messages that are above the cluster's size limit even after compression.
 
-The body is stored in `trine.parts`, and a *stub* with the reference is sent in its place. Each queue of an exchange gets parts of its own.
+The body is stored in `trine._cache.parts`, and a *stub* with the reference is sent in its place. Each queue of an exchange gets parts of its own.
 They are never evicted, and the worker that has acknowledged the stub deletes them. For a stub that ends in any other way, or is never sent,
 the workers sweep: the stub has a unique key, by which the cluster finds it in any state, also after a move.
 
@@ -18,12 +18,12 @@ from dataclasses import replace
 from typing import Any, NamedTuple
 
 from .. import wire
-from ..client import Caller
+from .._client.client import Caller
 from ..errors import Forbidden, Overloaded, QueueFull, QueuePartitioned, Refused, TooLarge, TrineError
-from ..hold import ms
+from .._leases.hold import ms
 from ..jobs.partitions import Partitions
 from ..jobs.state import UNFINISHED, One, show
-from ..parts import WRITE_S_MAX, IndexedParts, keys_of, new_reference
+from .._cache.parts import WRITE_S_MAX, IndexedParts, keys_of, new_reference
 from ..placement import tag_of
 from .envelope import Envelope
 from .process import LOG, lacks_room

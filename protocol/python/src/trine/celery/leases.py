@@ -13,8 +13,8 @@ from functools import partial
 from typing import Any, Literal
 
 from .. import wire
-from ..client import Caller
-from ..clock import lease_time
+from .._client.client import Caller
+from .._runtime.clock import lease_time
 from ..errors import NotInFlight, StaleReceipt, TrineError
 from ..jobs import Job
 from ..jobs.batches import errors_of

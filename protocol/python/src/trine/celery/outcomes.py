@@ -21,7 +21,7 @@ from celery.worker.request import Request  # type: ignore[import-untyped]
 
 from .. import wire
 from ..jobs.reasons import cut, cut_traceback, describe, traceback_of
-from ..reporting import LOG, elapsed_ms
+from .._reporting.attempts import LOG, elapsed_ms
 from .channel import Message
 
 

@@ -18,10 +18,10 @@ from typing import Any, TypeVar
 from celery import concurrency, signals  # type: ignore[import-untyped]
 
 from ..app import connect
-from ..client import Caller, PerLoop
-from ..connection import Request
+from .._client.client import Caller, PerLoop
+from .._client.connection import Request
 from ..errors import NotDone, Overloaded, QueueDraining, QueueFull, TooLarge, TrineError, Unknown
-from ..portal import PORTAL
+from .._runtime.portal import PORTAL
 from .url import Url, wrong_url
 
 A = TypeVar("A")

@@ -22,7 +22,7 @@ from ..errors import InvalidArgument
 from ..jobs import Job
 from ..jobs.partitions import Partitions, Sent
 from ..jobs.sending import partition_key, submitted_to
-from ..order import unordered
+from .._client.order import unordered
 from .doubt import Doubt
 from .process import WORKER
 

@@ -1,4 +1,4 @@
-"""Tries a request in the caller's own thread, on one of `trine.sockets`.
+"""Tries a request in the caller's own thread, on one of `trine._client.sockets`.
 
 The way through the client's thread and event loop nearly doubles the CPU time that a process needs to store a result. The shortcut has no
 retries or sessions. So it takes only requests that are safe to repeat, and after any failure the caller goes the usual way.
@@ -10,13 +10,13 @@ import time
 from typing import Any, NamedTuple
 
 from .. import wire
-from ..call import may_be_done
-from ..client import PerLoop
-from ..connection import Failure, Request
-from ..direct import way_of
+from .._client.call import may_be_done
+from .._client.client import PerLoop
+from .._client.connection import Failure, Request
+from .._client.direct import way_of
 from ..errors import Unknown
-from ..portal import can_block
-from ..sockets import Unavailable
+from .._runtime.portal import can_block
+from .._client.sockets import Unavailable
 from .doubt import Doubt
 from .process import caller_of
 from .url import Url

@@ -1,7 +1,7 @@
 """Stores Celery's results, chords and postponed writes in the cache: in any size, on a majority, and never evictable. All is safe to
 repeat.
 
-A value above the size limit is stored in `trine.parts`, without compression.
+A value above the size limit is stored in `trine._cache.parts`, without compression.
 """
 
 from __future__ import annotations
@@ -11,10 +11,10 @@ from typing import Any
 
 from .. import wire
 from ..cache import Cache
-from ..client import Caller
+from .._client.client import Caller
 from ..errors import TrineError
-from ..hold import ms
-from ..parts import Parts, keys_of, new_reference
+from .._leases.hold import ms
+from .._cache.parts import Parts, keys_of, new_reference
 from ..writes import condition
 
 

@@ -22,8 +22,8 @@ from kombu.transport import base
 
 from .. import wire
 from ..errors import NotDone, Unknown
-from ..levels import LEVEL_MIN, too_old
-from ..portal import PORTAL
+from .._client.levels import LEVEL_MIN, too_old
+from .._runtime.portal import PORTAL
 from .broker import Broker
 from .channel import EXCHANGE_KINDS, Channel
 from .failures import NotConnected, Repeatable, Retries

@@ -33,8 +33,8 @@ from .. import wire
 from ..app import connect
 from ..django.settings import check_endpoints
 from ..errors import TrineError
-from ..portal import PORTAL
-from ..within import within
+from .._runtime.portal import PORTAL
+from .._runtime.within import within
 from .mailboxes import Limits, Mailboxes
 from .named import NamedChannels
 from .router import Router, owner_of

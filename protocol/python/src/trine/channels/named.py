@@ -14,11 +14,11 @@ from .. import wire
 from ..app import Trine
 from ..cache import repeated
 from ..errors import NotDone, NotInFlight, StaleReceipt, Unknown
-from ..hold import ms
+from .._leases.hold import ms
 from ..jobs.claim import give_back
 from ..listener import POLL_S
 from ..placement import Ring
-from ..routes import Backoff
+from .._client.routes import Backoff
 from .mailboxes import Mailboxes, log_full
 from .ordered import VISIBILITY_MS
 

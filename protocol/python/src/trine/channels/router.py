@@ -19,7 +19,7 @@ from typing import Literal, NamedTuple
 import msgpack  # type: ignore[import-untyped]
 
 from ..app import Trine
-from ..client import PerLoop
+from .._client.client import PerLoop
 from ..errors import NoSuchQueue, NotDone, TrineError, Unknown
 from ..listener import Gap, Listener
 from .mailboxes import LOG, Mailboxes

@@ -1,7 +1,7 @@
 """Values of the cache backend whose pickle is above the cluster's size limit.
 
 Such a value is compressed, into a pickle that any version of the backend can load. If that is still too large, it is stored in
-`trine.parts`, and its key has the reference. To a backend that knows no parts, that is a miss, which it can overwrite or delete.
+`trine._cache.parts`, and its key has the reference. To a backend that knows no parts, that is a miss, which it can overwrite or delete.
 
 A write does not learn what it replaces, and reading first would slow down every small value. So a process remembers which keys have parts,
 from its own reads and writes and from a listing every few seconds. It deletes the old parts when it writes such a key. A sweep finds the
@@ -21,10 +21,10 @@ from functools import partial
 
 from .. import wire
 from ..cache import Cache, repeated
-from ..client import Caller
+from .._client.client import Caller
 from ..errors import Forbidden, TooLarge, TrineError
-from ..fill import LOG
-from ..parts import WRITE_S_MAX, IndexedParts, compress, keys_of
+from .._cache.fill import LOG
+from .._cache.parts import WRITE_S_MAX, IndexedParts, compress, keys_of
 
 # How often a process that writes lists the large values, and how often it sweeps them.
 LIST_S, SWEEP_S = 5.0, 30.0

@@ -4,7 +4,7 @@ It is a key with its owner's token, and not one of Trine's locks. Programs rely 
 `has_key` and `ttl`, and break it with `delete`. Unlike a key from `add`, it is not evictable.
 
 A lock without a `timeout` never expires. So whenever the key may be stored and nobody is left to release it, as after a lost answer or an
-interrupted `with` (see `trine.scope`), a background task deletes it if it has our token.
+interrupted `with` (see `trine._leases.scope`), a background task deletes it if it has our token.
 """
 
 from __future__ import annotations
@@ -24,13 +24,13 @@ from typing import TYPE_CHECKING, Any
 
 from .. import wire
 from ..app import Trine
-from ..batches import KeyWrite, write_each
+from .._cache.batches import KeyWrite, write_each
 from ..cache import repeated
 from ..errors import ConditionFailed, NotDone, OutcomeUnknown, Refused, TrineError, Unknown
-from ..hold import ms
-from ..portal import PORTAL
-from ..scope import Scope, scope_of, watched
-from ..within import within
+from .._leases.hold import ms
+from .._runtime.portal import PORTAL
+from .._leases.scope import Scope, scope_of, watched
+from .._runtime.within import within
 from ..writes import condition
 
 if TYPE_CHECKING:

@@ -9,7 +9,7 @@ from typing import Any
 from django.conf import settings  # type: ignore[import-untyped]
 from django.core.exceptions import ImproperlyConfigured  # type: ignore[import-untyped]
 
-from ..fill import LOG
+from .._cache.fill import LOG
 
 BACKEND = "trine.django.TrineCache"
 DEFAULT_PREFIX = "django:"

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from .. import wire
-from ..client import Caller
+from .._client.client import Caller
 from ..errors import TrineError
 from .batches import errors_of
 from .claim import give_back

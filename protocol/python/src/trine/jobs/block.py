@@ -10,7 +10,7 @@
 
 The block ends only when the cluster has the report, unless its body was interrupted.
 
-`trine.scope` calls `_leave` at the end of the block, and `_abandon` if an interruption keeps that from running to its end.
+`trine._leases.scope` calls `_leave` at the end of the block, and `_abandon` if an interruption keeps that from running to its end.
 """
 
 from __future__ import annotations
@@ -22,9 +22,9 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from ..errors import Lost, NotInFlight, Refused, StaleReceipt, TrineError, Unknown
-from ..guards import Guard
-from ..scope import Scope
-from ..tracing import Processing, task_of
+from .._leases.guards import Guard
+from .._leases.scope import Scope
+from .._reporting.tracing import Processing, task_of
 from .claim import give_back
 from .endings import Reject, Snooze
 from .outages import SNOOZE_S, causes, through_outage

@@ -14,12 +14,12 @@ from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any
 
 from .. import wire
-from ..call import AWAY_S, FOUND_AWAY
-from ..client import Caller
+from .._client.call import AWAY_S, FOUND_AWAY
+from .._client.client import Caller
 from ..errors import InvalidArgument, Refused, TrineError
-from ..hold import Hold
-from ..levels import needs_upgrade
-from ..within import within
+from .._leases.hold import Hold
+from .._client.levels import needs_upgrade
+from .._runtime.within import within
 from .limits import DEFAULTS, Limits
 from .outages import OUTAGE_ERRORS, through_outage, unserved_calls
 from .reasons import cut

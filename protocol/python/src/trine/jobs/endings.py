@@ -1,7 +1,7 @@
 """The exceptions by which a program chooses how its job ends."""
 
 from .. import wire
-from ..hold import Duration, ms
+from .._leases.hold import Duration, ms
 
 
 class Reject(Exception):

@@ -9,7 +9,7 @@ import time
 from collections.abc import Awaitable, Callable
 from typing import TypeVar
 
-from ..client import Caller
+from .._client.client import Caller
 from ..errors import Forbidden
 
 A = TypeVar("A")

@@ -10,9 +10,9 @@ from collections.abc import Iterable, Sequence
 from typing import Literal, NamedTuple, TypeAlias
 
 from .. import wire
-from ..client import Caller
+from .._client.client import Caller
 from ..errors import NoSuchJob, NotColocated
-from ..hold import Duration, ms
+from .._leases.hold import Duration, ms
 from ..placement import partition, placement_key
 from ..values.hints import ANY, Kind
 from .batches import Outgoing, send_many

@@ -12,9 +12,9 @@ from contextlib import suppress
 from typing import Any, NamedTuple
 
 from .. import wire
-from ..client import Caller
+from .._client.client import Caller
 from ..errors import Refused
-from ..hold import ms
+from .._leases.hold import ms
 from .options import JITTER_PERCENT, Options, back_off_to_wire
 from .state import show
 

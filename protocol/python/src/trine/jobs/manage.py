@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Sequence
 from typing import Any, TypeVar
 
 from .. import wire
-from ..client import Caller
+from .._client.client import Caller
 from ..errors import Forbidden, InvalidArgument, OutcomeUnknown, QueuePartitioned, TooLarge, TrineError
 from .partitions import NO_ID, Partitions, count_of, partition_names, probe
 from .settings import limits_to_settings

@@ -7,11 +7,12 @@ from contextlib import suppress
 from datetime import datetime
 from typing import TypedDict, TypeVar, cast
 
-from .. import tracing, wire
-from ..conditions import missing_value
+from .._reporting import tracing
+from .. import wire
+from .._leases.conditions import missing_value
 from ..errors import InvalidArgument, TooLarge
-from ..hold import Duration, ms
-from ..requests import AGAIN_HEADER
+from .._leases.hold import Duration, ms
+from .._client.requests import AGAIN_HEADER
 
 A = TypeVar("A")
 

@@ -12,8 +12,8 @@ from collections.abc import Awaitable, Callable
 from typing import TypeVar
 
 from .. import errors
-from ..call import FOUND_AWAY
-from ..routes import Backoff
+from .._client.call import FOUND_AWAY
+from .._client.routes import Backoff
 from .endings import Reject, Snooze
 
 A = TypeVar("A")

@@ -13,7 +13,7 @@ from typing import TypeVar
 from weakref import WeakSet
 
 from .. import wire
-from ..client import Caller
+from .._client.client import Caller
 from ..errors import NotColocated, QueuePartitioned, TrineError
 from ..placement import hashed, partition
 

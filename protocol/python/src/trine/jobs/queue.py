@@ -13,15 +13,15 @@ from typing import TYPE_CHECKING, Any
 from weakref import WeakKeyDictionary
 
 from .. import wire
-from ..bodies import to_bytes
-from ..call import WAIT_S_MAX
-from ..client import Caller
-from ..clock import lease_time
-from ..conditions import LEFT_OUT, check_conditions
+from ..values.bodies import to_bytes
+from .._client.call import WAIT_S_MAX
+from .._client.client import Caller
+from .._runtime.clock import lease_time
+from .._leases.conditions import LEFT_OUT, check_conditions
 from ..errors import InvalidArgument, NotColocated, NotDone, Refused, TrineError, Unknown
-from ..hold import Duration, ms
+from .._leases.hold import Duration, ms
 from ..locks import Held
-from ..unawaited import must_be_awaited
+from .._runtime.unawaited import must_be_awaited
 from ..values import encode, write
 from ..values.hints import ANY
 from . import manage

@@ -20,11 +20,11 @@ from contextlib import suppress
 from typing import Any
 
 from .. import wire
-from ..client import Caller
+from .._client.client import Caller
 from ..errors import ConditionFailed, Forbidden, Lost, Refused, StaleReceipt, TrineError, Unknown
-from ..hold import Duration
+from .._leases.hold import Duration
 from ..placement import tag_of
-from ..routes import Backoff
+from .._client.routes import Backoff
 from ..writes import Set, write_to_wire
 
 BOOKMARK = "application/vnd.trine.bookmark+json"

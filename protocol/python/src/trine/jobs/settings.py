@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from typing import Any, get_args
 
 from .. import wire
-from ..hold import ms
+from .._leases.hold import ms
 from .options import back_off_to_wire
 from .table import LIMITS, LimitBy, Settings
 

@@ -15,13 +15,13 @@ from contextlib import suppress
 from typing import Any, NamedTuple, TypeAlias, TypeVar
 
 from .. import wire
-from ..client import Caller
-from ..connection import Request
+from .._client.client import Caller
+from .._client.connection import Request
 from ..errors import Forbidden, NoSuchJob, QueuePartitioned, Refused, StillWaiting, TrineError
-from ..hold import Duration, ms
+from .._leases.hold import Duration, ms
 from ..placement import partition
-from ..routes import Backoff
-from ..within import within
+from .._client.routes import Backoff
+from .._runtime.within import within
 from .forbidden import if_permitted
 from .partitions import Partitions, Sent, sent_to
 from .record import BOOKMARK, RESULT, Record, dead

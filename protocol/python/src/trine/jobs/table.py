@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from typing import Literal, TypeAlias, TypedDict
 
 from .. import wire
-from ..hold import Duration
+from .._leases.hold import Duration
 
 LimitBy: TypeAlias = Literal["queue", "key", "tenant"]
 

@@ -14,7 +14,7 @@ from .. import wire
 from .cache import NOTHING
 
 if TYPE_CHECKING:
-    from ..client import Caller
+    from .._client.client import Caller
 
 # A hit awaits nothing. After this many the event loop gets a turn, so that a loop of reads does not hold up notices and renewals.
 HITS_PER_TURN = 256

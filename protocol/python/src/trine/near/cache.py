@@ -20,7 +20,7 @@ from dataclasses import dataclass
 from weakref import WeakSet
 
 from .. import wire
-from ..clock import certain_until, lease_time
+from .._runtime.clock import certain_until, lease_time
 
 # The memory that Python needs for a copy beyond its key and value.
 COPY_BYTES = 500

@@ -12,13 +12,13 @@ import time
 from contextlib import suppress
 
 from .. import wire
-from ..background import detached
-from ..call import is_of_endpoint, may_be_of_another_node
-from ..clock import lease_time
-from ..codec import unpack
-from ..connection import Connection, Failure
+from .._runtime.background import detached
+from .._client.call import is_of_endpoint, may_be_of_another_node
+from .._runtime.clock import lease_time
+from .._client.codec import unpack
+from .._client.connection import Connection, Failure
 from ..errors import Forbidden, TrineError, Unreachable
-from ..routes import Backoff, Endpoint, Routes
+from .._client.routes import Backoff, Endpoint, Routes
 from .cache import Lease, NearCache
 
 # A lease survives the loss of one renewal.

@@ -11,11 +11,11 @@ import enum
 import json
 
 from .. import wire
-from ..client import Caller
+from .._client.client import Caller
 from ..jobs.partitions import Partitions
 from ..jobs.sending import partition_key
 from ..jobs.state import UNFINISHED
-from ..requests import AGAIN_HEADER
+from .._client.requests import AGAIN_HEADER
 
 
 class Conflict(enum.Enum):

@@ -24,7 +24,7 @@ from collections.abc import AsyncIterator, Iterable, Sequence
 from dataclasses import dataclass, field
 
 from .. import wire
-from ..client import Caller
+from .._client.client import Caller
 from ..errors import Overloaded, TooLarge
 from ..worker.logs import log_event
 from .rows import RowKey

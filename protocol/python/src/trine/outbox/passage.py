@@ -36,9 +36,9 @@ from ..errors import (
 )
 from ..jobs.partitions import Partitions
 from ..jobs.sending import partition_key
-from ..levels import needs_upgrade
+from .._client.levels import needs_upgrade
 from ..locks import Held, if_token_of
-from ..order import unordered
+from .._client.order import unordered
 from ..placement import Ring
 from . import signals
 from .conflicts import Conflict, conflict_of, is_plain

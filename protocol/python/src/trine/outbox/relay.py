@@ -15,8 +15,8 @@ from typing import NoReturn
 from ..app import Trine
 from ..errors import Forbidden, TrineError
 from ..jobs.reasons import describe
-from ..portal import bare
-from ..within import within
+from .._runtime.portal import bare
+from .._runtime.within import within
 from ..worker.logs import log_event
 from .connection import Address, Error, Unusable
 from .passage import Passage

@@ -10,11 +10,11 @@ import json
 from typing import Any, NamedTuple
 
 from .. import wire
-from ..client import Caller
+from .._client.client import Caller
 from ..errors import InvalidArgument, NoSuchJob, TooLarge
 from ..jobs.options import headers_to_wire
 from ..jobs.state import One
-from ..requests import AGAIN_HEADER
+from .._client.requests import AGAIN_HEADER
 
 # Far more than the options that a cluster accepts.
 OPTIONS_BYTES_MAX = 65_536

@@ -15,7 +15,7 @@ import logging
 from collections.abc import Callable, Sequence
 
 from .. import wire
-from ..client import Caller
+from .._client.client import Caller
 from ..errors import Forbidden, NoSuchJob, NotDone, Refused
 from ..jobs.state import UNFINISHED, One
 from ..worker.logs import log_event

@@ -16,10 +16,10 @@ from dataclasses import dataclass
 from typing import Any, NamedTuple
 
 from .. import wire
-from ..client import Caller
+from .._client.client import Caller
 from ..errors import NoLeader, NotDone, NotReady, OutcomeUnknown, Unknown, Unreachable
-from ..guards import unguarded
-from ..portal import PORTAL
+from .._leases.guards import unguarded
+from .._runtime.portal import PORTAL
 
 log = logging.getLogger("trine")
 

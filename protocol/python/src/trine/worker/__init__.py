@@ -7,7 +7,7 @@
     process --> runner --> intake     takes as many jobs as can start
                        --> crons      keeps the program's schedules in the cluster
                        --> suspects   keeps last attempts away from jobs that may crash the machine
-                       --> trine.reporting   sends tracebacks to the history, and announces the worker
+                       --> trine._reporting.attempts   sends tracebacks to the history, and announces the worker
                        --> clock      the time for all of these, which a test can replace
                        --> pool --> attempt --> execution, threads    run the function to a verdict
                                             --> reports               acknowledges the job, or returns it with the reason

@@ -30,11 +30,11 @@ from contextlib import suppress
 from typing import IO, Any
 
 from .. import wire
-from ..client import Caller
-from ..clock import lease_time
-from ..phrases import DIED
-from ..reporting import elapsed_ms
-from ..within import within
+from .._client.client import Caller
+from .._runtime.clock import lease_time
+from .._client.phrases import DIED
+from .._reporting.attempts import elapsed_ms
+from .._runtime.within import within
 from .attempt import CLEAN_UP_S
 from .deaths import Death
 from .journal import Entry, Journal, Record, State

@@ -2,7 +2,7 @@
 
 All parts of one worker share a `Clock`. A test replaces it by one that it moves by hand, and so checks the real limits without waiting.
 
-What another process measures too stays in real time: the leases of jobs (`trine.clock`), the journal, and the supervisor. So do the pauses
+What another process measures too stays in real time: the leases of jobs (`trine._runtime.clock`), the journal, and the supervisor. So do the pauses
 before a request is repeated, and the milliseconds in which acknowledgements wait for each other.
 """
 
@@ -13,7 +13,7 @@ import time
 from collections.abc import Awaitable, Callable, Collection
 from typing import Any, TypeVar
 
-from ..within import within
+from .._runtime.within import within
 
 A = TypeVar("A")
 

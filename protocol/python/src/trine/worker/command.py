@@ -19,12 +19,12 @@ from collections.abc import Sequence
 from typing import Any, NoReturn
 
 from ..app import Trine, addresses, connect
-from ..client import PerLoop
+from .._client.client import PerLoop
 from ..errors import TrineError
-from ..green import patched
+from .._runtime.green import patched
 from ..jobs.reasons import describe
-from ..saved import secret
-from ..tls import Tls
+from .._client.saved import secret
+from .._client.tls import Tls
 from .logs import Lines, log, log_event
 from .main_thread import MainThread
 from .metrics import serving

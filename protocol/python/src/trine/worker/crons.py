@@ -32,7 +32,7 @@ from .. import wire
 from ..app import Trine
 from ..errors import InvalidArgument, TooLarge, TrineError
 from ..jobs.forbidden import if_permitted
-from ..levels import needs_upgrade
+from .._client.levels import needs_upgrade
 from ..locks import Held
 from ..schedules import Defined, elsewhere, is_held, move, stored
 from .clock import Clock

@@ -1,4 +1,4 @@
-"""A child that a task forks gets none of the worker's signal handlers and connections. `trine.guards` drops its guards.
+"""A child that a task forks gets none of the worker's signal handlers and connections. `trine._leases.guards` drops its guards.
 
 With the handlers, a SIGTERM for the child would stop the worker through their shared wake-up socket. With the connections, a child that
 outlives the worker would keep its requests for jobs open.
@@ -11,7 +11,7 @@ import signal
 import threading
 from collections.abc import Sequence
 
-from ..connection import OPEN
+from .._client.connection import OPEN
 
 SIGNALS = (signal.SIGTERM, signal.SIGINT)
 

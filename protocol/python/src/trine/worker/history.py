@@ -11,11 +11,11 @@ from contextlib import suppress
 from itertools import takewhile
 
 from .. import wire
-from ..client import Caller
+from .._client.client import Caller
 from ..errors import TrineError
 from ..jobs import Job
 from ..jobs.forbidden import if_permitted
-from ..phrases import DIED, REPLACED, is_decline
+from .._client.phrases import DIED, REPLACED, is_decline
 
 # The outcome of an attempt whose visibility timeout has passed without a report.
 TIMED_OUT = "TimedOut"

@@ -35,14 +35,14 @@ from collections.abc import Mapping
 from contextlib import suppress
 
 from .. import wire
-from ..clock import lease_time
+from .._runtime.clock import lease_time
 from ..errors import Forbidden, Refused, TrineError
 from ..jobs import POLL_S, Job
 from ..jobs.job import give_back_all
 from ..jobs.partitions import Partitions
 from ..jobs.queue import ROUND_S, Taker
 from ..placement import partition
-from ..routes import Backoff
+from .._client.routes import Backoff
 from .pool import LINGER_S, Pool
 from .suspects import Suspects
 

@@ -22,7 +22,7 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 from .. import wire
-from ..codec import packer, unpack
+from .._client.codec import packer, unpack
 from ..jobs.reasons import cut
 
 TASK_BYTES_MAX = 256

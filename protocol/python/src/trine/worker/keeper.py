@@ -23,14 +23,14 @@ from contextlib import suppress
 from typing import Any
 
 from .. import wire
-from ..client import Caller
-from ..clock import lease_time
+from .._client.client import Caller
+from .._runtime.clock import lease_time
 from ..errors import TrineError
 from ..jobs import Job, give_back
 from ..jobs.limits import Limits
 from ..jobs.partitions import Partitions
 from ..jobs.queue import Taker
-from ..within import within
+from .._runtime.within import within
 from .attempt import CLEAN_UP_S, timeout_reason
 from .clock import Clock
 from .deaths import Death, why_dead

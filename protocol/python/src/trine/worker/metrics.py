@@ -12,9 +12,9 @@ from contextlib import asynccontextmanager
 from functools import partial
 from typing import NamedTuple
 
-from ..connection import host_and_port
-from ..threads import in_own_thread
-from ..within import within
+from .._client.connection import host_and_port
+from .._runtime.threads import in_own_thread
+from .._runtime.within import within
 from .logs import log_event
 
 PREFIX = "trine_worker_"

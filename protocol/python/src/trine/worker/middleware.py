@@ -11,7 +11,7 @@ from contextlib import suppress
 from typing import Any
 
 from ..app import Middleware
-from ..guards import begin_task
+from .._leases.guards import begin_task
 from ..jobs import Snooze
 
 

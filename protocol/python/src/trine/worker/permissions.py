@@ -13,7 +13,7 @@ from typing import Any
 from .. import wire
 from ..app import Trine
 from ..jobs.partitions import Partitions, partition_names
-from ..permissions import RECHECK_S, Checker, Use
+from .._reporting.permissions import RECHECK_S, Checker, Use
 from ..placement import partition, tag_of
 from ..tasks import Task
 from .logs import log

@@ -20,8 +20,8 @@ from .. import wire
 from ..app import Trine
 from ..jobs import Job
 from ..jobs.reasons import cut
-from ..portal import Portal
-from ..reporting import Reporting, elapsed_ms
+from .._runtime.portal import Portal
+from .._reporting.attempts import Reporting, elapsed_ms
 from .attempt import Attempt, Report
 from .clock import Clock
 from .deaths import Deaths

@@ -16,7 +16,7 @@ from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager, suppress
 from typing import Any, NoReturn, TypeVar
 
-from ..client import PerLoop
+from .._client.client import PerLoop
 from ..jobs.reasons import describe
 from . import deadlines
 from .child import END_S, REPORT_S
@@ -120,7 +120,7 @@ class Link:
     def _end_as_orphan(self, grace: float | None, sleep: Callable[[float], None]) -> None:
         """Without a supervisor, nobody else ends a process whose event loop is blocked.
 
-        sleep: The one from before the import of the program. That of gevent could crash the exit, see `trine.green`.
+        sleep: The one from before the import of the program. That of gevent could crash the exit, see `trine._runtime.green`.
         """
         while self.is_up:
             sleep(1)

@@ -7,7 +7,7 @@ from collections.abc import Awaitable
 from typing import TYPE_CHECKING
 
 from ..app import Trine
-from ..client import Caller
+from .._client.client import Caller
 
 if TYPE_CHECKING:
     from typing_extensions import Self

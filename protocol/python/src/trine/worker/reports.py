@@ -20,12 +20,12 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from .. import wire
-from ..batches import write_each
-from ..client import Caller
-from ..connection import corked
+from .._cache.batches import write_each
+from .._client.client import Caller
+from .._client.connection import corked
 from ..errors import Lost, NotDone, NotInFlight, Refused, StaleReceipt, TrineError, Unknown
-from ..guards import unguarded
-from ..hold import Duration
+from .._leases.guards import unguarded
+from .._leases.hold import Duration
 from ..jobs import Job, Reject, Snooze
 from ..jobs.acks import acknowledge
 from ..jobs.claim import request_give_back
@@ -34,9 +34,9 @@ from ..jobs.job import give_back_all
 from ..jobs.outages import SNOOZE_S
 from ..jobs.queue import Taker
 from ..jobs.reasons import describe, reason_of, traceback_of
-from ..levels import needs_upgrade
-from ..phrases import RESULT_NOT_STORED
-from ..routes import Backoff
+from .._client.levels import needs_upgrade
+from .._client.phrases import RESULT_NOT_STORED
+from .._client.routes import Backoff
 from .clock import Clock
 from .journal import State
 from .logs import log, log_event

@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from operator import attrgetter
 
 from .. import wire
-from ..reporting import ANNOUNCE_S
+from .._reporting.attempts import ANNOUNCE_S
 from .logs import log_event
 
 LOOK_S = ANNOUNCE_S

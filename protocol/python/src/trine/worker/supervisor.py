@@ -22,10 +22,10 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any
 
-from ..client import PerLoop, Settings
-from ..threads import in_own_thread
-from ..tls import Tls
-from ..within import within
+from .._client.client import PerLoop, Settings
+from .._runtime.threads import in_own_thread
+from .._client.tls import Tls
+from .._runtime.within import within
 from . import deadlines
 from .child import JOURNAL_POLL_S, Child
 from .deaths import Death

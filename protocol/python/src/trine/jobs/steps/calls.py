@@ -10,9 +10,9 @@ import asyncio
 
 from ... import wire
 from ...errors import QueueDraining, QueueFull
-from ...phrases import death_in
+from ..._client.phrases import death_in
 from ...placement import partition
-from ...within import within
+from ..._runtime.within import within
 from ..joins import CALLER_HEADER, Prepared
 from ..partitions import Partitions
 from ..record import RESULT, Dead, Record

@@ -24,7 +24,7 @@ from dataclasses import dataclass, field
 from typing import Any, NamedTuple, NoReturn
 
 from ...errors import Lost
-from ...hold import HANDLING, THREAD, Exiting
+from ..._leases.hold import HANDLING, THREAD, Exiting
 from ..endings import Snooze
 from .history import History, Key, StepNotStored
 from .uncommitted import Uncommitted

@@ -12,10 +12,10 @@ from collections.abc import Collection
 from typing import NamedTuple, TypeVar
 
 from ... import wire
-from ...connection import Request
+from ..._client.connection import Request
 from ...errors import NotDone, NotInFlight, StaleReceipt, TooLarge, Unknown
-from ...guards import unguarded
-from ...routes import Backoff
+from ..._leases.guards import unguarded
+from ..._client.routes import Backoff
 from ..claim import Claim
 from ..outages import OUTAGE_ERRORS
 

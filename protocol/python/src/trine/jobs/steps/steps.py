@@ -25,9 +25,10 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Any, NoReturn
 
-from ... import tracing, wire
+from ..._reporting import tracing
+from ... import wire
 from ...errors import Lost, TrineError
-from ...guards import lock_of_task
+from ..._leases.guards import lock_of_task
 from ...values import Kind, encode, read_stored, write_anyhow
 from ...values.hints import ANY
 from ..claim import Claim

@@ -1,0 +1,1 @@
+"""What `Cache` and cached functions are built from."""

@@ -1,0 +1,1 @@
+"""The client of the wire protocol: connections, routes, sessions and retries."""

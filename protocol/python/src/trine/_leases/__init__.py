@@ -1,0 +1,1 @@
+"""Renews the leases of locks and jobs, and stops the code that has lost one."""

@@ -1,0 +1,1 @@
+"""What a program tells about its work: attempts, traces and missing permissions."""

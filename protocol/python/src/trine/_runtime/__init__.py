@@ -1,0 +1,1 @@
+"""Fits the client into its process: event loops, threads, forks, gevent and uWSGI."""
