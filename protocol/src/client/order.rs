@@ -25,11 +25,11 @@ const CROWDED_FOR: Duration = Duration::from_secs(2);
 
 /// The queues with enqueues that have not ended, by the hash of their names: a copy of the name would cost each enqueue an allocation.
 #[derive(Default)]
-pub(super) struct Order(Mutex<BTreeMap<u64, Line>>);
+pub(super) struct Order(Mutex<BTreeMap<u64, QueueOrder>>);
 
 /// The enqueues to one queue, which are numbered from 1 as they start.
 #[derive(Default)]
-struct Line {
+struct QueueOrder {
     group: Option<u32>,
     started: u64,
     /// The last one that the queue has or may have.
@@ -43,7 +43,7 @@ struct Line {
     refused: Option<(Instant, Error)>,
 }
 
-impl Line {
+impl QueueOrder {
     fn wake_first(&self) {
         if let Some(first) = self.waiting.values().next() {
             first.notify_one();
@@ -82,7 +82,7 @@ impl Order {
         self.0.lock().values().any(|line| line.group == Some(group) && line.flying > 0)
     }
 
-    fn with<T>(&self, queue: u64, change: impl FnOnce(&mut Line) -> T) -> T {
+    fn with<T>(&self, queue: u64, change: impl FnOnce(&mut QueueOrder) -> T) -> T {
         let mut lines = self.0.lock();
         let line = lines.entry(queue).or_default();
         let result = change(line);
@@ -133,7 +133,7 @@ impl Position<'_> {
 }
 
 /// Whether it is the turn of an enqueue in the line. Once the queue has room again, that enqueue leaves the line, and the next need not wait.
-fn may_go(line: &mut Line, number: u64, is_late: bool) -> Result<bool, Error> {
+fn may_go(line: &mut QueueOrder, number: u64, is_late: bool) -> Result<bool, Error> {
     let Some((refused_at, error)) = &line.refused else { return Ok(true) };
     if is_late || line.taken > number {
         return Err(error.clone());

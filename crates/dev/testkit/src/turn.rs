@@ -11,10 +11,10 @@ const SHARES_PER_CORE: usize = 2;
 /// Each cluster needs a port offset, and a process has nine.
 const SHARES_MAX: usize = 6;
 
-static LINE: Mutex<Line> = Mutex::new(Line { next_ticket: 0, first_ticket: 0, in_use: 0 });
+static TICKETS: Mutex<Tickets> = Mutex::new(Tickets { next_ticket: 0, first_ticket: 0, in_use: 0 });
 static CHANGED: Condvar = Condvar::new();
 
-struct Line {
+struct Tickets {
     next_ticket: u64,
     first_ticket: u64,
     /// Shares of the tests that run.
@@ -45,10 +45,10 @@ impl Turn {
 
     fn take(shares: usize) -> Self {
         let all = all_shares();
-        let mut line = LINE.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut line = TICKETS.lock().unwrap_or_else(PoisonError::into_inner);
         let ticket = line.next_ticket;
         line.next_ticket += 1;
-        let waits = |line: &mut Line| line.first_ticket != ticket || line.in_use + shares > all;
+        let waits = |line: &mut Tickets| line.first_ticket != ticket || line.in_use + shares > all;
         let mut line = CHANGED.wait_while(line, waits).unwrap_or_else(PoisonError::into_inner);
         line.first_ticket += 1;
         line.in_use += shares;
@@ -59,7 +59,7 @@ impl Turn {
 
 impl Drop for Turn {
     fn drop(&mut self) {
-        LINE.lock().unwrap_or_else(PoisonError::into_inner).in_use -= self.shares;
+        TICKETS.lock().unwrap_or_else(PoisonError::into_inner).in_use -= self.shares;
         CHANGED.notify_all();
     }
 }
@@ -76,7 +76,7 @@ mod tests {
     #[test]
     fn a_small_request_does_not_overtake_a_large_one() {
         let has_asked = |count| {
-            let asked = || (LINE.lock().unwrap().next_ticket == count).then_some(());
+            let asked = || (TICKETS.lock().unwrap().next_ticket == count).then_some(());
             wait::until_blocking("a request for a turn", wait::PATIENCE, asked);
         };
         let order = Mutex::new(Vec::new());

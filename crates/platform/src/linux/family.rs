@@ -31,7 +31,7 @@ pub fn signal_at_death_of_parent(signal: Signal) -> io::Result<()> {
 
 /// One line of `/proc/PID/stat`.
 #[derive(Debug, PartialEq, Eq)]
-struct Line {
+struct ProcessStat {
     process: Option<Process>,
     pid: i32,
     parent: i32,
@@ -52,7 +52,7 @@ pub fn own_group() -> Option<Pid> {
 }
 
 /// The lines of all processes in `/proc`, or of all threads in `/proc/PID/task`.
-fn lines_in(folder: &str) -> impl Iterator<Item = Line> {
+fn lines_in(folder: &str) -> impl Iterator<Item = ProcessStat> {
     let entries = fs::read_dir(folder).into_iter().flatten().flatten();
     let processes = entries.filter(|entry| entry.file_name().as_encoded_bytes().iter().all(u8::is_ascii_digit));
     processes.filter_map(|entry| parse(&String::from_utf8_lossy(&fs::read(entry.path().join("stat")).ok()?)))
@@ -68,7 +68,7 @@ pub fn is_oldest_child_stopped(parent: Pid) -> Option<bool> {
 
 /// All living descendants of a process.
 pub fn descendants_of(root: Pid) -> Vec<Process> {
-    let mut children = BTreeMap::<i32, Vec<Line>>::new();
+    let mut children = BTreeMap::<i32, Vec<ProcessStat>>::new();
     for line in lines_in("/proc") {
         children.entry(line.parent).or_default().push(line);
     }
@@ -84,7 +84,7 @@ pub fn descendants_of(root: Pid) -> Vec<Process> {
 }
 
 /// Reads `PID (NAME) STATE PARENT GROUP SESSION ...`. The name may contain anything, also parentheses.
-fn parse(stat: &str) -> Option<Line> {
+fn parse(stat: &str) -> Option<ProcessStat> {
     let (before, after) = stat.rsplit_once(')')?;
     let pid = before.split_once(' ')?.0.parse().ok()?;
     let mut words = after.split_whitespace();
@@ -100,7 +100,7 @@ fn parse(stat: &str) -> Option<Line> {
     let ended = (["Z", "X", "x"].contains(&state) && threads <= 1) || session < 0;
     let living =
         || Some(Process { pid: Pid::from_raw(pid)?, group: Pid::from_raw(group), session: Pid::from_raw(session) });
-    Some(Line { process: if ended { None } else { living() }, pid, parent, is_stopped, started_ticks })
+    Some(ProcessStat { process: if ended { None } else { living() }, pid, parent, is_stopped, started_ticks })
 }
 
 #[cfg(test)]
@@ -111,7 +111,10 @@ mod tests {
     fn a_process_is_read_whatever_its_name() {
         let line = parse("17 (a) S 1) S 5 16 15 34816 17 4194560 104\n").unwrap();
         let process = Process { pid: Pid::from_raw(17).unwrap(), group: Pid::from_raw(16), session: Pid::from_raw(15) };
-        assert_eq!(line, Line { process: Some(process), pid: 17, parent: 5, is_stopped: false, started_ticks: 0 });
+        assert_eq!(
+            line,
+            ProcessStat { process: Some(process), pid: 17, parent: 5, is_stopped: false, started_ticks: 0 }
+        );
         assert_eq!(parse("18 (sh) Z 5 16 15 0\n").unwrap().process, None);
         assert_eq!(parse(""), None);
     }

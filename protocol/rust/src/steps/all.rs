@@ -4,7 +4,7 @@ use sha2::{Digest, Sha256};
 use trine_protocol::queue::{StepAction, StepChange, StepKind, StepName, StepState};
 
 use super::branch::Halt;
-use super::history::History;
+use super::history::StoredSteps;
 use super::parallel::Branch;
 use super::{Steps, key_of, lock};
 use crate::failure::Failure;
@@ -28,7 +28,7 @@ impl Abandonment {
         })
     }
 
-    pub(super) fn is_stored(&self, history: &History) -> bool {
+    pub(super) fn is_stored(&self, history: &StoredSteps) -> bool {
         history.get(&self.step).abandoned
             && self.marker().is_none_or(|marker| history.get(&marker).step.state == StepState::Done)
     }
@@ -93,7 +93,7 @@ impl Job {
     }
 
     /// Stores which waits this branch has left behind, so that no late signal lets a replay go on after them.
-    pub(super) async fn store_abandonments(&self, history: &History) -> Result<(), Halt> {
+    pub(super) async fn store_abandonments(&self, history: &StoredSteps) -> Result<(), Halt> {
         let attempt = &self.attempt;
         let mut missing = self.branch.facts().abandonments.clone();
         missing.retain(|abandonment| !abandonment.is_stored(history));

@@ -19,13 +19,13 @@ use crate::failure::Outcome;
 use crate::job::Attempt;
 use crate::retry::{is_refusal, pause_after, until_answered};
 
-pub(super) struct History {
+pub(super) struct StoredSteps {
     /// The first part of each idempotency key.
     pub(super) key: String,
     entries: Mutex<BTreeMap<StepKey, StepEntry>>,
 }
 
-impl History {
+impl StoredSteps {
     fn new(key: String, entries: impl Iterator<Item = StepEntry>) -> Self {
         let entries = entries.map(|entry| ((entry.step.kind.name(), entry.step.name.clone()), entry));
         Self { key, entries: Mutex::new(entries.collect()) }
@@ -59,13 +59,13 @@ impl History {
 
 impl Attempt {
     /// The first step of an attempt reads the history.
-    pub(super) async fn history(&self) -> Result<&History, Halt> {
+    pub(super) async fn history(&self) -> Result<&StoredSteps, Halt> {
         self.steps.history.get_or_try_init(|| Box::pin(self.resume())).await
     }
 
-    async fn resume(&self) -> Result<History, Halt> {
+    async fn resume(&self) -> Result<StoredSteps, Halt> {
         match self.update(StepChange::Resume).await {
-            Ok(StepHistory { key, steps, wait_ms: 0, .. }) => Ok(History::new(key, steps.into_iter())),
+            Ok(StepHistory { key, steps, wait_ms: 0, .. }) => Ok(StoredSteps::new(key, steps.into_iter())),
             Ok(StepHistory { wait_ms, .. }) => Err(self.steps.end(Outcome::Snoozed(Duration::from_millis(wait_ms)))),
             Err(error) => Err(self.steps.fail(error)),
         }

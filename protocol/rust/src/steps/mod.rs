@@ -44,7 +44,7 @@ use crate::task::Task;
 pub(crate) use branch::BranchState;
 use branch::{Function, Halt, OnDrop};
 use failures::StoredFailure;
-use history::{History, unless_full};
+use history::{StoredSteps, unless_full};
 pub use parallel::Branch;
 
 const VALUE: &str = "the value of a step";
@@ -70,7 +70,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 /// What all branches of one attempt share.
 #[derive(Default)]
 pub(crate) struct Steps {
-    history: OnceCell<History>,
+    history: OnceCell<StoredSteps>,
     state: Mutex<State>,
 }
 
@@ -431,7 +431,7 @@ impl Job {
     }
 
     /// Returns the history, with all that this branch has done so far.
-    async fn prepare(&self) -> &History {
+    async fn prepare(&self) -> &StoredSteps {
         // This never returns if the branch has halted.
         self.branch.go_on_when(|_| true).await;
         if !self.branch.facts().dropped.is_empty() {
@@ -443,7 +443,7 @@ impl Job {
     /// Does the work of a step that has no outcome, if the branch may begin one.
     async fn begin(
         &self,
-        history: &History,
+        history: &StoredSteps,
         step: &StepName,
         work: impl Future<Output = Result<StepLine, Halt>>,
     ) -> StepLine {

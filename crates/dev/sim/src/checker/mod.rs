@@ -147,12 +147,12 @@ pub(crate) mod history {
     use super::*;
 
     /// Feeds operations to one checker.
-    pub(crate) struct History {
+    pub(crate) struct Scenario {
         pub(crate) services: Services,
         next: u64,
     }
 
-    impl History {
+    impl Scenario {
         pub(crate) fn new() -> Self {
             Self { services: Services::default(), next: 0 }
         }
@@ -184,14 +184,14 @@ pub(crate) mod history {
 
 #[cfg(test)]
 mod tests {
-    use super::history::History;
+    use super::history::Scenario;
     use super::*;
 
     #[test]
     fn an_answer_of_another_command_is_rejected() {
         use trine_protocol::cache::Get;
         use trine_protocol::cluster::Kept;
-        let wrong = History::new().run(0, Get { key: "k".into() }, Response::KeepAlive(Kept {}));
+        let wrong = Scenario::new().run(0, Get { key: "k".into() }, Response::KeepAlive(Kept {}));
         assert!(wrong.unwrap_err().contains("was answered by"));
     }
 }

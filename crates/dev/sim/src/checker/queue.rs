@@ -189,7 +189,7 @@ mod tests {
     use trine_protocol::ErrorCode;
     use trine_protocol::queue::{Ack, Acked, Dequeued, Enqueue, Enqueued};
 
-    use super::super::history::History;
+    use super::super::history::Scenario;
     use super::*;
 
     fn enqueue(body: &'static str) -> Enqueue {
@@ -220,8 +220,8 @@ mod tests {
         Ack { queue: "q".into(), which: AckWhich::Receipt { id, token }, if_token: None }
     }
 
-    fn with_two() -> History {
-        let mut history = History::new();
+    fn with_two() -> Scenario {
+        let mut history = Scenario::new();
         history.run(0, enqueue("a"), enqueued(10)).unwrap();
         history.run(2, enqueue("b"), enqueued(11)).unwrap();
         history
@@ -251,7 +251,7 @@ mod tests {
         assert_eq!(history.services.queue.missing(GroupId(0), "q", 10_000), [11]);
     }
 
-    fn rejected(history: &mut History, at_ms: u64, request: impl Into<Request>, response: Response, why: &str) {
+    fn rejected(history: &mut Scenario, at_ms: u64, request: impl Into<Request>, response: Response, why: &str) {
         let what = history.run(at_ms, request, response).expect_err("a violation");
         assert!(what.contains(why), "{what}");
     }
@@ -259,7 +259,7 @@ mod tests {
     #[test]
     fn ids_must_grow_with_real_time_and_be_unique() {
         rejected(&mut with_two(), 4, enqueue("c"), enqueued(9), "11 was given before");
-        let mut history = History::new();
+        let mut history = Scenario::new();
         let late = history.send(0, enqueue("c"));
         history.run(2, enqueue("a"), enqueued(10)).unwrap();
         assert!(history.end(9, &late, Verdict::Answered(enqueued(10))).unwrap_err().contains("is both"));

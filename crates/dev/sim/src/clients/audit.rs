@@ -69,7 +69,7 @@ enum Question {
 
 /// One task of the audit, which asks one node about one group.
 #[derive(Debug)]
-struct Task {
+struct Inspection {
     node_index: NodeIndex,
     group: GroupId,
     /// The last question is asked next.
@@ -79,7 +79,7 @@ struct Task {
 /// All tasks of the audit.
 #[derive(Debug)]
 pub(crate) struct Audit {
-    tasks: Vec<Task>,
+    tasks: Vec<Inspection>,
     begun_us: u64,
     /// The last committed entry of each group with schedules when all questions were answered. Such a log never rests.
     pub(crate) ends: BTreeMap<GroupId, Index>,
@@ -91,7 +91,7 @@ impl Audit {
         let groups = || (0..swarm.groups).map(GroupId);
         let named = |kind, group| (0..swarm.names_per_group).map(move |number| name(kind, group, number));
         let reads = up.iter().flat_map(|node_index| groups().map(move |group| (*node_index, group))).map(
-            |(node_index, group)| Task {
+            |(node_index, group)| Inspection {
                 node_index,
                 group,
                 questions: named('k', group)
@@ -109,11 +109,11 @@ impl Audit {
             let managed = named('m', group).filter(|_| swarm.managed).map(|queue| Question::Open { queue });
             let questions =
                 questions.chain(work).chain(managed).chain(locks.map(|lock| Question::Take { lock })).collect();
-            Task { node_index: up[group.0 as usize % up.len()], group, questions }
+            Inspection { node_index: up[group.0 as usize % up.len()], group, questions }
         });
         let shared = up.iter().filter(|_| swarm.hazards.outside_keys > 0).map(|node_index| {
             let keys = (0..swarm.hazards.outside_keys).map(|number| name(outsider::KIND, outsider::GROUP, number));
-            Task {
+            Inspection {
                 node_index: *node_index,
                 group: outsider::GROUP,
                 questions: keys.map(|key| Question::Read { key }).collect(),
@@ -122,21 +122,24 @@ impl Audit {
         let probes = groups().filter(|_| swarm.hazards.probes_directory).map(|group| {
             // This number is one past those of the workload, so the key is new.
             let key = name('k', group, swarm.names_per_group);
-            Task { node_index: up[0], group, questions: vec![Question::Cache { key }] }
+            Inspection { node_index: up[0], group, questions: vec![Question::Cache { key }] }
         });
         let samples = jobs::groups(swarm).map(|group| {
             let questions = jobs::queues(group).map(|queue| Question::Sample { queue }).collect();
-            Task { node_index: up[0], group, questions }
+            Inspection { node_index: up[0], group, questions }
         });
-        let moved = moves::QUEUES.into_iter().filter(|_| swarm.moves).map(|(queue, group)| Task {
+        let moved = moves::QUEUES.into_iter().filter(|_| swarm.moves).map(|(queue, group)| Inspection {
             node_index: up[0],
             group,
             questions: vec![Question::Sample { queue: queue.to_owned() }],
         });
         // The workload of progress needs one task to end its moves, and the remaining workloads none.
         let movers = if swarm.transfers || swarm.workflows { TRANSFER_TASKS } else { usize::from(swarm.progress) };
-        let background_tasks =
-            (0..movers).map(|_| Task { node_index: up[0], group: GroupId(0), questions: vec![Question::EndMoves] });
+        let background_tasks = (0..movers).map(|_| Inspection {
+            node_index: up[0],
+            group: GroupId(0),
+            questions: vec![Question::EndMoves],
+        });
         let tasks = reads
             .chain(drains)
             .chain(shared)
@@ -174,7 +177,7 @@ impl Audit {
         task: usize,
         background_task: impl FnOnce() -> Option<(GroupId, Request)>,
     ) -> Option<PlannedRequest> {
-        let Task { group, questions, .. } = &mut self.tasks[task];
+        let Inspection { group, questions, .. } = &mut self.tasks[task];
         let client = format!("audit-{task}");
         let request = match questions.last()?.clone() {
             Question::Read { key } | Question::Cache { key } => Get { key }.into(),
@@ -207,7 +210,7 @@ impl Audit {
         in_vain: bool,
         services: &Services,
     ) {
-        let Task { questions, group, .. } = &mut self.tasks[task];
+        let Inspection { questions, group, .. } = &mut self.tasks[task];
         if in_vain {
             questions.pop();
         }

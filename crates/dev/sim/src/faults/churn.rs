@@ -35,7 +35,7 @@ const POLL_INTERVAL_US: (u64, u64) = (100_000, 400_000);
 
 /// A task of the operator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Task {
+enum Procedure {
     Add(NodeIndex),
     Remove(NodeIndex),
     Replace(NodeIndex),
@@ -46,7 +46,7 @@ enum Task {
 /// The operator.
 #[derive(Debug, Default)]
 pub(crate) struct Operator {
-    task: Option<Task>,
+    task: Option<Procedure>,
 }
 
 impl Operator {
@@ -99,13 +99,13 @@ impl Operator {
         let sole_voters = world.swarm.hazards.sole_voters;
         let can_spare_one = members.len() > if sole_voters { 1 } else { roster.replicas as usize };
         let task = match world.random.below(3) {
-            0 if !absent.is_empty() => Task::Add(*world.random.pick(&absent)),
-            2 if can_spare_one && sole_voters => Task::Remove(*world.random.pick(&members)),
-            1 if can_spare_one => Task::Remove(*world.random.pick(&members)),
-            2 if members.len() >= 3 && roster.replicas >= 3 => Task::Replace(*world.random.pick(&members)),
+            0 if !absent.is_empty() => Procedure::Add(*world.random.pick(&absent)),
+            2 if can_spare_one && sole_voters => Procedure::Remove(*world.random.pick(&members)),
+            1 if can_spare_one => Procedure::Remove(*world.random.pick(&members)),
+            2 if members.len() >= 3 && roster.replicas >= 3 => Procedure::Replace(*world.random.pick(&members)),
             _ => return Ok(()),
         };
-        if let Task::Replace(node_index) = task
+        if let Procedure::Replace(node_index) = task
             && (!world.is_settled(roster)
                 || world.is_last_known(node_index)
                 || damage.has_last_copy(world, &[node_index]))
@@ -114,22 +114,22 @@ impl Operator {
         }
         self.begin_task(world, task);
         match task {
-            Task::Add(node_index) => careless.start_with_empty_disk(cluster, node_index),
-            Task::Replace(node_index) => {
+            Procedure::Add(node_index) => careless.start_with_empty_disk(cluster, node_index),
+            Procedure::Replace(node_index) => {
                 cluster.stop(node_index, true);
                 careless.start_with_empty_disk(cluster, node_index)
             }
-            Task::Remove(_) | Task::Keep(_) => Ok(()),
+            Procedure::Remove(_) | Procedure::Keep(_) => Ok(()),
         }
     }
 
-    fn begin_task(&mut self, world: &mut World, task: Task) {
+    fn begin_task(&mut self, world: &mut World, task: Procedure) {
         self.task = Some(task);
         let (name, node_index) = match task {
-            Task::Add(node_index) => (TASKS[0], node_index),
-            Task::Remove(node_index) => (TASKS[1], node_index),
-            Task::Replace(node_index) => (TASKS[2], node_index),
-            Task::Keep(node_index) => (TASKS[3], node_index),
+            Procedure::Add(node_index) => (TASKS[0], node_index),
+            Procedure::Remove(node_index) => (TASKS[1], node_index),
+            Procedure::Replace(node_index) => (TASKS[2], node_index),
+            Procedure::Keep(node_index) => (TASKS[3], node_index),
         };
         world.count_fault(name);
         world.record(&[12, node_index as u64], || format!("operator: {task:?}"));
@@ -148,13 +148,15 @@ impl Operator {
 
     /// Makes the operator replace a node as soon as it has an empty disk.
     pub(crate) fn begin_replacement(&mut self, world: &mut World, node_index: NodeIndex) {
-        self.begin_task(world, Task::Replace(node_index));
+        self.begin_task(world, Procedure::Replace(node_index));
     }
 
     /// Sends the change that the roster still lacks, or ends the task.
-    fn continue_task(&mut self, cluster: &mut Cluster, task: Task, roster: &Roster) -> Check {
-        let (Task::Add(node_index) | Task::Remove(node_index) | Task::Replace(node_index) | Task::Keep(node_index)) =
-            task;
+    fn continue_task(&mut self, cluster: &mut Cluster, task: Procedure, roster: &Roster) -> Check {
+        let (Procedure::Add(node_index)
+        | Procedure::Remove(node_index)
+        | Procedure::Replace(node_index)
+        | Procedure::Keep(node_index)) = task;
         if cluster.world.nodes[node_index].lives.is_old_copy {
             return Ok(());
         }
@@ -163,25 +165,28 @@ impl Operator {
         let same_life = listed.is_some_and(|(_, life)| life == Some(cluster.world.nodes[node_index].incarnation));
         let standing = listed.map(|(standing, _)| standing);
         let is_reversible = standing == Some(NodeStanding::Leaving) && !roster.has_departed(node);
-        if is_reversible && task == Task::Remove(node_index) && thinks_again(&mut cluster.world, roster, node_index) {
-            self.begin_task(&mut cluster.world, Task::Keep(node_index));
+        if is_reversible
+            && task == Procedure::Remove(node_index)
+            && thinks_again(&mut cluster.world, roster, node_index)
+        {
+            self.begin_task(&mut cluster.world, Procedure::Keep(node_index));
             return Ok(());
         }
         let change = match (task, standing) {
-            (Task::Keep(_), _) if is_reversible => Some(Reshaping::Promote(node.to_string())),
-            (Task::Keep(_), Some(NodeStanding::Leaving)) => {
-                self.task = Some(Task::Remove(node_index));
+            (Procedure::Keep(_), _) if is_reversible => Some(Reshaping::Promote(node.to_string())),
+            (Procedure::Keep(_), Some(NodeStanding::Leaving)) => {
+                self.task = Some(Procedure::Remove(node_index));
                 None
             }
-            (Task::Add(_), None) => Some(Reshaping::Add(new_node(&cluster.world, node_index))),
-            (Task::Add(_), Some(NodeStanding::Learner)) if cluster.world.is_settled(roster) => {
+            (Procedure::Add(_), None) => Some(Reshaping::Add(new_node(&cluster.world, node_index))),
+            (Procedure::Add(_), Some(NodeStanding::Learner)) if cluster.world.is_settled(roster) => {
                 Some(Reshaping::Promote(node.to_string()))
             }
-            (Task::Remove(_), Some(NodeStanding::Leaving)) if cluster.world.nodes[node_index].absent => {
+            (Procedure::Remove(_), Some(NodeStanding::Leaving)) if cluster.world.nodes[node_index].absent => {
                 Some(Reshaping::Forget(node.to_string()))
             }
             // It never hears of its removal, so the operator stops it.
-            (Task::Remove(_), Some(NodeStanding::Leaving))
+            (Procedure::Remove(_), Some(NodeStanding::Leaving))
                 if cluster.world.phase != Phase::Faulty
                     && cluster.world.is_stranded(node_index)
                     && roster.has_departed(node)
@@ -191,13 +196,13 @@ impl Operator {
                 cluster.world.nodes[node_index].absent = true;
                 None
             }
-            (Task::Remove(_), Some(NodeStanding::Voter | NodeStanding::Learner)) => {
+            (Procedure::Remove(_), Some(NodeStanding::Voter | NodeStanding::Learner)) => {
                 Some(Reshaping::Remove { node: node.to_string(), force: cluster.world.swarm.hazards.sole_voters })
             }
-            (Task::Replace(_), _) if !same_life => {
+            (Procedure::Replace(_), _) if !same_life => {
                 Some(Reshaping::Replace { node: node.to_string(), by: new_node(&cluster.world, node_index) })
             }
-            (Task::Remove(_) | Task::Keep(_), None) => {
+            (Procedure::Remove(_) | Procedure::Keep(_), None) => {
                 // The planner has forgotten a node that was away, and the operator turns its machine off.
                 if !cluster.world.nodes[node_index].absent {
                     cluster.stop(node_index, false);
@@ -205,7 +210,7 @@ impl Operator {
                 }
                 return self.finish(cluster, node_index, roster);
             }
-            (Task::Add(_) | Task::Keep(_), Some(NodeStanding::Voter)) | (Task::Replace(_), _)
+            (Procedure::Add(_) | Procedure::Keep(_), Some(NodeStanding::Voter)) | (Procedure::Replace(_), _)
                 if cluster.world.is_settled(roster) =>
             {
                 return self.finish(cluster, node_index, roster);

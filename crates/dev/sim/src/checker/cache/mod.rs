@@ -342,7 +342,7 @@ impl Key {
 mod tests {
     use trine_protocol::cache::{Delete, Get, GetOrFill, KeysWritten, LineState, Source, WriteKeys, Written};
 
-    use super::super::history::History;
+    use super::super::history::Scenario;
     use super::*;
 
     fn get() -> Get {
@@ -378,8 +378,8 @@ mod tests {
         assert!(what.contains(why), "{what}");
     }
 
-    fn with_two() -> History {
-        let mut history = History::new();
+    fn with_two() -> Scenario {
+        let mut history = Scenario::new();
         history.run(0, get(), got(None, 0, 0)).unwrap();
         history.run(2, put("a"), written(5, 0)).unwrap();
         history.run(4, put("b"), written(5, 1)).unwrap();
@@ -458,13 +458,13 @@ mod tests {
     #[test]
     fn only_an_evictable_value_is_evicted_and_every_write_finds_free_space() {
         for evictable in [true, false] {
-            let mut history = History::new();
+            let mut history = Scenario::new();
             let batch = WriteKeys { writes: vec![KeyWrite::Put(put("a"))], atomic: false, evictable };
             let results = vec![Ok(Written { version: version(5, 0) })];
             history.run(0, batch, Response::WriteKeys(KeysWritten { results })).unwrap();
             assert_eq!(history.run(2, get(), got(None, 9, 0)).is_ok(), evictable);
         }
-        let mut history = History::new();
+        let mut history = Scenario::new();
         let refused = history.send(0, put("a"));
         rejected(history.end(1, &refused, Verdict::NotExecuted(ErrorCode::TooLarge)), "no free space");
     }
@@ -499,16 +499,16 @@ mod tests {
     fn a_late_fill_writes_over_nothing() {
         let get = || GetOrFill { key: "k".into(), lease_ms: 100 };
         let grant = |token| Response::GetOrFill(Filling::yours(token));
-        let mut history = History::new();
+        let mut history = Scenario::new();
         history.run(0, get(), grant(3)).unwrap();
         history.run(2, put("a"), written(5, 0)).unwrap();
         rejected(history.run(4, Put { fill: 3, ..put("b") }, written(9, 0)), "filled over");
-        let mut history = History::new();
+        let mut history = Scenario::new();
         history.run(0, get(), grant(3)).unwrap();
         let open = history.send(2, put("a"));
         history.run(4, Put { fill: 3, ..put("b") }, written(9, 0)).unwrap();
         rejected(history.end(6, &open, Verdict::Answered(written(5, 0))), "filled over");
-        rejected(History::new().run(0, Put { fill: 9, ..put("b") }, written(9, 0)), "given to nobody");
+        rejected(Scenario::new().run(0, Put { fill: 9, ..put("b") }, written(9, 0)), "given to nobody");
     }
 
     #[test]

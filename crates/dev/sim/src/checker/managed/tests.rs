@@ -5,7 +5,7 @@ use trine_protocol::queue::{
     QueueLine, Redrive, Redriven, SetFlow, ShowQueue,
 };
 
-use super::super::history::History;
+use super::super::history::Scenario;
 use super::*;
 
 /// A queue that holds six messages and rejects the next one.
@@ -16,8 +16,8 @@ const NEWEST: &str = "m1";
 const BURIES: &str = "m2";
 
 /// A history in a cluster whose wall clocks are wrong by up to 0.1 s.
-fn history() -> History {
-    let mut history = History::new();
+fn history() -> Scenario {
+    let mut history = Scenario::new();
     history.services.managed = ManagedChecker::new(100_000);
     history
 }
@@ -74,7 +74,7 @@ fn acked() -> Response {
 }
 
 /// A declared queue with so many messages. Their ids start at 10, and they are enqueued at 2, 4, 6... ms.
-fn with(queue: &str, messages: u64) -> History {
+fn with(queue: &str, messages: u64) -> Scenario {
     let mut history = history();
     let declare = Declare { queue: queue.into(), policy: policy(queue) };
     history.run(0, declare, Response::Declare(Declared { made: true })).unwrap();
@@ -84,16 +84,16 @@ fn with(queue: &str, messages: u64) -> History {
     history
 }
 
-fn missing(history: &History, queue: &str, now_ms: u64) -> Vec<u64> {
+fn missing(history: &Scenario, queue: &str, now_ms: u64) -> Vec<u64> {
     history.services.managed.missing(GroupId(0), queue, now_ms * 1_000, now_ms * 1_000)
 }
 
-fn rejected(history: &mut History, at_ms: u64, request: impl Into<Request>, response: Response, why: &str) {
+fn rejected(history: &mut Scenario, at_ms: u64, request: impl Into<Request>, response: Response, why: &str) {
     let what = history.run(at_ms, request, response).expect_err("a violation");
     assert!(what.contains(why), "{what}");
 }
 
-fn refused(history: &mut History, at_ms: u64, request: impl Into<Request>, code: ErrorCode) -> Check {
+fn refused(history: &mut Scenario, at_ms: u64, request: impl Into<Request>, code: ErrorCode) -> Check {
     let operation = history.send(at_ms, request);
     history.end(at_ms + 1, &operation, Verdict::NotExecuted(code))
 }

@@ -58,7 +58,7 @@ struct Wait {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Line {
+pub(super) struct QueueModel {
     pub(super) policy: Policy,
     pub(super) limits: QueueLimits,
     pub(super) moves_dead: bool,
@@ -89,7 +89,7 @@ impl Job {
     }
 }
 
-impl Line {
+impl QueueModel {
     pub(super) fn configure(&mut self, shown: QueueShown) {
         let limits = shown.limits.unwrap_or_default();
         if limits != self.limits {

@@ -30,14 +30,14 @@ use super::witness::{Applied, Event};
 use super::{Reached, arrivals, newly_stored, same, usable};
 use crate::checker::Check;
 use crate::workload::progress::{PARTITIONS, SPLIT, SPLIT_DEAD};
-use line::{Job, Line, Sent, Stage};
+use line::{Job, QueueModel, Sent, Stage};
 
 type Name = &'static str;
 
 #[derive(Debug, Default)]
 pub(crate) struct ProgressChecker {
     homes: BTreeMap<Name, GroupId>,
-    lines: BTreeMap<Name, Line>,
+    lines: BTreeMap<Name, QueueModel>,
     /// Each job by its body, with the queue and the id that it had first.
     sent: BTreeMap<Bytes, (Rc<Sent>, Name, u64)>,
     /// The body of every message that was ever stored.
@@ -57,7 +57,7 @@ fn show(state: &State, queue: &str, id: u64) -> JobShown {
 
 impl ProgressChecker {
     pub(super) fn new(homes: BTreeMap<Name, GroupId>) -> Self {
-        Self { lines: homes.keys().map(|name| (*name, Line::default())).collect(), homes, ..Self::default() }
+        Self { lines: homes.keys().map(|name| (*name, QueueModel::default())).collect(), homes, ..Self::default() }
     }
 
     pub(crate) fn backlog(&self, queue: &str) -> usize {
@@ -91,7 +91,7 @@ impl ProgressChecker {
         self.due.iter().map(|(name, task)| (*name, *task))
     }
 
-    fn line(&mut self, name: Name) -> &mut Line {
+    fn line(&mut self, name: Name) -> &mut QueueModel {
         self.lines.entry(name).or_default()
     }
 

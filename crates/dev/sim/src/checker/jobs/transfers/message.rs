@@ -89,7 +89,7 @@ impl Message {
 
 /// A move task that runs, and is not cancelled.
 #[derive(Debug)]
-pub(super) struct Task {
+pub(super) struct RunningMove {
     /// The first id that it does not take.
     pub(super) number: u64,
     /// None if it takes jobs back.
@@ -98,7 +98,7 @@ pub(super) struct Task {
     pub(super) source: Option<String>,
 }
 
-impl Task {
+impl RunningMove {
     pub(super) fn wants(&self, id: u64, message: &Message) -> bool {
         let has_cause = self.cause.is_none() || self.cause == message.died_of;
         let has_source = match (&self.source, &message.died_in) {

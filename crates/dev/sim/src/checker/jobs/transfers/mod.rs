@@ -37,7 +37,7 @@ use super::{GlobalId, Reached, arrivals, newly_stored, same, usable};
 use crate::checker::Check;
 use crate::workload::runners::Origin;
 use crate::workload::transfers::{LISTENER, QUEUES, SHARDS, TOPICS, group_of, partition_for, whole};
-use message::{Content, Message, Task, Transit};
+use message::{Content, Message, RunningMove, Transit};
 use topics::Topics;
 
 type Name = &'static str;
@@ -47,7 +47,7 @@ pub(crate) struct TransfersChecker {
     messages: BTreeMap<GlobalId, Message>,
     /// The body of every message that a queue has ever stored.
     bodies: BTreeMap<GlobalId, Bytes>,
-    tasks: BTreeMap<String, Task>,
+    tasks: BTreeMap<String, RunningMove>,
     topics: Topics,
     pub(super) reached: Reached,
 }
@@ -178,7 +178,7 @@ impl TransfersChecker {
 
     fn start_task(&mut self, number: u64, start: &StartMove, cause: Option<String>, source: Option<String>) {
         let to = Some(start.to.clone()).filter(|to| !to.is_empty());
-        self.tasks.insert(start.queue.clone(), Task { number, to, cause, source });
+        self.tasks.insert(start.queue.clone(), RunningMove { number, to, cause, source });
     }
 
     fn usable_message(&mut self, global_id: GlobalId) -> Result<&mut Message, String> {
@@ -380,7 +380,7 @@ impl TransfersChecker {
 fn departure(
     id: u64,
     message: &Message,
-    task: Option<&Task>,
+    task: Option<&RunningMove>,
     state: &State,
     reached: &mut Reached,
 ) -> Result<Transit, String> {
