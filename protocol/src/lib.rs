@@ -26,6 +26,7 @@ pub mod placement;
 pub mod push;
 pub mod queue;
 mod reason;
+#[cfg(feature = "tls")]
 #[doc(hidden)]
 pub mod saved;
 #[doc(hidden)]

@@ -50,6 +50,7 @@ limits! {
     PRIORITY_MAX: u8 = 31, "Highest priority of a message; above it `InvalidArgument`.";
     ORDER_KEY_BYTES_MAX: usize = 128, "Bytes of the key that keeps messages in order; above it `TooLarge`.";
     TENANT_BYTES_MAX: usize = 64, "Bytes of a tenant's name; above it `TooLarge`.";
+    TASK_BYTES_MAX: usize = 200, "Bytes of the name of a task. A body with a longer one counts as calling no task.";
     HEADERS_MAX: usize = 64, "Headers of a message; above it `InvalidArgument`.";
     HEADERS_BYTES_MAX: usize = 4096, "Bytes of all names and values of a message's headers; above it `TooLarge`. The headers of a full answer fit into a frame beside its bodies. A message of a batch may have more, which then count like its body.";
     DEDUP_ID_BYTES_MAX: usize = 128, "Bytes of a message's deduplication id; above it `TooLarge`.";

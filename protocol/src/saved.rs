@@ -1,21 +1,45 @@
-//! Reads secrets and certificates as editors and shells save them. This module is for Trine's own crates, and may
-//! change in any release.
+//! Reads text as editors, shells and HTTP clients encode it. This module is for Trine's own crates, and may change in
+//! any release.
 
 use std::borrow::Cow;
 
-/// The contents of a text file in UTF-8. PowerShell writes UTF-16, with a byte order mark.
-pub fn decoded(bytes: Vec<u8>) -> Vec<u8> {
-    let unit = match bytes.get(..2) {
-        Some([0xff, 0xfe]) => u16::from_le_bytes,
-        Some([0xfe, 0xff]) => u16::from_be_bytes,
-        _ => return bytes,
-    };
-    let pairs = bytes[2..].chunks_exact(2);
-    let is_whole = pairs.remainder().is_empty();
-    match char::decode_utf16(pairs.map(|pair| unit([pair[0], pair[1]]))).collect::<Result<String, _>>() {
-        Ok(text) if is_whole => text.into_bytes(),
-        _ => bytes,
+use encoding_rs::{Encoding, UTF_8};
+
+/// Why bytes are no text.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NotText {
+    UnknownCharset,
+    /// They fit this encoding only for so many characters.
+    Malformed {
+        encoding: &'static str,
+        characters: usize,
+    },
+}
+
+/// Bytes as text. Their encoding is that of their byte order mark, or else the declared charset, or else UTF-8.
+///
+/// # Errors
+/// If the charset is unknown, or the bytes do not fit the encoding.
+pub fn text<'a>(bytes: &'a [u8], charset: Option<&str>) -> Result<Cow<'a, str>, NotText> {
+    let marked = Encoding::for_bom(bytes).map(|(encoding, _)| encoding);
+    let encoding = marked.or_else(|| charset.map_or(Some(UTF_8), encoding_named)).ok_or(NotText::UnknownCharset)?;
+    let (text, is_malformed) = encoding.decode_with_bom_removal(bytes);
+    if is_malformed {
+        let characters = text.chars().take_while(|letter| *letter != char::REPLACEMENT_CHARACTER).count();
+        return Err(NotText::Malformed { encoding: encoding.name(), characters });
     }
+    Ok(text)
+}
+
+/// Python spells some names with a hyphen more than the web does, such as `latin-1`.
+fn encoding_named(charset: &str) -> Option<&'static Encoding> {
+    let known = |name: &str| Encoding::for_label_no_replacement(name.as_bytes());
+    known(charset).or_else(|| known(&charset.replace(['-', '_'], "")))
+}
+
+/// The contents of a text file in UTF-8, without a byte order mark. A file that is no text stays as it is.
+pub fn decoded(bytes: Vec<u8>) -> Vec<u8> {
+    text(&bytes, None).map(Cow::into_owned).map_or(bytes, String::into_bytes)
 }
 
 /// Whether an editor shows nothing for this character: white space, a byte order mark, a space without width, or the

@@ -106,6 +106,9 @@ pub(crate) fn options(options: &EnqueueOptions) -> Result<(), Error> {
     at_most("key", options.key.len(), ORDER_KEY_BYTES_MAX)?;
     at_most("tenant", options.tenant.len(), TENANT_BYTES_MAX)?;
     at_most("dedup_id", options.dedup_id.len(), DEDUP_ID_BYTES_MAX)?;
+    if let Some(task) = &options.task {
+        in_range("the bytes of task.name", task.name.len() as u64, 1, crate::limits::TASK_BYTES_MAX as u64)?;
+    }
     options.back_off.as_ref().map_or(Ok(()), back_off)
 }
 

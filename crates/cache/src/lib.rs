@@ -130,6 +130,7 @@ mod config;
 mod eviction;
 mod home;
 mod journal;
+mod legacy;
 mod line;
 mod memory;
 mod message;
@@ -148,8 +149,8 @@ pub use home::{
     Room, ScanPage, ScannedKey, StoreRefusal,
 };
 pub use journal::JournalRecord;
+pub use legacy::{LOCK_TOKEN_BYTES_MAX, may_be_lock_token};
 pub use line::{ByState, Found, Line, LineChange, Lines};
-pub use memory::coordination::{LOCK_TOKEN_BYTES_MAX, may_be_lock_token};
 pub use memory::{
     Applied, BLOB_BYTES_MIN, Batch, BatchDone, BlobRef, Cell, Command, Evictable, Import, Lacking, MEMBER_PREFIX,
     Memory, Own, Owner, REDIS_KEY, RedisStage, Summary, Tier, WriteBack, WriteDone,

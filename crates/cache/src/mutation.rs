@@ -205,10 +205,10 @@ impl Mutation {
         self.only_if != OnlyIf::Anything || is_addition || self.keeps_ttl()
     }
 
-    /// Whether it is a put that takes a lock, as Django's `cache.lock` does.
+    /// Whether it is a put that takes a lock.
     pub(crate) fn takes_lock(&self) -> bool {
-        let MutationKind::Put { value, content_type, .. } = &self.kind else { return false };
-        is_lock(value, content_type.as_bytes()) && self.only_if == OnlyIf::Absent
+        let MutationKind::Put { content_type, .. } = &self.kind else { return false };
+        is_lock(content_type.as_bytes()) && self.only_if == OnlyIf::Absent
     }
 
     /// Whether it is a put that asks to keep the key's time to live.
@@ -361,7 +361,7 @@ impl NewValue {
     /// Whether coordination rests on a key with this value.
     pub(crate) fn is_coordination(&self, key: &str) -> bool {
         let expires_ms = if let Expires::At(expires_ms) = self.expires { expires_ms } else { 0 };
-        is_coordination(key, self.value.as_deref().unwrap_or_default(), self.content_type.as_bytes(), expires_ms)
+        is_coordination(key, self.content_type.as_bytes(), expires_ms)
     }
 
     /// Bytes that it takes in memory.

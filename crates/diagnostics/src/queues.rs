@@ -7,11 +7,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use trine_gateway::paging::{self, Listing};
 use trine_protocol::operations::Call;
+use trine_protocol::queue::is_temporary;
 use trine_protocol::queue::{Flow, ListLosses, ListQueues, Loss, QueueLine};
 use trine_protocol::small_code::SharedSort;
 use trine_protocol::words::counted;
 use trine_protocol::{Error, ErrorCode};
-use trine_queue::is_temporary;
 use trine_text::printable::escaped;
 use trine_text::units::span;
 

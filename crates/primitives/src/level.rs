@@ -107,6 +107,9 @@ pub const REDIS_STAGES: u32 = Command::LeaveRedis.level();
 /// From here on, a removal can be taken back, and the placement table has marks for nodes that drain or are in trouble.
 pub const DRAINS: u32 = Command::DrainNode.level();
 
+/// From here on, a cache value is a lock only if its content type says so.
+pub const DECLARED_LOCKS: u32 = 7;
+
 /// The first version that reads each level, from [`FIRST`].
 const VERSIONS: [&str; HIGHEST as usize] = ["0.1.0", "0.1.1", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0"];
 

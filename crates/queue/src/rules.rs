@@ -70,8 +70,8 @@ pub struct Rules {
     pub(crate) reruns: bool,
     /// A replacement does so without asking, and replaces the holder as soon as that fails.
     pub(crate) replacements_rerun: bool,
-    /// A unique job stores its task, and a job of another task is refused its key.
-    pub(crate) keys_tell_tasks_apart: bool,
+    /// An entry names the task of each job. A unique job stores it, and a job of another task is refused its key.
+    pub(crate) entries_name_tasks: bool,
     /// A job stays outdated through a change of partitions: see `store::edits`.
     pub(crate) edits_outlast_partitions: bool,
     /// A job needs free space only for what it has more than the job that it replaces.
@@ -144,11 +144,16 @@ pub struct Rules {
     pub(crate) settings_keep_holds: bool,
     /// Settings and options are refused if together they could only lose the message.
     pub(crate) refuses_contradictions: bool,
-    /// Replicas record the history of jobs, and count the tasks of Celery as their workers report them.
+    /// Replicas record the history of jobs, and count the outcomes that workers report.
     pub(crate) keeps_history: bool,
 }
 
 impl Rules {
+    /// The same rules for entries that do not name their tasks.
+    pub const fn without_named_tasks(self) -> Self {
+        Self { entries_name_tasks: false, ..self }
+    }
+
     /// The rules of a feature level.
     pub const fn at(feature_level: u32) -> Self {
         let from_level_4 = feature_level >= level::QUEUE_RULES_V4;
@@ -205,7 +210,7 @@ impl Rules {
             records_pause_time: from_level_4,
             refuses_contradictions: from_level_4,
             replacements_rerun: from_level_7,
-            keys_tell_tasks_apart: from_level_7,
+            entries_name_tasks: from_level_7,
             edits_outlast_partitions: from_level_7,
             picks_all_declined: from_level_7,
             adoption_has_no_gap: from_level_7,

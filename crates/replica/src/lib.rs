@@ -69,7 +69,7 @@ mod stream;
 
 pub use cluster::roster::Roster;
 pub use cluster::token_floor::{TOKEN_FLOOR_BITS, position_of};
-pub use cluster::{history, placement, roster, start};
+pub use cluster::{ancestry, placement, roster, start};
 pub use group::free_space;
 pub use leader::{JOB_WAITS_MAX, POLLS_MAX};
 pub use machine::body::body_key;

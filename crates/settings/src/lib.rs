@@ -625,14 +625,14 @@ mod tests {
     use super::*;
 
     #[derive(clap::Parser)]
-    struct Line {
+    struct CommandLine {
         #[command(flatten)]
         args: ServeArgs,
     }
 
     fn parse(line: &str) -> Result<ServeConfig, String> {
         let words = std::iter::once("serve").chain(line.split_whitespace());
-        let line = parse_flags::<Line>(words).map_err(|error| error.to_string())?;
+        let line = parse_flags::<CommandLine>(words).map_err(|error| error.to_string())?;
         ServeConfig::new(line.args).map_err(|error| error.to_string())
     }
 

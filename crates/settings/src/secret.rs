@@ -4,8 +4,8 @@
 //! each option that takes a secret has a companion that takes a file.
 //!
 //! # Invariants
-//! - A secret is sent as it is given, and from a file without its last line break, because nodes up to 0.1.1 compare
-//!   exactly these bytes. Later nodes compare only [what is visible](saved::compared).
+//! - A secret is sent as it is given, and from a file without its last line break. Nodes compare only
+//!   [what is visible](saved::compared).
 //! - `protocol/tests/secrets.json` has the cases that this reader and that of the Python package agree on.
 
 use std::fmt;

@@ -1,13 +1,13 @@
 //! The few file operations that durability depends on. Each returns an error that names the path.
 
 use std::fs::{File, OpenOptions};
-use std::io::{self, Write as _};
+use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 use trine_platform::sync_all;
 
-use super::StorageError;
+use super::{Draft, StorageError};
 
 /// Converts an I/O error into a [`StorageError`] that names the operation and the path.
 pub(super) fn failed(what: &str, path: &Path) -> impl FnOnce(io::Error) -> StorageError {
@@ -95,12 +95,9 @@ pub(super) fn sync_directory(path: &Path) -> Result<(), StorageError> {
 
 /// Replaces a small file atomically: a reader finds the old bytes or the new ones, even after a power cut.
 pub(super) fn replace(path: &Path, bytes: &[u8]) -> Result<(), StorageError> {
-    let directory = path.parent().expect("a file has a parent directory");
     let temporary = path.with_extension("new");
-    let mut file = File::create(&temporary).map_err(failed("create", &temporary))?;
-    file.write_all(bytes).and_then(|()| sync_all(&file)).map_err(failed("write", &temporary))?;
-    std::fs::rename(&temporary, path).map_err(failed("rename to", path))?;
-    sync_directory(directory)
+    let draft = Draft::write(temporary.clone(), bytes).map_err(failed("write", &temporary))?;
+    draft.replace(path).map(drop).map_err(failed("replace", path))
 }
 
 /// Reads a small file; None if it does not exist.

@@ -36,6 +36,7 @@
 mod assemble;
 pub mod backup;
 pub mod bodies;
+mod draft;
 mod fetch;
 mod files;
 mod fold;
@@ -69,6 +70,7 @@ use bytes::Bytes;
 
 pub use assemble::{Examined, Opened, StorageOptions, Stores, assemble, examine, open, read_records};
 pub use bodies::{Bodies, BodyBytes};
+pub use draft::Draft;
 pub use fetch::{answer_fetch, answer_fetch_from};
 pub use files::{is_empty, names_in, sync_ancestors};
 pub use fold::{Inconsistency, LogRecovered};

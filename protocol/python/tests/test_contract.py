@@ -9,8 +9,8 @@ import unittest
 from pathlib import Path
 from typing import Any
 
-from trine._client import codec
 from trine import errors, wire
+from trine._client import codec
 
 from .golden import Named, Sample, samples
 
@@ -21,8 +21,8 @@ CONTRACT = PACKAGE.parent / "README.md"
 def as_sent(value: Any) -> Any:
     """The value as nodes send it: they leave out the last fields of these while they are empty."""
     growing = (wire.Attributes, wire.QueueLine, wire.QueueShown, wire.ExplainedQueue, wire.HolderView, wire.WaiterView, wire.PeekedMessage)
-    requests = (wire.EnqueueBatch, wire.AckBatch, wire.Amend, wire.DeleteQueue, wire.Dequeue, wire.ChangeMessages)
-    others = (wire.JobShown, wire.ScheduleLine, wire.Runs, wire.QueueLimits, wire.MoveTask, wire.Delivery)
+    requests = (wire.EnqueueBatch, wire.AckBatch, wire.Amend, wire.DeleteQueue, wire.Dequeue, wire.ChangeMessages, wire.EnqueueOptions)
+    others = (wire.JobShown, wire.ScheduleLine, wire.Runs, wire.QueueLimits, wire.MoveTask, wire.Delivery, wire.JobSent)
     with_steps = (wire.MessageFilter, wire.FoundMessage, wire.DeliveryTerms)
     with_history = (wire.SearchMessages, wire.JobBrief)
     if isinstance(value, wire.DeclareTopic) and value.refuse_unrouted is None:

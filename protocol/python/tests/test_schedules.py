@@ -10,6 +10,7 @@ from unittest import mock
 
 import trine
 from trine import errors, wire
+from trine.schedules import Defined
 from trine.worker import Worker, crons
 
 from .clock import ManualClock
@@ -84,6 +85,11 @@ class WithSchedules(WithWorker):
 
 
 class Schedules(WithSchedules):
+    def test_a_definition_has_the_lock_that_the_last_release_takes_for_it(self) -> None:
+        definition = wire.Schedule(wire.Timing("0 3 * * *"), b"{}", options=wire.EnqueueOptions(max_deliveries=10))
+        _, lock = Defined("mail", "nightly", definition, wire.ScheduleWindow()).locks
+        self.assertEqual(lock, "{mail}:schedule:d0d79206ae2823eba80c02548493a1c9")
+
     async def test_a_worker_sees_its_start_end_and_jitter_as_unchanged(self) -> None:
         t = trine.Trine(self.new().caller, self.tag)
         start, end = datetime(2090, 1, 1, tzinfo=timezone.utc), datetime(2099, 1, 1, tzinfo=timezone.utc)

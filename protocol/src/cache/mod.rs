@@ -11,6 +11,7 @@ mod lifetime;
 mod owners;
 mod prefix_watch;
 mod redis;
+mod reserved;
 mod write;
 
 use std::fmt;
@@ -28,6 +29,7 @@ pub use lifetime::*;
 pub use owners::*;
 pub use prefix_watch::*;
 pub use redis::*;
+pub use reserved::is_reserved_name;
 pub use write::*;
 
 /// State of a line in the cache of the asked node.

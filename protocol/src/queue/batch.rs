@@ -190,7 +190,7 @@ impl BatchMessage {
     fn level(&self) -> u32 {
         let unique = self.job.as_ref().and_then(|job| job.unique.as_ref());
         let is_new = self.has_moved() || super::job::runs_again(unique, &self.headers);
-        if is_new { 4 } else { self.options.as_deref().map_or(1, EnqueueOptions::level) }
+        self.options.as_deref().map_or(1, EnqueueOptions::level).max(if is_new { 4 } else { 1 })
     }
 }
 

@@ -492,7 +492,7 @@ specs! {
             applies_to_topic: unique.is_none() && join.is_none() && member.is_none(),
         },
         effect: Effect { payload_bytes: enqueue.body.len() + Header::bytes(headers), ..enqueue.effect() },
-        level: if runs_again(unique.as_ref(), headers) { 4 } else { Spec::level(enqueue) },
+        level: Spec::level(enqueue).max(if runs_again(unique.as_ref(), headers) { 4 } else { 1 }),
     }
     ShowJob { queue, job, wait_ms, as_consumer } {
         check: [name("queue", queue), job.check(), in_range("wait_ms", *wait_ms, 0, WAIT_MS_MAX)],

@@ -170,6 +170,13 @@ pub struct TaskTraffic {
     pub reports: Vec<AttemptReport>,
 }
 
+impl TaskTraffic {
+    /// The traffic of a task, so far without any. `reports_outcome` is that of its [`super::JobTask`].
+    pub fn new(task: &str, reports_outcome: bool) -> Self {
+        Self { task: task.to_owned(), is_celery: reports_outcome, ..Self::default() }
+    }
+}
+
 /// What the jobs of one task have done in [`crate::limits::TASK_SAMPLE_MS`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]

@@ -32,6 +32,7 @@ mod settings;
 mod step_history;
 mod steps;
 mod suspects;
+mod temporary;
 mod throttle;
 mod topic;
 mod transact;
@@ -69,6 +70,7 @@ pub use settings::*;
 pub use step_history::*;
 pub use steps::*;
 pub use suspects::*;
+pub use temporary::is_temporary;
 pub use throttle::*;
 pub use topic::*;
 pub use transact::*;
@@ -129,6 +131,24 @@ pub struct EnqueueOptions {
     /// Overrides the policy's back-off.
     #[serde(default)]
     pub back_off: Option<BackOff>,
+    /// The task that the body calls; needs feature level 7. Without it, the node reads the task from the body. It must
+    /// agree with the body, because workers, searches and moves go by that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub task: Option<JobTask>,
+}
+
+/// The task that a job calls.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct JobTask {
+    /// 1 to [`crate::limits::TASK_BYTES_MAX`] bytes.
+    pub name: String,
+    /// The body has `args` or `kwargs`, and so is no plain data with a member `task`. Only such tasks are kept from
+    /// sharing a unique key.
+    #[serde(default)]
+    pub has_arguments: bool,
+    /// Its workers acknowledge it however it ends, and report the outcome separately, as those of Celery do.
+    #[serde(default)]
+    pub reports_outcome: bool,
 }
 
 /// Answer to [`Enqueue`].
@@ -319,7 +339,7 @@ impl EnqueueOptions {
     }
 
     fn level(&self) -> u32 {
-        self.back_off.map_or(1, BackOff::level)
+        if self.task.is_some() { 7 } else { self.back_off.map_or(1, BackOff::level) }
     }
 }
 

@@ -369,6 +369,7 @@ specs! {
             applies_to_topic: put.applies_to_topic(),
         },
         effect: Spec::effect(put),
+        level: Spec::level(put),
     }
     ChangeSchedule { queue, schedule, change } {
         check: [name("queue", queue), schedule_name(schedule)],

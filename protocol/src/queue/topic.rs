@@ -361,6 +361,7 @@ specs! {
             applies_to_topic: batch.applies_to_topic(),
         },
         effect: Spec::effect(batch),
+        level: Spec::level(batch),
     }
     DescribeTopic { topic } {
         check: [name("topic", topic)],

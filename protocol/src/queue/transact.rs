@@ -180,6 +180,7 @@ specs! {
             applies_to_topic: job.applies_to_topic(),
         },
         effect: job.effect(),
+        level: job.level(),
     }
     Transact { if_delivery, ack, enqueue, headers, lock, fence, write } {
         check: [

@@ -90,7 +90,7 @@ specs! {
             applies_to_topic: false,
         },
         effect: batch.as_deref().map_or(Effect::NONE, Spec::effect),
-        level: if *is_admitted { 6 } else { 1 },
+        level: batch.as_deref().map_or(1, Spec::level).max(if *is_admitted { 6 } else { 1 }),
     }
     ReadTransfer { group, query } {
         check: [],

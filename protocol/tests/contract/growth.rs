@@ -4,7 +4,11 @@
 use bytes::Bytes;
 use trine_protocol::command::LEVEL_MAX;
 use trine_protocol::frame::{Frame, Kind};
-use trine_protocol::{ErrorCode, Push};
+use trine_protocol::queue::{
+    ApplyTransfer, BatchMessage, Enqueue, EnqueueBatch, EnqueueOptions, JobTask, Publish, PutSchedule,
+    PutScheduleWithin, Schedule, SendJob, Submit, SubmitFenced, Transact,
+};
+use trine_protocol::{ErrorCode, Push, Request};
 
 use super::pieces::{elements, end, with_elements};
 use super::samples::{self, Sample};
@@ -137,6 +141,33 @@ fn a_request_of_an_unknown_level_is_refused_before_its_fields_are_read() {
             assert_eq!(error.code, ErrorCode::InvalidArgument, "{}", sample.name);
             assert!(error.message.contains(&format!("needs feature level {}", LEVEL_MAX + 1)), "{error}");
         }
+    }
+}
+
+#[test]
+fn a_request_has_the_level_of_the_options_inside_it() {
+    let options = Some(Box::new(EnqueueOptions { task: Some(JobTask::default()), ..EnqueueOptions::default() }));
+    let enqueue = Enqueue { options: options.clone(), ..Enqueue::default() };
+    let job = Submit::new(enqueue.clone());
+    let batch = EnqueueBatch::new("q", [BatchMessage { options: options.clone(), ..BatchMessage::new("") }]);
+    let put = PutSchedule { definition: Box::new(Schedule { options, ..Schedule::default() }), ..Default::default() };
+    let (mut publish, mut within) = (Publish::default(), PutScheduleWithin::default());
+    publish.batch = batch.clone();
+    within.put = put.clone();
+    let requests: [Request; 10] = [
+        Transact::enqueue(enqueue.clone(), Vec::new()).into(),
+        SubmitFenced::new(job.clone(), Default::default()).into(),
+        ApplyTransfer::new(0, "", Some(batch.clone())).into(),
+        SendJob::new(job.clone()).into(),
+        enqueue.into(),
+        job.into(),
+        batch.into(),
+        publish.into(),
+        put.into(),
+        within.into(),
+    ];
+    for request in requests {
+        assert_eq!(request.level(), 7, "{}", request.command().name());
     }
 }
 

@@ -45,6 +45,7 @@ fn options() -> EnqueueOptions {
         dedup_id: "order-77".into(),
         max_deliveries: 5,
         back_off: Some(BackOff::Exponential { first_ms: 100, max_ms: 60_000, jitter_percent: 20 }),
+        task: None,
     }
 }
 

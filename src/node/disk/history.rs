@@ -24,7 +24,7 @@ use trine_replica::Replica;
 use trine_runtime::clock;
 use trine_runtime::mutex::Mutex;
 use trine_settings::ServeConfig;
-use trine_storage::history::{History, Unfinished};
+use trine_storage::history::{HistoryFiles, Unfinished};
 
 const LOG_TARGET: &str = "trine::server::history";
 
@@ -51,7 +51,7 @@ pub(crate) struct NodeHistory {
     pending_bytes: AtomicUsize,
     is_due: Notify,
     /// Its first user opens it, so that a start does not wait for that.
-    files: Mutex<History>,
+    files: Mutex<HistoryFiles>,
     stored_bytes: AtomicU64,
     /// The most that the free space of the disk allows.
     room_bytes: AtomicU64,
@@ -133,10 +133,10 @@ impl NodeHistory {
     }
 
     /// The files, with all that was pending. Blocks.
-    fn written(&self) -> MutexGuard<'_, History> {
+    fn written(&self) -> MutexGuard<'_, HistoryFiles> {
         let mut files = self.files.lock();
         if files.groups.is_empty() {
-            *files = History::open(&self.data_dir, self.feeds.len() as u32, self.seed);
+            *files = HistoryFiles::open(&self.data_dir, self.feeds.len() as u32, self.seed);
             // The room was measured without knowing of these files.
             self.stored_bytes.store(files.bytes(), Relaxed);
             self.room_bytes.store(self.room_bytes.load(Relaxed).saturating_add(files.bytes()), Relaxed);

@@ -149,7 +149,7 @@ mod tests {
     use super::*;
 
     #[derive(Parser)]
-    struct Line {
+    struct CommandLine {
         #[command(flatten)]
         serve: trine_settings::ServeArgs,
     }
@@ -157,7 +157,8 @@ mod tests {
     fn warned(flags: &str, ports: &[Port], address: &str) -> Option<String> {
         let line = format!("serve --node node1 --member node1,a:1,a:2,a:3 --data-dir d {flags}");
         let config =
-            ServeConfig::new(trine_settings::parse_flags::<Line>(line.split_whitespace()).unwrap().serve).unwrap();
+            ServeConfig::new(trine_settings::parse_flags::<CommandLine>(line.split_whitespace()).unwrap().serve)
+                .unwrap();
         warning(&config, &ports.iter().map(|port| (*port, address.parse().unwrap())).collect::<Vec<_>>())
     }
 

@@ -84,11 +84,11 @@ pub(crate) fn start(
 ) -> mpsc::UnboundedSender<MainMemory> {
     let (sender, orders) = mpsc::unbounded_channel();
     let (logged, settings) = Default::default();
-    tokio::spawn(boxed(Task { group, ring, server, inbox, orders, logged, settings, listings: None }.run()));
+    tokio::spawn(boxed(RedisLink { group, ring, server, inbox, orders, logged, settings, listings: None }.run()));
     sender
 }
 
-struct Task {
+struct RedisLink {
     group: GroupId,
     ring: Arc<Ring>,
     server: Server,
@@ -110,7 +110,7 @@ enum Change {
     Stop,
 }
 
-impl Task {
+impl RedisLink {
     async fn run(mut self) {
         let mut served = None;
         loop {

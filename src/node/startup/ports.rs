@@ -160,7 +160,7 @@ mod tests {
     use super::*;
 
     #[derive(Parser)]
-    struct Line {
+    struct CommandLine {
         #[command(flatten)]
         args: trine_settings::ServeArgs,
     }
@@ -172,7 +172,8 @@ mod tests {
                 "serve --node a --data-dir d --member a,a:1,a:2,a:3 --listen-client {host}:0 --listen-peer 127.0.0.1:0 --listen-http 127.0.0.1:0 {more}"
             );
             let config =
-                ServeConfig::new(trine_settings::parse_flags::<Line>(line.split_whitespace()).unwrap().args).unwrap();
+                ServeConfig::new(trine_settings::parse_flags::<CommandLine>(line.split_whitespace()).unwrap().args)
+                    .unwrap();
             let ports = Ports::bind(&config).await.unwrap();
             (ports.loopback_warning(&config), ports.addresses())
         };

@@ -40,11 +40,11 @@ mod combine;
 mod digest;
 mod evict;
 mod fill_leases;
-mod history;
 mod large;
 mod lease;
 mod lines;
 mod modified;
+mod recent_changes;
 mod report;
 mod serve;
 mod slot;
@@ -62,9 +62,9 @@ use std::sync::Arc;
 use audit::Audit;
 pub(super) use audit::checksum;
 use fill_leases::FillWaiters;
-use history::History;
 use lease::BusLease;
 use lines::Lines;
+use recent_changes::RecentChanges;
 pub use slot::CacheOperation;
 use slot::{Leaving, Owned, Slot, State};
 pub use stats::{Counts, Stats};
@@ -172,7 +172,7 @@ pub struct Agent {
     release_us: u64,
     counts: Counts,
     audit: Audit,
-    history: History,
+    history: RecentChanges,
     report: report::Report,
 }
 
@@ -208,7 +208,7 @@ impl Agent {
             release_us: 0,
             counts: Counts::default(),
             audit: Audit::default(),
-            history: History::default(),
+            history: RecentChanges::default(),
             report: report::Report::default(),
         };
         for record in journal {

@@ -258,5 +258,5 @@ impl Home {
 
 /// Whether a write adds no value that has to wait for Redis.
 fn is_for_the_log(write: &KeyWrite) -> bool {
-    write.put().is_none_or(|put| is_coordination(&put.key, &put.value, put.content_type.as_bytes(), 0))
+    write.put().is_none_or(|put| is_coordination(&put.key, put.content_type.as_bytes(), 0))
 }

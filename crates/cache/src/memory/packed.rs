@@ -225,7 +225,7 @@ impl<'a> Parts<'a> {
     }
 
     pub(super) fn is_coordination(&self) -> bool {
-        self.has_value() && is_coordination(text(self.key), self.value, self.content_type, self.expires_ms)
+        self.has_value() && is_coordination(text(self.key), self.content_type, self.expires_ms)
     }
 
     pub(super) fn identity(&self) -> Identity {

@@ -16,10 +16,12 @@ use trine_primitives::bugs::{self, Bug};
 use trine_primitives::ids::NodeId;
 use trine_primitives::record::{self, BadRecord, Change, prefix};
 use trine_protocol::cache::Version;
+use trine_protocol::cache::is_reserved_name;
 
-use super::coordination::{is_coordination_name, is_lock};
+use super::coordination::is_lock;
 use super::packed::Parts;
 use super::{Applied, Cell, Memory, Remove};
+use crate::legacy::may_be_lock_token;
 use crate::message::Versioned;
 
 /// The record of the group's [`RedisStage`]. It sorts between the generation and the members of the bus.
@@ -87,6 +89,8 @@ pub struct Import {
 pub(super) struct RedisBacking {
     stage: RedisStage,
     changed: bool,
+    /// See [`Memory::set_locks_are_declared`].
+    locks_are_declared: bool,
     /// Keys without an owner whose value Redis lacks.
     values: BTreeSet<(Version, String)>,
     /// Keys without an owner whose deletion Redis lacks.
@@ -110,7 +114,16 @@ impl RedisBacking {
     }
 
     pub(super) fn is_reminder(&self, cell: &Parts<'_>) -> bool {
-        cell.is_flushed() && cell.expires_ms > 0 && (self.stage == RedisStage::AllKeys || !cell.is_coordination())
+        cell.is_flushed() && cell.expires_ms > 0 && (self.stage == RedisStage::AllKeys || !self.is_coordination(cell))
+    }
+
+    fn is_coordination(&self, cell: &Parts<'_>) -> bool {
+        cell.is_coordination() || (cell.has_value() && self.is_undeclared_lock(cell.value))
+    }
+
+    /// Replay only.
+    fn is_undeclared_lock(&self, value: &[u8]) -> bool {
+        !self.locks_are_declared && may_be_lock_token(value)
     }
 
     /// Whether main memory will shrink when Redis has taken what it lacks.
@@ -197,7 +210,7 @@ impl Memory {
     /// Whether main memory has the last word on every key with this prefix, also on those that it lacks.
     pub fn decides_prefix(&self, prefix: &str) -> bool {
         let stage = self.redis.stage;
-        !stage.uses_redis() || (stage.log_decides_coordination() && is_coordination_name(prefix))
+        !stage.uses_redis() || (stage.log_decides_coordination() && is_reserved_name(prefix))
     }
 
     /// Whether the next cell of a key is kept from Redis. The mark passes from a lock to its renewal, its release and the
@@ -206,7 +219,7 @@ impl Memory {
         let Some(old) = self.cells.get(key).map(|packed| packed.parts()) else { return new.spares_redis };
         let continues_lock = || match &new.stored.value {
             _ if new.stored.version == old.version => true,
-            Some(value) => is_lock(value, new.stored.content_type.as_bytes()),
+            Some(value) => is_lock(new.stored.content_type.as_bytes()) || self.redis.is_undeclared_lock(value),
             None => old.has_value(),
         };
         old.spares_redis() && continues_lock()
@@ -242,7 +255,21 @@ impl Memory {
         if has_same_reminders && old.uses_redis() == stage.uses_redis() {
             return;
         }
-        self.redis = RedisBacking { stage, ..RedisBacking::default() };
+        self.rebuild_redis_indexes();
+    }
+
+    /// Says whether only its content type makes a value a lock. Below feature level 7, its bytes may too.
+    #[inline]
+    pub fn set_locks_are_declared(&mut self, are_declared: bool) {
+        let has_changed = std::mem::replace(&mut self.redis.locks_are_declared, are_declared) != are_declared;
+        if has_changed && self.redis.stage.uses_redis() {
+            self.rebuild_redis_indexes();
+        }
+    }
+
+    fn rebuild_redis_indexes(&mut self) {
+        let RedisBacking { stage, changed, locks_are_declared, .. } = self.redis;
+        self.redis = RedisBacking { stage, changed, locks_are_declared, ..RedisBacking::default() };
         for packed in self.cells.from("") {
             let (key, cell) = (packed.key(), packed.parts());
             self.redis.inserted(key, &cell, self.cells.owner(key).is_some());
@@ -278,7 +305,7 @@ impl Memory {
         let expires_ms = cell.stored.expires_ms;
         let keeps_value = match stage {
             RedisStage::AllKeys => expires_ms > 0,
-            _ => self.cells.get(key).is_some_and(|packed| packed.parts().is_coordination()),
+            _ => self.cells.get(key).is_some_and(|packed| self.redis.is_coordination(&packed.parts())),
         };
         if keeps_value {
             self.put(key, Cell { flushed: true, ..cell });
@@ -349,6 +376,21 @@ mod tests {
     fn lacking(memory: &Memory) -> [Vec<&str>; 2] {
         let keys = |lacking| memory.unflushed(lacking, None).map(|(key, _)| key.as_str()).collect();
         [keys(Lacking::Value), keys(Lacking::Deletion)]
+    }
+
+    #[test]
+    fn the_bytes_of_a_value_make_it_a_lock_only_until_locks_are_declared() {
+        let token = Bytes::from_static(b"\x80\x04\x95\x07\0\0\0\0\0\0\0C\x03abc\x94.");
+        let Command::Own(own) = through("lock", None, Expires::In(50)) else { unreachable!() };
+        let mut memory = Memory::default();
+        apply(&mut memory, 1, &Command::ChangeRedisStage { from: RedisStage::Unused, to: RedisStage::InUse });
+        apply(&mut memory, 2, &Command::Own(Own { value: Some(token), ..own }));
+        apply(&mut memory, 3, &flushed("lock", 2));
+        let later = Clocks::default().after(150);
+        assert!(memory.is_authoritative("lock") && memory.expired(later).eq(["lock"]));
+
+        memory.set_locks_are_declared(true);
+        assert!(!memory.is_authoritative("lock") && memory.expired(later).next().is_none());
     }
 
     #[test]

@@ -36,9 +36,7 @@ pub fn advice(config: &ServeConfig) -> String {
 
 /// A path as one word of a shell.
 fn word(path: &Path) -> String {
-    let text = path.display().to_string();
-    let is_plain = text.chars().all(|letter| letter.is_alphanumeric() || "/._-".contains(letter));
-    if is_plain { text } else { format!("'{}'", text.replace('\'', r"'\''")) }
+    crate::terminal::shell_word(&path.display().to_string())
 }
 
 /// Sets the data of a stopped node aside, if the other nodes have all that the cluster has acknowledged.

@@ -22,6 +22,11 @@ pub(crate) use output::{
 };
 pub use output::{print_data, print_error};
 
+/// Quotes a text for a shell, if it needs that.
+pub(crate) fn shell_word(text: &str) -> String {
+    shlex::Quoter::new().allow_nul(true).quote(text).expect("only a zero byte is refused").into_owned()
+}
+
 /// The meaning of each exit code. `--help` prints this text, and scripts rely on it.
 pub(crate) const EXIT_CODES: &str = "Exit codes:
   0  done

@@ -12,7 +12,7 @@ use hyper::{Method, Request};
 use serde_json::{Value, json};
 use trine_gateway::request_memory::FREE_BYTES;
 use trine_gateway::{Credentials, Signed};
-use trine_protocol::Error;
+use trine_protocol::{Error, saved};
 use trine_runtime::clock;
 use trine_telemetry::metrics::{self, Refused};
 
@@ -178,6 +178,9 @@ impl<'a> Exchange<'a> {
     }
 
     fn parse(&mut self, body: &[u8]) -> Result<Value, Fault> {
+        // The parsers have their own errors for bytes that are no text.
+        let text = saved::text(body, None).ok();
+        let body = text.as_deref().map_or(body, str::as_bytes);
         // The body outweighs `Content-Type`. curl labels every body a form, and a signature need not cover that header,
         // so changing it must not make signed JSON read as a form.
         let is_no_form = input::is_object(body) || (body.is_empty() && self.head.uri.query().is_none());

@@ -24,18 +24,14 @@ fn too_many() -> Fault {
     Kind::InvalidValue.of(format!("a request has at most {VALUES_MAX} values"))
 }
 
-fn trimmed(body: &[u8]) -> &[u8] {
-    body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body).trim_ascii()
-}
-
 /// Whether a body begins like a JSON object.
 pub(super) fn is_object(body: &[u8]) -> bool {
-    trimmed(body).starts_with(b"{")
+    body.trim_ascii().starts_with(b"{")
 }
 
 /// Parses a body of the JSON protocol.
 pub(super) fn json(body: &[u8]) -> Result<Value, Fault> {
-    let body = trimmed(body);
+    let body = body.trim_ascii();
     if count_values(body) > VALUES_MAX {
         return Err(too_many());
     }

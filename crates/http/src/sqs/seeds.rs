@@ -1,17 +1,17 @@
 //! The seeds of the ids that clients see: MessageIds, receipt handles and the handles of move tasks.
 //!
-//! A message keeps the seed of the cluster that made it, through every restore; see [`trine_replica::history`].
+//! A message keeps the seed of the cluster that made it, through every restore; see [`trine_replica::ancestry`].
 
 use trine_primitives::ids::GroupId;
 use trine_protocol::Error;
 use trine_protocol::placement::Ring;
 use trine_replica::Roster;
-use trine_replica::history::History;
+use trine_replica::ancestry::Ancestry;
 
 #[derive(Debug)]
 pub(super) struct Seeds {
     own: u64,
-    history: History,
+    history: Ancestry,
     ring: Ring,
 }
 

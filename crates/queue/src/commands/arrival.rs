@@ -20,7 +20,7 @@ use super::enqueue::{check_message, find_duplicate, queue_full, store_message};
 use crate::jobs::event::JobRef;
 use crate::lifecycle::Engine;
 use crate::request::transfer::Standing;
-use crate::request::{CopyKind, MovedCopy, NewMessage, dedup_id_of, task_of_call};
+use crate::request::{CopyKind, MovedCopy, NewMessage, dedup_id_of};
 use crate::store::Store;
 use crate::store::job_options::{DeadFlags, GIVEN_UP, JobOptions};
 use crate::store::queues::Queue;
@@ -114,8 +114,7 @@ pub(super) fn store_copy(
         ..DeadFlags::default()
     };
     if copy.unique_key.is_some() || copy.keep_ms > 0 || flags.cannot_move {
-        let has_task = copy.unique_key.is_some() && engine.store.rules.keys_tell_tasks_apart;
-        let task = has_task.then(|| task_of_call(message.body));
+        let task = copy.unique_key.and_then(|_| message.task_of_key(&engine.store.rules));
         let options = JobOptions { first_ms: at.log_ms, keep_ms: copy.keep_ms, flags, task, ..JobOptions::default() };
         engine.store.job_options.insert(id, options);
     }

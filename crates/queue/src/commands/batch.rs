@@ -73,7 +73,7 @@ pub(super) fn send(
     }
     arrival::check_level(&engine.store, batch)?;
     arrival::check_task_drops_nothing(&engine.store, batch)?;
-    if engine.store.rules.keys_tell_tasks_apart {
+    if engine.store.rules.entries_name_tasks {
         // Clients repeat a batch that is refused as a whole, but not one of its messages.
         let unique = batch.messages.iter().filter_map(|message| message.job.as_ref()?.unique.as_ref());
         submit::check_tasks_are_known(engine, &batch.queue, &mut unique.map(|unique| unique.key.as_str()))?;

@@ -76,7 +76,8 @@ pub(crate) fn store_message(
     store.queues[slot].bytes += u64::from(bytes);
     store.gauges.bytes += u64::from(bytes);
     store.counts.enqueued += 1;
-    engine.monitor.sent(store, slot, id, message.body);
+    let task = message.task(&store.rules);
+    engine.monitor.sent(store, slot, id, task.as_deref());
 
     let unchosen = store.note_task_defaults(id, message.body);
     let mut due = None;
@@ -90,7 +91,7 @@ pub(crate) fn store_message(
             store.messages.restart_age(id, at.log_ms.saturating_add(delay_ms));
         }
     }
-    engine.record_sent(id, message);
+    engine.record_sent(id, message, task.is_some());
     engine.order().count_message(slot, id);
     engine.make_ready_at(slot, id, due);
     if engine.store.queues[slot].passes_messages_on() {

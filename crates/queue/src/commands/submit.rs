@@ -35,7 +35,7 @@ use super::enqueue::{check_message, find_duplicate, queue_full, store_message};
 use crate::jobs::event::JobRef;
 use crate::jobs::steps::is_watched;
 use crate::lifecycle::{Engine, overflow};
-use crate::request::{Delay, NewJob, NewMessage, Progress, UniqueKey, Via, task_of_call};
+use crate::request::{Delay, NewJob, NewMessage, Progress, UniqueKey, Via};
 use crate::store::job_options::{DeadFlags, JobOptions, MemberKey};
 use crate::store::{Store, StoredState};
 
@@ -104,8 +104,7 @@ pub(super) fn submit(engine: &mut Engine, at: At, id: Index, job: &NewJob<'_>) -
             first => return Ok(duplicate_of(engine, first)),
         }
     }
-    let has_task = job.unique.is_some() && engine.store.rules.keys_tell_tasks_apart;
-    let task = has_task.then(|| task_of_call(job.message.body));
+    let task = job.unique.and_then(|_| job.message.task_of_key(&engine.store.rules));
     check_task_of_holder(engine, job, task.as_deref().unwrap_or_default())?;
     let succession = match resolve_conflict(engine, at, job) {
         Conflict::Duplicate(first) => return Ok(duplicate_of(engine, first)),

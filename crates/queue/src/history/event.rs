@@ -7,12 +7,12 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use trine_primitives::ids::Index;
 use trine_primitives::ledger::Identity;
-use trine_protocol::limits::{NAME_BYTES_MAX, UNIQUE_KEY_BYTES_MAX};
+use trine_protocol::limits::NAME_BYTES_MAX;
 use trine_protocol::placement::partition;
 use trine_protocol::queue::{AttemptReport, Header, JobPlace, JobState, SCHEDULE_HEADER, StepRecord};
+use trine_task_formats::describe;
 
 use super::Retentions;
-use super::body::{CeleryLine, arguments_of, cut, task_of};
 
 /// About what an event takes in memory, beside its long values.
 const EVENT_BYTES: usize = 256;
@@ -69,7 +69,8 @@ pub struct Sent {
     pub unique: String,
     pub key: String,
     pub tenant: String,
-    pub is_of_celery: bool,
+    /// See [`JobTask::reports_outcome`](trine_protocol::queue::JobTask::reports_outcome).
+    pub reports_outcome: bool,
     pub task_id: String,
     pub parent_task_id: String,
     pub schedule: String,
@@ -187,23 +188,19 @@ impl Sent {
 
     /// Replaces the body with what it says.
     pub fn read_body(&mut self) {
-        let body = std::mem::take(&mut self.body);
-        self.task = task_of(&body).unwrap_or_default().into_owned();
-        let celery = CeleryLine::of(&body);
-        if let Some(line) = &celery {
-            self.is_of_celery = true;
-            self.task_id = cut(&line.header("id"), UNIQUE_KEY_BYTES_MAX);
-            self.parent_task_id = cut(&line.header("parent_id"), UNIQUE_KEY_BYTES_MAX);
-            if self.trace_id.is_empty() {
-                self.trace_id = trace_id_in(&line.header("traceparent"));
-            }
+        let said = describe(&std::mem::take(&mut self.body), self.has_values);
+        let task = said.task.unwrap_or_default();
+        self.task = task.name;
+        self.reports_outcome = task.reports_outcome;
+        self.arguments = said.arguments;
+        self.task_id = said.task_id;
+        self.parent_task_id = said.parent_task_id;
+        if self.trace_id.is_empty() {
+            self.trace_id = trace_id_in(&said.traceparent);
         }
-        // These keys are generated, so a search for "17" would find them by chance.
-        if self.is_of_celery || self.parent.is_some() {
+        // The keys of frameworks and of steps are generated, so a search for "17" would find them by chance.
+        if self.reports_outcome || self.parent.is_some() {
             self.unique.clear();
-        }
-        if self.has_values {
-            self.arguments = celery.map_or_else(|| arguments_of(&body, !self.task.is_empty()), |line| line.arguments());
         }
     }
 }

@@ -7,8 +7,8 @@ use trine_protocol::limits::{REASON_BYTES_MAX, RECORDED_ATTEMPTS_MAX};
 use trine_protocol::queue::{
     AttemptRecord, AttemptReport, JobRecord, JobState, StepKind, StepLine, StepRecord, StepState,
 };
+use trine_task_formats::{cut, failure_of, text_of};
 
-use super::body::{cut, failure_of, text_of};
 use super::{Ending, Sent, What};
 
 const RUNNING: &str = "running";
@@ -22,7 +22,7 @@ const INTERNAL_STEP: &str = "trine:";
 #[derive(Debug, Default)]
 pub struct Life {
     record: JobRecord,
-    is_of_celery: bool,
+    reports_outcome: bool,
     has_values: bool,
     /// By token.
     attempts: BTreeMap<u64, AttemptRecord>,
@@ -58,7 +58,7 @@ impl Life {
         record.earlier = sent.earlier;
         Self {
             record,
-            is_of_celery: sent.is_of_celery,
+            reports_outcome: sent.reports_outcome,
             has_values: sent.has_values,
             last_ms: sent_ms,
             ..Self::default()
@@ -135,7 +135,7 @@ impl Life {
         }
         let word = match state {
             _ if has_moved => "moved",
-            JobState::Done if self.is_of_celery => ACKNOWLEDGED,
+            JobState::Done if self.reports_outcome => ACKNOWLEDGED,
             state => state.name(),
         };
         self.end_running(at_ms, word);
@@ -149,8 +149,8 @@ impl Life {
         match state {
             "done" => "it is done",
             "failed" => "the task has failed",
-            "retried" => "Celery has sent it again, as a new job with the same task id",
-            ACKNOWLEDGED => "Celery has acknowledged it, and no worker has reported how it ended",
+            "retried" => "its worker has sent it again, as a new job with the same task id",
+            ACKNOWLEDGED => "it was acknowledged, and no worker has reported how it ended",
             "cancelled" => "it was cancelled",
             "replaced" => "a later job with its unique key has replaced it",
             "removed" => "it was deleted, or dropped from a full queue",
@@ -164,10 +164,10 @@ impl Life {
         let is_last = self.attempts.last_key_value().is_some_and(|(last, _)| *last == token);
         let Some(attempt) = self.attempts.get_mut(&token) else { return };
         attempt.traceback = report.traceback;
-        if !self.is_of_celery || report.outcome.is_empty() {
+        if !self.reports_outcome || report.outcome.is_empty() {
             return;
         }
-        // A worker of Celery takes tasks long before it begins them.
+        // Such a worker takes tasks long before it begins them.
         let duration_ms = u64::from(report.duration_ms);
         attempt.began_ms = at_ms.saturating_sub(u64::from(report.ago_ms) + duration_ms).max(attempt.began_ms);
         attempt.ended_ms = attempt.began_ms + duration_ms;
@@ -255,8 +255,8 @@ pub fn step_record(line: StepLine, now_ms: u64) -> StepRecord {
     step.state = if has_failed { StepState::Failed } else { line.state };
     step.name = line.name;
     step.kind = line.kind;
-    let value = cut(&line.value, REASON_BYTES_MAX);
-    step.value = if step.state == StepState::Failed { failure_of(&value) } else { text_of(value.as_bytes()) };
+    let value = if step.state == StepState::Failed { failure_of(&line.value) } else { text_of(line.value.as_bytes()) };
+    step.value = cut(&value, REASON_BYTES_MAX);
     step.job = line.job;
     step
 }

@@ -7,7 +7,6 @@
 //! | module | job |
 //! | --- | --- |
 //! | `event` | what is recorded |
-//! | `body` | finds the task and the arguments in a message |
 //! | `retention` | which jobs are recorded, and for how long |
 //! | `life` | folds events into a record |
 //! | `query` | a question to a replica, and the merge of several answers |
@@ -18,7 +17,6 @@
 //! # Caveats
 //! - A replica that installs a snapshot has not seen the entries before it, so its history has a [`Gap`].
 
-pub(crate) mod body;
 mod event;
 mod life;
 mod query;

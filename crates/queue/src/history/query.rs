@@ -8,8 +8,7 @@ use trine_primitives::ids::Index;
 use trine_protocol::limits::REASON_BYTES_MAX;
 use trine_protocol::placement::partition;
 use trine_protocol::queue::{JobFilter, JobRecord, StepState};
-
-use super::body::{cut, unescaped};
+use trine_task_formats::{cut, escaped};
 
 /// A set of queues, each with its partitions.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -119,7 +118,7 @@ fn has_text(job: &JobRecord, needle: &str) -> bool {
     // A random id contains many short texts, so it counts only as a whole.
     [&job.task_id, &job.trace_id].iter().any(|id| id.eq_ignore_ascii_case(needle))
         || texts.any(|text| text.to_lowercase().contains(needle))
-        || (job.arguments.contains('\\') && unescaped(&job.arguments).to_lowercase().contains(needle))
+        || (job.arguments.contains('\\') && job.arguments.to_lowercase().contains(&escaped(needle)))
 }
 
 /// Leaves what a list shows of a job.

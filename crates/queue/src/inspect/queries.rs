@@ -3,6 +3,7 @@
 use trine_primitives::ids::Index;
 use trine_protocol::Error;
 use trine_protocol::limits::QUEUES_LISTED_MAX;
+use trine_protocol::queue::is_temporary;
 use trine_protocol::queue::{
     ListLosses, ListTopics, Losses, Peek, PeekedMessage, QueueLine, QueueShown, QueueTraffic, TopicDescribed,
     TopicShown, Topics,
@@ -14,7 +15,6 @@ use crate::monitor::health;
 use crate::store::Store;
 use crate::store::counts::Counts;
 use crate::store::queues::Queue;
-use crate::store::temporary::is_temporary;
 use crate::time::Instants;
 
 /// Summary of one queue.

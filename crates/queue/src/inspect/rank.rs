@@ -8,12 +8,12 @@ use std::collections::BTreeMap;
 
 use trine_protocol::limits::QUEUES_RANKED_MAX;
 use trine_protocol::placement::partition;
+use trine_protocol::queue::is_temporary;
 use trine_protocol::queue::{QueueLine, QueueNames, QueueRanking, QueueTraffic, RankBy, RankQueues, RankedQueue};
 
 use super::queries::figures;
 use crate::store::Store;
 use crate::store::queues::Queue;
-use crate::store::temporary::is_temporary;
 use crate::time::Instants;
 
 /// Added to an age to make a rank. Ages count from when the first page was asked for, so a later message has a negative

@@ -37,7 +37,7 @@ pub(crate) enum TaskKind {
 pub(crate) type TaskKey = (String, TaskKind);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Task {
+pub(crate) struct PendingWork {
     /// The log time at which it runs next.
     due_ms: u64,
     /// The last message that it has scanned.
@@ -46,7 +46,7 @@ pub(crate) struct Task {
     pub(crate) last_limiter: Option<LimitKey>,
 }
 
-impl Row for Task {
+impl Row for PendingWork {
     const LETTER: u8 = b'c';
 
     fn due_ms(&self) -> Option<u64> {
@@ -56,18 +56,18 @@ impl Row for Task {
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct BackgroundTasks {
-    tasks: SideTable<TaskKey, Task>,
+    tasks: SideTable<TaskKey, PendingWork>,
 }
 
 impl BackgroundTasks {
     /// Starts a task from its beginning. It is due at once.
     pub(crate) fn start(&mut self, store: &Store, queue: &str, kind: TaskKind) {
-        self.resume(store, (queue.to_owned(), kind), Task::default());
+        self.resume(store, (queue.to_owned(), kind), PendingWork::default());
     }
 
     /// Puts an unfinished task back. It is due at once, but behind the others that are due, so long tasks take turns.
-    pub(crate) fn resume(&mut self, store: &Store, key: TaskKey, task: Task) {
-        self.tasks.insert(key, Task { due_ms: store.time.now.log_ms, ..task });
+    pub(crate) fn resume(&mut self, store: &Store, key: TaskKey, task: PendingWork) {
+        self.tasks.insert(key, PendingWork { due_ms: store.time.now.log_ms, ..task });
     }
 
     /// The task that has been due for the longest time.
@@ -76,7 +76,7 @@ impl BackgroundTasks {
     }
 
     /// Takes a task out in order to work on it.
-    pub(crate) fn take(&mut self, key: &TaskKey) -> Task {
+    pub(crate) fn take(&mut self, key: &TaskKey) -> PendingWork {
         self.tasks.remove(key).expect("a task that is due exists")
     }
 
@@ -87,7 +87,7 @@ impl BackgroundTasks {
             return;
         }
         let pause_ms = (dead_ms_max / DEAD_SCANS_PER_AGE).clamp(DEAD_PAUSE_MS_MIN, DEAD_PAUSE_MS_MAX);
-        let task = Task { due_ms: store.time.now.log_ms + pause_ms, ..Task::default() };
+        let task = PendingWork { due_ms: store.time.now.log_ms + pause_ms, ..PendingWork::default() };
         self.tasks.insert((queue.name.to_string(), TaskKind::OldDead), task);
     }
 

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use trine_primitives::ids::Index;
 use trine_protocol::limits::RECORDED_BYTES_MAX;
 use trine_protocol::queue::{AttemptReport, JobPlace, JobState};
+use trine_task_formats::text_of;
 
 use super::Engine;
-use crate::history::body::{task_of, text_of};
 use crate::history::{Batch, Ending, Erasure, Event, Point, Retentions, Sent, Start, What, step_record};
 use crate::request::NewMessage;
 use crate::store::bitmap::Bitmap;
@@ -90,11 +90,10 @@ impl Engine {
 
     /// Begins the history of a message that was just stored, unless its queue keeps none for it.
     #[inline]
-    pub(crate) fn record_sent(&mut self, id: Index, message: &NewMessage<'_>) {
+    pub(crate) fn record_sent(&mut self, id: Index, message: &NewMessage<'_>, has_task: bool) {
         let Some(retentions) = self.recorder.retentions.as_ref().filter(|_| self.store.rules.keeps_history) else {
             return;
         };
-        let has_task = task_of(message.body).is_some();
         if !has_task && retentions.chosen.is_empty() {
             return;
         }

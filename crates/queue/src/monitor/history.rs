@@ -6,22 +6,23 @@ use std::sync::Arc;
 use trine_primitives::ids::Index;
 use trine_protocol::limits::{FINISHED_MAX, HISTORIES_MAX, TASKS_MAX, TRAFFIC_SAMPLE_MS};
 use trine_protocol::queue::{
-    AttemptReport, FinishedJob, JobState, QueueHistory, Receipt, ShowHistory, TaskFigures, TasksShown, TrafficSample,
+    AttemptReport, FinishedJob, JobState, JobTask, QueueHistory, Receipt, ShowHistory, TaskFigures, TasksShown,
+    TrafficSample,
 };
 
-use super::tasks::{Task, count_attempt};
-use crate::history::body::{is_of_celery, task_of};
+use super::tasks::{TaskActivity, count_attempt};
 
 /// For how long the samples of traffic are kept.
 pub(super) const KEPT_MS: u64 = 3_600_000;
-/// Reports of Celery that a queue remembers. They come in another order than the ends of their jobs.
+/// Reports of workers that a queue remembers. They come in another order than the ends of their jobs.
 const REPORTS_KEPT_MAX: usize = 2 * FINISHED_MAX;
-/// Tasks of Celery beyond `TASKS_MAX` count under this name, because plain messages are done when they are acknowledged.
-const OTHER_CELERY_TASKS: &str = "(other Celery tasks)";
+/// Beyond `TASKS_MAX`, tasks whose workers report the outcome count under this name. They cannot count with the plain
+/// messages, which are done when they are acknowledged.
+const OTHER_REPORTED_TASKS: &str = "(other tasks)";
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Histories {
-    by_name: BTreeMap<Arc<str>, History>,
+    by_name: BTreeMap<Arc<str>, QueueActivity>,
     /// Counts the uses of all histories, and so tells which was used last.
     uses: u64,
     /// The task of each message whose task has figures.
@@ -30,15 +31,15 @@ pub(crate) struct Histories {
 
 /// The history of one queue. Its times are elapsed times.
 #[derive(Clone, Debug, Default)]
-struct History {
+struct QueueActivity {
     /// The value of [`Histories::uses`] when it was last used.
     used: u64,
     since_ms: u64,
     samples: VecDeque<TrafficSample>,
     /// Oldest first. The name of the task is shared, so that no job allocates one.
     finished: VecDeque<(FinishedJob, Option<Arc<str>>)>,
-    tasks: BTreeMap<Arc<str>, Task>,
-    /// The last counted attempts of Celery's tasks, oldest first. One that the queue has seen fail has no outcome.
+    tasks: BTreeMap<Arc<str>, TaskActivity>,
+    /// The last counted attempts of tasks whose workers report, oldest first. One that the queue has seen fail has no outcome.
     reports: VecDeque<(Arc<str>, AttemptReport)>,
     /// The figures of the jobs that name no task, or whose task came after the queue had `TASKS_MAX` others.
     others: TaskFigures,
@@ -47,7 +48,7 @@ struct History {
 impl Histories {
     /// Changes the history of a queue, which is created if it is missing. At the limit, the half of the histories that
     /// was used longest ago is dropped, which is cheaper than keeping them in order.
-    fn with<T>(&mut self, queue: &Arc<str>, now_ms: u64, change: impl FnOnce(&mut History) -> T) -> T {
+    fn with<T>(&mut self, queue: &Arc<str>, now_ms: u64, change: impl FnOnce(&mut QueueActivity) -> T) -> T {
         self.uses += 1;
         if let Some(history) = self.by_name.get_mut(queue) {
             history.used = self.uses;
@@ -58,7 +59,7 @@ impl Histories {
             let (_, &mut median, _) = uses.select_nth_unstable(HISTORIES_MAX);
             self.by_name.retain(|_, history| history.used >= median);
         }
-        let history = History { used: self.uses, since_ms: now_ms, ..History::default() };
+        let history = QueueActivity { used: self.uses, since_ms: now_ms, ..QueueActivity::default() };
         change(self.by_name.entry(Arc::clone(queue)).or_insert(history))
     }
 
@@ -68,13 +69,13 @@ impl Histories {
 
     /// The task of a message, if that is known.
     pub(crate) fn task(&self, id: Index) -> Option<&str> {
-        self.tasks.get(&id).map(|task| &**task).filter(|task| *task != OTHER_CELERY_TASKS)
+        self.tasks.get(&id).map(|task| &**task).filter(|task| *task != OTHER_REPORTED_TASKS)
     }
 
-    /// Remembers the task that a message's body names, if it names one.
-    pub(super) fn learn_task(&mut self, queue: &Arc<str>, id: Index, body: &[u8], now_ms: u64, has_reports: bool) {
-        let Some(name) = task_of(body) else { return };
-        if let Some(task) = self.with(queue, now_ms, |history| history.task(&name, has_reports && is_of_celery(body))) {
+    /// Remembers the task of a message.
+    pub(super) fn learn_task(&mut self, queue: &Arc<str>, id: Index, task: &JobTask, now_ms: u64, has_reports: bool) {
+        let reports_outcome = has_reports && task.reports_outcome;
+        if let Some(task) = self.with(queue, now_ms, |history| history.task(&task.name, reports_outcome)) {
             self.tasks.insert(id, task);
         }
     }
@@ -99,7 +100,7 @@ impl Histories {
         self.with(queue, now_ms, |history| {
             history.sample(now_ms).failed += 1;
             match name.and_then(|name| Some((history.tasks.get_mut(&name)?, name))) {
-                Some((task, name)) if task.is_of_celery => {
+                Some((task, name)) if task.reports_outcome => {
                     history.count_once(name, AttemptReport::new(receipt, ""), now_ms)
                 }
                 Some((task, _)) => task.count_attempt(false, duration_ms, now_ms),
@@ -108,7 +109,7 @@ impl Histories {
         });
     }
 
-    /// Counts how a task of Celery has ended.
+    /// Counts how a task has ended, as its worker reports it.
     pub(crate) fn count_report(&mut self, queue: &Arc<str>, report: &AttemptReport, now_ms: u64) {
         if report.outcome.is_empty() || report.task.is_empty() {
             return;
@@ -133,7 +134,7 @@ impl Histories {
                 history.sample(job.ended_ms).acknowledged += 1;
             }
             match (task.as_ref().and_then(|task| history.tasks.get_mut(task)), job.outcome) {
-                (Some(task), JobState::Done) if task.is_of_celery => task.unreported += 1,
+                (Some(task), JobState::Done) if task.reports_outcome => task.unreported += 1,
                 (Some(task), JobState::Done) => task.count_attempt(true, job.duration_ms, job.ended_ms),
                 (None, JobState::Done) => count_attempt(&mut history.others, true, job.duration_ms),
                 // The duration of its last attempt was counted with that failure.
@@ -176,7 +177,7 @@ impl Histories {
         for (job, task) in history.finished.iter().rev() {
             shown.finished.push(FinishedJob { task: task.as_deref().unwrap_or_default().to_owned(), ..job.clone() });
         }
-        for (task, Task { figures, .. }) in &history.tasks {
+        for (task, TaskActivity { figures, .. }) in &history.tasks {
             shown.tasks.push(TaskFigures { task: task.to_string(), ..figures.clone() });
         }
         if history.others != TaskFigures::default() {
@@ -186,7 +187,7 @@ impl Histories {
     }
 }
 
-impl History {
+impl QueueActivity {
     /// The sample that counts the traffic at this time.
     fn sample(&mut self, now_ms: u64) -> &mut TrafficSample {
         if self.samples.back().is_none_or(|last| now_ms.saturating_sub(last.at_ms) >= TRAFFIC_SAMPLE_MS) {
@@ -199,19 +200,19 @@ impl History {
     }
 
     /// The shared name of a task; None if the queue has too many others.
-    fn task(&mut self, name: &str, is_of_celery: bool) -> Option<Arc<str>> {
+    fn task(&mut self, name: &str, reports_outcome: bool) -> Option<Arc<str>> {
         if let Some((known, task)) = self.tasks.get_key_value(name)
-            && task.is_of_celery == is_of_celery
+            && task.reports_outcome == reports_outcome
         {
             return Some(Arc::clone(known));
         }
         let has_room = self.tasks.len() < TASKS_MAX || self.tasks.contains_key(name);
-        let name: Arc<str> = if has_room { name } else { is_of_celery.then_some(OTHER_CELERY_TASKS)? }.into();
-        self.tasks.entry(Arc::clone(&name)).or_default().is_of_celery = is_of_celery;
+        let name: Arc<str> = if has_room { name } else { reports_outcome.then_some(OTHER_REPORTED_TASKS)? }.into();
+        self.tasks.entry(Arc::clone(&name)).or_default().reports_outcome = reports_outcome;
         Some(name)
     }
 
-    /// Counts an attempt of Celery, which its worker may both reject and report, in any order.
+    /// Counts an attempt that its worker may both reject and report, in any order.
     fn count_once(&mut self, name: Arc<str>, report: AttemptReport, now_ms: u64) {
         let Some(task) = self.tasks.get_mut(&name) else { return };
         let is_reported = !report.outcome.is_empty();

@@ -23,7 +23,7 @@ mod tasks;
 use changes::Changes;
 use history::Histories;
 use trine_primitives::ids::Index;
-use trine_protocol::queue::{FinishedJob, JobState, Receipt};
+use trine_protocol::queue::{FinishedJob, JobState, JobTask, Receipt};
 
 use crate::store::Store;
 use crate::store::table::Slot;
@@ -37,24 +37,22 @@ pub(crate) struct Monitor {
 
 impl Monitor {
     /// Notes that a message was stored.
-    pub(crate) fn sent(&mut self, store: &mut Store, slot: Slot, id: Index, body: &[u8]) {
+    pub(crate) fn sent(&mut self, store: &mut Store, slot: Slot, id: Index, task: Option<&JobTask>) {
         let now_ms = store.time.now.elapsed_ms;
         let queue = &mut store.queues[slot];
         queue.traffic.sent += 1;
         self.histories.count_sent(&queue.name, now_ms);
-        self.histories.learn_task(&queue.name, id, body, now_ms, store.rules.keeps_history);
+        if let Some(task) = task {
+            self.histories.learn_task(&queue.name, id, task, now_ms, store.rules.keeps_history);
+        }
     }
 
-    /// Learns the task of a message that was sent before this replica's start, from the body of its delivery.
-    pub(crate) fn learn_task(&mut self, store: &Store, id: Index, body: &[u8]) {
-        if self.changes.was_restored(id) && self.histories.task(id).is_none() && store.is_live(id) {
-            self.histories.learn_task(
-                &store.queue_of(id).name,
-                id,
-                body,
-                store.time.now.elapsed_ms,
-                store.rules.keeps_history,
-            );
+    /// Learns the task of a message that was sent before this replica's start. `read_task` is called only for such a one.
+    pub(crate) fn learn_task(&mut self, store: &Store, id: Index, read_task: impl FnOnce() -> Option<JobTask>) {
+        let is_unknown = self.changes.was_restored(id) && self.histories.task(id).is_none() && store.is_live(id);
+        if is_unknown && let Some(task) = read_task() {
+            let now_ms = store.time.now.elapsed_ms;
+            self.histories.learn_task(&store.queue_of(id).name, id, &task, now_ms, store.rules.keeps_history);
         }
     }
 

@@ -8,16 +8,16 @@ use trine_protocol::queue::{TaskFigures, TaskSample, TaskTraffic};
 use super::history::KEPT_MS;
 
 #[derive(Clone, Debug, Default)]
-pub(super) struct Task {
+pub(super) struct TaskActivity {
     pub(super) figures: TaskFigures,
-    /// Celery acknowledges a task whatever its outcome, so only the reports of its workers count.
-    pub(super) is_of_celery: bool,
-    /// Celery's acknowledgements less its reports, which may come first.
+    /// Its workers acknowledge it whatever its outcome, so only their reports count.
+    pub(super) reports_outcome: bool,
+    /// The acknowledgements of such workers less their reports, which may come first.
     pub(super) unreported: i64,
     samples: VecDeque<TaskSample>,
 }
 
-impl Task {
+impl TaskActivity {
     fn sample(&mut self, now_ms: u64) -> &mut TaskSample {
         if self.samples.back().is_none_or(|last| now_ms.saturating_sub(last.at_ms) >= TASK_SAMPLE_MS) {
             self.samples.retain(|sample| sample.at_ms + KEPT_MS >= now_ms);
@@ -44,9 +44,7 @@ impl Task {
     }
 
     pub(super) fn show(&self, name: &str, now_ms: u64) -> TaskTraffic {
-        let mut shown = TaskTraffic::default();
-        shown.task = name.to_owned();
-        shown.is_celery = self.is_of_celery;
+        let mut shown = TaskTraffic::new(name, self.reports_outcome);
         shown.acknowledged = self.unreported.try_into().unwrap_or(0);
         shown.samples.extend(self.samples.iter().filter(|sample| sample.at_ms + KEPT_MS >= now_ms).cloned());
         shown

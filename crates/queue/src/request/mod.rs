@@ -7,7 +7,6 @@
 //! | on the wire | here |
 //! | --- | --- |
 //! | the header `trine:again` | [`UniqueKey::rerun`] |
-//! | the member `task` of a body in the task format | [`task_of_call`] |
 //! | a delay of `u64::MAX` | [`Delay::UntilReleased`] |
 //! | a receipt with the token `ANY_TOKEN` | [`Acknowledgement::any_delivery`] |
 //! | the first receipt is [`ONLY_UNREPEATED`] | [`UnseenDeliveries::only_unrepeated`] |
@@ -21,7 +20,6 @@ mod receipts;
 mod routes;
 mod send;
 pub(crate) mod step_details;
-mod task;
 pub(crate) mod transfer;
 
 #[cfg(test)]
@@ -34,7 +32,6 @@ pub(crate) use send::{
     Delay, MessageOptions, NewJob, NewMessage, UniqueKey, Via, check_body, dedup_id_of, job_of_batch, routing_key_in,
 };
 use serde::{Deserialize, Serialize};
-pub use task::task_of_call;
 use trine_primitives::ids::Index;
 
 /// The last error of a move task that has had to skip messages, as the entries of feature level 4 store it.

@@ -1,10 +1,12 @@
 //! Requests that add a message or a job to a queue.
 
+use std::borrow::Cow;
+
 use trine_primitives::refusal::too_large;
 use trine_protocol::Error;
 use trine_protocol::limits::VALUE_BYTES_MAX;
 use trine_protocol::queue::{
-    BackOff, BatchMessage, Enqueue, EnqueueBatch, EnqueueOptions, Header, Join, MOVED_DEDUP_PREFIX, Member,
+    BackOff, BatchMessage, Enqueue, EnqueueBatch, EnqueueOptions, Header, JobTask, Join, MOVED_DEDUP_PREFIX, Member,
     QueueReceipt, SendJob, Submit, Unique,
 };
 
@@ -121,6 +123,24 @@ impl<'a> NewMessage<'a> {
             headers: &[],
             wire: enqueue,
         }
+    }
+
+    /// The task that it calls.
+    #[inline]
+    pub(crate) fn task(&self, rules: &Rules) -> Option<Cow<'a, JobTask>> {
+        if rules.entries_name_tasks {
+            self.wire.options.as_ref()?.task.as_ref().map(Cow::Borrowed)
+        } else {
+            // Replay only: an entry below level 7 has no such field. No command's result depends on this guess.
+            trine_task_formats::task_of(self.body).map(Cow::Owned)
+        }
+    }
+
+    /// The task to which its unique key belongs. Empty for plain data, and None if the entry does not tell.
+    pub(crate) fn task_of_key(&self, rules: &Rules) -> Option<String> {
+        let task = self.wire.options.as_ref().and_then(|options| options.task.as_ref());
+        let call = task.filter(|task| task.has_arguments);
+        rules.entries_name_tasks.then(|| call.map(|task| task.name.clone()).unwrap_or_default())
     }
 
     /// The body, without a copy.

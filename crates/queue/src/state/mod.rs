@@ -88,7 +88,7 @@ impl State {
     }
 
     /// The unique jobs that were stored without their task, and whose task a command has needed since the last call. The
-    /// leader reads each with [`task_of_call`](crate::task_of_call), and proposes an entry for [`State::name_task`].
+    /// leader reads the body of each, and proposes an entry for [`State::name_task`].
     pub fn take_tasks_to_read(&mut self) -> Vec<Index> {
         std::mem::take(&mut self.engine.tasks_to_read)
     }
@@ -187,8 +187,8 @@ impl State {
     }
 
     /// Learns the task of a message that was sent before this replica's start, from the body of its delivery.
-    pub fn learn_task(&mut self, id: Index, body: &[u8]) {
-        self.engine.monitor.learn_task(&self.engine.store, id, body);
+    pub fn learn_task(&mut self, id: Index, read_task: impl FnOnce() -> Option<trine_protocol::queue::JobTask>) {
+        self.engine.monitor.learn_task(&self.engine.store, id, read_task);
     }
 
     /// Sets the traffic counters of all queues to 0.

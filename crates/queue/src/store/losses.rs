@@ -6,6 +6,7 @@
 use serde::{Deserialize, Serialize};
 use trine_primitives::ledger::{Identity, Table};
 use trine_protocol::limits::LOSS_SHOWN_MS;
+use trine_protocol::queue::is_temporary;
 use trine_protocol::queue::{Flow, Loss};
 use trine_protocol::words::{counted, span};
 use trine_protocol::{Error, ErrorCode, Reason, phrases};
@@ -13,7 +14,6 @@ use trine_protocol::{Error, ErrorCode, Reason, phrases};
 use super::Store;
 use super::side_table::Row;
 use super::table::Slot;
-use super::temporary::is_temporary;
 use crate::time::Instants;
 
 /// Rows of one group. One more evicts the oldest of the identity that has the most.

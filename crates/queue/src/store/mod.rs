@@ -52,7 +52,6 @@ pub(crate) mod side_table;
 pub(crate) mod stored;
 pub(crate) mod table;
 mod task_defaults;
-pub(crate) mod temporary;
 #[cfg(test)]
 pub(crate) mod tests;
 pub(crate) mod tracked;

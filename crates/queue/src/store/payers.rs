@@ -14,6 +14,7 @@ use trine_primitives::ids::Index;
 use trine_primitives::ledger::{Fill, Identity, Table, Usage};
 use trine_protocol::limits::HEADERS_BYTES_MAX;
 use trine_protocol::queue::Header;
+use trine_protocol::queue::is_temporary;
 use trine_protocol::{Error, ErrorCode, Reason};
 
 use super::Store;
@@ -21,7 +22,6 @@ use super::bitmap::{bit_of, bucket_of, ids_of};
 use super::side_table::Row;
 use super::stored::BucketPayers;
 use super::table::Slot;
-use super::temporary::is_temporary;
 use super::tracked::Tracked;
 
 /// The identities of the messages and queues that have one.

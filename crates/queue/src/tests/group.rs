@@ -68,17 +68,26 @@ impl Group {
         Ok(self.apply(command)?.into_response().unwrap())
     }
 
-    pub(super) fn apply(&mut self, command: Command) -> Result<Answer, Error> {
+    pub(super) fn apply(&mut self, mut command: Command) -> Result<Answer, Error> {
+        let batch = match &mut command {
+            Command::EnqueueBatch(batch) => Some(batch),
+            Command::Publish(publish) => Some(&mut publish.batch),
+            Command::ApplyTransfer(transfer) => transfer.batch.as_deref_mut(),
+            _ => None,
+        };
+        // As a leader does.
+        let batch = batch.map(|batch| {
+            for message in &mut batch.messages {
+                if let Some(task) = trine_task_formats::task_of(&message.body) {
+                    message.options.get_or_insert_default().task = Some(task);
+                }
+            }
+            batch.clone()
+        });
         let at = self.next_entry();
         self.state.ledger().set_payer(self.payer.clone());
         let answer = self.state.apply(at, &command);
         self.state.ledger().set_payer(None);
-        let batch = match command {
-            Command::EnqueueBatch(batch) => Some(batch),
-            Command::Publish(publish) => Some(publish.batch),
-            Command::ApplyTransfer(transfer) => transfer.batch.map(|batch| *batch),
-            _ => None,
-        };
         if let Some(batch) = batch {
             self.contents.extend((self.state.engine.store.first_id(at)..).zip(batch.messages.clone()));
             self.state.use_ids(&batch);

@@ -29,7 +29,10 @@ fn probe(queues: u64) {
         let queue = format!("queue-{:09}", index % queues);
         let body =
             if queues == WITH_TASKS { r#"{"task":"t"}"#.into() } else { Bytes::copy_from_slice(&index.to_be_bytes()) };
-        let enqueue = Enqueue { queue, body, ..Enqueue::default() };
+        let task = trine_task_formats::task_of(&body);
+        let options =
+            task.is_some().then(|| Box::new(trine_protocol::queue::EnqueueOptions { task, ..Default::default() }));
+        let enqueue = Enqueue { queue, body, options, ..Enqueue::default() };
         state.apply(at(index), &Command::Enqueue(enqueue)).unwrap();
         if index % 10_000 == 0 {
             state.take_changes();

@@ -50,7 +50,9 @@ impl Bench {
     }
 
     fn send(&mut self, body: &str, delay_ms: u64) -> u64 {
-        let (body, options) = (Bytes::from(body.to_owned()), EnqueueOptions { delay_ms, ..EnqueueOptions::default() });
+        let body = Bytes::from(body.to_owned());
+        let options =
+            EnqueueOptions { delay_ms, task: trine_task_formats::task_of(&body), ..EnqueueOptions::default() };
         self.bodies.insert(self.index + 1, body.clone());
         self.apply(Command::Enqueue(Enqueue {
             queue: QUEUE.into(),
@@ -242,7 +244,7 @@ fn a_replica_that_has_restarted_refuses_an_earlier_moment() {
 #[test]
 fn a_step_is_bounded_and_a_text_is_found_however_json_writes_it() {
     let mut bench = Bench::default();
-    let escaped = bench.send(r#"{"to": "M\u00fcller \"M\"\n\u00d6zil \ud83d\ude00 \u12"}"#, 0);
+    let escaped = bench.send(r#"{"to": "M\u00fcller \"M\"\n\u00d6zil \ud83d\ude00 \ud83d"}"#, 0);
     for _ in 0..3 * SEARCH_LOOKS_MAX {
         bench.send("other", 0);
     }

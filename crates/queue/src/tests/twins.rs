@@ -51,6 +51,7 @@ fn options() -> impl Strategy<Value = EnqueueOptions> {
     let names = (word(&["", "", "k", "l"]), word(&["", "t", "u"]), word(&["", "", "", "d", "e"]));
     (0..3_u8, names, times, limits).prop_map(
         |(priority, (key, tenant, dedup_id), (delay_ms, ttl_ms), (max_deliveries, back_off))| EnqueueOptions {
+            task: None,
             priority,
             key,
             tenant,

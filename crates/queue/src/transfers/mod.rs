@@ -120,13 +120,13 @@ pub fn retry_ms(failures: u32, runners: usize) -> u64 {
 #[derive(Debug)]
 pub struct Runner {
     group: u32,
-    task: Task,
+    task: RunnerKind,
     /// The rounds in a row that have ended with an error.
     failures: u32,
 }
 
 #[derive(Debug)]
-enum Task {
+enum RunnerKind {
     Move(MoveRunner),
     Subscription(SubscriptionRunner),
     Calls(CallRunner),
@@ -138,18 +138,18 @@ impl Runner {
     /// A runner for work of this group.
     pub fn new(group: u32, work: Work) -> Self {
         let task = match work {
-            Work::Move(of) => Task::Move(MoveRunner::new(of)),
-            Work::Subscription { id, queue } => Task::Subscription(SubscriptionRunner::new(id, queue)),
-            Work::Calls { queue } => Task::Calls(CallRunner::new(queue)),
-            Work::Traces { queue } => Task::Traces { queue },
-            Work::Quota { identity, group } => Task::Quota { identity, group },
+            Work::Move(of) => RunnerKind::Move(MoveRunner::new(of)),
+            Work::Subscription { id, queue } => RunnerKind::Subscription(SubscriptionRunner::new(id, queue)),
+            Work::Calls { queue } => RunnerKind::Calls(CallRunner::new(queue)),
+            Work::Traces { queue } => RunnerKind::Traces { queue },
+            Work::Quota { identity, group } => RunnerKind::Quota { identity, group },
         };
         Self { group, task, failures: 0 }
     }
 
     /// Tells the runner that the group has announced its work again.
     pub fn announce(&mut self) {
-        if let Task::Calls(runner) = &mut self.task {
+        if let RunnerKind::Calls(runner) = &mut self.task {
             runner.hurry();
         }
     }
@@ -159,11 +159,11 @@ impl Runner {
         Box::pin(async move {
             let link = Link { cluster, group: self.group };
             let result = match &mut self.task {
-                Task::Move(runner) => runner.round(&link).await,
-                Task::Subscription(runner) => runner.round(&link).await,
-                Task::Calls(runner) => runner.round(&link).await,
-                Task::Traces { queue } => upkeep::check_traces(&link, queue).await,
-                Task::Quota { identity, group } => upkeep::poll_quota(&link, identity, *group).await,
+                RunnerKind::Move(runner) => runner.round(&link).await,
+                RunnerKind::Subscription(runner) => runner.round(&link).await,
+                RunnerKind::Calls(runner) => runner.round(&link).await,
+                RunnerKind::Traces { queue } => upkeep::check_traces(&link, queue).await,
+                RunnerKind::Quota { identity, group } => upkeep::poll_quota(&link, identity, *group).await,
             };
             // The runners record the errors of targets. These are of the leader's own group, where nothing can be recorded.
             self.failures = if result.is_ok() { 0 } else { self.failures.saturating_add(1) };

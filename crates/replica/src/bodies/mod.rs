@@ -23,6 +23,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use trine_protocol::{Error, ErrorCode};
+use trine_task_formats::task_of;
 
 use crate::answer::{ReplyTo, WithoutBodies, deliveries_of};
 use crate::effect::Fetch;
@@ -37,7 +38,6 @@ use trine_cache as cache;
 use trine_primitives::ids::{Index, NodeId};
 use trine_primitives::marks::{Rare, mark};
 use trine_primitives::record;
-use trine_queue as queue;
 use values::Reading;
 
 #[derive(Debug, Default)]
@@ -115,7 +115,7 @@ impl Bodies {
         let mut response = answer.with_bodies(&body);
         if let Some(deliveries) = deliveries_of(&mut response) {
             for delivery in deliveries {
-                group.machine.queue.learn_task(delivery.id, &delivery.body);
+                group.machine.queue.learn_task(delivery.id, || task_of(&delivery.body));
             }
         }
         step.answer(reply_to, Ok(response));
@@ -212,6 +212,7 @@ impl Bodies {
 
 /// If the entry cannot be proposed, the next send that needs the task has it read again.
 fn propose_task(group: &mut Group, step: &Step, id: Index, content: &Content) {
-    let command = Command::NameTask(id, queue::task_of_call(&content.body));
+    let call = task_of(&content.body).filter(|task| task.has_arguments);
+    let command = Command::NameTask(id, call.unwrap_or_default().name);
     let _ = group.raft.propose(step.now, record::encode(&command).into());
 }

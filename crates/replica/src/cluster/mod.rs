@@ -4,12 +4,12 @@
 //! | module | job |
 //! | --- | --- |
 //! | [`roster`] | the list of nodes, which the log of group 0 changes |
-//! | [`history`] | the clusters that this one was restored from |
+//! | [`ancestry`] | the clusters that this one was restored from |
 //! | [`placement`] | the table of which nodes hold which group, and its planner |
 //! | [`start`] | decides how a node starts |
 //! | `token_floor` | where the tokens of a new cluster begin |
 
-pub mod history;
+pub mod ancestry;
 pub mod placement;
 pub mod roster;
 pub mod start;

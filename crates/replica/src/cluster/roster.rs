@@ -39,7 +39,7 @@ use trine_primitives::refusal::invalid;
 use trine_protocol::cluster::{NewNode, NodeStanding, Reshape, Reshaping};
 use trine_protocol::{Error, ErrorCode};
 
-use crate::cluster::history::History;
+use crate::cluster::ancestry::Ancestry;
 use crate::cluster::placement::Table;
 
 /// Nodes of a cluster. Every node is on the bus of every group, and connected to every other node.
@@ -126,7 +126,7 @@ pub struct Roster {
     pub token_floor: u64,
     /// The past of the cluster.
     #[serde(default)]
-    pub history: History,
+    pub history: Ancestry,
     /// Which nodes hold which group, from feature level 5. All replicas of a node share one copy.
     #[serde(default)]
     pub table: Option<Arc<Table>>,
@@ -137,7 +137,7 @@ pub struct Roster {
 impl Serialize for Roster {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let has_table = self.table.is_some();
-        let has_history = has_table || self.history != History::default();
+        let has_history = has_table || self.history != Ancestry::default();
         let has_floor = has_history || self.token_floor > 0;
         let has_level = has_floor || self.raised.is_some();
         let count =
@@ -211,7 +211,7 @@ impl Roster {
         !self.history.ancestors.is_empty()
     }
 
-    /// The seed of the ids that SQS gives to the cluster's own messages; see [`history`](super::history). Two restores
+    /// The seed of the ids that SQS gives to the cluster's own messages; see [`ancestry`](super::ancestry). Two restores
     /// of a file without an id make the same cluster id, and differ in their floors.
     pub fn seed(&self, cluster_id: u64) -> u64 {
         if self.is_restored() { cluster_id ^ self.token_floor } else { cluster_id }

@@ -6,6 +6,7 @@
 //! | --- | --- |
 //! | `role` | begins and ends a term as the leader, and keeps what outlasts it |
 //! | `requests` | proposes the commands that nodes send |
+//! | `tasks` | writes the task of each new job into its entry |
 //! | `results` | passes the result of each applied entry to its waiter |
 //! | `reads` | answers reads once a majority has confirmed the lead |
 //! | `waiting_dequeues`, `lock_waits`, `job_waits` | keep the requests that wait for a message, a lock or the end of a job |
@@ -42,6 +43,7 @@ mod results;
 pub(super) mod role;
 mod schedules;
 mod served;
+mod tasks;
 mod upkeep;
 mod waiting_dequeues;
 mod wall_clock;

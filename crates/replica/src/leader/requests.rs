@@ -27,6 +27,7 @@ use crate::leader::Leadership;
 use crate::leader::cache_entries::Requester;
 use crate::leader::reads::{Read, not_for_the_leader};
 use crate::leader::schedules::check_calendar;
+use crate::leader::tasks::{name_tasks, names_tasks};
 use crate::machine::command::{Command, Once, Operation, Sent};
 use crate::message::{Forward, GroupMessage};
 use crate::step::Step;
@@ -224,28 +225,29 @@ fn check_command(group: &Group, request: &mut Request) -> Result<(), Error> {
     group.machine.queue().check_ids_left(request)
 }
 
-/// The entry for a session's command, with its payer, and its times converted to the log's clock.
+/// The entry for a session's command, with its payer and its tasks, and its times converted to the log's clock.
 pub(crate) fn entry_for(group: &Group, now: Now, payer: Payer, mut once: Once) -> Command {
     let reached = group.level().min(level::HIGHEST);
     let announced_level = if group.machine.level() < reached { reached } else { 0 };
     once.sent = Some(Sent { payer, digest: None, level: announced_level, opens: once.opens() });
+    if names_tasks(group) {
+        name_tasks(&mut once);
+    }
     // A jump of elapsed time would cut the command's durations short, so they count in log time while one may come.
     let raft = &group.raft;
     let has_durations = once.operation.effect().has_spans;
     let counts_gaps = !bugs::has(Bug::OutageGuessed);
     let counts_by_log = has_durations && counts_gaps && raft.elapsed_time_may_jump(now);
     let gap_ms = counts_by_log.then(|| raft.uncounted_ms(now));
-    let needs_conversion = |options: &&mut EnqueueOptions| {
-        let mut converted = (**options).clone();
+    let needs_conversion = |options: &mut EnqueueOptions| {
+        let mut converted = options.clone();
         convert_times(group, now, &mut converted, gap_ms.is_some());
-        converted != **options
+        converted != *options
     };
-    if has_durations && once.operation.options_mut().iter().any(needs_conversion) {
+    if has_durations && once.operation.options_mut().any(needs_conversion) {
         // A duplicate of this command is converted at another time, and so to other values. The session recognises
         // it by the digest of the original.
-        if let Some(sent) = &mut once.sent {
-            sent.digest = Some(once.operation.digest());
-        }
+        once.keep_digest();
         for options in once.operation.options_mut() {
             convert_times(group, now, options, gap_ms.is_some());
         }

@@ -18,6 +18,7 @@ use trine_queue::{Firing, ScheduleKey};
 
 use crate::group::Group;
 use crate::leader::Leadership;
+use crate::leader::tasks::{name_task_of_firing, names_tasks};
 use crate::machine::command::Command;
 use crate::step::Step;
 
@@ -88,6 +89,9 @@ impl Leadership {
             let Some(mut firing) = queues.plan_firing(key, now_ms, since_ms) else { continue };
             if let Some(permissions) = &group.permissions {
                 queues.authorize(&mut firing, &**permissions);
+            }
+            if names_tasks(group) {
+                name_task_of_firing(&mut firing);
             }
             let key = firing.key.clone();
             let command = Command::Fire(Box::new(firing));

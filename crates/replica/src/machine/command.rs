@@ -101,10 +101,11 @@ pub struct Sent {
     /// Who pays for what the command adds.
     #[serde(default)]
     pub payer: Payer,
-    /// The digest of the operation as the client sent it, if the leader has converted its times.
+    /// The digest of the operation as the client sent it, if the leader has converted its times or named its tasks.
     #[serde(default)]
     pub digest: Option<u64>,
-    /// The feature level whose rules the group follows from this entry on; 0 if it knows that already.
+    /// The feature level whose rules the group follows from this entry on; 0 if it knows that already. From level 7, an
+    /// entry with messages always has it.
     #[serde(default)]
     pub level: u32,
     /// [`SessionRef::opens`](crate::effect::SessionRef::opens).
@@ -232,6 +233,7 @@ impl Command {
             Self::Place(..) => level::PLACEMENT,
             Self::NameTask(..) => level::QUEUE_RULES_V7,
             Self::Move(..) => level::ADDRESS_CHANGES,
+            Self::Fire(firing) if firing.names_task() => level::QUEUE_RULES_V7,
             Self::Fire(firing) if firing.payer.is_some() => level::QUEUE_RULES_V4,
             Self::Fire(_) => level::JOBS,
             Self::Bus(command) => command.level(),
@@ -263,6 +265,14 @@ impl Once {
             None => self.operation.fingerprint().map(u64::from),
             Some(_) if session_id::is_of_node(self.session) => None,
             Some(sent) => Some(sent.digest.unwrap_or_else(|| self.operation.digest())),
+        }
+    }
+
+    /// Keeps the digest of the operation as the client sent it. The leader calls this before it changes the operation.
+    pub(crate) fn keep_digest(&mut self) {
+        let digest = self.fingerprint();
+        if let Some(sent) = &mut self.sent {
+            sent.digest = digest;
         }
     }
 
@@ -486,17 +496,24 @@ impl Operation {
             || matches!(self, Self::Queue(queue::Command::RecordMove(record)) if !record.moved.is_empty())
     }
 
+    /// The body and the options of each message that it enqueues.
+    #[allow(clippy::wildcard_enum_match_arm, reason = "`enqueue_mut` names every operation")]
+    pub(crate) fn messages_mut(&mut self) -> impl Iterator<Item = (&[u8], &mut Option<Box<EnqueueOptions>>)> {
+        let (batch, single) = match self {
+            Self::Queue(queue::Command::ApplyTransfer(transfer)) => (transfer.batch.as_deref_mut(), None),
+            Self::Queue(queue::Command::EnqueueBatch(batch) | queue::Command::Publish(Publish { batch, .. })) => {
+                (Some(batch), None)
+            }
+            other => (None, other.enqueue_mut()),
+        };
+        let of_batch = batch.into_iter().flat_map(|batch| &mut batch.messages);
+        let single = single.map(|enqueue| (&*enqueue.body, &mut enqueue.options));
+        of_batch.map(|message| (&*message.body, &mut message.options)).chain(single)
+    }
+
     /// The options of the messages that it enqueues.
-    pub(crate) fn options_mut(&mut self) -> Vec<&mut EnqueueOptions> {
-        if let Self::Queue(queue::Command::ApplyTransfer(transfer)) = self {
-            let messages = transfer.batch.iter_mut().flat_map(|batch| &mut batch.messages);
-            return messages.filter_map(|message| message.options.as_deref_mut()).collect();
-        }
-        if let Self::Queue(queue::Command::EnqueueBatch(batch) | queue::Command::Publish(Publish { batch, .. })) = self
-        {
-            return batch.messages.iter_mut().filter_map(|message| message.options.as_deref_mut()).collect();
-        }
-        Vec::from_iter(self.enqueue_mut().and_then(|enqueue| enqueue.options.as_deref_mut()))
+    pub(crate) fn options_mut(&mut self) -> impl Iterator<Item = &mut EnqueueOptions> {
+        self.messages_mut().filter_map(|(_, options)| options.as_deref_mut())
     }
 
     /// Whether its answer can be much larger than the others.

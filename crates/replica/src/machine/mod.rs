@@ -145,7 +145,7 @@ impl Machine {
         if let Some(ahead_ms) = self.wall_offset_ms {
             self.queue.set_wall_offset(ahead_ms);
         }
-        self.queue.set_rules(queue::Rules::at(self.level()));
+        self.set_rules(self.level(), level::FIRST);
         let finished = self.queue.finish_restore_part(finishing, messages_max)?;
         if finished {
             self.memory.advance(self.applied.index);
@@ -170,8 +170,8 @@ impl Machine {
     pub fn apply(&mut self, entry: &Entry, command: Option<&Command>) -> Outcome {
         assert_eq!(entry.index, self.applied.index + 1, "entries are applied in order, each once");
         let at = self.advance_to(entry);
-        let packs_cells = command.is_some_and(|command| command.level() >= level::PACKED_CELLS);
-        self.memory.begin_entry(at.index, packs_cells);
+        let entry_level = command.map_or(level::FIRST, Command::level);
+        self.memory.begin_entry(at.index, entry_level >= level::PACKED_CELLS);
         if command.is_some_and(Command::is_barrier_after_stop) {
             self.queue.begin_after_upgrade(at);
         }
@@ -179,6 +179,7 @@ impl Machine {
         let level =
             if bugs::has(Bug::OldEntriesUnderNewRules) { self.level().max(level::LOWEST_SERVED) } else { self.level() };
         self.memory.set_keeps_grants(level >= level::KEPT_LIFETIMES);
+        self.set_rules(level, entry_level);
         self.expire(at, level);
         let Some(command) = command else { return Outcome::Nothing };
         let awaits_gap = matches!(command, Command::OnceBeforeGap(..));
@@ -256,6 +257,17 @@ impl Machine {
         }
     }
 
+    /// Sets the rules for an entry of `entry_level` in a group that has reached `level`.
+    ///
+    /// A leader may learn of a new level only after it has proposed entries that follow the rise. So the entry's own
+    /// level says whether it names its tasks.
+    fn set_rules(&mut self, level: u32, entry_level: u32) {
+        let rules = queue::Rules::at(level);
+        let names_tasks = entry_level >= level::QUEUE_RULES_V7;
+        self.queue.set_rules(if names_tasks { rules } else { rules.without_named_tasks() });
+        self.memory.set_locks_are_declared(level >= level::DECLARED_LOCKS);
+    }
+
     /// Keeps the feature level that a command announces.
     fn note_level(&mut self, command: Option<&Command>) {
         if let Some(Command::Once(once) | Command::OnceBeforeGap(once, _)) = command
@@ -297,7 +309,6 @@ impl Machine {
     /// same entry.
     fn expire(&mut self, at: At, level: u32) {
         let budgeted = level >= level::GRADUAL;
-        self.queue.set_rules(queue::Rules::at(level));
         self.lock.set_fixed_sizes(level < level::RESIZES);
         self.queue.begin_entry(at);
         self.queue.expire(at.log_ms, at.elapsed_ms);

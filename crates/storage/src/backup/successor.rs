@@ -23,7 +23,7 @@ use sha2::{Digest, Sha256};
 use trine_primitives::ids::Index;
 use trine_primitives::record::{self, Change};
 use trine_raft::SnapshotMeta;
-use trine_replica::history::{Ancestor, History};
+use trine_replica::ancestry::{Ancestor, Ancestry};
 use trine_replica::machine::ROSTER_KEY;
 use trine_replica::{Roster, position_of};
 
@@ -55,7 +55,7 @@ pub struct Successor {
     /// Its id.
     pub cluster_id: u64,
     /// Its past.
-    pub history: History,
+    pub history: Ancestry,
     generation: u16,
     first_index: Index,
 }
@@ -98,7 +98,7 @@ impl Successor {
 
         let cluster_id = backup.header.cluster_id;
         let restores = if old.is_restored() { old.history.restores } else { backup.summary.generation };
-        let mut history = History {
+        let mut history = Ancestry {
             wants_replicas: old.wants_replicas(),
             restores: restores.saturating_add(1),
             ancestors: old.history.ancestors.clone(),

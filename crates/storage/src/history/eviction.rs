@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use trine_primitives::ids::Index;
 
-use super::History;
+use super::HistoryFiles;
 use super::group::Segment;
 
 /// The least that a segment counts as. So the limit on bytes also bounds the number of files, and their memory.
@@ -26,7 +26,7 @@ fn charge(segment: &Segment) -> u64 {
     segment.bytes.max(SEGMENT_BYTES_MIN)
 }
 
-impl History {
+impl HistoryFiles {
     /// Brings the history within `bytes_max`. `is_common` says that the other nodes have the same limit, so that it is
     /// no use to ask them for what goes.
     pub fn evict(&mut self, bytes_max: u64, is_common: bool) {

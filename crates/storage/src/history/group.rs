@@ -12,6 +12,7 @@ use trine_queue::history::{Batch, Erasure, Event, Life, Point, Retentions, Start
 
 use super::coverage::Coverage;
 use super::format::{self, Contents, HEADER_BYTES_MAX, Header};
+use crate::Draft;
 
 /// A segment takes new jobs until it has so many, or these bytes, or this age. A lookup reads a whole segment.
 const SEGMENT_JOBS_MAX: usize = 4_096;
@@ -113,13 +114,9 @@ impl Folder {
 
     fn replace(&self, path: PathBuf, bytes: &[u8], syncs: bool) -> io::Result<()> {
         fs::create_dir_all(&self.path)?;
-        let draft = self.path.join("draft");
-        let mut file = File::create(&draft)?;
-        file.write_all(bytes)?;
-        if syncs {
-            trine_platform::sync_all(&file)?;
-        }
-        fs::rename(draft, path)
+        let draft = Draft::write(self.path.join("draft"), bytes)?;
+        let replaced = if syncs { draft.replace(&path) } else { draft.replace_without_sync(&path) };
+        replaced.map(drop)
     }
 
     fn drop_keys(&self, segment: &mut Segment) {

@@ -42,11 +42,11 @@ pub const FOLDER: &str = "history";
 
 /// The histories of all groups of a node. Every method blocks.
 #[derive(Debug, Default)]
-pub struct History {
+pub struct HistoryFiles {
     pub groups: Vec<GroupHistory>,
 }
 
-impl History {
+impl HistoryFiles {
     /// Lists the files. Those that were written with another `seed` belong to an earlier node, and are deleted.
     pub fn open(data_dir: &Path, groups: u32, seed: u64) -> Self {
         let open = |group: u32| GroupHistory::open(data_dir.join(FOLDER).join(group.to_string()), seed);

@@ -6,7 +6,7 @@ use trine_primitives::ledger::Identity;
 use trine_protocol::queue::{JobRecord, JobState};
 use trine_queue::history::*;
 
-use super::History;
+use super::HistoryFiles;
 
 const HOUR_MS: u64 = 3_600_000;
 /// Job N is sent in entry N, at this time plus N / 3.
@@ -14,7 +14,7 @@ const START_MS: u64 = 1_000 * HOUR_MS;
 
 struct Node {
     directory: TempDir,
-    history: History,
+    history: HistoryFiles,
     now_ms: u64,
 }
 
@@ -58,7 +58,7 @@ fn ids(jobs: &[JobRecord]) -> Vec<u64> {
 impl Node {
     fn new() -> Self {
         let directory = TempDir::new().unwrap();
-        Self { history: History::open(directory.path(), 1, 7), directory, now_ms: START_MS }
+        Self { history: HistoryFiles::open(directory.path(), 1, 7), directory, now_ms: START_MS }
     }
 
     fn write(&mut self, batch: Batch) {
@@ -70,7 +70,7 @@ impl Node {
     }
 
     fn restart(&mut self, after: u64, erasures: Vec<Erasure>) {
-        self.history = History::open(self.directory.path(), 1, 7);
+        self.history = HistoryFiles::open(self.directory.path(), 1, 7);
         let start = Some(Start { after: point(after), forgotten_index: 0 });
         self.write(Batch { start, erasures, ..batch(Vec::new(), after) });
     }

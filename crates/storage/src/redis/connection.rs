@@ -49,7 +49,7 @@ pub struct Connection {
 
 /// The metadata stored beside a value.
 #[derive(Serialize, Deserialize)]
-struct Line {
+struct ValueMetadata {
     version: Version,
     checksum: u64,
     content_type: String,
@@ -237,14 +237,15 @@ impl Connection {
             return Ok(Stored { value: None, version, has_version: false, content_type: String::new(), lifetime });
         };
         let content_type = match line_of(&value, encoded.as_deref()) {
-            Some(Line { version, content_type, is_ephemeral, .. }) if is_ephemeral || !is_retimed => {
+            Some(ValueMetadata { version, content_type, is_ephemeral, .. }) if is_ephemeral || !is_retimed => {
                 let lifetime = if is_ephemeral { Lifetime::Ephemeral } else { lifetime };
                 return Ok(Stored { value: Some(value.into()), version, has_version: true, content_type, lifetime });
             }
             Some(line) => line.content_type,
             None => String::new(),
         };
-        let has_version = self.label(group, fence, key, encoded, Line::new(version, &value, &content_type)).await?;
+        let has_version =
+            self.label(group, fence, key, encoded, ValueMetadata::new(version, &value, &content_type)).await?;
         Ok(Stored { value: Some(value.into()), version, has_version, content_type, lifetime })
     }
 
@@ -255,7 +256,7 @@ impl Connection {
         fence: Fence,
         key: &str,
         old: Option<Vec<u8>>,
-        new: Line,
+        new: ValueMetadata,
     ) -> Result<bool, MemoryError> {
         let mut call = scripts::LABEL.key(fence_key(group));
         call.key(line_key(key)).key(value_key(key)).arg(fence.to_string()).arg(old.unwrap_or_default());
@@ -290,7 +291,7 @@ impl Connection {
         if is_retimed {
             // The line has the content type, and is about to expire.
             let version = Version { count: version.count + 1, ..version };
-            return self.label(group, fence, key, encoded, Line { version, ..line }).await.map(drop);
+            return self.label(group, fence, key, encoded, ValueMetadata { version, ..line }).await.map(drop);
         }
         let mut call = scripts::DELETE_IF.key(fence_key(group));
         call.key(value_key(key)).key(line_key(key)).arg(fence.to_string()).arg(value);
@@ -327,7 +328,8 @@ impl Connection {
         call.key(value_key(key)).key(line_key(key)).arg(fence.to_string());
         if let Some((value, content_type)) = value {
             let is_ephemeral = lifetime == Lifetime::Ephemeral;
-            call.arg(&value[..]).arg(Line { is_ephemeral, ..Line::new(version, value, content_type) }.encode());
+            call.arg(&value[..])
+                .arg(ValueMetadata { is_ephemeral, ..ValueMetadata::new(version, value, content_type) }.encode());
             if let Lifetime::Left(left_ms) = lifetime {
                 call.arg(left_ms);
             }
@@ -336,7 +338,7 @@ impl Connection {
     }
 }
 
-impl Line {
+impl ValueMetadata {
     fn new(version: Version, value: &[u8], content_type: &str) -> Self {
         Self { version, checksum: xxh3_64(value), content_type: content_type.to_owned(), is_ephemeral: false }
     }
@@ -347,8 +349,8 @@ impl Line {
 }
 
 /// The line of a value; None if the stored one belongs to another value.
-fn line_of(value: &[u8], encoded: Option<&[u8]>) -> Option<Line> {
-    let line = codec::decode_stored::<Line>(encoded?).ok()?;
+fn line_of(value: &[u8], encoded: Option<&[u8]>) -> Option<ValueMetadata> {
+    let line = codec::decode_stored::<ValueMetadata>(encoded?).ok()?;
     (line.checksum == xxh3_64(value)).then_some(line)
 }
 

@@ -21,8 +21,9 @@ from typing import TYPE_CHECKING, NamedTuple
 from . import wire
 from ._client.client import Caller
 from ._client.codec import packer
-from .errors import Forbidden, NoSuchSchedule, OutcomeUnknown, TrineError
 from ._leases.hold import Duration, ms
+from ._reporting.permissions import permitted
+from .errors import Forbidden, NoSuchSchedule, OutcomeUnknown, TrineError
 from .jobs import Prepared, Sent
 from .jobs.forbidden import if_permitted
 from .jobs.job import FIRE_TIME_HEADER, SCHEDULE_HEADER
@@ -30,7 +31,6 @@ from .jobs.options import headers_to_wire
 from .jobs.partitions import Partitions
 from .jobs.reasons import cut
 from .jobs.sending import SCHEDULE_KEY_PREFIX, send
-from ._reporting.permissions import permitted
 from .placement import placement_key
 
 if TYPE_CHECKING:
@@ -58,8 +58,10 @@ class Defined(NamedTuple):
 
         Workers of 0.4.0 know only the first. No role covers that one, because its prefix is the same for all applications.
         """
-        # During a deploy, workers of the last release must derive the same name, and they leave out an empty window.
-        plain = (self.queue, self.name, self.definition)
+        # During a deploy, workers of the last release must derive the same name. They leave out an empty window, and their
+        # options end before `task`, which only repeats the body.
+        options = self.definition.options and self.definition.options[: wire.EnqueueOptions._fields.index("task")]
+        plain = (self.queue, self.name, tuple({**self.definition._asdict(), "options": options}.values()))
         digest = hashlib.sha256(packer()((plain, self.window) if any(self.window) else plain)).hexdigest()[:32]
         end = f"}}:schedule:{digest}"
         return f"schedules/{digest}", cut("{" + placement_key("queue", self.queue), wire.NAME_BYTES_MAX - len(end)) + end

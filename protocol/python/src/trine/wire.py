@@ -92,6 +92,8 @@ PRIORITY_MAX = 31
 ORDER_KEY_BYTES_MAX = 128
 # Bytes of a tenant's name; above it TooLarge.
 TENANT_BYTES_MAX = 64
+# Bytes of the name of a task. A body with a longer one counts as calling no task.
+TASK_BYTES_MAX = 200
 # Headers of a message; above it InvalidArgument.
 HEADERS_MAX = 64
 # Bytes of all names and values of a message's headers; above it TooLarge. The headers of a full answer fit into a frame
@@ -1152,6 +1154,21 @@ class IfToken(NamedTuple):
     token: int
 
 
+class JobTask(NamedTuple):
+    """The task that a job calls.
+
+    name: 1 to TASK_BYTES_MAX bytes.
+    has_arguments: The body has args or kwargs, and so is no plain data with a member task. Only such tasks are kept
+        from sharing a unique key.
+    reports_outcome: Its workers acknowledge it however it ends, and report the outcome separately, as those of Celery
+        do.
+    """
+
+    name: str
+    has_arguments: bool = False
+    reports_outcome: bool = False
+
+
 class EnqueueOptions(NamedTuple):
     """Options of a message.
 
@@ -1169,6 +1186,8 @@ class EnqueueOptions(NamedTuple):
         has the id of the first. At most DEDUP_ID_BYTES_MAX bytes; empty for none.
     max_deliveries: The message is dead after this many deliveries; 0 for the policy's maximum.
     back_off: Overrides the policy's back-off.
+    task: The task that the body calls; needs feature level 7. Without it, the node reads the task from the body. It
+        must agree with the body, because workers, searches and moves go by that.
     """
 
     priority: int = 0
@@ -1180,6 +1199,7 @@ class EnqueueOptions(NamedTuple):
     dedup_id: str = ""
     max_deliveries: int = 0
     back_off: BackOff | None = None
+    task: JobTask | None = None
 
 
 class Enqueue(NamedTuple):
@@ -6607,7 +6627,8 @@ READERS[DrainNode] = struct(DrainNode, text, boolean)
 READERS[CheckPermissions] = struct(CheckPermissions, listed(text), listed(text))
 READERS[PermissionsChecked] = struct(PermissionsChecked, text, listed(text), listed(text))
 READERS[IfToken] = struct(IfToken, text, integer)
-READERS[EnqueueOptions] = struct(EnqueueOptions, integer, text, text, integer, integer, integer, text, integer, optional(case))
+READERS[JobTask] = struct(JobTask, text, boolean, boolean)
+READERS[EnqueueOptions] = struct(EnqueueOptions, integer, text, text, integer, integer, integer, text, integer, optional(case), optional(READERS[JobTask]))
 READERS[Enqueue] = struct(Enqueue, text, data, optional(READERS[IfToken]), optional(READERS[EnqueueOptions]))
 READERS[Durability] = struct(Durability, integer, integer, integer, integer, boolean)
 READERS[Enqueued] = struct(Enqueued, integer, boolean, optional(READERS[Durability]))

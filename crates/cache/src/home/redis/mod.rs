@@ -46,7 +46,7 @@ use super::directory::{BusRequest, Done, Phase, RequestKind, Transaction};
 use super::expiry::would_read_expired;
 use super::{Home, HomeTurn, LeaderView};
 use crate::agent::checksum;
-use crate::memory::coordination::may_be_lock_token;
+use crate::legacy::may_be_lock_token;
 use crate::memory::{Cell, Memory, RedisStage};
 use crate::message::Versioned;
 use crate::mutation::Mutation;

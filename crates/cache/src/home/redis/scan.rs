@@ -10,13 +10,13 @@
 
 use std::collections::BTreeSet;
 
+use trine_protocol::cache::is_reserved_name;
 use trine_protocol::limits::VALUE_BYTES_MAX;
 use trine_protocol::{Error, ErrorCode};
 
 use super::super::directory::{BusRequest, RequestKind};
 use super::super::{Home, HomeTurn};
 use super::{RedisCall, RedisStatus, away};
-use crate::memory::coordination::is_coordination_name;
 use crate::memory::{Command, Import, Memory};
 
 /// Keys that are imported at once.
@@ -149,7 +149,7 @@ impl Home {
         for ScannedKey { key, value_bytes, may_be_lock } in page.keys {
             // Only another program can have stored a value above the limit.
             let is_too_large = value_bytes > VALUE_BYTES_MAX;
-            let is_coordination = (may_be_lock || is_coordination_name(&key)) && !is_too_large;
+            let is_coordination = (may_be_lock || is_reserved_name(&key)) && !is_too_large;
             if turn.memory.is_authoritative(&key) || (purpose == Purpose::ImportCoordination && !is_coordination) {
                 continue;
             }

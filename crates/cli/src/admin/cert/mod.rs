@@ -26,6 +26,7 @@ use trine_primitives::ids::NodeId;
 use trine_protocol::client::addresses;
 use trine_protocol::tls::{Certificate, Certificates, Files, Name, Side, Tls, date};
 use trine_runtime::clock;
+use trine_storage::Draft;
 use trine_tls::{Lists, Owner};
 
 use crate::terminal::{Exit, Failure, print_prose};
@@ -188,10 +189,9 @@ impl SigningArgs {
 fn forget_previous(path: &Path, ca: &CertificateAuthority) -> Result<(), Failure> {
     let what = format!("cannot take the previous CA out of {}", path.display());
     let path = fs::canonicalize(path).map_err(failed(&what))?;
-    let new = path.with_extension(format!("new-{}", std::process::id()));
-    write(&new, &(ca.certificate.clone() + &ca.issuer.key().serialize_pem()))?;
-    // Synced before the rename, so that a crash cannot lose the only copy of the CA's key.
-    File::open(&new).and_then(|file| file.sync_all()).and_then(|()| fs::rename(&new, &path)).map_err(failed(&what))
+    let text = ca.certificate.clone() + &ca.issuer.key().serialize_pem();
+    let draft = Draft::write_private(&path, 0o600, text.as_bytes()).map_err(failed(&what))?;
+    draft.replace(&path).map(drop).map_err(failed(&what))
 }
 
 /// The time `days` from now, in seconds since 1970.

@@ -3,14 +3,14 @@
 //! A digest enters the journal before its file is replaced, so an interrupted run leaves nothing that looks edited.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, File, Permissions};
+use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read, Write};
-use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{FlockOperation, flock};
 use trine_access::Digest;
 use trine_protocol::saved;
+use trine_storage::Draft;
 
 use crate::admin::cert::failed;
 use crate::terminal::Failure;
@@ -87,7 +87,7 @@ impl Folder {
             bytes => saved::decoded(bytes.map_err(failed(&what))?),
         };
         let text = String::from_utf8(bytes).map_err(|_| Failure::failed(format!("{what}: save it as UTF-8")))?;
-        Ok(Some(text.trim_start_matches('\u{feff}').replace("\r\n", "\n")))
+        Ok(Some(text.replace("\r\n", "\n")))
     }
 
     /// Writes a file unless it exists. Returns its text.
@@ -136,14 +136,8 @@ impl Folder {
         let directory = path.parent().unwrap_or(&self.root);
         let write = || -> io::Result<()> {
             fs::create_dir_all(directory)?;
-            let mut new = tempfile::NamedTempFile::new_in(directory)?;
-            new.write_all(text.as_bytes())?;
-            if text.starts_with("#!") {
-                new.as_file().set_permissions(Permissions::from_mode(0o700))?;
-            }
-            new.as_file().sync_all()?;
-            new.persist(&path)?;
-            File::open(directory)?.sync_all()
+            let mode = if text.starts_with("#!") { 0o700 } else { 0o600 };
+            Draft::write_private(&path, mode, text.as_bytes())?.replace(&path).map(drop)
         };
         write().map_err(failed(&format!("cannot write {}", path.display())))?;
         self.written.insert(file.to_owned());

@@ -174,7 +174,7 @@ fn report(args: &InitArgs, folder: &Folder, before: Option<&Plan>, plan: &Plan) 
 
 /// The commands that put this run's changes into effect.
 fn next_steps(args: &InitArgs, folder: &Folder, before: Option<&Plan>, plan: &Plan) -> Vec<String> {
-    let out = render::shell_word(&args.out.display().to_string());
+    let out = crate::terminal::shell_word(&args.out.display().to_string());
     // A restore changes no file of a client, but each has to restart.
     let restores = args.restore.is_some();
     let deploy = |name: &str, host: &str| {

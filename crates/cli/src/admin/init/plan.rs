@@ -104,6 +104,9 @@ pub(super) fn worker_command(text: &str) -> Result<String, String> {
     if command.is_empty() || command.contains(char::is_control) || command.ends_with('\\') {
         return Err(format!("expected a command on one line, such as '{WORKER_DEFAULT}'"));
     }
+    if shlex::split(command).is_none() {
+        return Err("the command opens a quote that it does not close: put a word with a ' into \"...\"".into());
+    }
     Ok(command.to_owned())
 }
 
@@ -275,5 +278,16 @@ impl Plan {
 
     fn text(&self) -> String {
         format!("{:#}\n", serde_json::json!(self))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_worker_command_closes_its_quotes() {
+        assert_eq!(worker_command(r#" work --name "it's" "#).unwrap(), r#"work --name "it's""#);
+        assert!(worker_command("work --name it's").unwrap_err().contains("quote"));
     }
 }

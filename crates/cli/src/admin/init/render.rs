@@ -7,7 +7,7 @@ use serde_json::json;
 use trine_protocol::tls::Files;
 
 use crate::admin::cert::{CertificateAuthority, Subject};
-use crate::terminal::Failure;
+use crate::terminal::{Failure, shell_word};
 
 use super::plan::{CLIENT_PORT, HTTP_PORT, Node, PEER_PORT};
 use super::{Folder, InitArgs, Plan, access};
@@ -27,10 +27,9 @@ pub(super) fn fill(template: &str, values: &[(&str, &str)]) -> String {
     values.iter().fold(template.to_owned(), |text, (name, value)| text.replace(&format!("@{name}@"), value))
 }
 
-/// Quotes a text for a shell, if it needs that.
-pub(super) fn shell_word(text: &str) -> String {
-    let is_plain = text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"/.,:_-".contains(&byte));
-    if is_plain { text.to_owned() } else { format!("'{}'", text.replace('\'', r"'\''")) }
+/// The unit of a node. `settings` is the line that gives the node its settings.
+fn node_unit(settings: &str, program: &str) -> String {
+    fill(include_str!("templates/trine.service"), &[("SETTINGS", settings), ("PROGRAM", program)])
 }
 
 impl Renderer<'_> {
@@ -51,10 +50,7 @@ impl Renderer<'_> {
     fn node(&mut self, node: &Node, access_file: &str) -> Result<(), Failure> {
         let name = &node.name;
         self.certificate(&format!("{name}/node.pem"), Subject::Node(name, slice::from_ref(&node.host)))?;
-        // The package's unit, but without its variables, which would override the settings.
-        let unit = include_str!("templates/trine.service")
-            .replace("EnvironmentFile=/etc/trine/trine.env", "Environment=TRINE_CONFIG=/etc/trine/trine.toml")
-            .replace("ExecStart=/usr/bin/trine", "ExecStart=trine");
+        let unit = node_unit("Environment=TRINE_CONFIG=/etc/trine/trine.toml", "trine");
         let install = [INSTALL, include_str!("templates/install-node.sh")].concat();
         let settings = self.settings(node);
         self.files(
@@ -149,7 +145,10 @@ impl Renderer<'_> {
             ("TRINE_URLS", addresses("https://", HTTP_PORT)),
             ("TRINE_TLS_DIR", certificate.to_owned()),
         ];
-        variables.map(|(name, value)| format!("{keyword}{name}={}\n", shell_word(&value))).concat()
+        // A comma alone needs no quotes here, and Docker's `--env-file` would take them for a part of the value.
+        let needs_quotes = |value: &str| value.split(',').any(|item| shell_word(item) != item);
+        let quoted = |value: String| if needs_quotes(&value) { shell_word(&value) } else { value };
+        variables.map(|(name, value)| format!("{keyword}{name}={}\n", quoted(value))).concat()
     }
 
     fn files(&mut self, subfolder: &str, files: &[(&str, &str)]) -> Result<(), Failure> {
@@ -169,5 +168,20 @@ impl Renderer<'_> {
         }
         let signed = self.authority.sign(subject, old.as_deref().map(str::as_bytes), self.args.days)?;
         self.folder.generate(file, &signed.text)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_unit_of_the_debian_package_is_that_of_the_template() {
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../deploy/debian/trine.service");
+        let unit = node_unit("EnvironmentFile=/etc/trine/trine.env", "/usr/bin/trine");
+        if std::env::var_os("UPDATE_GOLDEN").is_some() {
+            std::fs::write(path, &unit).unwrap();
+        }
+        assert_eq!(std::fs::read_to_string(path).unwrap(), unit, "run this test with UPDATE_GOLDEN=1");
     }
 }

@@ -48,7 +48,7 @@ impl SettingsFile {
         let bytes = bytes.map_err(|why| format!("{}: {why}", path.display()))?;
         // A comment may be in any encoding. A value is checked below.
         let text = String::from_utf8_lossy(&bytes).replace("\r\n", "\n").replace('\r', "\n");
-        let text = text.trim_start_matches('\u{feff}');
+        let text = text.as_str();
         let breaks: Vec<_> = text.match_indices('\n').map(|(at, _)| at).collect();
         let line_of = |at: usize| breaks.partition_point(|end| *end < at) + 1;
         let mut file = Self { path: path.to_owned(), entries: Vec::new() };

@@ -4,11 +4,11 @@
 //! to such a directory, to an empty one, and to one that does not exist yet, and deletes nothing anywhere else.
 
 use std::fs::{self, File};
-use std::io::{ErrorKind, Write};
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{Access, access};
-use trine_storage::{DirectoryAccess, Recovery, is_empty, lock_file, names_in, restrict_permissions};
+use trine_storage::{DirectoryAccess, Draft, Recovery, is_empty, lock_file, names_in, restrict_permissions};
 
 use super::NODES_MAX;
 use super::plan::CERTIFICATES;
@@ -124,16 +124,12 @@ impl Directory {
     fn write(&self) -> std::io::Result<File> {
         fs::create_dir_all(&self.path)?;
         let Marker { cluster_id, nodes, groups } = self.marker;
-        let new = self.path.join(MARKER_NEW);
-        let mut file = File::create(&new)?;
-        write!(file, "{FIRST_LINE}\ncluster_id {cluster_id:016x}\nnodes {nodes}\ngroups {groups}\n")?;
-        file.sync_all()?;
-        if !lock_file(&file, false)? {
+        let text = format!("{FIRST_LINE}\ncluster_id {cluster_id:016x}\nnodes {nodes}\ngroups {groups}\n");
+        let draft = Draft::write(self.path.join(MARKER_NEW), text.as_bytes())?;
+        if !lock_file(draft.file(), false)? {
             return Err(std::io::Error::new(ErrorKind::ResourceBusy, "another trine up is starting"));
         }
-        fs::rename(&new, self.path.join(MARKER))?;
-        File::open(&self.path)?.sync_all()?;
-        Ok(file)
+        draft.replace(&self.path.join(MARKER))
     }
 }
 

@@ -287,7 +287,7 @@ mod tests {
     use crate::admin::up::PORT_OFFSET_MAX;
 
     #[derive(Parser)]
-    struct Line {
+    struct CommandLine {
         #[command(flatten)]
         up: UpArgs,
     }
@@ -300,7 +300,7 @@ mod tests {
 
     fn plan(line: &str) -> Plan {
         let words = std::iter::once("up").chain(line.split_whitespace());
-        Plan::new(&parse_flags::<Line>(words).unwrap().up, 0xab)
+        Plan::new(&parse_flags::<CommandLine>(words).unwrap().up, 0xab)
     }
 
     #[test]

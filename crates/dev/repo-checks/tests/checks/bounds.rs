@@ -141,7 +141,10 @@ fn every_table_that_a_request_can_grow_has_a_bound_that_the_docs_name() {
     let root = trine_repo_checks::root();
     let mut files = Vec::new();
     sources(root, "src", &mut files);
-    for name in ["base", "cache", "cli", "common", "core", "http", "lock", "queue", "raft"] {
+    let crates = std::fs::read_dir(root.join("crates")).expect("the crates");
+    let names = crates.map(|entry| entry.expect("an entry").file_name().to_string_lossy().into_owned());
+    // No request reaches the tools, and the disk bounds what the storage and the platform keep.
+    for name in names.filter(|name| !["dev", "platform", "storage"].contains(&name.as_str())) {
         sources(root, &format!("crates/{name}/src"), &mut files);
     }
     let prefixes = || BOUNDS.iter().map(|(prefix, _)| prefix).chain(NOT_BY_REQUESTS.iter().map(|(prefix, _)| prefix));

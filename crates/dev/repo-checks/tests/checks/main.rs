@@ -74,7 +74,7 @@ fn every_module_has_a_layer() {
 /// The packages, from the bottom up. A package may build on those of earlier rows. Its tests may use any.
 const PACKAGES: &[&[&str]] = &[
     &["protocol", "crates/platform", "crates/dev/repo-checks", "crates/dev/sdk-tests"],
-    &["crates/primitives", "crates/text", "protocol/rust", "loadgen", "crates/dev/testkit"],
+    &["crates/primitives", "crates/task-formats", "crates/text", "protocol/rust", "loadgen", "crates/dev/testkit"],
     &["crates/raft", "crates/queue", "crates/lock", "crates/cache"],
     &["crates/replica"],
     &["crates/storage", "crates/settings", "crates/telemetry"],

@@ -46,7 +46,7 @@ pub(super) const LAYERS: &[Layers] = &[
             ("request", &["rules"]),
             ("store", &["answer", "history", "request", "rules", "time"]),
             ("jobs", &["request", "store"]),
-            ("legacy", &["request", "rules", "store"]),
+            ("legacy", &["request", "rules", "store", "time"]),
             ("monitor", &["history", "store", "time"]),
             ("scheduling", &["jobs", "legacy", "store"]),
             ("lifecycle", &["answer", "history", "jobs", "monitor", "request", "scheduling", "store", "time"]),
@@ -64,6 +64,7 @@ pub(super) const LAYERS: &[Layers] = &[
                     "history",
                     "inspect",
                     "jobs",
+                    "legacy",
                     "lifecycle",
                     "request",
                     "rules",
@@ -132,6 +133,7 @@ const PURE: &[&str] = &[
     "crates/lock/src/",
     "crates/queue/src/",
     "crates/raft/src/",
+    "crates/task-formats/src/",
     "crates/dev/sim/src/",
 ];
 

@@ -21,8 +21,8 @@ use trine_protocol::queue::{
     PeekedMessage, Pick, SearchMessages, SearchPlace, StepFilter, StepWait, Wanted,
 };
 use trine_protocol::small_code::SharedSort;
+use trine_task_formats::task_of;
 
-use crate::history::body::task_of;
 use crate::lifecycle::Engine;
 use crate::store::peek::Failure;
 use crate::store::queues::Queue;
@@ -239,7 +239,7 @@ impl Scan {
             let arrived_ms = self.now.elapsed_ms.saturating_sub(message.age_ms);
             found.failure = Some(self.to_wire(Failure { reason, elapsed_ms: arrived_ms }));
         }
-        found.task = task_of(&message.body).unwrap_or_default().into_owned();
+        found.task = task_of(&message.body).unwrap_or_default().name;
         found
     }
 

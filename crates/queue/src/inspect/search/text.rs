@@ -1,8 +1,7 @@
 //! Finds a text in a message, whatever its case, and also where JSON has escaped it.
 
 use trine_protocol::queue::{AttemptEnd, FoundMessage, Header};
-
-use crate::history::body::unescaped;
+use trine_task_formats::unescaped;
 
 /// Whether the body, a key, a header or the reason of a failure contains `needle`, which is in lower case.
 pub(super) fn has_text(found: &FoundMessage, needle: &str) -> bool {

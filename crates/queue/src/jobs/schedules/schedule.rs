@@ -169,3 +169,11 @@ pub struct Firing {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub payer: Option<Payer>,
 }
+
+impl Firing {
+    /// Whether its job has the field for its task, which needs feature level 7.
+    pub fn names_task(&self) -> bool {
+        let options = self.job.as_ref().and_then(|job| job.enqueue.options.as_ref());
+        options.is_some_and(|options| options.task.is_some())
+    }
+}

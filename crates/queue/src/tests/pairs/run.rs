@@ -218,7 +218,18 @@ impl<'a> Run<'a> {
         let (max_deliveries, back_off) =
             if self.uses("own_limits", 700) { (2, Some(BackOff::Fixed { ms: 250 })) } else { (0, None) };
         let priority = self.uses("priority", 300).into();
-        EnqueueOptions { priority, key, tenant, delay_ms, at_ms: 0, ttl_ms, dedup_id, max_deliveries, back_off }
+        EnqueueOptions {
+            priority,
+            key,
+            tenant,
+            delay_ms,
+            at_ms: 0,
+            ttl_ms,
+            dedup_id,
+            max_deliveries,
+            back_off,
+            task: None,
+        }
     }
 
     /// Returns the id of the job if it is stored.

@@ -11,16 +11,18 @@ from typing import Any, NamedTuple
 
 from .. import wire
 from .._client.client import Caller
+from .._client.requests import AGAIN_HEADER
 from ..errors import InvalidArgument, NoSuchJob, TooLarge
 from ..jobs.options import headers_to_wire
 from ..jobs.state import One
-from .._client.requests import AGAIN_HEADER
 
 # Far more than the options that a cluster accepts.
 OPTIONS_BYTES_MAX = 65_536
 
 # The members that each JSON object may have, each with an example of its type. See `_members`.
 _OPTIONS = {**wire.EnqueueOptions._field_defaults, "back_off": {}, "headers": {}, "unique": {}, "keep_ms": 0}
+# The node reads the task of a row from its body.
+del _OPTIONS["task"]
 _UNIQUE = {"key": "", **wire.Unique._field_defaults, "again": False}
 _GROWING = {"Linear": ("step_ms", "max_ms"), "Exponential": ("first_ms", "max_ms", "jitter_percent")}
 _BACK_OFF = {"fixed_ms": 0, "linear": {}, "exponential": {}}

@@ -14,7 +14,7 @@ const REMEMBERED_MAX: usize = 4_096;
 
 /// The last changes, and the cause of the next ones.
 #[derive(Clone, Debug, Default)]
-pub(super) struct History {
+pub(super) struct RecentChanges {
     changes: VecDeque<Change>,
     now_us: u64,
     cause: &'static str,
@@ -30,7 +30,7 @@ struct Change {
     cause: &'static str,
 }
 
-impl History {
+impl RecentChanges {
     /// Names the cause of the changes that follow.
     pub(super) fn set_cause(&mut self, now_us: u64, cause: &'static str) {
         self.now_us = now_us;
@@ -112,7 +112,7 @@ mod tests {
 
     #[test]
     fn steps_of_one_change_are_one_and_what_leads_back_is_none() {
-        let mut history = History::default();
+        let mut history = RecentChanges::default();
         history.set_cause(1_000, "SnoopInv");
         history.note("k", "M", "I");
         history.note("k", "I", "MI");
@@ -120,7 +120,7 @@ mod tests {
         history.set_cause(5_000, "Get");
         history.note("k", "MI", "I");
         history.note("k", "I", "MI");
-        let texts = |history: &History| -> Vec<String> {
+        let texts = |history: &RecentChanges| -> Vec<String> {
             let of = history.of("k", 9_000);
             of.iter().map(|it| format!("{} {}>{} {}", it.ago_ms, it.from, it.to, it.why)).collect()
         };

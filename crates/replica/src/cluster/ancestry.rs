@@ -22,7 +22,7 @@ const ANCESTORS_MAX: usize = 100;
 
 /// The past of a cluster, as a part of its list of nodes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct History {
+pub struct Ancestry {
     /// Whether the cluster is meant to have all its replicas, even while it has one voter.
     pub wants_replicas: bool,
     /// The restores and recoveries that led to this cluster. Users know this number as the generation.
@@ -42,7 +42,7 @@ pub struct Ancestor {
     pub last_ids: Vec<Index>,
 }
 
-impl History {
+impl Ancestry {
     /// Adds the cluster that a restore has read.
     pub fn add(&mut self, ancestor: Ancestor) {
         self.ancestors.push(ancestor);
@@ -64,7 +64,7 @@ mod tests {
 
     #[test]
     fn an_id_belongs_to_the_cluster_that_gave_it() {
-        let mut history = History::default();
+        let mut history = Ancestry::default();
         history.add(Ancestor { cluster_id: 1, seed: 1, last_ids: vec![10, 900] });
         history.add(Ancestor { cluster_id: 2, seed: 2, last_ids: vec![20, 20] });
         let giver = |(group, id)| history.giver_of(GroupId(group), id).map(|ancestor| ancestor.cluster_id);
