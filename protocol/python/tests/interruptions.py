@@ -23,6 +23,7 @@ from unittest.mock import patch
 import trine.sync
 from trine import listener, wire
 from trine._runtime.clock import certain_until, lease_time
+from trine._runtime.portal import PORTAL
 
 from .cluster import ADDRESSES
 
@@ -132,7 +133,7 @@ class Interrupting(unittest.TestCase):
 
     def held(self) -> list[object]:
         t = self.observer
-        groups = trine._runtime.portal.PORTAL.wait(t._it.caller.groups())
+        groups = PORTAL.wait(t._it.caller.groups())
         return [
             *(view.lock for group in range(groups) for view in t.call(wire.ListLocks(group, self.tag, "")).locks),
             *t.cache.keys(f"{self.tag}key"),

@@ -10,14 +10,14 @@ from typing import Any
 from unittest.mock import patch
 
 from trine import errors, wire
-from trine.cache import Cache
 from trine._client.call import judge
 from trine._client.client import Client, Settings
 from trine._client.codec import pack
 from trine._client.connection import Failure
+from trine._runtime.within import within
+from trine.cache import Cache
 from trine.jobs import Queue
 from trine.locks import Lock
-from trine._runtime.within import within
 
 from .node import Asked, Cut, Hang, Node
 

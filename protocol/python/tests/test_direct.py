@@ -15,11 +15,11 @@ from unittest.mock import patch
 
 import trine.sync
 from trine import errors, wire
-from trine._runtime.clock import lease_time
 from trine._client.connection import OPEN
-from trine._runtime.portal import PORTAL
 from trine._client.session import Session
 from trine._client.sockets import IDLE_S, REQUESTS_MIN, SOCKETS_MAX
+from trine._runtime.clock import lease_time
+from trine._runtime.portal import PORTAL
 
 from .cluster import ADDRESSES, needs_nodes, until
 from .node import Answer, Asked, Cut, Hang, Node

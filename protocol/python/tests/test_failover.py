@@ -9,9 +9,9 @@ from unittest.mock import patch
 
 from trine import errors, wire
 from trine._client.client import Client, Settings
+from trine._runtime.within import within
 from trine.locks import Lock
 from trine.near import Near
-from trine._runtime.within import within
 
 from .cluster import until
 from .node import Answer, Asked, Cut, Hang, Node

@@ -13,8 +13,8 @@ from unittest.mock import patch
 import trine.sync
 from trine import errors, wire
 from trine._client.client import Client, Settings
-from trine._runtime.clock import lease_time
 from trine._client.codec import pack
+from trine._runtime.clock import lease_time
 
 from .cluster import until
 from .node import Answer, Asked, Cut, Hang
@@ -32,7 +32,7 @@ class Freezes(WithNodes):
         self.answers: list[Answer] = []
         self.only = await self.node("node1", 1, self.answer)
         modules = ("call", "client", "connection", "direct", "outage", "sockets")
-        clocks: dict[str, Any] = {f"trine.{module}.lease_time": lambda: lease_time() + self.frozen_s for module in modules}
+        clocks: dict[str, Any] = {f"trine._client.{module}.lease_time": lambda: lease_time() + self.frozen_s for module in modules}
         clocks["trine._client.call.time"] = SimpleNamespace(monotonic=lambda: time.monotonic() + self.frozen_s)
         for name, clock in clocks.items():
             patcher = patch(name, clock)

@@ -8,8 +8,8 @@ from unittest import mock
 
 import trine
 from trine import errors, wire
-from trine.placement import Ring, hashed
 from trine._client.requests import group_of, level_of
+from trine.placement import Ring, hashed
 
 from .cluster import taken
 from .node import Asked, Cut, Node

@@ -8,8 +8,8 @@ from unittest.mock import patch
 
 import trine
 from trine import errors, wire
-from trine.cache import Cache
 from trine._client.client import Client, Settings
+from trine.cache import Cache
 
 from .cluster import until
 from .node import Answer, Asked, Hang, Node

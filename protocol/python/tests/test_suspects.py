@@ -9,8 +9,8 @@ from typing import Any
 from unittest import mock
 
 from trine import errors, wire
-from trine.jobs.job import give_back_all
 from trine._client.requests import wait_ms_of
+from trine.jobs.job import give_back_all
 from trine.worker import suspects
 from trine.worker.journal import State
 

@@ -12,9 +12,9 @@ from pathlib import Path
 from unittest import mock
 
 import trine
-from trine.errors import Unauthenticated
 from trine._client.saved import secret, visible
 from trine._client.tls import Identity, Tls, _Certificate, judge
+from trine.errors import Unauthenticated
 
 
 def shown(*names: str) -> dict[str, object]:

@@ -18,24 +18,24 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Protocol, TypeVar, overload
 
 from . import wire
-from .values.bodies import to_bytes
+from ._client.client import Caller, PerLoop, Settings
+from ._client.connection import Request
+from ._client.requests import wait_ms_of
+from ._client.saved import secret
+from ._client.tls import Tls
+from ._leases.conditions import LEFT_OUT, check_conditions
+from ._leases.hold import Duration, ms
+from ._leases.scope import Scope, Scoped, scope_of
 from .cache import Cache
 from .cached import Cached
-from ._client.client import Caller, PerLoop, Settings
-from ._leases.conditions import LEFT_OUT, check_conditions
-from ._client.connection import Request
-from ._leases.hold import Duration, ms
 from .jobs import Job, JobOptions, Options, Queue, checked
 from .locks import Election, Held, Lock, TryLock
 from .near import Near
-from ._client.requests import wait_ms_of
-from ._client.saved import secret
 from .schedules import Defined, Schedules, define, window_of, zone_of
-from ._leases.scope import Scope, Scoped, scope_of
 from .tasks import Settings as TaskSettings
 from .tasks import Task, name_of
-from ._client.tls import Tls
 from .topics import Topic
+from .values.bodies import to_bytes
 
 if TYPE_CHECKING:
     from typing_extensions import Self, Unpack

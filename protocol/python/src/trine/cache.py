@@ -18,10 +18,12 @@ from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
 
 from . import wire
 from ._cache.batches import KeyWrite, write_all, write_each
-from .values.bodies import to_bytes
-from ._client.client import Caller
-from ._leases.conditions import LEFT_OUT, check_conditions
 from ._cache.ephemeral import CHECK_S, EphemeralKey, on_purpose, own_grant, under_own_grant
+from ._cache.fill import FillLease
+from ._client.client import Caller
+from ._client.routes import Backoff
+from ._leases.conditions import LEFT_OUT, check_conditions
+from ._leases.hold import Duration, ms
 from .errors import (
     ConditionFailed,
     DeadlineExceeded,
@@ -32,11 +34,9 @@ from .errors import (
     TrineError,
     Unknown,
 )
-from ._cache.fill import FillLease
-from ._leases.hold import Duration, ms
 from .locks import Held, Lock, if_token_of
 from .placement import placement_key
-from ._client.routes import Backoff
+from .values.bodies import to_bytes
 from .writes import condition
 
 if TYPE_CHECKING:

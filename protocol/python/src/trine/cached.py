@@ -24,19 +24,19 @@ from contextlib import suppress
 from typing import Any, Generic, ParamSpec, TypeVar, cast
 
 from . import wire
-from .cache import repeated
 from ._cache.cached_keys import CallKeys, identity_of
-from ._client.client import Caller
-from .errors import ConditionFailed, NotDone, Refused, Unknown
 from ._cache.fill import FillLease, Warnings
+from ._client.client import Caller
 from ._leases.guards import unguarded
 from ._leases.hold import Duration, ms
-from .values.key_arguments import Misfit
-from .near import HITS_PER_TURN, Near
 from ._runtime.portal import PORTAL
+from .cache import repeated
+from .errors import ConditionFailed, NotDone, Refused, Unknown
+from .near import HITS_PER_TURN, Near
 from .tasks import name_of
 from .transactions import Work, with_django
 from .values import Calls, encode, read, write
+from .values.key_arguments import Misfit
 
 P = ParamSpec("P")
 R = TypeVar("R")

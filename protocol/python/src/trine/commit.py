@@ -13,10 +13,11 @@ from contextlib import nullcontext
 from functools import partial
 from typing import Any, Generic, NamedTuple, ParamSpec
 
-from ._reporting import tracing
 from . import wire
-from .errors import TooLarge
 from ._leases.guards import before_write
+from ._reporting import tracing
+from ._runtime.unawaited import must_be_awaited
+from .errors import TooLarge
 from .jobs.batches import Outgoing, send_many
 from .jobs.options import headers_to_wire, own_headers
 from .jobs.partitions import Partitions
@@ -25,7 +26,6 @@ from .outbox import TABLE
 from .outbox.drivers import driver_of
 from .outbox.rows import Signal, values_of, values_of_signal
 from .transactions import Work, hook_of
-from ._runtime.unawaited import must_be_awaited
 from .values import encode, write
 from .values.hints import ANY
 

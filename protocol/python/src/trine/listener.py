@@ -18,14 +18,14 @@ from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
 from . import wire
 from ._client.client import Caller
-from ._runtime.clock import certain_until, lease_time
 from ._client.connection import Request
-from .errors import NotDone, TrineError, Unknown
+from ._client.routes import Backoff
 from ._leases.guards import unguarded
 from ._leases.hold import ms
-from ._client.routes import Backoff
 from ._leases.scope import Scope, Scoped, scope_of
+from ._runtime.clock import certain_until, lease_time
 from ._runtime.within import within
+from .errors import NotDone, TrineError, Unknown
 
 if TYPE_CHECKING:
     from typing_extensions import Self

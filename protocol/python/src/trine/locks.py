@@ -17,16 +17,16 @@ from contextlib import suppress
 from typing import Any, NamedTuple
 
 from . import wire
-from .values.bodies import to_bytes
-from ._client.client import Caller
-from ._runtime.clock import lease_time
 from ._cache.ephemeral import EphemeralKey
-from .errors import LockHeld, LockHeldByOther, LockNotHeld, Lost, NotDone, Refused, StaleToken, TrineError, Unknown
+from ._client.client import Caller
+from ._client.routes import FAILOVER_WAIT_S_MAX
 from ._leases.guards import Guard
 from ._leases.hold import Duration, Hold, ms, owner
-from ._client.routes import FAILOVER_WAIT_S_MAX
 from ._leases.scope import Scope, Scoped, scope_of
+from ._runtime.clock import lease_time
 from ._runtime.within import within
+from .errors import LockHeld, LockHeldByOther, LockNotHeld, Lost, NotDone, Refused, StaleToken, TrineError, Unknown
+from .values.bodies import to_bytes
 
 # How long one request for the next leader waits.
 OBSERVE_S = 10.0

@@ -16,20 +16,20 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Protocol, TypeVar, overload
 
 from . import app, cache, cached, commit, jobs, listener, locks, near, schedules, tasks, topics, wire
+from ._client.connection import Request
+from ._leases.conditions import LEFT_OUT
+from ._leases.hold import Duration
+from ._leases.scope import scope_of
+from ._runtime.portal import bare
+from ._runtime.twin import TWINS, ScopedTwin, Twin, encoded, listed
 from .cache import Change, Fill
 from .commit import Pending
-from ._leases.conditions import LEFT_OUT
-from ._client.connection import Request
-from ._leases.hold import Duration
 from .jobs import JobOptions, JobStatus, Member, Message, OnCancelled, OnDead, Options, Prepared, Sent, Settings, Which
 from .jobs.steps import Parallel, Step
 from .listener import Gap, TopicMessage
 from .locks import Leader
 from .near import NearStats
-from ._runtime.portal import bare
-from ._leases.scope import scope_of
 from .topics import TopicStatus
-from ._runtime.twin import TWINS, ScopedTwin, Twin, encoded, listed
 from .writes import Write
 
 if TYPE_CHECKING:

@@ -26,15 +26,15 @@ from taskiq.exceptions import ResultGetError
 from taskiq.serializers import JSONSerializer
 
 from . import wire
+from ._client.phrases import unknown_task_reason
+from ._client.routes import Backoff
+from ._leases.hold import Duration, ms
 from .app import Trine
 from .cache import repeated
 from .errors import NotDone, NotInFlight, StaleReceipt, TrineError, Unknown
-from ._leases.hold import Duration, ms
 from .jobs import POLL_S, Job, Options
 from .jobs.job import give_back_all
 from .jobs.reasons import cut, describe
-from ._client.phrases import unknown_task_reason
-from ._client.routes import Backoff
 
 R = TypeVar("R")
 

@@ -21,9 +21,10 @@ from typing import TYPE_CHECKING, Any, Generic, NamedTuple, ParamSpec, TypeVar, 
 
 from . import wire
 from ._client.client import Caller
-from .commit import Binding, CommitSender, arguments_of
 from ._leases.conditions import LEFT_OUT, check_conditions
 from ._leases.hold import Duration, ms
+from ._runtime.unawaited import must_be_awaited
+from .commit import Binding, CommitSender, arguments_of
 from .jobs import Job, JobOptions, JobStatus, OnCancelled, OnDead, Prepared, Queue, Sent, Which, checked
 from .jobs.batches import Outgoing, send_many
 from .jobs.joins import Join, send_join
@@ -31,11 +32,10 @@ from .jobs.limits import DEFAULTS, Limits, last_fields
 from .jobs.options import check_unique_key
 from .jobs.partitions import Partitions
 from .jobs.sending import send, submission
+from .locks import Held
+from .values import Arguments, Calls, encode, module_of, read_stored, signature_of, write_anyhow
 from .values.key_arguments import Misfit
 from .values.keys import Keys
-from .locks import Held
-from ._runtime.unawaited import must_be_awaited
-from .values import Arguments, Calls, encode, module_of, read_stored, signature_of, write_anyhow
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack

@@ -15,17 +15,17 @@ from functools import lru_cache, partial
 from typing import TYPE_CHECKING
 
 from . import wire
-from .values.bodies import to_bytes
 from ._client.client import Caller
 from ._leases.conditions import LEFT_OUT, check_conditions
-from .errors import Forbidden, InvalidArgument, NoSuchQueue, TrineError
 from ._leases.hold import Duration, ms
+from ._runtime.unawaited import must_be_awaited
+from .errors import Forbidden, InvalidArgument, NoSuchQueue, TrineError
 from .jobs import Job, JobOptions, Options, Prepared, Sent, checked, manage
 from .jobs.batches import Outgoing, errors_of, sent_of
 from .jobs.options import headers_to_wire, with_headers
 from .listener import ROUTING_KEY_HEADER, Listener
 from .locks import Held, if_token_of
-from ._runtime.unawaited import must_be_awaited
+from .values.bodies import to_bytes
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack

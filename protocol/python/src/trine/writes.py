@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import NamedTuple, TypeAlias
 
 from . import wire
-from .values.bodies import to_bytes
 from ._leases.hold import Duration, ms
+from .values.bodies import to_bytes
 
 
 class Set(NamedTuple):

@@ -20,9 +20,9 @@ from typing import Any, TypeVar
 import trine.sync
 from tests.cluster import ADDRESSES, REDIS_SERVER
 from tests.frameworks import celery_app
+from trine._runtime.portal import PORTAL
 from trine.celery.process import caller_of
 from trine.celery.url import parse
-from trine._runtime.portal import PORTAL
 
 A = TypeVar("A")
 

@@ -22,6 +22,7 @@ from kombu.common import Broadcast
 
 from tests.cluster import ADDRESSES, needs_nodes
 from tests.frameworks.celery_project import WAIT_S, Project, SecureNodes, kill, until
+from trine._runtime.portal import PORTAL
 from trine.celery.broker import Broker
 from trine.celery.chords import Chord
 from trine.celery.leases import Leases
@@ -33,7 +34,6 @@ from trine.celery.url import parse
 from trine.errors import Forbidden, NoSuchQueue, OutcomeUnknown, QueueFull, TooLarge, Unauthenticated, Unreachable
 from trine.jobs import Job, Queue
 from trine.placement import Ring
-from trine._runtime.portal import PORTAL
 from trine.wire import Nack, Receipt, SendJob, ShowQueue
 
 MIB = 1024 * 1024

@@ -14,14 +14,14 @@ from kombu.common import Broadcast
 from tests.cluster import needs_nodes
 from tests.frameworks.celery_project import WAIT_S, Project, until
 from trine import wire
+from trine._cache.parts import Parts
+from trine._runtime.portal import PORTAL
 from trine.celery.envelope import Envelope
 from trine.celery.postponed import Postponed
 from trine.celery.process import WORKER
 from trine.celery.send_ids import SendId
 from trine.celery.store import Store
 from trine.errors import Forbidden, OutcomeUnknown, TooLarge
-from trine._cache.parts import Parts
-from trine._runtime.portal import PORTAL
 
 LARGE = random.Random(1).randbytes(wire.VALUE_BYTES_MAX + 1)
 # Two parts and their entry.

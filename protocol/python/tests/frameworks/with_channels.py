@@ -15,8 +15,8 @@ from channels.exceptions import ChannelFull, MessageTooLarge  # type: ignore[imp
 from django.core.exceptions import ImproperlyConfigured  # type: ignore[import-untyped]
 
 from trine import errors, wire
-from trine.channels import ForeignChannel, TrineChannelLayer
 from trine._runtime.within import within
+from trine.channels import ForeignChannel, TrineChannelLayer
 
 from ..cluster import ADDRESSES, OnNodes, needs_nodes, until
 

@@ -21,9 +21,9 @@ from django.core.exceptions import ImproperlyConfigured  # type: ignore[import-u
 from django.utils.functional import SimpleLazyObject  # type: ignore[import-untyped]
 
 from trine import errors, wire
-from trine.django import COUNTER_MAX, TrineCache
 from trine._leases.guards import Guard
 from trine._runtime.portal import PORTAL
+from trine.django import COUNTER_MAX, TrineCache
 
 from ..cluster import ADDRESSES, OnNodes, until
 from ..node import Asked, Node

@@ -14,11 +14,11 @@ from unittest.mock import patch
 import trine.sync
 from tests.cluster import ADDRESSES, needs_nodes
 from tests.frameworks.celery_project import until
+from trine._cache.parts import BYTES_MAX, Parts
+from trine._runtime.portal import PORTAL
 from trine.django import TrineCache
 from trine.django.large import LargeValues
 from trine.errors import Forbidden, TooLarge
-from trine._cache.parts import BYTES_MAX, Parts
-from trine._runtime.portal import PORTAL
 from trine.wire import VALUE_BYTES_MAX
 
 LARGE = random.Random(1).randbytes(VALUE_BYTES_MAX + 1)

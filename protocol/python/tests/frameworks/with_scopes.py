@@ -9,10 +9,10 @@ import sys
 from types import FrameType
 from unittest.mock import patch
 
-from trine.django import TrineCache
-from trine.django.lock import CacheLock, LockError
 from trine._runtime.green import greenlet_id, patched
 from trine._runtime.portal import PORTAL
+from trine.django import TrineCache
+from trine.django.lock import CacheLock, LockError
 
 from ..cluster import ADDRESSES, needs_nodes
 from ..interruptions import Interrupting, Interruption, block, managers

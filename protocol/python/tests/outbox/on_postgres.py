@@ -15,7 +15,7 @@ import psycopg
 import trine.outbox
 from trine.errors import Overloaded
 from trine.outbox import connection, history, relay, table, term
-from trine.outbox.history import History
+from trine.outbox.history import Generations
 from trine.outbox.table import Table
 
 from .base import PATIENCE_S, postgres, until
@@ -208,12 +208,12 @@ class Failover(WithQuickChecks):
         self.assertEqual(sorted(await self.finish()), list(range(80)))
 
     async def test_a_summary_gets_the_room_of_the_fences_that_it_replaces(self) -> None:
-        real = History._store
+        real = Generations._store
 
         async def store(*arguments: Any) -> BaseException | None:
             return Overloaded("no room") if len(await self.t.fences()) >= 80 else await real(*arguments)
 
-        with patch.object(History, "_store", store):
+        with patch.object(Generations, "_store", store):
             self.start()
             await self.send_with_backup(80)
             await self.until_fences(40 + 2)

@@ -13,10 +13,10 @@ from inspect import Parameter
 from typing import Any
 from uuid import UUID
 
-from ..values.keys import Keys
 from ..tasks import name_of
 from ..values import Calls, signature_of
 from ..values.hints import ANY
+from ..values.keys import Keys
 
 
 class CallKeys:

@@ -16,9 +16,9 @@ from typing import TYPE_CHECKING, Literal, TypeAlias
 from weakref import WeakSet
 
 from .. import wire
-from ..errors import Lost, NotDone, Refused, TrineError
-from .._leases.hold import Hold
 from .._client.routes import Backoff
+from .._leases.hold import Hold
+from ..errors import Lost, NotDone, Refused, TrineError
 
 if TYPE_CHECKING:
     from .._client.client import Caller

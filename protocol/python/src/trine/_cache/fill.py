@@ -21,10 +21,10 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from .. import wire
-from .batches import write_each
 from .._client.client import Caller
-from ..errors import DeadlineExceeded, NotDone, StaleFill, TooLarge, TrineError, Unknown
 from .._leases.scope import Scope
+from ..errors import DeadlineExceeded, NotDone, StaleFill, TooLarge, TrineError, Unknown
+from .batches import write_each
 
 if TYPE_CHECKING:
     from typing_extensions import Self

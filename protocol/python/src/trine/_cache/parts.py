@@ -19,12 +19,12 @@ from functools import partial
 from typing import Any
 
 from .. import wire
-from .batches import write_all
-from ..cache import Cache, repeated
 from .._client.client import Caller
+from ..cache import Cache, repeated
 from ..errors import ConditionFailed, NotDone, Refused, TooLarge, TrineError, Unreachable
 from ..jobs.sending import together
 from ..placement import Ring
+from .batches import write_all
 
 # No serializer's output begins like this.
 IN_PARTS = b"\0trine-parts\0"

@@ -12,8 +12,8 @@ from collections.abc import Callable, Coroutine
 from typing import Any
 
 from .. import wire
-from ..errors import NotWrittenHere, TrineError
 from .._client.routes import Endpoint
+from ..errors import NotWrittenHere, TrineError
 
 Ask = Callable[[Endpoint], Coroutine[Any, Any, Any]]
 

@@ -36,7 +36,7 @@ from typing import TYPE_CHECKING, Any, Literal, NamedTuple
 
 from .. import wire
 from .._runtime.clock import lease_time
-from .connection import GRACE_S, Connection, Failure, Request
+from .._runtime.within import within
 from ..errors import (
     BusLeaseLapsed,
     DeadlineExceeded,
@@ -62,17 +62,17 @@ from ..errors import (
     Unreachable,
     WaitCancelled,
 )
+from .connection import GRACE_S, Connection, Failure, Request
 from .levels import needs_upgrade, with_advice
 from .order import Ticket, take_ticket
 from .requests import group_of, ordered_queue, wait_ms_of, writes_of
 from .routes import FAILOVER_WAIT_S_MAX, Backoff, Endpoint
 from .session import Session
 from .specs import SPECS
-from .._runtime.within import within
 
 if TYPE_CHECKING:
-    from .client import Client
     from ..placement import Ring
+    from .client import Client
 
 # Another node's answer to these would mean something else. They concern one node's cache or connection, or a backup on its disk.
 ABOUT_ONE_NODE = {kind for kind, spec in SPECS.items() if spec.answered_by == "Connection"}

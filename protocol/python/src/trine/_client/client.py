@@ -19,30 +19,30 @@ from contextvars import Context
 from functools import partial
 from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple, TypeVar
 
-from . import direct
 from .. import wire
-from .._runtime.background import detached, may_work_when_idle
-from .call import WAIT_S_MAX, Call, Waited
-from .._runtime.clock import lease_time
-from .connection import Connection, Failure, Request, hello_of
-from ..errors import Refused, SessionExpired, TrineError, Unknown, Unreachable
+from .._cache.write_back import Substitutes
 from .._leases.guards import before_write, unguarded
+from .._runtime.background import detached, may_work_when_idle
+from .._runtime.clock import lease_time
+from .._runtime.loops import ClientsByLoop, hang_up_when_thread_ends
+from .._runtime.portal import PORTAL
+from ..errors import Refused, SessionExpired, TrineError, Unknown, Unreachable
+from ..near.link import Link, Linker
+from ..placement import Ring
+from . import direct
+from .call import WAIT_S_MAX, Call, Waited
+from .connection import Connection, Failure, Request, hello_of
 from .handover import Handover
 from .levels import check_node
-from .._runtime.loops import ClientsByLoop, hang_up_when_thread_ends
 from .names import Names
-from ..near.link import Link, Linker
-from .order import Line
+from .order import QueueOrder
 from .outage import LeaderlessOutage, Outage
 from .permits import Permits
-from ..placement import Ring
-from .._runtime.portal import PORTAL
 from .routes import Backoff, Endpoint, Routes
 from .session import OFFERED_TIMEOUT_MS, Offer, Session
 from .sockets import Peer, Sockets, Unavailable
 from .specs import SPECS
 from .tls import Tls
-from .._cache.write_back import Substitutes
 
 if TYPE_CHECKING:
     from .._cache.ephemeral import EphemeralKey
@@ -168,7 +168,7 @@ class Client(Caller):
         # All sessions that are kept alive, including those that have left `sessions` and take no new commands.
         self._kept: weakref.WeakSet[Session] = weakref.WeakSet()
         # By queue, the sends that are under way. See `trine._client.order`.
-        self.lines: dict[str, Line] = {}
+        self.lines: dict[str, QueueOrder] = {}
         self.handovers: dict[int | None, Handover] = {}
         self.cancels: dict[tuple[int | None, str], asyncio.Future[None]] = {}
         """The newest acquire that is being taken back, by group and holder."""

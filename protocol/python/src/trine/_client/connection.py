@@ -27,7 +27,7 @@ from typing import TYPE_CHECKING, Any, Literal, NamedTuple, Protocol, TypeVar, c
 from .. import wire
 from .._runtime.background import may_work_when_idle
 from .._runtime.clock import lease_time
-from .codec import HEAD, HEAD_BYTES, Malformed, integer, listed, optional, pack, packer, struct, unpack
+from .._runtime.within import within
 from ..errors import (
     REASONS,
     BadFrame,
@@ -42,11 +42,11 @@ from ..errors import (
     Unreachable,
     error_of,
 )
+from .codec import HEAD, HEAD_BYTES, Malformed, integer, listed, optional, pack, packer, struct, unpack
 from .permits import Permits
 from .requests import level_of
 from .session import OFFER_S, Offer
 from .tls import DOMAIN, Tls, judge
-from .._runtime.within import within
 
 if TYPE_CHECKING:
     from .sockets import Sockets

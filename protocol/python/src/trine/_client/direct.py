@@ -11,10 +11,10 @@ import time
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
-from .call import Call
 from .._runtime.clock import lease_time
-from .connection import Connection, Failure, Request
 from .._runtime.portal import PORTAL
+from .call import Call
+from .connection import Connection, Failure, Request
 from .requests import group_of
 from .routes import Endpoint
 from .session import Session

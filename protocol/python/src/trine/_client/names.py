@@ -17,9 +17,9 @@ from contextlib import suppress
 from typing import Any
 
 from .._runtime.background import LOOKUPS, detached
-from .connection import Connection, SocketAddress, host_and_port
-from ..errors import Refused, TrineError, Unreachable
 from .._runtime.green import patched
+from ..errors import Refused, TrineError, Unreachable
+from .connection import Connection, SocketAddress, host_and_port
 
 # How long to wait for an address or a lookup before trying the next best one as well.
 HEAD_START_S = 0.25

@@ -3,7 +3,7 @@
 Normally sends do not wait for each other: they arrive in order on one connection. But suppose that a full queue refuses send 1, a consumer
 makes room, and send 2 is accepted. A repetition of send 1 would now land behind it. So:
 
-- A refused send waits in its queue's `Line`, and new sends wait behind it.
+- A refused send waits in its queue's `QueueOrder`, and new sends wait behind it.
 - If a later send was in flight already and is accepted, the refused one raises its error and is not repeated.
 
 Each `Call` that sends holds a `Ticket`. A *stored error* is such a refusal, which the session keeps as the final answer to that attempt.
@@ -17,8 +17,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 
-from ..errors import TrineError
 from .._runtime.within import within
+from ..errors import TrineError
 
 # For this long after a stored error, the line sends one message at a time. Several at once would overtake each other, and fail.
 CROWDED_S = 2.0
@@ -36,7 +36,7 @@ def unordered() -> Iterator[None]:
         UNORDERED.reset(token)
 
 
-class Line:
+class QueueOrder:
     """The enqueues to one queue, which are numbered from 1 as they start."""
 
     def __init__(self) -> None:
@@ -59,9 +59,9 @@ class Line:
 class Ticket:
     """The position of one enqueue in its line, until `leave`."""
 
-    def __init__(self, lines: dict[str, Line], queue: str, *, is_sent: bool = False) -> None:
+    def __init__(self, lines: dict[str, QueueOrder], queue: str, *, is_sent: bool = False) -> None:
         self._lines, self._queue = lines, queue
-        line = lines[queue] = lines.get(queue) or Line()
+        line = lines[queue] = lines.get(queue) or QueueOrder()
         line.started += 1
         self._line = line
         self._number = line.started
@@ -82,7 +82,7 @@ class Ticket:
         line.refused, self.must_wait, self.may_be_stored = (time.monotonic(), error), True, False
         line.wake_first()
 
-    def come_back(self, lines: dict[str, Line], error: TrineError) -> bool:
+    def come_back(self, lines: dict[str, QueueOrder], error: TrineError) -> bool:
         """Enters the line again after `leave`, at the same position. Returns False if the queue has another line by now."""
         if lines is not self._lines or lines.setdefault(self._queue, self._line) is not self._line:
             return False
@@ -146,7 +146,7 @@ class BatchPosition:
 BATCH_POSITION: ContextVar[BatchPosition | None] = ContextVar("batch_position", default=None)
 
 
-def take_ticket(lines: dict[str, Line], queue: str, *, is_sent: bool) -> Ticket:
+def take_ticket(lines: dict[str, QueueOrder], queue: str, *, is_sent: bool) -> Ticket:
     """A ticket at the end of the line, or for the repetition of a batch's message, the ticket of that batch."""
     batch = BATCH_POSITION.get()
     if batch is None or batch.queue != queue:

@@ -16,8 +16,8 @@ from typing import TypeVar
 from .. import wire
 from .._runtime.background import detached
 from .._runtime.clock import lease_time
-from .connection import Connection, Failure
 from ..errors import NotDone, Refused, TrineError, Unknown, Unreachable
+from .connection import Connection, Failure
 from .routes import Endpoint, Routes
 
 A = TypeVar("A")

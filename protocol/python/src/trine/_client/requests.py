@@ -10,9 +10,9 @@ from itertools import islice
 from typing import Any
 
 from .. import wire
+from ..placement import Ring
 from .levels import LEVEL_MIN
 from .order import UNORDERED
-from ..placement import Ring
 from .specs import SPECS, Path
 
 # This header lets a unique job follow a holder that has begun.

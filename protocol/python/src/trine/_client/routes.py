@@ -31,8 +31,8 @@ from typing import NamedTuple
 
 from .. import wire
 from .._runtime.background import detached
-from .connection import Connection, Failure, host_and_port
 from ..errors import Refused, TrineError, Unreachable, WrongCluster
+from .connection import Connection, Failure, host_and_port
 from .permits import Permits
 
 BACKOFF_S_MIN, BACKOFF_S_MAX = 0.01, 1.0

@@ -7,7 +7,6 @@ A secret is sent as it is given, and from a file without its last line break. No
 from __future__ import annotations
 
 import codecs
-import contextlib
 import os
 import re
 from pathlib import Path
@@ -19,11 +18,12 @@ _INVISIBLE = "\t\v\f \x85\xa0\u1680\u2028\u2029\u202f\u205f\u3000\ufeff\x1a" + "
 
 
 def decoded(content: bytes) -> bytes:
-    """The contents of a text file in UTF-8. PowerShell writes UTF-16, with a byte order mark."""
-    if content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
-        with contextlib.suppress(UnicodeError):
-            return content.decode("utf-16").encode()
-    return content
+    """The contents of a text file in UTF-8, without a byte order mark. A file that is no text stays as it is."""
+    is_utf_16 = content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
+    try:
+        return content.decode("utf-16" if is_utf_16 else "utf-8-sig").encode()
+    except UnicodeError:
+        return content
 
 
 def visible(content: bytes) -> bytes:

@@ -16,9 +16,9 @@ from typing import Any, NamedTuple
 
 from .. import wire
 from .._runtime.clock import lease_time
+from ..errors import DeadlineExceeded, OutcomeUnknown, TrineError, error_of
 from .codec import HEAD, HEAD_BYTES, Malformed, pack, packer, unpack
 from .connection import GRACE_S, OPEN, SILENCE_S, SILENCES_MAX, Failure, Request, answer_of, frame_of
-from ..errors import DeadlineExceeded, OutcomeUnknown, TrineError, error_of
 from .tls import DOMAIN, Tls, judge
 
 # For each node. Further threads go through the event loop, which writes their requests together.

@@ -24,8 +24,8 @@ from weakref import WeakKeyDictionary
 
 from .._client.call import AWAY_S, FOUND_AWAY
 from .._runtime.clock import certain_until, lease_time
-from ..errors import Lost, Refused, TrineError
 from .._runtime.within import within
+from ..errors import Lost, Refused, TrineError
 
 Duration: TypeAlias = float | timedelta
 """Seconds, or a timedelta."""

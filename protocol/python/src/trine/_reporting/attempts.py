@@ -19,13 +19,13 @@ from operator import attrgetter
 from typing import Any, NamedTuple
 
 from .. import wire
-from .._runtime.background import detached
 from .._client.client import Caller
 from .._client.connection import Request
+from .._runtime.background import detached
+from .._runtime.within import within
 from ..errors import NotDone, TrineError
 from ..jobs.forbidden import if_permitted
 from ..jobs.reasons import cut
-from .._runtime.within import within
 
 LOG = logging.getLogger("trine.history")
 # The package may run from a copy without its metadata. A test compares this with pyproject.toml.

@@ -16,9 +16,9 @@ from typing import NamedTuple
 
 from .. import wire
 from .._client.client import Caller
-from ..errors import Forbidden, Internal, NotDone, TrineError, Unknown
 from .._client.phrases import MISSING_PERMISSION
 from .._runtime.within import within
+from ..errors import Forbidden, Internal, NotDone, TrineError, Unknown
 
 # The time between two checks, and the same while a needed line is missing.
 CHECK_S, RECHECK_S = 60.0, 2.0

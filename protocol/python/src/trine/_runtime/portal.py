@@ -19,9 +19,9 @@ from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
 from typing import Any
 
+from .._leases.hold import HANDLING, THREAD, Exiting
 from .background import prepare_for_forks
 from .green import Green, greenlet_id, patched
-from .._leases.hold import HANDLING, THREAD, Exiting
 
 
 class Portal:

@@ -11,11 +11,11 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Itera
 from types import FunctionType, TracebackType
 from typing import Any
 
-from ..values.bodies import to_bytes
 from .._leases.hold import HANDLING, THREAD
-from ..jobs import Prepared
-from .portal import PORTAL, Portal, can_block
 from .._leases.scope import Scope, watched
+from ..jobs import Prepared
+from ..values.bodies import to_bytes
+from .portal import PORTAL, Portal, can_block
 
 TWINS: dict[type, Callable[[Any, Portal], Any]] = {}
 """For each class of `trine` the one of `trine.sync`."""

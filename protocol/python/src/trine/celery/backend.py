@@ -21,8 +21,8 @@ from kombu import serialization
 from kombu.utils import json
 
 from .. import wire
-from ..errors import ConditionFailed, InvalidArgument, NotDone, TrineError, Unknown
 from .._runtime.portal import PORTAL
+from ..errors import ConditionFailed, InvalidArgument, NotDone, TrineError, Unknown
 from .channel import SEND_IDS
 from .chords import Chord, Complete
 from .failures import as_operational

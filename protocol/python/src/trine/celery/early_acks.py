@@ -17,12 +17,12 @@ from typing import Literal
 from .. import wire
 from .._client.call import Call, may_be_done
 from .._client.client import Caller, PerLoop
-from .._runtime.clock import certain_until, lease_time
 from .._client.connection import Failure
+from .._client.routes import Endpoint
+from .._runtime.clock import certain_until, lease_time
 from ..errors import DeadlineExceeded, NotDone, NotInFlight, OutcomeUnknown, TrineError, Unknown
 from ..jobs.batches import errors_of
 from ..jobs.state import CANCELLED
-from .._client.routes import Endpoint
 from .keeper import Lease
 from .process import LOG, RETRY_S
 

@@ -7,9 +7,9 @@ from collections import deque
 from functools import partial
 
 from .. import wire
+from .._runtime.portal import PORTAL
 from ..errors import TrineError
 from ..jobs.batches import in_parts
-from .._runtime.portal import PORTAL
 from .broker import Broker
 from .process import LOG, client_loop, through_outage
 

@@ -24,10 +24,10 @@ from celery import bootsteps, signals  # type: ignore[import-untyped]
 from celery.exceptions import WorkerShutdown  # type: ignore[import-untyped]
 from celery.worker import state  # type: ignore[import-untyped]
 
-from .._runtime.clock import lease_time
-from .._reporting.permissions import decline_reason
-from .._runtime.portal import PORTAL
 from .._reporting.attempts import Activity, Reporting
+from .._reporting.permissions import decline_reason
+from .._runtime.clock import lease_time
+from .._runtime.portal import PORTAL
 from . import outcomes
 from .keeper import CHECK_S
 from .leases import Held

@@ -28,11 +28,11 @@ from typing import Any
 from .. import wire
 from .._client.call import WAIT_S_MAX
 from .._runtime.clock import lease_time
+from .._runtime.portal import PORTAL
 from ..errors import NoSuchQueue, Refused, TrineError
 from ..jobs.partitions import Partitions
 from ..jobs.queue import Taker
 from ..listener import Gap, Listener
-from .._runtime.portal import PORTAL
 from ..topics import Topic
 from .broker import Broker
 from .keeper import CHECK_S, Keeper, by_queue

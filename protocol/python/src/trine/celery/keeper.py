@@ -19,9 +19,9 @@ from dataclasses import dataclass
 from typing import TypeVar
 
 from .. import wire
-from ..app import connect
 from .._client.client import Caller
 from .._runtime.clock import lease_time
+from ..app import connect
 from ..errors import TrineError
 from ..jobs.batches import errors_of
 from .process import LOG, connect_options

@@ -18,12 +18,12 @@ from dataclasses import replace
 from typing import Any, NamedTuple
 
 from .. import wire
+from .._cache.parts import WRITE_S_MAX, IndexedParts, keys_of, new_reference
 from .._client.client import Caller
-from ..errors import Forbidden, Overloaded, QueueFull, QueuePartitioned, Refused, TooLarge, TrineError
 from .._leases.hold import ms
+from ..errors import Forbidden, Overloaded, QueueFull, QueuePartitioned, Refused, TooLarge, TrineError
 from ..jobs.partitions import Partitions
 from ..jobs.state import UNFINISHED, One, show
-from .._cache.parts import WRITE_S_MAX, IndexedParts, keys_of, new_reference
 from ..placement import tag_of
 from .envelope import Envelope
 from .process import LOG, lacks_room

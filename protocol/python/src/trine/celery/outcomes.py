@@ -20,8 +20,8 @@ from celery.exceptions import Ignore, Reject, Retry, TimeLimitExceeded  # type: 
 from celery.worker.request import Request  # type: ignore[import-untyped]
 
 from .. import wire
-from ..jobs.reasons import cut, cut_traceback, describe, traceback_of
 from .._reporting.attempts import LOG, elapsed_ms
+from ..jobs.reasons import cut, cut_traceback, describe, traceback_of
 from .channel import Message
 
 

@@ -12,10 +12,10 @@ from typing import Any
 
 import celery.app.task  # type: ignore[import-untyped]
 
-from .._runtime.background import detached
 from .._client.client import Caller
-from ..errors import TrineError
 from .._reporting.permissions import Checker, Use
+from .._runtime.background import detached
+from ..errors import TrineError
 from .backend import Backend
 from .process import LOG, caller_of, client_loop
 from .url import parse

@@ -38,14 +38,14 @@ from typing import Any, ClassVar, TypeVar
 from kombu.utils import json
 
 from .. import wire
-from .._runtime.clock import lease_time
 from .._client.connection import Request
+from .._client.phrases import MOVING, NOT_STORED
+from .._runtime.clock import lease_time
 from ..errors import ConditionFailed, NoSuchQueue, QueueFull, Refused, TooLarge, TrineError
 from ..jobs import Job, Queue
 from ..jobs.partitions import Partitions
 from ..jobs.reasons import cut
 from ..jobs.sending import submission
-from .._client.phrases import MOVING, NOT_STORED
 from ..placement import Ring
 from .doubt import NEVER, Doubt, Outdated
 from .process import LOG, RETRY_S, WORKER, caller_of, is_at_reserve, lacks_room, run, run_unless_full, through_outage

@@ -17,11 +17,11 @@ from typing import Any, TypeVar
 
 from celery import concurrency, signals  # type: ignore[import-untyped]
 
-from ..app import connect
 from .._client.client import Caller, PerLoop
 from .._client.connection import Request
-from ..errors import NotDone, Overloaded, QueueDraining, QueueFull, TooLarge, TrineError, Unknown
 from .._runtime.portal import PORTAL
+from ..app import connect
+from ..errors import NotDone, Overloaded, QueueDraining, QueueFull, TooLarge, TrineError, Unknown
 from .url import Url, wrong_url
 
 A = TypeVar("A")

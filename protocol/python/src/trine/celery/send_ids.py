@@ -18,11 +18,11 @@ from contextlib import contextmanager
 from typing import NamedTuple
 
 from .. import wire
+from .._client.order import unordered
 from ..errors import InvalidArgument
 from ..jobs import Job
 from ..jobs.partitions import Partitions, Sent
 from ..jobs.sending import partition_key, submitted_to
-from .._client.order import unordered
 from .doubt import Doubt
 from .process import WORKER
 

@@ -14,9 +14,9 @@ from .._client.call import may_be_done
 from .._client.client import PerLoop
 from .._client.connection import Failure, Request
 from .._client.direct import way_of
-from ..errors import Unknown
-from .._runtime.portal import can_block
 from .._client.sockets import Unavailable
+from .._runtime.portal import can_block
+from ..errors import Unknown
 from .doubt import Doubt
 from .process import caller_of
 from .url import Url

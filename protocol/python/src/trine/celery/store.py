@@ -10,11 +10,11 @@ from collections.abc import Sequence
 from typing import Any
 
 from .. import wire
-from ..cache import Cache
-from .._client.client import Caller
-from ..errors import TrineError
-from .._leases.hold import ms
 from .._cache.parts import Parts, keys_of, new_reference
+from .._client.client import Caller
+from .._leases.hold import ms
+from ..cache import Cache
+from ..errors import TrineError
 from ..writes import condition
 
 

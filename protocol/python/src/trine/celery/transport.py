@@ -21,9 +21,9 @@ from kombu import exceptions
 from kombu.transport import base
 
 from .. import wire
-from ..errors import NotDone, Unknown
 from .._client.levels import LEVEL_MIN, too_old
 from .._runtime.portal import PORTAL
+from ..errors import NotDone, Unknown
 from .broker import Broker
 from .channel import EXCHANGE_KINDS, Channel
 from .failures import NotConnected, Repeatable, Retries

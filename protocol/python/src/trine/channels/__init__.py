@@ -30,11 +30,11 @@ except ModuleNotFoundError as missing:
     raise ModuleNotFoundError("trine.channels needs Channels: pip install 'trine[channels]'", name=missing.name) from missing
 
 from .. import wire
+from .._runtime.portal import PORTAL
+from .._runtime.within import within
 from ..app import connect
 from ..django.settings import check_endpoints
 from ..errors import TrineError
-from .._runtime.portal import PORTAL
-from .._runtime.within import within
 from .mailboxes import Limits, Mailboxes
 from .named import NamedChannels
 from .router import Router, owner_of

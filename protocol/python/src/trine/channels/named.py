@@ -11,14 +11,14 @@ from contextlib import suppress
 from functools import cache
 
 from .. import wire
+from .._client.routes import Backoff
+from .._leases.hold import ms
 from ..app import Trine
 from ..cache import repeated
 from ..errors import NotDone, NotInFlight, StaleReceipt, Unknown
-from .._leases.hold import ms
 from ..jobs.claim import give_back
 from ..listener import POLL_S
 from ..placement import Ring
-from .._client.routes import Backoff
 from .mailboxes import Mailboxes, log_full
 from .ordered import VISIBILITY_MS
 

@@ -18,8 +18,8 @@ from typing import Literal, NamedTuple
 
 import msgpack  # type: ignore[import-untyped]
 
-from ..app import Trine
 from .._client.client import PerLoop
+from ..app import Trine
 from ..errors import NoSuchQueue, NotDone, TrineError, Unknown
 from ..listener import Gap, Listener
 from .mailboxes import LOG, Mailboxes

@@ -35,17 +35,17 @@ except ModuleNotFoundError as missing:
     raise ModuleNotFoundError("trine.django needs Django: pip install 'trine[django]'", name=missing.name) from missing
 
 from .. import wire
-from ..app import Trine, connect
 from .._cache.batches import KeyWrite, delete_present, write_each
+from .._cache.fill import LOG
+from .._cache.parts import IN_PARTS
+from .._client.routes import Backoff
+from .._leases.guards import unguarded
+from .._leases.hold import ms
+from .._runtime.portal import PORTAL
+from ..app import Trine, connect
 from ..cache import repeated
 from ..cached import MISS
 from ..errors import ConditionFailed, DeadlineExceeded, NotANumber, NotDone, TrineError, Unknown, Unreachable
-from .._cache.fill import LOG
-from .._leases.guards import unguarded
-from .._leases.hold import ms
-from .._cache.parts import IN_PARTS
-from .._runtime.portal import PORTAL
-from .._client.routes import Backoff
 from ..writes import condition
 from .eviction import EVICT_LAST, content_type_for
 from .large import LargeValues, NotStored, is_large, shrink

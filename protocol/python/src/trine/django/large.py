@@ -20,11 +20,11 @@ from dataclasses import dataclass
 from functools import partial
 
 from .. import wire
-from ..cache import Cache, repeated
-from .._client.client import Caller
-from ..errors import Forbidden, TooLarge, TrineError
 from .._cache.fill import LOG
 from .._cache.parts import WRITE_S_MAX, IndexedParts, compress, keys_of
+from .._client.client import Caller
+from ..cache import Cache, repeated
+from ..errors import Forbidden, TooLarge, TrineError
 
 # How often a process that writes lists the large values, and how often it sweeps them.
 LIST_S, SWEEP_S = 5.0, 30.0

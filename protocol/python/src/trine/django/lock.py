@@ -23,14 +23,14 @@ from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 
 from .. import wire
-from ..app import Trine
 from .._cache.batches import KeyWrite, write_each
+from .._leases.hold import ms
+from .._leases.scope import Scope, scope_of, watched
+from .._runtime.portal import PORTAL
+from .._runtime.within import within
+from ..app import Trine
 from ..cache import repeated
 from ..errors import ConditionFailed, NotDone, OutcomeUnknown, Refused, TrineError, Unknown
-from .._leases.hold import ms
-from .._runtime.portal import PORTAL
-from .._leases.scope import Scope, scope_of, watched
-from .._runtime.within import within
 from ..writes import condition
 
 if TYPE_CHECKING:

@@ -11,10 +11,10 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from typing import NamedTuple, TypeVar
 
-from .._reporting import tracing
 from .. import wire
-from ..errors import NotColocated, NotDone, QueuePartitioned, TooLarge, TrineError, error_of
 from .._client.order import BATCH_POSITION, BatchPosition
+from .._reporting import tracing
+from ..errors import NotColocated, NotDone, QueuePartitioned, TooLarge, TrineError, error_of
 from .options import JobOptions, headers_to_wire, own_headers, with_headers
 from .partitions import Partitions, Sent
 from .sending import partition_key, send, submitted_to, together

@@ -21,10 +21,10 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING
 
-from ..errors import Lost, NotInFlight, Refused, StaleReceipt, TrineError, Unknown
 from .._leases.guards import Guard
 from .._leases.scope import Scope
 from .._reporting.tracing import Processing, task_of
+from ..errors import Lost, NotInFlight, Refused, StaleReceipt, TrineError, Unknown
 from .claim import give_back
 from .endings import Reject, Snooze
 from .outages import SNOOZE_S, causes, through_outage

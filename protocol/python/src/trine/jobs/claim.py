@@ -16,10 +16,10 @@ from typing import TYPE_CHECKING, Any
 from .. import wire
 from .._client.call import AWAY_S, FOUND_AWAY
 from .._client.client import Caller
-from ..errors import InvalidArgument, Refused, TrineError
-from .._leases.hold import Hold
 from .._client.levels import needs_upgrade
+from .._leases.hold import Hold
 from .._runtime.within import within
+from ..errors import InvalidArgument, Refused, TrineError
 from .limits import DEFAULTS, Limits
 from .outages import OUTAGE_ERRORS, through_outage, unserved_calls
 from .reasons import cut

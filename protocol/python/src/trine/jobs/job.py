@@ -14,17 +14,17 @@ from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any, TypeVar, overload
 
 from .. import wire
-from ..values.bodies import to_bytes
+from .._cache.ephemeral import on_purpose, own_grant, under_own_grant
 from .._client.client import Caller
 from .._leases.conditions import LEFT_OUT, check_conditions
-from .._cache.ephemeral import on_purpose, own_grant, under_own_grant
-from ..errors import OutcomeUnknown, StaleReceipt, TrineError
 from .._leases.guards import unguarded
 from .._leases.hold import Duration, ms
+from .._leases.scope import Scope, Scoped, scope_of
+from ..errors import OutcomeUnknown, StaleReceipt, TrineError
 from ..locks import Held, if_token_of
 from ..placement import tag_of
-from .._leases.scope import Scope, Scoped, scope_of
 from ..values import Kind, read_stored
+from ..values.bodies import to_bytes
 from ..values.untagged import dump
 from ..writes import Set, Write, write_to_wire
 from .block import Block

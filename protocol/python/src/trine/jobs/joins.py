@@ -11,8 +11,8 @@ from typing import Literal, NamedTuple, TypeAlias
 
 from .. import wire
 from .._client.client import Caller
-from ..errors import NoSuchJob, NotColocated
 from .._leases.hold import Duration, ms
+from ..errors import NoSuchJob, NotColocated
 from ..placement import partition, placement_key
 from ..values.hints import ANY, Kind
 from .batches import Outgoing, send_many

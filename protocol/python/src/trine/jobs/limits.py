@@ -13,8 +13,8 @@ from typing import Any, NamedTuple
 
 from .. import wire
 from .._client.client import Caller
-from ..errors import Refused
 from .._leases.hold import ms
+from ..errors import Refused
 from .options import JITTER_PERCENT, Options, back_off_to_wire
 from .state import show
 

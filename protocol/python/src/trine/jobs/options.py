@@ -7,12 +7,12 @@ from contextlib import suppress
 from datetime import datetime
 from typing import TypedDict, TypeVar, cast
 
-from .._reporting import tracing
 from .. import wire
-from .._leases.conditions import missing_value
-from ..errors import InvalidArgument, TooLarge
-from .._leases.hold import Duration, ms
 from .._client.requests import AGAIN_HEADER
+from .._leases.conditions import missing_value
+from .._leases.hold import Duration, ms
+from .._reporting import tracing
+from ..errors import InvalidArgument, TooLarge
 
 A = TypeVar("A")
 

@@ -13,16 +13,16 @@ from typing import TYPE_CHECKING, Any
 from weakref import WeakKeyDictionary
 
 from .. import wire
-from ..values.bodies import to_bytes
 from .._client.call import WAIT_S_MAX
 from .._client.client import Caller
-from .._runtime.clock import lease_time
 from .._leases.conditions import LEFT_OUT, check_conditions
-from ..errors import InvalidArgument, NotColocated, NotDone, Refused, TrineError, Unknown
 from .._leases.hold import Duration, ms
-from ..locks import Held
+from .._runtime.clock import lease_time
 from .._runtime.unawaited import must_be_awaited
+from ..errors import InvalidArgument, NotColocated, NotDone, Refused, TrineError, Unknown
+from ..locks import Held
 from ..values import encode, write
+from ..values.bodies import to_bytes
 from ..values.hints import ANY
 from . import manage
 from .acks import acknowledge

@@ -21,10 +21,10 @@ from typing import Any
 
 from .. import wire
 from .._client.client import Caller
-from ..errors import ConditionFailed, Forbidden, Lost, Refused, StaleReceipt, TrineError, Unknown
-from .._leases.hold import Duration
-from ..placement import tag_of
 from .._client.routes import Backoff
+from .._leases.hold import Duration
+from ..errors import ConditionFailed, Forbidden, Lost, Refused, StaleReceipt, TrineError, Unknown
+from ..placement import tag_of
 from ..writes import Set, write_to_wire
 
 BOOKMARK = "application/vnd.trine.bookmark+json"

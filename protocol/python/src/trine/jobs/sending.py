@@ -10,9 +10,9 @@ from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, TypeVar
 
-from .._reporting import tracing
 from .. import wire
 from .._leases.hold import Duration, ms
+from .._reporting import tracing
 from ..locks import Held, if_token_of
 from .options import JobOptions, options_to_wire, split, with_headers
 from .partitions import Partitions, Sent, sent_to

@@ -17,11 +17,11 @@ from typing import Any, NamedTuple, TypeAlias, TypeVar
 from .. import wire
 from .._client.client import Caller
 from .._client.connection import Request
-from ..errors import Forbidden, NoSuchJob, QueuePartitioned, Refused, StillWaiting, TrineError
-from .._leases.hold import Duration, ms
-from ..placement import partition
 from .._client.routes import Backoff
+from .._leases.hold import Duration, ms
 from .._runtime.within import within
+from ..errors import Forbidden, NoSuchJob, QueuePartitioned, Refused, StillWaiting, TrineError
+from ..placement import partition
 from .forbidden import if_permitted
 from .partitions import Partitions, Sent, sent_to
 from .record import BOOKMARK, RESULT, Record, dead

@@ -12,13 +12,13 @@ import time
 from contextlib import suppress
 
 from .. import wire
-from .._runtime.background import detached
 from .._client.call import is_of_endpoint, may_be_of_another_node
-from .._runtime.clock import lease_time
 from .._client.codec import unpack
 from .._client.connection import Connection, Failure
-from ..errors import Forbidden, TrineError, Unreachable
 from .._client.routes import Backoff, Endpoint, Routes
+from .._runtime.background import detached
+from .._runtime.clock import lease_time
+from ..errors import Forbidden, TrineError, Unreachable
 from .cache import Lease, NearCache
 
 # A lease survives the loss of one renewal.

@@ -12,10 +12,10 @@ import json
 
 from .. import wire
 from .._client.client import Caller
+from .._client.requests import AGAIN_HEADER
 from ..jobs.partitions import Partitions
 from ..jobs.sending import partition_key
 from ..jobs.state import UNFINISHED
-from .._client.requests import AGAIN_HEADER
 
 
 class Conflict(enum.Enum):

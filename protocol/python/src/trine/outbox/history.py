@@ -58,7 +58,7 @@ class _Generation:
     groups: set[int] = field(default_factory=set)
 
 
-class History:
+class Generations:
     def __init__(self, caller: Caller, tags: Sequence[str], table: str) -> None:
         self._caller = caller
         self._tags = tags

@@ -21,6 +21,8 @@ import asyncio
 from collections.abc import Callable, Iterator, Sequence
 
 from .. import wire
+from .._client.levels import needs_upgrade
+from .._client.order import unordered
 from ..app import Trine
 from ..errors import (
     Forbidden,
@@ -36,13 +38,11 @@ from ..errors import (
 )
 from ..jobs.partitions import Partitions
 from ..jobs.sending import partition_key
-from .._client.levels import needs_upgrade
 from ..locks import Held, if_token_of
-from .._client.order import unordered
 from ..placement import Ring
 from . import signals
 from .conflicts import Conflict, conflict_of, is_plain
-from .history import History, new_generation
+from .history import Generations, new_generation
 from .rows import Message, Row, Signal
 from .table import ParkedJob, Table
 
@@ -79,7 +79,7 @@ class Passage:
         self._ring = Ring(groups)
         self._table = table
         self._tags = list(_tags(self._ring, prefix))
-        self.history = History(t.caller, self._tags, table)
+        self.history = Generations(t.caller, self._tags, table)
         self._locks: list[Held] = []
         self._partitions: dict[str, Partitions] = {}
 

@@ -12,11 +12,11 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import NoReturn
 
+from .._runtime.portal import bare
+from .._runtime.within import within
 from ..app import Trine
 from ..errors import Forbidden, TrineError
 from ..jobs.reasons import describe
-from .._runtime.portal import bare
-from .._runtime.within import within
 from ..worker.logs import log_event
 from .connection import Address, Error, Unusable
 from .passage import Passage

@@ -17,9 +17,9 @@ from typing import Any, NamedTuple
 
 from .. import wire
 from .._client.client import Caller
-from ..errors import NoLeader, NotDone, NotReady, OutcomeUnknown, Unknown, Unreachable
 from .._leases.guards import unguarded
 from .._runtime.portal import PORTAL
+from ..errors import NoLeader, NotDone, NotReady, OutcomeUnknown, Unknown, Unreachable
 
 log = logging.getLogger("trine")
 

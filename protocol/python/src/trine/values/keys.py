@@ -34,9 +34,9 @@ from urllib.parse import quote
 from uuid import UUID
 
 from .. import wire
-from .key_arguments import Misfit, fitted
 from .classes import BARE, NONE, base_of, by_class, state_of
 from .hints import ANY, ANYTHING, Kind, name_of
+from .key_arguments import Misfit, fitted
 
 _FORMATTER = Formatter()
 QUOTE = "%("

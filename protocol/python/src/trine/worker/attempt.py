@@ -20,19 +20,19 @@ import logging
 import math
 from typing import TYPE_CHECKING, Any
 
-from .._reporting import tracing
 from .. import wire
-from ..errors import Lost
+from .._client.phrases import unknown_task_reason
 from .._leases.guards import unguarded
 from .._leases.hold import Duration
+from .._reporting import tracing
+from .._reporting.permissions import decline_reason
+from ..errors import Lost
 from ..jobs import Job
 from ..jobs.job import give_back_all
 from ..jobs.joins import CALLER_HEADER, MEMBER_KEEP_S
 from ..jobs.limits import DEFAULTS, Limits
 from ..jobs.outages import causes
 from ..jobs.reasons import cut, describe, traceback_at, traceback_of, with_frames
-from .._reporting.permissions import decline_reason
-from .._client.phrases import unknown_task_reason
 from ..sync import Job as SyncJob
 from ..tasks import Task
 from ..values import UnknownField, UnknownMember

@@ -31,9 +31,9 @@ from typing import IO, Any
 
 from .. import wire
 from .._client.client import Caller
-from .._runtime.clock import lease_time
 from .._client.phrases import DIED
 from .._reporting.attempts import elapsed_ms
+from .._runtime.clock import lease_time
 from .._runtime.within import within
 from .attempt import CLEAN_UP_S
 from .deaths import Death

@@ -18,13 +18,13 @@ import traceback
 from collections.abc import Sequence
 from typing import Any, NoReturn
 
-from ..app import Trine, addresses, connect
 from .._client.client import PerLoop
-from ..errors import TrineError
-from .._runtime.green import patched
-from ..jobs.reasons import describe
 from .._client.saved import secret
 from .._client.tls import Tls
+from .._runtime.green import patched
+from ..app import Trine, addresses, connect
+from ..errors import TrineError
+from ..jobs.reasons import describe
 from .logs import Lines, log, log_event
 from .main_thread import MainThread
 from .metrics import serving

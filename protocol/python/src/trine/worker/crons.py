@@ -29,10 +29,10 @@ from collections.abc import Sequence
 from contextlib import suppress
 
 from .. import wire
+from .._client.levels import needs_upgrade
 from ..app import Trine
 from ..errors import InvalidArgument, TooLarge, TrineError
 from ..jobs.forbidden import if_permitted
-from .._client.levels import needs_upgrade
 from ..locks import Held
 from ..schedules import Defined, elsewhere, is_held, move, stored
 from .clock import Clock

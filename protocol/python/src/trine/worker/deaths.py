@@ -17,18 +17,18 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from .. import wire
-from ..app import DeadHook
 from .._client.client import Caller
-from .._runtime.clock import lease_time
 from .._client.codec import packer, unpack
-from ..errors import TrineError
 from .._leases.guards import unguarded
+from .._runtime.clock import lease_time
+from .._runtime.portal import Portal
+from .._runtime.threads import in_own_thread
+from ..app import DeadHook
+from ..errors import TrineError
 from ..jobs import Dead, Job
 from ..jobs.reasons import describe
 from ..jobs.state import show
-from .._runtime.portal import Portal
 from ..sync import Job as SyncJob
-from .._runtime.threads import in_own_thread
 from .clock import Clock
 from .databases import close_connections
 from .logs import log_event

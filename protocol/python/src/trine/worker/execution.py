@@ -22,9 +22,9 @@ from contextlib import suppress
 from types import FrameType
 from typing import Any
 
-from .._runtime.clock import lease_time
 from .._leases.guards import Guard
 from .._leases.hold import Duration
+from .._runtime.clock import lease_time
 from ..jobs import Reject, Snooze, StepNotStored
 from ..jobs.claim import Claim
 from ..jobs.reasons import reason_of

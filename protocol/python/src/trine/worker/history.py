@@ -12,10 +12,10 @@ from itertools import takewhile
 
 from .. import wire
 from .._client.client import Caller
+from .._client.phrases import DIED, REPLACED, is_decline
 from ..errors import TrineError
 from ..jobs import Job
 from ..jobs.forbidden import if_permitted
-from .._client.phrases import DIED, REPLACED, is_decline
 
 # The outcome of an attempt whose visibility timeout has passed without a report.
 TIMED_OUT = "TimedOut"

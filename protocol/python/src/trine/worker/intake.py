@@ -35,6 +35,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 
 from .. import wire
+from .._client.routes import Backoff
 from .._runtime.clock import lease_time
 from ..errors import Forbidden, Refused, TrineError
 from ..jobs import POLL_S, Job
@@ -42,7 +43,6 @@ from ..jobs.job import give_back_all
 from ..jobs.partitions import Partitions
 from ..jobs.queue import ROUND_S, Taker
 from ..placement import partition
-from .._client.routes import Backoff
 from .pool import LINGER_S, Pool
 from .suspects import Suspects
 

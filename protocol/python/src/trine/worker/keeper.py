@@ -25,12 +25,12 @@ from typing import Any
 from .. import wire
 from .._client.client import Caller
 from .._runtime.clock import lease_time
+from .._runtime.within import within
 from ..errors import TrineError
 from ..jobs import Job, give_back
 from ..jobs.limits import Limits
 from ..jobs.partitions import Partitions
 from ..jobs.queue import Taker
-from .._runtime.within import within
 from .attempt import CLEAN_UP_S, timeout_reason
 from .clock import Clock
 from .deaths import Death, why_dead

@@ -10,8 +10,8 @@ from collections.abc import Generator, Sequence
 from contextlib import suppress
 from typing import Any
 
-from ..app import Middleware
 from .._leases.guards import begin_task
+from ..app import Middleware
 from ..jobs import Snooze
 
 

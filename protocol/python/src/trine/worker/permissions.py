@@ -11,9 +11,9 @@ from collections.abc import Iterator, Sequence
 from typing import Any
 
 from .. import wire
+from .._reporting.permissions import RECHECK_S, Checker, Use
 from ..app import Trine
 from ..jobs.partitions import Partitions, partition_names
-from .._reporting.permissions import RECHECK_S, Checker, Use
 from ..placement import partition, tag_of
 from ..tasks import Task
 from .logs import log

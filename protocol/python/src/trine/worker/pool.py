@@ -17,11 +17,11 @@ from collections.abc import Callable
 from contextlib import suppress
 
 from .. import wire
+from .._reporting.attempts import Reporting, elapsed_ms
+from .._runtime.portal import Portal
 from ..app import Trine
 from ..jobs import Job
 from ..jobs.reasons import cut
-from .._runtime.portal import Portal
-from .._reporting.attempts import Reporting, elapsed_ms
 from .attempt import Attempt, Report
 from .clock import Clock
 from .deaths import Deaths

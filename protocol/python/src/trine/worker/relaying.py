@@ -6,8 +6,8 @@ import asyncio
 from collections.abc import Awaitable
 from typing import TYPE_CHECKING
 
-from ..app import Trine
 from .._client.client import Caller
+from ..app import Trine
 
 if TYPE_CHECKING:
     from typing_extensions import Self

@@ -23,9 +23,12 @@ from .. import wire
 from .._cache.batches import write_each
 from .._client.client import Caller
 from .._client.connection import corked
-from ..errors import Lost, NotDone, NotInFlight, Refused, StaleReceipt, TrineError, Unknown
+from .._client.levels import needs_upgrade
+from .._client.phrases import RESULT_NOT_STORED
+from .._client.routes import Backoff
 from .._leases.guards import unguarded
 from .._leases.hold import Duration
+from ..errors import Lost, NotDone, NotInFlight, Refused, StaleReceipt, TrineError, Unknown
 from ..jobs import Job, Reject, Snooze
 from ..jobs.acks import acknowledge
 from ..jobs.claim import request_give_back
@@ -34,9 +37,6 @@ from ..jobs.job import give_back_all
 from ..jobs.outages import SNOOZE_S
 from ..jobs.queue import Taker
 from ..jobs.reasons import describe, reason_of, traceback_of
-from .._client.levels import needs_upgrade
-from .._client.phrases import RESULT_NOT_STORED
-from .._client.routes import Backoff
 from .clock import Clock
 from .journal import State
 from .logs import log, log_event

@@ -17,18 +17,18 @@ from contextlib import contextmanager, suppress
 from typing import Any
 
 from .. import wire
-from ..app import Trine
+from .._client.routes import Backoff
+from .._reporting.attempts import Activity
 from .._runtime.clock import lease_time
+from .._runtime.portal import Portal
+from .._runtime.threads import in_own_thread
+from ..app import Trine
 from ..errors import NotDone, TrineError, Unknown
 from ..jobs import Job, give_back
 from ..jobs.job import give_back_all
 from ..jobs.reasons import cut, describe
 from ..jobs.state import show
 from ..placement import partition
-from .._runtime.portal import Portal
-from .._reporting.attempts import Activity
-from .._client.routes import Backoff
-from .._runtime.threads import in_own_thread
 from . import deadlines
 from .attempt import CLEAN_UP_S, Attempt
 from .clock import Clock

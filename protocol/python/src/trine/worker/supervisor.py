@@ -23,8 +23,8 @@ from contextlib import suppress
 from typing import Any
 
 from .._client.client import PerLoop, Settings
-from .._runtime.threads import in_own_thread
 from .._client.tls import Tls
+from .._runtime.threads import in_own_thread
 from .._runtime.within import within
 from . import deadlines
 from .child import JOURNAL_POLL_S, Child

@@ -9,16 +9,16 @@ from __future__ import annotations
 import asyncio
 
 from ... import wire
-from ...errors import QueueDraining, QueueFull
 from ..._client.phrases import death_in
-from ...placement import partition
 from ..._runtime.within import within
+from ...errors import QueueDraining, QueueFull
+from ...placement import partition
 from ..joins import CALLER_HEADER, Prepared
 from ..partitions import Partitions
 from ..record import RESULT, Dead, Record
 from ..sending import send
 from ..state import UNFINISHED, NoResult, One, no_result
-from .history import History, Key
+from .history import Key, StoredSteps
 
 # So long a send may wait for room in another queue.
 SEND_S = 1.0
@@ -34,7 +34,7 @@ def error_of_call(why: str) -> Exception:
     return Dead(message, 0, note)
 
 
-async def take_call(history: History, name: str, called: Prepared) -> wire.StepLine:
+async def take_call(history: StoredSteps, name: str, called: Prepared) -> wire.StepLine:
     """Moves a call on as far as it can go: sends the job, follows it to another queue, or stores its result or failure."""
     if called.outgoing.job.unique or called.outgoing.options.get("dedup_id"):
         raise ValueError("a called job has no unique key and no dedup_id, because the step sends it once: use options(unique='')")
@@ -62,7 +62,7 @@ async def take_call(history: History, name: str, called: Prepared) -> wire.StepL
     return line
 
 
-async def _send(history: History, step: wire.StepLine, called: Prepared) -> wire.StepLine:
+async def _send(history: StoredSteps, step: wire.StepLine, called: Prepared) -> wire.StepLine:
     job, options = called.outgoing
     claim = history.claim
     if history.blocks_key and options.get("key"):

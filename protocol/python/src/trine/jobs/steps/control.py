@@ -23,16 +23,16 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple, NoReturn
 
-from ...errors import Lost
 from ..._leases.hold import HANDLING, THREAD, Exiting
+from ...errors import Lost
 from ..endings import Snooze
-from .history import History, Key, StepNotStored
+from .history import Key, StepNotStored, StoredSteps
 from .uncommitted import Uncommitted
 
 # The inner branch that the current task or thread runs, with the control of its job.
 BRANCH: contextvars.ContextVar[tuple[Control, Branch] | None] = contextvars.ContextVar("trine_branch", default=None)
 # The branch that `Suspended` is unwinding in this task. A task that a `finally` block starts inherits it, so its steps are suspended too,
-# and are not reported as late (see `History.tell_late`).
+# and are not reported as late (see `StoredSteps.tell_late`).
 UNWINDING: contextvars.ContextVar[Branch | None] = contextvars.ContextVar("trine_unwinding", default=None)
 
 
@@ -164,7 +164,7 @@ def _chain(error: BaseException | None, seen: set[int], is_wrapped: bool = True)
 class Control:
     """The halts and failures of one run of a job's function."""
 
-    def __init__(self, history: History) -> None:
+    def __init__(self, history: StoredSteps) -> None:
         self._history = history
         self._claim = history.claim
         self.root = Branch(weakly(self._claim.task))

@@ -1,6 +1,6 @@
 """The stored steps of a job, and the requests by which its delivery changes them.
 
-`History.begin` reads all steps once, before the first step of a delivery. After that, each answer of the cluster updates this copy. `Steps`
+`StoredSteps.begin` reads all steps once, before the first step of a delivery. After that, each answer of the cluster updates this copy. `Steps`
 decides which request to make; this module repeats it through failovers.
 """
 
@@ -13,9 +13,9 @@ from typing import NamedTuple, TypeVar
 
 from ... import wire
 from ..._client.connection import Request
-from ...errors import NotDone, NotInFlight, StaleReceipt, TooLarge, Unknown
-from ..._leases.guards import unguarded
 from ..._client.routes import Backoff
+from ..._leases.guards import unguarded
+from ...errors import NotDone, NotInFlight, StaleReceipt, TooLarge, Unknown
 from ..claim import Claim
 from ..outages import OUTAGE_ERRORS
 
@@ -36,7 +36,7 @@ class StepNotStored(Exception):
     """A step is too large, its result has no form in JSON, or its writes were rolled back. The job is dead at once, since no retry can help."""
 
 
-class History:
+class StoredSteps:
     def __init__(self, claim: Claim) -> None:
         self.claim = claim
         # How the idempotency keys of the job's steps begin. Empty until `begin` has read the steps.

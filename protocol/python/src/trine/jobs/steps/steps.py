@@ -25,10 +25,10 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Any, NoReturn
 
-from ..._reporting import tracing
 from ... import wire
-from ...errors import Lost, TrineError
 from ..._leases.guards import lock_of_task
+from ..._reporting import tracing
+from ...errors import Lost, TrineError
 from ...values import Kind, encode, read_stored, write_anyhow
 from ...values.hints import ANY
 from ..claim import Claim
@@ -40,7 +40,7 @@ from .calls import error_of_call, take_call
 from .control import Branch, Control, Halt, Raised, Suspended, Why, is_suspension
 from .failures import StepFailed, parse_failure, read_failure, write_failure
 from .functions import Step, signature_of_step
-from .history import History, Key, StepNotStored
+from .history import Key, StepNotStored, StoredSteps
 from .order import Order
 from .thread_order import ThreadOrder
 from .uncommitted import writes_of_asyncpg
@@ -86,7 +86,7 @@ class Steps:
 
     def __init__(self, claim: Claim) -> None:
         self._claim = claim
-        self.history = History(claim)
+        self.history = StoredSteps(claim)
         self.control = Control(self.history)
         self.order = Order()
         self.thread_order = ThreadOrder(self.history)

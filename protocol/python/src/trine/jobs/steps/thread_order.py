@@ -23,7 +23,7 @@ from types import FrameType
 from typing import Any
 
 from ... import wire
-from .history import History, Key
+from .history import Key, StoredSteps
 
 # The run goes on without the order if no step ends for this time: an earlier step may never come, for example after a deploy. It also does
 # once threads have held the turn this long in all, since slow work after their steps then runs one thread at a time.
@@ -33,7 +33,7 @@ POLL_SECONDS = 0.002
 
 
 class ThreadOrder:
-    def __init__(self, history: History) -> None:
+    def __init__(self, history: StoredSteps) -> None:
         self._history = history
         self._changed = threading.Condition()
         self._replayed: set[Key] = set()
