@@ -3,8 +3,11 @@
 use std::collections::BTreeSet;
 use std::fmt::Write;
 use std::fs;
+use std::time::Duration;
 
+use trine_protocol::client::ClientConfig;
 use trine_protocol::limits;
+use trine_protocol::queue::{ATTEMPTS_DEFAULT, BACK_OFF_DEFAULT, BackOff};
 use trine_repo_checks::{Page, quoted, root};
 use trine_telemetry::metrics::TABLE;
 use yaml_rust2::{Yaml, YamlLoader};
@@ -55,6 +58,57 @@ fn limits_are_those_of_the_code() {
         let of_a_node = of_the_nodes.iter().find(|(known, _)| *known == name).map(|(_, value)| value.to_string());
         let value = of_the_wire.or(of_a_node).unwrap_or_else(|| panic!("no limit {name}"));
         assert_eq!(in_base_units(name, row[1]).to_string(), value, "{name}");
+    }
+}
+
+/// The number that follows `before` in a source file. It is private there, or in another language.
+fn number_in(file: &str, before: &str) -> u64 {
+    let source = fs::read_to_string(root().join(file)).expect("a source file");
+    let (_, rest) = source.split_once(before).unwrap_or_else(|| panic!("{file} does not have '{before}'"));
+    let digits = rest.chars().take_while(|letter| letter.is_ascii_digit() || *letter == '_');
+    digits.filter(char::is_ascii_digit).collect::<String>().parse().expect("a number")
+}
+
+/// Each row with a number has a comment, which names that number here.
+#[test]
+fn defaults_are_those_of_the_code() {
+    let BackOff::Exponential { first_ms, max_ms, .. } = BACK_OFF_DEFAULT else { panic!("{BACK_OFF_DEFAULT:?}") };
+    let in_ms = |duration: Duration| u64::try_from(duration.as_millis()).expect("a short time");
+    let of_the_code = [
+        ("ATTEMPTS_DEFAULT", ATTEMPTS_DEFAULT.into()),
+        ("FIRST_BACK_OFF_MS", first_ms.into()),
+        ("LONGEST_BACK_OFF_MS", max_ms.into()),
+        ("RESULT_MS_DEFAULT", number_in("protocol/src/operations/jobs.rs", "RESULT_MS_DEFAULT: u64 = ")),
+        ("PROGRESS_MS_DEFAULT", number_in("protocol/src/operations/jobs.rs", "PROGRESS_MS_DEFAULT: u64 = ")),
+        ("KEEP_MS_DEFAULT", number_in("crates/queue/src/history/retention.rs", "KEEP_MS_DEFAULT: u64 = ")),
+        ("PER_SECOND_DEFAULT", number_in("crates/queue/src/transfers/moves/mod.rs", "PER_SECOND_DEFAULT: u32 = ")),
+        (
+            "PYTHON_JOBS",
+            number_in("protocol/python/src/trine/worker/command.py", r#""--concurrency", type=int, default="#),
+        ),
+        ("TYPESCRIPT_JOBS", number_in("protocol/typescript/src/worker.ts", "const { concurrency = ")),
+        ("GO_AND_RUST_JOBS", number_in("protocol/go/worker.go", "cmp.Or(config.Concurrency, ")),
+        ("GO_AND_RUST_JOBS", number_in("protocol/rust/src/worker/mod.rs", "CONCURRENCY_DEFAULT: usize = ")),
+        (
+            "GRACE_MS",
+            1_000 * number_in("protocol/rust/src/worker/service.rs", "GRACE_DEFAULT: Duration = Duration::from_secs("),
+        ),
+        ("LEASE_MS", in_ms(trine_protocol::client::lock::LEASE_DEFAULT)),
+        ("SESSION_TIMEOUT_MS", in_ms(ClientConfig::new(["node1"]).session_timeout)),
+    ];
+    let of_the_wire = limits::ALL.iter().map(|(name, value, _)| (*name, value.to_string()));
+    let known =
+        Vec::from_iter(of_the_code.map(|(name, value)| (name, value.to_string())).into_iter().chain(of_the_wire));
+
+    let page = Page::read("docs/reference/defaults.md");
+    let rows = page.table("Defaults");
+    let numbers = Vec::from_iter(rows.iter().filter(|row| row[1].starts_with(|letter: char| letter.is_ascii_digit())));
+    assert!(numbers.len() >= 10, "{rows:?}");
+    for row in numbers {
+        let comment = row[0].split_once("<!-- ").and_then(|(_, rest)| rest.strip_suffix(" -->"));
+        let name = comment.unwrap_or_else(|| panic!("'{}' has no comment that names its default", row[0]));
+        let values = BTreeSet::from_iter(known.iter().filter(|(known, _)| *known == name).map(|(_, value)| value));
+        assert_eq!(values, BTreeSet::from([&in_base_units(name, row[1]).to_string()]), "{name}");
     }
 }
 
