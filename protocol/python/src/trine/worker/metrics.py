@@ -6,11 +6,13 @@ import asyncio
 import functools
 import math
 import socket
+from bisect import bisect_left
 from collections import defaultdict
 from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import asynccontextmanager
+from dataclasses import dataclass, field
 from functools import partial
-from typing import NamedTuple
+from itertools import accumulate
 
 from .._client.connection import host_and_port
 from .._runtime.threads import in_own_thread
@@ -47,12 +49,22 @@ def series(name: str, **labels: str) -> str:
     return name + "{" + ",".join(pairs) + "}"
 
 
+@dataclass(slots=True)
+class _Durations:
+    """How long the jobs of one task with one outcome have taken."""
+
+    seconds: float = 0
+    counts: list[int] = field(default_factory=lambda: [0] * len(BUCKETS_S))
+    """For each bucket, the jobs that fit no earlier one."""
+
+
 class Metrics:
     def __init__(self, concurrency: int) -> None:
-        self.samples: defaultdict[str, float] = defaultdict(float, concurrency=concurrency, jobs_running=0, restarts_total=0)
+        self.counters: defaultdict[str, float] = defaultdict(float, concurrency=concurrency, jobs_running=0, restarts_total=0)
+        self._durations: defaultdict[tuple[str, str], _Durations] = defaultdict(_Durations)
 
     def add(self, name: str, by: float = 1, /, **labels: str) -> None:
-        self.samples[series(name, **labels)] += by
+        self.counters[series(name, **labels)] += by
 
     def expect(self, task: str) -> None:
         """Begins the main counters of a task at 0. Prometheus sees no increase in a new series, and would miss the first failure."""
@@ -60,37 +72,22 @@ class Metrics:
             self.add("jobs_total", 0, task=task, outcome=outcome)
 
     def ended(self, task: str, outcome: str, seconds: float) -> None:
-        samples = self.samples
-        names = _series_of_job(task, outcome)
-        for bound, bucket in names.buckets:
-            # Adding 0 creates the series: a histogram needs all its buckets.
-            samples[bucket] += 1 if seconds <= bound else 0
-        samples[names.total] += 1
-        samples[names.seconds_sum] += seconds
-        samples[names.seconds_count] += 1
+        durations = self._durations[task, outcome]
+        durations.counts[bisect_left(BUCKETS_S, seconds)] += 1
+        durations.seconds += seconds
 
-
-class _JobSeries(NamedTuple):
-    """The series that the end of a job changes."""
-
-    total: str
-    buckets: list[tuple[float, str]]
-    seconds_sum: str
-    seconds_count: str
-
-
-@functools.lru_cache(maxsize=4096)
-def _series_of_job(task: str, outcome: str) -> _JobSeries:
-    buckets = []
-    for bound in BUCKETS_S:
-        label = "+Inf" if bound == math.inf else str(bound)
-        buckets.append((bound, series("job_seconds_bucket", task=task, le=label)))
-    return _JobSeries(
-        total=series("jobs_total", task=task, outcome=outcome.replace(" ", "_")),
-        buckets=buckets,
-        seconds_sum=series("job_seconds_sum", task=task),
-        seconds_count=series("job_seconds_count", task=task),
-    )
+    @property
+    def samples(self) -> defaultdict[str, float]:
+        """The current value of each series."""
+        samples = self.counters.copy()
+        for (task, outcome), durations in list(self._durations.items()):
+            for bound, count in zip(BUCKETS_S, accumulate(durations.counts), strict=True):
+                samples[series("job_seconds_bucket", task=task, le="+Inf" if bound == math.inf else str(bound))] += count
+            jobs = sum(durations.counts)
+            samples[series("jobs_total", task=task, outcome=outcome.replace(" ", "_"))] += jobs
+            samples[series("job_seconds_sum", task=task)] += durations.seconds
+            samples[series("job_seconds_count", task=task)] += jobs
+        return samples
 
 
 def render(samples: Mapping[str, float]) -> str:

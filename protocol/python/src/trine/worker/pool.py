@@ -143,7 +143,7 @@ class Pool:
             self._running[attempt] = queue
             self._batch.add(attempt)
             self.held[attempt] = loop.create_task(self._work(attempt))
-        self.metrics.samples["jobs_running"] = len(self._running)
+        self.metrics.counters["jobs_running"] = len(self._running)
         self.running_by_queue[queue] += len(jobs)
         self._started += len(jobs)
         if jobs:
@@ -256,7 +256,7 @@ class Pool:
             return
         self.running_by_queue[queue] -= 1
         self._batch.discard(attempt)
-        self.metrics.samples["jobs_running"] = len(self._running)
+        self.metrics.counters["jobs_running"] = len(self._running)
         if self._alone is attempt:
             self._alone = None
         self.suspects.release(attempt)

@@ -107,7 +107,7 @@ class Supervisor:
         child.stop(max(self._stops, 1), deadlines.grace_s(self._grace))
 
     def samples(self) -> dict[str, float]:
-        total = self._metrics.samples.copy()
+        total = self._metrics.samples
         for child in self._children:
             for name, value in child.samples.items():
                 total[name] += value
@@ -159,7 +159,7 @@ class Supervisor:
             ready = child.status.get("ready", ready)
 
             if not ending.done():
-                self._metrics.samples["restarts_total"] += 1
+                self._metrics.counters["restarts_total"] += 1
                 suspects = child.pass_on_suspects()
                 deaths = []
                 retired.children.add(child)
@@ -190,7 +190,7 @@ class Supervisor:
                 self._exit_code = UNFIT if self._processes > 1 else (code or 1)
                 self.stop()
             else:
-                self._metrics.samples["restarts_total"] += 1
+                self._metrics.counters["restarts_total"] += 1
                 has_retired = bool(child.status.get("ended"))
                 if has_retired:
                     continue
@@ -280,7 +280,7 @@ class Supervisor:
         # The counters of a process outlast it, so that the sums never fall.
         for name, value in child.samples.items():
             if name not in GAUGES:
-                self._metrics.samples[name] += value
+                self._metrics.counters[name] += value
         return code
 
     def _connect(self, cluster: dict[str, Any]) -> PerLoop:
