@@ -59,9 +59,14 @@ impl Ledger {
 
     /// The job whose held slot this one has to wait for.
     pub(super) fn blocking_slot(&self, id: Index) -> Option<Index> {
-        let Job { queue, key, unique, .. } = &self.jobs[&id];
-        let waits = unique.is_some() && (key.is_empty() || !self.has_order(queue));
-        self.held_slots_in(queue).find(|(_, job)| waits && job.unique == *unique).map(|(id, _)| id)
+        let Job { queue, key, .. } = &self.jobs[&id];
+        self.slot_of_predecessor(id).filter(|_| key.is_empty() || !self.has_order(queue))
+    }
+
+    /// The job that holds a slot, and has the unique key of this one.
+    pub(super) fn slot_of_predecessor(&self, id: Index) -> Option<Index> {
+        let Job { queue, unique, .. } = &self.jobs[&id];
+        self.held_slots_in(queue).find(|(_, job)| unique.is_some() && job.unique == *unique).map(|(id, _)| id)
     }
 
     pub(super) fn load<'a>(&'a self, queue: &'a str) -> Load<'a> {

@@ -309,7 +309,8 @@ impl Ledger {
         if let State::Dead | State::Left(_) = state
             && let Some(rerun) = self.live.iter().find(|other| self.jobs[other].state == State::Rerun(id))
         {
-            self.set(*rerun, State::Ready);
+            // It has no place in the order of its key yet, so it waits for a cancelled holder even if it has a key.
+            self.set(*rerun, self.slot_of_predecessor(*rerun).map_or(State::Ready, State::Following));
         }
     }
 
