@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 
 use trine_primitives::ids::{GroupId, Index, Term};
 use trine_primitives::level;
+use trine_protocol::Response;
 use trine_raft::Entry;
 use trine_replica::effect::Effects;
 use trine_replica::message::GroupMessage;
@@ -66,7 +67,10 @@ impl BarrierChecker {
         if let Some(entry) = raft.entry(machine.applied().index).filter(is_new_command) {
             return Err(format!("{group}: entry {} is applied under the rules of level {level}", entry.index));
         }
-        let is_served = |message: &GroupMessage| matches!(message, GroupMessage::Answer(it) if it.result.is_ok());
+        // A leader drops a node's cancellation if the client has asked elsewhere. No rule of a level decides that, and a
+        // cancellation that enters the log is checked above.
+        let is_result = |response: &Response| !matches!(response, Response::Cancel(_));
+        let is_served = |message: &GroupMessage| matches!(message, GroupMessage::Answer(it) if it.result.as_ref().is_ok_and(is_result));
         if effects.send.iter().any(|(_, message)| is_served(message)) {
             return Err(format!("{group}: {} answers a request at level {level}", raft.id()));
         }
