@@ -19,6 +19,7 @@ jobs:
       - name: Check that the tag names the version
         run: grep --fixed-strings --line-regexp "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
       - uses: mamba-org/setup-micromamba@v2
+      - run: rustup default 1.100.1
       - name: Build the files, and install the wheels in a container
         run: .ci/run release
       - uses: actions/upload-artifact@v4

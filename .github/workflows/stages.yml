@@ -19,7 +19,7 @@ permissions:
 env:
   # Clippy's lints, the instruction counts and rustdoc's JSON change with the compiler. A rust-toolchain.toml would make
   # every user download this version, so it is pinned only here.
-  RUSTUP_TOOLCHAIN: 1.95.0
+  RUSTUP_TOOLCHAIN: 1.100.1
 
 jobs:
   list:

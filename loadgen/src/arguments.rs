@@ -12,7 +12,7 @@ use crate::schedule::RATE_MAX;
 /// Client addresses of a cluster that `trine up` starts on this machine.
 pub(crate) const ENDPOINTS_DEFAULT: &str = "127.0.0.1:4101,127.0.0.1:4102,127.0.0.1:4103";
 /// Longest run: a day.
-const DURATION_MAX: Duration = Duration::from_secs(86_400);
+const DURATION_MAX: Duration = Duration::from_hours(24);
 /// Workers on all connections together. Each has histograms of its own, of about 100 KiB.
 const WORKERS_MAX: usize = 65_536;
 

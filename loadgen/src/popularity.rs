@@ -1,6 +1,6 @@
 //! How often each of the queues, locks or keys of a run is used.
 
-use rand::Rng;
+use rand::RngExt;
 use rand_distr::{Distribution, Zipf};
 use rand_xoshiro::Xoshiro256PlusPlus;
 

@@ -95,9 +95,7 @@ impl Request {
         | Self::Decline(queue::Decline { reason, .. })
         | Self::UpdateSteps(queue::UpdateSteps { change: queue::StepChange::RejectUnstored(reason), .. }) = self
         {
-            let fits = |end: &usize| reason.is_char_boundary(*end);
-            let end = (0..=REASON_BYTES_MAX.min(reason.len())).rev().find(fits).unwrap_or(0);
-            reason.truncate(end);
+            reason.truncate(reason.floor_char_boundary(REASON_BYTES_MAX));
             reason.shrink_to(REASON_BYTES_MAX);
         }
     }

@@ -61,7 +61,7 @@ fn parsed(lines: &[String], groups: u32) -> Result<Vec<(&str, Permission)>, Erro
 
 /// Narrows `{mail#1.*` to the results of that partition. A client over HTTP does not know the rest of their tag.
 fn narrowed(line: &str, ring: &LazyCell<Option<Ring>, impl FnOnce() -> Option<Ring>>) -> Option<String> {
-    let queue = line.strip_prefix("cache:write {")?.strip_suffix(".*")?;
+    let queue = line.strip_circumfix("cache:write {", ".*")?;
     partition(queue).filter(|(_, number)| *number > 0)?;
     let key = ring.as_ref()?.record_key(queue, 0);
     Some(format!("cache:write {}*", key.strip_suffix('0')?))

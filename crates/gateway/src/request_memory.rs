@@ -70,7 +70,7 @@ impl RequestMemory {
         let Bound { bytes_max, in_use, owner, remedy } = &*self.0;
         let bytes_max = bytes_max.load(Relaxed);
         let grown = |in_use: usize| in_use.checked_add(more).filter(|in_use| *in_use <= bytes_max);
-        if in_use.fetch_update(Relaxed, Relaxed, grown).is_ok() {
+        if in_use.try_update(Relaxed, Relaxed, grown).is_ok() {
             return Ok(());
         }
         let what =

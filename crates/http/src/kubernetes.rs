@@ -15,10 +15,10 @@ use hyper_util::rt::TokioIo;
 use serde_json::Value;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
-use tokio_rustls::rustls::crypto::ring;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName};
 use tokio_rustls::rustls::{ClientConfig, RootCertStore};
+use trine_protocol::tls::crypto_provider;
 use trine_settings::StatefulSet;
 
 const ANSWER_MAX: Duration = Duration::from_secs(5);
@@ -88,7 +88,7 @@ async fn exchange(set: &StatefulSet, path: PathIn<'_>) -> Result<(StatusCode, Va
         .body(String::new())?;
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(CertificateDer::pem_slice_iter(file("ca.crt")?.as_bytes()).flatten());
-    let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+    let config = ClientConfig::builder_with_provider(Arc::new(crypto_provider()))
         .with_safe_default_protocol_versions()?
         .with_root_certificates(roots)
         .with_no_client_auth();

@@ -48,9 +48,8 @@ pub struct Memory {
 
 /// Returns the memory that this thread has freed to the operating system now. By itself, mimalloc may keep a large
 /// buffer for a second or more.
-#[expect(unsafe_code, reason = "the call takes no pointer, and touches no memory that is in use")]
 pub fn release_free_memory() {
-    unsafe { libmimalloc_sys::mi_collect(true) }
+    mimalloc::collect(true);
 }
 
 /// Whether this process is the leader of its process group.

@@ -140,8 +140,7 @@ impl Writes {
     pub(super) fn complete(&mut self, sequence: u64) -> Completed {
         assert!(sequence <= self.last_sequence, "write {sequence} is durable, {} was the last", self.last_sequence);
         let mut completed = Completed::default();
-        while self.pending.front().is_some_and(|write| write.sequence <= sequence) {
-            let mut write = self.pending.pop_front().expect("looked at above");
+        while let Some(mut write) = self.pending.pop_front_if(|write| write.sequence <= sequence) {
             completed.last = completed.last.max(write.last);
             completed.snapshot = write.snapshot.or(completed.snapshot);
             completed.released.append(&mut write.held);

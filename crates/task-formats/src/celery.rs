@@ -6,7 +6,7 @@ use serde::Deserialize;
 use serde_json::Value;
 use trine_protocol::limits::RECORDED_BYTES_MAX;
 
-use crate::describe::{between, listed};
+use crate::describe::listed;
 use crate::readable::cut;
 
 /// The first line of a body, if that looks like a whole object and a payload follows.
@@ -38,7 +38,10 @@ impl<'a> Headers<'a> {
     /// The arguments as the sender wants them shown. It may have hidden secrets, so the payload is never read.
     pub(crate) fn arguments(&self) -> String {
         let positional = self.get("argsrepr");
-        let items = between(&positional, '(', ')').or_else(|| between(&positional, '[', ']')).unwrap_or(&positional);
+        let items = positional
+            .strip_circumfix('(', ')')
+            .or_else(|| positional.strip_circumfix('[', ']'))
+            .unwrap_or(&positional);
         let all = listed(items.trim_end_matches(','), &self.get("kwargsrepr"));
         // Celery escapes an apostrophe, and nobody searches for `O\'Brien`.
         cut(&all.replace(r"\'", "'"), RECORDED_BYTES_MAX)

@@ -51,7 +51,7 @@ fn arguments_of_call(body: &[u8]) -> Option<String> {
     let Call { args, kwargs } = serde_json::from_slice(body).ok()?;
     args.or(kwargs)?;
     let [positional, named] = [args, kwargs].map(|part| part.map_or("", RawValue::get));
-    Some(readable(&listed(between(positional, '[', ']').unwrap_or(positional), named)))
+    Some(readable(&listed(positional.strip_circumfix('[', ']').unwrap_or(positional), named)))
 }
 
 /// `TYPE: MESSAGE` of a step's failure, which workers store as JSON.
@@ -66,10 +66,6 @@ pub fn failure_of(value: &str) -> String {
         Ok(Failure { r#type, message }) => format!("{type}: {}", String::from_utf8_lossy(&message)),
         Err(_) => text_of(value.as_bytes()),
     }
-}
-
-pub(crate) fn between(text: &str, open: char, close: char) -> Option<&str> {
-    text.strip_prefix(open)?.strip_suffix(close)
 }
 
 /// Positional and named arguments in one line.

@@ -39,7 +39,7 @@ pub fn cut(text: &str, bytes_max: usize) -> Cow<'_, str> {
     if text.len() <= bytes_max {
         return Cow::Borrowed(text);
     }
-    let end = (0..=bytes_max).rfind(|end| text.is_char_boundary(*end)).unwrap_or(0);
+    let end = text.floor_char_boundary(bytes_max);
     Cow::Owned(format!("{}...", &text[..end]))
 }
 

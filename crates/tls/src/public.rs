@@ -9,11 +9,11 @@ use std::sync::Arc;
 
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::ServerConfig;
-use tokio_rustls::rustls::crypto::ring;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_util::sync::CancellationToken;
 use trine_protocol::saved;
+use trine_protocol::tls::crypto_provider;
 use trine_protocol::tls::{Certificate, date};
 use trine_runtime::clock;
 use trine_runtime::mutex::Mutex;
@@ -122,7 +122,7 @@ impl Loaded {
         let chain = chain.map_err(|_| saved::PEM_EXPECTED)?;
         let certificate = Certificate::read(chain.first().ok_or(EXPECTED)?)?;
         let key = PrivateKeyDer::from_pem_slice(pem.as_bytes()).map_err(|_| EXPECTED)?;
-        let config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
+        let config = ServerConfig::builder_with_provider(Arc::new(crypto_provider()))
             .with_safe_default_protocol_versions()
             .and_then(|builder| builder.with_no_client_auth().with_single_cert(chain, key))
             .map_err(|error| format!("expected the key of the first certificate: {error}"))?;

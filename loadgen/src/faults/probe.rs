@@ -99,7 +99,7 @@ impl Probes {
         self.records.push(Rc::clone(&record));
         let (client, name) = (client.clone(), name.to_owned());
         self.loops.push(Box::pin(async move {
-            for index in 0.. {
+            for index in 0..usize::MAX {
                 record.attempts.borrow_mut().push(Attempt { began: clock::now(), ended: None });
                 let result = call(&client, &name).await;
                 // A consumer does not rest, so that the fault finds it waiting at a node.

@@ -15,7 +15,7 @@ use trine_worker::{BackOff, Branch, Failure, Job, Task, Worker};
 
 use crate::{opened, say};
 
-const HOUR: Duration = Duration::from_secs(3_600);
+const HOUR: Duration = Duration::from_hours(1);
 const SOON: BackOff = BackOff::Fixed { ms: 100 };
 
 /// A task with one argument by position.

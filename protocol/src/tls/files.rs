@@ -13,7 +13,6 @@ use std::fs::{self, File};
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
-use tokio_rustls::rustls::crypto::ring;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::rustls::sign::CertifiedKey;
@@ -109,7 +108,7 @@ impl Files {
     /// Whether the key belongs to one of these certificates.
     fn has_the_key_of(&self, certificates: &[CertificateDer<'static>]) -> bool {
         let Ok(key) = PrivateKeyDer::from_pem_slice(&self.key) else { return false };
-        let provider = ring::default_provider();
+        let provider = super::crypto_provider();
         certificates.iter().any(|it| CertifiedKey::from_der(vec![it.clone()], key.clone_key(), &provider).is_ok())
     }
 }

@@ -54,6 +54,13 @@ use crate::small_code::CollectByInsert;
 /// The kinds of keys that `ring` signs and verifies with.
 const KEYS: &str = "ECDSA with P-256 or P-384, Ed25519, or RSA with 2,048 to 4,096 bits";
 
+/// The cryptography of all TLS. This function is for Trine's own crates.
+#[doc(hidden)]
+#[expect(deprecated, reason = "rustls prefers AWS-LC for its post-quantum key exchange, but that is a long build of C")]
+pub fn crypto_provider() -> CryptoProvider {
+    ring::default_provider()
+}
+
 /// The role of a certificate's owner on a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Side {
@@ -91,7 +98,7 @@ impl Certificates {
         for root in roots.iter().cloned() {
             trusted.add(root).map_err(|error| format!("a CA's certificate is not valid: {error}"))?;
         }
-        let provider = Arc::new(ring::default_provider());
+        let provider = Arc::new(crypto_provider());
         let trusted = Arc::new(trusted);
         let connecting = WebPkiClientVerifier::builder_with_provider(Arc::clone(&trusted), Arc::clone(&provider));
         let connecting = connecting.build().map_err(|_| "there is no certificate of a CA".to_owned())?;

@@ -20,7 +20,7 @@ use crate::node::startup::ports::Ports;
 const LOG_TARGET: &str = "trine::server::security";
 
 /// Time between two warnings, so that a rotated log has one too.
-const WARN_EVERY: Duration = Duration::from_secs(3_600);
+const WARN_EVERY: Duration = Duration::from_hours(1);
 
 /// The warning about a secret that is given, but empty.
 const EMPTY_SECRET: &str =

@@ -16,7 +16,7 @@ use crate::TRINE;
 
 /// Less than any lease, session or visibility timeout here, and than the time after which a silent waiter is given up.
 const SOON: Duration = Duration::from_secs(5);
-const HOUR: Duration = Duration::from_secs(3_600);
+const HOUR: Duration = Duration::from_hours(1);
 const STEPS_MAX: usize = 200;
 
 /// Drops a future after so many steps, unless it is done before. To be polled is a step, and so is to be woken: what it waited for has then

@@ -9,9 +9,9 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
+use tokio_rustls::rustls::ServerConfig;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use tokio_rustls::rustls::{ServerConfig, crypto};
 use trine_testkit::certificates::CertificateAuthority;
 use trine_testkit::ports::{CLIENT, LOCK_HTTP, PEER};
 use trine_testkit::process::{Process, command_with_default_signals};
@@ -30,7 +30,7 @@ type Objects = Arc<Mutex<BTreeMap<&'static str, Value>>>;
 
 async fn serve_api(listener: TcpListener, pem: String, objects: Objects) {
     let chain = CertificateDer::pem_slice_iter(pem.as_bytes()).flatten().collect();
-    let config = ServerConfig::builder_with_provider(Arc::new(crypto::ring::default_provider()));
+    let config = ServerConfig::builder_with_provider(Arc::new(trine_protocol::tls::crypto_provider()));
     let config = config.with_safe_default_protocol_versions().unwrap().with_no_client_auth();
     let config = config.with_single_cert(chain, PrivateKeyDer::from_pem_slice(pem.as_bytes()).unwrap());
     let acceptor = TlsAcceptor::from(Arc::new(config.unwrap()));

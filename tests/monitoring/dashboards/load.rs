@@ -31,7 +31,7 @@ pub(crate) async fn work(clients: Vec<Client>, address: SocketAddr) {
     let [one, two, three] = &clients[..] else { panic!("one client for each of three nodes") };
     let consumer = one.subscribe("nothing-comes", SubscriptionConfig::new("consumer"));
     let queues = async {
-        for round in 0_u64.. {
+        for round in 0..u64::MAX {
             // If this fails, the messages that were delivered come again.
             let _ = queue_round(one, round).await;
             let _ = special_round(two, round).await;
@@ -47,13 +47,13 @@ pub(crate) async fn work(clients: Vec<Client>, address: SocketAddr) {
         }
     };
     let locks = async {
-        for round in 0_u64.. {
+        for round in 0..u64::MAX {
             let _ = lock_round(two, round).await;
             tokio::time::sleep(PAUSE).await;
         }
     };
     let cache = async {
-        for round in 0_u64.. {
+        for round in 0..u64::MAX {
             let _ = cache_round([one, two, three], round).await;
             tokio::time::sleep(PAUSE).await;
         }

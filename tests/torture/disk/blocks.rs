@@ -87,7 +87,7 @@ pub(crate) fn cut(path: &Path, image: &Path, cut: Cut, random: &mut Random) -> D
         read(&file, &mut new, offset);
         read(&image, &mut old, offset);
         if new != old {
-            let blocks = new.chunks_exact_mut(BLOCK_BYTES).zip(old.chunks_exact(BLOCK_BYTES));
+            let blocks = new.as_chunks_mut::<BLOCK_BYTES>().0.iter_mut().zip(old.as_chunks::<BLOCK_BYTES>().0);
             for (new, old) in blocks {
                 if new != old {
                     choose(new, old, keep_percent, random, &mut damage);
@@ -108,7 +108,7 @@ pub(crate) fn cut(path: &Path, image: &Path, cut: Cut, random: &mut Random) -> D
 fn choose(new: &mut [u8], old: &[u8], keep_percent: u64, random: &mut Random, damage: &mut Damage) {
     // If everything was written, or nothing, no block is torn.
     if keep_percent % 100 != 0 && random.chance(25) {
-        for (new, old) in new.chunks_exact_mut(SECTOR_BYTES).zip(old.chunks_exact(SECTOR_BYTES)) {
+        for (new, old) in new.as_chunks_mut::<SECTOR_BYTES>().0.iter_mut().zip(old.as_chunks::<SECTOR_BYTES>().0) {
             if !random.chance(keep_percent) {
                 new.copy_from_slice(old);
             }

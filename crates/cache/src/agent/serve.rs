@@ -88,8 +88,7 @@ impl Agent {
             self.check_lapse(turn);
         }
         self.set_cause(turn, "the journal is on disk");
-        while self.flushing.front().is_some_and(|(flushed, _)| *flushed <= ticket) {
-            let (ticket, key) = self.flushing.pop_front().expect("checked above");
+        while let Some((ticket, key)) = self.flushing.pop_front_if(|(flushed, _)| *flushed <= ticket) {
             self.show_flushed(turn, &key, ticket);
         }
         // The new values may take more room than the old ones.

@@ -263,7 +263,7 @@ mod tests {
                 assert!((base..last_ids.len()).all(|index| batches.last_id(index as Index) == last_ids[index]));
                 for (id, content) in (1..).zip(&contents) {
                     let found = batches.content(id, |index| entries[base..].iter().find(|entry| entry.index == index));
-                    assert_eq!(found.as_ref(), Some(content).filter(|_| id > last_ids[base]), "{id} from base {base}");
+                    assert_eq!(found.as_ref(), (id > last_ids[base]).then_some(content), "{id} from base {base}");
                 }
             }
         }

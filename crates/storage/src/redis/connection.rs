@@ -73,7 +73,7 @@ impl Server {
     pub fn new(url: &str, cluster: u64, ca_pem: Option<Vec<u8>>) -> Result<Self, String> {
         // Selects one of rustls' two cryptography libraries. A process can do that only once, so an earlier choice
         // stays.
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        let _ = trine_protocol::tls::crypto_provider().install_default();
         let what = |error: RedisError| format!("not a Redis URL (redis://HOST:PORT/DB, or rediss:// for TLS): {error}");
         let client = Client::open(url).map_err(what)?;
         let info = client.get_connection_info().clone();

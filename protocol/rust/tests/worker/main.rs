@@ -26,7 +26,7 @@ use trine_testkit::sandbox::Sandbox;
 use trine_testkit::wait::{self, PATIENCE};
 use trine_worker::{Client, ClientConfig, Error, JobState, Sent, Task, Worker};
 
-const HOUR: Duration = Duration::from_secs(3_600);
+const HOUR: Duration = Duration::from_hours(1);
 
 /// An ephemeral node, and a client with the defaults.
 struct Node {

@@ -39,7 +39,7 @@ mod authority;
 mod sign;
 
 /// How far a certificate is backdated, for machines whose clocks are behind.
-const BEGINS_EARLIER: Duration = Duration::from_secs(3_600);
+const BEGINS_EARLIER: Duration = Duration::from_hours(1);
 /// Longest wait for a node whose certificate is shown.
 const ANSWER_MAX: Duration = Duration::from_secs(5);
 const DAY_SECONDS: u64 = 86_400;

@@ -15,7 +15,7 @@ fn ci_script() -> String {
 /// The stages that run the tests whose reason begins with their name.
 fn stages_with_own_tests() -> Vec<String> {
     let script = ci_script();
-    let list = script.lines().find_map(|line| line.strip_prefix("OWN_TESTS=(")?.strip_suffix(')')).expect("OWN_TESTS");
+    let list = script.lines().find_map(|line| line.strip_circumfix("OWN_TESTS=(", ')')).expect("OWN_TESTS");
     let runs = |stage: &&str| script.contains(&format!("stage_{stage}()"));
     list.split(' ').filter(runs).map(str::to_owned).collect()
 }

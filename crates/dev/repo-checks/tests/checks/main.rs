@@ -57,10 +57,8 @@ fn every_module_has_a_layer() {
     for layers in LAYERS {
         let path = trine_repo_checks::root().join(layers.folder).join("lib.rs");
         let library = fs::read_to_string(path).expect("the package has a lib.rs");
-        let declared: Vec<&str> = library
-            .lines()
-            .filter_map(|line| line.trim_start_matches("pub ").strip_prefix("mod ")?.strip_suffix(';'))
-            .collect();
+        let declared: Vec<&str> =
+            library.lines().filter_map(|line| line.trim_start_matches("pub ").strip_circumfix("mod ", ';')).collect();
         assert!(declared.len() > 3, "{declared:?}");
         for module in &declared {
             assert!(layers.modules.iter().any(|(name, _)| name == module), "`{module}` has no layer");

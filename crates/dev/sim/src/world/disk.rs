@@ -219,8 +219,7 @@ impl NodeDisk {
             return Ok(None);
         }
         let mut round = Vec::new();
-        while self.threads.waiting.front().is_some_and(|(_, ready)| *ready) {
-            let (write, _) = self.threads.waiting.pop_front().expect("the front was just seen");
+        while let Some((write, _)) = self.threads.waiting.pop_front_if(|(_, ready)| *ready) {
             self.disk.append(&write)?;
             round.push((write.group, write.sequence, write.raft.and_then(|raft| raft.hard_state)));
         }
