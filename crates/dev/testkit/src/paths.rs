@@ -18,7 +18,7 @@ pub fn trine() -> PathBuf {
         return root().join(program);
     }
     let test = std::env::current_exe().expect("the path of this test");
-    let folder = test.ancestors().nth(2).expect("a test is in target/PROFILE/deps");
+    let folder = test.ancestors().nth(5).expect("a test is in target/PROFILE/build/PACKAGE/HASH/out");
     let binary = folder.join("trine");
     if !binary.exists() {
         let mut build = Command::new(env!("CARGO"));
