@@ -83,6 +83,19 @@ fn find_zone(name: &str) -> Result<TimeZone, Error> {
     }
 }
 
+/// Spells out an entry of the weekday field. Versions of the parser differ on the short forms, and a stored schedule must
+/// keep its days: `5/2` goes on to Sunday, and a final `l` is the last such day whatever stands after a `#`.
+fn unambiguous_weekdays(entry: &str) -> String {
+    let (days, suffix) = entry.split_at(entry.find(['#', 'l']).unwrap_or(entry.len()));
+    let suffix = if suffix.ends_with('l') && !days.is_empty() { "#l" } else { suffix };
+    match days.split_once('/') {
+        Some((first, step)) if !first.is_empty() && !first.contains(['*', '?', '-']) => {
+            format!("{first}-7/{step}{suffix}")
+        }
+        _ => format!("{days}{suffix}"),
+    }
+}
+
 /// Parses an expression without its zone, or says why it cannot.
 fn parse_cron(expression: &str) -> Result<Cron, String> {
     let mut text = expression.to_ascii_lowercase();
@@ -97,6 +110,10 @@ fn parse_cron(expression: &str) -> Result<Cron, String> {
     }
     for name in NAMES.split(' ') {
         text = text.replace(name, &name[..3]);
+    }
+    if let Some((others, weekdays)) = text.rsplit_once(' ') {
+        let weekdays = Vec::from_iter(weekdays.split(',').map(unambiguous_weekdays));
+        text = format!("{others} {}", weekdays.join(","));
     }
     let parser = CronParser::builder()
         .seconds(Seconds::Optional)
@@ -185,6 +202,35 @@ impl Calendar {
             Self::Cron(..) => {
                 self.fire_times(after_ms).take(COUNTED_MAX - 1).take_while(|ms| *ms <= through_ms).count() as u64
             }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn fire_times(weekday: &str) -> Vec<u64> {
+        let timing = Timing { cron: format!("0 0 * * {weekday}"), ..Timing::default() };
+        Calendar::of(&timing).unwrap().fire_times(0).take(30).collect()
+    }
+
+    #[test]
+    fn a_weekday_means_what_it_did_when_its_schedule_was_stored() {
+        for (stored, meaning) in [
+            ("1/2", "MON,WED,FRI,SUN"),
+            ("Monday/3", "MON,THU,SUN"),
+            ("2,5/2", "TUE,FRI,SUN"),
+            ("0/2", "SUN,TUE,THU,SAT"),
+            ("SUN/3", "SUN,WED,SAT"),
+            ("*/2", "SUN,TUE,THU,SAT"),
+            ("1-5/2", "MON,WED,FRI"),
+            ("1/1", "*"),
+            ("5/2#L", "FRI#L,SUN#L"),
+            ("5#2L", "FRI#L"),
+            ("5LL", "FRI#L"),
+        ] {
+            assert_eq!(fire_times(stored), fire_times(meaning), "{stored}");
         }
     }
 }
