@@ -149,7 +149,7 @@ async fn a_follower_forwards_or_with_the_option_sends_the_caller_to_the_leader()
                 group.leader = Some("node3".into());
             }
         });
-        for path in ["/lock/acquire", "/lock/release"] {
+        for path in ["/lock/acquire", "/lock/release", "/lock/acquire?client_id=é"] {
             let answer = service.post(path, body).await;
             if redirect_locks {
                 assert_eq!(answer.header("location"), Some(format!("http://127.0.0.1:9002{path}").as_str()));

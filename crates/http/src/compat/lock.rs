@@ -84,7 +84,7 @@ fn redirect(service: &RestService, lock: &str, head: &Parts) -> Result<(), Failu
         return Err(Error::new(ErrorCode::NoLeader, ErrorCode::NoLeader.meaning()).into());
     };
     let path = head.uri.path_and_query().map_or("/", |path| path.as_str());
-    match HeaderValue::from_str(&format!("{address}{path}")) {
+    match HeaderValue::from_bytes(format!("{address}{path}").as_bytes()) {
         Ok(location) => Err(Failure::Redirect { location, detail: format!("the leader is at {address}") }),
         Err(_) => Err(Error::new(ErrorCode::Internal, "the leader's advertised address is invalid").into()),
     }
