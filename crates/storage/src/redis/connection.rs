@@ -115,6 +115,8 @@ impl Server {
             let connected = tokio::time::timeout(CONNECT_TIMEOUT * 2, connecting).await;
             connected
                 .map_err(|_| MemoryError::Lost("it does not answer".into()))?
+                // The library keeps the machine's CAs, and the next attempt may need a new one.
+                .inspect_err(|_| redis::invalidate_cert_bundle())
                 .map_err(|error| lost_or_refused(&error, ""))
         })
     }

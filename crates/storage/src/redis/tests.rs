@@ -477,6 +477,35 @@ async fn tls_connection_trusts_only_the_given_ca() {
 
 #[tokio::test]
 #[ignore = "needs redis-server"]
+async fn a_ca_that_the_machine_begins_to_trust_needs_no_restart() {
+    // The machine's CAs are those of `SSL_CERT_FILE`, which only a new process can change.
+    let Some(trusted) = std::env::var_os("TRINE_TEST_TRUSTED") else {
+        let folder = tempfile::tempdir().expect("a folder");
+        let trusted = folder.path().join("ca.pem");
+        let mut again = Command::new(std::env::current_exe().expect("this program"));
+        again.args(["--exact", std::thread::current().name().expect("the test's name"), "--include-ignored"]);
+        let ended = again.env("TRINE_TEST_TRUSTED", &trusted).env("SSL_CERT_FILE", &trusted).output().expect("a run");
+        let printed = String::from_utf8_lossy(&ended.stdout);
+        return assert!(printed.contains("ok. 1 passed"), "{printed}");
+    };
+    let stranger = rcgen::generate_simple_self_signed(vec!["other".to_owned()]).expect("a certificate").cert.pem();
+    std::fs::write(&trusted, stranger).expect("the file is written");
+    let (_redis, port, pem) = start_with_tls();
+    let server = Server::new(&format!("rediss://localhost:{port}/0"), CLUSTER, None).expect("a URL");
+    let is_refused = async || server.scan("").await.is_err_and(|error| error.to_string().contains("certificate"));
+    let started = async {
+        while !is_refused().await {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(60), started).await.expect("Redis starts, and is not trusted");
+
+    std::fs::write(&trusted, pem).expect("the file is written");
+    server.scan("").await.expect("a connection");
+}
+
+#[tokio::test]
+#[ignore = "needs redis-server"]
 async fn a_scan_finds_the_keys_with_its_prefix_and_takes_the_prefix_as_text() {
     let redis = Redis::start();
     let _listens = redis.connect().await;
