@@ -17,6 +17,8 @@ const PURGE_DELAY_MS: c_long = 100;
 fn main() -> ExitCode {
     if env::var_os("MIMALLOC_PURGE_DELAY").is_none() {
         mimalloc::option_set(mimalloc::sys::mi_option_purge_delay, PURGE_DELAY_MS);
+        // The allocator would wait a multiple of that delay for most of its memory.
+        mimalloc::option_set(mimalloc::sys::mi_option_arena_purge_mult, 1);
     }
     trine::cli::main()
 }

@@ -6,7 +6,16 @@ use std::path::Path;
 use std::process::Command;
 
 /// The functions of the allocator that Rust calls for memory.
-const ALLOCATE: [&str; 3] = ["mi_malloc_aligned", "mi_zalloc_aligned", "mi_realloc_aligned"];
+const ALLOCATE: [&str; 8] = [
+    "mi_wmalloc_small",
+    "mi_wzalloc_small",
+    "mi_malloc",
+    "mi_zalloc",
+    "mi_realloc",
+    "mi_malloc_aligned",
+    "mi_zalloc_aligned",
+    "mi_realloc_aligned",
+];
 
 /// What the counted rounds of a row have taken together.
 #[derive(Debug, Default, PartialEq, Eq)]
