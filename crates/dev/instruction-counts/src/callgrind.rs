@@ -28,7 +28,7 @@ pub(crate) struct Profile {
 /// Leaves the profile in a file.
 pub(crate) fn run(row: &str, file: &Path) -> Result<Profile, Box<dyn Error>> {
     let mut command = Command::new("valgrind");
-    command.args(["--tool=callgrind", "--quiet", "--toggle-collect=*Cluster::counted", "--dump-instr=yes"]);
+    command.args(["--tool=callgrind", "--quiet", "--toggle-collect=*Cluster>::counted", "--dump-instr=yes"]);
     command.args(["--dump-line=no", "--compress-strings=no", "--compress-pos=no"]);
     command.arg(format!("--callgrind-out-file={}", file.display())).arg(std::env::current_exe()?).args(["run", row]);
     // The allocator would read the clock to decide when it returns memory.
