@@ -21,7 +21,7 @@ export const jobKey = ({ queue, id }) => `${id} ${queue}`;
 
 /**
  * "Job 351" for a task, and "Message 351" for anything else.
- * @param {{ id: number, task?: string }} job
+ * @param {{ id: number | string, task?: string }} job
  */
 export const jobName = ({ id, task }) => `${task ? "Job" : "Message"} ${id}`;
 

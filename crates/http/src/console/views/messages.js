@@ -179,12 +179,10 @@ function columns(queue, state, passedMs) {
   return [
     {
       title: "Id",
-      cell: (message) =>
-        h(
-          "a.row",
-          { href: href(["queues", queueOf(message), message.id]), "aria-label": jobName(message) },
-          partitionName(String(message.id), message.partition),
-        ),
+      cell: (message) => {
+        const id = partitionName(String(message.id), message.partition);
+        return h("a.row", { href: href(["queues", queueOf(message), message.id]), "aria-label": jobName({ id, task: message.task }) }, id);
+      },
     },
     {
       title: "Body",
