@@ -70,7 +70,10 @@ impl BarrierChecker {
         // A leader drops a node's cancellation if the client has asked elsewhere. No rule of a level decides that, and a
         // cancellation that enters the log is checked above.
         let is_result = |response: &Response| !matches!(response, Response::Cancel(_));
-        let is_served = |message: &GroupMessage| matches!(message, GroupMessage::Answer(it) if it.result.as_ref().is_ok_and(is_result));
+        let is_served = |message: &GroupMessage| {
+            let GroupMessage::Answer(answer) = message else { return false };
+            answer.result.as_ref().is_ok_and(is_result)
+        };
         if effects.send.iter().any(|(_, message)| is_served(message)) {
             return Err(format!("{group}: {} answers a request at level {level}", raft.id()));
         }
