@@ -281,6 +281,27 @@ class Schedules(WithSchedules):
         await self.start(self.program(), prune_schedules=True)
         self.assertEqual(await self.stored(), [("by hand", "a", OLD, False), ("nightly", "a", OLD, False)])
 
+    async def test_a_program_without_a_name_prunes_only_in_its_own_queues(self) -> None:
+        stopped = await self.start(self.unnamed("b"))
+        await self.stop(stopped)
+        other_program = trine.Trine(self.new().caller)
+        other_program.task(queue=f"{self.tag}a", name="other")(lambda: None)
+        await self.start(other_program)
+        await self.start(other_program, prune_schedules=True)
+        self.assertEqual(await self.queues(), ["b"])
+        self.assertNotIn("a schedule has left the code and still sends", self.events)
+
+        next_version = trine.Trine(self.new().caller)
+        next_version.task(queue=f"{self.tag}b", name="other")(lambda: None)
+        await self.start(next_version, prune_schedules=True)
+        self.assertEqual(await self.queues(), [])
+
+    async def test_a_program_with_a_name_prunes_in_a_queue_that_it_has_left(self) -> None:
+        old = await self.start(self.program(queue="b", name="former"))
+        await self.stop(old)
+        await self.start(self.program(), prune_schedules=True)
+        self.assertEqual(await self.queues(), ["a"])
+
     async def test_each_instant_runs_once_with_several_workers(self) -> None:
         instants: list[int] = []
 

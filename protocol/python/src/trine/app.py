@@ -84,6 +84,11 @@ class Program:
     def is_named(self) -> bool:
         return bool(self._name)
 
+    @property
+    def queues(self) -> set[str]:
+        """The queues in which it has a task."""
+        return {task.settings.queue for task in self.tasks.values()}
+
     def source(self, function: Callable[..., object] | None) -> str:
         """Names the program in its schedules: as `connect` says, or else by the top-level package of a task."""
         if self._name:

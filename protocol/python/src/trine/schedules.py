@@ -232,12 +232,21 @@ class Schedules:
         return True
 
     async def stale(self) -> Sequence[wire.ScheduleLine]:
-        """The schedules that a `t.cron` of this program once made, and that neither this code nor a running worker has."""
+        """The schedules that a `t.cron` of this program once made, and that neither this code nor a running worker has.
+
+        Without the `program` of `connect`, only the queues in which this program has a task count.
+        """
         sources = {self._program.source(task.function) for task in self._program.tasks.values()}
         sources.add(self._program.source(None))
         in_code = {(own.queue, own.name) for own in self._program.crons.values()}
+        lines = await self.list()
+        if not self._program.is_named:
+            # Another program may have the same package, and so the same source. While its workers are stopped, only their queue tells
+            # its schedules from those that have left this code.
+            own_queues = self._program.queues
+            lines = [line for line in lines if line.queue in own_queues]
         found = []
-        for line in await self.list():
+        for line in lines:
             if line.source and line.source in sources and not line.foreign and (line.queue, line.schedule) not in in_code:
                 defined = await stored(self._caller, line.queue, line.schedule)
                 if defined and not await is_held(self._caller, defined):

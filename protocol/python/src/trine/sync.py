@@ -1056,7 +1056,10 @@ class Schedules(Twin):
         return answer
 
     def stale(self) -> Sequence[wire.ScheduleLine]:
-        """The schedules that a `t.cron` of this program once made, and that neither this code nor a running worker has."""
+        """The schedules that a `t.cron` of this program once made, and that neither this code nor a running worker has.
+
+        Without the `program` of `connect`, only the queues in which this program has a task count.
+        """
         answer: Sequence[wire.ScheduleLine] = self._wait(self._it.stale())
         return answer
 

@@ -59,7 +59,7 @@ class Crons:
         self._is_first: dict[str, bool] = {}
         # The names of the schedules that this worker has seen in their own queue.
         self._established: set[str] = set()
-        self._served_queues = {task.settings.queue for task in t.program.tasks.values()}
+        self._served_queues = t.program.queues
         self._has_started = False
         self._logged: set[tuple[str, ...]] = set()
 
