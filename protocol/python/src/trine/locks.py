@@ -20,7 +20,7 @@ from . import wire
 from ._cache.ephemeral import EphemeralKey
 from ._client.client import Caller
 from ._client.routes import FAILOVER_WAIT_S_MAX
-from ._leases.guards import Guard
+from ._leases.guards import Guard, note_acquired
 from ._leases.hold import Duration, Hold, ms, owner
 from ._leases.scope import Scope, Scoped, scope_of
 from ._runtime.clock import lease_time
@@ -300,7 +300,7 @@ class Lock(Scoped[Held]):
             await asyncio.sleep(FAILOVER_WAIT_S_MAX)
 
     async def _take(self, scope: Scope, body: asyncio.Task[Any] | None = None) -> Held:
-        """Acquires the lock and starts its renewal. `body` is the task to cancel if it is lost."""
+        """Acquires the lock and starts its renewal. `body` is the task to cancel if it is lost, and None without a block."""
         acquire = self._acquire
         if not acquire.client:
             acquire = acquire._replace(client=f"{self._caller.name}/{owner()}")
@@ -327,6 +327,8 @@ class Lock(Scoped[Held]):
                     await held.release()
                 raise
         hold.start(body)
+        if body is None:
+            note_acquired(held)
         return held
 
     async def __aenter__(self) -> Held:

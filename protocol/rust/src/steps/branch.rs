@@ -8,6 +8,7 @@ use std::future::pending;
 use std::sync::{Mutex, MutexGuard};
 
 use tokio::sync::Notify;
+use trine_protocol::client::lock::HeldLocks;
 use trine_protocol::queue::{StepKind, StepName};
 
 use super::all::Abandonment;
@@ -38,6 +39,8 @@ pub(crate) struct BranchState {
     changed: Notify,
     /// False for the handler itself.
     pub(super) is_child: bool,
+    /// The locks that it has acquired, or has got from the branch around it or from those that it has started.
+    pub(super) locks: HeldLocks,
 }
 
 #[derive(Default)]
@@ -108,7 +111,9 @@ impl BranchState {
         let own = self.facts();
         let facts =
             Facts { unhandled: own.unhandled.clone(), abandonments: own.abandonments.clone(), ..Facts::default() };
-        Self { facts: Mutex::new(facts), changed: Notify::new(), is_child: true }
+        let locks = HeldLocks::default();
+        locks.include(&self.locks);
+        Self { facts: Mutex::new(facts), changed: Notify::new(), is_child: true, locks }
     }
 
     pub(super) fn facts(&self) -> MutexGuard<'_, Facts> {
@@ -140,7 +145,7 @@ impl BranchState {
     pub(super) async fn run<T>(&self, code: impl Future<Output = T>) -> Option<T> {
         let output = tokio::select! {
             biased;
-            output = code => Some(output),
+            output = self.locks.track(code) => Some(output),
             () = self.until(|facts| !facts.halts.is_empty() && facts.running == 0) => None,
         };
         output.filter(|_| self.facts().halts.is_empty())

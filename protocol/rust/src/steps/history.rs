@@ -36,6 +36,11 @@ impl StoredSteps {
         lock(&self.entries).get(&key_of(step)).cloned().unwrap_or_default()
     }
 
+    /// Whether this run or an earlier one has begun the step.
+    pub(super) fn contains(&self, step: &StepName) -> bool {
+        lock(&self.entries).contains_key(&key_of(step))
+    }
+
     /// Counts a step that is about to begin. Returns false if the job has too many.
     pub(super) fn reserve(&self, step: &StepName) -> bool {
         let mut entries = lock(&self.entries);

@@ -270,6 +270,8 @@ impl Job {
 
     /// A step that lets time pass without a worker. The handler is dropped, and later runs again from its start.
     ///
+    /// That would release a lock whose guard the handler has. So the attempt fails instead, and the step does not begin.
+    ///
     /// # Errors
     /// If this is inside a step.
     pub async fn sleep(&mut self, name: &str, time: Duration) -> Result<(), Error> {
@@ -455,6 +457,11 @@ impl Job {
             if lock(&steps.state).ending.is_some() { Err(Halt::Ended) } else { Ok(()) }
         };
         let checked_work = async {
+            // The refusal comes before the wait is stored. Otherwise the next attempt could find it over, and go on.
+            let is_new_wait = step.kind != StepKind::Run && !history.contains(step);
+            if is_new_wait {
+                self.check_no_lock(step)?;
+            }
             if !history.reserve(step) {
                 let why = format!("step '{}' is beyond the {STEPS_MAX} steps of a job: go on in a new job", step.name);
                 return Err(steps.end(Outcome::Rejected(Fault::new(why))));
@@ -474,6 +481,14 @@ impl Job {
         history.edit(step, |entry| entry.step.clone_from(&line));
         lock(&steps.state).has_renewed_attempts |= step.kind == StepKind::Run;
         line
+    }
+
+    /// Refuses a wait under a lock. The run would end, and the next one go on under another grant.
+    fn check_no_lock(&self, step: &StepName) -> Result<(), Halt> {
+        let Some(lock) = self.branch.locks.newest() else { return Ok(()) };
+        let what = format!("step '{}' would release lock '{lock}', because a job that waits holds no lock", step.name);
+        let choices = "release the lock before this step, or give the jobs an ordering key";
+        Err(self.attempt.steps.fail(format!("{what}: {choices}")))
     }
 
     /// The work is done, so the handler must not take a value of another type for a failure.

@@ -53,6 +53,8 @@ impl Job {
             let code = start(Job { attempt: self.attempt.clone(), branch: state.clone() });
             running.push(async move {
                 let output = state.run(code).await;
+                // A branch may return its guard. The branches beside it have their own records, so they may still wait.
+                self.branch.locks.include(&state.locks);
                 let snooze = output.as_ref().and_then(|result| result.as_ref().err()?.snooze_delay());
                 let output = output.filter(|_| snooze.is_none());
                 Ran { label, output, snooze, facts: std::mem::take(&mut *state.facts()) }

@@ -5,6 +5,7 @@ mod compensation;
 mod endings;
 mod history;
 mod json;
+mod locks;
 mod outbox;
 mod page;
 mod permissions;

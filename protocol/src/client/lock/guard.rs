@@ -10,8 +10,8 @@ use tokio::sync::{OwnedRwLockReadGuard, oneshot, watch};
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
-use super::DRIFT_PER_MILLE;
 use super::unreleased::{self, Grant};
+use super::{DRIFT_PER_MILLE, HeldLocks};
 use crate::client::call::Call;
 use crate::client::clock::LeaseTime;
 use crate::client::ephemeral::HeldKey;
@@ -50,7 +50,7 @@ pub struct Guard {
 
 /// Stands for the guard's *entries* into the lock: the acquire and each reentry. It releases those that are left once
 /// the guard is dropped and its last reentry or release has been answered.
-struct Entries {
+pub(super) struct Entries {
     held: Arc<Held>,
     grant: Arc<Grant>,
 }
@@ -83,6 +83,19 @@ impl State {
 fn deadline(after: LeaseTime, lease: Duration) -> LeaseTime {
     let drift = lease * DRIFT_PER_MILLE / 1_000 + Duration::from_millis(1);
     after + lease.saturating_sub(drift)
+}
+
+impl Entries {
+    pub(super) fn lock_name(&self) -> &str {
+        &self.held.acquire.lock
+    }
+
+    /// Whether a program still relies on the lock. The entries outlive a dropped guard while its release is under way.
+    pub(super) fn is_held(&self) -> bool {
+        let has_guard = !self.grant.is_given_up.load(Ordering::Relaxed);
+        let is_inside = self.grant.inside.load(Ordering::Relaxed) > 0;
+        has_guard && is_inside && self.held.why_lost().is_none()
+    }
 }
 
 impl Held {
@@ -194,6 +207,7 @@ impl Guard {
             held.client.shared.unreleased.insert(&grant);
         }
         let entries = Arc::new(Entries { held: held.clone(), grant });
+        HeldLocks::note(&entries);
         Self { held, renewal: Mutex::new(renewal), entries, key: None }
     }
 

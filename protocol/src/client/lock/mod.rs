@@ -30,6 +30,7 @@
 
 mod election;
 mod guard;
+mod held_locks;
 mod unreleased;
 
 use std::time::Duration;
@@ -47,6 +48,7 @@ use crate::lock::{Acquire, HoldAtLeast, Mode, Renew};
 
 pub use election::{Election, Observer};
 pub use guard::{Guard, Lost};
+pub use held_locks::HeldLocks;
 pub(super) use unreleased::Unreleased;
 
 /// Part of a lease that the holder does not rely on, in thousandths. Two clocks drift apart by less than that.

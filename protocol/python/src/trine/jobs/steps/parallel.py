@@ -24,6 +24,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any, NoReturn
 
+from ..._leases.guards import Acquired, begin_branch, note_acquired
 from ..endings import Snooze
 from .control import BRANCH, Branch, Halt, Why, is_suspension, weakly
 from .history import Key
@@ -37,6 +38,8 @@ class BranchResult:
     branch: Branch
     value: Any = None
     error: Exception | None = None
+    acquired: Sequence[Acquired] = ()
+    """The locks that it has taken without a block."""
 
     @property
     def snooze(self) -> Snooze | None:
@@ -135,6 +138,7 @@ class Parallel:
         result = BranchResult(branch)
         self._results.append(result)
         previous = BRANCH.set((self._control, branch))
+        guard = begin_branch()
         try:
             yield result
         except Exception as error:  # noqa: BLE001 - `_join` raises it
@@ -146,6 +150,8 @@ class Parallel:
             if not is_suspension(error) and not branch.halts:
                 raise
         finally:
+            result.acquired = guard.acquired
+            guard.end()
             BRANCH.reset(previous)
 
     async def _run(self, branches: Sequence[Any]) -> None:
@@ -161,12 +167,20 @@ class Parallel:
         for raised in await asyncio.gather(*map(run, branches), return_exceptions=True):
             if raised:
                 raise raised
+        self._pass_locks_to_outer()
         await self._steps.order.idle()
 
     def _run_here(self, branches: Sequence[Any]) -> None:
         for branch in branches:
             with self._new_branch(self._outer.task) as result:
                 result.value = branch()
+        self._pass_locks_to_outer()
+
+    def _pass_locks_to_outer(self) -> None:
+        """A branch may return a lock that it has acquired. The outer branch then holds it, and must not wait either."""
+        for result in self._results:
+            for lock in result.acquired:
+                note_acquired(lock)
 
     async def _choose_winner(self, labels: Sequence[str]) -> str:
         """Stores the label of the branch that has ended first, and drops the other results. Suspends if there is no winner yet."""

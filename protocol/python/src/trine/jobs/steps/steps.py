@@ -314,8 +314,8 @@ class Steps:
             # The refusal comes before the wait is stored. Otherwise the next attempt could find it over, and go on.
             if key not in history.lines and (lock := lock_of_task()):
                 raise RuntimeError(
-                    f"step '{key.name}' would release lock '{lock}' in the middle of its block, because a job that waits holds no lock: "
-                    "end the block before this step, or give the jobs an ordering key"
+                    f"step '{key.name}' would release lock '{lock}', because a job that waits holds no lock: "
+                    "release the lock before this step, or give the jobs an ordering key"
                 )
             is_parallel = branch is not control.root
             if is_parallel and history.is_abandoned(key, self.repeats.get(key, 0) + 1):
