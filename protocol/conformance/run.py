@@ -9,6 +9,7 @@ from __future__ import annotations
 import argparse
 import asyncio
 import itertools
+import math
 import signal
 import sys
 import time
@@ -169,6 +170,12 @@ class Play:
                     getattr(self._nodes, verb)(host)
             case "lose", _:
                 self._proxy.to_lose.append((what, self._queue))
+            case "leaderless", "group":
+                self._proxy.leaderless[f"{self._queue}-away"] = math.inf
+            case "leaderless", "node":
+                self._proxy.leaderless[f"{self._queue}-near"] = 1
+            case "restore", "group":
+                del self._proxy.leaderless[f"{self._queue}-away"]
             case "keep", "requests":
                 self._proxy.kept.append(self._queue)
             case "shift", "tokens":

@@ -168,7 +168,9 @@ func (a *attempt) run() outcome {
 	a.interrupt = interrupt
 	stopWatchingGrace := context.AfterFunc(a.in.working, func() { interrupt(ErrStopping) })
 	defer stopWatchingGrace()
+	timesAwayBefore := 0
 	if limit := a.handler.timeout; limit > 0 {
+		timesAwayBefore = a.in.client.timesGroupAway()
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeoutCause(ctx, limit, fmt.Errorf("%w: its timeout is %v", ErrTimeout, limit))
 		defer cancel()
@@ -177,8 +179,12 @@ func (a *attempt) run() outcome {
 	a.ctx = ctx
 	ended := a.awaitHandler(leaseContext{ctx, a.lease}, body)
 	ended.err = a.finalError(ctx, ended.err)
-	if isTimeout := errors.Is(ended.err, ErrTimeout) && !isRejection(ended.err); isTimeout && a.hasMetOutage() {
-		ended.err = outageError{ended.err}
+	if isTimeout := errors.Is(ended.err, ErrTimeout) && !isRejection(ended.err); isTimeout {
+		// The handler may have spent its time waiting for the cluster, or for one of its groups.
+		wasGroupAway := a.handler.timeout > 0 && a.in.client.timesGroupAway() > timesAwayBefore
+		if wasGroupAway || a.hasMetOutage() {
+			ended.err = outageError{ended.err}
+		}
 	}
 	return ended
 }

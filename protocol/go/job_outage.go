@@ -8,6 +8,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"sync"
 	"time"
 )
 
@@ -52,14 +53,39 @@ func (c *Client) sharesAddressWith(other *Client) bool {
 	})
 }
 
+// groupsAway counts how often the calls of this process have found a group without a leader, by the addresses of their
+// clients. A handler may wait for such a group with another client than the worker's.
+var groupsAway = struct {
+	sync.Mutex
+	byURL map[string]int
+}{byURL: map[string]int{}}
+
+func (c *Client) noteGroupAway() {
+	groupsAway.Lock()
+	defer groupsAway.Unlock()
+	for _, n := range c.nodes {
+		groupsAway.byURL[n.url]++
+	}
+}
+
+// timesGroupAway returns a number that grows while any call waits for a group of this client's cluster that is away.
+func (c *Client) timesGroupAway() int {
+	groupsAway.Lock()
+	defer groupsAway.Unlock()
+	times := 0
+	for _, n := range c.nodes {
+		times += groupsAway.byURL[n.url]
+	}
+	return times
+}
+
 // An outageError is a snooze that keeps its cause for the log.
 type outageError struct{ cause error }
 
 func (o outageError) Error() string   { return o.cause.Error() }
 func (o outageError) Unwrap() []error { return []error{snooze(outageSnooze), o.cause} }
 
-// hasMetOutage tells whether the cluster was away during the attempt, or is now. The handler may then have spent its
-// time waiting for it.
+// hasMetOutage tells whether the job's own group was away during the attempt, or is now.
 func (a *attempt) hasMetOutage() bool {
 	if a.lease.wasLate.Load() {
 		return true

@@ -144,6 +144,8 @@ func (p player) act(ctx context.Context, o order) (_ any, err error) {
 		}
 	case "send":
 		_, err = task[any](o.Queue, o.Task).Send(ctx, client, o.Arg, nil)
+	case "lock":
+		err = client.WithLock(ctx, o.Lock, nil, func(context.Context, *trine.Lock) error { return nil })
 	case "snooze":
 		err = trine.Snooze(millis(o.Ms))
 	default:

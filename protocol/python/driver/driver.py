@@ -132,6 +132,9 @@ async def perform(job: trine.Job, act: Fields, tell: Callable[..., None]) -> Any
             tell(event="added", sum=await t.cache.add(act["key"], if_delivery=job))
         case "send":
             await tasks(act["queue"])[act["task"]].send(act["arg"])
+        case "lock":
+            async with t.lock(act["lock"]):
+                pass
         case "snooze":
             raise trine.Snooze(act["ms"] / 1000)
         case _:

@@ -85,6 +85,12 @@ class Process(WithWorkers):
         assert job
         self.assertEqual(job.attempt, 1)
 
+    async def test_the_supervisor_knows_that_a_thread_has_timed_out_in_an_outage(self) -> None:
+        queue = self.t.queue(self.queue)
+        sent = await queue.send({"task": "wait", "args": [], "kwargs": {}})
+        await self.start(program="tests.leaderless:t")
+        self.assertEqual(await queue.result(sent, timeout=60), 2)
+
     async def interrupt(self, how: signal.Signals) -> tuple[asyncio.subprocess.Process, int, trine.Sent]:
         """Signals a worker and its supervisor after page 2 of 5, and lets another one finish the job."""
         queue = self.t.queue(self.queue)

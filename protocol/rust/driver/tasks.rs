@@ -72,6 +72,7 @@ enum Act {
     Reject { text: String },
     Add { key: String },
     Send { queue: String, task: String, arg: Value },
+    Lock { lock: String },
     Snooze { ms: u64 },
     Step { name: String, acts: Option<Vec<Act>>, attempts: Option<u32> },
     IsLast,
@@ -213,6 +214,10 @@ fn perform<'a>(job: &'a Job, label: &'a str, act: Act) -> Performing<'a> {
                 tell(job, label, json!({"event": "added", "sum": done.sum}));
             }
             Act::Send { queue, task, arg } => drop(named(&task, &queue).send(job.client(), &arg).await?),
+            Act::Lock { lock } => {
+                let guard = job.client().lock(&lock).acquire().await?;
+                guard.release().await?;
+            }
             Act::Snooze { ms } => return Err(Failure::snooze(Duration::from_millis(ms))),
             Act::IsLast => {
                 let is_last = job.is_last_attempt();

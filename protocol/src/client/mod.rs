@@ -440,6 +440,12 @@ impl Client {
         self.shared.calls_lost_to_outages.load(std::sync::atomic::Ordering::Relaxed)
     }
 
+    /// A number that grows while any call of this client or its clones waits for a group that has no leader. An ordinary election
+    /// does not count.
+    pub fn times_group_away(&self) -> u64 {
+        self.shared.times_group_away.load(std::sync::atomic::Ordering::Relaxed)
+    }
+
     /// The mapping from names to the groups of this cluster.
     pub fn ring(&self) -> &Ring {
         self.shared.ring().expect("a client is connected once before anybody has it")

@@ -122,6 +122,7 @@ const ACTS = {
   async send(_, { queue, task, arg }) {
     await sender(queue, task).send(arg);
   },
+  lock: (job, { lock }) => trine.withLock(lock, () => {}, { signal: job.signal }),
   snooze(_, { ms }) {
     throw new Snooze(ms);
   },

@@ -79,6 +79,7 @@ pub(super) async fn work(intake: Arc<Intake>, queue: String, delivery: Delivery,
         stuck: None,
     };
 
+    let times_away_before = intake.service.client_of_handlers.times_group_away();
     let confirmed = lease.confirm().await;
     // The renewals go on until the report has arrived, so that an outage does not make it too late.
     let mut renewing = pin!(lease.keep());
@@ -93,8 +94,10 @@ pub(super) async fn work(intake: Arc<Intake>, queue: String, delivery: Delivery,
         });
         work.run(loss).await
     };
-    // The handler may have spent its time waiting for the cluster.
-    if work.has_timed_out && matches!(outcome, Outcome::Failed(_)) && Box::pin(first_lease.has_met_outage()).await {
+    // The handler may have spent its time waiting for the cluster, or for one of its groups.
+    let has_failed_by_timeout = work.has_timed_out && matches!(outcome, Outcome::Failed(_));
+    let was_group_away = intake.service.client_of_handlers.times_group_away() > times_away_before;
+    if has_failed_by_timeout && (was_group_away || Box::pin(first_lease.has_met_outage()).await) {
         let (queue, job) = (&receipt.queue, receipt.receipt.id);
         tracing::warn!(queue, job, "a job has timed out in an outage, and goes back without using an attempt");
         outcome = Outcome::GIVEN_BACK;

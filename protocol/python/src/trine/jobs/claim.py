@@ -72,7 +72,7 @@ class Claim:
         self.is_cancelled = False
         # The worker has stopped the function, for its timeout, its loss or a shutdown.
         self.is_interrupted = False
-        # No node has served a request about this delivery before its deadline.
+        # No node has served a request about this delivery before its deadline, or the function has timed out after a group was away.
         self.has_met_outage = False
         self._task: weakref.ref[asyncio.Task[Any]] | None = None
         # Set by the first step. The job owns them: a cycle of references would keep its body until the garbage collector runs.

@@ -21,6 +21,7 @@ import math
 from typing import TYPE_CHECKING, Any
 
 from .. import wire
+from .._client.call import times_group_away
 from .._client.phrases import unknown_task_reason
 from .._leases.guards import unguarded
 from .._leases.hold import Duration
@@ -291,7 +292,8 @@ class Attempt:
 
         timer = None
         if self._timeout_s is not None:
-            timer = self._clock.call_later(self._timeout_s, self._on_timeout)
+            times_away_before = times_group_away(job.claim.caller.endpoints)
+            timer = self._clock.call_later(self._timeout_s, functools.partial(self._on_timeout, times_away_before))
         execution.start(is_async=task.is_async)
         verdict = await execution.verdict
         self.verdict = verdict
@@ -399,8 +401,15 @@ class Attempt:
     def _job_for(self, task: Task[Any, Any, Any]) -> Job | SyncJob:
         return self.job if task.definition.awaits else SyncJob(self.job, self._pool.portal)
 
-    def _on_timeout(self) -> None:
+    def _on_timeout(self, times_away_before: int) -> None:
         assert self._execution and self._timeout_s is not None
+        claim = self.job.claim
+        # The function may have spent its time waiting for another group than the job's, which the renewals do not notice.
+        if times_group_away(claim.caller.endpoints) > times_away_before:
+            claim.has_met_outage = True
+        # The process may end with its function, and the supervisor then reports the timeout.
+        if claim.has_met_outage:
+            self._pool.journal.note_outage(self.journal_slot)
         text, frames = timeout_reason(self._timeout_s), list(self._execution.frames())
         verdict = Verdict(State.OVERDUE, with_frames(text, frames), traceback=traceback_at(text, frames))
         if self._execution.interrupt(verdict):

@@ -28,6 +28,7 @@ from ..jobs.reasons import cut
 TASK_BYTES_MAX = 256
 SLOT_BYTES = 1280
 # The offsets of the fields, after the byte of the state.
+_OUTAGE_AT = 1
 _BEGUN_AT = 8
 _RENEWAL_AT = 16
 _REASON_AT = 40
@@ -87,6 +88,7 @@ class Record(NamedTuple):
     begun: float
     renewed: float
     reason: str
+    has_met_outage: bool
 
     @property
     def may_be_stuck(self) -> bool:
@@ -108,6 +110,7 @@ class Journal:
     def enter(self, slot: int, entry: Entry, state: State = State.TAKEN) -> None:
         start = slot * SLOT_BYTES
         self._write(start + _ENTRY_AT, self._pack(entry))
+        self._memory[start + _OUTAGE_AT] = False
         self._memory[start] = state
 
     def begin(self, slot: int, now: float) -> None:
@@ -122,6 +125,9 @@ class Journal:
         else:
             _LENGTH.pack_into(self._memory, start + _REASON_AT, 0)
         self._memory[start] = state
+
+    def note_outage(self, slot: int) -> None:
+        self._memory[slot * SLOT_BYTES + _OUTAGE_AT] = True
 
     def note_renewal(self, slot: int, entry: Entry, sent: float) -> None:
         _RENEWAL.pack_into(self._memory, slot * SLOT_BYTES + _RENEWAL_AT, entry.id, entry.token, sent)
@@ -147,7 +153,7 @@ class Journal:
             entry = Entry._make(unpack(_read(copy, _ENTRY_AT)))  # type: ignore[arg-type]
             (begun,) = _BEGUN.unpack_from(copy, _BEGUN_AT)
             reason = _read(copy, _REASON_AT).decode(errors="replace")
-            yield Record(slot, State(copy[0]), entry, begun, self.renewed(slot, entry), reason)
+            yield Record(slot, State(copy[0]), entry, begun, self.renewed(slot, entry), reason, bool(copy[_OUTAGE_AT]))
 
     def close(self) -> None:
         self._memory.close()

@@ -228,6 +228,7 @@ class Keeper:
     async def _report(self, record: Record, verdict: Verdict) -> None:
         entry = record.entry
         job = self._job(entry._replace(taken=record.renewed))
+        job.claim.has_met_outage = record.has_met_outage
         # The hooks need the body, which is not in the journal. It is read first, because a dead job may move to another queue at once.
         message = None
         may_die = verdict.state not in (State.DONE, State.UNFINISHED)
