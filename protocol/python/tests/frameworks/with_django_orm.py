@@ -1,4 +1,4 @@
-"""Django's ORM: tasks whose threads keep their connections, and cached functions that a transaction invalidates."""
+"""Django's ORM: tasks whose threads keep their connections, and cached functions in and around a transaction."""
 
 from __future__ import annotations
 
@@ -8,17 +8,24 @@ import tempfile
 import threading
 import unittest
 import uuid
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from unittest import mock
 
 import django.conf  # type: ignore[import-untyped]
 import django.db  # type: ignore[import-untyped]
+import django.db.backends.signals  # type: ignore[import-untyped]
 import django.db.models  # type: ignore[import-untyped]
 import django.db.transaction  # type: ignore[import-untyped]
+import django.test  # type: ignore[import-untyped]
 from asgiref.sync import sync_to_async
+from django.db.backends.sqlite3.base import DatabaseWrapper  # type: ignore[import-untyped]
+from django.db.transaction import atomic
 from django.utils.functional import SimpleLazyObject  # type: ignore[import-untyped]
 
 import trine.sync
+from trine._cache import uncommitted_rows
+from trine.django import TrineCache
 from trine.transactions import NotSent
 from trine.worker import Worker
 
@@ -171,3 +178,147 @@ class Invalidations(unittest.TestCase):
             self.users.cursor().execute("update users set name = 'Bob'")
             self.name.invalidate()
             self.assertEqual(self.name(), "Bob")
+
+
+@needs_nodes
+class UncommittedRows(unittest.TestCase):
+    """Each test runs for every way to cache a function's result. This class has SQLite, and its subclasses other databases."""
+
+    def database(self) -> dict[str, object]:
+        folder = tempfile.TemporaryDirectory()
+        self.addCleanup(folder.cleanup)
+        return {"ENGINE": "django.db.backends.sqlite3", "NAME": f"{folder.name}/db"}
+
+    def setUp(self) -> None:
+        if not django.conf.settings.configured:
+            django.conf.settings.configure()
+        self.connections = django.db.ConnectionHandler({"default": self.database()})
+        self.addCleanup(self.connections.close_all)
+        for target in ("django.db.connections", "django.db.transaction.connections"):
+            patch = mock.patch(target, self.connections)
+            patch.start()
+            self.addCleanup(patch.stop)
+        self.table = f"users_{uuid.uuid4().hex}"
+        self.connections["default"].cursor().execute(f"create table {self.table} as select 'Ann' as name")
+        self.t = trine.sync.connect(ADDRESSES)
+        self.addCleanup(self.t.close)
+        self.backend = TrineCache(ADDRESSES, {})
+        self.queries = 0
+
+    def query(self) -> str:
+        self.queries += 1
+        with self.connections["default"].cursor() as cursor:
+            cursor.execute(f"select name from {self.table}")
+            return str(cursor.fetchone()[0])
+
+    def rename(self) -> None:
+        self.connections["default"].cursor().execute(f"update {self.table} set name = 'Bob'")
+
+    def check_each(self, check: Callable[[Callable[[], str]], None], compute: Callable[[], str] | None = None) -> None:
+        key = uuid.uuid4().hex
+
+        def name() -> str:
+            return (compute or self.query)()
+
+        # A lease that was kept would outlast the test's patience.
+        readers: dict[str, Callable[[], str]] = {
+            "cached": self.t.cached(f"cached:{key}", lease=300)(name),
+            "get_or_fill": lambda: self.t.cache.get_or_fill(f"filled:{key}", name, lease=300).decode(),
+            "get_or_set": lambda: str(self.backend.get_or_set(key, name)),
+        }
+        for way, read in readers.items():
+            self.connections["default"].cursor().execute(f"update {self.table} set name = 'Ann'")
+            # By default, Django has a new connection for each request.
+            self.connections.close_all()
+            self.queries = 0
+            with self.subTest(way):
+                check(read)
+
+    def test_a_rollback_leaves_no_result_behind(self) -> None:
+        def check(read: Callable[[], str]) -> None:
+            with atomic():
+                self.rename()
+                self.assertEqual([read(), read()], ["Bob", "Bob"])
+                django.db.transaction.set_rollback(True)
+            self.assertEqual(read(), "Ann")
+
+        self.check_each(check)
+
+    def test_nor_does_one_of_a_write_that_the_function_has_made_itself(self) -> None:
+        def rename_at_first() -> str:
+            if not self.queries:
+                self.rename()
+            return self.query()
+
+        def check(read: Callable[[], str]) -> None:
+            with atomic():
+                self.assertEqual(read(), "Bob")
+                django.db.transaction.set_rollback(True)
+            self.assertEqual(read(), "Ann")
+
+        self.check_each(check, rename_at_first)
+
+    def test_another_caller_neither_sees_the_row_nor_waits_for_the_commit(self) -> None:
+        def check(read: Callable[[], str]) -> None:
+            with ThreadPoolExecutor(1) as other, atomic():
+                self.rename()
+                self.assertEqual(read(), "Bob")
+                seen = other.submit(read)
+                other.submit(self.connections.close_all)
+                self.assertEqual(seen.result(timeout=30), "Ann")
+
+        self.check_each(check)
+
+    def test_a_transaction_that_only_reads_stores_its_result(self) -> None:
+        def check(read: Callable[[], str]) -> None:
+            # With some databases, the first transaction of a connection that asks is not known from its start.
+            for _ in range(2):
+                with atomic():
+                    self.assertEqual(read(), "Ann")
+            queries_before = self.queries
+            self.assertEqual((read(), self.queries), ("Ann", queries_before))
+
+        self.check_each(check)
+
+    def test_the_transaction_around_a_test_of_django_does_not_count(self) -> None:
+        def check(read: Callable[[], str]) -> None:
+            blocks = django.test.TestCase._enter_atomics()
+            try:
+                self.rename()
+                self.assertEqual((read(), read(), self.queries), ("Bob", "Bob", 1))
+            finally:
+                django.test.TestCase._rollback_atomics(blocks)
+
+        with mock.patch("django.test.testcases.connections", self.connections):
+            self.check_each(check)
+
+    def test_a_plain_default_is_stored_like_any_value(self) -> None:
+        key = uuid.uuid4().hex
+        with atomic():
+            self.rename()
+            self.backend.get_or_set(key, 0)
+            self.assertEqual(self.backend.incr(key), 1)
+
+
+class UncommittedRowsOfOtherDatabases(UncommittedRows):
+    """SQLite stands in for a database that does not tell whether a transaction has written, such as MySQL."""
+
+    def setUp(self) -> None:
+        silence = mock.patch("trine._cache.uncommitted_rows.ask_if_written", return_value=None)
+        silence.start()
+        self.addCleanup(silence.stop)
+        signal = django.db.backends.signals.connection_created
+        self.addCleanup(signal.disconnect, uncommitted_rows._watch, sender=DatabaseWrapper)
+        super().setUp()
+
+    def test_a_connection_that_was_not_watched_stores_nothing_until_its_next_transaction(self) -> None:
+        name = self.t.cached(uuid.uuid4().hex)(lambda: self.query())
+        # As in a process that has not yet called a cached function.
+        with mock.patch.object(django.db.backends.signals.connection_created, "send"):
+            del self.connections["default"]
+            self.connections["default"].ensure_connection()
+        with atomic():
+            self.rename()
+            self.assertEqual((name(), name(), self.queries), ("Bob", "Bob", 2))
+        with atomic():
+            self.assertEqual((name(), name(), self.queries), ("Bob", "Bob", 3))

@@ -38,6 +38,7 @@ from .. import wire
 from .._cache.batches import KeyWrite, delete_present, write_each
 from .._cache.fill import LOG
 from .._cache.parts import IN_PARTS
+from .._cache.uncommitted_rows import sees_uncommitted_rows
 from .._client.routes import Backoff
 from .._leases.guards import unguarded
 from .._leases.hold import ms
@@ -226,6 +227,9 @@ class TrineCache(BaseCache):  # type: ignore[misc]
         if (value := self.get(key, MISS, version=version)) is not MISS:
             return value
         value = default() if callable(default) else default
+        # A plain default is stored like a value of `set`. It may be the start of a counter, which has to exist for `incr`.
+        if callable(default) and sees_uncommitted_rows():
+            return value
         self._set_if_absent(key, value, timeout, version, content_type_for(key))
         # Another caller may have stored its value first.
         return self.get(key, value, version=version)

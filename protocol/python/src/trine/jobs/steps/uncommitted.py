@@ -24,7 +24,7 @@ from . import mysql_writes
 # How many references lie between a step and its connection at most, as in function -> object -> connection.
 REACH = 3
 # The values of libpq's `PQtransactionStatus`.
-_IN_TRANSACTION, _IN_ERROR = 2, 3
+_ACTIVE, _IN_TRANSACTION, _IN_ERROR = 1, 2, 3
 # The id of the open transaction and a count of written rows. There is no row if the transaction has no id yet, as before its first write.
 _WRITES = """SELECT id, (SELECT sum(n_tup_ins + n_tup_upd + n_tup_del) FROM pg_stat_xact_user_tables)
 FROM txid_current_if_assigned() AS id WHERE id IS NOT NULL"""
@@ -96,6 +96,24 @@ async def writes_of_asyncpg(marks: Marks) -> dict[Any, Mark]:
                 if may_ask and (row := await connection.fetchrow(_WRITES)):
                     writes[connection] = Mark(*row)
     return writes
+
+
+def ask_if_written(driver: Any) -> bool | None:
+    """Whether the open transaction of a driver's connection may have written. None if the database does not tell.
+
+    SQLite counts the changes of a connection, so its earlier transactions count too.
+    """
+    names = _class_names(type(driver))
+    try:
+        if "sqlite3.Connection" in names:
+            return bool(driver.total_changes)
+        speaks_postgres = "psycopg.Connection" in names or "psycopg2.connection" in names
+        if speaks_postgres and _is_postgres(driver.info.parameter_status):
+            is_busy = driver.info.transaction_status == _ACTIVE
+            return is_busy or _of_postgres(driver, _ask_by_cursor) is not None
+    except Exception:  # noqa: BLE001 - It is closed. The program learns that from its own next query.
+        return True
+    return None
 
 
 def _asyncpg_behind(found: Any) -> list[Any]:
