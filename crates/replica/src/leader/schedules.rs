@@ -145,10 +145,11 @@ pub(super) fn firing_time_ms(group: &Group, now: Now) -> Option<u64> {
     if !is_current || !group.may_serve() {
         return None;
     }
-    let own_offset_ms = raft.wall_offset_ms(now)?;
-    let log_offset_ms = machine.wall_offset_ms()?;
-    if log_offset_ms.abs_diff(own_offset_ms) > OFFSETS_APART_MS || group.why_full().is_some() {
-        return None;
-    }
-    Some(raft.elapsed_time_ms(now).saturating_add_signed(log_offset_ms))
+    // After a start, the node's own clock needs seconds to settle, and in a quick rolling restart no leader is that
+    // old. But that clock only has to confirm the log's time, which it can do at once.
+    let elapsed_ms = raft.elapsed_time_ms(now);
+    let log_wall_ms = elapsed_ms.saturating_add_signed(machine.wall_offset_ms()?);
+    let own_wall_ms = raft.elapsed_to_wall_ms(now, elapsed_ms);
+    let is_confirmed = log_wall_ms.abs_diff(own_wall_ms) <= OFFSETS_APART_MS;
+    (is_confirmed && group.why_full().is_none()).then_some(log_wall_ms)
 }

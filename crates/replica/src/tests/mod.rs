@@ -33,6 +33,7 @@ mod quotas;
 mod repair;
 mod replay;
 mod rest;
+mod schedules;
 mod snapshots;
 mod stored;
 mod unique_tasks;
