@@ -18,6 +18,8 @@ pub mod handshake;
 pub mod limits;
 pub mod lock;
 pub mod needs;
+#[doc(hidden)]
+pub mod new_work;
 #[cfg(feature = "client")]
 pub mod operations;
 #[doc(hidden)]

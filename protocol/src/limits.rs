@@ -125,7 +125,7 @@ limits! {
     LIST_MAX: usize = 256, "Items of any list in a request; above it `InvalidArgument`, before an item is decoded. Some lists have a lower limit.";
     BODY_DEPTH_MAX: usize = 32, "Nesting depth of a MessagePack body; above it `MalformedBody`. Trine's own messages reach 8.";
     IN_FLIGHT_MAX: usize = 4096, "Unanswered requests per connection; above it `TooManyInFlight`.";
-    SESSION_WINDOW_MAX: u64 = 4096, "Distance between a session's newest sequence and its `acked_below`. Clients wait instead of exceeding it, since the node may then answer `Overloaded`. The cluster may have to keep an answer for each sequence in between.";
+    SESSION_WINDOW_MAX: u64 = 4096, "Distance between a session's newest sequence and its `acked_below`. Clients wait instead of exceeding it, since the node may then answer `Overloaded`. Commands that are no sends may go eight times as far, so that they do not wait for sends. The cluster may have to keep an answer for each sequence in between.";
     CONNECTIONS_MAX: usize = 16_384, "Connections per node, from clients and peers; above it `TooManyConnections`, and the new connection is closed.";
     HANDSHAKE_MS_MAX: u64 = 2_000, "Milliseconds from accepting a connection to the end of its handshake; after it the connection is closed.";
     DEADLINE_MS_DEFAULT: u32 = 5_000, "Deadline in milliseconds if the request gives none.";

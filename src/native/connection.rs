@@ -143,6 +143,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         self.share.resize(charged(bytes))
     }
 
+    /// See [`request_memory::Share::allowance`].
+    pub(super) fn allowance(&self) -> usize {
+        self.share.allowance()
+    }
+
     /// The error for one request or answer of this size that has found no memory: a final one if it never will.
     pub(super) fn refusal(&self, bytes: usize, no_memory: Error) -> Error {
         self.share.check_fits(charged(bytes)).err().unwrap_or(no_memory)

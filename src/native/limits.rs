@@ -30,9 +30,8 @@ pub const WRITE_BUFFER_BYTES_MAX: usize = 1024 * 1024;
 pub const REQUEST_BYTES: usize = 2 * 1024;
 /// The same for each item of a list in the request, which may have a single byte in the frame.
 pub const ITEM_BYTES: usize = 256;
-/// Bytes of a connection's requests in flight. Above this limit the connection is not read until some are answered. The
-/// limit fits the most small requests that a connection may have, or 16 of the largest.
-pub const IN_FLIGHT_BYTES_MAX: usize = 24 * 1024 * 1024;
+/// Bytes of requests that a connection may always have in flight, however little memory is free.
+pub const ALLOWANCE_BYTES_MIN: usize = 64 * 1024;
 /// Time in which the other side must read some of the waiting bytes, or the connection is closed. Same as in NATS.
 pub const WRITE_DEADLINE: Duration = Duration::from_secs(10);
 /// Silence after which a client gets a ping.

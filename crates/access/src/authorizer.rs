@@ -16,6 +16,7 @@ use trine_protocol::cache::{KeyWrite, Put};
 use trine_protocol::cluster::{NodeStatus, Role};
 use trine_protocol::handshake::offers::{Greeting, SessionOffer};
 use trine_protocol::needs::{Action, Need};
+use trine_protocol::new_work::NewWork;
 use trine_protocol::operations::Call;
 use trine_protocol::placement::partition;
 use trine_protocol::queue::{Feed, Feeds, QueueNames};
@@ -173,7 +174,9 @@ impl Client {
         check_sizes(&mut request)?;
         options.payer = self.access.payer(&self.admission.caller);
         let count = |(account, _): &(Arc<Account>, Counted)| self.access.count(account, Resource::Request);
-        let mut counted = self.account.as_ref().map(count).transpose()?;
+        // New work waits for its turn instead. If it counted here, a flood would get its own renewals refused.
+        let limited = self.account.as_ref().filter(|_| NewWork::of(&request).is_none());
+        let mut counted = limited.map(count).transpose()?;
         if is_listing(&request)
             && let Some(visible) = self.access.visible(&self.admission.caller, &request)
         {

@@ -57,6 +57,7 @@ pub enum Check {
     Measurements,
     Queues,
     Refusals,
+    Load,
 }
 
 impl Check {

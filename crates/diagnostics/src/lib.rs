@@ -23,6 +23,7 @@ mod cluster;
 mod finding;
 pub mod limits;
 mod links;
+mod load;
 pub mod losses;
 pub mod machines;
 pub mod majority;
@@ -70,6 +71,7 @@ pub fn judge(evidence: &Evidence<'_>, more: Vec<Finding>) -> Vec<Finding> {
     all.extend(security::findings(&protection(evidence.answers)));
     all.extend(links::findings(evidence));
     all.extend(machines::findings(evidence));
+    all.extend(load::findings(evidence.vitals));
     all.extend(repairs::findings(evidence.vitals));
     all.extend(redis::findings(evidence.vitals));
     all.extend(clients::findings(evidence.vitals));

@@ -22,6 +22,7 @@ pub mod vitals;
 
 use std::future::Future;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -51,12 +52,26 @@ pub struct CallOptions {
     pub deadline: Duration,
     /// Who pays for what the request adds. The authorizer sets it.
     pub payer: Payer,
+    /// Calls with the same number count as those of one connection: their sends to a queue keep their order, and on a
+    /// busy node they share their turns.
+    pub connection: u64,
+}
+
+/// A number for [`CallOptions::connection`] that no earlier call has had.
+pub fn new_connection() -> u64 {
+    static NEXT: AtomicU64 = AtomicU64::new(0);
+    NEXT.fetch_add(1, Ordering::Relaxed)
 }
 
 impl CallOptions {
-    /// A request without a session that may take so long.
+    /// A request without a session that may take so long, and has no order with any other.
     pub fn within(deadline: Duration) -> Self {
-        Self { session: None, deadline, payer: Payer::default() }
+        Self::of_connection(new_connection(), deadline)
+    }
+
+    /// The same for one of the requests of a connection.
+    pub fn of_connection(connection: u64, deadline: Duration) -> Self {
+        Self { session: None, deadline, payer: Payer::default(), connection }
     }
 }
 
@@ -109,8 +124,8 @@ pub trait Gateway: Clone + Send + Sync + 'static {
     /// Executes one request. Always answers, soon after the deadline at the latest. Dropping the future means that the
     /// client is gone: its wait is cancelled, and its acquired resources go back.
     ///
-    /// The first poll of the future fixes the request's order: two requests for the same group that are first polled in
-    /// turn are executed in turn.
+    /// The first poll of the future fixes the request's order: two sends of one connection to one queue that are
+    /// first polled in turn are executed in turn. While the node is busy, other requests may overtake new work.
     fn call(&self, request: Request, options: CallOptions) -> impl Future<Output = Result<Response, Error>> + Send;
     /// Answers a read from the node's own cache, without the cost of a future. None if the request needs
     /// [`Gateway::call`], which also has the error for a refused request.

@@ -3,6 +3,10 @@
 //! Clients control how much memory half-received frames, unanswered requests, HTTP bodies and unread answers take. So
 //! each connection has a [`Share`] of the size of its contents. If there is no room, the request is refused, and the
 //! connection stays open.
+//!
+//! A client that keeps sending is slowed before it comes to that. Its connection may keep requests in flight up to a
+//! fraction of the memory that is still free, as the ports of a network switch share its buffer. So all busy
+//! connections get the same allowance however many there are, and some memory always stays free for the quiet ones.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
@@ -15,6 +19,8 @@ use trine_protocol::{Error, ErrorCode};
 pub const REQUESTS_BYTES_MAX: usize = 256 * 1024 * 1024;
 /// Bytes that each connection always gets, so that small requests are served even if the memory is exhausted.
 pub const FREE_BYTES: usize = 16 * 1024;
+/// The allowance of a connection is the free memory divided by this.
+const ALLOWANCE_DIVISOR: usize = 8;
 /// When a refused request may be sent again: most others are answered by then.
 const RETRY_AFTER_MS: u32 = 100;
 
@@ -78,6 +84,10 @@ impl RequestMemory {
         Err(Error::new(ErrorCode::Overloaded, what).retry_after(RETRY_AFTER_MS))
     }
 
+    fn free_bytes(&self) -> usize {
+        self.0.bytes_max.load(Relaxed).saturating_sub(self.0.in_use.load(Relaxed))
+    }
+
     fn give_back(&self, bytes: usize) {
         self.0.in_use.fetch_sub(bytes, Relaxed);
     }
@@ -90,6 +100,12 @@ impl Share {
         if let Some(before) = self.own.replace(own) {
             before.give_back(self.bytes);
         }
+    }
+
+    /// The bytes of requests in flight from which the connection should wait for an answer before it takes another.
+    pub fn allowance(&self) -> usize {
+        let own_free = self.own.as_ref().map_or(usize::MAX, RequestMemory::free_bytes);
+        self.memory.free_bytes().min(own_free) / ALLOWANCE_DIVISOR
     }
 
     /// Resizes the share. Shrinking always succeeds.
@@ -173,6 +189,19 @@ mod tests {
         other.resize(90).unwrap();
         drop(other);
         one.resize(100).unwrap();
+    }
+
+    #[test]
+    fn connections_that_keep_to_their_allowance_get_equal_parts_and_leave_memory_free() {
+        let memory = RequestMemory::new(100_000);
+        let mut shares: Vec<Share> = (0..92).map(|_| memory.share()).collect();
+        for _ in 0..5_000 {
+            for share in &mut shares {
+                let bytes = if share.bytes < share.allowance() { share.bytes + 10 } else { share.bytes - 10 };
+                share.resize(bytes).unwrap();
+            }
+        }
+        assert!(shares.iter().all(|share| (980..=1_020).contains(&share.bytes)), "{shares:?}");
     }
 
     #[test]

@@ -42,6 +42,18 @@ pub struct Vitals {
     pub redis: Vec<RedisVitals>,
     /// Empty for a client without the permission `cluster:access`. From version 0.5.0.
     pub clients: ClientTroubles,
+    /// For each group, in their order. From version 0.6.0.
+    pub waiting_work: Vec<WaitingWork>,
+}
+
+/// The sends, cache writes and acquires that wait for their turn at one replica.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct WaitingWork {
+    /// Their number.
+    pub requests: u64,
+    /// How long the one has waited whose time runs out first.
+    pub waited_ms: u64,
 }
 
 /// The clients of a node that need attention, by their identities.

@@ -368,6 +368,10 @@ bugs! {
         ReadyWhileBehind,
         /// An unhealthy replica keeps requests until their deadline.
         UnhealthyReplicaHoldsClients,
+        /// A node passes all new work on at once, however little the group can finish.
+        FloodAdmitted,
+        /// The renewal of a lock waits for its turn among the sends.
+        RenewalsWaitTheirTurn,
         /// A leader keeps the lead although its disk is much slower than those of its followers.
         SlowLeaderStays,
         /// A leader steps down because of a slow write, although no other disk is faster.

@@ -15,3 +15,4 @@ pub mod refusal;
 pub mod sequence;
 #[cfg(feature = "testing")]
 pub mod testing;
+pub mod window;

@@ -59,6 +59,8 @@ rare! {
     PromisesDropped "raft: the term moves on while promises wait for the disk";
     CompletionShortened "raft: a suffix is cut while it is being written";
     CompactionHeldBack "raft: the log is kept for a follower that is being sent a snapshot";
+    EntriesFromArchive "raft: a follower gets compacted entries from the leader's archive";
+    ArchiveGivenUp "raft: a leader gives up the entries that it has kept for a follower";
     SnapshotSkipped "raft: a snapshot arrives that the log already covers";
     PieceLost "raft: a piece of a snapshot is lost and sent again";
     PieceOutOfOrder "raft: a piece of a snapshot arrives twice or too early";
@@ -79,6 +81,9 @@ rare! {
     StreamOutOfOrder "node: a command arrives before one that was sent earlier";
     LeaderOverloaded "node: a leader has too many uncommitted bytes";
     NodeOverloaded "node: a node has too many unanswered requests";
+    NewWorkWaits "node: new work waits for its turn";
+    NewWorkPromoted "node: new work is admitted early, ahead of a request under the same token";
+    ResendSaved "node: a send is not repeated, because the leader has answered no later one";
     BodyFetched "node: the body of a compacted entry is read from the state store";
     RestoredInParts "node: a snapshot is too large to be restored within one tick";
     LevelRaised "node: the cluster's feature level rises";

@@ -10,6 +10,7 @@ use trine_primitives::bugs::{self, Bug};
 use trine_primitives::ids::{Index, NodeId, Now, ReplicaId, Term};
 use trine_primitives::marks::{Rare, mark};
 
+use super::archive::{Archive, ArchiveIo};
 use super::candidate::Ballot;
 use super::config::Config;
 use super::follower::{Conflict, Follower};
@@ -92,6 +93,11 @@ pub(super) struct RaftCore {
     pub(super) receiving: Option<Receiving>,
     /// About how large a snapshot would be.
     pub(super) state_bytes: u64,
+    /// The compacted entries that this leader keeps for a follower.
+    pub(super) archive: Option<Archive>,
+    /// Work on the archive that `ready` has not handed out yet.
+    pub(super) archive_io: Vec<ArchiveIo>,
+    pub(super) is_short_of_space: bool,
     /// Numbers the pieces that are staged.
     pub(super) stage_ticket: u64,
     /// The piece to be staged next.
@@ -147,6 +153,9 @@ impl RaftCore {
             stats: Stats::default(),
             receiving: None,
             state_bytes: 0,
+            archive: None,
+            archive_io: Vec::new(),
+            is_short_of_space: false,
             stage_ticket: 0,
             stage: None,
             is_staged: false,
@@ -457,10 +466,11 @@ impl RaftCore {
     pub(super) fn ready(&mut self, now: Now, apply_bytes_left: &mut usize) -> Option<Ready> {
         self.advance(now);
         self.replicate();
+        self.discard_unused_archive();
         let piece_wanted = self.send_pieces();
         let stage = self.stage.take().filter(|_| self.receiving.is_some());
         let discard = self.take_discard();
-        let has_snapshot_work = piece_wanted.is_some() || stage.is_some() || discard;
+        let has_snapshot_work = piece_wanted.is_some() || stage.is_some() || discard || !self.archive_io.is_empty();
         if !has_snapshot_work && !self.has_output() {
             return None;
         }
@@ -472,7 +482,8 @@ impl RaftCore {
         }
         let messages = self.take_messages();
         let reads = self.take_reads();
-        Some(Ready { persist, messages, restore, committed, reads, piece_wanted, stage, discard })
+        let archive = std::mem::take(&mut self.archive_io);
+        Some(Ready { persist, messages, restore, committed, reads, piece_wanted, stage, discard, archive })
     }
 
     /// The last entry that is both committed and durable here.

@@ -38,6 +38,9 @@ pub struct Config {
     pub uncommitted_bytes_max: usize,
     /// Maximum bytes of entries that a leader keeps for a follower after its snapshot, if the state is small.
     pub held_bytes_max: usize,
+    /// Bytes of compacted entries that a leader keeps on disk for a follower even if the state is smaller. None if it
+    /// keeps none at all.
+    pub archive_bytes_min: Option<usize>,
     /// Maximum bytes of one piece of a snapshot.
     pub snapshot_chunk_bytes: usize,
     /// Maximum number of reads that wait for confirmation by a majority. Further reads are refused.
@@ -66,6 +69,7 @@ impl Config {
             in_flight_max: 64,
             uncommitted_bytes_max: 32 * 1024 * 1024,
             held_bytes_max: 64 * 1024 * 1024,
+            archive_bytes_min: None,
             snapshot_chunk_bytes: 1024 * 1024,
             reads_max: 16_384,
             preferred_leader: None,

@@ -404,6 +404,7 @@ impl RaftCore {
         self.record_reply(from, round);
         let RoleState::Leader(leader) = &mut self.role else { return };
         let Some(progress) = leader.followers.get_mut(&from) else { return };
+        progress.catch_up.on_acknowledged(index, self.now.mono_us);
         if index <= self.log.last_index() && progress.on_acknowledged(index) {
             progress.on_confirmed(leader.round);
             progress.ack_times.on_acknowledged(index, self.now.mono_us);
@@ -420,7 +421,7 @@ impl RaftCore {
             progress.notice_loss(hint_index, round);
         }
         let agreeing = if hint_index < self.log.base().index {
-            hint_index
+            self.archive.as_ref().map_or(hint_index, |archive| archive.last_at_or_below(hint_index, hint_term))
         } else {
             self.log.last_at_or_below(hint_index, hint_term).0
         };
@@ -438,6 +439,7 @@ impl RaftCore {
             mark(Rare::CompactionHeldBack);
             index = end;
         }
+        self.archive_through(index);
         self.log.compact(index);
         self.log.base().clone()
     }

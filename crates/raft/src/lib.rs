@@ -68,6 +68,7 @@
 //! | `common` | state and code that all roles share; the only place that reacts to a message's term |
 //! | `follower`, `candidate`, `leader` | the roles |
 //! | `replication`, `progress`, `ack_times`, `congestion` | what a leader sends, and what it knows of each follower |
+//! | `catch_up`, `archive` | entries for a follower that is behind |
 //! | `membership`, `change` | who takes part, and how that changes |
 //! | `discard` | how a removed replica frees its space |
 //! | `reads` | linearizable reads without a log entry |
@@ -90,7 +91,9 @@
 //!   sender, but a voter that lies can break the guarantees: Raft assumes crashes, not malice.
 
 mod ack_times;
+mod archive;
 mod candidate;
+mod catch_up;
 mod change;
 mod common;
 mod config;
@@ -119,6 +122,7 @@ mod writes;
 
 use std::collections::BTreeSet;
 
+pub use archive::ArchiveIo;
 use bytes::Bytes;
 pub use change::ChangeError;
 use common::{RaftCore, RoleState};
@@ -287,6 +291,24 @@ impl Raft {
     /// that the snapshot has to begin again.
     pub fn provide_piece(&mut self, now: Now, number: u64, piece: Option<Piece>) {
         self.core.provide_piece(now, number, piece);
+    }
+
+    /// Supplies the entries that [`ArchiveIo::Read`] asked for: at least one, beginning with `from`.
+    pub fn provide_archived(&mut self, from: Index, entries: Vec<Entry>) {
+        self.core.provide_archived(from, entries);
+    }
+
+    /// Reports that storage has lost the archive. The followers that need it get a snapshot.
+    pub fn give_up_archive(&mut self) {
+        self.core.give_up_archive();
+    }
+
+    /// Says whether this node is short of space. It keeps no archive meanwhile.
+    pub fn set_short_of_space(&mut self, is_short: bool) {
+        self.core.is_short_of_space = is_short;
+        if is_short {
+            self.core.give_up_archive();
+        }
     }
 
     /// Reports that what [`Ready::stage`] asked for is done. If the bytes were not `written`, because they cannot be

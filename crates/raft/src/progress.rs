@@ -1,7 +1,7 @@
 //! A leader's view of one follower, and how much it may send to it.
 //!
 //! ```text
-//!             match found                  needs compacted entries
+//!             match found                  needs entries that are gone
 //!   Probe ------------------> Replicate        any state ---------> Snapshot
 //!     ^                           |                                    |
 //!     +---------------------------+                Replicate <---------+
@@ -23,6 +23,7 @@ use trine_primitives::ids::Index;
 use trine_primitives::marks::{Rare, mark};
 
 use super::ack_times::AckTimes;
+use super::catch_up::CatchUp;
 
 /// How the leader sends to a follower.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -61,6 +62,7 @@ pub(super) struct Progress {
     /// Whether the current round has yet to be sent to the follower.
     pub(super) round_due: bool,
     pub(super) ack_times: AckTimes,
+    pub(super) catch_up: CatchUp,
 }
 
 impl Progress {
@@ -79,6 +81,7 @@ impl Progress {
             commit_pending_since_us: None,
             round_due: true,
             ack_times: AckTimes::default(),
+            catch_up: CatchUp::new(),
         }
     }
 
@@ -163,7 +166,7 @@ impl Progress {
         if !stale {
             self.next = (hint + 1).min(prev_index).max(self.matched + 1);
             self.state = SendState::Probe { waiting: false };
-            self.in_flight.clear();
+            self.forget_in_flight();
         }
     }
 
@@ -172,16 +175,20 @@ impl Progress {
     pub(super) fn on_silence(&mut self) {
         if !matches!(self.state, SendState::Snapshot { .. }) {
             mark(Rare::FollowerUnreachable);
-            self.next = self.matched + 1;
+            // A follower that has not answered this leader yet most likely has the log up to the election. To begin
+            // at the first entry would cost it a snapshot.
+            if self.matched > 0 || self.state == SendState::Replicate {
+                self.next = self.matched + 1;
+            }
             self.state = SendState::Probe { waiting: true };
-            self.in_flight.clear();
+            self.forget_in_flight();
         }
     }
 
     /// Switches to sending a snapshot, because the follower needs compacted entries.
     pub(super) fn start_snapshot(&mut self, snapshot: Index) {
         self.state = SendState::Snapshot { snapshot };
-        self.in_flight.clear();
+        self.forget_in_flight();
     }
 
     /// Records that the follower answered a message of `round`.
@@ -194,7 +201,12 @@ impl Progress {
     fn replicate(&mut self) {
         self.state = SendState::Replicate;
         self.next = self.matched + 1;
+        self.forget_in_flight();
+    }
+
+    fn forget_in_flight(&mut self) {
         self.in_flight.clear();
+        self.catch_up.restart();
     }
 
     /// Asserts the module's invariants for a leader whose log ends at `last_index`.
@@ -226,6 +238,7 @@ impl std::hash::Hash for Progress {
             commit_pending_since_us: _,
             round_due,
             ack_times: _,
+            catch_up: _,
         } = self;
         (matched, lost, next, state, in_flight, acknowledged_round, commit_sent, round_due).hash(hasher);
     }

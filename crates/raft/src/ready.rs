@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use trine_primitives::ids::{Index, NodeId};
 
+use super::archive::ArchiveIo;
 use super::message::{Entry, HardState, Message, SnapshotMeta};
 
 /// Everything that has resulted from the inputs since the previous `Ready`.
@@ -27,6 +28,8 @@ pub struct Ready {
     pub stage: Option<Stage>,
     /// 8. Discard the pieces that are staged, before any later ones are.
     pub discard: bool,
+    /// 9. Do these to the archive, in order.
+    pub archive: Vec<ArchiveIo>,
 }
 
 impl Ready {
@@ -37,9 +40,9 @@ impl Ready {
 
     /// Whether it has nothing but a write and messages, which change nothing on this node.
     pub fn only_leaves(&self) -> bool {
-        let Self { persist: _, messages: _, restore, committed, reads, piece_wanted, stage, discard } = self;
+        let Self { persist: _, messages: _, restore, committed, reads, piece_wanted, stage, discard, archive } = self;
         (committed.is_empty() && reads.is_empty() && restore.is_none())
-            && (piece_wanted.is_none() && stage.is_none() && !discard)
+            && (piece_wanted.is_none() && stage.is_none() && !discard && archive.is_empty())
     }
 }
 

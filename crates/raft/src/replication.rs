@@ -1,12 +1,14 @@
 //! The leader's messages. They are chosen once per `ready()`, so that all earlier inputs share the same messages.
 
 use trine_primitives::ids::ReplicaId;
+use trine_primitives::marks::{Rare, mark};
 
+use super::archive::{Archive, ArchiveIo};
 use super::common::{RaftCore, RoleState};
 use super::config::Config;
 use super::leader::Transfer;
 use super::log::Log;
-use super::message::{Body, Message};
+use super::message::{Body, Entry, Message};
 use super::progress::{Progress, SendState};
 
 /// A follower hears of a commit at the latest with the append after so many entries.
@@ -18,6 +20,8 @@ const SMALL_APPEND_BYTES: usize = 2048;
 struct Sender<'a> {
     config: &'a Config,
     log: &'a Log,
+    archive: Option<&'a Archive>,
+    archive_io: &'a mut Vec<ArchiveIo>,
     outbox: &'a mut Vec<(ReplicaId, Message)>,
     term: u64,
     commit: u64,
@@ -43,6 +47,8 @@ impl RaftCore {
         let mut sender = Sender {
             config: &self.config,
             log: &self.log,
+            archive: self.archive.as_ref(),
+            archive_io: &mut self.archive_io,
             outbox: &mut self.outbox,
             term,
             commit: self.commit,
@@ -73,7 +79,8 @@ impl RaftCore {
 impl Sender<'_> {
     fn replicate_to(&mut self, id: ReplicaId, progress: &mut Progress) {
         let behind = matches!(progress.state, SendState::Snapshot { .. });
-        if !behind && progress.next <= self.log.base().index {
+        let last_gone = self.archive.map_or(self.log.base().index, Archive::start);
+        if !behind && progress.next <= last_gone {
             progress.start_snapshot(self.log.base().index);
         }
         if let SendState::Snapshot { .. } = progress.state {
@@ -83,7 +90,7 @@ impl Sender<'_> {
             return;
         }
         while progress.next <= self.log.last_index() && progress.may_send(self.config.in_flight_max) {
-            let entries = self.log.batch(progress.next, self.config.append_bytes_max);
+            let Some(entries) = self.next_entries(progress) else { break };
             let last = progress.next + entries.len() as u64 - 1;
             self.send_append(id, progress, progress.next - 1, entries);
             progress.on_sent(last);
@@ -95,6 +102,29 @@ impl Sender<'_> {
         }
     }
 
+    /// The entries of the follower's next append. None while it has enough in flight, or they are read from the archive.
+    fn next_entries(&mut self, progress: &mut Progress) -> Option<Vec<Entry>> {
+        let Progress { next, catch_up, state, .. } = progress;
+        if *next > self.commit {
+            return Some(self.log.batch(*next, self.config.append_bytes_max));
+        }
+        let bytes_max = catch_up.append_bytes_max()?.min(self.config.append_bytes_max);
+        let entries = if *next > self.log.base().index {
+            self.log.batch(*next, bytes_max)
+        } else if let Some(archived) = catch_up.archived_batch(*next, bytes_max) {
+            mark(Rare::EntriesFromArchive);
+            archived
+        } else {
+            self.archive_io.extend(catch_up.begin_read(*next).then_some(ArchiveIo::Read { from: *next }));
+            return None;
+        };
+        // A probe is alone in flight anyway.
+        if *state == SendState::Replicate {
+            catch_up.on_sent(&entries, self.now_us);
+        }
+        Some(entries)
+    }
+
     /// Whether the follower has waited long enough for a newer commit index.
     fn is_notice_due(&self, progress: &mut Progress) -> bool {
         let since_us = *progress.commit_pending_since_us.get_or_insert(self.now_us);
@@ -103,7 +133,7 @@ impl Sender<'_> {
 
     /// Whether an append keeps a newer commit index to itself. The follower would apply the last entry before it writes
     /// the next, for which a client waits. It also applies several entries in a row faster than one at a time.
-    fn withholds_commit(&self, progress: &mut Progress, entries: &[super::Entry]) -> bool {
+    fn withholds_commit(&self, progress: &mut Progress, entries: &[Entry]) -> bool {
         let bytes: usize = entries.iter().map(|entry| entry.data.len()).sum();
         let unannounced = self.commit.saturating_sub(progress.commit_sent);
         (1..=SMALL_APPEND_BYTES).contains(&bytes)
@@ -115,9 +145,10 @@ impl Sender<'_> {
         self.send_append(id, progress, prev_index, Vec::new());
     }
 
-    fn send_append(&mut self, id: ReplicaId, progress: &mut Progress, prev_index: u64, entries: Vec<super::Entry>) {
+    fn send_append(&mut self, id: ReplicaId, progress: &mut Progress, prev_index: u64, entries: Vec<Entry>) {
         // Index 0 precedes every log, even a compacted one.
         let prev_term = if prev_index == 0 { Some(0) } else { self.log.term_at(prev_index) };
+        let prev_term = prev_term.or_else(|| self.archive?.term_at(prev_index));
         let prev_term = prev_term.unwrap_or_else(|| panic!("entry {prev_index} before an append is gone"));
         progress.round_due = false;
         if !self.withholds_commit(progress, &entries) {

@@ -9,7 +9,7 @@ use trine_primitives::ledger::Payer;
 use trine_primitives::record::Change;
 use trine_protocol::build::Build;
 use trine_protocol::{Error, Push, Request, Response};
-use trine_raft::{self as raft, Piece, PieceWanted, SnapshotMeta, Stage};
+use trine_raft::{self as raft, ArchiveIo, Piece, PieceWanted, SnapshotMeta, Stage};
 
 use crate::Roster;
 use crate::claim::Won;
@@ -44,8 +44,15 @@ pub enum Input {
     /// A message from the group's replica on another node.
     Peer { from: NodeId, message: Box<GroupMessage> },
     /// A request of a client of this node. It is answered exactly once, at `deadline_us` of the monotonic clock at the
-    /// latest.
-    Request { id: RequestId, session: Option<SessionRef>, deadline_us: u64, payer: Payer, request: Box<Request> },
+    /// latest. Requests with the same `connection` keep their order where that is promised, and share their turns.
+    Request {
+        id: RequestId,
+        connection: u64,
+        session: Option<SessionRef>,
+        deadline_us: u64,
+        payer: Payer,
+        request: Box<Request>,
+    },
     /// The client's connection has closed. The request is still answered once.
     Gone { id: RequestId },
     /// No client received this answer. The replica gives back the messages, locks or fill lease in it.
@@ -167,6 +174,8 @@ pub enum SnapshotIo {
     Discard,
     /// Check about `bytes_max` of the bodies after this id.
     Scrub { after: Index, bytes_max: usize },
+    /// Keep, read or discard the entries that a follower lacks. An input follows only a read or a failure.
+    Archive(ArchiveIo),
 }
 
 impl SnapshotIo {
@@ -194,6 +203,10 @@ pub enum SnapshotIoDone {
     Scrubbed { last: Option<Index>, bytes: u64 },
     /// The next body to check has this id, and is damaged.
     ScrubbedUpToDamage { id: Index },
+    /// The archive's entries from this index on.
+    FromArchive { from: Index, entries: Vec<raft::Entry> },
+    /// The archive is gone, because it could not be written or read.
+    ArchiveLost,
 }
 
 /// A read from the state store.

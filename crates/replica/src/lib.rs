@@ -15,6 +15,7 @@
 //!
 //! | part | job |
 //! | --- | --- |
+//! | `admission` | lets new work wait while the group has as much as it can finish |
 //! | `requests` | the node that has the client: sends each request to the leader until it is answered |
 //! | `leader` | proposes commands, answers reads, keeps the requests that wait, and runs the cache's home |
 //! | `cache_node` | this node's cache lines, the copies of clients, and watches |
@@ -41,6 +42,7 @@
 //! # Caveats
 //! - The number of groups is fixed when the cluster is created.
 
+mod admission;
 mod answer;
 mod bodies;
 mod cache_node;
@@ -67,6 +69,7 @@ mod setup;
 mod step;
 mod stream;
 
+pub use admission::AdmissionStats;
 pub use cluster::roster::Roster;
 pub use cluster::token_floor::{TOKEN_FLOOR_BITS, position_of};
 pub use cluster::{ancestry, placement, roster, start};

@@ -91,6 +91,9 @@ pub struct Timing {
     pub remove_us: u64,
     /// Bytes of applied entries that stay in the log after a compaction, for followers that are a little behind.
     pub retain_bytes: usize,
+    /// Bytes of compacted entries that a leader keeps on disk for a follower even if a snapshot would be smaller. None
+    /// if it keeps none at all.
+    pub archive_bytes_min: Option<usize>,
     /// Bytes that the slabs of the cache's cells may take on disk beyond twice the cells, before they are cleaned.
     pub slabs_slack_bytes: usize,
     /// Size of a piece of a snapshot.
@@ -105,8 +108,10 @@ pub struct Timing {
     pub in_flight_max: usize,
     /// Bytes that a leader may have proposed but not committed; above it `Overloaded`.
     pub uncommitted_bytes_max: usize,
+    /// The largest window of each kind of new work; beyond it, requests wait for their turn.
+    pub window_bytes_max: usize,
     /// Unanswered client requests of this node for this group; one more gets `Overloaded`. Requests that may wait for
-    /// long, such as acquires, are counted separately.
+    /// long, such as acquires, are counted separately, and other new work is not counted.
     pub pending_max: usize,
     /// Largest difference in speed between two monotonic clocks, in parts per million.
     pub drift_ppm: u64,
@@ -140,6 +145,7 @@ impl Default for Timing {
             checkpoint_bytes: 8 * 1024 * 1024,
             remove_us: 5_000_000,
             retain_bytes: 4 * 1024 * 1024,
+            archive_bytes_min: Some(16 * 1024 * 1024),
             slabs_slack_bytes: 4 * 1024 * 1024,
             snapshot_chunk_bytes: 1024 * 1024,
             restore_bytes_max: 512 * 1024,
@@ -147,6 +153,7 @@ impl Default for Timing {
             append_bytes_max: 1024 * 1024,
             in_flight_max: 64,
             uncommitted_bytes_max: 32 * 1024 * 1024,
+            window_bytes_max: 8 * 1024 * 1024,
             pending_max: 16_384,
             drift_ppm: 10_000,
             auto_upgrade_us: Some(24 * 60 * 60 * 1_000_000),
@@ -201,6 +208,7 @@ impl Setup {
             append_bytes_max: timing.append_bytes_max,
             in_flight_max: timing.in_flight_max,
             uncommitted_bytes_max: timing.uncommitted_bytes_max,
+            archive_bytes_min: timing.archive_bytes_min,
             ..raft::Config::new(self.node, self.founders.clone(), self.seed)
         }
     }

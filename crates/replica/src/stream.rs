@@ -45,6 +45,8 @@ pub struct Position {
 #[derive(Debug, Default)]
 pub(crate) struct Outgoing {
     last: Position,
+    /// The highest position of the stream that the leader has answered.
+    answered: u64,
     /// When the next stream starts, because a command of this one is missing.
     restart_us: Option<u64>,
     /// When the current stream started.
@@ -78,9 +80,22 @@ impl Outgoing {
         self.restart_us.is_none() && position.stream == self.last.stream
     }
 
+    /// Notes that the leader has answered the command at this position.
+    pub(crate) fn note_answer(&mut self, position: Position) {
+        if position.stream == self.last.stream {
+            self.answered = self.answered.max(position.position);
+        }
+    }
+
+    /// Whether a position belongs to the current stream, and the leader has answered neither it nor a later one.
+    pub(crate) fn is_beyond_answers(&self, position: Position) -> bool {
+        self.is_current(position) && position.position > self.answered
+    }
+
     /// Starts a new stream.
     pub(crate) fn begin(&mut self, now_us: u64) {
         self.last = Position { stream: self.last.stream + 1, position: 0 };
+        self.answered = 0;
         self.restart_us = None;
         self.began_us = now_us;
     }

@@ -33,6 +33,7 @@
 //! - On a full disk a step waits for free space if it is known in time that it would not fit
 //!   ([`StorageError::NoSpace`]). Any other error of a full disk stops the node.
 
+mod archive;
 mod assemble;
 pub mod backup;
 pub mod bodies;
@@ -268,6 +269,11 @@ pub trait StateStore {
     /// If the disk fails.
     fn put_off_reclaiming(&mut self) -> Result<(), StorageError> {
         Ok(())
+    }
+
+    /// A directory on the store's disk for temporary files. None if the store has no real disk.
+    fn scratch_directory(&self) -> Option<&std::path::Path> {
+        None
     }
 
     /// The approximate size of the files in bytes; 0 if there are none.

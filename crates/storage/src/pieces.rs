@@ -22,6 +22,7 @@ use trine_primitives::record::{self, Change, prefix};
 use trine_raft::{Piece, PieceWanted, SnapshotMeta, Stage};
 use trine_replica::effect::{Checkpoint, SnapshotIo, SnapshotIoDone};
 
+use super::archive::Archives;
 use super::assemble::load_part;
 use super::{Part, StateStore, StorageError};
 
@@ -40,6 +41,8 @@ pub struct Pieces {
     incomplete: BTreeMap<GroupId, Vec<u8>>,
     /// The last checkpoint of each group, if it completed the state store.
     complete: BTreeMap<GroupId, SnapshotMeta>,
+    /// The entries that save a follower its snapshot.
+    archives: Archives,
 }
 
 /// A snapshot that is being read.
@@ -155,6 +158,7 @@ impl Pieces {
                 // `true`: read the staged state, and not the group's own.
                 SnapshotIoDone::Loaded { records: load_part(store, group, true, after.as_deref(), *bytes_max)? }
             }
+            SnapshotIo::Archive(work) => return Ok(self.archives.work(store.scratch_directory(), group, work)),
             SnapshotIo::Discard => {
                 // Staging an empty first piece discards what was staged before.
                 store.stage(group, true, &[])?;

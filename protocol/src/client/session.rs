@@ -16,8 +16,8 @@
 //!
 //! # Invariants
 //! - Each sequence is used for one command. `acked_below` is the lowest one in use, or `next` if there is none.
-//! - `next - acked_below` stays below [`SESSION_WINDOW_MAX`]. A command that would exceed it waits. Only what keeps the session alive or
-//!   cancels a command in it may exceed it: the cluster keeps many more answers than that.
+//! - `next - acked_below` stays below [`SESSION_WINDOW_MAX`]. A command that would exceed it waits. Only what keeps the session alive,
+//!   cancels a command in it, or is no new work may exceed it: the cluster keeps many more answers than that.
 //!
 //! # Caveats
 //! - If a caller gives up, its sequence is released. Its command may still be executed, and nobody can find out whether it was.
@@ -33,9 +33,20 @@ use tokio::task::AbortHandle;
 use crate::command::Request;
 use crate::handshake::offers::FullHeader;
 use crate::limits::SESSION_WINDOW_MAX;
+use crate::new_work::NewWork;
 
 use super::clock::LeaseTime;
 use super::mutex::Mutex;
+
+/// A send may wait for seconds on a busy node, and holds `acked_below` back meanwhile. So renewals and acknowledgements
+/// get this larger window, which is half of what the cluster keeps.
+const BEGUN_WORK_WINDOW_MAX: u64 = 8 * SESSION_WINDOW_MAX;
+
+/// How far the sequence of this request may be above `acked_below`.
+pub(super) fn window_for(request: &Request) -> u64 {
+    let is_begun_work = NewWork::of(request).is_none() && Purpose::of(request) == Purpose::Commands;
+    if is_begun_work { BEGUN_WORK_WINDOW_MAX } else { SESSION_WINDOW_MAX }
+}
 
 /// The common purpose of a session's commands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -149,10 +160,10 @@ impl Session {
     }
 
     /// Returns the sequence for a new command. Waits while the window is full.
-    pub(super) async fn begin(self: &Arc<Self>) -> Sequenced {
+    pub(super) async fn begin(self: &Arc<Self>, window: u64) -> Sequenced {
         loop {
             let freed = self.freed.notified();
-            if let Some(sequenced) = self.try_begin() {
+            if let Some(sequenced) = self.try_begin(window) {
                 return sequenced;
             }
             freed.await;
@@ -160,9 +171,9 @@ impl Session {
     }
 
     /// Returns the sequence for a new command. None if the window is full.
-    pub(super) fn try_begin(self: &Arc<Self>) -> Option<Sequenced> {
+    pub(super) fn try_begin(self: &Arc<Self>, window: u64) -> Option<Sequenced> {
         let mut numbers = self.numbers.lock();
-        let has_room = numbers.next - numbers.acked_below() < SESSION_WINDOW_MAX;
+        let has_room = numbers.next - numbers.acked_below() < window;
         has_room.then(|| Sequenced { session: self.clone(), sequence: numbers.take() })
     }
 
@@ -224,8 +235,8 @@ impl Sessions {
     }
 
     /// The sequence for a new command, if a session is open and has room.
-    pub(super) fn try_begin(&self, group: u32, purpose: Purpose) -> Option<Sequenced> {
-        self.slot(group, purpose).try_lock().ok()?.as_ref()?.try_begin()
+    pub(super) fn try_begin(&self, group: u32, request: &Request) -> Option<Sequenced> {
+        self.slot(group, Purpose::of(request)).try_lock().ok()?.as_ref()?.try_begin(window_for(request))
     }
 
     /// Removes a session that has expired or has no room, unless a new one has replaced it.
@@ -254,27 +265,27 @@ mod tests {
     #[tokio::test]
     async fn numbers_are_given_once_and_acknowledged_from_below() {
         let session = session(77);
-        let first = session.begin().await;
-        let second = session.begin().await;
+        let first = session.begin(SESSION_WINDOW_MAX).await;
+        let second = session.begin(SESSION_WINDOW_MAX).await;
         assert_eq!((seen(&first), seen(&second)), ((1, 1), (2, 1)));
         drop(second);
-        let third = session.begin().await;
+        let third = session.begin(SESSION_WINDOW_MAX).await;
         assert_eq!(seen(&third), (3, 1), "the first is still in use");
         drop(first);
         assert_eq!(seen(&third), (3, 3));
         drop(third);
-        let header = session.begin().await.header();
+        let header = session.begin(SESSION_WINDOW_MAX).await.header();
         assert_eq!(header, FullHeader { remaining_ms: 0, session: 77, sequence: 4, acked_below: 4, opens: 0 });
     }
 
     #[tokio::test]
     async fn a_full_window_waits_for_its_lowest_number() {
         let session = session(1);
-        let lowest = session.begin().await;
+        let lowest = session.begin(SESSION_WINDOW_MAX).await;
         for _ in 1..SESSION_WINDOW_MAX {
-            drop(session.begin().await);
+            drop(session.begin(SESSION_WINDOW_MAX).await);
         }
-        let mut next = std::pin::pin!(session.begin());
+        let mut next = std::pin::pin!(session.begin(SESSION_WINDOW_MAX));
         let pending = std::future::poll_fn(|context| std::task::Poll::Ready(next.as_mut().poll(context).is_pending()));
         assert!(pending.await, "sequence {} is over the window", SESSION_WINDOW_MAX + 1);
         drop(lowest);
@@ -284,10 +295,11 @@ mod tests {
     #[tokio::test]
     async fn a_full_window_does_not_stop_what_makes_room() {
         let session = session(1);
-        let lowest = session.begin().await;
-        let _others: Vec<Sequenced> = std::iter::from_fn(|| session.try_begin()).collect();
-        assert!(session.try_begin().is_none());
+        let lowest = session.begin(SESSION_WINDOW_MAX).await;
+        let _others: Vec<Sequenced> = std::iter::from_fn(|| session.try_begin(SESSION_WINDOW_MAX)).collect();
+        assert!(session.try_begin(SESSION_WINDOW_MAX).is_none());
         assert_eq!(seen(&session.begin_beyond_window()), (SESSION_WINDOW_MAX + 1, lowest.sequence()));
+        assert!(session.try_begin(window_for(&crate::lock::Renew::default().into())).is_some());
     }
 
     #[tokio::test]

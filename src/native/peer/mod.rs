@@ -7,7 +7,8 @@
 //! # Invariants
 //! - Sending never waits. A message is dropped and counted if its queue is full or its peer is disconnected: consensus
 //!   and the bus repeat what matters, and a message that waited for a reconnection would be stale.
-//! - Messages are delivered at most once, and in the order in which one sender sent them.
+//! - Messages are delivered at most once, and in the order in which one sender sent them. Only Raft's control messages
+//!   may overtake others (`lanes`).
 //!
 //! # Caveats
 //! - Nothing is compressed: within one network, CPU time costs more than bandwidth.
@@ -15,6 +16,7 @@
 pub mod batch;
 mod incoming;
 pub(crate) mod inquiry;
+mod lanes;
 mod outage;
 mod outgoing;
 

@@ -44,24 +44,26 @@ use trine_telemetry::metrics;
 use trine_tls::{Dialer, Socket};
 
 use super::inquiry::NoReport;
+use super::lanes::{Lanes, Queued};
 use super::outage::Outage;
 use super::{Age, PeerHandler, batch};
 use crate::native::{Connection, NodeIdentity};
 
 const LOG_TARGET: &str = "trine::api::native::peer::outgoing";
 
-/// Messages that wait for one peer; further ones are dropped. A leader has at most 64 appends in flight per group and
-/// follower, and forwards and bus messages are answered one by one, so the limit is only reached if the peer does not
-/// read.
-pub const QUEUE_MESSAGES_MAX: usize = 8192;
+/// Messages that wait for one peer, in each lane; further ones are dropped. Appends and new work have their windows, so
+/// the limit is only reached if the peer does not read.
+pub const QUEUE_MESSAGES_MAX: usize = 65_536;
 /// Decayed sum of the messages of recent frames, in which each frame counts half as much as the next one. From this
 /// value on, the task yields once before it sends, so that concurrent messages share a frame. Single messages
 /// let the sum fall to 2.
 const SHARED_RECENT_MIN: usize = 3;
 /// Messages taken from the queue at a time.
 const TAKE_MAX: usize = 1024;
-/// Unsent bytes above which no more messages are taken from the queue.
-const WRITE_BUFFER_BYTES_MAX: usize = 2 * 1024 * 1024;
+/// Unsent bytes above which only control messages enter the write buffer. They wait behind what is in there.
+const WRITE_BUFFER_BYTES_MAX: usize = 512 * 1024;
+/// Unsent bytes above which those wait too: the peer does not read. That is more than the largest frame.
+const STALLED_BYTES: usize = 8 * 1024 * 1024;
 /// Time allowed for a connection and its handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Shortest and longest pause between two attempts. The longest is below the time for which a new node listens before
@@ -84,7 +86,6 @@ impl Default for Silence {
     }
 }
 
-type Queued = (GroupId, Arc<GroupMessage>);
 /// The milliseconds that the last pings took.
 type RoundTrips = Recent<9>;
 
@@ -344,15 +345,18 @@ impl PeerSender {
         ping.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut heard_us = clock::mono_us();
         let mut dequeued: Vec<Queued> = Vec::with_capacity(TAKE_MAX);
+        let mut lanes = Lanes::default();
         let mut recent = 0;
         // On one thread, the tasks that were ready have run already. A yield would put the messages behind a sync.
         let has_other_threads = Handle::current().runtime_flavor() == RuntimeFlavor::MultiThread;
         let mut round_trips = RoundTrips::new();
         let mut closing = pin!(close.cancelled());
         loop {
-            let may_take = connection.waiting_bytes() < WRITE_BUFFER_BYTES_MAX;
+            if !lanes.is_empty() {
+                put_waiting(&mut connection, &mut lanes);
+            }
             tokio::select! {
-                count = self.queue.recv_many(&mut dequeued, TAKE_MAX), if may_take => {
+                count = self.queue.recv_many(&mut dequeued, TAKE_MAX) => {
                     if count == 0 {
                         return Ok(());
                     }
@@ -365,7 +369,7 @@ impl PeerSender {
                         dequeued.push(queued);
                     }
                     recent = recent / 2 + dequeued.len();
-                    put_batches(&mut connection, &mut dequeued);
+                    put_new(&mut connection, &mut lanes, &mut dequeued);
                 }
                 progress = connection.progress(true) => {
                     let progress = progress?;
@@ -456,28 +460,55 @@ async fn connect<H: PeerHandler>(
     timeout(CONNECT_TIMEOUT, connecting).await.unwrap_or(Err(LinkError::Silent(CONNECT_TIMEOUT)))
 }
 
-fn put_batches(connection: &mut Connection<Socket>, dequeued: &mut Vec<Queued>) {
-    let mut rest = &dequeued[..];
-    while let Some((group, _)) = rest.first() {
-        let mut count = 0;
-        match connection.put_peer(|buffer| count = batch::put_body(buffer, rest)) {
-            Ok(bytes) => {
-                let sent = &metrics::node().sent;
-                sent.frames.increment(1);
-                sent.bytes.increment(bytes as u64);
-                sent.messages.increment(count as u64);
-            }
-            // The limits of a message's parts should prevent that.
-            Err(error) => {
-                metrics::node().dropped_full.increment(1);
-                if let Some(suppressed) = log_limit::allow("message too large") {
-                    tracing::error!(target: LOG_TARGET, %group, %error, suppressed, "a message between nodes was dropped");
-                }
+/// Puts new messages into the write buffer as long as it has room and none waits, and the others into their lanes.
+fn put_new(connection: &mut Connection<Socket>, lanes: &mut Lanes, dequeued: &mut Vec<Queued>) {
+    let mut put = 0;
+    while put < dequeued.len() && lanes.is_empty() && connection.waiting_bytes() < WRITE_BUFFER_BYTES_MAX {
+        put += put_batch(connection, &dequeued[put..]);
+    }
+    for queued in dequeued.drain(..).skip(put) {
+        if !lanes.push(queued) {
+            metrics::node().dropped_full.increment(1);
+        }
+    }
+}
+
+/// Puts the waiting control messages into the write buffer, and as many of the others as it has room for.
+fn put_waiting(connection: &mut Connection<Socket>, lanes: &mut Lanes) {
+    if connection.waiting_bytes() >= STALLED_BYTES {
+        return;
+    }
+    let control = lanes.take_control();
+    let mut put = 0;
+    while put < control.len() {
+        put += put_batch(connection, &control[put..]);
+    }
+    while !lanes.is_empty() && connection.waiting_bytes() < WRITE_BUFFER_BYTES_MAX {
+        let count = put_batch(connection, lanes.next_bulk());
+        lanes.bulk_sent(count);
+    }
+}
+
+/// Puts one frame with the first messages into the write buffer. Returns their number, which is at least one.
+fn put_batch(connection: &mut Connection<Socket>, messages: &[Queued]) -> usize {
+    let mut count = 0;
+    match connection.put_peer(|buffer| count = batch::put_body(buffer, messages)) {
+        Ok(bytes) => {
+            let sent = &metrics::node().sent;
+            sent.frames.increment(1);
+            sent.bytes.increment(bytes as u64);
+            sent.messages.increment(count as u64);
+        }
+        // The limits of a message's parts should prevent that.
+        Err(error) => {
+            metrics::node().dropped_full.increment(1);
+            if let Some(suppressed) = log_limit::allow("message too large") {
+                let (group, _) = messages[0];
+                tracing::error!(target: LOG_TARGET, %group, %error, suppressed, "a message between nodes was dropped");
             }
         }
-        rest = &rest[count..];
     }
-    dequeued.clear();
+    count
 }
 
 /// Reads the answers on a connection that carries messages in one direction: pongs, and a goodbye.

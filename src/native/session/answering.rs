@@ -22,6 +22,7 @@ impl<G: Gateway, S: AsyncRead + AsyncWrite + Unpin> ClientTask<G, S> {
         while let Some(answer) = next {
             self.in_flight_bytes -= answer.request_bytes;
             self.waiting -= usize::from(answer.waited);
+            self.waiting_bytes -= if answer.waited { answer.request_bytes } else { 0 };
             self.put_if_taken(answer)?;
             next = self.in_flight.next().now_or_never().flatten();
         }

@@ -22,7 +22,8 @@
 //! - Each request gets exactly one answer or error, unless the connection closes first.
 //! - At most [`IN_FLIGHT_MAX`] requests are in flight; further ones get `TooManyInFlight` at once.
 //! - The connection is not read while the client has more than [`WRITE_BUFFER_BYTES_MAX`] of answers left to read, or
-//!   more than [`IN_FLIGHT_BYTES_MAX`] of its requests are in flight.
+//!   its requests in flight exceed its [allowance](trine_gateway::request_memory). Requests that wait for an event do
+//!   not count. So a client that sends faster than the cluster stores is slowed by TCP, and not refused.
 //! - Everything that the node keeps for a connection counts against the request memory: both buffers, requests in
 //!   flight, and waiting answers. A request that finds no memory gets `Overloaded`, and the rest of its frame is
 //!   skipped. So does a request whose answer finds no memory, and its acquired resources go back. A request or a read's
@@ -79,7 +80,7 @@ use trine_tls::withdrawal;
 use super::answers::Answers;
 use super::handshake::perform_handshake;
 use super::limits::{
-    IDLE_MAX, IDLE_POLL_INTERVAL, IN_FLIGHT_BYTES_MAX, ITEM_BYTES, PING_AFTER, POLL_INTERVAL, REQUEST_BYTES,
+    ALLOWANCE_BYTES_MIN, IDLE_MAX, IDLE_POLL_INTERVAL, ITEM_BYTES, PING_AFTER, POLL_INTERVAL, REQUEST_BYTES,
     WRITE_BUFFER_BYTES_MAX, WRITE_DEADLINE, is_late,
 };
 use super::listener::until_evicted;
@@ -94,6 +95,9 @@ const LOG_TARGET: &str = "trine::api::native::session";
 /// First and longest pause before a client is read again that has too many requests in flight.
 const PAUSE_MIN: Duration = Duration::from_millis(20);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
+/// A client that is not read gets a ping this often. Its own pings wait behind its requests, and clients give up on a
+/// node that is silent for 1.2 s.
+const SIGN_OF_LIFE_EVERY: Duration = Duration::from_millis(300);
 /// Turns in a row in which a client's socket comes before its answers. A client that keeps sending would otherwise get
 /// none.
 const SOCKET_TURNS_MAX: u32 = 4;
@@ -173,6 +177,10 @@ struct ClientTask<G, S> {
     in_flight_bytes: usize,
     /// The number of requests in flight that may wait.
     waiting: usize,
+    /// Their part of `in_flight_bytes`.
+    waiting_bytes: usize,
+    /// [`CallOptions::connection`].
+    number: u64,
     /// Pushes about the client's copies, once it has asked for copies.
     pushes: Option<Pushes>,
     subscriptions: Subscriptions<G>,
@@ -186,7 +194,9 @@ struct ClientTask<G, S> {
     is_yielding: bool,
     /// Runs while the client is not read because it had too many requests in flight.
     pause: Option<Pin<Box<Sleep>>>,
-    /// The number of such pauses in a row.
+    /// Runs while the client is not read before its next answer.
+    sign_of_life: Option<Pin<Box<Sleep>>>,
+    /// The number of pauses in a row.
     pauses: u32,
     /// The reason why no more requests are accepted, once there is one.
     ended: Option<End>,
@@ -209,6 +219,8 @@ impl<G: Gateway, S: AsyncRead + AsyncWrite + Unpin> ClientTask<G, S> {
             in_flight: FuturesUnordered::new(),
             in_flight_bytes: 0,
             waiting: 0,
+            waiting_bytes: 0,
+            number: trine_gateway::new_connection(),
             pushes: None,
             fills: Fills::default(),
             gone: CancellationToken::new(),
@@ -216,6 +228,7 @@ impl<G: Gateway, S: AsyncRead + AsyncWrite + Unpin> ClientTask<G, S> {
             is_full: false,
             is_yielding: false,
             pause: None,
+            sign_of_life: None,
             pauses: 0,
             ended: None,
             heard_us: clock::mono_us(),
@@ -282,6 +295,7 @@ impl<G: Gateway, S: AsyncRead + AsyncWrite + Unpin> ClientTask<G, S> {
                     }
                 },
                 () = ended(&mut self.pause), if self.pause.is_some() => self.pause = None,
+                () = ended(&mut self.sign_of_life), if self.sign_of_life.is_some() => self.give_sign_of_life(),
                 Some(push) = next_push(&mut self.pushes), if may_put => self.put(&push.to_frame()),
                 _ = deadline_timer.tick() => {
                     if self.is_unresponsive(clock::mono_us()) {
@@ -347,11 +361,19 @@ impl<G: Gateway, S: AsyncRead + AsyncWrite + Unpin> ClientTask<G, S> {
 
     /// Whether another frame may be taken. If not, the connection is not read either.
     fn may_take(&self) -> bool {
-        self.may_put()
-            && self.in_flight_bytes < IN_FLIGHT_BYTES_MAX
-            && !self.is_full
-            && !self.is_yielding
-            && self.pause.is_none()
+        self.may_put() && !self.is_full && !self.is_yielding && self.pause.is_none()
+    }
+
+    fn give_sign_of_life(&mut self) {
+        self.sign_of_life = None;
+        if self.is_yielding && self.connection.waiting_bytes() == 0 {
+            self.put(&Frame::ping(0));
+        }
+    }
+
+    fn exceeds_allowance(&self) -> bool {
+        let busy_bytes = self.in_flight_bytes - self.waiting_bytes;
+        busy_bytes >= ALLOWANCE_BYTES_MIN && busy_bytes >= self.connection.allowance()
     }
 
     /// Whether the write buffer has free space.
@@ -365,8 +387,9 @@ impl<G: Gateway, S: AsyncRead + AsyncWrite + Unpin> ClientTask<G, S> {
         while self.may_take() && !matches!(self.ended, Some(End::ShuttingDown)) {
             // Let others come first only if a request in flight does not wait. Its answer is due soon, and makes the
             // loop take frames again.
-            if self.in_flight.len() > self.waiting && self.gateway.has_its_share() {
+            if self.in_flight.len() > self.waiting && (self.exceeds_allowance() || self.gateway.has_its_share()) {
                 self.is_yielding = true;
+                self.sign_of_life.get_or_insert_with(|| Box::pin(tokio::time::sleep(SIGN_OF_LIFE_EVERY)));
                 return Ok(());
             }
             match self.connection.take_frame() {
@@ -469,13 +492,13 @@ impl<G: Gateway, S: AsyncRead + AsyncWrite + Unpin> ClientTask<G, S> {
         if let Err(error) = self.take_pushes(&request) {
             return self.put(&Frame::error(id, command, &error));
         }
-        let call = self.gateway.clone();
+        let (call, number) = (self.gateway.clone(), self.number);
         let waited = request.effect().waits;
         let settles = self.subscriptions.settled_by(&request);
         let fills = Fills::used_by(&request);
         let gone = waited.then(|| self.gone.clone());
         let mut answer: Pin<Box<dyn Future<Output = Completion> + Send>> = Box::pin(async move {
-            let options = options(&header);
+            let options = options(&header, number);
             let claim = Claim::of(&request, options.session);
             let called = pin!(call.call(request, options));
             let result = match gone {
@@ -500,6 +523,7 @@ impl<G: Gateway, S: AsyncRead + AsyncWrite + Unpin> ClientTask<G, S> {
                 self.pauses = 0;
                 self.in_flight_bytes += request_bytes;
                 self.waiting += usize::from(waited);
+                self.waiting_bytes += if waited { request_bytes } else { 0 };
                 self.in_flight.push(answer);
             }
         }
@@ -637,7 +661,7 @@ fn copies_of(request: &Request) -> Option<u64> {
 }
 
 /// Translates a request's header for the gateway.
-fn options(header: &FullHeader) -> CallOptions {
+fn options(header: &FullHeader, connection: u64) -> CallOptions {
     let remaining_ms = match header.remaining_ms {
         0 => DEADLINE_MS_DEFAULT,
         asked => asked.min(DEADLINE_MS_MAX),
@@ -648,7 +672,7 @@ fn options(header: &FullHeader) -> CallOptions {
         acked_below: header.acked_below,
         opens: header.opens,
     });
-    CallOptions { session, ..CallOptions::within(Duration::from_millis(remaining_ms.into())) }
+    CallOptions { session, ..CallOptions::of_connection(connection, Duration::from_millis(remaining_ms.into())) }
 }
 
 #[cfg(test)]
@@ -659,10 +683,10 @@ mod tests {
     fn a_header_becomes_options() {
         let header =
             |remaining_ms, session| FullHeader { remaining_ms, session, sequence: 4, acked_below: 2, opens: 0 };
-        let deadline_ms = |remaining_ms| options(&header(remaining_ms, 0)).deadline.as_millis();
+        let deadline_ms = |remaining_ms| options(&header(remaining_ms, 0), 1).deadline.as_millis();
         assert_eq!((deadline_ms(0), deadline_ms(7), deadline_ms(u32::MAX)), (5_000, 7, 60_000));
-        assert_eq!(options(&header(0, 0)).session, None);
+        assert_eq!(options(&header(0, 0), 1).session, None);
         let session = SessionRef { session: 9, sequence: 4, acked_below: 2, opens: 0 };
-        assert_eq!(options(&header(0, 9)).session, Some(session));
+        assert_eq!(options(&header(0, 9), 1).session, Some(session));
     }
 }

@@ -5,6 +5,7 @@ pub(crate) mod free_space;
 pub(crate) mod hangs;
 pub(crate) mod history;
 
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -51,6 +52,7 @@ impl Writers {
     pub(crate) fn start(
         log: SegmentLog,
         state: StateDisk,
+        data_dir: &Path,
         inboxes: &[Arc<Inbox>],
         stats: &Arc<StorageStats>,
         fatal: impl FnOnce(StorageError) + Clone + Send + 'static,
@@ -79,7 +81,7 @@ impl Writers {
         let reader = state.reader();
         let backups = Arc::new(Backups::new(reader.clone(), Arc::clone(&tracker)));
         let state = StateWriter::spawn(
-            WatchedState { store: state, tracker },
+            WatchedState { store: state, data_dir: data_dir.to_owned(), tracker },
             Some(Box::new(Measured(reader))),
             state_done,
             fatal.clone(),
@@ -170,6 +172,7 @@ impl<L: LogStore> LogStore for Measured<L> {
 #[derive(Debug)]
 struct WatchedState {
     store: StateDisk,
+    data_dir: PathBuf,
     tracker: Arc<ChangeTracker>,
 }
 
@@ -212,6 +215,10 @@ impl StateStore for WatchedState {
 
     fn bytes_on_disk(&self) -> u64 {
         self.store.bytes_on_disk()
+    }
+
+    fn scratch_directory(&self) -> Option<&Path> {
+        Some(&self.data_dir)
     }
 
     fn body_bytes(&self) -> BodyBytes {

@@ -19,14 +19,16 @@ use ::metrics::Gauge;
 use trine_cache::{self as cache, ByState};
 use trine_diagnostics::losses;
 use trine_gateway::inquiry::GroupCounts;
+use trine_gateway::vitals::WaitingWork;
 use trine_lock as lock;
 use trine_primitives::ids::{GroupId, NodeId, Now};
 use trine_primitives::ledger::{Table, Usage};
 use trine_protocol::cluster::{GroupStatus, Role};
+use trine_protocol::new_work::NewWork;
 use trine_queue as queue;
 use trine_raft as raft;
-use trine_replica::Replica;
 use trine_replica::redis::RedisReport;
+use trine_replica::{AdmissionStats, Replica};
 use trine_settings::QueueMetricsArgs;
 use trine_telemetry::metrics::{self, MirroredTotal};
 
@@ -43,6 +45,7 @@ pub(crate) struct Sample {
     /// None if they are not measured this time, and stay as they were.
     pub(crate) queues: Option<Arc<QueueSample>>,
     polls: usize,
+    admission: [AdmissionStats; 3],
     locks: lock::Stats,
     lock_counts: lock::Counts,
     cache: cache::Stats,
@@ -69,6 +72,7 @@ impl Sample {
             client_copies,
             copy_notices,
             usage: replica.usage(),
+            admission: replica.admission_stats(now),
             redis: replica.redis_report().map(Arc::new),
             repair: Arc::new(RepairSample::of(replica, now)),
             queues: Some(Arc::default()),
@@ -104,6 +108,13 @@ impl Sample {
         Duration::from_millis(since_ms.map_or(0, |since_ms| self.log_time_ms.saturating_sub(since_ms))).as_secs_f64()
     }
 
+    /// The new work of all kinds that waits for its turn.
+    pub(crate) fn waiting_work(&self) -> WaitingWork {
+        let requests = self.admission.iter().map(|of_kind| of_kind.waiting).sum();
+        let waited_us = self.admission.iter().map(|of_kind| of_kind.waited_us).max().unwrap_or(0);
+        WaitingWork { requests, waited_ms: waited_us / 1_000 }
+    }
+
     pub(crate) fn counts(&self, now: Now) -> GroupCounts {
         let queue::Counts { enqueued, acknowledged, timed_out, given_back, .. } = self.queue.counts;
         GroupCounts { at_ms: now.mono_us / 1_000, sent: enqueued, acknowledged, failed: timed_out + given_back }
@@ -114,6 +125,10 @@ impl Sample {
 type Series<T> = (&'static str, &'static [&'static str], fn(&Sample) -> T);
 
 const GAUGES: &[Series<f64>] = &[
+    ("trine_admission_waiting", &["send"], |sample| sample.admission[NewWork::Send as usize].waiting as f64),
+    ("trine_admission_waiting", &["write"], |sample| sample.admission[NewWork::Write as usize].waiting as f64),
+    ("trine_admission_waiting", &["take"], |sample| sample.admission[NewWork::Take as usize].waiting as f64),
+    ("trine_admission_wait_seconds", &[], |sample| sample.waiting_work().waited_ms as f64 / 1_000.0),
     ("trine_queues", &[], |sample| sample.queue.queues as f64),
     ("trine_queue_ready", &[], |sample| sample.queue.ready as f64),
     ("trine_queue_delayed", &[], |sample| sample.queue.delayed as f64),
@@ -151,6 +166,7 @@ const GAUGES: &[Series<f64>] = &[
 ];
 
 const TOTALS: &[Series<u64>] = &[
+    ("trine_admission_refused_total", &[], |sample| sample.admission.iter().map(|of_kind| of_kind.refused).sum()),
     ("trine_raft_elections_total", &[], |sample| sample.raft.elections),
     ("trine_raft_leader_changes_total", &[], |sample| sample.raft.leader_changes),
     ("trine_raft_proposals_refused_total", &["not_leader"], |sample| sample.raft.refused_not_leader),

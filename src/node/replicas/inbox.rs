@@ -10,15 +10,14 @@
 //! | `GroupReport` | one per group: the newest | replaced |
 //! | `Fetched` | one per ticket that the replica issued | cannot happen |
 //! | `MainMemory` | one per call of the home, and the pushes that the connection to Redis holds | cannot happen |
-//! | `Peer` | [`PEER_MESSAGES_MAX`] and [`PEER_BYTES_MAX`] | dropped and counted; a loss is allowed |
-//! | `Request` | [`REQUESTS_MAX`] | rejected with `Overloaded` |
-//! | `Gone`, `Undelivered` | one per request that waits for its answer | cannot happen |
+//! | `Peer` | [`PEER_MESSAGES_MAX`] and [`PEER_BYTES_MAX`], for Raft and for the rest | dropped and counted; a loss is allowed |
+//! | `Request`, `Gone`, `Undelivered` | one per request that waits for its answer | cannot happen |
 //! | `Advance` | one: the next waits for its end | cannot happen |
 //!
 //! # Invariants
 //! - Adding an input never waits, so a replica that waits for the storage threads cannot block them.
-//! - Reports of the storage come first, because answers wait for them. Peers and clients then take turns, so that
-//!   neither starves the other; each kind keeps its order of arrival.
+//! - Reports of the storage come first, because answers wait for them. Raft, the other messages of peers, and clients
+//!   then take turns, so that no vote or heartbeat waits behind forwarded requests. Each keeps its order of arrival.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -29,16 +28,25 @@ use trine_replica::effect::Input;
 use trine_replica::message::GroupMessage;
 use trine_runtime::mutex::Mutex;
 
-/// Messages from peers. A follower's window is 64 appends; the rest are bus messages, each of which awaits its answer.
-pub(crate) const PEER_MESSAGES_MAX: usize = 16_384;
+/// Messages from peers in one lane. That is more than their windows of appends and of new work allow.
+pub(crate) const PEER_MESSAGES_MAX: usize = 65_536;
 /// Bytes of those messages as received: a full window of appends of 1 MiB.
 pub(crate) const PEER_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// Requests from clients: a quarter of a second's worth for a replica that executes 30,000 a second.
-pub(crate) const REQUESTS_MAX: usize = 8_192;
 
-/// The inbox has no room for another request.
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Full;
+/// Messages of peers, each with its sender and its bytes.
+#[derive(Debug, Default)]
+struct PeerLane {
+    messages: VecDeque<(NodeId, GroupMessage, usize)>,
+    bytes: usize,
+}
+
+impl PeerLane {
+    fn take(&mut self) -> Option<Input> {
+        let (from, message, bytes) = self.messages.pop_front()?;
+        self.bytes -= bytes;
+        Some(Input::Peer { from, message: Box::new(message) })
+    }
+}
 
 #[derive(Debug, Default)]
 struct Inputs {
@@ -60,8 +68,8 @@ struct Inputs {
     disk_hangs: Option<Input>,
     main_memory: Vec<Input>,
     drain: Option<Input>,
-    peers: VecDeque<(NodeId, GroupMessage, usize)>,
-    peer_bytes: usize,
+    raft: PeerLane,
+    peers: PeerLane,
     /// Requests, and the inputs that keep their order with them, such as that a caller is gone.
     clients: VecDeque<Input>,
 }
@@ -108,10 +116,10 @@ impl Inbox {
     /// Adds an input by the rule of its kind.
     ///
     /// # Panics
-    /// For the kinds that may be refused, which have methods of their own, and those that the replica's task makes.
+    /// For a peer's message, which may be dropped and has a method of its own, and the inputs that the replica's task makes.
     pub(crate) fn put(&self, input: Input) {
         self.change(|inputs| {
-            inputs.has_rare |= !matches!(input, Input::Persisted { .. });
+            inputs.has_rare |= !matches!(input, Input::Persisted { .. } | Input::Request { .. });
             match input {
                 Input::Persisted { sequence } => inputs.persisted = inputs.persisted.max(Some(sequence)),
                 Input::Checkpointed { index } => inputs.checkpointed = inputs.checkpointed.max(Some(index)),
@@ -128,8 +136,10 @@ impl Inbox {
                 Input::DiskHangs(_) => inputs.disk_hangs = Some(input),
                 Input::MainMemory { .. } => inputs.main_memory.push(input),
                 Input::Drain => inputs.drain = Some(input),
-                Input::Gone { .. } | Input::Undelivered(_) | Input::Advance { .. } => inputs.clients.push_back(input),
-                Input::Peer { .. } | Input::Request { .. } | Input::Tick | Input::Replay | Input::Paused => {
+                Input::Request { .. } | Input::Gone { .. } | Input::Undelivered(_) | Input::Advance { .. } => {
+                    inputs.clients.push_back(input)
+                }
+                Input::Peer { .. } | Input::Tick | Input::Replay | Input::Paused => {
                     unreachable!("{input:?}")
                 }
             }
@@ -144,23 +154,13 @@ impl Inbox {
     /// Delivers a peer's message of about this many bytes. Returns false if it was dropped.
     pub(crate) fn peer(&self, from: NodeId, message: GroupMessage, bytes: usize) -> bool {
         self.change(|inputs| {
-            let fits = inputs.peers.len() < PEER_MESSAGES_MAX && inputs.peer_bytes + bytes <= PEER_BYTES_MAX;
+            let lane = if matches!(message, GroupMessage::Raft(_)) { &mut inputs.raft } else { &mut inputs.peers };
+            let fits = lane.messages.len() < PEER_MESSAGES_MAX && lane.bytes + bytes <= PEER_BYTES_MAX;
             if fits {
-                inputs.peer_bytes += bytes;
-                inputs.peers.push_back((from, message, bytes));
+                lane.bytes += bytes;
+                lane.messages.push_back((from, message, bytes));
             }
             fits
-        })
-    }
-
-    /// Delivers a client's request.
-    pub(crate) fn request(&self, request: Input) -> Result<(), Full> {
-        self.change(|inputs| {
-            if inputs.clients.len() >= REQUESTS_MAX {
-                return Err(Full);
-            }
-            inputs.clients.push_back(request);
-            Ok(())
         })
     }
 
@@ -177,14 +177,14 @@ impl Inbox {
         if std::mem::take(&mut inputs.has_rare) {
             inputs.take_rare(taken);
         }
-        for _ in 0..inputs_max.div_ceil(2).min(inputs.peers.len().max(inputs.clients.len())) {
-            if let Some((from, message, bytes)) = inputs.peers.pop_front() {
-                inputs.peer_bytes -= bytes;
-                taken.push(Input::Peer { from, message: Box::new(message) });
-            }
+        let longest = inputs.raft.messages.len().max(inputs.peers.messages.len()).max(inputs.clients.len());
+        let rounds = inputs_max.div_ceil(2).min(longest);
+        for _ in 0..rounds {
+            taken.extend(inputs.raft.take());
+            taken.extend(inputs.peers.take());
             taken.extend(inputs.clients.pop_front());
         }
-        !inputs.peers.is_empty() || !inputs.clients.is_empty()
+        rounds < longest
     }
 
     /// Waits until an input may have been added since the last call.
@@ -209,6 +209,7 @@ mod tests {
     fn request(id: u64) -> Input {
         Input::Request {
             id: RequestId(id),
+            connection: 1,
             session: None,
             deadline_us: 1,
             payer: Payer::default(),
@@ -236,7 +237,7 @@ mod tests {
     fn storage_comes_first_and_is_merged_and_the_rest_takes_turns_in_order() {
         let inbox = Inbox::default();
         for id in 1..=3 {
-            assert_eq!(inbox.request(request(id)), Ok(()));
+            inbox.put(request(id));
             assert!(inbox.peer(NodeId::numbered(2), message(id), 10));
         }
         inbox.put(Input::Persisted { sequence: 4 });
@@ -266,19 +267,26 @@ mod tests {
     }
 
     #[test]
-    fn each_kind_has_its_bound_and_taking_makes_room() {
+    fn messages_are_bounded_by_bytes_and_taking_makes_room() {
         let inbox = Inbox::default();
-        for id in 0..REQUESTS_MAX as u64 {
-            assert_eq!(inbox.request(request(id)), Ok(()));
-        }
-        assert_eq!(inbox.request(request(0)), Err(Full));
         let from = NodeId::numbered(2);
         assert!(inbox.peer(from, message(1), PEER_BYTES_MAX - 1));
         assert!(!inbox.peer(from, message(2), 2), "over the bytes");
         assert!(inbox.peer(from, message(3), 1), "exactly at the bytes");
         let mut inputs = Vec::new();
         inbox.take(2, &mut inputs);
-        assert!(inbox.peer(from, message(4), 2) && inbox.request(request(0)).is_ok());
+        assert!(inbox.peer(from, message(4), 2));
+    }
+
+    #[test]
+    fn a_message_of_raft_does_not_wait_behind_those_of_a_flood() {
+        let inbox = Inbox::default();
+        let from = NodeId::numbered(2);
+        while inbox.peer(from, GroupMessage::Probe(1), 10) {}
+        assert!(inbox.peer(from, message(7), 10));
+        let mut inputs = Vec::new();
+        inbox.take(1, &mut inputs);
+        assert_eq!(names(&inputs[..1]), ["peer 7"]);
     }
 
     #[test]

@@ -5,7 +5,7 @@ pub(crate) mod inbox;
 pub(crate) mod reply_table;
 pub(crate) mod task;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
@@ -24,6 +24,7 @@ use trine_replica::repair::ScrubTiming;
 use trine_replica::start::Start;
 use trine_replica::{Replica, Roster, Setup, Timing};
 use trine_runtime::clock;
+use trine_runtime::mutex::Mutex;
 use trine_settings::{QueueMetricsArgs, ServeConfig, TimingArgs, prefix};
 use trine_storage::{Recovered, StateDisk, read_records, redis};
 
@@ -130,7 +131,7 @@ pub(crate) fn create(
 ) -> Result<Vec<Replica>, ServeError> {
     let now = clock::now();
     let timing = timing(config);
-    let mut replicas = Vec::new();
+    let mut setups = VecDeque::new();
     for group in (0..config.flags.groups).map(GroupId) {
         let seed = getrandom::u64().map_err(ServeError::Random)?;
         let build = level::this_build(config.flags.rehearse_next_level);
@@ -139,10 +140,27 @@ pub(crate) fn create(
             Some(Planning { groups: config.flags.groups, zone: config.flags.zone.clone().unwrap_or_default() });
         let setup = Setup { redis: config.main_memory.is_some(), planning, ..setup };
         let found = recovered.remove(&group).unwrap_or_default();
-        let replica = read_records(state, group, |records| Replica::with_records(setup, found, records, now))?;
-        replicas.push(replica.map_err(|source| ServeError::State { group, source })?);
+        setups.push_back((setup, found));
     }
-    Ok(replicas)
+
+    // A large state takes seconds of one core, so the groups are loaded side by side.
+    let threads = std::thread::available_parallelism().map_or(1, usize::from).saturating_mul(2).min(setups.len());
+    let (setups, loaded) = (Mutex::new(setups), Mutex::new(BTreeMap::new()));
+    let load_next = || {
+        let (setup, found) = setups.lock().pop_front()?;
+        let group = setup.group;
+        let read = read_records(state, group, |records| Replica::with_records(setup, found, records, now));
+        let replica =
+            read.map_err(ServeError::from).and_then(|it| it.map_err(|source| ServeError::State { group, source }));
+        loaded.lock().insert(group, replica);
+        Some(())
+    };
+    std::thread::scope(|scope| {
+        for _ in 0..threads {
+            scope.spawn(|| while load_next().is_some() {});
+        }
+    });
+    std::mem::take(&mut *loaded.lock()).into_values().collect()
 }
 
 /// The times and limits of a replica.

@@ -4,8 +4,8 @@
 //! meanwhile.
 //!
 //! # Invariants
-//! - At most [`UNANSWERED_MAX`] requests and [`UNANSWERED_BYTES_MAX`] bytes of their payload wait on a node; further
-//!   ones are rejected.
+//! - At most [`NEW_WORK_MAX`] requests that begin work, and [`UNANSWERED_MAX`] others, wait on a node; further ones are
+//!   rejected. The front ends bound their bytes.
 //! - A caller that stops waiting, because of its deadline or a closed connection, removes its entry. A later answer is
 //!   dropped.
 //! - If the request can win something ([`Claim`]), the entry stays, and the replica is notified that the caller is
@@ -18,6 +18,7 @@ use foldhash::HashMap;
 use tokio::sync::oneshot;
 use trine_gateway::PushClients;
 use trine_primitives::ledger::{Identity, Ledger, Payer, Table};
+use trine_protocol::new_work::NewWork;
 use trine_protocol::{Error, ErrorCode, Request, Response};
 use trine_replica::claim::{Claim, Won};
 use trine_replica::effect::{Input, RequestId};
@@ -26,10 +27,11 @@ use trine_telemetry::metrics;
 
 use super::inbox::Inbox;
 
-/// Requests without an answer: eight times what a group's inbox holds, and some hundred bytes each.
+/// Requests without an answer, apart from new work. Each takes some hundred bytes.
 pub(crate) const UNANSWERED_MAX: usize = 65_536;
-/// Bytes of their queue bodies and cache values.
-pub(crate) const UNANSWERED_BYTES_MAX: usize = 256 * 1024 * 1024;
+/// New work without an answer. It is counted apart, so that a flood leaves room for renewals. A native connection is
+/// not read long before this limit, because the memory for requests holds no more.
+pub(crate) const NEW_WORK_MAX: usize = 131_072;
 /// After how long a client should retry on a node that is full.
 pub(crate) const RETRY_AFTER_MS: u32 = 100;
 
@@ -38,15 +40,16 @@ type Outcome = Result<Response, Error>;
 #[derive(Debug, Default)]
 struct Entries {
     by_id: HashMap<u64, Entry>,
+    /// Counts the requests that are no new work.
     ledger: Ledger,
-    bytes: usize,
+    new_work: usize,
 }
 
 #[derive(Debug)]
 struct Entry {
     caller: oneshot::Sender<Answered>,
-    identity: Identity,
-    bytes: usize,
+    /// The identity in the ledger. None for new work.
+    counted_for: Option<Identity>,
     claim: Option<Claim>,
 }
 
@@ -93,18 +96,21 @@ impl ReplyTable {
         payer: &Payer,
         claim: Option<Claim>,
     ) -> Result<ReplyHandle, Error> {
-        let bytes = request.effect().payload_bytes;
+        let counted_for = NewWork::of(request).is_none().then(|| payer.identity().clone());
         let id = self.next.fetch_add(1, Ordering::Relaxed) + 1;
         let (caller, answer) = oneshot::channel();
         let mut entries = self.entries.lock();
-        entries.ledger.check_for(payer, Table::NodeRequests.at(entries.by_id.len(), UNANSWERED_MAX), 1)?;
-        if entries.bytes + bytes > UNANSWERED_BYTES_MAX {
-            let message = "too many requests on this node wait for an answer";
+        if let Some(identity) = &counted_for {
+            let others = entries.by_id.len() - entries.new_work;
+            entries.ledger.check_for(payer, Table::NodeRequests.at(others, UNANSWERED_MAX), 1)?;
+            entries.ledger.add(Table::NodeRequests, identity, 1);
+        } else if entries.new_work < NEW_WORK_MAX {
+            entries.new_work += 1;
+        } else {
+            let message = "too many requests on this node wait for their turn";
             return Err(Error::new(ErrorCode::Overloaded, message).retry_after(RETRY_AFTER_MS));
         }
-        entries.bytes += bytes;
-        entries.ledger.add(Table::NodeRequests, payer.identity(), 1);
-        entries.by_id.insert(id, Entry { caller, identity: payer.identity().clone(), bytes, claim });
+        entries.by_id.insert(id, Entry { caller, counted_for, claim });
         metrics::node().requests_in_flight.set(entries.by_id.len() as f64);
         Ok(ReplyHandle { table: Arc::clone(self), id, answer, replica: None, is_answered: false })
     }
@@ -118,8 +124,10 @@ impl ReplyTable {
     fn remove(&self, id: u64) -> Option<Entry> {
         let mut entries = self.entries.lock();
         let entry = entries.by_id.remove(&id)?;
-        entries.bytes -= entry.bytes;
-        entries.ledger.remove(Table::NodeRequests, &entry.identity, 1);
+        match &entry.counted_for {
+            Some(identity) => entries.ledger.remove(Table::NodeRequests, identity, 1),
+            None => entries.new_work -= 1,
+        }
         metrics::node().requests_in_flight.set(entries.by_id.len() as f64);
         Some(entry)
     }
@@ -235,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_are_bounded_by_count_and_by_bytes() {
+    fn new_work_and_other_requests_are_bounded_apart() {
         let replies = Arc::new(ReplyTable::default());
         let handles: Vec<ReplyHandle> =
             (0..UNANSWERED_MAX).map(|_| replies.register(&get(), Payer::NOBODY, None).unwrap()).collect();
@@ -243,11 +251,11 @@ mod tests {
         drop(handles);
         assert_eq!(replies.count(), 0, "a caller that stops waiting removes its entry");
 
-        let put = Request::from(Put { key: "k".into(), value: vec![0; 1024 * 1024].into(), ..Put::default() });
+        let put = Request::from(Put { key: "k".into(), value: "v".into(), ..Put::default() });
         let handles: Vec<ReplyHandle> =
-            (0..256).map(|_| replies.register(&put, Payer::NOBODY, None).unwrap()).collect();
+            (0..NEW_WORK_MAX).map(|_| replies.register(&put, Payer::NOBODY, None).unwrap()).collect();
         assert_eq!(replies.register(&put, Payer::NOBODY, None).unwrap_err().code, ErrorCode::Overloaded);
-        assert!(replies.register(&get(), Payer::NOBODY, None).is_ok(), "a request without a payload still fits");
+        assert!(replies.register(&get(), Payer::NOBODY, None).is_ok(), "a flood leaves room for the rest");
         drop(handles);
         assert!(replies.register(&put, Payer::NOBODY, None).is_ok());
     }

@@ -58,7 +58,7 @@ use super::peers::standing::Standing;
 use super::peers::statuses::Others;
 use super::replicas::GroupHandle;
 use super::replicas::cache_lines::SharedLines;
-use super::replicas::reply_table::{RETRY_AFTER_MS, ReplyHandle, ReplyTable};
+use super::replicas::reply_table::{ReplyHandle, ReplyTable};
 use workers::WorkerList;
 
 use declare::Declaration;
@@ -267,6 +267,7 @@ impl NodeGateway {
         let groups = self.router.groups.iter().map(|group| group.health.borrow().counts).collect();
         let NodeInfo { examiner, standing, protection, .. } = &self.router.node;
         let mut vitals = examiner.vitals(&self.router.storage, standing.copies_meant(), self.repairs(), self.redis());
+        vitals.waiting_work = self.router.groups.iter().map(|group| group.health.borrow().waiting_work).collect();
         vitals.clients = protection.client_troubles();
         Activity { requests: metrics::node().answers(), groups, vitals, reads: Some(metrics::node().reads()) }
     }
@@ -368,15 +369,10 @@ impl Router {
         let registered = self.replies.register(&request, &options.payer, claim);
         let mut reply = registered.inspect_err(|_| metrics::node().refuse(Refused::Overloaded))?;
         let deadline_us = clock::mono_us().saturating_add(micros(options.deadline));
-        let (session, payer) = (options.session, options.payer.clone());
+        let CallOptions { connection, session, .. } = *options;
+        let (id, payer, request) = (reply.id(), options.payer.clone(), Box::new(request));
         let inbox = &self.groups[group as usize].inbox;
-        inbox
-            .request(Input::Request { id: reply.id(), session, deadline_us, payer, request: Box::new(request) })
-            .map_err(|_| {
-                metrics::node().refuse(Refused::Overloaded);
-                let message = format!("the inbox of group {group} on this node is full");
-                Error::new(ErrorCode::Overloaded, message).retry_after(RETRY_AFTER_MS)
-            })?;
+        inbox.put(Input::Request { id, connection, session, deadline_us, payer, request });
         // The replica has to hear if the caller goes, so that it ends the wait or takes back what was won.
         if wins {
             reply.tell(inbox);

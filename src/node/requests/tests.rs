@@ -12,7 +12,8 @@ use trine_replica::Roster;
 use trine_replica::effect::{Input, SessionRef};
 
 use super::*;
-use crate::node::replicas::inbox::{Inbox, REQUESTS_MAX};
+use crate::node::replicas::inbox::Inbox;
+use crate::node::replicas::reply_table::{RETRY_AFTER_MS, UNANSWERED_MAX};
 use crate::node::replicas::task::{GroupHealth, not_started};
 
 const GROUPS: u32 = 3;
@@ -219,9 +220,9 @@ async fn an_invalid_batch_gets_one_error_and_not_one_for_each_key() {
 }
 
 #[test]
-fn a_full_inbox_is_overloaded_and_says_when_to_come_back() {
+fn a_node_full_of_requests_is_overloaded_and_says_when_to_come_back() {
     let bench = bench();
-    let calls: Vec<_> = (0..REQUESTS_MAX).map(|_| bench.gateway.call(get("key"), CallOptions::default())).collect();
+    let calls: Vec<_> = (0..UNANSWERED_MAX).map(|_| bench.gateway.call(get("key"), CallOptions::default())).collect();
     let error = bench.gateway.call(get("key"), CallOptions::default()).now_or_never().unwrap().unwrap_err();
     assert_eq!((error.code, error.retry_after_ms), (ErrorCode::Overloaded, RETRY_AFTER_MS));
     assert_eq!(bench.replies.count(), calls.len(), "the refused one keeps no slot");

@@ -79,6 +79,8 @@ impl Budget {
         timing.checkpoint_bytes = bytes(self.of_group(8, 8 * MIB));
         timing.retain_bytes = bytes(self.of_group(16, 4 * MIB));
         timing.uncommitted_bytes_max = bytes(self.of_group(4, 32 * MIB).max(UNCOMMITTED_BYTES_MIN));
+        // The windows of three nodes then leave a quarter of that to other commands.
+        timing.window_bytes_max = timing.uncommitted_bytes_max / 4;
         timing.cache.lines_bytes_max = bytes(self.lines_bytes_max());
         timing.cache.line_overhead_bytes = LINE_OVERHEAD_BYTES;
         timing.cache.dirty_bytes_max = self.of_group(4, 64 * MIB);

@@ -226,7 +226,7 @@ impl Node {
         let stats = Arc::new(StorageStats::default());
         let if_damaged = config.if_damaged.clone();
         let disk_failed = move |error| die(&ServeError::Storage(error).with_way_out(&if_damaged));
-        let writers = Writers::start(log, state, &inboxes, &stats, disk_failed)?;
+        let writers = Writers::start(log, state, &config.flags.data_dir, &inboxes, &stats, disk_failed)?;
         // A replica receives a newer roster, the roster task stores it, and only then does the node act on it.
         let (received_sender, received_roster) = watch::channel(roster.clone());
         let stored_roster = watch::Sender::new(roster);

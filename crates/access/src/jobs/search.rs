@@ -8,9 +8,10 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde::{Deserialize, Serialize};
 use trine_protocol::limits::JOBS_FOUND_MAX;
 use trine_protocol::needs::Action;
-use trine_protocol::operations::{self, ask, partition_count, partition_names};
+use trine_protocol::operations::{ask, partition_count, partition_names};
 use trine_protocol::queue::{
-    JobFilter, JobRecord, JobsFound, MessageFilter, SearchJobs, SearchMessages, SearchPlace, SearchState, Wanted,
+    JobFilter, JobRecord, JobsFound, ListQueues, MessageFilter, QueueLine, SearchJobs, SearchMessages, SearchPlace,
+    SearchState, Wanted,
 };
 use trine_protocol::{Error, ErrorCode};
 use trine_queue::history::{Position, Query, Scope, abridge, is_unfinished};
@@ -117,7 +118,31 @@ impl Finder<'_> {
         Ok(partitions.into_iter().chain([queue.to_owned()]).collect())
     }
 
-    /// Fills the page from these queues, or from all if none is given.
+    /// Lists the next queues of all groups from this name on, and returns the first name that is left out.
+    /// To list all of them for each page would make a search quadratic.
+    async fn list_from(&self, first: &str) -> Result<(Vec<QueueLine>, Option<String>), Error> {
+        // A listing begins after a name, so it begins a little earlier.
+        let mut before = first.to_owned();
+        before.pop();
+        let (mut lines, mut ends) = (Vec::new(), Vec::new());
+        for group in 0..self.ring.groups() {
+            let mut next = Some(before.clone());
+            while let Some(after) = next.take() {
+                let page = ask(self.node, ListQueues { group, after }).await?;
+                match page.queues.last().filter(|_| page.more).map(|line| line.queue.clone()) {
+                    Some(last) if last.as_str() <= first => next = Some(last),
+                    last => ends.extend(last),
+                }
+                lines.extend(page.queues);
+            }
+        }
+        // Every group is listed up to the earliest end.
+        let end = ends.into_iter().min();
+        lines.retain(|line| line.queue.as_str() >= first && end.as_ref().is_none_or(|end| line.queue < *end));
+        Ok((lines, end))
+    }
+
+    /// Fills the page from these queues, or from the next ones of all if none is given.
     async fn search_queues(
         &self,
         query: &Query,
@@ -126,13 +151,22 @@ impl Finder<'_> {
         cursor: &mut Cursor,
         jobs: &mut Vec<JobRecord>,
     ) -> Result<(), Error> {
+        let (first, place) = cursor.in_queues.take().unwrap_or_default();
         if queues.is_empty() {
-            let lines = operations::list(self.node, self.ring.groups()).await?.into_iter();
-            let used = lines.filter(|line| line.ready + line.delayed + line.in_flight + line.dead > 0);
-            queues.extend(used.map(|line| line.queue).filter(|queue| query.scope.has(queue)));
+            let (mut from, mut has_more) = (first.clone(), true);
+            // The last queue becomes the cursor, which must not name one that the client may not see.
+            while has_more && queues.len() < 2 {
+                let (lines, end) = self.list_from(&from).await?;
+                let used = lines.into_iter().filter(|line| line.ready + line.delayed + line.in_flight + line.dead > 0);
+                queues.extend(used.map(|line| line.queue).filter(|queue| query.scope.has(queue)));
+                has_more = end.is_some();
+                from = end.unwrap_or_default();
+            }
+            if has_more {
+                cursor.in_queues = queues.pop_last().map(|queue| (queue, None));
+            }
         }
         let until_us = clock::mono_us() + QUEUES_US_MAX;
-        let (first, place) = cursor.in_queues.take().unwrap_or_default();
         let mut step = SearchMessages::new("", filter, Wanted::Messages);
         step.recorded_since_ms = (!lists_a_state(&query.filter)).then_some(cursor.complete_since_ms);
         let readable = self.scope(Action::QueueTake);

@@ -175,7 +175,14 @@ impl Cluster {
         let (id, deadline_us) = (RequestId(self.now_us), self.now_us + u64::from(DEADLINE_MS) * 1_000);
         self.inputs.push_back((
             node,
-            Input::Request { id, session, deadline_us, payer: Default::default(), request: Box::new(request) },
+            Input::Request {
+                id,
+                connection: 1,
+                session,
+                deadline_us,
+                payer: Default::default(),
+                request: Box::new(request),
+            },
         ));
         self.pass(REQUEST_US);
         while self.answer.is_empty() {

@@ -209,6 +209,8 @@ bank! {
     TokensBeginAgain 0 10 lost_disks "Trine 0.1.1: two empty nodes of three give token 7 after token 26";
     ReadyWhileBehind 0 10 slow_catch_up "Trine 0.3.0: a restarted node is ready with entry 0 of 93";
     UnhealthyReplicaHoldsClients 0 10 lasting_partition "Trine 0.3.0: a leader that is cut off holds its clients for 15 s";
+    FloodAdmitted 0 10 flood "Trine 0.5.0: a flood of large sends causes 12 elections";
+    RenewalsWaitTheirTurn 0 10 flood "Trine 0.5.0: a flood of sends costs 30 of 30 held locks";
     SlowLeaderStays 0 10 one_slow_disk "Trine 0.3.0: one slow disk makes enqueues 15 times slower";
     ResignsAmongSlowDisks 0 10 all_disks_slow "Trine 0.3.0: syncs of 700 ms leave no leader";
     ElectionsDoNotBackOff 0 10 crash_among_slow_disks "Raft, section 5.6: an election must take less than its timeout";
@@ -241,6 +243,10 @@ fn lasting_partition(swarm: &mut Swarm) {
 
 fn hanging_disk(swarm: &mut Swarm) {
     swarm.make_outage(Outage::HangingDisk);
+}
+
+fn flood(swarm: &mut Swarm) {
+    swarm.make_outage(Outage::Flood);
 }
 
 fn one_slow_disk(swarm: &mut Swarm) {

@@ -16,6 +16,7 @@ use crate::faults::recurring::Fault;
 use crate::faults::zones::ZoneFault;
 use crate::redis::RedisEvent;
 use crate::run::callers::CallerEvent;
+use crate::run::flood::FloodEvent;
 use crate::world::disk::Thread;
 use crate::world::network::{NodeIndex, Passage};
 
@@ -72,6 +73,10 @@ pub(crate) enum Event {
     Outage(Outage),
     /// A client that measures availability takes a step.
     Caller(CallerEvent),
+    /// The senders of a flood start.
+    FloodBegins,
+    /// One of them sends a request.
+    Flood(FloodEvent),
     /// Checks that clients are served despite the outage.
     CheckAvailability(Outage),
     /// A node is restarted to install another version.

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use trine_gateway::{CallOptions, Credentials};
+use trine_gateway::{CallOptions, Credentials, new_connection};
 use trine_protocol::operations::Call;
 use trine_protocol::{Error, ErrorCode, Request, Response};
 use trine_replica::Roster;
@@ -132,7 +132,7 @@ impl RestService {
         request: impl Into<Request>,
         wait_ms: u32,
     ) -> BoxFuture<'_, Result<Response, Error>> {
-        Box::pin(self.call_with_retries(request.into(), wait_ms, ATTEMPTS_MAX))
+        Box::pin(self.call_with_retries(request.into(), new_connection(), wait_ms, ATTEMPTS_MAX))
     }
 
     /// Executes requests, [`TOGETHER_MAX`] at a time, and starts none after the deadline.
@@ -140,12 +140,13 @@ impl RestService {
         let until_us = clock::mono_us() + self.options().deadline_ms * 1_000;
         let mut results = Vec::with_capacity(requests.len());
         let mut left = VecDeque::from(requests);
+        let connection = new_connection();
         while !left.is_empty() && clock::mono_us() < until_us {
             let mut round = Vec::new();
             for request in left.iter().take(TOGETHER_MAX) {
                 // No wait and no retries: the first poll decides the order of execution, so a request that retried by
                 // itself could be overtaken by later ones.
-                let mut call = self.call_with_retries(request.clone(), 0, 0).boxed();
+                let mut call = self.call_with_retries(request.clone(), connection, 0, 0).boxed();
                 match (&mut call).now_or_never() {
                     Some(Err(error)) if error.code == ErrorCode::TooManyInFlight => break,
                     Some(result) => round.push(ready(result).boxed()),
@@ -165,9 +166,15 @@ impl RestService {
         results
     }
 
-    async fn call_with_retries(&self, request: Request, wait_ms: u32, retries: u32) -> Result<Response, Error> {
+    async fn call_with_retries(
+        &self,
+        request: Request,
+        connection: u64,
+        wait_ms: u32,
+        retries: u32,
+    ) -> Result<Response, Error> {
         let deadline = Duration::from_millis(self.options().deadline_ms + u64::from(wait_ms));
-        let answer = self.answer(request, CallOptions::within(deadline), retries);
+        let answer = self.answer(request, CallOptions::of_connection(connection, deadline), retries);
         match tokio::time::timeout(deadline + Duration::from_millis(DEADLINE_GRACE_MS), answer).await {
             Ok(result) => result,
             Err(_) => Err(Error::new(ErrorCode::DeadlineExceeded, ErrorCode::DeadlineExceeded.meaning())),

@@ -62,7 +62,7 @@ impl Handle for Decline {
         if declined_for_ms > 0
             && let Some(attributes) = engine.store.attributes.get_mut(&id)
         {
-            attributes.history.pop();
+            attributes.details_mut().history.pop();
         }
         let reason = if self.reason.is_empty() { "no handler has begun" } else { &self.reason };
         if is_failure {

@@ -190,7 +190,7 @@ fn suspend_steps(engine: &mut Engine, slot: Slot, receipt: Receipt) -> Option<u6
     }
     let store = &mut engine.store;
     let went_on = AttemptEnd::GivenBack(WENT_ON.to_owned());
-    let last_attempt = store.attributes.get(&id).and_then(|attributes| attributes.history.last());
+    let last_attempt = store.attributes.get(&id).and_then(|attributes| attributes.details().history.last());
     if last_attempt.is_some_and(|last| last.end != went_on) {
         let consumer = store.queues[slot].deliveries[id].consumer().to_owned();
         store.record_attempt(id, Attempt { token, consumer, end: went_on, ended_ms: store.time.now.elapsed_ms });

@@ -77,7 +77,7 @@ fn check_message_state(store: &Store, queue: &Queue, id: Index) {
     let states = [ready, delayed, dead, in_flight, in_transit].into_iter().filter(|is| *is).count();
     assert_eq!(states, 1, "message {id}: ready {ready}, delayed {delayed}, dead {dead}, in flight {in_flight}");
     assert_eq!(ready, store.gauges.ready.contains(id), "message {id} is ready in its queue and in the group");
-    assert_eq!(dead, attributes.is_some_and(|attributes| attributes.dead.is_some()), "message {id} is dead");
+    assert_eq!(dead, attributes.is_some_and(|attributes| attributes.details().dead.is_some()), "message {id} is dead");
     assert!(!dead || queue.deaths.contains(&(store.dead_letter(id).since_ms, id)), "the death of message {id}");
 
     let scheduled = attributes.and_then(Attributes::due).is_some();

@@ -78,7 +78,7 @@ impl Engine {
     pub(crate) fn bury(&mut self, id: Index, reason: DeadReason, mut note: String, elapsed_ms: u64) {
         let slot = self.store.slot_of(id);
         let attributes = self.store.attributes.or_default(&id);
-        let last_attempt = attributes.history.last();
+        let last_attempt = attributes.details().history.last();
         if note.is_empty()
             && let Some(AttemptEnd::GivenBack(nack_reason)) = last_attempt.map(|attempt| &attempt.end)
         {
@@ -103,7 +103,7 @@ impl Engine {
         queue.deaths.insert((dead.since_ms, id));
         self.store.gauges.dead += 1;
         let attributes = self.store.attributes.or_default(&id);
-        attributes.dead = Some(dead);
+        attributes.details_mut().dead = Some(dead);
         if let Some(expiry) = attributes.expiry() {
             self.store.timers.expiries.remove(expiry, id);
         }
@@ -158,7 +158,9 @@ impl Engine {
     /// The parts must have had their event, `Revived` or `Left`.
     fn leave_dead(&mut self, slot: Slot, id: Index) {
         let attributes = self.store.attributes.get_mut(&id);
-        let dead = attributes.and_then(|attributes| attributes.dead.take()).expect("a dead message has its reason");
+        let dead = attributes
+            .and_then(|attributes| attributes.details_mut().dead.take())
+            .expect("a dead message has its reason");
         let queue = &mut self.store.queues[slot];
         queue.dead.remove(&id);
         queue.deaths.remove(&(dead.since_ms, id));

@@ -15,7 +15,7 @@ impl Engine {
         for &id in ids {
             let slot = self.store.slot_of(id);
             let attributes = self.store.attributes.get(&id);
-            let dead = attributes.and_then(|attributes| attributes.dead.clone());
+            let dead = attributes.and_then(|attributes| attributes.details().dead.clone());
             let due = attributes.and_then(|attributes| attributes.due());
             self.store.unindex_body(slot, id);
             self.leave_state(slot, id);

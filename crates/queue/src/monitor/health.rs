@@ -68,7 +68,7 @@ pub(crate) fn failing(store: &Store, now: Instants, queue: &Queue) -> Option<Fai
         _ => {
             let most = if queue.declined.len() > queue.retrying.len() { &queue.declined } else { &queue.retrying };
             let oldest_retrying = store.attributes.get(most.first()?);
-            let first_failure = oldest_retrying.and_then(|attributes| attributes.history.first());
+            let first_failure = oldest_retrying.and_then(|attributes| attributes.details().history.first());
             let for_ms = first_failure.map_or(0, |attempt| now.elapsed_ms.saturating_sub(attempt.ended_ms));
             (for_ms, store.last_failure(queue, *most.last()?)?.reason)
         }

@@ -82,7 +82,8 @@ impl Order<'_> {
         let mut ready: Vec<Index> = queue.ready.iter().collect();
         ready.sort_by_key(|id| {
             let attributes = self.store.attributes.get(id);
-            let goes_by_position = attributes.is_some_and(|attributes| features.holders_max(&attributes.key) > 1);
+            let goes_by_position =
+                attributes.is_some_and(|attributes| features.holders_max(&attributes.details().key) > 1);
             if goes_by_position { self.store.position_of(*id) } else { Position::of(*id) }
         });
         ready

@@ -4,7 +4,9 @@
 //! attributes has a record of its own: with a key, a tenant and a history each, 64 of them would exceed the 64 KiB that
 //! a value may have.
 
-use serde::{Deserialize, Serialize};
+use std::borrow::Cow;
+
+use serde::{Deserialize, Serialize, Serializer};
 use trine_protocol::limits::HISTORY_MAX;
 use trine_protocol::queue::{self as wire, Attempt, BackOff, DeadLetter};
 
@@ -13,34 +15,94 @@ use crate::time::{Clock, Deadline, Instants, Time};
 
 /// The default values are those of a message without attributes.
 ///
-/// The four private fields are how a record stores two [`Deadline`]s. Other code uses [`Attributes::due`] and
-/// [`Attributes::expiry`].
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+/// Millions of messages may have only a delay, a tenant or a limit of deliveries. So the other fields take memory only
+/// in the messages that need one of them.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(from = "Record")]
 pub(crate) struct Attributes {
     pub(crate) priority: u8,
     /// Empty if it has none.
-    pub(crate) key: String,
-    /// Empty if it has none.
-    pub(crate) tenant: String,
-    due_ms: Option<u64>,
-    expires_ms: Option<u64>,
+    pub(crate) tenant: Box<str>,
     /// 0 for the maximum of the queue's policy.
     pub(crate) max_deliveries: u32,
+    /// Read it through [`Attributes::due`].
+    due_ms: Option<u64>,
+    /// Whether `due_ms` is wall-clock time. None and `Some(false)` both mean no.
+    ///
+    /// A record stores its fields by position, so it can leave out only the last ones. None saves the space, but if
+    /// `by_log` is stored, `Some(false)` has to fill the position before it.
+    due_by_wall: Option<bool>,
+    /// Whether its delay and its time to live count in log time instead of elapsed time.
+    by_log: bool,
+    details: Option<Box<Details>>,
+}
+
+/// The attributes that fewer messages have.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Details {
+    /// Empty if it has none.
+    pub(crate) key: String,
+    /// Read it through [`Attributes::expiry`].
+    expires_ms: Option<u64>,
     pub(crate) back_off: Option<BackOff>,
     /// Deliveries before the last redrive. They do not count towards the maximum.
     pub(crate) forgiven: u32,
     pub(crate) dead: Option<DeadLetter>,
     /// How its last deliveries ended, oldest first.
     pub(crate) history: Vec<Attempt>,
-    /// Whether `due_ms` is wall-clock time. None and `Some(false)` both mean no.
-    ///
-    /// A record stores its fields by position, so it can leave out only the last ones. None saves the space, but if
-    /// `by_log` is stored, `Some(false)` has to fill the position before it.
+}
+
+static NO_DETAILS: Details =
+    Details { key: String::new(), expires_ms: None, back_off: None, forgiven: 0, dead: None, history: Vec::new() };
+
+/// The stored form of [`Attributes`].
+#[derive(PartialEq, Eq, Serialize, Deserialize)]
+struct Record<'a> {
+    priority: u8,
+    key: Cow<'a, str>,
+    tenant: Cow<'a, str>,
+    due_ms: Option<u64>,
+    expires_ms: Option<u64>,
+    max_deliveries: u32,
+    back_off: Option<BackOff>,
+    forgiven: u32,
+    dead: Cow<'a, Option<DeadLetter>>,
+    history: Cow<'a, [Attempt]>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     due_by_wall: Option<bool>,
-    /// Whether its delay and its time to live count in log time instead of elapsed time.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     by_log: bool,
+}
+
+impl From<Record<'_>> for Attributes {
+    fn from(record: Record<'_>) -> Self {
+        let Record { priority, due_ms, expires_ms, max_deliveries, back_off, forgiven, due_by_wall, by_log, .. } =
+            record;
+        let (key, dead, history) = (record.key.into_owned(), record.dead.into_owned(), record.history.into_owned());
+        let details = Details { key, expires_ms, back_off, forgiven, dead, history }.boxed();
+        Self { priority, tenant: record.tenant.into(), max_deliveries, due_ms, due_by_wall, by_log, details }
+    }
+}
+
+impl Serialize for Attributes {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        self.record().serialize(serializer)
+    }
+}
+
+/// Empty details are the same as none.
+impl PartialEq for Attributes {
+    fn eq(&self, other: &Self) -> bool {
+        self.record() == other.record()
+    }
+}
+
+impl Eq for Attributes {}
+
+impl Details {
+    fn boxed(self) -> Option<Box<Self>> {
+        (self != NO_DETAILS).then(|| Box::new(self))
+    }
 }
 
 /// When a message with these options becomes ready: at the end of its delay or at its date, whichever is later. None if
@@ -66,18 +128,48 @@ impl Attributes {
         let due = first_due(options, time, now);
         let expiry = (options.ttl_ms > 0).then(|| time.deadline_after(now, options.ttl_ms));
         let has_deadline = due.is_some() || expiry.is_some();
+        let details = Details {
+            key: options.key.to_owned(),
+            expires_ms: expiry.map(|expiry| expiry.ms),
+            back_off: options.back_off,
+            ..Details::default()
+        };
         let mut attributes = Self {
             priority: options.priority,
-            key: options.key.to_owned(),
-            tenant: options.tenant.to_owned(),
-            expires_ms: expiry.map(|expiry| expiry.ms),
+            tenant: options.tenant.into(),
             max_deliveries: options.max_deliveries,
-            back_off: options.back_off,
+            details: details.boxed(),
             by_log: has_deadline && time.duration_clock() == Clock::Log,
             ..Self::default()
         };
         attributes.set_due(due);
         (attributes != Self::default()).then_some(attributes)
+    }
+
+    pub(crate) fn details(&self) -> &Details {
+        self.details.as_deref().unwrap_or(&NO_DETAILS)
+    }
+
+    pub(crate) fn details_mut(&mut self) -> &mut Details {
+        self.details.get_or_insert_default()
+    }
+
+    fn record(&self) -> Record<'_> {
+        let Details { key, expires_ms, back_off, forgiven, dead, history } = self.details();
+        Record {
+            priority: self.priority,
+            key: Cow::Borrowed(key),
+            tenant: Cow::Borrowed(&self.tenant),
+            due_ms: self.due_ms,
+            expires_ms: *expires_ms,
+            max_deliveries: self.max_deliveries,
+            back_off: *back_off,
+            forgiven: *forgiven,
+            dead: Cow::Borrowed(dead),
+            history: Cow::Borrowed(history),
+            due_by_wall: self.due_by_wall,
+            by_log: self.by_log,
+        }
     }
 
     /// The clock of the message's delay and of its time to live.
@@ -115,24 +207,26 @@ impl Attributes {
 
     /// When its time to live expires, if it has one.
     pub(crate) fn expiry(&self) -> Option<Deadline> {
-        Some(Deadline { clock: self.duration_clock(), ms: self.expires_ms? })
+        Some(Deadline { clock: self.duration_clock(), ms: self.details().expires_ms? })
     }
 
     /// Begins a time to live with the current entry, and returns its end.
     pub(crate) fn start_ttl(&mut self, time: &Time, ttl_ms: u64) -> Deadline {
         let clock = self.duration_clock();
         let ms = time.read(clock, time.now).saturating_add(ttl_ms);
-        self.expires_ms = Some(ms);
+        self.details_mut().expires_ms = Some(ms);
         Deadline { clock, ms }
     }
 
     pub(crate) fn clear_expiry(&mut self) {
-        self.expires_ms = None;
+        if let Some(details) = &mut self.details {
+            details.expires_ms = None;
+        }
     }
 
     /// Starts over after a redrive. The message is ready at `due`, and its earlier `deliveries` no longer count.
     pub(crate) fn redrive(&mut self, deliveries: u32, due: Option<Deadline>) {
-        self.forgiven = deliveries;
+        self.details_mut().forgiven = deliveries;
         // No second time to live: a message that expired once would expire again at once.
         self.clear_expiry();
         self.by_log = due.is_some_and(|due| due.clock == Clock::Log);
@@ -141,23 +235,24 @@ impl Attributes {
 
     /// Whether the message can be delivered out of the order of the ids.
     pub(crate) fn affects_order(&self) -> bool {
-        self.priority > 0 || !self.key.is_empty() || !self.tenant.is_empty()
+        self.priority > 0 || !self.details().key.is_empty() || !self.tenant.is_empty()
     }
 
     /// Adds a delivery to the history and drops the oldest if that is full.
     pub(crate) fn record_attempt(&mut self, attempt: Attempt) {
-        if self.history.len() >= HISTORY_MAX {
-            self.history.remove(0);
+        let history = &mut self.details_mut().history;
+        if history.len() >= HISTORY_MAX {
+            history.remove(0);
         }
-        self.history.push(attempt);
+        history.push(attempt);
     }
 
     /// The attributes that consumers see; None if there are none.
     pub(crate) fn to_wire(&self) -> Option<wire::Attributes> {
         self.affects_order().then(|| wire::Attributes {
             priority: self.priority,
-            key: self.key.clone(),
-            tenant: self.tenant.clone(),
+            key: self.details().key.clone(),
+            tenant: self.tenant.to_string(),
             headers: Vec::new(),
         })
     }

@@ -65,7 +65,7 @@ impl Store {
 
     /// The ordering key of a message, if it has one.
     pub(crate) fn key_of(&self, id: Index) -> Option<&str> {
-        let key = &self.attributes.get(&id)?.key;
+        let key = &self.attributes.get(&id)?.details().key;
         if key.is_empty() { None } else { Some(key) }
     }
 
@@ -87,7 +87,7 @@ impl Store {
     /// Why a dead message has died.
     pub(crate) fn dead_letter(&self, id: Index) -> &DeadLetter {
         let attributes = self.attributes.get(&id);
-        attributes.and_then(|attributes| attributes.dead.as_ref()).expect("a dead message has its reason")
+        attributes.and_then(|attributes| attributes.details().dead.as_ref()).expect("a dead message has its reason")
     }
 
     /// Where a message stands among the ready ones of its queue.
@@ -124,7 +124,7 @@ impl Store {
     /// The back-off of a message: its own, or else that of its queue.
     pub(crate) fn back_off(&self, queue: &Queue, id: Index) -> Option<BackOff> {
         let of_queue = Some(queue.policy().back_off).filter(|back_off| *back_off != BackOff::None);
-        self.attributes.get(&id).and_then(|attributes| attributes.back_off).or(of_queue)
+        self.attributes.get(&id).and_then(|attributes| attributes.details().back_off).or(of_queue)
     }
 
     /// Whether the job that has called this one has gone on without it.
@@ -174,7 +174,7 @@ impl Store {
 
     /// The deliveries of a message that count towards its maximum.
     pub(crate) fn counted_deliveries(&self, queue: &Queue, id: Index) -> u32 {
-        let before_redrive = self.attributes.get(&id).map_or(0, |attributes| attributes.forgiven);
+        let before_redrive = self.attributes.get(&id).map_or(0, |attributes| attributes.details().forgiven);
         queue.delivery_count(id).saturating_sub(before_redrive).saturating_sub(self.excused_deliveries(id))
     }
 
@@ -188,7 +188,7 @@ impl Store {
     pub(crate) fn delivery_terms(&self, queue: &Queue, id: Index) -> DeliveryTerms {
         let policy = queue.policy();
         let attributes = self.attributes.get(&id);
-        let forgiven = attributes.map_or(0, |attributes| attributes.forgiven);
+        let forgiven = attributes.map_or(0, |attributes| attributes.details().forgiven);
         let excused = self.excused_deliveries(id);
         let back_off_ms = self.back_off(queue, id).and_then(|back_off| {
             let delivery = queue.deliveries.get(id)?;

@@ -67,8 +67,8 @@ impl Store {
             consumer: delivery.map_or(String::new(), |delivery| delivery.consumer().to_owned()),
             due_in_ms,
             attributes: attributes.and_then(Attributes::to_wire).unwrap_or_default(),
-            dead: attributes.and_then(|attributes| attributes.dead.clone()),
-            history: attributes.map_or_else(Vec::new, |attributes| attributes.history.clone()),
+            dead: attributes.and_then(|attributes| attributes.details().dead.clone()),
+            history: attributes.map_or_else(Vec::new, |attributes| attributes.details().history.clone()),
             first_delivery_ms: delivery.and_then(|delivery| Some(delivery.reception()?.first_ms)),
         }
     }
@@ -121,7 +121,7 @@ impl Store {
     /// None if the message is not dead and no failure of it is known.
     pub(crate) fn last_failure(&self, queue: &Queue, id: Index) -> Option<Failure<'_>> {
         let attributes = self.attributes.get(&id);
-        let last_attempt = attributes.and_then(|attributes| attributes.history.last()).map(|attempt| {
+        let last_attempt = attributes.and_then(|attributes| attributes.details().history.last()).map(|attempt| {
             let reason = match &attempt.end {
                 AttemptEnd::TimedOut => TIMED_OUT,
                 AttemptEnd::GivenBack(reason) if reason.is_empty() => NO_REASON,
@@ -129,7 +129,7 @@ impl Store {
             };
             Failure { reason, elapsed_ms: attempt.ended_ms }
         });
-        let Some(dead) = attributes.and_then(|attributes| attributes.dead.as_ref()) else {
+        let Some(dead) = attributes.and_then(|attributes| attributes.details().dead.as_ref()) else {
             if last_attempt.is_none() && queue.retrying.contains(&id) {
                 // A nack without a reason leaves no history.
                 return Some(Failure { reason: NO_REASON, elapsed_ms: 0 });

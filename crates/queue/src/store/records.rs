@@ -291,7 +291,7 @@ impl Store {
         let queue = &mut self.queues[message.slot];
         let attributes = self.attributes.get(&id).expect("it was listed");
         let is_scheduled = attributes.due().is_some();
-        let is_dead = attributes.dead.is_some();
+        let is_dead = attributes.details().dead.is_some();
         if is_scheduled || is_dead {
             let was_ready = queue.ready.remove(id) && self.gauges.ready.remove(id);
             queue.declined.remove(&id);
@@ -307,7 +307,7 @@ impl Store {
                 self.blocked.add(message.slot, message.bytes);
             }
         }
-        if let Some(dead) = &attributes.dead {
+        if let Some(dead) = &attributes.details().dead {
             queue.dead.insert(id);
             queue.deaths.insert((dead.since_ms, id));
             self.gauges.dead += 1;

@@ -92,7 +92,7 @@ impl Store {
         let (default_max, default_back_off) = self.default_retries(id);
         let Some(own) = self.attributes.get(&id) else { return (default_max, default_back_off) };
         let max = if own.max_deliveries > 0 { own.max_deliveries } else { default_max };
-        (max, own.back_off.or(default_back_off))
+        (max, own.details().back_off.or(default_back_off))
     }
 
     /// [`Store::max_deliveries`], or else the default of a marked message.

@@ -122,7 +122,7 @@ fn only_defaults_that_nobody_chose_leave_a_message() {
         queue.apply(&Command::Enqueue(Enqueue { queue: "q".into(), body, options, ..Enqueue::default() }));
         assert_eq!(queue.state.engine.store.retries_as_sent(1), (max_deliveries, back_off), "for a copy");
         let attributes = queue.state.engine.store.attributes.get(&1);
-        attributes.map(|attributes| (attributes.max_deliveries, attributes.back_off))
+        attributes.map(|attributes| (attributes.max_deliveries, attributes.details().back_off))
     };
     let (defaults, others) = ((10, Some(BACK_OFF_DEFAULT)), (3, Some(BackOff::None)));
     assert_eq!(stored(6, "both", defaults), None);

@@ -31,6 +31,19 @@ pub(super) fn entry_bytes(entry: &Entry) -> usize {
     entry.data.len() + ENTRY_OVERHEAD_BYTES
 }
 
+/// How many of the first entries fit into `bytes_max`, but at least one if there is any.
+pub(super) fn batch_length<'a>(entries: impl Iterator<Item = &'a Entry>, bytes_max: usize) -> usize {
+    let (mut length, mut bytes) = (0, 0);
+    for entry in entries {
+        bytes += entry_bytes(entry);
+        if length > 0 && bytes > bytes_max {
+            break;
+        }
+        length += 1;
+    }
+    length
+}
+
 /// Changes that have not been submitted to storage yet.
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct Unsubmitted {
@@ -173,15 +186,7 @@ impl Log {
     /// The entries from `from` on that fit into `bytes_max`, but at least one if there is any.
     pub(super) fn batch(&self, from: Index, bytes_max: usize) -> Vec<Entry> {
         let start = self.offset(from);
-        let mut bytes = 0;
-        let mut end = start;
-        while let Some(entry) = self.entries.get(end) {
-            bytes += entry_bytes(entry);
-            if end > start && bytes > bytes_max {
-                break;
-            }
-            end += 1;
-        }
+        let end = start + batch_length(self.entries.range(start..), bytes_max);
         self.entries.range(start..end).cloned().collect()
     }
 

@@ -9,8 +9,8 @@ use trine_primitives::ids::{Index, NodeId, Now};
 use super::safety::Safety;
 use super::trace;
 use crate::{
-    Config, Entry, HardState, InitialState, Message, Persist, Piece, PieceWanted, Raft, ReadError, Ready, Role,
-    Snapshot, SnapshotMeta, Stage,
+    ArchiveIo, Config, Entry, HardState, InitialState, Message, Persist, Piece, PieceWanted, Raft, ReadError, Ready,
+    Role, Snapshot, SnapshotMeta, Stage,
 };
 
 /// The data of a node that survives a crash.
@@ -65,6 +65,8 @@ pub(super) struct Member {
     pub(super) state: Snapshot,
     /// The pieces of a snapshot received so far.
     staged: Vec<u8>,
+    /// The compacted entries that it keeps for a follower.
+    pub(super) archive: Vec<Entry>,
     /// How many bytes of the state were read for a snapshot in pieces.
     sent: usize,
     /// The piece that was requested and is not provided yet.
@@ -118,6 +120,7 @@ impl Cluster {
                     writes: VecDeque::new(),
                     state,
                     staged: Vec::new(),
+                    archive: Vec::new(),
                     sent: 0,
                     piece_wanted: None,
                     drift_ppm: 0,
@@ -177,6 +180,7 @@ impl Cluster {
     pub(super) fn crash(&mut self, id: NodeId, synced: usize) {
         let member = self.members.get_mut(&id).expect("a node of the cluster");
         member.raft = None;
+        member.archive.clear();
         for (count, persist) in std::mem::take(&mut member.writes).into_iter().enumerate() {
             if count < synced {
                 member.disk.write(&persist);
@@ -203,7 +207,7 @@ impl Cluster {
     }
 
     fn perform(&mut self, id: NodeId, now: Now, ready: Ready) {
-        let Ready { persist, messages, restore, committed, reads, piece_wanted, stage, discard } = ready;
+        let Ready { persist, messages, restore, committed, reads, piece_wanted, stage, discard, archive } = ready;
         let term = self.raft(id).expect("it is up").term();
         let name = format!("n{}@{term}", trace::number(id));
         if let Some(persist) = persist.map(|persist| self.with_staged(id, persist)) {
@@ -235,6 +239,7 @@ impl Cluster {
             self.safety.read(ticket, index);
         }
         self.check(id, now);
+        self.work_on_archive(id, archive);
         if self.disks_are_instant {
             self.sync(id, usize::MAX);
         }
@@ -260,6 +265,26 @@ impl Cluster {
             if self.snapshots_are_instant {
                 self.provide(id);
             }
+        }
+    }
+
+    /// A read brings seven entries, so that a follower needs several.
+    fn work_on_archive(&mut self, id: NodeId, work: Vec<ArchiveIo>) {
+        let archive = &mut self.members.get_mut(&id).expect("it is up").archive;
+        let mut reads = Vec::new();
+        for work in work {
+            match work {
+                ArchiveIo::Append(entries) => archive.extend(entries),
+                ArchiveIo::Discard => archive.clear(),
+                ArchiveIo::Read { from } => {
+                    let entries = archive.iter().skip_while(|entry| entry.index != from).take(7);
+                    reads.push((from, Vec::from_iter(entries.cloned())));
+                }
+            }
+        }
+        for (from, entries) in reads {
+            assert!(!entries.is_empty(), "entry {from} is not in the archive");
+            self.input(id, |raft, _| raft.provide_archived(from, entries));
         }
     }
 

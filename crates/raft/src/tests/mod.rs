@@ -1,5 +1,6 @@
 //! Tests of Raft as a whole: readable scripts, random runs, and a model checker.
 
+mod archive;
 mod cluster;
 mod congested;
 mod model;

@@ -94,6 +94,7 @@ fn run(seed: u64) -> Reached {
         config.in_flight_max = window as usize;
         config.append_bytes_max = bytes as usize;
         config.snapshot_chunk_bytes = chunk as usize;
+        config.archive_bytes_min = (seed % 2 == 0).then_some(3_000);
     });
     cluster.disks_are_instant = false;
     for id in cluster.ids() {

@@ -28,6 +28,7 @@
 
 mod arriving;
 mod cache_entries;
+mod dequeue_line;
 mod handover;
 mod home;
 mod job_waits;

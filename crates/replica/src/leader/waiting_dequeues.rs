@@ -50,6 +50,7 @@ use crate::group::Group;
 use crate::handoff::ToLeader;
 use crate::leader::Leadership;
 use crate::leader::arriving::{self, Arriving};
+use crate::leader::dequeue_line::{DequeueLine, Stage, messages_for};
 use crate::leader::results::Waiter;
 use crate::machine::command::Command;
 use crate::message::GroupMessage;
@@ -68,10 +69,8 @@ struct WaitingDequeue {
     until_us: u64,
     /// When its node last resent the dequeue.
     heard_us: u64,
-    /// Its entry is in the log, but not applied yet.
-    proposed: bool,
-    /// The leader has asked its node for a repeat, which has not come yet.
-    probed: bool,
+    /// Change it through [`WaitingDequeues::set_stage`].
+    stage: Stage,
 }
 
 impl WaitingDequeue {
@@ -91,7 +90,7 @@ impl WaitingDequeue {
 
     /// How many of the queue's messages are meant for it.
     fn promised(&self) -> u64 {
-        self.dequeue().count_max.max(1).into()
+        messages_for(&self.request)
     }
 
     /// Whether the dequeue's node is this one, or has resent it since this time.
@@ -105,8 +104,7 @@ impl WaitingDequeue {
 pub(super) struct WaitingDequeues {
     by_ticket: BTreeMap<u64, WaitingDequeue>,
     by_origin: BTreeMap<ReplyTo, u64>,
-    /// The tickets at each queue, in the order of arrival.
-    by_queue: BTreeMap<String, BTreeSet<u64>>,
+    by_queue: BTreeMap<String, DequeueLine>,
     by_deadline: BTreeSet<(u64, u64)>,
     /// Recently answered dequeues, and when the last duplicate of each arrived. The answer may still be in flight.
     answered: BTreeMap<ReplyTo, u64>,
@@ -132,9 +130,13 @@ impl WaitingDequeues {
 
     /// `entries` is the number of dequeues that are in the log and not applied yet.
     pub(super) fn check_invariants(&self, entries: usize) {
-        let at_queues: usize = self.by_queue.values().map(BTreeSet::len).sum();
+        let at_queues: usize = self.by_queue.values().map(|line| line.all.len()).sum();
         assert_eq!([self.by_origin.len(), self.by_deadline.len(), at_queues], [self.len(); 3], "indexes of dequeues");
-        assert_eq!(self.by_ticket.values().filter(|poll| poll.proposed).count(), entries, "proposed dequeues");
+        let proposed: usize = self.by_queue.values().map(|line| line.proposed.len()).sum();
+        assert_eq!(proposed, entries, "proposed dequeues");
+        let is_promised = |poll: &&WaitingDequeue| matches!(poll.stage, Stage::Probed { .. } | Stage::Proposed);
+        let promised: u64 = self.by_ticket.values().filter(is_promised).map(WaitingDequeue::promised).sum();
+        assert_eq!(self.by_queue.values().map(|line| line.promised).sum::<u64>(), promised, "promised messages");
     }
 
     fn fill(&self) -> Fill {
@@ -160,7 +162,9 @@ impl WaitingDequeues {
         self.next_ticket += 1;
         let ticket = self.next_ticket;
         self.by_origin.insert(poll.reply_to, ticket);
-        self.by_queue.entry(poll.dequeue().queue.clone()).or_default().insert(ticket);
+        let line = self.by_queue.entry(poll.dequeue().queue.clone()).or_default();
+        line.all.insert(ticket);
+        line.enter(ticket, poll.stage, &poll.request);
         self.by_deadline.insert((poll.until_us, ticket));
         self.by_ticket.insert(ticket, poll);
     }
@@ -170,13 +174,22 @@ impl WaitingDequeues {
         self.ledger.remove(Table::Dequeues, &poll.identity, 1);
         self.by_origin.remove(&poll.reply_to);
         self.by_deadline.remove(&(poll.until_us, ticket));
-        if let Some(tickets) = self.by_queue.get_mut(&poll.dequeue().queue) {
-            tickets.remove(&ticket);
-            if tickets.is_empty() {
+        if let Some(line) = self.by_queue.get_mut(&poll.dequeue().queue) {
+            line.leave(ticket, poll.stage, &poll.request);
+            line.all.remove(&ticket);
+            if line.all.is_empty() {
                 self.by_queue.remove(&poll.dequeue().queue);
             }
         }
         Some(poll)
+    }
+
+    fn set_stage(&mut self, ticket: u64, stage: Stage) {
+        let poll = self.by_ticket.get_mut(&ticket).expect("it waits");
+        let line = self.by_queue.get_mut(&poll.dequeue().queue).expect("it waits at its queue");
+        line.leave(ticket, poll.stage, &poll.request);
+        line.enter(ticket, stage, &poll.request);
+        poll.stage = stage;
     }
 
     /// Removes a dequeue that is answered now.
@@ -199,16 +212,19 @@ impl WaitingDequeues {
     /// Notes that a dequeue was resent, and returns whether it was probed, or not heard since `heard_us`. None if the
     /// dequeue does not wait yet.
     fn note_resend(&mut self, origin: ReplyTo, now_us: u64, until_us: u64, heard_us: u64) -> Option<bool> {
-        let ticket = self.by_origin.get(&origin)?;
-        let poll = self.by_ticket.get_mut(ticket).expect("what has an origin waits");
+        let ticket = *self.by_origin.get(&origin)?;
+        let poll = self.by_ticket.get_mut(&ticket).expect("what has an origin waits");
         if until_us < poll.until_us {
-            self.by_deadline.remove(&(poll.until_us, *ticket));
-            self.by_deadline.insert((until_us, *ticket));
+            self.by_deadline.remove(&(poll.until_us, ticket));
+            self.by_deadline.insert((until_us, ticket));
             poll.until_us = until_us;
         }
-        let was_missed = poll.probed || !poll.is_heard(heard_us);
-        poll.probed = false;
+        let is_awaited = matches!(poll.stage, Stage::Probed { .. } | Stage::Silent);
+        let was_missed = is_awaited || !poll.is_heard(heard_us);
         poll.heard_us = now_us;
+        if is_awaited {
+            self.set_stage(ticket, Stage::Idle);
+        }
         Some(was_missed)
     }
 
@@ -216,14 +232,14 @@ impl WaitingDequeues {
     pub(super) fn forget_served(&mut self, origin: ReplyTo, now_us: u64) {
         self.answered.insert(origin, now_us);
         let Some(&ticket) = self.by_origin.get(&origin) else { return };
-        if !self.by_ticket[&ticket].proposed {
+        if self.by_ticket[&ticket].stage != Stage::Proposed {
             self.remove(ticket);
         }
     }
 
     /// Forgets the dequeues that other nodes have not repeated since this time.
     fn forget_silent(&mut self, heard_us: u64) {
-        let silent = |poll: &WaitingDequeue| !poll.proposed && !poll.is_heard(heard_us);
+        let silent = |poll: &WaitingDequeue| poll.stage != Stage::Proposed && !poll.is_heard(heard_us);
         let silent: Vec<u64> =
             self.by_ticket.iter().filter(|(_, poll)| silent(poll)).map(|(ticket, _)| *ticket).collect();
         for ticket in silent {
@@ -232,46 +248,61 @@ impl WaitingDequeues {
     }
 
     /// Chooses the dequeues to propose at a queue with this many deliverable messages, among those resent since
-    /// `heard_us`.
-    fn to_propose(&self, queue: &str, messages: u64, heard_us: u64, queues: &queue::State) -> Vec<u64> {
-        let Some(tickets) = self.by_queue.get(queue) else { return Vec::new() };
-        let is_served = |poll: &&WaitingDequeue| poll.proposed || (poll.probed && poll.is_heard(heard_us));
-        let served = tickets.iter().map(|ticket| &self.by_ticket[ticket]).filter(is_served);
-        let mut promised: u64 = served.clone().map(WaitingDequeue::promised).sum();
+    /// `heard_us`. It looks at no more idle ones than it needs, and passes each silent one over only once.
+    fn choose(&mut self, queue: &str, messages: u64, heard_us: u64, queues: &queue::State) -> BTreeSet<u64> {
+        let oldest_probe = |dequeues: &Self| dequeues.by_queue.get(queue)?.probed.first().copied();
+        while let Some((_, overdue)) = oldest_probe(self).filter(|(last_heard_us, _)| *last_heard_us < heard_us) {
+            self.set_stage(overdue, Stage::Silent);
+        }
+        let Some(line) = self.by_queue.get(queue) else { return BTreeSet::new() };
+
         // Messages that are set aside are not deliverable to everyone, so each goes to one dequeue that may take it.
         let (set_aside, may_take) = queues.set_aside(queue);
-        let takes_aside = |poll: &WaitingDequeue| set_aside > 0 && may_take(&poll.dequeue().consumer);
-        let mut promised_aside = served.filter(|poll| takes_aside(poll)).count() as u64;
-        let mut chosen = Vec::new();
-        let answers_at_once = queues.answers_at_once(queue);
-        for ticket in tickets {
+        let takes_aside = |ticket: &u64| set_aside > 0 && may_take(&self.by_ticket[ticket].dequeue().consumer);
+        let served = line.proposed.iter().chain(line.probed.iter().map(|(_, ticket)| ticket));
+        let mut promised_aside = if set_aside > 0 { served.filter(|it| takes_aside(it)).count() as u64 } else { 0 };
+        let mut promised = line.promised;
+        let (mut chosen, mut silent) = (BTreeSet::new(), Vec::new());
+        for ticket in &line.idle {
+            if promised >= messages && promised_aside >= set_aside {
+                break;
+            }
             let poll = &self.by_ticket[ticket];
-            let needs_no_message = || matches!(&*poll.request, Request::Receive(receive) if answers_at_once(receive));
-            let gets_aside = || promised_aside < set_aside && takes_aside(poll);
-            let has_work = || promised < messages || needs_no_message() || gets_aside();
-            if !is_served(&poll) && poll.is_heard(heard_us) && has_work() {
+            if !poll.is_heard(heard_us) {
+                silent.push(*ticket);
+            } else if promised < messages || takes_aside(ticket) {
                 promised += poll.promised();
-                promised_aside += u64::from(takes_aside(poll));
-                chosen.push(*ticket);
+                promised_aside += u64::from(takes_aside(ticket));
+                chosen.insert(*ticket);
             }
         }
+
+        // Some receives get their answer without a message.
+        let answers_at_once = queues.answers_at_once(queue);
+        let is_repeated =
+            |ticket: &u64| matches!(&*self.by_ticket[ticket].request, Request::Receive(it) if answers_at_once(it));
+        let repeated = line.named.iter().copied().filter(is_repeated);
+        let need_no_message = line.refused(&answers_at_once).chain(repeated);
+        chosen.extend(need_no_message.filter(|ticket| self.by_ticket[ticket].is_heard(heard_us)));
+
+        silent.into_iter().for_each(|ticket| self.set_stage(ticket, Stage::Silent));
         chosen
     }
 
     /// The consumer of each dequeue that waits at a queue.
     pub(super) fn consumers(&self, queue: &str) -> Vec<&str> {
-        let tickets = self.by_queue.get(queue).into_iter().flatten();
+        let tickets = self.by_queue.get(queue).into_iter().flat_map(|line| &line.all);
         tickets.map(|ticket| self.by_ticket[ticket].dequeue().consumer.as_str()).collect()
     }
 
     /// How many dequeues wait at a queue.
     pub(super) fn count_at(&self, queue: &str) -> u32 {
-        self.by_queue.get(queue).map_or(0, |tickets| tickets.len() as u32)
+        self.by_queue.get(queue).map_or(0, |line| line.all.len() as u32)
     }
 
     /// The dequeues that wait at a queue.
     pub(super) fn waiters(&self, queue: &str, consumer: &str, now_us: u64) -> Waiters {
-        let Some(tickets) = self.by_queue.get(queue) else { return Waiters::default() };
+        let Some(DequeueLine { all: tickets, .. }) = self.by_queue.get(queue) else { return Waiters::default() };
         let waiting = tickets.iter().map(|ticket| &self.by_ticket[ticket]);
         let of_consumer = waiting.filter(|poll| poll.dequeue().consumer == consumer);
         let since_us = of_consumer.map(|poll| poll.since_us).min();
@@ -319,8 +350,7 @@ impl Leadership {
             since_us,
             until_us,
             heard_us: since_us,
-            proposed: false,
-            probed: false,
+            stage: Stage::Idle,
         };
         self.dequeues.park(poll);
         self.serve_dequeues(group, step, &queue);
@@ -336,13 +366,13 @@ impl Leadership {
         let arriving = &mut self.dequeues.arriving;
         arriving.forget_through(group.machine.applied().index);
         let expected = if queues.holds_back(queue) { 0 } else { arriving.count_at(queue) };
-        for ticket in self.dequeues.to_propose(queue, queues.deliverable(queue) + expected, heard_us, queues) {
-            let waiting = self.dequeues.by_ticket.get_mut(&ticket).expect("it waits");
+        for ticket in self.dequeues.choose(queue, queues.deliverable(queue) + expected, heard_us, queues) {
+            let waiting = &self.dequeues.by_ticket[&ticket];
             // The dequeue of another node is proposed only at the moment at which that node sends it.
             if let (Some(node), id) = waiting.reply_to
                 && waiting.heard_us < step.now.mono_us
             {
-                waiting.probed = true;
+                self.dequeues.set_stage(ticket, Stage::Probed { heard_us: waiting.heard_us });
                 step.send(node, GroupMessage::Probe(id));
                 continue;
             }
@@ -352,7 +382,7 @@ impl Leadership {
                 self.dequeues.unserved.insert(queue.to_owned());
                 return;
             };
-            waiting.proposed = true;
+            self.dequeues.set_stage(ticket, Stage::Proposed);
             self.waiting.insert(index, Waiter::Dequeue { ticket });
         }
     }
@@ -392,8 +422,7 @@ impl Leadership {
         ticket: u64,
         result: Result<Option<Delivered>, Error>,
     ) {
-        let Some(waiting) = self.dequeues.by_ticket.get_mut(&ticket) else { return };
-        waiting.proposed = false;
+        let Some(waiting) = self.dequeues.by_ticket.get(&ticket) else { return };
         let took = match &result {
             Ok(Some(delivered)) => delivered.messages.len() as u64,
             Ok(None) | Err(_) => 0,
@@ -401,6 +430,7 @@ impl Leadership {
         if result.is_ok() && took == 0 && step.now.mono_us < waiting.until_us {
             // Other consumers took the messages.
             let queue = waiting.dequeue().queue.clone();
+            self.dequeues.set_stage(ticket, Stage::Idle);
             return self.serve_dequeues(group, step, &queue);
         }
         let Some(poll) = self.dequeues.answer(ticket, step.now.mono_us) else { return };
@@ -415,8 +445,6 @@ impl Leadership {
         // Messages that were promised to this dequeue may be left for others. After a receive that is always possible,
         // because it takes several messages of a key for which only one was counted as deliverable.
         let is_rest_free = took < poll.promised() || matches!(*poll.request, Request::Receive(_));
-        // A change to the queue ends all its waits at once. The second condition keeps each of them from scanning all
-        // the others again.
         let queue = &poll.dequeue().queue;
         if is_rest_free
             && (took > 0 || group.machine.queue().deliverable(queue) > 0)
@@ -431,8 +459,8 @@ impl Leadership {
         let now_us = step.now.mono_us;
         if now_us >= self.dequeues.swept_us + resend_us {
             self.dequeues.swept_us = now_us;
-            let probed = self.dequeues.by_ticket.values().filter(|poll| poll.probed);
-            self.dequeues.unserved.extend(probed.map(|poll| poll.dequeue().queue.clone()));
+            let with_probes = self.dequeues.by_queue.iter().filter(|(_, line)| !line.probed.is_empty());
+            self.dequeues.unserved.extend(with_probes.map(|(queue, _)| queue.clone()));
             self.dequeues.forget_silent(now_us.saturating_sub(3 * resend_us));
             self.dequeues.answered.retain(|_, answered_us| *answered_us + 3 * resend_us > now_us);
             let unserved = std::mem::take(&mut self.dequeues.unserved);
@@ -452,7 +480,7 @@ impl Leadership {
         let now_us = step.now.mono_us;
         let expired = dequeues.by_deadline.iter().take_while(|(until_us, _)| *until_us <= now_us);
         let tickets = expired.map(|(_, ticket)| *ticket);
-        let due: Vec<u64> = tickets.filter(|ticket| !dequeues.by_ticket[ticket].proposed).collect();
+        let due: Vec<u64> = tickets.filter(|ticket| dequeues.by_ticket[ticket].stage != Stage::Proposed).collect();
         // Remove all of them first, so that none is proposed while another one is being answered.
         let mut ended = Vec::new();
         for ticket in due {
@@ -462,7 +490,7 @@ impl Leadership {
         }
         for poll in ended {
             step.answer(poll.reply_to, Ok(no_messages(&poll.request)));
-            if poll.probed {
+            if matches!(poll.stage, Stage::Probed { .. }) {
                 self.serve_dequeues(group, step, &poll.dequeue().queue);
             }
         }
@@ -482,23 +510,39 @@ mod tests {
             since_us: id * 1_000,
             until_us: 1_000_000,
             heard_us: 0,
-            proposed: false,
-            probed: false,
+            stage: Stage::Idle,
         }
+    }
+
+    fn chosen(polls: &mut WaitingDequeues, queue: &str, messages: u64) -> Vec<u64> {
+        polls.choose(queue, messages, 0, &queue::State::default()).into_iter().collect()
+    }
+
+    #[test]
+    fn a_dequeue_whose_node_is_silent_is_passed_over_until_it_is_repeated() {
+        let mut polls = WaitingDequeues::default();
+        let of_other_node = |id| WaitingDequeue { reply_to: (Some(NodeId::numbered(1)), id), ..poll(id, 1) };
+        [of_other_node(1), of_other_node(2), poll(3, 1)].into_iter().for_each(|poll| polls.park(poll));
+        polls.set_stage(1, Stage::Probed { heard_us: 0 });
+        assert_eq!(polls.choose("q", 1, 10, &queue::State::default()), BTreeSet::from([3]));
+        assert_eq!(polls.by_queue["q"].idle, BTreeSet::from([3]), "no later choice looks at the silent ones");
+        assert_eq!(polls.note_resend((Some(NodeId::numbered(1)), 2), 20, 1_000_000, 10), Some(true));
+        assert_eq!(polls.choose("q", 1, 10, &queue::State::default()), BTreeSet::from([2]));
+        polls.check_invariants(0);
     }
 
     #[test]
     fn those_who_wait_for_longest_are_served_first_and_no_more_than_there_is() {
         let mut polls = WaitingDequeues::default();
         [poll(1, 1), poll(2, 3), poll(3, 1)].into_iter().for_each(|poll| polls.park(poll));
-        assert_eq!(polls.to_propose("q", 0, 0, &queue::State::default()), [0; 0]);
-        assert_eq!(polls.to_propose("q", 1, 0, &queue::State::default()), [1]);
-        assert_eq!(polls.to_propose("q", 2, 0, &queue::State::default()), [1, 2]);
-        assert_eq!(polls.to_propose("q", 100, 0, &queue::State::default()), [1, 2, 3]);
-        polls.by_ticket.get_mut(&1).unwrap().proposed = true;
-        assert_eq!(polls.to_propose("q", 1, 0, &queue::State::default()), [0; 0], "the one message is promised");
-        assert_eq!(polls.to_propose("q", 2, 0, &queue::State::default()), [2]);
-        assert_eq!(polls.to_propose("r", 5, 0, &queue::State::default()), [0; 0]);
+        assert_eq!(chosen(&mut polls, "q", 0), [0; 0]);
+        assert_eq!(chosen(&mut polls, "q", 1), [1]);
+        assert_eq!(chosen(&mut polls, "q", 2), [1, 2]);
+        assert_eq!(chosen(&mut polls, "q", 100), [1, 2, 3]);
+        polls.set_stage(1, Stage::Proposed);
+        assert_eq!(chosen(&mut polls, "q", 1), [0; 0], "the one message is promised");
+        assert_eq!(chosen(&mut polls, "q", 2), [2]);
+        assert_eq!(chosen(&mut polls, "r", 5), [0; 0]);
     }
 
     #[test]

@@ -30,12 +30,14 @@ impl Replica {
         match input {
             Input::Tick => self.tick(step),
             Input::Peer { from, message } => self.peer(step, from, *message),
-            Input::Request { id, session, deadline_us, payer, request } => {
-                if let Err(error) = self.request(step, Asker { client: id, session, deadline_us, payer }, *request) {
-                    step.reply(id, Err(error));
+            Input::Request { id, connection, session, deadline_us, payer, request } => {
+                self.arrive(step, Asker { client: id, connection, session, deadline_us, payer, ticket: None }, *request)
+            }
+            Input::Gone { id } => {
+                if !self.admission.client_gone(step, id) {
+                    self.requests.client_gone(&self.group, step, id);
                 }
             }
-            Input::Gone { id } => self.requests.client_gone(&self.group, step, id),
             Input::Undelivered(won) => self.requests.take_back(&self.group, step, won),
             Input::Persisted { sequence } => self.persisted(step, sequence),
             Input::Checkpointed { index } => {
@@ -59,7 +61,7 @@ impl Replica {
             Input::SpareSpace(spare) => self.membership.note_spare_space(spare),
             Input::PeerBuild { node, build } => self.group.hear_build(node, build),
             Input::Objection { lasts } => self.membership.hear_objection(step.now, lasts),
-            Input::Shortages(shortages) => self.group.shortages = shortages,
+            Input::Shortages(shortages) => self.group.note_shortages(shortages),
             Input::LinesBytesMax(bytes_max) => self.with_agent(step, |agent, turn| agent.limit_lines(turn, bytes_max)),
             Input::CacheBounds { bytes_max, room } => self.cache.set_cache_bounds(&mut self.group, bytes_max, room),
             Input::MainMemory { term, event } => {
@@ -114,8 +116,8 @@ impl Replica {
     }
 
     /// Gives a client's request to the part that answers it, unless another one refuses it.
-    fn request(&mut self, step: &mut Step, asker: Asker, mut request: Request) -> Result<(), Error> {
-        self.requests.check_room(&self.group, &asker.payer, &request)?;
+    pub(super) fn request(&mut self, step: &mut Step, asker: Asker, mut request: Request) -> Result<(), Error> {
+        self.requests.check_room(&self.group, &asker, &request)?;
         self.group.check_growth(&request)?;
         match request {
             Request::BackupReplica(BackupReplica { stale: true, .. }) => {
@@ -176,6 +178,8 @@ impl Replica {
     fn snapshot_io_done(&mut self, step: &mut Step, done: SnapshotIoDone) {
         match done {
             SnapshotIoDone::Read { number, piece } => self.group.raft.provide_piece(step.now, number, piece),
+            SnapshotIoDone::FromArchive { from, entries } => self.group.raft.provide_archived(from, entries),
+            SnapshotIoDone::ArchiveLost => self.group.raft.give_up_archive(),
             SnapshotIoDone::Staged { ticket, readable } => self.group.raft.staged(step.now, ticket, readable),
             SnapshotIoDone::NoSpace { ticket } => self.durability.piece_refused(&mut self.group, step.now, ticket),
             SnapshotIoDone::Loaded { records } => self.durability.loaded(records),

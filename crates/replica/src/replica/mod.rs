@@ -3,12 +3,14 @@
 //! | module | job |
 //! | --- | --- |
 //! | `inputs`, `tick` | give each input to its part |
+//! | `admitting` | lets new work wait for its turn on the way there |
 //! | `handoffs` | passes on what one part asks of another |
 //! | `bus` | routes the cache's messages between agent, home and other nodes |
 //! | `settle` | runs raft and the bus until nothing more follows, and applies the committed entries |
 //! | `status`, `rest`, `drain` | ask the parts on behalf of the node |
 //! | `advance` | runs the parts while the clock of an ephemeral node moves |
 
+mod admitting;
 mod advance;
 mod bus;
 mod drain;
@@ -28,6 +30,7 @@ use trine_primitives::record::BadRecord;
 use trine_queue::Permissions;
 
 use crate::Setup;
+use crate::admission::Admission;
 use crate::bodies::Bodies;
 use crate::cache_node::CacheNode;
 use crate::durability::Durability;
@@ -51,6 +54,7 @@ pub struct Replica {
     pub(super) group: Group,
 
     // The parts. Every node has them for every group, with or without a log.
+    admission: Admission,
     pub(super) requests: Requests,
     pub(super) role: Role,
     cache: CacheNode,
@@ -91,6 +95,7 @@ impl Replica {
         let first_request = if bugs::has(Bug::RequestIdsFromTheClock) { now.mono_us } else { setup.seed >> 1 };
         let mut group = Group::restore(setup, recovered, records, now)?;
         Ok(Self {
+            admission: Admission::new(group.setup.timing.window_bytes_max),
             requests: Requests::new(first_request),
             role: Role::Follower(Standby::default()),
             cache,
@@ -163,6 +168,7 @@ impl Replica {
             assert!(!raft.is_replaying() || raft.applied() < raft.commit(), "a replay without entries would never end");
             // While the clock moves, ticks are dropped.
             self.requests.check_invariants(self.ticked_us.filter(|_| !self.clock_is_moving()));
+            self.admission.check_invariants(self.requests.tickets());
             self.role.check_invariants(&self.group);
             self.cache.check_invariants(&self.requests.watches());
             self.bodies.check_invariants();

@@ -27,6 +27,7 @@ impl Replica {
             && self.durability.rests()
             && self.group.draining_since_us.is_none()
             && self.group.raft.rests(until_us)
+            && !self.admission.has_waiting()
             && self.requests.rests(until_us)
             && self.cache.rests(until_us)
             && self.role.leadership().is_none_or(|leadership| {

@@ -2,6 +2,7 @@
 
 use trine_raft::Entry;
 
+use crate::effect::SnapshotIo;
 use crate::leader::announce_home;
 use crate::leader::role::RoleChange;
 use crate::membership::begin_term;
@@ -14,6 +15,7 @@ impl Replica {
     pub(crate) fn settle(&mut self, step: &mut Step) {
         loop {
             self.settle_bus(step);
+            self.admit_waiting(step);
             if let Some(leadership) = self.role.leadership_mut() {
                 leadership.propose_batched(&mut self.group, step);
                 leadership.serve_arriving(&mut self.group, step);
@@ -56,6 +58,9 @@ impl Replica {
         let only_leaves = ready.only_leaves();
         let last_index = self.group.raft.last_index();
         self.durability.begin_snapshot_io(&self.group, step, ready.piece_wanted, ready.discard, ready.stage);
+        for work in ready.archive {
+            step.effects.snapshot_io.push((self.group.setup.group, SnapshotIo::Archive(work)));
+        }
         step.effects.send.reserve_exact(ready.messages.len());
         for (to, message) in ready.messages {
             step.send(to, GroupMessage::Raft(message));

@@ -54,6 +54,7 @@ impl Requests {
         }
         let must_succeed = self.must_succeed(id) && !bugs::has(Bug::UndoSentOnce);
         let Some(sent) = self.table.for_leader_mut(id) else { return self.take_back_spare(group, step, id, &result) };
+        sent.position.into_iter().for_each(|position| self.stream.note_answer(position));
         let own_session = sent.own_session && sent.slot.is_some();
         let sent_once = sent.sends <= 1 && !must_succeed;
         match next(result.as_ref().err(), sent.own_session, sent_once) {
@@ -68,6 +69,7 @@ impl Requests {
                 sent.waits_at_leader = true;
                 let again_us = now_us + waits::again_us(&sent.request);
                 self.table.send_at(id, again_us);
+                self.finished.extend(self.table.take_ticket_of_wait(id));
                 if group.draining_since_us.is_some() {
                     self.interrupt_wait(group, step, id);
                 }

@@ -2,7 +2,7 @@
 //!
 //! The table of commands says where a request is answered (`AnsweredBy`). This node's cache answers at once, or asks
 //! the home. Any other request is sent to the leader under (session, sequence), either in the client's session or in
-//! this node's own. It is sent again if the leader changes or an answer is overdue. That is safe, because the log
+//! this node's own. It is sent again if the leader changes or an answer seems lost. That is safe, because the log
 //! executes each (session, sequence) once.
 //!
 //! ```text
@@ -43,6 +43,7 @@ use std::sync::Arc;
 
 use trine_protocol::{Error, ErrorCode, Request};
 
+use crate::admission::Ticket;
 use crate::answer::CacheReply;
 use crate::effect::{RequestId, SessionRef};
 use crate::group::Group;
@@ -65,6 +66,8 @@ pub(crate) use waits::cap_wait;
 #[derive(Debug, Default)]
 pub(crate) struct Requests {
     table: Table,
+    /// The tickets that go back to `admission`.
+    finished: Vec<Ticket>,
     sessions: OwnSessions,
     /// Acquires in clients' own sessions whose connection has closed.
     abandoned_acquires: AbandonedAcquires,
@@ -85,9 +88,12 @@ pub(crate) struct Requests {
 #[derive(Debug)]
 pub(crate) struct Asker {
     pub(crate) client: RequestId,
+    pub(crate) connection: u64,
     pub(crate) session: Option<SessionRef>,
     pub(crate) deadline_us: u64,
     pub(crate) payer: Payer,
+    /// Present once the request is admitted as new work.
+    pub(crate) ticket: Option<Ticket>,
 }
 
 impl Requests {
@@ -130,12 +136,24 @@ impl Requests {
 
     /// Adds the node's own read of a watched key.
     pub(crate) fn insert_watch_read(&mut self, key: Arc<str>, now_us: u64) -> u64 {
-        self.table.insert(None, Payer::default(), now_us + POLL_US_MAX, Kind::Cache(CacheReply::WatchRead(key)))
+        self.table.insert_own(now_us + POLL_US_MAX, Kind::Cache(CacheReply::WatchRead(key)))
+    }
+
+    /// Takes the tickets of the requests that have had their first answer since the last call.
+    #[inline]
+    pub(crate) fn take_finished(&mut self) -> impl Iterator<Item = Ticket> {
+        self.finished.drain(..)
+    }
+
+    /// All tickets that have not been taken back.
+    pub(crate) fn tickets(&self) -> impl Iterator<Item = Ticket> {
+        self.table.tickets().chain(self.finished.iter().copied())
     }
 
     fn remove(&mut self, id: u64) -> Option<Entry> {
         self.sessions.request_removed(id);
         let entry = self.table.remove(id)?;
+        self.finished.extend(entry.ticket);
         if let Kind::Leader(LeaderRequest {
             request: Request::Acquire(_), slot: Some(slot), own_session: false, ..
         }) = &entry.kind
@@ -153,11 +171,11 @@ impl Requests {
     }
 
     /// Rejects a request if this node is draining or has too many of them.
-    pub(crate) fn check_room(&self, group: &Group, payer: &Payer, request: &Request) -> Result<(), Error> {
+    pub(crate) fn check_room(&self, group: &Group, asker: &Asker, request: &Request) -> Result<(), Error> {
         if group.draining_since_us.is_some() {
             return Err(Error::new(ErrorCode::ShuttingDown, format!("{} is about to stop", group.setup.node)));
         }
-        let room = self.table.check_room(payer, request, group.setup.timing.pending_max);
+        let room = self.table.check_room(asker, request, group.setup.timing.pending_max);
         if room.is_err() {
             mark(Rare::NodeOverloaded);
         }
@@ -172,7 +190,7 @@ impl Requests {
         asker: Asker,
         mut request: Request,
     ) -> Result<(), Error> {
-        let Asker { client, session, deadline_us, payer } = asker;
+        let Asker { session, deadline_us, .. } = asker;
         group.leave_out_unread_hints(&mut request);
         match session {
             Some(session) => group.check_level_in(session, &mut request)?,
@@ -202,7 +220,7 @@ impl Requests {
         let is_acquire = matches!(request, Request::Acquire(_));
         let mut sent = LeaderRequest::new(request, slot, own_session, now_us);
         sent.keep_ms = keep_ms;
-        let id = self.table.insert(Some(client), payer, deadline_us, Kind::Leader(sent));
+        let id = self.table.insert(asker, Kind::Leader(sent));
         if is_acquire && let Some(SessionRef { session, sequence, .. }) = session {
             self.abandoned_acquires.asked((session, sequence));
         }
@@ -215,7 +233,7 @@ impl Requests {
 
     /// Adds a request that the cache has taken under [`Self::next_id`].
     pub(crate) fn wait_for_cache(&mut self, asker: Asker, reply: CacheReply) {
-        self.table.insert(Some(asker.client), asker.payer, asker.deadline_us, Kind::Cache(reply));
+        self.table.insert(asker, Kind::Cache(reply));
     }
 
     /// The last tick at which no leader was known; 0 if there was none.

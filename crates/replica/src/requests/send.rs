@@ -3,8 +3,10 @@
 use trine_primitives::bugs::{self, Bug};
 use trine_primitives::ids::{NodeId, Term};
 use trine_primitives::ledger::Payer;
+use trine_primitives::marks::{Rare, mark};
 use trine_protocol::Request;
 use trine_protocol::cluster::Transfer;
+use trine_protocol::new_work::NewWork;
 
 use crate::claim;
 use crate::group::Group;
@@ -55,6 +57,32 @@ impl Requests {
             step.hand_off(ToLeader::Forward(forward));
         } else {
             step.send(leader, GroupMessage::Forward(Box::new(forward)));
+        }
+    }
+
+    /// Sends the requests whose time has come, but repeats no send that is only queued behind others.
+    ///
+    /// The leader answers a stream in its order. While it has answered nothing after a send, that send is most likely
+    /// on its way, and a copy would only add to the load that delays it. So only the newest of those is repeated, as in
+    /// TCP's tail loss probe. If sends were lost, the leader finds the probe out of order, and a new stream brings them
+    /// all. If answers were lost, the probe's answer shows that, and the others are repeated soon after.
+    pub(super) fn dispatch_due(&mut self, group: &Group, step: &mut Step) {
+        let now_us = step.now.mono_us;
+        let due = self.table.due(now_us);
+        let is_queued = |requests: &Self, id: u64| {
+            requests.table.for_leader(id).is_some_and(|sent| {
+                let is_send = NewWork::of(&sent.request) == Some(NewWork::Send);
+                is_send && sent.position.is_some_and(|position| requests.stream.is_beyond_answers(position))
+            })
+        };
+        let probe = due.iter().copied().rfind(|id| is_queued(self, *id));
+        for id in due {
+            if Some(id) != probe && is_queued(self, id) {
+                mark(Rare::ResendSaved);
+                self.table.send_at(id, now_us + group.setup.timing.resend_us / 5);
+            } else {
+                step.hand_off(RequestTask::Dispatch { id });
+            }
         }
     }
 
@@ -111,7 +139,7 @@ impl Requests {
     pub(super) fn send_in_client_session(&mut self, group: &Group, step: &mut Step, session: u64, request: Request) {
         let slot = SessionSlot { session, sequence: 0, acked_below: 0, opens: 0 };
         let sent = LeaderRequest::new(request, Some(slot), false, step.now.mono_us);
-        let id = self.table.insert(None, Payer::default(), step.now.mono_us + UNDO_US, Kind::Leader(sent));
+        let id = self.table.insert_own(step.now.mono_us + UNDO_US, Kind::Leader(sent));
         self.dispatch(group, step, id);
     }
 
@@ -136,7 +164,7 @@ impl Requests {
         let now_us = step.now.mono_us;
         let patience_us = if claim::undoes(&request) { UNDO_US } else { 4 * group.setup.timing.resend_us };
         let sent = LeaderRequest::new(request, slot, true, now_us);
-        self.table.insert(None, Payer::default(), now_us + patience_us, Kind::Leader(sent))
+        self.table.insert_own(now_us + patience_us, Kind::Leader(sent))
     }
 
     /// Once the node that an operator has chosen leads, repeats the operator's request to it. A leader that is asked to

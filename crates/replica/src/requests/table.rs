@@ -5,9 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use trine_primitives::ledger::{self, Fill, Ledger, Payer, Usage};
 use trine_protocol::{Error, Request};
 
+use crate::admission::Ticket;
 use crate::answer::CacheReply;
 use crate::claim;
 use crate::effect::RequestId;
+use crate::requests::Asker;
 use crate::requests::own_sessions::SessionSlot;
 use crate::stream::Position;
 
@@ -19,6 +21,8 @@ pub(super) struct Table {
     last_id: u64,
     /// How many of them may wait for long.
     long: usize,
+    /// How many count against the limit for short requests.
+    short: usize,
     /// How many are this node's reads of watched keys. They do not count against the limit: their watches already do,
     /// and after a failover all watched keys are read at once.
     watch_reads: usize,
@@ -36,7 +40,22 @@ pub(super) struct Entry {
     pub(super) client: Option<RequestId>,
     payer: Payer,
     deadline_us: u64,
+    /// Present for new work. A request that waits at the leader gives it back when it hears of that.
+    pub(super) ticket: Option<Ticket>,
     pub(super) kind: Kind,
+}
+
+impl Entry {
+    /// The limit that it counts against. None for short new work, which has its window, so that a flood leaves room
+    /// for the rest.
+    #[inline]
+    fn table(&self) -> Option<ledger::Table> {
+        match (self.kind.is_long(), self.ticket) {
+            (true, _) => Some(ledger::Table::Waits),
+            (false, None) => Some(ledger::Table::Requests),
+            (false, Some(_)) => None,
+        }
+    }
 }
 
 #[derive(Debug)]
@@ -58,10 +77,6 @@ impl Kind {
 
     fn is_watch_read(&self) -> bool {
         matches!(self, Self::Cache(CacheReply::WatchRead(_)))
-    }
-
-    fn table(&self) -> ledger::Table {
-        if self.is_long() { ledger::Table::Waits } else { ledger::Table::Requests }
     }
 
     /// Whether the request ends if its client is gone: it can win something that has to go back, or it only waits.
@@ -129,18 +144,19 @@ impl Table {
 
     /// The long waits, and the other requests. Each kind has a limit of its own.
     fn fills(&self, max: usize) -> [Fill; 2] {
-        [
-            ledger::Table::Waits.at(self.long, max),
-            ledger::Table::Requests.at(self.entries.len() - self.long - self.watch_reads, max),
-        ]
+        [ledger::Table::Waits.at(self.long, max), ledger::Table::Requests.at(self.short - self.watch_reads, max)]
     }
 
-    pub(super) fn check_room(&self, payer: &Payer, request: &Request, max: usize) -> Result<(), Error> {
+    pub(super) fn check_room(&self, asker: &Asker, request: &Request, max: usize) -> Result<(), Error> {
         // Watches leave a quarter of the slots to the waits for messages and locks.
         let max = if matches!(request, Request::WatchKey(_)) { max - max / 4 } else { max };
         let [waits, others] = self.fills(max);
         let is_long = request.effect().waits && !matches!(request, Request::GetOrFill(_));
-        self.ledger.check_for(payer, if is_long { waits } else { others }, 1)
+        match (is_long, asker.ticket) {
+            (true, _) => self.ledger.check_for(&asker.payer, waits, 1),
+            (false, None) => self.ledger.check_for(&asker.payer, others, 1),
+            (false, Some(_)) => Ok(()),
+        }
     }
 
     pub(super) fn usage(&self, max: usize) -> impl Iterator<Item = Usage> {
@@ -157,39 +173,66 @@ impl Table {
         self.entries.get(&id).map_or(Payer::NOBODY, |entry| &entry.payer)
     }
 
-    /// Adds a request and returns its id. Without a client, it is the node's own.
-    pub(super) fn insert(&mut self, client: Option<RequestId>, payer: Payer, deadline_us: u64, kind: Kind) -> u64 {
-        self.ledger.add(kind.table(), payer.identity(), 1);
+    /// Adds a client's request, and returns its id.
+    pub(super) fn insert(&mut self, asker: Asker, kind: Kind) -> u64 {
+        let Asker { client, deadline_us, payer, ticket, .. } = asker;
+        self.add(Box::new(Entry { client: Some(client), payer, deadline_us, ticket, kind }))
+    }
+
+    /// Adds a request of the node itself, and returns its id.
+    pub(super) fn insert_own(&mut self, deadline_us: u64, kind: Kind) -> u64 {
+        self.add(Box::new(Entry { client: None, payer: Payer::default(), deadline_us, ticket: None, kind }))
+    }
+
+    fn add(&mut self, entry: Box<Entry>) -> u64 {
+        if let Some(table) = entry.table() {
+            self.ledger.add(table, entry.payer.identity(), 1);
+            *self.count_of(table) += 1;
+        }
         self.last_id += 1;
         let id = self.last_id;
-        self.by_deadline.insert((deadline_us, id));
-        if let Kind::Leader(sent) = &kind {
+        self.by_deadline.insert((entry.deadline_us, id));
+        if let Kind::Leader(sent) = &entry.kind {
             self.by_send.insert((sent.send_us, id));
         }
-        self.long += usize::from(kind.is_long());
-        self.watch_reads += usize::from(kind.is_watch_read());
-        if let Some(client) = client
-            && kind.follows_client()
+        self.watch_reads += usize::from(entry.kind.is_watch_read());
+        if let Some(client) = entry.client
+            && entry.kind.follows_client()
         {
             self.by_client.insert(client, id);
         }
-        self.entries.insert(id, Box::new(Entry { client, payer, deadline_us, kind }));
+        self.entries.insert(id, entry);
         id
+    }
+
+    fn count_of(&mut self, table: ledger::Table) -> &mut usize {
+        if table == ledger::Table::Waits { &mut self.long } else { &mut self.short }
     }
 
     pub(super) fn remove(&mut self, id: u64) -> Option<Entry> {
         let entry = self.entries.remove(&id)?;
-        self.ledger.remove(entry.kind.table(), entry.payer.identity(), 1);
+        if let Some(table) = entry.table() {
+            self.ledger.remove(table, entry.payer.identity(), 1);
+            *self.count_of(table) -= 1;
+        }
         self.by_deadline.remove(&(entry.deadline_us, id));
         if let Kind::Leader(sent) = &entry.kind {
             self.by_send.remove(&(sent.send_us, id));
         }
-        self.long -= usize::from(entry.kind.is_long());
         self.watch_reads -= usize::from(entry.kind.is_watch_read());
         if let Some(client) = entry.client {
             self.by_client.remove(&client);
         }
         Some(*entry)
+    }
+
+    /// Takes the ticket of a request that waits at the leader.
+    pub(super) fn take_ticket_of_wait(&mut self, id: u64) -> Option<Ticket> {
+        self.entries.get_mut(&id).filter(|entry| entry.kind.is_long())?.ticket.take()
+    }
+
+    pub(super) fn tickets(&self) -> impl Iterator<Item = Ticket> {
+        self.entries.values().filter_map(|entry| entry.ticket)
     }
 
     /// Takes the client off a request, which then stays until this time at the latest.
@@ -232,6 +275,8 @@ impl Table {
     pub(super) fn check_invariants(&self) {
         let count = |which: fn(&Kind) -> bool| self.entries.values().filter(|entry| which(&entry.kind)).count();
         assert_eq!(self.long, count(Kind::is_long), "long waits");
+        let short = self.entries.values().filter(|entry| entry.table() == Some(ledger::Table::Requests));
+        assert_eq!(self.short, short.count(), "short requests");
         assert_eq!(self.watch_reads, count(Kind::is_watch_read), "reads of watched keys");
         assert_eq!(self.by_send.len(), count(|kind| matches!(kind, Kind::Leader(_))), "times to send");
         assert_eq!(self.by_deadline.len(), self.entries.len(), "deadlines");

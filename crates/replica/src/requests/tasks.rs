@@ -58,11 +58,7 @@ impl Requests {
                     self.send_all(group, step);
                 }
             }
-            RequestTask::DispatchDue => {
-                for id in self.table.due(now_us) {
-                    step.hand_off(RequestTask::Dispatch { id });
-                }
-            }
+            RequestTask::DispatchDue => self.dispatch_due(group, step),
             RequestTask::OpenWaitSession => self.open_wait_session(group, step),
             RequestTask::KeepSession => self.keep_sessions(group, step),
             RequestTask::CancelAbandoned => self.cancel_abandoned(step),

@@ -204,7 +204,8 @@ fn a_subscription_goes_on_at_a_replica_that_is_behind_or_whose_disk_hangs() {
 
 #[test]
 fn writes_to_an_owned_key_do_not_pile_up_while_every_disk_hangs() {
-    let mut alone = Alone::new();
+    // Writes that have timed out leave their window, but still wait for the disk. A wide window stands in for that.
+    let mut alone = Alone::with(Timing { window_bytes_max: 1 << 30, ..Timing::default() });
     let write_back = WriteKey::put(Put { key: "k".into(), ..Put::default() }).write_back();
     let put = |id| request_input(id, None, u64::MAX / 2, write_back.clone().into());
     alone.handle(put(0));

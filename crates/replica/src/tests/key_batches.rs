@@ -44,6 +44,7 @@ impl Alone {
         let (deadline_us, payer, request) = (self.now.mono_us + 60_000_000, payer.clone(), request.into());
         self.handle(Input::Request {
             id: RequestId(id),
+            connection: 1,
             session: None,
             deadline_us,
             payer,

@@ -19,6 +19,7 @@ use crate::message::{Answer, Forward, GroupMessage};
 use crate::step::Step;
 use crate::*;
 
+mod admission;
 mod barrier;
 #[cfg(target_os = "linux")]
 mod budget;
@@ -155,7 +156,14 @@ fn forwards(effects: &Effects) -> Vec<Forward> {
 
 /// The request of a client without an identity.
 fn request_input(id: u64, session: Option<SessionRef>, deadline_us: u64, request: Request) -> Input {
-    Input::Request { id: RequestId(id), session, deadline_us, payer: Default::default(), request: Box::new(request) }
+    Input::Request {
+        id: RequestId(id),
+        connection: 1,
+        session,
+        deadline_us,
+        payer: Default::default(),
+        request: Box::new(request),
+    }
 }
 
 /// An append of one entry of this size.

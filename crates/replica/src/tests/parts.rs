@@ -79,7 +79,14 @@ fn requests_go_to_the_leader_and_get_one_reply_however_often_it_answers() {
     let (mut group, mut step) = new_group();
     elect(&mut group, step.now);
     let mut requests = Requests::new(0);
-    let asker = Asker { client: RequestId(7), session: None, deadline_us: u64::MAX, payer: Payer::default() };
+    let asker = Asker {
+        client: RequestId(7),
+        session: None,
+        deadline_us: u64::MAX,
+        payer: Payer::default(),
+        connection: 1,
+        ticket: None,
+    };
     requests.ask_leader(&group, &mut step, asker, open_session()).unwrap();
     let [Handoff::Leader(ToLeader::Forward(forward))] = &handoffs(&mut step)[..] else { panic!("no forward") };
     let opened = Ok(Response::OpenSession(SessionOpened { session: 3, timeout_ms: 1 }));

@@ -8,6 +8,7 @@ use super::*;
 fn send(follower: &mut Follower, id: u64, identity: &str, request: &Request) -> Result<u64, Error> {
     let input = Input::Request {
         id: RequestId(id),
+        connection: 1,
         session: Some(SessionRef { sequence: id, ..SESSION }),
         deadline_us: follower.now.mono_us + 60_000_000,
         payer: Payer::named(identity),
@@ -27,7 +28,7 @@ fn send(follower: &mut Follower, id: u64, identity: &str, request: &Request) -> 
 #[test]
 fn an_identity_has_a_share_of_the_waits_of_a_node_and_one_of_its_other_requests() {
     let wait = Request::from(Dequeue { queue: "q".into(), wait_ms: 20_000, ..Dequeue::default() });
-    let command = Request::from(Enqueue { queue: "q".into(), ..Enqueue::default() });
+    let command = Request::from(Release { lock: "l".into(), ..Release::default() });
     for (table, request, other) in [("waits", &wait, &command), ("requests", &command, &wait)] {
         let mut follower = Follower::with(Timing { pending_max: 40, ..Timing::default() });
         let sent: Vec<u64> = (1..=10).map(|id| send(&mut follower, id, "a", request).expect(table)).collect();

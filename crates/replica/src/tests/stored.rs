@@ -19,6 +19,7 @@ fn a_full_queue_stays_the_answer_to_its_sequence_and_says_so() {
         let request = Enqueue { queue: "q".into(), body: "second".into(), ..Enqueue::default() }.into();
         alone.handle(Input::Request {
             id: RequestId(4),
+            connection: 1,
             session,
             deadline_us: u64::MAX,
             payer: Default::default(),

@@ -95,6 +95,7 @@ fn asked(replica: &mut Replica, to: u32) -> Result<(), String> {
         NOW,
         Input::Request {
             id: RequestId(u64::from(to)),
+            connection: 1,
             session: None,
             deadline_us,
             payer: Default::default(),

@@ -62,9 +62,11 @@ impl Job {
     }
 
     /// Whether this has to wait for an earlier job that an earlier round has left. A fetch waits for an install only,
-    /// so that consumers can drain a queue while a checkpoint waits. So does what frees space.
+    /// so that consumers can drain a queue while a checkpoint waits. So does what frees space, and the
+    /// archive, which does not depend on the state.
     fn waits_for(&self, earlier: &Self) -> bool {
-        let is_free = matches!(self, Self::Fetch(_) | Self::SnapshotIo(_, SnapshotIo::Discard));
+        let is_free =
+            matches!(self, Self::Fetch(_) | Self::SnapshotIo(_, SnapshotIo::Discard | SnapshotIo::Archive(_)));
         let is_free = is_free && !matches!(earlier, Self::Install(..));
         self.group() == earlier.group() && !is_free
     }

@@ -85,6 +85,9 @@ table! {
     "trine_requests_total" Counter "requests" ["command", "outcome"] "Answered requests by command and outcome: ok, refused, not_done, unknown.";
     "trine_request_seconds" Histogram "seconds" ["command"] in REQUEST "Time from receiving a request to its answer.";
     "trine_requests_in_flight" Gauge "requests" [] "Requests that wait for a replica's answer.";
+    "trine_admission_waiting" Gauge "requests" ["group", "kind"] "New work that waits for its turn at this node, by kind: send, write, take.";
+    "trine_admission_wait_seconds" Gauge "seconds" ["group"] "How long the new work has waited at this node whose time runs out first.";
+    "trine_admission_refused_total" Counter "requests" ["group"] "New work that was refused because its time ran out while it waited.";
     "trine_client_frames_total" Counter "frames" ["direction"] "Frames sent to or received from clients of the native protocol.";
     "trine_client_bytes_total" Counter "bytes" ["direction"] "Bytes sent to or received from clients of the native protocol.";
     "trine_open_files" Gauge "files" [] "Files and sockets that the process has open.";

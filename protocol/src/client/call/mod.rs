@@ -37,7 +37,7 @@ use super::endpoint::Endpoint;
 use super::handover;
 use super::order::Position;
 use super::route::{self, Chosen, Routes};
-use super::session::{Purpose, Sequenced};
+use super::session::{Purpose, Sequenced, window_for};
 use super::shared::Shared;
 
 pub(super) mod wait;
@@ -392,7 +392,7 @@ impl<'a> Call<'a> {
             _ => return Ok(FullHeader::default()),
         };
         if self.sequenced.is_none() {
-            self.sequenced = self.shared.sessions.try_begin(group, Purpose::of(self.request));
+            self.sequenced = self.shared.sessions.try_begin(group, self.request);
         }
         if self.sequenced.is_none() {
             self.sequenced = Some(Box::pin(self.begin(group, connection)).await?);
@@ -403,14 +403,14 @@ impl<'a> Call<'a> {
     /// Takes a sequence for the command.
     async fn begin(&self, group: u32, connection: &Arc<Connection>) -> Result<Sequenced, Failure> {
         let until = self.until.min(clock::now() + self.shared.config.deadline);
-        let purpose = Purpose::of(self.request);
+        let (purpose, window) = (Purpose::of(self.request), window_for(self.request));
         loop {
             let session = self.shared.session(group, purpose, connection, until).await?;
             if purpose == Purpose::Commands {
                 let full = |_| Failure::NotSent(Error::new(ErrorCode::TooManyInFlight, "the session's window is full"));
-                return timeout_at(until, session.begin()).await.map_err(full);
+                return timeout_at(until, session.begin(window)).await.map_err(full);
             }
-            if let Some(sequenced) = session.try_begin() {
+            if let Some(sequenced) = session.try_begin(window) {
                 return Ok(sequenced);
             }
             // An acquire that waits for long fills the window, so the others go on in another session.

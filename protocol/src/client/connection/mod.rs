@@ -7,11 +7,12 @@
 //! ```
 //!
 //! A request that waits for an event, such as an acquire, may take long. All of these together get only a part of the slots for requests
-//! in flight, so that other requests find room at any time.
+//! in flight, so that other requests find room at any time. Sends and cache writes are limited too (`backlog`).
 //!
 //! # Caveats
 //! - If a caller gives up, its request stays in flight until the answer arrives, because the node still counts it.
 
+mod backlog;
 mod dial;
 mod in_flight;
 mod pause;
@@ -22,7 +23,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use tokio::sync::{Mutex as AsyncMutex, OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::sync::{Mutex as AsyncMutex, OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::time::{Instant, timeout_at};
 
 use crate::cluster::{NodeStatus, Status};
@@ -30,13 +31,14 @@ use crate::command::{Request, RequestHeader, Response};
 use crate::error::{Error, ErrorCode};
 use crate::handshake::Welcome;
 use crate::handshake::offers::{FullHeader, Greeting, OFFERED_SESSION_MS, SessionOffer};
-use crate::limits::{DEADLINE_MS_MAX, IN_FLIGHT_MAX};
+use crate::limits::IN_FLIGHT_MAX;
 use crate::push::Push;
 use crate::queue::{Delivery, Subscribe};
 
 use super::clock;
 use super::health::Health;
 use super::mutex::Mutex;
+use backlog::Outgoing;
 use dial::Greeted;
 use in_flight::InFlight;
 
@@ -75,8 +77,7 @@ pub(super) struct Connection {
     opened_at: Instant,
     certificate_ends: Option<u64>,
     ids: AtomicU64,
-    permits: Arc<Semaphore>,
-    /// A request that may take long needs one of these in addition to one of `permits`.
+    /// A request that may take long needs one of these in addition to its slot.
     long_permits: Arc<Semaphore>,
     /// A watch needs one of these in addition to the other two, so that watches leave slots to the waits for messages
     /// and locks.
@@ -99,9 +100,8 @@ impl Connection {
     pub(super) async fn open(dial: Dial<'_>, on_push: Option<OnPush>) -> Result<Self, Error> {
         let Greeted { address, reader, write, welcome, greeting, certificate_ends } = dial.run().await?;
         let in_flight_max = (welcome.limits.in_flight_max as usize).clamp(1, IN_FLIGHT_MAX);
-        let in_flight = Arc::default();
+        let in_flight = Arc::new(InFlight::new(in_flight_max));
         tasks::start(reader, write, &in_flight, on_push);
-        let permits = Arc::new(Semaphore::new(in_flight_max));
         let long_permits = Arc::new(Semaphore::new(in_flight_max - in_flight_max / 4));
         let watch_permits = Arc::new(Semaphore::new(in_flight_max.div_ceil(2)));
         Ok(Self {
@@ -111,7 +111,6 @@ impl Connection {
             opened_at: clock::now(),
             certificate_ends,
             ids: 1.into(),
-            permits,
             long_permits,
             watch_permits,
             in_flight_max,
@@ -226,7 +225,7 @@ impl Connection {
     async fn call_with_id(
         &self,
         id: u64,
-        mut header: FullHeader,
+        header: FullHeader,
         request: &Request,
         until: Instant,
         grace: Duration,
@@ -246,10 +245,14 @@ impl Connection {
             true => Some(take_permit(&self.long_permits, until).await.ok_or_else(full)?),
             false => None,
         };
-        let permit = take_permit(&self.permits, until).await.ok_or_else(full)?;
-        let remaining_ms = until.saturating_duration_since(clock::now()).as_millis();
-        header.remaining_ms = u32::try_from(remaining_ms).unwrap_or(u32::MAX).clamp(1, DEADLINE_MS_MAX);
-        let outcome = self.in_flight.send(id, &header, request, until + grace, (permit, long_permit))?;
+        let cost = backlog::cost_of(request);
+        let permits = match cost {
+            Some(_) => None,
+            None => Some((take_permit(&self.in_flight.permits, until).await.ok_or_else(full)?, long_permit)),
+        };
+        let (reply, outcome) = oneshot::channel();
+        let (given_up_at, cost) = (until + grace, cost.unwrap_or(0));
+        self.in_flight.send(Outgoing { id, header, until, given_up_at, cost, permits, reply }, request);
         outcome.await.unwrap_or_else(|_| Err(Failure::CutOff(tasks::lost("it was closed"))))
     }
 }

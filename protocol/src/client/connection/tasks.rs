@@ -121,9 +121,7 @@ impl Reader {
                     _ => {}
                 },
                 Kind::Response | Kind::Error => {
-                    if let Some(mut waiting) = in_flight.remove(frame.id) {
-                        waiting.tell(read_answer(&frame, waiting.command).map_err(Failure::Node));
-                    }
+                    in_flight.answer(frame.id, |command| read_answer(&frame, command).map_err(Failure::Node));
                 }
                 // The other kinds do not belong here, and are harmless.
                 _ => {}

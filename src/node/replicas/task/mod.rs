@@ -29,6 +29,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use trine_gateway::inquiry::GroupCounts;
+use trine_gateway::vitals::WaitingWork;
 use trine_primitives::ids::{GroupId, Index, Now, ReplicaId};
 use trine_primitives::ledger::Usage;
 use trine_protocol::cluster::{GroupStatus, Role};
@@ -184,6 +185,8 @@ pub(crate) struct GroupHealth {
     pub(crate) queues: Arc<QueueSample>,
     /// The counts of that measurement.
     pub(crate) counts: GroupCounts,
+    /// The new work that waited for its turn at that measurement.
+    pub(crate) waiting_work: WaitingWork,
     /// The repairs at that measurement.
     pub(crate) repair: Arc<RepairSample>,
     /// The state of Redis at that measurement, if this node led then.
@@ -205,6 +208,7 @@ impl GroupHealth {
             usage: Arc::default(),
             queues: Arc::default(),
             counts: GroupCounts::default(),
+            waiting_work: WaitingWork::default(),
             repair: Arc::default(),
             redis: None,
         }
@@ -431,6 +435,7 @@ impl<D: Disk> Shell<D> {
             repair,
             redis,
             counts: sample.as_ref().map_or_else(|| self.health.borrow().counts, |sample| sample.counts(now)),
+            waiting_work: sample.as_ref().map_or_else(|| self.health.borrow().waiting_work, Sample::waiting_work),
             usage: usage.unwrap_or_else(|| Arc::clone(&self.health.borrow().usage)),
             queues: queues.unwrap_or_else(|| Arc::clone(&self.health.borrow().queues)),
             ..replica.health(now)

@@ -20,7 +20,7 @@ const BOUNDS: &[(&str, &[&str])] = &[
     ("src/node/background/backup/", &["BACKUPS_MAX", "CHANGED_BYTES_MAX"]),
     ("src/node/requests/workers.rs", &["ANNOUNCED_BYTES_MAX"]),
     ("crates/queue/src/history/", &["RETENTIONS_MAX", "ERASURES_MAX", "PENDING_BYTES_MAX"]),
-    ("src/node/replicas/inbox.rs", &["REQUESTS_MAX"]),
+    ("src/node/replicas/inbox.rs", &["PEER_MESSAGES_MAX"]),
     ("src/node/peers/latencies/", &["COMMITS_MAX"]),
     ("src/node/background/move_holds.rs", &["HOLDS_MAX"]),
     ("src/node/requests/writes.rs", &["MULTI_MAX"]),

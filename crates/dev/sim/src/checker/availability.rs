@@ -6,7 +6,7 @@
 //! - a caller waits longer than [`Outage::pause_us_max`];
 //! - a replica calls itself ready while it lacks entries that were committed long ago;
 //! - the node with the one slow disk still leads after [`HANDED_OVER_US`];
-//! - disks that are all equally slow cause an election.
+//! - disks that are all equally slow, or a flood, cause an election.
 
 use std::collections::VecDeque;
 
@@ -57,6 +57,7 @@ impl Availability {
             Outage::SlowDisks if consensus.elections() > elections => {
                 Err("a leader was replaced, although no disk is faster than its own".to_owned())
             }
+            Outage::Flood if consensus.elections() > elections => Err("a flood has replaced a leader".to_owned()),
             _ => Ok(()),
         }
     }

@@ -70,6 +70,7 @@ impl Offers {
             node.unanswered.insert(id);
             let input = Input::Request {
                 id,
+                connection: 0,
                 session: Some(SessionRef { session, sequence: 1, acked_below: 1, opens }),
                 deadline_us: node.clock.at(world.schedule.now_us()).mono_us + world.swarm.deadline_us,
                 payer: Default::default(),

@@ -90,6 +90,7 @@ impl Cluster {
             group,
             Input::Request {
                 id,
+                connection: 0,
                 session,
                 deadline_us,
                 payer: payer(&self.world, &request),
@@ -113,7 +114,14 @@ impl Cluster {
         self.handle(
             node_index,
             group,
-            Input::Request { id, session: None, deadline_us, payer: Payer::default(), request: Box::new(request) },
+            Input::Request {
+                id,
+                connection: 0,
+                session: None,
+                deadline_us,
+                payer: Payer::default(),
+                request: Box::new(request),
+            },
         )
     }
 

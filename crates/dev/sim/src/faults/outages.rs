@@ -18,6 +18,8 @@ const STREAM: u64 = 5_118_467 << 20;
 const PER_MILLE: u64 = 100;
 /// When the outage begins, at the earliest and the latest.
 const BEGIN_US: (u64, u64) = (4_000_000, 5_000_000);
+/// What each link carries in a flood.
+pub(crate) const FLOODED_BYTES_PER_SECOND: u64 = 500_000;
 
 /// A fault that lasts until everything heals.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,7 +34,7 @@ pub enum Outage {
     Partition,
     /// The links of one node carry few bytes per second.
     NarrowLinks,
-    /// One node comes back from a crash, and needs a snapshot over narrow links.
+    /// One node comes back from a crash, and catches up over narrow links.
     SlowCatchUp,
     /// One disk does not answer.
     HangingDisk,
@@ -42,6 +44,8 @@ pub enum Outage {
     SlowDisks,
     /// All disks take 1.3 s per sync, which is more than an election timeout, and one process dies.
     CrashAmongSlowDisks,
+    /// Senders offer far more than the links and the CPUs of the nodes can take.
+    Flood,
 }
 
 impl Outage {
@@ -68,7 +72,7 @@ impl Outage {
 }
 
 /// Every outage with its name in [`Report::faults`](crate::Report).
-pub(crate) const OUTAGES: [(Outage, &str); 10] = [
+pub(crate) const OUTAGES: [(Outage, &str); 11] = [
     (Outage::PlannedStop, "outage: planned stop"),
     (Outage::Crash, "outage: crash"),
     (Outage::Freeze, "outage: freeze"),
@@ -79,6 +83,7 @@ pub(crate) const OUTAGES: [(Outage, &str); 10] = [
     (Outage::SlowDisk, "outage: one slow disk"),
     (Outage::SlowDisks, "outage: all disks slow"),
     (Outage::CrashAmongSlowDisks, "outage: crash among slow disks"),
+    (Outage::Flood, "outage: flood"),
 ];
 
 impl Swarm {
@@ -108,6 +113,13 @@ impl Swarm {
         if outage == Outage::SlowCatchUp {
             (self.bounds.checkpoint_entries, self.bounds.retain_bytes) = (50, 2_000);
             self.bounds.snapshot_chunk_bytes = 200;
+            self.bounds.archive_bytes_min.take_if(|_| self.groups > 1);
+        }
+        if outage == Outage::Flood {
+            // The links are about a thirtieth of a slow real one, and so is the window.
+            self.bounds.window_bytes_max /= 32;
+            self.hazards.entry_us = 1_000;
+            (self.nodes, self.replicas) = (3, 3);
         }
     }
 }
@@ -150,6 +162,11 @@ pub(crate) fn inject(cluster: &mut Cluster, outage: Outage) -> Check {
         Outage::CrashAmongSlowDisks => {
             cluster.world.nodes.iter_mut().for_each(|node| node.disk.slow_down(1_300_000));
             cluster.stop(victim, false);
+        }
+        Outage::Flood => {
+            let world = &mut cluster.world;
+            (0..world.nodes.len()).for_each(|node_index| world.network.narrow(node_index, FLOODED_BYTES_PER_SECOND));
+            world.schedule.after(0, Event::FloodBegins);
         }
     }
     Ok(())

@@ -7,6 +7,7 @@
 //! ```
 
 pub(crate) mod callers;
+pub(crate) mod flood;
 mod phases;
 
 use crate::checker::Check;
@@ -23,6 +24,7 @@ use crate::swarm::Options;
 use crate::world::network::NodeIndex;
 use crate::world::{Phase, World};
 use callers::Callers;
+use flood::Flood;
 
 /// The most events of a run per group, counting at least four groups. The busiest seeds take a fraction of it.
 const EVENTS_PER_GROUP_MAX: u64 = 300_000;
@@ -34,13 +36,14 @@ pub(crate) struct Run {
     pub(crate) cluster: Cluster,
     faults: Faults,
     callers: Callers,
+    flood: Flood,
 }
 
 impl Run {
     pub(crate) fn new(seed: u64, options: &Options) -> Self {
         let mut world = World::new(seed, options);
         let faults = Faults::new(&mut world);
-        Self { cluster: Cluster::new(world), faults, callers: Callers::default() }
+        Self { cluster: Cluster::new(world), faults, callers: Callers::default(), flood: Flood::default() }
     }
 
     /// Runs to the end, or to the first violation.
@@ -93,7 +96,7 @@ impl Run {
 
     /// Gives an event to its owner. An event for a paused process waits for it.
     fn dispatch(&mut self, event: Event) -> Check {
-        let Self { cluster, faults, callers } = self;
+        let Self { cluster, faults, callers, flood } = self;
         let Cluster { world, checkers, clients, redis, .. } = cluster;
         if let Some(node_index) = event.process()
             && let Some(halt) = &mut world.nodes[node_index].paused
@@ -128,6 +131,7 @@ impl Run {
             Event::Wake { client } => clients.wake(world, checkers, redis, client),
             Event::Resend { number } => clients.send(world, number),
             Event::Reply { id, result } if LastCopy::has_sent(id) => faults.last_copy.replied(&result)?,
+            Event::Reply { id, result } if Flood::has_sent(id) => flood.replied(world, id, &result)?,
             Event::Reply { id, result } => {
                 checkers.send_options.replied(world.now_us(), id, &result)?;
                 if !callers.replied(world, id, &result) {
@@ -139,6 +143,8 @@ impl Run {
             Event::SingleMessage => clients.offers.send_single_message(world),
             Event::Near(event) => clients.near.handle(world, event),
             Event::Caller(event) => callers.handle(cluster, event)?,
+            Event::FloodBegins => flood.begin(world),
+            Event::Flood(event) => flood.handle(cluster, event)?,
 
             Event::Fault(fault) => faults.inject(cluster, fault)?,
             Event::Damage => faults.damage.strike_and_rebuild(cluster)?,

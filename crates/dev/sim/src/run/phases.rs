@@ -18,6 +18,7 @@ impl Run {
     /// Ends every fault: links, disks and processes all work again.
     pub(crate) fn heal(&mut self) -> Check {
         self.faults.last_copy.check_done(&self.cluster.world)?;
+        self.flood.check_goodput(self.cluster.world.now_us())?;
         let world = &mut self.cluster.world;
         self.cluster.redis.heal();
         world.record(&[9], || "everything heals".to_owned());

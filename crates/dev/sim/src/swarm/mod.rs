@@ -360,8 +360,11 @@ pub(crate) fn every(random: &mut Random, per_mille: u64, low_us: u64, high_us: u
 
 fn bounds(random: &mut Random) -> Timing {
     let usual = Timing::default();
+    let checkpoint_entries = *random.pick(&[20, 50, 200, 8_192]);
     Timing {
-        checkpoint_entries: *random.pick(&[20, 50, 200, 8_192]),
+        checkpoint_entries,
+        // Without an archive, a follower that was away needs a snapshot, which must not become rare.
+        archive_bytes_min: (checkpoint_entries > 20).then_some(20_000),
         retain_bytes: *random.pick(&[200, 2_000, 4_000_000]),
         snapshot_chunk_bytes: *random.pick(&[500, 4_000, 1_000_000]),
         append_bytes_max: *random.pick(&[1, 1_000, 1_000_000, 1_000_000]),
@@ -379,8 +382,12 @@ fn bounds(random: &mut Random) -> Timing {
 /// one is being made.
 fn tiny_bounds(random: &mut Random) -> Timing {
     let usual = Timing::default();
+    let checkpoint_entries = random.between(2, 6);
     Timing {
-        checkpoint_entries: random.between(2, 6),
+        checkpoint_entries,
+        archive_bytes_min: (checkpoint_entries > 4).then_some(5_000),
+        // In some seeds only a request or two are in flight, and the others wait for their turn.
+        window_bytes_max: if checkpoint_entries % 2 == 1 { 6_000 } else { usual.window_bytes_max },
         retain_bytes: random.below(100) as usize,
         snapshot_chunk_bytes: random.between(60, 400) as usize,
         append_bytes_max: random.between(1, 300) as usize,

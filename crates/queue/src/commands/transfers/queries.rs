@@ -252,8 +252,8 @@ fn options_of_copy(store: &Store, now: Instants, id: Index) -> Option<Box<Enqueu
     let (at_ms, delay_ms) = date_and_delay(store, now, attributes.due());
     Some(Box::new(EnqueueOptions {
         priority: attributes.priority,
-        key: attributes.key.clone(),
-        tenant: attributes.tenant.clone(),
+        key: attributes.details().key.clone(),
+        tenant: attributes.tenant.to_string(),
         at_ms,
         delay_ms,
         ttl_ms: store.ttl_left_ms(now, id),

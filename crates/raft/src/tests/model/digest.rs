@@ -64,6 +64,9 @@ fn hash_core(core: &RaftCore, now_us: u64, hasher: &mut DefaultHasher) {
         // Snapshots do not occur.
         receiving: _,
         state_bytes: _,
+        archive: _,
+        archive_io: _,
+        is_short_of_space: _,
         stage_ticket: _,
         stage: _,
         is_staged: _,

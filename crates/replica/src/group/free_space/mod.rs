@@ -62,6 +62,12 @@ impl Shortage {
 pub type Shortages = BTreeMap<NodeId, Shortage>;
 
 impl Group {
+    /// Takes the news of the nodes that are short of space. What this node keeps for an absent follower goes first.
+    pub(crate) fn note_shortages(&mut self, shortages: Shortages) {
+        self.raft.set_short_of_space(shortages.contains_key(&self.setup.node));
+        self.shortages = shortages;
+    }
+
     /// Refuses a request that makes the state grow while a node of this group is short of space.
     pub(crate) fn check_growth(&self, request: &Request) -> Result<(), Error> {
         let effect = request.effect();

@@ -32,6 +32,7 @@ fn refusal(replica: &mut Replica, request: impl Into<Request>) -> Option<Error> 
     let deadline_us = NOW.mono_us + 1_000_000;
     let input = Input::Request {
         id: RequestId(1),
+        connection: 1,
         session: None,
         deadline_us,
         payer: Default::default(),

@@ -1,0 +1,33 @@
+//! What new work costs, and which line it joins.
+
+use trine_primitives::bugs::{self, Bug};
+use trine_protocol::Request;
+use trine_protocol::queue::Publish;
+use trine_protocol::spec::Sends;
+use xxhash_rust::xxh3::xxh3_64;
+
+/// What a request costs beside its payload, so that one limit in bytes bounds the number of requests too.
+const REQUEST_COST: u64 = 1024;
+/// The same for each item of a batch.
+const ITEM_COST: u64 = 128;
+
+/// The share of a window that a request takes, in bytes.
+pub(super) fn cost(request: &Request) -> u64 {
+    let items = match request {
+        Request::EnqueueBatch(batch) => batch.messages.len(),
+        Request::Publish(Publish { batch, .. }) => batch.messages.len(),
+        Request::WriteKeys(keys) => keys.writes.len(),
+        _ => 0,
+    };
+    REQUEST_COST + request.effect().payload_bytes as u64 + items as u64 * ITEM_COST
+}
+
+/// Tells the lines of one connection and kind apart. Only the sends to one queue have to keep their order, so a flood
+/// to one queue does not delay the same program's sends to another. Nor does a flood of writes delay a job's own.
+pub(super) fn subject(request: &Request, is_fenced: bool) -> u64 {
+    match request.sends() {
+        _ if bugs::has(Bug::RenewalsWaitTheirTurn) => 0,
+        Sends::Only(queue) => xxh3_64(queue.as_bytes()),
+        Sends::WithOtherSteps | Sends::Nothing => is_fenced.into(),
+    }
+}
