@@ -1,14 +1,16 @@
-"""The order of enqueues to a queue that has no room."""
+"""The order of enqueues that have to wait, as for a queue that has no room."""
 
 from __future__ import annotations
 
 import asyncio
 import unittest
+from collections.abc import Iterator
 from unittest.mock import patch
 
 from trine import errors, wire
 from trine._client import order
 from trine._client.client import Client, Settings
+from trine._client.permits import Permits
 from trine.jobs import Queue
 
 from .cluster import until
@@ -67,3 +69,36 @@ class Order(unittest.IsolatedAsyncioTestCase):
         self.refusals = {}
         await asyncio.gather(first, many, last)
         self.assertEqual((self.taken, self.client.lines), ([b"0", b"1", b"2", b"3", b"4"], {}))
+
+
+class Waiters(unittest.IsolatedAsyncioTestCase):
+    async def test_a_long_line_is_not_scanned_for_its_first_enqueue(self) -> None:
+        class Unscanned(dict[int, asyncio.Event]):
+            def __iter__(self) -> Iterator[int]:
+                raise AssertionError("a scan at each step would take quadratic time")
+
+        lines = {"orders": order.QueueOrder()}
+        line = lines["orders"]
+        line.queued = Unscanned()
+        first = order.Ticket(lines, "orders")
+        first.refused(errors.QueueFull("full"))
+        second, *_ = (order.Ticket(lines, "orders") for _ in range(3))
+        second.leave()
+        first.leave()
+        self.assertEqual([wake.is_set() for wake in line.queued.values()], [True, False])
+
+    async def test_a_newcomer_stays_behind_one_that_has_just_got_its_permit(self) -> None:
+        permits = Permits(2)
+        passed: list[str] = []
+
+        async def enter(name: str) -> None:
+            await permits.acquire(60)
+            passed.append(name)
+
+        permits.pause()
+        early = asyncio.create_task(enter("early"))
+        await asyncio.sleep(0)
+        permits.resume()
+        await enter("late")
+        await early
+        self.assertEqual(passed, ["early", "late"])

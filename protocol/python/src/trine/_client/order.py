@@ -12,6 +12,7 @@ Each `Call` that sends holds a `Ticket`. A *stored error* is such a refusal, whi
 from __future__ import annotations
 
 import asyncio
+import heapq
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -48,12 +49,24 @@ class QueueOrder:
         self.last_sent = 0
         # Those in the line, each with the event that makes it check for its turn.
         self.queued: dict[int, asyncio.Event] = {}
+        # A heap of their numbers. One that has left the line stays here until it is the lowest.
+        self._numbers: list[int] = []
         # The last stored error, and when it came.
         self.refused: tuple[float, TrineError] | None = None
 
+    def enter(self, number: int) -> None:
+        self.queued[number] = asyncio.Event()
+        heapq.heappush(self._numbers, number)
+
+    def first(self) -> int:
+        """The lowest number in the line, which must not be empty."""
+        while self._numbers[0] not in self.queued:
+            heapq.heappop(self._numbers)
+        return self._numbers[0]
+
     def wake_first(self) -> None:
         if self.queued:
-            self.queued[min(self.queued)].set()
+            self.queued[self.first()].set()
 
 
 class Ticket:
@@ -68,7 +81,7 @@ class Ticket:
         self.must_wait = bool(line.queued) and not is_sent
         self.may_be_stored = not self.must_wait
         if self.must_wait:
-            line.queued[self._number] = asyncio.Event()
+            line.enter(self._number)
         else:
             line.in_flight = line.in_flight + 1
             line.last_sent = self._number
@@ -78,7 +91,7 @@ class Ticket:
         line = self._line
         if self._number not in line.queued:
             line.in_flight -= 1
-            line.queued[self._number] = asyncio.Event()
+            line.enter(self._number)
         line.refused, self.must_wait, self.may_be_stored = (time.monotonic(), error), True, False
         line.wake_first()
 
@@ -86,7 +99,7 @@ class Ticket:
         """Enters the line again after `leave`, at the same position. Returns False if the queue has another line by now."""
         if lines is not self._lines or lines.setdefault(self._queue, self._line) is not self._line:
             return False
-        self._line.queued[self._number] = asyncio.Event()
+        self._line.enter(self._number)
         self.refused(error)
         return True
 
@@ -110,7 +123,7 @@ class Ticket:
         if is_late or line.last_accepted > number:
             raise type(error)(error.message, error.retry_after_ms, error.reason) from None
         is_crowded = time.monotonic() < refused_at + CROWDED_S
-        if min(line.queued) != number:
+        if line.first() != number:
             return False
         # A later send in flight may still be accepted, and while room is scarce an earlier one may still be refused.
         if line.in_flight and (is_crowded or line.last_sent > number):

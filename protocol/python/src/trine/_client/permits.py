@@ -39,6 +39,9 @@ class Permits:
         self._waiting += 1
         self._serve()
         try:
+            if waiter.done():
+                # Awaiting a future that is done does not yield, so this waiter would overtake those that have just got their permits.
+                await asyncio.sleep(0)
             return await waiter
         except asyncio.CancelledError:
             # `_serve` has given this waiter a permit, and its task was cancelled before it ran again. The permit would be lost.
