@@ -24,7 +24,7 @@ class Asked(NamedTuple):
 
 
 class Hang(Exception):
-    """No answer."""
+    """No answer, unless the test calls `Node.answer_late`."""
 
 
 class Cut(Exception):
@@ -46,6 +46,8 @@ class Node:
         self.is_silent = False
         self.makes_offers = False
         """Whether its welcome has sessions and the status."""
+        self.limits = LIMITS
+        self._unanswered: list[tuple[asyncio.StreamWriter, int, int, Asked]] = []
         self.statuses = 0
         self.address = ""
         self.status = wire.NodeStatus("fake", 77, 1, "0.6.0", 1, (), (), level=7, build=wire.Build(1, 7, "0.6.0"))
@@ -98,7 +100,7 @@ class Node:
             writer.close()
 
     def _welcome(self, connection: int) -> tuple[object, ...]:
-        welcome = wire.Welcome(1, self.status.node, self.status.incarnation, 77, 3, LIMITS)
+        welcome = wire.Welcome(1, self.status.node, self.status.incarnation, 77, 3, self.limits)
         offers = [(group, 10_000 * self.status.incarnation + 10 * connection + group, OPENS) for group in range(3)]
         return (*welcome, offers, self.status) if self.makes_offers else welcome
 
@@ -112,12 +114,21 @@ class Node:
         if isinstance(asked.message, wire.OpenSession):
             writer.write(pack(wire.RESPONSE, identity, code, wire.SessionOpened(1000 + len(self.asked), 60_000)))
             return
+        self._write_answer(writer, identity, code, asked)
+
+    def answer_late(self) -> None:
+        """Calls `answer` again for each request for which it has raised `Hang`."""
+        unanswered, self._unanswered = self._unanswered, []
+        for request in unanswered:
+            self._write_answer(*request)
+
+    def _write_answer(self, writer: asyncio.StreamWriter, identity: int, code: int, asked: Asked) -> None:
         try:
             writer.write(pack(wire.RESPONSE, identity, code, self._answer(asked)))
         except TrineError as error:
             writer.write(pack(wire.ERROR, identity, code, _error(error)))
         except Hang:
-            pass
+            self._unanswered.append((writer, identity, code, asked))
 
     def of(self, kind: type) -> list[Asked]:
         return [asked for asked in self.asked if isinstance(asked.message, kind)]

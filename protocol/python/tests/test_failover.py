@@ -137,7 +137,7 @@ class Failover(WithNodes):
         node = await self.node("node1", 1, fails(Hang()))
         client = await self.client(node)
         for _ in range(16):
-            self.addCleanup(asyncio.create_task(client.call(DELETE)).cancel)
+            self.addCleanup(asyncio.create_task(client.call(wire.Get("k"))).cancel)
         await until(lambda: len(node.asked) == 16)
         client.deadline_s = 0.02
         with self.assertRaises(errors.TooManyInFlight):

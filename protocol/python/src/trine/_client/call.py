@@ -37,7 +37,6 @@ from typing import TYPE_CHECKING, Any, Literal, NamedTuple
 
 from .. import wire
 from .._runtime.clock import lease_time
-from .._runtime.within import within
 from ..errors import (
     BusLeaseLapsed,
     DeadlineExceeded,
@@ -66,7 +65,7 @@ from ..errors import (
 from .connection import GRACE_S, Connection, Failure, Request
 from .levels import needs_upgrade, with_advice
 from .order import Ticket, take_ticket
-from .requests import group_of, ordered_queue, wait_ms_of, writes_of
+from .requests import NEW_WORK, WITH_STEPS, group_of, only_begins_work, ordered_queue, wait_ms_of, writes_of
 from .routes import FAILOVER_WAIT_S_MAX, Backoff, Endpoint
 from .session import Session
 from .specs import SPECS
@@ -188,6 +187,8 @@ class Call:
         self.is_poll = (wait_ms_of(request) > 0 and type(request) not in WAITING_READS) or type(request) is wire.GetOrFill
         if self.is_poll:
             self.repeat = "Freely"
+        # Whether it is a send or a cache write, which waits while the connection has many of those in flight.
+        self.is_new_work = type(request) in NEW_WORK or (type(request) in WITH_STEPS and only_begins_work(request))
         self.group: int | None = None
         self.until = self.within_s = 0.0
         # Whether a healthy node has turned the request down for now, as for a full queue.
@@ -372,8 +373,9 @@ class Call:
         session = self.session
         # The zeros stand for no session, no sequence and no acknowledged answers.
         header = session.header(self.sequence, remaining_ms) if session else (remaining_ms, 0, 0, 0)
+        send_by = self.until if self.is_new_work else None
         try:
-            answer = await connection.request(header, self.request, remaining_ms / 1000 + grace_s, self.late)
+            answer = await connection.request(header, self.request, remaining_ms / 1000 + grace_s, self.late, send_by)
         except Failure as failure:
             if may_be_done(failure):
                 self.note_write(target)
@@ -398,16 +400,17 @@ class Call:
         """Takes a sequence for the command, which every attempt has until one gets a stored error."""
         assert self.group is not None
         while self.session is None:
-            session = await self.client.session(self.group, self.waits, connection, min(self.remaining_s(), self.client.deadline_s))
+            session = self.client.sessions.get((self.group, self.waits))
+            # Many sends may still be in the line of those that have waited for the session to open. Only a send has to follow them.
+            if self.is_new_work or session is None or session.is_overdue(lease_time()):
+                session = await self.client.session(self.group, self.waits, connection, min(self.remaining_s(), self.client.deadline_s))
             if self.waits and not session.has_room():
                 # An acquire that waits for long fills the window, so the others go on in another session.
                 self.client.leave(self.group, self.waits, session, ended=False)
                 continue
-            while not session.has_room():
-                try:
-                    await within(session.room(), max(self.time_to_retry_s(), 0.001))
-                except asyncio.TimeoutError:
-                    raise Failure("not sent", TooManyInFlight("the session's window is full")) from None
+            within_s = max(self.time_to_retry_s(), 0.001)
+            if not (session.has_room() or await session.room(self.request, within_s, is_send=self.is_new_work)):
+                raise Failure("not sent", TooManyInFlight("the session's window is full"))
             self.sequence, self.session = session.take(), session
 
     def free_sequence(self) -> None:

@@ -3,6 +3,8 @@
 Any number of requests are in flight at once, up to the node's limit. Frames that are made in one turn of the event loop are written together,
 but a request that is alone is written at once. One timer serves the deadlines of all requests.
 
+Sends and cache writes have a lower limit, so that they leave room for the other requests. See `trine._client.send_window`.
+
 An idle connection pings its node. So a long silence means that the process was frozen or the path is broken. A gateway may then have forgotten
 the connection, and a request on it would end with an unknown outcome. Such a connection is stale, and gets no new requests.
 
@@ -45,6 +47,7 @@ from ..errors import (
 from .codec import HEAD, HEAD_BYTES, Malformed, integer, listed, optional, pack, packer, struct, unpack
 from .permits import Permits
 from .requests import level_of
+from .send_window import REQUEST_BYTES, SendWindow
 from .session import OFFER_S, Offer
 from .tls import DOMAIN, Tls, judge
 
@@ -127,6 +130,8 @@ class _Pending:
     answer: asyncio.Future[Any]
     late: Callable[[Any], None] | None
     until: float
+    size_bytes: int
+    """Its part of the window; 0 unless it is a send or a cache write."""
 
 
 class _Extras(NamedTuple):
@@ -206,8 +211,11 @@ class Connection(asyncio.BufferedProtocol):
         self._deadline_at = math.inf
         self._frame_bytes_max = wire.HANDSHAKE_BYTES_MAX
         self._unsent: list[bytes] = []
-        # A permit for each request that the node allows in flight. Paused while the node does not read.
+        # A permit for each request that the node allows in flight.
         self._room = Permits()
+        self._window = SendWindow(wire.IN_FLIGHT_MAX)
+        # Whether the socket takes no more for now. Requests are written all the same, because the window bounds what is ahead of them.
+        self._is_clogged = False
         self._silence_timer: asyncio.TimerHandle | None = None
         self._silences = 0
         self._heard_at = lease_time()
@@ -245,6 +253,7 @@ class Connection(asyncio.BufferedProtocol):
             raise
         connection._frame_bytes_max = welcome.limits.frame_bytes_max
         connection._room = Permits(welcome.limits.in_flight_max)
+        connection._window = SendWindow(welcome.limits.in_flight_max)
         if may_work_when_idle():
             connection._ping_if_idle()
         return connection
@@ -321,25 +330,42 @@ class Connection(asyncio.BufferedProtocol):
             self._pong.set_result(None)
             self._pong = None
 
-    async def request(self, header: tuple[int, ...], request: Request[A], within_s: float, late: Callable[[A], None] | None = None) -> A:
-        """Sends a request and returns its answer. `late` gets the answer if the caller is cancelled meanwhile. Raises `Failure`."""
+    async def request(
+        self, header: tuple[int, ...], request: Request[A], within_s: float, late: Callable[[A], None] | None = None, send_by: float | None = None
+    ) -> A:
+        """Sends a request and returns its answer. Raises `Failure`.
+
+        late: Gets the answer if the caller is cancelled meanwhile.
+        send_by: The deadline of a send or a cache write, until which it waits for room in the window. Its time then counts from there on.
+        """
         until = time.monotonic() + within_s
-        if not (self._room.try_acquire() or await self._room.acquire(within_s)):
-            raise Failure("not sent", TooManyInFlight(f"the connection to {self.address} had no room for the request in time"))
+        window = self._window
+        frame = frame_of(self._pack, self._next_id, header, request)
+        frame_bytes = len(frame)
+        if frame_bytes > self._frame_bytes_max:
+            self._pack = packer()  # it would keep its grown buffer
+            raise Failure("not sent", TooLarge(f"{wire.COMMANDS[type(request)].name} has {frame_bytes} bytes, {self._frame_bytes_max} are allowed"))
+        size_bytes = 0 if send_by is None else frame_bytes + REQUEST_BYTES
+        is_admitted = window.try_take(size_bytes) if size_bytes else not window.held.tokens
+        if not (is_admitted and self._room.try_acquire()):
+            frame = b""  # Thousands may wait, and should not keep a copy of their payloads.
+            await self._wait_for_room(request, size_bytes, send_by or until, is_admitted=is_admitted)
+        answer: asyncio.Future[A] | None = None
         try:
             if self.lost:
                 raise Failure("not sent", Unreachable(self.lost.message))
+            if not frame:
+                if send_by is not None:
+                    remaining_ms = self._remaining_ms(send_by)
+                    header, until = (remaining_ms, *header[1:]), time.monotonic() + remaining_ms / 1000 + GRACE_S
+                frame = frame_of(self._pack, self._next_id, header, request)
             request_id, self._next_id = self._next_id, self._next_id + 1
-            frame = frame_of(self._pack, request_id, header, request)
-            if len(frame) > self._frame_bytes_max:
-                self._pack = packer()  # it would keep its grown buffer
-                raise Failure("not sent", TooLarge(f"{wire.COMMANDS[type(request)].name} has {len(frame)} bytes, {self._frame_bytes_max} are allowed"))
             if self._pending or self._unsent or _IS_CORKED.get():
                 self._write(frame)
             else:
                 self._send(frame)
-            answer: asyncio.Future[A] = self._loop.create_future()
-            self._pending[request_id] = _Pending(request, answer, late, until)
+            answer = self._loop.create_future()
+            self._pending[request_id] = _Pending(request, answer, late, until, size_bytes)
             self._silence_timer = self._silence_timer or self._loop.call_later(SILENCE_S, self._check_silence, context=Context())
             if until < self._deadline_at:
                 self._set_timer(until)
@@ -357,10 +383,39 @@ class Connection(asyncio.BufferedProtocol):
                     self._pending.pop(request_id, None)
         finally:
             self._room.release()
+            # The node still has a request that was given up, so that keeps its part of the window until `_answer`.
+            if size_bytes and not (answer and answer.cancelled()):
+                window.free(size_bytes)
+
+    async def _wait_for_room(self, request: Request[Any], size_bytes: int, until: float, *, is_admitted: bool) -> None:
+        """Takes a permit. Unless the request `is_admitted`, it first takes its part of the window, or lets the held ones go that it follows."""
+        window, within_s = self._window, until - time.monotonic()
+        if not is_admitted:
+            admission = window.take(request, size_bytes, within_s) if size_bytes else window.held.follow(request, within_s)
+            if not await admission:
+                raise self._no_room()
+        has_permit = False
+        try:
+            has_permit = await self._room.acquire(until - time.monotonic())
+        finally:
+            if size_bytes and not has_permit:
+                window.free(size_bytes)
+        if not has_permit:
+            raise self._no_room()
+
+    def _remaining_ms(self, send_by: float) -> int:
+        """The time of a request that has waited. One without any is not written, which would only make its outcome unknown."""
+        remaining_ms = int((send_by - time.monotonic()) * 1000)
+        if remaining_ms <= 0:
+            raise self._no_room()
+        return min(remaining_ms, wire.DEADLINE_MS_MAX)
+
+    def _no_room(self) -> Failure:
+        return Failure("not sent", TooManyInFlight(f"the connection to {self.address} had no room for the request in time"))
 
     def tell(self, request: Request[Any]) -> None:
         """Sends a request whose answer nobody needs, unless the node does not read."""
-        if not self._room.is_paused:
+        if not self._is_clogged:
             request_id, self._next_id = self._next_id, self._next_id + 1
             self._write(pack(wire.REQUEST, request_id, wire.COMMANDS[type(request)].code, (wire.RequestHeader(), request)))
 
@@ -402,7 +457,7 @@ class Connection(asyncio.BufferedProtocol):
     def _check_silence(self) -> None:
         """Pings a node that owes an answer, and then gives it up. It counts its own calls and not time: the loop may have been blocked."""
         self._silence_timer = None
-        if self.lost or not (self._pending or self._room.is_paused) or self._is_half_closed:
+        if self.lost or not (self._pending or self._is_clogged) or self._is_half_closed:
             self._silences = 0
             return
         self._silences += 1
@@ -433,10 +488,10 @@ class Connection(asyncio.BufferedProtocol):
         self._end(str(error or "the node closed it"))
 
     def pause_writing(self) -> None:
-        self._room.pause()
+        self._is_clogged = True
 
     def resume_writing(self) -> None:
-        self._room.resume()
+        self._is_clogged = False
 
     def get_buffer(self, sizehint: int) -> memoryview:
         return self._buffer
@@ -508,6 +563,8 @@ class Connection(asyncio.BufferedProtocol):
         answer = answer_of(pending.request, kind, body, self.address)
         if pending.answer.cancelled():
             del self._pending[request_id]
+            if pending.size_bytes:
+                self._window.free(pending.size_bytes)
             if pending.late and not isinstance(answer, TrineError):
                 pending.late(answer)
             if self._is_half_closed and not self._pending:
@@ -529,7 +586,7 @@ class Connection(asyncio.BufferedProtocol):
                 pending.answer.set_exception(Failure("cut off", copy(self.lost)))
         self._pending = {key: pending for key, pending in self._pending.items() if not pending.answer.cancelled()}
         self._end_confirming()
-        self._room.resume()
+        self._window.end()
         self.ended.set()
         if self.sockets:
             self.sockets.close()

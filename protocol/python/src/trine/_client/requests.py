@@ -1,4 +1,4 @@
-"""What the client has to know of a request before sending it: its group, how long it waits, the feature level that it needs.
+"""What the client has to know of a request before sending it: its group, how long it waits, whether it is new work, its feature level.
 
 `trine._client.specs` says which fields of each command hold the names and the wait. Malformed fields are skipped here, and the node refuses them.
 """
@@ -19,6 +19,11 @@ from .specs import SPECS, Path
 AGAIN_HEADER = "trine:again"
 # The commands with a field or a case that has a higher feature level than the command itself.
 WITH_LATER_FIELDS = {wire.Amend, wire.ChangeMessages, wire.DeclareTopic, wire.EnqueueBatch, wire.Submit, wire.UpdateSteps}
+# A busy node lets these wait for their turn: the commands that can only send, and the writes of keys.
+NEW_WORK = {kind for kind, spec in SPECS.items() if spec.sends_to and not spec.other_steps}
+NEW_WORK |= {wire.Put, wire.Delete, wire.Add, wire.AddExpiring, wire.SetTtl, wire.PutEphemeral, wire.WriteKey, wire.WriteKeys, wire.MultiPut}
+# Whether these are new work depends on their steps.
+WITH_STEPS = {kind for kind, spec in SPECS.items() if spec.other_steps}
 
 
 def _at(part: Any, path: Path) -> Iterator[Any]:
@@ -66,6 +71,32 @@ def ordered_queue(request: object) -> str | None:
     for field in spec.sends_to:
         part = getattr(part, field, None)
     return part if isinstance(part, str) else None
+
+
+def queue_of(request: object) -> str | None:
+    """The queue that a request sends to, whatever else it does."""
+    path = SPECS[type(request)].sends_to
+    queue = next(_at(request, path), None) if path else None
+    return queue if isinstance(queue, str) else None
+
+
+def only_begins_work(request: Any) -> bool:
+    """Whether a command with steps sends, and has no part in finishing a job or keeping a lock."""
+    is_write_of_job = type(request) is wire.Transact and request.write and request.if_delivery
+    return bool(request.enqueue) and not (request.ack or request.lock or is_write_of_job)
+
+
+def tokens_of(request: object) -> frozenset[int]:
+    """The tokens of the grants and deliveries that a request names, at any depth."""
+    tokens: set[int] = set()
+    parts: list[Any] = [request]
+    while parts:
+        part = parts.pop()
+        if isinstance(token := getattr(part, "token", None), int) and token:
+            tokens.add(token)
+        fields = part.values() if isinstance(part, dict) else part
+        parts += [field for field in fields if isinstance(field, (tuple, list, dict))]
+    return frozenset(tokens)
 
 
 def wait_ms_of(request: Any) -> int:

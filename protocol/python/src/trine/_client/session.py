@@ -8,6 +8,9 @@
 The cluster executes each sequence once and keeps its answer until `acked_below` is above it. An acquire that waits for a lock uses its
 sequence for as long, so acquires that may wait have sessions of their own.
 
+Sends wait while the *window* from `acked_below` to the next sequence is full. A busy node may leave one send unanswered for seconds, which must
+not stop the acknowledgements and renewals of its session. So the other commands have a wider window.
+
 A node's welcome offers a session in each group. The first command that is applied opens it, which saves the commit of an `OpenSession`.
 """
 
@@ -15,13 +18,17 @@ from __future__ import annotations
 
 import asyncio
 import itertools
+import time
 from typing import NamedTuple
 
 from ..wire import SESSION_WINDOW_MAX
+from .held import Held
 
 # An offer may be taken for this long after its welcome.
 OFFER_S = 30.0
 OFFERED_TIMEOUT_MS = 60_000
+# The windows of hurried sends and of commands that are no sends, as multiples of `SESSION_WINDOW_MAX`. A node keeps the answers of 16.
+HURRIED_WINDOWS, OTHER_WINDOWS = 4, 8
 
 
 class Offer(NamedTuple):
@@ -54,7 +61,8 @@ class Session:
         self._finished: dict[int, bool] = {}
         self._in_use: dict[int, bool] = {}
         self.waiters = 0
-        self._freed = asyncio.Event()
+        self._held_sends = Held(self._fits_sends)
+        self._held_others = Held(self._fits_others)
 
     def renew(self, sent: float) -> None:
         """Notes that a command sent then was executed, which restarted the timeout."""
@@ -73,17 +81,29 @@ class Session:
         return bool(self._in_use or self.lock_owner)
 
     def has_room(self) -> bool:
-        return self._next - self.acked_below < SESSION_WINDOW_MAX
+        """Whether any command may take a sequence at once."""
+        return self._next - self.acked_below < SESSION_WINDOW_MAX and not self.waiters
 
-    async def room(self) -> None:
-        """Waits while the window is full."""
+    async def room(self, request: object, within_s: float, *, is_send: bool) -> bool:
+        """Returns whether the request may take a sequence, which it then has to do at once, or else its time is over."""
+        until = time.monotonic() + within_s
         self.waiters += 1
         try:
-            while not self.has_room():
-                self._freed.clear()
-                await self._freed.wait()
+            if is_send:
+                return await self._held_sends.turn(request, 0, within_s)
+            if not await self._held_sends.follow(request, within_s):
+                return False
+            has_room = not self._held_others.waiting and self._fits_others(1, 0, False)
+            return has_room or await self._held_others.turn(request, 0, until - time.monotonic())
         finally:
             self.waiters -= 1
+
+    def _fits_sends(self, count: int, size_bytes: int, is_hurried: bool) -> bool:
+        windows = HURRIED_WINDOWS if is_hurried else 1
+        return self._next + count - self.acked_below <= windows * SESSION_WINDOW_MAX
+
+    def _fits_others(self, count: int, size_bytes: int, is_hurried: bool) -> bool:
+        return self._next + count - self.acked_below <= OTHER_WINDOWS * SESSION_WINDOW_MAX
 
     def take(self) -> int:
         """A sequence for a command. Only one that keeps the session alive or makes room itself may take it without asking for room."""
@@ -107,7 +127,8 @@ class Session:
             self.acked_below = lowest + 1
 
     def wake(self) -> None:
-        self._freed.set()
+        self._held_others.serve()
+        self._held_sends.serve()
 
     def header(self, sequence: int, remaining_ms: int) -> tuple[int, ...]:
         """The fields of a `RequestHeader`, with `opens` until the session is known to be open."""

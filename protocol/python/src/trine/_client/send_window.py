@@ -1,0 +1,61 @@
+"""Limits the *new work* that one connection has in flight: its sends and cache writes.
+
+A busy node lets new work wait for its turn, and answers everything else at once. But it reads only so far ahead, and allows only so many
+requests in flight. A renewal behind a flood in the socket would not be seen in time. So the flood waits here, where a renewal can pass it.
+"""
+
+from __future__ import annotations
+
+from .held import Held
+
+# A node reads ahead by at least this much.
+WINDOW_BYTES_MAX = 4 * 1024 * 1024
+# What a node counts for a request beside its frame.
+REQUEST_BYTES = 2 * 1024
+# The part of a connection's requests in flight that may be new work.
+SLOTS_SHARE = 3 / 4
+# The limits for new work that is hurried. See `trine._client.held`.
+HURRIED_BYTES_MAX, HURRIED_SLOTS_SHARE = 2 * WINDOW_BYTES_MAX, 7 / 8
+
+
+class SendWindow:
+    """A request that is alone always fits, however large it is."""
+
+    def __init__(self, in_flight_max: int) -> None:
+        self._count_max = int(in_flight_max * SLOTS_SHARE)
+        self._hurried_count_max = int(in_flight_max * HURRIED_SLOTS_SHARE)
+        self._count = self._bytes = 0
+        self._has_ended = False
+        self.held = Held(self._fits)
+
+    def try_take(self, size_bytes: int) -> bool:
+        """Takes room for a request if that needs no wait."""
+        if self.held.waiting or self._count >= self._count_max or self._bytes + size_bytes > WINDOW_BYTES_MAX:
+            return False
+        self._count += 1
+        self._bytes += size_bytes
+        return True
+
+    async def take(self, request: object, size_bytes: int, within_s: float) -> bool:
+        """Returns whether it has got room in time."""
+        if not await self.held.turn(request, size_bytes, within_s):
+            return False
+        self._count += 1
+        self._bytes += size_bytes
+        return True
+
+    def free(self, size_bytes: int) -> None:
+        self._count -= 1
+        self._bytes -= size_bytes
+        if self.held.waiting:
+            self.held.serve()
+
+    def end(self) -> None:
+        """Wakes all requests, so that they find their connection lost."""
+        self._has_ended = True
+        self.held.serve()
+
+    def _fits(self, count: int, size_bytes: int, is_hurried: bool) -> bool:
+        count_max, bytes_max = (self._hurried_count_max, HURRIED_BYTES_MAX) if is_hurried else (self._count_max, WINDOW_BYTES_MAX)
+        is_alone = self._count + count == 1
+        return is_alone or self._has_ended or (self._count + count <= count_max and self._bytes + size_bytes <= bytes_max)
