@@ -1,6 +1,6 @@
 // One call: asks one node after the other while that is safe, until one answers or refuses, or the deadline or the signal ends it.
 //
-// `begin` sets the deadline, and `#enter` waits for one of the client's slots (`http.ts`). `#try` then sends one request (`exchange.ts`). The
+// `begin` sets the deadline, and `#enter` waits for one of the client's slots (`slots.ts`). `#try` then sends one request (`exchange.ts`). The
 // next try starts after `#fail`, or, if the route allows two at a time, when one is slow. Answers, timers and the signal race to end the
 // call, and `#end` lets only the first of them count.
 
@@ -9,9 +9,10 @@ import { TIMER_MS_MAX } from "./check.js";
 import { moment } from "./clock.js";
 import { TrineError } from "./errors.js";
 import { afterReading, type Exchange, errorOf, post, read } from "./exchange.js";
-import type { CallOptions, Nodes, Turn } from "./http.js";
+import type { CallOptions, Nodes } from "./http.js";
 import { stringifyRequest } from "./json.js";
 import { ROUTES, type Traits } from "./routes.js";
+import type { Slots, Turn } from "./slots.js";
 import { type Clock, queueMicrotask, realClock } from "./timers.js";
 import type { Routes } from "./wire.js";
 
@@ -125,6 +126,7 @@ export class Call<A> {
   #began = 0;
   readonly #clock: Clock;
   readonly #traits: Traits;
+  readonly #slots: Slots;
   /** Is empty until the first try if the call has `onFirstTry`. */
   #body = "";
   readonly #waitMs: number;
@@ -161,6 +163,7 @@ export class Call<A> {
   ) {
     this.#clock = nodes.clock;
     this.#traits = ROUTES[route] ?? {};
+    this.#slots = this.#traits.isNewWork ? nodes.slotsOfNewWork : nodes.otherSlots;
     this.#waitMs = (request as { wait_ms?: number }).wait_ms ?? 0;
     const deadline = options.deadline ?? nodes.connection.deadline;
     this.#limitMs = Math.max(Math.ceil(deadline + this.#waitMs), 1);
@@ -207,7 +210,7 @@ export class Call<A> {
    * to another one. A call with a limit of its own keeps that. Returns whether the deadline has moved.
    */
   #postponeDeadline(): boolean {
-    const { servedAt } = this.nodes;
+    const { servedAt } = this.#slots;
     const mayPostpone = this.#tries === 0 && this.options.deadline === undefined && servedAt > this.#began;
     if (mayPostpone) this.#countFrom(servedAt);
     return mayPostpone;
@@ -221,7 +224,7 @@ export class Call<A> {
       return;
     }
     this.#turn = { start: this.#start, isRepeated: this.#tries > 0 };
-    this.nodes.enter(this.#turn);
+    this.#slots.enter(this.#turn);
   }
 
   get #triesInFlight(): number {
@@ -229,7 +232,7 @@ export class Call<A> {
   }
 
   #leave(): void {
-    if (this.#turn) this.nodes.leave(this.#turn);
+    if (this.#turn) this.#slots.leave(this.#turn);
     this.#turn = undefined;
   }
 
@@ -273,7 +276,7 @@ export class Call<A> {
       const answer = read(address, this.route, status, text, this.#traits.member) as A;
       const failure = options.failure?.(answer);
       if (failure) throw errorOf(failure);
-      if (this.#turn) nodes.servedAt = this.#clock.now();
+      if (this.#turn) this.#slots.servedAt = this.#clock.now();
       const isFirstEnd = this.#end();
       if (!isFirstEnd) return;
       if (needsSearch) nodes.stayAt(address);
@@ -324,7 +327,7 @@ export class Call<A> {
     const isFinal = error.outcome === "refused" || error.code === "QueueFull" || this.#tlsFaults >= nodes.addresses.length;
     if (isFinal) {
       // A refusal is an answer too.
-      if (this.#turn) nodes.servedAt = this.#clock.now();
+      if (this.#turn) this.#slots.servedAt = this.#clock.now();
       nodes.stayAt(address);
       throw this.#finalError(error);
     }

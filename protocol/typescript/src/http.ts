@@ -1,16 +1,14 @@
-// What the calls of one client share: the address at which they begin, and a limited number of slots, for which they wait in line.
+// What the calls of one client share: the address at which they begin, and the slots for which they wait in line.
 // `call.ts` runs each call.
 
 import { Address } from "./addresses.js";
 import { Call } from "./call.js";
 import type { Moment } from "./clock.js";
 import type { TrineError } from "./errors.js";
-import { Line } from "./line.js";
-import { type Clock, queueMicrotask, realClock } from "./timers.js";
+import { Slots } from "./slots.js";
+import { type Clock, realClock } from "./timers.js";
 import type { Failure, Routes } from "./wire.js";
 
-/** Calls at a time, apart from waits. More take turns, so that a burst does not run out of sockets. */
-const CALLS_MAX = 128;
 /** A slow cluster gets so long after the end of a wait to say how it has ended. */
 const OVERTIME_MS = 3_500;
 
@@ -48,31 +46,15 @@ export interface CallOptions<A> extends Abortable {
   failure?: (answer: A) => Failure | undefined;
 }
 
-/** A call's claim to a slot. */
-export interface Turn {
-  /** The call has had a slot before. */
-  isRepeated: boolean;
-  start(): void;
-}
-
 export class Nodes {
   readonly addresses: Address[] = [];
   /** Where a call begins. */
   current: Address;
   /** Is set from a failure until a node has answered. */
   isUnsure = false;
-  /** When a call with a slot has last got its answer. */
-  servedAt = -Infinity;
-  /** The calls that wait for their first slot. */
-  readonly #newCalls = new Line<Turn>();
-  /**
-   * The calls that come back after a pause. Behind a burst of new ones, they would miss their deadlines, and an unfinished send would keep
-   * the node from forgetting any later deduplication id.
-   */
-  readonly #repeatedCalls = new Line<Turn>();
-  /** The two lines take turns, so that neither starves. */
-  #prefersRepeated = true;
-  #running = 0;
+  /** A busy node lets sends and cache writes wait for seconds. If they shared their slots, renewals would wait as long. */
+  readonly slotsOfNewWork = new Slots();
+  readonly otherSlots = new Slots();
 
   constructor(
     readonly connection: Connection,
@@ -111,36 +93,5 @@ export class Nodes {
   limitFor(waitMs: number): number {
     const { deadline } = this.connection;
     return waitMs > 0 ? waitMs + Math.min(deadline, OVERTIME_MS) : deadline;
-  }
-
-  /** Calls `start` once a slot is free. */
-  enter(turn: Turn): void {
-    if (this.#running === CALLS_MAX) {
-      this.#lineOf(turn).add(turn);
-      return;
-    }
-    this.#running++;
-    turn.start();
-  }
-
-  /** Gives up the slot, or the position in line. */
-  leave(turn: Turn): void {
-    const wasInLine = this.#lineOf(turn).delete(turn);
-    if (wasInLine) return;
-    const repeated = this.#repeatedCalls.first;
-    const fresh = this.#newCalls.first;
-    const next = this.#prefersRepeated ? (repeated ?? fresh) : (fresh ?? repeated);
-    if (!next) {
-      this.#running--;
-      return;
-    }
-    // The slot passes to the next call. That starts later: if one signal ends many calls, those in line must not be sent in between.
-    this.#lineOf(next).delete(next);
-    this.#prefersRepeated = !next.isRepeated;
-    queueMicrotask(next.start);
-  }
-
-  #lineOf({ isRepeated }: Turn): Line<Turn> {
-    return isRepeated ? this.#repeatedCalls : this.#newCalls;
   }
 }

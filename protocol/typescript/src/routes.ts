@@ -10,6 +10,8 @@ export interface Traits<Member = string> {
   mayOverlap?: boolean;
   /** The answer hands out a job, a lock or a fill lease, which is stuck if nobody reads it. */
   wins?: boolean;
+  /** It sends messages or writes a key, so a busy node lets it wait for its turn. */
+  isNewWork?: boolean;
   /** The shortest wait that a node accepts, if that is more than 1 ms. */
   waitMsMin?: number;
   /**
@@ -23,8 +25,8 @@ export const ROUTES: { [R in keyof Routes]?: Traits<keyof Routes[R]["answer"]> }
   "access/check": { member: "missing", mayOverlap: true, isNew: true },
   "cluster/show": { member: "groups", mayOverlap: true },
   "job/tasks": { member: "tasks", mayOverlap: true, isNew: true },
-  "queue/send": { member: "id", mayOverlap: true },
-  "queue/send-batch": { member: "results", mayOverlap: true },
+  "queue/send": { member: "id", mayOverlap: true, isNewWork: true },
+  "queue/send-batch": { member: "results", mayOverlap: true, isNewWork: true },
   "queue/receive": { member: "messages", wins: true },
   "queue/ack": { member: "id", mayOverlap: true },
   "queue/ack-batch": { member: "results", mayOverlap: true },
@@ -53,7 +55,7 @@ export const ROUTES: { [R in keyof Routes]?: Traits<keyof Routes[R]["answer"]> }
   "queue/finish-call": { member: "id", mayOverlap: true },
   "queue/signal": { member: "late", mayOverlap: true },
   "topic/declare": { member: "made", isNew: true },
-  "topic/publish-batch": { member: "results", mayOverlap: true, isNew: true },
+  "topic/publish-batch": { member: "results", mayOverlap: true, isNew: true, isNewWork: true },
   "topic/subscribe": { member: "made", isNew: true },
   "topic/unsubscribe": { member: "existed", isNew: true },
   "topic/show": { member: "subscriptions", mayOverlap: true, isNew: true },
@@ -68,10 +70,10 @@ export const ROUTES: { [R in keyof Routes]?: Traits<keyof Routes[R]["answer"]> }
   "lock/release": { member: "was_held", mayOverlap: true },
   "lock/explain": { member: "holders", mayOverlap: true },
   "cache/get": { mayOverlap: true },
-  "cache/put": { member: "version" },
-  "cache/delete": { member: "version" },
+  "cache/put": { member: "version", isNewWork: true },
+  "cache/delete": { member: "version", isNewWork: true },
   "cache/delete-prefix": { member: "deleted" },
   "cache/watch-keys": { member: "state", mayOverlap: true, isNew: true },
-  "cache/add": { member: "sum" },
+  "cache/add": { member: "sum", isNewWork: true },
   "cache/fill": { member: "status", wins: true, waitMsMin: 100 },
 };

@@ -8,6 +8,7 @@ import "./deploys.mjs";
 import "./drain.mjs";
 import "./failover.mjs";
 import "./fills.mjs";
+import "./floods.mjs";
 import "./guards.mjs";
 import "./guest.mjs";
 import "./history.mjs";
