@@ -172,6 +172,12 @@ func (f *flight) run(caller context.Context, answer any) error {
 				f.onRetry(failure.Outcome)
 			}
 			f.countFailure(r)
+			if f.isPauseTooLong(ctx) {
+				if f.mayBeDone {
+					failure.Outcome = Unknown
+				}
+				return failure
+			}
 			nextTry = f.client.clock.after(f.pause())
 			f.warn()
 		}
@@ -316,6 +322,16 @@ func (f *flight) pause() time.Duration {
 		return retryPause(rounds, time.Second)
 	}
 	return retryPause(rounds, failoverPause)
+}
+
+// isPauseTooLong tells whether the cluster has asked for a pause that outlasts the deadline, and no other try may still
+// succeed. Waiting would then only delay the error. The callers of retryForever rely on the end of their context.
+func (f *flight) isPauseTooLong(ctx context.Context) bool {
+	deadline, hasDeadline := ctx.Deadline()
+	if !hasDeadline || f.retryForever || f.underWay > 0 || f.lastErr.isOfNode() {
+		return false
+	}
+	return f.lastErr.RetryAfterMs > 0 && fromMs(f.lastErr.RetryAfterMs) >= time.Until(deadline)
 }
 
 // retryPause is an exponential back-off from 10 ms up to a limit, whose second half is random.
