@@ -13,6 +13,7 @@ from trine import errors, wire
 from trine._client import connection, session
 from trine._client.client import Client, Settings
 from trine._client.connection import Request
+from trine._client.send_window import SLOW_S, STALE_AFTER_S, SendWindow
 from trine._runtime.within import within
 
 from .node import LIMITS, Asked, Hang, Node
@@ -82,15 +83,15 @@ class Flooded(unittest.IsolatedAsyncioTestCase):
 
 
 class WorkThatHasBegun(Flooded):
-    async def test_a_renewal_has_at_most_four_mebibytes_ahead_of_it(self) -> None:
+    async def test_a_renewal_has_one_window_ahead_of_it(self) -> None:
         await self.flood(numbered(200, LARGE))
         await self.call(RENEW)
-        self.assertEqual(len(self.arrived()), 4 * MIB // (len(LARGE) + 2048))
+        self.assertEqual(len(self.arrived()), 4)
 
     async def test_cache_writes_share_that_limit(self) -> None:
         await self.flood([wire.Put("key", LARGE)] * 200)
         await self.call(RENEW)
-        self.assertEqual(len(self.arrived(wire.Put)), 4 * MIB // (len(LARGE) + 2048))
+        self.assertEqual(len(self.arrived(wire.Put)), 4)
 
     async def test_it_passes_more_sends_than_a_session_and_a_connection_have_room_for(self) -> None:
         await self.flood(numbered(wire.SESSION_WINDOW_MAX + 100))
@@ -129,6 +130,25 @@ class WorkThatHasBegun(Flooded):
         self.recover()
         await within(asyncio.gather(*sends), PATIENCE_S)
         self.assertEqual(len(self.node.hellos), 1)
+
+
+class Window(unittest.TestCase):
+    def test_it_doubles_with_quick_answers_and_shrinks_with_slow_ones_or_a_pause(self) -> None:
+        window, size_bytes = SendWindow(wire.IN_FLIGHT_MAX), 4096
+
+        def held(now: float, took_s: float) -> int:
+            count = 0
+            while window.try_take(size_bytes, now):
+                count += 1
+            with patch.object(window.held, "waiting", 1):
+                for _ in range(count):
+                    window.note_answer(size_bytes, now - took_s, now)
+                    window.free(size_bytes)
+            return count
+
+        self.assertEqual([held(100, 0) for _ in range(6)], [64, 128, 256, 512, 1024, 1024])
+        self.assertEqual([held(100, SLOW_S) for _ in range(3)], [1024, 512, 256])
+        self.assertEqual(held(100 + 2 * STALE_AFTER_S, 0), 64)
 
 
 class HeldSends(Flooded):

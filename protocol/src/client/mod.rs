@@ -54,6 +54,7 @@ mod mutex;
 pub mod near;
 mod order;
 mod partitioned;
+mod required_tokens;
 mod route;
 mod session;
 mod shared;

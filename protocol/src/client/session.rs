@@ -17,7 +17,7 @@
 //! # Invariants
 //! - Each sequence is used for one command. `acked_below` is the lowest one in use, or `next` if there is none.
 //! - `next - acked_below` stays below [`SESSION_WINDOW_MAX`]. A command that would exceed it waits. Only what keeps the session alive,
-//!   cancels a command in it, or is no new work may exceed it: the cluster keeps many more answers than that.
+//!   cancels a command in it, or is no send may exceed it: the cluster keeps many more answers than that.
 //!
 //! # Caveats
 //! - If a caller gives up, its sequence is released. Its command may still be executed, and nobody can find out whether it was.
@@ -29,23 +29,28 @@ use std::time::Duration;
 
 use tokio::sync::{Mutex as AsyncMutex, Notify};
 use tokio::task::AbortHandle;
+use tokio::task::coop::unconstrained;
 
 use crate::command::Request;
 use crate::handshake::offers::FullHeader;
 use crate::limits::SESSION_WINDOW_MAX;
-use crate::new_work::NewWork;
+use crate::new_work::{NewWork, required_tokens};
 
 use super::clock::LeaseTime;
 use super::mutex::Mutex;
-
-/// A send may wait for seconds on a busy node, and holds `acked_below` back meanwhile. So renewals and acknowledgements
-/// get this larger window, which is half of what the cluster keeps.
-const BEGUN_WORK_WINDOW_MAX: u64 = 8 * SESSION_WINDOW_MAX;
+use super::required_tokens::RequiredTokens;
 
 /// How far the sequence of this request may be above `acked_below`.
-pub(super) fn window_for(request: &Request) -> u64 {
-    let is_begun_work = NewWork::of(request).is_none() && Purpose::of(request) == Purpose::Commands;
-    if is_begun_work { BEGUN_WORK_WINDOW_MAX } else { SESSION_WINDOW_MAX }
+///
+/// A send may wait for seconds on a busy node, and holds `acked_below` back meanwhile. So other commands get larger
+/// windows, up to half of what the cluster keeps.
+fn window_for(request: &Request) -> u64 {
+    match NewWork::of(request) {
+        _ if Purpose::of(request) == Purpose::Waits => SESSION_WINDOW_MAX,
+        Some(NewWork::Send | NewWork::Write) => SESSION_WINDOW_MAX,
+        Some(NewWork::Take) => 4 * SESSION_WINDOW_MAX,
+        None => 8 * SESSION_WINDOW_MAX,
+    }
 }
 
 /// The common purpose of a session's commands.
@@ -73,6 +78,8 @@ pub(super) struct Session {
     id: u64,
     numbers: Mutex<Numbers>,
     freed: Notify,
+    /// The commands that wait for room queue up for this lock, and only its holder waits for `freed`.
+    line: AsyncMutex<()>,
     /// When the last answered command was sent. The session lives for at least its timeout from then on.
     alive: Mutex<LeaseTime>,
     timeout: Duration,
@@ -81,11 +88,39 @@ pub(super) struct Session {
     keep_alive: Mutex<Option<AbortHandle>>,
 }
 
+#[derive(Default)]
 struct Numbers {
     /// [`FullHeader::opens`].
     opens: u64,
     next: u64,
     in_use: BTreeSet<u64>,
+    /// The number of commands in the line.
+    waiting: usize,
+    required: RequiredTokens,
+}
+
+/// A command's place in the line of a session.
+struct InLine<'a> {
+    session: &'a Session,
+    tokens: Vec<u64>,
+}
+
+impl<'a> InLine<'a> {
+    fn join(session: &'a Session, request: &Request) -> Self {
+        let tokens = required_tokens(request);
+        let mut numbers = session.numbers.lock();
+        numbers.waiting += 1;
+        numbers.required.add(&tokens);
+        Self { session, tokens }
+    }
+}
+
+impl Drop for InLine<'_> {
+    fn drop(&mut self) {
+        let mut numbers = self.session.numbers.lock();
+        numbers.waiting -= 1;
+        numbers.required.remove(&self.tokens);
+    }
 }
 
 impl Numbers {
@@ -110,11 +145,12 @@ pub(super) struct Sequenced {
 impl Session {
     /// A session opened by a request sent at `sent`. It expires after `timeout` without a command.
     pub(super) fn new(id: u64, sent: LeaseTime, timeout: Duration) -> Arc<Self> {
-        let numbers = Mutex::new(Numbers { opens: 0, next: 1, in_use: BTreeSet::new() });
+        let numbers = Mutex::new(Numbers { next: 1, ..Numbers::default() });
         Arc::new(Self {
             id,
             numbers,
             freed: Notify::new(),
+            line: AsyncMutex::new(()),
             alive: Mutex::new(sent),
             timeout,
             ended: AtomicBool::new(false),
@@ -159,20 +195,33 @@ impl Session {
         assert!(old.is_none(), "session {} is kept alive by two tasks", self.id);
     }
 
-    /// Returns the sequence for a new command. Waits while the window is full.
-    pub(super) async fn begin(self: &Arc<Self>, window: u64) -> Sequenced {
+    /// Returns the sequence for a new command. Waits for its turn while the window is full.
+    pub(super) async fn begin(self: &Arc<Self>, request: &Request) -> Sequenced {
+        if let Some(sequenced) = self.try_begin(request) {
+            return sequenced;
+        }
+        let _place = InLine::join(self, request);
+        // A future that is out of its task's budget would not queue up, and later ones could get ahead of it.
+        let _first = unconstrained(self.line.lock()).await;
         loop {
             let freed = self.freed.notified();
-            if let Some(sequenced) = self.try_begin(window) {
+            if let Some(sequenced) = self.take_within(&mut self.numbers.lock(), window_for(request)) {
                 return sequenced;
             }
             freed.await;
         }
     }
 
-    /// Returns the sequence for a new command. None if the window is full.
-    pub(super) fn try_begin(self: &Arc<Self>, window: u64) -> Option<Sequenced> {
+    /// Returns the sequence for a new command. None if the window is full, or a command waits that has to go first.
+    pub(super) fn try_begin(self: &Arc<Self>, request: &Request) -> Option<Sequenced> {
+        let window = window_for(request);
         let mut numbers = self.numbers.lock();
+        let follows =
+            numbers.waiting > 0 && (window == SESSION_WINDOW_MAX || !numbers.required.named_by(request).is_empty());
+        if follows { None } else { self.take_within(&mut numbers, window) }
+    }
+
+    fn take_within(self: &Arc<Self>, numbers: &mut Numbers, window: u64) -> Option<Sequenced> {
         let has_room = numbers.next - numbers.acked_below() < window;
         has_room.then(|| Sequenced { session: self.clone(), sequence: numbers.take() })
     }
@@ -236,7 +285,7 @@ impl Sessions {
 
     /// The sequence for a new command, if a session is open and has room.
     pub(super) fn try_begin(&self, group: u32, request: &Request) -> Option<Sequenced> {
-        self.slot(group, Purpose::of(request)).try_lock().ok()?.as_ref()?.try_begin(window_for(request))
+        self.slot(group, Purpose::of(request)).try_lock().ok()?.as_ref()?.try_begin(request)
     }
 
     /// Removes a session that has expired or has no room, unless a new one has replaced it.
@@ -251,7 +300,19 @@ impl Sessions {
 
 #[cfg(test)]
 mod tests {
+    use std::pin::{Pin, pin};
+    use std::sync::LazyLock;
+    use std::task::{Context, Waker};
+
     use super::*;
+    use crate::lock::{IfToken, Renew};
+    use crate::queue::Enqueue;
+
+    static SEND: LazyLock<Request> = LazyLock::new(|| Enqueue::default().into());
+
+    fn is_pending(future: Pin<&mut impl Future>) -> bool {
+        future.poll(&mut Context::from_waker(Waker::noop())).is_pending()
+    }
 
     fn session(id: u64) -> Arc<Session> {
         Session::new(id, LeaseTime::now(), Duration::from_secs(60))
@@ -265,29 +326,28 @@ mod tests {
     #[tokio::test]
     async fn numbers_are_given_once_and_acknowledged_from_below() {
         let session = session(77);
-        let first = session.begin(SESSION_WINDOW_MAX).await;
-        let second = session.begin(SESSION_WINDOW_MAX).await;
+        let first = session.begin(&SEND).await;
+        let second = session.begin(&SEND).await;
         assert_eq!((seen(&first), seen(&second)), ((1, 1), (2, 1)));
         drop(second);
-        let third = session.begin(SESSION_WINDOW_MAX).await;
+        let third = session.begin(&SEND).await;
         assert_eq!(seen(&third), (3, 1), "the first is still in use");
         drop(first);
         assert_eq!(seen(&third), (3, 3));
         drop(third);
-        let header = session.begin(SESSION_WINDOW_MAX).await.header();
+        let header = session.begin(&SEND).await.header();
         assert_eq!(header, FullHeader { remaining_ms: 0, session: 77, sequence: 4, acked_below: 4, opens: 0 });
     }
 
     #[tokio::test]
     async fn a_full_window_waits_for_its_lowest_number() {
         let session = session(1);
-        let lowest = session.begin(SESSION_WINDOW_MAX).await;
+        let lowest = session.begin(&SEND).await;
         for _ in 1..SESSION_WINDOW_MAX {
-            drop(session.begin(SESSION_WINDOW_MAX).await);
+            drop(session.begin(&SEND).await);
         }
-        let mut next = std::pin::pin!(session.begin(SESSION_WINDOW_MAX));
-        let pending = std::future::poll_fn(|context| std::task::Poll::Ready(next.as_mut().poll(context).is_pending()));
-        assert!(pending.await, "sequence {} is over the window", SESSION_WINDOW_MAX + 1);
+        let mut next = pin!(session.begin(&SEND));
+        assert!(is_pending(next.as_mut()), "sequence {} is over the window", SESSION_WINDOW_MAX + 1);
         drop(lowest);
         assert_eq!(seen(&next.await), (SESSION_WINDOW_MAX + 1, SESSION_WINDOW_MAX + 1));
     }
@@ -295,11 +355,25 @@ mod tests {
     #[tokio::test]
     async fn a_full_window_does_not_stop_what_makes_room() {
         let session = session(1);
-        let lowest = session.begin(SESSION_WINDOW_MAX).await;
-        let _others: Vec<Sequenced> = std::iter::from_fn(|| session.try_begin(SESSION_WINDOW_MAX)).collect();
-        assert!(session.try_begin(SESSION_WINDOW_MAX).is_none());
+        let lowest = session.begin(&SEND).await;
+        let _others: Vec<Sequenced> = std::iter::from_fn(|| session.try_begin(&SEND)).collect();
+        assert!(session.try_begin(&SEND).is_none());
         assert_eq!(seen(&session.begin_beyond_window()), (SESSION_WINDOW_MAX + 1, lowest.sequence()));
-        assert!(session.try_begin(window_for(&crate::lock::Renew::default().into())).is_some());
+        assert!(session.try_begin(&Renew::default().into()).is_some());
+    }
+
+    #[tokio::test]
+    async fn a_renewal_waits_only_for_a_send_under_its_own_token() {
+        let session = session(1);
+        let in_flight: Vec<Sequenced> = std::iter::from_fn(|| session.try_begin(&SEND)).collect();
+        let fenced = Enqueue { if_token: Some(IfToken { lock: "l".into(), token: 9 }), ..Enqueue::default() }.into();
+        let [own, other] = [9, 3].map(|token| Request::from(Renew { token, ..Renew::default() }));
+        let (mut send, mut renewal) = (pin!(session.begin(&fenced)), pin!(session.begin(&own)));
+        assert!(is_pending(send.as_mut()) && is_pending(renewal.as_mut()));
+        assert!(session.try_begin(&other).is_some());
+        drop(in_flight);
+        assert!(is_pending(renewal.as_mut()));
+        assert!(send.await.sequence() < renewal.await.sequence());
     }
 
     #[tokio::test]

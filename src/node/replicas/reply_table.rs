@@ -82,7 +82,7 @@ pub(crate) struct ReplyHandle {
     table: Arc<ReplyTable>,
     id: u64,
     answer: oneshot::Receiver<Answered>,
-    /// The inbox of the replica that has the request, if the request can win something.
+    /// The inbox of the replica that has the request, if the replica has to hear that the caller is gone.
     replica: Option<Arc<Inbox>>,
     /// Whether the caller has the answer, and with it the acquired resources. The entry is gone then.
     is_answered: bool,

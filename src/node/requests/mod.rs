@@ -34,6 +34,7 @@ use trine_protocol::cache::{
     DeletePrefix, Explain, Filling, Got, KeyWrite, LineState, MultiPut, MultiWritten, Source, WriteKeys, Written,
 };
 use trine_protocol::cluster::{BackupBegun, BackupRead, BackupReplica, GroupStatus, NodeStatus, RefusalsListed, Role};
+use trine_protocol::new_work::NewWork;
 use trine_protocol::operations::{answer, mismatch};
 use trine_protocol::placement::Ring;
 use trine_protocol::queue::{ExplainQueue, ShowJob, WhichJob};
@@ -365,7 +366,7 @@ impl Router {
     /// Puts a valid request into the inbox of its group.
     fn hand_to(&self, group: u32, request: Request, options: &CallOptions) -> Result<Submitted, Error> {
         let claim = Claim::of(&request, options.session);
-        let wins = claim.is_some() || follows_client(&request);
+        let needs_caller = claim.is_some() || follows_client(&request) || NewWork::of(&request).is_some();
         let registered = self.replies.register(&request, &options.payer, claim);
         let mut reply = registered.inspect_err(|_| metrics::node().refuse(Refused::Overloaded))?;
         let deadline_us = clock::mono_us().saturating_add(micros(options.deadline));
@@ -373,8 +374,9 @@ impl Router {
         let (id, payer, request) = (reply.id(), options.payer.clone(), Box::new(request));
         let inbox = &self.groups[group as usize].inbox;
         inbox.put(Input::Request { id, connection, session, deadline_us, payer, request });
-        // The replica has to hear if the caller goes, so that it ends the wait or takes back what was won.
-        if wins {
+        // The replica has to hear if the caller goes, so that it ends the wait, takes back what was won, or drops new
+        // work that has not had its turn.
+        if needs_caller {
             reply.tell(inbox);
         }
         Ok(Submitted::Waiting(reply))

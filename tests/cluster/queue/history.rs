@@ -1,8 +1,10 @@
 //! The history of jobs through kills, restarts, damage and an upgrade.
 
+use futures_util::future::try_join_all;
 use rustix::process::Signal;
 use trine_primitives::ids::NodeId;
 use trine_protocol::client::Client;
+use trine_protocol::limits::QUEUES_LISTED_MAX;
 use trine_protocol::operations::{self, ask};
 use trine_protocol::queue::{AckMany, Dequeue, JobFilter, JobsFound, SearchJobs, SetRetention};
 use trine_replica::Roster;
@@ -60,6 +62,31 @@ async fn the_history_outlives_its_leader_a_restart_and_damaged_files() {
         assert_eq!(orders(&found), ["18", "17"]);
         assert!(found.complete_since_ms <= found.jobs[1].sent_ms, "{found:?}");
     }
+}
+
+#[tokio::test]
+async fn a_search_finds_each_waiting_job_once_among_more_queues_than_a_listing_holds() {
+    let cluster = Cluster::start(TRINE).await;
+    let client = cluster.sandbox.patient_client(&[1]).await;
+    let group = client.ring().group_of_queue("orders");
+    let names = (0..).map(|number| format!("orders-{number:05}"));
+    let of_group = names.filter(|queue| client.ring().group_of_queue(queue) == group);
+    let queues = Vec::from_iter(of_group.take(QUEUES_LISTED_MAX + 50));
+    for some in queues.chunks(100) {
+        try_join_all(some.iter().map(|queue| client.enqueue(queue, r#"{"task":"ship"}"#))).await.unwrap();
+    }
+
+    let (mut search, mut found) = (SearchJobs::new(JobFilter::default(), 100), Vec::new());
+    loop {
+        let page = ask(&client, search.clone()).await.unwrap();
+        found.extend(page.jobs.into_iter().map(|job| job.queue));
+        search.after = page.next;
+        if search.after.is_empty() {
+            break;
+        }
+    }
+    found.sort();
+    assert_eq!(found, queues);
 }
 
 #[tokio::test]

@@ -7,7 +7,7 @@ use trine_protocol::spec::Sends;
 use xxhash_rust::xxh3::xxh3_64;
 
 /// What a request costs beside its payload, so that one limit in bytes bounds the number of requests too.
-const REQUEST_COST: u64 = 1024;
+pub(super) const REQUEST_COST: u64 = 1024;
 /// The same for each item of a batch.
 const ITEM_COST: u64 = 128;
 

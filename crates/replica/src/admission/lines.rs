@@ -1,10 +1,10 @@
 //! The requests of one kind that wait for their turn.
 //!
-//! Each connection has a line for each queue that it sends to. The lines take turns by self-clocked fair queueing: the
-//! first request of a line gets a *turn*, which is the turn that was served last plus the request's cost, and the
-//! lowest turn goes next. So every line gets the same share of the bytes, and a line that has just formed waits for one
-//! round at most, however long the others are. A cost counts once for each line of its identity, so that identities get
-//! equal shares too.
+//! Each connection has a line for each queue that it sends to. The lines take turns by start-time fair queueing: the
+//! first request of a line has a *turn*, and the lowest turn goes next. A request that is served moves its line's next
+//! turn on by its cost, so every line gets the same share of the bytes. A line that has just formed waits for one round
+//! at most, however long the others are and however large its request is. A cost counts once for each line of its
+//! identity, so that identities get equal shares too.
 //!
 //! # Invariants
 //! - The requests of a line leave in their order of arrival, unless they are refused.
@@ -18,7 +18,6 @@ use trine_protocol::Request;
 use trine_protocol::new_work::required_tokens;
 
 use super::class;
-use crate::claim::{self, Claim};
 use crate::effect::RequestId;
 use crate::requests::Asker;
 
@@ -51,7 +50,6 @@ pub(super) struct Lines {
     by_latest: BTreeSet<(u64, Place)>,
     /// Those that require a token, by their connection and that token.
     by_token: BTreeSet<(u64, u64, Place)>,
-    /// Those of which the replica hears if their client goes.
     by_client: BTreeMap<RequestId, Place>,
 }
 
@@ -76,26 +74,29 @@ impl Lines {
         let place = (line, self.arrivals);
         self.by_latest.insert((latest_us, place));
         self.by_token.extend(tokens.iter().map(|token| (asker.connection, *token, place)));
-        if claim::follows_client(&request) || Claim::of(&request, asker.session).is_some() {
-            self.by_client.insert(asker.client, place);
-        }
+        self.by_client.insert(asker.client, place);
         self.waiting.insert(place, Box::new(Waiting { asker, request, since_us, latest_us, tokens }));
         if !self.turn_of.contains_key(&line) {
-            self.give_turn(line);
+            self.give_turn(line, class::REQUEST_COST);
         }
     }
 
-    /// Gives a turn to the first request of a line, if it has one.
-    fn give_turn(&mut self, line: LineId) {
+    /// Gives a turn to the first request of a line, if it has one. `cost` is that of the request before it.
+    fn give_turn(&mut self, line: LineId, cost: u64) {
         let Some(((_, arrival), first)) = self.waiting.range(places_in(line)).next() else { return };
         let lines = self.lines_of.entry(first.asker.payer.identity().clone()).or_default();
         *lines += 1;
-        let turn = self.served_turn + class::cost(&first.request) * *lines;
+        let turn = self.served_turn + cost * *lines;
         self.turn_of.insert(line, turn);
         self.by_turn.insert((turn, *arrival), line);
     }
 
+    /// Removes a request out of turn, which costs its line nothing.
     fn remove(&mut self, place: Place) -> Box<Waiting> {
+        self.remove_at_cost(place, class::REQUEST_COST)
+    }
+
+    fn remove_at_cost(&mut self, place: Place, cost: u64) -> Box<Waiting> {
         let (line, arrival) = place;
         let removed = self.waiting.remove(&place).expect("the indexes have only requests that wait");
         self.by_latest.remove(&(removed.latest_us, place));
@@ -112,7 +113,7 @@ impl Lines {
             if *lines == 0 {
                 self.lines_of.remove(identity);
             }
-            self.give_turn(line);
+            self.give_turn(line, cost);
         }
         removed
     }
@@ -131,7 +132,8 @@ impl Lines {
     pub(super) fn take_next(&mut self) -> Option<Box<Waiting>> {
         let (&(turn, arrival), &line) = self.by_turn.first_key_value()?;
         self.served_turn = turn;
-        Some(self.remove((line, arrival)))
+        let cost = class::cost(&self.waiting[&(line, arrival)].request);
+        Some(self.remove_at_cost((line, arrival), cost))
     }
 
     /// Takes a request for which it is too late.

@@ -93,6 +93,25 @@ fn connections_and_queues_take_turns_and_each_keeps_its_order() {
 }
 
 #[test]
+fn a_large_send_waits_for_one_round_of_small_ones() {
+    let mut busy = Busy::new();
+    for connection in [1, 2].repeat(20) {
+        busy.ask(connection, send("q", "small"));
+    }
+    busy.ask(3, send("q", &"x".repeat(100_000)));
+    let place = busy.answer_all().iter().position(|body| body != "small");
+    assert_eq!(place, Some(4), "after the two in flight, and one of each connection");
+}
+
+#[test]
+fn a_send_whose_client_has_gone_is_never_sent() {
+    let mut busy = Busy::new();
+    let [.., id, _] = ["a", "b", "gone", "c"].map(|body| busy.ask(1, send("q", body)));
+    busy.handle(Input::Gone { id });
+    assert_eq!(busy.answer_all(), ["a", "b", "c"]);
+}
+
+#[test]
 fn an_identity_gains_nothing_from_more_connections() {
     let mut busy = Busy::new();
     for number in 0..200 {

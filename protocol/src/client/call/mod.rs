@@ -37,7 +37,7 @@ use super::endpoint::Endpoint;
 use super::handover;
 use super::order::Position;
 use super::route::{self, Chosen, Routes};
-use super::session::{Purpose, Sequenced, window_for};
+use super::session::{Purpose, Sequenced};
 use super::shared::Shared;
 
 pub(super) mod wait;
@@ -403,14 +403,14 @@ impl<'a> Call<'a> {
     /// Takes a sequence for the command.
     async fn begin(&self, group: u32, connection: &Arc<Connection>) -> Result<Sequenced, Failure> {
         let until = self.until.min(clock::now() + self.shared.config.deadline);
-        let (purpose, window) = (Purpose::of(self.request), window_for(self.request));
+        let purpose = Purpose::of(self.request);
         loop {
             let session = self.shared.session(group, purpose, connection, until).await?;
             if purpose == Purpose::Commands {
                 let full = |_| Failure::NotSent(Error::new(ErrorCode::TooManyInFlight, "the session's window is full"));
-                return timeout_at(until, session.begin(window)).await.map_err(full);
+                return timeout_at(until, session.begin(self.request)).await.map_err(full);
             }
-            if let Some(sequenced) = session.try_begin(window) {
+            if let Some(sequenced) = session.try_begin(self.request) {
                 return Ok(sequenced);
             }
             // An acquire that waits for long fills the window, so the others go on in another session.

@@ -1,7 +1,7 @@
 //! Sends and cache writes that wait in the client, so that a renewal never waits behind them in the socket.
 //!
-//! A busy node reads only a few MiB of a connection ahead. If a program sent more than that, everything after it would
-//! wait in the socket's buffers, where nothing can overtake. So only [`BYTES_MAX`] of such requests are in flight, and
+//! A busy node reads only so far ahead on a connection. If a program sent more than that, everything after it would
+//! wait in the socket's buffers, where nothing can overtake. So only a [`SendWindow`] of them is in flight, and
 //! all other requests are written at once.
 //!
 //! # Invariants
@@ -9,20 +9,20 @@
 //!   other writes.
 //! - No request overtakes one that requires a grant or a delivery which it names. It takes that one along instead.
 
-use std::collections::{HashMap, HashSet, VecDeque};
+use std::collections::{HashSet, VecDeque};
 
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
+use crate::client::required_tokens::RequiredTokens;
 use crate::command::Request;
 use crate::handshake::offers::FullHeader;
-use crate::new_work::{Follows, NewWork, required_tokens};
+use crate::new_work::{NewWork, required_tokens};
 use crate::spec::Sends;
 
 use super::in_flight::{Outcome, Permits};
+use super::send_window::SendWindow;
 
-/// What the requests in flight may cost together. One more may begin while they cost less.
-const BYTES_MAX: usize = 4 * 1024 * 1024;
 /// What a request costs beside its payload, here and in the node. So sends take at most half of a connection's slots.
 const REQUEST_BYTES: usize = 2 * 1024;
 
@@ -65,12 +65,12 @@ impl Held {
 
 #[derive(Default)]
 pub(super) struct Backlog {
-    /// These go first and regardless of their cost, because a request that must not wait is among them.
+    /// These go first and may use the spare room of the window, because a request that must not wait is among them.
     urgent: VecDeque<Held>,
     waiting: VecDeque<Held>,
-    /// How many requests of both lines require each token.
-    required: HashMap<u64, usize>,
-    in_flight_bytes: usize,
+    /// Those of both lines.
+    required: RequiredTokens,
+    window: SendWindow,
 }
 
 impl Backlog {
@@ -78,17 +78,8 @@ impl Backlog {
     #[inline]
     pub(super) fn lets_pass(&self, cost: usize, request: &Request) -> bool {
         match cost {
-            0 => self.required.is_empty() || self.tokens_named_by(request).is_empty(),
-            _ => self.urgent.is_empty() && self.waiting.is_empty() && self.in_flight_bytes < BYTES_MAX,
-        }
-    }
-
-    /// The tokens that a request names, as far as requests of the backlog require them.
-    fn tokens_named_by(&self, request: &Request) -> Vec<u64> {
-        match Follows::of(request) {
-            Follows::Tokens(tokens) => tokens.into_iter().filter(|token| self.required.contains_key(token)).collect(),
-            Follows::AnyToken => self.required.keys().copied().collect(),
-            Follows::Nothing | Follows::Takes => Vec::new(),
+            0 => self.required.named_by(request).is_empty(),
+            _ => self.urgent.is_empty() && self.waiting.is_empty() && self.window.has_room(),
         }
     }
 
@@ -96,10 +87,10 @@ impl Backlog {
     pub(super) fn add(&mut self, outgoing: Outgoing, request: Request) {
         if outgoing.cost > 0 {
             let tokens = required_tokens(&request);
-            tokens.iter().for_each(|token| *self.required.entry(*token).or_default() += 1);
+            self.required.add(&tokens);
             return self.waiting.push_back(Held { outgoing, request, tokens });
         }
-        self.make_urgent(&HashSet::from_iter(self.tokens_named_by(&request)));
+        self.make_urgent(&HashSet::from_iter(self.required.named_by(&request)));
         self.urgent.push_back(Held { outgoing, request, tokens: Vec::new() });
     }
 
@@ -121,24 +112,17 @@ impl Backlog {
     /// The next request, if it may be written once it has a slot.
     #[inline]
     pub(super) fn next(&mut self) -> Option<&mut Outgoing> {
-        let has_room = self.in_flight_bytes < BYTES_MAX;
-        self.urgent.front_mut().or(self.waiting.front_mut().filter(|_| has_room)).map(|held| &mut held.outgoing)
+        let next = match self.urgent.front_mut() {
+            Some(urgent) => Some(urgent).filter(|held| held.outgoing.cost == 0 || self.window.has_spare_room()),
+            None => self.waiting.front_mut().filter(|_| self.window.has_room()),
+        };
+        next.map(|held| &mut held.outgoing)
     }
 
     pub(super) fn take_next(&mut self) -> Option<(Outgoing, Request)> {
         let Held { outgoing, request, tokens } = self.urgent.pop_front().or_else(|| self.waiting.pop_front())?;
-        self.forget(&tokens);
+        self.required.remove(&tokens);
         Some((outgoing, request))
-    }
-
-    fn forget(&mut self, tokens: &[u64]) {
-        for token in tokens {
-            let count = self.required.get_mut(token).expect("the token of a held request is counted");
-            *count -= 1;
-            if *count == 0 {
-                self.required.remove(token);
-            }
-        }
     }
 
     /// Takes the requests that meet a condition.
@@ -149,7 +133,7 @@ impl Backlog {
                 if is_meant(&held.outgoing) { taken.push(held) } else { line.push_back(held) }
             }
         }
-        taken.iter().for_each(|held| self.forget(&held.tokens));
+        taken.iter().for_each(|held| self.required.remove(&held.tokens));
         taken.into_iter().map(|held| held.outgoing).collect()
     }
 
@@ -158,11 +142,12 @@ impl Backlog {
         self.urgent.iter().chain(&self.waiting).map(|held| held.outgoing.until).min()
     }
 
-    pub(super) fn note_written(&mut self, cost: usize) {
-        self.in_flight_bytes += cost;
+    pub(super) fn note_written(&mut self, cost: usize, now: Instant) {
+        self.window.take(cost, now);
     }
 
-    pub(super) fn note_answered(&mut self, cost: usize) {
-        self.in_flight_bytes -= cost;
+    pub(super) fn note_answered(&mut self, cost: usize, written_at: Instant, now: Instant) {
+        let is_wanted = !self.waiting.is_empty() || !self.urgent.is_empty();
+        self.window.free(cost, now.saturating_duration_since(written_at), is_wanted);
     }
 }

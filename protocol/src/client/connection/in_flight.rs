@@ -73,8 +73,9 @@ struct Waiting {
     reply: Option<oneshot::Sender<Outcome>>,
     until: Instant,
     batch: u64,
-    /// What it counts in the backlog's limit.
+    /// What it counts in the window of sends.
     cost: usize,
+    written_at: Instant,
     permits: Permits,
 }
 
@@ -90,15 +91,19 @@ impl Requests {
     /// Adds a request that has its slot to the next batch.
     fn write(&mut self, outgoing: Outgoing, request: &Request) {
         let Outgoing { id, mut header, until, given_up_at, cost, permits, reply } = outgoing;
-        let remaining_ms = until.saturating_duration_since(clock::now()).as_millis();
+        let written_at = clock::now();
+        let remaining_ms = until.saturating_duration_since(written_at).as_millis();
         header.remaining_ms = u32::try_from(remaining_ms).unwrap_or(u32::MAX).clamp(1, DEADLINE_MS_MAX);
         if let Err(error) = Frame::append_full_request(&mut self.unsent, id, &header, request) {
             return drop(reply.send(Err(Failure::Node(error.to_error()))));
         }
         let (command, permits) = (request.command(), permits.expect("it has a slot"));
-        let waiting = Waiting { command, reply: Some(reply), until: given_up_at, batch: self.batch, cost, permits };
+        let waiting =
+            Waiting { command, reply: Some(reply), until: given_up_at, batch: self.batch, cost, written_at, permits };
         self.waiting.insert(id, waiting);
-        self.backlog.note_written(cost);
+        if cost > 0 {
+            self.backlog.note_written(cost, written_at);
+        }
     }
 
     /// Writes requests of the backlog as long as it lets them go and there are slots. Returns whether there was one.
@@ -209,9 +214,13 @@ impl InFlight {
     /// Gives a request its answer, and its slot to the next one.
     pub(super) fn answer(&self, id: u64, outcome: impl FnOnce(Command) -> Outcome) {
         let mut requests = self.requests.lock();
-        let Some(Waiting { command, reply, cost, permits, .. }) = requests.waiting.remove(&id) else { return };
+        let Some(Waiting { command, reply, cost, written_at, permits, .. }) = requests.waiting.remove(&id) else {
+            return;
+        };
         drop(permits);
-        requests.backlog.note_answered(cost);
+        if cost > 0 {
+            requests.backlog.note_answered(cost, written_at, clock::now());
+        }
         if requests.write_backlog(&self.permits) {
             wake_writer(requests);
         } else {
@@ -328,7 +337,7 @@ mod tests {
 
     /// Four of these fill the connection.
     fn large(if_token: Option<IfToken>) -> Request {
-        Enqueue { queue: "q".into(), body: vec![0; 1024 * 1024].into(), if_token, ..Enqueue::default() }.into()
+        Enqueue { queue: "q".into(), body: vec![0; 64 * 1024].into(), if_token, ..Enqueue::default() }.into()
     }
 
     /// The ids of the requests in the next batch.
@@ -354,7 +363,7 @@ mod tests {
         let _renewal = send(&in_flight, 7, 5);
         assert_eq!(written(&in_flight), [1, 2, 3, 4, 7]);
         refuse(&in_flight, 2);
-        assert_eq!(written(&in_flight), [5]);
+        assert_eq!(written(&in_flight), [5, 6], "a quick answer also widens the window");
     }
 
     #[tokio::test]

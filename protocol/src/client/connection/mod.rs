@@ -16,6 +16,7 @@ mod backlog;
 mod dial;
 mod in_flight;
 mod pause;
+mod send_window;
 mod tasks;
 
 use std::net::SocketAddr;

@@ -338,7 +338,8 @@ class Connection(asyncio.BufferedProtocol):
         late: Gets the answer if the caller is cancelled meanwhile.
         send_by: The deadline of a send or a cache write, until which it waits for room in the window. Its time then counts from there on.
         """
-        until = time.monotonic() + within_s
+        sent_at = time.monotonic()
+        until = sent_at + within_s
         window = self._window
         frame = frame_of(self._pack, self._next_id, header, request)
         frame_bytes = len(frame)
@@ -346,10 +347,11 @@ class Connection(asyncio.BufferedProtocol):
             self._pack = packer()  # it would keep its grown buffer
             raise Failure("not sent", TooLarge(f"{wire.COMMANDS[type(request)].name} has {frame_bytes} bytes, {self._frame_bytes_max} are allowed"))
         size_bytes = 0 if send_by is None else frame_bytes + REQUEST_BYTES
-        is_admitted = window.try_take(size_bytes) if size_bytes else not window.held.tokens
+        is_admitted = window.try_take(size_bytes, sent_at) if size_bytes else not window.held.tokens
         if not (is_admitted and self._room.try_acquire()):
             frame = b""  # Thousands may wait, and should not keep a copy of their payloads.
             await self._wait_for_room(request, size_bytes, send_by or until, is_admitted=is_admitted)
+            sent_at = time.monotonic()
         answer: asyncio.Future[A] | None = None
         try:
             if self.lost:
@@ -385,6 +387,7 @@ class Connection(asyncio.BufferedProtocol):
             self._room.release()
             # The node still has a request that was given up, so that keeps its part of the window until `_answer`.
             if size_bytes and not (answer and answer.cancelled()):
+                window.note_answer(size_bytes, sent_at, time.monotonic())
                 window.free(size_bytes)
 
     async def _wait_for_room(self, request: Request[Any], size_bytes: int, until: float, *, is_admitted: bool) -> None:

@@ -2,20 +2,28 @@
 
 A busy node lets new work wait for its turn, and answers everything else at once. But it reads only so far ahead, and allows only so many
 requests in flight. A renewal behind a flood in the socket would not be seen in time. So the flood waits here, where a renewal can pass it.
+
+The more connections flood a node, the less it reads ahead on each. So the window begins small, as that of TCP does. It doubles with each round
+trip while answers come quickly, and halves while they are slow.
 """
 
 from __future__ import annotations
 
 from .held import Held
 
-# A node reads ahead by at least this much.
+# A node reads this far ahead on each of a thousand connections.
+WINDOW_BYTES_MIN = 256 * 1024
 WINDOW_BYTES_MAX = 4 * 1024 * 1024
+# An answer that takes longer has waited for its turn behind several rounds of other work.
+SLOW_S = 0.5
+# After a pause this long, the window's size says nothing about the node's load.
+STALE_AFTER_S = 2
 # What a node counts for a request beside its frame.
 REQUEST_BYTES = 2 * 1024
 # The part of a connection's requests in flight that may be new work.
 SLOTS_SHARE = 3 / 4
 # The limits for new work that is hurried. See `trine._client.held`.
-HURRIED_BYTES_MAX, HURRIED_SLOTS_SHARE = 2 * WINDOW_BYTES_MAX, 7 / 8
+HURRIED_WINDOWS, HURRIED_SLOTS_SHARE = 2, 7 / 8
 
 
 class SendWindow:
@@ -25,12 +33,16 @@ class SendWindow:
         self._count_max = int(in_flight_max * SLOTS_SHARE)
         self._hurried_count_max = int(in_flight_max * HURRIED_SLOTS_SHARE)
         self._count = self._bytes = 0
+        self._size = WINDOW_BYTES_MIN
+        self._answered_at = 0.0
         self._has_ended = False
         self.held = Held(self._fits)
 
-    def try_take(self, size_bytes: int) -> bool:
+    def try_take(self, size_bytes: int, now: float) -> bool:
         """Takes room for a request if that needs no wait."""
-        if self.held.waiting or self._count >= self._count_max or self._bytes + size_bytes > WINDOW_BYTES_MAX:
+        if now > self._answered_at + STALE_AFTER_S:
+            self._size = WINDOW_BYTES_MIN
+        if self.held.waiting or self._count >= self._count_max or self._bytes >= self._size:
             return False
         self._count += 1
         self._bytes += size_bytes
@@ -44,6 +56,14 @@ class SendWindow:
         self._bytes += size_bytes
         return True
 
+    def note_answer(self, size_bytes: int, sent_at: float, now: float) -> None:
+        """Resizes the window. Call it before `free`."""
+        self._answered_at = now
+        if now - sent_at >= SLOW_S:
+            self._size = max(self._size - size_bytes // 2, WINDOW_BYTES_MIN)
+        elif self.held.waiting:
+            self._size = min(self._size + size_bytes, WINDOW_BYTES_MAX)
+
     def free(self, size_bytes: int) -> None:
         self._count -= 1
         self._bytes -= size_bytes
@@ -56,6 +76,6 @@ class SendWindow:
         self.held.serve()
 
     def _fits(self, count: int, size_bytes: int, is_hurried: bool) -> bool:
-        count_max, bytes_max = (self._hurried_count_max, HURRIED_BYTES_MAX) if is_hurried else (self._count_max, WINDOW_BYTES_MAX)
+        count_max, bytes_max = (self._hurried_count_max, HURRIED_WINDOWS * self._size) if is_hurried else (self._count_max, self._size)
         is_alone = self._count + count == 1
         return is_alone or self._has_ended or (self._count + count <= count_max and self._bytes + size_bytes <= bytes_max)

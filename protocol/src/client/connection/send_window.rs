@@ -1,0 +1,86 @@
+//! How many bytes of sends and cache writes a connection has in flight.
+//!
+//! The more connections flood a node, the less it reads ahead on each. So the window begins small, as that of TCP does.
+//! It doubles with each round trip while answers come quickly, and halves while they are slow.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+/// A node reads this far ahead on each of a thousand connections.
+const BYTES_MIN: usize = 256 * 1024;
+const BYTES_MAX: usize = 4 * 1024 * 1024;
+/// An answer that takes longer has waited for its turn behind several rounds of other work.
+const SLOW: Duration = Duration::from_millis(500);
+/// After a pause this long, the window's size says nothing about the node's load.
+const STALE_AFTER: Duration = Duration::from_secs(2);
+
+pub(super) struct SendWindow {
+    size: usize,
+    in_flight: usize,
+    last_taken: Option<Instant>,
+}
+
+impl Default for SendWindow {
+    fn default() -> Self {
+        Self { size: BYTES_MIN, in_flight: 0, last_taken: None }
+    }
+}
+
+impl SendWindow {
+    /// Whether one more request may begin, of any size.
+    #[inline]
+    pub(super) fn has_room(&self) -> bool {
+        self.in_flight < self.size
+    }
+
+    /// The same for a request that another one waits for.
+    pub(super) fn has_spare_room(&self) -> bool {
+        self.in_flight < self.size + self.size / 2
+    }
+
+    #[inline]
+    pub(super) fn take(&mut self, cost: usize, now: Instant) {
+        if self.last_taken.replace(now).is_some_and(|last| now > last + STALE_AFTER) {
+            self.size = BYTES_MIN;
+        }
+        self.in_flight += cost;
+    }
+
+    /// Frees the room of a request whose answer `took` so long. `is_wanted` says that others wait for room.
+    #[inline]
+    pub(super) fn free(&mut self, cost: usize, took: Duration, is_wanted: bool) {
+        self.in_flight -= cost;
+        if took >= SLOW {
+            self.size = self.size.saturating_sub(cost / 2).max(BYTES_MIN);
+        } else if is_wanted {
+            self.size = (self.size + cost).min(BYTES_MAX);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const COST: usize = 4 * 1024;
+
+    /// Fills the window and frees it again. Returns how many requests it held.
+    fn round(window: &mut SendWindow, now: Instant, took: Duration) -> usize {
+        let mut count = 0;
+        while window.has_room() {
+            window.take(COST, now);
+            count += 1;
+        }
+        (0..count).for_each(|_| window.free(COST, took, true));
+        count
+    }
+
+    #[test]
+    fn it_doubles_with_quick_answers_and_shrinks_with_slow_ones_or_a_pause() {
+        let (mut window, now) = (SendWindow::default(), crate::client::clock::now());
+        assert_eq!([(); 6].map(|()| round(&mut window, now, Duration::ZERO)), [64, 128, 256, 512, 1_024, 1_024]);
+        assert_eq!([(); 3].map(|()| round(&mut window, now, SLOW)), [1_024, 512, 256]);
+        assert_eq!(round(&mut window, now + 2 * STALE_AFTER, Duration::ZERO), 64);
+    }
+}
