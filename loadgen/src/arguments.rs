@@ -11,6 +11,8 @@ use crate::schedule::RATE_MAX;
 
 /// Client addresses of a cluster that `trine up` starts on this machine.
 pub(crate) const ENDPOINTS_DEFAULT: &str = "127.0.0.1:4101,127.0.0.1:4102,127.0.0.1:4103";
+/// The nodes of RabbitMQ that `peers.sh` starts.
+pub(crate) const RABBIT_DEFAULT: &str = "127.0.0.1:15671,127.0.0.1:15672,127.0.0.1:15673";
 /// Longest run: a day.
 const DURATION_MAX: Duration = Duration::from_hours(24);
 /// Workers on all connections together. Each has histograms of its own, of about 100 KiB.
@@ -112,6 +114,11 @@ pub(crate) fn duration(text: &str) -> Result<Duration, String> {
 fn rate(text: &str) -> Result<f64, String> {
     let rate: f64 = text.parse().map_err(|_| "not a number".to_owned())?;
     if rate > 0.0 && rate <= RATE_MAX { Ok(rate) } else { Err(format!("a rate is above 0 and at most {RATE_MAX}")) }
+}
+
+/// The name of a value on the command line.
+pub(crate) fn name_of(value: impl clap::ValueEnum) -> String {
+    value.to_possible_value().expect("no value is hidden").get_name().to_owned()
 }
 
 #[cfg(test)]

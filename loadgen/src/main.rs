@@ -7,7 +7,7 @@
 //! `compare` runs the same work on Trine and on other systems in turn. `backlog` starts a cluster of its own and
 //! measures a deep queue. `judge` applies the checks to what other programs have recorded. `sqs` compares the port for
 //! SQS with the native protocol. `faults` measures how long clients pause when a node fails. `endurance` tells
-//! whether memory and disk space level off.
+//! whether memory and disk space level off. `flood` offers a cluster more sends than it can take.
 
 mod arguments;
 mod backlog;
@@ -18,11 +18,13 @@ mod compare;
 mod endurance;
 mod failure;
 mod faults;
+mod flood;
 mod gauge;
 mod history;
 mod measurements;
 mod memory;
 mod native;
+mod nodes;
 mod plan;
 mod popularity;
 mod progress;
@@ -124,6 +126,8 @@ enum Command {
     Compare(compare::Arguments),
     /// How long clients pause while one of three nodes stops, hangs or is slow.
     Faults(faults::Arguments),
+    /// More sends than the cluster can take, beside locks, jobs and readiness checks that must not suffer.
+    Flood(flood::Arguments),
     /// The same batches over SQS, over the native protocol and on another server of SQS, in turn.
     Sqs(sqs::Arguments),
     /// A deep queue: fill it, restart the cluster, drain it.
@@ -164,6 +168,7 @@ async fn run(command: &Command) -> Result<ExitCode, Failure> {
         }
         Command::Compare(arguments) => return until_signal(compare::main(arguments).map(Ok)).await,
         Command::Faults(arguments) => return until_signal(faults::main(arguments).map(Ok)).await,
+        Command::Flood(arguments) => return until_signal(flood::main(arguments)).await,
         Command::Endurance(arguments) => return until_signal(endurance::main(arguments)).await,
         Command::Sqs(arguments) => return sqs::main(arguments, run).await.map(|()| ExitCode::SUCCESS),
         Command::Judge(arguments) => history::main(arguments)?,

@@ -67,7 +67,7 @@ pub(crate) struct Arguments {
 /// The members of all answers that the work needs.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
-struct Answer {
+pub(crate) struct Answer {
     queue_url: String,
     messages: Vec<Message>,
     failed: Vec<Value>,
@@ -83,7 +83,8 @@ fn failure(text: String) -> Failure {
     Failure { name: "sqs", unknown: false, text }
 }
 
-async fn act(user: &User, target: &'static str, body: Bytes) -> Result<Answer, Failure> {
+/// Sends one action, and fails unless all of it was done.
+pub(crate) async fn act(user: &User, target: &'static str, body: Bytes) -> Result<Answer, Failure> {
     let headers = [
         (CONTENT_TYPE, "application/x-amz-json-1.0"),
         (AUTHORIZATION, SIGNATURE),
@@ -100,8 +101,13 @@ async fn act(user: &User, target: &'static str, body: Bytes) -> Result<Answer, F
     }
 }
 
-fn encoded(request: &Value) -> Bytes {
+pub(crate) fn encoded(request: &Value) -> Bytes {
     request.to_string().into()
+}
+
+/// Returns the URL of the queue, which may exist already.
+pub(crate) async fn create_queue(user: &User, queue: &str) -> Result<String, Failure> {
+    Ok(act(user, "AmazonSQS.CreateQueue", encoded(&json!({ "QueueName": queue }))).await?.queue_url)
 }
 
 /// One client with its queue, and the requests that are the same in each round.
@@ -121,7 +127,7 @@ impl Caller {
             return Ok(Self::Native { client: native::connect(&arguments.endpoints, None, number).await?, send });
         };
         let user = User::new(std::slice::from_ref(&addresses[number % addresses.len()]));
-        let url = act(&user, "AmazonSQS.CreateQueue", encoded(&json!({ "QueueName": queue }))).await?.queue_url;
+        let url = create_queue(&user, &queue).await?;
         let entries: Value = (0..BATCH).map(|id| json!({ "Id": id.to_string(), "MessageBody": body })).collect();
         let send = encoded(&json!({ "QueueUrl": url, "Entries": entries }));
         let receive = encoded(&json!({ "QueueUrl": url, "MaxNumberOfMessages": BATCH }));

@@ -2,6 +2,7 @@
 
 mod compare;
 mod faults;
+mod flood;
 mod generator;
 mod sqs;
 mod upgrades;

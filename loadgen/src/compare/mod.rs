@@ -66,7 +66,7 @@ use std::process::ExitCode;
 
 use clap::{Args, ValueEnum};
 
-use crate::arguments::ENDPOINTS_DEFAULT;
+use crate::arguments::{ENDPOINTS_DEFAULT, RABBIT_DEFAULT};
 
 /// How to build this program with the other systems.
 const HOW_TO_BUILD: &str = "without --alone, compare needs the clients of the other systems. Build it with them (this needs protoc): \
@@ -148,7 +148,7 @@ pub(crate) struct Arguments {
         long,
         env = "TRINE_PEER_RABBIT",
         value_delimiter = ',',
-        default_value = "127.0.0.1:15671,127.0.0.1:15672,127.0.0.1:15673"
+        default_value = RABBIT_DEFAULT
     )]
     rabbit: Vec<String>,
     /// Address of a Redis without persistence.

@@ -12,8 +12,7 @@ use tokio::process::{Child, Command};
 
 use crate::cluster::failure;
 use crate::failure::Failure;
-
-use super::nodes::POLL_EVERY;
+use crate::nodes::POLL_EVERY;
 
 const SYNCS: &str = "fsync,fdatasync";
 

@@ -11,8 +11,7 @@ use tokio::sync::watch;
 use tokio::task::{JoinSet, spawn_blocking};
 
 use crate::cluster::NODES;
-
-use super::nodes::Layout;
+use crate::nodes::Layout;
 
 /// The proxies, which end when this is dropped.
 pub(super) struct Links {

@@ -18,7 +18,6 @@ mod disk;
 mod fault;
 mod figures;
 mod links;
-mod nodes;
 mod probe;
 mod report;
 mod subjects;
@@ -29,8 +28,10 @@ use std::process::ExitCode;
 
 use clap::{Args, ValueEnum};
 
+use crate::arguments::name_of;
 use crate::cluster::NODES;
 use crate::failure::Failure;
+use crate::nodes::trine::TrineServer;
 
 use fault::Fault;
 use figures::Figures;
@@ -79,16 +80,14 @@ pub(crate) struct Arguments {
     json: bool,
 }
 
-/// The name of a value on the command line.
-fn name_of(value: impl ValueEnum) -> String {
-    value.to_possible_value().expect("no value is hidden").get_name().to_owned()
-}
-
 async fn run_once(system: System, fault: Fault, node: u16, arguments: &Arguments) -> Result<Figures, Failure> {
     match system {
-        System::Trine => trial::run(&subjects::trine::TrineSubject(&arguments.trine), fault, node, arguments).await,
+        System::Trine => {
+            let server = TrineServer { binary: &arguments.trine, hides_addresses: false, serves_sqs: false };
+            trial::run(&server, fault, node, arguments).await
+        }
         #[cfg(feature = "peers")]
-        System::Etcd => trial::run(&subjects::etcd::EtcdSubject, fault, node, arguments).await,
+        System::Etcd => trial::run(&crate::nodes::etcd::EtcdServer, fault, node, arguments).await,
         #[cfg(feature = "peers")]
         System::Nats | System::NatsSync => {
             let subject = subjects::nats::NatsSubject { syncs_always: system == System::NatsSync };

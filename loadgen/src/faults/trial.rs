@@ -9,19 +9,19 @@ use futures_util::stream::FuturesUnordered;
 use rand::{Rng as _, SeedableRng as _};
 use rand_xoshiro::Xoshiro256PlusPlus;
 use rustix::process::Signal;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 use trine_protocol::client::lock::LEASE_DEFAULT;
 
 use crate::clock;
 use crate::cluster::{NODES, failure};
 use crate::failure::Failure;
+use crate::nodes::{Layout, Nodes, POLL_EVERY, STEP_MAX, retry};
 
 use super::Arguments;
 use super::disk::SlowDisk;
 use super::fault::Fault;
 use super::figures::{self, Figures, LATENCY_WINDOW, SETTLED_AFTER, Timeline};
 use super::links::Links;
-use super::nodes::{Layout, Nodes, POLL_EVERY, STEP_MAX};
 use super::probe::{Operation, Record};
 use super::subjects::{Load, Subject};
 
@@ -44,7 +44,9 @@ pub(super) async fn run(
     victim: u16,
     arguments: &Arguments,
 ) -> Result<Figures, Failure> {
-    let layout = Layout::new(arguments, fault == Fault::CutOff)?;
+    let mut layout = Layout::new(&arguments.data_dir, arguments.port_offset)?;
+    layout.has_proxies = fault == Fault::CutOff;
+    layout.keeps_logs = arguments.keep_logs;
     let mut trial = Trial { nodes: Nodes::new(subject, &layout), fault, victim, links: None };
     let figures = trial.measure().await;
     for node in 1..=NODES {
@@ -67,7 +69,7 @@ impl<S: Subject> Trial<'_, S> {
     async fn measure(&mut self) -> Result<Figures, Failure> {
         self.start().await?;
         let Load { probes, holders, backlog } =
-            retry("setting up the clients", async || self.nodes.subject.load(self.nodes.layout).await).await?;
+            retry("setting up the clients", async || self.nodes.server.load(self.nodes.layout).await).await?;
         let lost_locks = Cell::new(0);
         let holding = FuturesUnordered::from_iter(holders).for_each(async |()| lost_locks.set(lost_locks.get() + 1));
         let probing = FuturesUnordered::from_iter(probes.loops).count();
@@ -156,20 +158,4 @@ async fn all_succeed(records: &[Rc<Record>], deadline: Instant) -> bool {
         }
     }
     true
-}
-
-/// Repeats a step that is not measured until it succeeds, for [`STEP_MAX`] at most.
-async fn retry<T>(what: &str, step: impl AsyncFn() -> Result<T, Failure>) -> Result<T, Failure> {
-    let mut why = "no answer".to_owned();
-    let attempts = async {
-        loop {
-            match step().await {
-                Ok(done) => return done,
-                Err(failure) => why = failure.to_string(),
-            }
-            sleep(POLL_EVERY).await;
-        }
-    };
-    let result = timeout(STEP_MAX, attempts).await;
-    result.map_err(|_| failure(format!("{what} has not succeeded within {STEP_MAX:?}: {why}")))
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full};
 use hyper::client::conn::http1::{SendRequest, handshake};
-use hyper::header::{CONTENT_TYPE, HOST, HeaderValue};
+use hyper::header::{CONTENT_TYPE, HOST, HeaderValue, RETRY_AFTER};
 use hyper::{Method, StatusCode, Uri};
 use hyper_util::rt::TokioIo;
 use tokio::net::TcpStream;
@@ -58,6 +58,8 @@ impl Address {
 #[derive(Debug)]
 pub(crate) struct Response {
     pub(super) status: StatusCode,
+    /// The pause that the server asks for before the next attempt.
+    pub(crate) retry_after: Option<Duration>,
     pub(crate) body: Bytes,
 }
 
@@ -74,8 +76,8 @@ impl Response {
             409 => ("409", false),
             422 => ("422", false),
             400..=499 => ("4xx", false),
-            // A node's errors have a member `outcome`. Without it the outcome is unknown.
-            503 => ("503", !text.contains("\"not_done\"")),
+            // A node's errors have a member `outcome`. Without it the outcome is unknown, unless SQS throttles.
+            503 => ("503", !text.contains("\"not_done\"") && !text.contains("RequestThrottled")),
             504 => ("504", true),
             _ => ("5xx", true),
         };
@@ -109,7 +111,12 @@ impl User {
     }
 
     /// Sends a POST request with JSON on the `index`th connection.
-    pub(super) async fn post(&self, index: usize, path: &'static str, body: String) -> Result<Response, Failure> {
+    pub(crate) async fn post(
+        &self,
+        index: usize,
+        path: &'static str,
+        body: impl Into<Bytes>,
+    ) -> Result<Response, Failure> {
         let mut request = post(body.into());
         request.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
         self.send(index, path, request).await
@@ -151,10 +158,11 @@ impl Connection {
         request.headers_mut().insert(HOST, self.address.host.clone());
         let response = sender.send_request(request).await.map_err(cut_off)?;
         let status = response.status();
+        let retry_seconds = response.headers().get(RETRY_AFTER).and_then(|value| value.to_str().ok()?.parse().ok());
         let body = http_body_util::Limited::new(response.into_body(), RESPONSE_BYTES_MAX).collect().await;
         let body = body.map_err(|error| Failure { name: "cut off", unknown: true, text: error.to_string() })?;
         *kept = Some(sender);
-        Ok(Response { status, body: body.to_bytes() })
+        Ok(Response { status, retry_after: retry_seconds.map(Duration::from_secs), body: body.to_bytes() })
     }
 
     async fn connect(&self) -> Result<SendRequest<Full<Bytes>>, Failure> {
@@ -186,7 +194,8 @@ mod tests {
     #[test]
     fn a_failure_says_whether_its_outcome_is_unknown() {
         let fails = |status: u16, body: &'static str| {
-            let response = Response { status: StatusCode::from_u16(status).unwrap(), body: body.into() };
+            let response =
+                Response { status: StatusCode::from_u16(status).unwrap(), retry_after: None, body: body.into() };
             let failure = response.require_success().unwrap_err();
             (failure.name, failure.unknown)
         };

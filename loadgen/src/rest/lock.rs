@@ -93,7 +93,8 @@ mod tests {
     #[test]
     fn a_409_is_no_failure_and_a_200_has_a_token() {
         let answer = |status, body: &'static str| {
-            let answer = Response { status: StatusCode::from_u16(status).unwrap(), body: body.into() };
+            let answer =
+                Response { status: StatusCode::from_u16(status).unwrap(), retry_after: None, body: body.into() };
             token_of(answer).map_err(|failure| failure.name)
         };
         assert_eq!(answer(409, r#"{"detail":"held"}"#), Ok(None));
@@ -105,7 +106,8 @@ mod tests {
     #[test]
     fn a_release_says_whether_its_grant_was_there() {
         let answer = |status, body: &'static str| {
-            let answer = Response { status: StatusCode::from_u16(status).unwrap(), body: body.into() };
+            let answer =
+                Response { status: StatusCode::from_u16(status).unwrap(), retry_after: None, body: body.into() };
             gone(&answer.require_success())
         };
         assert_eq!(answer(200, r#"{"status":"released","lock":"demo"}"#), None);

@@ -70,7 +70,7 @@ mod tests {
     #[test]
     fn a_response_without_a_known_status_is_a_failure() {
         let answer = |body: &'static str| {
-            let response = Response { status: hyper::StatusCode::OK, body: body.into() };
+            let response = Response { status: hyper::StatusCode::OK, retry_after: None, body: body.into() };
             message_of(&response).map_err(|failure| failure.name)
         };
         assert_eq!(answer(r#"{"status":"empty","node":"node1"}"#), Ok(None));

@@ -24,6 +24,13 @@ pub(crate) fn failed<E: Display>(name: &'static str) -> impl Fn(E) -> Failure {
     move |error| Failure { name, unknown: true, text: error.to_string() }
 }
 
+/// Gives a call the default deadline of Trine's client, for the libraries that have none.
+#[cfg(feature = "peers")]
+pub(crate) async fn with_deadline<T>(call: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
+    let deadline = Duration::from_millis(trine_protocol::limits::DEADLINE_MS_DEFAULT.into());
+    tokio::time::timeout(deadline, call).await.map_err(failed("DeadlineExceeded"))?
+}
+
 /// Awaits a connection for at most [`CONNECT_TIME_MAX`], because some clients retry for ever.
 pub(super) async fn connected<T>(
     address: &str,

@@ -24,7 +24,7 @@ pub(crate) mod nats;
 #[cfg(feature = "peers")]
 pub(super) mod postgres;
 #[cfg(feature = "rabbit")]
-pub(super) mod rabbit;
+pub(crate) mod rabbit;
 #[cfg(feature = "peers")]
 pub(super) mod redis;
 pub(crate) mod trine;

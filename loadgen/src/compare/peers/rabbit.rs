@@ -34,12 +34,12 @@ const PERSISTENT: u8 = 2;
 
 /// A RabbitMQ cluster.
 #[derive(Clone, Debug)]
-pub(in super::super) struct Rabbit {
+pub(crate) struct Rabbit {
     addresses: Vec<String>,
 }
 
 impl Rabbit {
-    pub(in super::super) fn new(addresses: &[String]) -> Self {
+    pub(crate) fn new(addresses: &[String]) -> Self {
         Self { addresses: addresses.to_vec() }
     }
 }
@@ -47,10 +47,19 @@ impl Rabbit {
 /// A connection with its channel and its consumer, which the first call of `take` creates because a publisher needs
 /// none.
 #[derive(Clone)]
-pub(in super::super) struct Connection {
+pub(crate) struct Connection {
     channel: Channel,
     consumer: Arc<Mutex<Option<Consumer>>>,
     open: Arc<lapin::Connection>,
+}
+
+impl Connection {
+    /// Removes the messages that wait in a queue.
+    #[cfg(feature = "peers")]
+    pub(crate) async fn purge(&self, queue: &str) -> Result<(), Failure> {
+        let options = lapin::options::QueuePurgeOptions::default();
+        self.channel.queue_purge(queue.into(), options).await.map(drop).map_err(failed("Purge"))
+    }
 }
 
 async fn consume(channel: &Channel, queue: &str, prefetch: usize) -> Result<Consumer, Failure> {

@@ -10,51 +10,28 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use etcd_client::Client;
 use futures_util::FutureExt as _;
-use tokio::process::Command;
 use tokio::time::{sleep, timeout, timeout_at};
 use trine_protocol::client::lock::LEASE_DEFAULT;
-use trine_protocol::limits::DEADLINE_MS_DEFAULT;
 
 use crate::clock;
 use crate::cluster::NODES;
-use crate::compare::peers::common::failed;
+use crate::compare::peers::common::{failed, with_deadline};
 use crate::compare::peers::etcd::{Etcd, LEASE_SECONDS, Session};
 use crate::compare::systems::{Locks as _, Store as _};
 use crate::failure::Failure;
+use crate::nodes::Layout;
+use crate::nodes::etcd::EtcdServer;
 
-use super::super::nodes::Layout;
 use super::super::probe::{INTERVAL, Operation, Probes};
 use super::{Load, Subject, VALUE};
 
 /// Longest wait for a renewal: short enough for several attempts, which may reach different nodes, within one lease.
 const RENEWAL_MAX: Duration = Duration::from_secs(1);
 
-/// Nodes of the `etcd` on the PATH.
-pub(in super::super) struct EtcdSubject;
-
 type Caller = (Etcd, Session);
 
-impl Subject for EtcdSubject {
-    const READY_PATH: &'static str = "/health";
+impl Subject for EtcdServer {
     type Backlog = Caller;
-
-    fn command(&self, layout: &Layout, node: u16) -> Result<Command, Failure> {
-        let members: Vec<_> =
-            (1..=NODES).map(|member| format!("node{member}=http://{}", layout.peer(member))).collect();
-        let mut command = Command::new("etcd");
-        command.args(["--name", &format!("node{node}"), "--initial-cluster", &members.join(",")]);
-        command.arg("--data-dir").arg(layout.data(node));
-        for (flag, address) in [
-            ("--listen-client-urls", layout.client(node)),
-            ("--advertise-client-urls", layout.client(node)),
-            ("--listen-peer-urls", layout.peer_listener(node)),
-            ("--initial-advertise-peer-urls", layout.peer(node)),
-            ("--listen-metrics-urls", layout.http(node)),
-        ] {
-            command.arg(format!("{flag}=http://{address}"));
-        }
-        Ok(command)
-    }
 
     async fn load(&self, layout: &Layout) -> Result<Load<Caller>, Failure> {
         let endpoints = layout.endpoints();
@@ -118,10 +95,6 @@ async fn hold(session: Session, mut renewed: Instant) {
         let Ok(asked) = timeout_at((renewed + LEASE_DEFAULT).into(), renewal).await else { return };
         renewed = asked;
     }
-}
-
-async fn with_deadline<T>(call: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
-    timeout(Duration::from_millis(DEADLINE_MS_DEFAULT.into()), call).await.map_err(failed("DeadlineExceeded"))?
 }
 
 async fn lock((etcd, session): &Caller, lock: &str) -> Result<(), Failure> {

@@ -1,4 +1,4 @@
-//! The systems under test: how each starts a node, and what its clients do.
+//! The systems under test: what the clients of each do.
 //!
 //! The calls are those of [`crate::compare::peers`] where they fit. The connections are not: a client here gets all
 //! three addresses and its library's default settings, because its way of failing over is part of what is measured.
@@ -17,11 +17,10 @@ pub(super) mod trine;
 
 use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
-use tokio::process::Command;
 
 use crate::failure::Failure;
+use crate::nodes::{Layout, Server};
 
-use super::nodes::Layout;
 use super::probe::Probes;
 
 /// Every message and value of the probes.
@@ -35,17 +34,13 @@ pub(super) struct Load<B> {
     pub(super) backlog: B,
 }
 
-/// A system that runs on three nodes.
-pub(super) trait Subject {
-    /// The HTTP path that succeeds when a node is ready.
-    const READY_PATH: &'static str;
+/// A system whose clients are measured.
+pub(super) trait Subject: Server {
     /// The names of the threads whose syncs a request can wait for. Empty if any thread may make them, as in Go.
     const SYNCING_THREADS: &'static [&'static str] = &[];
     /// What writes the backlog. It has its own connections, so that no probe waits behind its messages.
     type Backlog;
 
-    /// The command that starts or restarts a node.
-    fn command(&self, layout: &Layout, node: u16) -> Result<Command, Failure>;
     /// Connects the clients to a cluster that is ready. It is called again if it fails.
     async fn load(&self, layout: &Layout) -> Result<Load<Self::Backlog>, Failure>;
     /// Writes a message that nobody reads.

@@ -11,8 +11,8 @@ use crate::compare::peers::common::failed;
 use crate::compare::peers::nats::{Connection, Nats, Pull};
 use crate::compare::systems::Queues as _;
 use crate::failure::Failure;
+use crate::nodes::{Layout, Server};
 
-use super::super::nodes::Layout;
 use super::super::probe::{INTERVAL, Operation, Probes};
 use super::{Load, Subject, VALUE};
 
@@ -24,9 +24,8 @@ pub(in super::super) struct NatsSubject {
 
 type Caller = (Nats, Connection);
 
-impl Subject for NatsSubject {
+impl Server for NatsSubject {
     const READY_PATH: &'static str = "/healthz";
-    type Backlog = Caller;
 
     fn command(&self, layout: &Layout, node: u16) -> Result<Command, Failure> {
         // This setting has no flag.
@@ -43,6 +42,10 @@ impl Subject for NatsSubject {
         command.args(["--cluster_advertise", &layout.peer(node)]);
         Ok(command)
     }
+}
+
+impl Subject for NatsSubject {
+    type Backlog = Caller;
 
     async fn load(&self, layout: &Layout) -> Result<Load<Caller>, Failure> {
         let endpoints = layout.endpoints();

@@ -1,46 +1,26 @@
 //! Trine, with a queue, a lock and a cache client that each use names in every group.
 
-use std::collections::BTreeSet;
-use std::path::Path;
-
 use bytes::Bytes;
 use futures_util::FutureExt as _;
-use tokio::process::Command;
 use trine_protocol::cache::{Put, WriteKey};
 use trine_protocol::client::{Client, ClientConfig};
 use trine_protocol::operations::answer;
-use trine_protocol::placement::Ring;
 use trine_protocol::queue::Dequeue;
 
-use crate::cluster::{NODES, failure};
 use crate::compare::peers::trine::has_value;
 use crate::failure::Failure;
+use crate::nodes::Layout;
+use crate::nodes::trine::{TrineServer, check_leaders, tags};
 
-use super::super::nodes::Layout;
 use super::super::probe::{Operation, Probes};
 use super::{Load, Subject, VALUE};
 
 /// Longest wait of one receive. A short one would free a consumer that is stuck at a bad node, and so hide the fault.
 const RECEIVE_WAIT_MS: u32 = 5_000;
 
-/// Nodes of this binary.
-pub(in super::super) struct TrineSubject<'a>(pub(in super::super) &'a Path);
-
-impl Subject for TrineSubject<'_> {
-    const READY_PATH: &'static str = "/readyz";
+impl Subject for TrineServer<'_> {
     const SYNCING_THREADS: &'static [&'static str] = &["trine-node", "trine-log", "trine-state"];
     type Backlog = Client;
-
-    fn command(&self, layout: &Layout, node: u16) -> Result<Command, Failure> {
-        let mut command = Command::new(self.0);
-        command.args(["serve", "--node", &format!("node{node}"), "--cluster-id", &layout.id]);
-        command.args(["--listen-peer", &layout.peer_listener(node), "--data-dir"]).arg(layout.data(node));
-        for member in 1..=NODES {
-            let addresses = [layout.client(member), layout.peer(member), layout.http(member)].join(",");
-            command.arg(format!("--member=node{member},{addresses}"));
-        }
-        Ok(command)
-    }
 
     async fn load(&self, layout: &Layout) -> Result<Load<Client>, Failure> {
         let connect = || Client::connect(ClientConfig::new(layout.endpoints()));
@@ -71,18 +51,6 @@ impl Subject for TrineSubject<'_> {
         backlog.enqueue("backlog", body).await?;
         Ok(())
     }
-}
-
-/// Fails unless each node leads a group. A fault of a node that leads none would be too easy.
-async fn check_leaders(client: &Client) -> Result<(), Failure> {
-    let leaders: BTreeSet<_> = client.status().await?.groups.into_iter().filter_map(|group| group.leader).collect();
-    if leaders.len() == usize::from(NODES) { Ok(()) } else { Err(failure(format!("only {leaders:?} lead groups"))) }
-}
-
-/// For each group, a tag that routes a name to it.
-fn tags(ring: &Ring) -> Vec<String> {
-    let tag_of = |group| (0..u32::MAX).map(|number| number.to_string()).find(|tag| ring.group_of(tag) == group);
-    (0..ring.groups()).filter_map(tag_of).collect()
 }
 
 async fn send(client: &Client, queue: &str) -> Result<(), Failure> {
@@ -119,18 +87,4 @@ async fn write_back(client: &Client, key: &str) -> Result<(), Failure> {
 async fn write_through(client: &Client, key: &str) -> Result<(), Failure> {
     answer::<Put>(client.call(Put { key: key.to_owned(), value: VALUE, through: true, ..Put::default() }).await?)?;
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_tags_put_a_queue_a_lock_and_a_key_in_every_group() {
-        let ring = Ring::new(3).unwrap();
-        for group_of in [Ring::group_of_queue, Ring::group_of_lock, Ring::group_of_key] {
-            let groups: Vec<_> = tags(&ring).iter().map(|tag| group_of(&ring, &format!("{{{tag}}}name"))).collect();
-            assert_eq!(groups, [0, 1, 2]);
-        }
-    }
 }
