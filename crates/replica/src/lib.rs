@@ -44,6 +44,7 @@
 
 mod admission;
 mod answer;
+mod asker;
 mod bodies;
 mod cache_node;
 pub mod claim;

@@ -51,7 +51,7 @@ const SEARCH_FROM: usize = 12;
 /// A higher concurrency gains if it multiplies the rate by this much.
 const SEARCH_GAIN_MIN: f64 = 1.1;
 /// Doublings in a row without a gain that end the search. One short step may be slow by chance. If that ended the
-/// search, the first row would miss its ratio for too little load.
+/// search, the steps would offer too little load.
 const SEARCH_MISSES_MAX: u32 = 2;
 /// Longest measured time of a step of the search.
 const SEARCH_STEP_MAX: Duration = Duration::from_millis(1_500);
@@ -231,10 +231,14 @@ impl Series {
             eprintln!("{}: {concurrency} in flight: {:.0} sends/s", self.title(), figures.sends.goodput);
             steps.push(figures);
         }
-        let best = steps.iter().map(|step| step.sends.goodput).fold(0.0, f64::max);
-        let (reference, ratio_min) =
-            if compares_connections { (steps[0].sends.goodput, CONNECTIONS_RATIO_MIN) } else { (best, RATIO_MIN) };
-        Ok(steps.into_iter().map(|figures| Row::new(self, figures, reference, ratio_min)).collect())
+        // A step with less load than the peak's shows that the search ended early, and says nothing about overload.
+        let ratio_min = if compares_connections { CONNECTIONS_RATIO_MIN } else { RATIO_MIN };
+        let mut peak = 0.0_f64;
+        let row = |figures: step::Figures| {
+            peak = peak.max(figures.sends.goodput);
+            Row::new(self, figures, peak, ratio_min)
+        };
+        Ok(steps.into_iter().map(row).collect())
     }
 
     /// The lowest concurrency above which the rate gains less than a tenth.

@@ -13,7 +13,7 @@ const HEADER: &str = "\
 system   interface    bytes in flight  sends/s ratio  refused  unknown renew p99 ms elections lost locks repeated jobs not ready
 ";
 const LEGEND: &str = "
-ratio: to the best step of that interface and size; for connections, to the step with 32
+ratio: to the peak of that interface and size, among this step and those with less load
 !: the ratio is below 0.9 (connections: 0.7), or one of the last four columns is not 0
 ";
 

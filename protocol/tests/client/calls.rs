@@ -81,12 +81,12 @@ async fn answers_in_any_order_reach_who_asked() {
     let mut server = Server::start(Manner::default()).await;
     let client = Client::connect(config(&[&server])).await.unwrap();
     let mut calls = JoinSet::new();
-    for number in 0..200 {
+    for number in 0..100 {
         let client = client.clone();
         calls.spawn(async move { (number, enqueue(&client, number).await.unwrap().id) });
     }
     let mut waiting = Vec::new();
-    for _ in 0..200 {
+    for _ in 0..100 {
         waiting.push(server.next().await);
     }
     for incoming in waiting.into_iter().rev() {

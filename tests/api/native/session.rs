@@ -245,7 +245,10 @@ async fn short_items_count_with_their_memory_and_a_long_name_reaches_no_gateway(
     let bench = Bench::start_within(100_000).await;
     let mut client = bench.client().await;
     let keys = |key: &str| trine_protocol::cache::MultiGet { keys: vec![key.to_owned(); 256] };
-    client.put(1, keys("a"));
+    let mut first = bench.client().await;
+    first.put(1, keys("a"));
+    first.flush().await;
+    bench.gateway.seen(1).await;
     client.put(2, keys("b"));
     client.put(3, get("k".repeat(1_025)));
     client.flush().await;

@@ -1,6 +1,7 @@
 //! A running node exports every metric of the table, and work leaves a trace in the metrics that count it. Metrics
 //! belong to a process, so each node is one.
 
+mod flood;
 mod queues;
 
 use std::collections::BTreeMap;
@@ -22,6 +23,9 @@ use crate::TRINE;
 const PATIENCE: Duration = Duration::from_secs(60);
 /// Metrics that stay at zero in a few seconds of a healthy cluster.
 const QUIET: &[&str] = &[
+    "trine_admission_waiting",
+    "trine_admission_wait_seconds",
+    "trine_admission_refused_total",
     "trine_placement_missing_copies",
     "trine_placement_zone_critical_groups",
     "trine_placement_moves",

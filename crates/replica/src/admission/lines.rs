@@ -18,8 +18,8 @@ use trine_protocol::Request;
 use trine_protocol::new_work::required_tokens;
 
 use super::class;
+use crate::asker::Asker;
 use crate::effect::RequestId;
-use crate::requests::Asker;
 
 /// A connection, and the [subject](class::subject) of the line.
 type LineId = (u64, u64);

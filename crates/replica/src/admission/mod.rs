@@ -34,9 +34,9 @@ use trine_primitives::window::{Limits, Window};
 use trine_protocol::new_work::{Follows, NewWork};
 use trine_protocol::{Error, ErrorCode, Request};
 
+use crate::asker::{Asker, Ticket};
 use crate::effect::RequestId;
 use crate::group::Group;
-use crate::requests::Asker;
 use crate::step::Step;
 use lines::Lines;
 
@@ -48,18 +48,9 @@ const TARGET_US: u64 = 100_000;
 /// later, its client might give up while it is being executed.
 const TIME_LEFT_US_MIN: u64 = 500_000;
 
-/// The share of a window that an admitted request has until its first answer.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Ticket {
-    kind: NewWork,
-    cost: u64,
-    since_us: u64,
-}
-
-impl Ticket {
-    pub(crate) fn new(kind: NewWork, request: &Request, since_us: u64) -> Self {
-        Self { kind, cost: class::cost(request), since_us }
-    }
+/// The ticket of a request that is admitted now.
+pub(crate) fn ticket(kind: NewWork, request: &Request, now_us: u64) -> Ticket {
+    Ticket { kind, cost: class::cost(request), since_us: now_us }
 }
 
 /// The figures of one kind of new work.

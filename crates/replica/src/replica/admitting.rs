@@ -6,9 +6,9 @@ use trine_primitives::marks::{Rare, mark};
 use trine_protocol::Request;
 use trine_protocol::new_work::NewWork;
 
-use crate::admission::{AdmissionStats, Ticket, Waiting};
+use crate::admission::{self, AdmissionStats, Waiting};
+use crate::asker::Asker;
 use crate::replica::{Replica, TOGETHER_BYTES_MAX};
-use crate::requests::Asker;
 use crate::step::Step;
 
 impl Replica {
@@ -68,7 +68,7 @@ impl Replica {
 
     #[inline]
     fn execute(&mut self, step: &mut Step, kind: Option<NewWork>, asker: Asker, request: Request) {
-        let ticket = kind.map(|kind| Ticket::new(kind, &request, step.now.mono_us));
+        let ticket = kind.map(|kind| admission::ticket(kind, &request, step.now.mono_us));
         let (client, next_id) = (asker.client, self.requests.next_id());
         if let Err(error) = self.request(step, Asker { ticket, ..asker }, request) {
             step.reply(client, Err(error));

@@ -8,6 +8,7 @@ use trine_protocol::command::AnsweredBy;
 use trine_protocol::{Error, Request, Response};
 
 use crate::answer::{no_quorum, not_for_a_group};
+use crate::asker::Asker;
 use crate::cache_node::operations::{Asked, Caller};
 use crate::effect::{Input, SnapshotIoDone};
 use crate::ephemeral::has_to_wait;
@@ -15,7 +16,7 @@ use crate::handoff::ToCache;
 use crate::membership::hear_of_move;
 use crate::message::GroupMessage;
 use crate::replica::Replica;
-use crate::requests::{Asker, cap_wait};
+use crate::requests::cap_wait;
 use crate::step::Step;
 
 impl Replica {

@@ -43,9 +43,9 @@ use std::sync::Arc;
 
 use trine_protocol::{Error, ErrorCode, Request};
 
-use crate::admission::Ticket;
 use crate::answer::CacheReply;
-use crate::effect::{RequestId, SessionRef};
+use crate::asker::{Asker, Ticket};
+use crate::effect::SessionRef;
 use crate::group::Group;
 use crate::handoff::RequestTask;
 use crate::step::Step;
@@ -56,7 +56,7 @@ use polls::EndedPolls;
 use table::{Entry, Kind, LeaderRequest, Table};
 use trine_cache::POLL_US_MAX;
 use trine_primitives::ids::{NodeId, Term};
-use trine_primitives::ledger::{Payer, Usage};
+use trine_primitives::ledger::Usage;
 use trine_primitives::marks::{Rare, mark};
 use waits::check_without_session;
 
@@ -82,18 +82,6 @@ pub(crate) struct Requests {
     stream: Outgoing,
     /// The node to which an operator has asked this one to transfer the lead, and in which term.
     chosen_leader: Option<(NodeId, Term)>,
-}
-
-/// The client of a request, and the terms on which it asks.
-#[derive(Debug)]
-pub(crate) struct Asker {
-    pub(crate) client: RequestId,
-    pub(crate) connection: u64,
-    pub(crate) session: Option<SessionRef>,
-    pub(crate) deadline_us: u64,
-    pub(crate) payer: Payer,
-    /// Present once the request is admitted as new work.
-    pub(crate) ticket: Option<Ticket>,
 }
 
 impl Requests {

@@ -5,11 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use trine_primitives::ledger::{self, Fill, Ledger, Payer, Usage};
 use trine_protocol::{Error, Request};
 
-use crate::admission::Ticket;
 use crate::answer::CacheReply;
+use crate::asker::{Asker, Ticket};
 use crate::claim;
 use crate::effect::RequestId;
-use crate::requests::Asker;
 use crate::requests::own_sessions::SessionSlot;
 use crate::stream::Position;
 

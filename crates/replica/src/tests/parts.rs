@@ -7,6 +7,7 @@ use trine_protocol::cluster::OpenSession;
 
 use super::*;
 use crate::answer::WithoutBodies;
+use crate::asker::Asker;
 use crate::bodies::Bodies;
 use crate::cache_node::CacheNode;
 use crate::cache_node::operations::Caller;
@@ -16,7 +17,7 @@ use crate::handoff::{Handoff, ToBodies, ToLeader, ToRequests};
 use crate::health::Health;
 use crate::leader::role::{Role, RoleChange, Standby};
 use crate::membership::Membership;
-use crate::requests::{Asker, Requests};
+use crate::requests::Requests;
 
 /// A group of one node that has no leader yet, and a step some seconds later.
 fn new_group() -> (Group, Step) {

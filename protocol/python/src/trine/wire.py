@@ -246,7 +246,8 @@ BODY_DEPTH_MAX = 32
 # Unanswered requests per connection; above it TooManyInFlight.
 IN_FLIGHT_MAX = 4_096
 # Distance between a session's newest sequence and its acked_below. Clients wait instead of exceeding it, since the node
-# may then answer Overloaded. The cluster may have to keep an answer for each sequence in between.
+# may then answer Overloaded. Commands that are no sends may go eight times as far, so that they do not wait for sends.
+# The cluster may have to keep an answer for each sequence in between.
 SESSION_WINDOW_MAX = 4_096
 # Connections per node, from clients and peers; above it TooManyConnections, and the new connection is closed.
 CONNECTIONS_MAX = 16_384

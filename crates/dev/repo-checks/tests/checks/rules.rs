@@ -34,6 +34,7 @@ pub(super) const LAYERS: &[Layers] = &[
             ("refusal", &[]),
             ("sequence", &[]),
             ("testing", &[]),
+            ("window", &[]),
         ],
     },
     Layers {
@@ -300,7 +301,7 @@ fn layers(path: &str, text: &str) -> Vec<Complaint> {
 fn replica_parts(path: &str, text: &str) -> Vec<Complaint> {
     const FOLDER: &str = "crates/replica/src/";
     const PARTS: &[&str] =
-        &["bodies", "cache_node", "durability", "ephemeral", "health", "leader", "membership", "requests"];
+        &["admission", "bodies", "cache_node", "durability", "ephemeral", "health", "leader", "membership", "requests"];
     let Some(module) = module_of(FOLDER, path).filter(|module| !["lib", "replica"].contains(module)) else {
         return Vec::new();
     };

@@ -21,7 +21,7 @@ use crate::world::network::NodeIndex;
 use crate::world::{Phase, World};
 
 /// The ids of its requests, which no other client reaches.
-const REQUEST_IDS: std::ops::Range<u64> = 1 << 34..1 << 35;
+const REQUEST_IDS: std::ops::Range<u64> = 6 << 33..7 << 33;
 const GROUP: GroupId = GroupId(0);
 const BODY: [u8; 4_096] = [b'x'; 4_096];
 /// The sends in flight at each node. Together they take a link about six seconds.
