@@ -796,5 +796,5 @@ fn last_copy_lost(swarm: &mut Swarm) {
 /// Nodes run short of space, while a worker repeats its sends.
 fn shortages(swarm: &mut Swarm) {
     swarm.managed = false;
-    swarm.hazards.shortages = true;
+    swarm.add_shortages();
 }

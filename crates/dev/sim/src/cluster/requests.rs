@@ -108,6 +108,19 @@ impl Cluster {
         request: Request,
         within_us: u64,
     ) -> Check {
+        self.ask_on(node_index, 0, group, id, request, within_us)
+    }
+
+    /// The same on a connection that the other clients, who share connection 0, do not use.
+    pub(crate) fn ask_on(
+        &mut self,
+        node_index: NodeIndex,
+        connection: u64,
+        group: GroupId,
+        id: RequestId,
+        request: Request,
+        within_us: u64,
+    ) -> Check {
         let node = &mut self.world.nodes[node_index];
         node.unanswered.insert(id);
         let deadline_us = node.clock.at(self.world.schedule.now_us()).mono_us + within_us;
@@ -116,7 +129,7 @@ impl Cluster {
             group,
             Input::Request {
                 id,
-                connection: 0,
+                connection,
                 session: None,
                 deadline_us,
                 payer: Payer::default(),

@@ -37,7 +37,15 @@ impl Swarm {
     pub(crate) fn choose_shortages(&mut self, seed: u64) {
         let explains_refusals = self.managed || self.full_memory || self.hazards.outage.is_some();
         let knows_queues = self.jobs || self.progress || self.transfers || self.workflows;
-        self.hazards.shortages = Random::new(seed ^ STREAM).chance(PER_MILLE) && !explains_refusals && !knows_queues;
+        if Random::new(seed ^ STREAM).chance(PER_MILLE) && !explains_refusals && !knows_queues {
+            self.add_shortages();
+        }
+    }
+
+    /// The checker judges a send by the free space at its arrival, so none may wait for its turn.
+    pub(crate) fn add_shortages(&mut self) {
+        self.hazards.shortages = true;
+        self.bounds.window_bytes_max = trine_replica::Timing::default().window_bytes_max;
     }
 }
 

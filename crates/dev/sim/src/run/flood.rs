@@ -23,6 +23,7 @@ use crate::world::{Phase, World};
 /// The ids of its requests, which no other client reaches.
 const REQUEST_IDS: std::ops::Range<u64> = 6 << 33..7 << 33;
 const GROUP: GroupId = GroupId(0);
+const CONNECTION: u64 = 1;
 const BODY: [u8; 4_096] = [b'x'; 4_096];
 /// The sends in flight at each node. Together they take a link about six seconds.
 const SENDS_PER_NODE: usize = 250;
@@ -75,7 +76,7 @@ impl Flood {
         self.requests += 1;
         let id = RequestId(REQUEST_IDS.start + self.requests);
         self.in_flight.insert(id, event);
-        cluster.ask(node_index, GROUP, id, request, u64::from(DEADLINE_MS_DEFAULT) * 1_000)
+        cluster.ask_on(node_index, CONNECTION, GROUP, id, request, u64::from(DEADLINE_MS_DEFAULT) * 1_000)
     }
 
     pub(super) fn has_sent(id: RequestId) -> bool {
