@@ -141,8 +141,11 @@ pub(super) fn wall_clock_ms(group: &Group, step: &Step) -> u64 {
 pub(super) fn firing_time_ms(group: &Group, now: Now) -> Option<u64> {
     let raft = &group.raft;
     let machine = &group.machine;
-    let is_current = group.leads() && machine.applied().term == raft.term() && !raft.awaits_gap();
-    if !is_current || !group.may_serve() {
+    let is_current = group.leads() && machine.applied().term == raft.term();
+    // Time in which no replica ran is counted only later. A short gap merely delays the messages, but after a long one
+    // the fire times in it are missed, and must not be sent one by one.
+    let is_after_outage = raft.uncounted_ms(now) > SCHEDULE_LATE_MS;
+    if !is_current || is_after_outage || !group.may_serve() {
         return None;
     }
     // After a start, the node's own clock needs seconds to settle, and in a quick rolling restart no leader is that

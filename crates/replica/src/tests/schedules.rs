@@ -17,6 +17,11 @@ struct Successor {
 
 impl Successor {
     fn starting_at(wall_ms: u64) -> Self {
+        Self::told(wall_ms, true)
+    }
+
+    /// Without `outages_counted`, node 1 has only just started too, as when nodes are killed in turns.
+    fn told(wall_ms: u64, outages_counted: bool) -> Self {
         let data = trine_primitives::record::encode(&Command::Date(0)).into();
         let date = Entry { index: 1, term: 1, log_ms: 1, elapsed_ms: LOG_WALL_MS, data, membership: None };
         let hard_state = HardState { term: 1, vote: None };
@@ -32,7 +37,7 @@ impl Successor {
             commit: 1,
             round: 1,
             log_time_ms: 1,
-            outages_counted: true,
+            outages_counted,
         };
         successor.hear(1, heartbeat);
         successor.hear(1, Body::TimeoutNow);
@@ -80,4 +85,10 @@ fn a_leader_that_has_just_started_fires_schedules_if_its_clock_agrees_with_the_l
 #[test]
 fn a_leader_that_has_just_started_fires_none_if_its_clock_disagrees() {
     assert_eq!(Successor::starting_at(LOG_WALL_MS + 3_600_000).messages_of_a_schedule(), 0);
+}
+
+#[test]
+fn a_leader_that_cannot_rule_out_an_outage_fires_schedules_unless_the_outage_was_long() {
+    assert_eq!(Successor::told(LOG_WALL_MS + 300, false).messages_of_a_schedule(), 2);
+    assert_eq!(Successor::told(LOG_WALL_MS + 60_000, false).messages_of_a_schedule(), 0);
 }
