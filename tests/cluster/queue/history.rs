@@ -76,7 +76,10 @@ async fn a_search_finds_each_waiting_job_once_among_more_queues_than_a_listing_h
         try_join_all(some.iter().map(|queue| client.enqueue(queue, r#"{"task":"ship"}"#))).await.unwrap();
     }
 
-    let (mut search, mut found) = (SearchJobs::new(JobFilter::default(), 100), Vec::new());
+    // With a state, the queues answer and not the history.
+    let mut filter = JobFilter::default();
+    filter.state = "waiting".into();
+    let (mut search, mut found) = (SearchJobs::new(filter, 100), Vec::new());
     loop {
         let page = ask(&client, search.clone()).await.unwrap();
         found.extend(page.jobs.into_iter().map(|job| job.queue));
