@@ -28,7 +28,7 @@ async fn senders_that_wait_for_their_turn_are_counted_and_renew_their_locks() {
     let token = holder.acquire("{a}lock", "holder", LEASE_MS).await.unwrap().token;
     let waiting = |node| {
         let page = http::get(cluster.sandbox.address(LOCK_HTTP, node), "/metrics").expect("metrics");
-        sums(&page.text())["trine_admission_waiting"]
+        sums(page.text())["trine_admission_waiting"]
     };
     let observe = wait::until("sends that wait", PATIENCE, async || {
         holder.renew("{a}lock", "holder", token, LEASE_MS).await.unwrap();
