@@ -19,9 +19,10 @@ use crate::PATIENCE;
 /// The records of one group by their keys.
 type Records = BTreeMap<Vec<u8>, Vec<u8>>;
 
-/// The first bytes of records that change while the cluster is at rest: sessions, the wall-clock time, which a leader
-/// tells the log when its clock has run for a while, and what a rehearsed version writes.
-const RESTLESS: [&[u8]; 3] = [b"s", b"adate", b"aahead"];
+/// The first bytes of records that change while the cluster is at rest: sessions and the mark of those that have
+/// expired, the wall-clock time, which a leader tells the log when its clock has run for a while, and what a rehearsed
+/// version writes.
+const RESTLESS: [&[u8]; 4] = [b"s", b"alapsed", b"adate", b"aahead"];
 
 /// The leader of each group, as all nodes see it.
 fn leaders(sandbox: &Sandbox, endpoints: &str) -> Option<Vec<String>> {
