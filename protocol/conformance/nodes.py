@@ -164,6 +164,17 @@ class Cluster:
             assert time.monotonic() < end, f"the groups have the leaders {leaders}"
             await asyncio.sleep(0.1)
 
+    async def replicas(self) -> list[set[str]]:
+        """The hosts that have a replica of each group."""
+        shown = await self.ask("cluster/show")
+        hosts = {name: host for host, name in self.names.items()}
+        holders: list[set[str]] = [set() for _ in shown["groups"]]
+        for node in shown["nodes"]:
+            for replica in node["replicas"]:
+                if replica["role"] != "outside":
+                    holders[replica["group"]].add(hosts[node["node"]])
+        return holders
+
     async def ask(self, route: str, **request: Any) -> Any:
         """The answer of a route of `/v1`, or its refusal. Any other error leads to another try."""
         if route == "queue/send":

@@ -1,7 +1,6 @@
-"""A proxy before each node, for HTTP and the native protocol. It has four faults:
+"""A proxy before each node, for HTTP and the native protocol. It has three faults:
 
 - It loses an answer: the node executes the request, and the client sees its connection close.
-- It answers `NoLeader` in the node's place, as if one name were in a group that has lost its majority.
 - It keeps a request alive whose client has left, as some balancers do.
 - It shifts fencing tokens beyond 2^53 on their way out, and back on their way in. A client that rounds one to a double is then refused.
 
@@ -11,7 +10,6 @@ All scenarios share it, so a fault applies only to requests that contain the nam
 from __future__ import annotations
 
 import asyncio
-import json
 import re
 import struct
 from collections.abc import AsyncIterator, Awaitable, Callable
@@ -21,7 +19,7 @@ from typing import Any, NamedTuple
 
 import msgpack  # type: ignore[import-not-found, import-untyped, unused-ignore]
 from nodes import HTTP, NATIVE, PROXIED, Cluster
-from trine import errors, wire
+from trine import wire
 
 # What a scenario calls a request, with its routes and its native commands.
 KINDS = {
@@ -38,10 +36,6 @@ COUNTED_HEAD_BYTES = HEAD.size - 4
 # A node's tokens stay below 2^53. Doubles around this number are 1,024 apart.
 SHIFT = 9 * 10**18 + 1
 TOKEN = re.compile(rb'("token"\s*:\s*)(\d+)')
-NO_LEADER_CODE = next(code for code, kind in errors.CODES.items() if kind is errors.NoLeader)
-NO_LEADER_FRAME = msgpack.packb(wire.Error(NO_LEADER_CODE, "the group has no leader", 0, ""))
-NO_LEADER_JSON = json.dumps({"code": "NoLeader", "outcome": "not_done", "detail": "the group has no leader"}).encode()
-UNAVAILABLE_HEAD = b"HTTP/1.1 503 Service Unavailable\r\ncontent-type: application/json"
 
 
 class Streams(NamedTuple):
@@ -53,8 +47,6 @@ class Proxy:
     def __init__(self) -> None:
         self.to_lose: list[tuple[str, str]] = []
         """The kind and the name of each request whose answer is still to be lost."""
-        self.leaderless: dict[str, float] = {}
-        """For each name, how many more of its requests get `NoLeader`."""
         self.kept: list[str] = []
         """The names whose HTTP requests run on when their client has left, as behind HAProxy without `abortonclose`."""
         self.shifted: list[str] = []
@@ -68,13 +60,6 @@ class Proxy:
                 return True
         return False
 
-    def _refuses(self, body: bytes) -> bool:
-        for name, requests_left in self.leaderless.items():
-            if requests_left and name.encode() in body:
-                self.leaderless[name] -= 1
-                return True
-        return False
-
     def _shifts(self, body: bytes) -> bool:
         return any(name.encode() in body for name in self.shifted)
 
@@ -85,9 +70,6 @@ class Proxy:
     async def http(self, client: Streams, node: Streams) -> None:
         while True:
             head, body = await _read_http(client.reader)
-            if self._refuses(body):
-                _write_http(client.writer, UNAVAILABLE_HEAD, NO_LEADER_JSON)
-                continue
             path = head.split()[1].decode()
             loses = self._loses(path.removeprefix("/v1/"), body)
             shifts = self._shifts(body)
@@ -111,9 +93,6 @@ class Proxy:
         async def requests() -> None:
             while True:
                 kind, request_id, code, body = await _read_frame(client.reader)
-                if kind == wire.REQUEST and self._refuses(body):
-                    _write_frame(client.writer, wire.ERROR, request_id, code, NO_LEADER_FRAME)
-                    continue
                 if kind == wire.REQUEST and self._loses(COMMANDS[code], body):
                     lost.add(request_id)
                 if kind == wire.REQUEST and self._shifts(body):

@@ -9,7 +9,6 @@ from __future__ import annotations
 import argparse
 import asyncio
 import itertools
-import math
 import signal
 import sys
 import time
@@ -27,18 +26,36 @@ from drivers import BUILDS, ROOT, Driver, Launcher, build, drivers, run_in_tempo
 from nodes import Cluster, body_of, cluster, until
 from proxy import Proxy, proxy
 from script import Line, Scenario, check_contract, matches, read
+from trine.placement import Ring
 from vectors import all_pass
 
 SIGNALS = {"kill": signal.SIGKILL, "freeze": signal.SIGSTOP, "thaw": signal.SIGCONT, "terminate": signal.SIGTERM}
 # The settings for each line `nodes KIND`.
 OWN_CLUSTERS: dict[str, dict[str, Any]] = {
     "own": {},
+    "wide": {"size": 5, "groups": 5},
     "fragile": {"is_fragile": True},
     "guarded": {"size": 1, "access": True},
     "secure": {"size": 1, "access": True, "tls": True},
 }
 # These commands of a driver get the scenario's queue by default.
 QUEUE_VERBS = ("send", "result", "cancel", "signal")
+
+
+async def group_apart_from(queue: str, nodes: Cluster) -> tuple[str, tuple[str, ...]]:
+    """A name for a queue or a lock of another group, and a majority of that group whose loss leaves the queue its leader."""
+    replicas = await nodes.replicas()
+    ring = Ring(len(replicas))
+    own = ring.group("queue", queue)
+    # A job that goes to a worker through a node which is killed may be lost with it.
+    nodes.first = await nodes.leader(own)
+    # The tag puts a queue and a lock of that name into one group.
+    for name in (f"{{{queue}-{number}}}" for number in range(1_000)):
+        other = ring.group("queue", name)
+        for majority in itertools.combinations(sorted(replicas[other] - {nodes.first}), 2):
+            if not replicas[own].issuperset(majority):
+                return name, majority
+    raise AssertionError(f"no group can lose its majority alone: {replicas}")
 
 
 class Play:
@@ -53,6 +70,7 @@ class Play:
         self._queue: str = variables["q"]
         self._drivers: dict[str, Driver] = {}
         self._balancer_environment: dict[str, str] = {}
+        self._majority: tuple[str, ...] = ()
 
     async def perform(self, text: str) -> None:
         """Performs `[until] ACTION [=> PATTERN] [-> VARIABLE]`, or starts `ACTION & VARIABLE` in the background."""
@@ -168,14 +186,14 @@ class Play:
             case "kill" | "start", "cluster":
                 for host in self._nodes.hosts:
                     getattr(self._nodes, verb)(host)
+            case "apart", _:
+                name, self._majority = await group_apart_from(what, self._nodes)
+                return name
+            case "kill" | "start", "majority":
+                for host in self._majority:
+                    getattr(self._nodes, verb)(host)
             case "lose", _:
                 self._proxy.to_lose.append((what, self._queue))
-            case "leaderless", "group":
-                self._proxy.leaderless[f"{self._queue}-away"] = math.inf
-            case "leaderless", "node":
-                self._proxy.leaderless[f"{self._queue}-near"] = 1
-            case "restore", "group":
-                del self._proxy.leaderless[f"{self._queue}-away"]
             case "keep", "requests":
                 self._proxy.kept.append(self._queue)
             case "shift", "tokens":

@@ -17,6 +17,7 @@ import (
 	"runtime/debug"
 	"strconv"
 	"strings"
+	"time"
 
 	"trine.example/trine/internal/wire"
 )
@@ -168,9 +169,9 @@ func (a *attempt) run() outcome {
 	a.interrupt = interrupt
 	stopWatchingGrace := context.AfterFunc(a.in.working, func() { interrupt(ErrStopping) })
 	defer stopWatchingGrace()
-	timesAwayBefore := 0
+	var began time.Time
 	if limit := a.handler.timeout; limit > 0 {
-		timesAwayBefore = a.in.client.timesGroupAway()
+		began = a.in.elections.beginAttempt(a.in.reporting)
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeoutCause(ctx, limit, fmt.Errorf("%w: its timeout is %v", ErrTimeout, limit))
 		defer cancel()
@@ -181,8 +182,7 @@ func (a *attempt) run() outcome {
 	ended.err = a.finalError(ctx, ended.err)
 	if isTimeout := errors.Is(ended.err, ErrTimeout) && !isRejection(ended.err); isTimeout {
 		// The handler may have spent its time waiting for the cluster, or for one of its groups.
-		wasGroupAway := a.handler.timeout > 0 && a.in.client.timesGroupAway() > timesAwayBefore
-		if wasGroupAway || a.hasMetOutage() {
+		if a.hasMetOutage() || (a.handler.timeout > 0 && a.in.elections.wasGroupAway(a.in.reporting, began)) {
 			ended.err = outageError{ended.err}
 		}
 	}

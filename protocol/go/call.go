@@ -37,9 +37,6 @@ const (
 	failoverPause = 100 * time.Millisecond
 	// A cluster that has not served a call within awayTime counts as away, and not merely as slow.
 	awayTime = 2 * time.Second
-	// A node refuses a request for want of a leader only after it has waited longer than an election takes. One that is
-	// cut off does so while the others serve, so a group counts as away once a call has got this many such refusals.
-	leaderlessRefusalsMin = 3
 	// requestBytesMax is a node's limit. The node hangs up on a larger request, which looks like an outage without end.
 	requestBytesMax = 3<<20 + 64<<10
 )
@@ -98,9 +95,7 @@ type flight struct {
 	mayBeDone bool
 	// hasMetOutage is set once a try has found a node or a leader away.
 	hasMetOutage bool
-	// leaderlessRefusals counts the tries whose node had no leader for the request's group.
-	leaderlessRefusals int
-	began              time.Time
+	began        time.Time
 }
 
 // do asks one node after the other, until one answers or refuses, or the time is over.
@@ -155,7 +150,6 @@ func (f *flight) run(caller context.Context, answer any) error {
 			if failure.isOfNode() && failure.Code != "DeadlineExceeded" {
 				f.hasMetOutage = true
 			}
-			f.noteIfLeaderless(failure)
 			isUnsafeToRepeat := f.mayBeDone && f.once
 			isDraining := f.endsAtDraining && failure.Code == "QueueDraining"
 			if failure.isFinal() || isUnsafeToRepeat || isDraining {
@@ -289,17 +283,6 @@ func (f *flight) noteOutage(failure *Error) {
 	hasWrongSetting := failure.isNoSuchRoute || (failure.isTLSFault && !f.client.wasServed.Load())
 	if failure.isOfNode() && !hasWrongSetting && (f.hasMetOutage || hasTriedLong) {
 		failure.foundAway = f.client
-	}
-}
-
-// noteIfLeaderless tells the workers of the process that a group is away, while the call still waits for it.
-func (f *flight) noteIfLeaderless(failure *Error) {
-	if failure.Code != "NoLeader" && failure.Code != "BusLeaseLapsed" {
-		return
-	}
-	f.leaderlessRefusals++
-	if f.leaderlessRefusals >= leaderlessRefusalsMin {
-		f.client.noteGroupAway()
 	}
 }
 

@@ -8,7 +8,6 @@ import (
 	"context"
 	"errors"
 	"slices"
-	"sync"
 	"time"
 )
 
@@ -51,32 +50,6 @@ func (c *Client) sharesAddressWith(other *Client) bool {
 	return slices.ContainsFunc(c.nodes, func(own *node) bool {
 		return slices.ContainsFunc(other.nodes, func(n *node) bool { return n.url == own.url })
 	})
-}
-
-// groupsAway counts how often the calls of this process have found a group without a leader, by the addresses of their
-// clients. A handler may wait for such a group with another client than the worker's.
-var groupsAway = struct {
-	sync.Mutex
-	byURL map[string]int
-}{byURL: map[string]int{}}
-
-func (c *Client) noteGroupAway() {
-	groupsAway.Lock()
-	defer groupsAway.Unlock()
-	for _, n := range c.nodes {
-		groupsAway.byURL[n.url]++
-	}
-}
-
-// timesGroupAway returns a number that grows while any call waits for a group of this client's cluster that is away.
-func (c *Client) timesGroupAway() int {
-	groupsAway.Lock()
-	defer groupsAway.Unlock()
-	times := 0
-	for _, n := range c.nodes {
-		times += groupsAway.byURL[n.url]
-	}
-	return times
 }
 
 // An outageError is a snooze that keeps its cause for the log.

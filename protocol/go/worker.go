@@ -148,6 +148,7 @@ type workerRun struct {
 	// announcer keeps the worker and its running jobs in the list of workers.
 	announcer   *announcer
 	permissions *permissions
+	elections   *elections
 	// isLevelRefused is set by the first refusal that checkLevel gets.
 	isLevelRefused atomic.Bool
 }
@@ -162,7 +163,7 @@ func (w *Worker) Run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	run := &workerRun{Worker: w, idle: make(chan struct{})}
+	run := &workerRun{Worker: w, idle: make(chan struct{}), elections: &elections{client: w.client}}
 	run.taking, run.stop = context.WithCancelCause(ctx)
 	run.permissions = newPermissions(run, queues)
 	run.permissions.start()

@@ -75,7 +75,7 @@ use crate::cache::{
     KeyWrite, KeyWritten, Keys, KeysWritten, ListKeys, MultiGet, MultiGot, MultiPut, MultiWritten, OnlyIf, Put, SetTtl,
     TtlGot, WriteBack, WriteKey, WriteKeys, Written, WrittenBack,
 };
-use crate::cluster::{NodeStatus, Status, Transfer, Transferring};
+use crate::cluster::{NodeStatus, Status, Survey, Surveyed, Transfer, Transferring};
 use crate::command::{Request, Response, Rpc};
 use crate::error::{Error, ErrorCode};
 use crate::limits::{
@@ -441,15 +441,20 @@ impl Client {
         self.shared.calls_lost_to_outages.load(std::sync::atomic::Ordering::Relaxed)
     }
 
-    /// A number that grows while any call of this client or its clones waits for a group that has no leader. An ordinary election
-    /// does not count.
-    pub fn times_group_away(&self) -> u64 {
-        self.shared.times_group_away.load(std::sync::atomic::Ordering::Relaxed)
-    }
-
     /// The mapping from names to the groups of this cluster.
     pub fn ring(&self) -> &Ring {
         self.shared.ring().expect("a client is connected once before anybody has it")
+    }
+
+    /// Returns the status of each node that answers, gathered by the node that serves this queue. Any other may be cut off, and
+    /// reach none.
+    ///
+    /// # Errors
+    /// Those of [`Client::call`].
+    pub async fn survey_through(&self, queue: &str) -> Result<Surveyed, Error> {
+        let request = Request::from(Survey {});
+        let mut call = Call::new(&self.shared, &request, &self.cache).through(self.ring().group_of_queue(queue));
+        answer::<Survey>(call.run().await?)
     }
 
     /// Sends any request.

@@ -68,7 +68,6 @@ pub(super) struct Shared {
     /// How many partitions have delivered too late, and are about to get their messages back.
     pub(super) returning: watch::Sender<u32>,
     pub(super) calls_lost_to_outages: AtomicU64,
-    pub(super) times_group_away: AtomicU64,
     cluster: OnceLock<Cluster>,
 }
 
@@ -104,7 +103,6 @@ impl Shared {
             batching: Batching::default(),
             returning: watch::Sender::new(0),
             calls_lost_to_outages: AtomicU64::new(0),
-            times_group_away: AtomicU64::new(0),
             cluster: OnceLock::new(),
         })
     }

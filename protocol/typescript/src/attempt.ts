@@ -10,7 +10,6 @@
 
 import { JobTimeout, noteActiveJob } from "./active-job.js";
 import type { BackgroundThread } from "./background.js";
-import { timesGroupAway } from "./call.js";
 import { type Context, type Scope, scope } from "./context.js";
 import { LostError, Snooze, TimeoutError, UnrecoverableError } from "./errors.js";
 import { Job } from "./job.js";
@@ -319,15 +318,9 @@ export class Attempt {
   #startTimeout(timeoutMs: number): void {
     const error = new TimeoutError(`the task took longer than ${timeoutMs} ms`);
     const verdict = this.#failure(error);
-    if (verdict.report.route === "nack") verdict.report.fallback = GIVE_BACK;
-    const timesAwayBefore = timesGroupAway(this.context.nodes);
-    const expire = () => {
-      // The handler may have spent its time waiting for another group than the job's, which the renewals do not notice.
-      const wasGroupAway = timesGroupAway(this.context.nodes) > timesAwayBefore;
-      this.interrupt(error, wasGroupAway ? { error, report: GIVE_BACK } : verdict);
-    };
+    if (verdict.report.route === "nack") verdict.report = { ...verdict.report, fallback: GIVE_BACK, isTimeout: true };
     // For a handler that lets the loop run.
-    this.#timeout = new JobTimeout(this.#scope, timeoutMs, expire);
+    this.#timeout = new JobTimeout(this.#scope, timeoutMs, () => this.interrupt(error, verdict));
     // For a handler that blocks the loop, but checks its signal.
     this.lease.timeout = this.#timeout;
     // For one that does neither. The background thread waits longer than this one would take to abandon the handler.

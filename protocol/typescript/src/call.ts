@@ -36,11 +36,6 @@ const ROUND_MIN = 3;
 const FAILOVER_MS = 4_000;
 /** A cluster that has not served a call within this time counts as away, and not merely as slow. */
 export const AWAY_MS = 2_000;
-/**
- * A node refuses a request for want of a leader only after it has waited longer than an election takes. One that is cut off does so while
- * the others serve, so a group counts as away once a call has got this many such refusals.
- */
-const LEADERLESS_REFUSALS_MIN = 3;
 const FAILOVER_PAUSE_MS = 100;
 const PAUSE_MS_MAX = 1_000;
 /** The limit of a node. It hangs up on a larger request, which looks like an outage without end. */
@@ -68,17 +63,6 @@ export function isOfNode({ code }: TrineError): boolean {
  * was not renewed in time is here too. It has no addresses unless a renewal has found them away.
  */
 export const foundAway = new WeakMap<Error, string[]>();
-
-/**
- * How often the calls of this thread have found a group without a leader, by the addresses of their clients. A handler may wait for such a
- * group with another client than the worker's.
- */
-const groupsAway = new Map<string, number>();
-
-/** A number that grows while any call waits for a group of this cluster that is away. */
-export function timesGroupAway({ connection }: Nodes): number {
-  return connection.urls.reduce((times, url) => times + (groupsAway.get(url) ?? 0), 0);
-}
 
 /** The calls of a signal share one listener, because Node.js warns of a leak at the eleventh. */
 const listeners = new WeakMap<AbortSignal, { aborts: Set<() => void>; handleEvent(): void }>();
@@ -147,8 +131,6 @@ export class Call<A> {
   #mayBeDone = false;
   /** Is set once a try has found a node or a leader away. */
   #hasMetOutage = false;
-  /** The tries whose node had no leader for the request's group. */
-  #leaderlessRefusals = 0;
   #isOver = false;
   /** Is set while the call has a slot, or a position in the line for one. */
   #turn?: Turn;
@@ -321,7 +303,6 @@ export class Call<A> {
     // restarts may show a placeholder certificate for a while.
     const mayHaveWrongCertificates = error.code === "Tls" && !nodes.hasReachedNode;
     if (isOfNode(error) && error.code !== "DeadlineExceeded" && !mayHaveWrongCertificates) this.#hasMetOutage = true;
-    this.#noteIfLeaderless(error);
     this.#tlsFaults = mayHaveWrongCertificates ? this.#tlsFaults + 1 : 0;
 
     const isFinal = error.outcome === "refused" || error.code === "QueueFull" || this.#tlsFaults >= nodes.addresses.length;
@@ -347,14 +328,6 @@ export class Call<A> {
     // A pause frees the slot. Calls that wait for the owner of a key, say, would otherwise keep all others out until their deadlines.
     if (wasLastInFlight && pauseMs) this.#leave();
     this.#tryAfter(pauseMs);
-  }
-
-  /** Tells the workers that a group is away, while the call still waits for it. */
-  #noteIfLeaderless({ code }: TrineError): void {
-    if (code !== "NoLeader" && code !== "BusLeaseLapsed") return;
-    this.#leaderlessRefusals++;
-    if (this.#leaderlessRefusals < LEADERLESS_REFUSALS_MIN) return;
-    for (const url of this.nodes.connection.urls) groupsAway.set(url, (groupsAway.get(url) ?? 0) + 1);
   }
 
   #pause({ code, retryAfter }: TrineError, isOutage: boolean): number {

@@ -19,6 +19,7 @@ import {
   type EventOf,
   GIVE_BACK,
   type IntakeConfig,
+  type Nack,
   type Report,
   type ThreadEvent,
   unstoredResult,
@@ -55,6 +56,8 @@ export interface HeldJob {
   task?: string;
   /** Fires if the main thread has not ended the attempt long after its timeout. */
   overdueTimer?: NodeJS.Timeout;
+  /** If it has a timeout: asks whether any group has been without a leader since its start. */
+  wasGroupAway?: () => Promise<boolean>;
   /** Its request has promised to start no last attempt. */
   isAskedInRound: boolean;
   /** The main thread knows of the job. */
@@ -418,9 +421,10 @@ export class Intake {
     }
   }
 
-  async #reportUnlessOutage(job: HeldJob, failure: Report, afterOutage: Report): Promise<void> {
+  async #reportUnlessOutage(job: HeldJob, failure: Nack, afterOutage: Report): Promise<void> {
     this.#reportsInFlight++;
-    job.hasFallenBack = await job.renewal.hasMetOutage();
+    // A handler that has timed out may have spent its time waiting for another group than the job's.
+    job.hasFallenBack = (await job.renewal.hasMetOutage()) || (failure.isTimeout && (await job.wasGroupAway?.()));
     this.#reportsInFlight--;
     await this.#sendReport(job, job.hasFallenBack ? afterOutage : failure, { mayBeDone: false });
   }
@@ -433,8 +437,8 @@ export class Intake {
   /** Sends a report in a request of its own, through any outage. `mayBeDone` means that a batch may have executed it. */
   async #sendReport(job: HeldJob, report: Report, { mayBeDone }: { mayBeDone: boolean }): Promise<void> {
     this.#reportsInFlight++;
-    // All of a report but its route and its fallback goes on the wire. Not every kind has a fallback, hence the default.
-    const { route, fallback: _, ...fields } = { fallback: undefined, ...report };
+    // All of a report but these three goes on the wire. Only a nack has the last two, hence the defaults.
+    const { route, fallback: _, isTimeout: __, ...fields } = { fallback: undefined, isTimeout: false, ...report };
     // A failure that no code has thrown has no stack. Its traceback is then the whole reason, of which a node keeps only the start.
     const traceback = report.route === "nack" ? { traceback: report.traceback || report.reason } : undefined;
     const request = { queue: this.config.queue, receipt: job.delivery.receipt, ...fields, ...traceback };

@@ -12,7 +12,7 @@ type ReportTo<R extends "ack" | "nack" | "snooze" | "finish-call"> = { route: R 
 export type Report = ReportTo<"ack"> | Nack | ReportTo<"snooze"> | Decline | FinishCall;
 
 /** After a timeout or a call that no node has served, `fallback` is sent instead if the cluster was away. */
-type Nack = ReportTo<"nack"> & { fallback?: Report };
+export type Nack = ReportTo<"nack"> & { fallback?: Report; isTimeout?: boolean };
 
 /** Acknowledges a job that a step has called. */
 type FinishCall = ReportTo<"finish-call">;

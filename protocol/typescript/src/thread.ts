@@ -9,6 +9,7 @@ import { Announcer } from "./announcer.js";
 import { endProcess, warn } from "./blocked.js";
 import { TIMER_MS_MAX } from "./check.js";
 import { now } from "./clock.js";
+import { Elections } from "./elections.js";
 import { type Connection, Nodes } from "./http.js";
 import { type HeldJob, heldJobs, Intake, mainThread } from "./intake.js";
 import { ACTIVE_JOB, type Command, type CommandOf, type IntakeConfig, Outbox, type ThreadEvent } from "./messages.js";
@@ -38,6 +39,7 @@ patience.ms = patienceMs;
 if (tlsDefaults) applyTlsDefaults(tlsDefaults);
 mainThread.holdsSuspect = () => Atomics.load(suspectFlag, 0) === 1;
 const nodes = new Nodes(connection);
+const elections = new Elections(nodes);
 const outbox = new Outbox<ThreadEvent>((events) => port.postMessage(packEvents(events)));
 const intakes = new Set<Intake>();
 /** By the ids of their workers. */
@@ -117,10 +119,12 @@ function hasEventLoop(job: HeldJob): boolean {
   return activeJob[ACTIVE_JOB.id] === job.id && activeJob[ACTIVE_JOB.threadId] === threadId;
 }
 
-/** Fails a job whose timeout the main thread cannot enforce, because its timers do not run. */
+/** Notes the start of a job with a timeout. Fails the job if the main thread cannot enforce that, because its timers do not run. */
 function watchTimeout({ id, timeoutMs, overdueMs, report, exitAfterMs }: CommandOf<"watchTimeout">): void {
   const job = heldJobs.get(id);
   if (!job) return;
+  const began = elections.beginAttempt();
+  job.wasGroupAway = () => elections.wasGroupAway(began);
   const limitMs = Math.min(timeoutMs + overdueMs, TIMER_MS_MAX);
   const check = () => {
     // Code outside any job may still work for this one, such as the listener of a shared connection.

@@ -10,7 +10,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use tokio::task::{JoinError, JoinHandle};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use tracing::Instrument;
 use trine_protocol::limits::VISIBILITY_MS_DEFAULT;
 use trine_protocol::operations::{self, Retries, result_wanted_ms};
@@ -50,7 +50,8 @@ struct Work<'a> {
     delivery: Delivery,
     terms: DeliveryTerms,
     visibility_ms: u32,
-    has_timed_out: bool,
+    /// When the attempt has begun, if it has timed out.
+    timed_out_start: Option<Instant>,
     /// Known once the body is read, if the worker has the task.
     handler: Option<&'a Arc<Handler>>,
     admission: Admission,
@@ -73,13 +74,12 @@ pub(super) async fn work(intake: Arc<Intake>, queue: String, delivery: Delivery,
         delivery,
         terms,
         visibility_ms,
-        has_timed_out: false,
+        timed_out_start: None,
         handler: None,
         admission: Admission::new(asked.holds_back),
         stuck: None,
     };
 
-    let times_away_before = intake.service.client_of_handlers.times_group_away();
     let confirmed = lease.confirm().await;
     // The renewals go on until the report has arrived, so that an outage does not make it too late.
     let mut renewing = pin!(lease.keep());
@@ -94,13 +94,25 @@ pub(super) async fn work(intake: Arc<Intake>, queue: String, delivery: Delivery,
         });
         work.run(loss).await
     };
-    // The handler may have spent its time waiting for the cluster, or for one of its groups.
-    let has_failed_by_timeout = work.has_timed_out && matches!(outcome, Outcome::Failed(_));
-    let was_group_away = intake.service.client_of_handlers.times_group_away() > times_away_before;
-    if has_failed_by_timeout && (was_group_away || Box::pin(first_lease.has_met_outage()).await) {
-        let (queue, job) = (&receipt.queue, receipt.receipt.id);
-        tracing::warn!(queue, job, "a job has timed out in an outage, and goes back without using an attempt");
-        outcome = Outcome::GIVEN_BACK;
+    if let Some(began) = work.timed_out_start
+        && matches!(outcome, Outcome::Failed(_))
+    {
+        let (elections, queue, job) = (&intake.service.elections, &receipt.queue, receipt.receipt.id);
+        // The handler may have spent its time waiting for the cluster, or for one of its groups.
+        let mut asking =
+            Box::pin(async move { first_lease.has_met_outage().await || elections.was_group_away(queue, began).await });
+        let was_away = tokio::select! {
+            biased;
+            was_away = &mut asking => was_away,
+            _ = renewing.as_mut(), if !is_lost => {
+                is_lost = true;
+                asking.await
+            }
+        };
+        if was_away {
+            tracing::warn!(queue, job, "a job has timed out in an outage, and goes back without using an attempt");
+            outcome = Outcome::GIVEN_BACK;
+        }
     }
     work.admission.begin_report();
     intake.note_ended();
@@ -218,6 +230,7 @@ impl Work<'_> {
         let _listed = service.presence.list(self.receipt, task);
         let span = tracing::info_span!("job", task, queue, id, attempt = attempt.number);
         let running = handler.clone().run(body, attempt.clone(), self.keep_ms() > 0).instrument(span);
+        let began = handler.task.timeout.map(|_| service.elections.begin_attempt(queue));
         let start = Arc::new(Start::default());
         let mut running = service.runtime_of_handlers.spawn({
             let start = start.clone();
@@ -244,7 +257,7 @@ impl Work<'_> {
         if let Interruption::Lost(reason) = &interruption {
             tracing::warn!(task, queue, job = id, reason, "the worker stops a handler");
         }
-        self.has_timed_out = matches!(interruption, Interruption::Timeout(_));
+        self.timed_out_start = began.filter(|_| matches!(interruption, Interruption::Timeout(_)));
         attempt.stop.request(interruption.reason());
         let mut cleaning_up = pin!(self.await_or_drop(running));
         // Polling for a loss is what renews the lease meanwhile.

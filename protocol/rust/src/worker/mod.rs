@@ -18,6 +18,7 @@
 
 mod declines;
 mod delivery;
+mod elections;
 mod handler;
 mod intake;
 mod lease;

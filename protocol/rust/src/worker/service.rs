@@ -14,6 +14,7 @@ use trine_protocol::client::{Client, ClientConfig};
 
 use super::declines::DeclineLog;
 use super::delivery::CLEAN_UP_TIME;
+use super::elections::Elections;
 use super::intake::{Handlers, Intake};
 use super::permissions::Permissions;
 use super::presence::Presence;
@@ -49,6 +50,7 @@ pub(super) struct Service {
     /// The handlers that block a thread although they were stopped.
     pub(super) stuck: AtomicUsize,
     pub(super) declines: DeclineLog,
+    pub(super) elections: Arc<Elections>,
     pub(super) permissions: Permissions,
     pub(super) presence: Presence,
     error: Mutex<Option<Error>>,
@@ -115,6 +117,7 @@ pub(super) async fn serve(
     let concurrency_of = |queue: &String| worker.queue_concurrency.get(queue).copied().unwrap_or(worker.concurrency);
     let service = Arc::new(Service {
         permissions: Permissions::new(client.ring(), &queues),
+        elections: Elections::new(client.clone()),
         client,
         client_of_handlers: worker.client,
         runtime_of_handlers,

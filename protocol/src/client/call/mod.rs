@@ -44,9 +44,6 @@ pub(super) mod wait;
 
 /// A cluster that has not served a call within this time counts as away, and not merely as slow.
 const AWAY_AFTER: Duration = Duration::from_secs(2);
-/// A node refuses a request for want of a leader only after it has waited longer than an election takes. One that is cut off does so
-/// while the others serve, so a group counts as away once a call has got this many such refusals.
-const LEADERLESS_REFUSALS_MIN: u32 = 3;
 
 /// The reaction to a failure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -163,8 +160,6 @@ pub(super) struct Call<'a> {
     maybe_done: bool,
     /// An attempt has found a node or a leader away.
     has_met_outage: bool,
-    /// The attempts whose node had no leader for the request's group.
-    leaderless_refusals: u32,
     /// A stored error ends the call, and is returned with its hint.
     in_batch: bool,
     /// A cache request goes to another node if the chosen one fails.
@@ -200,7 +195,6 @@ impl<'a> Call<'a> {
             sequenced: None,
             maybe_done: false,
             has_met_outage: false,
-            leaderless_refusals: 0,
             in_batch: false,
             fails_over,
             needs_handover,
@@ -218,6 +212,11 @@ impl<'a> Call<'a> {
     pub(super) fn anywhere(self) -> Self {
         let cache = self.cache.as_ref().map(|_| self.shared.cache_or_next(&self.chosen.endpoint, true));
         Self { cache, fails_over: true, ..self }
+    }
+
+    /// Sends a request that any node can answer to the leader of this group.
+    pub(super) fn through(self, group: u32) -> Self {
+        Self { group: Some(group), ..self }
     }
 
     /// For a call that continues another one, and has only the rest of its time.
@@ -324,7 +323,6 @@ impl<'a> Call<'a> {
             };
             self.maybe_done |= may_be_done(&failure);
             self.has_met_outage |= shows_outage(&failure);
-            self.note_if_leaderless(&failure);
             if !self.shared.config.retry {
                 return Err(self.final_error(failure));
             }
@@ -494,17 +492,6 @@ impl<'a> Call<'a> {
         self.hops += 1;
         let has_time = clock::now() + self.shared.config.deadline / 4 < self.until;
         may_repeat && has_time && self.hops < self.shared.routes.configured().len()
-    }
-
-    /// Lets a worker know that a group is away, while the call still waits for it.
-    fn note_if_leaderless(&mut self, failure: &Failure) {
-        let Failure::Node(error) = failure else { return };
-        if matches!(error.code, ErrorCode::NoLeader | ErrorCode::BusLeaseLapsed) {
-            self.leaderless_refusals += 1;
-            if self.leaderless_refusals >= LEADERLESS_REFUSALS_MIN {
-                self.shared.times_group_away.fetch_add(1, Ordering::Relaxed);
-            }
-        }
     }
 
     /// The error for the caller. If an earlier attempt may have been executed, the failure of the last one does not settle the outcome.

@@ -131,7 +131,6 @@ impl Call<'_> {
                 }
                 Err(failure) => failure,
             };
-            self.note_if_leaderless(&failure);
             if is_stored(&failure) {
                 forget(&mut back);
                 (after, self.maybe_done) = (LeaseTime::now(), false);
@@ -143,7 +142,6 @@ impl Call<'_> {
                         sequenced.session().renew(sent);
                     }
                     self.backoff = Default::default();
-                    self.leaderless_refusals = 0;
                     if clock::now() < self.until {
                         continue;
                     }

@@ -31,8 +31,7 @@ import logging
 import math
 import time
 import weakref
-from collections import Counter
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple
 
 from .. import wire
@@ -96,9 +95,6 @@ FROZEN_S = GRACE_S + 1.0
 OWN_WAIT_PAUSE_S = 0.25
 # A cluster that has not served a call within this time counts as away, and not merely as slow.
 AWAY_S = 2.0
-# A node refuses a request for want of a leader only after it has waited longer than an election takes. One that is cut off does so while
-# the others serve, so a group counts as away once a call has got this many such refusals.
-LEADERLESS_REFUSALS_MIN = 3
 LOG = logging.getLogger("trine")
 
 FOUND_AWAY: weakref.WeakKeyDictionary[BaseException, list[str]] = weakref.WeakKeyDictionary()
@@ -106,10 +102,6 @@ FOUND_AWAY: weakref.WeakKeyDictionary[BaseException, list[str]] = weakref.WeakKe
 
 The `Lost` of a lock that was not renewed in time is here too. It has no endpoints unless a renewal has found them away.
 """
-
-# How often the calls of this process have found a group without a leader, by the endpoints of their clients. A task may wait for such a
-# group with another client than the worker's.
-_GROUPS_AWAY: Counter[str] = Counter()
 
 Verdict = Literal["give up", "again", "in a new session"]
 
@@ -160,11 +152,6 @@ def shows_outage(failure: Failure) -> bool:
     return failure.how != "not sent" and isinstance(failure.error, (NoLeader, NotReady, BusLeaseLapsed, ShuttingDown, OutcomeUnknown))
 
 
-def times_group_away(endpoints: Iterable[str]) -> int:
-    """A number that grows while any call waits for a group of this cluster that is away."""
-    return sum(_GROUPS_AWAY[endpoint] for endpoint in endpoints)
-
-
 class Call:
     """A request and the state of its attempts."""
 
@@ -189,6 +176,7 @@ class Call:
             self.repeat = "Freely"
         # Whether it is a send or a cache write, which waits while the connection has many of those in flight.
         self.is_new_work = type(request) in NEW_WORK or (type(request) in WITH_STEPS and only_begins_work(request))
+        # The group whose leader gets the request. `run` finds it, unless the caller has chosen one.
         self.group: int | None = None
         self.until = self.within_s = 0.0
         # Whether a healthy node has turned the request down for now, as for a full queue.
@@ -196,8 +184,6 @@ class Call:
         self.has_started_over = False
         # Whether an attempt has found a node or a leader away.
         self.has_met_outage = False
-        # The attempts whose node had no leader for the request's group.
-        self.leaderless_refusals = 0
         self.session: Session | None = None
         self.sequence = 0
         # The changes of endpoint since the last pause.
@@ -223,7 +209,8 @@ class Call:
             self.cache = None
         # A request that stays at its node needs no group, and hashing a new key takes longer than the rest of the call.
         if self.cache is None:
-            self.group = group_of(ring, self.request)
+            if self.group is None:
+                self.group = group_of(ring, self.request)
             if self.repeat == "InSession" and self.group is not None and not self.waits:
                 self.client.route_first_command(self.group)
             if self.group in self.client.routes.successors:
@@ -274,13 +261,6 @@ class Call:
         if self.has_met_outage or has_tried_long:
             FOUND_AWAY[error] = self.client.settings.endpoints
 
-    def note_if_leaderless(self, error: TrineError) -> None:
-        """Tells the workers of the process that a group is away, while the call still waits for it."""
-        if isinstance(error, (NoLeader, BusLeaseLapsed)):
-            self.leaderless_refusals += 1
-            if self.leaderless_refusals >= LEADERLESS_REFUSALS_MIN:
-                _GROUPS_AWAY.update(self.client.endpoints)
-
     def may_start_over(self, failure: Failure) -> bool:
         """Whether a freeze has used up the time of a read or a poll. A write gets no more time: its caller may rely on the deadline."""
         is_harmless = self.is_poll or (self.repeat == "Freely" and not SPECS[type(self.request)].writes)
@@ -306,7 +286,6 @@ class Call:
         """Waits until the next attempt, or raises the error for the caller."""
         error = failure.error
         self.has_met_outage = self.has_met_outage or shows_outage(failure)
-        self.note_if_leaderless(error)
         if failure.how == "answered" and isinstance(error, NotDone) and error.hint == STORED:
             # No attempt was executed, and each further one under this sequence would get the same error.
             self.free_sequence()
@@ -496,7 +475,6 @@ class Call:
                     if isinstance(failure.error, StillWaiting):
                         # The grant happens after this, so the lease counts from here.
                         after, self.maybe_done, self.backoff = sent, True, Backoff()
-                        self.leaderless_refusals = 0
                         if self.session:
                             self.session.renew(sent)
                         if time.monotonic() >= self.until:

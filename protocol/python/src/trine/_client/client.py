@@ -134,6 +134,10 @@ class Caller(ABC):
     async def wait(self, request: Request[Any], slice_s: float, total_s: float | None) -> Waited: ...
 
     @abstractmethod
+    async def survey(self, queue: str) -> wire.Surveyed:
+        """The statuses of the nodes, gathered by the one that serves this queue. Any other may be cut off, and reach none."""
+
+    @abstractmethod
     async def groups(self) -> int: ...
 
     @abstractmethod
@@ -476,6 +480,12 @@ class Client(Caller):
         """Repeats a command that may wait for long, in slices and under the same sequence, until it is answered."""
         return await Call(self, request).run_waiting(slice_s, total_s or FOREVER_S)
 
+    async def survey(self, queue: str) -> wire.Surveyed:
+        call = Call(self, wire.Survey())
+        call.group = (self.ring or await self.start()).group("queue", queue)
+        surveyed: wire.Surveyed = await call.run(self.deadline_s, anywhere=False)
+        return surveyed
+
     async def close(self) -> None:
         """Gives back what has arrived unasked, and ends all connections."""
         await self.settle()
@@ -595,6 +605,9 @@ class PerLoop(Caller):
 
     async def wait(self, request: Request[Any], slice_s: float, total_s: float | None) -> Waited:
         return await self._current().wait(request, slice_s, total_s)
+
+    async def survey(self, queue: str) -> wire.Surveyed:
+        return await self._current().survey(queue)
 
     async def groups(self) -> int:
         return await self._current().groups()

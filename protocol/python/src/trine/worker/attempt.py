@@ -21,7 +21,6 @@ import math
 from typing import TYPE_CHECKING, Any
 
 from .. import wire
-from .._client.call import times_group_away
 from .._client.phrases import unknown_task_reason
 from .._leases.guards import unguarded
 from .._leases.hold import Duration
@@ -290,10 +289,10 @@ class Attempt:
         execution = Execution(job.claim, self._call, pack_result, pool.journal, self.journal_slot, layers, pool.threads)
         self._execution = execution
 
-        timer = None
+        timer, began = None, 0.0
         if self._timeout_s is not None:
-            times_away_before = times_group_away(job.claim.caller.endpoints)
-            timer = self._clock.call_later(self._timeout_s, functools.partial(self._on_timeout, times_away_before))
+            began = pool.elections.begin_attempt(job.queue)
+            timer = self._clock.call_later(self._timeout_s, self._on_timeout)
         execution.start(is_async=task.is_async)
         verdict = await execution.verdict
         self.verdict = verdict
@@ -315,6 +314,10 @@ class Attempt:
             # No attempt follows, so work in a thread may end by itself, and the process need not be replaced.
             await execution.ends_within(self._timeout_s or math.inf, self._clock)
         execution.guard.check = self._refuse_write
+        if verdict.state is State.OVERDUE and await self._has_met_outage(began):
+            job.claim.has_met_outage = True
+            # The process may end with its function, and the supervisor then reports the timeout.
+            pool.journal.note_outage(self.journal_slot)
         return await self._after_interruption(execution, verdict)
 
     def _result_packer(self, task: Task[Any, Any, Any]) -> PackResult | None:
@@ -401,20 +404,23 @@ class Attempt:
     def _job_for(self, task: Task[Any, Any, Any]) -> Job | SyncJob:
         return self.job if task.definition.awaits else SyncJob(self.job, self._pool.portal)
 
-    def _on_timeout(self, times_away_before: int) -> None:
+    def _on_timeout(self) -> None:
         assert self._execution and self._timeout_s is not None
-        claim = self.job.claim
-        # The function may have spent its time waiting for another group than the job's, which the renewals do not notice.
-        if times_group_away(claim.caller.endpoints) > times_away_before:
-            claim.has_met_outage = True
-        # The process may end with its function, and the supervisor then reports the timeout.
-        if claim.has_met_outage:
-            self._pool.journal.note_outage(self.journal_slot)
         text, frames = timeout_reason(self._timeout_s), list(self._execution.frames())
         verdict = Verdict(State.OVERDUE, with_frames(text, frames), traceback=traceback_at(text, frames))
         if self._execution.interrupt(verdict):
             # The outcome may be left to the supervisor, which knows only its reason.
             self._report_traceback(verdict)
+
+    async def _has_met_outage(self, began: float) -> bool:
+        """A function that has timed out may have spent its time waiting for the cluster, or for one of its groups."""
+        claim = self.job.claim
+        if claim.has_met_outage or self._pool.is_ending:
+            return claim.has_met_outage
+        # A function that goes on may slow this process down so much that a healthy cluster seems silent.
+        if not self.is_running and await claim.finds_outage():
+            return True
+        return await self._pool.elections.was_group_away(claim.queue, began)
 
     def _on_lost(self) -> None:
         # A thread goes on, and its guard stops its writes. After an interruption, the process would have to be replaced.

@@ -25,6 +25,7 @@ from ..jobs.reasons import cut
 from .attempt import Attempt, Report
 from .clock import Clock
 from .deaths import Deaths
+from .elections import Elections
 from .journal import Journal, State
 from .logs import log_event
 from .memory import resident_mb
@@ -72,6 +73,7 @@ class Pool:
 
         self.reporter = Reporter(t.caller, self.metrics, clock, permissions.may_store)
         self.reporting = Reporting(t.caller, self.consumer, "python")
+        self.elections = Elections(t.caller)
         self.threads = Threads()
         self.suspects = Suspects(self)
         self._stalls = Stalls("all slots have been busy for unusually long")
