@@ -109,7 +109,8 @@ impl CacheNode {
             Some(machine) => machine.memory().members().contains_key(&group.setup.node),
             None => !self.agent.is_released(),
         };
-        let can_leave = group.leader().is_some() && draining_us < timing.cache.lease_us;
+        // A leader tries for longer: the next home would serve no key at all until that lease has expired.
+        let can_leave = group.leads() || (group.leader().is_some() && draining_us < timing.cache.lease_us);
         let is_leaving = is_on_bus && can_leave && !bugs::has(Bug::HandsOverBeforeLeavingBus);
         (self.agent.is_drained() && !is_leaving) || draining_us >= timing.drain_us
     }

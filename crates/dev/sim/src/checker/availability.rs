@@ -47,7 +47,7 @@ impl Availability {
 
     pub(crate) fn check(&mut self, world: &World, consensus: &RaftChecker, outage: Outage) -> Check {
         let now_us = world.now_us();
-        self.check_readiness(world, consensus)?;
+        self.check_readiness(world)?;
         let Some(Begun { at_us, victim, elections }) = self.begun else { return Ok(()) };
         let victim_leads = world.nodes[victim].replicas.values().any(|replica| leader(replica).is_some());
         match outage {
@@ -62,10 +62,10 @@ impl Availability {
         }
     }
 
-    fn check_readiness(&mut self, world: &World, consensus: &RaftChecker) -> Check {
+    fn check_readiness(&mut self, world: &World) -> Check {
         let now_us = world.now_us();
         let commits = &mut self.commits;
-        let committed = (0..world.swarm.groups).map(|group| consensus.committed(GroupId(group)));
+        let committed = world.groups().map(|group| known_commit(world, group));
         commits.push_back((now_us, committed.collect()));
         if commits[0].0 + READY_LAG_US_MAX > now_us {
             return Ok(());
@@ -82,4 +82,11 @@ impl Availability {
         }
         Ok(())
     }
+}
+
+/// The highest commit index among a group's running replicas. A leader may crash before it announces a commit. No
+/// replica can know of that one until the next leader has committed an entry of its own.
+fn known_commit(world: &World, group: GroupId) -> Index {
+    let rafts = world.nodes.iter().filter_map(|node| node.replicas.get(&group)?.raft());
+    rafts.map(|raft| raft.commit()).max().unwrap_or(0)
 }

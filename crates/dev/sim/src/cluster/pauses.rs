@@ -35,25 +35,26 @@ impl Cluster {
             self.perform(node_index, group, effects)?;
         }
         if machine_paused_us.is_some() {
-            self.world.groups().try_for_each(|group| self.outlive_pause(node_index, group))?;
+            self.outlive_pause(node_index)?;
         }
         Ok(halt.arrived)
     }
 
     /// After a pause of the machine, readers find no line until the replica has dropped all of them, which comes before
     /// anything else that it does.
-    fn outlive_pause(&mut self, node_index: NodeIndex, group: GroupId) -> Check {
-        let node = &mut self.world.nodes[node_index];
-        if let Some(lines) = node.lines.get_mut(&group) {
-            lines.apply(LineChange::DropAll);
+    fn outlive_pause(&mut self, node_index: NodeIndex) -> Check {
+        // The server looks for a pause before each input. So no replica runs until all of them have the news, because
+        // one may pass a list of nodes to the others.
+        for group in self.world.groups() {
+            let node = &mut self.world.nodes[node_index];
+            if let Some(lines) = node.lines.get_mut(&group) {
+                lines.apply(LineChange::DropAll);
+            }
+            node.starved.entry(group).or_default().push_front(Input::Paused);
+            // Elapsed time stood still with the leader's clock.
+            self.checkers.services.managed.leader_changed(group, self.world.schedule.now_us());
         }
-        // Elapsed time stood still with the leader's clock.
-        self.checkers.services.managed.leader_changed(group, self.world.schedule.now_us());
-        if let Some(starved) = node.starved.get_mut(&group) {
-            starved.push_front(Input::Paused);
-            return self.end_starvation(node_index, group);
-        }
-        self.handle(node_index, group, Input::Paused)
+        self.world.groups().try_for_each(|group| self.end_starvation(node_index, group))
     }
 
     /// A replica's task gets CPU time again and handles everything that has arrived.

@@ -41,6 +41,9 @@ pub(crate) struct Supervisor {
     progress: Option<Progress>,
     /// The moves that have just ended, and when. The nodes' reports of their room may be from before.
     ended: Vec<(Move, u64)>,
+    /// The copies that arrive without a move, as on a replaced node, and when each was last seen to be missing. A
+    /// group's leader may report such a copy before its node has measured it.
+    arriving: BTreeMap<(GroupId, NodeId), u64>,
     overdue_moves: u32,
     /// See [`Obstacles::failures`].
     failures: BTreeMap<GroupId, u32>,
@@ -148,6 +151,7 @@ impl Supervisor {
 
     /// The table that should follow `current`, if it has to change.
     pub(crate) fn decide(&mut self, facts: Facts<'_>, current: &Table) -> Option<Table> {
+        self.update_arriving(facts, current);
         if self.awaits_first_reports(facts, current) {
             return None;
         }
@@ -175,13 +179,29 @@ impl Supervisor {
             table.voters = planner.voters();
         }
         // Reservations may count a copy twice, which must not be reported as a lack of room.
-        let is_at_rest = table.moving.is_none() && self.ended.is_empty();
+        let has_new_copy = self.arriving.values().any(|missing_us| *missing_us < facts.now_us);
+        let is_at_rest = table.moving.is_none() && self.ended.is_empty() && !has_new_copy;
         table.needs_room = self.planner(facts, &table, self.as_reported(facts, &table)).groups_without_room(is_at_rest);
         update_learners(facts.roster, self.obstacles(facts, &table), &mut table);
         self.count_copies(facts, &mut table);
         self.note_departures(facts, &mut table);
         table.is_outdated = false;
         (table != *current).then_some(table)
+    }
+
+    /// Updates [`Self::arriving`].
+    fn update_arriving(&mut self, Facts { now_us, roster, .. }: Facts<'_>, table: &Table) {
+        self.arriving.retain(|_, missing_us| now_us < *missing_us + AWAY_US);
+        for group in (0..table.voters.len() as u32).map(GroupId) {
+            let Some(members) = self.members(now_us, group) else { continue };
+            let mut missing = table.nodes_of(group, true);
+            missing.retain(|node| {
+                let is_moved = table.moving.is_some_and(|moving| (moving.group, moving.to) == (group, *node));
+                let lacks_copy = |id: ReplicaId| !members.voters.contains(&id) && !members.caught_up.contains(&id);
+                !is_moved && roster.replica(*node).is_some_and(lacks_copy)
+            });
+            self.arriving.extend(missing.into_iter().map(|node| ((group, node), now_us)));
+        }
     }
 
     /// Whether a node has not had the time to report yet, because it or this leader is new.
@@ -404,6 +424,7 @@ impl Supervisor {
     /// The obstacles, with room set aside for the copies that the nodes' reports may not include yet.
     fn obstacles(&self, facts: Facts<'_>, table: &Table) -> Obstacles {
         let mut obstacles = self.as_reported(facts, table);
+        obstacles.housed.retain(|copy| !self.arriving.contains_key(copy));
         for (Move { group, from, to, .. }, _) in &self.ended {
             obstacles.housed.remove(&(*group, *to));
             // A node that is short refuses writes, so it loses no time.

@@ -465,6 +465,20 @@ fn a_replacement_is_attempted_whatever_the_sizes_say_and_needs_a_known_name() {
 }
 
 #[test]
+fn a_copy_that_arrives_without_a_move_keeps_its_room_until_its_node_has_measured_it() {
+    let mut world = World { trouble: |it| it.size.disk_bytes = 90, slow: vec![node(1)], ..World::new(4, 2, false) };
+    // Like a replaced node, node1 gets group 0 without a move. Only it could take group 1 from node4.
+    world.voters[0].retain(|voter| *voter != node(1));
+    world.reshape(removal(4));
+    world.run(2);
+    world.slow.clear();
+    world.run(2);
+    assert_eq!((world.held_by(1), world.moves.len()), (1, 0), "its report of an empty disk may be old");
+    world.run(3);
+    assert_eq!(world.held_by(1), 2, "the copy has turned out to be small");
+}
+
+#[test]
 fn a_full_node_sheds_a_group_only_to_a_node_on_which_that_can_grow() {
     let mut world = World { spare: [(node(3), 9), (node(4), 40)].into(), ..World::new(4, 1, false) };
     world.run(100);
