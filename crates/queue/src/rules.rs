@@ -58,6 +58,8 @@ pub struct Rules {
     // Rates and quotas.
     /// The ids that a client makes up for its retries are forgotten early: see `store::dedup_stream`.
     pub(crate) forgets_ended_sends: bool,
+    /// Deduplication ids share the records of their buckets. Otherwise each has its own.
+    pub(crate) packs_dedup_ids: bool,
     /// A delivery that is given back unseen does not use up the rate.
     pub(crate) refunds_rate: bool,
     /// A key or tenant waits while its sender has no quota for one more rate limiter.
@@ -215,6 +217,7 @@ impl Rules {
             picks_all_declined: from_level_7,
             adoption_has_no_gap: from_level_7,
             closes_next_id: from_level_7,
+            packs_dedup_ids: from_level_7,
             settings_keep_holds: from_level_7,
         }
     }

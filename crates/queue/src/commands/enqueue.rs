@@ -114,7 +114,7 @@ fn store_options(store: &mut Store, at: At, slot: Slot, id: Index, options: &Mes
             dedup_ms => Deadline { clock: Clock::Log, ms: at.log_ms.saturating_add(dedup_ms.max(window_ms).into()) },
         };
         let remembered = Remembered::new(&queue.name, options.dedup_id, until, store.ledger.identity());
-        store.dedup.remember(&mut store.ledger, id, remembered);
+        store.dedup.remember(&mut store.ledger, &store.rules, id, remembered);
         if store.rules.forgets_ended_sends {
             store.dedup.forget_ended(&mut store.ledger, &queue.name, options.dedup_id);
         }

@@ -26,7 +26,7 @@ const KEPT_MAX: usize = 100_000;
 pub(crate) fn keep_through_upgrade(store: &mut Store, at: At) {
     let until = Deadline { clock: Clock::Log, ms: at.log_ms.saturating_add(KEPT_MS) };
     let ends_sooner = |end: Deadline| end.ms.saturating_sub(store.time.read(end.clock, at.into())) < KEPT_MS;
-    let copies = store.dedup.newest_first().filter(|(_, id, end)| is_of_copy(id) && ends_sooner(*end));
+    let copies = store.dedup.unpacked_newest_first().filter(|(_, id, end)| is_of_copy(id) && ends_sooner(*end));
     for message in Vec::from_iter(copies.map(|(message, ..)| message).take(KEPT_MAX)) {
         store.dedup.set_deadline(message, until);
     }

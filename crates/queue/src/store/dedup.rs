@@ -12,16 +12,20 @@
 //!   not known yet.
 
 use std::collections::BTreeMap;
+use std::ops::Bound::{Excluded, Included};
+use std::sync::Arc;
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 use trine_primitives::ids::Index;
 use trine_primitives::ledger::{Fill, Identity, Ledger, Table};
 use trine_primitives::record::{self, BadRecord, Change};
 use trine_protocol::{Error, ErrorCode};
 
 use super::dedup_stream::StreamId;
+use super::packed::Packed;
 use super::stored::{self, Kind};
 use super::tracked::Tracked;
+use crate::Rules;
 use crate::time::{Clock, Deadline, Time, TimerSet};
 
 /// Remembered ids of one group; a message with one more gets `Overloaded`. Each takes about 380 bytes.
@@ -32,38 +36,55 @@ pub const DEDUP_IDS_MAX: usize = 1_000_000;
 const FORGETS_PER_ID: usize = 8;
 
 /// One remembered id.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[serde(from = "StoredId")]
 pub(crate) struct Remembered {
-    queue: String,
-    id: String,
-    /// When it is forgotten: elapsed time, or log time if `by_log` is set.
-    until_ms: u64,
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    by_log: bool,
-    /// Who pays for it. See [`Remembered::encode`].
-    #[serde(default, skip_serializing)]
+    queue: Arc<str>,
+    id: Arc<str>,
+    /// When it is forgotten.
+    until: Deadline,
+    /// Who pays for it.
     identity: Identity,
 }
 
-impl Remembered {
-    pub(crate) fn new(queue: &str, id: &str, until: Deadline, identity: Identity) -> Self {
-        let by_log = until.clock == Clock::Log;
-        Self { queue: queue.to_owned(), id: id.to_owned(), until_ms: until.ms, by_log, identity }
-    }
+/// A [`Remembered`] in a record.
+#[derive(Deserialize)]
+struct StoredId {
+    queue: String,
+    id: String,
+    /// Elapsed time, or log time if `by_log` is set.
+    until_ms: u64,
+    #[serde(default)]
+    by_log: bool,
+    #[serde(default)]
+    identity: Identity,
+}
 
-    /// When it is forgotten.
-    fn deadline(&self) -> Deadline {
-        Deadline { clock: if self.by_log { Clock::Log } else { Clock::Elapsed }, ms: self.until_ms }
+impl From<StoredId> for Remembered {
+    fn from(StoredId { queue, id, until_ms, by_log, identity }: StoredId) -> Self {
+        let until = Deadline { clock: if by_log { Clock::Log } else { Clock::Elapsed }, ms: until_ms };
+        Self { queue: queue.into(), id: id.into(), until, identity }
     }
+}
 
-    /// A record knows its fields by their positions, so `by_log` cannot be left out if `identity` follows.
-    fn encode(&self) -> Vec<u8> {
-        let Self { queue, id, until_ms, by_log, identity } = self;
-        if identity.is_nobody() {
-            record::encode(self)
+/// Writes a [`StoredId`], without the last fields while they have their defaults.
+impl Serialize for Remembered {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let (queue, id, until_ms) = (&*self.queue, &*self.id, self.until.ms);
+        let by_log = self.until.clock == Clock::Log;
+        if !self.identity.is_nobody() {
+            (queue, id, until_ms, by_log, &self.identity).serialize(serializer)
+        } else if by_log {
+            (queue, id, until_ms, by_log).serialize(serializer)
         } else {
-            record::encode(&(queue, id, until_ms, by_log, identity))
+            (queue, id, until_ms).serialize(serializer)
         }
+    }
+}
+
+impl Remembered {
+    pub(crate) fn new(queue: &Arc<str>, id: &str, until: Deadline, identity: Identity) -> Self {
+        Self { queue: Arc::clone(queue), id: id.into(), until, identity }
     }
 }
 
@@ -71,8 +92,11 @@ impl Remembered {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Dedup {
     /// By the first message with the id.
-    by_message: Tracked<Index, Remembered>,
-    by_name: BTreeMap<(String, String), Index>,
+    packed: Packed<Remembered>,
+    /// The same for those that were sent below feature level 7.
+    unpacked: Tracked<Index, Remembered>,
+    /// The first message of each id, by queue. No queue is here without ids.
+    by_name: BTreeMap<Arc<str>, BTreeMap<Arc<str>, Index>>,
     /// When each id is forgotten.
     expiries: TimerSet,
 }
@@ -80,14 +104,14 @@ pub(crate) struct Dedup {
 impl Dedup {
     /// The first message with this id in this queue.
     pub(crate) fn find(&self, queue: &str, id: &str) -> Option<Index> {
-        if id.is_empty() || self.by_name.is_empty() {
+        if id.is_empty() {
             return None;
         }
-        self.by_name.get(&(queue.to_owned(), id.to_owned())).copied()
+        self.by_name.get(queue)?.get(id).copied()
     }
 
     pub(crate) fn fill(&self) -> Fill {
-        Table::DedupIds.at(self.by_message.len(), DEDUP_IDS_MAX)
+        Table::DedupIds.at(self.len(), DEDUP_IDS_MAX)
     }
 
     pub(crate) fn check_room(&self, ledger: &Ledger, ids: usize) -> Result<(), Error> {
@@ -133,31 +157,39 @@ impl Dedup {
 
     /// The ids of a stream below a number, with their messages.
     fn of_stream(&self, queue: &str, stream: &str, below: &str) -> impl DoubleEndedIterator<Item = (&str, Index)> {
-        let range = (queue.to_owned(), stream.to_owned())..(queue.to_owned(), format!("{stream}{below}"));
-        self.by_name.range(range).map(|((_, id), message)| (id.as_str(), *message))
+        let end = format!("{stream}{below}");
+        let ids = self.by_name.get(queue).map(|ids| ids.range::<str, _>((Included(stream), Excluded(end.as_str()))));
+        ids.into_iter().flatten().map(|(id, message)| (&**id, *message))
     }
 
-    pub(crate) fn remember(&mut self, ledger: &mut Ledger, message: Index, remembered: Remembered) {
-        self.index(ledger, message, &remembered);
-        self.by_message.insert(message, remembered);
+    pub(crate) fn remember(&mut self, ledger: &mut Ledger, rules: &Rules, message: Index, mut remembered: Remembered) {
+        self.index(ledger, message, &mut remembered);
+        if rules.packs_dedup_ids {
+            self.packed.insert(message, remembered);
+        } else {
+            self.unpacked.insert(message, remembered);
+        }
     }
 
-    fn index(&mut self, ledger: &mut Ledger, message: Index, remembered: &Remembered) {
+    /// Adds an id to the indexes, and lets it share the name of its queue. Returns false if it was there before.
+    fn index(&mut self, ledger: &mut Ledger, message: Index, remembered: &mut Remembered) -> bool {
         ledger.add(Table::DedupIds, &remembered.identity, 1);
-        self.by_name.insert((remembered.queue.clone(), remembered.id.clone()), message);
-        self.expiries.insert(remembered.deadline(), message);
+        self.expiries.insert(remembered.until, message);
+        let of_queue = self.by_name.entry(Arc::clone(&remembered.queue));
+        remembered.queue = Arc::clone(of_queue.key());
+        of_queue.or_default().insert(Arc::clone(&remembered.id), message).is_none()
     }
 
-    /// All ids with their first messages and their deadlines.
-    pub(crate) fn newest_first(&self) -> impl Iterator<Item = (Index, &str, Deadline)> {
-        self.by_message.iter().rev().map(|(message, known)| (*message, known.id.as_str(), known.deadline()))
+    /// The ids from below feature level 7, with their first messages and their deadlines.
+    pub(crate) fn unpacked_newest_first(&self) -> impl Iterator<Item = (Index, &str, Deadline)> {
+        self.unpacked.iter().rev().map(|(message, known)| (*message, &*known.id, known.until))
     }
 
-    /// Changes when the id of a message is forgotten.
+    /// Changes when one of those is forgotten.
     pub(crate) fn set_deadline(&mut self, message: Index, until: Deadline) {
-        let remembered = self.by_message.get_mut(&message).expect("the id is remembered");
-        self.expiries.remove(remembered.deadline(), message);
-        (remembered.until_ms, remembered.by_log) = (until.ms, until.clock == Clock::Log);
+        let remembered = self.unpacked.get_mut(&message).expect("the id is remembered");
+        self.expiries.remove(remembered.until, message);
+        remembered.until = until;
         self.expiries.insert(until, message);
     }
 
@@ -174,7 +206,7 @@ impl Dedup {
 
     /// Forgets up to `count_max` ids of a queue. Returns whether more may be left.
     pub(crate) fn forget_queue(&mut self, ledger: &mut Ledger, queue: &str, count_max: usize) -> bool {
-        let ids = self.by_name.range((queue.to_owned(), String::new())..).take_while(|((name, _), _)| name == queue);
+        let ids = self.by_name.get(queue).into_iter().flatten();
         let messages: Vec<Index> = ids.map(|(_, message)| *message).take(count_max).collect();
         for message in &messages {
             self.remove(ledger, *message);
@@ -183,10 +215,15 @@ impl Dedup {
     }
 
     fn remove(&mut self, ledger: &mut Ledger, message: Index) {
-        let remembered = self.by_message.remove(&message).expect("the id is remembered");
-        self.expiries.remove(remembered.deadline(), message);
-        ledger.remove(Table::DedupIds, &remembered.identity, 1);
-        self.by_name.remove(&(remembered.queue, remembered.id));
+        let remembered = self.unpacked.remove(&message).or_else(|| self.packed.remove(message));
+        let Remembered { queue, id, until, identity } = remembered.expect("the id is remembered");
+        self.expiries.remove(until, message);
+        ledger.remove(Table::DedupIds, &identity, 1);
+        let of_queue = self.by_name.get_mut(&queue).expect("the id is indexed");
+        of_queue.remove(&id);
+        if of_queue.is_empty() {
+            self.by_name.remove(&queue);
+        }
     }
 
     /// When the next id is forgotten by this clock.
@@ -195,42 +232,63 @@ impl Dedup {
     }
 
     pub(crate) fn len(&self) -> usize {
-        self.by_message.len()
+        self.packed.rows().len() + self.unpacked.len()
     }
 
     pub(crate) fn take_changes(&mut self) -> Vec<Change> {
-        self.by_message.take_changes(|message| stored::message_key(Kind::Dedup, *message), Remembered::encode)
+        let mut changes = self.unpacked.take_changes(unpacked_key, record::encode);
+        changes.extend(self.packed.take_changes(Kind::DedupBucket));
+        changes
     }
 
     pub(crate) fn records(&self) -> Vec<(Vec<u8>, Vec<u8>)> {
-        self.by_message.records(|message| stored::message_key(Kind::Dedup, *message), Remembered::encode)
+        let mut records = self.unpacked.records(unpacked_key, record::encode);
+        records.extend(self.packed.records(Kind::DedupBucket));
+        records
     }
 
-    pub(crate) fn restore(
+    pub(crate) fn restore_unpacked(&mut self, ledger: &mut Ledger, key: &[u8], value: &[u8]) -> Result<(), BadRecord> {
+        let message = stored::message_id(key)?;
+        let remembered = self.index_restored(ledger, key, message, record::decode(key, value)?)?;
+        self.unpacked.restore(message, remembered);
+        Ok(())
+    }
+
+    pub(crate) fn restore_bucket(&mut self, ledger: &mut Ledger, key: &[u8], value: &[u8]) -> Result<(), BadRecord> {
+        for (message, remembered) in Packed::decode(key, value)? {
+            let remembered = self.index_restored(ledger, key, message, remembered)?;
+            self.packed.restore(message, remembered);
+        }
+        Ok(())
+    }
+
+    fn index_restored(
         &mut self,
         ledger: &mut Ledger,
         key: &[u8],
         message: Index,
-        remembered: Remembered,
-    ) -> Result<(), BadRecord> {
-        if self.by_name.contains_key(&(remembered.queue.clone(), remembered.id.clone())) {
+        mut remembered: Remembered,
+    ) -> Result<Remembered, BadRecord> {
+        let has_an_id = self.unpacked.contains_key(&message) || self.packed.rows().contains_key(&message);
+        if has_an_id || !self.index(ledger, message, &mut remembered) {
             return Err(BadRecord { key: key.to_vec(), why: format!("id '{}' is there twice", remembered.id) });
         }
-        self.index(ledger, message, &remembered);
-        self.by_message.restore(message, remembered);
-        Ok(())
+        Ok(remembered)
     }
 
     pub(crate) fn check_invariants(&self) {
-        assert_eq!(self.by_name.len(), self.by_message.len(), "ids by name and by message");
-        assert_eq!(self.expiries.len(), self.by_message.len(), "ids that are forgotten some time");
-        for (message, remembered) in self.by_message.iter() {
-            let Remembered { queue, id, .. } = remembered;
-            assert_eq!(self.by_name.get(&(queue.clone(), id.clone())), Some(message), "id {id} of queue {queue}");
-            let expires = self.expiries.contains(remembered.deadline(), *message);
-            assert!(expires, "id {id} of queue {queue} is remembered for ever");
+        assert!(self.by_name.values().all(|ids| !ids.is_empty()), "a queue is indexed without ids");
+        assert_eq!(self.by_name.values().map(BTreeMap::len).sum::<usize>(), self.len(), "ids by name and by message");
+        assert_eq!(self.expiries.len(), self.len(), "ids that are forgotten some time");
+        for (message, Remembered { queue, id, until, .. }) in self.unpacked.iter().chain(self.packed.rows()) {
+            assert_eq!(self.find(queue, id), Some(*message), "id {id} of queue {queue}");
+            assert!(self.expiries.contains(*until, *message), "id {id} of queue {queue} is remembered for ever");
         }
     }
+}
+
+fn unpacked_key(message: &Index) -> Vec<u8> {
+    stored::message_key(Kind::Dedup, *message)
 }
 
 #[cfg(test)]
@@ -241,23 +299,48 @@ mod tests {
     #[test]
     fn an_id_that_is_forgotten_makes_room_for_another() {
         let (mut dedup, mut ledger) = (Dedup::default(), Ledger::default());
-        let remembered = Remembered {
-            queue: String::new(),
-            id: String::new(),
-            until_ms: 5,
-            by_log: false,
-            identity: Identity::default(),
-        };
-        dedup.remember(&mut ledger, 0, remembered.clone());
+        let remembered =
+            Remembered::new(&"q".into(), "a", Deadline { clock: Clock::Elapsed, ms: 5 }, Identity::default());
+        dedup.remember(&mut ledger, &Rules::default(), 0, remembered.clone());
         // The others only take room, so they need no index.
         for message in 1..DEDUP_IDS_MAX as u64 {
-            dedup.by_message.restore(message, remembered.clone());
+            dedup.packed.restore(message, remembered.clone());
         }
         assert_eq!(dedup.check_room(&ledger, 1).unwrap_err().code, ErrorCode::Overloaded);
         assert_eq!(dedup.check_room(&ledger, 0), Ok(()), "a message without an id needs no room");
         let time = Time { now: Instants { log_ms: 0, elapsed_ms: 5 }, ..Time::default() };
         dedup.expire(&mut ledger, &time, 1);
         assert_eq!(dedup.check_room(&ledger, 1), Ok(()));
+    }
+
+    #[test]
+    fn ids_of_both_formats_are_restored_and_forgotten_together() {
+        let (mut dedup, mut ledger) = (Dedup::default(), Ledger::default());
+        for (message, level, clock) in
+            [(1, 6, Clock::Elapsed), (2, 6, Clock::Log), (3, 7, Clock::Elapsed), (4, 7, Clock::Log)]
+        {
+            let remembered =
+                Remembered::new(&"q".into(), &format!("id-{message}"), Deadline { clock, ms: 5 }, Identity::default());
+            dedup.remember(&mut ledger, &Rules::at(level), message, remembered);
+        }
+        let records = dedup.records();
+        let [first, second, bucket] = records.as_slice() else { panic!("{records:?}") };
+        assert_eq!(first.1, record::encode(&("q", "id-1", 5)));
+        assert_eq!(second.1, record::encode(&("q", "id-2", 5, true)));
+
+        let (mut restored, mut ledger) = (Dedup::default(), Ledger::default());
+        restored.restore_bucket(&mut ledger, &bucket.0, &bucket.1).unwrap();
+        [first, second]
+            .into_iter()
+            .for_each(|(key, value)| restored.restore_unpacked(&mut ledger, key, value).unwrap());
+        restored.check_invariants();
+        assert_eq!(restored.records(), records);
+        assert!(restored.clone().restore_bucket(&mut ledger.clone(), &bucket.0, &bucket.1).is_err());
+
+        assert!(!restored.forget_queue(&mut ledger, "q", 5));
+        let removed = restored.take_changes().into_iter().filter(|change| change.value.is_none());
+        assert_eq!(removed.count(), 3);
+        restored.check_invariants();
     }
 
     #[test]
@@ -276,7 +359,8 @@ mod tests {
         let until = Deadline { clock: Clock::Elapsed, ms: 300_000 };
         let mut send = |dedup: &mut Dedup, number: u64, floor: u64| {
             let id = format!("trine:seq:00000000000000aa:{number:012x}:{floor:012x}:00000000");
-            dedup.remember(&mut ledger, number, Remembered::new("q", &id, until, Identity::default()));
+            let remembered = Remembered::new(&"q".into(), &id, until, Identity::default());
+            dedup.remember(&mut ledger, &Rules::default(), number, remembered);
             dedup.forget_ended(&mut ledger, "q", &id);
         };
         // One slow send holds the floor back for a thousand others.

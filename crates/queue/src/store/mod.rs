@@ -41,6 +41,7 @@ pub(crate) mod keys;
 pub(crate) mod lanes;
 pub(crate) mod losses;
 mod messages;
+mod packed;
 pub(crate) mod partitions;
 pub(crate) mod payers;
 pub(crate) mod peek;

@@ -13,20 +13,12 @@ use trine_protocol::queue::Suspicion;
 use super::Store;
 use super::bitmap::{bit_of, bucket_of, ids_of};
 use super::declarations::Declaration;
+use super::packed::DirtyBucket;
 use super::positions::Position;
 use super::queues::Features;
 use super::side_table::Records;
 use super::stored::{self, ID_MAX, Kind, StoredBucket, StoredMessage};
 use super::table::{Digest, Message, Slot};
-
-/// A bucket that has changed since its record was written.
-#[derive(Clone, Copy, Debug)]
-struct DirtyBucket {
-    /// The ids in the record, as bits.
-    stored: u64,
-    /// The ids that commands changed since, as bits.
-    touched: u64,
-}
 
 /// The buckets that have changed since the last [`Store::take_changes`].
 #[derive(Clone, Debug, Default)]
@@ -85,9 +77,7 @@ impl Store {
         let mut changes = Vec::new();
         for (Reverse(bucket), dirty) in dirty_buckets.into_iter().rev() {
             let live = self.messages.live_bits(bucket);
-            // Messages that came and went since the last checkpoint do not change the record.
-            let has_changed = dirty.touched & (dirty.stored | live) != 0;
-            if has_changed {
+            if dirty.has_changed(live) {
                 let value = (live != 0).then(|| self.encode_bucket(bucket));
                 changes.push(Change { key: stored::bucket_key(bucket), value });
             }
@@ -188,10 +178,8 @@ impl Store {
     pub(crate) fn restore(&mut self, kind: Kind, key: &[u8], value: &[u8]) -> Result<(), BadRecord> {
         let is_new = match kind {
             Kind::Bucket => return self.restore_bucket(key, value),
-            Kind::Dedup => {
-                let remembered = record::decode(key, value)?;
-                return self.dedup.restore(&mut self.ledger, key, stored::message_id(key)?, remembered);
-            }
+            Kind::Dedup => return self.dedup.restore_unpacked(&mut self.ledger, key, value),
+            Kind::DedupBucket => return self.dedup.restore_bucket(&mut self.ledger, key, value),
             Kind::Attributes => {
                 let attributes = record::decode(key, value)?;
                 self.attributes.restore(stored::message_id(key)?, attributes)

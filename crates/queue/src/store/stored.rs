@@ -21,6 +21,7 @@
 //! 'q' 'a'  id, u64 big-endian                                 options and history of a message
 //! 'q' 'b'  id, u64 big-endian                                 the position of a message that moved to the back, from level 4
 //! 'q' 'd'  id, u64 big-endian                                 the deduplication id of a message, and when it is forgotten
+//! 'q' 'e'  bucket, u64 big-endian                             the same for a bucket, as [ [offset, id], ... ], from level 7
 //! 'q' 'f'  length of the name, u16 big-endian, name, tenant   the pass of a tenant in a queue with a fair share
 //! 'q' 'i'  name                                               the identity that pays for a queue, from feature level 3
 //! 'q' 'n'                                                     by how much ids are ahead of log indexes, from feature level 3
@@ -67,8 +68,10 @@ pub(crate) enum Kind {
     Attributes = b'a',
     /// The position of a message that was moved to the back of its queue.
     Position = b'b',
-    /// A deduplication id.
+    /// A deduplication id that was sent below feature level 7.
     Dedup = b'd',
+    /// The deduplication ids of a bucket of messages.
+    DedupBucket = b'e',
     /// The pass of a tenant.
     Pass = b'f',
     /// The identity that pays for a queue.
@@ -98,7 +101,7 @@ pub(crate) fn kind_of(key: &[u8]) -> Result<Kind, BadRecord> {
         _ => return Ok(Kind::Bucket),
     };
     use Kind::*;
-    let all = [Bucket, Attributes, Position, Dedup, Pass, Payer, IdOffset, Queue, Mark, Turn, Job];
+    let all = [Bucket, Attributes, Position, Dedup, DedupBucket, Pass, Payer, IdOffset, Queue, Mark, Turn, Job];
     let known = all.into_iter().find(|kind| kind.letter() == letter);
     known.ok_or_else(|| BadRecord { key: key.to_vec(), why: format!("no record of a queue begins with {letter}") })
 }
@@ -108,12 +111,12 @@ pub(crate) fn check_is_new(key: &[u8], is_new: bool) -> Result<(), BadRecord> {
     if is_new { Ok(()) } else { Err(BadRecord::new(key, "the record is there twice")) }
 }
 
-/// Whether a record remembers a deduplication id.
+/// Whether a record remembers deduplication ids.
 pub fn is_dedup(key: &[u8]) -> bool {
-    matches!(kind_of(key), Ok(Kind::Dedup))
+    matches!(kind_of(key), Ok(Kind::Dedup | Kind::DedupBucket))
 }
 
-/// The key of a record that belongs to one message.
+/// The key of a record that belongs to one message, or to one bucket of them.
 pub(crate) fn message_key(kind: Kind, id: Index) -> Vec<u8> {
     [&[record::prefix::QUEUE, kind.letter()], id.to_be_bytes().as_slice()].concat()
 }

@@ -218,6 +218,7 @@ fn name_of(key: &[u8]) -> String {
         Kind::Bucket => format!("bucket {}", u64::from_be_bytes(key[1..].try_into().unwrap())),
         Kind::Attributes => format!("attributes of {}", stored::message_id(key).unwrap()),
         Kind::Dedup => format!("id of {}", stored::message_id(key).unwrap()),
+        Kind::DedupBucket => format!("ids of bucket {}", u64::from_be_bytes(key[2..].try_into().unwrap())),
         Kind::Pass => {
             let (queue, tenant) = stored::pass_entry(key).unwrap();
             format!("pass of '{tenant}' in {queue}")
