@@ -7,6 +7,9 @@ use crate::queue::{LockStep, Publish, QueueReceipt, SendJob, SubmitFenced};
 use crate::spec::{Sends, Spec};
 use crate::{Command, Request};
 
+/// Bytes that a request in flight takes in a node beside its frame: its bookkeeping, and a short answer.
+pub const REQUEST_BYTES: usize = 2 * 1024;
+
 /// The kinds of request that wait for their turn on a busy node. Each has a window of its own, so that consumers do not
 /// wait behind senders, nor senders behind cache writes that wait for a dead node's lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -42,6 +45,29 @@ impl NewWork {
             _ => false,
         };
         is_new_take.then_some(Self::Take)
+    }
+}
+
+/// The new work of one connection keeps its order if it has the same subject. So a flood to one queue does not delay the
+/// same program's sends to another, nor does a flood of writes delay a job's own.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Subject<'a> {
+    /// Sends to this queue.
+    Queue(&'a str),
+    /// Other work that has [`required_tokens`].
+    Fenced,
+    /// The rest.
+    Unfenced,
+}
+
+impl<'a> Subject<'a> {
+    /// `is_fenced` says that the request has [`required_tokens`].
+    pub fn of(request: &'a Request, is_fenced: bool) -> Self {
+        match request.sends() {
+            Sends::Only(queue) => Self::Queue(queue),
+            Sends::WithOtherSteps | Sends::Nothing if is_fenced => Self::Fenced,
+            Sends::WithOtherSteps | Sends::Nothing => Self::Unfenced,
+        }
     }
 }
 

@@ -147,7 +147,7 @@ class Window(unittest.TestCase):
             return count
 
         self.assertEqual([held(100, 0) for _ in range(6)], [64, 128, 256, 512, 1024, 1024])
-        self.assertEqual([held(100, SLOW_S) for _ in range(3)], [1024, 512, 256])
+        self.assertEqual([held(100, SLOW_S) for _ in range(9)], [1024, 512, 256, 128, 64, 32, 16, 8, 8])
         self.assertEqual(held(100 + 2 * STALE_AFTER_S, 0), 64)
 
 

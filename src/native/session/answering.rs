@@ -21,8 +21,12 @@ impl<G: Gateway, S: AsyncRead + AsyncWrite + Unpin> ClientTask<G, S> {
         let mut next = Some(first);
         while let Some(answer) = next {
             self.in_flight_bytes -= answer.request_bytes;
-            self.waiting -= usize::from(answer.waited);
-            self.waiting_bytes -= if answer.waited { answer.request_bytes } else { 0 };
+            if answer.waited {
+                self.waiting -= 1;
+                self.waiting_bytes -= answer.request_bytes;
+            } else if answer.request_bytes == self.largest_bytes {
+                self.largest_bytes = 0;
+            }
             self.put_if_taken(answer)?;
             next = self.in_flight.next().now_or_never().flatten();
         }

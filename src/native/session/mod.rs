@@ -179,6 +179,8 @@ struct ClientTask<G, S> {
     waiting: usize,
     /// Their part of `in_flight_bytes`.
     waiting_bytes: usize,
+    /// The bytes of the largest of the others since that one was last answered.
+    largest_bytes: usize,
     /// [`CallOptions::connection`].
     number: u64,
     /// Pushes about the client's copies, once it has asked for copies.
@@ -220,6 +222,7 @@ impl<G: Gateway, S: AsyncRead + AsyncWrite + Unpin> ClientTask<G, S> {
             in_flight_bytes: 0,
             waiting: 0,
             waiting_bytes: 0,
+            largest_bytes: 0,
             number: trine_gateway::new_connection(),
             pushes: None,
             fills: Fills::default(),
@@ -371,8 +374,10 @@ impl<G: Gateway, S: AsyncRead + AsyncWrite + Unpin> ClientTask<G, S> {
         }
     }
 
+    /// A client that keeps to its allowance can still send one request that is larger. Its next frame may be a renewal,
+    /// so the largest request does not count.
     fn exceeds_allowance(&self) -> bool {
-        let busy_bytes = self.in_flight_bytes - self.waiting_bytes;
+        let busy_bytes = self.in_flight_bytes - self.waiting_bytes - self.largest_bytes;
         busy_bytes >= ALLOWANCE_BYTES_MIN && busy_bytes >= self.connection.allowance()
     }
 
@@ -522,8 +527,12 @@ impl<G: Gateway, S: AsyncRead + AsyncWrite + Unpin> ClientTask<G, S> {
             None => {
                 self.pauses = 0;
                 self.in_flight_bytes += request_bytes;
-                self.waiting += usize::from(waited);
-                self.waiting_bytes += if waited { request_bytes } else { 0 };
+                if waited {
+                    self.waiting += 1;
+                    self.waiting_bytes += request_bytes;
+                } else {
+                    self.largest_bytes = self.largest_bytes.max(request_bytes);
+                }
                 self.in_flight.push(answer);
             }
         }

@@ -241,6 +241,16 @@ async fn requests_of_all_connections_share_one_memory() {
 }
 
 #[tokio::test]
+async fn a_request_behind_one_large_send_is_read_although_memory_is_short() {
+    let bench = Bench::start_within(200_000).await;
+    let mut client = bench.client().await;
+    client.put(1, enqueue("a".repeat(80_000)));
+    client.put(2, get("now1"));
+    client.flush().await;
+    assert_eq!(answer(&mut client).await, (2, None));
+}
+
+#[tokio::test]
 async fn short_items_count_with_their_memory_and_a_long_name_reaches_no_gateway() {
     let bench = Bench::start_within(100_000).await;
     let mut client = bench.client().await;

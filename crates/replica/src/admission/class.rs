@@ -2,8 +2,8 @@
 
 use trine_primitives::bugs::{self, Bug};
 use trine_protocol::Request;
+use trine_protocol::new_work::Subject;
 use trine_protocol::queue::Publish;
-use trine_protocol::spec::Sends;
 use xxhash_rust::xxh3::xxh3_64;
 
 /// What a request costs beside its payload, so that one limit in bytes bounds the number of requests too.
@@ -22,12 +22,12 @@ pub(super) fn cost(request: &Request) -> u64 {
     REQUEST_COST + request.effect().payload_bytes as u64 + items as u64 * ITEM_COST
 }
 
-/// Tells the lines of one connection and kind apart. Only the sends to one queue have to keep their order, so a flood
-/// to one queue does not delay the same program's sends to another. Nor does a flood of writes delay a job's own.
+/// Tells the lines of one connection and kind apart.
 pub(super) fn subject(request: &Request, is_fenced: bool) -> u64 {
-    match request.sends() {
+    match Subject::of(request, is_fenced) {
         _ if bugs::has(Bug::RenewalsWaitTheirTurn) => 0,
-        Sends::Only(queue) => xxh3_64(queue.as_bytes()),
-        Sends::WithOtherSteps | Sends::Nothing => is_fenced.into(),
+        Subject::Queue(queue) => xxh3_64(queue.as_bytes()),
+        Subject::Fenced => 1,
+        Subject::Unfenced => 0,
     }
 }

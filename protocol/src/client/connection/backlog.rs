@@ -17,14 +17,10 @@ use tokio::time::Instant;
 use crate::client::required_tokens::RequiredTokens;
 use crate::command::Request;
 use crate::handshake::offers::FullHeader;
-use crate::new_work::{NewWork, required_tokens};
-use crate::spec::Sends;
+use crate::new_work::{NewWork, REQUEST_BYTES, Subject, required_tokens};
 
 use super::in_flight::{Outcome, Permits};
 use super::send_window::SendWindow;
-
-/// What a request costs beside its payload, here and in the node. So sends take at most half of a connection's slots.
-const REQUEST_BYTES: usize = 2 * 1024;
 
 /// What a request costs. None for one that never joins the backlog for its own sake.
 pub(super) fn cost_of(request: &Request) -> Option<usize> {
@@ -54,12 +50,8 @@ struct Held {
 }
 
 impl Held {
-    /// Requests with the same subject keep their order.
-    fn subject(&self) -> (Option<&str>, bool) {
-        match self.request.sends() {
-            Sends::Only(queue) => (Some(queue), false),
-            Sends::WithOtherSteps | Sends::Nothing => (None, !self.tokens.is_empty()),
-        }
+    fn subject(&self) -> Subject<'_> {
+        Subject::of(&self.request, !self.tokens.is_empty())
     }
 }
 
@@ -148,6 +140,6 @@ impl Backlog {
 
     pub(super) fn note_answered(&mut self, cost: usize, written_at: Instant, now: Instant) {
         let is_wanted = !self.waiting.is_empty() || !self.urgent.is_empty();
-        self.window.free(cost, now.saturating_duration_since(written_at), is_wanted);
+        self.window.free(cost, written_at, now, is_wanted);
     }
 }

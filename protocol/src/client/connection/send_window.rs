@@ -7,8 +7,10 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// A node reads this far ahead on each of a thousand connections.
-const BYTES_MIN: usize = 256 * 1024;
+/// A node reads this far ahead on any number of connections, with room to spare for the requests that pass.
+const BYTES_MIN: usize = 32 * 1024;
+/// It reads this far ahead on each of a thousand.
+const BYTES_INITIAL: usize = 256 * 1024;
 const BYTES_MAX: usize = 4 * 1024 * 1024;
 /// An answer that takes longer has waited for its turn behind several rounds of other work.
 const SLOW: Duration = Duration::from_millis(500);
@@ -18,12 +20,12 @@ const STALE_AFTER: Duration = Duration::from_secs(2);
 pub(super) struct SendWindow {
     size: usize,
     in_flight: usize,
-    last_taken: Option<Instant>,
+    last_answered: Option<Instant>,
 }
 
 impl Default for SendWindow {
     fn default() -> Self {
-        Self { size: BYTES_MIN, in_flight: 0, last_taken: None }
+        Self { size: BYTES_INITIAL, in_flight: 0, last_answered: None }
     }
 }
 
@@ -41,17 +43,18 @@ impl SendWindow {
 
     #[inline]
     pub(super) fn take(&mut self, cost: usize, now: Instant) {
-        if self.last_taken.replace(now).is_some_and(|last| now > last + STALE_AFTER) {
-            self.size = BYTES_MIN;
+        if self.in_flight == 0 && self.last_answered.is_some_and(|last| now > last + STALE_AFTER) {
+            self.size = BYTES_INITIAL;
         }
         self.in_flight += cost;
     }
 
-    /// Frees the room of a request whose answer `took` so long. `is_wanted` says that others wait for room.
+    /// Frees the room of a request that is answered now. `is_wanted` says that others wait for room.
     #[inline]
-    pub(super) fn free(&mut self, cost: usize, took: Duration, is_wanted: bool) {
+    pub(super) fn free(&mut self, cost: usize, written_at: Instant, now: Instant, is_wanted: bool) {
         self.in_flight -= cost;
-        if took >= SLOW {
+        self.last_answered = Some(now);
+        if now.saturating_duration_since(written_at) >= SLOW {
             self.size = self.size.saturating_sub(cost / 2).max(BYTES_MIN);
         } else if is_wanted {
             self.size = (self.size + cost).min(BYTES_MAX);
@@ -72,7 +75,7 @@ mod tests {
             window.take(COST, now);
             count += 1;
         }
-        (0..count).for_each(|_| window.free(COST, took, true));
+        (0..count).for_each(|_| window.free(COST, now, now + took, true));
         count
     }
 
@@ -80,7 +83,7 @@ mod tests {
     fn it_doubles_with_quick_answers_and_shrinks_with_slow_ones_or_a_pause() {
         let (mut window, now) = (SendWindow::default(), crate::client::clock::now());
         assert_eq!([(); 6].map(|()| round(&mut window, now, Duration::ZERO)), [64, 128, 256, 512, 1_024, 1_024]);
-        assert_eq!([(); 3].map(|()| round(&mut window, now, SLOW)), [1_024, 512, 256]);
+        assert_eq!([(); 9].map(|()| round(&mut window, now, SLOW)), [1_024, 512, 256, 128, 64, 32, 16, 8, 8]);
         assert_eq!(round(&mut window, now + 2 * STALE_AFTER, Duration::ZERO), 64);
     }
 }

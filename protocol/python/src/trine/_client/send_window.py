@@ -11,8 +11,10 @@ from __future__ import annotations
 
 from .held import Held
 
-# A node reads this far ahead on each of a thousand connections.
-WINDOW_BYTES_MIN = 256 * 1024
+# A node reads this far ahead on any number of connections, with room to spare for the requests that pass.
+WINDOW_BYTES_MIN = 32 * 1024
+# It reads this far ahead on each of a thousand.
+WINDOW_BYTES_INITIAL = 256 * 1024
 WINDOW_BYTES_MAX = 4 * 1024 * 1024
 # An answer that takes longer has waited for its turn behind several rounds of other work.
 SLOW_S = 0.5
@@ -33,15 +35,15 @@ class SendWindow:
         self._count_max = int(in_flight_max * SLOTS_SHARE)
         self._hurried_count_max = int(in_flight_max * HURRIED_SLOTS_SHARE)
         self._count = self._bytes = 0
-        self._size = WINDOW_BYTES_MIN
+        self._size = WINDOW_BYTES_INITIAL
         self._answered_at = 0.0
         self._has_ended = False
         self.held = Held(self._fits)
 
     def try_take(self, size_bytes: int, now: float) -> bool:
         """Takes room for a request if that needs no wait."""
-        if now > self._answered_at + STALE_AFTER_S:
-            self._size = WINDOW_BYTES_MIN
+        if not self._count and now > self._answered_at + STALE_AFTER_S:
+            self._size = WINDOW_BYTES_INITIAL
         if self.held.waiting or self._count >= self._count_max or self._bytes >= self._size:
             return False
         self._count += 1
