@@ -41,6 +41,8 @@ pub const HIGHEST: u32 = trine_protocol::command::LEVEL_MAX;
 pub const LOWEST_SERVED: u32 = 6;
 /// From here on, the newest edit of a unique job wins, and a unique key belongs to one task at a time.
 pub const QUEUE_RULES_V7: u32 = 7;
+/// From here on, a node that catches up after its start asks the others to slow their senders.
+pub const CATCH_UP_PAUSES: u32 = 7;
 /// From here on, a write-through can leave its line in M.
 pub const KEPT_LINES: u32 = 7;
 /// The level after the highest. Tests and the simulator rehearse an upgrade to it.

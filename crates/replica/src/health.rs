@@ -26,12 +26,14 @@ use std::collections::VecDeque;
 use trine_cache::Agent;
 use trine_primitives::bugs::{self, Bug};
 use trine_primitives::ids::{Index, Now};
+use trine_primitives::level;
 use trine_protocol::cluster::KeepAlive;
 use trine_protocol::command::AnsweredBy;
 use trine_protocol::{Error, ErrorCode, Request};
 
 use crate::group::Group;
 use crate::handoff::{ToCache, ToHealth, ToRequests};
+use crate::message::GroupMessage;
 use crate::step::Step;
 
 /// A replica is cut off after this long without an answer. That is longer than a failover, so a client that cannot go
@@ -56,6 +58,8 @@ pub(crate) const UNFLUSHED_WRITES_MAX: usize = 4_096;
 const UNANSWERED_US: u64 = 1_500_000;
 /// After this long without a bus lease, the cache's requests in flight end. A failover brings a new lease sooner.
 const LEASELESS_US_MAX: u64 = 1_500_000;
+/// A replica that has had a leader for this long, and has not caught up, asks for pauses of the group's senders.
+const ASK_FOR_PAUSES_AFTER_US: u64 = 200_000;
 /// When a refused client should ask this node again.
 const RETRY_AFTER_MS: u32 = 100;
 
@@ -279,6 +283,17 @@ impl Health {
         }
     }
 
+    /// Asks the other replicas to slow their senders while this one catches up after its start.
+    pub(crate) fn ask_for_pauses(&self, group: &Group, step: &mut Step) {
+        let is_starting = self.current_us.is_none() && self.running_us < group.setup.timing.catch_up_us;
+        let lags = self.running_us - self.leaderless_us > ASK_FOR_PAUSES_AFTER_US;
+        if is_starting && lags && group.level() >= level::CATCH_UP_PAUSES {
+            for peer in group.peers_with_copies() {
+                step.send(peer, GroupMessage::CatchingUp);
+            }
+        }
+    }
+
     /// Whether no leader has answered for longer than a failover takes.
     pub(crate) fn is_cut_off(&self) -> bool {
         self.fault == Some(Fault::CutOff)
@@ -286,7 +301,8 @@ impl Health {
 
     /// Why the replica is unhealthy, in a sentence that begins with the group.
     pub(crate) fn why_unhealthy(&self, group: &Group) -> Option<String> {
-        let is_proven = self.is_current() && self.current_us >= Some(self.leaseless_us);
+        // The last tick without a lease proves nothing, because the commit index that it saw may have been old.
+        let is_proven = self.is_current() && self.current_us > Some(self.leaseless_us);
         let is_catching_up = group.takes_part() && !is_proven;
         match self.fault {
             Some(fault) => Some(describe(group, fault)),

@@ -47,6 +47,8 @@ pub enum GroupMessage {
     BodyWanted(Index),
     /// The answer of a replica whose state has that body.
     BodyCopy(BodyCopy),
+    /// The sender has started lately, and is still behind. From feature level 7.
+    CatchingUp,
 }
 
 /// A replica's copy of a message's body, or of a large value of the cache.

@@ -110,6 +110,8 @@ pub struct Timing {
     pub uncommitted_bytes_max: usize,
     /// The largest window of each kind of new work; beyond it, requests wait for their turn.
     pub window_bytes_max: usize,
+    /// For this long after its start, a replica that has not caught up yet slows the group's senders by a fifth.
+    pub catch_up_us: u64,
     /// Unanswered client requests of this node for this group; one more gets `Overloaded`. Requests that may wait for
     /// long, such as acquires, are counted separately, and other new work is not counted.
     pub pending_max: usize,
@@ -154,6 +156,7 @@ impl Default for Timing {
             in_flight_max: 64,
             uncommitted_bytes_max: 32 * 1024 * 1024,
             window_bytes_max: 8 * 1024 * 1024,
+            catch_up_us: 30_000_000,
             pending_max: 16_384,
             drift_ppm: 10_000,
             auto_upgrade_us: Some(24 * 60 * 60 * 1_000_000),

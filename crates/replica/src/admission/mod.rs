@@ -27,6 +27,7 @@
 
 mod class;
 mod lines;
+mod pauses;
 
 use trine_primitives::bugs::{self, Bug};
 use trine_primitives::marks::{Rare, mark};
@@ -39,6 +40,7 @@ use crate::effect::RequestId;
 use crate::group::Group;
 use crate::step::Step;
 use lines::Lines;
+use pauses::Pauses;
 
 pub(crate) use lines::Waiting;
 
@@ -75,6 +77,7 @@ struct Gate {
 #[derive(Debug)]
 pub(crate) struct Admission {
     gates: [Gate; 3],
+    pauses: Pauses,
 }
 
 impl Admission {
@@ -84,7 +87,7 @@ impl Admission {
         let limits =
             Limits { bytes_min: bytes_max / 32, bytes_initial: bytes_max / 4, bytes_max, target_us: TARGET_US };
         let gate = |_| Gate { window: Window::new(limits), lines: Lines::default(), refused: 0 };
-        Self { gates: NewWork::ALL.map(gate) }
+        Self { gates: NewWork::ALL.map(gate), pauses: Pauses::default() }
     }
 
     #[inline]
@@ -94,9 +97,21 @@ impl Admission {
 
     /// Whether a request of this kind has to wait.
     #[inline]
-    pub(crate) fn is_busy(&self, kind: NewWork) -> bool {
-        let gate = &self.gates[kind as usize];
-        (!gate.window.has_room() || !gate.lines.is_empty()) && !bugs::has(Bug::FloodAdmitted)
+    pub(crate) fn is_busy(&self, kind: NewWork, now_us: u64) -> bool {
+        let has_line = !self.gates[kind as usize].lines.is_empty();
+        (has_line || !self.is_open(kind, now_us)) && !bugs::has(Bug::FloodAdmitted)
+    }
+
+    /// Whether the next request of this kind may begin.
+    #[inline]
+    fn is_open(&self, kind: NewWork, now_us: u64) -> bool {
+        let is_paused = self.pauses.is_pausing(now_us) && kind != NewWork::Take;
+        self.gates[kind as usize].window.has_room() && !is_paused
+    }
+
+    /// Notes that another replica of the group is catching up after its start. See [`pauses`].
+    pub(crate) fn hear_of_catching_up(&mut self, now_us: u64) {
+        self.pauses.ask(now_us);
     }
 
     /// Lets a request wait for its turn.
@@ -112,13 +127,12 @@ impl Admission {
         self.gates[kind as usize].lines.next().map(|next| &next.request)
     }
 
-    /// Takes that request if the window has room, or if it `is_refused` anyway.
-    pub(crate) fn take_next(&mut self, kind: NewWork, is_refused: bool) -> Option<Waiting> {
-        let gate = &mut self.gates[kind as usize];
-        if !gate.window.has_room() && !is_refused {
+    /// Takes that request if it may begin, or if it `is_refused` anyway.
+    pub(crate) fn take_next(&mut self, kind: NewWork, is_refused: bool, now_us: u64) -> Option<Waiting> {
+        if !self.is_open(kind, now_us) && !is_refused {
             return None;
         }
-        gate.lines.take_next().map(|next| *next)
+        self.gates[kind as usize].lines.take_next().map(|next| *next)
     }
 
     /// Takes the requests that have to be executed before this one, which is no new work.

@@ -89,7 +89,7 @@ impl Bodies {
         if let Some(copy) = self.body_in_memory(group, id) {
             return self.repairs.resolve(id, Some(copy));
         }
-        let peers = peers_with_copies(group);
+        let peers = group.peers_with_copies();
         let repairs = &mut self.repairs;
         let Some(wanted) = repairs.wanted.get_mut(&id) else { return };
         if wanted.attempts == 0 {
@@ -144,11 +144,4 @@ impl Bodies {
         }
         self.continue_repairs(group, step);
     }
-}
-
-/// The other nodes with a replica of the group.
-fn peers_with_copies(group: &Group) -> Vec<NodeId> {
-    let membership = group.raft.membership();
-    let replicas = membership.all_voters().into_iter().chain(membership.learners.iter().copied());
-    replicas.map(|replica| replica.node).filter(|node| *node != group.setup.node).collect()
 }

@@ -185,6 +185,13 @@ impl Group {
         follower.active && !follower.lost && !is_copying && follower.matched + LAG_MAX >= raft.last_index()
     }
 
+    /// The other nodes that have a replica of the group.
+    pub(crate) fn peers_with_copies(&self) -> Vec<NodeId> {
+        let membership = self.raft.membership();
+        let replicas = membership.all_voters().into_iter().chain(membership.learners.iter().copied());
+        replicas.map(|replica| replica.node).filter(|node| *node != self.setup.node).collect()
+    }
+
     /// The listed replicas that, as this leader knows, have lost entries which they had confirmed.
     pub(crate) fn lost_entries(&self) -> Vec<ReplicaId> {
         let lost = self.raft.followers().into_iter().filter(|follower| follower.lost);

@@ -16,7 +16,7 @@ impl Replica {
     pub(super) fn arrive(&mut self, step: &mut Step, asker: Asker, request: Request) {
         let kind = kind_of(&request);
         match kind {
-            Some(kind) if self.admission.is_busy(kind) && !self.refuses(&request) => {
+            Some(kind) if self.admission.is_busy(kind, step.now.mono_us) && !self.refuses(&request) => {
                 return self.admission.hold(kind, asker, request, step.now.mono_us);
             }
             None if self.admission.has_waiting() => {
@@ -48,7 +48,7 @@ impl Replica {
         for kind in NewWork::ALL.into_iter().rev() {
             while self.group.raft.log_bytes() < full_log_bytes && self.group.fatal.is_none() {
                 let is_refused = self.admission.next(kind).is_some_and(|next| self.refuses(next));
-                let Some(next) = self.admission.take_next(kind, is_refused) else { break };
+                let Some(next) = self.admission.take_next(kind, is_refused, step.now.mono_us) else { break };
                 self.execute_waiting(step, next);
             }
         }

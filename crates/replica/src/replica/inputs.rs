@@ -101,6 +101,7 @@ impl Replica {
             GroupMessage::Uses(news) => self.role.hear_uses(&news),
             GroupMessage::BodyWanted(id) => self.bodies.send_copy(&mut self.group, step, from, id),
             GroupMessage::BodyCopy(copy) => self.bodies.receive_copy(&mut self.group, step, from, copy),
+            GroupMessage::CatchingUp => self.admission.hear_of_catching_up(step.now.mono_us),
             GroupMessage::OutOfOrder(stream) => self.requests.out_of_order(&self.group, step, stream),
             GroupMessage::Roster(roster) => {
                 self.membership.receive_roster(&mut self.group, step, *roster);

@@ -48,6 +48,7 @@ impl Replica {
         let oldest = self.durability.oldest_of_journal();
         self.health.watch_journal(&self.group, step, oldest, self.requests.next_id(), |id| self.requests.contains(id));
         self.pass_on(step);
+        self.health.ask_for_pauses(&self.group, step);
         self.health.judge(&self.group, step);
         self.pass_on(step);
     }

@@ -93,6 +93,24 @@ fn connections_and_queues_take_turns_and_each_keeps_its_order() {
 }
 
 #[test]
+fn sends_pause_for_a_fifth_of_the_time_while_a_peer_catches_up() {
+    let mut busy = Busy::new();
+    let mut paused_ticks = 0;
+    for round in 2..52 {
+        busy.follower.hear(round);
+        busy.follower.receive(GroupMessage::CatchingUp);
+        busy.ask(1, send("q", "a"));
+        busy.ask(1, release(7));
+        let answered = busy.answer_all();
+        assert!(answered.iter().any(|name| name == "Release"), "{answered:?}");
+        paused_ticks += usize::from(!answered.iter().any(|body| body == "a"));
+        busy.wait(20_000);
+    }
+    assert_eq!(paused_ticks, 10);
+    assert_eq!(busy.replies.len(), 100, "none is left waiting");
+}
+
+#[test]
 fn a_large_send_waits_for_one_round_of_small_ones() {
     let mut busy = Busy::new();
     for connection in [1, 2].repeat(20) {

@@ -138,6 +138,38 @@ fn a_replica_that_falls_behind_is_not_ready_and_refuses_new_requests() {
 }
 
 #[test]
+fn a_replica_is_ready_only_with_a_commit_index_that_it_has_seen_under_its_bus_lease() {
+    for (commit, is_ready) in [(0, true), (93, false)] {
+        let mut follower = Follower::with_session();
+        let registered = ToNode::Registered { tag: LeaseTag { term: 1, number: 1 }, round: follower.now.mono_us };
+        // This heartbeat may have been on its way for long.
+        follower.run(1, 0);
+        follower.receive(GroupMessage::Bus(BusMessage::ToNode(registered)));
+        follower.run(1, commit);
+        let status = follower.replica.status(follower.now);
+        assert_eq!((status.bus_lease, status.ready), (true, is_ready), "{status:?}");
+    }
+}
+
+#[test]
+fn a_replica_asks_for_pauses_only_until_it_has_first_caught_up_and_only_for_30_seconds() {
+    let asks_after = |follower: &mut Follower, heartbeats, commit| {
+        follower.run(heartbeats, commit);
+        let tick = follower.replica.handle(follower.now, Input::Tick);
+        tick.send.iter().any(|(_, message)| *message == GroupMessage::CatchingUp)
+    };
+    let mut behind = Follower::new();
+    assert!(!asks_after(&mut behind, 1, 93), "most replicas catch up at once");
+    assert!(asks_after(&mut behind, 5, 93));
+    assert!(asks_after(&mut behind, 290, 93));
+    assert!(!asks_after(&mut behind, 10, 93));
+
+    let mut slow = Follower::new();
+    assert!(!asks_after(&mut slow, 5, 0));
+    assert!(!asks_after(&mut slow, 50, 93));
+}
+
+#[test]
 fn a_replica_that_falls_behind_forwards_the_messages_that_its_node_moves() {
     let mut follower = Follower::new();
     follower.run(2, 0);
@@ -241,4 +273,16 @@ fn the_cache_writes_through_while_its_journal_is_slow() {
     alone.hanging.take().unwrap().into_iter().for_each(|persisted| alone.handle(persisted));
     (0..620).for_each(|_| alone.wait());
     assert!(put(&mut alone, "later", 1));
+}
+
+#[test]
+fn a_draining_leader_tries_to_leave_the_bus_for_longer_than_a_lease() {
+    let mut alone = Alone::new();
+    alone.hanging = Some(Vec::new());
+    alone.handle(Input::Drain);
+    (0..30).for_each(|_| alone.wait());
+    assert!(!alone.replica.is_drained(alone.now), "the next home would wait for its lease");
+    alone.hanging.take().unwrap().into_iter().for_each(|persisted| alone.handle(persisted));
+    (0..4).for_each(|_| alone.wait());
+    assert!(alone.replica.is_drained(alone.now));
 }

@@ -46,6 +46,7 @@ impl Swarm {
     pub(crate) fn add_shortages(&mut self) {
         self.hazards.shortages = true;
         self.bounds.window_bytes_max = trine_replica::Timing::default().window_bytes_max;
+        self.bounds.catch_up_us = 0;
     }
 }
 
