@@ -9,6 +9,8 @@ use crate::{Command, Request};
 
 /// Bytes that a request in flight takes in a node beside its frame: its bookkeeping, and a short answer.
 pub const REQUEST_BYTES: usize = 2 * 1024;
+/// The same for each item of a list in the request, which may have a single byte in the frame.
+pub const ITEM_BYTES: usize = 256;
 
 /// The kinds of request that wait for their turn on a busy node. Each has a window of its own, so that consumers do not
 /// wait behind senders, nor senders behind cache writes that wait for a dead node's lease.
@@ -45,6 +47,16 @@ impl NewWork {
             _ => false,
         };
         is_new_take.then_some(Self::Take)
+    }
+}
+
+/// The messages or writes of a batch. 0 for other requests.
+pub fn batch_items(request: &Request) -> usize {
+    match request {
+        Request::EnqueueBatch(batch) | Request::Publish(Publish { batch, .. }) => batch.messages.len(),
+        Request::WriteKeys(keys) => keys.writes.len(),
+        Request::MultiPut(multi) => multi.puts.len(),
+        _ => 0,
     }
 }
 

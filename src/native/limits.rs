@@ -11,7 +11,7 @@ use trine_gateway::request_memory::RequestMemory;
 use trine_protocol::limits::CONNECTIONS_MAX;
 use trine_tls::Acceptor;
 
-pub use trine_protocol::new_work::REQUEST_BYTES;
+pub use trine_protocol::new_work::{ITEM_BYTES, REQUEST_BYTES};
 
 /// Connections reserved for peers, out of [`CONNECTIONS_MAX`], so that clients cannot lock the other nodes out.
 pub const PEER_CONNECTIONS_MAX: usize = 128;
@@ -28,8 +28,6 @@ const HANDSHAKES_OF_ADDRESS_MAX: usize = 32;
 /// Bytes of answers in the write buffer. Above it the connection is not read: a client that does not take answers
 /// cannot send more requests. The answers to requests in flight wait outside of the buffer.
 pub const WRITE_BUFFER_BYTES_MAX: usize = 1024 * 1024;
-/// Bytes that a request in flight takes beside [`REQUEST_BYTES`] for each item of its lists, which may have a single byte in the frame.
-pub const ITEM_BYTES: usize = 256;
 /// Bytes of requests that a connection may always have in flight, however little memory is free.
 pub const ALLOWANCE_BYTES_MIN: usize = 64 * 1024;
 /// Time in which the other side must read some of the waiting bytes, or the connection is closed. Same as in NATS.

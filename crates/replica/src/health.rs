@@ -58,8 +58,6 @@ pub(crate) const UNFLUSHED_WRITES_MAX: usize = 4_096;
 const UNANSWERED_US: u64 = 1_500_000;
 /// After this long without a bus lease, the cache's requests in flight end. A failover brings a new lease sooner.
 const LEASELESS_US_MAX: u64 = 1_500_000;
-/// A replica that has had a leader for this long, and has not caught up, asks for pauses of the group's senders.
-const ASK_FOR_PAUSES_AFTER_US: u64 = 200_000;
 /// When a refused client should ask this node again.
 const RETRY_AFTER_MS: u32 = 100;
 
@@ -286,8 +284,7 @@ impl Health {
     /// Asks the other replicas to slow their senders while this one catches up after its start.
     pub(crate) fn ask_for_pauses(&self, group: &Group, step: &mut Step) {
         let is_starting = self.current_us.is_none() && self.running_us < group.setup.timing.catch_up_us;
-        let lags = self.running_us - self.leaderless_us > ASK_FOR_PAUSES_AFTER_US;
-        if is_starting && lags && group.level() >= level::CATCH_UP_PAUSES {
+        if is_starting && group.takes_part() && group.level() >= level::CATCH_UP_PAUSES {
             for peer in group.peers_with_copies() {
                 step.send(peer, GroupMessage::CatchingUp);
             }

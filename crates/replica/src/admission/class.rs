@@ -2,8 +2,7 @@
 
 use trine_primitives::bugs::{self, Bug};
 use trine_protocol::Request;
-use trine_protocol::new_work::Subject;
-use trine_protocol::queue::Publish;
+use trine_protocol::new_work::{Subject, batch_items};
 use xxhash_rust::xxh3::xxh3_64;
 
 /// What a request costs beside its payload, so that one limit in bytes bounds the number of requests too.
@@ -13,13 +12,7 @@ const ITEM_COST: u64 = 128;
 
 /// The share of a window that a request takes, in bytes.
 pub(super) fn cost(request: &Request) -> u64 {
-    let items = match request {
-        Request::EnqueueBatch(batch) => batch.messages.len(),
-        Request::Publish(Publish { batch, .. }) => batch.messages.len(),
-        Request::WriteKeys(keys) => keys.writes.len(),
-        _ => 0,
-    };
-    REQUEST_COST + request.effect().payload_bytes as u64 + items as u64 * ITEM_COST
+    REQUEST_COST + request.effect().payload_bytes as u64 + batch_items(request) as u64 * ITEM_COST
 }
 
 /// Tells the lines of one connection and kind apart.

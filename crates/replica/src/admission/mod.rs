@@ -119,6 +119,7 @@ impl Admission {
         mark(Rare::NewWorkWaits);
         let time_left_us = TIME_LEFT_US_MIN.min(asker.deadline_us.saturating_sub(now_us) / 2);
         let latest_us = asker.deadline_us - time_left_us;
+        self.pauses.spare(latest_us);
         self.gates[kind as usize].lines.add(asker, request, now_us, latest_us);
     }
 
@@ -155,6 +156,7 @@ impl Admission {
     /// Counts an admitted request in its window.
     #[inline]
     pub(crate) fn begin(&mut self, ticket: Ticket) {
+        self.pauses.note_admitted(ticket.cost);
         self.gates[ticket.kind as usize].window.begin(ticket.cost, ticket.since_us);
     }
 

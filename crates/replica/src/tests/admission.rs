@@ -92,22 +92,31 @@ fn connections_and_queues_take_turns_and_each_keeps_its_order() {
     busy.follower.replica.check_invariants();
 }
 
-#[test]
-fn sends_pause_for_a_fifth_of_the_time_while_a_peer_catches_up() {
+/// A follower that has begun a pause for a peer that catches up.
+fn pausing() -> Busy {
     let mut busy = Busy::new();
-    let mut paused_ticks = 0;
-    for round in 2..52 {
-        busy.follower.hear(round);
-        busy.follower.receive(GroupMessage::CatchingUp);
-        busy.ask(1, send("q", "a"));
-        busy.ask(1, release(7));
-        let answered = busy.answer_all();
-        assert!(answered.iter().any(|name| name == "Release"), "{answered:?}");
-        paused_ticks += usize::from(!answered.iter().any(|body| body == "a"));
-        busy.wait(20_000);
-    }
-    assert_eq!(paused_ticks, 10);
-    assert_eq!(busy.replies.len(), 100, "none is left waiting");
+    busy.ask(1, send("q", &"x".repeat(1_000_000)));
+    busy.answer_all();
+    busy.follower.receive(GroupMessage::CatchingUp);
+    busy
+}
+
+#[test]
+fn a_pause_for_a_peer_that_catches_up_holds_only_sends_back() {
+    let mut busy = pausing();
+    busy.ask(1, send("q", "a"));
+    busy.ask(1, release(7));
+    assert_eq!(busy.answer_all(), ["Release"]);
+    busy.wait(100_000);
+    assert!(busy.answer_all().contains(&"a".to_owned()));
+}
+
+#[test]
+fn a_send_with_little_time_ends_a_pause() {
+    let mut busy = pausing();
+    let deadline_us = busy.follower.now.mono_us + 150_000;
+    busy.handle(request_input(99, Some(SessionRef { sequence: 2, ..SESSION }), deadline_us, send("q", "a").into()));
+    assert_eq!(busy.answer_all(), ["a"]);
 }
 
 #[test]

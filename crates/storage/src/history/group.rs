@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use trine_primitives::ids::Index;
 use trine_primitives::record;
-use trine_queue::history::{Batch, Erasure, Event, Life, Point, Retentions, Start, What};
+use trine_queue::history::{Batch, Erasure, Event, Life, Point, Retentions, Sent, Start, What};
 
 use super::coverage::Coverage;
 use super::format::{self, Contents, HEADER_BYTES_MAX, Header};
@@ -43,6 +43,8 @@ pub(super) struct Segment {
     pub(super) last_ms: u64,
     pub(super) bytes: u64,
     pub(super) has_keys: bool,
+    /// Whether it was begun since the start, and none of its jobs has a key. Its index then needs no reading.
+    is_keyless: bool,
     /// Its number of jobs, and the last of them. After a start, that is read only if it is needed.
     filling: Option<(usize, Index)>,
     checked_ms: u64,
@@ -126,20 +128,25 @@ impl Folder {
     }
 
     fn write_keys(&self, segment: &mut Segment) {
+        let hashes = if segment.is_keyless { Some(Vec::new()) } else { self.read_key_hashes(segment) };
+        // Without the file, a search reads the segment itself, and notices any damage.
+        if let Some(hashes) = hashes {
+            let _ = fs::write(self.file(segment.first_id, KEYS), format::block(&hashes, self.seed));
+        }
+        segment.has_keys = true;
+    }
+
+    /// None if the segment is damaged.
+    fn read_key_hashes(&self, segment: &Segment) -> Option<Vec<u8>> {
         let file = self.read(segment);
         let contents = Contents::of(&file, segment.bytes, self.seed);
         let mut hashes = Vec::new();
         for event in contents.events.iter().filter(|event| event.is_send()) {
             if let Some(What::Sent(sent)) = event.what() {
-                let keys = [&sent.unique, &sent.task_id].into_iter().filter(|key| !key.is_empty());
-                hashes.extend(keys.flat_map(|key| format::key_hash(key)));
+                hashes.extend(keys_of(&sent).flat_map(format::key_hash));
             }
         }
-        // Without the file, a search reads the segment itself, and notices any damage.
-        if !contents.is_damaged {
-            let _ = fs::write(self.file(segment.first_id, KEYS), format::block(&hashes, self.seed));
-        }
-        segment.has_keys = true;
+        (!contents.is_damaged).then_some(hashes)
     }
 
     fn filling(&self, segment: &Segment) -> (usize, Index) {
@@ -256,7 +263,7 @@ impl GroupHistory {
             if let What::Sent(sent) = &mut what {
                 sent.read_body();
                 let unwritten = |first_id| blocks.get(&first_id).map_or(0, |(_, block)| block.len() as u64);
-                self.place_job(&queue, id, at_ms, sent.sender.as_str(), &unwritten);
+                self.place_job(&queue, id, at_ms, sent, &unwritten);
             }
             let Some((_, segment)) = self.queues.get(&queue).and_then(|segments| segments.range(..=id).next_back())
             else {
@@ -278,7 +285,8 @@ impl GroupHistory {
     }
 
     /// Counts a job in the segment before it, or begins a segment with it.
-    fn place_job(&mut self, queue: &Arc<str>, id: Index, at_ms: u64, sender: &str, unwritten: &dyn Fn(Index) -> u64) {
+    fn place_job(&mut self, queue: &Arc<str>, id: Index, at_ms: u64, sent: &Sent, unwritten: &dyn Fn(Index) -> u64) {
+        let is_keyless = keys_of(sent).next().is_none();
         let segments = self.queues.entry(Arc::clone(queue)).or_default();
         if let Some((_, segment)) = segments.range_mut(..=id).next_back() {
             let (jobs, last_id) = self.folder.filling(segment);
@@ -289,13 +297,19 @@ impl GroupHistory {
             if is_open || is_repeated {
                 segment.filling = Some((jobs + usize::from(!is_repeated), last_id.max(id)));
                 segment.last_ms = if is_repeated { segment.last_ms } else { at_ms };
+                segment.is_keyless &= is_keyless;
                 return self.folder.drop_keys(segment);
             }
             segment.last_ms = segment.last_ms.min(at_ms);
         }
-        let first =
-            Segment { first_id: id, owner: sender.into(), first_ms: at_ms, last_ms: at_ms, ..Segment::default() };
-        segments.insert(id, Segment { filling: Some((1, id)), ..first });
+        let first = Segment {
+            first_id: id,
+            owner: sent.sender.as_str().into(),
+            first_ms: at_ms,
+            last_ms: at_ms,
+            ..Segment::default()
+        };
+        segments.insert(id, Segment { filling: Some((1, id)), is_keyless, ..first });
     }
 
     fn note_damage(&mut self, from_ms: u64, to_ms: u64) {
@@ -432,6 +446,11 @@ impl GroupHistory {
         }
         self.save_coverage();
     }
+}
+
+/// The keys by which a job can be looked up.
+fn keys_of(sent: &Sent) -> impl Iterator<Item = &str> {
+    [sent.unique.as_str(), sent.task_id.as_str()].into_iter().filter(|key| !key.is_empty())
 }
 
 /// A job that is in its queue never expires, however long it waits or lies dead.

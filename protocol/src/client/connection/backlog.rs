@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use crate::client::required_tokens::RequiredTokens;
 use crate::command::Request;
 use crate::handshake::offers::FullHeader;
-use crate::new_work::{NewWork, REQUEST_BYTES, Subject, required_tokens};
+use crate::new_work::{ITEM_BYTES, NewWork, REQUEST_BYTES, Subject, batch_items, required_tokens};
 
 use super::in_flight::{Outcome, Permits};
 use super::send_window::SendWindow;
@@ -25,7 +25,7 @@ use super::send_window::SendWindow;
 /// What a request costs. None for one that never joins the backlog for its own sake.
 pub(super) fn cost_of(request: &Request) -> Option<usize> {
     let is_bulk = matches!(NewWork::of(request), Some(NewWork::Send | NewWork::Write));
-    is_bulk.then(|| REQUEST_BYTES + request.effect().payload_bytes)
+    is_bulk.then(|| REQUEST_BYTES + request.effect().payload_bytes + batch_items(request) * ITEM_BYTES)
 }
 
 /// A request on its way to the socket, without its content.

@@ -56,7 +56,7 @@ impl SendWindow {
         self.last_answered = Some(now);
         if now.saturating_duration_since(written_at) >= SLOW {
             self.size = self.size.saturating_sub(cost / 2).max(BYTES_MIN);
-        } else if is_wanted {
+        } else if is_wanted || self.size < BYTES_INITIAL {
             self.size = (self.size + cost).min(BYTES_MAX);
         }
     }
@@ -85,5 +85,15 @@ mod tests {
         assert_eq!([(); 6].map(|()| round(&mut window, now, Duration::ZERO)), [64, 128, 256, 512, 1_024, 1_024]);
         assert_eq!([(); 9].map(|()| round(&mut window, now, SLOW)), [1_024, 512, 256, 128, 64, 32, 16, 8, 8]);
         assert_eq!(round(&mut window, now + 2 * STALE_AFTER, Duration::ZERO), 64);
+    }
+
+    #[test]
+    fn quick_answers_restore_its_initial_size_even_if_nothing_waits() {
+        let (mut window, now) = (SendWindow { size: BYTES_MIN, ..SendWindow::default() }, crate::client::clock::now());
+        for _ in 0..100 {
+            window.take(COST, now);
+            window.free(COST, now, now, false);
+        }
+        assert_eq!(window.size, BYTES_INITIAL);
     }
 }

@@ -9,6 +9,11 @@ trip while answers come quickly, and halves while they are slow.
 
 from __future__ import annotations
 
+from collections.abc import Callable, Sized
+from operator import attrgetter
+from typing import Any
+
+from .. import wire
 from .held import Held
 
 # A node reads this far ahead on any number of connections, with room to spare for the requests that pass.
@@ -20,12 +25,25 @@ WINDOW_BYTES_MAX = 4 * 1024 * 1024
 SLOW_S = 0.5
 # After a pause this long, the window's size says nothing about the node's load.
 STALE_AFTER_S = 2
-# What a node counts for a request beside its frame.
-REQUEST_BYTES = 2 * 1024
+# What a node counts for a request beside its frame, and for each item of a batch.
+REQUEST_BYTES, ITEM_BYTES = 2 * 1024, 256
 # The part of a connection's requests in flight that may be new work.
 SLOTS_SHARE = 3 / 4
 # The limits for new work that is hurried. See `trine._client.held`.
 HURRIED_WINDOWS, HURRIED_SLOTS_SHARE = 2, 7 / 8
+
+_ITEMS: dict[type, Callable[[Any], Sized]] = {
+    wire.EnqueueBatch: attrgetter("messages"),
+    wire.Publish: attrgetter("batch.messages"),
+    wire.WriteKeys: attrgetter("writes"),
+    wire.MultiPut: attrgetter("puts"),
+}
+
+
+def cost_of(request: object, frame_bytes: int) -> int:
+    """The bytes of a window that a request takes."""
+    items_of = _ITEMS.get(type(request))
+    return frame_bytes + REQUEST_BYTES + (len(items_of(request)) * ITEM_BYTES if items_of else 0)
 
 
 class SendWindow:
@@ -63,7 +81,7 @@ class SendWindow:
         self._answered_at = now
         if now - sent_at >= SLOW_S:
             self._size = max(self._size - size_bytes // 2, WINDOW_BYTES_MIN)
-        elif self.held.waiting:
+        elif self.held.waiting or self._size < WINDOW_BYTES_INITIAL:
             self._size = min(self._size + size_bytes, WINDOW_BYTES_MAX)
 
     def free(self, size_bytes: int) -> None:
