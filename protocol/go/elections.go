@@ -58,12 +58,15 @@ type replicaView struct {
 	Role  string
 }
 
-// termsOfLeaders counts only a leader's own word, because the others go on naming one that has died.
+// termsOfLeaders lets a leader that answers speak for itself. For a silent one, a follower's word counts, because only
+// its link to the asked node may be broken.
 func (v *clusterView) termsOfLeaders() map[int]uint64 {
 	terms := map[int]uint64{}
 	for _, group := range v.Groups {
+		leads := func(n nodeView) bool { return slices.Contains(n.Replicas, replicaView{group.Group, "leader"}) }
+		follows := func(n nodeView) bool { return slices.Contains(n.Replicas, replicaView{group.Group, "follower"}) }
 		for _, n := range v.Nodes {
-			if n.Node == group.Leader && slices.Contains(n.Replicas, replicaView{group.Group, "leader"}) {
+			if n.Node == group.Leader && (leads(n) || (!n.Answers && slices.ContainsFunc(v.Nodes, follows))) {
 				terms[group.Group] = group.Term
 			}
 		}
@@ -90,7 +93,7 @@ func (e *elections) beginAttempt(ctx context.Context) time.Time {
 func (e *elections) wasGroupAway(ctx context.Context, began time.Time) bool {
 	view := e.look(ctx)
 	if view == nil || view.hasSilentNode() || !view.hasLeaders() {
-		// A leader that has just lost its majority has yet to step down.
+		// A leader that has just lost its majority has yet to step down, and one that has just died is still named.
 		e.client.clock.sleep(ctx, awayTime)
 		view = cmp.Or(e.look(ctx), view)
 	}

@@ -1,4 +1,4 @@
-"""A program whose synchronous task times out in its first run, while the worker finds a group without a leader."""
+"""A program whose synchronous tasks time out in their first run, while the worker finds an outage."""
 
 from __future__ import annotations
 
@@ -21,4 +21,22 @@ def wait() -> int:
         mock.patch.object(Elections, "was_group_away", return_value=True).start()
         while True:
             time.sleep(0.05)
+    return runs
+
+
+@t.task(queue=QUEUE, name="crash", timeout=2, max_attempts=1, keep=600)
+def crash(job: trine.sync.Job, is_outage_known: bool) -> int:
+    """Ends its process during the clean-up."""
+    runs = t.cache.add(f"{QUEUE}:runs")
+    if runs == 1:
+        if is_outage_known:
+            job._it.claim.has_met_outage = True
+        else:
+            mock.patch.object(Elections, "was_group_away", return_value=True).start()
+        try:
+            while True:
+                time.sleep(0.05)
+        finally:
+            time.sleep(1)
+            os._exit(1)
     return runs

@@ -91,6 +91,18 @@ class Process(WithWorkers):
         await self.start(program="tests.leaderless:t")
         self.assertEqual(await queue.result(sent, timeout=60), 2)
 
+    async def crash_in_clean_up(self, *, is_outage_known: bool) -> None:
+        queue = self.t.queue(self.queue)
+        sent = await queue.send({"task": "crash", "args": [is_outage_known], "kwargs": {}})
+        await self.start(program="tests.leaderless:t")
+        self.assertEqual(await queue.result(sent, timeout=60), 2)
+
+    async def test_an_outage_that_is_known_at_the_timeout_outlasts_a_crash(self) -> None:
+        await self.crash_in_clean_up(is_outage_known=True)
+
+    async def test_the_worker_looks_for_an_outage_during_the_clean_up(self) -> None:
+        await self.crash_in_clean_up(is_outage_known=False)
+
     async def interrupt(self, how: signal.Signals) -> tuple[asyncio.subprocess.Process, int, trine.Sent]:
         """Signals a worker and its supervisor after page 2 of 5, and lets another one finish the job."""
         queue = self.t.queue(self.queue)

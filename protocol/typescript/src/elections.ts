@@ -19,10 +19,12 @@ interface View {
   hasSilentNode: boolean;
 }
 
-/** Only a leader's own word counts, because the others go on naming one that has died. */
+/** A leader that answers speaks for itself. For a silent one, a follower's word counts, because only its link to the asked node may be broken. */
 function hasLeader({ group, leader }: GroupSummary, { nodes }: ClusterShown): boolean {
-  const replicas = nodes.find(({ node }) => node === leader)?.replicas ?? [];
-  return replicas.some((replica) => replica.group === group && replica.role === "leader");
+  const named = nodes.find(({ node }) => node === leader);
+  if (!named) return false;
+  const [witnesses, role] = named.answers ? [[named], "leader"] : [nodes, "follower"];
+  return witnesses.some(({ replicas }) => replicas.some((replica) => replica.group === group && replica.role === role));
 }
 
 export class Elections {
@@ -48,7 +50,7 @@ export class Elections {
   async wasGroupAway(began: number): Promise<boolean> {
     let view = await this.#look();
     if (!view || view.hasSilentNode || !view.hasLeaders) {
-      // A leader that has just lost its majority has yet to step down.
+      // A leader that has just lost its majority has yet to step down, and one that has just died is still named.
       await pause(AWAY_MS);
       view = (await this.#look()) ?? view;
     }

@@ -6,6 +6,7 @@ import "./cache.mjs";
 import "./client.mjs";
 import "./deploys.mjs";
 import "./drain.mjs";
+import "./elections.mjs";
 import "./failover.mjs";
 import "./fills.mjs";
 import "./floods.mjs";

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout};
 use trine_protocol::client::Client;
-use trine_protocol::cluster::{NodeStatus, Role};
+use trine_protocol::cluster::{GroupStatus, NodeStatus, Role};
 
 use crate::clock;
 
@@ -19,7 +19,7 @@ use crate::clock;
 const LOOK_AGAIN_AFTER: Duration = Duration::from_secs(30);
 /// The asked node waits a second for the others, and before that perhaps as long for another client's look.
 const LOOK_TIME: Duration = Duration::from_secs(3);
-/// Within this time, a leader without a majority steps down, and calls reach a new one.
+/// Within this time, a leader without a majority steps down, followers give up a dead one, and calls reach a new one.
 const FAILOVER_TIME: Duration = Duration::from_secs(2);
 
 /// What a look has found.
@@ -34,15 +34,25 @@ impl View {
     /// The first status is that of the asked node.
     fn of(nodes: &[NodeStatus]) -> Option<Self> {
         let asked = nodes.first()?;
-        let mut terms = BTreeMap::<u32, u64>::new();
-        // Only a leader's own word counts, because the others go on naming one that has died.
-        for leader in nodes.iter().flat_map(|node| &node.groups).filter(|replica| replica.role == Role::Leader) {
-            let term = terms.entry(leader.group).or_default();
-            *term = leader.term.max(*term);
-        }
+        let answering: Vec<&str> = nodes.iter().map(|status| status.node.as_str()).collect();
+        let terms = terms_of_leaders(nodes.iter().flat_map(|status| &status.groups), &answering);
         let has_leaders = terms.len() == asked.groups.len();
         Some(Self { terms, has_leaders, has_silent_node: nodes.len() < asked.nodes.len() })
     }
+}
+
+/// A leader that answers speaks for itself. For a silent one, a follower's word counts, because only its link to the
+/// asked node may be broken. Of two leaders, the later one counts.
+fn terms_of_leaders<'a>(replicas: impl IntoIterator<Item = &'a GroupStatus>, answering: &[&str]) -> BTreeMap<u32, u64> {
+    let mut terms = BTreeMap::<u32, u64>::new();
+    for replica in replicas {
+        let names_silent_leader = replica.leader.as_deref().is_some_and(|leader| !answering.contains(&leader));
+        if replica.role == Role::Leader || (replica.role == Role::Follower && names_silent_leader) {
+            let term = terms.entry(replica.group).or_default();
+            *term = replica.term.max(*term);
+        }
+    }
+    terms
 }
 
 #[derive(Default)]
@@ -102,7 +112,7 @@ impl Elections {
     pub(super) async fn was_group_away(&self, queue: &str, began: Instant) -> bool {
         let mut view = self.look(queue).await;
         if view.as_ref().is_none_or(|view| view.has_silent_node || !view.has_leaders) {
-            // A leader that has just lost its majority has yet to step down.
+            // A leader that has just lost its majority has yet to step down, and one that has just died is still named.
             sleep(FAILOVER_TIME).await;
             view = self.look(queue).await.or(view);
         }
@@ -138,6 +148,41 @@ mod tests {
             known.note(view.as_ref(), now);
         }
         known.has_election_since(now)
+    }
+
+    /// The terms that a look finds if the nodes `a` and `c` answer, and one of them has this view of the only group.
+    fn terms_from(role: Role, leader: Option<&str>) -> Vec<(u32, u64)> {
+        let replica = GroupStatus {
+            group: 0,
+            role,
+            term: 7,
+            voted_for: None,
+            leader: leader.map(str::to_owned),
+            last_index: 0,
+            commit_index: 0,
+            applied_index: 0,
+            bus_lease: true,
+            ready: true,
+            why_not_ready: String::new(),
+            voters: Vec::new(),
+            learners: Vec::new(),
+            change: String::new(),
+            full: String::new(),
+        };
+        terms_of_leaders([&replica], &["a", "c"]).into_iter().collect()
+    }
+
+    #[test]
+    fn a_silent_leader_counts_while_a_follower_names_it() {
+        assert_eq!(terms_from(Role::Follower, Some("b")), [(0, 7)]);
+        assert!(terms_from(Role::Follower, None).is_empty());
+        assert!(terms_from(Role::Outside, Some("b")).is_empty());
+    }
+
+    #[test]
+    fn a_leader_that_answers_speaks_for_itself() {
+        assert_eq!(terms_from(Role::Leader, Some("a")), [(0, 7)]);
+        assert!(terms_from(Role::Follower, Some("a")).is_empty());
     }
 
     #[test]

@@ -13,6 +13,7 @@ have timed out, so it may crash its machine (see `suspects`).
 
 from __future__ import annotations
 
+import asyncio
 import enum
 import functools
 import json
@@ -309,16 +310,19 @@ class Attempt:
         if execution.is_in_thread:
             # Even a thread that ends may leave a lock of Python held, or a child process behind.
             self._retire_process("a synchronous task was interrupted")
+        if verdict.state is State.OVERDUE:
+            await self._clean_up_after_timeout(execution, verdict, began)
+        else:
+            await self._clean_up(execution, verdict)
+        return await self._after_interruption(execution, verdict)
+
+    async def _clean_up(self, execution: Execution, verdict: Verdict) -> None:
+        """Gives an interrupted function its time to end, and refuses its writes from then on."""
         await execution.ends_within(CLEAN_UP_S, self._clock)
-        if job.is_cancelled and verdict.state is State.UNFINISHED and not pool.is_ending:
+        if self.job.is_cancelled and verdict.state is State.UNFINISHED and not self._pool.is_ending:
             # No attempt follows, so work in a thread may end by itself, and the process need not be replaced.
             await execution.ends_within(self._timeout_s or math.inf, self._clock)
         execution.guard.check = self._refuse_write
-        if verdict.state is State.OVERDUE and await self._has_met_outage(began):
-            job.claim.has_met_outage = True
-            # The process may end with its function, and the supervisor then reports the timeout.
-            pool.journal.note_outage(self.journal_slot)
-        return await self._after_interruption(execution, verdict)
 
     def _result_packer(self, task: Task[Any, Any, Any]) -> PackResult | None:
         """None if the result is not stored."""
@@ -406,21 +410,38 @@ class Attempt:
 
     def _on_timeout(self) -> None:
         assert self._execution and self._timeout_s is not None
+        self._note_known_outage()
         text, frames = timeout_reason(self._timeout_s), list(self._execution.frames())
         verdict = Verdict(State.OVERDUE, with_frames(text, frames), traceback=traceback_at(text, frames))
         if self._execution.interrupt(verdict):
             # The outcome may be left to the supervisor, which knows only its reason.
             self._report_traceback(verdict)
 
-    async def _has_met_outage(self, began: float) -> bool:
-        """A function that has timed out may have spent its time waiting for the cluster, or for one of its groups."""
+    async def _clean_up_after_timeout(self, execution: Execution, verdict: Verdict, began: float) -> None:
+        """Also finds out whether the function has spent its time waiting for the cluster, or for one of its groups."""
         claim = self.job.claim
-        if claim.has_met_outage or self._pool.is_ending:
-            return claim.has_met_outage
-        # A function that goes on may slow this process down so much that a healthy cluster seems silent.
-        if not self.is_running and await claim.finds_outage():
-            return True
-        return await self._pool.elections.was_group_away(claim.queue, began)
+        looking = asyncio.create_task(self._look_for_outage(began))
+        try:
+            await self._clean_up(execution, verdict)
+            # A function that goes on may slow this process down so much that a healthy cluster seems silent.
+            if not self._pool.is_ending and not self.is_running:
+                await claim.finds_outage()
+            if not self._pool.is_ending and not claim.has_met_outage:
+                await looking
+        finally:
+            looking.cancel()
+            self._note_known_outage()
+
+    async def _look_for_outage(self, began: float) -> None:
+        claim = self.job.claim
+        if not claim.has_met_outage and await self._pool.elections.was_group_away(claim.queue, began):
+            claim.has_met_outage = True
+            self._note_known_outage()
+
+    def _note_known_outage(self) -> None:
+        # The process may end with its function, and the supervisor then reports the timeout.
+        if self.job.claim.has_met_outage:
+            self._pool.journal.note_outage(self.journal_slot)
 
     def _on_lost(self) -> None:
         # A thread goes on, and its guard stops its writes. After an interruption, the process would have to be replaced.

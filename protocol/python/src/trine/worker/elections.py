@@ -34,7 +34,7 @@ class View(NamedTuple):
 class Elections:
     def __init__(self, caller: Caller) -> None:
         self._caller = caller
-        # The term of each group's last known leader. None until the first look has ended.
+        # The term of each group's last known leader. None until a look has had an answer.
         self._terms: dict[int, int] | None = None
         self._looked_at = -math.inf
         # When a look has last found a new leader.
@@ -51,7 +51,7 @@ class Elections:
     async def was_group_away(self, queue: str, began: float) -> bool:
         view = await self._look(queue)
         if view is None or view.has_silent_node or not view.has_leaders:
-            # A leader that has just lost its majority has yet to step down.
+            # A leader that has just lost its majority has yet to step down, and one that has just died is still named.
             await asyncio.sleep(AWAY_S)
             view = await self._look(queue) or view
         # Calls need a moment to reach a new leader, so an election just before the attempt counts too.
@@ -62,8 +62,7 @@ class Elections:
         try:
             nodes = (await within(self._caller.survey(queue), LOOK_S)).nodes
         except (TrineError, asyncio.TimeoutError):
-            # Whichever leaders the next look finds may be new.
-            self._terms = self._terms or {}
+            # This is no sign of an election, because a function that holds the GIL can cause it in every new process.
             return None
         terms = _terms_of_leaders(nodes)
         if self._terms is not None and not terms.items() <= self._terms.items():
@@ -74,5 +73,12 @@ class Elections:
 
 
 def _terms_of_leaders(nodes: Sequence[wire.NodeStatus]) -> dict[int, int]:
-    """Only a leader's own word counts, because the others go on naming one that has died. Of two leaders, the later one counts."""
-    return dict(sorted((replica.group, replica.term) for node in nodes for replica in node.groups if replica.role == "Leader"))
+    """A leader that answers speaks for itself. For a silent one, a follower's word counts, because only its link to the asked node may be
+    broken. Of two leaders, the later one counts."""
+    answering = {node.node for node in nodes}
+
+    def shows_leader(replica: wire.GroupStatus) -> bool:
+        names_silent_leader = replica.leader is not None and replica.leader not in answering
+        return replica.role == "Leader" or (replica.role == "Follower" and names_silent_leader)
+
+    return dict(sorted((replica.group, replica.term) for node in nodes for replica in node.groups if shows_leader(replica)))
