@@ -175,7 +175,7 @@ class Trine(Scoped[None]):
 
         - An exception.
         - A result whose computation began before an invalidation, since it may be stale.
-        - A result that a synchronous function has computed in a transaction of Django that has written, since that may roll back.
+        - A result that was computed in a transaction of Django that has written, since that may roll back.
         - A result that is larger than 1 MiB, finds no room, or was computed in an outage. The caller still gets it, and the `trine.cache`
           logger warns.
         """

@@ -20,7 +20,7 @@ from . import wire
 from ._cache.batches import KeyWrite, write_all, write_each
 from ._cache.ephemeral import CHECK_S, EphemeralKey, on_purpose, own_grant, under_own_grant
 from ._cache.fill import FillLease
-from ._cache.uncommitted_rows import sees_uncommitted_rows
+from ._cache.uncommitted_rows import coroutine_sees_uncommitted_rows, sees_uncommitted_rows
 from ._client.client import Caller
 from ._client.routes import Backoff
 from ._leases.conditions import LEFT_OUT, check_conditions
@@ -438,7 +438,7 @@ class Cache:
         evictable: Lets a full cache evict the value.
 
         In an outage, each caller runs `fill` itself. Its value is then returned and not stored, as is one that is too large or finds no room.
-        With `trine.sync`, so is one that was computed in a transaction of Django that has written.
+        So is one that was computed in a transaction of Django that has written.
         """
         with FillLease(self._caller, key, ms(lease)) as filling:
             found = await filling.claim()
@@ -446,7 +446,8 @@ class Cache:
                 return found.value
             made = fill()
             value = to_bytes(await made if inspect.isawaitable(made) else made)
-            await filling.store(wire.Put(key, value, ttl_ms=ms(ttl)), evictable)
+            if not await coroutine_sees_uncommitted_rows():
+                await filling.store(wire.Put(key, value, ttl_ms=ms(ttl)), evictable)
             return value
 
     def _get_or_fill_here(self, wait: Wait, key: str, fill: Fill, *, ttl: Duration, lease: Duration, evictable: bool) -> bytes:

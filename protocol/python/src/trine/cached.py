@@ -26,7 +26,7 @@ from typing import Any, Generic, ParamSpec, TypeVar, cast
 from . import wire
 from ._cache.cached_keys import CallKeys, identity_of
 from ._cache.fill import FillLease, Warnings
-from ._cache.uncommitted_rows import sees_uncommitted_rows
+from ._cache.uncommitted_rows import coroutine_sees_uncommitted_rows, sees_uncommitted_rows
 from ._client.client import Caller
 from ._leases.guards import unguarded
 from ._leases.hold import Duration, ms
@@ -130,7 +130,8 @@ class Cached(Generic[P, R]):
         with self._fill_lease(key) as filling:
             if (value := self._load(await self._claim(filling, key, got))) is MISS:
                 value, stored = self._dump(await run())
-                await self._store(filling, key, stored)
+                if not await coroutine_sees_uncommitted_rows():
+                    await self._store(filling, key, stored)
         return value
 
     def _in_thread(self, key: str, run: Callable[[], object]) -> Any:

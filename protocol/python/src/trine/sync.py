@@ -211,7 +211,7 @@ class Cache(Twin):
         evictable: Lets a full cache evict the value.
 
         In an outage, each caller runs `fill` itself. Its value is then returned and not stored, as is one that is too large or finds no room.
-        With `trine.sync`, so is one that was computed in a transaction of Django that has written.
+        So is one that was computed in a transaction of Django that has written.
         """
         answer: bytes = self._it._get_or_fill_here(self._portal.wait, key, fill, ttl=ttl, lease=lease, evictable=evictable)  # noqa: SLF001
         return answer
@@ -1244,7 +1244,7 @@ class Trine(ScopedTwin):
 
         - An exception.
         - A result whose computation began before an invalidation, since it may be stale.
-        - A result that a synchronous function has computed in a transaction of Django that has written, since that may roll back.
+        - A result that was computed in a transaction of Django that has written, since that may roll back.
         - A result that is larger than 1 MiB, finds no room, or was computed in an outage. The caller still gets it, and the `trine.cache`
           logger warns.
         """

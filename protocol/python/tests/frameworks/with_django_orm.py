@@ -18,7 +18,7 @@ import django.db.backends.signals  # type: ignore[import-untyped]
 import django.db.models  # type: ignore[import-untyped]
 import django.db.transaction  # type: ignore[import-untyped]
 import django.test  # type: ignore[import-untyped]
-from asgiref.sync import sync_to_async
+from asgiref.sync import async_to_sync, sync_to_async
 from django.db.backends.sqlite3.base import DatabaseWrapper  # type: ignore[import-untyped]
 from django.db.transaction import atomic
 from django.utils.functional import SimpleLazyObject  # type: ignore[import-untyped]
@@ -243,6 +243,35 @@ class UncommittedRows(unittest.TestCase):
             self.assertEqual(read(), "Ann")
 
         self.check_each(check)
+
+    def test_nor_does_that_of_a_manual_transaction(self) -> None:
+        def check(read: Callable[[], str]) -> None:
+            django.db.transaction.set_autocommit(False)
+            self.rename()
+            self.assertEqual(read(), "Bob")
+            django.db.transaction.rollback()
+            django.db.transaction.set_autocommit(True)
+            self.assertEqual(read(), "Ann")
+
+        self.check_each(check)
+
+    def test_nor_does_that_of_an_async_function_that_the_transaction_calls(self) -> None:
+        query = sync_to_async(self.query)
+
+        async def read_both_ways() -> list[str]:
+            async with trine.connect(ADDRESSES) as t:
+
+                @t.cached(f"cached:{self.table}")
+                async def name() -> str:
+                    return await query()
+
+                return [await name(), (await t.cache.get_or_fill(self.table, query)).decode()]
+
+        with atomic():
+            self.rename()
+            self.assertEqual(async_to_sync(read_both_ways)(), ["Bob", "Bob"])
+            django.db.transaction.set_rollback(True)
+        self.assertEqual(async_to_sync(read_both_ways)(), ["Ann", "Ann"])
 
     def test_nor_does_one_of_a_write_that_the_function_has_made_itself(self) -> None:
         def rename_at_first() -> str:

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import functools
 import importlib
+import sys
 from typing import Any
 from weakref import WeakSet
 
@@ -25,17 +26,30 @@ _WATCHED: WeakSet[Any] = WeakSet()
 
 def sees_uncommitted_rows() -> bool:
     """Whether this thread is in a transaction that has written. Ask after the computation, which may write too."""
-    return any(map(_has_written, with_django.in_transaction()))
+    return any(map(_has_written, with_django.connections()))
+
+
+async def coroutine_sees_uncommitted_rows() -> bool:
+    """The same for a coroutine. Its queries are part of a transaction only if a thread with one waits for it in `async_to_sync`."""
+    bridges = sys.modules.get("asgiref.sync")
+    if bridges is None or not getattr(bridges.AsyncToSync.executors, "current", None):
+        return False
+    return bool(await bridges.sync_to_async(sees_uncommitted_rows)())
 
 
 def _has_written(database: Any) -> bool:
+    if database.connection is None or (database.autocommit and not database.in_atomic_block):
+        return False
     # Django's `TestCase` wraps each test in a transaction, whose rows stand for committed ones.
-    is_only_in_test = all(getattr(block, "_from_testcase", False) for block in database.atomic_blocks)
+    is_only_in_test = database.in_atomic_block and all(getattr(block, "_from_testcase", False) for block in database.atomic_blocks)
     if is_only_in_test:
         return False
     answer = ask_if_written(database.connection)
     if answer is not None:
         return answer
+    # Django tells nobody when a transaction ends that is managed by hand.
+    if not database.in_atomic_block or not database.commit_on_exit:
+        return True
     if database in _WATCHED:
         _transaction, writes = mysql_writes.of_django(database)
         return writes > 0

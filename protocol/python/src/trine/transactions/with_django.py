@@ -20,12 +20,17 @@ from .sends import Sends, Work
 ABORTED = 3
 
 
-def in_transaction() -> list[Any]:
-    """The connections of this thread that are inside `atomic`. It does not import Django."""
+def connections() -> list[Any]:
+    """The connections of this thread. It does not import Django."""
     db = sys.modules.get("django.db")
     if db is None or not sys.modules["django.conf"].settings.configured:
         return []
-    return [database for database in db.connections.all(initialized_only=True) if database.in_atomic_block]
+    return list(db.connections.all(initialized_only=True))
+
+
+def in_transaction() -> list[Any]:
+    """The connections of this thread that are inside `atomic`."""
+    return [database for database in connections() if database.in_atomic_block]
 
 
 def add(database: Any, work: Work) -> None:
