@@ -2,7 +2,7 @@ package trine
 
 // This file decides when and where a request is sent again. A call consists of tries, each of which is one HTTP request
 // to one node (try.go). The next try starts when one has failed, or, if the route allows two at a time, when one is
-// slow. The first success or refusal ends the call.
+// slow. The first success or refusal ends the call. A try of new work needs a slot first (slots.go).
 //
 // If any try may have been executed, the error of the call says that its outcome is unknown.
 
@@ -81,6 +81,11 @@ type flight struct {
 	body    []byte
 	replies chan reply
 
+	// slots is nil unless the request is new work.
+	slots     *slots
+	lane      string
+	slotsHeld int
+
 	// next is where the next try starts its search for a node.
 	next *node
 	// tries counts the tries that have started, and underWay those whose reply has not been read.
@@ -113,9 +118,8 @@ func (c *Client) do(ctx context.Context, call call, answer any) error {
 		header:  c.header(),
 		body:    body,
 		replies: make(chan reply, overlapsMax),
-		next:    c.current.Load(),
-		began:   c.clock.read(),
 	}
+	f.slots, f.lane = c.newWork.slotsFor(call.request, body)
 	// The node adds these headers of the request to its messages.
 	for name, value := range c.traceOf(ctx, roomForTrace(call.request)) {
 		f.header.Set(name, value)
@@ -124,12 +128,18 @@ func (c *Client) do(ctx context.Context, call call, answer any) error {
 }
 
 func (f *flight) run(caller context.Context, answer any) error {
+	// This runs last, when the tries that are still under way have been cancelled.
+	defer f.releaseSlots(0)
 	ctx, cancel := context.WithCancel(caller)
 	defer cancel()
 	if !f.retryForever {
 		ctx, cancel = context.WithTimeout(ctx, f.wait+cmp.Or(f.timeout, f.client.config.Timeout))
 		defer cancel()
 	}
+	if err := f.takeFirstSlot(ctx); err != nil {
+		return err
+	}
+	f.next, f.began = f.client.current.Load(), f.client.clock.read()
 	nextTry := f.startTry(ctx)
 	for ctx.Err() == nil {
 		select {
@@ -187,6 +197,9 @@ func (f *flight) startTry(ctx context.Context) <-chan time.Time {
 	c := f.client
 	mayOverlap := routes[f.request.Route()].mayOverlap && !f.once
 	isRepeated := f.tries > 0
+	if isRepeated && !f.takeAnotherSlot(ctx) {
+		return c.clock.after(overlapTimeMin)
+	}
 	if f.underWay > 0 && f.onRetry != nil {
 		// The try that this one overlaps may yet be executed.
 		f.onRetry(Unknown)
@@ -228,6 +241,8 @@ func (f *flight) readReply(r reply, answer any) *Error {
 	c := f.client
 	failure := r.read(f.request.Route(), answer)
 	f.underWay--
+	// The next call in line must not start before the client has moved away from a node that has failed.
+	defer f.releaseSlots(f.underWay)
 	if failure == nil {
 		c.wasServed.Store(true)
 		if f.asked != nil {

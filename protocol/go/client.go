@@ -53,6 +53,11 @@ type Config struct {
 }
 
 // A Client is the connection to a cluster. Any number of goroutines may share one.
+//
+// It has up to 128 sends to one queue in flight, and 192 to all queues, which take turns. Beside them, it has up to 128
+// cache writes, and 128 acquires and receives that do not wait. Further calls of these kinds wait in the client. One
+// that still waits when its context ends, or shortly before its deadline, fails with [ErrTooManyInFlight] and has not
+// been executed. No other call waits for them.
 type Client struct {
 	// Cache reads and writes keys.
 	Cache Cache
@@ -77,6 +82,7 @@ type Client struct {
 	tracerWarning throttle
 	unreleased    unreleased
 	dedup         dedupStreams
+	newWork       newWork
 	results       *resultWaits
 }
 
@@ -142,7 +148,7 @@ func newHTTP(config *tls.Config) *http.Client {
 			DialContext:         (&net.Dialer{Timeout: answerTime}).DialContext,
 			TLSClientConfig:     config,
 			TLSHandshakeTimeout: answerTime,
-			MaxIdleConnsPerHost: 256,
+			MaxIdleConnsPerHost: idleConnectionsMax,
 			// A node closes an idle connection after 75 s, and a request that crosses that has an unknown outcome.
 			IdleConnTimeout: time.Minute,
 		},

@@ -30,6 +30,7 @@ const (
 	ErrStaleReceipt    Code = "StaleReceipt"
 	ErrStaleToken      Code = "StaleToken"
 	ErrTooLarge        Code = "TooLarge"
+	ErrTooManyInFlight Code = "TooManyInFlight"
 	ErrUnauthenticated Code = "Unauthenticated"
 	ErrUnreachable     Code = "Unreachable"
 )

@@ -40,7 +40,8 @@ func (a *attempt) unservedCall(err error) (foundAway *Client, isUnserved bool) {
 		return loss.lease.client, true
 	}
 	var failure *Error
-	if errors.As(err, &failure) && failure != nil && failure.isOfNode() {
+	// In an outage, a call may run out of time behind others that get no answer.
+	if errors.As(err, &failure) && failure != nil && (failure.isOfNode() || failure.Code == ErrTooManyInFlight) {
 		return failure.foundAway, true
 	}
 	return nil, isOfLock
