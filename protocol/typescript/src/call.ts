@@ -145,7 +145,7 @@ export class Call<A> {
   ) {
     this.#clock = nodes.clock;
     this.#traits = ROUTES[route] ?? {};
-    this.#slots = this.#traits.isNewWork ? nodes.slotsOfNewWork : nodes.otherSlots;
+    this.#slots = nodes.slots[this.#traits.newWork ?? "other"];
     this.#waitMs = (request as { wait_ms?: number }).wait_ms ?? 0;
     const deadline = options.deadline ?? nodes.connection.deadline;
     this.#limitMs = Math.max(Math.ceil(deadline + this.#waitMs), 1);
@@ -205,7 +205,9 @@ export class Call<A> {
       this.#start();
       return;
     }
-    this.#turn = { start: this.#start, isRepeated: this.#tries > 0 };
+    const { queue, topic } = this.request as { queue?: string; topic?: string };
+    const subject = this.#traits.newWork === "send" ? (queue ?? topic ?? "") : "";
+    this.#turn = { start: this.#start, isRepeated: this.#tries > 0, subject };
     this.#slots.enter(this.#turn);
   }
 

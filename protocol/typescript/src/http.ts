@@ -52,9 +52,8 @@ export class Nodes {
   current: Address;
   /** Is set from a failure until a node has answered. */
   isUnsure = false;
-  /** A busy node lets sends and cache writes wait for seconds. If they shared their slots, renewals would wait as long. */
-  readonly slotsOfNewWork = new Slots();
-  readonly otherSlots = new Slots();
+  /** A busy node may let one kind of new work wait for seconds. If that shared its slots, the other calls would wait as long. */
+  readonly slots = { send: new Slots(), write: new Slots(), take: new Slots(), other: new Slots() };
 
   constructor(
     readonly connection: Connection,

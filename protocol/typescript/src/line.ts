@@ -21,6 +21,13 @@ export class Line<T> {
     return this.#members.delete(item);
   }
 
+  /** Removes the first item, which may be added again. */
+  shift(): T | undefined {
+    const { first } = this;
+    if (first !== undefined) this.#members.delete(this.#front.pop() as T);
+    return first;
+  }
+
   get first(): T | undefined {
     for (;;) {
       if (this.#front.length === 0) {
@@ -31,6 +38,40 @@ export class Line<T> {
       const oldest = this.#front.at(-1) as T;
       if (this.#members.has(oldest)) return oldest;
       this.#front.pop();
+    }
+  }
+}
+
+/** Has a line for each subject, and takes one item from each in turn. */
+export class FairLine<T extends { subject: string }> {
+  readonly #lines = new Map<string, Line<T>>();
+  /** The keys of `#lines`, in the order of their turns. A subject whose items have all left early stays until its turn. */
+  readonly #subjects = new Line<string>();
+
+  add(item: T): void {
+    let line = this.#lines.get(item.subject);
+    if (!line) {
+      line = new Line();
+      this.#lines.set(item.subject, line);
+      this.#subjects.add(item.subject);
+    }
+    line.add(item);
+  }
+
+  /** Returns whether the item was in line. */
+  delete(item: T): boolean {
+    return this.#lines.get(item.subject)?.delete(item) ?? false;
+  }
+
+  shift(): T | undefined {
+    for (;;) {
+      const subject = this.#subjects.shift();
+      if (subject === undefined) return undefined;
+      const line = this.#lines.get(subject) as Line<T>;
+      const item = line.shift();
+      if (line.first) this.#subjects.add(subject);
+      else this.#lines.delete(subject);
+      if (item) return item;
     }
   }
 }

@@ -10,8 +10,8 @@ export interface Traits<Member = string> {
   mayOverlap?: boolean;
   /** The answer hands out a job, a lock or a fill lease, which is stuck if nobody reads it. */
   wins?: boolean;
-  /** It sends messages or writes a key, so a busy node lets it wait for its turn. */
-  isNewWork?: boolean;
+  /** A busy node lets it wait for its turn among the requests of this kind: it sends messages, writes a key, or takes a lock or jobs. */
+  newWork?: "send" | "write" | "take";
   /** The shortest wait that a node accepts, if that is more than 1 ms. */
   waitMsMin?: number;
   /**
@@ -25,9 +25,9 @@ export const ROUTES: { [R in keyof Routes]?: Traits<keyof Routes[R]["answer"]> }
   "access/check": { member: "missing", mayOverlap: true, isNew: true },
   "cluster/show": { member: "groups", mayOverlap: true },
   "job/tasks": { member: "tasks", mayOverlap: true, isNew: true },
-  "queue/send": { member: "id", mayOverlap: true, isNewWork: true },
-  "queue/send-batch": { member: "results", mayOverlap: true, isNewWork: true },
-  "queue/receive": { member: "messages", wins: true },
+  "queue/send": { member: "id", mayOverlap: true, newWork: "send" },
+  "queue/send-batch": { member: "results", mayOverlap: true, newWork: "send" },
+  "queue/receive": { member: "messages", wins: true, newWork: "take" },
   "queue/ack": { member: "id", mayOverlap: true },
   "queue/ack-batch": { member: "results", mayOverlap: true },
   "queue/ack-and-receive": { member: "messages", wins: true },
@@ -55,7 +55,7 @@ export const ROUTES: { [R in keyof Routes]?: Traits<keyof Routes[R]["answer"]> }
   "queue/finish-call": { member: "id", mayOverlap: true },
   "queue/signal": { member: "late", mayOverlap: true },
   "topic/declare": { member: "made", isNew: true },
-  "topic/publish-batch": { member: "results", mayOverlap: true, isNew: true, isNewWork: true },
+  "topic/publish-batch": { member: "results", mayOverlap: true, isNew: true, newWork: "send" },
   "topic/subscribe": { member: "made", isNew: true },
   "topic/unsubscribe": { member: "existed", isNew: true },
   "topic/show": { member: "subscriptions", mayOverlap: true, isNew: true },
@@ -64,16 +64,16 @@ export const ROUTES: { [R in keyof Routes]?: Traits<keyof Routes[R]["answer"]> }
   "schedule/put": { member: "made" },
   "schedule/show": { member: "queue", mayOverlap: true },
   "schedule/delete": { member: "queue" },
-  "lock/acquire": { member: "token", wins: true },
+  "lock/acquire": { member: "token", wins: true, newWork: "take" },
   "lock/renew": { member: "token", mayOverlap: true },
   "lock/hold-at-least": { member: "token", mayOverlap: true },
   "lock/release": { member: "was_held", mayOverlap: true },
   "lock/explain": { member: "holders", mayOverlap: true },
   "cache/get": { mayOverlap: true },
-  "cache/put": { member: "version", isNewWork: true },
-  "cache/delete": { member: "version", isNewWork: true },
+  "cache/put": { member: "version", newWork: "write" },
+  "cache/delete": { member: "version", newWork: "write" },
   "cache/delete-prefix": { member: "deleted" },
   "cache/watch-keys": { member: "state", mayOverlap: true, isNew: true },
-  "cache/add": { member: "sum", isNewWork: true },
+  "cache/add": { member: "sum", newWork: "write" },
   "cache/fill": { member: "status", wins: true, waitMsMin: 100 },
 };

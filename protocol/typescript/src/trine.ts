@@ -43,13 +43,13 @@ export interface TrineOptions {
   /**
    * The time limit of a call, with all its tries; by default 30,000 ms.
    *
-   * A client runs up to 128 sends and cache writes at a time, and beside them up to 128 other calls. The rest wait for a turn. That wait
-   * counts towards `deadline` only from the cluster's last answer to a call of the same kind, so a large `Promise.all` succeeds however
-   * long it takes, and fails within the deadline in an outage. For a fixed limit, pass `signal: AbortSignal.timeout(ms)`. A call that
-   * pauses before a retry gives up its turn meanwhile, and then goes ahead of most new calls. In `sendMany`, each batch has a deadline of
-   * its own. A worker ignores the deadline and retries for as long as the cluster is down, with an `error` event once it has failed for 4
-   * seconds. `withLock` retries for its whole `wait`. If no node answers, `withLock` and `result` give up at most 3.5 seconds after their
-   * `wait` or `timeout`, or at the deadline if that option is 0.
+   * A client runs up to 128 calls of each kind at a time: sends, cache writes, acquires and receives that do not wait, and other calls. The
+   * rest wait for a turn, which goes to the queues of sends in rotation. That wait counts towards `deadline` only from the cluster's last
+   * answer to a call of the same kind, so a large `Promise.all` succeeds however long it takes, and fails within the deadline in an outage.
+   * For a fixed limit, pass `signal: AbortSignal.timeout(ms)`. A call that pauses before a retry gives up its turn meanwhile, and then goes
+   * ahead of most new calls. In `sendMany`, each batch has a deadline of its own. A worker ignores the deadline and retries for as long as
+   * the cluster is down, with an `error` event once it has failed for 4 seconds. `withLock` retries for its whole `wait`. If no node
+   * answers, `withLock` and `result` give up at most 3.5 seconds after their `wait` or `timeout`, or at the deadline if that option is 0.
    */
   deadline?: number;
   tracing?: Tracing;

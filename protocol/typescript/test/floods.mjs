@@ -3,9 +3,22 @@
 import assert from "node:assert/strict";
 import { describe, test } from "node:test";
 import { stoppedClock } from "./clock.cjs";
-import { fixture, LONG_LEASE, PATIENCE_MS, standIn } from "./setup.mjs";
+import { fixture, LONG_LEASE, PATIENCE_MS, recorder, standIn, until } from "./setup.mjs";
 
-const NEW_WORK = ["/v1/queue/send", "/v1/cache/put"];
+const NEW_WORK = ["/v1/queue/send", "/v1/cache/put", "/v1/lock/acquire"];
+/** The calls of one kind that a client runs at a time. */
+const SLOTS = 128;
+
+/** A client whose node holds each request until the test calls its function in `answers`. Its `start` makes a call without awaiting it. */
+async function heldClient(t) {
+  const answers = [];
+  const node = await recorder(() => new Promise((resolve) => answers.push(() => resolve({ id: 1 }))));
+  const { trine } = fixture(t, { urls: node.url, clock: stoppedClock() });
+  const stop = new AbortController();
+  t.after(() => stop.abort());
+  const start = (route, request, signal = stop.signal) => void trine.request(route, request, { signal }).catch(() => {});
+  return { node, answers, start };
+}
 
 describe("a flood", { concurrency: true, timeout: PATIENCE_MS }, () => {
   test("delays no renewal, extension, acknowledgement or release", async (t) => {
@@ -24,6 +37,7 @@ describe("a flood", { concurrency: true, timeout: PATIENCE_MS }, () => {
     for (let n = 0; n < 150; n++) {
       note.send(n, { signal: stop.signal }).catch(() => {});
       trine.cache.set(queue, n, { signal: stop.signal }).catch(() => {});
+      trine.request("lock/acquire", { lock: `${queue}${n}`, client: "me" }, { signal: stop.signal }).catch(() => {});
     }
     await new Promise(setImmediate);
 
@@ -31,6 +45,34 @@ describe("a flood", { concurrency: true, timeout: PATIENCE_MS }, () => {
     await trine.request("queue/extend", { queue, receipt, visibility_ms: LONG_LEASE.lease });
     await trine.request("queue/ack", { queue, receipt });
     await trine.request("lock/release", { ...holder, token });
+  });
+
+  test("of one kind delays no other kind", async (t) => {
+    const { node, start } = await heldClient(t);
+    for (const route of ["queue/send", "cache/put", "lock/acquire"]) {
+      for (let n = 0; n <= SLOTS; n++) start(route, {});
+      await until(() => node.to(route).length === SLOTS);
+    }
+  });
+
+  test("takes turns with the sends to other queues and topics", async (t) => {
+    const { node, answers, start } = await heldClient(t);
+    for (let n = 0; n < SLOTS; n++) start("queue/send", { queue: "a" });
+    for (const key of ["a1", "a2", "a3", "a4"]) start("queue/send", { queue: "a", key });
+    const stop = new AbortController();
+    start("queue/send", { queue: "aborted" }, stop.signal);
+    for (const key of ["b1", "b2"]) start("queue/send", { queue: "b", key });
+    for (const topic of ["c", "d"]) start("topic/publish-batch", { topic, key: `${topic}1` });
+    await until(() => answers.length === SLOTS);
+    stop.abort();
+
+    const expected = ["a1", "b1", "c1", "d1", "a2", "b2", "a3", "a4"];
+    for (const index of expected.keys()) {
+      answers[index]();
+      await until(() => answers.length > SLOTS + index);
+    }
+    const keys = node.seen.slice(SLOTS).map(({ body }) => body.key);
+    assert.deepEqual(keys, expected);
   });
 
   test("ends a send at once if the pause outlasts its deadline", async (t) => {
