@@ -31,7 +31,7 @@ type elections struct {
 	looks  throttle
 
 	mutex sync.Mutex
-	// terms has the term of each group's last known leader. It is nil until the first look has ended.
+	// terms has the term of each group's last known leader. It is nil until a look has had an answer.
 	terms map[int]uint64
 	// electedAt is when a look has last found a new leader.
 	electedAt time.Time
@@ -109,16 +109,16 @@ func (e *elections) look(ctx context.Context) *clusterView {
 	defer cancel()
 	var view clusterView
 	err := e.client.do(ctx, call{request: wire.ClusterShow{}, retryForever: true}, &view)
+	if err != nil {
+		// A busy machine can cause this, so it is no sign of an election.
+		return nil
+	}
 
 	e.mutex.Lock()
 	defer e.mutex.Unlock()
 	isFirst := e.terms == nil
 	if isFirst {
-		// If this look has failed, whichever leaders the next one finds may be new.
 		e.terms = map[int]uint64{}
-	}
-	if err != nil {
-		return nil
 	}
 	terms := view.termsOfLeaders()
 	for group, term := range terms {

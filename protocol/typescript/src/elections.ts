@@ -28,7 +28,7 @@ function hasLeader({ group, leader }: GroupSummary, { nodes }: ClusterShown): bo
 }
 
 export class Elections {
-  /** The term of each group's last known leader. Is absent until the first look has ended. */
+  /** The term of each group's last known leader. Is absent until a look has had an answer. */
   #terms?: Map<number, number>;
   #lookedAt = -Infinity;
   /** When a look has last found a new leader. */
@@ -61,10 +61,10 @@ export class Elections {
   /** Returns nothing if no node has answered, which the renewals of the job have to judge. */
   async #look(): Promise<View | undefined> {
     const cluster = await this.nodes.call("cluster/show", {}, { deadline: LOOK_MS }).catch(() => undefined);
-    const isFirst = !this.#terms;
-    // If this look has failed, whichever leaders the next one finds may be new.
-    this.#terms ??= new Map();
+    // A busy machine can cause this, so it is no sign of an election.
     if (!cluster) return undefined;
+    const isFirst = !this.#terms;
+    this.#terms ??= new Map();
     const led = cluster.groups.filter((group) => hasLeader(group, cluster));
     for (const { group, term } of led) {
       if (!isFirst && term !== this.#terms.get(group)) this.#electedAt = now();

@@ -50,6 +50,7 @@
 mod answering;
 mod end;
 mod fills;
+mod liveness;
 
 use std::future::poll_fn;
 use std::io;
@@ -80,8 +81,7 @@ use trine_tls::withdrawal;
 use super::answers::Answers;
 use super::handshake::perform_handshake;
 use super::limits::{
-    ALLOWANCE_BYTES_MIN, IDLE_MAX, IDLE_POLL_INTERVAL, ITEM_BYTES, PING_AFTER, POLL_INTERVAL, REQUEST_BYTES,
-    WRITE_BUFFER_BYTES_MAX, WRITE_DEADLINE, is_late,
+    ALLOWANCE_BYTES_MIN, IDLE_POLL_INTERVAL, ITEM_BYTES, POLL_INTERVAL, REQUEST_BYTES, WRITE_BUFFER_BYTES_MAX,
 };
 use super::listener::until_evicted;
 use super::subscription::Subscriptions;
@@ -566,36 +566,6 @@ impl<G: Gateway, S: AsyncRead + AsyncWrite + Unpin> ClientTask<G, S> {
             },
         };
         Err(Error::new(ErrorCode::InvalidArgument, what))
-    }
-
-    /// Checks the deadlines, and pings a silent client.
-    fn is_unresponsive(&mut self, now_us: u64) -> bool {
-        let passed = |since_us: u64| Duration::from_micros(now_us.saturating_sub(since_us));
-        match (self.connection.waiting_bytes(), self.stuck_us) {
-            (0, _) => self.stuck_us = None,
-            (_, None) => self.stuck_us = Some(now_us),
-            (_, Some(since_us)) if passed(since_us) >= WRITE_DEADLINE => return true,
-            _ => {}
-        }
-        let silence = passed(self.heard_us);
-        if self.ended.is_none() && silence >= PING_AFTER && !self.pinged {
-            self.pinged = true;
-            self.put(&Frame::ping(0));
-        }
-        // If this side does not read, the silence is not the client's fault.
-        self.ended.is_none() && self.may_take() && silence >= IDLE_MAX
-    }
-
-    /// Counts the seconds for which a frame has been arriving, and returns whether they are too many. While this
-    /// process is stopped or does not read, none are counted.
-    fn is_too_slow(&mut self) -> bool {
-        let bytes = self.connection.arrived_bytes();
-        if bytes == 0 {
-            self.frame_seconds = 0;
-        } else if self.ended.is_none() && self.may_take() {
-            self.frame_seconds += 1;
-        }
-        is_late(self.frame_seconds, bytes)
     }
 
     async fn finish(mut self, end: End) {

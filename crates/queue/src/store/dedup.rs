@@ -25,7 +25,7 @@ use super::dedup_stream::StreamId;
 use super::packed::Packed;
 use super::stored::{self, Kind};
 use super::tracked::Tracked;
-use crate::Rules;
+use crate::rules::Rules;
 use crate::time::{Clock, Deadline, Time, TimerSet};
 
 /// Remembered ids of one group; a message with one more gets `Overloaded`. Each takes about 380 bytes.

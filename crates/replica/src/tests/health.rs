@@ -1,6 +1,7 @@
 //! An unhealthy replica says so and lets its clients go. The simulator checks the pauses of whole clusters.
 
 use trine_cache::{BusMessage, LeaseTag, ToHome, ToNode};
+use trine_primitives::level;
 use trine_protocol::cache::{Put, WriteKey};
 use trine_protocol::queue::{
     BatchMessage, CacheWrite, EnqueueBatch, ExplainQueue, HandOff, Header, MOVED_DEDUP_PREFIX, QueueReceipt, SendJob,
@@ -154,6 +155,7 @@ fn a_replica_is_ready_only_with_a_commit_index_that_it_has_seen_under_its_bus_le
 #[test]
 fn a_replica_asks_for_pauses_only_until_it_has_first_caught_up_and_only_for_30_seconds() {
     let asks_after = |follower: &mut Follower, heartbeats, commit| {
+        follower.replica.group.roster.raised = roster::Raised::to(level::CATCH_UP_PAUSES);
         follower.run(heartbeats, commit);
         let tick = follower.replica.handle(follower.now, Input::Tick);
         tick.send.iter().any(|(_, message)| **message == GroupMessage::CatchingUp)

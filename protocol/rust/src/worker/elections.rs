@@ -57,7 +57,7 @@ fn terms_of_leaders<'a>(replicas: impl IntoIterator<Item = &'a GroupStatus>, ans
 
 #[derive(Default)]
 struct Known {
-    /// The term of each group's last known leader. None until the first look has ended.
+    /// The term of each group's last known leader. None until a look has had an answer.
     terms: Option<BTreeMap<u32, u64>>,
     looked_at: Option<Instant>,
     /// When a look has last found a new leader.
@@ -66,10 +66,10 @@ struct Known {
 
 impl Known {
     fn note(&mut self, view: Option<&View>, now: Instant) {
-        let is_first = self.terms.is_none();
-        // If this look has failed, whichever leaders the next one finds may be new.
-        let terms = self.terms.get_or_insert_default();
+        // A busy machine can cause a look to fail, so that is no sign of an election.
         let Some(view) = view else { return };
+        let is_first = self.terms.is_none();
+        let terms = self.terms.get_or_insert_default();
         for (&group, &term) in &view.terms {
             if terms.insert(group, term) != Some(term) && !is_first {
                 self.elected_at = Some(now);
@@ -196,7 +196,7 @@ mod tests {
     fn the_first_leaders_are_new_only_after_a_look_without_them() {
         assert!(!finds_election(&[Some(vec![(0, 1)])]));
         assert!(finds_election(&[Some(vec![]), Some(vec![(0, 1)])]));
-        assert!(finds_election(&[None, Some(vec![(0, 1)])]));
+        assert!(!finds_election(&[None, Some(vec![(0, 1)])]));
     }
 
     #[test]
