@@ -2,6 +2,7 @@
 //! on a restore of its backup. The package of the last release works with the nodes of this version too.
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use trine_testkit::ports::{QUEUE_HTTP, SQS};
 use trine_testkit::process::{Process, command};
@@ -11,6 +12,9 @@ use trine_testkit::sandbox::Sandbox;
 use super::fixtures::{self, Fixture};
 use super::{HIGHEST_LEVEL, release};
 use crate::PATIENCE;
+
+/// A job that has called another below feature level 5 looks for the result this seldom.
+const CALLER_POLL_MAX: Duration = Duration::from_secs(60);
 
 /// A file beside this one, and the family of ports that it calls.
 type Program = (&'static str, u16);
@@ -31,7 +35,8 @@ fn run(sandbox: &Sandbox, programs: &[Program], package: &Path, verb: &str) {
         program.arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/upgrades").join(file));
         program.args([verb, &sandbox.address(*family, 1).to_string()]);
         let mut process = Process::spawn(&mut program, sandbox.folder(), file);
-        assert!(process.exit_within(PATIENCE).success(), "{file} {verb}: {}", process.printed());
+        let status = process.exit_within(PATIENCE + CALLER_POLL_MAX);
+        assert!(status.success(), "{file} {verb}: {}", process.printed());
     }
 }
 

@@ -87,8 +87,9 @@ async def fill() -> None:
 async def check() -> None:
     async with trine.connect(deadline=30) as client:
         orders, shipments = client.queue("orders"), client.queue("shipping")
-        for way, job_id in json.loads(IDS.read_text()).items():
-            state, effects = WAYS[way]
+        ids = json.loads(IDS.read_text())
+        for way, job_id in ids.items():
+            state, _ = WAYS[way]
             status = await orders.state(job_id)
             # A job that has called another below feature level 5 runs now and then, to look for the result.
             assert (status.state == "Dead") == (state == "Dead"), (way, status)
@@ -97,6 +98,9 @@ async def check() -> None:
                 await (shipments.run_now(called) if state == "Dead" else shipments.signal(called, "go"))
             if way != "calls":
                 await (orders.run_now(job_id) if state == "Dead" else orders.signal(job_id, "go"))
+        # Such a job may take a minute until it looks again, so all are set going before any is awaited.
+        for way, job_id in ids.items():
+            _, effects = WAYS[way]
             await orders.result(job_id, timeout=None)
             assert (EFFECTS / way).read_text().splitlines() == effects, way
 
