@@ -45,6 +45,17 @@ clusterDomain: cluster.local
 # "[::]" if pods have IPv6 addresses.
 listenHost: 0.0.0.0
 
+# The cluster's secret. By default the chart generates it, in the Secret NAME-credentials, and never changes or deletes it.
+# A release that demands TLS on all ports gets none, and one with TRINE_CREDENTIALS in `extraEnv` keeps its own.
+credentials:
+  # A Secret of yours. Argo CD and `helm template` need one, because they cannot keep a generated secret.
+  secret: ""
+  # The key in that Secret.
+  key: secret
+# The ports that admit callers without credentials, out of [client, peer, http, sqs]. By default none.
+# An upgrade from 0.5.0 asks you for a list, and so do Argo CD and `helm template`. For none, write [].
+openPorts: null
+
 tls:
   enabled: false
   # Number of node certificates, and so the most replicas. A change restarts the pods.
@@ -121,8 +132,9 @@ recover:
   # More flags for `trine recover`.
   extraArgs: []
 
-# `required` never puts two nodes on one machine. `preferred` also runs on fewer machines than nodes.
-spread: preferred
+# `auto` gives each node a machine of its own, and divides the nodes evenly if there are fewer machines.
+# `required` never puts two nodes on one machine. `preferred` does so whenever the scheduler sees fit.
+spread: auto
 # The label of a pod that has its zone. Set it with more than three pods, so that each group is spread over the zones.
 # From Kubernetes 1.35, pods have topology.kubernetes.io/zone.
 zoneLabel: ""

@@ -32,8 +32,8 @@ securityContext:
 {{ $values := (first .).Values -}}
 {{ $pods := dict "matchLabels" (include "trine.selector" . | fromYaml) -}}
 {{ $machine := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" $pods -}}
-{{ $term := eq $values.spread "required" | ternary $machine (dict "weight" 100 "podAffinityTerm" $machine) -}}
-{{ $apart := dict (print $values.spread "DuringSchedulingIgnoredDuringExecution") (list $term) -}}
+{{ $apart := dict "preferredDuringSchedulingIgnoredDuringExecution" (list (dict "weight" 100 "podAffinityTerm" $machine)) -}}
+{{ if eq $values.spread "required" }}{{ $apart = dict "requiredDuringSchedulingIgnoredDuringExecution" (list $machine) }}{{ end -}}
 {{ $zones := dict "topologyKey" "topology.kubernetes.io/zone" "maxSkew" 1 "whenUnsatisfiable" "ScheduleAnyway" -}}
 {{ $affinity := $values.affinity | default dict | deepCopy -}}
 affinity: {{- set $affinity "podAntiAffinity" ($affinity.podAntiAffinity | default $apart) | toYaml | nindent 2 }}
@@ -41,6 +41,38 @@ topologySpreadConstraints:
   {{- range $values.topologySpreadConstraints | default (list $zones) }}
   {{- set (deepCopy .) "labelSelector" (.labelSelector | default $pods) | list | toYaml | nindent 2 }}
   {{- end }}
+  {{- if include "trine.spreadsEvenly" (first .) }}
+  {{- /* Without `Honor`, a machine that takes no pod, such as one of the control plane, would count as an empty one. */}}
+  {{- merge (dict "maxSkew" 1 "whenUnsatisfiable" "DoNotSchedule" "nodeTaintsPolicy" "Honor") $machine | list | toYaml | nindent 2 }}
+  {{- end }}
+{{- end }}
+
+{{/*
+"true" if the scheduler must divide the pods evenly among the machines. That needs no count of the machines, for which
+`lookup` would need a right outside the namespace.
+
+A set that was installed without this rule gets it only when its pods are seen apart. Two volumes may be tied to one
+machine, and then one of their pods would never start again.
+*/}}
+{{- define "trine.spreadsEvenly" -}}
+{{ $isOwn := (.Values.affinity).podAntiAffinity -}}
+{{ range .Values.topologySpreadConstraints }}{{ $isOwn = or $isOwn (eq .topologyKey "kubernetes.io/hostname") }}{{ end -}}
+{{ if and (eq .Values.spread "auto") (not $isOwn) -}}
+{{ $set := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "trine.name" .) -}}
+{{ $machines := include "trine.machines" . | fromJsonArray -}}
+{{ $may := or (not $set) (and $machines (eq (len $machines) (len (uniq $machines))) (ge (len $machines) (int $set.spec.replicas))) -}}
+{{ range dig "spec" "template" "spec" "topologySpreadConstraints" list $set -}}
+{{ $may = or $may (and (eq .topologyKey "kubernetes.io/hostname") (eq .whenUnsatisfiable "DoNotSchedule")) -}}
+{{ end -}}
+{{ if $may }}true{{ end -}}
+{{ end -}}
+{{- end }}
+
+{{/* The machine of each installed pod that has one, as JSON. */}}
+{{- define "trine.machines" -}}
+{{ $machines := list -}}
+{{ range include "trine.installedPods" . | fromJsonArray }}{{ $machines = append $machines .nodeName }}{{ end -}}
+{{ compact $machines | toJson }}
 {{- end }}
 
 {{/* A node plans with its limit of memory, so by default it requests all of that. */}}
@@ -100,6 +132,7 @@ TRINE_ACCESS_KEYS: /etc/trine/access/access.keys
 {{- end }}
 {{- end }}
 
+{{/* All variables of a node but those about its secret and its open ports. */}}
 {{- define "trine.env" -}}
 - name: INDEX
   valueFrom:

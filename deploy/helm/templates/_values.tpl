@@ -3,6 +3,27 @@
 {{ if lookup "apps/v1" "StatefulSet" .Release.Namespace "" }}true{{ end }}
 {{- end }}
 
+{{/* The `spec` of each pod of a node that exists, as JSON. */}}
+{{- define "trine.installedPods" -}}
+{{ $selector := include "trine.selector" (list . "node") | fromYaml -}}
+{{ $specs := list -}}
+{{ range (lookup "v1" "Pod" .Release.Namespace "").items -}}
+{{ $labels := .metadata.labels | default dict -}}
+{{ if deepEqual (merge (deepCopy $selector) $labels) $labels }}{{ $specs = append $specs .spec }}{{ end -}}
+{{ end -}}
+{{ toJson $specs }}
+{{- end }}
+
+{{/* The installed `settings`, as JSON. */}}
+{{- define "trine.installedSettings" -}}
+{{ $settings := dict -}}
+{{ range lookup "v1" "ConfigMap" .Release.Namespace (include "trine.name" .) | dig "data" "trine.toml" "" | splitList "\n" -}}
+{{ $line := splitn "=" 2 . -}}
+{{ $_ := set $settings (trim $line._0) ($line._1 | default "" | printf "[%s]" | fromJsonArray | first) -}}
+{{ end -}}
+{{ toJson $settings }}
+{{- end }}
+
 {{/* "restore" or "recover" while Jobs make a new cluster and no node runs. */}}
 {{- define "trine.making" -}}
 {{ if .Values.restore.file }}restore{{ else if .Values.recover.claim }}recover{{ end }}

@@ -42,6 +42,11 @@ spec:
                 {{- if and .Values.tls.enabled (ne .Values.tls.client "off") }}
                 - name: TRINE_TLS_DIR
                   value: /etc/trine/tls
+                {{- else if not (include "trine.secretOf" (dict "env" $backup.extraEnv)) }}
+                {{- with (include "trine.secret" . | fromJson).secretKeyRef }}
+                - name: TRINE_CREDENTIALS
+                  valueFrom: {{ dict "secretKeyRef" . | toJson }}
+                {{- end }}
                 {{- end }}
                 {{- with $backup.extraEnv }}{{ toYaml . | nindent 16 }}{{ end }}
               resources: {{- toYaml $backup.resources | nindent 16 }}

@@ -18,10 +18,20 @@
 {{- fail (printf "each node needs a certificate: raise tls.nodes to %d" $replicas) }}
 {{- end }}
 {{- if and .Values.access.secret (not .Values.tls.enabled) }}
-{{- fail "access.secret needs tls.enabled=true: without TLS, tokens are refused and anybody can pose as a node" }}
+{{- fail "access.secret needs tls.enabled=true: without TLS, tokens are refused" }}
 {{- end }}
 {{- if and .Values.access.keys (not .Values.access.secret) }}
 {{- fail "access.keys needs access.secret, the Secret with access.toml and access.keys" }}
+{{- end }}
+{{- if and (.Values.credentials).secret (include "trine.ownSecret" .) }}
+{{- fail "credentials.secret is set, and extraEnv or settings give the nodes a secret too: keep one of them" }}
+{{- end }}
+{{- range .Values.extraEnv }}
+{{- if eq .name "TRINE_OPEN_PORT" }}
+{{- fail "the chart sets TRINE_OPEN_PORT: take it out of extraEnv, and list the ports in openPorts" }}
+{{- else if and (eq .name "TRINE_CREDENTIALS") (not .value) (not .valueFrom) (include "trine.secretRef" $) }}
+{{- fail "TRINE_CREDENTIALS in extraEnv is empty: take it out, and list the ports that need no secret in openPorts" }}
+{{- end }}
 {{- end }}
 {{- if ne (empty .Values.restore.file) (empty .Values.restore.claim) }}
 {{- fail "a restore needs both restore.claim and restore.file" }}
@@ -37,7 +47,7 @@
 {{- end }}
 {{- end }}
 
-{{- $ours := list "member" }}
+{{- $ours := list "member" "open-port" }}
 {{- range include "trine.variables" . | fromYaml | keys }}{{ $ours = append $ours (include "trine.flag" .) }}{{ end }}
 {{- $seen := dict }}
 {{- range $key, $value := $settings }}
@@ -54,7 +64,7 @@
 {{- fail (printf "settings.%s would have no effect, because the chart sets that flag: use its value in values.yaml" $key) }}
 {{- end }}
 {{- if or (and (eq $flag "credentials") $text) (and (eq $flag "main-memory") (regexMatch "(?i)@|[?&]pass" $text)) }}
-{{- fail "settings go into a ConfigMap, which is not secret: set TRINE_MAIN_MEMORY from a Secret with extraEnv, and use tls and access in place of credentials" }}
+{{- fail "settings go into a ConfigMap, which is not secret: set TRINE_MAIN_MEMORY from a Secret with extraEnv, and name the Secret with the cluster's secret in credentials.secret" }}
 {{- end }}
 {{- /* A new filter restarts no pod, so a wrong one would show only when a pod cannot start again. */}}
 {{- if eq $flag "log" }}

@@ -44,7 +44,16 @@ spec:
         - name: trine
           {{- include "trine.container" . | nindent 10 }}
           args: [serve]
-          env: {{- include "trine.env" . | nindent 12 }}
+          env:
+            {{- include "trine.env" . | nindent 12 }}
+            {{- with include "trine.secretRef" . }}
+            - name: TRINE_CREDENTIALS
+              valueFrom: {{ . }}
+            {{- end }}
+            {{- with include "trine.openPorts" . }}
+            - name: TRINE_OPEN_PORT
+              value: {{ . }}
+            {{- end }}
           ports:
             {{- range $port, $number := include "trine.ports" . | fromYaml }}
             - {name: {{ $port }}, containerPort: {{ $number }}}

@@ -34,11 +34,7 @@ data: {{- toYaml $fixed | nindent 2 }}
 {{- fail (printf "a rolling upgrade starts from 0.5.0, and this release has %s: back up, stop the nodes with replicas=0, and then set replicas again" $installed) }}
 {{- end }}
 
-{{- $settings := dict }}
-{{- range lookup "v1" "ConfigMap" $.Release.Namespace $name | dig "data" "trine.toml" "" | splitList "\n" }}
-{{- $line := splitn "=" 2 . }}
-{{- $_ := set $settings (trim $line._0) ($line._1 | default "" | printf "[%s]" | fromJsonArray | first) }}
-{{- end }}
+{{- $settings := include "trine.installedSettings" $ | fromJson }}
 {{- $claim := (first $set.spec.volumeClaimTemplates).spec }}
 {{- $env := (first $set.spec.template.spec.containers).env }}
 {{- $before := include "trine.fixedOf" (dict "settings" $settings "env" $env "claim" $claim) | fromYaml }}

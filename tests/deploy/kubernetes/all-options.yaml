@@ -14,6 +14,8 @@ service: {type: LoadBalancer, annotations: {example.com/internal: "true"}}
 sqs: {enabled: true}
 clusterDomain: cluster.example
 listenHost: "[::]"
+credentials: {secret: cluster, key: word}
+openPorts: [http, sqs]
 tls:
   enabled: true
   nodes: 5

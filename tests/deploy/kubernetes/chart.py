@@ -5,6 +5,7 @@ import re
 import tempfile
 import tomllib
 import unittest
+from collections import Counter
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
@@ -12,11 +13,13 @@ import yaml
 from control_plane import (
     CHART,
     ROOT,
+    WITHOUT_LOOKUP,
     ControlPlane,
     Failed,
     Object,
     apply,
     enter_namespace,
+    generated_secret,
     get,
     helm,
     kubectl,
@@ -24,14 +27,21 @@ from control_plane import (
     of_kind,
     render,
     run,
+    steps_of_changelog,
+    unpack_released_chart,
 )
 
 ALL: Object = yaml.safe_load(Path(__file__).with_name("all-options.yaml").read_text())
-RELEASED_COMMIT = "9b44010"
-MANUAL = "".join((ROOT / "docs" / page).read_text() for page in ["operate/kubernetes.md", "reference/helm-chart.md", "reference/versions.md"])
+MANUAL = "".join(
+    (ROOT / "docs" / page).read_text() for page in ["operate/kubernetes.md", "reference/helm-chart.md", "reference/versions.md"]
+)
 BACKUP: Object = {"backup": {"enabled": True}}
 RESTORE: Object = {"restore": {"claim": "trine-backup", "file": "last"}}
 RECOVER: Object = {"recover": {"claim": "data-trine-0"}}
+TLS: Object = {"tls": {"enabled": True}}
+OWN_SECRET: Object = {"extraEnv": [{"name": "TRINE_CREDENTIALS", "valueFrom": {"secretKeyRef": {"name": "own", "key": "word"}}}]}
+# The values of the first upgrade from the released chart, and of the second.
+OPEN, CLOSED = steps_of_changelog()
 # Values that the chart has to accept, by the namespace in which each is tried.
 VARIANTS: dict[str, Object] = {
     "no-options": {},
@@ -75,6 +85,13 @@ MISTAKES: list[tuple[Object, str]] = [
     ({"replicas": 8, "tls": {"enabled": True}}, "raise tls.nodes to 8"),
     ({"access": {"secret": "access"}}, "needs tls.enabled"),
     ({"access": {"keys": True}}, "needs access.secret"),
+    ({"credentials": {}}, "set credentials.secret=trine-credentials"),
+    ({"openPorts": None}, "whether it would lock out clients"),
+    ({"openPorts": ["metrics"]}, "'client', 'peer', 'http', 'sqs'"),
+    ({"settings": {"open-port": "http"}}, "the chart sets that flag"),
+    ({"extraEnv": [{"name": "TRINE_OPEN_PORT", "value": "http"}]}, "list the ports in openPorts"),
+    ({"extraEnv": [{"name": "TRINE_CREDENTIALS", "value": ""}]}, "is empty"),
+    (OWN_SECRET, "keep one of them"),
     ({"restore": {"file": "last"}}, "restore.claim"),
     ({"settings": {"memory-mb": 64}}, "the chart sets that flag"),
     ({"resources": {"limits": {"memory": "512M"}}}, "at least twice memoryMb, 512Mi"),
@@ -175,20 +192,54 @@ def command_of_manual(start: str) -> str:
     return str(line)
 
 
+def variables(workload: str = "statefulset trine") -> Object:
+    """The variables of an installed workload, each with its value or the reference to it."""
+    spec = get(workload)["spec"]
+    env = spec.get("jobTemplate", {"spec": spec})["spec"]["template"]["spec"]["containers"][0]["env"]
+    return {each["name"]: each.get("value") or each["valueFrom"] for each in env}
+
+
+def reference(secret: str, key: str = "secret") -> Object:
+    return {"secretKeyRef": {"name": secret, "key": key}}
+
+
+def make_pods(*machines: str) -> None:
+    """Does the part of the controller: replaces the pods by one on each machine. The scheduler places those with an empty name."""
+    kubectl("delete pods --all --grace-period=0 --force")
+    template = get("statefulset trine")["spec"]["template"]
+    # The claims would keep the scheduler waiting for volumes.
+    template["spec"]["volumes"].append({"name": "data", "emptyDir": {}})
+    for ordinal, machine in enumerate(machines):
+        metadata = {"name": f"trine-{ordinal}", "labels": template["metadata"]["labels"]}
+        apply(manifest("v1", "Pod", "", metadata=metadata, spec=template["spec"] | {"nodeName": machine}))
+
+
+def make_machine(name: str, pool: str, taints: list[Object], is_favourite: bool = False) -> None:
+    labels = {"kubernetes.io/hostname": name, "pool": pool, "favourite": str(is_favourite)}
+    status = {"allocatable": {"cpu": "8", "memory": "32Gi", "pods": "100"}}
+    kubectl("create --filename=-", json.dumps(manifest("v1", "Node", "", metadata={"name": name, "labels": labels}, status=status)))
+    # This also removes the taint of a machine that is not ready.
+    run("kubectl", "patch", "node", name, "--type=merge", f"--patch={json.dumps({'spec': {'taints': taints}})}")
+
+
+def is_spread_evenly() -> bool:
+    constraints = get("statefulset trine")["spec"]["template"]["spec"]["topologySpreadConstraints"]
+    return any(each["topologyKey"] == "kubernetes.io/hostname" for each in constraints)
+
+
 class Chart(unittest.TestCase):
     folder: Path
     released: Path
+    plane: ControlPlane
 
     @classmethod
     def setUpClass(cls) -> None:
         cls.folder = Path(cls.enterClassContext(tempfile.TemporaryDirectory()))
-        plane = cls.enterClassContext(ControlPlane(cls.folder))
+        cls.plane = plane = cls.enterClassContext(ControlPlane(cls.folder))
         plane.start_api_server("127.0.0.1")
         apply(*(definition(group, kind) for group, kinds in CUSTOM_KINDS.items() for kind in kinds))
         apply(manifest("scheduling.k8s.io/v1", "PriorityClass", ALL["priorityClassName"], value=1))
-        run("git", "-C", ROOT, "archive", f"--output={cls.folder}/released.tar", RELEASED_COMMIT, "deploy/helm", "grafana/alerts.yml")
-        run("tar", "--extract", f"--file={cls.folder}/released.tar", f"--directory={cls.folder}")
-        cls.released = cls.folder / "deploy/helm"
+        cls.released = unpack_released_chart(cls.folder)
         plane.wait("the custom kinds are served", lambda: kubectl("wait crd --all --for=condition=Established"))
 
     def test_restricted_pod_security_accepts_every_variant(self) -> None:
@@ -209,18 +260,160 @@ class Chart(unittest.TestCase):
         before = versions()
         for change, advice in [*CHANGES, ({"fullnameOverride": "other"}, "set fullnameOverride=trine")]:
             with self.subTest(change), self.assertRaisesRegex(Failed, advice):
-                helm("upgrade trine", INSTALLED | change)
+                helm("upgrade trine", INSTALLED | OPEN | change)
         self.assertEqual(versions(), before)
-        helm("upgrade trine", RESPELLED)
+        helm("upgrade trine", RESPELLED | OPEN)
         helm("upgrade trine", INSTALLED)
+
+    def test_the_generated_secret_outlives_all_that_helm_does_and_is_shown_nowhere(self) -> None:
+        enter_namespace("generated")
+        notes = helm("install trine", BACKUP)
+        secret = generated_secret()
+        self.assertRegex(secret, "^[A-Za-z0-9]{43}$")
+        self.assertNotIn(secret, notes + kubectl("get statefulsets,cronjobs,configmaps --output=json"))
+        for workload in ["statefulset trine", "cronjob trine-backup"]:
+            self.assertEqual(variables(workload)["TRINE_CREDENTIALS"], reference("trine-credentials"))
+        self.assertNotIn("TRINE_OPEN_PORT", variables())
+        self.assertIn("No port is open", notes)
+        self.assertIn("OPEN PORTS: http. ", helm("upgrade trine", {"openPorts": ["sqs", "http"]}))
+        run("helm", "rollback", "trine", "1")
+        for values in [{}, RESTORE, RECOVER]:
+            run("helm", "uninstall", "trine")
+            helm("install trine", values)
+        helm("upgrade trine", {"clusterId": "2"})
+        self.assertEqual(generated_secret(), secret)
+        enter_namespace("generated-again")
+        helm("install trine", {})
+        self.assertNotEqual(generated_secret(), secret)
+
+    def test_an_upgrade_does_not_change_the_secret_of_running_nodes(self) -> None:
+        enter_namespace("kept")
+        helm("install trine", {})
+        for name, word in [("other", "another"), ("copy", generated_secret())]:
+            kubectl(f"create secret generic {name} --from-literal=secret={word}")
+        before = versions()
+        for values, advice in [
+            ({"credentials": {"secret": "other"}}, "set credentials.secret=trine-credentials"),
+            (TLS, "set credentials.secret=trine-credentials"),
+            ({"credentials": {"key": "word"}}, "no secret under the key word"),
+        ]:
+            with self.subTest(values), self.assertRaisesRegex(Failed, advice):
+                helm("upgrade trine", values)
+        self.assertEqual(versions(), before)
+        kubectl("delete secret trine-credentials")
+        with self.assertRaisesRegex(Failed, "trine-credentials is gone"):
+            helm("upgrade --reset-values trine", {})
+        helm("upgrade trine", {"credentials": {"secret": "copy"}})
+        helm("upgrade trine", {"credentials": {"secret": "other"}, "replicas": 0})
+        helm("upgrade trine", {"credentials": {"secret": "other"}})
+        self.assertEqual(variables()["TRINE_CREDENTIALS"], reference("other"))
+
+    def test_an_open_release_gets_its_secret_in_the_two_steps_of_the_changelog(self) -> None:
+        enter_namespace("opened")
+        helm("install trine", {}, self.released)
+        make_pods("a", "b", "c")
+        before = versions()
+        for flags, values, advice in [
+            ("", {}, r"upgrade with `openPorts: \[client, peer, http\]`"),
+            ("--reuse-values", {}, "upgrade with `openPorts"),
+            ("", {"replicas": 0}, "upgrade with `openPorts"),
+            ("", CLOSED, "keep peer in openPorts"),
+            ("", OPEN | {"image": {"tag": "0.5.0"}}, "knows no open ports"),
+        ]:
+            with self.subTest(values), self.assertRaisesRegex(Failed, advice):
+                helm(f"upgrade {flags} trine", values)
+        self.assertEqual(versions(), before)
+        helm("upgrade --reuse-values trine", OPEN)
+        self.assertEqual(variables()["TRINE_OPEN_PORT"], "client http peer")
+        with self.assertRaisesRegex(Failed, "until all pods have restarted"):
+            helm("upgrade trine", CLOSED)
+        make_pods("a", "b", "c")
+        helm("upgrade trine", CLOSED)
+        self.assertNotIn("TRINE_OPEN_PORT", variables())
+
+    def test_the_volumes_of_an_open_release_get_no_secret_unasked(self) -> None:
+        enter_namespace("reinstalled")
+        make_claim("data-trine-0")
+        with self.assertRaisesRegex(Failed, "from an earlier release"):
+            helm("install trine", {})
+        helm("install trine", CLOSED)
+
+    def test_a_release_that_demands_tls_everywhere_needs_no_step_and_no_secret(self) -> None:
+        enter_namespace("demanding")
+        helm("install trine", TLS | BACKUP, self.released)
+        helm("upgrade trine", TLS | BACKUP)
+        self.assertNotIn("TRINE_CREDENTIALS", variables() | variables("cronjob trine-backup"))
+        self.assertNotIn("trine-credentials", kubectl("get secrets") + helm("template trine", TLS))
+
+    def test_a_release_with_a_plain_port_is_told_which_ports_to_keep_open(self) -> None:
+        enter_namespace("plain-http")
+        values = {"tls": {"enabled": True, "http": "off"}, "sqs": {"enabled": True}}
+        helm("install trine", values, self.released)
+        with self.assertRaisesRegex(Failed, r"`openPorts: \[http, sqs, peer\]`"):
+            helm("upgrade trine", values)
+
+    def test_a_release_keeps_a_secret_of_its_own(self) -> None:
+        sources: dict[str, Object] = {"variable": OWN_SECRET, "file": {"settings": {"credentials-file": "/etc/own/word"}}}
+        for name, values in sources.items():
+            with self.subTest(name):
+                enter_namespace(f"own-{name}")
+                helm("install trine", values, self.released)
+                before = variables().get("TRINE_CREDENTIALS")
+                with self.assertRaisesRegex(Failed, r"`openPorts: \[http\]`"):
+                    helm("upgrade trine", values)
+                with self.assertRaisesRegex(Failed, "take away the secret"):
+                    helm("upgrade trine", OPEN)
+                helm("upgrade trine", values | BACKUP | CLOSED)
+                self.assertEqual(
+                    [variables(it).get("TRINE_CREDENTIALS") for it in ["statefulset trine", "cronjob trine-backup"]], [before] * 2
+                )
+                self.assertNotIn("trine-credentials", kubectl("get secrets"))
+
+    def test_without_lookup_no_rendering_has_a_secret(self) -> None:
+        self.assertEqual(of_kind("Secret", render(BACKUP)), [])
+        self.assertEqual(render(BACKUP), render(BACKUP))
+
+    def test_the_scheduler_parts_the_pods_as_far_as_the_machines_allow(self) -> None:
+        self.plane.start("kube-scheduler", f"--kubeconfig={self.plane.kubeconfig}", "--leader-elect=false", "--secure-port=0")
+        # With `spread: preferred`, this preference and the taints of the other machines put all pods on the first.
+        favourite = {"weight": 100, "preference": {"matchExpressions": [{"key": "favourite", "operator": "In", "values": ["True"]}]}}
+        affinity = {"nodeAffinity": {"preferredDuringSchedulingIgnoredDuringExecution": [favourite]}}
+
+        def machines() -> list[str]:
+            return [pod["spec"].get("nodeName", "") for pod in get("pods")["items"]]
+
+        for spread, count, shares in [("preferred", 3, [3]), ("auto", 3, [1, 1, 1]), ("auto", 2, [1, 2]), ("auto", 1, [3])]:
+            with self.subTest(spread=spread, machines=count):
+                pool = f"{spread}-on-{count}"
+                enter_namespace(pool)
+                make_machine(f"{pool}-control", pool, [{"key": "control-plane", "effect": "NoSchedule"}])
+                make_machine(f"{pool}-0", pool, [], is_favourite=True)
+                for number in range(1, count):
+                    make_machine(f"{pool}-{number}", pool, [{"key": "busy", "effect": "PreferNoSchedule"}])
+                values = {"nodeSelector": {"pool": pool}, "affinity": affinity} | ({} if spread == "auto" else {"spread": spread})
+                self.assertIn("CAN LOSE THE CLUSTER", helm("install trine", values))
+                make_pods("", "", "")
+                self.plane.wait("each pod has a machine", lambda: all(machines()))
+                self.assertEqual(sorted(Counter(machines()).values()), shares)
+                self.assertEqual(f"WARNING: 3 pods share {len(shares)} machine" in helm("upgrade trine", values), len(shares) < 3)
+                self.assertEqual(is_spread_evenly(), spread == "auto")
+
+    def test_pods_that_may_be_tied_to_one_machine_are_not_forced_apart(self) -> None:
+        enter_namespace("crowded")
+        helm("install trine", {}, self.released)
+        for machines, is_forced in [([], False), (["a", "b"], False), (["a", "a", "b"], False), (["a", "b", "c"], True)]:
+            make_pods(*machines)
+            helm("upgrade trine", OPEN)
+            self.assertEqual(is_spread_evenly(), is_forced, machines)
 
     def test_the_nodes_of_an_old_release_are_stopped_before_they_are_upgraded(self) -> None:
         enter_namespace("old")
         helm("install trine", INSTALLED, self.released)
         kubectl("label --overwrite statefulset trine app.kubernetes.io/version=0.4.0")
         with self.assertRaisesRegex(Failed, "stop the nodes with replicas=0"):
-            helm("upgrade trine", INSTALLED)
-        helm("upgrade trine", INSTALLED | {"replicas": 0})
+            helm("upgrade trine", INSTALLED | OPEN)
+        # The label above belongs to kubectl.
+        helm("upgrade --force-conflicts trine", INSTALLED | OPEN | {"replicas": 0})
         helm("upgrade trine", INSTALLED)
 
     def test_without_lookup_the_api_server_refuses_what_cannot_change(self) -> None:
@@ -262,13 +455,12 @@ class Chart(unittest.TestCase):
         pinned = render({"clusterId": "2", "recover": RECOVER["recover"] | {"clusterId": "1"}})
         self.assertEqual(arguments("--only-cluster", pinned), {"1"})
 
-    def test_a_recovery_of_the_released_chart_ends_and_the_manual_bars_its_return(self) -> None:
+    def test_a_recovery_of_the_released_chart_ends_and_a_rollback_names_the_old_cluster(self) -> None:
         enter_namespace("recovered-earlier")
-        helm("install trine", RECOVER, self.released)
-        helm("upgrade trine", {"clusterId": "2"})
-        run(*command_of_manual("kubectl delete secret").replace("REVISION", "1").split())
-        with self.assertRaisesRegex(Failed, "no 1 version"):
-            run("helm", "rollback", "trine")
+        helm("install trine", RECOVER | {"clusterId": "1"}, self.released)
+        helm("upgrade trine", CLOSED | {"clusterId": "2"})
+        run("helm", "rollback", "trine")
+        self.assertEqual(arguments("--only-cluster", get("jobs")["items"]), {"1"})
 
     def test_no_step_of_helm_deletes_a_claim_or_makes_one_for_a_second_restore(self) -> None:
         enter_namespace("restored")
@@ -314,10 +506,10 @@ class Chart(unittest.TestCase):
     def test_a_restore_of_the_released_chart_keeps_its_members_and_then_grows(self) -> None:
         enter_namespace("restored-earlier")
         helm("install trine", RESTORE | {"replicas": 5}, self.released)
-        with self.assertRaisesRegex(Failed, "begun with 3 pods"):
-            helm("upgrade trine", RESTORE | {"replicas": 5})
+        with self.assertRaisesRegex(Failed, "begun with 5 pods"):
+            helm("upgrade trine", CLOSED | RESTORE | {"replicas": 6})
         complete_jobs()
-        helm("upgrade trine", {"clusterId": "2", "replicas": 5})
+        helm("upgrade trine", CLOSED | {"clusterId": "2", "replicas": 6})
 
     def test_a_new_cluster_starts_with_every_pod_that_has_its_data(self) -> None:
         for name, values in [("restored", RESTORE), ("recovered", {"recover": {"claim": "data-trine-4"}})]:
@@ -343,7 +535,9 @@ class Chart(unittest.TestCase):
 
     def test_kubectl_prunes_no_claim(self) -> None:
         def prune(values: Object) -> None:
-            kubectl("apply --prune --selector=app.kubernetes.io/instance=trine --filename=-", helm("template trine", values))
+            kubectl(
+                "apply --prune --selector=app.kubernetes.io/instance=trine --filename=-", helm("template trine", WITHOUT_LOOKUP | values)
+            )
 
         for name, before, after in [("restored", RESTORE, {"clusterId": "2"}), ("backed-up", BACKUP, {})]:
             with self.subTest(name):

@@ -1,7 +1,9 @@
 """A real API server for tests, and the commands that talk to it. The programs come from PATH."""
 
+import base64
 import json
 import os
+import re
 import secrets
 import socket
 import subprocess
@@ -16,8 +18,11 @@ import yaml
 ROOT = Path(__file__).resolve().parents[3]
 CHART = ROOT / "deploy/helm"
 WAIT_SECONDS_MAX = 300
+RELEASED_COMMIT = "9b44010"
 
 Object = dict[str, Any]
+# What the chart asks for when it is rendered without `lookup`.
+WITHOUT_LOOKUP: Object = {"credentials": {"secret": "mine"}, "openPorts": []}
 
 
 class Failed(Exception):
@@ -55,7 +60,23 @@ def helm(line: str, values: Object, chart: Path = CHART) -> str:
 
 
 def render(values: Object, chart: Path = CHART) -> list[Object]:
+    values = WITHOUT_LOOKUP | values if chart == CHART else values
     return [each for each in yaml.safe_load_all(helm("template trine", values, chart)) if each]
+
+
+def unpack_released_chart(folder: Path) -> Path:
+    run("git", "-C", ROOT, "archive", f"--output={folder}/released.tar", RELEASED_COMMIT, "deploy/helm", "grafana/alerts.yml")
+    run("tar", "--extract", f"--file={folder}/released.tar", f"--directory={folder}")
+    return folder / "deploy/helm"
+
+
+def steps_of_changelog() -> list[Object]:
+    """The values with which the changelog upgrades a release of 0.5.0, in order. The tests use them, so that it stays right."""
+    return [yaml.safe_load(step) for step in re.findall(r"`(openPorts: [^`]+)`", (ROOT / "CHANGELOG.md").read_text())]
+
+
+def generated_secret() -> str:
+    return base64.b64decode(get("secret trine-credentials")["data"]["secret"]).decode()
 
 
 def of_kind(kind: str, objects: list[Object]) -> list[Object]:

@@ -81,8 +81,8 @@ class Machine(ControlPlane):
         )
         self.start("coredns")
         self.wait("names resolve", lambda: run("getent", "hosts", "kubernetes.default.svc.cluster.local"))
-        # No volume is used twice, and all scenarios together claim fewer than 50.
-        self.add_volumes(60)
+        # No volume is used twice, and all scenarios together claim fewer than 60.
+        self.add_volumes(70)
 
     def mount(self) -> None:
         """Gives the programs their usual paths without touching those of the host."""

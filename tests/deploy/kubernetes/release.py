@@ -4,6 +4,7 @@ Each `Release` is named trine, and has a namespace of its own, in which all `kub
 """
 
 import json
+import os
 import shutil
 import signal
 import socket
@@ -12,7 +13,20 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from control_plane import WAIT_SECONDS_MAX, Failed, Object, enter_namespace, get, helm, kubectl, run
+from control_plane import (
+    CHART,
+    WAIT_SECONDS_MAX,
+    Failed,
+    Object,
+    apply,
+    enter_namespace,
+    generated_secret,
+    get,
+    helm,
+    kubectl,
+    manifest,
+    run,
+)
 from machine import Machine
 
 NODES = "--selector=app.kubernetes.io/component=node"
@@ -73,9 +87,30 @@ class Release:
         self.host = f"trine.{namespace}.svc.cluster.local"
         self.values: Object = {}
 
-    def set(self, **values: object) -> None:
+    def set(self, chart: Path = CHART, **values: object) -> str:
+        """Returns what Helm prints, which ends with the chart's notes."""
         self.values |= values
-        helm("upgrade --install --reset-values trine", self.values)
+        return helm("upgrade --install --reset-values trine", self.values, chart)
+
+    def run_pod(self, name: str, image: str, arguments: list[str], env: list[Object]) -> tuple[int, str]:
+        """Runs an application beside the nodes. Returns its exit code and its log."""
+        nodes_pod = get("statefulset trine")["spec"]["template"]["spec"]
+        container = {
+            "name": name,
+            "image": image,
+            "args": arguments,
+            "env": env,
+            "securityContext": nodes_pod["containers"][0]["securityContext"],
+        }
+        spec = {
+            "containers": [container],
+            "securityContext": nodes_pod["securityContext"],
+            "restartPolicy": "Never",
+            "enableServiceLinks": False,
+        }
+        apply(manifest("v1", "Pod", name, spec=spec))
+        self.machine.wait(f"{name} has ended", lambda: get(f"pod {name}")["status"]["phase"] in ("Succeeded", "Failed"))
+        return get(f"pod {name}")["status"]["containerStatuses"][0]["state"]["terminated"]["exitCode"], kubectl(f"logs {name}")
 
     def wait_for_nodes(self, count: int, running_min: int = 0) -> None:
         """Waits until just these pods exist, are up to date and ready, and are the cluster's voters.
@@ -159,11 +194,12 @@ class Release:
         self.wait_for_no_pod()
 
     @contextmanager
-    def load(self, *flags: str, may_fail: bool = True) -> Iterator[None]:
+    def load(self, *flags: str, may_fail: bool = True, has_secret: bool = True) -> Iterator[None]:
         """Runs `mixed --verify` through the Service for clients. Without `may_fail`, every operation has to succeed."""
         arguments = f"mixed --verify --json --quiet --duration=120m --rate=20 --clients=6 --names=16 --endpoints={self.host}:4101"
         before = committed()
-        with subprocess.Popen([self.loadgen, *arguments.split(), *flags], stdout=subprocess.PIPE, text=True) as process:
+        env = os.environ | ({"TRINE_CREDENTIALS": generated_secret()} if has_secret else {})
+        with subprocess.Popen([self.loadgen, *arguments.split(), *flags], stdout=subprocess.PIPE, text=True, env=env) as process:
             try:
                 self.machine.wait("the load has begun", lambda: committed() > before + 50 or process.poll() is not None)
                 yield

@@ -16,12 +16,25 @@ from pathlib import Path
 
 import yaml
 from certificates import issue
-from control_plane import CHART, get, kubectl, of_kind, render, run
+from control_plane import (
+    CHART,
+    Failed,
+    Object,
+    generated_secret,
+    get,
+    kubectl,
+    of_kind,
+    render,
+    run,
+    steps_of_changelog,
+    unpack_released_chart,
+)
 from machine import Machine, run_apart
 from release import NODES, Release, curl, is_ready, listens, nodes, pods, trine, uids, votes
 
 # Longer than a node takes to drain, and than a name leads to an old address.
 HOLD_SECONDS = 40
+IMAGE = f"trine:{yaml.safe_load((CHART / 'Chart.yaml').read_text())['appVersion']}"
 CLUSTER_ID = r"cluster ([0-9a-f]{16})"
 ACCESS = """
 mode = "enforce"
@@ -44,6 +57,96 @@ def for_a_while() -> Iterator[None]:
     while time.monotonic() < until:
         yield
         time.sleep(2)
+
+
+def check_who_gets_in(release: Release, notes: str) -> None:
+    """Pods without the secret and with a wrong one are refused. One with the variables from the chart's notes is served."""
+    [snippet] = re.findall(r"(?m)^  env:\n(?:    .*\n)+", notes)
+    env: list[Object] = yaml.safe_load(snippet)["env"]
+    endpoints = [each for each in env if each["name"] == "TRINE_ENDPOINTS"]
+    url, body = f"http://{release.host}:9000/v1/queue/send", '{"queue":"guests","body":{"text":"hello"}}'
+    for name, variables in [
+        ("stranger", endpoints),
+        ("guesser", [*endpoints, {"name": "TRINE_CREDENTIALS", "value": "guess"}]),
+        ("app", env),
+    ]:
+        code, log = release.run_pod(f"{name}-native", IMAGE, ["queue", "push", "guests", "hello"], variables)
+        assert code == 0 if name == "app" else code != 0 and "Unauthenticated" in log, (name, code, log)
+        header = [] if name == "stranger" else ["--header", "Authorization: Bearer $(TRINE_CREDENTIALS)"]
+        _, log = release.run_pod(
+            f"{name}-http", "curl:test", ["--silent", "--write-out", "%{http_code}", *header, "--data", body, url], variables
+        )
+        assert log.strip().endswith("200" if name == "app" else "401"), (name, log)
+    assert trine("queue peek guests").count("hello") == 2
+
+
+def closed(release: Release) -> None:
+    """A default installation admits only those who have its secret, and keeps that secret when it turns to TLS."""
+    with step("install without values"):
+        notes = release.set()
+        release.wait_for_nodes(3)
+        assert "No port is open" in notes and "CAN LOSE THE CLUSTER" in notes, notes
+    with step("only a pod with the secret gets in"):
+        check_who_gets_in(release, notes)
+    with step("the commands in the notes work"):
+        [forward] = re.findall(r"`(kubectl .* port-forward .*)`", notes)
+        with subprocess.Popen(forward.split(), stdout=subprocess.PIPE, text=True) as tunnel:
+            try:
+                assert tunnel.stdout and any("9000" in line for line in tunnel.stdout)
+                run("bash", "-ec", "\n".join(re.findall(r"(?m)^  ((?:export|trine|curl) .*)", notes)))
+            finally:
+                tunnel.kill()
+        messages = trine("queue peek hello")
+        assert "world" in messages and "again" in messages, messages
+    with step("an upgrade says that the pods share a machine, and restarts none"):
+        before = uids()
+        assert "WARNING: 3 pods share 1 machine" in release.set()
+        release.wait_for_nodes(3, running_min=3)
+        assert uids() == before
+    folder, tls = release.machine.folder, {"enabled": True, "certManager": {"enabled": False}}
+    issue(of_kind("Certificate", render({"tls": {"enabled": True, "certManager": {"clients": ["load"]}}})), folder)
+    with step("accept TLS"):
+        release.set(tls=tls | dict.fromkeys(["peer", "client", "http"], "accept"))
+        release.wait_for_nodes(3, running_min=2)
+    with step("demand TLS, and admit a certificate without the secret"):
+        release.set(tls=tls, credentials={"secret": "trine-credentials"})
+        release.wait_for_nodes(3, running_min=2)
+        assert "world" in run(
+            "trine", "queue", "peek", "hello", f"--endpoints={release.host}:4101", f"--tls-dir={folder}/trine-client-load-tls"
+        )
+
+
+def upgrade(release: Release) -> None:
+    """Follows the changelog from the open cluster of the last release's chart to one that demands its secret."""
+    opened, shut = steps_of_changelog()
+    with step("install the chart of the last release"):
+        release.set(unpack_released_chart(release.machine.folder), image={"tag": "old"})
+        release.wait_for_nodes(3)
+        trine("queue push kept precious")
+    with release.load(has_secret=False):
+        with step("an upgrade without the step is refused"):
+            before = uids()
+            try:
+                answer = release.set(image={})
+            except Failed as refusal:
+                answer = str(refusal)
+            assert "upgrade with `openPorts: [client, peer, http]`" in answer and uids() == before, answer
+        with step("upgrade with open ports, under a load without the secret"):
+            assert "OPEN PORTS: client, http, peer." in release.set(**opened)
+            release.wait_for_nodes(3, running_min=2)
+    secret = generated_secret()
+    with release.load():
+        with step("close the ports, under a load with the secret"):
+            notes = release.set(**shut)
+            release.wait_for_nodes(3, running_min=2)
+        trine("cluster upgrade")
+    with step("only a pod with the secret gets in"):
+        check_who_gets_in(release, notes)
+    with step("a rollback opens the ports again"):
+        run("helm", "rollback", "trine")
+        release.wait_for_nodes(3, running_min=2)
+        assert "precious" in run("trine", "queue", "pull", "kept", f"--endpoints={release.host}:4101")
+        assert generated_secret() == secret
 
 
 def life(release: Release) -> None:
@@ -297,7 +400,7 @@ def secure(release: Release) -> None:
         ]
         assert "AccessDenied" in curl(*request)
         assert "<QueueUrl>" in curl(*request, "--aws-sigv4", "aws:amz:us-east-1:sqs", "--user", "LOAD:sixteen-or-more-letters")
-    with release.load(f"--tls-dir={folder}/trine-client-load-tls"):
+    with release.load(f"--tls-dir={folder}/trine-client-load-tls", has_secret=False):
         scale(release, 4, 3)
         with step("pod 1 loses its volume"):
             release.lose_volumes(1)
@@ -324,7 +427,7 @@ def trial(release: Release) -> None:
 
 
 def main() -> int:
-    scenarios = {each.__name__: each for each in [life, reversal, disaster, wide, secure, trial]}
+    scenarios = {each.__name__: each for each in [closed, upgrade, life, reversal, disaster, wide, secure, trial]}
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("old", type=Path, help="trine of the last release")
     parser.add_argument("new", type=Path, help="trine of this version")
@@ -344,7 +447,10 @@ def main() -> int:
     with Machine(arguments.apart) as machine:
         machine.boot()
         machine.import_image("trine:old", arguments.old, "trine")
-        machine.import_image(f"trine:{yaml.safe_load((CHART / 'Chart.yaml').read_text())['appVersion']}", arguments.new, "trine")
+        machine.import_image(IMAGE, arguments.new, "trine")
+        machine.import_image("curl:test", Path("/usr/bin/curl"), "curl")
+        # The commands in the chart's notes call it by its name.
+        os.environ["PATH"] = f"{arguments.new.resolve().parent}:{os.environ['PATH']}"
         for name in arguments.only or scenarios:
             print(name, flush=True)
             release = Release(machine, name, arguments.loadgen.resolve())
