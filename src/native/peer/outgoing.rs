@@ -27,7 +27,7 @@ use std::time::Duration;
 use ::metrics::Gauge;
 use bytes::Bytes;
 use tokio::runtime::{Handle, RuntimeFlavor};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::{MissedTickBehavior, timeout};
 use tokio_util::sync::CancellationToken;
 use trine_gateway::inquiry::{Question, Report};
@@ -104,6 +104,7 @@ struct PeerQueue {
     /// Whether the peer is connected without TLS.
     is_plain: Arc<AtomicBool>,
     link: watch::Receiver<Link>,
+    is_back: Arc<Notify>,
 }
 
 impl Outbox {
@@ -132,8 +133,14 @@ impl Outbox {
             let (sender, queue) = mpsc::channel(QUEUE_MESSAGES_MAX);
             let is_plain = Arc::default();
             let link = watch::Sender::new(Link::default());
-            let peer =
-                PeerQueue { address: address.clone(), sender, is_plain: Arc::clone(&is_plain), link: link.subscribe() };
+            let is_back = Arc::default();
+            let peer = PeerQueue {
+                address: address.clone(),
+                sender,
+                is_plain: Arc::clone(&is_plain),
+                link: link.subscribe(),
+                is_back: Arc::clone(&is_back),
+            };
             queues.insert(node, peer);
             let connected = metrics::peer_connected(node.as_str());
             let dialer = self.dialer.clone();
@@ -148,6 +155,7 @@ impl Outbox {
                 had_tls: false,
                 is_plain,
                 link,
+                is_back,
             });
         }
         senders
@@ -197,6 +205,12 @@ impl Outbox {
         (self.dialer.clone(), !queue.is_some_and(|queue| queue.is_plain.load(Ordering::Relaxed)))
     }
 
+    /// Ends the pause before the next connection to a peer, which has just connected to this node.
+    pub(crate) fn hear_is_back(&self, node: NodeId) {
+        let queues = self.queues.read().unwrap_or_else(PoisonError::into_inner);
+        queues.get(&node).inspect(|queue| queue.is_back.notify_waiters());
+    }
+
     /// The state of the connection to each peer.
     pub(crate) fn links(&self) -> BTreeMap<String, Link> {
         let queues = self.queues.read().unwrap_or_else(PoisonError::into_inner);
@@ -237,6 +251,7 @@ pub struct PeerSender {
     had_tls: bool,
     is_plain: Arc<AtomicBool>,
     link: watch::Sender<Link>,
+    is_back: Arc<Notify>,
 }
 
 /// Why a connection to a peer closed or failed.
@@ -306,8 +321,11 @@ impl PeerSender {
                 handler.refused(self.node, error);
             }
             self.log(outage.get_or_insert_with(|| Outage::new(clock::mono_us())), broken.to_string());
+            // A peer that refuses this node, and is woken by it in turn, would otherwise be dialled without a pause.
+            let was_away = matches!(broken, LinkError::Io(_));
             let waited = timeout(pause, discard(&mut self.queue));
             tokio::select! {
+                () = self.is_back.notified(), if was_away => {}
                 // `discard` returns only when the queue is closed, which stops this task.
                 waited = waited => if waited.is_ok() { return },
                 () = close.cancelled() => return,

@@ -319,6 +319,7 @@ fn outdated(node: NodeId, why: Outdated) -> Error {
 
 impl PeerHandler for NodePeers {
     async fn admit(&self, node: NodeId, incarnation: Incarnation, introduction: String) -> Result<(), Error> {
+        self.admissions.outbox.hear_is_back(node);
         let admissions = Arc::clone(&self.admissions);
         let admitted = tokio::task::spawn_blocking(move || admissions.admit(node, incarnation, &introduction)).await;
         admitted.unwrap_or_else(|error| Err(Error::new(ErrorCode::Internal, error.to_string())))
