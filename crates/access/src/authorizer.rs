@@ -17,7 +17,7 @@ use trine_protocol::cluster::{NodeStatus, Role};
 use trine_protocol::handshake::offers::{Greeting, SessionOffer};
 use trine_protocol::needs::{Action, Need};
 use trine_protocol::new_work::NewWork;
-use trine_protocol::operations::Call;
+use trine_protocol::operations::{Call, probe};
 use trine_protocol::placement::partition;
 use trine_protocol::queue::{Feed, Feeds, QueueNames};
 use trine_protocol::{Command, Error, ErrorCode, Request, Response};
@@ -27,6 +27,7 @@ use trine_replica::effect::SessionRef;
 use trine_replica::session_id::{self, Owner};
 use trine_runtime::clock;
 use trine_runtime::mutex::Mutex;
+use trine_settings::Anonymous;
 
 use super::account::{Account, Counted, Resource};
 use super::caller::{Admission, Caller};
@@ -37,8 +38,8 @@ use super::{Access, Rules, composed, troubles};
 /// A request that still waits after this time costs its node only memory, so it no longer counts as in flight.
 const WAITS_AFTER: Duration = Duration::from_millis(50);
 
-/// A gateway for one client. Without an access file it checks no permissions, but still drops the message headers that
-/// only the cluster may set.
+/// A gateway for one client. On an open port without an access file it checks nothing, but still drops the message
+/// headers that only the cluster may set.
 #[derive(Clone, Debug)]
 pub struct Authorizer<G> {
     gateway: G,
@@ -50,6 +51,8 @@ pub struct Authorizer<G> {
 #[derive(Debug)]
 struct Client {
     access: Arc<Access>,
+    /// The rule of the client's port.
+    anonymous: Anonymous,
     admission: Admission,
     /// The rules at the client's admission or last review.
     reviewed: Mutex<Arc<Rules>>,
@@ -58,13 +61,20 @@ struct Client {
 }
 
 impl<G: Gateway> Authorizer<G> {
-    /// The authorizer for clients that have not authenticated yet.
+    /// The authorizer of an open port, for clients that have not authenticated yet.
     pub fn new(gateway: G, access: Option<Arc<Access>>) -> Self {
-        let client = access.map(|access| {
-            let reviewed = Mutex::new(access.rules());
-            Arc::new(Client { access, admission: Caller::Anyone.into(), reviewed, account: None })
-        });
-        Self { gateway, client, trusts_headers: false }
+        match access {
+            Some(access) => Self::of_port(gateway, access, Anonymous::Admitted),
+            None => Self { gateway, client: None, trusts_headers: false },
+        }
+    }
+
+    /// The same for a port with any rule.
+    pub fn of_port(gateway: G, access: Arc<Access>, anonymous: Anonymous) -> Self {
+        let judges = access.has_file() || anonymous != Anonymous::Admitted;
+        let reviewed = Mutex::new(access.rules());
+        let client = Client { access, anonymous, admission: Caller::Anyone.into(), reviewed, account: None };
+        Self { gateway, client: judges.then(|| Arc::new(client)), trusts_headers: false }
     }
 
     /// Keeps the message headers that only the cluster may set. For a front end that sets them itself, and lets no
@@ -80,7 +90,13 @@ impl<G: Gateway> Authorizer<G> {
 }
 
 impl Client {
+    /// Whether the port still admits the client, if that has shown no credentials.
+    fn check_port(&self) -> Result<(), Error> {
+        if self.admission.caller == Caller::Anyone { self.access.check_anonymous(self.anonymous) } else { Ok(()) }
+    }
+
     fn permit(&self, needs: &[Need<'_>]) -> Result<(), Error> {
+        self.check_port()?;
         self.access.permit(&self.admission.caller, needs).map_err(|mut error| {
             if self.admission.ignores_credentials {
                 error.message += ". Its certificate says who it is, so its credentials are ignored";
@@ -360,6 +376,7 @@ impl<G: Gateway> Gateway for Authorizer<G> {
         if !self.trusts_headers {
             request.drop_headers_of_cluster();
         }
+        let is_probe = options.is_probe;
         // Boxed, so that the future of a plain request stays as small as it is without a file.
         let checked: BoxFuture<'_, _> = match &self.client {
             _ if super::jobs::is_about_jobs(&request) => Box::pin(self.find_jobs(request, options)),
@@ -367,7 +384,7 @@ impl<G: Gateway> Gateway for Authorizer<G> {
             None => return Either::Left(self.gateway.call(request, options)),
             Some(client) => Box::pin(client.call(&self.gateway, request, options)),
         };
-        Either::Right(Either::Right(checked))
+        Either::Right(Either::Right(if is_probe { Box::pin(probe(checked)) } else { checked }))
     }
 
     fn hit(&self, request: &Request) -> Option<Response> {
@@ -393,10 +410,10 @@ impl<G: Gateway> Gateway for Authorizer<G> {
         let Some(client) = &self.client else { return Ok(None) };
         let access = &client.access;
         let reviewed = Mutex::new(access.rules());
-        let admission = access.judge(shown)?;
+        let admission = access.judge(shown, client.anonymous)?;
         let connect = |account| access.count(&account, Resource::Connection).map(|connection| (account, connection));
         let account = access.account(&admission.caller).map(connect).transpose()?;
-        let client = Client { access: Arc::clone(access), admission, reviewed, account };
+        let client = Client { access: Arc::clone(access), anonymous: client.anonymous, admission, reviewed, account };
         Ok(Some(Self { gateway: self.gateway.clone(), client: Some(Arc::new(client)), ..*self }))
     }
 
@@ -414,9 +431,13 @@ impl<G: Gateway> Gateway for Authorizer<G> {
     }
 
     fn memory_for(&self, shown: &Credentials<'_>) -> Result<Option<OwnMemory>, Error> {
-        let access = self.client.as_ref().map(|client| &client.access);
-        let Some(access) = access.filter(|access| access.rules().mode == Mode::Enforce) else { return Ok(None) };
-        Ok(access.account(&access.judge(shown)?.caller).map(|account| account as OwnMemory))
+        let Some(client) = &self.client else { return Ok(None) };
+        let access = &client.access;
+        if access.rules().mode == Mode::Observe && access.check_anonymous(client.anonymous).is_ok() {
+            return Ok(None);
+        }
+        let caller = access.judge(shown, client.anonymous)?.caller;
+        Ok(access.account_of_signer(&caller).map(|account| account as OwnMemory))
     }
 
     fn has_its_share(&self) -> bool {
@@ -441,6 +462,7 @@ impl<G: Gateway> Gateway for Authorizer<G> {
         let now = client.access.rules();
         let before = std::mem::replace(&mut *client.reviewed.lock(), Arc::clone(&now));
         client.admission.check(&now)?;
+        client.check_port()?;
         if has_copies { client.admission.check_copies(&before, &now) } else { Ok(()) }
     }
 

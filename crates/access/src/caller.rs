@@ -12,11 +12,12 @@ use trine_gateway::{Credentials, Signed};
 use trine_primitives::ledger::{Identity, Payer};
 use trine_protocol::cluster::RefusalsListed;
 use trine_protocol::needs::{Action, Need};
+use trine_protocol::operations::is_probing;
 use trine_protocol::saved::{compared, visible};
 use trine_protocol::{Error, ErrorCode, Reason, Request};
 use trine_replica::session_id::Owner;
 use trine_runtime::mutex::Mutex;
-use trine_settings::Secret;
+use trine_settings::{Anonymous, Secret};
 use trine_telemetry::metrics::{self, Refused};
 use trine_tls::{Listed, Proof};
 
@@ -46,13 +47,15 @@ const WRONG_OR_IN_CLEAR: &str = "the credentials are missing or wrong, or they a
 const SIGN_UNKNOWN: &str = "sign with an unknown access key";
 const UNKNOWN_KEY: &str =
     "this node has no such access key: `trine access key` makes one for the file of --access-keys";
+const NOT_THE_SECRET: &str = "this node has no such access key, so the cluster's secret must be the secret access key";
 
 /// The audit entry for credentials that are wrong, or those of another identity, beside a valid certificate.
 const LOGIN_TWICE: &str = "show credentials beside its certificate, which alone counts";
 
-/// The advice for an unauthenticated client on a port that requires TLS.
-const HOW_TO_PROVE: &str = "show a certificate of `trine cert client` (--tls-dir, or --cert of curl), or the secret of the nodes. A signature \
-     of SQS needs nodes with --access and --access-keys";
+/// The same for a client that shows nothing at a port that demands credentials.
+const LOGIN_WITHOUT: &str = "log in without credentials";
+const MISSING: &str = "this port demands credentials: give the cluster's secret or a token (--credentials-file, or the header \
+                       `Authorization: Bearer`), show a certificate (--tls-dir, or --cert of curl), or for SQS sign the request";
 
 /// The result of authenticating a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -146,7 +149,7 @@ impl Access {
         Ok(Self { keys_path, ..self })
     }
 
-    /// For ports that require authentication although there is no access file.
+    /// For a node without an access file.
     pub fn of_proof(secret: Secret) -> Self {
         Self::without_file(secret, Rules::default())
     }
@@ -225,6 +228,15 @@ impl Access {
     pub(super) fn account(&self, caller: &Caller) -> Option<Arc<Account>> {
         let is_limited = self.has_file() && *caller != Caller::Cluster;
         is_limited.then(|| self.accounts.of(caller.name(), self.rules().limits(caller.name())))
+    }
+
+    /// The account for the body of a signed request, whose signature is not checked yet. Anybody can claim to know the
+    /// cluster's secret, so until then such a request counts as one without credentials.
+    pub(super) fn account_of_signer(&self, caller: &Caller) -> Option<Arc<Account>> {
+        match caller {
+            Caller::Cluster => Some(self.accounts.of(ANYONE, self.rules().limits(ANYONE))),
+            _ => self.account(caller),
+        }
     }
 
     /// Counts one more connection or request of an identity.
@@ -306,60 +318,82 @@ impl Access {
     ///
     /// # Errors
     /// `Unauthenticated`, without details, which would help an attacker to guess.
-    pub(super) fn judge(&self, shown: &Credentials<'_>) -> Result<Admission, Error> {
+    pub(super) fn judge(&self, shown: &Credentials<'_>, anonymous: Anonymous) -> Result<Admission, Error> {
+        let secret = shown.secret.unwrap_or_default();
         let in_clear = match shown.proof {
             Proof::Node(_) => return Ok(Caller::Cluster.into()),
-            Proof::Client(name) => return Ok(self.certified(name, shown.secret.unwrap_or_default())),
+            Proof::Client(name) => return Ok(self.certified(name, secret)),
             Proof::Nothing => false,
             Proof::InClear => true,
         };
-        // Without a file there is no key, so a signature proves nothing.
-        if let Some(signed) = shown.signed.as_ref().filter(|_| self.has_file()) {
-            return self.signer(signed);
+        if let Some(signed) = &shown.signed {
+            return self.signer(signed, anonymous);
         }
-        let Some(secret) = shown.secret else { return Ok(Caller::Anyone.into()) };
         if self.is_own(secret) {
             return Ok(Caller::Cluster.into());
         }
-        let own = self.secret.reveal();
-        let may_be_anyone = own.is_empty() || !shown.is_asked;
-        // If the node knows neither a secret nor a token, the client's credentials are meant for another server.
-        let proves_nothing = secret.is_empty() || (own.is_empty() && !self.has_file());
-        if may_be_anyone && proves_nothing {
+        if secret.is_empty() {
+            self.check_anonymous(anonymous).inspect_err(|_| self.note_refusal(ANYONE, LOGIN_WITHOUT.to_owned()))?;
             return Ok(Caller::Anyone.into());
         }
         let rules = self.rules();
         let owner = owner(&rules, secret).filter(|(name, _)| shown.name.is_none_or(|given| given == *name));
         let is_tolerated = owner.is_none() || in_clear;
         if is_tolerated {
-            // A client that got in with any credentials before there was a file still gets in while the file only
-            // observes.
-            let passes = rules.mode == Mode::Observe && (may_be_anyone || owner.is_some());
+            // While the file only observes, wrong credentials count as none.
+            let passes = rules.mode == Mode::Observe && (owner.is_some() || self.check_anonymous(anonymous).is_ok());
             // Right and wrong tokens get the same answer, because an eavesdropper can read the answer too.
-            let (what, why) = if in_clear { (LOGIN_IN_CLEAR, WRONG_OR_IN_CLEAR) } else { (LOGIN, WRONG) };
+            let may_be_token = in_clear && self.has_file();
+            let (what, why) = if may_be_token { (LOGIN_IN_CLEAR, WRONG_OR_IN_CLEAR) } else { (LOGIN, WRONG) };
             self.refusals.note(ANYONE, what.to_owned(), !passes);
             if !passes {
                 let error = Error::new(ErrorCode::Unauthenticated, why);
-                return Err(if in_clear { error.with_reason(Reason::NeedsTls) } else { error });
+                return Err(if may_be_token { error.with_reason(Reason::NeedsTls) } else { error });
             }
         }
         let caller = owner.map_or(Caller::Anyone, |(name, token)| Caller::Token(name.into(), token));
         Ok(Admission { is_tolerated, ..caller.into() })
     }
 
-    /// Admits the owner of an access key. Its secret does not travel, so it counts without TLS too.
-    fn signer(&self, signed: &Signed<'_>) -> Result<Admission, Error> {
-        let rules = self.rules();
-        let (what, why) = match rules.keys.0.get(signed.key).map(|key| (key, (signed.check)(key.secret.reveal()))) {
-            Some((key, Ok(()))) => return Ok(Caller::Key(Arc::clone(key)).into()),
-            Some((key, Err(why))) => (format!("show a wrong or expired signature of '{}'", key.identity), why),
-            None => (SIGN_UNKNOWN.to_owned(), UNKNOWN_KEY.to_owned()),
+    /// Whether a port with this rule admits a client without credentials now. Records no refusal.
+    ///
+    /// # Errors
+    /// `Unauthenticated`.
+    pub fn check_anonymous(&self, anonymous: Anonymous) -> Result<(), Error> {
+        let rules = self.rules.borrow();
+        let is_admitted = match (anonymous, rules.mode) {
+            (Anonymous::Admitted, _) | (Anonymous::IfGrantedOrObserving, Mode::Observe) => true,
+            // A file that observes would let the client do everything.
+            (Anonymous::Refused, _) | (Anonymous::IfGranted, Mode::Observe) => false,
+            (Anonymous::IfGranted | Anonymous::IfGrantedOrObserving, Mode::Enforce) => {
+                !rules.permissions(ANYONE).is_empty()
+            }
         };
-        self.refusals.note(ANYONE, what, rules.mode == Mode::Enforce);
-        match rules.mode {
-            Mode::Enforce => Err(Error::new(ErrorCode::Unauthenticated, why)),
-            Mode::Observe => Ok(Admission { is_tolerated: true, ..Caller::Anyone.into() }),
+        if is_admitted { Ok(()) } else { Err(Error::new(ErrorCode::Unauthenticated, MISSING)) }
+    }
+
+    /// Admits the owner of an access key, or a client that has signed with the cluster's secret under any other key
+    /// id. The secret of a signature does not travel, so it counts without TLS too.
+    fn signer(&self, signed: &Signed<'_>, anonymous: Anonymous) -> Result<Admission, Error> {
+        let rules = self.rules();
+        let own = visible(self.secret.reveal());
+        let (what, why) = match rules.keys.0.get(signed.key) {
+            Some(key) => match (signed.check)(key.secret.reveal()) {
+                Ok(()) => return Ok(Caller::Key(Arc::clone(key)).into()),
+                Err(why) => (format!("show a wrong or expired signature of '{}'", key.identity), why),
+            },
+            None if own.is_empty() => (SIGN_UNKNOWN.to_owned(), UNKNOWN_KEY.to_owned()),
+            None => match (signed.check)(&own) {
+                Ok(()) => return Ok(Caller::Cluster.into()),
+                Err(why) => (SIGN_UNKNOWN.to_owned(), format!("{NOT_THE_SECRET}: {why}")),
+            },
+        };
+        let passes = rules.mode == Mode::Observe && self.check_anonymous(anonymous).is_ok();
+        self.refusals.note(ANYONE, what, !passes);
+        if !passes {
+            return Err(Error::new(ErrorCode::Unauthenticated, why));
         }
+        Ok(Admission { is_tolerated: true, ..Caller::Anyone.into() })
     }
 
     /// Whether this is the cluster's secret.
@@ -398,18 +432,18 @@ impl Access {
         let rules = self.rules();
         let permissions = permissions(&rules, caller);
         let Some(need) = missing(permissions, needs) else { return Ok(()) };
-        let refused = rules.mode == Mode::Enforce;
-        self.refusals.note(caller.name(), need.to_string(), refused);
+        let (refused, is_recorded) = (rules.mode == Mode::Enforce, !is_probing());
+        if is_recorded {
+            self.refusals.note(caller.name(), need.to_string(), refused);
+        }
         if !refused {
             return Ok(());
         }
         check_revocation(&rules, caller)?;
-        metrics::node().refuse(Refused::Forbidden);
-        let why = match self.has_file() {
-            true => refusal(caller.name(), permissions, &need),
-            false => format!("a client that proves nothing may not {need} here: {HOW_TO_PROVE}"),
-        };
-        Err(Error::new(ErrorCode::Forbidden, why))
+        if is_recorded {
+            metrics::node().refuse(Refused::Forbidden);
+        }
+        Err(Error::new(ErrorCode::Forbidden, refusal(caller.name(), permissions, &need)))
     }
 
     /// Whether the caller's permissions cover all these needs. Records no refusal.

@@ -50,7 +50,7 @@ impl Node<'_> {
         let mut explained = ask(self.as_client, explain).await?;
         // Without a quorum, that answer has taken most of the deadline.
         if !matches!(explained.causes.first(), Some(Cause::NoQuorum { .. })) {
-            let feeds = operations::feeds(self.as_client, self.groups, &queue);
+            let feeds = operations::probe(operations::feeds(self.as_client, self.groups, &queue));
             add_feeds(&mut explained, &tokio::time::timeout(self.deadline / 2, feeds).await.unwrap_or_default());
         }
         Ok(Response::ExplainQueue(explained))

@@ -8,7 +8,8 @@
 //!                                      Caller      Rules <-- the access file, read again when it changes
 //! ```
 //!
-//! Without an access file, only ports that require TLS have an authorizer, which passes every authenticated client.
+//! Without an access file, the authorizer passes every request of a client that its port admits
+//! ([`trine_settings::Anonymous`]).
 //!
 //! A **caller** is the result of authenticating a client, an **identity** is a name in the access file, and a
 //! **permission** allows it some actions on some names. A **role** stands for several permissions.

@@ -15,7 +15,7 @@ const MAKE_ROOM: &str = "add a node, give one more disk or memory, or let the ba
 
 /// The placement as a node knows it. Empty if the node does not tell: other rules report one that is old or away.
 pub async fn show(node: &dyn Call) -> PlacementShown {
-    ask(node, ShowPlacement::default()).await.unwrap_or_default()
+    trine_protocol::operations::probe(ask(node, ShowPlacement::default())).await.unwrap_or_default()
 }
 
 pub fn findings(shown: &PlacementShown) -> Vec<Finding> {

@@ -6,7 +6,7 @@ use trine_protocol::cluster::Security;
 use trine_text::printable::escaped;
 
 use super::Severity::Warning;
-use super::{Check, Finding};
+use super::{Check, Finding, Measured};
 
 /// The state of TLS and of the access files, and the `findings`.
 pub fn lines(nodes: &[(&str, &Security)]) -> Vec<String> {
@@ -27,6 +27,12 @@ pub(super) fn findings(nodes: &[(&str, &Security)]) -> Vec<Finding> {
         .chain(different_files(nodes).map(|line| divided(Check::Settings, &line)))
         .chain(notices(nodes).map(notice))
         .collect()
+}
+
+/// A note for each node with open ports. Its operator has asked for them, so they do not change the verdict.
+pub fn open_ports(vitals: &Measured) -> impl Iterator<Item = String> {
+    let open = vitals.iter().filter(|(_, vitals)| !vitals.open_ports.is_empty());
+    open.map(|(node, vitals)| format!("{node} admits callers without credentials at {}", vitals.open_ports.join(", ")))
 }
 
 fn open(nodes: &[(&str, &Security)]) -> impl Iterator<Item = String> {

@@ -55,6 +55,8 @@ pub struct CallOptions {
     /// Calls with the same number count as those of one connection: their sends to a queue keep their order, and on a
     /// busy node they share their turns.
     pub connection: u64,
+    /// Whether the client has sent it as a [probe](trine_protocol::operations::probe).
+    pub is_probe: bool,
 }
 
 /// A number for [`CallOptions::connection`] that no earlier call has had.
@@ -71,7 +73,7 @@ impl CallOptions {
 
     /// The same for one of the requests of a connection.
     pub fn of_connection(connection: u64, deadline: Duration) -> Self {
-        Self { session: None, deadline, payer: Payer::default(), connection }
+        Self { session: None, deadline, payer: Payer::default(), connection, is_probe: false }
     }
 }
 
@@ -102,8 +104,6 @@ pub struct Credentials<'a> {
     pub name: Option<&'a str>,
     /// An access token, or the cluster's secret; None if the protocol does not require any and the client gives none.
     pub secret: Option<&'a [u8]>,
-    /// Whether the protocol has always asked for the cluster's secret, so that every client needs it if there is one.
-    pub is_asked: bool,
     /// The signature of the request, in place of a secret.
     pub signed: Option<Signed<'a>>,
 }
@@ -170,7 +170,8 @@ pub trait Gateway: Clone + Send + Sync + 'static {
     /// to the node.
     ///
     /// # Errors
-    /// `Forbidden` if a need is not granted.
+    /// `Forbidden` if a need is not granted. `Unauthenticated` even without a need, if the port would not admit the
+    /// client.
     fn permit(&self, _needs: &[Need<'_>]) -> Result<(), Error> {
         Ok(())
     }

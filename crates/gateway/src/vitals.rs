@@ -44,6 +44,9 @@ pub struct Vitals {
     pub clients: ClientTroubles,
     /// For each group, in their order. From version 0.6.0.
     pub waiting_work: Vec<WaitingWork>,
+    /// The ports that admit callers without credentials, each as its kind and its address. A node without any
+    /// credentials leaves out those on loopback. From version 0.6.0.
+    pub open_ports: Vec<String>,
 }
 
 /// The sends, cache writes and acquires that wait for their turn at one replica.

@@ -32,6 +32,7 @@ use trine_text::duration;
 
 mod file;
 mod machine;
+mod ports;
 pub mod prefix;
 mod queue_metrics;
 mod secret;
@@ -41,6 +42,7 @@ mod stateful_set;
 pub use file::FileArgs;
 pub use file::read_saved;
 pub use machine::{default_memory_mb, default_threads};
+pub use ports::{Anonymous, Listener, Port, PortRules};
 pub use queue_metrics::QueueMetricsArgs;
 pub use secret::Secret;
 pub use sqs::{SQS_ACCOUNT_DEFAULT, SqsArgs, SqsFiles, SqsNames};
@@ -195,8 +197,8 @@ pub struct ServeArgs {
     /// what the machine or the container has; 0 refuses nothing.
     #[arg(long = "memory-reserve", env = "TRINE_MEMORY_RESERVE", value_name = "MIB")]
     pub memory_reserve_mb: Option<u32>,
-    /// Secret that clients and other nodes must present; better given in a file or in the environment, because other
-    /// users can see command lines.
+    /// Secret that clients and other nodes must present on every port; better given in a file or in the environment,
+    /// because other users can see command lines.
     #[arg(long, env = "TRINE_CREDENTIALS", hide_env_values = true, value_name = "SECRET")]
     pub credentials: Option<Secret>,
     /// File with that secret.
@@ -216,11 +218,16 @@ pub struct ServeArgs {
     /// TLS for HTTP, as --tls-peer.
     #[arg(long, env = "TRINE_TLS_HTTP", value_enum, value_name = "MODE")]
     pub tls_http: Option<TlsMode>,
-    /// File that says who may do what, see docs/operate/grants.md; without one, every client may do everything, but
-    /// needs a certificate where TLS is required.
+    /// File that says who may do what, see docs/operate/grants.md; without one, every client that gets in may do
+    /// everything.
     #[arg(long, env = "TRINE_ACCESS", value_name = "FILE")]
     pub access: Option<PathBuf>,
-    /// Do not warn that other machines can reach this node without TLS.
+    /// Port that admits callers without credentials: client, peer, http or sqs; may be repeated. By default, a secret,
+    /// certificates or an access file close every port.
+    #[arg(long = "open-port", env = "TRINE_OPEN_PORT", value_enum, value_delimiter = ' ', value_name = "PORT")]
+    pub open_ports: Vec<Port>,
+    /// Accept that other machines reach this node without TLS and, if it has no secret, certificates or access file,
+    /// without credentials.
     #[arg(long, env = "TRINE_INSECURE")]
     pub insecure: bool,
     /// Log filter, in the syntax of RUST_LOG.
@@ -470,7 +477,7 @@ impl ServeConfig {
         let main_memory = Secret::given_or_in_file("--main-memory", args.main_memory, args.main_memory_file.as_deref());
         let main_memory = main_memory.map_err(ConfigError)?.map(|url| saved::visible(url.reveal()).into());
         let tls_default = if args.tls_dir.is_some() { TlsMode::Accept } else { TlsMode::Off };
-        let config = Self {
+        let mut config = Self {
             flags,
             listen_client: args.listen_client.unwrap_or(own.client),
             listen_peer: args.listen_peer.unwrap_or(own.peer),
@@ -492,6 +499,11 @@ impl ServeConfig {
             members,
         };
         config.check()?;
+        // Without a secret, only its certificate tells a node from a stranger.
+        if config.tls_peer == TlsMode::Accept && !config.has_secret() && !config.flags.open_ports.contains(&Port::Peer)
+        {
+            config.tls_peer = TlsMode::Demand;
+        }
         Ok(config)
     }
 

@@ -7,7 +7,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_rustls::rustls::pki_types::CertificateDer;
 use trine_protocol::tls::{Name, Side};
-use trine_settings::TlsMode;
+use trine_settings::{Port, TlsMode};
 
 use super::listed::Pass;
 use super::{Proof, Stream, Tls};
@@ -17,20 +17,6 @@ use super::{Proof, Stream, Tls};
 const TLS_FIRST: u8 = 0x16;
 /// The error for a plain connection where TLS is required.
 pub const PLAIN_REFUSED: &str = "this port requires TLS: clients need --tls-dir, or https:// for HTTP";
-
-/// The kind of a port, by its users.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Port {
-    /// Other nodes.
-    Peer,
-    /// Clients of the native protocol.
-    #[default]
-    Client,
-    /// Clients of HTTP.
-    Http,
-    /// Clients of SQS.
-    Sqs,
-}
 
 /// Accepts the connections of a port. By default it accepts every plain connection, and no TLS.
 #[derive(Clone, Debug, Default)]

@@ -42,7 +42,7 @@ use trine_runtime::clock;
 use trine_runtime::mutex::Mutex;
 use trine_telemetry::metrics;
 
-pub use acceptor::{Acceptor, Port};
+pub use acceptor::Acceptor;
 pub use dialer::Dialer;
 pub use stream::{Secured, Socket, Stream};
 

@@ -29,13 +29,14 @@ pub(crate) async fn connect(endpoints: &[String], tls: Option<&Tls>, number: usi
     connect_with(config(endpoints, number), tls).await
 }
 
-/// The settings of the `number`th client of [`connect`].
+/// The settings of the `number`th client of [`connect`], with the secret or token of `TRINE_CREDENTIALS`.
 pub(crate) fn config(endpoints: &[String], number: usize) -> ClientConfig {
     let mut endpoints = endpoints.to_vec();
     let first = number % endpoints.len().max(1);
     endpoints.rotate_left(first);
     let name = format!("loadgen-{number}");
-    ClientConfig { name, cache_any: true, ..ClientConfig::new(endpoints) }
+    let credentials = std::env::var("TRINE_CREDENTIALS").unwrap_or_default().into();
+    ClientConfig { name, credentials, cache_any: true, ..ClientConfig::new(endpoints) }
 }
 
 /// Like [`connect`], with these settings.

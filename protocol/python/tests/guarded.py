@@ -13,6 +13,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
+import trine.errors
 import trine.sync
 from trine import wire
 
@@ -46,8 +47,13 @@ class GuardedNode(ExitStack):
         marker = f"lock:look edit-{self._edits}"
         self._identities |= {identity: lines, "anyone": [marker]}
         self._write()
-        with trine.sync.connect(self.address) as anyone:
-            _until(lambda: not anyone.call(wire.CheckPermissions((), [marker])).missing)
+        _until(lambda: self._anyone_may(marker))
+
+    def _anyone_may(self, permission: str) -> bool:
+        # Until the first edit, the node admits nobody without a token.
+        with suppress(trine.errors.Unauthenticated), trine.sync.connect(self.address) as anyone:
+            return not anyone.call(wire.CheckPermissions((), [permission])).missing
+        return False
 
     def refusals(self, *identities: str) -> list[wire.RefusalView]:
         return [refusal for refusal in self.admin.call(wire.ListRefusals()).refusals if refusal.identity in identities]

@@ -21,6 +21,7 @@ class Asked(NamedTuple):
     connection: int
     level: int = 0
     opens: int | None = None
+    is_probe: bool = False
 
 
 class Hang(Exception):

@@ -23,6 +23,7 @@ from .test_outcomes import WithWorker
 IDENTITIES = {
     "idle": ["queue:* idle"],
     "pay": ["queue:* pay"],
+    "taker": ["queue:take,manage taken"],
     "parts": ["queue:* parts", "cache:write {parts}:job:*"],
     "revoked": ["worker kept", "worker revoked"],
     "cron": ["queue:send,take,look cron"],
@@ -266,3 +267,14 @@ class OnGuardedNode(IsolatedAsyncioTestCase):
             attempts += [t.lock(lock, wait=0).acquire(), t.call(wire.Inspect(lock))]
         outcomes = await asyncio.gather(*attempts, return_exceptions=True)
         self.assertEqual(list(map(type, outcomes)), [errors.Forbidden] * len(attempts))
+
+    async def test_what_the_package_only_tries_is_no_refusal(self) -> None:
+        sent = await self.admin.queue("taken").send({"task": "double", "args": [1]})
+        t = self.connect("taker")
+        # The package first asks with `queue:look`, and then for the job's progress in the cache.
+        self.assertEqual((await t.queue("taken").state(sent)).state, "Ready")
+        await t.queue("taken").declare(max_deliveries=3)
+        self.assertEqual(self.node.refusals("taker"), [])
+        with self.assertRaises(errors.Forbidden):
+            await t.cache.get("key")
+        self.assertEqual([refusal.need for refusal in self.node.refusals("taker")], ["cache:read 'key'"])

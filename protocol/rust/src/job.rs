@@ -134,7 +134,7 @@ impl Job {
     /// [`Error::Request`]; [`Error::Json`] if the progress does not fit `T`.
     pub async fn progress<T: DeserializeOwned>(&self) -> Result<Option<T>, Error> {
         let (client, JobRef { queue, id }) = (self.client(), self.reference());
-        let saved = match client.job(&queue, id).await {
+        let saved = match trine_protocol::operations::probe(client.job(&queue, id)).await {
             // Only finding the progress from before a move needs the permission `queue:look`.
             Err(error) if error.code == ErrorCode::Forbidden => {
                 let record = client.get(client.ring().record_key(&queue, id)).await?;

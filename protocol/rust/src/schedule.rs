@@ -138,7 +138,7 @@ impl<Args: Serialize + DeserializeOwned, Output> Task<Args, Output> {
 
     /// Fails if another program uses the schedule's name in this queue for another task.
     async fn refuse_if_taken(&self, client: &Client, name: &str, queue: &str, program: &str) -> Result<(), Error> {
-        let source = match client.show_schedule(name, Some(queue)).await {
+        let source = match trine_protocol::operations::probe(client.show_schedule(name, Some(queue))).await {
             Ok(shown) => shown.definition.source,
             Err(error) if matches!(error.code, ErrorCode::NoSuchSchedule | ErrorCode::Forbidden) => return Ok(()),
             Err(error) => return Err(error.into()),

@@ -250,6 +250,7 @@ impl Sequenced {
             sequence: self.sequence,
             acked_below: numbers.acked_below(),
             opens: numbers.opens,
+            is_probe: false,
         }
     }
 
@@ -336,7 +337,10 @@ mod tests {
         assert_eq!(seen(&third), (3, 3));
         drop(third);
         let header = session.begin(&SEND).await.header();
-        assert_eq!(header, FullHeader { remaining_ms: 0, session: 77, sequence: 4, acked_below: 4, opens: 0 });
+        assert_eq!(
+            header,
+            FullHeader { remaining_ms: 0, session: 77, sequence: 4, acked_below: 4, ..FullHeader::default() }
+        );
     }
 
     #[tokio::test]

@@ -306,7 +306,7 @@ impl Worker {
     /// this client lacks the permission `queue:look`.
     async fn visibility_ms_of_queue(&self, connection: &Connection, until: Instant) -> Result<u32, Failure> {
         let show = ShowQueue { queue: self.queue.clone() }.into();
-        let policy = match connection.call(RequestHeader::default(), &show, until).await {
+        let policy = match crate::operations::probe(connection.call(RequestHeader::default(), &show, until)).await {
             Ok(response) => answer::<ShowQueue>(response).map_err(Failure::Node)?.policy,
             Err(Failure::Node(error)) if error.code.outcome() == Outcome::Refused => None,
             Err(failure) => return Err(failure),

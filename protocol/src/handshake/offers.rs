@@ -73,7 +73,7 @@ impl Greeting {
 }
 
 /// A [`RequestHeader`] with all the fields that it has on the wire.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 // Errors name it as the contract does.
 #[serde(default, rename = "RequestHeader")]
 pub struct FullHeader {
@@ -86,22 +86,31 @@ pub struct FullHeader {
     /// [`RequestHeader::acked_below`].
     pub acked_below: u64,
     /// [`SessionOffer::opens`] while the session may not be open yet; otherwise 0.
-    #[serde(skip_serializing_if = "is_zero")]
     pub opens: u64,
+    /// Whether the client can do without the answer, so that a missing permission is not recorded.
+    pub is_probe: bool,
 }
 
-fn is_zero(number: &u64) -> bool {
-    *number == 0
+/// Leaves out the last two fields as far as they have their defaults.
+impl Serialize for FullHeader {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let Self { remaining_ms, session, sequence, acked_below, opens, is_probe } = *self;
+        match (opens, is_probe) {
+            (0, false) => (remaining_ms, session, sequence, acked_below).serialize(serializer),
+            (_, false) => (remaining_ms, session, sequence, acked_below, opens).serialize(serializer),
+            (_, true) => (remaining_ms, session, sequence, acked_below, opens, is_probe).serialize(serializer),
+        }
+    }
 }
 
 impl From<RequestHeader> for FullHeader {
     fn from(RequestHeader { remaining_ms, session, sequence, acked_below }: RequestHeader) -> Self {
-        Self { remaining_ms, session, sequence, acked_below, opens: 0 }
+        Self { remaining_ms, session, sequence, acked_below, opens: 0, is_probe: false }
     }
 }
 
 impl From<FullHeader> for RequestHeader {
-    fn from(FullHeader { remaining_ms, session, sequence, acked_below, opens: _ }: FullHeader) -> Self {
+    fn from(FullHeader { remaining_ms, session, sequence, acked_below, .. }: FullHeader) -> Self {
         Self { remaining_ms, session, sequence, acked_below }
     }
 }

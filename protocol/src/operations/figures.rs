@@ -171,7 +171,7 @@ pub fn traceback_key(ring: &Ring, queue: &str, id: u64) -> String {
 /// The traceback of the delivery that a dead job has died of. None if there is none, or it cannot be read now.
 pub async fn traceback(node: &dyn Call, ring: &Ring, job: &Job) -> Option<String> {
     let message = job.shown.message.as_ref().filter(|message| message.dead.is_some())?;
-    let value = ask(node, Get { key: traceback_key(ring, &job.queue, message.id) }).await.ok()?.value?;
+    let value = super::probe(ask(node, Get { key: traceback_key(ring, &job.queue, message.id) })).await.ok()?.value?;
     let text = value.strip_prefix(format!("{} {}\n", message.id, message.token).as_bytes())?;
     Some(String::from_utf8_lossy(text).into_owned())
 }

@@ -168,7 +168,7 @@ impl Job {
         self.result = value_of(&record, RESULT_TYPE);
         let earlier = self.shown.moves.iter().flat_map(|moves| &moves.earlier);
         for JobPlace { queue, id } in earlier.filter(|_| record.value.is_none()) {
-            match ask(node, Get { key: ring.record_key(queue, *id) }).await {
+            match super::probe(ask(node, Get { key: ring.record_key(queue, *id) })).await {
                 Err(error) if error.code == ErrorCode::Forbidden => {}
                 got => self.progress = value_of(&got?, PROGRESS_TYPE),
             }
@@ -196,9 +196,9 @@ pub async fn show_job(node: &dyn Call, ring: &Ring, queue: &str, job: &WhichJob)
     let mut job = Job::find(node, queue, job).await?;
     if !job.shown.steps().is_empty() {
         let show = ShowJob { queue: job.queue.clone(), job: job.shown.id.into(), wait_ms: 0, as_consumer: true };
-        job.shown.run = ask(node, show).await.ok().and_then(|shown| shown.run).or(job.shown.run);
+        job.shown.run = super::probe(ask(node, show)).await.ok().and_then(|shown| shown.run).or(job.shown.run);
     }
-    match job.read_record(node, ring).await {
+    match super::probe(job.read_record(node, ring)).await {
         Err(error) if error.code != ErrorCode::Forbidden => Err(error),
         _ => Ok(job),
     }

@@ -1,6 +1,6 @@
 //! Changes a whole queue, with all its partitions.
 
-use super::{Call, ask, call_each, count_in_refusal, count_of, partition_names, show_one};
+use super::{Call, ask, call_each, count_in_refusal, count_of, partition_names, probe, show_one};
 use crate::error::{Error, ErrorCode};
 use crate::limits::{NAME_BYTES_MAX, REDRIVE_MAX};
 use crate::queue::{
@@ -70,7 +70,7 @@ pub async fn declare_with_limits(
     declare.check()?;
     let new = partition_names(queue, policy.partitions);
     validate::at_most("the name of the last partition", new.last().map_or(0, String::len), NAME_BYTES_MAX)?;
-    let before = show_one(node, queue).await;
+    let before = probe(show_one(node, queue)).await;
     let old_limits = before.as_ref().ok().map(|shown| shown.limits.unwrap_or_default());
     let new_limits = limits.or(old_limits).unwrap_or_default();
     new_limits.check(policy)?;
@@ -133,7 +133,7 @@ pub async fn amend(node: &dyn Call, queue: &str, settings: &[Setting]) -> Result
 /// # Errors
 /// Those of `Undeclare` and of [`check_empty`].
 pub async fn undeclare(node: &dyn Call, queue: &str) -> Result<bool, Error> {
-    let count = managed_count(node, queue, &show_one(node, queue).await).await?;
+    let count = managed_count(node, queue, &probe(show_one(node, queue)).await).await?;
     if count > 1 {
         check_empty(node, queue, count).await?;
     }
@@ -177,8 +177,8 @@ async fn managed_count(node: &dyn Call, queue: &str, shown: &Result<QueueShown, 
         Err(error) if error.code == ErrorCode::Forbidden => {
             // No message has this id, so the redrive changes nothing. Its refusal tells the number.
             let filter = Some(RedriveFilter { ids: vec![u64::MAX], ..RedriveFilter::default() });
-            let probe = Redrive { queue: queue.to_owned(), filter, count_max: 1, per_second: 0 };
-            ask(node, probe).await.map(|_| 1).or_else(|error| count_in_refusal(&error).ok_or(error))
+            let redrive = Redrive { queue: queue.to_owned(), filter, count_max: 1, per_second: 0 };
+            ask(node, redrive).await.map(|_| 1).or_else(|error| count_in_refusal(&error).ok_or(error))
         }
         Err(error) => Err(error.clone()),
     }
@@ -189,7 +189,7 @@ async fn managed_count(node: &dyn Call, queue: &str, shown: &Result<QueueShown, 
 /// # Errors
 /// Those of `SetFlow`.
 pub async fn set_flow(node: &dyn Call, queue: &str, flow: Flow) -> Result<Flow, Error> {
-    let count = managed_count(node, queue, &show_one(node, queue).await).await?;
+    let count = managed_count(node, queue, &probe(show_one(node, queue)).await).await?;
     call_each(node, &partition_names(queue, count), |queue| SetFlow { queue, flow }.into()).await?;
     Ok(ask(node, SetFlow { queue: queue.to_owned(), flow }).await?.before)
 }

@@ -47,6 +47,7 @@ mod jobs;
 mod manage;
 mod messages;
 mod prefix_watch;
+mod probe;
 mod queries;
 mod schedules;
 mod search;
@@ -69,6 +70,7 @@ pub use manage::{
 };
 pub use messages::{Executed, Queue, Received, Sent, execute, plain};
 pub use prefix_watch::{KeySet, await_keys, poll_prefix};
+pub use probe::{is_probing, probe};
 pub use queries::{AnyCause, Explanation, Page, cause_name, explain, feeds, list, peek, show};
 pub use schedules::{
     Scheduled, change_schedule, put_schedule, put_schedule_within, run_schedule, schedule_page, schedules,

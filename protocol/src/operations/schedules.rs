@@ -97,7 +97,7 @@ pub async fn put_schedule_within(
     put: &PutSchedule,
     window: ScheduleWindow,
 ) -> Result<Scheduled, Error> {
-    let mut others = match named(node, groups, &put.schedule).await {
+    let mut others = match super::probe(named(node, groups, &put.schedule)).await {
         Err(error) if error.code == ErrorCode::Forbidden => Vec::new(),
         lines => lines?,
     };
@@ -116,7 +116,7 @@ pub async fn put_schedule_within(
             // It comes last, so that a repeated put still finds the pause.
             ask(node, change(&queue, ScheduleChange::Remove)).await
         };
-        match moved.await {
+        match super::probe(moved).await {
             Ok(_) => scheduled.moved_from.push(queue),
             Err(error) if matches!(error.code, ErrorCode::Forbidden | ErrorCode::NoSuchSchedule) => {}
             Err(error) => {

@@ -60,7 +60,7 @@ pub async fn describe_topic(node: &dyn Call, topic: &str) -> Result<TopicDescrib
 /// Those of `UnsubscribeQueue`.
 pub async fn unsubscribe_queue(node: &dyn Call, topic: &str, queue: &str) -> Result<QueueUnsubscribed, Error> {
     let request = UnsubscribeQueue::new(topic, queue);
-    match ask(node, request.clone()).await {
+    match super::probe(ask(node, request.clone())).await {
         Err(error) if error.code == ErrorCode::Forbidden => {
             ask(node, UnsubscribeQueue { as_manager: true, ..request }).await
         }

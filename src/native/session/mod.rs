@@ -119,8 +119,7 @@ pub async fn serve<G, S>(
     let changes = gateway.changes();
     let admitted = OnceLock::new();
     let admit = async |hello: &Hello, _: &Frame, welcome: Welcome| {
-        let shown =
-            Credentials { proof: &proof, name: None, secret: Some(&hello.credentials), is_asked: true, signed: None };
+        let shown = Credentials { proof: &proof, name: None, secret: Some(&hello.credentials), signed: None };
         let client = gateway.admit(&shown)?;
         if let Some(slot) = &mut slot {
             slot.confirm(
@@ -651,7 +650,8 @@ fn options(header: &FullHeader, connection: u64) -> CallOptions {
         acked_below: header.acked_below,
         opens: header.opens,
     });
-    CallOptions { session, ..CallOptions::of_connection(connection, Duration::from_millis(remaining_ms.into())) }
+    let deadline = Duration::from_millis(remaining_ms.into());
+    CallOptions { session, is_probe: header.is_probe, ..CallOptions::of_connection(connection, deadline) }
 }
 
 #[cfg(test)]
@@ -660,8 +660,13 @@ mod tests {
 
     #[test]
     fn a_header_becomes_options() {
-        let header =
-            |remaining_ms, session| FullHeader { remaining_ms, session, sequence: 4, acked_below: 2, opens: 0 };
+        let header = |remaining_ms, session| FullHeader {
+            remaining_ms,
+            session,
+            sequence: 4,
+            acked_below: 2,
+            ..FullHeader::default()
+        };
         let deadline_ms = |remaining_ms| options(&header(remaining_ms, 0), 1).deadline.as_millis();
         assert_eq!((deadline_ms(0), deadline_ms(7), deadline_ms(u32::MAX)), (5_000, 7, 60_000));
         assert_eq!(options(&header(0, 0), 1).session, None);

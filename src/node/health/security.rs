@@ -1,6 +1,5 @@
 //! Reports how a node is protected: in its log, in its metrics and in its status.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -10,12 +9,11 @@ use trine_access::Access;
 use trine_gateway::vitals::ClientTroubles;
 use trine_primitives::ledger::Payer;
 use trine_protocol::cluster::Security;
-use trine_settings::{ServeConfig, TlsMode};
+use trine_settings::{Anonymous, Listener, Port, PortRules, ServeConfig, TlsMode};
 use trine_telemetry::metrics;
-use trine_tls::{Port, Tls};
+use trine_tls::Tls;
 
 use crate::native::Outbox;
-use crate::node::startup::ports::Ports;
 
 const LOG_TARGET: &str = "trine::server::security";
 
@@ -32,6 +30,8 @@ const REFUSED_FILE: &str = "has refused its settings file, and would not start w
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Protection {
     warning: Option<String>,
+    rules: PortRules,
+    has_credentials: bool,
     has_certificate: bool,
     has_empty_secret: bool,
     refuses_file: Arc<AtomicBool>,
@@ -41,14 +41,17 @@ pub(crate) struct Protection {
 }
 
 impl Protection {
-    pub(crate) fn new(config: &ServeConfig, ports: &Ports, tls: &Tls, access: &Arc<Access>, outbox: &Outbox) -> Self {
-        // The bound addresses count, because a host name may resolve to loopback.
-        let http = ports.http.iter().map(|listener| (Port::Http, listener));
-        let all = [(Port::Peer, &ports.peer), (Port::Client, &ports.client)].into_iter().chain(http);
-        let all = all.chain(ports.sqs.iter().map(|listener| (Port::Sqs, listener)));
-        let bound: Vec<_> = all.filter_map(|(port, listener)| Some((port, listener.local_addr().ok()?))).collect();
+    pub(crate) fn new(
+        config: &ServeConfig,
+        rules: &PortRules,
+        tls: &Tls,
+        access: &Arc<Access>,
+        outbox: &Outbox,
+    ) -> Self {
         Self {
-            warning: warning(config, &bound),
+            warning: warning(config, rules),
+            rules: rules.clone(),
+            has_credentials: config.has_credentials(),
             has_certificate: config.flags.tls_dir.is_some(),
             has_empty_secret: config.has_empty_secret,
             refuses_file: Arc::clone(&config.refuses_file),
@@ -65,6 +68,14 @@ impl Protection {
 
     pub(crate) fn client_troubles(&self) -> ClientTroubles {
         self.access.as_ref().map(|access| access.client_troubles()).unwrap_or_default()
+    }
+
+    /// The ports that admit callers without credentials now. A plain cluster on loopback has none to report.
+    pub(crate) fn open_ports(&self) -> Vec<String> {
+        let admits = |anonymous| self.access.as_ref().is_some_and(|access| access.check_anonymous(anonymous).is_ok());
+        let open = self.rules.iter().filter(|(_, anonymous)| admits(*anonymous)).map(|(listener, _)| listener);
+        let notable = open.filter(|listener| self.has_credentials || !listener.is_loopback);
+        notable.map(|Listener { port, address, .. }| format!("{port} {address}")).collect()
     }
 
     pub(crate) fn status(&self) -> Security {
@@ -105,40 +116,34 @@ async fn every(period: Duration, mut act: impl FnMut()) {
 }
 
 /// The worst harm that other machines can do on the ports that do not require TLS, and the flags that prevent it.
-fn warning(config: &ServeConfig, bound: &[(Port, SocketAddr)]) -> Option<String> {
-    let has_secret = !config.credentials.reveal().is_empty();
+fn warning(config: &ServeConfig, rules: &PortRules) -> Option<String> {
     let (mut flags, mut harms) = (Vec::new(), Vec::new());
-    for (port, address) in bound {
-        let (flag, mode) = match port {
-            Port::Peer => ("--tls-peer demand", config.tls_peer),
-            Port::Client => ("--tls-client demand", config.tls_client),
-            // A public certificate encrypts, and keeps nobody out.
-            Port::Sqs if config.flags.sqs.files.sqs_certificate.is_some() && config.flags.access.is_some() => continue,
-            Port::Sqs if config.flags.sqs.files.sqs_certificate.is_some() => ("--access", config.tls_http),
-            Port::Http | Port::Sqs => ("--tls-http demand", config.tls_http),
-        };
-        if config.flags.insecure || mode == TlsMode::Demand || address.ip().to_canonical().is_loopback() {
+    for (Listener { port, address, is_loopback }, anonymous) in rules.iter() {
+        let (mode, flag) = config.tls_at(*port);
+        let has_public_certificate = *port == Port::Sqs && config.flags.sqs.files.sqs_certificate.is_some();
+        if config.flags.insecure || *is_loopback || mode == TlsMode::Demand || has_public_certificate {
             continue;
         }
-        flags.push(flag);
+        flags.push(format!("{flag} demand"));
         // The number ranks the harm: 0 is the worst.
-        harms.push(match port {
-            Port::Peer | Port::Client if has_secret => {
-                (3, format!("anybody on the way to {address} can read and change what is sent, the secret too"))
-            }
-            Port::Peer => {
+        harms.push(match (port, anonymous) {
+            (Port::Peer, Anonymous::Admitted) => {
                 (0, format!("anybody who reaches {address} can pose as a node, and read, change and delete all data"))
             }
-            _ if config.flags.access.is_some() => {
-                (2, format!("anybody who reaches {address} can do what the access file does not refuse, in clear"))
+            (_, Anonymous::Admitted) if config.flags.access.is_none() => {
+                (1, format!("anybody who reaches {address} can read, change and delete all data"))
             }
-            _ => (1, format!("anybody who reaches {address} can read, change and delete all data")),
+            _ if config.has_secret() => {
+                (2, format!("anybody on the way to {address} can read and change what is sent, the secret too"))
+            }
+            _ => (3, format!("anybody on the way to {address} can read and change what is sent without TLS")),
         });
     }
-    let (_, worst) = harms.into_iter().min()?;
+    let (rank, worst) = harms.into_iter().min()?;
     flags.dedup();
-    let certificates = if config.flags.tls_dir.is_some() || flags == ["--access"] { "" } else { "--tls-dir and " };
-    Some(format!("{worst}: set {certificates}{}, or --insecure if this is meant", flags.join(" ")))
+    let certificates = if config.flags.tls_dir.is_some() { "" } else { "--tls-dir and " };
+    let close = if rank < 2 { " in place of --open-port" } else { "" };
+    Some(format!("{worst}: set {certificates}{}{close}, or --insecure if this is meant", flags.join(" ")))
 }
 
 #[cfg(test)]
@@ -159,20 +164,20 @@ mod tests {
         let config =
             ServeConfig::new(trine_settings::parse_flags::<CommandLine>(line.split_whitespace()).unwrap().serve)
                 .unwrap();
-        warning(&config, &ports.iter().map(|port| (*port, address.parse().unwrap())).collect::<Vec<_>>())
+        let is_loopback = address.parse::<std::net::SocketAddr>().unwrap().ip().is_loopback();
+        let listeners = ports.iter().map(|port| Listener { port: *port, address: address.to_owned(), is_loopback });
+        warning(&config, &PortRules::new(&config, &Vec::from_iter(listeners)).unwrap())
     }
 
     #[test]
     fn a_port_off_loopback_is_warned_of_until_it_requires_tls() {
         let all = &[Port::Peer, Port::Client, Port::Http][..];
         for (flags, ports, words) in [
-            ("", all, "pose as a node"),
-            ("--tls-dir d", all, "set --tls-peer demand --tls-client demand --tls-http demand, or"),
-            ("--credentials s", all, "can read, change and delete all data: set --tls-dir and"),
-            ("--credentials s", &all[..2], "the secret too"),
-            ("--access f", &[Port::Sqs], "in clear"),
-            ("--sqs-certificate c", &[Port::Sqs], "all data: set --access, or"),
-            ("--access f", &all[1..], "access file"),
+            ("--credentials s --open-port peer", all, "pose as a node"),
+            ("--credentials s --open-port http", all, "can read, change and delete all data: set --tls-dir and"),
+            ("--credentials s", all, "the secret too"),
+            ("--tls-dir d", all, "set --tls-client demand --tls-http demand, or"),
+            ("--access f", &[Port::Sqs], "without TLS"),
             ("--tls-dir d --tls-peer demand --tls-client demand", all, "set --tls-http demand, or"),
         ] {
             let warning = warned(flags, ports, "0.0.0.0:1").unwrap();

@@ -270,6 +270,7 @@ impl NodeGateway {
         let mut vitals = examiner.vitals(&self.router.storage, standing.copies_meant(), self.repairs(), self.redis());
         vitals.waiting_work = self.router.groups.iter().map(|group| group.health.borrow().waiting_work).collect();
         vitals.clients = protection.client_troubles();
+        vitals.open_ports = protection.open_ports();
         Activity { requests: metrics::node().answers(), groups, vitals, reads: Some(metrics::node().reads()) }
     }
 

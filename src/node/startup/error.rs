@@ -12,6 +12,9 @@ pub enum ServeError {
     /// A port is in use, or needs more privileges.
     #[error("{0}")]
     Listen(#[from] CannotListen),
+    /// A port would be more open than the settings say.
+    #[error("{0}")]
+    Open(#[from] trine_settings::ConfigError),
     /// The data directory belongs to another node or cluster, is damaged, or cannot be written.
     #[error("{0}")]
     Storage(#[from] StorageError),

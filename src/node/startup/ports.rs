@@ -5,7 +5,7 @@ use std::io;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::net::TcpListener;
 use trine_http::http;
-use trine_settings::{Address, ServeConfig};
+use trine_settings::{Address, ConfigError, Listener, Port, PortRules, ServeConfig};
 
 use crate::native::limits::CLIENT_CONNECTIONS_MAX;
 
@@ -71,6 +71,19 @@ impl Ports {
         let bound = |port: &TcpListener| port.local_addr().map(|address| address.to_string()).unwrap_or_default();
         let sqs = self.sqs.as_ref().map(bound).unwrap_or_default();
         [bound(&self.client), bound(&self.peer), self.http.iter().map(bound).collect::<Vec<_>>().join(" "), sqs]
+    }
+
+    /// Who gets in at each port. The bound addresses count, because a host name may resolve to loopback.
+    pub(crate) fn rules(&self, config: &ServeConfig) -> Result<PortRules, ConfigError> {
+        let listener = |(port, socket): (Port, &TcpListener)| {
+            let bound = socket.local_addr().ok();
+            let is_loopback = bound.is_some_and(|bound| bound.ip().to_canonical().is_loopback());
+            Listener { port, address: bound.map(|bound| bound.to_string()).unwrap_or_default(), is_loopback }
+        };
+        let native = [(Port::Client, &self.client), (Port::Peer, &self.peer)].into_iter();
+        let http = self.http.iter().map(|socket| (Port::Http, socket));
+        let sqs = self.sqs.iter().map(|socket| (Port::Sqs, socket));
+        PortRules::new(config, &Vec::from_iter(native.chain(http).chain(sqs).map(listener)))
     }
 
     /// Names the ports that only this machine can reach, although the configuration seems meant for others.

@@ -9,7 +9,7 @@
 //! ```
 //!
 //! # Invariants
-//! - Nothing is written if a port is in use at the start, or the running nodes are too old.
+//! - Nothing is written if a port is in use at the start or would be open, or the running nodes are too old.
 //! - The ports are closed while the node loads its data, which can take many seconds. A client or a load balancer whose
 //!   connection is refused goes elsewhere at once, but would wait at a port that is open and silent.
 //! - An error of the disk or of a replica makes the process exit with code 1 and one log line. Nothing is acknowledged
@@ -35,10 +35,10 @@ use trine_protocol::placement::Ring;
 use trine_protocol::small_code::boxed;
 use trine_replica::effect::Input;
 use trine_runtime::process::{STOP_MAX, execute_again};
-use trine_settings::{ServeConfig, TlsMode};
+use trine_settings::{Anonymous, Port, ServeConfig};
 use trine_storage::StorageStats;
 use trine_telemetry::metrics;
-use trine_tls::{Acceptor, Dialer, Port, Public, Tls};
+use trine_tls::{Acceptor, Dialer, Public, Tls};
 
 use super::data_directory::{self, Started};
 use super::error::ServeError;
@@ -83,8 +83,8 @@ const AGE_INTERVAL: Duration = Duration::from_secs(10);
 pub async fn run(config: ServeConfig, shutdown: CancellationToken) -> Result<(), ServeError> {
     let connections = raise_open_files(config.flags.sqs.listen_sqs.is_some());
     let (tls, access) = read_protection(&config)?;
-    // A port in use must not leave a new data directory behind.
-    drop(Ports::bind(&config).await?);
+    // A port that is in use, or that would be open, must not leave a new data directory behind.
+    Ports::bind(&config).await?.rules(&config)?;
     older_cluster::check_at_start(&config, &tls).await.map_err(ServeError::Level)?;
     let task_config = config.clone();
     let opened =
@@ -219,6 +219,7 @@ impl Node {
     ) -> Result<Self, ServeError> {
         let trine_storage::Opened { directory, log, state, .. } = opened;
         let trine_storage::Identity { incarnation, joins, refuses_foreign_hosts, .. } = *directory.identity();
+        let rules = ports.rules(config)?;
         let roster = start.roster.clone();
         let identity = Arc::new(identity(config, cluster_id, incarnation));
 
@@ -244,7 +245,7 @@ impl Node {
         let stages = Stages::default();
         let (replica_tasks, groups) = shared.start(replicas, &inboxes, &stages.stop_replicas);
 
-        let protection = Protection::new(config, &ports, tls, &access, &shared.outbox);
+        let protection = Protection::new(config, &rules, tls, &access, &shared.outbox);
         let warning = protection.clone().warn(stages.close_peers.clone());
         let arrivals = Arrivals::default();
         start.roster.nodes.keys().for_each(|node| arrivals.note(*node, start.known.get(node).copied()));
@@ -276,7 +277,8 @@ impl Node {
         let exits = Exits { fatal: die, restart, accepts_old_copy: config.flags.accept_old_copy };
         let own = (shared.outbox.clone(), Arc::clone(&node.identity));
         let peers = NodePeers::new(Arc::clone(&standing), inboxes, space, directory, exits, own);
-        node.accept_peers(ports.peer, Acceptor::new(tls, config.tls_peer, Port::Peer), peers.clone(), arrivals);
+        let acceptor = Acceptor::new(tls, config.tls_peer, Port::Peer);
+        node.accept_peers(ports.peer, (acceptor, rules.of(Port::Peer)), peers.clone(), arrivals);
         let replica = ReplicaId::of(config.flags.node, incarnation, joins);
         let roster_task = node.roster_task(replica, peers, shared.outbox);
         node.peer_tasks.spawn(boxed(rebuild::rejoin(config, Arc::clone(&standing), &roster_task)));
@@ -287,10 +289,11 @@ impl Node {
         let options = http::RestOptions { clock, ..http_options(config, tls, connections, refuses_foreign_hosts) };
         let permits = Permits::for_clients_up_to(connections.native).within(options.memory.clone());
         let permits = permits.behind(Acceptor::new(tls, config.tls_client, Port::Client));
-        node.accept_clients(ports.client, &node.authorizer(&access, config.tls_client), permits);
-        node.serve_sqs(config, tls, ports.sqs, &access, &options);
+        let authorizer = |port| Authorizer::of_port(node.gateway.clone(), Arc::clone(&access), rules.of(port));
+        node.accept_clients(ports.client, authorizer(Port::Client), permits);
+        node.serve_sqs(config, tls, ports.sqs, authorizer(Port::Sqs), &options);
         node.move_messages(&access);
-        node.serve_http(ports.http, ports.metrics, node.authorizer(&access, config.tls_http), options);
+        node.serve_http(ports.http, ports.metrics, authorizer(Port::Http), options);
         node.peer_tasks.spawn(boxed(follow(access, node.stages.close_peers.clone())));
         Ok(node)
     }
@@ -354,7 +357,7 @@ impl Node {
         config: &ServeConfig,
         tls: &Tls,
         port: Option<TcpListener>,
-        access: &Arc<Access>,
+        authorizer: Authorizer<NodeGateway>,
         options: &http::RestOptions,
     ) {
         let Some(port) = port else { return };
@@ -369,8 +372,7 @@ impl Node {
         if let Some(public) = tls.public() {
             self.peer_tasks.spawn(boxed(Arc::clone(public).watch(self.stages.close_peers.clone())));
         }
-        // A public certificate only encrypts. Whether a client has to prove anything is as for HTTP.
-        let authorizer = self.authorizer(access, config.tls_http).trusting_headers();
+        let authorizer = authorizer.trusting_headers();
         self.client_tasks.spawn(boxed(http::serve(vec![port], authorizer, options, self.stages.close_clients.clone())));
     }
 
@@ -382,9 +384,16 @@ impl Node {
     }
 
     /// Accepts the connections of other nodes.
-    fn accept_peers(&self, port: TcpListener, acceptor: Acceptor, peers: NodePeers, arrivals: Arrivals) {
+    fn accept_peers(
+        &self,
+        port: TcpListener,
+        (acceptor, anonymous): (Acceptor, Anonymous),
+        peers: NodePeers,
+        arrivals: Arrivals,
+    ) {
         self.peer_tasks.spawn(boxed(grow_older(peers.clone(), self.stages.close_peers.clone())));
-        let identity = Arc::clone(&self.identity);
+        let is_open = anonymous == Anonymous::Admitted;
+        let identity = if is_open { self.identity_without_secret() } else { Arc::clone(&self.identity) };
         let gateway = self.gateway.clone();
         let arrivals = arrivals.telling(move |question| Box::pin(gateway.clone().report(question)));
         let close = self.stages.close_peers.clone();
@@ -396,21 +405,17 @@ impl Node {
         self.peer_tasks.spawn(boxed(listener::accept(port, permits, self.peer_tasks.clone(), stop, serve)));
     }
 
-    /// The authorizer between the clients of a port and this node. A port that requires TLS refuses unauthenticated
-    /// clients, with or without an access file.
-    fn authorizer(&self, access: &Arc<Access>, mode: TlsMode) -> Authorizer<NodeGateway> {
-        let judges = access.has_file() || mode == TlsMode::Demand;
-        Authorizer::new(self.gateway.clone(), judges.then(|| Arc::clone(access)))
+    /// The identity for a handshake that does not ask for the cluster's secret.
+    fn identity_without_secret(&self) -> Arc<NodeIdentity> {
+        Arc::new(NodeIdentity { credentials: Bytes::new(), ..(*self.identity).clone() })
     }
 
-    fn accept_clients(&self, port: TcpListener, authorizer: &Authorizer<NodeGateway>, mut permits: Permits) {
-        let gateway = authorizer.clone();
-        let mut identity = Arc::clone(&self.identity);
-        if authorizer.judges() {
+    fn accept_clients(&self, port: TcpListener, gateway: Authorizer<NodeGateway>, mut permits: Permits) {
+        if gateway.judges() {
             permits = permits.reserving_some();
-            // The authorizer checks both the cluster's secret and the access tokens.
-            identity = Arc::new(NodeIdentity { credentials: Bytes::new(), ..(*identity).clone() });
         }
+        // The authorizer checks all credentials of clients.
+        let identity = self.identity_without_secret();
         let close = self.stages.close_clients.clone();
         let serve = move |connection| session::serve(connection, Arc::clone(&identity), gateway.clone(), close.clone());
         let stop = self.stages.stop_accepting.clone();

@@ -3,10 +3,11 @@
 use trine_http::http::RestOptions;
 use trine_primitives::ids::NodeId;
 use trine_protocol::tls::{self, Files};
+use trine_settings::Port;
 use trine_settings::TlsMode;
 use trine_testkit::certificates::CertificateAuthority;
 use trine_testkit::http::{Answer, over_tls};
-use trine_tls::{Acceptor, Port, Tls};
+use trine_tls::{Acceptor, Tls};
 
 use super::plain::Service;
 

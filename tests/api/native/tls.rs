@@ -11,9 +11,10 @@ use trine_primitives::ids::NodeId;
 use trine_protocol::frame::{Frame, Kind};
 use trine_protocol::handshake::Hello;
 use trine_protocol::tls::{Files, Tls};
+use trine_settings::Port;
 use trine_settings::TlsMode;
 use trine_testkit::certificates::CertificateAuthority;
-use trine_tls::{Acceptor, Dialer, Port};
+use trine_tls::{Acceptor, Dialer};
 
 use super::bench::{Bench, CLUSTER, PATIENCE, local};
 use super::peers::{RecordingHandler, listen_behind, until_connected};

@@ -371,7 +371,7 @@ async fn each_route_is_served_with_exactly_the_permission_that_it_needs() {
         let example = &route["requestBody"]["content"]["application/json"]["example"];
         let body = if *example == Value::Null { String::new() } else { example.to_string() };
         let poorer = (0..permissions.len()).map(|left_out| format!("r{number}-{left_out}"));
-        for identity in poorer.chain([String::new(), format!("o{number}")]) {
+        for identity in poorer.chain([format!("o{number}")]) {
             let answer = ask(&method, &target, &identity, &body).await;
             assert_eq!(answer.status == 403, !permissions.is_empty(), "{path} as '{identity}': {answer:?}");
         }

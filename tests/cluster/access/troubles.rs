@@ -17,6 +17,8 @@ roles = ['operator *']
 may = ['cluster:*']
 [identity.billing]
 roles = ['operator billing.*']
+[identity.support]
+roles = ['viewer shop.*']
 [identity.shop]
 roles = ['worker shop.*']
 ";
@@ -78,4 +80,42 @@ async fn the_doctor_names_a_refused_client_and_notes_its_certificate() {
     std::fs::write(sandbox.folder().join("access.toml"), format!("{ACCESS}may = ['cache:write hunter2']")).unwrap();
     post(&sandbox, "renewed", 3, "access/check", json!({})).await;
     doctor_until("the end of both", |printed| printed.contains("6 links") && !printed.contains("shop")).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn what_trine_only_tries_for_a_client_is_no_refusal() {
+    let sandbox = Sandbox::new(TRINE);
+    for words in
+        ["authority", "client admin", "client support", "client shop", "node node1", "node node2", "node node3"]
+    {
+        assert_eq!(sandbox.run(format!("cert {words}").split(' ')).code, 0, "{words}");
+    }
+    std::fs::write(sandbox.folder().join("access.toml"), ACCESS).unwrap();
+    let _nodes = [1, 2, 3]
+        .map(|node| sandbox.serve(node, &["--tls-dir", &format!("node{node}.pem"), "--access", "access.toml"]));
+    let all = sandbox.endpoints(&[1, 2, 3]);
+    let run = |identity: &str, line: &str| {
+        sandbox.run(format!("{line} --endpoints {all} --tls-dir {identity}.pem").split(' '))
+    };
+    wait::until("three nodes that are ready", WITHIN, async || (run("admin", "health").code == 0).then_some(())).await;
+    let id =
+        post(&sandbox, "shop", 1, "queue/send", json!({ "queue": "shop.mail", "body": { "text": "a" } })).await["id"]
+            .clone();
+
+    // A viewer may see a job, but not its result.
+    post(&sandbox, "support", 1, "cluster/show", json!({ "queues": true })).await;
+    post(&sandbox, "support", 1, "job/show", json!({ "queue": "shop.mail", "id": id })).await;
+    for identity in ["support", "shop"] {
+        assert_eq!(run(identity, "status").code, 0);
+        assert_eq!(run(identity, "doctor").code, 7);
+        assert_eq!(run(identity, &format!("queue state shop.mail {id}")).code, 0);
+    }
+    // The console asks this before its user has signed in.
+    let stranger = http::post(sandbox.address(CACHE_HTTP, 1), "/v1/access/show", &json!({})).unwrap();
+    assert_eq!(stranger.status, 401, "{stranger:?}");
+    assert_eq!(run("support", "queue push shop.mail b").code, 4);
+
+    let listed = run("admin", "access refusals --json").printed;
+    assert_eq!(listed.matches("\"need\"").count(), 1, "{listed}");
+    assert!(listed.contains("queue:send"), "{listed}");
 }

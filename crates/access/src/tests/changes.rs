@@ -13,7 +13,7 @@ use super::{Behind, rules};
 use crate::{Access, Authorizer, Digest, Rules};
 
 fn admit(access: &Arc<Access>, proof: &Proof, secret: &str) -> Option<Authorizer<Behind>> {
-    let shown = Credentials { proof, name: None, secret: Some(secret.as_bytes()), is_asked: true, signed: None };
+    let shown = Credentials { proof, name: None, secret: Some(secret.as_bytes()), signed: None };
     Authorizer::new(Behind::default(), Some(Arc::clone(access))).admit(&shown).ok().flatten()
 }
 

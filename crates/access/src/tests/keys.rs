@@ -15,7 +15,7 @@ const LINE: &str = "billing KEY1 sesame-sesame-sesame\n";
 
 fn shown(key: &str, is_right: bool) -> Credentials<'_> {
     let signed = Signed { key, check: if is_right { &|_| Ok(()) } else { &|_| Err("wrong".to_owned()) } };
-    Credentials { proof: &Proof::InClear, name: None, secret: None, is_asked: false, signed: Some(signed) }
+    Credentials { proof: &Proof::InClear, name: None, secret: None, signed: Some(signed) }
 }
 
 #[test]
@@ -23,7 +23,6 @@ fn only_a_right_signature_of_a_known_key_is_an_identity() {
     for (access, want) in [
         (access("enforce", &[]), ["billing", "refused", "refused"]),
         (access("observe", &[]), ["billing", "anyone", "anyone"]),
-        (Arc::new(Access::of_proof(Secret::default())), ["anyone"; 3]),
     ] {
         access.replace_keys(Keys::parse(LINE).unwrap());
         let authorizer = Authorizer::new(Behind::default(), Some(access));

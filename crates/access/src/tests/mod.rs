@@ -16,7 +16,7 @@ use trine_protocol::cluster::{ListRefusals, NodeStatus};
 use trine_protocol::needs::{Action, Need};
 use trine_protocol::queue::{Dequeue, Enqueue, QueueNames, RankQueues, Subscribe};
 use trine_protocol::{Command, Error, ErrorCode, Request, Response};
-use trine_settings::Secret;
+use trine_settings::{Anonymous, Secret};
 use trine_testkit::samples::{self, permissions};
 use trine_tls::Proof;
 
@@ -213,13 +213,7 @@ fn a_token_gives_the_permissions_of_its_identity_as_long_as_the_file_says_so() {
     let access = Arc::new(Access::new(PathBuf::new(), Secret::default(), rules("enforce", "billing", &may)));
     let authorizer = Authorizer::new(Behind::default(), Some(Arc::clone(&access)));
     let admit = |name, secret: &'static str| {
-        authorizer.admit(&Credentials {
-            proof: &Proof::Nothing,
-            name,
-            secret: Some(secret.as_bytes()),
-            is_asked: true,
-            signed: None,
-        })
+        authorizer.admit(&Credentials { proof: &Proof::Nothing, name, secret: Some(secret.as_bytes()), signed: None })
     };
     let enqueue = || Request::from(Enqueue { queue: "orders".into(), ..Enqueue::default() });
     assert_eq!(call(&authorizer, enqueue()), ErrorCode::Forbidden, "nobody has said who it is");
@@ -239,10 +233,8 @@ fn a_token_gives_the_permissions_of_its_identity_as_long_as_the_file_says_so() {
 fn the_secret_of_the_cluster_and_its_nodes_may_do_everything() {
     let secret = Secret::from("sesame".to_owned());
     let access = Arc::new(Access::new(PathBuf::new(), secret, rules("enforce", "anyone", &[])));
-    let authorizer = Authorizer::new(Behind::default(), Some(access));
-    let admit = |proof: &Proof, secret| {
-        authorizer.admit(&Credentials { proof, name: None, secret, is_asked: true, signed: None })
-    };
+    let authorizer = Authorizer::of_port(Behind::default(), access, Anonymous::Refused);
+    let admit = |proof: &Proof, secret| authorizer.admit(&Credentials { proof, name: None, secret, signed: None });
     let node = Proof::Node("node1".into());
     for (proof, secret) in [(&Proof::Nothing, Some(&b"sesame"[..])), (&node, None)] {
         let admitted = admit(proof, secret).unwrap().expect("there is a file");
@@ -257,30 +249,23 @@ fn the_secret_of_the_cluster_and_its_nodes_may_do_everything() {
 fn without_a_file_a_port_that_requires_authentication_serves_every_authenticated_client() {
     let admit = |own: &str, proof: &Proof, secret: &'static str| {
         let access = Access::of_proof(Secret::from(own.to_owned()));
-        let shown = Credentials { proof, name: None, secret: Some(secret.as_bytes()), is_asked: true, signed: None };
-        Authorizer::new(Behind::default(), Some(Arc::new(access)))
+        let shown = Credentials { proof, name: None, secret: Some(secret.as_bytes()), signed: None };
+        Authorizer::of_port(Behind::default(), Arc::new(access), Anonymous::Refused)
             .admit(&shown)
             .map(|authorizer| authorizer.expect("it judges"))
     };
     let (node, client) = (Proof::Node("node1".into()), Proof::Client("billing".into()));
-    for (own, proof, secret, all) in [
-        ("", &node, "", true),
-        ("", &client, "", true),
-        ("sesame", &client, "", true),
-        ("sesame", &Proof::Nothing, "sesame", true),
-        ("", &Proof::Nothing, "", false),
-        ("", &Proof::Nothing, "of another cluster", false),
-    ] {
+    for (own, proof, secret) in
+        [("", &node, ""), ("", &client, ""), ("sesame", &client, ""), ("sesame", &Proof::Nothing, "sesame")]
+    {
         let authorizer = admit(own, proof, secret).unwrap();
         for request in requests() {
-            let want = if all || request.needs().is_empty() { ErrorCode::NotReady } else { ErrorCode::Forbidden };
-            assert_eq!(call(&authorizer, request.clone()), want, "{proof:?}, {secret:?}: {request:?}");
+            assert_eq!(call(&authorizer, request.clone()), ErrorCode::NotReady, "{proof:?}, {secret:?}: {request:?}");
         }
-        let metrics = authorizer.permit(&[Need::Somewhere(Action::NodeMetrics)]);
-        assert_eq!(metrics.is_ok(), all, "{metrics:?}");
-        assert!(all || metrics.unwrap_err().message.contains("trine cert client"));
     }
-    assert_eq!(admit("sesame", &Proof::Nothing, "").unwrap_err().code, ErrorCode::Unauthenticated);
+    for (own, secret) in [("", ""), ("", "of another cluster"), ("sesame", ""), ("sesame", "of another cluster")] {
+        assert_eq!(admit(own, &Proof::Nothing, secret).unwrap_err().code, ErrorCode::Unauthenticated);
+    }
 }
 
 #[tokio::test]
@@ -298,6 +283,20 @@ async fn a_wait_ends_when_its_right_does() {
     assert!(!waiting.is_finished(), "it still has its right");
     access.replace(rules("enforce", "anyone", &[]));
     assert_eq!(waiting.await.unwrap().unwrap_err().code, ErrorCode::Forbidden);
+}
+
+#[test]
+fn the_access_file_opens_and_closes_a_port_for_clients_without_credentials() {
+    let access = access("enforce", &["cache:read *".to_owned()]);
+    let port = Authorizer::of_port(Behind::default(), Arc::clone(&access), Anonymous::IfGranted);
+    let nothing = Credentials { proof: &Proof::InClear, name: None, secret: None, signed: None };
+    let connected = port.admit(&nothing).unwrap().expect("there is a file");
+    for closed in [rules("enforce", "anyone", &[]), rules("observe", "anyone", &["cache:read *".to_owned()])] {
+        access.replace(closed);
+        assert_eq!(port.admit(&nothing).unwrap_err().code, ErrorCode::Unauthenticated);
+        assert_eq!(connected.review(false).unwrap_err().code, ErrorCode::Unauthenticated);
+        assert_eq!(connected.permit(&[]).unwrap_err().code, ErrorCode::Unauthenticated);
+    }
 }
 
 #[test]
@@ -331,30 +330,39 @@ fn a_changed_file_counts_once_nobody_writes_to_it() {
 }
 
 /// The error for a client that presents these credentials to a node with the secret `own`; None if it is admitted.
-fn refusal(mode: &str, own: &str, proof: &Proof, secret: &str, is_asked: bool) -> Option<String> {
+fn refusal(mode: &str, own: &str, proof: &Proof, secret: &str, anonymous: Anonymous) -> Option<String> {
     let access = Access::new(PathBuf::new(), Secret::from(own.to_owned()), rules(mode, "billing", &[]));
-    let shown = Credentials { proof, name: None, secret: Some(secret.as_bytes()), is_asked, signed: None };
-    access.judge(&shown).err().map(|error| error.message)
+    let shown = Credentials { proof, name: None, secret: Some(secret.as_bytes()), signed: None };
+    access.judge(&shown, anonymous).err().map(|error| error.message)
 }
 
 #[test]
 fn a_token_from_another_machine_counts_only_over_tls() {
-    assert_eq!(refusal("enforce", "", &Proof::Nothing, "token", true), None);
-    let right = refusal("enforce", "", &Proof::InClear, "token", true);
+    assert_eq!(refusal("enforce", "", &Proof::Nothing, "token", Anonymous::Admitted), None);
+    let right = refusal("enforce", "", &Proof::InClear, "token", Anonymous::Admitted);
     assert!(right.as_ref().is_some_and(|why| why.contains("without TLS")), "{right:?}");
-    assert_eq!(refusal("enforce", "", &Proof::InClear, "tokem", true), right, "it does not say which token is right");
-    assert_eq!(refusal("observe", "", &Proof::InClear, "token", true), None);
+    assert_eq!(
+        refusal("enforce", "", &Proof::InClear, "tokem", Anonymous::Admitted),
+        right,
+        "it does not say which token is right"
+    );
+    assert_eq!(refusal("observe", "", &Proof::InClear, "token", Anonymous::Admitted), None);
     // Neither is a token.
-    assert_eq!(refusal("enforce", "", &Proof::InClear, "", true), None);
-    assert_eq!(refusal("enforce", "sesame", &Proof::InClear, "sesame", true), None);
+    assert_eq!(refusal("enforce", "", &Proof::InClear, "", Anonymous::Admitted), None);
+    assert_eq!(refusal("enforce", "sesame", &Proof::InClear, "sesame", Anonymous::Admitted), None);
 }
 
 #[test]
 fn a_file_that_observes_lets_in_whoever_came_in_before() {
-    for (own, is_asked, lets_in) in
-        [("", true, true), ("", false, true), ("sesame", false, true), ("sesame", true, false)]
-    {
-        let refused = refusal("observe", own, &Proof::Nothing, "of a proxy", is_asked);
-        assert_eq!(refused.is_none(), lets_in, "{own:?}, {is_asked}: {refused:?}");
+    for (anonymous, lets_in) in [
+        (Anonymous::Admitted, true),
+        (Anonymous::IfGrantedOrObserving, true),
+        (Anonymous::IfGranted, false),
+        (Anonymous::Refused, false),
+    ] {
+        for secret in ["", "of a proxy"] {
+            let refused = refusal("observe", "", &Proof::Nothing, secret, anonymous);
+            assert_eq!(refused.is_none(), lets_in, "{anonymous:?}, {secret:?}: {refused:?}");
+        }
     }
 }

@@ -31,7 +31,7 @@ fn a_session_is_of_no_use_to_anybody_else_and_its_number_cannot_be_guessed() {
     let asks = Authorizer::new(behind.clone(), Some(Arc::new(access)));
     let [billing, sales] = ["billing", "sales"].map(|name| {
         let secret = Some(name.as_bytes());
-        let shown = Credentials { proof: &Proof::Nothing, name: None, secret, is_asked: true, signed: None };
+        let shown = Credentials { proof: &Proof::Nothing, name: None, secret, signed: None };
         asks.admit(&shown).unwrap().expect("there is a file")
     });
     let opened = |authorizer: &Authorizer<Behind>| {

@@ -30,8 +30,8 @@ pub(super) enum Consent {
 }
 
 /// The answer to a look before a deletion. None if the client may delete, but not look.
-pub(super) fn if_visible<T>(shown: Result<T, Error>) -> Result<Option<T>, Error> {
-    match shown {
+pub(super) async fn if_visible<T>(look: impl Future<Output = Result<T, Error>>) -> Result<Option<T>, Error> {
+    match trine_protocol::operations::probe(look).await {
         Err(error) if error.code == ErrorCode::Forbidden => Ok(None),
         shown => shown.map(Some),
     }
@@ -39,7 +39,7 @@ pub(super) fn if_visible<T>(shown: Result<T, Error>) -> Result<Option<T>, Error>
 
 /// The messages of a queue in all states and partitions. None if the client may not look at it.
 pub(super) async fn messages_in(connected: &Client, queue: &str) -> Result<Option<u64>, Error> {
-    let line = if_visible(operations::show(connected, queue).await)?.map(|shown| shown.line);
+    let line = if_visible(operations::show(connected, queue)).await?.map(|shown| shown.line);
     Ok(line.map(|line| line.ready + line.delayed + line.in_flight + line.dead))
 }
 

@@ -142,7 +142,8 @@ impl PutArgs {
         };
         let mut json = json!({ "schedule": name, "queue": queue });
         // The schedule is already stored, so the command succeeds even if it cannot be shown.
-        if let Ok(shown) = connected.show_schedule(name, Some(queue.as_str())).await {
+        if let Ok(shown) = trine_protocol::operations::probe(connected.show_schedule(name, Some(queue.as_str()))).await
+        {
             text += &format!(", {}", next_text(&shown.line));
             json = line_json(&shown.line);
         }

@@ -10,6 +10,7 @@ use clap::Args;
 use serde_json::{Value, json};
 use trine_diagnostics::{Answers, Measured, limits, majority, role, security, standing, upgrade, why_not_ready};
 use trine_protocol::cluster::NodeStatus;
+use trine_protocol::operations::probe;
 use trine_protocol::tls::date;
 use trine_runtime::clock;
 use trine_text::printable::escaped;
@@ -28,7 +29,7 @@ pub(super) struct StatusArgs {
 /// Prints the state of the cluster. The exit code is 5 unless every node answers and is ready.
 pub(super) async fn run(args: StatusArgs) -> Result<Exit, Failure> {
     let client = args.client.connect().await?;
-    let (asked, vitals) = tokio::join!(ask_each(&client, &args.client), examine(&client));
+    let (asked, vitals) = tokio::join!(ask_each(&client, &args.client), probe(examine(&client)));
     let Asked { first, answers, expiries, through, .. } = asked?;
     // A status needs no permission, so it leaves out Redis and the repairs for a client that may not read the vitals.
     let vitals = vitals.unwrap_or_default();

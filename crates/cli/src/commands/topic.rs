@@ -211,9 +211,9 @@ async fn publish(args: PublishArgs) -> Result<Exit, Failure> {
 
 /// A topic before a deletion. None if the client may not look at it. A missing topic has nothing to lose.
 async fn before_deletion(connected: &Client, topic: &str) -> Result<Option<TopicShown>, Error> {
-    match connected.show_topic(topic).await {
+    match if_visible(connected.show_topic(topic)).await {
         Err(error) if error.code == ErrorCode::NoSuchQueue => Ok(Some(TopicShown::default())),
-        shown => if_visible(shown),
+        shown => shown,
     }
 }
 

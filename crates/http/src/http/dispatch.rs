@@ -119,19 +119,25 @@ pub(crate) async fn answer(
         head.extensions.insert(Scheme::HTTPS);
     }
     let answered = async {
-        let is_probe = head.method != Method::POST && ["/healthz", "/readyz"].contains(&head.uri.path());
-        if let Some(endpoint) = service.options().sqs.as_ref().filter(|_| !is_probe) {
+        let is_health_check = head.method != Method::POST && ["/healthz", "/readyz"].contains(&head.uri.path());
+        if let Some(endpoint) = service.options().sqs.as_ref().filter(|_| !is_health_check) {
             // Boxed, so that the future of a REST connection stays small.
             return Box::pin(sqs::answer(service, endpoint, arrival, disconnect, &head, incoming)).await;
         }
-        match admit(service, arrival, &head, is_probe) {
+        match admit(service, arrival, &head, is_health_check) {
             Ok(admitted) => tokio::select! {
                 biased;
                 answered = receive(admitted.as_ref().unwrap_or(service), disconnect, &head, incoming) => answered,
                 error = arrival.displaced() => (refusal(&head, error.into()), false),
             },
-            // Strangers get no memory for a body. Whoever is still sending one may miss this answer.
-            Err(failure) => (refusal(&head, failure), incoming.is_end_stream()),
+            Err(failure) => {
+                let has_no_body = incoming.is_end_stream();
+                // Strangers get no memory for a body. A limit of 0 discards it, so that its sender reads the refusal.
+                if matches!(&failure, Failure::Node(error) if error.code == ErrorCode::Unauthenticated) {
+                    drop(body::receive(&head, incoming, 0, service.options(), &mut service.memory()).await);
+                }
+                (refusal(&head, failure), has_no_body)
+            }
         }
     };
     let (reply, body_was_read) = tokio::select! {
@@ -152,26 +158,37 @@ pub(crate) async fn answer(
     response
 }
 
-/// Decides who sends the request. Returns the service for that client, or None if it is the same for all. No limit
-/// of connections refuses a probe: a balancer would take the node out because it is in use.
+/// Decides who sends the request. Returns the service for that client, or None for the service of the port itself.
+/// Neither credentials nor a limit of connections refuse a health check: a balancer would take the node out.
 fn admit(
     service: &RestService,
     arrival: &Arrival,
     head: &Parts,
-    is_probe: bool,
+    is_health_check: bool,
 ) -> Result<Option<RestService>, Failure> {
     check_arrival(service.options(), arrival, head)?;
     let given = authorization::read(&head.headers);
     let name = given.as_ref().and_then(|given| given.name.as_deref());
     let secret = given.as_ref().map(|given| given.secret.as_slice());
-    let credentials = Credentials { proof: &arrival.proof, name, secret, is_asked: false, signed: None };
-    match admit_as(service, arrival, &credentials) {
-        Err(Failure::Node(error)) if is_probe && error.code == ErrorCode::TooManyConnections => Ok(None),
-        Ok(admitted) if !is_probe => {
-            arrival.take_turn(admitted.as_ref().unwrap_or(service).gateway())?;
-            Ok(admitted)
-        }
-        other => other,
+    let credentials = Credentials { proof: &arrival.proof, name, secret, signed: None };
+    let shows_nothing = given.is_none() && matches!(arrival.proof, Proof::Nothing | Proof::InClear);
+    if is_health_check {
+        return Ok(if shows_nothing { None } else { admit_as(service, arrival, &credentials).unwrap_or(None) });
+    }
+    let is_refused = shows_nothing && service.gateway().permit(&[]).is_err();
+    let admitted = if is_refused && is_before_sign_in(head) { None } else { admit_as(service, arrival, &credentials)? };
+    arrival.take_turn(admitted.as_ref().unwrap_or(service).gateway())?;
+    Ok(admitted)
+}
+
+/// Whether a browser needs this request before its user can give a token. None of the answers tells of the cluster:
+/// they are the same from every node, and the console's question for its permissions is refused by its route.
+fn is_before_sign_in(head: &Parts) -> bool {
+    match find_route(head, false) {
+        Ok(Routed::Answered(_)) => true,
+        Ok(Routed::Found(route)) => matches!(route.operation, Operation::Docs | Operation::Redoc | Operation::OpenApi),
+        Ok(Routed::V1(_)) => head.uri.path() == "/v1/access/show",
+        Err(_) => false,
     }
 }
 
@@ -364,6 +381,10 @@ async fn perform(
         Operation::Docs => Ok(docs::interactive()),
         Operation::Redoc => Ok(docs::readable()),
         Operation::OpenApi => Ok(openapi::reply()),
+        Operation::Healthz if service.gateway().permit(&[]).is_err() => Ok(node::bare_healthz()),
+        Operation::Readyz if service.gateway().permit(&[]).is_err() => {
+            Ok(node::bare_readyz(service.gateway().readiness().is_ok()))
+        }
         Operation::Healthz => Ok(node::healthz(service.node())),
         Operation::Readyz => Ok(node::readyz(&service.gateway().status(), service.gateway().readiness())),
         Operation::Metrics => {

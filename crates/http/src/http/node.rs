@@ -101,6 +101,20 @@ pub(crate) fn readyz(status: &NodeStatus, readiness: Result<(), String>) -> Repl
     .no_store()
 }
 
+/// `GET /healthz`, for a client that the port does not admit.
+pub(crate) fn bare_healthz() -> Reply {
+    Reply::ok(&json!({ "status": "ok" })).no_store()
+}
+
+/// `GET /readyz`, for the same client.
+pub(crate) fn bare_readyz(is_ready: bool) -> Reply {
+    match is_ready {
+        true => Reply::ok(&json!({ "status": "ready" })),
+        false => Reply::json(StatusCode::SERVICE_UNAVAILABLE, &json!({ "status": "not_ready" })).retry_after_seconds(1),
+    }
+    .no_store()
+}
+
 /// `GET /metrics`.
 pub(crate) fn metrics(text: String) -> Reply {
     Reply::text(StatusCode::OK, PROMETHEUS, text).no_store()

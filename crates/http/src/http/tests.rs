@@ -13,10 +13,11 @@ use trine_primitives::ids::NodeId;
 use trine_protocol::build::Build;
 use trine_protocol::cluster::NodeStatus;
 use trine_protocol::{Error, ErrorCode, Request, Response};
+use trine_settings::Port;
 use trine_settings::{Secret, TlsMode};
 use trine_testkit::certificates::CertificateAuthority;
 use trine_testkit::http::Answer;
-use trine_tls::{Acceptor, Port, Tls};
+use trine_tls::{Acceptor, Tls};
 
 use super::{RestOptions, serve};
 use crate::compat::field::Presence;

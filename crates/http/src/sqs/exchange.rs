@@ -131,7 +131,11 @@ impl<'a> Exchange<'a> {
                 // A limit of 0 reads and discards the body. Otherwise a client that is still sending would miss the
                 // answer.
                 drop(body::receive(head, incoming, 0, service.options(), &mut memory).await);
-                return Err(self.signature.take().and_then(Result::err).unwrap_or_else(|| error.clone().into()));
+                return Err(match self.signature.take() {
+                    None => Kind::Denied.of(&error.message),
+                    Some(Err(unreadable)) => unreadable,
+                    Some(Ok(_)) => error.clone().into(),
+                });
             }
         }
         let body = body::receive(head, incoming, BODY_BYTES_MAX, service.options(), &mut memory).await?;
@@ -160,7 +164,7 @@ impl<'a> Exchange<'a> {
     ) -> Credentials<'s> {
         let signed =
             self.signature.as_ref().map(|read| Signed { key: read.as_ref().map_or("", Signature::key), check });
-        Credentials { proof: &arrival.proof, name: None, secret: None, is_asked: false, signed }
+        Credentials { proof: &arrival.proof, name: None, secret: None, signed }
     }
 
     fn admit(&self, service: &RestService, arrival: &Arrival, body: &[u8]) -> Result<Option<RestService>, Fault> {

@@ -8,6 +8,7 @@ use trine_gateway::inquiry::{ClientPermissions, Granted, GroupCounts, Inquired, 
 use trine_protocol::cache::{Explain, Explained, HomeView, Transition};
 use trine_protocol::cluster::{CheckPermissions, GroupStatus, NodeAddresses, PermissionsChecked, PlacementShown};
 use trine_protocol::limits::LIST_MAX;
+use trine_protocol::operations::probe;
 use trine_protocol::{Error, ErrorCode, Request};
 use trine_runtime::clock;
 use trine_telemetry::metrics::REQUEST_SECONDS;
@@ -219,7 +220,10 @@ routes! {
             granted: GRANTED.list(), "What it may do, if it is restricted."
                 => permissions.granted.iter().flatten().collect::<Vec<_>>();
         },
-        execute: |caller| caller.node.gateway().client_permissions(),
+        execute: |caller| {
+            caller.node.gateway().permit(&[])?;
+            caller.node.gateway().client_permissions()
+        },
     }
 
     /// Tells the client which of these permissions it lacks. Workers ask at their start.
@@ -256,10 +260,10 @@ async fn show(caller: Caller<'_>, question: Question, with_queues: bool) -> Resu
     let answers: Answers = names.map(|node| (node.clone(), answer(node))).collect();
     let mut survey = Survey::default();
     if with_queues {
-        survey = queues::examine(caller.node, &answers, queues::AGE_MS_DEFAULT).await;
-        survey.findings.extend(trine_diagnostics::workers::examine(caller.node, &answers).await.findings);
+        survey = probe(queues::examine(caller.node, &answers, queues::AGE_MS_DEFAULT)).await;
+        survey.findings.extend(probe(trine_diagnostics::workers::examine(caller.node, &answers)).await.findings);
         // `true`: the findings name some keys, if the client may look at them.
-        survey.findings.extend(trine_diagnostics::owners::examine(caller.node, &answers, true).await);
+        survey.findings.extend(probe(trine_diagnostics::owners::examine(caller.node, &answers, true)).await);
     }
     let vitals_of = |report: &Report| Some((report.status.node.clone(), report.activity.as_ref()?.vitals.clone()));
     let vitals = reports.iter().filter_map(vitals_of).collect();

@@ -23,6 +23,7 @@ from ._client.client import Caller
 from ._client.codec import packer
 from ._leases.hold import Duration, ms
 from ._reporting.permissions import permitted
+from ._client.probes import probing
 from .errors import Forbidden, NoSuchSchedule, OutcomeUnknown, TrineError
 from .jobs import Prepared, Sent
 from .jobs.forbidden import if_permitted
@@ -170,7 +171,7 @@ class Schedules:
     async def _as_of_program(self, own: Defined) -> Defined:
         """Gives a schedule the program's source. Raises `ValueError` if another program uses its name in this queue for another task."""
         program = self._program.source(None)
-        with suppress(Forbidden):
+        with probing(), suppress(Forbidden):
             current = await stored(self._caller, own.queue, own.name)
             if current and current.is_of_another_program(program) and current.task != own.task:
                 raise ValueError(

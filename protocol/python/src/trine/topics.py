@@ -19,6 +19,7 @@ from ._client.client import Caller
 from ._leases.conditions import LEFT_OUT, check_conditions
 from ._leases.hold import Duration, ms
 from ._runtime.unawaited import must_be_awaited
+from ._client.probes import probing
 from .errors import Forbidden, InvalidArgument, NoSuchQueue, TrineError
 from .jobs import Job, JobOptions, Options, Prepared, Sent, checked, manage
 from .jobs.batches import Outgoing, errors_of, sent_of
@@ -165,7 +166,8 @@ class Topic:
     async def unsubscribe(self, queue: str) -> wire.QueueUnsubscribed:
         """Ends a subscription. The answer says whether it `existed`, and how many messages were `dropped` on their way to the queue."""
         try:
-            return await self._caller.call(wire.UnsubscribeQueue(self._name, queue))
+            with probing():
+                return await self._caller.call(wire.UnsubscribeQueue(self._name, queue))
         except Forbidden:
             # A client without permission on the queue may still end the subscription if it has `queue:manage` on the topic.
             return await self._caller.call(wire.UnsubscribeQueue(self._name, queue, as_manager=True))

@@ -33,6 +33,7 @@ use crate::error::{Error, ErrorCode};
 use crate::handshake::Welcome;
 use crate::handshake::offers::{FullHeader, Greeting, OFFERED_SESSION_MS, SessionOffer};
 use crate::limits::IN_FLIGHT_MAX;
+use crate::operations::is_probing;
 use crate::push::Push;
 use crate::queue::{Delivery, Subscribe};
 
@@ -231,6 +232,7 @@ impl Connection {
         until: Instant,
         grace: Duration,
     ) -> Result<Response, Failure> {
+        let header = FullHeader { is_probe: is_probing(), ..header };
         let full = || {
             let message = format!("{} requests are in flight on this connection", self.in_flight_max);
             Failure::NotSent(Error::new(ErrorCode::TooManyInFlight, message))

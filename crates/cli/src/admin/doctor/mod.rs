@@ -3,6 +3,7 @@
 //! [`visit`] asks the nodes, and [`bundle`] writes the file for support. The command only reads.
 //!
 //! # Invariants
+//! - All requests are probes, so a visit with few permissions causes no finding in the next one.
 //! - A check that lacks its facts is a finding, so that the exit code 0 never hides one.
 //!
 //! # Caveats
@@ -16,6 +17,7 @@ use std::path::PathBuf;
 use clap::Args;
 use serde_json::json;
 use trine_diagnostics::{Check, Finding, Severity};
+use trine_protocol::operations::probe;
 use trine_text::duration;
 use trine_text::printable::escaped;
 
@@ -49,7 +51,7 @@ pub(crate) struct DoctorArgs {
 }
 
 pub(crate) async fn run(args: DoctorArgs) -> Result<Exit, Failure> {
-    let visit = match Visit::make(&args).await {
+    let visit = match Box::pin(probe(Visit::make(&args))).await {
         // Scripts and support get this finding in the same form as any other, whatever `--skip` says.
         Err(Failure { exit: Exit::NotDone | Exit::Unknown, line }) => {
             let advice = "check `--endpoints` and the network, and start the nodes";

@@ -19,7 +19,7 @@ pub(super) struct Visit {
     pub(super) queues: usize,
     /// The worst first.
     pub(super) findings: Vec<Finding>,
-    /// The losses that somebody has asked for, and notes on workers and clients. They change neither the verdict nor the exit code.
+    /// The losses that somebody has asked for, and notes on workers, open ports and clients. They change neither the verdict nor the exit code.
     pub(super) notes: Vec<String>,
 }
 
@@ -63,6 +63,7 @@ impl Visit {
         if !args.skip.contains(&Check::Workers) {
             notes.extend(stalls.notes);
         }
+        notes.extend(trine_diagnostics::security::open_ports(&vitals));
         let on_clients = trine_diagnostics::clients::notes(&vitals, now).into_iter();
         notes.extend(on_clients.filter(|(check, _)| !args.skip.contains(check)).map(|(_, note)| note));
         Ok(Self { answers, vitals, queues, findings, notes })

@@ -1,15 +1,17 @@
 //! `trine config check`: reads settings as a start does, and shows each value with its origin.
 
+use std::error::Error;
 use std::ffi::OsString;
 use std::path::PathBuf;
 
 use clap::{Arg, ArgMatches, Args, Command, FromArgMatches, Subcommand};
 use serde::Serialize;
-use trine_settings::{Address, ServeArgs, ServeConfig};
+use trine_settings::{Address, Anonymous, PortRules, ServeArgs, ServeConfig};
 
 use super::file::SettingsFile;
 use super::{added, commands, listed, overrider, settings};
 use crate::admin::log;
+use crate::admin::up::UpArgs;
 use crate::server::Server;
 use crate::terminal::{Exit, Failure, layout, print, print_error, print_prose};
 
@@ -21,9 +23,9 @@ pub(crate) enum ConfigCommand {
 
 #[derive(Debug, Args)]
 pub(crate) struct CheckArgs {
-    /// The file.
+    /// The file; without one, the variables and the flags are checked.
     #[arg(env = "TRINE_CONFIG")]
-    file: PathBuf,
+    file: Option<PathBuf>,
     /// The command that reads the file; by default, the one that its keys fit.
     #[arg(long = "for", value_name = "COMMAND", value_parser = ["serve", "up"])]
     command: Option<String>,
@@ -58,7 +60,8 @@ pub(super) fn command_of(file: &SettingsFile, flags: &[OsString]) -> Command {
 impl ConfigCommand {
     pub(crate) fn run(self, server: &dyn Server) -> Result<Exit, Failure> {
         let Self::Check(CheckArgs { file, command, json, flags }) = self;
-        let file = SettingsFile::read(&file).map_err(Failure::usage)?;
+        let has_file = file.is_some();
+        let file = file.as_deref().map(SettingsFile::read).transpose().map_err(Failure::usage)?.unwrap_or_default();
         let named = commands().into_iter().find(|known| Some(known.get_name()) == command.as_deref());
         let command = named.unwrap_or_else(|| command_of(&file, &flags));
         let words =
@@ -79,9 +82,18 @@ impl ConfigCommand {
         if command.get_name() == "serve" {
             let args = ServeArgs::from_arg_matches(&matches).map_err(refused)?;
             log::check(&args.log_filter).map_err(Failure::usage)?;
-            check_node(args, server).map_err(|error| Failure::failed(error.to_string()))?;
+            let refused = |error: Box<dyn Error>| Failure::failed(format!("`trine serve` would not start: {error}"));
+            let rules = check_node(args, server).map_err(refused)?;
+            if !json {
+                print_prose(&format!(
+                    "\n{}",
+                    layout::headed(["port", "address", "without credentials"], ports(&rules))
+                ))?;
+            }
+        } else {
+            UpArgs::from_arg_matches(&matches).map_err(refused)?.check_is_closed()?;
         }
-        if file.entries.is_empty() {
+        if has_file && file.entries.is_empty() {
             print_error(&format!("{} sets nothing", file.path.display()));
         }
         if !json {
@@ -92,7 +104,7 @@ impl ConfigCommand {
 }
 
 /// Finds what a start would refuse, as far as that needs no socket and no data directory.
-fn check_node(args: ServeArgs, server: &dyn Server) -> Result<(), Box<dyn std::error::Error>> {
+fn check_node(args: ServeArgs, server: &dyn Server) -> Result<PortRules, Box<dyn Error>> {
     let config = ServeConfig::new(args)?;
     server.check(&config)?;
     let covers = |one: &Address, other: &Address| {
@@ -102,8 +114,21 @@ fn check_node(args: ServeArgs, server: &dyn Server) -> Result<(), Box<dyn std::e
         |one: &&Address| one.port() != 0 && config.listening().filter(|other| covers(one, other)).count() > 1;
     match config.listening().find(is_shared) {
         Some(address) => Err(format!("the node would listen twice on {address}: each port needs its own").into()),
-        None => Ok(()),
+        None => Ok(PortRules::new(&config, &config.listeners())?),
     }
+}
+
+/// A line for each listener.
+fn ports(rules: &PortRules) -> impl Iterator<Item = [String; 3]> {
+    rules.iter().map(|(listener, anonymous)| {
+        let outcome = match anonymous {
+            Anonymous::Refused => "refused",
+            Anonymous::IfGranted => "refused, unless an enforced access file grants `anyone` something",
+            Anonymous::IfGrantedOrObserving => "refused, unless the access file observes or grants `anyone` something",
+            Anonymous::Admitted => "admitted",
+        };
+        [listener.port.to_string(), listener.address.clone(), outcome.to_owned()]
+    })
 }
 
 fn row<'a>(

@@ -27,7 +27,7 @@ const NOT_IN_A_FILE: [(&str, &str); 3] = [
 const EMPTY: &str = "the value is empty: give one, or remove the line";
 
 /// A settings file whose syntax is right.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct SettingsFile {
     pub(super) path: PathBuf,
     pub(super) entries: Vec<Entry>,

@@ -45,7 +45,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use trine_protocol::tls::Tls;
-use trine_settings::{FileArgs, MEMORY_MB_MIN, Secret, SqsFiles, SqsNames, parse_host, parse_origin};
+use trine_settings::{FileArgs, MEMORY_MB_MIN, Port, Secret, SqsFiles, SqsNames, parse_host, parse_origin};
 use trine_telemetry::log_lines;
 
 use super::cert;
@@ -91,12 +91,19 @@ pub(crate) struct UpArgs {
     #[arg(long, default_value_t = 0, value_parser = clap::value_parser!(u16).range(0..=i64::from(PORT_OFFSET_MAX)))]
     pub(crate) port_offset: u16,
     /// Listen for clients, HTTP and SQS on all network interfaces; by default, only programs of this machine reach the
-    /// nodes.
+    /// nodes. Needs TRINE_CREDENTIALS, --secure, --access or --insecure.
     #[arg(long, env = "TRINE_ALL_INTERFACES")]
     pub(crate) all_interfaces: bool,
     /// Require TLS from nodes, clients and HTTP, with certificates that are made in the data directory.
     #[arg(long)]
     pub(crate) secure: bool,
+    /// Accept that other machines reach the nodes without TLS and, if the cluster has no secret, certificates or access
+    /// file, without credentials.
+    #[arg(long, env = "TRINE_INSECURE")]
+    pub(crate) insecure: bool,
+    /// Port that admits callers without credentials: client, peer, http or sqs; may be repeated.
+    #[arg(long = "open-port", env = "TRINE_OPEN_PORT", value_enum, value_delimiter = ' ', value_name = "PORT")]
+    pub(crate) open_ports: Vec<Port>,
     /// Do not restart a node that exits.
     #[arg(long)]
     pub(crate) no_restart: bool,
@@ -169,6 +176,33 @@ pub(crate) struct UpArgs {
     pub(crate) log_filter: String,
 }
 
+impl UpArgs {
+    /// Whether the nodes inherit the cluster's secret.
+    fn has_secret() -> bool {
+        let is_set = |variable| std::env::var_os(variable).is_some_and(|value| !value.is_empty());
+        is_set("TRINE_CREDENTIALS") || is_set("TRINE_CREDENTIALS_FILE")
+    }
+
+    fn has_credentials(&self) -> bool {
+        self.secure || self.access.is_some() || Self::has_secret()
+    }
+
+    /// Refuses what the nodes would refuse, before anything is created, and names the flags of this command.
+    pub(crate) fn check_is_closed(&self) -> Result<(), Failure> {
+        let is_named = |port| self.open_ports.contains(&port);
+        let names_all = is_named(Port::Client) && is_named(Port::Http) && (self.no_sqs || is_named(Port::Sqs));
+        if !self.all_interfaces || self.has_credentials() || self.insecure || names_all {
+            return Ok(());
+        }
+        Err(Failure::failed(
+            "with --all-interfaces, which the Docker image sets, anybody who reaches the nodes could read, change and \
+             delete all data: set a secret in TRINE_CREDENTIALS, require TLS with --secure, or accept it with \
+             --insecure (TRINE_INSECURE=true)"
+                .to_owned(),
+        ))
+    }
+}
+
 /// Runs the cluster until a signal stops it.
 pub(crate) async fn run(mut args: UpArgs) -> Result<Exit, Failure> {
     keep_from_others();
@@ -177,6 +211,7 @@ pub(crate) async fn run(mut args: UpArgs) -> Result<Exit, Failure> {
     })
     .map_err(|error| Failure::failed(format!("cannot start a thread: {error}")))?;
     args.file.overridden.iter().for_each(|line| print_error(line));
+    args.check_is_closed()?;
     if let Some(file) = &args.main_memory_file {
         let url = Secret::given_or_in_file("--main-memory", None, Some(file));
         let url = url.map_err(Failure::failed)?.unwrap_or_default();

@@ -124,7 +124,9 @@ pub(super) struct Plan {
     cluster_id: u64,
     pub(super) data_dir: PathBuf,
     port_offset: u16,
-    all_interfaces: bool,
+    /// Whether other machines can use the cluster without credentials.
+    is_open: bool,
+    has_secret: bool,
     no_compat_ports: bool,
     secure: bool,
     sqs_scheme: &'static str,
@@ -140,14 +142,15 @@ impl Plan {
             node.arguments = arguments(node, &members, args, cluster_id);
         }
         let data_dir = args.data_dir.clone();
-        let UpArgs { port_offset, all_interfaces, no_compat_ports, secure, .. } = *args;
+        let UpArgs { port_offset, no_compat_ports, secure, .. } = *args;
         let sqs_scheme = if secure || args.sqs.sqs_certificate.is_some() { "https" } else { "http" };
         Self {
             nodes,
             cluster_id,
             data_dir,
             port_offset,
-            all_interfaces,
+            is_open: args.all_interfaces && !args.has_credentials(),
+            has_secret: UpArgs::has_secret(),
             no_compat_ports,
             secure,
             sqs_scheme,
@@ -174,7 +177,7 @@ impl Plan {
             let also = [&node.queue_http, &node.cache_http].map(|at| at.trim_start_matches(LOOPBACK)).join(" ");
             out += &row([&node.name, &format!("{scheme}://{}", node.lock_http), &also, &node.client, &node.peer]);
         }
-        if self.all_interfaces && !self.secure {
+        if self.is_open {
             out += "\nThe nodes listen on all interfaces:\nwhoever reaches one of these ports can use the cluster.\n";
         }
         let http = &self.nodes[0].lock_http;
@@ -191,10 +194,16 @@ impl Plan {
             out += &format!("  export TRINE_ENDPOINTS={}\n", endpoints.join(","));
         }
         let client = certificates(&self.data_dir).join("client.pem");
-        let trusted =
-            if self.secure { format!("--cacert {0} --cert {0} \\\n    ", client.display()) } else { String::new() };
+        let trusted = match (self.secure, self.has_secret) {
+            (true, _) => format!("--cacert {0} --cert {0} \\\n    ", client.display()),
+            (false, true) => "-H \"Authorization: Bearer $TRINE_CREDENTIALS\" \\\n    ".to_owned(),
+            (false, false) => String::new(),
+        };
         if self.secure {
             out += &format!("  export TRINE_TLS_DIR={}\n", client.display());
+        }
+        if self.has_secret {
+            out += "  export TRINE_CREDENTIALS=...      # the cluster's secret\n";
         }
         out += "  trine status\n  trine queue push orders 'the first one'\n";
         out += &format!("  curl {trusted}{scheme}://{http}/v1/queue/send \\\n");
@@ -267,8 +276,8 @@ fn arguments(node: &Node, members: &[String], args: &UpArgs, cluster_id: u64) ->
         flag("--sqs-account", &args.sqs_names.sqs_account);
     }
     flag("--log-format", "text");
-    if args.all_interfaces {
-        // The announcement warns once for all nodes.
+    args.open_ports.iter().for_each(|port| flag("--open-port", &port.to_string()));
+    if args.insecure {
         out.push("--insecure".into());
     }
     if args.redirect_locks {

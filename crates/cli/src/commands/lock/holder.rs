@@ -88,7 +88,7 @@ impl Holder {
         if let Some(name) = self.chosen_name() {
             return Ok(name);
         }
-        let holders = if_visible(client.explain_lock(self.lock.as_str()).await)?.unwrap_or_default().holders;
+        let holders = if_visible(client.explain_lock(self.lock.as_str())).await?.unwrap_or_default().holders;
         let exclusive = holders.into_iter().find(|holder| holder.token == token && holder.mode == Mode::Exclusive);
         Ok(exclusive.map_or_else(user, |holder| holder.client))
     }

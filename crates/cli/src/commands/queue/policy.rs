@@ -34,7 +34,7 @@ impl DeclareArgs {
         let Self { queue, settings, client } = self;
         let connected = client.connect().await?;
         // An application may have set a rate, which an operator's declaration of other settings must not lift.
-        let old_limits = match connected.show_queue(queue.as_str()).await {
+        let old_limits = match trine_protocol::operations::probe(connected.show_queue(queue.as_str())).await {
             Ok(shown) => Some(shown.limits.unwrap_or_default()),
             Err(error) if error.code == ErrorCode::Forbidden => None,
             Err(error) => return Err(error.into()),

@@ -64,7 +64,7 @@ pub(super) async fn print_changes(connected: &Client, mut profile: Profile, sett
 
 /// Why no message can move to this queue. None if messages can, or if this client may not inspect the queue.
 async fn unfit_target(connected: &Client, to: &str) -> Option<String> {
-    let policy = connected.show_queue(given(to)?).await.ok()?.policy;
+    let policy = trine_protocol::operations::probe(connected.show_queue(given(to)?)).await.ok()?.policy;
     policy.is_none().then(|| format!("queue '{to}' is not declared: declare it"))
 }
 

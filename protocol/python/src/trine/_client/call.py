@@ -64,6 +64,7 @@ from ..errors import (
 from .connection import GRACE_S, Connection, Failure, Request
 from .levels import needs_upgrade, with_advice
 from .order import Ticket, take_ticket
+from .probes import IS_PROBING, as_probe
 from .requests import NEW_WORK, WITH_STEPS, group_of, only_begins_work, ordered_queue, wait_ms_of, writes_of
 from .routes import FAILOVER_WAIT_S_MAX, Backoff, Endpoint
 from .session import Session
@@ -352,6 +353,8 @@ class Call:
         session = self.session
         # The zeros stand for no session, no sequence and no acknowledged answers.
         header = session.header(self.sequence, remaining_ms) if session else (remaining_ms, 0, 0, 0)
+        if IS_PROBING.get():
+            header = as_probe(header)
         send_by = self.until if self.is_new_work else None
         try:
             answer = await connection.request(header, self.request, remaining_ms / 1000 + grace_s, self.late, send_by)

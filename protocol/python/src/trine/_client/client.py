@@ -38,6 +38,7 @@ from .names import Names
 from .order import QueueOrder
 from .outage import LeaderlessOutage, Outage
 from .permits import Permits
+from .probes import IS_PROBING, probing
 from .routes import Backoff, Endpoint, Routes
 from .session import OFFERED_TIMEOUT_MS, Offer, Session
 from .sockets import Peer, Sockets, Unavailable
@@ -578,14 +579,16 @@ class PerLoop(Caller):
         return self._current()._send(request, wait_s, late, anywhere)  # noqa: SLF001 - `call` has checked the guards
 
     async def _send_blocking(self, request: Request[Any], wait_s: float, late: Callable[[Any], None] | None, anywhere: bool) -> Any:
+        is_probing = IS_PROBING.get()
         try:
-            if not wait_s:
+            if not wait_s and not is_probing:
                 return direct.send(self.of_portal(), request)
         except Unavailable:
             pass
 
         async def in_loop() -> Any:
-            return await self._current().call(request, wait_s, late, anywhere)
+            with probing(is_probing):
+                return await self._current().call(request, wait_s, late, anywhere)
 
         return PORTAL.wait(in_loop())
 

@@ -21,6 +21,7 @@ from .. import wire
 from .._cache.parts import WRITE_S_MAX, IndexedParts, keys_of, new_reference
 from .._client.client import Caller
 from .._leases.hold import ms
+from .._client.probes import probing
 from ..errors import Forbidden, Overloaded, QueueFull, QueuePartitioned, Refused, TooLarge, TrineError
 from ..jobs.partitions import Partitions
 from ..jobs.state import UNFINISHED, One, show
@@ -157,7 +158,8 @@ class LargeMessages:
         try:
             # A queue that is deleted or repartitioned forgets where its jobs have moved, so all queues are searched. A job that moves back
             # during that search could be missed in both queues, so its own is asked once more.
-            return await self._has_job(owner) or await self._is_elsewhere(owner) or await self._has_job(owner)
+            with probing():
+                return await self._has_job(owner) or await self._is_elsewhere(owner) or await self._has_job(owner)
         except Forbidden:  # The workers of that queue can tell.
             return True
 

@@ -24,6 +24,7 @@ from .._cache.fill import LOG
 from .._cache.parts import WRITE_S_MAX, IndexedParts, compress, keys_of
 from .._client.client import Caller
 from ..cache import Cache, repeated
+from .._client.probes import probing
 from ..errors import Forbidden, TooLarge, TrineError
 
 # How often a process that writes lists the large values, and how often it sweeps them.
@@ -120,7 +121,8 @@ class LargeValues:
         """Deletes the parts of the values that these keys had before. The write has succeeded, so this raises no error."""
         try:
             if time.monotonic() >= self._next_listing:
-                await self._list()
+                with probing():
+                    await self._list()
             if self._listed or self._seen:
                 for label in [label for label in map(_label, written) if label in self._listed or label in self._seen]:
                     await self.parts.sweep(await self.parts.entries(label))

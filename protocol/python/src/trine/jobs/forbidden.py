@@ -1,6 +1,6 @@
 """Remembers for a while which commands a cluster has refused this client for a missing permission.
 
-Each attempt would cost a round trip before the way that works, and a node notes each denied permission in its audit log.
+Each attempt would cost a round trip before the way that works.
 """
 
 from __future__ import annotations
@@ -10,6 +10,7 @@ from collections.abc import Awaitable, Callable
 from typing import TypeVar
 
 from .._client.client import Caller
+from .._client.probes import IS_PROBING, probing
 from ..errors import Forbidden
 
 A = TypeVar("A")
@@ -19,10 +20,10 @@ REMEMBER_S = 60.0
 REMEMBERED_MAX = 1000
 
 
-async def if_permitted(caller: Caller, what: tuple[str, str], call: Callable[[], Awaitable[A]]) -> A:
+async def if_permitted(caller: Caller, what: tuple[str, str], call: Callable[[], Awaitable[A]], *, is_probe: bool = True) -> A:
     """Runs `call`, unless it was forbidden recently: then raises that error again, without asking the cluster.
 
-    The error is remembered under `what`: the queue, and a name for the command.
+    The error is remembered under `what`: the queue, and a name for the command. `is_probe` is false if the caller fails with that error.
     """
     refused = caller.refused
     if remembered := refused.get(what):
@@ -30,7 +31,8 @@ async def if_permitted(caller: Caller, what: tuple[str, str], call: Callable[[],
         if time.monotonic() < forget_at:
             raise Forbidden(*refusal.args)
     try:
-        return await call()
+        with probing(is_probe or IS_PROBING.get()):
+            return await call()
     except Forbidden as error:
         if len(refused) >= REMEMBERED_MAX:
             refused.clear()

@@ -12,6 +12,7 @@ from typing import Any, TypeVar
 
 from .. import wire
 from .._client.client import Caller
+from .._client.probes import probing
 from ..errors import Forbidden, InvalidArgument, OutcomeUnknown, QueuePartitioned, TooLarge, TrineError
 from .partitions import NO_ID, Partitions, count_of, partition_names, probe
 from .settings import limits_to_settings
@@ -103,7 +104,8 @@ async def amend(caller: Caller, queue: str, settings: Sequence[wire.Setting]) ->
 
 async def _count_and_state(caller: Caller, queue: str) -> tuple[int, wire.QueueShown | None]:
     try:
-        shown = await caller.call(wire.ShowQueue(queue))
+        with probing():
+            shown = await caller.call(wire.ShowQueue(queue))
     except Forbidden:  # This client may manage the queue, and not look at it.
         return await probe(caller, wire.Redrive(queue, wire.RedriveFilter(ids=[NO_ID]), 1)), None
     return count_of(shown), shown
@@ -113,7 +115,8 @@ async def _check_empty(caller: Caller, queue: str, count: int) -> None:
     """After a change of the number, no consumer would receive a ready message, or later messages with its key would overtake it."""
     for name in partition_names(queue, count) or [queue]:
         try:
-            line = (await caller.call(wire.ShowQueue(name))).line
+            with probing():
+                line = (await caller.call(wire.ShowQueue(name))).line
         except Forbidden:
             return  # The cluster checks this too.
         if messages := line.ready + line.delayed + line.in_flight + line.dead:

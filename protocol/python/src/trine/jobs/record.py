@@ -23,6 +23,7 @@ from .. import wire
 from .._client.client import Caller
 from .._client.routes import Backoff
 from .._leases.hold import Duration
+from .._client.probes import probing
 from ..errors import ConditionFailed, Forbidden, Lost, Refused, StaleReceipt, TrineError, Unknown
 from ..placement import tag_of
 from ..writes import Set, write_to_wire
@@ -85,7 +86,7 @@ class Record:
         """The last bookmark from before the job has moved."""
         for previous in earlier:
             record = Record(self._caller, previous.queue, previous.id)
-            with suppress(Forbidden):  # The worker of another queue may have no permission for it.
+            with probing(), suppress(Forbidden):  # The worker of another queue may have no permission for it.
                 if (saved := await record.read(BOOKMARK)) is not None:
                     self.inherited = record
                     return saved
@@ -141,7 +142,8 @@ class Record:
             left_s = until - time.monotonic()
             if may_peek and (pause_s == POLL_S_MAX or left_s <= 0):
                 try:
-                    await self._check_alive()
+                    with probing():
+                        await self._check_alive()
                 except Forbidden:
                     may_peek = False
             if left_s <= 0:

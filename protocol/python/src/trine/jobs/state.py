@@ -20,6 +20,7 @@ from .._client.connection import Request
 from .._client.routes import Backoff
 from .._leases.hold import Duration, ms
 from .._runtime.within import within
+from .._client.probes import probing
 from ..errors import Forbidden, NoSuchJob, QueuePartitioned, Refused, StillWaiting, TrineError
 from ..placement import partition
 from .forbidden import if_permitted
@@ -97,7 +98,7 @@ async def show(caller: Caller, queue: str, which: wire.WhichJob, wait_s: float =
     if not as_consumer:
         with suppress(Forbidden):
             return await if_permitted(caller, (queue, "look"), lambda: caller.call(request, wait_s))
-    return await if_permitted(caller, (queue, "take"), lambda: caller.call(request._replace(as_consumer=True), wait_s))
+    return await if_permitted(caller, (queue, "take"), lambda: caller.call(request._replace(as_consumer=True), wait_s), is_probe=False)
 
 
 async def await_end(caller: Caller, queue: str, job_id: int, until: float, *, as_consumer: bool = False) -> wire.JobShown:
@@ -160,7 +161,7 @@ class One:
         return await partitions.follow(attempt)
 
     async def _partition_of_holder(self, names: Sequence[str], key: str) -> str | None:
-        with suppress(Forbidden):  # A sender may cancel a job without being allowed to see it.
+        with probing(), suppress(Forbidden):  # A sender may cancel a job without being allowed to see it.
             for name in names:
                 if (await show(self._caller, name, {"Unique": key})).state in UNFINISHED:
                     return name
@@ -222,7 +223,8 @@ class One:
 
     async def progress(self) -> Any:
         try:
-            queue, shown = await self.show()
+            with probing():
+                queue, shown = await self.show()
         except (Forbidden, ValueError):  # The state is not to be had. The record is enough, unless the job has moved.
             record = await self._record()
             saved = await record.read(BOOKMARK)
@@ -239,7 +241,7 @@ class One:
         if message := shown.message:
             reason = (message.dead.note or message.dead.reason) if message.dead else ""
             status = status._replace(attempt=message.deliveries, consumer=message.consumer, reason=reason)
-        with suppress(Forbidden):  # A client without permissions for the cache still sees the state.
+        with probing(), suppress(Forbidden):  # A client without permissions for the cache still sees the state.
             record = Record(self._caller, queue, shown.id)
             got = await if_permitted(self._caller, (queue, "record"), record.get)
             if got.value is None and shown.moves and (saved := await record.inherit(shown.moves.earlier)):
@@ -256,7 +258,8 @@ class One:
         if not record.job_id and isinstance(self._which, str):
             raise UnknownJob(f"no job of '{self._queue}' holds the unique key '{self._which}'")
         try:
-            shown = await await_end(self._caller, record.queue, record.job_id, until)
+            with probing():
+                shown = await await_end(self._caller, record.queue, record.job_id, until)
         except (Forbidden, QueuePartitioned):
             return await record.poll(until)
         # A job that has moved back has another id, and maybe another partition.
