@@ -65,13 +65,14 @@ impl NodeIdentity {
 
     /// Checks a hello that arrived on the port for `role`, and makes the answer.
     fn check(&self, hello: &Hello, role: Role) -> Result<Welcome, Error> {
+        // First, because the other errors tell of this cluster.
+        if !self.has_credentials(hello) {
+            return Err(Error::new(ErrorCode::Unauthenticated, "the credentials are missing or wrong"));
+        }
         let welcome = handshake::welcome(hello, self.node.as_str(), self.incarnation.0, self.cluster_id, self.groups)?;
         if hello.role != role && !(role == Role::Peer && is_inquiry(hello)) {
             let message = format!("this port is for the role {role:?}, but the hello has the role {:?}", hello.role);
             return Err(Error::new(ErrorCode::InvalidArgument, message));
-        }
-        if !self.has_credentials(hello) {
-            return Err(Error::new(ErrorCode::Unauthenticated, "the credentials are missing or wrong"));
         }
         // A client may omit the cluster's id. A peer must not, or it would pass for a member of every cluster.
         if role == Role::Peer && hello.cluster_id != self.cluster_id {
@@ -88,9 +89,9 @@ fn same(expected: &[u8], given: &[u8]) -> bool {
     expected.len() == given.len() && differing == 0
 }
 
-/// The role of a port, and a callback for an authenticated hello with another cluster id, which returns the hint for
-/// the refusal.
-type Port<'a> = (Role, &'a (dyn Fn(&Hello, &Frame) -> Option<String> + Sync));
+/// The role of a port, and a callback for a hello with another cluster id. That returns the hint for the refusal, or an
+/// error in its place if the caller may not learn this cluster's id.
+type Port<'a> = (Role, &'a (dyn Fn(&Hello, &Frame) -> Result<String, Error> + Sync));
 
 /// Performs the handshake of a new connection. `admit` gets the hello and its frame, decides last, and turns the
 /// welcome into the frame that is sent. Returns None if the handshake was refused; the other side then got one error,
@@ -153,9 +154,7 @@ where
 {
     let hello = Hello::from_frame(frame)?;
     let welcome = identity.check(&hello, role).map_err(|error| match error.code {
-        ErrorCode::WrongCluster if identity.has_credentials(&hello) => {
-            error.with_hint(stranger(&hello, frame).unwrap_or_default())
-        }
+        ErrorCode::WrongCluster => stranger(&hello, frame).map_or_else(|refusal| refusal, |hint| error.with_hint(hint)),
         _ => error,
     })?;
     if let (Role::Peer, Proof::Node(name)) = (role, proof)

@@ -432,7 +432,9 @@ impl Access {
         let rules = self.rules();
         let permissions = permissions(&rules, caller);
         let Some(need) = missing(permissions, needs) else { return Ok(()) };
-        let (refused, is_recorded) = (rules.mode == Mode::Enforce, !is_probing());
+        let refused = rules.mode == Mode::Enforce;
+        // While the file observes, a probe is executed, and the request that would replace it is never sent.
+        let is_recorded = !refused || !is_probing();
         if is_recorded {
             self.refusals.note(caller.name(), need.to_string(), refused);
         }

@@ -209,13 +209,13 @@ pub struct ServeArgs {
     #[arg(long, env = "TRINE_TLS_DIR", value_name = "PATH")]
     pub tls_dir: Option<PathBuf>,
     /// TLS between nodes: off, accept (use it if the other side does), or demand (require it, with a certificate)
-    /// [default: off, or accept with --tls-dir]
+    /// [default: off, or accept with --tls-dir]. Without a secret or an open port, accept means demand.
     #[arg(long, env = "TRINE_TLS_PEER", value_enum, value_name = "MODE")]
     pub tls_peer: Option<TlsMode>,
-    /// TLS for clients of the native protocol, as --tls-peer.
+    /// TLS for clients of the native protocol: off, accept or demand, with the default of --tls-peer.
     #[arg(long, env = "TRINE_TLS_CLIENT", value_enum, value_name = "MODE")]
     pub tls_client: Option<TlsMode>,
-    /// TLS for HTTP, as --tls-peer.
+    /// TLS for HTTP, as --tls-client.
     #[arg(long, env = "TRINE_TLS_HTTP", value_enum, value_name = "MODE")]
     pub tls_http: Option<TlsMode>,
     /// File that says who may do what, see docs/operate/grants.md; without one, every client that gets in may do
@@ -715,7 +715,10 @@ mod tests {
             (config.tls_peer, config.tls_client, config.tls_http)
         };
         assert_eq!(modes(""), (TlsMode::Off, TlsMode::Off, TlsMode::Off));
-        assert_eq!(modes("--tls-dir d"), (TlsMode::Accept, TlsMode::Accept, TlsMode::Accept));
+        for more in ["--credentials s", "--open-port peer"] {
+            assert_eq!(modes(&format!("--tls-dir d {more}")), (TlsMode::Accept, TlsMode::Accept, TlsMode::Accept));
+        }
+        assert_eq!(modes("--tls-dir d"), (TlsMode::Demand, TlsMode::Accept, TlsMode::Accept));
         let each = "--tls-dir d --tls-peer demand --tls-http off";
         assert_eq!(modes(each), (TlsMode::Demand, TlsMode::Accept, TlsMode::Off));
     }

@@ -41,7 +41,7 @@ pub async fn no_queue(node: &dyn Call, groups: u32, queue: &str) -> String {
     for group in 0..groups {
         let mut after = String::new();
         for _ in 0..PAGES_MAX {
-            let Ok(page) = ask(node, ListQueues { group, after }).await else { break };
+            let Ok(page) = operations::probe(ask(node, ListQueues { group, after })).await else { break };
             after = page.queues.last().map(|line| line.queue.clone()).unwrap_or_default();
             near = nearest(queue, &page.queues.into_iter().map(|line| line.queue).chain(near).collect::<Vec<_>>());
             if !page.more {
@@ -54,14 +54,14 @@ pub async fn no_queue(node: &dyn Call, groups: u32, queue: &str) -> String {
 
 /// That sentence, if the queue is known not to exist.
 pub async fn if_no_queue(node: &dyn Call, groups: u32, queue: &str) -> Option<String> {
-    let shown = ask(node, ShowQueue { queue: queue.to_owned() }).await.ok()?;
+    let shown = operations::probe(ask(node, ShowQueue { queue: queue.to_owned() })).await.ok()?;
     if shown.line.queue.is_empty() { Some(no_queue(node, groups, queue).await) } else { None }
 }
 
 /// Adds the nearest name to the error `NoSuchSchedule`.
 pub async fn with_near_schedule(node: &dyn Call, groups: u32, name: &str, mut error: Error) -> Error {
     if error.code == ErrorCode::NoSuchSchedule
-        && let Ok(page) = operations::schedule_page(node, groups, &ListSchedules::default()).await
+        && let Ok(page) = operations::probe(operations::schedule_page(node, groups, &ListSchedules::default())).await
     {
         let known: Vec<_> = page.schedules.into_iter().map(|line| line.schedule).collect();
         error.message += &suggestion(nearest(name, &known));

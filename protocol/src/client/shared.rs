@@ -261,7 +261,8 @@ impl Shared {
                 let mut all: Vec<_> = errors.iter().map(|error| error.message.as_str()).collect();
                 all.dedup();
                 let code = refused.unwrap_or(&errors[0]).code;
-                return Err(Error::new(code, all.join("; ")));
+                let hint = refused.map_or("", |refusal| &refusal.hint);
+                return Err(Error::new(code, all.join("; ")).with_hint(hint));
             }
             sleep_until(resume).await;
         }

@@ -72,6 +72,11 @@ impl Greeting {
     }
 }
 
+/// The hint with which a node refuses a client that has no credentials, so that a health check needs none.
+pub fn health_hint(is_ready: bool) -> &'static str {
+    if is_ready { "ready" } else { "not_ready" }
+}
+
 /// A [`RequestHeader`] with all the fields that it has on the wire.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 // Errors name it as the contract does.

@@ -144,7 +144,7 @@ impl Job {
                 return;
             };
             let show = ShowJob { queue: queue.clone(), job: id.into(), wait_ms: 0, as_consumer: false };
-            let Ok(there) = ask(node, show).await else { return };
+            let Ok(there) = super::probe(ask(node, show)).await else { return };
             if whole(&queue) == whole(&self.queue) {
                 // It has come back, after a change of partitions.
                 (self.partition, self.queue, self.shown) = (partition(&queue).map(|(_, number)| number), queue, there);

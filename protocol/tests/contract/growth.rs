@@ -50,11 +50,11 @@ fn a_field_more_at_the_end_is_skipped() {
         let leaves_out = |at: &usize| arrays.last() == Some(at) && elements(body, *at).len() < known;
         for at in arrays.iter().copied().filter(|at| !leaves_out(at)) {
             for (extra, more) in extras {
-                // A header leaves out `opens` while that is 0, and an error its reason while that is empty.
+                // A header leaves out `opens` and `is_probe` while they have their defaults, and an error its reason while that is empty.
                 let is_header = sample.frame.kind == Kind::Request && arrays.first() == Some(&at);
                 let omitted: &[u8] = match sample.frame.kind {
                     Kind::Error | Kind::Goodbye => b"\xa0",
-                    _ if is_header => &[0],
+                    _ if is_header => b"\0\xc2",
                     _ => &[],
                 };
                 let longer =

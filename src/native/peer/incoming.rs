@@ -125,7 +125,10 @@ pub async fn serve<H, S>(
         Ok(identity.build.clone().welcome_with_introduction(welcome, handler.lives(), handler.introduce(node)))
     };
     let stranger = |hello: &Hello, frame: &Frame| {
-        Some(handler.meet_other_cluster(name_of(hello).ok()?, &introduction_of_sender(frame).ok()?))
+        let (Ok(node), Ok(introduction)) = (name_of(hello), introduction_of_sender(frame)) else {
+            return Ok(String::new());
+        };
+        Ok(handler.meet_other_cluster(node, &introduction))
     };
     let shaken = until_evicted(perform_handshake(connection, &identity, (Role::Peer, &stranger), admit), evicted).await;
     let Some((connection, hello)) = shaken else { return };

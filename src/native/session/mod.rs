@@ -67,7 +67,7 @@ use tokio_util::sync::CancellationToken;
 use trine_gateway::{CallOptions, Credentials, Gateway, Pushes, check_sizes};
 use trine_protocol::codec;
 use trine_protocol::frame::{Frame, Kind};
-use trine_protocol::handshake::offers::FullHeader;
+use trine_protocol::handshake::offers::{FullHeader, health_hint};
 use trine_protocol::handshake::{Hello, Role, Welcome};
 use trine_protocol::limits::{DEADLINE_MS_DEFAULT, DEADLINE_MS_MAX, IN_FLIGHT_MAX};
 use trine_protocol::queue::Receipt;
@@ -118,9 +118,19 @@ pub async fn serve<G, S>(
     let evicted = slot.as_ref().map(ConnectionSlot::evicted).unwrap_or_default();
     let changes = gateway.changes();
     let admitted = OnceLock::new();
-    let admit = async |hello: &Hello, _: &Frame, welcome: Welcome| {
+    let authenticate = |hello: &Hello| {
         let shown = Credentials { proof: &proof, name: None, secret: Some(&hello.credentials), signed: None };
-        let client = gateway.admit(&shown)?;
+        gateway.admit(&shown).map_err(|error| {
+            if error.code != ErrorCode::Unauthenticated || !hello.credentials.is_empty() {
+                return error;
+            }
+            let status = gateway.status();
+            error.with_hint(health_hint(status.outside.is_empty() && status.groups.iter().all(|group| group.ready)))
+        })
+    };
+    let of_other_cluster = |hello: &Hello, _: &Frame| authenticate(hello).map(|_| String::new());
+    let admit = async |hello: &Hello, _: &Frame, welcome: Welcome| {
+        let client = authenticate(hello)?;
         if let Some(slot) = &mut slot {
             slot.confirm(
                 client.as_ref().map_or("", Gateway::identity),
@@ -132,7 +142,8 @@ pub async fn serve<G, S>(
         Ok(greeting.map_or_else(|| welcome.to_frame(), |greeting| greeting.to_frame(&welcome)))
     };
     let shaken =
-        until_evicted(perform_handshake(connection, &identity, (Role::Client, &|_, _| None), admit), evicted).await;
+        until_evicted(perform_handshake(connection, &identity, (Role::Client, &of_other_cluster), admit), evicted)
+            .await;
     let Some((mut connection, hello)) = shaken else { return };
     tracing::debug!(target: LOG_TARGET, client = hello.name, "client connected");
     let gateway = admitted.into_inner().flatten().unwrap_or(gateway);

@@ -204,6 +204,12 @@ impl Site {
             return true;
         }
         assert_eq!(first.decode_error().unwrap().code, ErrorCode::Unauthenticated, "{shown:?}");
+        // The refusal of another cluster's id would name this one's.
+        let mut lost = Connection::new(self.connect(family, shown).await.expect("a connection"));
+        hello.cluster_id = 2;
+        lost.put_frame(&hello.to_frame()).unwrap();
+        let refusal = lost.read_frame().await.unwrap().expect("an answer").decode_error().unwrap();
+        assert_eq!(refusal.code, ErrorCode::Unauthenticated, "{shown:?}");
         for (request, id) in samples::requests().iter().zip(1..) {
             connection.put_frame(&Frame::request(id, &RequestHeader::default(), request)).unwrap();
         }
@@ -256,6 +262,9 @@ impl Site {
     async fn check(&self, Row(flags, [clients, of_sqs, peers]): &Row) {
         let _node = self.serve(flags).await;
         let has_tls = flags.contains("--tls-dir");
+        let tls = if has_tls { " --tls-dir authority.pem" } else { "" };
+        let health = self.sandbox.run(format!("health --endpoints {}{tls}", self.address(CLIENT)).split(' '));
+        assert_eq!((health.code, health.printed.contains(NODE)), (0, flags.contains("--open-port client")), "{flags}");
         let reader = if has_tls { Shown::OnlyTls } else { Nothing };
         let description = self.http(LOCK_HTTP, reader, "GET /openapi.json", "", "").await.unwrap().json();
         assert_eq!(self.http(LOCK_HTTP, reader, "GET /console/", "", "").await.unwrap().status, 200, "{flags}");
@@ -376,4 +385,5 @@ fn a_node_that_would_be_open_to_the_network_exits_and_the_check_says_so_first() 
         assert!(ended.code == 1 && ended.printed.contains("TRINE_CREDENTIALS"), "{command}: {}", ended.printed);
     }
     assert!(!site.sandbox.folder().join("data").exists());
+    assert_eq!(site.sandbox.run(["config", "check"]).code, 2, "there is nothing to check");
 }

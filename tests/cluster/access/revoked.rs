@@ -61,7 +61,7 @@ impl Guarded {
         let node = sandbox.start("node1", [&serve[..], &["--access", "access.toml"], more].concat());
         let admin = client(&sandbox, "admin").await;
         let guarded = Self { sandbox, admin, _node: node };
-        wait::until("a ready node", PATIENCE, async || (guarded.run("status").code == 0).then_some(())).await;
+        wait::until("a ready node", PATIENCE, async || (guarded.run("health").code == 0).then_some(())).await;
         guarded
     }
 
@@ -252,11 +252,12 @@ async fn the_status_names_refused_files_and_an_empty_secret() {
     let own = sandbox.folder().join("node1.pem");
     std::fs::write(&own, ca.node("node1")).unwrap();
     let node = Guarded::start(sandbox, &["--tls-dir", "node1.pem", "--credentials", ""]).await;
-    assert!(node.run("status").printed.contains("node1 asks for no secret"));
+    assert!(node.run("status --credentials admin").printed.contains("node1 asks for no secret"));
     write_access_file(&node.sandbox, "old", "[]\nrevoked = []");
     std::fs::write(&own, ca.node("node2")).unwrap();
     let status = async |count| {
-        Some(node.run("status").printed).filter(|it| it.matches("node1 has refused its").count() == count)
+        Some(node.run("status --credentials admin").printed)
+            .filter(|it| it.matches("node1 has refused its").count() == count)
     };
     let printed = wait::until("two refusals", PATIENCE, async || status(2).await).await;
     assert!(printed.contains("belongs at the top") && printed.contains("is that of node2"), "{printed}");

@@ -59,7 +59,7 @@ impl Node {
             .expect("the access file");
         let line = format!(
             "serve --node node1 --member {} --listen-http {} --data-dir data --cluster-id 5eed --groups 1 \
-             --access access.toml --log info --log-format {log_format}",
+             --access access.toml --open-port client --open-port http --log info --log-format {log_format}",
             sandbox.member(1),
             sandbox.address(LOCK_HTTP, 1)
         );

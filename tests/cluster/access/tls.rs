@@ -63,11 +63,11 @@ async fn a_cluster_that_requires_tls_serves_its_own_and_tells_others_why_not() {
     assert!(stranger.code != 0 && stranger.printed.contains("not signed by"), "{}", stranger.printed);
 
     // The CA's certificate alone encrypts, and proves nothing.
-    done(&sandbox, &format!("status --endpoints {first} --tls-dir authority.pem"));
+    done(&sandbox, &format!("health --endpoints {first} --tls-dir authority.pem"));
     let put = format!("cache put greeting bye --endpoints {first} --tls-dir authority.pem");
     let nobody = sandbox.run(put.split(' '));
-    assert!(nobody.code == 4 && nobody.printed.contains("trine cert client"), "{}", nobody.printed);
-    for (file, allowed) in [("authority.pem", 403), ("billing.pem", 200)] {
+    assert!(nobody.code == 4 && nobody.printed.contains("show a certificate"), "{}", nobody.printed);
+    for (file, allowed) in [("authority.pem", 401), ("billing.pem", 200)] {
         let tls = Tls::read(&sandbox.folder().join(file)).unwrap();
         for (path, status) in [("/healthz", 200), ("/docs", 200), ("/cache/read?key=greeting", allowed)] {
             let answer = http::over_tls(&tls, sandbox.address(CACHE_HTTP, 1), "GET", path, "", "").await.unwrap();

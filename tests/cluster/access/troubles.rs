@@ -17,6 +17,8 @@ roles = ['operator *']
 may = ['cluster:*']
 [identity.billing]
 roles = ['operator billing.*']
+[identity.sender]
+may = ['queue:send shop.mail']
 [identity.support]
 roles = ['viewer shop.*']
 [identity.shop]
@@ -85,9 +87,16 @@ async fn the_doctor_names_a_refused_client_and_notes_its_certificate() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_trine_only_tries_for_a_client_is_no_refusal() {
     let sandbox = Sandbox::new(TRINE);
-    for words in
-        ["authority", "client admin", "client support", "client shop", "node node1", "node node2", "node node3"]
-    {
+    for words in [
+        "authority",
+        "client admin",
+        "client support",
+        "client sender",
+        "client shop",
+        "node node1",
+        "node node2",
+        "node node3",
+    ] {
         assert_eq!(sandbox.run(format!("cert {words}").split(' ')).code, 0, "{words}");
     }
     std::fs::write(sandbox.folder().join("access.toml"), ACCESS).unwrap();
@@ -110,6 +119,7 @@ async fn what_trine_only_tries_for_a_client_is_no_refusal() {
         assert_eq!(run(identity, "doctor").code, 7);
         assert_eq!(run(identity, &format!("queue state shop.mail {id}")).code, 0);
     }
+    assert_eq!(run("sender", "schedule show nightly --queue shop.mail").code, 3);
     // The console asks this before its user has signed in.
     let stranger = http::post(sandbox.address(CACHE_HTTP, 1), "/v1/access/show", &json!({})).unwrap();
     assert_eq!(stranger.status, 401, "{stranger:?}");

@@ -143,7 +143,8 @@ fn a_scheduler_waits_for_its_cluster_and_takes_a_new_certificate() {
     let scheduler = start(sandbox, "scheduler", "exec trine backup --every 1s all --tls-dir saver.pem --deadline 2s");
     until_it_says(&scheduler, "is tried again", 1);
     run(sandbox, certify, 0, "");
-    let serve = "exec trine serve --node node1 --data-dir data --cluster-id 1 --tls-dir node1.pem --tls-client demand";
+    let serve = "exec trine serve --node node1 --data-dir data --cluster-id 1 --tls-dir node1.pem --tls-client demand \
+                 --open-port http";
     let _node = start(sandbox, "node", &format!("{serve} --member {}", sandbox.member(1)));
     until_it_says(&scheduler, "sha256", 2);
     assert!(files(sandbox, "all").iter().filter(|name| name.ends_with(".bak.gz")).count() >= 2);

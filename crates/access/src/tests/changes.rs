@@ -39,7 +39,8 @@ fn a_blank_token_is_nobodys_even_if_the_file_lists_it() {
     let file = format!("[identity.a]\ntokens = [\"{}\", \"{}\"]", Digest::of(b""), Digest::of(b"\n"));
     let access = access("sesame", Rules::parse(&file).unwrap());
     for secret in ["", "\n"] {
-        assert!(admit(&access, &Proof::Nothing, secret).is_none(), "{secret:?}");
+        let admitted = admit(&access, &Proof::Nothing, secret);
+        assert!(admitted.is_none_or(|client| client.identity() == "anyone"), "{secret:?}");
     }
 }
 

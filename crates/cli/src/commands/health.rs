@@ -7,6 +7,7 @@
 use clap::Args;
 use serde_json::json;
 use trine_diagnostics::{majority, why_not_ready};
+use trine_protocol::handshake::offers::health_hint;
 
 use crate::admin::nodes;
 use crate::terminal::client::ClientArgs;
@@ -27,12 +28,23 @@ pub(super) async fn run(args: HealthArgs) -> Result<Exit, Failure> {
         return may_stop(&args.client, node).await;
     }
     for endpoint in &args.client.endpoints {
-        let status = args.client.connect_to(std::slice::from_ref(endpoint)).await?.status().await?;
-        if let Some(why) = why_not_ready(&status) {
-            return Err(Failure::new(Exit::NotDone, format!("{} is not ready: {why}", status.node)));
+        let (name, why) = match args.client.connect_by(args.client.way(vec![endpoint.clone()])?).await {
+            // A node tells a client without credentials only whether it is ready.
+            Err(refusal) if refusal.hint == health_hint(true) => (None, None),
+            Err(refusal) if refusal.hint == health_hint(false) => {
+                (None, Some("ask with credentials to see why".into()))
+            }
+            connected => {
+                let status = connected?.status().await?;
+                (Some(status.node.clone()), why_not_ready(&status))
+            }
+        };
+        let node = name.as_deref().unwrap_or(endpoint);
+        if let Some(why) = why {
+            return Err(Failure::new(Exit::NotDone, format!("{node} is not ready: {why}")));
         }
-        let object = json!({ "node": status.node, "endpoint": endpoint, "ready": true });
-        args.client.answer(format!("{} is ready", status.node), &object)?;
+        let object = json!({ "node": name, "endpoint": endpoint, "ready": true });
+        args.client.answer(format!("{node} is ready"), &object)?;
     }
     Ok(Exit::Done)
 }

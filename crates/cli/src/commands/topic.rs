@@ -11,7 +11,7 @@ use trine_http::v1::objects;
 use trine_protocol::client::{Client, Listener};
 use trine_protocol::error::Outcome;
 use trine_protocol::limits::{BATCH_MAX, LEASE_MS_MAX, SESSION_MS_MIN};
-use trine_protocol::operations::{Deleted, Queue, ask, describe_topic};
+use trine_protocol::operations::{Deleted, Queue, ask, describe_topic, probe};
 use trine_protocol::queue::{
     BatchMessage, DeclareTopic, Delivery, Dequeue, Flow, Header, ShowQueue, SubscribeQueue, SubscriptionLine,
     TopicDescribed, TopicLine, TopicShown, filter_warning,
@@ -186,7 +186,7 @@ async fn declare(client: &ClientArgs, topic: &str, refuse_unrouted: Option<bool>
     request.refuse_unrouted = refuse_unrouted;
     let declared = ask(&connected, request).await?;
     if declared.made
-        && let Ok(described) = describe_topic(&connected, topic).await
+        && let Ok(described) = probe(describe_topic(&connected, topic)).await
         && described.adopted > 0
     {
         print_error(&adopted_sentence(described.adopted));
@@ -340,7 +340,7 @@ async fn delete(client: &ClientArgs, topic: &str, accept_loss: bool) -> Result<E
 async fn listen(client: &ClientArgs, topic: &str, only: &Filters, count: Option<u64>) -> Result<Exit, Failure> {
     let connected = client.connect().await?;
     // Whoever only looks at the traffic must not make the topic drop it. Listening needs no permission to look.
-    if describe_topic(&connected, topic).await.is_ok_and(|described| described.is_adopting) {
+    if probe(describe_topic(&connected, topic)).await.is_ok_and(|described| described.is_adopting) {
         let why = format!(
             "topic '{topic}' keeps all messages for its first subscription, and a listener would end that: subscribe \
              a queue first, or look at them with `trine queue peek`"

@@ -141,15 +141,21 @@ impl ClientArgs {
     /// Connects. A script waits for the nodes until its deadline, because it may have just started them. A typed
     /// command with the default deadline fails early if nothing listens.
     pub(crate) async fn connect_to(&self, endpoints: &[String]) -> Result<Client, Failure> {
+        Ok(self.connect_by(self.way(endpoints.to_vec())?).await?)
+    }
+
+    /// The same, with the node's own error.
+    pub(crate) async fn connect_by(&self, way: Way) -> Result<Client, Error> {
+        let endpoints = &way.config.endpoints.clone();
         let is_impatient = is_typed() && self.deadline.is_none() && self.deadline_ms == DEADLINE_MS_DEFAULT;
         let early = async {
             tokio::time::sleep(PROBE).await;
             nothing_listens(endpoints).await
         };
         tokio::select! {
-            connected = self.way(endpoints.to_vec())?.connect() => match connected {
+            connected = way.connect() => match connected {
                 Err(error) if error.code == ErrorCode::Unreachable && nothing_listens(endpoints).await => {}
-                other => return Ok(other?),
+                other => return other,
             },
             true = early, if is_impatient => {}
         }
@@ -158,7 +164,7 @@ impl ClientArgs {
              A node that is starting listens once it has loaded its data",
             endpoints.join(", ")
         );
-        Err(Error::new(ErrorCode::Unreachable, line).into())
+        Err(Error::new(ErrorCode::Unreachable, line))
     }
 
     /// Prints the text as one line, whatever the names in it contain, or the object with `--json`.

@@ -285,12 +285,13 @@ async def elsewhere(schedules: Schedules, caller: Caller, own: Defined) -> list[
 async def move(caller: Caller, old: wire.ScheduleLine, queue: str) -> bool:
     """Removes a schedule that is now in `queue`, in the steps of the Rust crate's `put_schedule`. One that the client may not change stays."""
     try:
-        if old.paused:
-            # This changes nothing, but fails unless the client may remove the old schedule. Only then does the new one inherit its pause.
-            await caller.call(wire.ChangeSchedule(old.queue, old.schedule, "Pause"))
-            await caller.call(wire.ChangeSchedule(queue, old.schedule, "Pause"))
-        # The removal comes last, so that a repeated put still finds an unfinished move.
-        await caller.call(wire.ChangeSchedule(old.queue, old.schedule, "Remove"))
+        with probing():
+            if old.paused:
+                # This changes nothing, but fails unless the client may remove the old schedule. Only then does the new one inherit its pause.
+                await caller.call(wire.ChangeSchedule(old.queue, old.schedule, "Pause"))
+                await caller.call(wire.ChangeSchedule(queue, old.schedule, "Pause"))
+            # The removal comes last, so that a repeated put still finds an unfinished move.
+            await caller.call(wire.ChangeSchedule(old.queue, old.schedule, "Remove"))
     except (Forbidden, NoSuchSchedule):
         return False
     except TrineError as error:

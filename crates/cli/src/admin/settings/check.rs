@@ -26,7 +26,7 @@ pub(crate) struct CheckArgs {
     /// The file; without one, the variables and the flags are checked.
     #[arg(env = "TRINE_CONFIG")]
     file: Option<PathBuf>,
-    /// The command that reads the file; by default, the one that its keys fit.
+    /// The command that reads the file; by default, the one that its keys fit, or `serve` without a file.
     #[arg(long = "for", value_name = "COMMAND", value_parser = ["serve", "up"])]
     command: Option<String>,
     /// Print one JSON object for each setting.
@@ -62,6 +62,7 @@ impl ConfigCommand {
         let Self::Check(CheckArgs { file, command, json, flags }) = self;
         let has_file = file.is_some();
         let file = file.as_deref().map(SettingsFile::read).transpose().map_err(Failure::usage)?.unwrap_or_default();
+        let command = command.or_else(|| (!has_file).then(|| "serve".to_owned()));
         let named = commands().into_iter().find(|known| Some(known.get_name()) == command.as_deref());
         let command = named.unwrap_or_else(|| command_of(&file, &flags));
         let words =

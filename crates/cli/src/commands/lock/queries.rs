@@ -211,7 +211,11 @@ fn write_client(text: &mut String, explained: &ClientExplained) {
 /// Takes a lock away from all its holders.
 pub(super) async fn force_release(client: &ClientArgs, lock: &str, through: Option<u64>) -> Result<Exit, Failure> {
     let connected = client.connect().await?;
-    let is_delayed = async || connected.explain_lock(lock).await.is_ok_and(|explained| explained.delayed_ms > 0);
+    let is_delayed = async || {
+        trine_protocol::operations::probe(connected.explain_lock(lock))
+            .await
+            .is_ok_and(|explained| explained.delayed_ms > 0)
+    };
     let was_delayed = is_delayed().await;
     let forced = trine_protocol::operations::force_release(&connected, lock.to_owned(), through).await?;
     let done = match forced.holders.is_empty() {

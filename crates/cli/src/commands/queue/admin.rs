@@ -39,7 +39,7 @@ pub(super) fn warn(warning: Option<String>) {
 
 /// Refuses a topic, which looks like an empty queue, and whose subscriptions would go with it.
 async fn check_is_no_topic(connected: &Client, queue: &str) -> Result<(), Failure> {
-    let is_topic = match trine_protocol::operations::probe(connected.show_topic(queue)).await {
+    let is_topic = match operations::probe(connected.show_topic(queue)).await {
         Ok(_) => true,
         // An identity may manage a queue that it cannot look at. No move has the number 0, so this changes
         // nothing, and only a topic finds it invalid.
@@ -169,7 +169,7 @@ impl RedriveArgs {
         // Warns of messages that stay dead after a complete redrive, if this client may inspect the queue.
         if redrive.filter.is_none()
             && !redriven.more
-            && let Ok(shown) = operations::show(&connected, &queue).await
+            && let Ok(shown) = operations::probe(operations::show(&connected, &queue)).await
             && shown.line.dead > 0
         {
             let dead = shown.line.dead;

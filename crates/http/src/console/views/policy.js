@@ -218,7 +218,7 @@ function lossesOf(shown, changes) {
 async function amend(queue, settings) {
   await call("queue/amend", { queue, settings });
   const { dead_to } = settings;
-  const target = dead_to && (await call("queue/show", { queue: dead_to }).catch(() => undefined));
+  const target = dead_to && may("queue:look", dead_to) && (await call("queue/show", { queue: dead_to }).catch(() => undefined));
   const warning = target?.declared === false ? ` Dead messages stay here until ${dead_to} is declared.` : "";
   return `Changed ${counted(Object.keys(settings).length, "setting")} of ${queue}.${warning}`;
 }
