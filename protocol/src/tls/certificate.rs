@@ -10,6 +10,7 @@ use super::fields::Fields;
 
 /// The domain whose names say who somebody is. `internal` belongs to nobody, so no public CA signs for it.
 pub const DOMAIN: &str = "trine.internal";
+const UNREADABLE: &str = "the certificate cannot be read";
 
 /// Whom a certificate names.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -61,7 +62,7 @@ impl Certificate {
     /// # Errors
     /// If the bytes are none.
     pub fn read(der: &CertificateDer<'_>) -> Result<Self, String> {
-        let fields = Fields::read(der).map_err(|_| "the certificate cannot be read".to_owned())?;
+        let fields = Fields::read(der).map_err(|_| UNREADABLE)?;
         Ok(Self {
             subject: fields.common_name.to_owned(),
             names: fields.dns_names.iter().map(|name| name.to_ascii_lowercase()).collect(),
@@ -69,6 +70,16 @@ impl Certificate {
             ends: fields.ends,
             is_root: fields.is_ca && fields.subject == fields.issuer,
         })
+    }
+
+    /// The DNS names and IP addresses in a certificate, one of which an HTTPS client has to ask for.
+    ///
+    /// # Errors
+    /// If the bytes are no certificate.
+    pub fn hosts(der: &CertificateDer<'_>) -> Result<Vec<String>, String> {
+        let fields = Fields::read(der).map_err(|_| UNREADABLE)?;
+        let names = fields.dns_names.iter().map(|name| name.to_ascii_lowercase());
+        Ok(names.chain(fields.addresses.iter().map(ToString::to_string)).collect())
     }
 
     /// Whether one certificate says that the owner of the other has signed it. This checks the names, and no signature.

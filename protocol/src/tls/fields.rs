@@ -8,6 +8,8 @@
 //!
 //! It checks no signature: `rustls` does that before anybody trusts a name.
 
+use std::net::IpAddr;
+
 use der::asn1::{AnyRef, GeneralizedTime, ObjectIdentifier, UtcTime};
 use der::{Decode, Error, Reader, Result, SliceReader, Tag, TagNumber, Tagged};
 
@@ -16,6 +18,7 @@ const ALTERNATIVE_NAMES: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.29
 const BASIC_CONSTRAINTS: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.29.19");
 /// The number of a DNS name among the kinds of alternative names.
 const DNS_NAME: TagNumber = TagNumber(2);
+const IP_ADDRESS: TagNumber = TagNumber(7);
 
 /// The fields, as they stand in the certificate.
 #[derive(Debug, Default)]
@@ -24,6 +27,7 @@ pub(super) struct Fields<'a> {
     pub(super) subject: &'a [u8],
     pub(super) common_name: &'a str,
     pub(super) dns_names: Vec<&'a str>,
+    pub(super) addresses: Vec<IpAddr>,
     /// In seconds since 1970.
     pub(super) begins: u64,
     pub(super) ends: u64,
@@ -69,8 +73,10 @@ impl<'a> Fields<'a> {
                 let mut names = inside(AnyRef::from_der(value.value())?)?;
                 while !names.is_finished() {
                     let name = next(&mut names)?;
-                    if matches!(name.tag(), Tag::ContextSpecific { number: DNS_NAME, .. }) {
-                        self.dns_names.push(text(name)?);
+                    match name.tag() {
+                        Tag::ContextSpecific { number: DNS_NAME, .. } => self.dns_names.push(text(name)?),
+                        Tag::ContextSpecific { number: IP_ADDRESS, .. } => self.addresses.extend(address(name.value())),
+                        _ => {}
                     }
                 }
             }
@@ -99,6 +105,10 @@ fn first(value: AnyRef<'_>) -> Result<AnyRef<'_>> {
 
 fn text(value: AnyRef<'_>) -> Result<&str> {
     std::str::from_utf8(value.value()).map_err(|_| Error::from(value.tag().value_error()))
+}
+
+fn address(bytes: &[u8]) -> Option<IpAddr> {
+    <[u8; 4]>::try_from(bytes).map(IpAddr::from).or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok()
 }
 
 /// The first common name of a subject; empty if it has none.

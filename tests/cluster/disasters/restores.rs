@@ -258,6 +258,39 @@ async fn a_directory_is_not_restored_across_a_break_in_its_series() {
 }
 
 #[tokio::test]
+async fn no_backup_is_the_newest_if_numbers_and_times_disagree() {
+    let sandbox = &Sandbox::new(TRINE);
+    let _node = alone(sandbox, "--data-dir data --cluster-id 1").await;
+    run(sandbox, "trine backup one.bak", 0, "");
+    let name = |(number, day, gap): &(u8, u8, &str)| {
+        format!("trine-00000{number}-2020010{day}T000000Z-{:016x}{gap}.bak.gz", 1)
+    };
+    // Each file has its number and its day. The last two have the highest number and the latest time.
+    for (folder, files) in [
+        ("rebuilt", [(1, 1, ""), (2, 2, ""), (1, 3, "")]),
+        ("pruned", [(7, 1, ""), (8, 2, ""), (1, 3, "")]),
+        ("incomplete", [(7, 1, ""), (8, 2, ".incomplete"), (1, 3, "")]),
+        ("overtaken", [(1, 1, ""), (1, 2, ""), (2, 3, "")]),
+    ] {
+        let copies = files.map(|file| format!("cp one.bak {folder}/{}", name(&file))).join("; ");
+        run(sandbox, &format!("mkdir {folder}; {copies}"), 0, "");
+        for (command, code) in [
+            ("restore --check", 4),
+            ("restore --rehearse", 4),
+            ("restore --data-dir never", 4),
+            ("init --host db1.example --restore", 4),
+            ("backup --verify", 0),
+        ] {
+            let says = run(sandbox, &format!("trine {command} {folder}"), code, "numbers and the times");
+            assert!(files[1..].iter().all(|file| says.contains(&name(file))), "{says}");
+            assert!(!says.contains("newest") && !says.contains("began again"), "{says}");
+        }
+        run(sandbox, &format!("trine restore --check {folder}/{}", name(&files[2])), 0, "records");
+        run(sandbox, &format!("trine backup --keep 9 {folder}"), 0, "numbers and the times");
+    }
+}
+
+#[tokio::test]
 async fn a_backup_is_private_and_no_more_readable_than_the_file_that_it_replaces() {
     let sandbox = &Sandbox::new(TRINE);
     let _node = alone(sandbox, "--data-dir data --cluster-id 1").await;

@@ -20,6 +20,8 @@ class Guards:
             self.a_wrong_machine_is_refused,
             self.an_edit_on_the_host_stays,
             self.an_unmerged_or_wrong_file_is_refused,
+            self.the_defaults_replace_no_edit,
+            self.a_failed_backup_is_reported_and_tried_again,
             self.an_interrupted_upload_installs_nothing,
             self.a_worker_that_does_not_start_is_reported,
             self.a_restore_overwrites_no_data,
@@ -73,7 +75,24 @@ class Guards:
         self.changes_nothing(DEPLOY, "merge trine.toml.new")
         self.changes_nothing(f"mv trial/node1/trine.toml.new merged; echo 'typo = 1' >>trial/node1/trine.toml; {DEPLOY}", "typo")
         self.changes_nothing(f"sed s,/var/lib/,, merged >trial/node1/trine.toml; {DEPLOY}", "absolute path")
-        self.laptop.run(f"mv merged trial/node1/trine.toml; {DEPLOY}")
+        self.laptop.run(f"echo 'log = \"warn\"' >>merged; mv merged trial/node1/trine.toml; {DEPLOY}")
+
+    def the_defaults_replace_no_edit(self) -> None:
+        assert "node1/trine.toml" in self.laptop.run("rm trial/node1/trine.toml; trine init --out trial")
+        self.changes_nothing(DEPLOY, "has only the defaults")
+        self.host.run("rm /etc/trine/trine.toml")
+        self.laptop.run(DEPLOY)
+
+    def a_failed_backup_is_reported_and_tried_again(self) -> None:
+        deploy, state = "trial/operator/deploy backup db4.example", "systemctl show trine-backup -P SubState"
+        self.host.run("systemctl stop trine")
+        self.laptop.run(deploy, "trine-backup.service has failed")
+        assert self.host.run(state) == "auto-restart"
+        self.host.run("systemctl start trine")
+        self.trine("cache get colour")
+        assert "there is a new backup" in self.laptop.run(deploy)
+        assert self.host.run(state) == "dead"
+        self.host.run("systemctl disable --now trine-backup.timer; rm -r /etc/trine-backup /etc/systemd/system/trine-backup.*")
 
     def an_interrupted_upload_installs_nothing(self) -> None:
         self.laptop.run("""mkdir cut; printf '#!/bin/sh\nhead -c 5000 | /usr/bin/ssh "$@"\n' >cut/ssh; chmod +x cut/ssh""")

@@ -115,15 +115,21 @@ class Walkthrough:
 
     def open_the_console(self, text: str) -> None:
         authority, url, token = re.findall(r"`(\S+/\S+)`", text)
+        self.enter(f"cp {token} old.token")
+        self.follow(text)
         curl = f"curl -fsS --cacert {authority}"
+        soon(lambda: "<html" in self.laptop.run(f"{curl} -L --connect-to ::db1.example: https://trine.example:9000/console"))
         assert "<html" in self.laptop.run(f"{curl} -L {url}")
+        self.enter(f"trine cert node other --host unrelated.test --authority {OPERATOR}/authority.pem")
+        self.laptop.run(f"openssl verify -CAfile {authority} other.pem", "permitted subtree violation")
         queues = f"{curl} {url.removesuffix('/console')}/v1/queue/list -d '{{}}'"
         assert "shop.mail" in self.laptop.run(f"{queues} --oauth2-bearer $(cat {token})")
+        self.laptop.run(f"{queues} --oauth2-bearer $(cat old.token)", "error: 40")
         self.laptop.run(queues, "403")
 
     def rehearse_a_restore(self, text: str) -> None:
         assert "a node serves it" in self.follow(text)[-1]
-        self.laptop.run("trine restore --rehearse trine-backup", "--identity")
+        self.laptop.run(". ./variables; trine restore --rehearse $BACKUPS", "--identity")
 
     def alerts(self, text: str) -> None:
         rules = {rule["name"]: rule for group in self.prometheus("rules")["groups"] for rule in group["rules"]}
@@ -135,6 +141,16 @@ class Walkthrough:
         # The doctor would report a node without replicas.
         self.follow(text)
         self.nodes.append(self.machines["db4"])
+        soon(self.check_scrapes)
+        self.check_job()
+
+    def replace_a_dead_machine(self, text: str) -> None:
+        self.enter("trine queue push shop.orders survives; touch .ssh/known_hosts")
+        dead = self.machines["db3"]
+        dead.run("systemctl disable trine; systemctl kill --signal KILL trine; systemctl stop trine")
+        dead.run("rm -r /var/lib/trine* /etc/trine/*.{toml,pem} /etc/systemd/system/trine.service; systemctl daemon-reload")
+        self.follow(text)
+        assert "survives" in self.enter("trine queue pull shop.orders --ack --endpoints db3.example:4101")
         soon(self.check_scrapes)
         self.check_job()
 

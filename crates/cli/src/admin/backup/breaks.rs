@@ -132,12 +132,15 @@ fn last_before_break<'a>(folder: &Path, earlier: &[&'a Name], mut later: Lineage
     })
 }
 
-/// Refuses `newest` if it was taken from `folder` and follows a break.
+/// Refuses `newest` if it was taken from `folder`, and follows a break or may not be the newest.
 pub(crate) fn refuse_break(folder: &Path, newest: &Checked) -> Result<(), Failure> {
     if !folder.is_dir() {
         return Ok(());
     }
     let names = folder::list(folder)?;
+    if let Some(disagreement) = folder::disagreement(folder, &names) {
+        return Err(Failure::refused(format!("{disagreement}. Name the file that you mean")));
+    }
     let Some(at) = names.iter().position(|name| newest.source.path.ends_with(name.to_string())) else { return Ok(()) };
     let last = &names[at];
     let (own, others): (Vec<&Name>, Vec<&Name>) =

@@ -6,7 +6,8 @@
 //! ```
 //!
 //! Pruning reads no backup, because an encrypted file cannot be read here. The number gives the order, and the time
-//! does not: a clock may jump. A file with any other name is never touched.
+//! does not: a clock may jump. But numbers begin again in a new directory, so if the two disagree, no backup counts as
+//! the newest for a restore. A file with any other name is never touched.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -107,13 +108,36 @@ pub(super) fn list(folder: &Path) -> Result<Vec<Name>, Failure> {
     Ok(names)
 }
 
-/// The newest complete backup in a directory. Standard error names what the operator may have meant instead.
+/// A sentence if the numbers and the times of a directory's backups give different orders. `names` are sorted.
+pub(super) fn disagreement(folder: &Path, names: &[Name]) -> Option<String> {
+    let [one, other] = names.array_windows().find(|[earlier, later]| match earlier.number == later.number {
+        true => earlier.begun != later.begun,
+        false => earlier.begun > later.begun,
+    })?;
+    let (highest, latest) = (names.last()?, names.iter().max_by_key(|name| name.begun)?);
+    let which = match highest == latest {
+        true => format!("compare {one} with {other}. {latest} has both the highest number and the latest time"),
+        false => format!("{highest} has the highest number, and {latest} has the latest time"),
+    };
+    Some(format!(
+        "the numbers and the times of the backups in {} disagree, as when two directories were merged or a clock has \
+         jumped: {which}",
+        folder.display()
+    ))
+}
+
+/// The complete backup with the highest number. Standard error names what the operator may have meant instead.
 pub(super) fn newest(folder: &Path) -> Result<PathBuf, Failure> {
     let names = list(folder)?;
     let Some(newest) = names.iter().rfind(|name| name.is_complete) else {
         let line = format!("{} has no complete backup of --every or --keep: name a file", folder.display());
         return Err(Failure::failed(line));
     };
+    let path = folder.join(newest.to_string());
+    if disagreement(folder, &names).is_some() {
+        // `refuse_break` reports that, and nothing below would be true.
+        return Ok(path);
+    }
     if let Some(last) = names.last().filter(|last| *last != newest) {
         let newer = names.iter().filter(|name| *name > newest).count() as u64;
         print_error(&format!(
@@ -127,7 +151,7 @@ pub(super) fn newest(folder: &Path) -> Result<PathBuf, Failure> {
     } else if names.iter().any(|name| name.cluster_id != newest.cluster_id) {
         print_error(&format!("reading {newest}; the directory also has backups of another cluster"));
     }
-    Ok(folder.join(newest.to_string()))
+    Ok(path)
 }
 
 /// The backups of a cluster for which there are `keep` newer ones that are at least as complete.

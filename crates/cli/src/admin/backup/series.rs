@@ -116,6 +116,11 @@ async fn add(args: &BackupArgs) -> Result<Exit, Failure> {
     partial.named(&path).keep(&made.file, overwrite).map_err(unwritable)?;
     let first = breaks::first_of_series(&args.file, &names, &name, &made.lineage);
     names.push(name);
+    if let Some(disagreement) = folder::disagreement(&args.file, &names) {
+        print_error(&format!(
+            "{disagreement}. --keep deletes the lowest numbers, and a restore needs the name of a file"
+        ));
+    }
     names.retain(|name| name.number >= first);
     for old in folder::surplus(&names, cluster_id, args.keep.unwrap_or(u32::MAX)) {
         let old = args.file.join(old.to_string());

@@ -26,9 +26,11 @@ const FOREIGN: &str = "this is not a CA that `trine cert authority` has made";
 
 /// A CA that can sign.
 pub(crate) struct CertificateAuthority {
-    pub(super) cluster: String,
+    pub(crate) cluster: String,
     /// The expiry, in seconds since 1970.
     pub(super) ends: u64,
+    /// The subject and the uses of its certificate.
+    pub(super) params: CertificateParams,
     pub(super) issuer: Issuer<'static, KeyPair>,
     /// The CA's certificate, in PEM.
     pub(crate) certificate: String,
@@ -60,8 +62,8 @@ impl CertificateAuthority {
             params.self_signed(&key).is_ok_and(|signed| Certificate::names_as_issuer(signed.der(), &own))
         };
         let params = [first_of(cluster), next_of(cluster, &key)].into_iter().find(is_own).ok_or(FOREIGN)?;
-        let (issuer, previous) = (Issuer::new(params, key), certificates.collect());
-        Ok(Self { cluster: cluster.to_owned(), ends: about.ends, issuer, certificate, previous })
+        let (issuer, previous) = (Issuer::new(params.clone(), key), certificates.collect());
+        Ok(Self { cluster: cluster.to_owned(), ends: about.ends, params, issuer, certificate, previous })
     }
 
     /// A warning if the CA ends before a certificate for so many days would.

@@ -13,6 +13,7 @@
 use std::fmt::Display;
 use std::fs::{self, File};
 use std::io::Write;
+use std::net::IpAddr;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -36,6 +37,7 @@ use sign::Signed;
 pub(super) use sign::Subject;
 
 mod authority;
+mod browser;
 mod sign;
 
 /// How far a certificate is backdated, for machines whose clocks are behind.
@@ -83,6 +85,18 @@ pub(crate) enum CertCommand {
         #[command(flatten)]
         signing: SigningArgs,
     },
+    /// Makes the CA's certificate for browsers, which is valid only for the cluster's hosts.
+    Browser {
+        /// A --host of a node's certificate; repeat it for all hosts of all nodes. localhost always works.
+        #[arg(long = "host", value_name = "HOST", value_parser = host_or_wildcard)]
+        hosts: Vec<String>,
+        /// File of the CA, as `trine cert authority` writes it.
+        #[arg(long, default_value = "authority.pem", value_name = "FILE")]
+        authority: PathBuf,
+        /// File to write. It has no key.
+        #[arg(long, default_value = "browser.crt", value_name = "FILE")]
+        out: PathBuf,
+    },
     /// Shows whom a certificate names and until when, and says why a cluster would refuse it.
     Show {
         /// A file or directory with certificates, or HOST:PORT of a node.
@@ -127,6 +141,12 @@ impl CertCommand {
             }
             Self::Node { name, hosts, signing } => print_prose(&signing.make(Subject::Node(name.as_str(), &hosts))?)?,
             Self::Client { name, signing } => print_prose(&signing.make(Subject::Client(&name))?)?,
+            Self::Browser { hosts, authority, out } => {
+                let ca = CertificateAuthority::read(&authority)?;
+                write(&out, &ca.for_browsers(&hosts, None)?)?;
+                let hosts = [hosts, vec!["localhost".to_owned()]].concat().join(", ");
+                print_prose(&format!("{}: the CA of cluster {}, limited to {hosts}\n", out.display(), ca.cluster))?;
+            }
             Self::Show { what, tls_dir, access } => {
                 let rules = access.as_deref().map(Rules::read).transpose().map_err(failed("--access"))?;
                 print_prose(&show(&what, tls_dir.as_deref(), &rules.unwrap_or_default().lists).await?)?;
@@ -279,6 +299,25 @@ pub(super) fn label(text: &str) -> Result<String, String> {
     {
         true => Ok(text.to_owned()),
         false => Err(format!("'{text}' is not a name: expected 1 to 63 of a-z, 0-9 and '-'")),
+    }
+}
+
+/// The usual spelling of a host, so that two spellings do not become two nodes.
+pub(super) fn host_name(text: &str) -> Result<String, String> {
+    let name = text.trim_end_matches('.').to_ascii_lowercase();
+    let ends_in_a_number = name.rsplit('.').next().is_some_and(|last| last.parse::<u64>().is_ok());
+    let is_dns_name = name.len() <= 253 && !ends_in_a_number && name.split('.').all(|part| label(part).is_ok());
+    match text.trim_matches(['[', ']']).parse::<IpAddr>() {
+        Ok(address) if !address.is_unspecified() => Ok(address.to_string()),
+        Err(_) if is_dns_name => Ok(name),
+        _ => Err("expected the DNS name or IP address at which others reach the machine, without a port".to_owned()),
+    }
+}
+
+fn host_or_wildcard(text: &str) -> Result<String, String> {
+    match text.strip_prefix("*.") {
+        Some(domain) => host_name(domain).map(|domain| format!("*.{domain}")),
+        None => host_name(text),
     }
 }
 

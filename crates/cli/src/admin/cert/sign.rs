@@ -12,6 +12,9 @@ use trine_tls::key_digest;
 use super::{CertificateAuthority, common_name, failed, in_days, set_dates};
 use crate::terminal::Failure;
 
+/// The hosts that the certificate of every node has.
+pub(super) const LOCAL_HOSTS: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
+
 /// Whom a certificate names.
 #[derive(Clone, Copy)]
 pub(crate) enum Subject<'a> {
@@ -36,12 +39,12 @@ impl<'a> Subject<'a> {
         name
     }
 
-    fn dns_names(self, cluster: &str) -> Vec<String> {
+    /// The DNS names and IP addresses of its certificate.
+    pub(crate) fn hosts(self, cluster: &str) -> Vec<String> {
         match self {
             Self::Node(name, hosts) => {
                 let of_cluster = [format!("{name}.{cluster}.{DOMAIN}"), format!("{cluster}.{DOMAIN}")];
-                let local = ["localhost", "127.0.0.1", "::1"].map(str::to_owned);
-                [&of_cluster[..], &local, hosts].concat()
+                [&of_cluster[..], &LOCAL_HOSTS.map(str::to_owned), hosts].concat()
             }
             Self::Client(name) => vec![format!("{}.client.{cluster}.{DOMAIN}", name.to_ascii_lowercase())],
         }
@@ -56,7 +59,7 @@ impl CertificateAuthority {
                 Some(file) => KeyPair::try_from(&PrivateKeyDer::from_pem_slice(file)?)?,
                 None => KeyPair::generate()?,
             };
-            let mut params = CertificateParams::new(subject.dns_names(&self.cluster))?;
+            let mut params = CertificateParams::new(subject.hosts(&self.cluster))?;
             params.distinguished_name = common_name(subject.name());
             // The default is derived from the key, and Firefox refuses a renewed certificate with the old number.
             params.serial_number = Some(getrandom::u64().map_err(|error| error.to_string())?.into());

@@ -26,11 +26,13 @@ pub(super) struct Folder {
     generated: BTreeMap<String, Vec<String>>,
     /// The files that this run has changed.
     pub(super) written: BTreeSet<String>,
+    /// The files that an earlier run has generated, and that this run did not find.
+    pub(super) lost: BTreeSet<String>,
     /// The edited files that have a newer version beside them.
     pub(super) conflicts: BTreeSet<String>,
 }
 
-/// Ignores the ends of lines, which editors and Git change by themselves.
+/// Ignores the ends of lines, which editors and Git change by themselves. `is_default` in `install.sh` does the same.
 fn digest_of(text: &str) -> String {
     let lines = Vec::from_iter(text.trim_end().lines().map(str::trim_end));
     Digest::of(lines.join("\n").as_bytes()).to_string()
@@ -53,6 +55,7 @@ impl Folder {
                 journal,
                 generated,
                 written: BTreeSet::new(),
+                lost: BTreeSet::new(),
                 conflicts: BTreeSet::new(),
             })
         };
@@ -100,22 +103,44 @@ impl Folder {
 
     /// Brings a generated file up to date. If it was edited, a new version goes beside it, as `FILE.new`.
     pub(super) fn generate(&mut self, file: &str, text: &str) -> Result<(), Failure> {
-        let digest = digest_of(text);
-        let versions = self.generated.get(file).map_or(&[][..], Vec::as_slice);
-        let is_new_version = versions.last() != Some(&digest);
-        let edited = self.read_text(file)?.filter(|found| found != text && !versions.contains(&digest_of(found)));
-        if is_new_version {
-            if edited.is_some() {
-                self.replace(&format!("{file}.new"), text)?;
-            }
-            // The line break comes first, so that it also ends a line that a crash has cut short.
-            write!(self.journal, "\n{digest} {file}")
-                .and_then(|()| self.journal.sync_data())
-                .map_err(failed(JOURNAL))?;
+        let found = self.read_text(file)?;
+        if found.is_none() && !self.versions(file).is_empty() {
+            self.lost.insert(file.to_owned());
         }
+        let edited = found.filter(|found| found != text && !self.is_generated(file, found));
+        if edited.is_some() && !self.is_last_version(file, text) {
+            self.replace(&format!("{file}.new"), text)?;
+        }
+        self.record(file, text)?;
         // An edit stays, but in a form that a shell can run.
         self.replace(file, edited.as_deref().unwrap_or(text))?;
         self.note_conflict(file);
+        Ok(())
+    }
+
+    /// The digests of a file's generated versions, the newest last.
+    pub(super) fn versions(&self, file: &str) -> &[String] {
+        self.generated.get(file).map_or(&[], Vec::as_slice)
+    }
+
+    /// Whether this text is one of the file's generated versions.
+    pub(super) fn is_generated(&self, file: &str, text: &str) -> bool {
+        self.versions(file).contains(&digest_of(text))
+    }
+
+    fn is_last_version(&self, file: &str, text: &str) -> bool {
+        self.versions(file).last() == Some(&digest_of(text))
+    }
+
+    /// Enters a text into the journal, as the newest version of a file.
+    pub(super) fn record(&mut self, file: &str, text: &str) -> Result<(), Failure> {
+        if self.is_last_version(file, text) {
+            return Ok(());
+        }
+        let digest = digest_of(text);
+        // The line break comes first, so that it also ends a line that a crash has cut short.
+        write!(self.journal, "\n{digest} {file}").and_then(|()| self.journal.sync_data()).map_err(failed(JOURNAL))?;
+        self.generated.entry(file.to_owned()).or_default().push(digest);
         Ok(())
     }
 

@@ -6,6 +6,7 @@
 //! # Invariants
 //! - No host is contacted, and no name is resolved.
 //! - No key and no edit is ever overwritten. A renewed certificate has its old key.
+//! - A file that has gone missing is named when it is written again, and `install` puts no such file over an edited one.
 //! - The CA's key and the key that decrypts backups are only in the operator's folder.
 //! - Repeating a run that was interrupted completes it.
 
@@ -30,12 +31,14 @@ use folder::Folder;
 use plan::{Host, Plan};
 
 const AUTHORITY: &str = "operator/authority.pem";
+const BROWSER: &str = "operator/browser.crt";
 const BACKUP_KEY: &str = "operator/backup.key";
 
 const EXAMPLES: &str = "Examples:
   trine init --host db1.example,a --host db2.example,b --host db3.example,c --app shop
   trine init --host db4.example,a     # add a node
   trine init --app billing            # add an application
+  trine init --alias trine.example    # add a host name to the nodes' certificates
   trine init --renew                  # renew all certificates";
 
 #[derive(Debug, Args)]
@@ -44,6 +47,13 @@ pub(crate) struct InitArgs {
     /// Name or IP address of a node's machine, and its zone; repeat it for each node.
     #[arg(long = "host", value_name = "HOST[,ZONE]")]
     hosts: Vec<Host>,
+    /// Another name or IP address at which HTTPS clients reach the nodes, such as that of a load balancer. It enters the
+    /// certificate of every node. May be repeated.
+    #[arg(long = "alias", value_name = "HOST", value_parser = plan::alias)]
+    aliases: Vec<String>,
+    /// Take an --alias out of the certificates; may be repeated.
+    #[arg(long, value_name = "HOST", value_parser = plan::alias)]
+    drop_alias: Vec<String>,
     /// Name of an application. Its queues, locks and keys begin with this name and a dot. May be repeated.
     #[arg(long = "app", value_name = "NAME", value_parser = plan::application_name)]
     applications: Vec<String>,
@@ -60,6 +70,9 @@ pub(crate) struct InitArgs {
     /// Renew the certificates of all nodes and clients. They keep their keys.
     #[arg(long)]
     renew: bool,
+    /// Replace the console's token. A node refuses the old one once it is deployed.
+    #[arg(long)]
+    new_token: bool,
     /// Days until new and renewed certificates expire.
     #[arg(long, default_value_t = 365, value_parser = clap::value_parser!(u32).range(1..=36_500))]
     days: u32,
@@ -98,22 +111,46 @@ pub(crate) fn run(args: &InitArgs) -> Result<Exit, Failure> {
         let remedy = "put the right one back, or delete ca.crt if the nodes already trust this one";
         return Err(Failure::refused(format!("{AUTHORITY} is not the CA of operator/ca.crt: {remedy}")));
     }
-    let access = access::update(&mut folder, before.as_ref(), &plan)?;
+    let access = access::update(&mut folder, args, before.as_ref(), &plan)?;
     if let Some(backup) = &args.restore {
         restore::run(&folder, &mut plan, backup)?;
         // The old cluster may still run, and the operator may decide to keep it.
         before.iter().try_for_each(|before| before.save_copy(&mut folder))?;
     }
     plan.save(&mut folder)?;
-    let early_end = authority.early_end(args.days);
-    render::Renderer { args, plan: &plan, authority, folder: &mut folder }.write_all(&access)?;
-    warn(&folder, &plan, &access, early_end)?;
+    // Only after the plan: a journal without one looks as if the plan were lost.
+    access::record_token(&mut folder)?;
+    let mut warnings = plan.weaknesses();
+    warnings.extend(authority.early_end(args.days));
+    let rendered = render::Renderer { args, plan: &plan, authority, folder: &mut folder, warnings: &mut warnings }
+        .write_all(&access);
+    // Also after a failure, because the next run will find these files.
+    warn_of_lost(&folder);
+    rendered?;
+    warn(&folder, &plan, &access, warnings)?;
     report(args, &folder, before.as_ref(), &plan)
 }
 
-fn warn(folder: &Folder, plan: &Plan, access: &str, early_end: Option<String>) -> Result<(), Failure> {
-    let mut warnings = plan.weaknesses();
-    warnings.extend(early_end);
+fn warn_of_lost(folder: &Folder) {
+    // Nothing is lost with a copy of another file.
+    let is_copy = |file: &&str| file.ends_with("/access.toml") || file.ends_with("/ca.crt");
+    let (keys, settings): (Vec<&str>, Vec<&str>) =
+        folder.lost.iter().map(String::as_str).filter(|file| !is_copy(file)).partition(|file| file.ends_with(".pem"));
+    if !settings.is_empty() {
+        print_error(&format!(
+            "warning: missing, and written again with the defaults: {}. If you had edited one, copy it back from its machine",
+            settings.join(", ")
+        ));
+    }
+    if !keys.is_empty() {
+        print_error(&format!(
+            "warning: missing, and written again with a new key: {}. An old key is valid until you revoke it",
+            keys.join(", ")
+        ));
+    }
+}
+
+fn warn(folder: &Folder, plan: &Plan, access: &str, mut warnings: Vec<String>) -> Result<(), Failure> {
     for copy in plan.nodes.iter().map(|node| format!("{}/access.toml", node.name)) {
         if folder.read_text(&copy)?.as_deref() != Some(access) {
             warnings.push(format!("{copy} is only a copy: move its edit to operator/access.toml, and delete it"));
@@ -121,6 +158,9 @@ fn warn(folder: &Folder, plan: &Plan, access: &str, early_end: Option<String>) -
     }
     if !folder.path(BACKUP_KEY).exists() {
         warnings.push(format!("{BACKUP_KEY} is not here, and no backup can be restored without it"));
+    }
+    if !folder.path(access::TOKEN).exists() {
+        warnings.push(format!("{} is not here: put it back, or replace it with --new-token", access::TOKEN));
     }
     warnings.iter().for_each(|warning| print_error(&format!("warning: {warning}")));
     Ok(())
@@ -153,7 +193,9 @@ fn report(args: &InitArgs, folder: &Folder, before: Option<&Plan>, plan: &Plan) 
             lines.push(format!(
                 "It has {groups} groups, enough for {groups} nodes. This is final from the first start on."
             ));
-            lines.push(format!("Keep a safe copy of {out}/operator: only it has the keys of the CA and the backups."));
+            lines.push(format!(
+                "Keep a safe copy of all of {out}: only it has your edits, and the keys of the CA and the backups."
+            ));
         }
         for name in &args.applications {
             lines.push(format!("The names of {name}'s queues, locks and keys must begin with '{name}.'."));
@@ -197,6 +239,9 @@ fn next_steps(args: &InitArgs, folder: &Folder, before: Option<&Plan>, plan: &Pl
     steps.extend(["backup", "prometheus"].into_iter().filter_map(|name| deploy(name, "HOST")));
     if !steps.is_empty() {
         steps.push("trine doctor".to_owned());
+    }
+    if before.is_some() && folder.written.contains(BROWSER) {
+        steps.push(format!("# in each browser: remove this cluster's authority, and import {out}/{BROWSER}"));
     }
     steps
 }

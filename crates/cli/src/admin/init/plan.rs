@@ -1,14 +1,14 @@
 //! What the runs of `trine init` have decided so far, and how flags change it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
+use trine_protocol::tls::DOMAIN;
 use trine_settings::{MEMBERS_MAX, REPLICAS_DEFAULT, parse_zone};
 
 use super::{Folder, InitArgs};
-use crate::admin::cert::{failed, label};
+use crate::admin::cert::{failed, host_name, label};
 use crate::terminal::Failure;
 
 const FILE: &str = "operator/cluster.json";
@@ -30,6 +30,9 @@ pub(super) struct Plan {
     /// The public key for which backups are encrypted.
     pub(super) backup_recipient: String,
     pub(super) nodes: Vec<Node>,
+    /// Further hosts in the certificate of every node.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(super) aliases: BTreeSet<String>,
     /// The number in the newest node's name. No name is given twice.
     last_node: u32,
     /// The command of each application's worker.
@@ -73,16 +76,13 @@ impl FromStr for Host {
     }
 }
 
-/// The usual spelling of a host, so that two spellings do not become two nodes.
-fn host_name(text: &str) -> Result<String, String> {
-    let name = text.trim_end_matches('.').to_ascii_lowercase();
-    let ends_in_a_number = name.rsplit('.').next().is_some_and(|last| last.parse::<u64>().is_ok());
-    let is_dns_name = name.len() <= 253 && !ends_in_a_number && name.split('.').all(|part| label(part).is_ok());
-    match text.trim_matches(['[', ']']).parse::<IpAddr>() {
-        Ok(address) if !address.is_unspecified() => Ok(address.to_string()),
-        Err(_) if is_dns_name => Ok(name),
-        _ => Err("expected the DNS name or IP address at which others reach the machine, without a port".to_owned()),
+/// The names in Trine's own domain say who the owner of a certificate is.
+pub(super) fn alias(text: &str) -> Result<String, String> {
+    let name = host_name(text)?;
+    if name.ends_with(&format!(".{DOMAIN}")) {
+        return Err(format!("expected a name outside {DOMAIN}, such as trine.example"));
     }
+    Ok(name)
 }
 
 /// A name has no dot, so one application's prefix never begins another's.
@@ -196,6 +196,7 @@ impl Plan {
             }
             self.add(host);
         }
+        self.change_aliases(args)?;
         if args.worker.is_some() && args.applications.len() > 1 {
             return Err(Failure::usage("--worker belongs to one --app: run `trine init` once for each application"));
         }
@@ -205,6 +206,17 @@ impl Plan {
         }
         self.check().map_err(Failure::usage)?;
         Ok(self)
+    }
+
+    fn change_aliases(&mut self, args: &InitArgs) -> Result<(), Failure> {
+        if let Some(unknown) = args.drop_alias.iter().find(|name| !self.aliases.contains(*name)) {
+            let known = Vec::from_iter(self.aliases.iter().map(String::as_str)).join(", ");
+            let remedy = if known.is_empty() { "leave the flag out".to_owned() } else { format!("it has {known}") };
+            return Err(Failure::usage(format!("--drop-alias: the cluster has no alias {unknown}: {remedy}")));
+        }
+        self.aliases.retain(|name| !args.drop_alias.contains(name));
+        self.aliases.extend(args.aliases.iter().cloned());
+        Ok(())
     }
 
     /// Adds a node, or changes the zone of the one on this host.
@@ -233,6 +245,9 @@ impl Plan {
             if has_zones && zone.is_none() {
                 return Err(format!("{host} needs a zone, because other nodes have one: write --host {host},ZONE"));
             }
+        }
+        for name in &self.aliases {
+            alias(name).map_err(|why| format!("'{name}': {why}"))?;
         }
         for (name, command) in &self.applications {
             application_name(name).and_then(|_| worker_command(command)).map_err(|why| format!("'{name}': {why}"))?;

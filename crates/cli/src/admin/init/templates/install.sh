@@ -37,7 +37,13 @@ prepare() {
   install -d -m 750 -g "$group" "$2"
 }
 
-# put DIRECTORY FILE...: replaces each file atomically, unless one of them was edited on this machine.
+# is_default PATH: whether `trine init` has written the file of that name like this, in any of its runs.
+is_default() {
+  digest=$(printf %s "$(sed 's/[[:space:]]*$//' "$1")" | sha256sum | cut -d ' ' -f 1)
+  grep -qsxF "${1##*/} sha256:$digest" defaults
+}
+
+# put DIRECTORY FILE...: replaces each file atomically, unless an edit of one of them would be lost.
 put() {
   directory=$1
   shift
@@ -45,6 +51,9 @@ put() {
     target=$directory/$file
     if [ -e "$target" ] && ! cmp -s "$file" "$target" && ! grep -qsxF "$(sha256sum "$target")" "$journal"; then
       fail "$target was edited on this machine: copy the edit to the folder of \`trine init\`, and delete the file here"
+    fi
+    if [ -e "$target" ] && is_default "$file" && ! is_default "$target"; then
+      fail "$target has edits, and the folder of \`trine init\` has only the defaults: copy the file to that folder, or delete it here to get the defaults"
     fi
   done
   if [ "$directory" = "$units" ]; then mode=644; else mode=640; fi

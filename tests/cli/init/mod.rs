@@ -12,6 +12,9 @@ use trine_testkit::process::command;
 use super::{DONE, Ended, FAILED, REFUSED, USAGE};
 use crate::TRINE;
 
+mod console;
+mod units;
+
 const INCOMPLETE: i32 = 7;
 const FIRST: &str = "init --host db1.example,a --host 192.0.2.2,b --host 2001:db8::3,c --app shop --max-nodes 5";
 
@@ -151,6 +154,9 @@ fn a_mistake_changes_nothing() {
         ("--app trine-backup", USAGE, "taken"),
         ("--app node1", USAGE, "taken"),
         ("--forget db1.example", USAGE, "such as node1"),
+        ("--alias trine.example:9000", USAGE, "without a port"),
+        ("--alias operator.client.main.trine.internal", USAGE, "outside trine.internal"),
+        ("--drop-alias db1.example", USAGE, "has no alias"),
         ("--max-nodes 20", REFUSED, "final"),
         ("--renew --out elsewhere", USAGE, "no cluster yet"),
         ("--restore trine-cluster/operator/env", FAILED, "env"),
@@ -165,6 +171,13 @@ fn a_mistake_changes_nothing() {
         fs::write(laptop.path(file), &before[file]).unwrap();
     }
     assert_eq!(laptop.files(), before);
+}
+
+#[test]
+fn a_first_run_that_has_failed_can_be_repeated() {
+    let laptop = Laptop(tempfile::tempdir().unwrap());
+    laptop.run(&format!("{FIRST} --new-token --restore absent.bak")).fails(FAILED, &["absent.bak"]);
+    assert_eq!(laptop.done(FIRST).errors, "");
 }
 
 #[test]
@@ -187,6 +200,52 @@ fn a_wrong_file_is_named() {
     laptop.done("init --renew");
     replace_authority("");
     laptop.run("init --renew").fails(REFUSED, &["not the CA"]);
+}
+
+#[test]
+fn a_file_that_was_written_and_is_missing_is_named_once() {
+    let laptop = Laptop::with_a_cluster();
+    for folder in ["node1", "shop"] {
+        fs::remove_dir_all(laptop.path(folder)).unwrap();
+    }
+    fs::remove_file(laptop.path("prometheus/prometheus.yml")).unwrap();
+    let warnings = laptop.done("init --host db4.example,a").errors;
+    for file in ["node1/trine.toml", "node1/node.pem", "shop/shop-worker.service", "prometheus/prometheus.yml"] {
+        assert!(warnings.lines().any(|line| line.contains("warning") && line.contains(file)), "{file}: {warnings}");
+    }
+    assert!(!warnings.contains("node2") && !warnings.contains("node4"), "{warnings}");
+    assert_eq!(laptop.done("init").errors, "");
+}
+
+#[test]
+fn install_puts_no_defaults_over_the_edits_of_a_lost_folder() {
+    let laptop = Laptop::with_a_cluster();
+    // Runs the functions of the script, with directories in place of the machine's.
+    let put = |file: &str| {
+        let (folder, name) = file.split_once('/').unwrap();
+        let install = laptop.read(&format!("{folder}/install"));
+        let functions = install.split_once("[ \"$(id -u)\" = 0 ]").unwrap().0;
+        let script =
+            format!("{functions}journal=../../journal group=$(id -gn); mkdir -p ../../etc; put ../../etc {name}");
+        let mut shell = std::process::Command::new("sh");
+        let output = shell.args(["-c", &script]).arg(laptop.path(file)).output().unwrap();
+        if output.status.success() { Ok(()) } else { Err(String::from_utf8(output.stderr).unwrap()) }
+    };
+    for file in ["node1/trine.toml", "shop/shop-worker.service", "prometheus/alerts.yml"] {
+        let installed = laptop.0.path().join("etc").join(file.split_once('/').unwrap().1);
+        put(file).unwrap();
+        laptop.done(&format!("init --host db1.example,z{} --app shop --worker work{}", file.len(), file.len()));
+        put(file).unwrap();
+        laptop.append(file, "# an edit\n");
+        put(file).unwrap();
+
+        fs::remove_file(laptop.path(file)).unwrap();
+        laptop.done("init");
+        assert!(put(file).unwrap_err().contains("has only the defaults"), "{file}");
+        assert!(fs::read_to_string(&installed).unwrap().contains("an edit"));
+        fs::remove_file(installed).unwrap();
+        put(file).unwrap();
+    }
 }
 
 #[test]
