@@ -32,7 +32,7 @@ fn vouches(ca: &str, server: &str, host: &str) -> bool {
     let certificates = |text: &str| Vec::from_iter(CertificateDer::pem_slice_iter(text.as_bytes()).flatten());
     let mut roots = RootCertStore::empty();
     assert_eq!(roots.add_parsable_certificates(certificates(ca)), (1, 0));
-    let provider = crypto_provider();
+    let provider = Arc::new(crypto_provider());
     let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider).build().unwrap();
     let (chain, host) = (certificates(server), ServerName::try_from(host).unwrap());
     verifier.verify_server_cert(&chain[0], &chain[1..], &host, &[], UnixTime::now()).is_ok()
