@@ -373,16 +373,33 @@ load_finds_nothing() {
   done
 }
 
-# Without any argument, the image runs a cluster that a published port reaches.
+# The image listens on all interfaces, so it runs only with a secret, or if it is told to do without.
+the_image_names_the_ways_on() {
+  local container code
+  container=$(docker run --detach "$(image_of load)")
+  code=$(timeout "$HEALTHY_SECONDS_MAX" docker wait "$container") || code=none
+  answer=$(docker logs "$container" 2>&1)
+  docker rm --force --volumes "$container"
+  [[ $code =~ ^[1-9] ]] || { echo "the exit code is $code: $answer"; return 1; }
+  has TRINE_CREDENTIALS TRINE_INSECURE
+}
+
+# the_image_runs_alone VARIABLE=VALUE STATUS: it runs a cluster that a published port reaches, and gives a stranger this status.
 the_image_runs_alone() {
-  local container deadline=$((SECONDS + HEALTHY_SECONDS_MAX))
-  container=$(docker run --detach --rm --publish 127.0.0.1::8000 "$(image_of load)")
-  until ask 200 GET "http://$(docker port "$container" 8000/tcp)/readyz" 2>/dev/null; do
-    ((SECONDS < deadline)) || { docker logs --tail 20 "$container"; docker stop "$container"; return 1; }
+  local url deadline=$((SECONDS + HEALTHY_SECONDS_MAX))
+  alone=$(docker run --detach --rm --env "$1" --publish 127.0.0.1::8000 "$(image_of load)")
+  # Each step has a shell of its own.
+  trap 'docker logs --tail 20 "$alone"; docker stop "$alone"' EXIT
+  url=http://$(docker port "$alone" 8000/tcp)
+  until ask 200 GET "$url/readyz" 2>/dev/null; do
+    ((SECONDS < deadline)) || return 1
     sleep 1
   done
-  docker logs "$container" | grep 'listen on all interfaces'
-  docker stop "$container"
+  ask "$2" POST "$url/enqueue" '{"message":"from a stranger"}'
+  if [[ $1 == TRINE_CREDENTIALS=* ]]; then
+    curl -sS --fail --max-time 15 --oauth2-bearer "${1#*=}" "$url/enqueue" -H 'Content-Type: application/json' -d '{"message":"with the secret"}'
+    docker exec "$alone" trine queue peek queue:node1 | grep 'with the secret'
+  fi
 }
 
 a_removed_node_stays_ended() {
@@ -463,5 +480,7 @@ if get "$(image_of prometheus)" >/dev/null 2>&1; then
 else echo 'compose: Prometheus and Grafana: skipped, the image of Prometheus is neither here nor can it be pulled'
 fi
 step 'a removed node stays ended' a_removed_node_stays_ended
-step 'the image runs alone' the_image_runs_alone
+step 'the image exits without credentials' the_image_names_the_ways_on
+step 'the image runs open if it is told to' the_image_runs_alone TRINE_INSECURE=true 200
+step 'the image runs with a secret' the_image_runs_alone TRINE_CREDENTIALS=secret-of-this-test 401
 echo "compose: all: $SECONDS s"

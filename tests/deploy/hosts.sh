@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Three nodes and a client, each on a host of its own: network namespaces that this script makes, with no route to anything else.
-# A node without TLS warns, an impostor is refused on each port in both directions, and certificates and CA change under load.
+# A node without credentials exits, one without TLS warns, an impostor is refused on each port in both directions, and
+# certificates and CA change under load.
 #
 #   tests/deploy/hosts.sh [FOLDER]     FOLDER has trine and trine-loadgen; by default target/debug
 #
@@ -68,10 +69,21 @@ for host in 1 2 3; do cert node "node$host" --host "$net.$host"; done
 trine access token billing 2>&1 >billing.token | grep -E '^(\[|tokens)' >access.toml
 echo 'may = ["queue:* *", "lock:* *", "cache:* *", "node:metrics"]' >>access.toml
 
+echo "a node without credentials exits, and one with a secret demands it of other hosts"
+serve 1 bare
+soon grep -q -- --insecure bare.log
+! wait "$last" || fail "a node without credentials has exited with 0"
+openssl rand -hex 32 >secret
+serve 1 closed --credentials-file secret
+soon says 401 web --write-out '%{http_code}' "http://$net.1:18000/metrics"
+expect '^trine_exposed 1' web --oauth2-bearer "$(cat secret)" "http://$net.1:18000/metrics"
+expect Unauthenticated client trine health --endpoints "$net.1:14101"
+stop_last
+
 echo "a node without TLS warns, unless it is meant; a token needs TLS"
-serve 1 open --tls-dir node1.pem
+serve 1 open --tls-dir node1.pem --open-port client --open-port peer --open-port http
 first=$last
-serve 2 meant --insecure --access access.toml --listen-metrics "$net.2:18001"
+serve 2 meant --insecure --access access.toml --open-port client --open-port peer --listen-metrics "$net.2:18001"
 soon says 'without TLS: 1 from node1, 1 from node2' client trine status
 expect 'node1 is open: anybody who reaches' client trine status
 expect 'WARN.*anybody who reaches' cat open.log
