@@ -21,9 +21,9 @@ from typing import TYPE_CHECKING, NamedTuple
 from . import wire
 from ._client.client import Caller
 from ._client.codec import packer
+from ._client.probes import probing
 from ._leases.hold import Duration, ms
 from ._reporting.permissions import permitted
-from ._client.probes import probing
 from .errors import Forbidden, NoSuchSchedule, OutcomeUnknown, TrineError
 from .jobs import Prepared, Sent
 from .jobs.forbidden import if_permitted

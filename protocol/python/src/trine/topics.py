@@ -16,10 +16,10 @@ from typing import TYPE_CHECKING
 
 from . import wire
 from ._client.client import Caller
+from ._client.probes import probing
 from ._leases.conditions import LEFT_OUT, check_conditions
 from ._leases.hold import Duration, ms
 from ._runtime.unawaited import must_be_awaited
-from ._client.probes import probing
 from .errors import Forbidden, InvalidArgument, NoSuchQueue, TrineError
 from .jobs import Job, JobOptions, Options, Prepared, Sent, checked, manage
 from .jobs.batches import Outgoing, errors_of, sent_of

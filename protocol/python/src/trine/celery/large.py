@@ -20,8 +20,8 @@ from typing import Any, NamedTuple
 from .. import wire
 from .._cache.parts import WRITE_S_MAX, IndexedParts, keys_of, new_reference
 from .._client.client import Caller
-from .._leases.hold import ms
 from .._client.probes import probing
+from .._leases.hold import ms
 from ..errors import Forbidden, Overloaded, QueueFull, QueuePartitioned, Refused, TooLarge, TrineError
 from ..jobs.partitions import Partitions
 from ..jobs.state import UNFINISHED, One, show

@@ -23,8 +23,8 @@ from .. import wire
 from .._cache.fill import LOG
 from .._cache.parts import WRITE_S_MAX, IndexedParts, compress, keys_of
 from .._client.client import Caller
-from ..cache import Cache, repeated
 from .._client.probes import probing
+from ..cache import Cache, repeated
 from ..errors import Forbidden, TooLarge, TrineError
 
 # How often a process that writes lists the large values, and how often it sweeps them.

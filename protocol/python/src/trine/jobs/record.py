@@ -21,9 +21,9 @@ from typing import Any
 
 from .. import wire
 from .._client.client import Caller
+from .._client.probes import probing
 from .._client.routes import Backoff
 from .._leases.hold import Duration
-from .._client.probes import probing
 from ..errors import ConditionFailed, Forbidden, Lost, Refused, StaleReceipt, TrineError, Unknown
 from ..placement import tag_of
 from ..writes import Set, write_to_wire

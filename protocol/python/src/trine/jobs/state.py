@@ -17,10 +17,10 @@ from typing import Any, NamedTuple, TypeAlias, TypeVar
 from .. import wire
 from .._client.client import Caller
 from .._client.connection import Request
+from .._client.probes import probing
 from .._client.routes import Backoff
 from .._leases.hold import Duration, ms
 from .._runtime.within import within
-from .._client.probes import probing
 from ..errors import Forbidden, NoSuchJob, QueuePartitioned, Refused, StillWaiting, TrineError
 from ..placement import partition
 from .forbidden import if_permitted
