@@ -77,7 +77,7 @@ openssl rand -hex 32 >secret
 serve 1 closed --credentials-file secret
 soon says 401 web --write-out '%{http_code}' "http://$net.1:18000/metrics"
 expect '^trine_exposed 1' web --oauth2-bearer "$(cat secret)" "http://$net.1:18000/metrics"
-expect Unauthenticated client trine health --endpoints "$net.1:14101"
+expect Unauthenticated client trine queue push refused hello --endpoints "$net.1:14101"
 stop_last
 
 echo "a node without TLS warns, unless it is meant; a token needs TLS"
@@ -90,7 +90,7 @@ expect 'WARN.*anybody who reaches' cat open.log
 expect '^trine_exposed 1' web "http://$net.1:18000/metrics"
 expect '^trine_exposed 0' web "http://$net.2:18001/metrics"
 ! says anybody cat meant.log || fail "--insecure does not silence the warning"
-expect 'came without TLS' client trine health --endpoints "$net.2:14101" --credentials-file billing.token
+expect 'came without TLS' client trine queue push refused hello --endpoints "$net.2:14101" --credentials-file billing.token
 expect 'came without TLS' web --oauth2-bearer "$(cat billing.token)" "http://$net.2:18000/dequeue"
 stop_last
 last=$first stop_last
@@ -106,13 +106,13 @@ serve 3 impostor --tls-dir false.pem "${require_tls[@]}"
 untrusted='node3 of cluster main is not signed by'
 soon says "no connection to peer.*$untrusted" cat impostor.log
 soon says "refuses this node.*$untrusted" cat impostor.log
-expect "$untrusted" client trine health --endpoints "$net.1:14101" --tls-dir false.pem
-expect "$untrusted" client trine health --endpoints "$net.3:14101" --tls-dir billing.pem
+expect "$untrusted" client trine queue push refused hello --endpoints "$net.1:14101" --tls-dir false.pem
+expect "$untrusted" client trine queue push refused hello --endpoints "$net.3:14101" --tls-dir billing.pem
 expect "$untrusted" web --cacert false.pem --cert false.pem "https://$net.1:18000/dequeue"
 expect 'curl: \(60\)' web --cacert billing.pem --cert billing.pem "https://$net.3:18000/dequeue"
-expect 'is no node' client trine health --endpoints "$net.1:14201" --tls-dir billing.pem
-expect 'requires the certificate of a node' client trine health --endpoints "$net.1:14201" --tls-dir authority.pem
-for port in 14101 14201; do expect 'requires TLS' client trine health --endpoints "$net.1:$port"; done
+expect 'is no node' client trine queue push refused hello --endpoints "$net.1:14201" --tls-dir billing.pem
+expect 'requires the certificate of a node' client trine queue push refused hello --endpoints "$net.1:14201" --tls-dir authority.pem
+for port in 14101 14201; do expect 'requires TLS' client trine queue push refused hello --endpoints "$net.1:$port"; done
 expect 'requires TLS' web "http://$net.1:18000/dequeue"
 ! says 'peer connected|connected to peer' cat impostor.log || fail "the impostor got in"
 stop_last
