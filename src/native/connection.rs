@@ -70,6 +70,8 @@ pub struct Connection<S> {
     proof: Proof,
     /// The connection's slot, until the handshake takes it.
     slot: Option<ConnectionSlot>,
+    /// The address of the other side, if it has connected to this node.
+    pub(super) from: Option<std::net::IpAddr>,
     /// Whether the stream holds bytes that its socket has not taken yet. Only TLS does.
     unflushed: bool,
     /// The small frames that must still pass before large buffers are freed. Always 0 with a client.
@@ -97,6 +99,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             skipped: 0,
             proof: Proof::Nothing,
             slot: None,
+            from: None,
             unflushed: false,
             frames_before_freeing: 0,
             failure: None,
@@ -115,7 +118,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     }
 
     pub(super) fn with_slot(self, slot: ConnectionSlot) -> Self {
-        Self { slot: Some(slot), ..self }
+        Self { from: Some(slot.address), slot: Some(slot), ..self }
     }
 
     /// Hands the slot to the handshake. None if connections are not counted.

@@ -176,11 +176,12 @@ pub(super) async fn refuse<S: AsyncRead + AsyncWrite + Unpin>(connection: Connec
         _ => Refused::Handshake,
     });
     if let Some(suppressed) = log_limit::allow("handshake refused") {
+        let address = connection.from.map(tracing::field::display);
         // Every node that joins is refused for a moment. The dialing side warns if that lasts.
         if serde_json::from_str::<Introduction>(&error.hint).is_ok() {
-            tracing::info!(target: LOG_TARGET, %error, suppressed, "handshake refused");
+            tracing::info!(target: LOG_TARGET, address, %error, suppressed, "handshake refused");
         } else {
-            tracing::warn!(target: LOG_TARGET, %error, suppressed, "handshake refused");
+            tracing::warn!(target: LOG_TARGET, address, %error, suppressed, "handshake refused");
         }
     }
     connection.close_with(&Frame::goodbye(error)).await;

@@ -113,6 +113,7 @@ fn plain(stream: TcpStream) -> Connection<Socket> {
 /// Admits a connection, with TLS if its first byte asks for it. A refused connection gets the reason.
 async fn open(acceptor: &Acceptor, stream: TcpStream) -> Option<Connection<Socket>> {
     let within = Duration::from_millis(HANDSHAKE_MS_MAX);
+    let from = stream.peer_addr().ok().map(|address| address.ip());
     let refused = |why: &str| Error::new(ErrorCode::Unauthenticated, why);
     let (stream, error) = match acceptor.peek_first_byte(&stream, within).await {
         FirstByte::Plain => return Some(plain(stream)),
@@ -140,7 +141,9 @@ async fn open(acceptor: &Acceptor, stream: TcpStream) -> Option<Connection<Socke
             }
         },
     };
-    handshake::refuse(Connection::new(stream), &error).await;
+    let mut connection = Connection::new(stream);
+    connection.from = from;
+    handshake::refuse(connection, &error).await;
     None
 }
 

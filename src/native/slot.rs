@@ -24,7 +24,7 @@ const RETRY_AFTER_MS: u32 = 1_000;
 #[derive(Debug)]
 pub struct ConnectionSlot {
     permits: Permits,
-    address: IpAddr,
+    pub(super) address: IpAddr,
     held: Held,
 }
 

@@ -85,7 +85,7 @@ serve 1 open --tls-dir node1.pem --open-port client --open-port peer --open-port
 first=$last
 serve 2 meant --insecure --access access.toml --open-port client --open-port peer --listen-metrics "$net.2:18001"
 soon says 'without TLS: 1 from node1, 1 from node2' client trine status
-expect 'node1 is open: anybody who reaches' client trine status
+expect 'node1 is exposed: anybody who reaches' client trine status
 expect 'WARN.*anybody who reaches' cat open.log
 expect '^trine_exposed 1' web "http://$net.1:18000/metrics"
 expect '^trine_exposed 0' web "http://$net.2:18001/metrics"

@@ -38,7 +38,7 @@ use super::{Access, Rules, composed, troubles};
 /// A request that still waits after this time costs its node only memory, so it no longer counts as in flight.
 const WAITS_AFTER: Duration = Duration::from_millis(50);
 
-/// A gateway for one client. On an open port without an access file it checks nothing, but still drops the message
+/// A gateway for one client. On a node without credentials it checks nothing, but still drops the message
 /// headers that only the cluster may set.
 #[derive(Clone, Debug)]
 pub struct Authorizer<G> {
@@ -71,10 +71,9 @@ impl<G: Gateway> Authorizer<G> {
 
     /// The same for a port with any rule.
     pub fn of_port(gateway: G, access: Arc<Access>, anonymous: Anonymous) -> Self {
-        let judges = access.has_file() || anonymous != Anonymous::Admitted;
         let reviewed = Mutex::new(access.rules());
         let client = Client { access, anonymous, admission: Caller::Anyone.into(), reviewed, account: None };
-        Self { gateway, client: judges.then(|| Arc::new(client)), trusts_headers: false }
+        Self { gateway, client: Some(Arc::new(client)), trusts_headers: false }
     }
 
     /// Keeps the message headers that only the cluster may set. For a front end that sets them itself, and lets no
@@ -392,7 +391,7 @@ impl<G: Gateway> Gateway for Authorizer<G> {
             let is_allowed =
                 request.command() == Command::Get && client.access.allows(&client.admission.caller, &request.needs());
             let is_within_limit = |(account, _): &(Arc<Account>, Counted)| account.add(Resource::Request).1.is_ok();
-            if !is_allowed || !client.account.as_ref().is_none_or(is_within_limit) {
+            if !is_allowed || client.check_port().is_err() || !client.account.as_ref().is_none_or(is_within_limit) {
                 return None;
             }
         }
@@ -433,7 +432,7 @@ impl<G: Gateway> Gateway for Authorizer<G> {
     fn memory_for(&self, shown: &Credentials<'_>) -> Result<Option<OwnMemory>, Error> {
         let Some(client) = &self.client else { return Ok(None) };
         let access = &client.access;
-        if access.rules().mode == Mode::Observe && access.check_anonymous(client.anonymous).is_ok() {
+        if access.ignores_wrong_credentials(client.anonymous) {
             return Ok(None);
         }
         let caller = access.judge(shown, client.anonymous)?.caller;

@@ -54,8 +54,9 @@ const LOGIN_TWICE: &str = "show credentials beside its certificate, which alone 
 
 /// The same for a client that shows nothing at a port that demands credentials.
 const LOGIN_WITHOUT: &str = "log in without credentials";
-const MISSING: &str = "this port demands credentials: give the cluster's secret or a token (--credentials-file, or the header \
-                       `Authorization: Bearer`), show a certificate (--tls-dir, or --cert of curl), or for SQS sign the request";
+const MISSING: &str = "this port demands credentials: give the cluster's secret or a token (TRINE_CREDENTIALS, TRINE_TOKEN in Go \
+                       and TypeScript, or the header `Authorization: Bearer`), show a certificate (TRINE_TLS_DIR, or --cert of \
+                       curl), or for SQS sign the request";
 
 /// The result of authenticating a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -333,15 +334,18 @@ impl Access {
             return Ok(Caller::Cluster.into());
         }
         if secret.is_empty() {
-            self.check_anonymous(anonymous).inspect_err(|_| self.note_refusal(ANYONE, LOGIN_WITHOUT.to_owned()))?;
-            return Ok(Caller::Anyone.into());
+            let admitted = self.check_anonymous(anonymous);
+            // On an open port, the record tells the operator who is still left. An access file records what they do.
+            if admitted.is_err() || !self.has_file() {
+                self.refusals.note(ANYONE, LOGIN_WITHOUT.to_owned(), admitted.is_err());
+            }
+            return admitted.map(|()| Caller::Anyone.into());
         }
         let rules = self.rules();
         let owner = owner(&rules, secret).filter(|(name, _)| shown.name.is_none_or(|given| given == *name));
         let is_tolerated = owner.is_none() || in_clear;
         if is_tolerated {
-            // While the file only observes, wrong credentials count as none.
-            let passes = rules.mode == Mode::Observe && (owner.is_some() || self.check_anonymous(anonymous).is_ok());
+            let passes = (rules.mode == Mode::Observe && owner.is_some()) || self.ignores_wrong_credentials(anonymous);
             // Right and wrong tokens get the same answer, because an eavesdropper can read the answer too.
             let may_be_token = in_clear && self.has_file();
             let (what, why) = if may_be_token { (LOGIN_IN_CLEAR, WRONG_OR_IN_CLEAR) } else { (LOGIN, WRONG) };
@@ -352,7 +356,7 @@ impl Access {
             }
         }
         let caller = owner.map_or(Caller::Anyone, |(name, token)| Caller::Token(name.into(), token));
-        Ok(Admission { is_tolerated, ..caller.into() })
+        Ok(Admission { is_tolerated: is_tolerated && self.has_file(), ..caller.into() })
     }
 
     /// Whether a port with this rule admits a client without credentials now. Records no refusal.
@@ -372,6 +376,12 @@ impl Access {
         if is_admitted { Ok(()) } else { Err(Error::new(ErrorCode::Unauthenticated, MISSING)) }
     }
 
+    /// Whether wrong credentials count as none: a client without any may do everything at this port.
+    pub(super) fn ignores_wrong_credentials(&self, anonymous: Anonymous) -> bool {
+        let is_enforced = self.has_file() && self.rules.borrow().mode == Mode::Enforce;
+        !is_enforced && self.check_anonymous(anonymous).is_ok()
+    }
+
     /// Admits the owner of an access key, or a client that has signed with the cluster's secret under any other key
     /// id. The secret of a signature does not travel, so it counts without TLS too.
     fn signer(&self, signed: &Signed<'_>, anonymous: Anonymous) -> Result<Admission, Error> {
@@ -388,12 +398,12 @@ impl Access {
                 Err(why) => (SIGN_UNKNOWN.to_owned(), format!("{NOT_THE_SECRET}: {why}")),
             },
         };
-        let passes = rules.mode == Mode::Observe && self.check_anonymous(anonymous).is_ok();
+        let passes = self.ignores_wrong_credentials(anonymous);
         self.refusals.note(ANYONE, what, !passes);
         if !passes {
             return Err(Error::new(ErrorCode::Unauthenticated, why));
         }
-        Ok(Admission { is_tolerated: true, ..Caller::Anyone.into() })
+        Ok(Admission { is_tolerated: self.has_file(), ..Caller::Anyone.into() })
     }
 
     /// Whether this is the cluster's secret.
@@ -471,8 +481,9 @@ impl Access {
     fn may_do_everything(&self, caller: &Caller) -> bool {
         match caller {
             Caller::Cluster => true,
-            Caller::Certified(_) => !self.has_file(),
-            Caller::Token(..) | Caller::Key(_) | Caller::Anyone => false,
+            // Without a file, only an open port admits `Anyone`.
+            Caller::Certified(_) | Caller::Anyone => !self.has_file(),
+            Caller::Token(..) | Caller::Key(_) => false,
         }
     }
 

@@ -37,7 +37,7 @@ pub fn open_ports(vitals: &Measured) -> impl Iterator<Item = String> {
 
 fn open(nodes: &[(&str, &Security)]) -> impl Iterator<Item = String> {
     let open = nodes.iter().filter(|(_, security)| !security.warning.is_empty());
-    open.map(|(node, security)| format!("{node} is open: {}", security.warning))
+    open.map(|(node, security)| format!("{node} is exposed: {}", security.warning))
 }
 
 fn different_files(nodes: &[(&str, &Security)]) -> Option<String> {
@@ -84,7 +84,7 @@ mod tests {
         assert_eq!(lines(&[("a", &closed), ("b", &closed)]), same);
         let open = Security { warning: "any\nbody".into(), ..plain };
         let mixed = [
-            "b is open: any\\nbody",
+            "b is exposed: any\\nbody",
             "connections between nodes without TLS: 1 from b",
             "access file of b: none",
             "access file of a: sha256:1",

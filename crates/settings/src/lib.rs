@@ -530,6 +530,9 @@ impl ServeConfig {
         for (flag, count) in [("groups", self.flags.groups), ("replicas", self.flags.replicas)] {
             check_count(flag, count).or_else(|why| fail(format!("--{flag} {why}")))?;
         }
+        if self.has_secret() && saved::visible(self.credentials.reveal()).is_empty() {
+            return fail("--credentials has only white space, which anybody can guess: give a secret".to_owned());
+        }
         let bytes = self.credentials.reveal().len();
         if bytes > CREDENTIALS_BYTES_MAX {
             return fail(format!("--credentials has {bytes} bytes: expected at most {CREDENTIALS_BYTES_MAX}"));

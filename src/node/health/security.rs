@@ -142,8 +142,11 @@ fn warning(config: &ServeConfig, rules: &PortRules) -> Option<String> {
     let (rank, worst) = harms.into_iter().min()?;
     flags.dedup();
     let certificates = if config.flags.tls_dir.is_some() { "" } else { "--tls-dir and " };
-    let close = if rank < 2 { " in place of --open-port" } else { "" };
-    Some(format!("{worst}: set {certificates}{}{close}, or --insecure if this is meant", flags.join(" ")))
+    let remedy = match rank {
+        0 | 1 => "remove --open-port once all callers have credentials".to_owned(),
+        _ => format!("set {certificates}{}", flags.join(" ")),
+    };
+    Some(format!("{worst}: {remedy}, or set --insecure if this is meant"))
 }
 
 #[cfg(test)]
@@ -174,7 +177,7 @@ mod tests {
         let all = &[Port::Peer, Port::Client, Port::Http][..];
         for (flags, ports, words) in [
             ("--credentials s --open-port peer", all, "pose as a node"),
-            ("--credentials s --open-port http", all, "can read, change and delete all data: set --tls-dir and"),
+            ("--credentials s --open-port http", all, "can read, change and delete all data: remove --open-port"),
             ("--credentials s", all, "the secret too"),
             ("--tls-dir d", all, "set --tls-client demand --tls-http demand, or"),
             ("--access f", &[Port::Sqs], "without TLS"),

@@ -289,7 +289,10 @@ impl Node {
         let options = http::RestOptions { clock, ..http_options(config, tls, connections, refuses_foreign_hosts) };
         let permits = Permits::for_clients_up_to(connections.native).within(options.memory.clone());
         let permits = permits.behind(Acceptor::new(tls, config.tls_client, Port::Client));
-        let authorizer = |port| Authorizer::of_port(node.gateway.clone(), Arc::clone(&access), rules.of(port));
+        let authorizer = |port| match config.has_credentials() {
+            true => Authorizer::of_port(node.gateway.clone(), Arc::clone(&access), rules.of(port)),
+            false => Authorizer::new(node.gateway.clone(), None),
+        };
         node.accept_clients(ports.client, authorizer(Port::Client), permits);
         node.serve_sqs(config, tls, ports.sqs, authorizer(Port::Sqs), &options);
         node.move_messages(&access);

@@ -239,7 +239,11 @@ impl Site {
                 }
             }
         }
-        assert!([401, 403].contains(&put.status), "{shown:?}: {}", put.text());
+        assert!(
+            [400, 401, 403].contains(&put.status) && put.text().contains("Unauthenticated"),
+            "{shown:?}: {}",
+            put.text()
+        );
         false
     }
 
@@ -374,6 +378,7 @@ fn a_node_that_would_be_open_to_the_network_exits_and_the_check_says_so_first() 
         (format!("--listen-http {}", everywhere(LOCK_HTTP)), "--insecure"),
         (format!("--listen-peer {} --access enforce.toml --insecure", everywhere(PEER)), "--open-port peer"),
         ("--tls-dir node1.pem --tls-http off".to_owned(), "--open-port http"),
+        ("--credentials \u{feff}".to_owned(), "only white space"),
     ] {
         for command in ["config check --", "serve"] {
             let ended = site.sandbox.run(format!("{command} {}", site.arguments(&flags)).split_whitespace());
@@ -386,4 +391,39 @@ fn a_node_that_would_be_open_to_the_network_exits_and_the_check_says_so_first() 
     }
     assert!(!site.sandbox.folder().join("data").exists());
     assert_eq!(site.sandbox.run(["config", "check"]).code, 2, "there is nothing to check");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_open_port_lists_the_callers_that_closing_it_would_refuse() {
+    let site = Site::new([Ipv4Addr::LOCALHOST; 2]);
+    let flags = "--credentials SECRET --open-port client";
+    let _node = site.serve(flags).await;
+    let run = |line: &str| site.sandbox.run(format!("{line} --endpoints {}", site.address(CLIENT)).split(' '));
+    let listed = || run(&format!("access refusals --json --credentials {SECRET}")).printed;
+    assert_eq!(listed(), "");
+    assert_eq!([run("queue push q a").code, run("queue push q b --credentials wrong").code], [0, 0]);
+    let listed = listed();
+    assert!(listed.contains("without credentials") && listed.contains("unknown credentials"), "{listed}");
+
+    let mut check = trine_testkit::process::command(TRINE);
+    check.args(format!("config check -- {}", site.arguments("--credentials SECRET")).split(' '));
+    let output = check.env("TRINE_OPEN_PORT", "").output().unwrap();
+    assert!(output.status.success() && !String::from_utf8_lossy(&output.stdout).contains("admitted"), "{output:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_the_others_refuse_is_not_added() {
+    let site = Site::new([Ipv4Addr::LOCALHOST; 2]);
+    let _first = site.serve("--credentials SECRET").await;
+    let members = format!("--member {} --member {}", site.sandbox.member(1), site.sandbox.member(2));
+    let [first, second] = [1, 2].map(|node| site.sandbox.address(CLIENT, node));
+    for (name, flags) in [("without", ""), ("wrong", " --credentials wrong")] {
+        let join = format!("serve --join --node node2 {members} --cluster-id 1 --data-dir {name}{flags}");
+        let new = site.sandbox.start(name, join.split(' '));
+        let is_refused = async || new.printed().contains("Unauthenticated").then_some(());
+        wait::until("the refusal by the first node", wait::PATIENCE, is_refused).await;
+        let added =
+            site.sandbox.run(format!("cluster add {second} --endpoints {first} --credentials {SECRET}").split(' '));
+        assert!(added.code == 4 && added.printed.contains("with the cluster's secret"), "{}", added.printed);
+    }
 }

@@ -75,7 +75,7 @@ fn short_memory_an_unfinished_upgrade_and_an_open_port_are_found() {
     ward.write("access.toml", "[identity.anyone]\nmay = ['node:metrics', 'queue:look *']");
     let faults = [(1, "--memory-reserve 1073741824"), (2, "--rehearse-next-level"), (3, "--listen-http 0.0.0.0:0")];
     let _nodes = faults.map(|(node, fault)| ward.serve(node, &format!("--access access.toml {fault}")));
-    ward.all_find(&["problem room", "warning versions", "warning ports: node3 is open"]);
+    ward.all_find(&["problem room", "warning versions", "warning ports: node3 is exposed"]);
     ward.finds("--skip room,versions", &["warning ports"]);
 }
 

@@ -19,7 +19,7 @@ use trine_diagnostics::{Answers, majority, placement};
 use trine_primitives::level;
 use trine_protocol::client::Client;
 use trine_protocol::cluster::{DrainNode, NewNode, NodeStanding, NodeStatus, PlacementShown, Reshape, Reshaping, Role};
-use trine_protocol::operations::ask;
+use trine_protocol::operations::{ask, probe};
 use trine_protocol::words::counted;
 use trine_protocol::{Error, ErrorCode};
 use trine_runtime::clock;
@@ -228,7 +228,23 @@ impl Wait {
 
     /// Asks a new node for its name, addresses and data directory.
     async fn new_node(&self, cluster: &Client, address: &str) -> Result<NewNode, Failure> {
-        let answer = self.client.way(vec![address.to_owned()])?.meet().await.map(|(_, status)| status);
+        let without_credentials = |why: &str| {
+            Failure::refused(format!("start the node at {address} with the cluster's secret or certificates: {why}"))
+        };
+        let answer = match self.client.way(vec![address.to_owned()])?.meet().await {
+            Err(error) if error.code == ErrorCode::Unauthenticated => return Err(without_credentials(&error.message)),
+            Err(error) => Err(error),
+            Ok((new, status)) => {
+                // A node without credentials admits the others, but they refuse it. It could never answer them.
+                let vitals = probe(nodes::examine(&new)).await.unwrap_or_default();
+                let links = vitals.get(&status.node).into_iter().flat_map(|vitals| &vitals.links);
+                let mut errors = links.filter_map(|(peer, link)| Some((peer, link.error.as_ref()?)));
+                if let Some((peer, error)) = errors.find(|(_, error)| error.starts_with("Unauthenticated")) {
+                    return Err(without_credentials(&format!("its connection to {peer} fails with {error}")));
+                }
+                Ok(status)
+            }
+        };
         as_new_node(&cluster.status().await?, address, answer)
     }
 

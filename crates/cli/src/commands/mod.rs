@@ -137,7 +137,7 @@ pub fn main(server: &dyn Server) -> ExitCode {
     }
     // To clap, a width of 0 is no limit.
     let columns = output::help_columns().unwrap_or(0);
-    let mut command = Arguments::command().term_width(columns);
+    let mut command = settings::without_empty_lists(Arguments::command()).term_width(columns);
     let tidied = variables::tidied(&command, &|name| std::env::var(name).ok());
     if !tidied.is_empty() {
         // Returns only on failure. clap then reports the invalid variable.

@@ -6,7 +6,9 @@ use std::path::PathBuf;
 
 use clap::{Arg, ArgMatches, Args, Command, FromArgMatches, Subcommand};
 use serde::Serialize;
-use trine_settings::{Address, Anonymous, PortRules, ServeArgs, ServeConfig};
+use trine_access::Access;
+use trine_protocol::saved;
+use trine_settings::{Address, Listener, PortRules, ServeArgs, ServeConfig};
 
 use super::file::SettingsFile;
 use super::{added, commands, listed, overrider, settings};
@@ -84,11 +86,11 @@ impl ConfigCommand {
             let args = ServeArgs::from_arg_matches(&matches).map_err(refused)?;
             log::check(&args.log_filter).map_err(Failure::usage)?;
             let refused = |error: Box<dyn Error>| Failure::failed(format!("`trine serve` would not start: {error}"));
-            let rules = check_node(args, server).map_err(refused)?;
+            let ports = check_node(args, server).map_err(refused)?;
             if !json {
                 print_prose(&format!(
                     "\n{}",
-                    layout::headed(["port", "address", "without credentials"], ports(&rules))
+                    layout::headed(["port", "address", "without credentials"], ports.into_iter())
                 ))?;
             }
         } else {
@@ -104,8 +106,9 @@ impl ConfigCommand {
     }
 }
 
-/// Finds what a start would refuse, as far as that needs no socket and no data directory.
-fn check_node(args: ServeArgs, server: &dyn Server) -> Result<PortRules, Box<dyn Error>> {
+/// Finds what a start would refuse, as far as that needs no socket and no data directory. Returns the
+/// lines on the ports.
+fn check_node(args: ServeArgs, server: &dyn Server) -> Result<Vec<[String; 3]>, Box<dyn Error>> {
     let config = ServeConfig::new(args)?;
     server.check(&config)?;
     let covers = |one: &Address, other: &Address| {
@@ -115,21 +118,26 @@ fn check_node(args: ServeArgs, server: &dyn Server) -> Result<PortRules, Box<dyn
         |one: &&Address| one.port() != 0 && config.listening().filter(|other| covers(one, other)).count() > 1;
     match config.listening().find(is_shared) {
         Some(address) => Err(format!("the node would listen twice on {address}: each port needs its own").into()),
-        None => Ok(PortRules::new(&config, &config.listeners())?),
+        None => ports(&config),
     }
 }
 
-/// A line for each listener.
-fn ports(rules: &PortRules) -> impl Iterator<Item = [String; 3]> {
-    rules.iter().map(|(listener, anonymous)| {
-        let outcome = match anonymous {
-            Anonymous::Refused => "refused",
-            Anonymous::IfGranted => "refused, unless an enforced access file grants `anyone` something",
-            Anonymous::IfGrantedOrObserving => "refused, unless the access file observes or grants `anyone` something",
-            Anonymous::Admitted => "admitted",
-        };
-        [listener.port.to_string(), listener.address.clone(), outcome.to_owned()]
-    })
+/// For each listener, whether it would admit a caller without credentials.
+fn ports(config: &ServeConfig) -> Result<Vec<[String; 3]>, Box<dyn Error>> {
+    let rules = PortRules::new(config, &config.listeners())?;
+    if !saved::visible(config.credentials.reveal()).bytes().all(|byte| byte.is_ascii_graphic()) {
+        print_error("warning: the secret has a space or a character that is not ASCII, so HTTP clients cannot send it");
+    }
+    let access = match config.flags.access.clone() {
+        Some(path) => Access::open(path, config.credentials.clone())?,
+        None => Access::of_proof(config.credentials.clone()),
+    };
+    let line = |(Listener { port, address, .. }, anonymous): (&Listener, _)| {
+        let outcome = if access.check_anonymous(anonymous).is_ok() { "admitted" } else { "refused" };
+        [port.to_string(), address.clone(), outcome.to_owned()]
+    };
+    let of_metrics = |address: &Address| ["metrics".to_owned(), address.to_string(), "admitted".to_owned()];
+    Ok(rules.iter().map(line).chain(config.flags.listen_metrics.iter().map(of_metrics)).collect())
 }
 
 fn row<'a>(

@@ -30,7 +30,19 @@ pub use follow::follow;
 
 /// The commands that take a file.
 fn commands() -> [Command; 2] {
-    [ServeArgs::augment_args(Command::new("serve")), UpArgs::augment_args(Command::new("up"))]
+    [ServeArgs::augment_args(Command::new("serve")), UpArgs::augment_args(Command::new("up"))].map(without_empty_lists)
+}
+
+/// Lets `trine`, `trine serve` and `trine up` ignore the empty variable of a list. clap would read one empty item.
+pub(crate) fn without_empty_lists(command: Command) -> Command {
+    let is_empty_list = |argument: &Arg| {
+        let value = argument.get_env().and_then(std::env::var_os);
+        argument.get_value_delimiter().is_some() && value.is_some_and(|value| value.is_empty())
+    };
+    let takes_settings = |command: &Command| matches!(command.get_name(), "serve" | "up");
+    command
+        .mut_args(|argument| if is_empty_list(&argument) { argument.env(None) } else { argument })
+        .mut_subcommands(|command| if takes_settings(&command) { without_empty_lists(command) } else { command })
 }
 
 /// The flags that `--help` lists.
