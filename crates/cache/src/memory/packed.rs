@@ -268,27 +268,26 @@ impl Ord for Packed {
     #[inline(always)]
     fn cmp(&self, other: &Self) -> Ordering {
         const SHORT_BYTES_MAX: usize = 48;
-        let mut ours: &[u8] = self.borrow();
-        let mut theirs: &[u8] = other.borrow();
-        if ours.len() > SHORT_BYTES_MAX {
+        let (ours, theirs): (&[u8], &[u8]) = (self.borrow(), other.borrow());
+        let common = ours.len().min(theirs.len());
+        if common > SHORT_BYTES_MAX {
             return ours.cmp(theirs);
         }
+        let Some(last) = common.checked_sub(8) else {
+            let differing = ours.iter().zip(theirs).find(|(our, their)| our != their);
+            return differing.map_or(ours.len().cmp(&theirs.len()), |(our, their)| our.cmp(their));
+        };
         // Compare eight bytes at a time. Big-endian words have the order of their bytes.
-        while let Some((our_word, our_rest)) = ours.split_first_chunk()
-            && let Some((their_word, their_rest)) = theirs.split_first_chunk()
-        {
-            match u64::from_be_bytes(*our_word).cmp(&u64::from_be_bytes(*their_word)) {
-                Ordering::Equal => {
-                    ours = our_rest;
-                    theirs = their_rest;
-                }
+        let word = |key: &[u8], at: usize| u64::from_be_bytes(key[at..at + 8].try_into().expect("eight bytes"));
+        let mut at = 0;
+        while at < last {
+            match word(ours, at).cmp(&word(theirs, at)) {
+                Ordering::Equal => at += 8,
                 order => return order,
             }
         }
-        match ours.iter().zip(theirs).find(|(our, their)| our != their) {
-            Some((our, their)) => our.cmp(their),
-            None => ours.len().cmp(&theirs.len()),
-        }
+        // The last word may overlap the one before it, whose bytes are equal.
+        (word(ours, last), ours.len()).cmp(&(word(theirs, last), theirs.len()))
     }
 }
 
@@ -358,7 +357,7 @@ mod tests {
 
     #[test]
     fn cells_have_the_order_of_their_keys() {
-        let stems = (0..18).chain([127, 128]).map(|length| "k".repeat(length));
+        let stems = (0..18).chain([47, 48, 49, 127, 128]).map(|length| "k".repeat(length));
         let keys = Vec::from_iter(stems.flat_map(|stem| ["", "\0", "az", "za", "é"].map(|end| stem.clone() + end)));
         for (one, other) in keys.iter().flat_map(|one| keys.iter().map(move |other| (one, other))) {
             assert_eq!(Packed::tombstone(one).cmp(&Packed::tombstone(other)), one.cmp(other), "{one:?} and {other:?}");
