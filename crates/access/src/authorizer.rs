@@ -104,6 +104,18 @@ impl Client {
         })
     }
 
+    /// Whether no permission and no limit applies to the client, whatever changes.
+    fn is_unrestricted(&self) -> bool {
+        self.access.may_do_everything(&self.admission.caller) && self.check_port().is_ok()
+    }
+
+    /// Whether a request has nothing to check, to hide or to record, as most have in a cluster with only a secret.
+    fn passes_directly(&self, request: &Request) -> bool {
+        self.is_unrestricted()
+            && !matches!(request, Request::ListRefusals(_))
+            && !request.needs().iter().any(is_administration)
+    }
+
     /// The permissions that a request needs. A backup begins with `WriteBackAll`, which changes no value, so the
     /// permission for backups allows that command too.
     fn needs<'a>(&self, request: &'a Request) -> Vec<Need<'a>> {
@@ -380,14 +392,14 @@ impl<G: Gateway> Gateway for Authorizer<G> {
         let checked: BoxFuture<'_, _> = match &self.client {
             _ if super::jobs::is_about_jobs(&request) => Box::pin(self.find_jobs(request, options)),
             _ if composed::is_composed(&request) => Box::pin(self.compose(request, options)),
-            None => return Either::Left(self.gateway.call(request, options)),
-            Some(client) => Box::pin(client.call(&self.gateway, request, options)),
+            Some(client) if !client.passes_directly(&request) => Box::pin(client.call(&self.gateway, request, options)),
+            _ => return Either::Left(self.gateway.call(request, options)),
         };
         Either::Right(Either::Right(if is_probe { Box::pin(probe(checked)) } else { checked }))
     }
 
     fn hit(&self, request: &Request) -> Option<Response> {
-        if let Some(client) = &self.client {
+        if let Some(client) = self.client.as_ref().filter(|client| !client.is_unrestricted()) {
             let is_allowed =
                 request.command() == Command::Get && client.access.allows(&client.admission.caller, &request.needs());
             let is_within_limit = |(account, _): &(Arc<Account>, Counted)| account.add(Resource::Request).1.is_ok();

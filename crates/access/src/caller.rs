@@ -478,7 +478,7 @@ impl Access {
         ClientPermissions { identity: caller.name().to_owned(), granted }
     }
 
-    fn may_do_everything(&self, caller: &Caller) -> bool {
+    pub(super) fn may_do_everything(&self, caller: &Caller) -> bool {
         match caller {
             Caller::Cluster => true,
             // Without a file, only an open port admits `Anyone`.
