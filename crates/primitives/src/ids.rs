@@ -49,12 +49,20 @@ impl NodeId {
     }
 }
 
+impl NodeId {
+    /// Whether a node may have this name.
+    #[inline]
+    pub fn is_name(name: &[u8]) -> bool {
+        let allowed = |b: &u8| b.is_ascii_lowercase() || b.is_ascii_digit() || *b == b'-';
+        (1..=NODE_NAME_BYTES_MAX).contains(&name.len()) && name.iter().all(allowed)
+    }
+}
+
 impl FromStr for NodeId {
     type Err = String;
 
     fn from_str(name: &str) -> Result<Self, String> {
-        let allowed = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-';
-        if name.is_empty() || name.len() > NODE_NAME_BYTES_MAX || !name.bytes().all(allowed) {
+        if !Self::is_name(name.as_bytes()) {
             return Err(format!(
                 "'{name}' is not a node name: expected 1 to {NODE_NAME_BYTES_MAX} of a-z, 0-9 and '-'"
             ));

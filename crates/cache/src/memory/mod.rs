@@ -8,7 +8,7 @@
 //!
 //! | module | job |
 //! | --- | --- |
-//! | `cell`, `packed`, `table` | a key's cell: as a value, in one allocation, and among the others |
+//! | `cell`, `packed`, `table`, `sorted` | a key's cell: as a value, in one allocation, and among the others |
 //! | `slabs` | the cells on disk |
 //! | `files` | blobs: large values, which are on disk only |
 //! | `expiry`, `ephemeral` | when values end: by time, or with the grant of a lock |
@@ -25,6 +25,7 @@ mod files;
 mod packed;
 mod redis;
 mod slabs;
+mod sorted;
 mod table;
 #[cfg(test)]
 mod tests;

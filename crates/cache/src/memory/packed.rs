@@ -102,20 +102,20 @@ impl Packed {
         Self(bytes.into())
     }
 
-    /// Takes bytes from the disk or from another node; None unless they are well formed.
-    pub(super) fn checked(bytes: &[u8]) -> Option<Self> {
-        key_of(bytes)?;
-        let packed = Self(bytes.into());
-        if !packed.is_tombstone() {
+    /// Takes bytes from the disk or from another node, and also returns their key; None unless they are well formed.
+    pub(super) fn checked(bytes: &[u8]) -> Option<(&str, Self)> {
+        let mut rest = bytes;
+        let key = std::str::from_utf8(take_bytes(&mut rest)?).ok()?;
+        if rest != [TOMBSTONE] {
             let Parts { writer, content_type, identity, blob, .. } = Parts::of(bytes)?;
-            std::str::from_utf8(writer).ok()?.parse::<NodeId>().ok()?;
-            std::str::from_utf8(content_type).ok()?;
-            std::str::from_utf8(identity).ok()?;
-            if let Some(blob) = blob {
-                u32::try_from(blob.bytes).ok()?;
+            // A start checks millions of cells, and most of these texts are empty.
+            let is_text = |text: &[u8]| text.is_empty() || std::str::from_utf8(text).is_ok();
+            let has_texts = NodeId::is_name(writer) && is_text(content_type) && is_text(identity);
+            if !has_texts || blob.is_some_and(|blob| u32::try_from(blob.bytes).is_err()) {
+                return None;
             }
         }
-        Some(packed)
+        Some((key, Self(bytes.into())))
     }
 
     /// The number of references to this allocation: from tables, lists and readers, the caller's included.
@@ -264,31 +264,35 @@ impl Borrow<[u8]> for Packed {
 }
 
 impl Ord for Packed {
-    /// The order of bytes. For short keys, a call of `memcmp` costs more than the comparison.
     #[inline(always)]
     fn cmp(&self, other: &Self) -> Ordering {
-        const SHORT_BYTES_MAX: usize = 48;
-        let (ours, theirs): (&[u8], &[u8]) = (self.borrow(), other.borrow());
-        let common = ours.len().min(theirs.len());
-        if common > SHORT_BYTES_MAX {
-            return ours.cmp(theirs);
-        }
-        let Some(last) = common.checked_sub(8) else {
-            let differing = ours.iter().zip(theirs).find(|(our, their)| our != their);
-            return differing.map_or(ours.len().cmp(&theirs.len()), |(our, their)| our.cmp(their));
-        };
-        // Compare eight bytes at a time. Big-endian words have the order of their bytes.
-        let word = |key: &[u8], at: usize| u64::from_be_bytes(key[at..at + 8].try_into().expect("eight bytes"));
-        let mut at = 0;
-        while at < last {
-            match word(ours, at).cmp(&word(theirs, at)) {
-                Ordering::Equal => at += 8,
-                order => return order,
-            }
-        }
-        // The last word may overlap the one before it, whose bytes are equal.
-        (word(ours, last), ours.len()).cmp(&(word(theirs, last), theirs.len()))
+        compare_keys(self.borrow(), other.borrow())
     }
+}
+
+/// The order of bytes. For short keys, a call of `memcmp` costs more than the comparison.
+#[inline(always)]
+pub(super) fn compare_keys(ours: &[u8], theirs: &[u8]) -> Ordering {
+    const SHORT_BYTES_MAX: usize = 48;
+    let common = ours.len().min(theirs.len());
+    if common > SHORT_BYTES_MAX {
+        return ours.cmp(theirs);
+    }
+    let Some(last) = common.checked_sub(8) else {
+        let differing = ours.iter().zip(theirs).find(|(our, their)| our != their);
+        return differing.map_or(ours.len().cmp(&theirs.len()), |(our, their)| our.cmp(their));
+    };
+    // Compare eight bytes at a time. Big-endian words have the order of their bytes.
+    let word = |key: &[u8], at: usize| u64::from_be_bytes(key[at..at + 8].try_into().expect("eight bytes"));
+    let mut at = 0;
+    while at < last {
+        match word(ours, at).cmp(&word(theirs, at)) {
+            Ordering::Equal => at += 8,
+            order => return order,
+        }
+    }
+    // The last word may overlap the one before it, whose bytes are equal.
+    (word(ours, last), ours.len()).cmp(&(word(theirs, last), theirs.len()))
 }
 
 impl PartialOrd for Packed {

@@ -284,8 +284,8 @@ impl Memory {
 
     pub(super) fn restore_slab(&mut self, number: u64, slab: &[u8]) -> Result<(), BadRecord> {
         for bytes in cells_of(slab) {
-            let cell = bytes.and_then(Packed::checked).ok_or_else(|| bad_slab(number))?;
-            self.set(cell.key(), (cell.clone(), None));
+            let (key, cell) = bytes.and_then(Packed::checked).ok_or_else(|| bad_slab(number))?;
+            self.set(key, (cell, None));
         }
         self.slabs.add(number, slab.len());
         Ok(())

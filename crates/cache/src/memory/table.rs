@@ -2,16 +2,16 @@
 //!
 //! A key takes its bytes and those of its value, about 30 more in the allocation and 30 in the tree.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Bound;
+use std::collections::BTreeMap;
 
 use super::cell::{Cell, Owner};
 use super::packed::Packed;
+use super::sorted::SortedCells;
 
 /// The cells.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Cells {
-    packed: BTreeSet<Packed>,
+    packed: SortedCells,
     owners: BTreeMap<String, Owner>,
     /// Bytes that the cells take in slabs.
     packed_bytes: usize,
@@ -51,7 +51,7 @@ impl Cells {
 
     /// The cells from this key on.
     pub(super) fn from<'a>(&'a self, key: &str) -> impl Iterator<Item = &'a Packed> + use<'a> {
-        self.packed.range::<[u8], _>((Bound::Included(key.as_bytes()), Bound::Unbounded))
+        self.packed.from(key.as_bytes())
     }
 
     /// Sets a key's cell, or removes it if the new one is a tombstone. Returns the old one.
