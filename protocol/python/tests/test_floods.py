@@ -86,12 +86,12 @@ class WorkThatHasBegun(Flooded):
     async def test_a_renewal_has_one_window_ahead_of_it(self) -> None:
         await self.flood(numbered(200, LARGE))
         await self.call(RENEW)
-        self.assertEqual(len(self.arrived()), 4)
+        self.assertEqual(len(self.arrived()), 1)
 
     async def test_cache_writes_share_that_limit(self) -> None:
         await self.flood([wire.Put("key", LARGE)] * 200)
         await self.call(RENEW)
-        self.assertEqual(len(self.arrived(wire.Put)), 4)
+        self.assertEqual(len(self.arrived(wire.Put)), 1)
 
     async def test_it_passes_more_sends_than_a_session_and_a_connection_have_room_for(self) -> None:
         await self.flood(numbered(wire.SESSION_WINDOW_MAX + 100))
@@ -149,6 +149,8 @@ class Window(unittest.TestCase):
         self.assertEqual([held(100, 0) for _ in range(6)], [64, 128, 256, 512, 1024, 1024])
         self.assertEqual([held(100, SLOW_S) for _ in range(9)], [1024, 512, 256, 128, 64, 32, 16, 8, 8])
         self.assertEqual(held(100 + 2 * STALE_AFTER_S, 0), 64)
+        window.expect_renewals()
+        self.assertEqual([held(now, 0) for now in (105, 105, 105 + 2 * STALE_AFTER_S)], [8, 16, 8])
 
 
 class HeldSends(Flooded):

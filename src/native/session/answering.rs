@@ -21,6 +21,7 @@ impl<G: Gateway, S: AsyncRead + AsyncWrite + Unpin> ClientTask<G, S> {
         let mut next = Some(first);
         while let Some(answer) = next {
             self.in_flight_bytes -= answer.request_bytes;
+            self.new_work -= usize::from(answer.is_new_work);
             if answer.waited {
                 self.waiting -= 1;
                 self.waiting_bytes -= answer.request_bytes;

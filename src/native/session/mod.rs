@@ -31,7 +31,7 @@
 //! - A client at its limit of requests in flight is read again after a pause, which grows while the client stays at the
 //!   limit. So its refusals cost others little time.
 //! - While others use the node too, a client whose identity has reached its fair share is read again once one of its
-//!   requests is answered.
+//!   requests is answered, unless all of those wait for an event or for their turn.
 //! - An invalid frame closes the connection with one goodbye, and so does a frame that arrives slower than
 //!   [`super::limits::FRAME_BYTES_PER_SECOND_MIN`] after its first seconds. An invalid body only fails its request.
 //! - When the client closes its sending half, its waits are cancelled: most likely it is gone, and anything granted to
@@ -70,6 +70,7 @@ use trine_protocol::frame::{Frame, Kind};
 use trine_protocol::handshake::offers::{FullHeader, health_hint};
 use trine_protocol::handshake::{Hello, Role, Welcome};
 use trine_protocol::limits::{DEADLINE_MS_DEFAULT, DEADLINE_MS_MAX, IN_FLIGHT_MAX};
+use trine_protocol::new_work::NewWork;
 use trine_protocol::queue::Receipt;
 use trine_protocol::{Error, ErrorCode, Push, Request, Response};
 use trine_replica::claim::{Claim, Won};
@@ -164,6 +165,8 @@ struct Completion {
     result: Result<Response, Error>,
     /// Whether the request may have waited.
     waited: bool,
+    /// Whether it counts in [`ClientTask::new_work`].
+    is_new_work: bool,
     /// What the request has acquired: a grant, deliveries or a fill lease, which no other client can have meanwhile.
     won: Option<Won>,
     /// The deliveries of subscriptions that the request settles if it succeeds.
@@ -189,6 +192,8 @@ struct ClientTask<G, S> {
     waiting: usize,
     /// Their part of `in_flight_bytes`.
     waiting_bytes: usize,
+    /// The number of other requests in flight that may wait for their turn.
+    new_work: usize,
     /// The bytes of the largest of the others since that one was last answered.
     largest_bytes: usize,
     /// [`CallOptions::connection`].
@@ -227,6 +232,7 @@ impl<G: Gateway, S: AsyncRead + AsyncWrite + Unpin> ClientTask<G, S> {
         Self {
             connection,
             subscriptions: Subscriptions::new(gateway.clone()),
+            new_work: 0,
             gateway,
             in_flight: FuturesUnordered::new(),
             in_flight_bytes: 0,
@@ -402,7 +408,9 @@ impl<G: Gateway, S: AsyncRead + AsyncWrite + Unpin> ClientTask<G, S> {
         while self.may_take() && !matches!(self.ended, Some(End::ShuttingDown)) {
             // Let others come first only if a request in flight does not wait. Its answer is due soon, and makes the
             // loop take frames again.
-            if self.in_flight.len() > self.waiting && (self.exceeds_allowance() || self.gateway.has_its_share()) {
+            let busy = self.in_flight.len() - self.waiting;
+            // New work takes nothing of the identity's share, and its answer may be long in coming.
+            if (busy > 0 && self.exceeds_allowance()) || (busy > self.new_work && self.gateway.has_its_share()) {
                 self.is_yielding = true;
                 self.sign_of_life.get_or_insert_with(|| Box::pin(tokio::time::sleep(SIGN_OF_LIFE_EVERY)));
                 return Ok(());
@@ -499,6 +507,7 @@ impl<G: Gateway, S: AsyncRead + AsyncWrite + Unpin> ClientTask<G, S> {
                 request_bytes: 0,
                 result,
                 waited: false,
+                is_new_work: false,
                 won: None,
                 settles: Vec::new(),
                 fills: Vec::new(),
@@ -509,6 +518,7 @@ impl<G: Gateway, S: AsyncRead + AsyncWrite + Unpin> ClientTask<G, S> {
         }
         let (call, number) = (self.gateway.clone(), self.number);
         let waited = request.effect().waits;
+        let is_new_work = !waited && NewWork::of(&request).is_some();
         let settles = self.subscriptions.settled_by(&request);
         let fills = Fills::used_by(&request);
         let gone = waited.then(|| self.gone.clone());
@@ -526,7 +536,7 @@ impl<G: Gateway, S: AsyncRead + AsyncWrite + Unpin> ClientTask<G, S> {
                 },
             };
             let won = claim.and_then(|claim| claim.won(result.as_ref().ok()?));
-            Completion { id, command, request_bytes, result, waited, won, settles, fills }
+            Completion { id, command, request_bytes, result, waited, is_new_work, won, settles, fills }
         });
         // Polling the future now fixes the request's order; see the top of this file.
         match (&mut answer).now_or_never() {
@@ -537,6 +547,7 @@ impl<G: Gateway, S: AsyncRead + AsyncWrite + Unpin> ClientTask<G, S> {
             None => {
                 self.pauses = 0;
                 self.in_flight_bytes += request_bytes;
+                self.new_work += usize::from(is_new_work);
                 if waited {
                     self.waiting += 1;
                     self.waiting_bytes += request_bytes;

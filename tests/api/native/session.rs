@@ -99,7 +99,7 @@ async fn who_has_its_share_is_read_again_after_an_answer() {
     let mut greedy = bench.client().await;
     let names: Vec<String> = (0..10).map(|number| format!("hold{number}")).collect();
     for (id, name) in (0..).zip(&names) {
-        greedy.put(id, enqueue(name.clone()));
+        greedy.put(id, get(name));
     }
     greedy.flush().await;
     bench.gateway.seen(3).await;
@@ -116,6 +116,17 @@ async fn who_has_its_share_is_read_again_after_an_answer() {
     }
     let seen = bench.gateway.seen(11).await;
     assert_eq!(seen.into_iter().filter(|name| name != "now3").collect::<Vec<_>>(), names, "in their order");
+}
+
+#[tokio::test]
+async fn who_has_its_share_is_still_read_behind_sends_that_wait_for_their_turn() {
+    let bench = Bench::start().await;
+    bench.gateway.share.store(0, Ordering::Relaxed);
+    let mut sender = bench.client().await;
+    sender.put(1, enqueue("hold1".to_owned()));
+    sender.put(2, get("now3"));
+    sender.flush().await;
+    assert_eq!(answer(&mut sender).await, (2, None));
 }
 
 #[tokio::test]

@@ -68,7 +68,14 @@ pub(super) struct Backlog {
 impl Backlog {
     /// Whether a request that costs so much may be written now.
     #[inline]
-    pub(super) fn lets_pass(&self, cost: usize, request: &Request) -> bool {
+    pub(super) fn lets_pass(&mut self, cost: usize, request: &Request) -> bool {
+        use Request::{Acquire, AcquireInLine, Dequeue, Extend, Receive, Renew, Subscribe};
+        if matches!(
+            request,
+            Acquire(_) | AcquireInLine(_) | Renew(_) | Dequeue(_) | Receive(_) | Subscribe(_) | Extend(_)
+        ) {
+            self.window.expect_renewals();
+        }
         match cost {
             0 => self.required.named_by(request).is_empty(),
             _ => self.urgent.is_empty() && self.waiting.is_empty() && self.window.has_room(),

@@ -47,7 +47,7 @@ from ..errors import (
 from .codec import HEAD, HEAD_BYTES, Malformed, integer, listed, optional, pack, packer, struct, unpack
 from .permits import Permits
 from .requests import level_of
-from .send_window import SendWindow, cost_of
+from .send_window import LEASING, SendWindow, cost_of
 from .session import OFFER_S, Offer
 from .tls import DOMAIN, Tls, judge
 
@@ -346,6 +346,8 @@ class Connection(asyncio.BufferedProtocol):
         if frame_bytes > self._frame_bytes_max:
             self._pack = packer()  # it would keep its grown buffer
             raise Failure("not sent", TooLarge(f"{wire.COMMANDS[type(request)].name} has {frame_bytes} bytes, {self._frame_bytes_max} are allowed"))
+        if type(request) in LEASING:
+            window.expect_renewals()
         size_bytes = 0 if send_by is None else cost_of(request, frame_bytes)
         is_admitted = window.try_take(size_bytes, sent_at) if size_bytes else not window.held.tokens
         if not (is_admitted and self._room.try_acquire()):

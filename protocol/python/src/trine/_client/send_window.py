@@ -32,6 +32,9 @@ SLOTS_SHARE = 3 / 4
 # The limits for new work that is hurried. See `trine._client.held`.
 HURRIED_WINDOWS, HURRIED_SLOTS_SHARE = 2, 7 / 8
 
+# The requests that take or renew a lease.
+LEASING = frozenset({wire.Acquire, wire.AcquireInLine, wire.Renew, wire.Dequeue, wire.Receive, wire.Subscribe, wire.Extend})
+
 _ITEMS: dict[type, Callable[[Any], Sized]] = {
     wire.EnqueueBatch: attrgetter("messages"),
     wire.Publish: attrgetter("batch.messages"),
@@ -53,40 +56,52 @@ class SendWindow:
         self._count_max = int(in_flight_max * SLOTS_SHARE)
         self._hurried_count_max = int(in_flight_max * HURRIED_SLOTS_SHARE)
         self._count = self._bytes = 0
-        self._size = WINDOW_BYTES_INITIAL
+        # The largest request in flight, until that is answered. A node does not count it either.
+        self._largest_bytes = 0
+        self._size = self._initial_size = WINDOW_BYTES_INITIAL
         self._answered_at = 0.0
         self._has_ended = False
         self.held = Held(self._fits)
 
+    def expect_renewals(self) -> None:
+        """From now on, each burst begins with what a node always reads: many other connections may begin one at the same time."""
+        if self._initial_size != WINDOW_BYTES_MIN:
+            self._size = self._initial_size = WINDOW_BYTES_MIN
+
     def try_take(self, size_bytes: int, now: float) -> bool:
         """Takes room for a request if that needs no wait."""
         if not self._count and now > self._answered_at + STALE_AFTER_S:
-            self._size = WINDOW_BYTES_INITIAL
+            self._size = self._initial_size
         if self.held.waiting or self._count >= self._count_max or self._bytes >= self._size:
             return False
-        self._count += 1
-        self._bytes += size_bytes
+        self._add(size_bytes)
         return True
 
     async def take(self, request: object, size_bytes: int, within_s: float) -> bool:
         """Returns whether it has got room in time."""
         if not await self.held.turn(request, size_bytes, within_s):
             return False
+        self._add(size_bytes)
+        return True
+
+    def _add(self, size_bytes: int) -> None:
         self._count += 1
         self._bytes += size_bytes
-        return True
+        self._largest_bytes = max(self._largest_bytes, size_bytes)
 
     def note_answer(self, size_bytes: int, sent_at: float, now: float) -> None:
         """Resizes the window. Call it before `free`."""
         self._answered_at = now
         if now - sent_at >= SLOW_S:
             self._size = max(self._size - size_bytes // 2, WINDOW_BYTES_MIN)
-        elif self.held.waiting or self._size < WINDOW_BYTES_INITIAL:
+        elif self.held.waiting or self._size < self._initial_size:
             self._size = min(self._size + size_bytes, WINDOW_BYTES_MAX)
 
     def free(self, size_bytes: int) -> None:
         self._count -= 1
         self._bytes -= size_bytes
+        if size_bytes == self._largest_bytes:
+            self._largest_bytes = 0
         if self.held.waiting:
             self.held.serve()
 
@@ -96,6 +111,7 @@ class SendWindow:
         self.held.serve()
 
     def _fits(self, count: int, size_bytes: int, is_hurried: bool) -> bool:
-        count_max, bytes_max = (self._hurried_count_max, HURRIED_WINDOWS * self._size) if is_hurried else (self._count_max, self._size)
+        hurried_bytes_max = HURRIED_WINDOWS * self._size + self._largest_bytes
+        count_max, bytes_max = (self._hurried_count_max, hurried_bytes_max) if is_hurried else (self._count_max, self._size)
         is_alone = self._count + count == 1
         return is_alone or self._has_ended or (self._count + count <= count_max and self._bytes + size_bytes <= bytes_max)
