@@ -1,6 +1,7 @@
 //! The accepting side of the handshake: checks the hello against this node and port.
 
 use std::fmt;
+use std::net::IpAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -9,6 +10,7 @@ use trine_gateway::log_limit;
 use trine_primitives::ids::{Incarnation, NodeId};
 use trine_protocol::build::Build;
 use trine_protocol::frame::{Frame, Kind};
+use trine_protocol::handshake::offers::health_hint;
 use trine_protocol::handshake::{self, Hello, Role, Welcome};
 use trine_protocol::limits::HANDSHAKE_MS_MAX;
 use trine_protocol::saved::compared;
@@ -169,6 +171,14 @@ where
 
 /// Sends the reason to the other side, and closes.
 pub(super) async fn refuse<S: AsyncRead + AsyncWrite + Unpin>(connection: Connection<S>, error: &Error) {
+    let answers_health_check = [true, false].map(health_hint).contains(&error.hint.as_str());
+    if !answers_health_check {
+        record_refusal(connection.from, error);
+    }
+    connection.close_with(&Frame::goodbye(error)).await;
+}
+
+fn record_refusal(from: Option<IpAddr>, error: &Error) {
     metrics::node().refuse(match error.code {
         ErrorCode::Unauthenticated => Refused::Unauthenticated,
         ErrorCode::WrongCluster => Refused::WrongCluster,
@@ -176,7 +186,7 @@ pub(super) async fn refuse<S: AsyncRead + AsyncWrite + Unpin>(connection: Connec
         _ => Refused::Handshake,
     });
     if let Some(suppressed) = log_limit::allow("handshake refused") {
-        let address = connection.from.map(tracing::field::display);
+        let address = from.map(tracing::field::display);
         // Every node that joins is refused for a moment. The dialing side warns if that lasts.
         if serde_json::from_str::<Introduction>(&error.hint).is_ok() {
             tracing::info!(target: LOG_TARGET, address, %error, suppressed, "handshake refused");
@@ -184,7 +194,6 @@ pub(super) async fn refuse<S: AsyncRead + AsyncWrite + Unpin>(connection: Connec
             tracing::warn!(target: LOG_TARGET, address, %error, suppressed, "handshake refused");
         }
     }
-    connection.close_with(&Frame::goodbye(error)).await;
 }
 
 #[cfg(test)]

@@ -336,7 +336,7 @@ impl Access {
         if secret.is_empty() {
             let admitted = self.check_anonymous(anonymous);
             // On an open port, the record tells the operator who is still left. An access file records what they do.
-            if admitted.is_err() || !self.has_file() {
+            if (admitted.is_err() || !self.has_file()) && !is_probing() {
                 self.refusals.note(ANYONE, LOGIN_WITHOUT.to_owned(), admitted.is_err());
             }
             return admitted.map(|()| Caller::Anyone.into());

@@ -76,8 +76,7 @@ class Secure(unittest.IsolatedAsyncioTestCase):
 
     async def test_files_as_cert_manager_writes_them(self) -> None:
         shutil.copy(CA_FILE, self.folder / "ca.crt")
-        async with trine.connect(ADDRESSES, tls_dir=self.folder) as t:
-            await t.status()
+        self.assertIn("demands credentials", await self.refusal(errors.Unauthenticated, tls_dir=self.folder))
         shutil.copy(CLIENT, self.folder / "tls.crt")
         shutil.copy(CLIENT, self.folder / "tls.key")
         async with trine.connect(ADDRESSES, tls_dir=self.folder) as t:
@@ -87,7 +86,7 @@ class Secure(unittest.IsolatedAsyncioTestCase):
         self.assertIn("requires TLS", await self.refusal(errors.Unauthenticated))
         self.assertIn("TRINE_TLS_DIR", await self.refusal(errors.Unauthenticated))
         # The CA alone encrypts, and proves nothing.
-        self.assertIn("trine cert client", await self.refusal(errors.Forbidden, tls_dir=CA_FILE))
+        self.assertIn("show a certificate", await self.refusal(errors.Unauthenticated, tls_dir=CA_FILE))
         cert("authority", "--out", self.folder / "other.pem")
         cert("client", "billing", "--authority", self.folder / "other.pem", "--out", self.folder / "billing.pem")
         self.assertIn("not signed by a CA in", await self.refusal(errors.Unauthenticated, tls_dir=self.folder / "billing.pem"))

@@ -88,6 +88,13 @@ class WorkThatHasBegun(Flooded):
         await self.call(RENEW)
         self.assertEqual(len(self.arrived()), 1)
 
+    async def test_a_new_connection_of_a_holder_begins_with_the_small_window(self) -> None:
+        self.client.holds_leases = True
+        await self.call(ACK)
+        await self.flood(numbered(200, LARGE))
+        await self.call(ACK)
+        self.assertEqual(len(self.arrived()), 1)
+
     async def test_cache_writes_share_that_limit(self) -> None:
         await self.flood([wire.Put("key", LARGE)] * 200)
         await self.call(RENEW)

@@ -272,7 +272,7 @@ class OnGuardedNode(IsolatedAsyncioTestCase):
         sent = await self.admin.queue("taken").send({"task": "double", "args": [1]})
         t = self.connect("taker")
         # The package first asks with `queue:look`, and then for the job's progress in the cache.
-        self.assertEqual((await t.queue("taken").state(sent)).state, "Ready")
+        self.assertEqual((await t.queue("taken").state(sent)).state, "Waiting")
         await t.queue("taken").declare(max_deliveries=3)
         self.assertEqual(self.node.refusals("taker"), [])
         with self.assertRaises(errors.Forbidden):

@@ -1,7 +1,7 @@
 //! State that all clones of a client share: endpoints, sessions, and facts about the cluster.
 
 use std::collections::btree_map::{BTreeMap, Entry};
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
@@ -68,6 +68,8 @@ pub(super) struct Shared {
     /// How many partitions have delivered too late, and are about to get their messages back.
     pub(super) returning: watch::Sender<u32>,
     pub(super) calls_lost_to_outages: AtomicU64,
+    /// Whether the client has ever asked for a lock or a message, so that any of its connections may carry renewals.
+    pub(super) holds_leases: AtomicBool,
     cluster: OnceLock<Cluster>,
 }
 
@@ -103,6 +105,7 @@ impl Shared {
             batching: Batching::default(),
             returning: watch::Sender::new(0),
             calls_lost_to_outages: AtomicU64::new(0),
+            holds_leases: AtomicBool::new(false),
             cluster: OnceLock::new(),
         })
     }

@@ -274,6 +274,7 @@ impl Worker {
         };
         let request = Request::Subscribe(subscribe.clone());
         request.check()?;
+        shared.holds_leases.store(true, std::sync::atomic::Ordering::Relaxed);
         let group = shared.group_of(&request);
         shared.refresh_leaders(group);
         let endpoint = shared.routes.leader_or_preferred(group);

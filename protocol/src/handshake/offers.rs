@@ -72,7 +72,10 @@ impl Greeting {
     }
 }
 
-/// The hint with which a node refuses a client that has no credentials, so that a health check needs none.
+/// The name in the hello of a health check. A node does not record it if such a client has no credentials.
+pub const HEALTH_CHECK_NAME: &str = "trine-health";
+
+/// The hint with which a node refuses a health check that has no credentials, so that it needs none.
 pub fn health_hint(is_ready: bool) -> &'static str {
     if is_ready { "ready" } else { "not_ready" }
 }

@@ -67,10 +67,11 @@ use tokio_util::sync::CancellationToken;
 use trine_gateway::{CallOptions, Credentials, Gateway, Pushes, check_sizes};
 use trine_protocol::codec;
 use trine_protocol::frame::{Frame, Kind};
-use trine_protocol::handshake::offers::{FullHeader, health_hint};
+use trine_protocol::handshake::offers::{FullHeader, HEALTH_CHECK_NAME, health_hint};
 use trine_protocol::handshake::{Hello, Role, Welcome};
 use trine_protocol::limits::{DEADLINE_MS_DEFAULT, DEADLINE_MS_MAX, IN_FLIGHT_MAX};
 use trine_protocol::new_work::NewWork;
+use trine_protocol::operations::probe;
 use trine_protocol::queue::Receipt;
 use trine_protocol::{Error, ErrorCode, Push, Request, Response};
 use trine_replica::claim::{Claim, Won};
@@ -121,10 +122,11 @@ pub async fn serve<G, S>(
     let admitted = OnceLock::new();
     let authenticate = |hello: &Hello| {
         let shown = Credentials { proof: &proof, name: None, secret: Some(&hello.credentials), signed: None };
-        gateway.admit(&shown).map_err(|error| {
-            if error.code != ErrorCode::Unauthenticated || !hello.credentials.is_empty() {
-                return error;
-            }
+        if hello.name != HEALTH_CHECK_NAME || !hello.credentials.is_empty() {
+            return gateway.admit(&shown);
+        }
+        let admitted = probe(async { gateway.admit(&shown) }).now_or_never().expect("it awaits nothing");
+        admitted.map_err(|error| {
             let status = gateway.status();
             error.with_hint(health_hint(status.outside.is_empty() && status.groups.iter().all(|group| group.ready)))
         })

@@ -400,7 +400,7 @@ async fn an_open_port_lists_the_callers_that_closing_it_would_refuse() {
     let _node = site.serve(flags).await;
     let run = |line: &str| site.sandbox.run(format!("{line} --endpoints {}", site.address(CLIENT)).split(' '));
     let listed = || run(&format!("access refusals --json --credentials {SECRET}")).printed;
-    assert_eq!(listed(), "");
+    assert_eq!((run("health").code, listed()), (0, String::new()));
     assert_eq!([run("queue push q a").code, run("queue push q b --credentials wrong").code], [0, 0]);
     let listed = listed();
     assert!(listed.contains("without credentials") && listed.contains("unknown credentials"), "{listed}");

@@ -120,6 +120,7 @@ async fn what_trine_only_tries_for_a_client_is_no_refusal() {
         assert_eq!(run(identity, &format!("queue state shop.mail {id}")).code, 0);
     }
     assert_eq!(run("sender", "schedule show nightly --queue shop.mail").code, 3);
+    assert_eq!(sandbox.run(["health", "--endpoints", &all]).code, 0);
     // The console asks this before its user has signed in.
     let stranger = http::post(sandbox.address(CACHE_HTTP, 1), "/v1/access/show", &json!({})).unwrap();
     assert_eq!(stranger.status, 401, "{stranger:?}");

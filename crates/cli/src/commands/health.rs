@@ -7,7 +7,7 @@
 use clap::Args;
 use serde_json::json;
 use trine_diagnostics::{majority, why_not_ready};
-use trine_protocol::handshake::offers::health_hint;
+use trine_protocol::handshake::offers::{HEALTH_CHECK_NAME, health_hint};
 
 use crate::admin::nodes;
 use crate::terminal::client::ClientArgs;
@@ -28,7 +28,9 @@ pub(super) async fn run(args: HealthArgs) -> Result<Exit, Failure> {
         return may_stop(&args.client, node).await;
     }
     for endpoint in &args.client.endpoints {
-        let (name, why) = match args.client.connect_by(args.client.way(vec![endpoint.clone()])?).await {
+        let mut way = args.client.way(vec![endpoint.clone()])?;
+        way.config.name = HEALTH_CHECK_NAME.to_owned();
+        let (name, why) = match args.client.connect_by(way).await {
             // A node tells a client without credentials only whether it is ready.
             Err(refusal) if refusal.hint == health_hint(true) => (None, None),
             Err(refusal) if refusal.hint == health_hint(false) => {

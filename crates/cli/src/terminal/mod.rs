@@ -95,12 +95,7 @@ impl From<Error> for Failure {
             (_, Outcome::Unknown) => Exit::Unknown,
         };
         let repeats_message = error.reason().is_some() || error.message.contains(&format!("'{}'", error.hint));
-        let is_for_health_checks = error.code == ErrorCode::Unauthenticated;
-        let hint = if error.hint.is_empty() || repeats_message || is_for_health_checks {
-            String::new()
-        } else {
-            format!(" ({})", error.hint)
-        };
+        let hint = if error.hint.is_empty() || repeats_message { String::new() } else { format!(" ({})", error.hint) };
         Self::new(exit, format!("{error}{hint}"))
     }
 }

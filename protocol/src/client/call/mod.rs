@@ -27,6 +27,7 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 use crate::command::{AnsweredBy, Repeat, Request, Response, Service};
 use crate::error::{Error, ErrorCode, Outcome};
 use crate::handshake::offers::FullHeader;
+use crate::new_work::NewWork;
 use crate::spec::Sends;
 
 use super::backoff::{ATTEMPT_MIN, Backoff};
@@ -136,6 +137,12 @@ pub(super) fn rebalance(routes: &Routes, target: &Endpoint, failure: &Failure) {
     if matches!(failure, Failure::Node(error) if cannot_serve(error)) && routes.may_balance(target) {
         target.retire_connection();
     }
+}
+
+/// Whether the request takes or renews a lock or a delivery.
+fn takes_lease(request: &Request) -> bool {
+    use Request::{Acquire, AcquireInLine, Dequeue, Extend, Receive, Renew};
+    matches!(request, Acquire(_) | AcquireInLine(_) | Renew(_) | Dequeue(_) | Receive(_) | Extend(_))
 }
 
 /// The queue in whose order the request takes part.
@@ -364,6 +371,11 @@ impl<'a> Call<'a> {
             false => self.shared.connection(target, self.until).await,
         };
         let connection = connection.map_err(Failure::NotSent)?;
+        if takes_lease(self.request) {
+            self.shared.holds_leases.store(true, Ordering::Relaxed);
+        } else if self.shared.holds_leases.load(Ordering::Relaxed) && NewWork::of(self.request).is_some() {
+            connection.expect_renewals();
+        }
         let header = self.header(&connection).await?;
         let result = connection.call(header, self.request, self.until).await;
         let is_substitute =

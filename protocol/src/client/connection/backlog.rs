@@ -68,18 +68,15 @@ pub(super) struct Backlog {
 impl Backlog {
     /// Whether a request that costs so much may be written now.
     #[inline]
-    pub(super) fn lets_pass(&mut self, cost: usize, request: &Request) -> bool {
-        use Request::{Acquire, AcquireInLine, Dequeue, Extend, Receive, Renew, Subscribe};
-        if matches!(
-            request,
-            Acquire(_) | AcquireInLine(_) | Renew(_) | Dequeue(_) | Receive(_) | Subscribe(_) | Extend(_)
-        ) {
-            self.window.expect_renewals();
-        }
+    pub(super) fn lets_pass(&self, cost: usize, request: &Request) -> bool {
         match cost {
             0 => self.required.named_by(request).is_empty(),
             _ => self.urgent.is_empty() && self.waiting.is_empty() && self.window.has_room(),
         }
+    }
+
+    pub(super) fn expect_renewals(&mut self) {
+        self.window.expect_renewals();
     }
 
     /// Adds a request that may not pass.
@@ -112,7 +109,9 @@ impl Backlog {
     #[inline]
     pub(super) fn next(&mut self) -> Option<&mut Outgoing> {
         let next = match self.urgent.front_mut() {
-            Some(urgent) => Some(urgent).filter(|held| held.outgoing.cost == 0 || self.window.has_spare_room()),
+            Some(urgent) => {
+                Some(urgent).filter(|held| held.outgoing.cost == 0 || self.window.has_spare_room(held.outgoing.cost))
+            }
             None => self.waiting.front_mut().filter(|_| self.window.has_room()),
         };
         next.map(|held| &mut held.outgoing)

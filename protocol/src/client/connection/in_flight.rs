@@ -163,6 +163,10 @@ impl InFlight {
         }
     }
 
+    pub(super) fn expect_renewals(&self) {
+        self.requests.lock().backlog.expect_renewals();
+    }
+
     /// Adds a request to the next batch, or to the backlog.
     pub(super) fn send(&self, mut outgoing: Outgoing, request: &Request) {
         let mut requests = self.requests.lock();

@@ -121,6 +121,11 @@ impl Connection {
         })
     }
 
+    /// Keeps the first sends of each burst so few that a node reads a renewal behind them.
+    pub(super) fn expect_renewals(&self) {
+        self.in_flight.expect_renewals();
+    }
+
     pub(super) fn address(&self) -> SocketAddr {
         self.address
     }

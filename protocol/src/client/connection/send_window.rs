@@ -36,7 +36,6 @@ impl Default for SendWindow {
 impl SendWindow {
     /// Notes that the connection may carry renewals from now on. It then begins each burst with what a node always reads,
     /// because it cannot know how many other connections begin one at the same time.
-    #[inline]
     pub(super) fn expect_renewals(&mut self) {
         if self.initial_size != BYTES_MIN {
             (self.size, self.initial_size) = (BYTES_MIN, BYTES_MIN);
@@ -50,8 +49,8 @@ impl SendWindow {
     }
 
     /// The same for a request that another one waits for.
-    pub(super) fn has_spare_room(&self) -> bool {
-        self.in_flight - self.largest < self.size + self.size / 2
+    pub(super) fn has_spare_room(&self, cost: usize) -> bool {
+        self.in_flight + cost - self.largest.max(cost) < self.size + self.size / 2
     }
 
     #[inline]
@@ -118,9 +117,8 @@ mod tests {
     fn one_large_request_leaves_the_spare_room() {
         let (mut window, now) = (SendWindow::default(), crate::client::clock::now());
         window.take(2 * BYTES_INITIAL, now);
-        assert!(!window.has_room() && window.has_spare_room());
-        window.take(2 * BYTES_INITIAL, now);
-        assert!(!window.has_spare_room());
+        assert!(!window.has_room() && window.has_spare_room(COST));
+        assert!(!window.has_spare_room(2 * BYTES_INITIAL), "a node would stop reading behind a second one");
     }
 
     #[test]

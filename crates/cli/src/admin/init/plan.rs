@@ -211,8 +211,9 @@ impl Plan {
     fn change_aliases(&mut self, args: &InitArgs) -> Result<(), Failure> {
         if let Some(unknown) = args.drop_alias.iter().find(|name| !self.aliases.contains(*name)) {
             let known = Vec::from_iter(self.aliases.iter().map(String::as_str)).join(", ");
-            let remedy = if known.is_empty() { "leave the flag out".to_owned() } else { format!("it has {known}") };
-            return Err(Failure::usage(format!("--drop-alias: the cluster has no alias {unknown}: {remedy}")));
+            let others = if known.is_empty() { String::new() } else { format!(", only {known}") };
+            let remedy = "correct the name, or leave the flag out, which also completes a run that was interrupted";
+            return Err(Failure::usage(format!("--drop-alias: the cluster has no alias {unknown}{others}: {remedy}")));
         }
         self.aliases.retain(|name| !args.drop_alias.contains(name));
         self.aliases.extend(args.aliases.iter().cloned());

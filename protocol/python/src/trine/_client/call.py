@@ -82,6 +82,8 @@ ABOUT_ONE_NODE |= {wire.WriteBack, wire.WriteBackAll, wire.Explain, wire.Backup,
 ABOUT_ONE_NODE |= {wire.GetCopy, wire.KeepCopies, wire.DropCopies, wire.ReportCopies}
 # These go to the first endpoint, and not to a leader.
 FOR_CHOSEN_NODE = {kind for kind, spec in SPECS.items() if spec.answered_by == "Cache"} | {wire.WriteKeys} | ABOUT_ONE_NODE
+# These take or renew a lock or a delivery.
+LEASING = {wire.Acquire, wire.AcquireInLine, wire.Renew, wire.Dequeue, wire.Receive, wire.Extend}
 # How long to try to cancel a wait. After that, the cluster has given up the waiter by itself.
 CANCEL_S = 20.0
 # One request waits no longer than this. That bounds how long a node keeps a request whose caller is cancelled.
@@ -170,6 +172,8 @@ class Call:
         self.cache = self.chosen if type(request) in FOR_CHOSEN_NODE else None
         if type(request) is wire.Transact and request.write:
             self.repeat, self.cache = "Never", self.chosen
+        if type(request) in LEASING:
+            client.holds_leases = True
         self.waits = type(request) is wire.Acquire and request.wait_ms > 0
         # A dequeue that waits has no session. It may be repeated: messages in a lost answer return by themselves.
         self.is_poll = (wait_ms_of(request) > 0 and type(request) not in WAITING_READS) or type(request) is wire.GetOrFill
@@ -356,6 +360,8 @@ class Call:
         if IS_PROBING.get():
             header = as_probe(header)
         send_by = self.until if self.is_new_work else None
+        if self.is_new_work and self.client.holds_leases:
+            connection.expect_renewals()
         try:
             answer = await connection.request(header, self.request, remaining_ms / 1000 + grace_s, self.late, send_by)
         except Failure as failure:

@@ -148,6 +148,9 @@ class Caller(ABC):
 class Client(Caller):
     """A client of a cluster, for one event loop. Its tasks and connections keep it alive, so it refers to the program's object only weakly."""
 
+    holds_leases = False
+    """Whether it has ever asked for a lock or a message, so that any of its connections may carry renewals."""
+
     def __init__(self, settings: Settings, owner: PerLoop | None = None) -> None:
         super().__init__(settings.name, settings.deadline_s)
         self.owner = weakref.ref(owner) if owner else None

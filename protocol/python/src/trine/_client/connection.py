@@ -47,7 +47,7 @@ from ..errors import (
 from .codec import HEAD, HEAD_BYTES, Malformed, integer, listed, optional, pack, packer, struct, unpack
 from .permits import Permits
 from .requests import level_of
-from .send_window import LEASING, SendWindow, cost_of
+from .send_window import SendWindow, cost_of
 from .session import OFFER_S, Offer
 from .tls import DOMAIN, Tls, judge
 
@@ -330,6 +330,10 @@ class Connection(asyncio.BufferedProtocol):
             self._pong.set_result(None)
             self._pong = None
 
+    def expect_renewals(self) -> None:
+        """Keeps the first sends of each burst so few that a node reads a renewal behind them."""
+        self._window.expect_renewals()
+
     async def request(
         self, header: tuple[int, ...], request: Request[A], within_s: float, late: Callable[[A], None] | None = None, send_by: float | None = None
     ) -> A:
@@ -346,8 +350,6 @@ class Connection(asyncio.BufferedProtocol):
         if frame_bytes > self._frame_bytes_max:
             self._pack = packer()  # it would keep its grown buffer
             raise Failure("not sent", TooLarge(f"{wire.COMMANDS[type(request)].name} has {frame_bytes} bytes, {self._frame_bytes_max} are allowed"))
-        if type(request) in LEASING:
-            window.expect_renewals()
         size_bytes = 0 if send_by is None else cost_of(request, frame_bytes)
         is_admitted = window.try_take(size_bytes, sent_at) if size_bytes else not window.held.tokens
         if not (is_admitted and self._room.try_acquire()):

@@ -32,9 +32,6 @@ SLOTS_SHARE = 3 / 4
 # The limits for new work that is hurried. See `trine._client.held`.
 HURRIED_WINDOWS, HURRIED_SLOTS_SHARE = 2, 7 / 8
 
-# The requests that take or renew a lease.
-LEASING = frozenset({wire.Acquire, wire.AcquireInLine, wire.Renew, wire.Dequeue, wire.Receive, wire.Subscribe, wire.Extend})
-
 _ITEMS: dict[type, Callable[[Any], Sized]] = {
     wire.EnqueueBatch: attrgetter("messages"),
     wire.Publish: attrgetter("batch.messages"),

@@ -53,7 +53,7 @@ put() {
       fail "$target was edited on this machine: copy the edit to the folder of \`trine init\`, and delete the file here"
     fi
     if [ -e "$target" ] && is_default "$file" && ! is_default "$target"; then
-      fail "$target has edits, and the folder of \`trine init\` has only the defaults: copy the file to that folder, or delete it here to get the defaults"
+      fail "$target has edits, and the folder of \`trine init\` has only the defaults: if it is that of another node or cluster, or you want the defaults, delete it here. Otherwise copy it to that folder"
     fi
   done
   if [ "$directory" = "$units" ]; then mode=644; else mode=640; fi
