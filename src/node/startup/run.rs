@@ -289,10 +289,7 @@ impl Node {
         let options = http::RestOptions { clock, ..http_options(config, tls, connections, refuses_foreign_hosts) };
         let permits = Permits::for_clients_up_to(connections.native).within(options.memory.clone());
         let permits = permits.behind(Acceptor::new(tls, config.tls_client, Port::Client));
-        let authorizer = |port| match config.has_credentials() {
-            true => Authorizer::of_port(node.gateway.clone(), Arc::clone(&access), rules.of(port)),
-            false => Authorizer::new(node.gateway.clone(), None),
-        };
+        let authorizer = |port| node.authorizer(config, &access, rules.of(port));
         node.accept_clients(ports.client, authorizer(Port::Client), permits);
         node.serve_sqs(config, tls, ports.sqs, authorizer(Port::Sqs), &options);
         node.move_messages(&access);
@@ -406,6 +403,14 @@ impl Node {
         let stop = self.stages.close_peers.clone();
         let permits = Permits::for_peers().behind(acceptor);
         self.peer_tasks.spawn(boxed(listener::accept(port, permits, self.peer_tasks.clone(), stop, serve)));
+    }
+
+    /// The authorizer between the clients of a port and this node. A node without credentials has nothing to check.
+    fn authorizer(&self, config: &ServeConfig, access: &Arc<Access>, anonymous: Anonymous) -> Authorizer<NodeGateway> {
+        match config.has_credentials() {
+            true => Authorizer::of_port(self.gateway.clone(), Arc::clone(access), anonymous),
+            false => Authorizer::new(self.gateway.clone(), None),
+        }
     }
 
     /// The identity for a handshake that does not ask for the cluster's secret.
