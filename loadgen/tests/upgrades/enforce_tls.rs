@@ -12,6 +12,7 @@ use super::Nodes;
 use crate::PATIENCE;
 use crate::generator::{Generator, UNTIL_ENDED};
 
+const OPEN_PORTS: &str = "--open-port client --open-port peer --open-port http --open-port sqs";
 const REQUIRE_TLS: [&str; 6] = ["--tls-peer", "demand", "--tls-client", "demand", "--tls-http", "demand"];
 /// The interval at which a node polls its certificates, plus time to reload them.
 const RELOADS_WITHIN: Duration = Duration::from_secs(20);
@@ -113,7 +114,7 @@ fn restart(nodes: &mut Nodes, trine: &std::path::Path, more: impl Fn(usize) -> V
 }
 
 #[test]
-#[ignore = "upgrades: three rolling restarts under load"]
+#[ignore = "upgrades: two rolling restarts under load"]
 fn a_cluster_starts_to_enforce_tls_node_by_node() {
     let new = crate::trine();
     let mut nodes = Nodes::start(&new);
@@ -123,14 +124,13 @@ fn a_cluster_starts_to_enforce_tls_node_by_node() {
     let mut open = Generator::start(&nodes.sandbox, &[1, 2, 3], UNTIL_ENDED);
 
     let words = |text: String| text.split(' ').map(str::to_owned).collect::<Vec<_>>();
-    restart(&mut nodes, &new, |node| words(format!("--tls-dir node{node}.pem")));
     let access = nodes.sandbox.folder().join("access.toml");
     let rules = |mode: &str| {
         let may = r#"["queue:* *", "lock:* *", "cache:* *"]"#;
         fs::write(&access, format!("mode = \"{mode}\"\n[identity.load]\nmay = {may}\n")).expect("the access file");
     };
     rules("observe");
-    restart(&mut nodes, &new, |node| words(format!("--tls-dir node{node}.pem --tls-peer demand --access access.toml")));
+    restart(&mut nodes, &new, |node| words(format!("--tls-dir node{node}.pem --access access.toml {OPEN_PORTS}")));
     let endpoints = nodes.sandbox.endpoints(&[1, 2, 3]);
     let asked = format!("access refusals --endpoints {endpoints} --tls-dir node1.pem");
     let noted = done(&nodes.sandbox, &asked).printed;

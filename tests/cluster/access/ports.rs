@@ -273,8 +273,9 @@ impl Site {
         let description = self.http(LOCK_HTTP, reader, "GET /openapi.json", "", "").await.unwrap().json();
         assert_eq!(self.http(LOCK_HTTP, reader, "GET /console/", "", "").await.unwrap().status, 200, "{flags}");
         for shown in Shown::ALL.into_iter().filter(|shown| has_tls || shown.tls_file().is_none()) {
-            // A TLS handshake is slow without optimisation, so over TLS only the caller without credentials tries all routes.
-            let tries_all = shown.tls_file().is_none() || (shown == Shown::OnlyTls && flags.contains("demand"));
+            // A port that demands TLS refuses plain text before any route, and a TLS handshake is slow without
+            // optimisation. So only some callers try all routes.
+            let tries_all = if flags.contains("demand") { shown == Shown::OnlyTls } else { shown.tls_file().is_none() };
             let routes = if tries_all { &description["paths"] } else { &json!({}) };
             for (port, admitted) in
                 [(Port::Client, clients), (Port::Peer, peers), (Port::Http, clients), (Port::Sqs, of_sqs)]
