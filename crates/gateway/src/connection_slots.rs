@@ -5,7 +5,8 @@
 //!
 //! Behind a proxy all clients have one address, and only a request shows whose a connection is. So a connection without
 //! a slot may stay as a *guest* until its first request. It then takes a slot from the identity that has the most at
-//! its address, busy or not, unless that leaves this identity with fewer than its own.
+//! its address, busy or not, unless that leaves this identity with fewer than its own. A guest that gets no slot
+//! may still stay for one short request, such as a renewal.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv6Addr};
@@ -35,7 +36,7 @@ struct Usage {
     by_address: BTreeMap<IpAddr, OfAddress>,
     /// By number, so oldest first.
     guests: BTreeMap<u64, CancellationToken>,
-    /// Evicted connections that are still open.
+    /// Evicted connections that are still open, and guests that stay for one request.
     leaving: usize,
     next: u64,
 }
@@ -58,6 +59,8 @@ pub struct Slot {
     evicted: CancellationToken,
     /// Changes only under the lock.
     is_guest: AtomicBool,
+    /// The same. Whether the guest counts among those that are leaving.
+    stays_for_one: AtomicBool,
 }
 
 /// Protects a slot from eviction until dropped.
@@ -81,6 +84,11 @@ impl Slots {
     /// New slots with the same limit per address, and `max` in all. No slot may be taken yet.
     pub fn with_max(&self, max: usize) -> Self {
         Self::new(max, self.0.of_address_max)
+    }
+
+    /// The most guests at one time.
+    pub fn guests_max(&self) -> usize {
+        self.0.beyond_max()
     }
 
     /// Takes a slot for a connection from this address.
@@ -114,7 +122,14 @@ impl Slots {
     fn slot(&self, usage: &mut Usage, address: IpAddr, is_guest: bool) -> Slot {
         usage.next += 1;
         let (address, evicted) = (network(address), CancellationToken::new());
-        Slot { slots: self.clone(), address, number: usage.next, evicted, is_guest: is_guest.into() }
+        Slot {
+            slots: self.clone(),
+            address,
+            number: usage.next,
+            evicted,
+            is_guest: is_guest.into(),
+            stays_for_one: false.into(),
+        }
     }
 }
 
@@ -220,6 +235,17 @@ impl Slot {
         Ok(())
     }
 
+    /// Lets a guest stay for its request, safe from newer guests. Returns false if too many do, or it is evicted.
+    pub fn stay_for_one_request(&self) -> bool {
+        let mut usage = self.slots.0.usage.lock();
+        let may_stay = usage.leaving < self.slots.0.beyond_max() && usage.guests.remove(&self.number).is_some();
+        if may_stay {
+            usage.leaving += 1;
+            self.stays_for_one.store(true, Relaxed);
+        }
+        may_stay
+    }
+
     /// Protects the slot for good from eviction as an idle one.
     pub fn pin(&self) {
         if let Some(of_address) = self.slots.0.usage.lock().by_address.get_mut(&self.address) {
@@ -247,7 +273,9 @@ impl Drop for Busy<'_> {
 impl Drop for Slot {
     fn drop(&mut self) {
         let mut usage = self.slots.0.usage.lock();
-        if self.is_guest() {
+        if self.stays_for_one.load(Relaxed) {
+            usage.leaving -= 1;
+        } else if self.is_guest() {
             usage.guests.remove(&self.number);
         } else if usage.remove(self.address, self.number).is_none() {
             usage.leaving -= 1;

@@ -120,8 +120,17 @@ impl Ports {
     }
 }
 
+/// Listens with a long queue of connections that are not accepted yet. If a burst overflowed it, a health check would
+/// have to repeat its first packet a second later.
+async fn listen(address: &Address) -> io::Result<TcpListener> {
+    let listener = TcpListener::bind(address.as_str()).await?;
+    // The system lowers it to its own limit.
+    rustix::net::listen(&listener, i32::MAX)?;
+    Ok(listener)
+}
+
 async fn bind(address: &Address, what: &'static str) -> Result<TcpListener, CannotListen> {
-    TcpListener::bind(address.as_str()).await.map_err(|source| {
+    listen(address).await.map_err(|source| {
         let hint = match source.kind() {
             io::ErrorKind::AddrInUse => "; is another node running? `trine up --port-offset 10` moves all ports by 10",
             _ => "",

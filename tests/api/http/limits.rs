@@ -189,7 +189,7 @@ async fn a_connection_too_many_is_told_so_and_a_free_slot_is_used_again() {
     assert_eq!(service.get("/readyz").await.status, 200);
     let answer = service.get("/").await;
     answer.detail(503);
-    assert_eq!(answer.header("retry-after"), Some("1"));
+    assert_eq!(answer.header("retry-after"), Some("3"));
     drop(kept);
     let served = async {
         loop {

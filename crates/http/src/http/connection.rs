@@ -70,6 +70,7 @@ async fn accept(
     connections: TaskTracker,
     stop: CancellationToken,
 ) {
+    let mut new_guests = 0;
     loop {
         let accepted = tokio::select! {
             accepted = listener.accept() => accepted,
@@ -78,11 +79,12 @@ async fn accept(
         match accepted {
             Ok((stream, address)) => {
                 let slot = slots.take_or_visit(address.ip());
-                let is_guest = slot.is_guest();
+                new_guests += usize::from(slot.is_guest());
                 connections.spawn(connection(stream, service.clone(), stop.clone(), slot));
-                if is_guest {
-                    // A guest (a connection without a slot) may evict the oldest one. Without the yield, a burst would
-                    // evict guests before their tasks have read a request.
+                // A guest (a connection without a slot) may evict the oldest one, so a burst must let their tasks read
+                // a request. But a yield takes long on a busy node, and a health check may be behind the burst.
+                if new_guests >= slots.guests_max() / 4 {
+                    new_guests = 0;
                     tokio::task::yield_now().await;
                 }
             }

@@ -40,6 +40,34 @@ const LOG_TARGET: &str = "trine::api::http::dispatch";
 /// More than the names and numbers in the answers of `/enqueue` and `/ack` take.
 const ECHO_FRAME_BYTES: usize = 1_024;
 
+/// The pause that a client without a slot is asked for. A refused connection costs about as much as a served send, so
+/// thousands that came back every second would take much from the others.
+const RECONNECT_AFTER_MS: u32 = 3_000;
+
+/// The routes that continue or end work on a lock or a delivery, and never wait.
+pub(super) const CONTINUING_WORK: &[&str] = &[
+    "/ack",
+    "/lock/release",
+    "/v1/lock/renew",
+    "/v1/lock/hold-at-least",
+    "/v1/lock/release",
+    "/v1/queue/extend",
+    "/v1/queue/ack",
+    "/v1/queue/ack-batch",
+    "/v1/queue/nack",
+    "/v1/queue/decline",
+    "/v1/queue/snooze",
+    "/v1/queue/progress",
+    "/v1/queue/steps",
+    "/v1/queue/resume-steps",
+    "/v1/queue/step",
+    "/v1/queue/late-step",
+    "/v1/queue/ignore-steps",
+    "/v1/queue/fail-step",
+    "/v1/queue/handle-step",
+    "/v1/queue/finish-call",
+];
+
 /// The state of the connection that a request arrived on.
 pub(crate) struct Arrival {
     /// The identity that the peer has authenticated with TLS.
@@ -56,12 +84,16 @@ pub(crate) struct Arrival {
 }
 
 impl Arrival {
-    /// Counts the connection for the client's identity.
+    /// Counts the connection for the client's identity. A request that `continues_work` needs no slot: a flood that has
+    /// taken them all would otherwise cost others their locks and jobs.
     ///
     /// # Errors
     /// `TooManyConnections` if it has no slot, and no other identity at its address has to give one up.
-    pub(crate) fn take_turn(&self, client: &SharedGateway) -> Result<(), Error> {
-        self.slot.serves(client.identity()).map_err(|full| {
+    pub(crate) fn take_turn(&self, client: &SharedGateway, continues_work: bool) -> Result<(), Error> {
+        self.slot.serves(client.identity()).or_else(|full| {
+            if continues_work && self.slot.stay_for_one_request() {
+                return Ok(());
+            }
             let (refused, why) = match full {
                 NoSlot::Node => (Refused::TooManyConnections, "the node has reached its limit of HTTP connections"),
                 NoSlot::Address => {
@@ -72,7 +104,8 @@ impl Arrival {
             if let Some(suppressed) = log_limit::allow("too many HTTP connections") {
                 tracing::warn!(target: LOG_TARGET, address = %self.slot.address(), suppressed, "an HTTP connection was refused: {why}");
             }
-            Error::new(ErrorCode::TooManyConnections, why)
+            let error = Error::new(ErrorCode::TooManyConnections, why);
+            Err(if continues_work { error } else { error.retry_after(RECONNECT_AFTER_MS) })
         })
     }
 
@@ -177,7 +210,8 @@ fn admit(
     }
     let is_refused = shows_nothing && service.gateway().permit(&[]).is_err();
     let admitted = if is_refused && is_before_sign_in(head) { None } else { admit_as(service, arrival, &credentials)? };
-    arrival.take_turn(admitted.as_ref().unwrap_or(service).gateway())?;
+    let continues_work = arrival.slot.is_guest() && CONTINUING_WORK.contains(&head.uri.path());
+    arrival.take_turn(admitted.as_ref().unwrap_or(service).gateway(), continues_work)?;
     Ok(admitted)
 }
 

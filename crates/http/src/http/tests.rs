@@ -196,6 +196,7 @@ async fn a_receive_of_sqs_above_the_limit_of_connections_gets_an_empty_answer() 
     for (headers, body, status, words) in [
         ("x-amz-target: AmazonSQS.ReceiveMessage\r\n", "{}", 200, "{}"),
         ("", "Action=ReceiveMessage", 200, "<ReceiveMessageResult/>"),
+        ("", "Action=DeleteMessageBatch", 400, "<Code>"),
         ("", "Action=SendMessage", 503, "<Code>RequestThrottled</Code>"),
     ] {
         let answer = ask(address, "POST", "/", headers, body).await;
@@ -226,5 +227,19 @@ async fn identities_take_turns_behind_one_address_and_a_probe_always_gets_throug
     let mut bytes = Vec::new();
     busy[0].read_to_end(&mut bytes).await.unwrap();
     assert!(Answer::parse(&bytes).text().contains("this identity has the most"));
+    shutdown.cancel();
+}
+
+#[tokio::test]
+async fn work_that_has_begun_is_served_above_the_limit_of_connections() {
+    let options = RestOptions { connections_max: 0, ..RestOptions::default() };
+    let (address, shutdown) = start_with("[identity.anyone]\nmay = [\"queue:* *\", \"lock:* *\"]\n", options).await;
+    let send = ask(address, "POST", "/v1/queue/send", "", "{}").await;
+    assert_eq!((send.status, send.header("retry-after")), (503, Some("3")));
+    // More requests than may stay at once, so each must give its place back.
+    for path in [super::dispatch::CONTINUING_WORK; 2].concat() {
+        let answer = ask(address, "POST", path, "", "{}").await;
+        assert!([400, 422].contains(&answer.status), "{path} reads its body, which lacks members: {answer:?}");
+    }
     shutdown.cancel();
 }

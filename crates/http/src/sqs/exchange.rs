@@ -145,7 +145,8 @@ impl<'a> Exchange<'a> {
         let parameters = self.parse(&body);
         let admitted = self.admit(service, arrival, &body)?;
         let service = admitted.as_ref().unwrap_or(service);
-        arrival.take_turn(service.gateway())?;
+        let continues_work = ["DeleteMessage", "ChangeMessageVisibility"].iter().any(|it| self.action.starts_with(it));
+        arrival.take_turn(service.gateway(), continues_work)?;
         drop(body);
         let reply = self.perform(service, endpoint, Input(&parameters?)).await?;
         Ok(dispatch::hand_over(service, disconnect, reply, memory).await?)
