@@ -11,6 +11,7 @@ import { describe, test } from "node:test";
 import { stoppedClock } from "./clock.cjs";
 import {
   api,
+  declarePartitions,
   ephemeral,
   fixture,
   internalPath,
@@ -22,6 +23,7 @@ import {
   run,
   standIn,
   start,
+  TESTS_AT_ONCE,
   until,
   untilLevelKnown,
   url,
@@ -48,7 +50,7 @@ hold("asks", (_, signal) => { slept[0] += 600_000; console.log(signal.aborted); 
 
 const internal = (name) => createRequire(import.meta.url)(internalPath(`${name}.js`));
 
-describe("a client", { concurrency: true, timeout: 3 * PATIENCE_MS }, () => {
+describe("a client", { concurrency: TESTS_AT_ONCE, timeout: 3 * PATIENCE_MS }, () => {
   test("needs one request for its first send, and one for each job of a backlog", async (t) => {
     const proxy = await recorder();
     const { queue, task } = fixture(t, { urls: proxy.url, clock: stoppedClock() });
@@ -137,7 +139,7 @@ describe("a client", { concurrency: true, timeout: 3 * PATIENCE_MS }, () => {
   test("sends under a guard to a queue with partitions", async (t) => {
     const { trine, queue, task } = fixture(t, { clock: stoppedClock() });
     // After a change of their number, partitions refuse more.
-    for (const partitions of [2, 8]) await trine.request("queue/declare", { queue, policy: { partitions } });
+    for (const partitions of [2, 8]) await declarePartitions(trine, queue, partitions);
     const [lock, note] = [`{${queue}}lock`, task("note")];
     const sendUnder = (token) => note.sendMany(Array(20).keys(), { ifToken: { lock, token } });
     const sent = await trine.withLock(lock, sendUnder, { lease: 3_600_000 });

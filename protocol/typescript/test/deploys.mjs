@@ -5,7 +5,19 @@ import { once } from "node:events";
 import { createRequire } from "node:module";
 import { describe, test } from "node:test";
 import { testClock } from "./clock.cjs";
-import { ephemeral, fixture, internalPath, PATIENCE_MS, recorder, start, TESTS_AT_ONCE, until, url, WAIT } from "./setup.mjs";
+import {
+  declarePartitions,
+  ephemeral,
+  fixture,
+  internalPath,
+  PATIENCE_MS,
+  recorder,
+  start,
+  TESTS_AT_ONCE,
+  until,
+  url,
+  WAIT,
+} from "./setup.mjs";
 
 const HOUR_MS = 3_600_000;
 const ASK_INTERVAL_MS = 5_000;
@@ -111,7 +123,7 @@ describe("a worker with suspects", { timeout: 3 * PATIENCE_MS }, () => {
   test("keeps suspects of different queues and partitions apart", async (t) => {
     const node = await ephemeral();
     const { trine, task, work } = fixture(t, { urls: node.url });
-    await trine.request("queue/declare", { queue: "split", policy: { partitions: 2 } });
+    await declarePartitions(trine, "split", 2);
     const places = ["whole", "split#0", "split#1"];
     for (const queue of places) {
       await trine.request("queue/send", { queue, body: { json: { task: "risky" } }, max_deliveries: 2 });

@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { AsyncLocalStorage } from "node:async_hooks";
 import { readFileSync } from "node:fs";
 import { describe, test } from "node:test";
-import { fixture, PATIENCE_MS, recorder, source, until, url, WAIT } from "./setup.mjs";
+import { declarePartitions, fixture, PATIENCE_MS, recorder, source, until, url, WAIT } from "./setup.mjs";
 
 const ANNOUNCE = "job/announce-worker";
 const OWN_NAME = new RegExp(`-${process.pid}-`);
@@ -14,7 +14,7 @@ describe("the history", { concurrency: true, timeout: 3 * PATIENCE_MS }, () => {
     const proxy = await recorder();
     const { trine, queue, task, work } = fixture(t, { urls: proxy.url });
     const list = async () => (await trine.request("job/workers", { queue })).workers;
-    await trine.request("queue/declare", { queue, policy: { partitions: 3 } });
+    await declarePartitions(trine, queue, 3);
     const finishes = [];
     const slow = task("slow", () => new Promise((resolve) => finishes.push(resolve)), { keep: undefined });
     const { worker } = work({ concurrency: 120, queues: [queue, `${queue}.idle`] });

@@ -5,7 +5,7 @@ import { createRequire } from "node:module";
 import { join } from "node:path";
 import { describe, test } from "node:test";
 import { stoppedClock } from "./clock.cjs";
-import { api, fixture, PATIENCE_MS, program, project, recorder, until, WAIT } from "./setup.mjs";
+import { api, declarePartitions, fixture, PATIENCE_MS, program, project, recorder, until, WAIT } from "./setup.mjs";
 
 function readId(id) {
   const [, stream, number, floor] = /^trine:seq:([0-9a-f]{16}):([0-9a-f]{12}):([0-9a-f]{12}):[0-9a-f]{8}$/.exec(id) ?? assert.fail(id);
@@ -52,7 +52,7 @@ describe("jobs", { concurrency: true, timeout: 3 * PATIENCE_MS }, () => {
   test("are awaited on few connections, and no wait starves", async (t) => {
     const [proxy, clock] = [await recorder(), stoppedClock()];
     const { trine, queue, task, work } = fixture(t, { urls: proxy.url, clock });
-    await trine.request("queue/declare", { queue, policy: { partitions: 12 } });
+    await declarePartitions(trine, queue, 12);
     const echo = task("echo", (job) => (job.data === "bad" ? assert.fail("broken") : job.data), { attempts: 1 });
     const stop = new AbortController();
     const late = await echo.sendMany(Array(300).keys(), { delay: 3_600_000 });
@@ -125,7 +125,7 @@ describe("jobs", { concurrency: true, timeout: 3 * PATIENCE_MS }, () => {
 
   test("are counted, paused, listed when dead, and retried", async (t) => {
     const { trine, queue: name, task, work } = fixture(t);
-    await trine.request("queue/declare", { queue: name, policy: { partitions: 2 } });
+    await declarePartitions(trine, name, 2);
     const queue = trine.queue(name);
     const [fails, other] = ["fails", "other"].map((name) => task(name, () => assert.fail("no luck"), { attempts: 1 }));
     await queue.pause();

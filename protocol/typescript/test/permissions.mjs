@@ -5,7 +5,20 @@ import { createHash } from "node:crypto";
 import { renameSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { after, before, describe, mock, test } from "node:test";
-import { fixture, PATIENCE_MS, program, project, recorder, run, standIn, start, until, untilLevelKnown, WAIT } from "./setup.mjs";
+import {
+  declarePartitions,
+  fixture,
+  PATIENCE_MS,
+  program,
+  project,
+  recorder,
+  run,
+  standIn,
+  start,
+  until,
+  untilLevelKnown,
+  WAIT,
+} from "./setup.mjs";
 
 // On a loopback address of its own, the node finds its ports free.
 const host = `127.${1 + ((process.pid >> 8) % 254)}.${process.pid % 256}.2`;
@@ -82,7 +95,7 @@ describe("permissions", { concurrency: true, timeout: 3 * PATIENCE_MS }, () => {
 
   test("differ between the results of partitions", async (t) => {
     const [admin, europe, queue] = [as(t, "admin"), as(t, "europe"), "pay.{eu}"];
-    await admin.trine.request("queue/declare", { queue, policy: { partitions: 2 } });
+    await declarePartitions(admin.trine, queue, 2);
     const [kept] = [admin, europe].map(({ task }) => task("kept", attemptOf, { queue }));
     for (const key of "abcdefgh") await kept.send(1, { key });
     const { completed, declined } = europe.work();
@@ -120,7 +133,7 @@ describe("permissions", { concurrency: true, timeout: 3 * PATIENCE_MS }, () => {
       return job.call("ship", ship);
     }
     const [order, ownOrder] = [producer, shop].map(({ task }) => task("order", fulfil, { queue: "shop.orders", attempts: 1 }));
-    await shop.trine.request("queue/declare", { queue: order.queue, policy: { partitions: 2 } });
+    await declarePartitions(shop.trine, order.queue, 2);
     shop.work();
     const [sent, failed] = [await order.send(1), await order.send(-1)];
     await order.signal(sent, "paid");

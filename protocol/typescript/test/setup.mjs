@@ -84,6 +84,15 @@ export function untilLevelKnown(call) {
   return until(() => call().then(() => true, unlessBelowLevel));
 }
 
+/**
+ * Gives a queue its partitions. That takes several commits within one deadline of the node, which a loaded machine can miss. The outcome is
+ * then unknown, and a declaration may be repeated.
+ */
+export function declarePartitions(trine, queue, partitions) {
+  const unlessLate = (error) => (error.code === "DeadlineExceeded" ? false : Promise.reject(error));
+  return until(() => trine.request("queue/declare", { queue, policy: { partitions } }).then(() => true, unlessLate));
+}
+
 export async function ephemeral() {
   const child = start(program, ["up", "--ephemeral"]);
   return { child, url: JSON.parse(await until(() => child.lines[0])).http };

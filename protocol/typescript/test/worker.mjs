@@ -8,7 +8,20 @@ import { createRequire } from "node:module";
 import { join } from "node:path";
 import { describe, test } from "node:test";
 import { stoppedClock } from "./clock.cjs";
-import { api, fixture, PATIENCE_MS, project, recorder, standIn, start, TESTS_AT_ONCE, until, url, WAIT } from "./setup.mjs";
+import {
+  api,
+  declarePartitions,
+  fixture,
+  PATIENCE_MS,
+  project,
+  recorder,
+  standIn,
+  start,
+  TESTS_AT_ONCE,
+  until,
+  url,
+  WAIT,
+} from "./setup.mjs";
 
 const internal = (name) => createRequire(import.meta.url)(join(project, `node_modules/trine/dist/cjs/${name}.js`));
 const never = () => new Promise(() => {});
@@ -299,7 +312,7 @@ describe("a worker", { concurrency: TESTS_AT_ONCE, timeout: 3 * PATIENCE_MS }, (
 
   test("works in a queue that no task names, and lets a job of any partition guard a send to that queue", async (t) => {
     const { trine, queue, task } = fixture(t);
-    await trine.request("queue/declare", { queue, policy: { partitions: 8 } });
+    await declarePartitions(trine, queue, 8);
     const [split, other] = [task("split", undefined, { attempts: 1 }), fixture(t)];
     other.task("split", async (job) => (job.data ? (await split.send(false, { ifDelivery: job })).id : "child"));
     other.work({ queues: [queue] });
