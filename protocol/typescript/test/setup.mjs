@@ -78,10 +78,15 @@ export async function until(ask) {
   assert.fail(`never true: ${ask}`);
 }
 
+/** Calls until the call succeeds. Only an error that `isTemporary` accepts leads to another call. */
+function untilAccepted(call, isTemporary) {
+  const unlessTemporary = (error) => (isTemporary(error) ? false : Promise.reject(error));
+  return until(() => call().then(() => true, unlessTemporary));
+}
+
 /** Waits for a node that has just founded its cluster, and may not know the feature level yet. */
 export function untilLevelKnown(call) {
-  const unlessBelowLevel = (error) => (error.hint === "needs_level" ? false : Promise.reject(error));
-  return until(() => call().then(() => true, unlessBelowLevel));
+  return untilAccepted(call, (error) => error.hint === "needs_level");
 }
 
 /**
@@ -89,8 +94,8 @@ export function untilLevelKnown(call) {
  * then unknown, and a declaration may be repeated.
  */
 export function declarePartitions(trine, queue, partitions) {
-  const unlessLate = (error) => (error.code === "DeadlineExceeded" ? false : Promise.reject(error));
-  return until(() => trine.request("queue/declare", { queue, policy: { partitions } }).then(() => true, unlessLate));
+  const declare = () => trine.request("queue/declare", { queue, policy: { partitions } });
+  return untilAccepted(declare, (error) => error.code === "DeadlineExceeded");
 }
 
 export async function ephemeral() {
