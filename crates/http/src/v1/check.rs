@@ -3,13 +3,10 @@
 //! It reads one level of JSON at a time and only where the shape has one, so the shape bounds depth and memory,
 //! whatever the body holds.
 
-use std::fmt;
-
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use serde::de::{Deserializer, MapAccess, SeqAccess, Visitor};
-use serde_json::value::RawValue;
+use serde::de::IgnoredAny;
 use trine_protocol::limits::VALUE_BYTES_MAX;
 
 use crate::http::body;
@@ -37,8 +34,8 @@ pub(crate) fn check(route: &Route, query: &str, body: &str) -> Result<Input, Fai
     if !query.is_empty() {
         checker.fault("this route takes no query: put every field into the body".into());
     }
-    let input = match serde_json::from_str::<&RawValue>(body) {
-        Ok(json) => checker.value(route.request, json.get()),
+    let input = match serde_json::from_str(body) {
+        Ok(IgnoredAny) => checker.value(route.request, body.trim_ascii()),
         Err(error) => {
             let (byte, why) = body::stopped_at(body, &error);
             checker.fault(format!("the body is not JSON ({why} at byte {byte}); an example is {}", route.example))
@@ -147,7 +144,7 @@ impl Checker {
             }
             let twice = parts.iter().any(|(earlier, _)| *earlier == name);
             let kind = if twice { Err("is given twice; once is allowed".into()) } else { kind_of(&name) };
-            let input = self.part(&name, kind, json.get());
+            let input = self.part(&name, kind, json);
             parts.push((name, input));
         }
         Input::Parts(parts)
@@ -233,38 +230,46 @@ fn names(shape: &Shape) -> String {
 }
 
 /// The members of an object, or the items of a list with their positions as names.
-type Entries<'a> = Vec<(String, &'a RawValue)>;
+type Entries<'a> = Vec<(String, &'a str)>;
 
+/// Splits valid JSON. None if it does not begin with `opening`, or if a name is not valid Unicode.
 fn entries(json: &str, opening: char) -> Option<Entries<'_>> {
-    json.starts_with(opening).then(|| serde_json::Deserializer::from_str(json).deserialize_any(Level).ok())?
+    let mut rest = json.strip_prefix(opening)?.trim_ascii_start();
+    let mut entries = Vec::new();
+    while entries.len() < ENTRIES_MAX && !rest.starts_with(['}', ']']) {
+        let name = match opening {
+            '{' => serde_json::from_str(take_value(&mut rest)?).ok()?,
+            _ => entries.len().to_string(),
+        };
+        entries.push((name, take_value(&mut rest)?));
+    }
+    Some(entries)
 }
 
-struct Level;
+/// Removes the first value from `rest`, with the punctuation after it. `RawValue` would read that value twice.
+fn take_value<'a>(rest: &mut &'a str) -> Option<&'a str> {
+    let mut values = serde_json::Deserializer::from_str(rest).into_iter();
+    let IgnoredAny = values.next()?.ok()?;
+    let (value, after) = rest.split_at(values.byte_offset());
+    *rest = after.trim_ascii_start().trim_start_matches([':', ',']).trim_ascii_start();
+    Some(value)
+}
 
-impl<'a> Visitor<'a> for Level {
-    type Value = Entries<'a>;
+#[cfg(test)]
+mod tests {
+    use super::entries;
 
-    fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str("an object or a list")
+    fn split(json: &str, opening: char) -> Option<Vec<String>> {
+        Some(entries(json, opening)?.iter().map(|(name, value)| format!("{name}={value}")).collect())
     }
 
-    fn visit_map<A: MapAccess<'a>>(self, mut map: A) -> Result<Entries<'a>, A::Error> {
-        let mut entries = Vec::new();
-        while let Some(entry) = map.next_entry()? {
-            if entries.len() < ENTRIES_MAX {
-                entries.push(entry);
-            }
-        }
-        Ok(entries)
-    }
-
-    fn visit_seq<A: SeqAccess<'a>>(self, mut list: A) -> Result<Entries<'a>, A::Error> {
-        let mut entries = Vec::new();
-        while let Some(item) = list.next_element()? {
-            if entries.len() < ENTRIES_MAX {
-                entries.push((entries.len().to_string(), item));
-            }
-        }
-        Ok(entries)
+    #[test]
+    fn entries_are_split_as_they_were_written() {
+        let object = "{ \"\\u0061\" :\t1e3 ,\r\n\"b\":{\"c\": [1, \"}\"]},\"\":\",:\\\"\" , \"d\":null}";
+        assert_eq!(split(object, '{').unwrap(), ["a=1e3", r#"b={"c": [1, "}"]}"#, r#"=",:\"""#, "d=null"]);
+        assert_eq!(split("[true,[] , -0.50]", '[').unwrap(), ["0=true", "1=[]", "2=-0.50"]);
+        assert_eq!(split("{ }", '{'), Some(Vec::new()));
+        assert_eq!(split("[1]", '{'), None);
+        assert_eq!(split(r#"{"\ud83d":1}"#, '{'), None);
     }
 }

@@ -5,7 +5,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use hyper::StatusCode;
-use serde_json::value::RawValue;
+use serde::de::IgnoredAny;
 use trine_protocol::cache::Version;
 use trine_protocol::queue::Header;
 
@@ -134,10 +134,10 @@ impl ToJson for Bytes {
         json.object(&|json| match (json.encoding, std::str::from_utf8(self)) {
             (Encoding::Base64, _) | (_, Err(_)) => json.member("base64", &STANDARD.encode(self)),
             (Encoding::Text, Ok(text)) => json.member("text", &text),
-            (Encoding::Json, Ok(text)) => match serde_json::from_str::<&RawValue>(text) {
-                Ok(raw) => {
+            (Encoding::Json, Ok(text)) => match serde_json::from_str(text) {
+                Ok(IgnoredAny) => {
                     json.name("json");
-                    json.begin(raw.get().as_bytes());
+                    json.begin(text.trim_ascii().as_bytes());
                 }
                 Err(_) => json.member("text", &text),
             },
