@@ -33,7 +33,7 @@ pub fn describe(body: &[u8], with_arguments: bool) -> Description {
             description.arguments = headers.arguments();
         }
     } else if with_arguments {
-        let of_call = description.task.as_ref().and_then(|_| arguments_of_call(body));
+        let of_call = description.task.as_ref().filter(|task| task.has_arguments).and_then(|_| arguments_of_call(body));
         description.arguments = of_call.unwrap_or_else(|| text_of(body));
     }
     description

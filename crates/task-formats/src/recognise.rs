@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 use std::fmt;
 
+use memchr::memmem;
 use serde::de::{IgnoredAny, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer as _};
 use trine_protocol::limits::TASK_BYTES_MAX;
@@ -21,8 +22,13 @@ pub fn task_of(body: &[u8]) -> Option<JobTask> {
 
 fn task_of_object(body: &[u8]) -> Option<JobTask> {
     // Most other objects lack the word, and a search for it is many times as fast as parsing them.
-    memchr::memmem::find(body, b"\"task\"")?;
-    let mut members = Members { has_payload: celery::first_line(body).is_some(), ..Members::default() };
+    let mut mentions = memmem::find_iter(body, b"\"task\"");
+    mentions.next()?;
+    let mut members = Members {
+        has_payload: celery::first_line(body).is_some(),
+        may_tell_more: memmem::find(body, b"args\"").is_some() || mentions.next().is_some(),
+        ..Members::default()
+    };
     // The visitor stops as soon as it knows the task, which the parser reports as an error.
     let is_whole = serde_json::Deserializer::from_slice(body).deserialize_map(&mut members).is_ok();
 
@@ -37,6 +43,8 @@ fn task_of_object(body: &[u8]) -> Option<JobTask> {
 struct Members {
     /// Whether the object is only the body's first line.
     has_payload: bool,
+    /// Whether the body's text has words that may be the names of arguments, or of a second member `task`.
+    may_tell_more: bool,
     name: String,
     is_task_first: bool,
     is_task_last: bool,
@@ -61,7 +69,8 @@ impl<'de> Visitor<'de> for &mut Members {
             self.is_task_last = key == "task";
             self.has_arguments |= key == "args" || key == "kwargs";
             self.is_of_celery = key == "headers" && position == 1 && self.is_task_first && self.has_payload;
-            if self.is_of_celery || (self.has_arguments && !self.name.is_empty()) {
+            let is_only_data_left = self.is_task_first && !self.may_tell_more;
+            if self.is_of_celery || is_only_data_left || (self.has_arguments && !self.name.is_empty()) {
                 break;
             }
             if key == "task" {
@@ -89,6 +98,9 @@ mod tests {
             (r#" {"args": [1], "task": "mail", "version": 2}"#, Some(("mail", true))),
             (r#"{"task":"mail","version":2,"kwargs":{}}"#, Some(("mail", true))),
             ("{\n  \"task\" : \"größe\"\n}\n", Some(("größe", false))),
+            (r#"{"task":"mail","data":[1]}"#, Some(("mail", false))),
+            (r#"{"task":"mail","data":{"args":[1]}}"#, Some(("mail", false))),
+            (r#"{"task":"mail","data":[1],"task":"post"}"#, Some(("post", false))),
             (r#"{"id": 1, "task": "gr\u00f6\u00dfe"}"#, Some(("größe", false))),
             (r#"{"task": "a\"b"}"#, Some(("a\"b", false))),
             (r#"{"id": 1, "task": "buy milk", "done": false}"#, None),
