@@ -21,7 +21,7 @@ from trine.jobs.record import RESULT
 from trine.worker import Worker
 
 from .clock import ManualClock
-from .cluster import OnNodes, taken, until
+from .cluster import OnNodes, intercepted, taken, until
 from .node import Asked, Node
 
 HOUR = 3600
@@ -381,6 +381,20 @@ class Verbs(WithWorker):
         await self.t.caller.settle()
         with self.assertRaises(trine.NoResult):
             await square.result(members[0])
+
+    async def test_the_results_of_a_join_are_read_and_deleted_in_batches(self) -> None:
+        # Two of the large results fill an answer.
+        results = [*(letter * 900_000 for letter in "abc"), *"defgh"]
+        await self.queue.join("after", [self.queue.prepare(number) for number in range(len(results))])
+        for result in results:
+            await (await taken(self.queue)).ack(result=result)
+        job = await taken(self.queue)
+        with mock.patch.object(wire, "MULTI_MAX", 4), intercepted(self.t, wire.Get, wire.MultiGet, wire.Delete, wire.WriteKeys) as requests:
+            self.assertTrue(await job.results() == results)
+            await job.ack()
+            await self.t.caller.settle()
+        self.assertEqual([type(made.args[0]) for made in requests.call_args_list], [wire.MultiGet] * 3 + [wire.WriteKeys] * 2)
+        self.assertEqual([key async for key in self.t.cache.keys(self.tag)], [])
 
     async def test_dead_and_cancelled_members_count_as_declared(self) -> None:
         async def play(**rule: Any) -> trine.Sent:

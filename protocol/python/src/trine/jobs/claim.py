@@ -23,8 +23,7 @@ from ..errors import InvalidArgument, Refused, TrineError
 from .limits import DEFAULTS, Limits
 from .outages import OUTAGE_ERRORS, through_outage, unserved_calls
 from .reasons import cut
-from .record import Record
-from .sending import together
+from .record import Record, remove_records
 from .state import CANCELLED, await_cancel
 
 if TYPE_CHECKING:
@@ -81,8 +80,8 @@ class Claim:
         self.has_advanced = False
         # The task has been told that this is not the last attempt.
         self.expects_retry = False
-        # The results of members that were read, which the acknowledgement deletes.
-        self.read: Sequence[Record] = ()
+        # The keys of the members' results that were read, which the acknowledgement deletes.
+        self.read_results: Sequence[str] = ()
         # Its request has promised to start no last attempt.
         self.is_asked_beside_suspect = False
         # A worker sets them, in case the message has none of its own.
@@ -261,8 +260,8 @@ class Claim:
             self.hold.stop()
         if "record" in self.__dict__ and self.record.inherited and outcome == "done":
             self.caller.spawn(self.record.inherited.remove())
-        if self.read and outcome == "done":
-            self.caller.spawn(together([record.remove for record in self.read]))
+        if self.read_results and outcome == "done":
+            self.caller.spawn(remove_records(self.caller, self.read_results))
 
     def drop_bookmark(self) -> None:
         if "record" in self.__dict__ and self.record.version:

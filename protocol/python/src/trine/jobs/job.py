@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, TypeVar, overload
 
 from .. import wire
 from .._cache.ephemeral import on_purpose, own_grant, under_own_grant
+from .._cache.reads import read_each
 from .._client.client import Caller
 from .._leases.conditions import LEFT_OUT, check_conditions
 from .._leases.guards import unguarded
@@ -33,8 +34,8 @@ from .joins import CALLER_HEADER, Member, Prepared, keep_of_result, members_of
 from .options import Options, options_to_wire, with_headers
 from .partitions import Partitions, sent_to
 from .reasons import cut
-from .record import BOOKMARK, RESULT, Record, previous_ids
-from .sending import partition_key, together
+from .record import BOOKMARK, RESULT, key_of, previous_ids
+from .sending import partition_key
 from .state import NoResult
 from .steps import Parallel, Step, Steps
 
@@ -236,13 +237,15 @@ class Job(Scoped[None]):
 
     async def results(self) -> list[Any]:
         """The results of the members that are done, in their order. They are deleted once this job is done. `NoResult` if one has stored none."""
-        records = [Record(self.claim.caller, member.queue, member.id) for member in await self.members() if member.state == "Done"]
+        done = [member for member in await self.members() if member.state == "Done"]
+        groups = await self.claim.caller.groups()
+        keys = [key_of(member.queue, member.id, groups) for member in done]
         found = []
-        for record, value in zip(records, await together([partial(record.read, RESULT) for record in records])):
-            if value is None:
-                raise NoResult(f"member {record.job_id} in '{record.queue}' is done, and has no result: its task needs `keep`")
-            found.append(json.loads(value))
-        self.claim.read = records
+        for member, got in zip(done, await read_each(self.claim.caller, keys, anywhere=True)):
+            if got.value is None or got.content_type != RESULT:
+                raise NoResult(f"member {member.id} in '{member.queue}' is done, and has no result: its task needs `keep`")
+            found.append(json.loads(got.value))
+        self.claim.read_results = keys
         return found
 
     async def ack(

@@ -15,7 +15,7 @@ import asyncio
 import itertools
 import json
 import time
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any
 
@@ -56,6 +56,13 @@ def previous_ids(headers: Mapping[str, str]) -> list[wire.JobPlace]:
     """Parses `EARLIER_HEADER`, which has a line `ID@QUEUE` for each move."""
     lines = (line.partition("@") for line in headers.get(EARLIER_HEADER, "").split("\n"))
     return [wire.JobPlace(queue, int(job_id)) for job_id, _, queue in lines if job_id.isdecimal() and queue]
+
+
+async def remove_records(caller: Caller, keys: Sequence[str]) -> None:
+    for start in range(0, len(keys), wire.MULTI_MAX):
+        deletes = [{"Delete": wire.Delete(key, through=True)} for key in keys[start : start + wire.MULTI_MAX]]
+        with suppress(TrineError):  # They expire by themselves.
+            await caller.call(wire.WriteKeys(deletes), anywhere=True)
 
 
 class Record:
