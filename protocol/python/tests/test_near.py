@@ -8,6 +8,7 @@ import subprocess
 import sys
 import unittest
 from datetime import date
+from types import SimpleNamespace
 from unittest.mock import patch
 
 import trine
@@ -15,6 +16,7 @@ import trine.sync
 from trine import errors, wire
 from trine._client.codec import pack
 from trine.near.cache import COPY_BYTES, REPORT_S, REPORTS_MAX, NearCache
+from trine.near.misses import COUNTED_S, Misses
 
 from .cluster import ADDRESSES, OnNodes, own_node, until
 from .node import Asked, Node
@@ -109,6 +111,27 @@ class Rules(unittest.TestCase):
         self.assertEqual(subprocess.check_output([sys.executable, "-B", "-c", program]).split(), [b"False", b"True"])
 
 
+class CopiesOfMany(unittest.TestCase):
+    def setUp(self) -> None:
+        self.now, self.misses = 10.0, Misses()
+        clock = patch("trine.near.misses.time", SimpleNamespace(monotonic=lambda: self.now))
+        clock.start()
+        self.addCleanup(clock.stop)
+
+    def test_a_key_that_goes_on_missing_gets_ever_fewer_copies(self) -> None:
+        self.assertEqual([miss for miss in range(1, 100) if self.misses.note(["a"])], [4, 16, 64])
+
+    def test_a_key_that_is_seldom_read_gets_none(self) -> None:
+        for _ in range(9):
+            self.now += COUNTED_S / 2
+            self.assertEqual(self.misses.note(["a"]), set())
+
+    def test_the_copies_of_one_read_and_the_counted_keys_are_bounded(self) -> None:
+        keys = [str(number) for number in range(wire.MULTI_MAX + 9)]
+        with patch("trine.near.misses.COUNTED_MAX", wire.MULTI_MAX + 1):
+            self.assertEqual([len(self.misses.note(keys)) for _ in range(6)], [0, 0, 0, wire.MULTI_MAX, 1, 0])
+
+
 class Frames(unittest.IsolatedAsyncioTestCase):
     deletions: list[int | str]
 
@@ -124,6 +147,8 @@ class Frames(unittest.IsolatedAsyncioTestCase):
                 raise errors.Forbidden("it may only read")
             case wire.GetCopy():
                 return copy(lease_ms=60_000)
+            case wire.MultiGet(keys):
+                return wire.MultiGot([{"Err": wire.Error(errors.NoLeader.code, "")} if key == "away" else {"Ok": GOT} for key in keys])
             case wire.KeepCopies():
                 return wire.CopiesKept(copy(lease_ms=60_000).lease)
             case wire.DeletePrefix():
@@ -169,6 +194,14 @@ class Frames(unittest.IsolatedAsyncioTestCase):
     async def test_who_may_not_copy_reads_from_the_node_and_asks_once(self) -> None:
         self.assertEqual([await self.t.near.get("secret") for _ in range(3)], [b"v"] * 3)
         self.assertEqual((len(self.node.of(wire.GetCopy)), len(self.node.of(wire.Get))), (1, 3))
+
+    async def test_a_read_of_several_keys_gets_those_that_a_copy_or_the_batch_has_failed_for(self) -> None:
+        keys = ["away", "a", "secret"]
+        with patch("trine.near.misses.COUNTED_S", 600):
+            for _ in range(4):
+                self.assertEqual(await self.t.near.reader.fetch_many(keys), dict.fromkeys(keys, GOT))
+        self.assertEqual([list(asked.message.keys) for asked in self.node.of(wire.MultiGet)], [keys] * 3 + [["secret"]])
+        self.assertEqual(([asked.message.key for asked in self.node.of(wire.Get)], self.t.near.stats.copies), (["away"] * 3, 2))
 
     async def test_a_cluster_for_tests_does_not_see_real_copies(self) -> None:
         await self.t.near.get("a")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 import os
 import pickle
 import subprocess
@@ -12,6 +13,7 @@ import time
 import warnings
 from concurrent.futures import ThreadPoolExecutor
 from datetime import date
+from functools import partial
 from typing import Any
 from unittest.mock import patch
 
@@ -25,7 +27,7 @@ from trine._leases.guards import Guard
 from trine._runtime.portal import PORTAL
 from trine.django import COUNTER_MAX, TrineCache
 
-from ..cluster import ADDRESSES, OnNodes, until
+from ..cluster import ADDRESSES, OnNodes, intercepted, until
 from ..node import Asked, Node
 from ..test_routes import WithNodes
 
@@ -54,6 +56,21 @@ class Django(OnNodes):
             self.assertEqual(self.cache.get("a"), number)
         hits = stats.stats.hits
         await until(lambda: self.backend().get("a") == 2 and stats.stats.hits > hits)
+
+    async def test_get_many_fetches_only_the_keys_without_a_copy_and_is_never_stale(self) -> None:
+        def fetched(keys: str, expected: dict[str, int]) -> list[list[str]]:
+            with intercepted(self.cache._t, wire.MultiGet, wire.Get) as reads:
+                self.assertEqual(list(self.cache.get_many(keys).items()), list(expected.items()))
+            return [[name[-1] for name in made.args[0].keys] for made in reads.call_args_list]
+
+        self.other.set_many({"a": 1, "b": 2, "c": 3})
+        self.assertEqual(fetched("bza", {"b": 2, "a": 1}), [["b", "z", "a"]])
+        self.assertIsNone(self.cache._t.near.reader.hit(f"{self.tag}:1:a"))
+        for number in range(3):
+            self.other.set("a", number)
+            await until(partial(lambda expected: fetched("bza", expected) == [], {"b": 2, "a": number}))
+        new_keys = (chr(code) for code in itertools.count(0x4E00))
+        await until(lambda: fetched((new := next(new_keys)) + "ab", {"a": 2, "b": 2}) == [[new]])
 
     def test_one_adds_and_each_increment_counts(self) -> None:
         with ThreadPoolExecutor(8) as pool:

@@ -185,8 +185,7 @@ class TrineCache(BaseCache):  # type: ignore[misc]
         names = {self._name(key, version): key for key in keys}
         found = {}
         with self._tolerating("get_many"):
-            values = self._wait(lambda: self._t.cache.get_many(names))
-            found = {name: self._whole(name, stored) for name, stored in values.items()}
+            found = {name: self._whole(name, stored) for name, stored in self._near_many(names).items()}
         return {names[name]: value for name, stored in found.items() if (value := _load(stored)) is not MISS}
 
     def set(
@@ -529,6 +528,14 @@ class TrineCache(BaseCache):  # type: ignore[misc]
         with self._tolerating("get"):
             return _live(self._wait(lambda: reader.fetch(name)).value)
         return None
+
+    def _near_many(self, names: Iterable[str]) -> dict[str, bytes]:
+        """The stored values of the keys that exist. Only those without a copy in this process are fetched, together."""
+        reader = self._t.near.reader
+        entries = {name: reader.hit(name) for name in names}
+        if missed := [name for name, got in entries.items() if got is None]:
+            entries.update(self._wait(partial(reader.fetch_many, missed)))
+        return {name: got.value for name, got in entries.items() if got and got.value}
 
     def _attempts(self, name: str) -> Iterator[wire.Got]:
         """Reads the key for each attempt of a conditional write. There is no last one: an attempt fails only if another write succeeds."""

@@ -8,10 +8,13 @@ from __future__ import annotations
 
 import asyncio
 import time
+from collections.abc import Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
 from .. import wire
+from .._cache.reads import read_each
 from .cache import NOTHING
+from .misses import Misses
 
 if TYPE_CHECKING:
     from .._client.client import Caller
@@ -43,6 +46,7 @@ class Reader:
     def __init__(self, caller: Caller) -> None:
         self._caller, self.cache = caller, NOTHING
         self.hits = self.misses = 0
+        self._recent_misses = Misses()
 
     def hit(self, key: str) -> wire.Got | None:
         """The valid copy of a key. Any thread may ask."""
@@ -54,14 +58,36 @@ class Reader:
     async def fetch(self, key: str) -> wire.Got:
         self.misses += 1
         begun = time.monotonic()
-        if link := await self._caller.link():
-            self.cache = link.cache
-            within_s = (begun + self._caller.deadline_s - time.monotonic()) * FETCH_SHARE
-            if got := await link.fetch(key, within_s):
-                return got
+        if got := await self._copy(key, begun):
+            return got
         # An ordinary read recovers from whatever went wrong, or reports it. It must not depend on the node that has just failed.
         spent_s = time.monotonic() - begun
         return await self._caller.call(wire.Get(key), -spent_s, anywhere=not self._caller.has_several_endpoints)
+
+    async def fetch_many(self, keys: Sequence[str]) -> dict[str, wire.Got]:
+        """Reads distinct keys that `hit` has not found, and keeps copies of those that are read often."""
+        self.misses += len(keys)
+        begun = time.monotonic()
+        due = self._recent_misses.note(keys)
+        if not due:
+            return await self._read_many(keys, begun)
+        others = [key for key in keys if key not in due]
+        copying = asyncio.gather(*(self._copy(key, begun) for key in due))
+        found, copies = await asyncio.gather(self._read_many(others, begun), copying)
+        found.update((key, got) for key, got in zip(due, copies) if got)
+        return found | await self._read_many([key for key in due if key not in found], begun)
+
+    async def _read_many(self, keys: Sequence[str], begun: float) -> dict[str, wire.Got]:
+        return dict(zip(keys, await read_each(self._caller, keys, spent_s=time.monotonic() - begun)))
+
+    async def _copy(self, key: str, begun: float) -> wire.Got | None:
+        """Requests a value to keep. None if there is no usable answer."""
+        link = await self._caller.link()
+        if link is None:
+            return None
+        self.cache = link.cache
+        within_s = (begun + self._caller.deadline_s - time.monotonic()) * FETCH_SHARE
+        return await link.fetch(key, within_s)
 
 
 class Near:
