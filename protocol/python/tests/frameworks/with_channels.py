@@ -18,7 +18,7 @@ from trine import errors, wire
 from trine._runtime.within import within
 from trine.channels import ForeignChannel, TrineChannelLayer
 
-from ..cluster import ADDRESSES, OnNodes, needs_nodes, until
+from ..cluster import ADDRESSES, OnNodes, intercepted, needs_nodes, until
 
 PATIENCE_S = 30
 
@@ -88,6 +88,23 @@ class Contract(WithLayers):
             await self.other.group_send("room", 2)
             self.assertEqual(await self.unread(self.web, channel), [1])
 
+    async def test_a_broadcast_lists_named_members_only_after_one_was_added(self) -> None:
+        channel = await member(self.web)
+        with patch("trine.channels.members.LISTING_S", 600), intercepted(self.web._t, wire.ListKeys, wire.ShowQueue) as looks:
+            for group in ("room", "hall", "room"):
+                await self.web.group_send(group, group)
+            self.assertEqual((await received(self.web, channel, 2), looks.call_count), (["room"] * 2, 1))
+            for group in ("hall", "yard"):
+                await self.other.group_add(group, "thumbnails")
+                await self.web.group_send(group, group)
+        self.assertEqual(await self.unread(self.web, "thumbnails"), ["hall", "yard"])
+
+    async def test_a_named_member_is_found_beyond_the_first_page_of_memberships(self) -> None:
+        await self.t.cache.set_many({f"{self.topic.name}.{{members}}/hall-{number}/thumbnails": b"" for number in range(wire.KEYS_MAX)}, ttl=600)
+        await self.other.group_add("room", "thumbnails")
+        await self.web.group_send("room", 1)
+        self.assertEqual(await self.unread(self.web, "thumbnails"), [1])
+
     async def test_many_groups_need_one_subscription(self) -> None:
         channels = await asyncio.gather(*(member(self.web, f"user-{number}") for number in range(100)))
         await self.other.group_send("user-77", "hello")
@@ -143,7 +160,8 @@ class Contract(WithLayers):
 
     async def test_the_messages_and_groups_of_a_named_channel_expire_in_the_cluster(self) -> None:
         layer = self.layer(expiry=0.05, group_expiry=0.05)
-        await layer.group_add("room", "thumbnails")
+        with patch("trine.channels.members.LISTING_S", 0.025):
+            await layer.group_add("room", "thumbnails")
         await layer.send("thumbnails", "old")
 
         async def expiry() -> None:
@@ -211,9 +229,11 @@ class Faults(WithLayers):
         call, lost = self.web._t.caller.call, set[str]()
 
         async def lossy(request: Any, *args: Any, **kwargs: Any) -> Any:
-            if isinstance(request, wire.Dequeue) and request.queue not in lost:
-                if (await call(request._replace(visibility_ms=400), *args, **kwargs)).deliveries:
-                    lost.add(request.queue)
+            dequeue = request.dequeue if isinstance(request, wire.Receive) else request
+            if isinstance(dequeue, wire.Dequeue) and dequeue.queue not in lost:
+                brief = dequeue._replace(visibility_ms=400)
+                if (await call(brief if dequeue is request else request._replace(dequeue=brief), *args, **kwargs)).deliveries:
+                    lost.add(dequeue.queue)
                 raise errors.OutcomeUnknown("the node has died")
             return await call(request, *args, **kwargs)
 

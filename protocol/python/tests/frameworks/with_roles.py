@@ -22,6 +22,7 @@ IDENTITIES = {
     **{app: [f"queue:* {app}.*", f"cache:read,write {app}.celery-bindings:*"] for app in ("partly", "unfit")},
     "web": ["producer site.*"],
     "asgi": ["producer site.*", "worker site.channels*"],
+    "least": ["queue:send,take,look,manage least.channels*", "cache:look,write least.channels*"],
 }
 
 
@@ -94,8 +95,8 @@ class Roles(unittest.TestCase):
         self.assertEqual(self.node.refusals("web"), [])
 
     def test_the_channel_layer_stays_under_its_topic(self) -> None:
-        async def chat() -> None:
-            layer = TrineChannelLayer(self.node.address, topic="site.channels", credentials="asgi", deadline=WAIT_S)
+        async def chat(identity: str, topic: str) -> None:
+            layer = TrineChannelLayer(self.node.address, topic=topic, credentials=identity, deadline=WAIT_S)
             for channel in (await layer.new_channel(), "named"):
                 await layer.group_add("room", channel)
                 await layer.group_send("room", {"type": "hello"})
@@ -103,5 +104,6 @@ class Roles(unittest.TestCase):
             await layer.flush()
             await layer.close()
 
-        asyncio.run(asyncio.wait_for(chat(), WAIT_S))
-        self.assertEqual(self.node.refusals("asgi"), [])
+        for identity, topic in (("asgi", "site.channels"), ("least", "least.channels")):
+            asyncio.run(asyncio.wait_for(chat(identity, topic), WAIT_S))
+            self.assertEqual(self.node.refusals(identity), [])

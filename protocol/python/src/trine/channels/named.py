@@ -1,6 +1,6 @@
 """Channels with a fixed name, such as those of `runworker`. Their messages wait until any one process receives them.
 
-Each is an undeclared queue, which vanishes with its last message. No process owns it, so its membership in a group is a key in the cache.
+Each is an undeclared queue, which vanishes with its last message. `members` knows its groups.
 """
 
 from __future__ import annotations
@@ -8,24 +8,17 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 from contextlib import suppress
-from functools import cache
 
 from .. import wire
 from .._client.routes import Backoff
 from .._leases.hold import ms
 from ..app import Trine
-from ..cache import repeated
 from ..errors import NotDone, NotInFlight, StaleReceipt, Unknown
 from ..jobs.claim import give_back
 from ..listener import POLL_S
-from ..placement import Ring
 from .mailboxes import Mailboxes, log_full
-from .ordered import VISIBILITY_MS
-
-# Keeps a message from overtaking one whose delivery was lost.
-ORDERING_KEY = "channel"
-
-_ring = cache(Ring)
+from .members import Members
+from .ordered import ORDERING_KEY, VISIBILITY_MS
 
 
 class NamedChannels:
@@ -34,8 +27,7 @@ class NamedChannels:
         self._mailboxes = mailboxes
         self._limits = mailboxes.limits
         self._queue_prefix = f"{topic}.channel-"
-        # The tag `{members}` puts these keys into one Raft group, so one request lists the members of a channel group.
-        self._key_prefix = f"{topic}.{{members}}/"
+        self._members = Members(t, topic, self._limits.group_expiry_s)
         self._fetching: dict[str, asyncio.Task[None]] = {}
         self._receivers: Counter[str] = Counter()
 
@@ -61,18 +53,17 @@ class NamedChannels:
             self._receivers -= Counter([channel])
 
     async def group_add(self, group: str, channel: str) -> None:
-        key = self._key(group, channel)
-        await repeated(lambda: self._t.cache.set(key, b"", ttl=self._limits.group_expiry_s), self._t.caller.deadline_s)
+        await self._members.add(group, channel)
 
     async def group_discard(self, group: str, channel: str) -> None:
-        await repeated(lambda: self._t.cache.delete_many([self._key(group, channel)]), self._t.caller.deadline_s)
+        await self._members.discard(group, channel)
 
     async def group_send(self, group: str, body: bytes) -> None:
-        sent = [await self.send(channel, body) for channel in await self._members(group)]
+        sent = [await self.send(channel, body) for channel in await self._members.of(group)]
         log_full(group, sent.count(False), len(sent))
 
     async def flush(self) -> None:
-        await self._t.cache.delete_prefix(self._key_prefix)
+        await self._members.flush()
         for raft_group in range(await self._t.caller.groups()):
             after, more = self._queue_prefix, True
             while more:
@@ -89,18 +80,6 @@ class NamedChannels:
             task.cancel()
         await asyncio.gather(*self._fetching.values(), return_exceptions=True)
         self._fetching.clear()
-
-    def _key(self, group: str, channel: str) -> str:
-        return f"{self._key_prefix}{group}/{channel}"
-
-    async def _members(self, group: str) -> list[str]:
-        start = self._key(group, "")
-        raft_group = _ring(await self._t.caller.groups()).group("key", self._key_prefix)
-        keys, more = list[str](), True
-        while more:
-            page, more = await self._t.call(wire.ListKeys(raft_group, start, keys[-1] if keys else ""))
-            keys += page
-        return [key.removeprefix(start) for key in keys]
 
     async def _fetch(self, channel: str) -> None:
         """Moves one message into the mailbox, unless all receivers leave before it comes."""
