@@ -17,7 +17,7 @@ from trine._client.connection import Connection
 from trine.values import Calls
 from trine.worker import Worker, intake
 
-from .cluster import OnNodes, until
+from .cluster import OnNodes, eventually, intercepted, until
 from .test_verbs import HOUR, WithWorker
 
 
@@ -46,6 +46,32 @@ class Overhead(WithWorker):
             worker = self.work(concurrency=8)
             await until(lambda: len(ran) == 40)
         self.assertEqual(requested[:6], [8, 7, 8, 8, 8, 8])
+
+    async def test_a_lone_job_takes_one_request_and_a_backlog_still_fills_the_slots(self) -> None:
+        running: list[int] = []
+
+        @self.t.task(queue=self.queue.name, name="lone", keep=60)
+        async def lone(blocks: bool) -> None:
+            if blocks:
+                running.append(1)
+                await asyncio.Future()
+
+        async def one_job() -> None:
+            await until(lambda: not worker.pool.held)
+            await eventually(lambda: self.has_waiter(self.queue.name))
+            await lone.result(await lone.send(blocks=False))
+
+        with mock.patch.object(intake, "BUSY_WAIT_S", 0), intercepted(self.t, wire.Dequeue) as dequeues:
+            worker = self.work(concurrency=8)
+            for _ in range(2):
+                await one_job()
+            dequeues.reset_mock()
+            for _ in range(5):
+                await one_job()
+            self.assertEqual({made.args[0].count_max for made in dequeues.call_args_list}, {1})
+            await lone.send_many([(True,)] * 8)
+            await until(lambda: len(running) == 8)
+            self.assertIn(6, [made.args[0].count_max for made in dequeues.call_args_list])
 
     async def test_a_job_is_freed_without_the_garbage_collector(self) -> None:
         jobs: list[weakref.ref[trine.Job]] = []

@@ -15,6 +15,9 @@ The worker has `concurrency` slots, one for each running job. Each of its queues
   therefore arrive while no slot is free. It is then *pending*: it gets the queue's next slot, or goes back to the cluster without using an
   attempt if none is free soon.
 
+A job is *lone* if a long poll brings it while the worker has no other. If the queue's last such job had none behind it, the queue goes back
+to its long poll without a request in between, which would again find nothing.
+
 A queue with a rate limit cannot catch up on the time that it spends waiting for a slot, so it has two privileges:
 
 - After a job, it reserves one slot for a while, although it is idle.
@@ -57,6 +60,8 @@ SLOT_WAIT_S = 2.0
 RESERVE_S = 3.0
 # The longest turn of a queue with a rate limit.
 TURN_S_MAX = 1.0
+# The jobs of a backlog seem lone too if each ends before the next one arrives. So after this many, the queue is asked for more all the same.
+LONE_JOBS_MAX = 256
 
 
 class Source:
@@ -78,8 +83,12 @@ class Source:
         self.virtual_time = 0.0
         # Jobs that have arrived and wait for a slot.
         self.pending: list[Job] = []
-        # Whether a job has arrived since the queue was last idle.
-        self.has_had_job = False
+        # How many jobs have arrived since the queue was last idle.
+        self.arrived = 0
+        # Whether the last long poll has brought a lone job.
+        self.has_lone_job = False
+        # How many more lone jobs are followed by no request for others.
+        self.lone_jobs_left = 0
         # Whether the queue has a rate limit, or the worker could not read its settings to find out.
         self.may_have_rate = False
         # By the name of the partition.
@@ -210,8 +219,7 @@ class Intake:
     def _receive(self, source: Source, jobs: list[Job]) -> None:
         """Marks the queue as busy, and starts the jobs that have a slot. The others stay pending for a limited time."""
         source.pending += jobs
-        if jobs:
-            source.has_had_job = True
+        source.arrived += len(jobs)
         source.is_busy = True
         self._assign_slots()
         source.wake.set()
@@ -262,6 +270,9 @@ class Intake:
                     source.wake.clear()
                     await source.wake.wait()
                     continue
+                if self._skips_request(source):
+                    await self._idle(source, wants_reservation=False)
+                    continue
                 try:
                     jobs = await self._request(source, count)
                     # A long poll from the last idle period may have brought a job meanwhile.
@@ -272,7 +283,8 @@ class Intake:
                         if are_jobs_short:
                             await self._linger(source)
                         continue
-                    wants_reservation = source.has_had_job and source.may_have_rate
+                    source.lone_jobs_left = LONE_JOBS_MAX if source.arrived == 1 else 0
+                    wants_reservation = source.arrived > 0 and source.may_have_rate
                 except Refused:
                     raise
                 except TrineError as error:
@@ -285,6 +297,19 @@ class Intake:
                 long_poll.cancel()
             await asyncio.gather(*source.long_polls.values(), return_exceptions=True)
             self._give_back(source, source.pending)
+
+    def _skips_request(self, source: Source) -> bool:
+        """Whether the queue's last job was lone, and the next one probably is too. Each lone job counts once."""
+        was_lone, source.has_lone_job = source.has_lone_job, False
+        if not was_lone or not source.lone_jobs_left or self._has_turn_to_lose(source):
+            return False
+        source.lone_jobs_left -= 1
+        return True
+
+    def _has_turn_to_lose(self, source: Source) -> bool:
+        """Whether it would harm the queue to become idle, and so give up its slots, while it still has jobs."""
+        has_rival = any(other.is_busy for other in self._sources if other is not source)
+        return has_rival or source.may_have_rate or source.queue in self._pool.suspects.catching_up
 
     async def _linger(self, source: Source) -> None:
         """Waits briefly for the jobs that have just started, so that one request acknowledges them and fills all slots.
@@ -319,6 +344,9 @@ class Intake:
             jobs = await pool.reporter.exchange(source.taker, count, pool.consumer)
             if jobs:
                 return jobs
+            # That request has found nothing behind the queue's only job. Whatever it may have missed, the long polls will bring.
+            if jobs is not None and source.arrived == 1 and not self._has_turn_to_lose(source):
+                return []
             return await source.taker.get_many(count, wait_s, visibility=None, consumer=pool.consumer)
         finally:
             source.requested = 0
@@ -334,7 +362,7 @@ class Intake:
         may_reserve = wants_reservation and reserved < self._pool.concurrency // 2
         source.slots = min(source.slots, 1) if may_reserve else 0
         source.is_busy = False
-        source.has_had_job = False
+        source.arrived = 0
         reserved_until = self._clock.now() + RESERVE_S
 
         while not source.is_busy:
@@ -381,6 +409,7 @@ class Intake:
             has_slot = source.slots > 0 or self._unassigned_slots > 0
             if not has_slot:
                 break
+        source.has_lone_job = bool(jobs) and not (source.is_busy or self._pool.held)
         self._receive(source, jobs)
 
 

@@ -295,11 +295,11 @@ class Reporter:
         errors, _ = await acknowledge(self._caller, wire.AckBatch(queue, receipts))
         return errors, []
 
-    async def exchange(self, taker: Taker, count: int, consumer: str) -> list[Job]:
-        """Sends the acknowledgements that wait for a queue, and takes its next jobs in the same write. Takes none if none wait."""
+    async def exchange(self, taker: Taker, count: int, consumer: str) -> list[Job] | None:
+        """Sends the acknowledgements that wait for a queue, and takes its next jobs in the same write. None if it has asked for none."""
         waiting = len(self._batches.get(taker.name, ()))
         if (waiting == 0 and taker.name not in self._results) or waiting > wire.BATCH_MAX:
-            return []
+            return None
         self._release_results(taker.name, is_followed=True)
         batch = self._batches.pop(taker.name, [])
         sending = self._start_sending(batch, lambda receipts: taker.exchange(receipts, count, None, consumer))
