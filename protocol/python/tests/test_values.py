@@ -19,7 +19,7 @@ from uuid import UUID
 from zoneinfo import ZoneInfo, available_timezones
 
 import trine
-from trine.values import Kind, encode, read, write
+from trine.values import Kind, read, write
 from trine.values.hints import Scope
 from trine.values.untagged import dump
 
@@ -53,7 +53,7 @@ PAGE = Path(__file__).resolve().parents[3] / "docs/reference/task-format.md"
 
 
 def sent(value: object, hint: Any) -> bytes:
-    return encode(write(value, Kind(hint, Scope.of(Charge)), "it"))
+    return write(value, Kind(hint, Scope.of(Charge)), "it")
 
 
 def arrived(value: object, hint: Any) -> Any:
@@ -200,7 +200,7 @@ class Values(unittest.TestCase):
         self.assertGreater(len(rows), 12)
         for annotation, text in rows:
             kind = Scope(globals()).kind(annotation)
-            written = encode(write(read(json.loads(text), kind, strict=True), kind, "it"))
+            written = write(read(json.loads(text), kind, strict=True), kind, "it")
             self.assertEqual(written.decode().replace("tests.kinds:", ""), text)
 
     def test_any_value_of_any_annotation_arrives(self) -> None:
@@ -234,12 +234,12 @@ SCALARS: dict[Any, list[Any]] = {
 }  # fmt: skip
 
 
-def some_kind(chance: random.Random, depth: int) -> tuple[Any, Callable[[], Any]]:
-    """An annotation, and a function that makes values of it."""
+def some_kind(chance: random.Random, depth: int, strangers: float = 0) -> tuple[Any, Callable[[], Any]]:
+    """An annotation, and a function that makes values of it. `strangers` is the share of their scalars that are of any class."""
     if not depth or chance.random() < 0.15:
         scalar = chance.choice(list(SCALARS))
-        return scalar, lambda: chance.choice(SCALARS[scalar])
-    (a, make_a), (b, make_b), (key, make_key) = some_kind(chance, depth - 1), some_kind(chance, depth - 1), some_kind(chance, 0)
+        return scalar, lambda: chance.choice(SCALARS[chance.choice(list(SCALARS)) if strangers and chance.random() < strangers else scalar])
+    (a, make_a), (b, make_b), (key, make_key) = (some_kind(chance, inner, strangers) for inner in (depth - 1, depth - 1, 0))
     of: Any = {"list": list, "tuple": tuple, "set": set, "dict": dict, "Union": Union, "Page": Page, "Sequence": Sequence}
 
     def some() -> range:

@@ -36,7 +36,7 @@ from .errors import ConditionFailed, NotDone, Refused, Unknown
 from .near import HITS_PER_TURN, Near
 from .tasks import name_of
 from .transactions import Work, with_django
-from .values import Calls, encode, read, write
+from .values import Calls, load, read, write
 from .values.key_arguments import Misfit
 
 P = ParamSpec("P")
@@ -172,18 +172,18 @@ class Cached(Generic[P, R]):
             self._warnings.log("replaces that of another function with the same key; unless it was renamed, give each its own key")
             return MISS
         try:
-            return read(json.loads(got.value), self._calls.result, strict=not is_own)
+            return load(got.value, self._calls.result) if is_own else read(json.loads(got.value), self._calls.result, strict=True)
         except Exception:  # noqa: BLE001 - whatever a constructor raises
             return MISS
 
     def _dump(self, result: object) -> tuple[Any, bytes | None]:
         """The caller's result, and the value to store."""
         try:
-            stored = encode(write(result, self._calls.result, "the result"))
+            stored = write(result, self._calls.result, "the result")
         except (TypeError, ValueError) as error:
             self._warnings.not_stored(error)
             return result, None
-        return read(json.loads(stored), self._calls.result), stored
+        return load(stored, self._calls.result), stored
 
     async def _claim(self, filling: FillLease, key: str, unfit: wire.Got | None) -> wire.Got | None:
         """Gets the fill lease, or the value that another caller has stored meanwhile. `unfit` is the read that `_load` found a miss."""

@@ -26,7 +26,7 @@ from .outbox import TABLE
 from .outbox.drivers import driver_of
 from .outbox.rows import Signal, values_of, values_of_signal
 from .transactions import Work, hook_of
-from .values import encode, write
+from .values import write
 from .values.hints import ANY
 
 P = ParamSpec("P")
@@ -108,7 +108,7 @@ class Binding:
     def _signal(self, job: Pending | str, name: str, value: object) -> tuple[str, Signal]:
         before_write()
         queue, unique = job if isinstance(job, Pending) else (self._partitions.queue, job)
-        signal = Signal(unique, name, encode(write(value, ANY, "the value of a signal")).decode())
+        signal = Signal(unique, name, write(value, ANY, "the value of a signal").decode())
         signal.check()
         return queue, signal
 

@@ -33,9 +33,10 @@ from .jobs.options import check_unique_key
 from .jobs.partitions import Partitions
 from .jobs.sending import send, submission
 from .locks import Held
-from .values import Arguments, Calls, encode, module_of, read_stored, signature_of, write_anyhow
+from .values import Arguments, Calls, Written, module_of, read_stored, signature_of, write_anyhow
 from .values.key_arguments import Misfit
 from .values.keys import Keys
+from .values.text import quote, text_of
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
@@ -78,6 +79,11 @@ def _layers(function: Any) -> Iterator[object]:
         yield from _layers(function.__wrapped__)
 
 
+def _ending_of(options: JobOptions) -> str:
+    """The last fields of a message with these options, and its closing brace."""
+    return text_of(last_fields(options)).removeprefix("{")
+
+
 class Definition:
     """What senders and workers know of a task."""
 
@@ -95,7 +101,8 @@ class Definition:
         self.timeout_s = None if settings.timeout is None else ms(settings.timeout) / 1000
         self.limits = Limits.of(settings.options)
         self.usual_options: JobOptions = {**DEFAULTS, **settings.options}
-        self.usual_fields = last_fields(settings.options)
+        self._beginning = f'{{"task":{quote(settings.name)}'
+        self.usual_ending = _ending_of(settings.options)
         unique = settings.options.get("unique")
         self.unique = Keys(unique, self.calls.key_kinds, self.calls.signature.parameters, wire.UNIQUE_KEY_BYTES_MAX) if unique else None
 
@@ -115,9 +122,9 @@ class Definition:
             self.unique.fit(bound)
         return self.unique.of(bound.arguments)
 
-    def pack(self, args: tuple[Any, ...], kwargs: Mapping[str, Any], fields: Mapping[str, object] | None = None) -> bytes:
-        plain_args, plain_kwargs = self.calls.write(args, kwargs)
-        return encode({"task": self.settings.name, "args": plain_args, "kwargs": plain_kwargs, **(fields or self.usual_fields)})
+    def pack(self, args: tuple[Any, ...], kwargs: Mapping[str, Any], ending: str = "") -> bytes:
+        args_text, kwargs_text = self.calls.write(args, kwargs)
+        return f'{self._beginning},"args":{args_text},"kwargs":{kwargs_text},{ending or self.usual_ending}'.encode()
 
     def unpack(self, args: list[Any], kwargs: dict[str, Any]) -> Arguments:
         """The arguments, with the types that the function asks for. Raises `UnknownField` for a field that a class lacks."""
@@ -127,9 +134,9 @@ class Definition:
             args, kwargs = self.calls.read(args, kwargs)
         return self.calls.bind(args, kwargs)
 
-    def pack_result(self, result: object) -> object:
+    def pack_result(self, result: object) -> Written:
         """The result for `Job.ack`. Raises `TypeError` if it has no form in JSON."""
-        return write_anyhow(result, self.calls.result, "the result")
+        return Written(write_anyhow(result, self.calls.result, "the result"))
 
 
 class Task(Generic[C, P, R]):
@@ -313,13 +320,13 @@ class Sender(Generic[P]):
         join: Join | None = None,
     ) -> None:
         self._task, self._own, self._if_token, self._if_delivery, self._join = task, options or {}, if_token, if_delivery, join
-        self._options, self._fields = task.usual_options, task.usual_fields
+        self._options, self._ending = task.usual_options, task.usual_ending
         if options:
             if task.unique is None:
                 check_unique_key(options)
             chosen: JobOptions = {**task.settings.options, **checked(options, JobOptions)}
             self._options = {**DEFAULTS, **chosen}
-            self._fields = last_fields(chosen)
+            self._ending = _ending_of(chosen)
         # The members of a join are sent side by side, which needs an event loop.
         self._can_block = task.partitions.caller.can_block and join is None
 
@@ -357,7 +364,7 @@ class Sender(Generic[P]):
         return Sender(self._task, self._own, self._if_token, self._if_delivery, join)
 
     def _message(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> tuple[bytes, JobOptions]:
-        body = self._task.pack(args, kwargs, self._fields)
+        body = self._task.pack(args, kwargs, self._ending)
         if self._task.unique is None or "unique" in self._own:
             return body, self._options
         return body, {**self._options, "unique": self._task.unique_key(args, kwargs)}

@@ -5,18 +5,27 @@ from __future__ import annotations
 import enum
 import importlib
 import itertools
-from datetime import date
+import json
+import random
+import unittest
+from contextlib import suppress
+from datetime import date, datetime
 from decimal import Decimal
 from typing import Any, Generic, Literal, TypeVar
+from unittest import mock
+from uuid import UUID
 
 import attrs
 import pydantic
 from pydantic import BaseModel, Field, SecretStr
 
-from trine.values import Calls, Kind, UnknownField, UnknownMember, read_stored, write_anyhow
+from trine.values import Calls, Kind, UnknownField, UnknownMember, load, read_stored, write_anyhow
+from trine.values.models import Pydantic
+from trine.values.same import same
 
 from ..cluster import OnNodes
-from ..test_values import DAY, PRICE, arrived, sent
+from ..kinds import Level
+from ..test_values import DAY, ID, NOON, PRICE, arrived, sent
 
 T = TypeVar("T")
 NUMBERS = itertools.count()
@@ -67,6 +76,78 @@ class Item:
 
 
 Event = importlib.import_module("msgspec").defstruct("Event", [("due_day", date)], rename="camel")
+
+
+# For each annotation, values of it and values that only look so.
+FIELDS: dict[Any, list[Any]] = {
+    int: [0, 7, -(2**70), True, 1.0, "1"], float: [0.0, 0.5, -1e15, 1e16, 1e-5, 2, float("inf")], str: ["", "é\n", "long text", 1], bool: [True, 1],
+    Decimal: [PRICE, Decimal("NaN"), 1.1], UUID: [ID, str(ID)], date: [DAY, NOON], datetime: [NOON, NOON.replace(tzinfo=None), DAY],
+    Level: [Level.LOW, 1], Literal["a"]: ["a", "b"], int | None: [None, 1], list[int]: [[], [1], (1,), ["1"]], dict[str, float]: [{}, {"a": 0.5}, {1: 0.5}],
+    Cat: [Cat(Name="Tom"), Cat(Name="Tom", born=DAY), Kitten(Name="Kit", toy=""), {"Name": "Tom"}],
+}  # fmt: skip
+
+
+def some_model(chance: random.Random) -> Any:
+    """An object of a new class. Nothing has validated it, as after an assignment."""
+    fields: dict[str, Any] = {}
+    values = {}
+    for name in "ab":
+        hint = chance.choice(list(FIELDS))
+        limit = {int: {"gt": 0}, float: {"le": 0.5}, str: {"max_length": 2}}.get(hint, {})
+        default = {"default": chance.choice(FIELDS[hint])}
+        options: Any = chance.choice([{}, {}, limit, default, default, {"alias": chance.choice("aX")}, {"exclude": True, **default}])
+        fields[name] = hint, Field(**options)
+        if "default" not in options or chance.random() < 0.5:
+            values[name] = chance.choice(FIELDS[hint][: chance.choice([1, 2, 9])])
+    return pydantic.create_model("Made", **fields).model_construct(**values)
+
+
+class WrittenModels(unittest.TestCase):
+    def test_the_bytes_stay_the_same(self) -> None:
+        samples: list[tuple[object, str]] = [
+            (Box[list[float]](it=[0.5, 1e16, 1e-5, 1e-7]), '{"it":[0.5,1e+16,1e-05,1e-07]}'),
+            (Box[list[Cat]](it=[Cat(Name="é\n"), Cat(Name="", born=None)]), '{"it":[{"Name":"é\\n"},{"Name":"","born":null}]}'),
+            (Box[datetime](it=NOON), '{"it":"2026-02-03T12:00:00Z"}'),
+            (Kitten(Name="Kit", toy="ball"), '{"name":"Kit","toy":"ball"}'),
+            (Item(PRICE, Cat(Name="Tom")), '{"price":"1.10","_cat":{"Name":"Tom"}}'),
+            (Event(DAY), '{"dueDay":"2026-02-03"}'),
+        ]
+        for value, text in samples:
+            with self.subTest(text):
+                self.assertEqual((sent(value, type(value)).decode(), load(text.encode(), Kind(type(value)))), (text, value))
+
+    def test_code_that_changes_a_value_is_noticed(self) -> None:
+        class Doubled(BaseModel):
+            cents: int
+
+            @pydantic.field_validator("cents")
+            @classmethod
+            def double(cls, cents: int) -> int:
+                return 2 * cents
+
+        def twice(cents: int) -> int:
+            return 2 * cents
+
+        @attrs.define
+        class Converted:
+            cents: int = attrs.field(converter=twice)
+
+        for value in (Doubled(cents=1), Box[Doubled](it=Doubled(cents=1)), Converted(1)):
+            with self.subTest(value), self.assertRaisesRegex(TypeError, "would arrive as"):
+                sent(value, type(value))
+
+    def test_a_model_that_is_not_read_back_arrives_as_it_was(self) -> None:
+        trusted = 0
+        for seed in range(500):
+            value = some_model(random.Random(seed))
+            with mock.patch.object(Pydantic, "load", side_effect=LookupError), suppress(TypeError):
+                stored = sent(value, type(value))
+                trusted += 1
+                with self.subTest(seed):
+                    self.assertEqual(stored.decode(), json.dumps(json.loads(stored), ensure_ascii=False, separators=(",", ":")))
+                    twin = type(value).model_validate_json(stored)
+                    self.assertTrue(same(value, twin) and twin.model_fields_set == value.model_fields_set, value)
+        self.assertTrue(50 < trusted < 450, trusted)
 
 
 class Models(OnNodes):

@@ -21,7 +21,7 @@ from .._runtime.clock import lease_time
 from .._runtime.unawaited import must_be_awaited
 from ..errors import InvalidArgument, NotColocated, NotDone, Refused, TrineError, Unknown
 from ..locks import Held
-from ..values import encode, write
+from ..values import write
 from ..values.bodies import to_bytes
 from ..values.hints import ANY
 from . import manage
@@ -170,7 +170,7 @@ class Queue:
         """Ends a job's `wait` with this name, also one that the job has not reached yet. Returns False if an earlier signal or the timeout
         has ended it. Raises `NoSuchJob` if the job is neither in the queue nor in one that it has moved to.
         """
-        return await self._one(sent).signal(name, encode(write(value, ANY, "the value of a signal")).decode())
+        return await self._one(sent).signal(name, write(value, ANY, "the value of a signal").decode())
 
     def _one(self, sent: Which) -> One:
         if self._partitions.count > 1 and not isinstance(sent, (Sent, str)):

@@ -15,8 +15,9 @@ from typing import Any, NamedTuple
 
 from .hints import ANY, Kind, Scope, signature_of
 from .read import read
+from .text import quote
 from .unknown import UnknownField, UnknownMember, ignoring_unknown, refused_field, refused_member
-from .write import write
+from .write import write_text
 
 # A function with `**kwargs` can be called in any number of ways, and only so many are remembered.
 _LAYOUTS_MAX = 256
@@ -28,10 +29,12 @@ class Arguments(NamedTuple):
 
 
 class _Layout(NamedTuple):
-    """The keywords of a call, by how `Signature.bind` passes their values on."""
+    """The keywords of a call, by how `Signature.bind` passes their values on, and the `_at_position` of its other arguments."""
 
     by_position: tuple[str, ...]
     by_name: tuple[str, ...]
+    kinds: list[Kind]
+    descriptions: list[str]
 
 
 class Calls:
@@ -69,13 +72,16 @@ class Calls:
                 kinds[name] = self._scope.kind(GenericAlias(dict, (str, parameter.annotation)))
         return kinds
 
-    def write(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> tuple[list[Any], dict[str, Any]]:
-        """Raises `TypeError` for a wrong call, so that it fails here and not in a worker."""
-        self._layout(args, kwargs)
-        return (
-            [write(value, *self._at_position(index)) for index, value in enumerate(args)],
-            {name: write(value, self._kind_of_keyword(name), f"the argument `{name}`") for name, value in kwargs.items()},
-        )
+    def write(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> tuple[str, str]:
+        """A JSON array and a JSON object. Raises `TypeError` for a wrong call, so that it fails here and not in a worker."""
+        layout = self._layout(args, kwargs)
+        items = ",".join(map(write_text, args, layout.kinds, layout.descriptions))
+        if not kwargs:
+            return f"[{items}]", "{}"
+        entries = [
+            f"{quote(name)}:" + write_text(value, self._kind_of_keyword(name), f"the argument `{name}`") for name, value in kwargs.items()
+        ]
+        return f"[{items}]", f"{{{','.join(entries)}}}"
 
     def read(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> tuple[list[Any], dict[str, Any]]:
         """Raises `TypeError` or `ValueError` for JSON that is no value of its parameter."""
@@ -119,7 +125,8 @@ class Calls:
         if layout is None:
             # Each keyword stands in for its value, to show where that goes.
             bound = self.signature.bind(*args, **{name: name for name in kwargs})
-            layout = _Layout(bound.args[len(args) :], tuple(bound.kwargs))
+            positions = [self._at_position(index) for index in range(len(args))]
+            layout = _Layout(bound.args[len(args) :], tuple(bound.kwargs), [kind for kind, _ in positions], [what for _, what in positions])
             if len(self._layouts) < _LAYOUTS_MAX:
                 self._layouts[call] = layout
         return layout

@@ -2,7 +2,7 @@
 
 - Scalars such as `datetime` and `UUID` have a `Form`.
 - Dataclasses and attrs classes are *records*, which this package converts field by field.
-- Classes of pydantic and msgspec are *models*, which their library converts. It is imported only for such a class, so it is no dependency.
+- Classes of pydantic and msgspec are *models*, which their library converts (see `models`).
 """
 
 from __future__ import annotations
@@ -10,11 +10,8 @@ from __future__ import annotations
 import base64
 import dataclasses
 import functools
-import importlib
-import json
-from collections.abc import Callable, Iterator
-from contextlib import suppress
-from datetime import date, datetime, time, timedelta
+from collections.abc import Callable, Collection
+from datetime import date, datetime, time, timedelta, timezone
 from decimal import Decimal
 from typing import Any, NamedTuple, TypeVar
 from uuid import UUID
@@ -32,6 +29,8 @@ class Form(NamedTuple):
 
     write: Callable[[Any], Any]
     read: Callable[[Any, Any], Any]
+    is_exact: Callable[[Any], bool] = lambda _: True
+    """Whether a value of the class itself is sure to be read as it was written."""
 
 
 def _write_instant(value: datetime) -> str:
@@ -57,11 +56,16 @@ def _read_instant(cls: Any, text: str) -> Any:
     return instant.astimezone(local.tzinfo)
 
 
+def _has_no_offset(value: datetime | time) -> bool:
+    return value.tzinfo is None or value.tzinfo is timezone.utc
+
+
 FORMS: dict[type, Form] = {
-    datetime: Form(_write_instant, _read_instant),
+    datetime: Form(_write_instant, _read_instant, _has_no_offset),
     date: Form(date.isoformat, _read_iso),
-    time: Form(time.isoformat, _read_iso),
-    timedelta: Form(timedelta.total_seconds, lambda cls, seconds: cls(seconds=seconds)),
+    time: Form(time.isoformat, _read_iso, _has_no_offset),
+    # For a long time, a float has too few digits for the microseconds.
+    timedelta: Form(timedelta.total_seconds, lambda cls, seconds: cls(seconds=seconds), lambda value: abs(value.days) < 10_000),
     UUID: Form(UUID.__str__, lambda cls, text: cls(text)),
     Decimal: Form(Decimal.__str__, lambda cls, text: cls(str(text))),
     bytes: Form(lambda value: base64.b64encode(value).decode(), lambda cls, text: cls(base64.b64decode(text))),
@@ -93,107 +97,20 @@ def record_of(cls: Any) -> dict[str, str | None] | None:
     return None
 
 
-def _is_pydantic_model(cls: type) -> bool:
+def is_pydantic_model(cls: type) -> bool:
     # Every model has this attribute. Only its value says whether it is a `RootModel`.
     return hasattr(cls, "__pydantic_root_model__")
+
+
+def field_names_of(cls: type) -> Collection[str] | None:
+    """The fields of a record or a model of msgspec."""
+    return getattr(cls, "__struct_fields__", record_of(cls))
 
 
 def state_of(value: Any) -> dict[str, Any] | None:
     """The fields of a record or a model with their values."""
     cls = type(value)
-    if _is_pydantic_model(cls):
+    if is_pydantic_model(cls):
         return {**dict(value), **(value.__pydantic_private__ or {})}
-    names = getattr(cls, "__struct_fields__", record_of(cls))
+    names = field_names_of(cls)
     return None if names is None else {name: getattr(value, name) for name in names}
-
-
-class Pydantic:
-    def __init__(self, cls: Any) -> None:
-        pydantic = importlib.import_module("pydantic")
-        self._adapter = pydantic.TypeAdapter(cls)
-        self._refusal = pydantic.ValidationError
-
-    def whole(self, value: object) -> Any:
-        """The JSON with all fields, for readers in any language."""
-        return json.loads(self._adapter.dump_json(value, by_alias=True))
-
-    def forms(self, value: object) -> Iterator[Any]:
-        """The candidates for a model's JSON, of which `write` takes the first that arrives equal. Unset fields stay unset if they can."""
-        for by_alias in (True, False):
-            options = {"by_alias": by_alias, "exclude_unset": not _has_made_default(value), "round_trip": True, "warnings": False}
-            yield json.loads(self._adapter.dump_json(value, **options))
-
-    def read(self, plain: object) -> Any:
-        text = json.dumps(plain)
-        try:
-            return self._adapter.validate_json(text)
-        except ValueError as error:
-            try:
-                # A model may write other aliases than it reads.
-                return self._adapter.validate_json(text, by_alias=False, by_name=True)
-            except (TypeError, ValueError):  # pydantic has these options from 2.11 on
-                raise error from None
-
-    def read_stored(self, plain: object, dropped: list[str]) -> Any:
-        """Overrides `extra="forbid"`, and adds the fields that it has forbidden to `dropped`."""
-        try:
-            return self.read(plain)
-        except self._refusal as error:
-            text = json.dumps(plain)
-            # The override applies to each model within, and one that allows extra fields must not lose them.
-            # The text matches `extra_behavior` and `extra_fields_behavior` at any depth of the schema.
-            keeps_extra = "behavior': 'allow'" in repr(self._adapter.core_schema)
-            with suppress(TypeError):  # pydantic has the option `extra` from 2.12 on
-                # The JSON may use aliases or field names. Under the wrong naming, a field would count as extra and get its default,
-                # so the naming with the fewest extra fields wins.
-                namings = [(self._forbidden(text, naming), naming) for naming in ({}, {"by_alias": False, "by_name": True})]
-                forbidden, naming = min(namings, key=lambda pair: len(pair[0]))
-                dropped += forbidden
-                return self._adapter.validate_json(text, extra="allow" if keeps_extra else "ignore", **naming)
-            raise error from None
-
-    def _forbidden(self, text: str, naming: dict[str, bool]) -> list[str]:
-        try:
-            self._adapter.validate_json(text, **naming)
-        except self._refusal as error:
-            return [str(found["loc"][-1]) for found in error.errors() if found["type"] in ("extra_forbidden", "unexpected_keyword_argument")]
-        return []
-
-
-def _has_made_default(value: Any) -> bool:
-    """Whether a field in a model has a default that the worker would make again, such as the time of day."""
-    if _is_pydantic_model(type(value)):
-        for name, field in type(value).model_fields.items():
-            if name not in value.model_fields_set and field.default_factory not in (None, list, dict, set):
-                return True
-            # A default that was changed in place, such as a list with a new item, still counts as unset.
-            if name not in value.model_fields_set and getattr(value, name, None) != field.get_default(call_default_factory=True):
-                return True
-    if isinstance(value, COLLECTIONS):
-        return any(map(_has_made_default, value))
-    fields = value if isinstance(value, dict) else state_of(value) or {}
-    return any(map(_has_made_default, fields.values()))
-
-
-class Msgspec:
-    def __init__(self, cls: Any) -> None:
-        self._json = importlib.import_module("msgspec.json")
-        self._cls = cls
-
-    def whole(self, value: object) -> Any:
-        return json.loads(self._json.encode(value))
-
-    def forms(self, value: object) -> Iterator[Any]:
-        yield self.whole(value)
-
-    def read(self, plain: object) -> Any:
-        return self._json.decode(json.dumps(plain), type=self._cls)
-
-
-@by_class
-def library_of(cls: type) -> Pydantic | Msgspec | None:
-    """The library that converts a class."""
-    if hasattr(cls, "__struct_fields__"):
-        return Msgspec(cls)
-    is_pydantic = hasattr(cls, "__get_pydantic_core_schema__") and record_of(cls) is None and base_of(cls) is None
-    return Pydantic(cls) if is_pydantic else None

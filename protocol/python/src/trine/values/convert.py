@@ -14,7 +14,7 @@ from contextlib import suppress
 from typing import Any
 
 from .classes import COLLECTIONS, base_of, record_of, state_of
-from .hints import ANYTHING, Kind, Option
+from .hints import ANY, ANYTHING, Kind, Option
 from .read import read_as
 from .untagged import untagged
 
@@ -37,11 +37,12 @@ def _with_converted_parts(value: Any, option: Option) -> Any:
     if isinstance(value, enum.Enum):
         return value
     if (record := record_of(cls)) is not None:
-        changed = value
-        for name, part in _fields({name: getattr(value, name) for name in record}, option).items():
-            if part is not getattr(value, name):
+        changed, kinds = value, option.fields
+        for name in record:
+            part, kind = getattr(value, name), kinds.get(name, ANY)
+            if type(part) not in kind.as_is and (asked := as_asked(part, kind)) is not part:
                 changed = copy.copy(changed)
-                object.__setattr__(changed, name, part)  # it may be frozen
+                object.__setattr__(changed, name, asked)  # it may be frozen
         return changed
     made = cls if option.is_own else base_of(cls)
     if isinstance(value, COLLECTIONS):

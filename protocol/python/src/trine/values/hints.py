@@ -25,7 +25,8 @@ from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import Any, ForwardRef, TypeVar, get_args, get_origin
 
-from .classes import BUILT_IN, COLLECTIONS, NONE, OF_JSON, base_of
+from .classes import BUILT_IN, COLLECTIONS, NONE, OF_JSON, base_of, by_class
+from .compiled import Table
 
 if sys.version_info >= (3, 14):
     from annotationlib import Format, get_annotations
@@ -138,21 +139,34 @@ class Option:
         """Whether it is a class of the program or a library, which arrives as itself or as the subclass that was sent."""
         self.made: type = self.cls
         """The class that JSON without a tag is read as."""
+        self.readers: dict[tuple[type, bool], Table[Callable[[Any], Any]]] = {}
+        """What `read` has compiled for it, by the class to make and by whether it is strict."""
         if self.cls.__module__ == "collections.abc":
             self.made = next((made for made in (list, set, dict) if issubclass(made, cls)), object)
 
     @functools.cached_property
     def fields(self) -> Mapping[str, Kind]:
-        return _fields_of(self.declared, self.args)
+        return fields_of(self.declared, self.args)
+
+    @functools.cached_property
+    def literal_fields(self) -> Mapping[str, Kind]:
+        return {name: kind for name, kind in self.fields.items() if kind.sole and kind.sole.literals}
 
     def arg(self, index: int) -> Kind:
         return self.args[index] if index < len(self.args) else ANY
 
+    @functools.cached_property
+    def positions(self) -> tuple[Kind, ...] | None:
+        """The kinds of the items of a named or fixed tuple. None for a collection whose items are all alike."""
+        if names := getattr(self.cls, "_fields", None):
+            return tuple(self.fields.get(name, ANY) for name in names)
+        return self.args if self.is_fixed else None
+
     def item(self, index: int) -> Kind:
         """The kind of an item of a collection."""
-        if names := getattr(self.cls, "_fields", None):
-            return self.fields.get(names[index], ANY) if index < len(names) else ANY
-        return self.arg(index if self.is_fixed else 0)
+        if self.positions is None:
+            return self.arg(0)
+        return self.positions[index] if index < len(self.positions) else ANY
 
     def entry(self, key: object) -> Kind:
         """The kind of a value of a dictionary."""
@@ -164,7 +178,7 @@ class Option:
 
     def of(self, cls: type) -> Option:
         """The option for a value of this class or a subclass."""
-        return self if cls is self.cls or not self.is_own else Option(cls)
+        return self if cls is self.cls or not self.is_own else _option_of_subclass(cls)
 
     def label(self, depth: int = 3) -> str:
         """A text such as `dict[str,NoneType|int]`, for errors and tags. `depth` ends a recursive type."""
@@ -174,12 +188,22 @@ class Option:
         arguments = ["|".join(sorted(option.label(depth - 1) for option in kind.options)) for kind in self.args]
         return f"{name}[{','.join(arguments)}]"
 
+    def __str__(self) -> str:
+        return self.label()
+
+
+_option_of_subclass = by_class(Option)
+
 
 class Kind:
     """An annotation."""
 
     def __init__(self, hint: Any, scope: Scope | None = None) -> None:
         self.hint, self._scope = hint, scope or Scope()
+        self.writers: dict[int, Table[Callable[[Any], str]]] = {}
+        """What `write` has compiled for it, by depth."""
+        self.readers: dict[bool, Table[Callable[[Any], Any]]] = {}
+        """What `read` has compiled for it, by whether it is strict."""
 
     @functools.cached_property
     def options(self) -> tuple[Option, ...]:
@@ -201,6 +225,13 @@ class Kind:
 
     def admitting(self, cls: type) -> list[Option]:
         """The options that a class fits, the nearest first."""
+        return self._admitting[cls]
+
+    @functools.cached_property
+    def _admitting(self) -> Table[list[Option]]:
+        return Table(self._find_admitting)
+
+    def _find_admitting(self, cls: type) -> list[Option]:
         fitting = [option for option in self.options if issubclass(cls, option.cls)]
         # `object` and abstract base classes come last.
         bases = cls.__mro__[:-1]
@@ -313,4 +344,4 @@ def _find_fields(cls: Any, args: tuple[Kind, ...]) -> dict[str, Kind]:
     return own | inherited if is_typed_dict else inherited | own
 
 
-_fields_of: Callable[[Any, tuple[Kind, ...]], dict[str, Kind]] = functools.lru_cache(maxsize=1024)(_find_fields)
+fields_of: Callable[[Any, tuple[Kind, ...]], dict[str, Kind]] = functools.lru_cache(maxsize=1024)(_find_fields)

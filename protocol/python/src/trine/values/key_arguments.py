@@ -5,7 +5,6 @@ A `Kind` is an annotation, and each `Option` is one class that it admits (see `v
 
 from __future__ import annotations
 
-import functools
 import numbers
 import re
 from typing import Any
@@ -13,9 +12,6 @@ from typing import Any
 from .classes import COLLECTIONS, base_of, state_of
 from .convert import as_asked
 from .hints import ANYTHING, Kind, Option
-
-# A hit should not pay for the search among the options.
-_admitting = functools.lru_cache(maxsize=1024)(Kind.admitting)
 
 
 class Misfit(TypeError):
@@ -27,7 +23,7 @@ def fitted(value: Any, kind: Kind) -> Any:
     cls = value.__class__  # a lazy object has the `__class__` of what it stands for
     if cls in kind.as_is or kind.sole is ANYTHING or (cls is int and kind.admitting(float)):
         return value
-    if options := _admitting(kind, cls):
+    if options := kind.admitting(cls):
         return _with_fitted_parts(value, options[0]) if len(options) == 1 else value
     converted = _converted(value, kind)
     if converted is value:

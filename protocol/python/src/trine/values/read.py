@@ -6,23 +6,26 @@ A `Kind` is an annotation, and each `Option` is one class that it admits. `read`
 2. The only option, or the first member of a union that describes the JSON exactly.
 3. Unless the read is `strict`, a member that fits loosely, as after a deploy that has changed its fields. Failing that, JSON stays JSON.
 
-`read_as` then builds the value. Its helpers return `NotImplemented` for JSON that does not fit, because None is a value.
+`build` then makes the value. Each annotation has one reader for each type of JSON, which is compiled at first use.
 """
 
 from __future__ import annotations
 
-import enum
 import json
 from collections.abc import Iterator
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
-from .classes import COLLECTIONS, FORMS, OF_JSON, Pydantic, base_of, library_of, record_of
-from .hints import ANY, ANYTHING, Kind, Option
-from .unknown import DROPPED, dropping_unknown, ignoring_unknown, member_of, without_unknown
+from .build import Builders, Mismatch, Reader, as_it_is
+from .classes import NONE, OF_JSON, base_of, record_of
+from .compiled import Table
+from .hints import ANYTHING, Kind, Option
+from .models import library_of
+from .text import TAG
+from .unknown import DROPPED, dropping_unknown, ignoring_unknown
 
-TAG = "$trine"
-_STRINGS = frozenset({str})
+_TAGGED = b'{"%s"' % TAG.encode()
 
 
 def read(plain: Any, kind: Kind, strict: bool = False) -> Any:
@@ -30,27 +33,51 @@ def read(plain: Any, kind: Kind, strict: bool = False) -> Any:
 
     strict: JSON that the annotation does not describe, or that lacks a field, is an error. Otherwise it stays as it is, as in a direct call.
     """
-    cls = type(plain)
-    if cls in kind.as_is or (plain is None and not strict):
-        return plain
-    if cls in (list, dict) and is_plain(plain, kind):
-        return plain
-    if cls is dict and TAG in plain:
-        return _tagged(plain, kind, strict)
-    if kind.sole:
-        return read_as(plain, kind.sole, strict)
+    given = type(plain)
+    return plain if given in kind.as_is else _readers(kind, strict)[given](plain)
+
+
+def load(stored: bytes, kind: Kind) -> Any:
+    """`read` for the bytes of what `write` has returned."""
+    # A model's library is faster without the detour through parsed JSON.
+    if kind.sole and kind.sole.is_own and stored.startswith(b"{") and not stored.startswith(_TAGGED):
+        cls = kind.sole.cls
+        if base_of(cls) is None and record_of(cls) is None and (library := library_of(cls)):
+            return library.load(stored)
+    return read(json.loads(stored.decode()), kind)
+
+
+def _readers(kind: Kind, strict: bool) -> Table[Reader]:
+    readers = kind.readers.get(strict)
+    if readers is None:
+        readers = kind.readers[strict] = Table(partial(_reader, kind, strict))
+    return readers
+
+
+def _reader(kind: Kind, strict: bool, given: type) -> Reader:
+    if given in kind.as_is or (given is NONE and not strict):
+        return as_it_is
+    read_untagged = _readers_as(kind.sole, kind.sole.made, strict)[given] if kind.sole else partial(_read_member, kind, strict)
+    if given is not dict:
+        return read_untagged
+    return lambda plain: _tagged(plain, kind, strict) if TAG in plain else read_untagged(plain)
+
+
+def _read_member(kind: Kind, strict: bool, plain: Any) -> Any:
+    """Reads JSON without a tag for a union."""
     for value in readings(plain, kind):
         return value
     if strict:
-        raise TypeError(f"{plain!r:.100} is no {kind}")
-    if cls in (list, dict) and (dropped := DROPPED.get()) is not None:
+        raise Mismatch(plain, kind)
+    is_container = type(plain) in (list, dict)
+    if is_container and (dropped := DROPPED.get()) is not None:
         closest = _closest_member(plain, kind, dropped)
         if closest is not NotImplemented:
             return closest
     for option in kind.options:
         # Only their fields tell the members of a union apart, so none is ignored.
         with suppress(Exception), ignoring_unknown(False):
-            if option.made not in OF_JSON and (value := read_as(plain, option, strict=False)) is not plain:
+            if option.made not in OF_JSON and ((value := read_as(plain, option, strict=False)) is not plain or is_container):
                 return value
     return read_as(plain, ANYTHING, strict=False)
 
@@ -73,12 +100,13 @@ def _closest_member(plain: Any, kind: Kind, dropped: list[str]) -> Any:
     for option in kind.options:
         unknown: list[str] = []
         try:
-            if type(plain) is dict and _has_other_literal(plain, option):
+            if type(plain) is dict and _BUILDERS[False].has_other_literal(plain, option):
+                continue
+            build = _BUILDERS[False].of(type(plain), option.made, option)
+            if build is None:
                 continue
             with dropping_unknown() as unknown:
-                value = _build(plain, option.made, option, strict=False)
-            if value is NotImplemented:
-                continue
+                value = build(plain)
         except Exception:  # noqa: BLE001 - whatever a constructor raises
             value = NotImplemented
         if type(plain) is dict and (option.is_typed_dict or value is NotImplemented):
@@ -94,39 +122,12 @@ def _closest_member(plain: Any, kind: Kind, dropped: list[str]) -> Any:
     return closest
 
 
-def is_plain(value: Any, kind: Kind) -> bool:
-    """Whether a value is its own JSON. That is true of most, and saves the conversion."""
-    if kind.sole is ANYTHING:
-        return _is_json(value)
-    cls, option = type(value), kind.sole
-    if cls in kind.as_is:
-        return True
-    if cls not in (list, dict) or option is None or option.made not in (cls, object) or option.is_typed_dict:
-        return False
-    if cls is dict and (TAG in value or str not in option.key.as_is or not _STRINGS.issuperset(map(type, value))):
-        return False
-    parts, inner = (value, option.arg(0)) if cls is list else (value.values(), option.arg(1))
-    return inner.as_is.issuperset(map(type, parts)) or all(is_plain(part, inner) for part in parts)
-
-
-def _is_json(value: Any) -> bool:
-    if type(value) is dict:
-        if TAG in value or not _STRINGS.issuperset(map(type, value)):
-            return False
-        value = value.values()
-    elif type(value) is not list:
-        return type(value) in OF_JSON
-    for part in value:
-        if type(part) not in OF_JSON and not _is_json(part):
-            return False
-    return True
-
-
 def readings(plain: Any, kind: Kind) -> Iterator[Any]:
     """The value for each option of a union that describes the JSON. A list or dictionary comes before what has to be made from one."""
-    for option in sorted(kind.options, key=lambda option: option.declared is not type(plain)):
+    given = type(plain)
+    for option in sorted(kind.options, key=lambda option: option.declared is not given):
         try:
-            value = read_as(plain, option, strict=True)
+            value = _readers_as(option, option.made, True)[given](plain)
         except Exception:  # noqa: BLE001, S112 - whatever a constructor raises
             continue
         yield value
@@ -148,90 +149,36 @@ def _tagged(tagged: dict[str, Any], kind: Kind, strict: bool) -> Any:
 
 
 def read_as(plain: Any, option: Option, strict: bool, cls: Any = None) -> Any:
-    cls = cls or option.made
+    return _readers_as(option, cls or option.made, strict)[type(plain)](plain)
+
+
+def _readers_as(option: Option, cls: type, strict: bool) -> Table[Reader]:
+    readers = option.readers.get((cls, strict))
+    if readers is None:
+        readers = option.readers[cls, strict] = Table(partial(_reader_as, option, cls, strict))
+    return readers
+
+
+def _reader_as(option: Option, cls: type, strict: bool, given: type) -> Reader:
     if cls is object:
-        cls = type(plain)
-    value = plain if cls is type(plain) and cls in OF_JSON else _build(plain, cls, option, strict)
-    if value is NotImplemented:
-        if strict:
-            raise TypeError(f"{plain!r:.100} is no {option.label()}")
-        return read_as(plain, ANYTHING, strict=False) if type(plain) in (list, dict) else plain
-    if strict and option.literals and value not in option.literals:
-        raise ValueError(f"{value!r:.100} is none of {option.literals}")
+        cls = given
+    build = as_it_is if cls is given and cls in OF_JSON else _BUILDERS[strict].of(given, cls, option)
+    if build is None and strict:
+        return partial(_refuse, option)
+    if build is None:
+        return _readers_as(ANYTHING, object, False)[given] if given in (list, dict) else as_it_is
+    return partial(_one_of, option.literals, build) if strict and option.literals else build
+
+
+def _refuse(option: Option, plain: Any) -> Any:
+    raise Mismatch(plain, option)
+
+
+def _one_of(literals: tuple[Any, ...], build: Reader, plain: Any) -> Any:
+    value = build(plain)
+    if value not in literals:
+        raise ValueError(f"{value!r:.100} is none of {literals}")
     return value
-
-
-def _build(plain: Any, cls: Any, option: Option, strict: bool) -> Any:
-    """`NotImplemented` if the class is not made from such JSON."""
-    base = base_of(cls)
-    if (record := record_of(cls)) is not None and not issubclass(cls, enum.Enum):
-        return _record(plain, cls, record, option, strict) if type(plain) is dict else NotImplemented
-    if base in COLLECTIONS and not issubclass(cls, enum.Enum):
-        return _collection(plain, cls, option, strict) if type(plain) is list else NotImplemented
-    if base is dict:
-        return _dictionary(plain, cls, option, strict) if type(plain) is dict else NotImplemented
-    if issubclass(cls, enum.Enum):
-        return member_of(cls, read(plain, ANY))
-    if base in FORMS:
-        return FORMS[base].read(cls, plain)
-    if library := library_of(cls):
-        dropped = None if strict else DROPPED.get()
-        if dropped is not None and isinstance(library, Pydantic):
-            return library.read_stored(plain, dropped)
-        value = library.read(plain)
-        if strict and not getattr(value, "model_fields_set", set()).issuperset(getattr(cls, "model_fields", ())):
-            return NotImplemented  # The model has filled in a default.
-        return value
-    if base is type(plain):
-        return cls(plain)
-    if base is float and type(plain) is int:
-        # A larger integer would lose digits as a float.
-        return cls(plain) if abs(plain) <= 2**53 else plain
-    # A bool is an int.
-    return plain if isinstance(plain, cls) else NotImplemented
-
-
-def _record(plain: dict[str, Any], cls: Any, record: dict[str, str | None], option: Option, strict: bool) -> Any:
-    """Builds a dataclass or an attrs class. `record` has each field's parameter of `__init__`; a field without one is set afterwards."""
-    if strict and (plain.keys() != record.keys() or _has_other_literal(plain, option)):
-        return NotImplemented
-    if not plain.keys() <= record.keys():
-        plain = without_unknown(plain, cls, record)
-    fields = {name: read(part, option.fields.get(name, ANY), strict) for name, part in plain.items()}
-    value = cls(**{parameter: part for name, part in fields.items() if (parameter := record.get(name, name))})
-    for name, part in fields.items():
-        if record.get(name, name) is None:
-            object.__setattr__(value, name, part)  # it may be frozen
-    return value
-
-
-def _has_other_literal(plain: dict[str, Any], option: Option) -> bool:
-    """Tells the members of a union apart before their other fields are read. Otherwise each level of a tree would double the time."""
-    for name, kind in option.fields.items():
-        if kind.sole and kind.sole.literals and name in plain:
-            try:
-                read(plain[name], kind, strict=True)
-            except (TypeError, ValueError):
-                return True
-    return False
-
-
-def _collection(plain: list[Any], cls: Any, option: Option, strict: bool) -> Any:
-    names = getattr(cls, "_fields", None)
-    if strict and (names is not None or option.is_fixed) and len(plain) != len(names or option.args):
-        return NotImplemented
-    items = [read(part, option.item(index), strict) for index, part in enumerate(plain)]
-    return cls(items) if names is None else cls(*items)
-
-
-def _dictionary(plain: dict[str, Any], cls: Any, option: Option, strict: bool) -> Any:
-    if strict and option.is_typed_dict:
-        # With annotations that are texts, `__required_keys__` overlooks `NotRequired`.
-        required = {name for name in option.declared.__required_keys__ if "NotRequired[" not in repr(option.fields[name].hint)}
-        if not required <= plain.keys() <= option.fields.keys() or _has_other_literal(plain, option):
-            return NotImplemented
-    keys = option.key
-    return cls({read_key(name, keys, strict): read(part, option.entry(name), strict) for name, part in plain.items()})
 
 
 def read_key(name: str, kind: Kind, strict: bool = False) -> Any:
@@ -243,3 +190,6 @@ def read_key(name: str, kind: Kind, strict: bool = False) -> Any:
     with suppress(Exception):
         return read(json.loads(name), kind, strict=True)
     return read(name, kind, strict)
+
+
+_BUILDERS = {strict: Builders(strict, _readers, read_key) for strict in (False, True)}

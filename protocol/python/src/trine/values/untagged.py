@@ -10,7 +10,9 @@ import json
 from datetime import datetime
 from typing import Any
 
-from .classes import FORMS, base_of, library_of, state_of
+from .classes import FORMS, base_of, state_of
+from .models import library_of
+from .text import Written
 
 
 def untagged(value: object) -> Any:
@@ -25,7 +27,7 @@ def untagged(value: object) -> Any:
 
 
 def dump(value: object) -> bytes:
-    return _ENCODER.encode(value).encode()
+    return bytes(value) if type(value) is Written else _ENCODER.encode(value).encode()
 
 
 def _plain(value: Any) -> object:

@@ -29,7 +29,7 @@ from ... import wire
 from ..._leases.guards import lock_of_task
 from ..._reporting import tracing
 from ...errors import Lost, TrineError
-from ...values import Kind, encode, read_stored, write_anyhow
+from ...values import Kind, read_stored, write_anyhow
 from ...values.hints import ANY
 from ..claim import Claim
 from ..endings import Reject, Snooze
@@ -398,7 +398,7 @@ class Steps:
 
     async def _store(self, run: Run, value: object) -> wire.StepLine:
         try:
-            text = encode(write_anyhow(value, run.kind, "its result")).decode()
+            text = write_anyhow(value, run.kind, "its result").decode()
             if type(value) not in run.kind.as_is:
                 read_stored(json.loads(text), run.kind)  # An outcome is final, so one that cannot be read would fail every attempt.
         except (TypeError, ValueError, RecursionError) as error:
