@@ -55,7 +55,7 @@ _HARMLESS_CONFIG = {"title", "from_attributes", "populate_by_name", "validate_by
 _HARMLESS_SETTINGS = [("validate_by_alias", True), ("extra_fields_behavior", "ignore"), ("extra_fields_behavior", "forbid")]
 _SCALARS = {
     "bool": "type({0}) is bool",
-    "int": "type({0}) is int and -10**19 < {0} < 10**19",
+    "int": "type({0}) is int and {0}.bit_length() <= 64",
     "float": "type({0}) is float and (1e-4 <= {0} < 1e16 or {0} == 0.0 or -1e16 < {0} <= -1e-4)",
     "str": "type({0}) is str",
     "uuid": "type({0}) is UUID",
@@ -93,6 +93,10 @@ def _written_names(fields: Mapping[str, Schema]) -> list[str]:
     return [field.get("serialization_alias", name) for name, field in fields.items()]
 
 
+def _unless(condition: str) -> str:
+    return f"if not ({condition}): return False"
+
+
 def _require(condition: object) -> None:
     if not condition:
         raise _Untrusted
@@ -111,21 +115,25 @@ class _Compiler:
         self._allows_unset = allows_unset
         self._constants: dict[str, Any] = {cls.__name__: cls for cls in (UUID, Decimal, date, datetime)}
         self._definitions: dict[str, Schema] = {}
-        self._tests: dict[tuple[int, int], Callable[[Any], bool]] = {}
+        self._tests: dict[tuple[int, int, bool], Callable[[Any], bool]] = {}
 
-    def test_of(self, schema: Schema, depth: int) -> Callable[[Any], bool]:
+    def test_of(self, schema: Schema, depth: int, *, for_all: bool = False) -> Callable[[Any], bool]:
+        """for_all: The function tests all values of a collection, which saves a call for each."""
         _require(depth < DEPTH_MAX)
         match _understood(schema)["type"]:
             case "definitions":
                 self._definitions |= {definition["ref"]: definition for definition in schema["definitions"]}
-                return self.test_of(schema["schema"], depth)
+                return self.test_of(schema["schema"], depth, for_all=for_all)
             case "definition-ref":
                 _require(schema["schema_ref"] in self._definitions)
-                return self.test_of(self._definitions[schema["schema_ref"]], depth + 1)
-        if (id(schema), depth) not in self._tests:
-            body = self._model(schema, depth) if schema["type"] == "model" else [f"return {self._condition(schema, 'value', depth)}"]
-            self._tests[id(schema), depth] = function_of("value", body, self._constants)
-        return self._tests[id(schema), depth]
+                return self.test_of(self._definitions[schema["schema_ref"]], depth + 1, for_all=for_all)
+        key = (id(schema), depth, for_all)
+        if key not in self._tests:
+            body = self._model(schema, depth) if schema["type"] == "model" else [_unless(self._condition(schema, "value", depth))]
+            if for_all:
+                body = ["for value in values:", *(f"    {line}" for line in body)]
+            self._tests[key] = function_of("values" if for_all else "value", [*body, "return True"], self._constants)
+        return self._tests[key]
 
     def _constant(self, value: object) -> str:
         name = f"constant{len(self._constants)}"
@@ -137,22 +145,18 @@ class _Compiler:
             _require(option in _HARMLESS_CONFIG or (option, setting) in _HARMLESS_SETTINGS)
         fields = _understood(schema["schema"], "model-fields")["fields"]
         _require(_is_each_name_read_as_written(fields))
-        body = [
-            f"if type(value) is not {self._constant(schema['cls'])}: return False",
-            "fields, given = value.__dict__, value.__pydantic_fields_set__",
-            f"if len(fields) != {len(fields)} or value.__pydantic_extra__ or value.__pydantic_private__: return False",
-        ]
-        if not self._allows_unset:
-            body.append(f"if given != {self._constant(set(fields))}: return False")
+        # Extra fields count as given, even in a model that usually has none.
+        has_no_extra = f"value.__pydantic_fields_set__ {'<=' if self._allows_unset else '=='} {self._constant(set(fields))}"
+        body = [_unless(f"type(value) is {self._constant(schema['cls'])} and {has_no_extra}")]
+        body += ["fields = value.__dict__", _unless(f"len(fields) == {len(fields)}")]
         for name, field in fields.items():
             inner, is_default = _understood(field, "model-field")["schema"], "False"
             if inner["type"] == "default":
                 inner, is_default = inner["schema"], self._is_default(_understood(inner))
-            body += [f"try: part = fields[{name!r}]", "except KeyError: return False"]
-            body.append(f"if not {self._condition(inner, 'part', depth)}: return False")
+            body += [f"try: part = fields[{name!r}]", "except KeyError: return False", _unless(self._condition(inner, "part", depth))]
             if self._allows_unset:  # A field that was never set is not written, so it arrives as its default.
-                body.append(f"if not ({name!r} in given or {is_default}): return False")
-        return [*body, "return True"]
+                body.append(_unless(f"{is_default} or {name!r} in value.__pydantic_fields_set__"))
+        return body
 
     def _is_default(self, schema: Schema) -> str:
         default, factory = schema.get("default", ...), schema.get("default_factory")
@@ -180,10 +184,10 @@ class _Compiler:
             case {"type": "nullable", "schema": inner}:
                 return f"({name} is None or {self._condition(inner, name, depth)})"
             case {"type": "list", "items_schema": items}:
-                return f"type({name}) is list and all(map({self._constant(self.test_of(items, depth + 1))}, {name}))"
+                return f"type({name}) is list and {self._constant(self.test_of(items, depth + 1, for_all=True))}({name})"
             case {"type": "dict", "keys_schema": {"type": "str"} as keys, "values_schema": values}:
-                is_key, is_value = (self._constant(self.test_of(inner, depth + 1)) for inner in (keys, values))
-                return f"type({name}) is dict and all(map({is_key}, {name})) and all(map({is_value}, {name}.values()))"
+                are_keys, are_values = (self._constant(self.test_of(inner, depth + 1, for_all=True)) for inner in (keys, values))
+                return f"type({name}) is dict and {are_keys}({name}) and {are_values}({name}.values())"
             case {"type": "literal", "expected": expected} if {*map(type, expected)} == {str}:
                 return f"type({name}) is str and {name} in {self._constant(set(expected))}"
             case {"type": "enum", "cls": cls, "members": members} if _are_plain_members(cls, members):
