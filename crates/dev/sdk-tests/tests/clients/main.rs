@@ -6,6 +6,7 @@
 //! TRINE_BIN=$(command -v trine) cargo test -p trine-sdk-tests go:: -- --ignored
 //! ```
 
+mod benchmark;
 mod go;
 mod python;
 mod scenarios;

@@ -59,9 +59,3 @@ fn twenty_thousand_jobs_cross_languages_while_nodes_and_workers_die() {
 fn a_crash_a_hang_and_a_deploy_cost_no_other_job() {
     passes("deploy.py", &[]);
 }
-
-#[test]
-#[ignore = "long: builds each driver once more"]
-fn the_benchmark_of_workers_runs() {
-    passes("bench.py", &["--jobs", "500", "--rounds", "1", "--seconds", "0"]);
-}
