@@ -19,7 +19,7 @@ use trine_protocol::needs::{Action, Need};
 use trine_protocol::new_work::NewWork;
 use trine_protocol::operations::{Call, probe};
 use trine_protocol::placement::partition;
-use trine_protocol::queue::{Feed, Feeds, QueueNames};
+use trine_protocol::queue::{Feed, Feeds, QueueNames, ShowJob, WhichJob};
 use trine_protocol::{Command, Error, ErrorCode, Request, Response};
 use trine_replica::Roster;
 use trine_replica::claim::Won;
@@ -139,6 +139,12 @@ impl Client {
             || self.access.allows(&self.admission.caller, &[Need::On(Action::QueueLook, queue)])
     }
 
+    /// Whether the client may read the record that has the result of this job.
+    fn may_read_result(&self, gateway: &impl Gateway, show: &ShowJob) -> bool {
+        let (WhichJob::Id(id), Ok(ring)) = (&show.job, self.access.ring(gateway.group_count())) else { return false };
+        self.access.allows(&self.admission.caller, &[Need::On(Action::CacheRead, &ring.record_key(&show.queue, *id))])
+    }
+
     /// Leaves only the kind and the count of each source that the client may not look at.
     fn hide_sources(&self, feeds: &mut Feeds) {
         for feed in feeds.feeds.iter_mut().filter(|feed| feed.kind != Feed::SCHEDULE && !self.may_look(&feed.name)) {
@@ -228,6 +234,9 @@ impl Client {
             let listed = listing::sources(&node, list, |queue| self.may_look(queue));
             return Box::pin(listed).await.map(Response::ListSources);
         }
+        if let Request::ShowJob(show @ ShowJob { with_result: true, .. }) = &mut request {
+            show.with_result = self.may_read_result(gateway, show);
+        }
         // The client may name any queue here.
         if let Request::ListFeeds(list) = &mut request
             && !self.may_look(&list.dead_to)
@@ -263,7 +272,14 @@ impl Client {
         loop {
             tokio::select! {
                 biased;
-                result = &mut called => return self.count_fill(gateway, &asked, result?),
+                result = &mut called => {
+                    let mut response = result?;
+                    // The permission may have ended during the wait.
+                    if let (Request::ShowJob(show), Response::ShowJob(shown)) = (&asked, &mut response) {
+                        shown.result.take_if(|_| !self.may_read_result(gateway, show));
+                    }
+                    return self.count_fill(gateway, &asked, response);
+                }
                 // Returning drops the call, which cancels its wait.
                 Ok(()) = changes.changed() => {
                     self.admission.check(&self.access.rules())?;

@@ -2,8 +2,9 @@
 //!
 //! | folder | speaks |
 //! | --- | --- |
-//! | `http` | the HTTP that the four below share: connections, bodies, credentials, origins |
+//! | `http` | the HTTP that those below share: connections, bodies, credentials, origins |
 //! | `v1` | the complete REST API |
+//! | `stream` | many calls to `v1` on one upgraded connection |
 //! | `compat` | the frozen REST routes of the replaced system |
 //! | `sqs` | Amazon SQS, on a port of its own |
 //! | `console` | the web application, which calls `v1` |
@@ -16,4 +17,5 @@ pub mod http;
 pub mod kubernetes;
 pub mod receipt;
 pub mod sqs;
+mod stream;
 pub mod v1;

@@ -56,7 +56,7 @@ pub struct Rules {
     pub(crate) applies_task_defaults: bool,
 
     // Rates and quotas.
-    /// The ids that a client makes up for its retries are forgotten early: see `store::dedup_stream`.
+    /// The ids that a client makes up for its retries are forgotten early: see `trine_protocol::queue::dedup_stream`.
     pub(crate) forgets_ended_sends: bool,
     /// Deduplication ids share the records of their buckets. Otherwise each has its own.
     pub(crate) packs_dedup_ids: bool,

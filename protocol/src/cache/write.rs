@@ -36,6 +36,9 @@ pub struct WriteKey {
     /// The delivery that must still be acknowledgeable, as in [`crate::queue::Transact`].
     #[serde(default)]
     pub if_delivery: Option<QueueReceipt>,
+    /// Adds only to a key that exists; otherwise `ConditionFailed`. Only for an [`Add`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub if_exists: bool,
     /// A put that writes through leaves its line in M. Only a node's own route `/cache/write` sets this, so it is not
     /// part of the wire format.
     #[doc(hidden)]
@@ -56,7 +59,14 @@ pub struct KeyWritten {
 impl WriteKey {
     /// This write with no further option.
     pub fn new(write: CacheWrite) -> Self {
-        Self { write: Box::new(write), write_back: false, keep_ttl: false, if_delivery: None, keeps_line: false }
+        Self {
+            write: Box::new(write),
+            write_back: false,
+            keep_ttl: false,
+            if_delivery: None,
+            if_exists: false,
+            keeps_line: false,
+        }
     }
 
     /// A put with no further option.
@@ -122,12 +132,13 @@ fn check_keep_ttl(write: &CacheWrite) -> Result<(), Error> {
 }
 
 specs! {
-    WriteKey { write, write_back, keep_ttl, if_delivery, keeps_line } {
+    WriteKey { write, write_back, keep_ttl, if_delivery, if_exists, keeps_line } {
         check: [
             write.spec().check(),
             holds(!matches!(**write, CacheWrite::Put(Put { fill: 1.., .. })), FILL_HAS_NO_OPTIONS),
             if *write_back { check_write_back(write) } else { Ok(()) },
             if *keep_ttl { check_keep_ttl(write) } else { Ok(()) },
+            holds(!if_exists || matches!(**write, CacheWrite::Add(_)), "if_exists is for an addition: use only_if"),
             if_delivery.as_ref().map_or(Ok(()), |of| name("if_delivery.queue", &of.queue)),
         ],
         needs: [if_delivery.as_ref(), &**write],

@@ -1,5 +1,6 @@
 //! Sends and acknowledges many messages with few commands.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -41,6 +42,20 @@ pub(crate) fn has_room(messages: usize, bytes: usize, more_bytes: usize) -> bool
     messages < BATCH_MAX as usize && bytes + more_bytes <= ENQUEUE_BATCH_BYTES_MAX
 }
 
+/// The deduplication id of a batch counts positions in one command. A batch that needs several, or is atomic, gets an id
+/// in each message instead.
+fn divisible(batch: &EnqueueBatch, partitions: u32) -> Result<Cow<'_, EnqueueBatch>, Error> {
+    let fits_one_command = || {
+        let bytes = batch.messages.iter().map(BatchMessage::payload_bytes).sum();
+        partitions <= 1 && has_room(batch.messages.len().saturating_sub(1), 0, bytes)
+    };
+    let mut batch = Cow::Borrowed(batch);
+    if !batch.dedup_id.is_empty() && (batch.atomic || !fits_one_command()) {
+        batch.to_mut().spread_dedup_id()?;
+    }
+    Ok(batch)
+}
+
 impl Queue {
     /// Sends any number of messages in their order, and returns the result of each. Ignores `batch.queue`. An atomic
     /// batch is one command, so its messages go to one partition.
@@ -50,19 +65,19 @@ impl Queue {
     /// partitions and whether the client may send. `NotColocated` if the keys of an atomic batch belong to several
     /// partitions.
     pub async fn send_batch(&self, node: &dyn Call, batch: &EnqueueBatch) -> Result<Each<Sent>, Error> {
-        let request = move |part: &Part| self.request(batch, part);
         let attempt = move |count: u32| async move {
-            let parts = self.split(batch, count)?;
-            let Some(first) = parts.first() else { return Ok((parts, Vec::new())) };
-            let results = self.results(first, node.call(request(first)).await?)?;
+            let batch = divisible(batch, count)?;
+            let parts = self.split(&batch, count)?;
+            let Some(first) = parts.first() else { return Ok((batch, parts, Vec::new())) };
+            let results = self.results(first, node.call(self.request(&batch, first)).await?)?;
             let is_stored = |result: &Result<Sent, Error>| result.as_ref().is_ok_and(|it| !it.submitted.duplicate);
             match results.first() {
                 Some(Err(error)) if !results.iter().any(is_stored) => Err(error.clone()),
-                _ => Ok((parts, results)),
+                _ => Ok((batch, parts, results)),
             }
         };
-        let (parts, mut results) = self.with_count(node, attempt).await?;
-        let answers = node.call_all(parts.iter().skip(1).map(request).collect()).await;
+        let (batch, parts, mut results) = self.with_count(node, attempt).await?;
+        let answers = node.call_all(parts.iter().skip(1).map(|part| self.request(&batch, part)).collect()).await;
         for (part, answer) in parts.iter().skip(1).zip(answers) {
             let of_part = answer.and_then(|response| self.results(part, response));
             results.extend(of_part.unwrap_or_else(|error| vec![Err(error); part.indexes.len()]));
@@ -117,8 +132,9 @@ impl Queue {
     }
 
     fn request(&self, batch: &EnqueueBatch, part: &Part) -> Request {
-        let EnqueueBatch { queue: _, messages, atomic, if_token, if_delivery, if_queue } = batch;
+        let EnqueueBatch { queue: _, messages, atomic, if_token, if_delivery, if_queue, dedup_id } = batch;
         let batch = EnqueueBatch {
+            dedup_id: dedup_id.clone(),
             if_queue: *if_queue,
             queue: self.name_of(part.partition),
             messages: part.indexes.iter().map(|index| messages[*index].clone()).collect(),

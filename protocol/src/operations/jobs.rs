@@ -122,8 +122,9 @@ pub async fn run_job(node: &dyn Call, queue: &str, job: &WhichJob) -> Result<Fou
 }
 
 impl Job {
-    async fn find(node: &dyn Call, queue: &str, job: &WhichJob) -> Result<Self, Error> {
-        let show = |queue, job| ShowJob { queue, job, wait_ms: 0, as_consumer: false };
+    async fn find(node: &dyn Call, asked: &ShowJob) -> Result<Self, Error> {
+        let ShowJob { queue, job, .. } = asked;
+        let show = |queue, job| ShowJob { queue, job, ..*asked };
         let Found { queue, partition, answer } = match find(node, queue, job, show, |shown| shown.id > 0).await {
             Err(error) if error.code == ErrorCode::NoSuchJob => {
                 let answer = JobShown { summary: error.message, ..JobShown::default() };
@@ -143,7 +144,7 @@ impl Job {
             let Some(JobPlace { queue, id }) = self.shown.moves.as_ref().and_then(|moves| moves.to.clone()) else {
                 return;
             };
-            let show = ShowJob { queue: queue.clone(), job: id.into(), wait_ms: 0, as_consumer: false };
+            let show = ShowJob::new(&queue, id);
             let Ok(there) = super::probe(ask(node, show)).await else { return };
             if whole(&queue) == whole(&self.queue) {
                 // It has come back, after a change of partitions.
@@ -163,6 +164,11 @@ impl Job {
         if id == 0 || matches!(state, JobState::Cancelled | JobState::Replaced | JobState::Removed) {
             return Ok(());
         }
+        self.result = self.shown.result.take();
+        if self.result.is_some() {
+            self.show_as_done();
+            return Ok(());
+        }
         let record = ask(node, Get { key: ring.record_key(&self.queue, id) }).await?;
         self.progress = value_of(&record, PROGRESS_TYPE).filter(|_| state <= JobState::Dead);
         self.result = value_of(&record, RESULT_TYPE);
@@ -177,9 +183,14 @@ impl Job {
             }
         }
         if self.result.is_some() {
-            self.shown = JobShown { id, state: JobState::Done, summary: "it is done".into(), ..JobShown::default() };
+            self.show_as_done();
         }
         Ok(())
+    }
+
+    fn show_as_done(&mut self) {
+        let id = self.shown.id;
+        self.shown = JobShown { id, state: JobState::Done, summary: "it is done".into(), ..JobShown::default() };
     }
 }
 
@@ -193,9 +204,9 @@ fn value_of(record: &Got, content_type: &str) -> Option<Bytes> {
 /// # Errors
 /// Those of `ShowJob` and `Get`; `QueuePartitioned` for an id without its partition.
 pub async fn show_job(node: &dyn Call, ring: &Ring, queue: &str, job: &WhichJob) -> Result<Job, Error> {
-    let mut job = Job::find(node, queue, job).await?;
+    let mut job = Job::find(node, &ShowJob::new(queue, job.clone())).await?;
     if !job.shown.steps().is_empty() {
-        let show = ShowJob { queue: job.queue.clone(), job: job.shown.id.into(), wait_ms: 0, as_consumer: true };
+        let show = ShowJob { as_consumer: true, ..ShowJob::new(&job.queue, job.shown.id) };
         job.shown.run = super::probe(ask(node, show)).await.ok().and_then(|shown| shown.run).or(job.shown.run);
     }
     match super::probe(job.read_record(node, ring)).await {
@@ -216,12 +227,21 @@ pub async fn await_job(
     job: &WhichJob,
     left_ms: &(dyn Fn() -> u64 + Sync),
 ) -> Result<Job, Error> {
-    // The wait is for an id, because a unique key may pass to another job during a failover.
-    let mut job = Job::find(node, queue, job).await?;
+    let wait_for = |queue: &str, job: &WhichJob| {
+        // The wait is for an id, because a unique key may pass to another job during a failover.
+        let wait_ms = if matches!(job, WhichJob::Id(_)) { left_ms().min(WAIT_MS_MAX.into()) as u32 } else { 0 };
+        ShowJob { wait_ms, with_result: true, ..ShowJob::new(queue, job.clone()) }
+    };
+    let mut job = match Job::find(node, &wait_for(queue, job)).await {
+        Err(error) if error.code == ErrorCode::StillWaiting => {
+            Job::find(node, &ShowJob::new(queue, job.clone())).await?
+        }
+        found => found?,
+    };
     let mut goes_on = left_ms() > 0;
     while goes_on && !job.shown.state.has_ended() {
-        let wait_ms = left_ms().min(WAIT_MS_MAX.into()) as u32;
-        let show = ShowJob { queue: job.queue.clone(), job: WhichJob::Id(job.shown.id), wait_ms, as_consumer: false };
+        let show = wait_for(&job.queue, &job.shown.id.into());
+        let wait_ms = show.wait_ms;
         match ask(node, show).await {
             Ok(shown) => (job.shown, goes_on) = (shown, left_ms() > 0),
             Err(error) if error.code == ErrorCode::StillWaiting && wait_ms > 0 => {}

@@ -10,7 +10,7 @@ use crate::placement::{Ring, partition};
 use crate::queue::{
     ATTEMPTS_DEFAULT, AttemptReport, BACK_OFF_DEFAULT, BackOff, Decline, Declined, Delivery, Header, JobPlace,
     JobState, MessageState, Nack, Nacked, QueueReceipt, Receipt, ReportAttempts, ShowJob, ShowJobs, Signal, Signalled,
-    StepAction, StepChange, StepLine, StepState, Submit, Suspicion, TakeStep, Unique, UpdateSteps, WhichJob,
+    StepAction, StepChange, StepLine, StepState, Submit, Suspicion, TakeStep, Unique, UpdateSteps,
 };
 use crate::validate;
 /// How long a worker keeps the result of a job that a step or a join waits for: 30 days. The caller deletes the result when it has stored it.
@@ -186,7 +186,7 @@ pub async fn fail(
 ) -> Result<Nacked, Error> {
     let (id, token) = (nack.receipt.id, nack.receipt.token);
     if let Some(Retries { max_deliveries, back_off }) = defaults.filter(|_| !nack.reject) {
-        let show = ShowJob { queue: nack.queue.clone(), job: WhichJob::Id(id), wait_ms: 0, as_consumer: true };
+        let show = ShowJob { as_consumer: true, ..ShowJob::new(&nack.queue, id) };
         let shown = ask(node, show).await?;
         let terms = shown.run.and_then(|run| run.terms).unwrap_or_default();
         let attempt = shown

@@ -3,8 +3,9 @@
 //! An answer lists only the items that did not simply succeed, so its size does not grow with a batch that goes well.
 
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 
+use super::dedup_stream::StreamId;
 use super::{
     Delivery, Dequeue, Durability, Enqueue, EnqueueOptions, Header, IfQueue, Join, Member, QueueReceipt, Receipt,
     Submit, Submitted, Unique,
@@ -16,12 +17,15 @@ use crate::needs::{Action, Need};
 use crate::spec::{Needs, specs};
 use crate::validate;
 
+/// The feature level that [`EnqueueBatch::dedup_id`] needs.
+pub const BATCH_DEDUP_ID_LEVEL: u32 = 7;
+
 /// Appends messages to one queue in their order. Each is stored or refused by itself, as an [`Enqueue`] or a [`Submit`]
 /// would be, unless the batch is `atomic`.
 ///
 /// Errors: those of the conditions; with `atomic`, that of a message that cannot be stored, or `TooLarge`
 /// if the batch exceeds the limits of an empty queue. No message is stored then.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 pub struct EnqueueBatch {
     /// Name of the queue.
     pub queue: String,
@@ -40,6 +44,24 @@ pub struct EnqueueBatch {
     /// The condition on the queue, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub if_queue: Option<IfQueue>,
+    /// An id of the form `trine:seq:...`, which makes the batch safe to repeat. Each message without a deduplication id
+    /// counts as having this one, with its position added to the number. Not with `atomic`. Needs feature level 7.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub dedup_id: String,
+}
+
+/// Leaves out the last fields while they have their defaults.
+impl Serialize for EnqueueBatch {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let Self { queue, messages, atomic, if_token, if_delivery, if_queue, dedup_id } = self;
+        if !dedup_id.is_empty() {
+            (queue, messages, atomic, if_token, if_delivery, if_queue, dedup_id).serialize(serializer)
+        } else if if_queue.is_some() {
+            (queue, messages, atomic, if_token, if_delivery, if_queue).serialize(serializer)
+        } else {
+            (queue, messages, atomic, if_token, if_delivery).serialize(serializer)
+        }
+    }
 }
 
 /// A message of an [`EnqueueBatch`].
@@ -217,6 +239,23 @@ impl EnqueueBatch {
         Self { queue: queue.into(), messages: messages.into_iter().collect(), ..Self::default() }
     }
 
+    /// Writes the batch's deduplication id into the messages that it stands for. The batch means the same afterwards, and
+    /// can be divided.
+    ///
+    /// # Errors
+    /// `InvalidArgument` if the id does not have the required form.
+    pub fn spread_dedup_id(&mut self) -> Result<(), Error> {
+        let dedup_id = std::mem::take(&mut self.dedup_id);
+        let Some(first) = read_dedup_id(&dedup_id, self.messages.len())? else { return Ok(()) };
+        for (position, message) in self.messages.iter_mut().enumerate() {
+            let options = message.options.get_or_insert_default();
+            if options.dedup_id.is_empty() {
+                options.dedup_id = first.of_message(position);
+            }
+        }
+        Ok(())
+    }
+
     /// A message as a command of its own, with the queue and the conditions of this batch.
     pub fn single(&self, message: BatchMessage) -> Submit {
         let BatchMessage { body, headers, options, job } = message;
@@ -224,6 +263,14 @@ impl EnqueueBatch {
         let enqueue = Enqueue { queue: self.queue.clone(), body, if_token: self.if_token.clone(), options };
         Submit { enqueue, headers, if_delivery: self.if_delivery.clone(), unique, keep_ms, join, member }
     }
+}
+
+/// None for a batch without a deduplication id.
+fn read_dedup_id(dedup_id: &str, messages: usize) -> Result<Option<StreamId<'_>>, Error> {
+    let first = StreamId::parse(dedup_id).filter(|first| first.has_room_for(messages));
+    let why = "the dedup_id of a batch must be trine:seq:STREAM:NUMBER:FLOOR:RANDOM, with 16, 12, 12 and 8 lower-case hex \
+               digits, and a floor up to the number: give any other id to each message";
+    validate::holds(first.is_some() || dedup_id.is_empty(), why).map(|()| first)
 }
 
 fn payload_bytes(messages: &[BatchMessage]) -> usize {
@@ -287,13 +334,15 @@ impl<'a> Needs<'a> for &'a Vec<BatchMessage> {
 }
 
 specs! {
-    EnqueueBatch { queue, messages, atomic, if_token, if_delivery, if_queue } {
+    EnqueueBatch { queue, messages, atomic, if_token, if_delivery, if_queue, dedup_id } {
         check: [
             name("queue", queue),
             validate::if_token(if_token.as_ref()),
             if_delivery.as_ref().map_or(Ok(()), |of| name("if_delivery.queue", &of.queue)),
             count("messages", messages, 1, BATCH_MAX as usize),
             check_messages(messages, *atomic),
+            read_dedup_id(dedup_id, messages.len()).map(drop),
+            validate::holds(!atomic || dedup_id.is_empty(), "an atomic batch has no dedup_id: give one to each message"),
             at_most("the batch", payload_bytes(messages), ENQUEUE_BATCH_BYTES_MAX),
         ],
         needs: [On(QueueSend, queue), if_token, if_delivery.as_ref(), messages],
@@ -315,7 +364,7 @@ specs! {
             has_spans: messages.iter().filter_map(|message| message.options.as_deref()).any(EnqueueOptions::has_spans),
             ..Effect::NONE
         },
-        level: messages.iter().map(BatchMessage::level).fold(1, u32::max),
+        level: messages.iter().map(BatchMessage::level).fold(if dedup_id.is_empty() { 1 } else { BATCH_DEDUP_ID_LEVEL }, u32::max),
     }
     AckBatch { queue, receipts, atomic, if_token, in_time } {
         check: [

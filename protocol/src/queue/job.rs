@@ -2,7 +2,9 @@
 
 use std::fmt;
 
-use serde::{Deserialize, Serialize};
+use bytes::Bytes;
+use serde::ser::SerializeTuple;
+use serde::{Deserialize, Serialize, Serializer};
 
 use super::{
     DeliveryTerms, Enqueue, EnqueueOptions, Header, JobMoves, MessageState, PeekedMessage, QueueReceipt, StepLine,
@@ -177,10 +179,20 @@ pub struct ShowJob {
     /// The client is the job's consumer, so it needs the permission `queue:take` instead of `queue:look`.
     #[serde(default)]
     pub as_consumer: bool,
+    /// Asks for [`JobShown::result`]. It has no effect for a unique key.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub with_result: bool,
+}
+
+impl ShowJob {
+    /// Asks for the state of a job, without a wait.
+    pub fn new(queue: impl Into<String>, job: impl Into<WhichJob>) -> Self {
+        Self { queue: queue.into(), job: job.into(), wait_ms: 0, as_consumer: false, with_result: false }
+    }
 }
 
 /// Answer to [`ShowJob`].
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 pub struct JobShown {
     /// The job's id, which is a new one after a move back; 0 if no job holds the unique key.
     pub id: u64,
@@ -206,6 +218,40 @@ pub struct JobShown {
     /// If the job has terms or steps. Then `moves` is present too.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub run: Option<Box<JobRun>>,
+    /// With [`ShowJob::with_result`]: the result of a job that is done. Absent if the node could not read one, or the
+    /// client may not. Then the job's record tells which.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub result: Option<Bytes>,
+}
+
+/// Leaves out the last fields while they are nil.
+impl Serialize for JobShown {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let Self { id, state, summary, message, unique, replaced_by, join, max_deliveries, moves, run, result } = self;
+        let are_present = [max_deliveries.is_some(), moves.is_some(), run.is_some(), result.is_some()];
+        let optional = are_present.iter().rposition(|is_present| *is_present).map_or(0, |last| last + 1);
+        let mut fields = serializer.serialize_tuple(7 + optional)?;
+        fields.serialize_element(id)?;
+        fields.serialize_element(state)?;
+        fields.serialize_element(summary)?;
+        fields.serialize_element(message)?;
+        fields.serialize_element(unique)?;
+        fields.serialize_element(replaced_by)?;
+        fields.serialize_element(join)?;
+        if optional > 0 {
+            fields.serialize_element(max_deliveries)?;
+        }
+        if optional > 1 {
+            fields.serialize_element(moves)?;
+        }
+        if optional > 2 {
+            fields.serialize_element(run)?;
+        }
+        if optional > 3 {
+            fields.serialize_element(result)?;
+        }
+        fields.end()
+    }
 }
 
 /// What the workers of a job go by.
@@ -494,7 +540,7 @@ specs! {
         effect: Effect { payload_bytes: enqueue.body.len() + Header::bytes(headers), ..enqueue.effect() },
         level: Spec::level(enqueue).max(if runs_again(unique.as_ref(), headers) { 4 } else { 1 }),
     }
-    ShowJob { queue, job, wait_ms, as_consumer } {
+    ShowJob { queue, job, wait_ms, as_consumer, with_result } {
         check: [name("queue", queue), job.check(), in_range("wait_ms", *wait_ms, 0, WAIT_MS_MAX)],
         needs: [On(if *as_consumer { QueueTake } else { QueueLook }, queue)],
         routing: Names,

@@ -9,6 +9,8 @@
 
 mod admin;
 mod batch;
+#[doc(hidden)]
+pub mod dedup_stream;
 mod delivery;
 mod feeds;
 mod figures;

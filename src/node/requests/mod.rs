@@ -75,6 +75,7 @@ mod moved_jobs;
 mod multi;
 mod readiness;
 mod repairs;
+mod results;
 mod transfer_targets;
 mod writes;
 
@@ -145,6 +146,8 @@ enum Call {
     Declare(Box<Declaration>),
     /// A command for one job, which follows that job if it has moved.
     Job(Box<Request>, Submitted),
+    /// A `ShowJob` of this queue that asks for the result too.
+    JobWithResult(String, Submitted),
     ExplainPartition(Box<ExplainQueue>),
     /// Checks first that no topic becomes the target of a transfer.
     CheckTarget(Box<Request>),
@@ -527,6 +530,10 @@ impl Gateway for NodeGateway {
             Request::ExplainQueue(explain) if losses::queue_to_include(&explain).is_some() => {
                 Call::ExplainPartition(Box::new(explain))
             }
+            Request::ShowJob(show @ ShowJob { job: WhichJob::Id(_), with_result: true, .. }) => {
+                let queue = show.queue.clone();
+                Call::JobWithResult(queue, self.router.submit(ShowJob { with_result: false, ..show }.into(), &options))
+            }
             Request::CancelJob(_) | Request::Signal(_) | Request::ShowJob(ShowJob { job: WhichJob::Unique(_), .. }) => {
                 Call::Job(Box::new(request.clone()), self.router.submit(request, &options))
             }
@@ -558,6 +565,9 @@ impl Gateway for NodeGateway {
                 Call::Job(request, submitted) => {
                     let result = router.answer(submitted, options.deadline).await;
                     Box::pin(router.follow_job(*request, result, options)).await
+                }
+                Call::JobWithResult(queue, submitted) => {
+                    Box::pin(router.show_with_result(queue, submitted, options)).await
                 }
                 Call::ExplainPartition(explain) => Box::pin(router.explain_queue(*explain, options)).await,
                 Call::CheckTarget(request) => Box::pin(router.check_target_and_execute(*request, options)).await,

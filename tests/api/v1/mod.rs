@@ -13,6 +13,7 @@ mod profiles;
 mod queues;
 mod search;
 mod steps;
+mod stream;
 mod topics;
 mod verbs;
 mod workers;
@@ -37,7 +38,7 @@ const SOON: Duration = Duration::from_secs(20);
 /// Nodes that take turns to answer.
 struct Api {
     // Dropped first: the nodes end before their folder is removed.
-    _up: Process,
+    up: Process,
     sandbox: Sandbox,
     nodes: usize,
     turn: Cell<usize>,
@@ -63,7 +64,7 @@ impl Api {
         let up = sandbox.up(&arguments);
         wait::until_blocking("the nodes", 3 * SOON, || (1..=nodes).all(|node| sandbox.is_ready(node)).then_some(()));
         let description = http::get(sandbox.address(QUEUE_HTTP, 1), "/openapi.json").unwrap().json();
-        Self { _up: up, sandbox, nodes, turn: Cell::new(0), description }
+        Self { up, sandbox, nodes, turn: Cell::new(0), description }
     }
 
     fn begin(&self, route: &str, headers: &str, body: &dyn ToString) -> Begun {

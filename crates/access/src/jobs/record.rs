@@ -47,7 +47,7 @@ impl Finder<'_> {
 
     /// Adds why a job waits, and the steps that the history gets only at its end.
     async fn add_present(&self, job: &mut JobRecord) -> Result<(), Error> {
-        let show = ShowJob { queue: job.queue.clone(), job: job.id.into(), wait_ms: 0, as_consumer: true };
+        let show = ShowJob { as_consumer: true, ..ShowJob::new(&job.queue, job.id) };
         let shown = ask(self.node, show).await?;
         if shown.message.is_none() {
             return Ok(());

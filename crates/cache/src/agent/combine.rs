@@ -6,7 +6,7 @@
 //! | run | the write that the home gets |
 //! | --- | --- |
 //! | puts and deletions | the last of them |
-//! | additions with the same time to live | one addition of their total |
+//! | additions with the same time to live, or only to an existing key | one addition of their total |
 //! | new times to live | the last of them |
 //!
 //! The operations of a run take effect at its commit, in the order of their arrival. Each write gets a version of its
@@ -14,7 +14,7 @@
 //! gives the same answers. A read between two writes of a run gets the value at its position.
 //!
 //! # Invariants
-//! - A write with a condition, a lock grant, a fill lease or steps is never part of a run.
+//! - A write with a lock grant, a fill lease, steps or any other condition is never part of a run.
 //! - If the home refuses a run, its writes are sent again one by one. So none fails because of another.
 
 use trine_primitives::ids::Index;
@@ -38,6 +38,7 @@ pub(super) struct Run(Vec<(u64, CacheOperation)>);
 enum Kind {
     Overwrite,
     Add { ttl_ms: u64 },
+    AddIfExists,
     SetTtl,
 }
 
@@ -52,6 +53,7 @@ impl Kind {
             (MutationKind::Put { .. } | MutationKind::Delete, OnlyIf::Anything) => Some(Self::Overwrite),
             (MutationKind::Add(_), OnlyIf::Anything) => Some(Self::Add { ttl_ms: 0 }),
             (MutationKind::AddExpiring { ttl_ms, .. }, OnlyIf::Anything) => Some(Self::Add { ttl_ms: *ttl_ms }),
+            (MutationKind::Add(_), OnlyIf::Present) => Some(Self::AddIfExists),
             (MutationKind::SetTtl(_), OnlyIf::Present) => Some(Self::SetTtl),
             _ => None,
         }
@@ -301,11 +303,14 @@ mod tests {
     #[test]
     fn a_run_ends_before_a_write_that_cannot_share_it() {
         let conditional = Mutation { only_if: OnlyIf::Absent, through: true, ..Mutation::put("c".into()) };
+        let if_exists = Mutation { only_if: OnlyIf::Present, through: true, ..Mutation::of(MutationKind::Add(1)) };
         for (first, other) in [
             (put("a"), CacheOperation::Write(conditional)),
             (put("a"), CacheOperation::Write(Mutation::put("write-back".into()))),
             (put("a"), add(1)),
             (add(1), through(MutationKind::AddExpiring { by: 1, ttl_ms: 5 })),
+            (add(1), CacheOperation::Write(if_exists.clone())),
+            (CacheOperation::Write(if_exists), add(1)),
             (add(1), add(i64::MAX)),
             (add(1), add(i64::MIN)),
         ] {

@@ -33,6 +33,9 @@ pub(super) fn was_refused(key: &str, mutation: &Mutation) -> Error {
     }
     let (code, what) = match mutation.kind {
         _ if !mutation.depends_on_value() => NO_SPACE,
+        MutationKind::Add(_) if mutation.only_if == OnlyIf::Present => {
+            (ErrorCode::ConditionFailed, "it was missing or not a number")
+        }
         MutationKind::Add(_) | MutationKind::AddExpiring { .. } => {
             (ErrorCode::NotANumber, "the value was not a number")
         }

@@ -1,15 +1,16 @@
 //! Accepts and limits HTTP connections, and closes them at shutdown.
 
 use std::convert::Infallible;
-use std::pin::pin;
-use std::sync::{Arc, Mutex};
+use std::pin::Pin;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use hyper::body::Incoming;
 use hyper::header::{CONNECTION, HeaderName, HeaderValue};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
-use hyper::{Request, Version};
+use hyper::{Request, StatusCode, Version};
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -29,14 +30,15 @@ use super::reply::outcome_of;
 use super::service::RestService;
 use super::socket::{self, ClientSocket, Watch};
 use crate::sqs;
+use crate::stream::{self, Upgraded};
 
 const LOG_TARGET: &str = "trine::api::http::connection";
 
 /// How long an evicted or revoked connection has to finish the answer that it is sending.
-pub(super) const LAST_ANSWER_MAX: Duration = Duration::from_secs(1);
+pub(crate) const LAST_ANSWER_MAX: Duration = Duration::from_secs(1);
 /// How long a stopping node keeps idle connections open. Longer than the 500 ms of quiet after which the Go and
 /// TypeScript clients check a node before they write.
-const LINGER: Duration = Duration::from_millis(600);
+pub(crate) const LINGER: Duration = Duration::from_millis(600);
 /// Pause after a failed accept: the process is out of file descriptors, and one will be free soon.
 const ACCEPT_RETRY_MS: u64 = 100;
 const KEEP_ALIVE: HeaderName = HeaderName::from_static("keep-alive");
@@ -195,16 +197,19 @@ async fn connection(stream: TcpStream, service: Arc<RestService>, stop: Cancella
     let arrival = Arrival { proof, at_loopback, over_tls, client: Mutex::default(), pass, slot };
     let revoked = arrival.revoked(service.gateway().changes());
     let must_close = evicted.run_until_cancelled(revoked);
+    let is_upgraded = AtomicBool::new(false);
     let answer = service_fn(|request: Request<Incoming>| {
         let service = service.clone();
         let arrival = &arrival;
         let watch = &watch;
         let under_way = (watch.under_way(), arrival.slot.busy());
-        let (stays, stop) = (stays_open(&request), &stop);
+        let (stays, stop, is_upgraded) = (stays_open(&request), &stop, &is_upgraded);
         async move {
             let mut response = dispatch::answer(&service, arrival, watch, request).await;
             drop(under_way);
-            if arrival.slot.is_guest() || stop.is_cancelled() {
+            if response.status() == StatusCode::SWITCHING_PROTOCOLS {
+                is_upgraded.store(true, Relaxed);
+            } else if arrival.slot.is_guest() || stop.is_cancelled() {
                 response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
             } else if stays && !response.headers().contains_key(CONNECTION) {
                 let timeout = HeaderValue::from_str(&format!("timeout={}", keep_alive.as_secs()));
@@ -214,8 +219,9 @@ async fn connection(stream: TcpStream, service: Arc<RestService>, stop: Cancella
             Ok::<_, Infallible>(response)
         }
     });
-    let mut connection = pin!(http().serve_connection(io, answer));
+    let mut of_hyper = http().serve_connection(io, answer);
     let served = async {
+        let mut connection = Pin::new(&mut of_hyper);
         tokio::select! {
             ended = connection.as_mut() => return ended,
             () = linger_after(&stop) => connection.as_mut().graceful_shutdown(),
@@ -231,11 +237,30 @@ async fn connection(stream: TcpStream, service: Arc<RestService>, stop: Cancella
     };
     tokio::select! {
         ended = served => if let Err(error) = ended {
-            tracing::debug!(target: LOG_TARGET, %error, "HTTP connection ended");
+            return tracing::debug!(target: LOG_TARGET, %error, "HTTP connection ended");
         },
         // Drops the request under way, and with it what waits at the node.
-        () = watch.gone() => tracing::debug!(target: LOG_TARGET, "an HTTP client is gone before its answer"),
+        () = watch.gone() => return tracing::debug!(target: LOG_TARGET, "an HTTP client is gone before its answer"),
     }
+    if is_upgraded.load(Relaxed) {
+        let http1::Parts { io, read_buf, .. } = of_hyper.into_parts();
+        let upgraded = Upgraded { socket: io.into_inner(), first_bytes: read_buf, arrival: &arrival, watch: &watch };
+        // Boxed, so that the future of a connection stays small.
+        if let Err(error) = Box::pin(serve_stream(upgraded, &service, &stop)).await {
+            tracing::debug!(target: LOG_TARGET, %error, "a call stream ended");
+        }
+    }
+}
+
+/// Serves a stream with the permissions of the request that has opened it.
+async fn serve_stream(
+    upgraded: Upgraded<'_, WriteTimeout<Stream<ClientSocket>>>,
+    service: &RestService,
+    stop: &CancellationToken,
+) -> std::io::Result<()> {
+    let client = upgraded.arrival.client.lock().unwrap_or_else(PoisonError::into_inner).clone();
+    let service = service.for_stream(client.unwrap_or_else(|| service.gateway().clone()));
+    stream::serve(upgraded, &service.map_err(|error| std::io::Error::other(error.to_string()))?, stop).await
 }
 
 /// Waits until a stopping node may close an idle connection. A request that crosses the close has an unknown outcome for

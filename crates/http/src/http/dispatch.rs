@@ -33,7 +33,7 @@ use super::{BODY_BYTES_MAX, RestOptions, authorization, body, docs, encoding, ho
 use crate::compat::field::{Arguments, Checked, check_body, check_query};
 use crate::compat::table::{Operation, ROUTES, Route};
 use crate::compat::{cache, lock, openapi, queue};
-use crate::{console, sqs, v1};
+use crate::{console, sqs, stream, v1};
 
 const LOG_TARGET: &str = "trine::api::http::dispatch";
 
@@ -45,7 +45,7 @@ const ECHO_FRAME_BYTES: usize = 1_024;
 const RECONNECT_AFTER_MS: u32 = 3_000;
 
 /// The routes that continue or end work on a lock or a delivery, and never wait.
-pub(super) const CONTINUING_WORK: &[&str] = &[
+pub(crate) const CONTINUING_WORK: &[&str] = &[
     "/ack",
     "/lock/release",
     "/v1/lock/renew",
@@ -119,7 +119,7 @@ impl Arrival {
     }
 
     /// Waits until the peer's certificate is revoked, and returns why.
-    async fn withdrawn(&self) -> Error {
+    pub(crate) async fn withdrawn(&self) -> Error {
         match &self.pass {
             Some(pass) => pass.withdrawn().await,
             None => std::future::pending().await,
@@ -157,7 +157,11 @@ pub(crate) async fn answer(
             // Boxed, so that the future of a REST connection stays small.
             return Box::pin(sqs::answer(service, endpoint, arrival, disconnect, &head, incoming)).await;
         }
+        let asks_for_stream = head.uri.path() == stream::PATH && !service.options().only_health;
         match admit(service, arrival, &head, is_health_check) {
+            Ok(_) if asks_for_stream => {
+                (stream::accept(&head).unwrap_or_else(v1::error::reply), incoming.is_end_stream())
+            }
             Ok(admitted) => tokio::select! {
                 biased;
                 answered = receive(admitted.as_ref().unwrap_or(service), disconnect, &head, incoming) => answered,

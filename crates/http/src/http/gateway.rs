@@ -9,7 +9,7 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
 use trine_gateway::inquiry::{ClientPermissions, Inquired, Question};
 use trine_gateway::request_memory::RequestMemory;
-use trine_gateway::{CallOptions, Credentials, Gateway, OwnMemory};
+use trine_gateway::{CallOptions, Credentials, Gateway, OwnMemory, Pushes};
 use trine_protocol::cluster::NodeStatus;
 use trine_protocol::needs::Need;
 use trine_protocol::{Error, Request, Response};
@@ -30,6 +30,8 @@ pub(crate) trait DynGateway: Send + Sync {
     fn permit(&self, needs: &[Need<'_>]) -> Result<(), Error>;
     fn changes(&self) -> BoxStream<'static, ()>;
     fn review(&self, has_copies: bool) -> Result<(), Error>;
+    fn listen(&self, client: u64) -> Option<Pushes>;
+    fn level(&self) -> u32;
     fn bootstrapped(&self) -> BoxFuture<'_, Roster>;
     fn status(&self) -> NodeStatus;
     fn inquire(&self, question: Question) -> BoxFuture<'_, Result<Inquired, Error>>;
@@ -78,6 +80,14 @@ impl<G: Gateway> DynGateway for G {
 
     fn review(&self, has_copies: bool) -> Result<(), Error> {
         Gateway::review(self, has_copies)
+    }
+
+    fn listen(&self, client: u64) -> Option<Pushes> {
+        Gateway::listen(self, client)
+    }
+
+    fn level(&self) -> u32 {
+        Gateway::level(self)
     }
 
     fn bootstrapped(&self) -> BoxFuture<'_, Roster> {

@@ -29,6 +29,8 @@ pub(crate) struct Reply {
     status: StatusCode,
     headers: Vec<(HeaderName, HeaderValue)>,
     body: Bytes,
+    /// The length of the payloads that follow the JSON, in an answer on a call stream.
+    raw_bytes: usize,
     /// Whether the body is a JSON object that may get more members.
     extensible: bool,
     effect: Effect,
@@ -65,7 +67,7 @@ impl Reply {
     /// Any text of a content type.
     pub(crate) fn text(status: StatusCode, content_type: &'static str, body: impl Into<Bytes>) -> Self {
         let headers = vec![(CONTENT_TYPE, HeaderValue::from_static(content_type))];
-        Self { status, headers, body: body.into(), extensible: false, effect: Effect::None }
+        Self { status, headers, body: body.into(), raw_bytes: 0, extensible: false, effect: Effect::None }
     }
 
     /// A file of the binary, which takes no memory however many clients read it.
@@ -75,7 +77,7 @@ impl Reply {
 
     /// No body.
     pub(crate) fn empty(status: StatusCode) -> Self {
-        Self { status, headers: Vec::new(), body: Bytes::new(), extensible: false, effect: Effect::None }
+        Self { status, headers: Vec::new(), body: Bytes::new(), raw_bytes: 0, extensible: false, effect: Effect::None }
     }
 
     /// Lists the names that were ignored at the end of a JSON object. Every other answer stays as it is.
@@ -188,6 +190,22 @@ impl Reply {
 
     pub(crate) fn status(&self) -> StatusCode {
         self.status
+    }
+
+    #[must_use]
+    pub(crate) fn ending_with_raw(self, raw_bytes: usize) -> Self {
+        Self { raw_bytes, ..self }
+    }
+
+    /// Whether [`Self::closing`] was called.
+    pub(crate) fn is_closing(&self) -> bool {
+        self.headers.iter().any(|(name, value)| name == CONNECTION && value == "close")
+    }
+
+    /// The body, and the length of its JSON.
+    pub(crate) fn into_body(self) -> (Bytes, usize) {
+        let json_bytes = self.body.len() - self.raw_bytes;
+        (self.body, json_bytes)
     }
 
     pub(crate) fn into_response(self) -> Response<Full<Bytes>> {

@@ -2,13 +2,14 @@
 
 use std::collections::VecDeque;
 use std::future::ready;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use trine_gateway::{CallOptions, Credentials, new_connection};
 use trine_protocol::operations::Call;
+use trine_protocol::placement::Ring;
 use trine_protocol::{Error, ErrorCode, Request, Response};
 use trine_replica::Roster;
 use trine_runtime::clock;
@@ -28,6 +29,16 @@ const TOGETHER_MAX: usize = 64;
 pub(crate) struct RestService {
     gateway: SharedGateway,
     common: Arc<Common>,
+    /// Present if the service is that of one call stream.
+    stream: Option<StreamIds>,
+}
+
+#[derive(Clone, Copy)]
+struct StreamIds {
+    /// [`CallOptions::connection`].
+    connection: u64,
+    /// The id of the client's copies. It is random, because native clients choose theirs.
+    copies: u64,
 }
 
 /// The state that is the same for every client.
@@ -37,6 +48,7 @@ struct Common {
     node: String,
     /// The id of its cluster, and the number of groups.
     cluster: (u64, u32),
+    ring: OnceLock<Result<Ring, Error>>,
     options: RestOptions,
 }
 
@@ -44,7 +56,8 @@ impl RestService {
     pub(crate) fn new(gateway: SharedGateway, options: RestOptions) -> Self {
         let status = gateway.status();
         let cluster = (status.cluster_id, status.groups.len() as u32);
-        Self { gateway, common: Arc::new(Common { node: status.node, cluster, options }) }
+        let common = Common { node: status.node, cluster, ring: OnceLock::new(), options };
+        Self { gateway, common: Arc::new(common), stream: None }
     }
 
     /// The service for the client with these credentials; None if every client has all permissions.
@@ -53,12 +66,32 @@ impl RestService {
     /// `Unauthenticated`.
     pub(crate) fn admit(&self, credentials: &Credentials<'_>) -> Result<Option<Self>, Error> {
         let admitted = self.gateway.admit(credentials)?;
-        Ok(admitted.map(|gateway| Self { gateway, common: Arc::clone(&self.common) }))
+        Ok(admitted.map(|gateway| Self { gateway, common: Arc::clone(&self.common), stream: None }))
     }
 
     /// The service without the client's permissions and limits.
     pub(crate) fn unchecked(&self) -> Self {
-        Self { gateway: self.gateway.unchecked(), common: Arc::clone(&self.common) }
+        Self { gateway: self.gateway.unchecked(), common: Arc::clone(&self.common), stream: None }
+    }
+
+    /// The service for one call stream of the client with this gateway.
+    pub(crate) fn for_stream(&self, gateway: SharedGateway) -> Result<Self, getrandom::Error> {
+        let stream = StreamIds { connection: new_connection(), copies: getrandom::u64()? | 1 };
+        Ok(Self { gateway, common: Arc::clone(&self.common), stream: Some(stream) })
+    }
+
+    /// The id of the copies of this service's stream; 0 if it has none.
+    pub(crate) fn copies(&self) -> u64 {
+        self.stream.map_or(0, |stream| stream.copies)
+    }
+
+    /// HTTP requests have no order among each other, unlike the calls of a stream.
+    fn connection(&self) -> u64 {
+        self.stream.map_or_else(new_connection, |stream| stream.connection)
+    }
+
+    pub(crate) fn ring(&self) -> Result<&Ring, Error> {
+        self.common.ring.get_or_init(|| Ring::new(self.common.cluster.1)).as_ref().map_err(Clone::clone)
     }
 
     pub(crate) fn cluster(&self) -> (u64, u32) {
@@ -95,7 +128,7 @@ impl RestService {
         if let Some(own) = self.gateway.memory() {
             share.belongs_to(own);
         }
-        Memory(share)
+        Memory::new(share)
     }
 
     /// Sends a request to the node, and waits a little longer than the deadline that the node has.
@@ -132,7 +165,7 @@ impl RestService {
         request: impl Into<Request>,
         wait_ms: u32,
     ) -> BoxFuture<'_, Result<Response, Error>> {
-        Box::pin(self.call_with_retries(request.into(), new_connection(), wait_ms, ATTEMPTS_MAX))
+        Box::pin(self.call_with_retries(request.into(), self.connection(), wait_ms, ATTEMPTS_MAX))
     }
 
     /// Executes requests, [`TOGETHER_MAX`] at a time, and starts none after the deadline.
@@ -140,7 +173,7 @@ impl RestService {
         let until_us = clock::mono_us() + self.options().deadline_ms * 1_000;
         let mut results = Vec::with_capacity(requests.len());
         let mut left = VecDeque::from(requests);
-        let connection = new_connection();
+        let connection = self.connection();
         while !left.is_empty() && clock::mono_us() < until_us {
             let mut round = Vec::new();
             for request in left.iter().take(TOGETHER_MAX) {

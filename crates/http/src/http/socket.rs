@@ -259,9 +259,14 @@ impl Watch {
         }
     }
 
+    /// Whether the client has closed its sending side. Asks the kernel, because the runtime may not know it yet.
+    pub(crate) fn has_closed(&self) -> bool {
+        trine_platform::peer_has_closed(self.0.stream.as_fd())
+    }
+
     /// Whether the client can still receive the answer that is ready. Waits only if it has closed its sending side.
     pub(crate) async fn is_there(&self) -> bool {
-        if !trine_platform::peer_has_closed(self.0.stream.as_fd()) {
+        if !self.has_closed() {
             return true;
         }
         if self.0.encrypted {

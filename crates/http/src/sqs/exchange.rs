@@ -125,7 +125,7 @@ impl<'a> Exchange<'a> {
         // Only looks up the key. The check accepts any signature here; `admit` verifies it once the body has come.
         let quota = service.gateway().memory_for(&self.credentials(arrival, &|_| Ok(())));
         match &quota {
-            Ok(own) => own.iter().for_each(|own| memory.0.belongs_to((**own).as_ref().clone())),
+            Ok(own) => own.iter().for_each(|own| memory.belongs_to((**own).as_ref().clone())),
             Err(error) => {
                 metrics::node().refuse(Refused::Unauthenticated);
                 // A limit of 0 reads and discards the body. Otherwise a client that is still sending would miss the

@@ -6,7 +6,7 @@ use md5::{Digest, Md5};
 use serde_json::Value;
 use trine_protocol::ErrorCode;
 use trine_protocol::needs::Action;
-use trine_protocol::queue::{AckBatch, NewTimeout, Receipt, Retime, ShowJob, WhichJob};
+use trine_protocol::queue::{AckBatch, NewTimeout, Receipt, Retime, ShowJob};
 
 use super::attributes::VISIBILITY_SECONDS_MAX;
 use super::batch::{self, Results};
@@ -96,8 +96,7 @@ async fn change_all(cx: &Context<'_>, queue: &str, entries: &[Input<'_>]) -> Res
     // In a standard queue, an old handle changes the newest delivery of its message.
     for (result, mut timeout) in results.iter_mut().zip(timeouts) {
         if !is_fifo(queue) && result.as_ref().is_err_and(|error| error.code == ErrorCode::StaleReceipt) {
-            let show =
-                ShowJob { queue: queue.into(), job: WhichJob::Id(timeout.receipt.id), wait_ms: 0, as_consumer: true };
+            let show = ShowJob { as_consumer: true, ..ShowJob::new(queue, timeout.receipt.id) };
             timeout.receipt.token = cx.ask(show).await?.message.map_or(0, |message| message.token);
             *result = cx.ask(Retime { queue: queue.into(), timeouts: vec![timeout] }).await?.results(1).remove(0);
         }

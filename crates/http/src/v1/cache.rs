@@ -48,7 +48,7 @@ const KEYS_STATE: Form = plain(Kind::Pattern(&Pattern {
 }));
 const EVICTABLE: Form = FLAG.about("Lets a full cache evict what this request writes. Waits for a majority.");
 const ATOMIC: Form = FLAG.about("All or nothing: one refusal fails the request. The keys need a common `{tag}`.");
-const ENTRY_IF_ANY: Shown<(Bytes, Version, String)> = ENTRY.about("Present if the key exists.");
+pub(super) const ENTRY_IF_ANY: Shown<(Bytes, Version, String)> = ENTRY.about("Present if the key exists.");
 const ONE_CONDITION: Rule = Rule::NotBoth("if_exists", "if_version");
 
 requests! {
@@ -316,7 +316,7 @@ fn fill_token(text: &str) -> Option<u64> {
     u64::from_str_radix(text, 16).ok().filter(|token| *token != 0 && format!("{token:x}") == text)
 }
 
-fn entry(got: &Got) -> Option<(Bytes, Version, String)> {
+pub(super) fn entry(got: &Got) -> Option<(Bytes, Version, String)> {
     Some((got.value.clone()?, got.version, got.content_type.clone()))
 }
 

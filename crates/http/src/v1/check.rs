@@ -1,7 +1,9 @@
 //! Validates a request against its shape.
 //!
-//! It reads one level of JSON at a time and only where the shape has one, so the shape bounds depth and memory,
-//! whatever the body holds.
+//! It goes into the JSON only where the shape has a level, so the shape bounds depth and memory, whatever the body holds.
+
+use std::borrow::Cow;
+use std::fmt::Write;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -14,15 +16,19 @@ use crate::http::reply::Failure;
 use crate::http::unknown::{NAME_CHARS_MAX, nearest_of};
 
 use super::Route;
-use super::input::{FromInput, Input};
-use super::shape::{DATA, Kind, Rule, Shape};
+use super::common::RAW;
+use super::cursor::Cursor;
+use super::input::{FromInput, Input, Parts};
+use super::shape::{DATA, Kind, Presence, Rule, Shape};
 
-/// Entries of an object or a list that are kept. More than any shape allows, so that one with too many is noticed.
-const ENTRIES_MAX: usize = 1_024;
+/// Members of an object that are looked at. More than any shape allows, so that one with too many is noticed.
+const MEMBERS_MAX: usize = 1_024;
 /// Faults that an answer lists.
 const FAULTS_MAX: usize = 16;
 /// Up to here a double holds every integer: 2 to the power of 53.
 const EXACT_MAX: f64 = 9_007_199_254_740_992.0;
+/// The start and the length of a payload in the data of a frame.
+const RAW_PART: Kind = Kind::List { of: &Kind::Integer { min: 0, max: u32::MAX as i64 }, min: 2, max: 2 };
 
 /// Validates a request.
 ///
@@ -34,27 +40,46 @@ pub(crate) fn check(route: &Route, query: &str, body: &str) -> Result<Input, Fai
     if !query.is_empty() {
         checker.fault("this route takes no query: put every field into the body".into());
     }
-    let input = match serde_json::from_str(body) {
-        Ok(IgnoredAny) => checker.value(route.request, body.trim_ascii()),
-        Err(error) => {
-            let (byte, why) = body::stopped_at(body, &error);
-            checker.fault(format!("the body is not JSON ({why} at byte {byte}); an example is {}", route.example))
-        }
-    };
-    if !checker.faults.is_empty() {
-        return Err(Failure::Faults(checker.faults));
-    }
-    checker.too_large.map_or(Ok(input), Err)
+    checker.check(route, body)
 }
 
+/// Validates a call on a stream, whose payloads may be in `data`.
+///
+/// # Errors
+/// As [`check()`].
+pub(crate) fn check_call(route: &Route, json: &str, data: &[u8]) -> Result<Input, Failure> {
+    Checker { frame_data: Some(data), ..Checker::default() }.check(route, json)
+}
+
+/// The kind of a member with this name, or what is wrong with the name.
+type KindOf<'k> = &'k dyn Fn(Cow<'_, str>) -> (Cow<'static, str>, Result<Kind, String>);
+
 #[derive(Default)]
-struct Checker {
+struct Checker<'a> {
     pointer: String,
     faults: Vec<(String, String)>,
     too_large: Option<Failure>,
+    /// Present for a call on a stream.
+    frame_data: Option<&'a [u8]>,
+    /// The bytes that were copied from it. Parts that overlap could otherwise take far more memory than the frame.
+    raw_bytes: usize,
 }
 
-impl Checker {
+impl Checker<'_> {
+    fn check(mut self, route: &Route, body: &str) -> Result<Input, Failure> {
+        let input = match serde_json::from_str(body) {
+            Ok(IgnoredAny) => self.value(route.request, &mut Cursor::new(body)),
+            Err(error) => {
+                let (byte, why) = body::stopped_at(body, &error);
+                self.fault(format!("the body is not JSON ({why} at byte {byte}); an example is {}", route.example))
+            }
+        };
+        if !self.faults.is_empty() {
+            return Err(Failure::Faults(self.faults));
+        }
+        self.too_large.map_or(Ok(input), Err)
+    }
+
     fn fault(&mut self, what: String) -> Input {
         if self.faults.len() < FAULTS_MAX {
             self.faults.push((self.pointer.clone(), what));
@@ -62,8 +87,8 @@ impl Checker {
         Input::Invalid
     }
 
-    /// Checks a member or an item, or notes what is wrong with its name.
-    fn part(&mut self, name: &str, kind: Result<Kind, String>, json: &str) -> Input {
+    /// Runs a check at the member with this name.
+    fn at_member(&mut self, name: &str, check: impl FnOnce(&mut Self) -> Input) -> Input {
         let outer = self.pointer.len();
         self.pointer.push('/');
         for character in name.chars().take(NAME_CHARS_MAX) {
@@ -73,58 +98,75 @@ impl Checker {
                 other => self.pointer.push(other),
             }
         }
-        let input = match kind {
-            Ok(kind) => self.value(kind, json),
-            Err(what) => self.fault(what),
-        };
+        let input = check(self);
         self.pointer.truncate(outer);
         input
     }
 
-    fn value(&mut self, kind: Kind, json: &str) -> Input {
-        let input = match kind {
-            Kind::Json => Some(Input::Text(json.to_owned())),
-            Kind::Data => Some(self.data(json)),
-            Kind::Flag => json.parse().ok().map(Input::Flag),
+    /// Takes the next value, and checks it.
+    fn value(&mut self, kind: Kind, cursor: &mut Cursor<'_>) -> Input {
+        let (start, earlier_faults) = (*cursor, self.faults.len());
+        if let Some(input) = self.value_of_kind(kind, cursor) {
+            return input;
+        }
+        // The value is wrong as a whole, so the faults of its parts do not matter.
+        self.faults.truncate(earlier_faults);
+        *cursor = start;
+        let json = cursor.take_value();
+        let advice = match kind {
+            _ if json == "null" => "; leave out what has no value",
+            Kind::Flag | Kind::Integer { .. } if json.starts_with('"') => ", without quotes",
+            _ => "",
+        };
+        self.fault(format!("must be {}{advice}", expected(kind)))
+    }
+
+    fn value_of_kind(&mut self, kind: Kind, cursor: &mut Cursor<'_>) -> Option<Input> {
+        match kind {
+            Kind::Json => Some(Input::Text(cursor.take_value().to_owned())),
+            Kind::Data => self.data(cursor),
+            Kind::Flag => cursor.take_value().parse().ok().map(Input::Flag),
             Kind::Integer { min, max } => {
-                integer(json).filter(|number| (min..=max).contains(number)).map(Input::Integer)
+                integer(cursor.take_value()).filter(|number| (min..=max).contains(number)).map(Input::Integer)
             }
-            Kind::Object(shape) => entries(json, '{').map(|members| self.object(shape, members)),
+            Kind::Object(shape) => self.object(shape, cursor),
             Kind::List { of, min, max } => {
-                let items = entries(json, '[').filter(|items| (min..=max).contains(&items.len()));
-                items.map(|items| self.parts(items, &|_| Ok(*of)))
+                self.items(*of, max, cursor).filter(|items| items.len() >= min).map(Input::Parts)
             }
             Kind::Map { names, of, max } => {
-                let kind = |name: &str| match string(*names, name.to_owned()) {
-                    Some(_) => Ok(*of),
-                    None => Err(format!("the name must be {}", expected(*names))),
-                };
-                entries(json, '{').filter(|members| members.len() <= max).map(|members| self.parts(members, &kind))
+                let members = self.members(max + 1, cursor, &|name| match string(*names, name.to_string()) {
+                    Some(_) => (name.into_owned().into(), Ok(*of)),
+                    None => (name.into_owned().into(), Err(format!("the name must be {}", expected(*names)))),
+                });
+                members.filter(|members| members.len() <= max).map(Input::Parts)
             }
             Kind::Prose => {
                 // A cut through an emoji leaves half a surrogate pair, which parses as bytes but not as a string. Its
                 // three invalid bytes become one replacement character.
-                let bytes = json.starts_with('"').then(|| serde_json::from_str::<Bytes>(json).ok()).flatten();
-                bytes.map(|bytes| Input::Text(String::from_utf8_lossy(&bytes).replace("���", "�")))
+                let json = cursor.take_value();
+                let bytes = json.starts_with('"').then(|| serde_json::from_str::<Bytes>(json).ok())??;
+                Some(Input::Text(String::from_utf8_lossy(&bytes).replace("���", "�")))
             }
             Kind::Text | Kind::Sized { .. } | Kind::Pattern(_) | Kind::Base64 | Kind::Choice { .. } => {
-                serde_json::from_str(json).ok().and_then(|text| string(kind, text))
+                let text = cursor.take_string()?.into_owned();
+                let asks_for_raw = matches!(kind, Kind::Choice { name: "Encoding", .. }) && text == RAW;
+                string(if asks_for_raw && self.frame_data.is_some() { Kind::Text } else { kind }, text)
             }
-        };
-        input.unwrap_or_else(|| {
-            let advice = match kind {
-                _ if json == "null" => "; leave out what has no value",
-                Kind::Flag | Kind::Integer { .. } if json.starts_with('"') => ", without quotes",
-                _ => "",
-            };
-            self.fault(format!("must be {}{advice}", expected(kind)))
-        })
+        }
     }
 
-    fn data(&mut self, json: &str) -> Input {
-        let mut forms = self.value(Kind::Object(&DATA), json);
-        let [(_, form @ (Input::Text(_) | Input::Bytes(_)))] = forms.parts() else { return Input::Invalid };
-        let bytes = Bytes::take(form);
+    fn data(&mut self, cursor: &mut Cursor<'_>) -> Option<Input> {
+        let mut form = match self.raw_data(cursor) {
+            Some(raw) => raw,
+            None => match self.object(&DATA, cursor)?.parts() {
+                [(_, form)] => std::mem::replace(form, Input::Invalid),
+                _ => Input::Invalid,
+            },
+        };
+        if matches!(form, Input::Invalid) {
+            return Some(form);
+        }
+        let bytes = Bytes::take(&mut form);
         if bytes.len() > VALUE_BYTES_MAX {
             let holder = self.pointer.rsplit_once('/').map_or("", |(holder, _)| holder);
             let is_item = holder.ends_with(|last: char| last.is_ascii_digit());
@@ -133,28 +175,92 @@ impl Checker {
                 false => Failure::TooLarge { bytes_max: VALUE_BYTES_MAX },
             });
         }
-        Input::Bytes(bytes)
+        Some(Input::Bytes(bytes))
     }
 
-    fn parts(&mut self, entries: Entries<'_>, kind_of: &dyn Fn(&str) -> Result<Kind, String>) -> Input {
-        let mut parts: Vec<(String, Input)> = Vec::with_capacity(entries.len());
-        for (name, json) in entries {
-            if self.faults.len() == FAULTS_MAX {
+    /// Takes `{"raw": [START, LENGTH]}`, if that comes next in a call on a stream.
+    fn raw_data(&mut self, cursor: &mut Cursor<'_>) -> Option<Input> {
+        let (data, mut inside) = (self.frame_data?, *cursor);
+        if !inside.enter('{') || inside.take_string()? != RAW {
+            return None;
+        }
+        let mut part = self.at_member(RAW, |checker| checker.value(RAW_PART, &mut inside));
+        inside.leave().then(|| *cursor = inside)?;
+        let [(_, Input::Integer(start)), (_, Input::Integer(length))] = *part.parts() else {
+            return Some(Input::Invalid);
+        };
+        self.raw_bytes += length as usize;
+        Some(match data.get(start as usize..(start + length) as usize).filter(|_| self.raw_bytes <= data.len()) {
+            // A copy, because a stored value must not keep its whole frame alive.
+            Some(bytes) => Input::Bytes(Bytes::copy_from_slice(bytes)),
+            None => {
+                self.fault(format!("must be a part of the frame's {} bytes of data, beside the others", data.len()))
+            }
+        })
+    }
+
+    /// None if the value is no list, or has more than `max` items.
+    fn items(&mut self, kind: Kind, max: usize, cursor: &mut Cursor<'_>) -> Option<Parts> {
+        let mut items = cursor.enter('[').then(Parts::new)?;
+        let outer = self.pointer.len();
+        while !cursor.leave() {
+            if items.len() == max {
+                return None;
+            }
+            write!(self.pointer, "/{}", items.len()).expect("a string grows");
+            items.push((Cow::Borrowed(""), self.value(kind, cursor)));
+            self.pointer.truncate(outer);
+        }
+        Some(items)
+    }
+
+    /// The first `max` members. None if the value is no object, or one of their names is not valid Unicode.
+    fn members(&mut self, max: usize, cursor: &mut Cursor<'_>, kind_of: KindOf<'_>) -> Option<Parts> {
+        let start = *cursor;
+        let mut members = cursor.enter('{').then(Parts::new)?;
+        while !cursor.leave() {
+            if members.len() == max {
+                *cursor = start;
+                cursor.take_value();
                 break;
             }
-            let twice = parts.iter().any(|(earlier, _)| *earlier == name);
-            let kind = if twice { Err("is given twice; once is allowed".into()) } else { kind_of(&name) };
-            let input = self.part(&name, kind, json);
-            parts.push((name, input));
+            let name = cursor.take_string()?;
+            // Advice about a name takes time, and no further fault would be listed.
+            if self.faults.len() == FAULTS_MAX {
+                cursor.take_value();
+                members.push((name.into_owned().into(), Input::Invalid));
+                continue;
+            }
+            let is_repeated = members.iter().any(|(earlier, _)| *earlier == name);
+            let (name, kind) = kind_of(name);
+            let kind = if is_repeated { Err("is given twice; once is allowed".into()) } else { kind };
+            let input = self.at_member(&name, |checker| match kind {
+                Ok(kind) => checker.value(kind, cursor),
+                Err(what) => {
+                    cursor.take_value();
+                    checker.fault(what)
+                }
+            });
+            members.push((name, input));
         }
-        Input::Parts(parts)
+        Some(members)
     }
 
-    fn object(&mut self, shape: &Shape, members: Entries<'_>) -> Input {
+    fn object(&mut self, shape: &Shape, cursor: &mut Cursor<'_>) -> Option<Input> {
+        let earlier_faults = self.faults.len();
+        let members = self.members(MEMBERS_MAX, cursor, &|name| match shape.find(&name) {
+            Some(member) => (member.name.into(), Ok(member.kind)),
+            None => (name.to_string().into(), Err(unknown(shape, &name))),
+        })?;
+        // The faults of the object itself are listed before those of its members.
+        let faults_of_members = self.faults.split_off(earlier_faults);
         let has = |name: &str| members.iter().any(|(given, _)| given == name);
-        for missing in shape.required().filter(|member| !has(member.name)) {
-            self.part(missing.name, Err(format!("is missing; it must be {}", expected(missing.kind))), "");
-        }
+        shape.for_each(&mut |member| {
+            if member.presence == Presence::Required && !has(member.name) {
+                let what = format!("is missing; it must be {}", expected(member.kind));
+                self.at_member(member.name, |checker| checker.fault(what));
+            }
+        });
         match shape.rule {
             Rule::ExactlyOne if members.len() != 1 => drop(self.fault(format!("must be {}", object(shape)))),
             Rule::AtLeastOne if members.is_empty() => drop(self.fault(format!("must be {}", object(shape)))),
@@ -163,11 +269,9 @@ impl Checker {
             }
             _ => {}
         }
-        let known = shape.members();
-        self.parts(members, &|name| match known.iter().find(|member| member.name == name) {
-            Some(member) => Ok(member.kind),
-            None => Err(unknown(shape, name)),
-        })
+        self.faults.extend(faults_of_members);
+        self.faults.truncate(FAULTS_MAX);
+        Some(Input::Parts(members))
     }
 }
 
@@ -227,49 +331,4 @@ fn object(shape: &Shape) -> String {
 
 fn names(shape: &Shape) -> String {
     shape.members().iter().map(|member| member.name).collect::<Vec<_>>().join(", ")
-}
-
-/// The members of an object, or the items of a list with their positions as names.
-type Entries<'a> = Vec<(String, &'a str)>;
-
-/// Splits valid JSON. None if it does not begin with `opening`, or if a name is not valid Unicode.
-fn entries(json: &str, opening: char) -> Option<Entries<'_>> {
-    let mut rest = json.strip_prefix(opening)?.trim_ascii_start();
-    let mut entries = Vec::new();
-    while entries.len() < ENTRIES_MAX && !rest.starts_with(['}', ']']) {
-        let name = match opening {
-            '{' => serde_json::from_str(take_value(&mut rest)?).ok()?,
-            _ => entries.len().to_string(),
-        };
-        entries.push((name, take_value(&mut rest)?));
-    }
-    Some(entries)
-}
-
-/// Removes the first value from `rest`, with the punctuation after it. `RawValue` would read that value twice.
-fn take_value<'a>(rest: &mut &'a str) -> Option<&'a str> {
-    let mut values = serde_json::Deserializer::from_str(rest).into_iter();
-    let IgnoredAny = values.next()?.ok()?;
-    let (value, after) = rest.split_at(values.byte_offset());
-    *rest = after.trim_ascii_start().trim_start_matches([':', ',']).trim_ascii_start();
-    Some(value)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::entries;
-
-    fn split(json: &str, opening: char) -> Option<Vec<String>> {
-        Some(entries(json, opening)?.iter().map(|(name, value)| format!("{name}={value}")).collect())
-    }
-
-    #[test]
-    fn entries_are_split_as_they_were_written() {
-        let object = "{ \"\\u0061\" :\t1e3 ,\r\n\"b\":{\"c\": [1, \"}\"]},\"\":\",:\\\"\" , \"d\":null}";
-        assert_eq!(split(object, '{').unwrap(), ["a=1e3", r#"b={"c": [1, "}"]}"#, r#"=",:\"""#, "d=null"]);
-        assert_eq!(split("[true,[] , -0.50]", '[').unwrap(), ["0=true", "1=[]", "2=-0.50"]);
-        assert_eq!(split("{ }", '{'), Some(Vec::new()));
-        assert_eq!(split("[1]", '{'), None);
-        assert_eq!(split(r#"{"\ud83d":1}"#, '{'), None);
-    }
 }

@@ -46,10 +46,6 @@ requests! {
         receipt: RECEIPT => delivery.receipt = read_receipt(receipt, &mut delivery.queue);
     };
     GRANT = LockToken(grant: IfToken) { lock: LOCK; token: TOKEN };
-    ENCODING_MEMBER = Encoded(encoding: Encoding) {
-        *encoding?: ENCODINGS, "The form of data in the answer; by default `text`. What is not JSON comes as text, \
-            what is not UTF-8 as base64.";
-    };
 }
 
 /// Reads a receipt. If it names a partition, `queue` becomes the name of that.
@@ -59,8 +55,15 @@ pub(super) fn read_receipt(text: String, queue: &mut String) -> Receipt {
     delivery.receipt
 }
 
-words! {
-    ENCODINGS = Encoding(Encoding) { Text => "text", Json => "json", Base64 => "base64" };
+/// On a call stream, `check` also accepts [`RAW`].
+const ENCODINGS: Kind = Kind::Choice { name: "Encoding", words: &["text", "json", "base64"] };
+pub(super) const RAW: &str = "raw";
+
+requests! {
+    ENCODING_MEMBER = Encoded(encoding: String) {
+        *encoding?: plain(ENCODINGS), "The form of data in the answer; by default `text`. What is not JSON comes as text, \
+            what is not UTF-8 as base64.";
+    };
 }
 
 /// `..ENCODING` gives a request the member `encoding`. Its value goes to the writer of the answer, not to a handler.
@@ -74,5 +77,10 @@ impl Form<ForWriter> {
 }
 
 pub(super) fn encoding(request: &mut Input) -> Encoding {
-    ENCODING_MEMBER.parse(request)
+    match ENCODING_MEMBER.parse(request).as_str() {
+        "json" => Encoding::Json,
+        "base64" => Encoding::Base64,
+        RAW => Encoding::Raw,
+        _ => Encoding::Text,
+    }
 }

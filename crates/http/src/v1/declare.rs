@@ -56,8 +56,8 @@ macro_rules! answers {
     (@const ($vis:vis $form:ident $name:ident $parameters:tt $types:tt) $($row:tt)*) => {
         #[allow(unused_parens, clippy::ptr_arg, reason = "a single parameter is no tuple, and may be of any type")]
         $vis const $form: super::form::Shown<$types> = {
-            fn write($parameters: &$types, json: &mut super::json::Json) {
-                $(answers!(@write json $row);)*
+            fn write($parameters: &$types, _json: &mut super::json::Json) {
+                $(answers!(@write _json $row);)*
             }
             super::form::Shown::new(shape!($name [] $($row)*), write)
         };

@@ -127,7 +127,7 @@ routes! {
         execute: |caller| {
             let Receipt { id, token } = delivery.receipt;
             if let Some(result) = result {
-                caller.ask(ack_with_result(&caller.ring()?, delivery, result, if_token)).await?;
+                caller.ask(ack_with_result(caller.ring()?, delivery, result, if_token)).await?;
             } else {
                 caller.ask(Ack { queue: delivery.queue, which: AckWhich::Receipt { id, token }, if_token }).await?;
             }
@@ -197,7 +197,7 @@ routes! {
         answer: Nacked(nacked: Nacked) { state: STATES, "The state of the message now." },
         execute: |caller| match result_not_stored {
             true => reject_unstored(caller, nack, &traceback).await?,
-            false => operations::fail(caller.node, &caller.ring()?, nack, defaults, &traceback).await?,
+            false => operations::fail(caller.node, caller.ring()?, nack, defaults, &traceback).await?,
         },
     }
 
@@ -215,7 +215,7 @@ routes! {
         },
         execute: |caller| {
             let decline = Decline::new(delivery.queue, delivery.receipt, reason).waits_for_suspect(waits_for_suspect);
-            operations::decline_with_delay(caller.node, &caller.ring()?, &decline).await?
+            operations::decline_with_delay(caller.node, caller.ring()?, &decline).await?
         },
     }
 
@@ -327,5 +327,5 @@ async fn reject_unstored(caller: Caller<'_>, nack: Nack, traceback: &str) -> Res
         ));
     }
     let delivery = QueueReceipt { queue: nack.queue, receipt: nack.receipt };
-    operations::reject_unstored(caller.node, &caller.ring()?, &delivery, &nack.reason, traceback).await
+    operations::reject_unstored(caller.node, caller.ring()?, &delivery, &nack.reason, traceback).await
 }

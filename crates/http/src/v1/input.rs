@@ -1,5 +1,6 @@
 //! The values of a valid request, and the Rust types that they become.
 
+use std::borrow::Cow;
 use std::mem::take;
 
 use bytes::Bytes;
@@ -14,12 +15,14 @@ pub(crate) enum Input {
     Integer(i64),
     Text(String),
     Bytes(Bytes),
-    /// The members of an object, or the items of a list with their positions as names.
-    Parts(Vec<(String, Input)>),
+    Parts(Parts),
 }
 
+/// The members of an object, or the items of a list with empty names.
+pub(super) type Parts = Vec<(Cow<'static, str>, Input)>;
+
 impl Input {
-    pub(super) fn parts(&mut self) -> &mut [(String, Self)] {
+    pub(super) fn parts(&mut self) -> &mut [(Cow<'static, str>, Self)] {
         if let Self::Parts(parts) = self { parts } else { &mut [] }
     }
 
@@ -93,14 +96,20 @@ impl FromInput for (u64, u64) {
 
 impl FromInput for Vec<Header> {
     fn take(input: &mut Input) -> Self {
-        input.parts().iter_mut().map(|(name, value)| Header { name: take(name), value: String::take(value) }).collect()
+        input
+            .parts()
+            .iter_mut()
+            .map(|(name, value)| Header { name: take(name).into(), value: String::take(value) })
+            .collect()
     }
 }
 
 impl FromInput for Vec<TenantWeight> {
     fn take(input: &mut Input) -> Self {
         let weights = input.parts().iter_mut();
-        weights.map(|(tenant, weight)| TenantWeight { tenant: take(tenant), weight: u32::take(weight) }).collect()
+        weights
+            .map(|(tenant, weight)| TenantWeight { tenant: take(tenant).into(), weight: u32::take(weight) })
+            .collect()
     }
 }
 

@@ -118,7 +118,7 @@ routes! {
         request: JobStateRequest(named: Named) { ..OF_JOB; ..ENCODING },
         answer: JOB,
         execute: |caller| {
-            let job = operations::show_job(caller.node, &caller.ring()?, &named.target(), named.job()).await?;
+            let job = operations::show_job(caller.node, caller.ring()?, &named.target(), named.job()).await?;
             with_traceback(caller, job, &named).await?
         },
     }
@@ -136,7 +136,7 @@ routes! {
             let until_us = clock::mono_us() + wait_ms * 1_000;
             let left_ms = || until_us.saturating_sub(clock::mono_us()) / 1_000;
             let job =
-                operations::await_job(caller.node, &caller.ring()?, &named.target(), named.job(), &left_ms).await?;
+                operations::await_job(caller.node, caller.ring()?, &named.target(), named.job(), &left_ms).await?;
             with_traceback(caller, job, &named).await?
         },
     }
@@ -189,7 +189,7 @@ routes! {
         answer: ProgressSaved(id: u64) { *id: ID },
         execute: |caller| {
             let id = delivery.receipt.id;
-            caller.ask(operations::progress_steps(&caller.ring()?, delivery, progress, keep_ms)).await?;
+            caller.ask(operations::progress_steps(caller.ring()?, delivery, progress, keep_ms)).await?;
             id
         },
     }
@@ -256,12 +256,12 @@ routes! {
             members: LISTED_MEMBER.list(), "Ordered by `place`.";
             next?: NUMBER, "Present if more may follow.";
         },
-        execute: |caller| operations::members(caller.node, &caller.ring()?, list).await?,
+        execute: |caller| operations::members(caller.node, caller.ring()?, list).await?,
     }
 }
 
 async fn with_traceback(caller: Caller<'_>, job: Job, named: &Named) -> Result<(Job, String), Error> {
-    let traceback = operations::traceback(caller.node, &caller.ring()?, &job).await.unwrap_or_default();
+    let traceback = operations::traceback(caller.node, caller.ring()?, &job).await.unwrap_or_default();
     Ok((Job { partition: job.partition.or(named.partition), ..job }, traceback))
 }
 
@@ -288,5 +288,5 @@ async fn join(caller: Caller<'_>, mut job: Submit, mut members: Vec<Submit>) -> 
             member.enqueue.queue.clone_from(&job.enqueue.queue);
         }
     }
-    operations::join(caller.node, &caller.ring()?, job, members).await
+    operations::join(caller.node, caller.ring()?, job, members).await
 }

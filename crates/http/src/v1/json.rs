@@ -18,17 +18,21 @@ pub(super) enum Encoding {
     Text,
     Json,
     Base64,
+    /// After the JSON, in the frame of a call stream.
+    Raw,
 }
 
 /// A text of JSON, which may still be growing.
 pub(super) struct Json {
     bytes: Vec<u8>,
     encoding: Encoding,
+    /// The payloads that follow the text, and the sum of their lengths.
+    raw: (Vec<Bytes>, usize),
 }
 
 impl Json {
     pub(super) fn new(encoding: Encoding) -> Self {
-        Self { bytes: Vec::new(), encoding }
+        Self { bytes: Vec::new(), encoding, raw: (Vec::new(), 0) }
     }
 
     pub(super) fn bytes(&self) -> usize {
@@ -69,9 +73,12 @@ impl Json {
         serde_json::from_slice(&self.bytes).expect("the text is whole")
     }
 
-    pub(super) fn reply(self, status: StatusCode) -> Reply {
+    pub(super) fn reply(mut self, status: StatusCode) -> Reply {
+        let (payloads, raw_bytes) = self.raw;
+        self.bytes.reserve_exact(raw_bytes);
+        payloads.iter().for_each(|payload| self.bytes.extend_from_slice(payload));
         // Boxed, because only its length counts as request memory.
-        Reply::text(status, JSON, self.bytes.into_boxed_slice())
+        Reply::text(status, JSON, self.bytes.into_boxed_slice()).ending_with_raw(raw_bytes)
     }
 }
 
@@ -84,7 +91,8 @@ macro_rules! as_displayed {
     ($($type:ty),*) => {$(
         impl ToJson for $type {
             fn write(&self, json: &mut Json) {
-                json.begin(self.to_string().as_bytes());
+                json.begin(b"");
+                serde_json::to_writer(&mut json.bytes, self).expect("a vector grows");
             }
         }
     )*};
@@ -131,8 +139,14 @@ impl<T: ToJson + ?Sized> ToJson for &T {
 /// Data, in the client's encoding or in the nearest one that can hold it.
 impl ToJson for Bytes {
     fn write(&self, json: &mut Json) {
+        if matches!(json.encoding, Encoding::Raw) {
+            json.begin(format!(r#"{{"raw":[{},{}]}}"#, json.raw.1, self.len()).as_bytes());
+            json.raw.0.push(self.clone());
+            json.raw.1 += self.len();
+            return;
+        }
         json.object(&|json| match (json.encoding, std::str::from_utf8(self)) {
-            (Encoding::Base64, _) | (_, Err(_)) => json.member("base64", &STANDARD.encode(self)),
+            (Encoding::Base64 | Encoding::Raw, _) | (_, Err(_)) => json.member("base64", &STANDARD.encode(self)),
             (Encoding::Text, Ok(text)) => json.member("text", &text),
             (Encoding::Json, Ok(text)) => match serde_json::from_str(text) {
                 Ok(IgnoredAny) => {

@@ -28,6 +28,8 @@ mod check;
 mod clock;
 mod cluster;
 mod common;
+mod copies;
+mod cursor;
 mod deliveries;
 pub(crate) mod describe;
 pub(crate) mod error;
@@ -57,7 +59,8 @@ mod trace;
 mod transact;
 mod workers;
 
-use std::sync::OnceLock;
+use std::collections::BTreeMap;
+use std::sync::{LazyLock, OnceLock};
 
 use futures_util::future::BoxFuture;
 use hyper::{HeaderMap, StatusCode};
@@ -65,7 +68,8 @@ use hyper::{HeaderMap, StatusCode};
 use super::http::reply::{Failure, Reply};
 
 use crate::http::service::RestService;
-pub(super) use check::check;
+pub(super) use check::{check, check_call};
+pub(super) use copies::notice;
 use input::Input;
 use json::Json;
 use node::Caller;
@@ -116,12 +120,23 @@ pub(crate) fn all() -> impl Iterator<Item = &'static Route> {
 }
 
 pub(crate) fn find(path: &str) -> Option<&'static Route> {
-    all().find(|route| route.path == path)
+    find_on_stream(path.strip_prefix("/v1/")?).filter(|route| !is_about_copies(route))
+}
+
+/// The route that a call on a stream names, without `/v1/`.
+pub(crate) fn find_on_stream(name: &str) -> Option<&'static Route> {
+    static BY_NAME: LazyLock<BTreeMap<&str, &Route>> =
+        LazyLock::new(|| all().chain(copies::ROUTES).map(|route| (&route.path["/v1/".len()..], route)).collect());
+    BY_NAME.get(name).copied()
+}
+
+pub(crate) fn is_about_copies(route: &Route) -> bool {
+    copies::ROUTES.iter().any(|known| known.path == route.path)
 }
 
 impl Route {
     /// Executes a request that [`check()`] has accepted.
-    pub(super) async fn perform(
+    pub(crate) async fn perform(
         &self,
         node: &RestService,
         headers: &HeaderMap,

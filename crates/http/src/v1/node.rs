@@ -21,7 +21,7 @@ pub(super) struct Caller<'a> {
     pub(super) effect: &'a OnceLock<Effect>,
 }
 
-impl Caller<'_> {
+impl<'a> Caller<'a> {
     pub(super) fn ask<R: Rpc>(self, request: R) -> impl Future<Output = Result<R::Answer, Error>> {
         ask(self.node, request)
     }
@@ -32,11 +32,11 @@ impl Caller<'_> {
     }
 
     pub(super) fn groups(self) -> u32 {
-        self.node.gateway().status().groups.len() as u32
+        self.node.cluster().1
     }
 
-    pub(super) fn ring(self) -> Result<Ring, Error> {
-        Ring::new(self.groups())
+    pub(super) fn ring(self) -> Result<&'a Ring, Error> {
+        self.node.ring()
     }
 
     /// Tells whether a handler that starts now may still start another request.

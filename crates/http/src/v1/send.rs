@@ -6,8 +6,10 @@ use trine_protocol::limits::{
     ORDER_KEY_BYTES_MAX, PRIORITY_MAX, TENANT_BYTES_MAX, UNIQUE_KEY_BYTES_MAX,
 };
 use trine_protocol::operations::{Each, Queue, Sent};
+use trine_protocol::queue::dedup_stream::StreamId;
 use trine_protocol::queue::{
-    BatchMessage, EnqueueBatch, EnqueueOptions, Header, IfQueue, Join, Member, OnCancelled, OnDead, Submit, Unique,
+    BATCH_DEDUP_ID_LEVEL, BatchMessage, EnqueueBatch, EnqueueOptions, Header, IfQueue, Join, Member, OnCancelled,
+    OnDead, Submit, Unique,
 };
 
 use super::common::{ATOMIC, ID, IF_DELIVERY, IF_TOKEN, NAME, PARTITION, QUEUE, TTL_MS};
@@ -15,7 +17,7 @@ use super::error::{ERROR, FAILED, failed, refusal};
 use super::form::{Asked, DATA, FLAG, Form, NUMBER, nonempty, plain, range, text};
 use super::node::Caller;
 use super::policy::BACK_OFF;
-use super::shape::Kind;
+use super::shape::{Kind, Pattern};
 use super::trace;
 
 pub(super) const ORDER_KEY: Form = nonempty(ORDER_KEY_BYTES_MAX);
@@ -23,6 +25,12 @@ pub(super) const TENANT: Form = nonempty(TENANT_BYTES_MAX);
 pub(super) const UNIQUE_KEY: Form = nonempty(UNIQUE_KEY_BYTES_MAX);
 pub(super) const UNIQUE: Asked<(Unique, bool)> = UNIQUE_RULE.about("Makes the job unique.");
 pub(super) const KEEP_MS: Form = TTL_MS.about("How long the queue remembers how the job has ended.");
+const BATCH_DEDUP_ID: Form = plain(Kind::Pattern(&Pattern {
+    regex: "^trine:seq:[0-9a-f]{16}:[0-9a-f]{12}:[0-9a-f]{12}:[0-9a-f]{8}$",
+    fits: |text| StreamId::has_form(text),
+    expected: "trine:seq:STREAM:NUMBER:FLOOR:RANDOM, with 16, 12, 12 and 8 lower-case hex digits",
+}))
+.about("Makes a retry safe. A message without a `dedup_id` gets this one, with its position added to the number.");
 const IF_DECLARED: Form = FLAG.about("Only if the queue is declared; otherwise `NoSuchQueue`.");
 const HEADERS: Form =
     plain(Kind::Map { names: &nonempty(HEADERS_BYTES_MAX).kind, of: &text(HEADERS_BYTES_MAX).kind, max: HEADERS_MAX });
@@ -42,6 +50,7 @@ requests! {
             "At most 4 KiB in all, or each in a batch. The request's `traceparent` and `tracestate` are added.";
         ..OPTIONS_IF_ANY => job.enqueue.options;
     };
+    BATCH_JOB = BatchJob(job: Submit) { ..MESSAGE; unique?: UNIQUE => make_unique(job, unique); keep_ms?: KEEP_MS };
     OPTIONS = Options(options: EnqueueOptions) {
         priority?: range(0, PRIORITY_MAX as u32), "Higher ones are delivered first; by default 0.";
         key?: ORDER_KEY, "Messages with the same key are delivered in order, one at a time.";
@@ -111,7 +120,8 @@ routes! {
         example: r#"{"queue": "jobs", "messages": [{"body": {"text": "one"}}, {"body": {"text": "two"}}]}"#,
         request: SendBatchRequest(batch: EnqueueBatch, messages: Vec<Submit>) {
             queue: QUEUE;
-            *messages: MESSAGE.list_of(1, BATCH_MAX as usize), "Each is stored or fails by itself, unless `atomic`.";
+            *messages: BATCH_JOB.list_of(1, BATCH_MAX as usize), "Each is stored or fails by itself, unless `atomic`.";
+            dedup_id?: BATCH_DEDUP_ID;
             atomic?: ATOMIC;
             if_token?: IF_TOKEN;
             if_delivery?: IF_DELIVERY;
@@ -141,6 +151,10 @@ async fn send(caller: Caller<'_>, mut job: Submit, if_declared: bool) -> Result<
 
 async fn send_batch(caller: Caller<'_>, mut batch: EnqueueBatch, messages: Vec<Submit>) -> Result<Each<Sent>, Error> {
     batch.messages = batch_messages(caller, messages)?;
+    // The nodes may be in the middle of an upgrade.
+    if !batch.dedup_id.is_empty() && caller.node.gateway().level() < BATCH_DEDUP_ID_LEVEL {
+        batch.spread_dedup_id()?;
+    }
     Queue::new(batch.queue.as_str()).send_batch(caller.node, &batch).await
 }
 
@@ -159,12 +173,9 @@ pub(super) fn batch_messages(caller: Caller<'_>, messages: Vec<Submit>) -> Resul
     messages.into_iter().enumerate().map(convert).collect()
 }
 
-pub(super) fn batch_message(
-    trace: &[Header],
-    Submit { enqueue, mut headers, .. }: Submit,
-) -> Result<BatchMessage, Error> {
-    trace::add(trace, &mut headers);
-    let message = BatchMessage { body: enqueue.body, headers, options: enqueue.options, job: None };
+pub(super) fn batch_message(trace: &[Header], mut job: Submit) -> Result<BatchMessage, Error> {
+    trace::add(trace, &mut job.headers);
+    let message = BatchMessage::from(job);
     message.check()?;
     Ok(message)
 }

@@ -102,13 +102,24 @@ pub(super) const fn optional(name: &'static str, kind: Kind, about: &'static str
 impl Shape {
     pub(super) fn members(&self) -> Vec<&'static Member> {
         let mut members = Vec::with_capacity(self.rows.len());
+        self.for_each(&mut |member| members.push(member));
+        members
+    }
+
+    pub(super) fn for_each(&self, visit: &mut dyn FnMut(&'static Member)) {
         for row in self.rows {
             match (row.presence, row.kind) {
-                (Presence::Flattened, Kind::Object(shape)) => members.extend(shape.members()),
-                _ => members.push(row),
+                (Presence::Flattened, Kind::Object(shape)) => shape.for_each(visit),
+                _ => visit(row),
             }
         }
-        members
+    }
+
+    pub(super) fn find(&self, name: &str) -> Option<&'static Member> {
+        self.rows.iter().find_map(|row| match (row.presence, row.kind) {
+            (Presence::Flattened, Kind::Object(shape)) => shape.find(name),
+            _ => (row.name == name).then_some(row),
+        })
     }
 
     pub(super) fn required(&self) -> impl Iterator<Item = &'static Member> {

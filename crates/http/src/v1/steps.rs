@@ -140,7 +140,7 @@ routes! {
         },
         answer: FinishedCall(id: u64) { *id: ID },
         execute: |caller| {
-            operations::finish_call(caller.node, &caller.ring()?, &delivery, json_text(result)?).await?;
+            operations::finish_call(caller.node, caller.ring()?, &delivery, json_text(result)?).await?;
             delivery.receipt.id
         },
     }
@@ -228,7 +228,7 @@ async fn take(caller: Caller<'_>, of: &QueueReceipt, name: &str, asked: Vec<Aske
         Asked::Action(action) => operations::step(caller.node, of, name, action).await,
         Asked::Call(mut job) => {
             trace::add(&trace::of(caller), &mut job.headers);
-            operations::call(caller.node, &caller.ring()?, of, name, *job).await
+            operations::call(caller.node, caller.ring()?, of, name, *job).await
         }
     }
 }

@@ -22,16 +22,18 @@ use trine_primitives::ids::{At, Index};
 use trine_primitives::refusal::invalid;
 use trine_protocol::queue::{
     BatchMessage, Enqueue, EnqueueBatch, EnqueuedBatch, MatchedMessage, Overflow, RefusedMessages, Submitted,
+    dedup_stream,
 };
 use trine_protocol::{Error, ErrorCode, Request};
 
+use super::batch_ids::BatchIds;
 use super::enqueue::{check_message, queue_full, store_message};
 use super::{Handle, arrival, submit};
 use crate::lifecycle::Engine;
 use crate::request::{CopyKind, NewJob, NewMessage, Progress, Routes, dedup_id_of, job_of_batch, routing_key_in};
+use crate::store::Store;
 use crate::store::payers::large_header_bytes;
 use crate::store::queues::Queue;
-use crate::store::{Store, dedup_stream};
 
 /// A leader refuses batches from this offset on. The rest up to the highest id is for the log's own 48 bits, and for the
 /// batches that are in the log and not applied yet. A group gets here after 140 years at a million messages a second.
@@ -91,14 +93,23 @@ pub(super) fn send(
     }
 
     let mut answer = EnqueuedBatch { first_id: engine.store.first_id(at), ..EnqueuedBatch::default() };
+    let mut ids = BatchIds::of(&engine.store, at, batch);
     for (index, message) in (0..).zip(&batch.messages) {
         let id = answer.first_id + u64::from(index);
+        let mut send = |engine: &mut Engine| send_one(engine, at, id, batch, message, &mut single, routes);
+        let sent = match &mut ids {
+            Some(ids) => ids.send_once(engine, index as usize, &mut send),
+            None => send(engine),
+        };
         // The answer lists only the messages that were not simply stored under their ids.
-        match send_one(engine, at, id, batch, message, &mut single, routes) {
+        match sent {
             Ok(Submitted { duplicate: false, replaced: 0, .. }) => {}
             Ok(submitted) => answer.matched.push(MatchedMessage { place: index, submitted }),
             Err(error) => RefusedMessages::push(&mut answer.refused, index, error),
         }
+    }
+    if let Some(ids) = &mut ids {
+        ids.end_run(&mut engine.store);
     }
     Ok(answer)
 }

@@ -13,6 +13,7 @@ use crate::lifecycle::{Engine, overflow};
 use crate::request::{MessageOptions, NewMessage, Via, check_body};
 use crate::store::attributes::Attributes;
 use crate::store::dedup::Remembered;
+use crate::store::queues::Queue;
 use crate::store::table::{Digest, Message, Slot};
 use crate::store::{Store, validate};
 use crate::time::{Clock, Deadline};
@@ -103,21 +104,10 @@ pub(crate) fn store_message(
 /// Stores the deduplication id and the attributes of a new message, as far as it has any.
 fn store_options(store: &mut Store, at: At, slot: Slot, id: Index, options: &MessageOptions<'_>) {
     if !options.dedup_id.is_empty() {
-        let queue = &store.queues[slot];
-        let window_ms = match queue.policy().dedup_window_ms {
-            0 => DEDUP_WINDOW_MS_DEFAULT,
-            window_ms => window_ms,
-        };
         let dedup_ms = if bugs::has(Bug::DedupMsIgnored) { 0 } else { options.dedup_ms };
-        let until = match dedup_ms {
-            0 => store.time.deadline_after(at.into(), window_ms.into()),
-            dedup_ms => Deadline { clock: Clock::Log, ms: at.log_ms.saturating_add(dedup_ms.max(window_ms).into()) },
-        };
-        let remembered = Remembered::new(&queue.name, options.dedup_id, until, store.ledger.identity());
-        store.dedup.remember(&mut store.ledger, &store.rules, id, remembered);
-        if store.rules.forgets_ended_sends {
-            store.dedup.forget_ended(&mut store.ledger, &queue.name, options.dedup_id);
-        }
+        let queue = &store.queues[slot];
+        let until = end_of_dedup(store, at, Some(queue), dedup_ms);
+        remember(store, id, Remembered::new(&queue.name, options.dedup_id, until, store.ledger.identity()));
     }
     let Some(mut attributes) = Attributes::from_options(options, &store.time, at.into()) else { return };
     if bugs::has(Bug::DeliveredEarly) {
@@ -127,6 +117,36 @@ fn store_options(store: &mut Store, at: At, slot: Slot, id: Index, options: &Mes
         store.timers.expiries.insert(expiry, id);
     }
     store.attributes.insert(id, attributes);
+}
+
+/// When a deduplication id that arrives now is forgotten.
+pub(super) fn end_of_dedup(store: &Store, at: At, queue: Option<&Queue>, dedup_ms: u32) -> Deadline {
+    let window_ms = match queue.map_or(0, |queue| queue.policy().dedup_window_ms) {
+        0 => DEDUP_WINDOW_MS_DEFAULT,
+        window_ms => window_ms,
+    };
+    match dedup_ms {
+        0 => store.time.deadline_after(at.into(), window_ms.into()),
+        dedup_ms => Deadline { clock: Clock::Log, ms: at.log_ms.saturating_add(dedup_ms.max(window_ms).into()) },
+    }
+}
+
+/// Remembers the deduplication id of a message that was just stored.
+pub(super) fn remember(store: &mut Store, message: Index, remembered: Remembered) {
+    let (queue, dedup_id) = remembered.names();
+    store.dedup.remember(&mut store.ledger, &store.rules, message, remembered);
+    if store.rules.forgets_ended_sends {
+        store.dedup.forget_ended(&mut store.ledger, &queue, &dedup_id);
+    }
+}
+
+/// Checks that a deduplication id that is not known can be remembered. It may be empty.
+pub(super) fn check_new_dedup_id(store: &Store, queue: &str, dedup_id: &str) -> Result<(), Error> {
+    if store.rules.forgets_ended_sends {
+        let checked = store.dedup.check_not_ended(queue, dedup_id);
+        checked.map_err(|error| store.rules.with_reason(error, Reason::SendEnded))?;
+    }
+    store.dedup.check_room(&store.ledger, usize::from(!dedup_id.is_empty()))
 }
 
 /// Checks whether a message would be stored. If it would be a duplicate, returns the id of the first message.
@@ -145,11 +165,7 @@ pub(crate) fn check_message(
         if let Some(first) = find_duplicate(store, message.queue, options.dedup_id) {
             return Ok(Some(first));
         }
-        if store.rules.forgets_ended_sends {
-            let checked = store.dedup.check_not_ended(message.queue, options.dedup_id);
-            checked.map_err(|error| store.rules.with_reason(error, Reason::SendEnded))?;
-        }
-        store.dedup.check_room(&store.ledger, usize::from(!options.dedup_id.is_empty()))?;
+        check_new_dedup_id(store, message.queue, options.dedup_id)?;
         if options.dedup_ms > 0 {
             store.dedup.check_room_for_lasting()?;
         }

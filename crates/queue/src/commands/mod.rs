@@ -18,6 +18,7 @@ pub(crate) mod ack;
 mod admin;
 mod arrival;
 pub(crate) mod batch;
+mod batch_ids;
 mod by_id;
 mod decline;
 pub(crate) mod dequeue;

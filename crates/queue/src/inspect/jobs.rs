@@ -49,6 +49,7 @@ pub(crate) fn show(engine: &Engine, now: Instants, name: &str, job: &WhichJob) -
         max_deliveries: Some(store.attributes.get(&id).map_or(0, |attributes| attributes.max_deliveries)),
         moves,
         run: has_run.then(|| Box::new(run)),
+        result: None,
     })
 }
 

@@ -4,8 +4,9 @@
 //! message and the queue, because a client may retry after both are gone. The ids are part of the snapshot.
 //! An id that was sent with `dedup_ms` counts in log time.
 //!
-//! The ids that a client makes up for its own retries form a *stream*, and are forgotten earlier: see `dedup_stream`.
-//! Each has a number and a *floor*, below which all sends of the stream have ended.
+//! The ids that a client makes up for its own retries form a *stream*, and are forgotten earlier: see
+//! [`trine_protocol::queue::dedup_stream`]. Each has a number and a *floor*, below which all sends of the stream have ended.
+//! Messages of one batch with consecutive numbers share one remembered id: that of the first, with their count.
 //!
 //! # Caveats
 //! - An id that arrives in the first seconds after every replica was down counts in log time: the lag of elapsed time is
@@ -19,9 +20,10 @@ use serde::{Deserialize, Serialize, Serializer};
 use trine_primitives::ids::Index;
 use trine_primitives::ledger::{Fill, Identity, Ledger, Table};
 use trine_primitives::record::{self, BadRecord, Change};
+use trine_protocol::limits::BATCH_MAX;
+use trine_protocol::queue::dedup_stream::StreamId;
 use trine_protocol::{Error, ErrorCode};
 
-use super::dedup_stream::StreamId;
 use super::packed::Packed;
 use super::stored::{self, Kind};
 use super::tracked::Tracked;
@@ -45,6 +47,16 @@ pub(crate) struct Remembered {
     until: Deadline,
     /// Who pays for it.
     identity: Identity,
+    /// How many of the following numbers of its stream it also stands for, with the following messages.
+    following: u32,
+}
+
+/// The messages of a remembered id.
+#[derive(Clone, Copy, Debug)]
+struct Messages {
+    first: Index,
+    /// [`Remembered::following`].
+    following: u32,
 }
 
 /// A [`Remembered`] in a record.
@@ -58,12 +70,14 @@ struct StoredId {
     by_log: bool,
     #[serde(default)]
     identity: Identity,
+    #[serde(default)]
+    following: u32,
 }
 
 impl From<StoredId> for Remembered {
-    fn from(StoredId { queue, id, until_ms, by_log, identity }: StoredId) -> Self {
+    fn from(StoredId { queue, id, until_ms, by_log, identity, following }: StoredId) -> Self {
         let until = Deadline { clock: if by_log { Clock::Log } else { Clock::Elapsed }, ms: until_ms };
-        Self { queue: queue.into(), id: id.into(), until, identity }
+        Self { queue: queue.into(), id: id.into(), until, identity, following }
     }
 }
 
@@ -72,7 +86,9 @@ impl Serialize for Remembered {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let (queue, id, until_ms) = (&*self.queue, &*self.id, self.until.ms);
         let by_log = self.until.clock == Clock::Log;
-        if !self.identity.is_nobody() {
+        if self.following > 0 {
+            (queue, id, until_ms, by_log, &self.identity, self.following).serialize(serializer)
+        } else if !self.identity.is_nobody() {
             (queue, id, until_ms, by_log, &self.identity).serialize(serializer)
         } else if by_log {
             (queue, id, until_ms, by_log).serialize(serializer)
@@ -84,7 +100,16 @@ impl Serialize for Remembered {
 
 impl Remembered {
     pub(crate) fn new(queue: &Arc<str>, id: &str, until: Deadline, identity: Identity) -> Self {
-        Self { queue: Arc::clone(queue), id: id.into(), until, identity }
+        Self { queue: Arc::clone(queue), id: id.into(), until, identity, following: 0 }
+    }
+
+    /// Its queue and its id.
+    pub(crate) fn names(&self) -> (Arc<str>, Arc<str>) {
+        (Arc::clone(&self.queue), Arc::clone(&self.id))
+    }
+
+    pub(crate) fn with_following(self, following: u32) -> Self {
+        Self { following, ..self }
     }
 }
 
@@ -96,7 +121,7 @@ pub(crate) struct Dedup {
     /// The same for those that were sent below feature level 7.
     unpacked: Tracked<Index, Remembered>,
     /// The first message of each id, by queue. No queue is here without ids.
-    by_name: BTreeMap<Arc<str>, BTreeMap<Arc<str>, Index>>,
+    by_name: BTreeMap<Arc<str>, BTreeMap<Arc<str>, Messages>>,
     /// When each id is forgotten.
     expiries: TimerSet,
 }
@@ -107,7 +132,39 @@ impl Dedup {
         if id.is_empty() {
             return None;
         }
-        self.by_name.get(queue)?.get(id).copied()
+        if let Some(known) = self.by_name.get(queue)?.get(id) {
+            return Some(known.first);
+        }
+        let id = StreamId::parse(id)?;
+        let mut batches = self.that_may_cover(queue, id, 1).filter(|(_, messages)| messages.following > 0);
+        batches.find_map(|(first_id, messages)| {
+            let position = id.position_in(StreamId::parse(first_id)?)?;
+            (position <= messages.following.into()).then_some(messages.first + position)
+        })
+    }
+
+    /// The same for each id that the id of a batch with so many messages stands for.
+    pub(crate) fn find_each(&self, queue: &str, batch: StreamId<'_>, count: usize) -> Vec<Option<Index>> {
+        let mut found = vec![None; count];
+        for (first_id, messages) in self.that_may_cover(queue, batch, count as u64) {
+            let Some(first_id) = StreamId::parse(first_id).filter(|id| id.differs_only_in_number(batch)) else {
+                continue;
+            };
+            let start = first_id.position();
+            for number in start.max(batch.position())..=start + u64::from(messages.following) {
+                let Some(slot) = found.get_mut((number - batch.position()) as usize) else { break };
+                *slot = Some(messages.first + (number - start));
+            }
+        }
+        found
+    }
+
+    /// The ids of a stream that may stand for one of `count` numbers, from that of `id` on.
+    fn that_may_cover(&self, queue: &str, id: StreamId<'_>, count: u64) -> impl Iterator<Item = (&str, Messages)> {
+        let lowest = id.position().saturating_sub(u64::from(BATCH_MAX) - 1);
+        let highest = id.position() + count - 1;
+        // 'g' sorts after the colon that follows a number.
+        self.of_stream(queue, id.stream, &format!("{lowest:012x}"), &format!("{highest:012x}g"))
     }
 
     pub(crate) fn fill(&self) -> Fill {
@@ -136,7 +193,7 @@ impl Dedup {
     pub(crate) fn check_not_ended(&self, queue: &str, id: &str) -> Result<(), Error> {
         let Some(StreamId { stream, number, .. }) = StreamId::parse(id) else { return Ok(()) };
         // 'g' sorts after all hex digits, so this bound includes every id of the stream.
-        let newest = self.of_stream(queue, stream, "g").next_back();
+        let newest = self.of_stream(queue, stream, "", "g").next_back();
         let floor = newest.and_then(|(id, _)| StreamId::parse(id)).map_or("", |newest| newest.floor);
         if number < floor {
             let why =
@@ -148,18 +205,28 @@ impl Dedup {
 
     /// Forgets some of the ids that a new id of their stream declares as ended.
     pub(crate) fn forget_ended(&mut self, ledger: &mut Ledger, queue: &str, id: &str) {
-        let Some(StreamId { stream, floor, .. }) = StreamId::parse(id) else { return };
-        let ended = self.of_stream(queue, stream, floor).take(FORGETS_PER_ID);
-        for message in Vec::from_iter(ended.map(|(_, message)| message)) {
+        let Some(newest) = StreamId::parse(id) else { return };
+        let has_ended = |(id, messages): &(&str, Messages)| {
+            let last_number = || StreamId::parse(id).map(|first| first.position() + u64::from(messages.following));
+            messages.following == 0 || last_number() < Some(newest.floor_position())
+        };
+        let ended = self.of_stream(queue, newest.stream, "", newest.floor).take(FORGETS_PER_ID).filter(has_ended);
+        for message in Vec::from_iter(ended.map(|(_, messages)| messages.first)) {
             self.remove(ledger, message);
         }
     }
 
-    /// The ids of a stream below a number, with their messages.
-    fn of_stream(&self, queue: &str, stream: &str, below: &str) -> impl DoubleEndedIterator<Item = (&str, Index)> {
-        let end = format!("{stream}{below}");
-        let ids = self.by_name.get(queue).map(|ids| ids.range::<str, _>((Included(stream), Excluded(end.as_str()))));
-        ids.into_iter().flatten().map(|(id, message)| (&**id, *message))
+    /// The ids of a stream from one number on and below another, with their messages.
+    fn of_stream<'a>(
+        &'a self,
+        queue: &str,
+        stream: &str,
+        from: &str,
+        below: &str,
+    ) -> impl DoubleEndedIterator<Item = (&'a str, Messages)> + use<'a> {
+        let (start, end) = ([stream, from].concat(), [stream, below].concat());
+        let ids = self.by_name.get(queue).map(|ids| ids.range::<str, _>((Included(&*start), Excluded(&*end))));
+        ids.into_iter().flatten().map(|(id, messages)| (&**id, *messages))
     }
 
     pub(crate) fn remember(&mut self, ledger: &mut Ledger, rules: &Rules, message: Index, mut remembered: Remembered) {
@@ -177,7 +244,8 @@ impl Dedup {
         self.expiries.insert(remembered.until, message);
         let of_queue = self.by_name.entry(Arc::clone(&remembered.queue));
         remembered.queue = Arc::clone(of_queue.key());
-        of_queue.or_default().insert(Arc::clone(&remembered.id), message).is_none()
+        let messages = Messages { first: message, following: remembered.following };
+        of_queue.or_default().insert(Arc::clone(&remembered.id), messages).is_none()
     }
 
     /// The ids from below feature level 7, with their first messages and their deadlines.
@@ -207,7 +275,7 @@ impl Dedup {
     /// Forgets up to `count_max` ids of a queue. Returns whether more may be left.
     pub(crate) fn forget_queue(&mut self, ledger: &mut Ledger, queue: &str, count_max: usize) -> bool {
         let ids = self.by_name.get(queue).into_iter().flatten();
-        let messages: Vec<Index> = ids.map(|(_, message)| *message).take(count_max).collect();
+        let messages: Vec<Index> = ids.map(|(_, messages)| messages.first).take(count_max).collect();
         for message in &messages {
             self.remove(ledger, *message);
         }
@@ -216,7 +284,7 @@ impl Dedup {
 
     fn remove(&mut self, ledger: &mut Ledger, message: Index) {
         let remembered = self.unpacked.remove(&message).or_else(|| self.packed.remove(message));
-        let Remembered { queue, id, until, identity } = remembered.expect("the id is remembered");
+        let Remembered { queue, id, until, identity, .. } = remembered.expect("the id is remembered");
         self.expiries.remove(until, message);
         ledger.remove(Table::DedupIds, &identity, 1);
         let of_queue = self.by_name.get_mut(&queue).expect("the id is indexed");

@@ -29,7 +29,6 @@ pub(crate) mod consumers;
 pub(crate) mod counts;
 pub(crate) mod declarations;
 pub(crate) mod dedup;
-pub(crate) mod dedup_stream;
 pub(crate) mod delivery;
 pub(crate) mod edits;
 pub(crate) mod excess;

@@ -358,9 +358,10 @@ impl Runner {
             Step::AckMany { queue, receipts: which } => {
                 Command::AckMany(AckMany { queue: expand(queue), receipts: receipts(which)?, if_token: None })
             }
-            Step::Batch { queue, messages, atomic, when } => {
-                Command::EnqueueBatch(parse_batch(queue, messages, *atomic, when)?)
-            }
+            Step::Batch { queue, messages, atomic, when, dedup } => Command::EnqueueBatch(EnqueueBatch {
+                dedup_id: dedup.clone(),
+                ..parse_batch(queue, messages, *atomic, when)?
+            }),
             Step::AckBatch { queue, receipts: which, atomic, in_time, then, from } => {
                 let (receipts, atomic, in_time) = (receipts(which)?, *atomic, *in_time);
                 let ack = AckBatch { queue: queue.clone(), receipts, atomic, in_time, if_token: None };

@@ -39,7 +39,7 @@ pub(super) enum Step {
     AckBody(String, String),
     /// `ack_many QUEUE "ID/TOKEN ID/TOKEN..."`
     AckMany { queue: String, receipts: String },
-    /// `batch QUEUE "BODY WORD=VALUE..., BODY..." [atomic=true] [when=CONDITION]`, with the words of `submit`
+    /// `batch QUEUE "BODY WORD=VALUE..., BODY..." [atomic=true] [when=CONDITION] [dedup=ID]`, with the words of `submit`
     Batch {
         queue: String,
         messages: String,
@@ -47,6 +47,8 @@ pub(super) enum Step {
         when: String,
         #[arg(key, optional)]
         atomic: bool,
+        #[arg(key, optional)]
+        dedup: String,
     },
     /// `ack_batch QUEUE "ID/TOKEN ID/TOKEN..." [atomic=true] [in_time=true] [then=COUNT] [from=QUEUE]`: `then` also dequeues.
     AckBatch {

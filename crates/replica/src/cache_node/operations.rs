@@ -4,7 +4,7 @@ use trine_cache::{CacheOperation, Mutation, MutationKind, Steps};
 use trine_primitives::ledger::Payer;
 use trine_primitives::level;
 use trine_primitives::sequence::Sequences;
-use trine_protocol::cache::{Add, AddExpiring, Delete, Put, PutEphemeral, SetTtl};
+use trine_protocol::cache::{Add, AddExpiring, Delete, OnlyIf, Put, PutEphemeral, SetTtl};
 use trine_protocol::queue::{CacheWrite, Transact};
 use trine_protocol::{Error, Request, Response, requests};
 
@@ -96,10 +96,13 @@ fn operation_of(request: &Request, payer: Payer) -> Option<(String, CacheOperati
             let if_delivery = request.if_delivery.clone();
             let steps = if_delivery.is_some().then(|| Steps(Box::new(Transact { if_delivery, ..Transact::default() })));
             let (key, mut operation) = write((*request.write).clone(), steps, payer);
-            if request.keep_ttl
-                && let CacheOperation::Write(mutation) = &mut operation
-            {
-                mutation.keep_ttl();
+            if let CacheOperation::Write(mutation) = &mut operation {
+                if request.keep_ttl {
+                    mutation.keep_ttl();
+                }
+                if request.if_exists {
+                    mutation.only_if = OnlyIf::Present;
+                }
             }
             return Some((key, operation));
         }

@@ -184,6 +184,8 @@ fn messages_in(entry: &Entry) -> Option<Vec<Message<'_>>> {
         _if_delivery: IgnoredAny,
         #[serde(default)]
         _if_queue: IgnoredAny,
+        #[serde(default)]
+        _dedup_id: IgnoredAny,
     }
     let (Command::Once(once) | Command::OnceBeforeGap(once, _)) = codec::decode_stored(&entry.data).ok()?;
     match once.operation {
@@ -231,7 +233,10 @@ mod tests {
                     transfer.is_admitted = count == 5;
                     queue::Command::ApplyTransfer(transfer)
                 }
-                _ => queue::Command::EnqueueBatch(EnqueueBatch::new("q", messages)),
+                _ => {
+                    let dedup_id = "an id".repeat(count % 2);
+                    queue::Command::EnqueueBatch(EnqueueBatch { dedup_id, ..EnqueueBatch::new("q", messages) })
+                }
             };
             let once = Once::new(7, index, 0, Operation::Queue(command));
             let command = match count {

@@ -47,7 +47,7 @@ fn a_message_without_an_intact_copy_is_kept_and_holds_up_no_other() {
     let Ok(Response::Dequeue(dequeued)) = alone.ask_with_damage(id, dequeue) else { panic!("no answer") };
     assert_eq!(Vec::from_iter(dequeued.deliveries.iter().map(|delivery| &delivery.body[..])), [b"intact"]);
     alone.wait();
-    alone.request(4, ShowJob { queue: "q".into(), job: id.into(), wait_ms: 0, as_consumer: true });
+    alone.request(4, ShowJob { as_consumer: true, ..ShowJob::new("q", id) });
     let Some(Ok(Response::ShowJob(shown))) = alone.replies.remove(&RequestId(4)) else { panic!("no answer") };
     assert_eq!(shown.state, JobState::Delayed, "it is snoozed, and does not time out");
     alone.compact();

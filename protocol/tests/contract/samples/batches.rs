@@ -39,9 +39,11 @@ pub(super) fn requests() -> Vec<(&'static str, Request)> {
         BatchMessage { job: Some(Box::new(member)), ..BatchMessage::new("two") },
     ];
     let if_delivery = Some(QueueReceipt { queue: "orders".into(), receipt: RECEIPT });
+    let dedup_id = "trine:seq:00c0ffee00c0ffee:00000000002a:000000000028:9f3b61d2";
     let jobs = EnqueueBatch { messages, if_token: if_token(), if_delivery, ..plain.clone() };
     let dequeue = Dequeue { queue: "orders".into(), count_max: 10, ..Dequeue::default() };
     vec![
+        ("enqueue a batch with one id", EnqueueBatch { dedup_id: dedup_id.into(), ..plain.clone() }.into()),
         ("enqueue a batch, all or nothing", EnqueueBatch { atomic: true, ..plain }.into()),
         ("enqueue a batch of jobs", jobs.into()),
         ("ack a batch, all or nothing", AckBatch { atomic: true, if_token: if_token(), ..ack() }.into()),

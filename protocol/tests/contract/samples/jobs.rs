@@ -121,7 +121,7 @@ pub(super) fn requests() -> Vec<(&'static str, Request)> {
         ("submit, unique", unique.into()),
         ("submit, a join", Submit { join, ..job() }.into()),
         ("submit, a member", Submit { member, ..job() }.into()),
-        ("show job", ShowJob { queue: mail(), job: WhichJob::Id(41), wait_ms: 20_000, as_consumer: true }.into()),
+        ("show job", ShowJob { wait_ms: 20_000, as_consumer: true, ..ShowJob::new(mail(), 41) }.into()),
         ("cancel job", CancelJob { queue: mail(), job: key }.into()),
         ("submit fenced", SubmitFenced::new(job(), fence.clone()).into()),
         ("take step", TakeStep::new(mail(), RECEIPT, "charge", StepAction::Run("true".into())).into()),
@@ -175,6 +175,7 @@ answers! {
         join: Some(JoinLine { members: 9, sent: 8, unfinished: 4, dead: 1, done: 3 }),
         moves: None,
         run: None,
+        result: None,
     };
     let job = Some(JobPlace { queue: mail(), id: 44 });
     let line_of_step = StepLine { name: "ship".into(), kind: StepKind::Call, left_ms: 50, job, ..StepLine::default() };

@@ -30,7 +30,7 @@ pub(crate) struct Wrapped(BTreeMap<RequestId, Command>);
 
 impl Wrapped {
     /// In a seed with mixed modes, adds `write_back` to half of the writes. Half of the other puts keep their line, as
-    /// those of `/cache/write` do, and a few puts get `keep_ttl`.
+    /// those of `/cache/write` do, a few puts get `keep_ttl`, and some additions `if_exists`.
     pub(crate) fn wrap(&mut self, world: &World, sending: Sending) -> Sending {
         if of_seed(world) != WriteMode::Mixed || work_queue::is_named(&sending.request) {
             return sending;
@@ -45,6 +45,12 @@ impl Wrapped {
             Request::Put(put) if keeps_line => WriteKey::put(put.clone()).keep_line(),
             Request::Delete(delete) if asks_write_back && !delete.through => {
                 WriteKey::delete(delete.clone()).write_back()
+            }
+            Request::Add(add) if sending.number % 3 == 1 => {
+                let mut write = WriteKey::add(add.clone());
+                write.write_back = asks_write_back && !add.through;
+                write.if_exists = true;
+                write
             }
             Request::Add(add) if asks_write_back && !add.through => WriteKey::add(add.clone()).write_back(),
             _ => return sending,

@@ -167,7 +167,7 @@ impl Workload {
                 Dequeue { queue, visibility_ms, count_max, wait_ms, consumer: format!("c{client}"), holds_back_from }
                     .into()
             }
-            730..790 => ShowJob { queue, job, wait_ms, as_consumer: false }.into(),
+            730..790 => ShowJob { wait_ms, ..ShowJob::new(queue, job) }.into(),
             790..840 => CancelJob { queue, job }.into(),
             840..870 => RunJob { queue, job }.into(),
             870..890 => hold(random, queue).into(),

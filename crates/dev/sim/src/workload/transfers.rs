@@ -367,7 +367,7 @@ fn job_request(random: &mut Random, model: &TransfersChecker) -> Request {
             let retry = random.chance(600).then_some(RetryPace { per_second: 0, earlier: 0, chosen: true });
             ChangeMessages::new(queue, vec![pick], retry).into()
         }
-        54..60 => ShowJob { queue, job, wait_ms: 0, as_consumer: false }.into(),
+        54..60 => ShowJob::new(queue, job).into(),
         60..66 => ExplainQueue { queue, about: About::Message(pick.id) }.into(),
         _ => Signal::new(queue, job, one_of(random, &["paid", "approved"]), "true").into(),
     }
