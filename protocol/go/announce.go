@@ -159,13 +159,13 @@ func (an *announcer) describe(jobs []runningJob) wire.JobAnnounceWorker {
 
 // send asks each node at most once, beginning with the one that serves the worker.
 func (an *announcer) send(request wire.Request) {
-	body, err := marshalRequest(request)
+	body, err := encodeRequest(request)
 	if err != nil {
 		return
 	}
 	n := an.client.current.Load()
 	for range an.client.nodes {
-		if an.post(n.url+"/v1/"+request.Route(), body) {
+		if an.post(n.url+"/v1/"+request.Route(), body.Inline()) {
 			return
 		}
 		n = n.next

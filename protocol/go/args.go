@@ -19,7 +19,13 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
+
+	"trine.example/trine/internal/wire"
 )
+
+// smallBodyBytes is the room with which a body begins.
+const smallBodyBytes = 128
 
 // An envelope is the body of a task in every language. Searches by task need the name as the first member.
 type envelope struct {
@@ -28,17 +34,31 @@ type envelope struct {
 	Kwargs map[string]json.RawMessage `json:"kwargs"`
 }
 
+// remembered computes a result once for each type.
+func remembered[R any](known *sync.Map, t reflect.Type, compute func(reflect.Type) R) R {
+	result, isKnown := known.Load(t)
+	if !isKnown {
+		result = compute(t)
+		known.Store(t, result)
+	}
+	return result.(R)
+}
+
+var knownKinds, knownFields sync.Map
+
 // shapeOf returns the type behind any pointers, and its kind. A type with a JSON form of its own, such as time.Time,
 // is one argument like a string.
 func shapeOf(t reflect.Type) (reflect.Type, reflect.Kind) {
 	for t.Kind() == reflect.Pointer {
 		t = t.Elem()
 	}
-	p := reflect.PointerTo(t)
-	if p.Implements(reflect.TypeFor[json.Marshaler]()) || p.Implements(reflect.TypeFor[encoding.TextMarshaler]()) {
-		return t, reflect.String
-	}
-	return t, t.Kind()
+	return t, remembered(&knownKinds, t, func(t reflect.Type) reflect.Kind {
+		p := reflect.PointerTo(t)
+		if p.Implements(reflect.TypeFor[json.Marshaler]()) || p.Implements(reflect.TypeFor[encoding.TextMarshaler]()) {
+			return reflect.String
+		}
+		return t.Kind()
+	})
 }
 
 // pack writes a struct as arguments by name, an array as arguments by position, and all else as one argument.
@@ -47,28 +67,29 @@ func pack[A any](task string, args A) (data, error) {
 	if task == "" {
 		return nil, invalid("the task has no Name")
 	}
-	text, err := encode(&args)
-	if err != nil {
-		return nil, err
-	}
-	body := envelope{Task: task, Args: []json.RawMessage{}, Kwargs: map[string]json.RawMessage{}}
-	t, kind := shapeOf(reflect.TypeFor[A]())
-	switch {
-	case kind == reflect.Map && string(text) == "null":
-		body.Args = append(body.Args, []byte("{}"))
-	case kind != reflect.Struct && kind != reflect.Array:
-		body.Args = append(body.Args, text)
+	// null is what becomes of a nil pointer or map.
+	before, null, after := `,"args":[`, "null", `],"kwargs":{}}`
+	switch t, kind := shapeOf(reflect.TypeFor[A]()); {
 	case kind == reflect.Struct && t.NumField() > 0 && len(fieldsOf(t)) == 0:
-		err = invalid("%v has no field that JSON can send; export its fields", t)
-	case text[0] == '{':
-		err = json.Unmarshal(text, &body.Kwargs)
-	case text[0] == '[':
-		err = json.Unmarshal(text, &body.Args)
+		return nil, invalid("%v has no field that JSON can send; export its fields", t)
+	case kind == reflect.Struct:
+		before, null, after = `,"args":[],"kwargs":`, "{}", `}`
+	case kind == reflect.Array:
+		before, null, after = `,"args":`, "[]", `,"kwargs":{}}`
+	case kind == reflect.Map:
+		null = "{}"
 	}
+	body := append(make([]byte, 0, smallBodyBytes), `{"task":`...)
+	body = append(wire.AppendString(body, task), before...)
+	start := len(body)
+	body, err := appendEncoded(body, &args)
 	if err != nil {
 		return nil, err
 	}
-	return marshal(body)
+	if string(body[start:]) == "null" {
+		body = append(body[:start], null...)
+	}
+	return append(body, after...), nil
 }
 
 // An unknownField is the name of an argument that the task does not have.
@@ -96,16 +117,12 @@ func asUnknownField(err error) (unknownField, bool) {
 // unpack is the reverse of pack. Another language may give by position what Go gives by name, and the other way round.
 func unpack[A any](body envelope, rule fieldRule) (args A, err error) {
 	t, kind := shapeOf(reflect.TypeFor[A]())
-	var shaped any
+	var text []byte
 	if kind == reflect.Struct {
-		shaped, err = byName(body, t)
+		text, err = byName(body, t)
 	} else {
-		shaped, err = asOneValue(body, t, rule)
+		text, err = asOneValue(body, t, rule)
 	}
-	if err != nil {
-		return args, err
-	}
-	text, err := marshal(shaped)
 	if err != nil {
 		return args, err
 	}
@@ -127,7 +144,7 @@ func unpack[A any](body envelope, rule fieldRule) (args A, err error) {
 }
 
 // asOneValue returns the part of the arguments whose JSON has the form of a type that is no struct.
-func asOneValue(body envelope, t reflect.Type, rule fieldRule) (any, error) {
+func asOneValue(body envelope, t reflect.Type, rule fieldRule) ([]byte, error) {
 	_, kind := shapeOf(t)
 	positional := len(body.Args)
 	named := len(body.Kwargs)
@@ -145,11 +162,11 @@ func asOneValue(body envelope, t reflect.Type, rule fieldRule) (any, error) {
 	}
 	switch {
 	case kind == reflect.Map && positional == 0:
-		return body.Kwargs, nil
+		return asObject(body.Kwargs), nil
 	case kind == reflect.Array && positional == parameters:
-		return body.Args, nil
+		return asArray(body.Args), nil
 	case kind == reflect.Interface && positional+named == 0:
-		return nil, nil
+		return []byte("null"), nil
 	case positional == 1 && named == 0:
 		return body.Args[0], nil
 	case positional == 0 && named == 1:
@@ -162,7 +179,7 @@ func asOneValue(body envelope, t reflect.Type, rule fieldRule) (any, error) {
 }
 
 // byName gives the arguments by position to the fields of a struct, in their order.
-func byName(body envelope, t reflect.Type) (any, error) {
+func byName(body envelope, t reflect.Type) ([]byte, error) {
 	members := fieldsOf(t)
 	if len(body.Args) == 1 && len(body.Kwargs) == 0 && isWhole(body.Args[0], members) {
 		return body.Args[0], nil
@@ -178,7 +195,37 @@ func byName(body envelope, t reflect.Type) (any, error) {
 		}
 		named[members[i].name] = value
 	}
-	return named, nil
+	return asObject(named), nil
+}
+
+// asObject and asArray put JSON together that has been checked already.
+func asObject(members map[string]json.RawMessage) []byte {
+	if members == nil {
+		return []byte("null")
+	}
+	size := len("{}")
+	for name, value := range members {
+		size += len(`"":,`) + len(name) + len(value)
+	}
+	text := append(make([]byte, 0, size), '{')
+	for i, name := range slices.Sorted(maps.Keys(members)) {
+		if i > 0 {
+			text = append(text, ',')
+		}
+		text = append(append(wire.AppendString(text, name), ':'), members[name]...)
+	}
+	return append(text, '}')
+}
+
+func asArray(elements []json.RawMessage) []byte {
+	text := []byte{'['}
+	for i, element := range elements {
+		if i > 0 {
+			text = append(text, ',')
+		}
+		text = append(text, element...)
+	}
+	return append(text, ']')
 }
 
 // isWhole tells whether a sole argument is the struct itself, as TypeScript sends it, and not the value of the first
@@ -237,7 +284,9 @@ func (m member) isIn(object map[string]json.RawMessage) bool {
 }
 
 // fieldsOf returns the members that encoding/json makes of a struct, in their order.
-func fieldsOf(t reflect.Type) (members []member) {
+func fieldsOf(t reflect.Type) []member { return remembered(&knownFields, t, findFields) }
+
+func findFields(t reflect.Type) (members []member) {
 	for i := range t.NumField() {
 		field := t.Field(i)
 		name, _, _ := strings.Cut(field.Tag.Get("json"), ",")

@@ -36,6 +36,8 @@ func TestArgumentsHaveTheFormOfTheirType(t *testing.T) {
 	b := setUp(t)
 	travels(b, greeting{Name: "<Ann>", Times: 2}, `"args":[],"kwargs":{"name":"<Ann>","times":2}`)
 	travels(b, &greeting{Name: "Ann"}, `"args":[],"kwargs":{"name":"Ann"}`)
+	b.equal(must(pack("t", (*greeting)(nil))), must(pack("t", struct{}{})))
+	b.equal(must(pack("t", (*[1]int)(nil))), must(pack("t", struct{}{})))
 	travels(b, struct{}{}, `"args":[],"kwargs":{}`)
 	travels(b, map[string]any{"n": json.Number("9007199254740993")}, `"args":[{"n":9007199254740993}],"kwargs":{}`)
 	travels(b, map[string]int{}, `"args":[{}],"kwargs":{}`)

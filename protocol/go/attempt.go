@@ -150,7 +150,7 @@ func (a *attempt) end() {
 // run finds the handler and runs it, unless the job cannot start.
 func (a *attempt) run() outcome {
 	var body envelope
-	if err := json.Unmarshal(a.Body, &body); err != nil || body.Task == "" {
+	if err := json.Unmarshal(a.Body.bytes, &body); err != nil || body.Task == "" {
 		return outcome{err: Reject(errors.New("no task: the body is not a JSON object with task, args and kwargs"))}
 	}
 	a.job.Task = body.Task

@@ -4,12 +4,14 @@ package trine
 // computes, and watches.
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"errors"
 	"iter"
 	"strings"
 	"time"
+	"unicode/utf8"
 
 	"trine.example/trine/internal/wire"
 )
@@ -117,7 +119,7 @@ func (c Cache) write(ctx context.Context, request wire.Request) (cacheAnswer, er
 // A cacheAnswer has the members of all answers of the cache.
 type cacheAnswer struct {
 	Entry struct {
-		Value       data
+		Value       payload
 		Version     Version
 		ContentType string `json:"content_type"`
 	}
@@ -127,10 +129,13 @@ type cacheAnswer struct {
 	Status, Fill string
 	Keys         []string
 	State        string
+	Lease        *grantedLease
 }
 
+func (a *cacheAnswer) eachPayload(visit func(*payload)) { visit(&a.Entry.Value) }
+
 func (a cacheAnswer) entry() Entry {
-	return Entry{a.Entry.Value, cmp.Or(a.Entry.Version, versionAbsent)}
+	return Entry{a.Entry.Value.bytes, cmp.Or(a.Entry.Version, versionAbsent)}
 }
 
 func (c Cache) ask(ctx context.Context, call call) (answer cacheAnswer, err error) {
@@ -145,6 +150,9 @@ func (c Cache) Get(ctx context.Context, key string) (Entry, error) {
 }
 
 // Put writes a key. To compute the new value from the old one, use [Cache.Update].
+//
+// Concurrent puts share requests, unless they have a condition, KeepTTL or WriteBack. Each still has its own outcome
+// and context. A put that shares a request waits for a majority, also under a write-back prefix.
 func (c Cache) Put(ctx context.Context, key string, value []byte, opts *WriteOpts) (Version, error) {
 	return c.put(ctx, key, value, "", opts)
 }
@@ -156,8 +164,49 @@ func (c Cache) put(ctx context.Context, key string, value []byte, contentType st
 	}
 	request.Value = value
 	request.ContentType = contentType
-	answer, err := c.write(ctx, request)
+	hasCondition := request.IfExists != nil || request.IfVersion != "" || request.IfToken != nil || request.IfDelivery != nil
+	if hasCondition || request.KeepTTL || request.WriteBack || len(value) > joinedBytesMax || !utf8.ValidString(key) {
+		answer, err := c.write(ctx, request)
+		return answer.Version, err
+	}
+	return c.putJoined(ctx, request)
+}
+
+const (
+	// evictableLine has the puts of evictable values, because that mark is one of a whole batch.
+	evictableLine = "evictable"
+	// putOwnBytes is the most that the names and numbers of a put take in a request.
+	putOwnBytes = 100
+)
+
+func (c Cache) putJoined(ctx context.Context, request wire.CachePut) (Version, error) {
+	line := ""
+	if request.Evictable {
+		line = evictableLine
+	}
+	// A batch may be written after this call has returned, when the value is the caller's again.
+	put := &wire.PutStep{Key: request.Key, Value: bytes.Clone(request.Value), TTLMs: request.TTLMs, ContentType: request.ContentType}
+	size := putOwnBytes + escapedBytes(put.Key) + escapedBytes(put.ContentType) + put.Value.JSONBytesMax()
+	m := c.client.puts.enter(ctx, line, put, size)
+	defer m.end()
+	served, earlier, err := m.await(ctx)
+	switch {
+	case err != nil:
+		return "", err
+	case served != nil:
+		return served.Version, nil
+	}
+	answer, err := c.ask(ctx, call{request: request, once: true, earlier: earlier})
 	return answer.Version, err
+}
+
+// joinedPuts is the request of a batch of concurrent puts.
+func joinedPuts(line string, puts []*wire.PutStep) (wire.Request, idRun) {
+	batch := wire.CachePutBatch{Entries: make([]wire.PutStep, len(puts)), Evictable: line == evictableLine}
+	for i, put := range puts {
+		batch.Entries[i] = *put
+	}
+	return batch, idRun{}
 }
 
 // Delete deletes a key.
@@ -278,7 +327,7 @@ func (c Cache) GetOrFill(ctx context.Context, key string, opts *FillOpts, comput
 			break
 		}
 		if err != nil || answer.Status == "found" {
-			return answer.Entry.Value, err
+			return answer.Entry.Value.bytes, err
 		}
 		if answer.Status == "yours" {
 			return c.fill(ctx, key, answer.Fill, o, compute)

@@ -1,17 +1,17 @@
 package trine
 
-// This file decides when and where a request is sent again. A call consists of tries, each of which is one HTTP request
-// to one node (try.go). The next try starts when one has failed, or, if the route allows two at a time, when one is
-// slow. The first success or refusal ends the call. A try of new work needs a slot first (slots.go).
+// This file decides when and where a request is sent again. A call consists of tries, each of which is one request to
+// one node (try.go). The next try starts when one has failed (failures.go), or, if the route allows two at a time, when
+// one is slow. The first success or refusal ends the call. A try of new work needs a slot first (slots.go).
 //
-// If any try may have been executed, the error of the call says that its outcome is unknown.
+// Most calls are answered at once by the current node, on a stream that is open. They run on the caller's goroutine,
+// without a context of their own. Only a call that fails or takes longer gets those.
 
 import (
 	"cmp"
 	"context"
-	"fmt"
-	"math/rand/v2"
 	"net/http"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -60,6 +60,23 @@ type call struct {
 	onRetry func(Outcome)
 	// asked receives the time just before the successful try was sent. A lease counts from there.
 	asked *instant
+	// earlier is set if the call has been under way before.
+	earlier *earlierTry
+
+	// These are for a batch of join.go. endsAtFailure forbids a try after any failure. onStart runs when the call has
+	// its first slot. lateBody replaces the request's body, and runs once, just before that is first sent.
+	endsAtFailure bool
+	onStart       func()
+	lateBody      func() wire.Body
+}
+
+// An earlierTry is what has become of a call in a batch, or in the client-side cache.
+type earlierTry struct {
+	// began is a real time, from which the call's time limit counts.
+	began time.Time
+	// failure is nil unless one concerns this call.
+	failure   *Error
+	mayBeDone bool
 }
 
 // noteUnknown returns a flag that tells whether another try than the answered one may have been executed.
@@ -73,14 +90,19 @@ func (c *call) noteUnknown() *bool {
 	return &mayBeDone
 }
 
-// A flight is a call under way. Each try has a goroutine, which reads only the fields that never change.
+// A flight is a call under way. The goroutines of its tries use only the fields up to lastStream, and those of call.
 type flight struct {
 	call
-	client  *Client
-	header  http.Header
-	body    []byte
-	replies chan reply
+	client     *Client
+	outgoing   outgoing
+	completed  sync.Once
+	streamLane streamLane
+	replies    chan reply
+	// lastStream is that of the latest try that had one.
+	lastStream atomic.Pointer[stream]
 
+	// deadline is a real time, and zero for a call that retries for ever.
+	deadline time.Time
 	// slots is nil unless the request is new work.
 	slots     *slots
 	lane      string
@@ -105,43 +127,120 @@ type flight struct {
 
 // do asks one node after the other, until one answers or refuses, or the time is over.
 func (c *Client) do(ctx context.Context, call call, answer any) error {
-	body, err := marshalRequest(call.request)
+	body, err := encodeRequest(call.request)
 	if err != nil {
 		return err
 	}
-	if len(body) > requestBytesMax {
-		return tooLarge("the request has %d bytes, and the limit is %d", len(body), requestBytesMax)
+	// Inside JSON, payloads take up to a third more.
+	if body.RawBytes() > requestBytesMax/2 {
+		if size := len(body.Inline()); size > requestBytesMax {
+			return tooLarge("the request has %d bytes, and the limit is %d", size, requestBytesMax)
+		}
 	}
-	f := &flight{
-		call:    call,
-		client:  c,
-		header:  c.header(),
-		body:    body,
-		replies: make(chan reply, overlapsMax),
-	}
-	f.slots, f.lane = c.newWork.slotsFor(call.request, body)
+	f := &flight{call: call, client: c, outgoing: outgoing{route: call.request.Route(), body: body}}
+	_, f.outgoing.asksForRaw = answer.(answerWithPayloads)
 	// The node adds these headers of the request to its messages.
 	for name, value := range c.traceOf(ctx, roomForTrace(call.request)) {
-		f.header.Set(name, value)
+		f.outgoing.trace = append(f.outgoing.trace, [2]string{name, value})
 	}
-	return f.run(ctx, answer)
-}
+	f.slots, f.lane = c.newWork.slotsFor(call.request, &f.outgoing.body)
+	f.streamLane = f.chooseLane()
 
-func (f *flight) run(caller context.Context, answer any) error {
 	// This runs last, when the tries that are still under way have been cancelled.
 	defer f.releaseSlots(0)
+	now := c.clock.now()
+	f.setTimes(now)
+	sent := f.sendAtOnce(ctx, now)
+	if sent != nil && f.isServedAtOnce(ctx, sent, answer) {
+		return nil
+	}
+	return f.run(ctx, sent, answer)
+}
+
+func (f *flight) setTimes(now instant) {
+	var spent time.Duration
+	if f.earlier != nil {
+		spent = time.Since(f.earlier.began)
+	}
+	f.began = now.monotonic.Add(-spent)
+	if !f.retryForever {
+		f.deadline = time.Now().Add(f.wait + cmp.Or(f.timeout, f.client.config.Timeout) - spent)
+	}
+}
+
+func (f *flight) mayOverlap() bool { return routes[f.outgoing.route].mayOverlap && !f.once }
+
+// sendAtOnce sends the first try if nothing has to be waited for: a slot, a search, a stream, or room on that.
+func (f *flight) sendAtOnce(ctx context.Context, now instant) *streamCall {
+	c := f.client
+	n := c.current.Load()
+	hasFailed := f.earlier != nil && (f.earlier.failure != nil || f.earlier.mayBeDone)
+	hasLittleTime := !f.deadline.IsZero() && time.Until(f.deadline) < overlapTimeMin
+	isNodeFit := !c.isUnsure.Load() && (f.mayOverlap() || len(c.nodes) == 1 || c.isFresh(n))
+	if hasFailed || hasLittleTime || !isNodeFit || ctx.Err() != nil {
+		return nil
+	}
+	if f.slots != nil {
+		if !f.slots.tryTake(f.lane) {
+			return nil
+		}
+		f.slotsHeld++
+	}
+	f.noteStart()
+	call := f.enterLane(n, now)
+	if call == nil {
+		return nil
+	}
+	if call.stream.isOpened() {
+		f.completeBody()
+		if (f.lateBody == nil || ctx.Err() == nil) && call.trySend(&f.outgoing, now, false) {
+			return call
+		}
+	}
+	call.leave()
+	return nil
+}
+
+func (f *flight) noteStart() {
+	if f.onStart != nil {
+		f.onStart()
+	}
+}
+
+// spareTimers has stopped timers.
+var spareTimers = sync.Pool{New: func() any { return time.NewTimer(time.Hour) }}
+
+// isServedAtOnce waits for a success, until the earliest time at which anything else could be due.
+func (f *flight) isServedAtOnce(ctx context.Context, sent *streamCall, answer any) bool {
+	timer := spareTimers.Get().(*time.Timer)
+	timer.Reset(overlapTimeMin)
+	defer spareTimers.Put(timer)
+	defer timer.Stop()
+	select {
+	case r := <-sent.replies:
+		if r.status == http.StatusOK && r.decodeAnswer(f.outgoing.route, answer) {
+			f.noteSuccess(r)
+			return true
+		}
+		// Put the reply back for f.run to judge.
+		sent.replies <- r
+	case <-timer.C:
+	case <-ctx.Done():
+	}
+	return false
+}
+
+// run makes tries until the call ends. sent is the first one, if that is under way.
+func (f *flight) run(caller context.Context, sent *streamCall, answer any) error {
 	ctx, cancel := context.WithCancel(caller)
 	defer cancel()
-	if !f.retryForever {
-		ctx, cancel = context.WithTimeout(ctx, f.wait+cmp.Or(f.timeout, f.client.config.Timeout))
+	if !f.deadline.IsZero() {
+		ctx, cancel = context.WithDeadline(ctx, f.deadline)
 		defer cancel()
 	}
-	if err := f.takeFirstSlot(ctx); err != nil {
-		return err
-	}
-	f.next, f.began = f.client.current.Load(), f.client.clock.read()
-	nextTry := f.startTry(ctx)
-	for ctx.Err() == nil {
+	f.replies = make(chan reply, overlapsMax)
+	nextTry, err := f.start(ctx, sent)
+	for err == nil && ctx.Err() == nil {
 		select {
 		case <-ctx.Done():
 		case <-nextTry:
@@ -156,37 +255,53 @@ func (f *flight) run(caller context.Context, answer any) error {
 			if failure == nil {
 				return nil
 			}
-			f.lastErr = failure
-			if failure.isOfNode() && failure.Code != "DeadlineExceeded" {
-				f.hasMetOutage = true
-			}
-			isUnsafeToRepeat := f.mayBeDone && f.once
-			isDraining := f.endsAtDraining && failure.Code == "QueueDraining"
-			if failure.isFinal() || isUnsafeToRepeat || isDraining {
-				// An earlier try may have been executed although its answer is missing, and may even be why this one
-				// is refused.
-				othersMayBeDone := f.mayBeDone || f.underWay > 0
-				if othersMayBeDone && !f.retryForever {
-					failure.Outcome = Unknown
-				}
-				f.noteOutage(failure)
-				return failure
-			}
-			if f.onRetry != nil {
-				f.onRetry(failure.Outcome)
-			}
-			f.countFailure(r)
-			if f.isPauseTooLong(ctx) {
-				if f.mayBeDone {
-					failure.Outcome = Unknown
-				}
-				return failure
-			}
-			nextTry = f.client.clock.after(f.pause())
-			f.warn()
+			nextTry, err = f.judge(ctx, failure, r.asked)
 		}
 	}
+	if err != nil {
+		return err
+	}
 	return f.expire(caller, ctx, answer)
+}
+
+// start begins the first try, or takes over one that has been made. Its results are those of judge.
+func (f *flight) start(ctx context.Context, sent *streamCall) (<-chan time.Time, error) {
+	f.next = f.client.current.Load()
+	if sent != nil {
+		n := sent.stream.node
+		f.next, f.tries, f.underWay = n.next, 1, 1
+		hasReply := len(sent.replies) > 0
+		go func() { f.replies <- f.try(ctx, n, sent) }()
+		if hasReply {
+			return nil, nil
+		}
+		return f.overlapTimer(ctx, overlapTimeMin), nil
+	}
+	if earlier := f.earlier; earlier != nil {
+		f.mayBeDone = earlier.mayBeDone
+		if failure := earlier.failure; failure != nil {
+			f.tries, f.lastErr = 1, failure
+			f.mayBeDone = f.mayBeDone || failure.Outcome == Unknown
+			if ctx.Err() != nil {
+				return nil, nil
+			}
+			return f.judge(ctx, failure, instant{})
+		}
+		if f.mayBeDone && f.once {
+			return nil, unanswered(f.next, nil, true)
+		}
+	}
+	if err := f.takeFirstSlot(ctx); err != nil {
+		if f.mayBeDone {
+			err.Outcome = Unknown
+		}
+		return nil, err
+	}
+	f.noteStart()
+	if f.earlier == nil {
+		f.began = f.client.clock.read()
+	}
+	return f.startTry(ctx), nil
 }
 
 // startTry begins a try. The channel tells when another is due even without a reply, and is nil if none is.
@@ -195,7 +310,6 @@ func (f *flight) startTry(ctx context.Context) <-chan time.Time {
 		return nil
 	}
 	c := f.client
-	mayOverlap := routes[f.request.Route()].mayOverlap && !f.once
 	isRepeated := f.tries > 0
 	if isRepeated && !f.takeAnotherSlot(ctx) {
 		return c.clock.after(overlapTimeMin)
@@ -204,13 +318,11 @@ func (f *flight) startTry(ctx context.Context) <-chan time.Time {
 		// The try that this one overlaps may yet be executed.
 		f.onRetry(Unknown)
 	}
-	wantsOtherNode := isRepeated && (f.lastErr == nil || f.lastErr.isOfNode())
-	if wantsOtherNode && len(c.nodes) == 1 {
-		// A balancer of TCP chooses another node only for a new connection.
-		c.http.CloseIdleConnections()
+	if wantsOtherNode := isRepeated && (f.lastErr == nil || f.lastErr.isOfNode()); wantsOtherNode {
+		f.leaveConnection()
 	}
 	// A probe costs a round trip, but a request to a frozen node costs seconds and leaves an unknown outcome.
-	needsSearch := isRepeated || !mayOverlap || c.isUnsure.Load()
+	needsSearch := isRepeated || !f.mayOverlap() || c.isUnsure.Load()
 
 	target := f.next
 	f.next = target.next
@@ -220,179 +332,42 @@ func (f *flight) startTry(ctx context.Context) <-chan time.Time {
 		if needsSearch {
 			target = c.findRunning(ctx, target)
 		}
-		r := f.try(ctx, target)
+		r := f.try(ctx, target, nil)
 		if needsSearch && r.status == http.StatusOK {
 			c.current.Store(target)
 			c.isUnsure.Store(false)
 		}
 		f.replies <- r
 	}()
+	return f.overlapTimer(ctx, 0)
+}
 
-	if !mayOverlap {
+// overlapTimer tells when the latest try, which has this age, is joined by another. It is nil if the route forbids that.
+func (f *flight) overlapTimer(ctx context.Context, age time.Duration) <-chan time.Time {
+	if !f.mayOverlap() {
 		return nil
 	}
 	overlapAfter := min(cmp.Or(f.overlapAfter, overlapTimeMax), overlapTimeMax)
 	overlapAfter = max(shareOfDeadline(ctx, overlapAfter), overlapTimeMin)
-	return f.client.clock.after(f.wait + overlapAfter)
+	return f.client.clock.after(f.wait + overlapAfter - age)
 }
 
-// readReply decodes a reply into the answer, and moves the client to the next node if that may do better.
-func (f *flight) readReply(r reply, answer any) *Error {
-	c := f.client
-	failure := r.read(f.request.Route(), answer)
-	f.underWay--
-	// The next call in line must not start before the client has moved away from a node that has failed.
-	defer f.releaseSlots(f.underWay)
-	if failure == nil {
-		c.wasServed.Store(true)
-		if f.asked != nil {
-			*f.asked = r.asked
-		}
-		return nil
-	}
-
-	// If TLS fails at every node, and has never worked, the settings are wrong, and the call ends. Once it has worked, a
-	// fault is an outage: a balancer that restarts may show a placeholder certificate for a while.
-	if failure.isTLSFault && !c.wasServed.Load() {
-		f.tlsFaults++
-		if f.tlsFaults >= len(c.nodes) {
-			failure.Outcome = Refused
-		}
-	} else {
-		f.tlsFaults = 0
-	}
-	if failure.Outcome == Unknown {
-		f.mayBeDone = true
-	}
-	f.next = r.node.next
-
-	// Many calls fail at a node at once. Only the first moves the client on: a later one would find that the client has
-	// settled on a healthy node, and must not move it away from there.
-	if failure.isFinal() {
-		c.current.Store(r.node)
-	} else if c.current.Load() == r.node {
-		c.isUnsure.Store(true)
-		// A caller that has lost interest says nothing against the node, unlike one whose deadline has passed.
-		if !r.isCancelled {
-			c.current.CompareAndSwap(r.node, r.node.next)
-		}
-	}
-	return failure
-}
-
-func (f *flight) countFailure(r reply) {
-	// A node that shuts down or loses the lead has served a long poll until then. That wait does not count as an outage.
-	wasHandedOver := f.lastErr.Code == "ShuttingDown" || f.lastErr.Code == "NotLeader"
-	if f.failures == 0 {
-		f.failingSince = f.client.clock.read()
-	} else if wasHandedOver {
-		served := min(f.client.clock.age(r.asked), f.wait, f.client.clock.since(f.failingSince))
-		f.failingSince = f.failingSince.Add(served)
-	}
-	f.failures++
-}
-
-// noteOutage marks the error of a call if a short deadline or a wrong setting does not explain it.
-func (f *flight) noteOutage(failure *Error) {
-	hasTriedLong := f.client.clock.since(f.began) >= f.wait+awayTime
-	hasWrongSetting := failure.isNoSuchRoute || (failure.isTLSFault && !f.client.wasServed.Load())
-	if failure.isOfNode() && !hasWrongSetting && (f.hasMetOutage || hasTriedLong) {
-		failure.foundAway = f.client
-	}
-}
-
-// isOutage tells whether the call has failed for longer than a failover explains.
-func (f *flight) isOutage() bool { return f.client.clock.since(f.failingSince) >= failoverTime }
-
-// pause returns the time from a failure until the next try.
-func (f *flight) pause() time.Duration {
-	if !f.lastErr.isOfNode() {
-		// The cluster asks the client to slow down.
-		return max(fromMs(f.lastErr.RetryAfterMs), retryPause(f.failures, time.Second))
-	}
-	// Another node may serve the request, so the call pauses only after a round of all nodes.
-	round := max(len(f.client.nodes), roundMin)
-	if f.failures%round != 0 {
-		return 0
-	}
-	rounds := f.failures / round
-	if f.isOutage() {
-		return retryPause(rounds, time.Second)
-	}
-	return retryPause(rounds, failoverPause)
-}
-
-// isPauseTooLong tells whether the cluster has asked for a pause that outlasts the deadline, and no other try may still
-// succeed. Waiting would then only delay the error. The callers of retryForever rely on the end of their context.
-func (f *flight) isPauseTooLong(ctx context.Context) bool {
-	deadline, hasDeadline := ctx.Deadline()
-	if !hasDeadline || f.retryForever || f.underWay > 0 || f.lastErr.isOfNode() {
-		return false
-	}
-	return f.lastErr.RetryAfterMs > 0 && fromMs(f.lastErr.RetryAfterMs) >= time.Until(deadline)
-}
-
-// retryPause is an exponential back-off from 10 ms up to a limit, whose second half is random.
-func retryPause(doublings int, limit time.Duration) time.Duration {
-	pause := min(10*time.Millisecond<<min(doublings, 10), limit)
-	return pause/2 + rand.N(pause/2)
-}
-
-// warn logs the failure of a call that may never return it, such as that of a worker with a wrong address.
-func (f *flight) warn() {
-	if !f.retryForever || !f.isOutage() {
+// leaveConnection lets the next try reach another node behind a single address. A balancer chooses one only for a new
+// connection.
+func (f *flight) leaveConnection() {
+	if len(f.client.nodes) > 1 {
 		return
 	}
-	// All calls of a client share one warning for each failoverTime.
-	if f.client.outageWarning.isDue(f.client.clock, failoverTime) {
-		f.client.config.Logger.Warn("trine: no node serves a request, which is repeated", "route", f.request.Route(), "error", f.lastErr)
+	f.client.http.CloseIdleConnections()
+	if s := f.lastStream.Load(); s != nil {
+		s.retire()
 	}
 }
 
-// A throttle lets something happen once in a while.
-type throttle struct{ last atomic.Pointer[instant] }
-
-// isDue is true for one caller in each interval.
-func (t *throttle) isDue(clock clock, interval time.Duration) bool {
-	last := t.last.Load()
-	if last != nil && clock.age(*last) < interval {
-		return false
+func (f *flight) noteSuccess(r reply) {
+	f.client.wasServed.Store(true)
+	if f.asked != nil {
+		*f.asked = r.asked
 	}
-	current := clock.now()
-	return t.last.CompareAndSwap(last, &current)
 }
 
-// expire ends a call whose context has ended. Its tries end at once, and tell whether they were sent.
-func (f *flight) expire(caller, ctx context.Context, answer any) error {
-	// A node may have been holding the request if no try has failed, or if one that is cut short here was sent.
-	wasWaiting := f.lastErr == nil
-	for f.underWay > 0 {
-		failure := f.readReply(<-f.replies, answer)
-		if failure == nil {
-			return nil
-		}
-		// An earlier failure says more than a try that was cut short.
-		if f.lastErr == nil {
-			f.lastErr = failure
-		}
-		if failure.Outcome == Unknown {
-			wasWaiting = true
-		}
-	}
-	// A wait that its caller ends is no failure of the cluster.
-	if f.wait > 0 && wasWaiting && caller.Err() != nil {
-		return contextError(caller)
-	}
-
-	failure := f.lastErr
-	if failure == nil {
-		failure = &Error{Code: ErrUnreachable, Detail: "no node was asked", Outcome: NotDone}
-	}
-	if f.mayBeDone {
-		failure.Outcome = Unknown
-	}
-	f.noteOutage(failure)
-	failure.causes = append(failure.causes, ctx.Err(), context.Cause(ctx))
-	failure.Detail = fmt.Sprintf("%v; the last try: %s", context.Cause(ctx), failure.Detail)
-	return failure
-}

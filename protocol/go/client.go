@@ -1,8 +1,9 @@
 // Package trine is the client of Trine: typed tasks with a worker, fenced locks, and the cache.
 //
-// A [Client] speaks to the REST API of the nodes, and asks the next node if one fails. A [Task] is sent with a client
+// A [Client] calls the REST API of the nodes, and asks the next node if one fails. A [Task] is sent with a client
 // and run by a [Worker]; [Step] makes a part of a job durable. [Client.WithLock] and [Client.Lead] run a function
-// under a lock, and [Cache] reads, writes and watches keys. The package trinetest runs tasks in tests.
+// under a lock, and [Cache] reads, writes and watches keys. [Near] reads them from the memory of the process. The package
+// trinetest runs tasks in tests.
 //
 // The context of a job or a lock ends before the cluster can give either to somebody else. A process can still pause
 // between a check and a write, so only a token protects a write: see [Guard].
@@ -24,6 +25,8 @@ import (
 	"strings"
 	"sync/atomic"
 	"time"
+
+	"trine.example/trine/internal/wire"
 )
 
 // Config has the settings of a [Client]. All are optional.
@@ -41,6 +44,8 @@ type Config struct {
 	// until their context is done. They log a warning once they have failed for 4 seconds. If the context ends during a
 	// long poll, the call returns the context's error.
 	Timeout time.Duration
+	// NearBytes is the most memory for the copies of [Client.Near], by default 64 MiB. With -1, it keeps none.
+	NearBytes int
 	// Logger gets warnings, such as the failures of jobs, and of requests that are repeated without a time limit. The
 	// default is [slog.Default].
 	Logger *slog.Logger
@@ -54,13 +59,16 @@ type Config struct {
 
 // A Client is the connection to a cluster. Any number of goroutines may share one.
 //
-// It has up to 128 sends to one queue in flight, and 192 to all queues, which take turns. Beside them, it has up to 128
-// cache writes, and 128 acquires and receives that do not wait. Further calls of these kinds wait in the client. One
-// that still waits when its context ends, or shortly before its deadline, fails with [ErrTooManyInFlight] and has not
-// been executed. No other call waits for them.
+// Concurrent calls share a few connections to a node, and concurrent sends and puts share requests. The client has up to
+// 128 requests with sends to one queue in flight, and 192 to all queues, which take turns. Beside them, it has up to 128
+// with cache writes, and 128 acquires and receives that do not wait. Further calls of these kinds wait in the client.
+// One that still waits when its context ends, or shortly before its deadline, fails with [ErrTooManyInFlight] and has
+// not been executed. No other call waits for them.
 type Client struct {
 	// Cache reads and writes keys.
 	Cache Cache
+	// Near reads keys from copies in this process.
+	Near Near
 
 	config Config
 	clock  clock
@@ -68,8 +76,8 @@ type Client struct {
 	nodes  []*node
 	// These limits decide when a node counts as frozen, which makes the outcome of a write unknown. A node on a loaded
 	// machine exceeds them, so the tests of this package raise them. Those in protocol/conformance do not.
-	answerTime, probeTime, outageTime time.Duration
-	silentTicks                       int
+	answerTime, probeTime, outageTime, fetchTime time.Duration
+	silentTicks                                  int
 	// current is the node at which a call begins.
 	current atomic.Pointer[node]
 	// isUnsure makes calls search for a running node first. It is set from a failure until a node that was found has
@@ -83,6 +91,8 @@ type Client struct {
 	unreleased    unreleased
 	dedup         dedupStreams
 	newWork       newWork
+	sends         joiner[*wire.BatchJob]
+	puts          joiner[*wire.PutStep]
 	results       *resultWaits
 }
 
@@ -106,6 +116,10 @@ func NewClient(config Config) (*Client, error) {
 	if config.Timeout < 0 {
 		return nil, invalid("Timeout is %v; give a positive time, or 0 for the default", config.Timeout)
 	}
+	if config.NearBytes < -1 {
+		return nil, invalid("NearBytes is %d; give a size in bytes, 0 for the default, or -1 for no copies", config.NearBytes)
+	}
+	config.NearBytes = cmp.Or(config.NearBytes, nearBytesDefault)
 	config.Timeout = cmp.Or(config.Timeout, 30*time.Second)
 	config.Logger = cmp.Or(config.Logger, slog.Default())
 
@@ -113,7 +127,11 @@ func NewClient(config Config) (*Client, error) {
 	c.answerTime, c.probeTime, c.silentTicks = answerTime, probeTime, silentTicks
 	c.outageTime = min(outageTime, config.Timeout)
 	c.dedup.clock = &c.clock
+	c.fetchTime = overlapTimeMax
 	c.Cache = Cache{c}
+	c.Near = Near{&near{client: c}}
+	c.sends.client, c.sends.request = c, c.joinedSends
+	c.puts.client, c.puts.request = c, joinedPuts
 	c.results = newResultWaits(c)
 	for _, address := range config.URLs {
 		address = strings.TrimRight(strings.TrimSpace(address), "/")
@@ -155,12 +173,20 @@ func newHTTP(config *tls.Config) *http.Client {
 	}
 }
 
-// Close closes the idle connections.
-func (c *Client) Close() { c.http.CloseIdleConnections() }
+// Close closes the idle connections, and drops the copies of [Client.Near]. Calls that are under way go on.
+func (c *Client) Close() {
+	c.http.CloseIdleConnections()
+	for _, n := range c.nodes {
+		n.lanes.retireAll()
+	}
+}
 
 // Do calls a route that has no method of its own, such as "queue/declare". The request and the answer are values for
 // encoding/json, and the answer may be nil. A request that may have been executed is not repeated.
 func (c *Client) Do(ctx context.Context, route string, request, answer any) error {
+	if answer != nil {
+		answer = usersAnswer{answer}
+	}
 	return c.do(ctx, call{request: rawRequest{route, request}, once: true}, answer)
 }
 

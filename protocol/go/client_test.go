@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"net"
+	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -19,7 +20,7 @@ import (
 
 func TestABadSettingGetsAClearError(t *testing.T) {
 	b := setUp(t)
-	for _, config := range []Config{{URLs: []string{"localhost:8000"}}, {URLs: []string{nodeURL, ""}}, {Token: "a\nb"}, {Timeout: -1}} {
+	for _, config := range []Config{{URLs: []string{"localhost:8000"}}, {URLs: []string{nodeURL, ""}}, {Token: "a\nb"}, {Timeout: -1}, {NearBytes: -2}} {
 		b.is(errorOf(NewClient(config)), ErrInvalidArgument)
 	}
 	must(b.connect(Config{URLs: []string{" " + nodeURL + "/"}}).Cache.Get(b.ctx, b.name))
@@ -27,7 +28,11 @@ func TestABadSettingGetsAClearError(t *testing.T) {
 		err := errorOf(b.connect(Config{URLs: []string{wrong}}).Cache.Get(b.ctx, b.name))
 		b.equal(hasOutcome(err, Refused), true)
 	}
-	b.equal(hasOutcome(b.Do(b.ctx, "queue/misspelled", fields{}, nil), Refused), true)
+	for _, route := range []string{"queue/misspelled", "/v1/queue/send"} {
+		err := b.Do(b.ctx, route, fields{}, nil)
+		b.equal(hasOutcome(err, Refused), true)
+		b.has(err.Error(), "check the route")
+	}
 	b.is(errorOf(b.Cache.Get(b.ctx, "\xff")), ErrInvalidArgument)
 	b.is(errorOf(b.Cache.Put(b.ctx, b.name, nil, &WriteOpts{TTL: -1})), ErrInvalidArgument)
 	b.is(errorOf(b.Lock(b.ctx, b.name, &LockOpts{Lease: 10})), ErrInvalidArgument)
@@ -57,16 +62,11 @@ func TestALongWaitLeavesASilentNode(t *testing.T) {
 
 func TestAnErrorSaysWhetherTheCallMayHaveWorked(t *testing.T) {
 	b := setUp(t)
-	server := must(net.Listen("tcp", "127.0.0.1:0"))
-	config := Config{URLs: []string{"http://" + server.Addr().String()}}
-	go func() {
-		connection := must(server.Accept())
-		_, _ = connection.Read(make([]byte, 1))
-		server.Close()
-		connection.Close()
-	}()
+	config := Config{URLs: []string{b.standIn(func(http.ResponseWriter, *http.Request, http.Handler) { panic(http.ErrAbortHandler) })}}
 	b.equal(hasOutcome(errorOf(b.connect(config).Cache.Add(b.ctx, b.name, 1, nil)), Unknown), true)
-	config.Timeout = 100 * time.Millisecond
+	closed := must(net.Listen("tcp", "127.0.0.1:0"))
+	closed.Close()
+	config = Config{URLs: []string{"http://" + closed.Addr().String()}, Timeout: 100 * time.Millisecond}
 	err := errorOf(b.connect(config).Cache.Add(b.ctx, b.name, 1, nil))
 	b.equal(hasOutcome(err, NotDone), true)
 	b.is(err, context.DeadlineExceeded)

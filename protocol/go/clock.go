@@ -31,10 +31,12 @@ func (c clock) now() instant {
 	return instant{monotonic: t, wall: t.Round(0)}
 }
 
-func (c clock) age(i instant) time.Duration {
-	t := c.read()
-	return max(t.Sub(i.monotonic), t.Sub(i.wall))
+// after returns the time from an earlier instant to this one.
+func (i instant) after(earlier instant) time.Duration {
+	return max(i.monotonic.Sub(earlier.monotonic), i.wall.Sub(earlier.wall))
 }
+
+func (c clock) age(i instant) time.Duration { return c.now().after(i) }
 
 func (c clock) since(t time.Time) time.Duration { return c.read().Sub(t) }
 

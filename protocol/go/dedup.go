@@ -45,27 +45,43 @@ func (d *dedupStreams) isIdle(s *dedupStream) bool {
 	return s.open.Len() == 0 && d.clock.age(s.lastEnded) > streamIdleTime
 }
 
-// begin makes the ids for one send or batch. Call end when that is answered or given up, and do not send them after it.
-func (d *dedupStreams) begin(queue string, count int) (ids []string, end func()) {
-	d.mutex.Lock()
-	stream := d.streamOf(queue)
-	first := stream.next
-	stream.next += uint64(count)
-	entry := stream.open.PushBack(first)
-	floor := stream.open.Front().Value.(uint64)
-	d.mutex.Unlock()
+// An idRun has the ids of one send or batch. They differ only in their numbers, so a batch names just the first.
+type idRun struct {
+	streams      *dedupStreams
+	stream       *dedupStream
+	entry        *list.Element
+	first, floor uint64
+	nonce        [4]byte
+}
 
-	nonce := randomHex(4)
-	ids = make([]string, count)
-	for i := range ids {
-		ids[i] = fmt.Sprintf("trine:seq:%s:%012x:%012x:%s", stream.name, first+uint64(i), floor, nonce)
+// begin reserves ids. Call end when their sends are answered or given up, and do not use them after that.
+func (d *dedupStreams) begin(queue string, count int) idRun {
+	run := idRun{streams: d}
+	// Read never fails.
+	_, _ = rand.Read(run.nonce[:])
+	d.mutex.Lock()
+	defer d.mutex.Unlock()
+	run.stream = d.streamOf(queue)
+	run.first = run.stream.next
+	run.stream.next += uint64(count)
+	run.entry = run.stream.open.PushBack(run.first)
+	run.floor = run.stream.open.Front().Value.(uint64)
+	return run
+}
+
+func (r idRun) at(position int) string {
+	return fmt.Sprintf("trine:seq:%s:%012x:%012x:%x", r.stream.name, r.first+uint64(position), r.floor, r.nonce[:])
+}
+
+// end does nothing for the zero value.
+func (r idRun) end() {
+	if r.streams == nil {
+		return
 	}
-	return ids, func() {
-		d.mutex.Lock()
-		defer d.mutex.Unlock()
-		stream.open.Remove(entry)
-		stream.lastEnded = d.clock.now()
-	}
+	r.streams.mutex.Lock()
+	defer r.streams.mutex.Unlock()
+	r.stream.open.Remove(r.entry)
+	r.stream.lastEnded = r.streams.clock.now()
 }
 
 // streamOf needs the mutex.

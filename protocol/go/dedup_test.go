@@ -29,24 +29,23 @@ func (b *bench) partsOf(id any) idParts {
 func TestTheFloorIsTheLowestSendThatHasNotEnded(t *testing.T) {
 	b := setUp(t)
 	streams, clock := &b.dedup, takeOver(&b.clock)
-	batch, endBatch := streams.begin("a", 3)
-	stream := b.partsOf(batch[0]).stream
-	b.equal(b.partsOf(batch[2]), idParts{stream, 2, 0})
-	_, endSecond := streams.begin("a", 1)
-	third, endThird := streams.begin("a", 1)
-	b.equal(b.partsOf(third[0]), idParts{stream, 4, 0})
-	endSecond()
-	endBatch()
-	fourth, endFourth := streams.begin("a", 1)
-	b.equal(b.partsOf(fourth[0]), idParts{stream, 5, 4})
-	endThird()
-	endFourth()
+	batch := streams.begin("a", 3)
+	stream := b.partsOf(batch.at(0)).stream
+	b.equal(b.partsOf(batch.at(2)), idParts{stream, 2, 0})
+	second, third := streams.begin("a", 1), streams.begin("a", 1)
+	b.equal(b.partsOf(third.at(0)), idParts{stream, 4, 0})
+	second.end()
+	batch.end()
+	fourth := streams.begin("a", 1)
+	b.equal(b.partsOf(fourth.at(0)), idParts{stream, 5, 4})
+	third.end()
+	fourth.end()
 
 	// Only the wall clock has moved, as in a process that is restored from a snapshot.
 	streams.byQueue["a"].lastEnded.wall = time.Now().Add(-2 * streamIdleTime).Round(0)
-	later, endLater := streams.begin("a", 1)
-	b.equal(b.partsOf(later[0]).stream == stream, false)
-	endLater()
+	later := streams.begin("a", 1)
+	b.equal(b.partsOf(later.at(0)).stream == stream, false)
+	later.end()
 	clock.advance(2 * streamIdleTime)
 	streams.begin("b", 1)
 	b.equal(len(streams.byQueue), 1)
@@ -57,12 +56,11 @@ func TestEachBatchGetsItsIDsWhenItIsSentAndKeepsThemInEachTry(t *testing.T) {
 	var mutex sync.Mutex
 	tries := map[any]int{}
 	client := b.through(func(w http.ResponseWriter, r *http.Request, node http.Handler) {
-		messages, isBatch := peek(r)["messages"].([]any)
+		firstID, isBatch := peek(r)["dedup_id"]
 		if !isBatch {
 			node.ServeHTTP(w, r)
 			return
 		}
-		firstID := messages[0].(map[string]any)["dedup_id"]
 		mutex.Lock()
 		tries[firstID]++
 		isLost := tries[firstID] == 1

@@ -8,6 +8,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
+	"strings"
 	"time"
 )
 
@@ -59,8 +61,32 @@ type Error struct {
 	isTLSFault bool
 	// isNoSuchRoute means that the node does not have the route.
 	isNoSuchRoute bool
+	// isOfOldNode means that the node does not know the fields of a batch.
+	isOfOldNode bool
 	// foundAway is the client of the call, if that has failed because a node or a leader was away.
 	foundAway *Client
+}
+
+// clone is for an error that several calls get, each of which may add to it.
+func (e *Error) clone() *Error {
+	cloned := *e
+	cloned.causes = slices.Clip(e.causes)
+	return &cloned
+}
+
+// normalized completes an error that a node has sent.
+func (e *Error) normalized() *Error {
+	// A newer node may have outcomes that this client does not know.
+	if e.Outcome != Refused && e.Outcome != NotDone {
+		e.Outcome = Unknown
+	}
+	if e.Code == ErrInvalidArgument && strings.HasPrefix(e.Detail, "/dedup_id is unknown") {
+		e.Detail, e.Hint, e.isOfOldNode = "the node takes no id for a batch, and this package needs Trine 0.6.0", hintNeedsLevel, true
+	}
+	if needsLevel(e) {
+		e.Detail += "; " + upgradeAdvice
+	}
+	return e
 }
 
 func (e *Error) isFinal() bool { return e.Outcome == Refused || e.Code == ErrQueueFull }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"net/http"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -18,6 +19,8 @@ type flood struct {
 	clock   *stoppedClock
 	calls   sync.WaitGroup
 }
+
+var unjoinable = strings.Repeat("x", joinedBytesMax)
 
 func setUpFlood(t *testing.T, route string) *flood {
 	f := &flood{bench: setUp(t), arrived: make(chan fields, 1000), pass: make(chan struct{})}
@@ -58,14 +61,15 @@ func (f *flood) fill(count int, call func(context.Context) error) {
 	}
 }
 
+// send is too large to share a request.
 func (f *flood) send(queue, key string) func(context.Context) error {
 	return func(ctx context.Context) error {
-		return errorOf(Task[int, int]{Name: "task", Queue: f.name + queue}.Send(ctx, f.Client, 0, &SendOpts{Key: key}))
+		return errorOf(Task[string, int]{Name: "task", Queue: f.name + queue}.Send(ctx, f.Client, unjoinable, &SendOpts{Key: key}))
 	}
 }
 
 func (f *flood) put(ctx context.Context) error {
-	return errorOf(f.Cache.Put(ctx, f.name, []byte("value"), nil))
+	return errorOf(f.Cache.Put(ctx, f.name, []byte("value"), &WriteOpts{KeepTTL: true}))
 }
 
 func (f *flood) tryLock(ctx context.Context) error {
@@ -97,6 +101,9 @@ func TestAFloodOfSendsHoldsUpOnlySendsToItsQueue(t *testing.T) {
 	f := setUpFlood(t, "queue/send")
 	f.fill(laneSlotsMax, f.send("busy", ""))
 	f.staysInClient(f.send("busy", ""))
+	f.staysInClient(func(ctx context.Context) error {
+		return errorOf(Task[int, int]{Name: "small", Queue: f.name + "busy"}.Send(ctx, f.Client, 0, nil))
+	})
 	f.staysInClient(func(ctx context.Context) error {
 		return f.Do(ctx, "queue/send", fields{"queue": f.name + "busy", "body": "text"}, nil)
 	})
@@ -166,7 +173,7 @@ func TestASendHoldsNoSlotWhileItPauses(t *testing.T) {
 	}, "queue/send")
 	stopClock(&client.clock)
 	for range cap(refused) {
-		go func() { _, _ = Task[int, int]{Name: "task", Queue: b.name}.Send(b.ctx, client, 0, nil) }()
+		go func() { _, _ = Task[string, int]{Name: "task", Queue: b.name}.Send(b.ctx, client, unjoinable, nil) }()
 	}
 	for range cap(refused) {
 		next(b, refused)

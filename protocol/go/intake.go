@@ -28,7 +28,7 @@ const (
 type delivery struct {
 	ID, Token uint64
 	Receipt   string
-	Body      data
+	Body      payload
 	Headers   map[string]string
 	Attempt   int
 	// Excused counts the attempts that belong to the job's steps, and so raise its limit.

@@ -68,19 +68,26 @@ func (c *Client) Status(ctx context.Context, job Ref) (Status, error) {
 	return c.status(ctx, call{request: wire.QueueState{JobRequest: job.ref().toWire()}}, job.ref())
 }
 
+type statusAnswer struct {
+	Status
+	Progress, Result payload
+	Message          struct{ Dead struct{ Note string } }
+}
+
+func (a *statusAnswer) eachPayload(visit func(*payload)) {
+	visit(&a.Progress)
+	visit(&a.Result)
+}
+
 func (c *Client) status(ctx context.Context, call call, ref JobRef) (Status, error) {
-	var answer struct {
-		Status
-		Progress, Result data
-		Message          struct{ Dead struct{ Note string } }
-	}
+	var answer statusAnswer
 	answer.Queue = ref.Queue
 	answer.Unique = ref.Unique
 	err := c.do(ctx, call, &answer)
 	status := answer.Status
 	status.Reason = answer.Message.Dead.Note
-	status.Progress = []byte(answer.Progress)
-	status.Result = []byte(answer.Result)
+	status.Progress = answer.Progress.bytes
+	status.Result = answer.Result.bytes
 	return status, err
 }
 

@@ -111,7 +111,7 @@ func (l *Listener) next() (TopicMessage, error) {
 			first := l.received[0]
 			l.received = l.received[1:]
 			routingKey := first.Headers["trine:routing_key"]
-			return TopicMessage{Topic: l.topic.name, RoutingKey: routingKey, Body: first.Body, Headers: first.Headers}, nil
+			return TopicMessage{Topic: l.topic.name, RoutingKey: routingKey, Body: first.Body.bytes, Headers: first.Headers}, nil
 		}
 		if l.hasGap.Swap(false) {
 			return TopicMessage{}, ErrGap
@@ -125,7 +125,7 @@ func (l *Listener) next() (TopicMessage, error) {
 
 func (l *Listener) receive() error {
 	client := l.topic.client
-	var answer struct{ Messages []delivery }
+	var answer batchAnswer
 	request := wire.QueueReceive{Queue: l.queue, CountMax: batchMax, WaitMs: ms(l.interval), VisibilityMs: ms(listenerVisibility)}
 	err := client.do(l.ctx, call{request: request, wait: l.interval, retryForever: true}, &answer)
 	if err != nil || len(answer.Messages) == 0 {

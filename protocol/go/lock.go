@@ -324,10 +324,10 @@ func (c *Client) Holders(ctx context.Context, name string) ([]Holder, error) {
 }
 
 // processName tells an operator who holds a lock.
-func processName() string {
+var processName = sync.OnceValue(func() string {
 	host, _ := os.Hostname()
 	return fmt.Sprintf("%s-%d", truncate(host, 50), os.Getpid())
-}
+})
 
 // orZero reads a pointer, for which nil stands for the zero value.
 func orZero[T any](pointer *T) T {

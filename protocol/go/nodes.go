@@ -1,7 +1,7 @@
 package trine
 
 // This file finds out which nodes run. findRunning chooses one before a request, and watch ends the requests to a node
-// that has frozen meanwhile.
+// that has frozen meanwhile, on a stream or not.
 
 import (
 	"context"
@@ -40,6 +40,7 @@ type node struct {
 	heard atomic.Pointer[instant]
 	// mayBeDown is set if that status was 5xx, which is what a proxy answers for a node that is down.
 	mayBeDown atomic.Bool
+	lanes     lanes
 
 	mutex sync.Mutex
 	// outstanding has the function that ends each request. It is nil unless a goroutine watches the node.
@@ -129,7 +130,7 @@ func (c *Client) untilSilent(ctx context.Context, n *node) (context.Context, con
 	defer n.mutex.Unlock()
 	if n.outstanding == nil {
 		n.outstanding = map[*context.CancelFunc]struct{}{}
-		go c.watch(n)
+		go c.watch(n, n)
 	}
 	n.outstanding[&cancel] = struct{}{}
 	return ctx, func() {
@@ -140,28 +141,40 @@ func (c *Client) untilSilent(ctx context.Context, n *node) (context.Context, con
 	}
 }
 
-// watch runs while a node has requests, and counts the ticks since its last answer to anything.
-func (c *Client) watch(n *node) {
-	lastHeard := n.heard.Load()
+// A watched is a stream, or a node with its other requests.
+type watched interface {
+	// signsOfLife returns a value that changes with each answer.
+	signsOfLife() any
+	askForSign(*Client)
+	// endWatch ends the requests if they have met silence, and tells whether none is left.
+	endWatch(isSilent bool) bool
+}
+
+func (n *node) signsOfLife() any     { return n.heard.Load() }
+func (n *node) askForSign(c *Client) { c.probe(n) }
+
+// watch runs while there are requests to a node, and counts the ticks since the last sign of life.
+func (c *Client) watch(n *node, w watched) {
+	lastSigns := w.signsOfLife()
 	quietTicks := 0
 	// others has the probes of the other nodes during this silence.
 	var others []*probe
 	for {
 		<-c.clock.after(watchTick)
-		if heard := n.heard.Load(); heard == lastHeard {
+		if signs := w.signsOfLife(); signs == lastSigns {
 			quietTicks++
 		} else {
-			lastHeard = heard
+			lastSigns = signs
 			quietTicks = 0
 			others = nil
 		}
 		hasOtherAnswered := slices.ContainsFunc(others, func(p *probe) bool { return p.isAnswered.Load() })
 		isSilent := quietTicks >= c.silentTicks || hasOtherAnswered
-		if n.endWatch(isSilent) {
+		if w.endWatch(isSilent) {
 			return
 		}
 		if quietTicks > 0 && quietTicks%probeTicks == 0 {
-			c.probe(n)
+			w.askForSign(c)
 		}
 		if quietTicks == compareTicks {
 			for other := n.next; other != n; other = other.next {
@@ -171,7 +184,6 @@ func (c *Client) watch(n *node) {
 	}
 }
 
-// endWatch ends the requests of a silent node, and tells whether none is left.
 func (n *node) endWatch(isSilent bool) bool {
 	n.mutex.Lock()
 	defer n.mutex.Unlock()

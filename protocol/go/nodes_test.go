@@ -81,7 +81,8 @@ func (b *bench) connect(config Config) *Client {
 	client, err := NewClient(config)
 	b.ok(err)
 	client.answerTime, client.probeTime, client.silentTicks = patience, patience, int(patience/watchTick)
-	client.outageTime = config.Timeout
+	client.outageTime, client.fetchTime = config.Timeout, patience
+	b.Cleanup(client.Close)
 	return client
 }
 
@@ -90,8 +91,18 @@ func (b *bench) through(serve func(w http.ResponseWriter, r *http.Request, node 
 	return b.connect(Config{URLs: []string{b.standIn(serve)}})
 }
 
-// standIn returns the address of such a function.
+// standIn returns the address of such a function. Like some proxies, it has no streams, so each call is a request.
 func (b *bench) standIn(serve func(w http.ResponseWriter, r *http.Request, node http.Handler)) string {
+	return b.proxy(func(w http.ResponseWriter, r *http.Request, node http.Handler) {
+		if r.URL.Path == "/v1/stream" {
+			http.NotFound(w, r)
+		} else {
+			serve(w, r, node)
+		}
+	})
+}
+
+func (b *bench) proxy(serve func(w http.ResponseWriter, r *http.Request, node http.Handler)) string {
 	target, _ := url.Parse(nodeURL)
 	node := httputil.NewSingleHostReverseProxy(target)
 	node.ErrorLog = slog.NewLogLogger(slog.DiscardHandler, 0)

@@ -5,9 +5,12 @@ package trine
 //
 //   - A release reaches no node. The client repeats it before it next asks for that lock.
 //   - A caller gives up, but its request stays in line. The client withdraws it, or releases the grant that it gets.
+//
+// On a stream, the answer to a cancelled call still arrives. The client gives back the grant, jobs or fill lease in it.
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"slices"
 	"sync"
@@ -133,4 +136,37 @@ func (c *Client) sweepOnce(ctx context.Context, abandoned *Lock) (isWaiting bool
 		_ = c.do(ctx, call{request: abandoned.releaseRequest()}, nil)
 	}
 	return slices.ContainsFunc(shown.Waiters, isOurs)
+}
+
+// giveBack frees what a call has won after its caller had left, in the background.
+func (c *Client) giveBack(request *outgoing, r reply) {
+	switch request.route {
+	case "lock/acquire", "queue/receive", "queue/ack-and-receive", "cache/fill":
+	default:
+		return
+	}
+	var asked struct {
+		Lock, Client, Queue, Key string
+		Also                     []string
+	}
+	var won struct {
+		Token    uint64
+		Status   string
+		Messages []struct{ Receipt string }
+	}
+	if json.Unmarshal(request.body.AppendRawJSON(nil, false), &asked) != nil || json.Unmarshal(r.text, &won) != nil {
+		return
+	}
+	// What cannot be given back has to expire.
+	ask := func(request wire.Request) { _ = c.do(context.Background(), call{request: request}, nil) }
+	if request.route == "lock/acquire" {
+		go ask(wire.LockRelease{Lock: asked.Lock, Also: asked.Also, Client: asked.Client, Token: won.Token})
+	}
+	if won.Status == "yours" {
+		go c.Cache.passFillOn(context.Background(), asked.Key, time.Second)
+	}
+	for _, message := range won.Messages {
+		// A snooze uses no attempt.
+		go ask(wire.QueueSnooze{QueueReceipt: wire.QueueReceipt{Queue: asked.Queue, Receipt: message.Receipt}})
+	}
 }

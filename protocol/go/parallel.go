@@ -146,7 +146,7 @@ func First[T any](ctx context.Context, name string, branches ...Branch[T]) (labe
 	}
 	if stored := parent.attempt.steps.history.find(id); stored.hasOutcome() {
 		// An earlier run has chosen the winner, so only that one runs.
-		decided, _ := decode[string](stored.Value, "the label")
+		decided, _ := decode[string](stored.Value.bytes, "the label")
 		branches = slices.DeleteFunc(slices.Clone(branches), func(branch Branch[T]) bool { return branch.Label != decided })
 		if len(branches) == 0 {
 			return "", value, parent.failAttempt(invalid("%q has won step %q in an earlier run; keep a branch with that label", decided, name))

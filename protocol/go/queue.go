@@ -100,10 +100,21 @@ type foundJob struct {
 	Partition    *int
 	Task, Unique string
 	Headers      map[string]string
-	Body         data
+	Body         payload
 	Failure      struct {
 		Reason string
 		AtMs   int64 `json:"at_ms"`
+	}
+}
+
+type foundPage struct {
+	Messages []foundJob
+	Next     string
+}
+
+func (p *foundPage) eachPayload(visit func(*payload)) {
+	for i := range p.Messages {
+		visit(&p.Messages[i].Body)
 	}
 }
 
@@ -113,7 +124,7 @@ func (f foundJob) asFailed(queue string) FailedJob {
 		Task:    f.Task,
 		Reason:  f.Failure.Reason,
 		Headers: f.Headers,
-		body:    f.Body,
+		body:    f.Body.bytes,
 	}
 	if f.Failure.AtMs != 0 {
 		job.DiedAt = time.UnixMilli(f.Failure.AtMs)
@@ -127,10 +138,7 @@ func (q Queue) Failed(ctx context.Context, opts *FailedOpts) iter.Seq2[FailedJob
 		o := orZero(opts)
 		request := wire.QueueSearch{Queue: q.name, State: "dead", Task: o.Task, Text: o.Text, CountMax: failedPageSize}
 		for {
-			var page struct {
-				Messages []foundJob
-				Next     string
-			}
+			var page foundPage
 			if err := q.client.do(ctx, call{request: request}, &page); err != nil {
 				yield(FailedJob{}, err)
 				return

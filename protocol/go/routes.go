@@ -10,6 +10,16 @@ var newRoutes = []string{
 	"topic/declare", "topic/publish-batch", "topic/subscribe", "topic/unsubscribe", "topic/show", "topic/list", "topic/delete",
 }
 
+// concernsLease tells whether a request wins, keeps or ends a lock or a job, and has a small answer.
+func concernsLease(route string) bool {
+	switch route {
+	case "lock/acquire", "lock/renew", "lock/hold-at-least", "lock/release",
+		"queue/extend", "queue/ack", "queue/ack-batch", "queue/nack", "queue/snooze", "queue/decline", "queue/finish-call":
+		return true
+	}
+	return false
+}
+
 // routes has what the client knows about the routes that it calls.
 var routes = map[string]struct {
 	// member is in each answer of a node. It exposes another program that answers with status 200.
@@ -67,6 +77,7 @@ var routes = map[string]struct {
 	"cache/watch":           {"changed", true},
 	"cache/watch-keys":      {"state", true},
 	"cache/put":             {"version", false},
+	"cache/put-batch":       {"results", false},
 	"cache/delete":          {"version", false},
 	"cache/delete-prefix":   {"deleted", false},
 	"cache/add":             {"sum", false},

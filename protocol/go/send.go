@@ -1,65 +1,100 @@
 package trine
 
 // This file sends jobs, alone or in batches. Each job has a deduplication id, its own or one from dedup.go, so any
-// request here is safe to repeat.
+// request here is safe to repeat. join.go puts concurrent sends into batches.
 
 import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 
 	"trine.example/trine/internal/wire"
 )
 
-const (
-	// batchMax is the most messages or receipts in one request.
-	batchMax = 256
-	// batchBytesMax bounds the request of a batch, well below the 1 MiB that nginx takes by default.
-	batchBytesMax = 512 << 10
-	// madeUpIDBytes is the room for the dedup_id that a message gets only when its batch is sent.
-	madeUpIDBytes = 96
-)
+// messageOwnBytes is the most that the names and numbers of a message take in a request.
+const messageOwnBytes = 512
 
-// Send stores a job on a majority of the nodes. A lost answer does not double the job.
+// Send stores a job on a majority of the nodes. A lost answer does not double the job. Concurrent sends to one queue
+// share requests, unless they have [SendOpts.If]. Each still has its own outcome and context.
 func (t Task[A, R]) Send(ctx context.Context, c *Client, args A, opts *SendOpts) (_ Sent, err error) {
 	ctx, endSpan := c.startSpan(ctx, Span{Task: t.Name, Queue: t.queue()})
 	defer endSpan(&err)
-	return t.send(ctx, c, args, orZero(opts))
-}
-
-func (t Task[A, R]) send(ctx context.Context, c *Client, args A, o SendOpts) (Sent, error) {
+	o := orZero(opts)
 	request, err := t.sendRequest(args, o)
 	if err != nil {
 		return Sent{}, err
 	}
-	request.IfToken, request.IfDelivery, err = conditionOf(o.If)
+	if o.If != nil {
+		return t.sendGuarded(ctx, c, request, o.If)
+	}
+	return c.sendJoined(ctx, request)
+}
+
+func (c *Client) sendJoined(ctx context.Context, request wire.QueueSend) (Sent, error) {
+	message := inBatch(request)
+	// A batch may be written after this call has returned, when the map is the caller's again.
+	message.Headers = c.addTrace(ctx, maps.Clone(message.Headers))
+	m := c.sends.enter(ctx, request.Queue, &message, messageBytes(&message))
+	defer m.end()
+	served, earlier, err := m.await(ctx)
+	switch {
+	case err != nil:
+		return Sent{}, err
+	case served != nil:
+		return asSentBy(&request, served.Sent), nil
+	case m.isSent:
+		request.Headers = message.Headers
+		return c.sendAlone(ctx, request, m.batch.ids.at(m.position), earlier)
+	}
+	ids := c.dedup.begin(request.Queue, 1)
+	defer ids.end()
+	request.Headers = message.Headers
+	return c.sendAlone(ctx, request, ids.at(0), earlier)
+}
+
+// sendAlone uses the made-up id unless the job has its own.
+func (c *Client) sendAlone(ctx context.Context, request wire.QueueSend, madeUpID string, earlier *earlierTry) (Sent, error) {
+	withID := request
+	if withID.DedupID == "" {
+		withID.DedupID = madeUpID
+	}
+	var sent Sent
+	err := c.do(ctx, call{request: withID, earlier: earlier}, &sent)
+	return asSentBy(&request, sent), err
+}
+
+// asSentBy completes a node's answer.
+func asSentBy(request *wire.QueueSend, sent Sent) Sent {
+	sent.Queue = request.Queue
+	if request.DedupID == "" && request.Unique == nil {
+		// The job can be a duplicate only of a try whose answer was lost.
+		sent.Duplicate = false
+	}
+	return sent
+}
+
+func (t Task[A, R]) sendGuarded(ctx context.Context, c *Client, request wire.QueueSend, guard Guard) (sent Sent, err error) {
+	request.IfToken, request.IfDelivery, err = conditionOf(guard)
 	if err != nil {
 		return Sent{}, err
 	}
-	if o.DedupID == "" {
-		ids, end := c.dedup.begin(t.queue(), 1)
-		defer end()
-		request.DedupID = ids[0]
-	}
-	isUnique := request.Unique != nil
-	sent := Sent{JobRef: JobRef{Queue: t.queue()}}
-	err = c.do(ctx, call{request: request}, &sent)
+	request.Headers = c.addTrace(ctx, request.Headers)
+	ids := c.dedup.begin(t.queue(), 1)
+	defer ids.end()
+	sent, err = c.sendAlone(ctx, request, ids.at(0), nil)
 
-	isPartitionRandom := o.Key == "" && o.DedupID == "" && !isUnique
+	isPartitionRandom := request.Key == "" && request.DedupID == "" && request.Unique == nil
 	if errors.Is(err, Code("NotColocated")) && isPartitionRandom {
 		// The made-up id has chosen a partition outside the Raft group of the guard. Any partition will do for this job,
 		// so name one in that group.
-		partition := t.partitionWith(o.If)
+		partition := t.partitionWith(guard)
 		request.Queue = fmt.Sprintf("%s#%d", t.queue(), partition)
-		sent.Partition = &partition
 		// With keep_ms, this partition may refuse a deduplication id that belongs to another one. The worker stores the
 		// result anyway, because it knows the task's Keep.
 		request.KeepMs = 0
-		err = c.do(ctx, call{request: request}, &sent)
-	}
-	if o.DedupID == "" && !isUnique {
-		// The job can be a duplicate only of a try whose answer was lost.
-		sent.Duplicate = false
+		sent, err = c.sendAlone(ctx, request, ids.at(0), nil)
+		sent.Queue, sent.Partition = t.queue(), &partition
 	}
 	return sent, err
 }
@@ -74,100 +109,100 @@ func (t Task[A, R]) partitionWith(guard Guard) int {
 	return 0
 }
 
-// SendMany sends a job for each of the arguments, in batches unless the jobs are unique. Nothing is sent if an
+// SendMany sends a job for each of the arguments, in batches, one after the other. Nothing is sent if an
 // argument has no form in JSON. After another error, the jobs whose ID is not 0 are stored, and others may be.
 // [SendOpts.DedupID] gets each job's position as a suffix, so that a repeated call stores only the missing jobs.
-// Jobs with [SendOpts.If] are sent one by one too.
+// Jobs with [SendOpts.If] are sent one by one.
 func (t Task[A, R]) SendMany(ctx context.Context, c *Client, args []A, opts *SendOpts) (_ []Sent, err error) {
 	ctx, endSpan := c.startSpan(ctx, Span{Task: t.Name, Queue: t.queue()})
 	defer endSpan(&err)
 	o := orZero(opts)
-	messages := make([]wire.Message, len(args))
+	o.Headers = c.addTrace(ctx, o.Headers)
+	requests := make([]wire.QueueSend, len(args))
 	for i := range args {
-		message, err := t.message(args[i], o.at(i))
+		requests[i], err = t.sendRequest(args[i], o.at(i))
 		if err != nil {
 			return nil, err
 		}
-		messages[i] = message
 	}
 	sent := make([]Sent, len(args))
-
-	// A batch has no unique keys and no guard.
-	needsSingleSends := t.Unique != nil || o.Unique != "" || o.Replace || o.Again || o.If != nil
-	if needsSingleSends {
-		for i := range args {
-			sent[i], err = t.send(ctx, c, args[i], o.at(i))
-			if err != nil {
-				return sent, err
-			}
+	for start, count := 0, 1; start < len(requests) && err == nil; start += count {
+		if o.If != nil {
+			sent[start], err = t.sendGuarded(ctx, c, requests[start], o.If)
+		} else {
+			count, err = c.sendFirstBatch(ctx, requests[start:], sent[start:])
 		}
-		return sent, nil
 	}
-
-	for start := 0; start < len(messages); {
-		end := start + batchSize(t.queue(), messages[start:])
-		if err := t.sendBatch(ctx, c, messages[start:end], o, sent[start:]); err != nil {
-			return sent, err
-		}
-		start = end
-	}
-	return sent, nil
+	return sent, err
 }
 
-// batchSize returns how many of the first messages fit into a batch. The first one always counts, however large.
-func batchSize(queue string, messages []wire.Message) int {
-	// The messages differ only in their bodies and ids. Whatever has no form in JSON fails when it is sent.
-	options := messages[0]
-	options.Body = nil
-	optionsText, _ := marshal(options)
-	emptyBatch, _ := marshal(wire.QueueSendBatch{Queue: queue, Messages: []wire.Message{}})
-
-	countMax := min(len(messages), batchMax)
-	bytes := len(emptyBatch)
-	for i, message := range messages[:countMax] {
-		bodyBytes, _ := message.Body.Measure()
-		bytes += bodyBytes + len(optionsText) + madeUpIDBytes
-		if bytes > batchBytesMax && i > 0 {
-			return i
+// sendFirstBatch sends as many of the requests as fit into a batch, and one at least. It fills in sent for those that
+// are stored, and returns the first error.
+func (c *Client) sendFirstBatch(ctx context.Context, requests []wire.QueueSend, sent []Sent) (count int, err error) {
+	queue := requests[0].Queue
+	messages := make([]wire.BatchJob, 0, min(len(requests), batchMax))
+	bytes := batchOwnBytes(queue)
+	for _, request := range requests[:cap(messages)] {
+		message := inBatch(request)
+		if bytes += messageBytes(&message); bytes > batchBytesMax && len(messages) > 0 {
+			break
 		}
+		messages = append(messages, message)
 	}
-	return countMax
-}
-
-// sendBatch fills in sent for the messages that are stored, and returns the first error.
-func (t Task[A, R]) sendBatch(ctx context.Context, c *Client, messages []wire.Message, o SendOpts, sent []Sent) error {
-	if o.DedupID == "" {
-		ids, end := c.dedup.begin(t.queue(), len(messages))
-		defer end()
-		for i := range messages {
-			messages[i].DedupID = ids[i]
-		}
-	}
+	ids := c.dedup.begin(queue, len(messages))
+	defer ids.end()
 	var answer batchAnswer
-	batch := wire.QueueSendBatch{Queue: t.queue(), Messages: messages}
-	err := c.do(ctx, call{request: batch}, &answer)
-	for i, result := range answer.Results {
-		if result.Error != nil {
-			if err != nil {
-				// After an error, only the messages that the batch has stored are of interest.
-				continue
-			}
-			// A message fails alone if its partition has no leader. A send of its own goes on trying.
-			request := wire.QueueSend{Queue: t.queue(), Message: messages[i]}
-			err = c.do(ctx, call{request: request}, &result.Sent)
-		}
-		sent[i] = result.Sent
-		sent[i].Queue = t.queue()
-		sent[i].Duplicate = result.Sent.Duplicate && o.DedupID != ""
+	batch := wire.QueueSendBatch{Queue: queue, DedupID: ids.at(0), Messages: messages}
+	if err := c.do(ctx, call{request: batch}, &answer); err != nil {
+		return 0, err
 	}
-	return err
+	for i := range messages {
+		if i < len(answer.Results) && answer.Results[i].Error == nil {
+			sent[i] = asSentBy(&requests[i], answer.Results[i].Sent)
+		} else if err == nil {
+			// A message fails alone if its partition has no leader. A send of its own goes on trying.
+			sent[i], err = c.sendAlone(ctx, requests[i], ids.at(i), nil)
+		}
+	}
+	return len(messages), err
 }
 
-// A batchAnswer has the members of the answers to a batch of sends, a batch of acknowledgements, and a receive.
-type batchAnswer struct {
-	Results []struct {
-		Sent  Sent
-		Error *Error
+// joinedSends is the request of a batch of concurrent sends.
+func (c *Client) joinedSends(queue string, messages []*wire.BatchJob) (wire.Request, idRun) {
+	batch := wire.QueueSendBatch{Queue: queue, Messages: make([]wire.BatchJob, len(messages))}
+	if len(messages) == 0 {
+		return batch, idRun{}
 	}
+	for i, message := range messages {
+		batch.Messages[i] = *message
+	}
+	ids := c.dedup.begin(queue, len(messages))
+	batch.DedupID = ids.at(0)
+	return batch, ids
+}
+
+func inBatch(request wire.QueueSend) wire.BatchJob {
+	return wire.BatchJob{Message: request.Message, KeepMs: request.KeepMs, Unique: request.Unique}
+}
+
+// messageBytes is the most that a message takes in a request.
+func messageBytes(m *wire.BatchJob) int {
+	bytes := messageOwnBytes + m.Body.JSONBytesMax()
+	bytes += escapedBytes(m.Key) + escapedBytes(m.Tenant) + escapedBytes(m.DedupID) + escapedBytes(orZero(m.Unique).Key)
+	for name, value := range m.Headers {
+		bytes += len(`"":"",`) + escapedBytes(name) + escapedBytes(value)
+	}
+	return bytes
+}
+
+// A batchAnswer has the members of the answers to a batch of sends, puts or acknowledgements, and to a receive.
+type batchAnswer struct {
+	Results  []batchResult
 	Messages []delivery
+}
+
+func (a *batchAnswer) eachPayload(visit func(*payload)) {
+	for i := range a.Messages {
+		visit(&a.Messages[i].Body)
+	}
 }

@@ -1,11 +1,11 @@
 package trine
 
 // This file bounds the new work that a client has in flight. A busy node lets such a request wait for seconds, and each
-// takes a connection meanwhile. Without a bound, a flood would use up the connections that a node accepts from one
-// address, and the client's renewals would get none.
+// takes its memory meanwhile, and a connection if there is no stream. Without a bound, a flood would use up what a node
+// allows one address, and the client's renewals would get nothing.
 //
-// Each try of new work holds a slot, and a call holds none while it pauses. Sends, cache writes and takes have separate
-// slots. All other requests need none.
+// Each try of new work holds a slot, be it a single call or a batch, and a call holds none while it pauses. Sends, cache
+// writes and takes have separate slots. All other requests need none.
 
 import (
 	"cmp"
@@ -34,7 +34,7 @@ const (
 type newWork struct{ sends, writes, takes slots }
 
 // slotsFor returns the slots that a request needs, or nil, and the name of its lane.
-func (w *newWork) slotsFor(request wire.Request, body []byte) (_ *slots, lane string) {
+func (w *newWork) slotsFor(request wire.Request, body *wire.Body) (_ *slots, lane string) {
 	switch request.Route() {
 	case "queue/send", "queue/send-batch", "topic/publish", "topic/publish-batch":
 		members := membersOf(request, body)
@@ -58,7 +58,7 @@ type slotMembers struct {
 	KeepMs       int64 `json:"keep_ms"`
 }
 
-func membersOf(request wire.Request, body []byte) (members slotMembers) {
+func membersOf(request wire.Request, body *wire.Body) (members slotMembers) {
 	switch r := request.(type) {
 	case wire.QueueSend:
 		members.Queue = r.Queue
@@ -72,7 +72,7 @@ func membersOf(request wire.Request, body []byte) (members slotMembers) {
 		members.WaitMs = r.WaitMs
 	default:
 		// The node refuses a request that does not fit.
-		_ = json.Unmarshal(body, &members)
+		_ = json.Unmarshal(body.Inline(), &members)
 	}
 	return members
 }
@@ -194,8 +194,8 @@ func (s *slots) laneOf(name string) *lane {
 }
 
 // takeFirstSlot returns an error if the time of the call runs out before it can be sent.
-func (f *flight) takeFirstSlot(ctx context.Context) error {
-	if f.slots == nil || ctx.Err() != nil {
+func (f *flight) takeFirstSlot(ctx context.Context) *Error {
+	if f.slots == nil || f.slotsHeld > 0 || ctx.Err() != nil {
 		return nil
 	}
 	if !f.slots.tryTake(f.lane) {
@@ -206,12 +206,16 @@ func (f *flight) takeFirstSlot(ctx context.Context) error {
 			defer cancel()
 		}
 		if !f.slots.take(inTime, f.lane, false) {
-			detail := contextError(inTime).Error() + " while the request waited in the client behind others of its kind"
-			return &Error{Code: ErrTooManyInFlight, Detail: detail, Outcome: NotDone, causes: []error{contextError(inTime)}}
+			return waitedTooLong(contextError(inTime))
 		}
 	}
 	f.slotsHeld++
 	return nil
+}
+
+func waitedTooLong(cause error) *Error {
+	detail := cause.Error() + " while the request waited in the client behind others of its kind"
+	return &Error{Code: ErrTooManyInFlight, Detail: detail, Outcome: NotDone, causes: []error{cause}}
 }
 
 // takeAnotherSlot is for a later try. One that would overlap another does not wait, because that one may be answered.

@@ -23,7 +23,7 @@ type stepID struct{ kind, name string }
 // A step is as a node shows it. One that is not stored has no State.
 type step struct {
 	Name, Kind, State, Reason string
-	Value                     data
+	Value                     payload
 	LeftMs                    int64 `json:"left_ms"`
 	AgeMs                     int64 `json:"age_ms"`
 	Failures                  int
@@ -34,6 +34,8 @@ type step struct {
 	// Abandoned means that the job has gone on without the step, because a branch beside it has failed.
 	Abandoned bool
 }
+
+func (s *step) eachPayload(visit func(*payload)) { visit(&s.Value) }
 
 func (s step) hasOutcome() bool { return s.State != "" && s.State != "waiting" }
 
@@ -67,13 +69,21 @@ type history struct {
 	failureBytes int
 }
 
+type storedSteps struct {
+	Key    string
+	Steps  []step
+	WaitMs int64 `json:"wait_ms"`
+}
+
+func (s *storedSteps) eachPayload(visit func(*payload)) {
+	for i := range s.Steps {
+		visit(&s.Steps[i].Value)
+	}
+}
+
 func loadHistory(ctx context.Context, job *JobInfo, lease *lease) (*history, error) {
 	h := &history{job: job, lease: lease, steps: map[stepID]step{}}
-	var answer struct {
-		Key    string
-		Steps  []step
-		WaitMs int64 `json:"wait_ms"`
-	}
+	var answer storedSteps
 	err := h.ask(ctx, wire.QueueResumeSteps{QueueReceipt: job.delivery()}, &answer)
 	h.key, h.roomTime = answer.Key, fromMs(answer.WaitMs)
 	for _, stored := range answer.Steps {

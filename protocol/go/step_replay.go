@@ -84,7 +84,7 @@ func (h *history) checkFollower(failed stepID, got error, follower string) error
 	if !isCopy || copied.isRecognized.Load() || !marker.hasOutcome() {
 		return nil
 	}
-	expected, _ := decode[string](marker.Value, "the next step")
+	expected, _ := decode[string](marker.Value.bytes, "the next step")
 	if expected == follower {
 		return nil
 	}

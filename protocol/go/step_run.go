@@ -112,7 +112,7 @@ func (b *branch) take(ctx context.Context, id stepID, act action) (_ []byte, err
 	case "failed":
 		return nil, b.failureOf(ctx, id, taken.Reason)
 	default:
-		return taken.Value, nil
+		return taken.Value.bytes, nil
 	}
 }
 

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"reflect"
 	"time"
+	"unicode/utf8"
 
 	"trine.example/trine/internal/wire"
 )
@@ -146,10 +147,10 @@ func (o SendOpts) message(body data) (wire.Message, error) {
 		MaxDeliveries: int64(o.MaxAttempts),
 		BackOff:       o.BackOff.toWire(),
 	}
-	return message, checkUTF8(reflect.ValueOf(message))
+	return message, checkUTF8(reflect.ValueOf(&message).Elem())
 }
 
-// sendRequest is for a job that is sent by itself, which unlike a message may be unique and keep its result.
+// sendRequest is for a job that is sent to its queue, which unlike a message may be unique and keep its result.
 func (t Task[A, R]) sendRequest(args A, o SendOpts) (wire.QueueSend, error) {
 	message, err := t.message(args, o)
 	if err != nil {
@@ -166,6 +167,9 @@ func (t Task[A, R]) sendRequest(args A, o SendOpts) (wire.QueueSend, error) {
 		request.Unique = &wire.Unique{Key: o.Unique, Replace: o.Replace, Again: o.Again}
 	} else if o.Replace || o.Again {
 		return wire.QueueSend{}, invalid("Replace and Again need a unique key: set Unique")
+	}
+	if !utf8.ValidString(o.Unique) {
+		return wire.QueueSend{}, invalid("the unique key is %.100q, which is not UTF-8", o.Unique)
 	}
 	return request, nil
 }

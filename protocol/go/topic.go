@@ -3,6 +3,7 @@ package trine
 // This file publishes to topics, and manages them and their subscriptions. listener.go subscribes a process.
 
 import (
+	"bytes"
 	"context"
 	"reflect"
 	"time"
@@ -73,8 +74,8 @@ func (t Topic) PublishMany(ctx context.Context, publications []Publication) ([]P
 	if len(publications) == 0 {
 		return nil, nil
 	}
-	ids, end := t.client.dedup.begin(t.name, len(publications))
-	defer end()
+	ids := t.client.dedup.begin(t.name, len(publications))
+	defer ids.end()
 	messages := make([]wire.RoutedMessage, len(publications))
 	for i, publication := range publications {
 		o := orZero(publication.Opts)
@@ -82,9 +83,10 @@ func (t Topic) PublishMany(ctx context.Context, publications []Publication) ([]P
 			return nil, invalid("a publication has no unique key and no If; to drop repeats, set DedupID")
 		}
 		if o.DedupID == "" {
-			o.DedupID = ids[i]
+			o.DedupID = ids.at(i)
 		}
-		message, err := o.message(publication.Body)
+		// A try that another has overtaken may read the body after this call has returned.
+		message, err := o.message(bytes.Clone(publication.Body))
 		if err != nil {
 			return nil, err
 		}

@@ -6,6 +6,9 @@ package trine
 import (
 	"context"
 	"iter"
+	"maps"
+	"regexp"
+	"strings"
 	"time"
 
 	"trine.example/trine/internal/wire"
@@ -17,7 +20,9 @@ const (
 	batchTraceBytesMax = 256 << 10
 	// callerHeaderBytesMax is the room for the header by which a node names the calling job and its queue.
 	callerHeaderBytesMax = queueBytesMax + 48
-	tracerWarningPause   = time.Minute
+	// nodeHeaderBytesMax is the room that a node keeps free for a header of its own when it adds a trace.
+	nodeHeaderBytesMax = queueBytesMax + 128
+	tracerWarningPause = time.Minute
 )
 
 type traceKey struct{}
@@ -50,10 +55,6 @@ func roomForTrace(request wire.Request) headerRoom {
 		return headerRoom{headersMax, min(headersBytesMax, batchTraceBytesMax/max(messages, 1))}
 	}
 	switch request := request.(type) {
-	case wire.QueueSend:
-		return roomBeside(request.Headers)
-	case wire.QueueSendBatch:
-		return inBatch(len(request.Messages))
 	case wire.TopicPublishBatch:
 		return inBatch(len(request.Messages))
 	case wire.QueueStep:
@@ -68,6 +69,36 @@ func roomForTrace(request wire.Request) headerRoom {
 		}
 	}
 	return headerRoom{}
+}
+
+// traceparentForm matches VERSION-TRACE-PARENT-FLAGS, and the further fields of later versions.
+var traceparentForm = regexp.MustCompile(`^([0-9a-f]{2})-([0-9a-f]{32})-([0-9a-f]{16})-[0-9a-f]{2}(-.*)?$`)
+
+func isTraceparent(value string) bool {
+	parts := traceparentForm.FindStringSubmatch(value)
+	if parts == nil {
+		return false
+	}
+	version, trace, parent, more := parts[1], parts[2], parts[3], parts[4]
+	hasIDs := strings.Trim(trace, "0") != "" && strings.Trim(parent, "0") != ""
+	return hasIDs && version != "ff" && (version != "00" || more == "")
+}
+
+// addTrace returns a job's own headers with as much of a context's trace as fits. Jobs with different traces can then
+// share a request. The rules are those by which a node adds the trace of a request.
+func (c *Client) addTrace(ctx context.Context, own map[string]string) map[string]string {
+	room := roomBeside(own)
+	room = headerRoom{room.count - 1, room.bytes - nodeHeaderBytesMax}
+	headers := own
+	for name, value := range c.traceOf(ctx, room) {
+		if _, hasOwn := own[name]; hasOwn || (name == "traceparent" && !isTraceparent(value)) {
+			break
+		}
+		added := map[string]string{name: value}
+		maps.Copy(added, headers)
+		headers = added
+	}
+	return headers
 }
 
 // traceOf yields the headers of the trace that a job inherits from a context, for as long as they fit.

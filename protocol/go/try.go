@@ -1,7 +1,7 @@
 package trine
 
-// This file sends one HTTP request to one node, and works out what its end means: an answer, a refusal, a request that
-// was certainly not executed, or one that may have been. call.go decides what follows.
+// This file sends one request to one node, on a stream or else over HTTP, and works out what its end means: an answer, a
+// refusal, a request that was certainly not executed, or one that may have been. call.go decides what follows.
 
 import (
 	"bytes"
@@ -38,21 +38,90 @@ type reply struct {
 	asked  instant
 	status int
 	text   []byte
+	// data has the raw payloads of an answer on a stream.
+	data []byte
 	// broken is set if there is no answer.
 	broken      *Error
 	isCancelled bool
 }
 
-// try sends the request to one node.
-func (f *flight) try(callCtx context.Context, n *node) reply {
+// try sends the request to one node, or awaits the answer to a call that is sent already.
+func (f *flight) try(callCtx context.Context, n *node, sent *streamCall) (r reply) {
 	// A round-robin balancer counts probes too. With a fixed limit, the same number of them would come between any two
 	// tries, which could then all go to the same frozen node.
 	jitter := rand.N(2*time.Second) - time.Second
 	ctx, cancel := context.WithTimeout(callCtx, f.wait+f.client.answerTime+jitter)
 	defer cancel()
-	ctx, unwatch := f.client.untilSilent(ctx, n)
-	defer unwatch()
+	if sent == nil {
+		sent, r = f.send(ctx, n)
+	}
+	if sent != nil {
+		r = sent.await(ctx)
+		if r.broken != nil && callCtx.Err() == nil {
+			// The answer is overdue, or the stream has ended.
+			sent.stream.retire()
+		}
+	}
+	r.isCancelled = r.broken != nil && callCtx.Err() == context.Canceled
+	return r
+}
 
+// send returns a call on a stream, or else the reply to an HTTP request.
+func (f *flight) send(ctx context.Context, n *node) (*streamCall, reply) {
+	c := f.client
+	// An open stream has a watch of its own.
+	watchedCtx, unwatch := c.untilSilent(ctx, n)
+	defer unwatch()
+	call := f.enterLane(n, c.clock.now())
+	if call != nil && !call.awaitOpened(watchedCtx) {
+		if watchedCtx.Err() != nil {
+			if ctx.Err() == nil {
+				call.stream.retire()
+			}
+			return call, reply{}
+		}
+		call = nil
+	}
+	if watchedCtx.Err() == nil {
+		f.completeBody()
+	}
+	if call == nil {
+		return nil, f.post(watchedCtx, n)
+	}
+	if watchedCtx.Err() != nil {
+		call.leave()
+	} else {
+		call.send(ctx, &f.outgoing)
+	}
+	return call, reply{}
+}
+
+// enterLane returns nil if the request has to go over HTTP.
+func (f *flight) enterLane(n *node, now instant) *streamCall {
+	if f.streamLane == noLane {
+		return nil
+	}
+	call := f.client.enterLane(n, f.streamLane, now)
+	if call != nil {
+		f.lastStream.Store(call.stream)
+	}
+	return call
+}
+
+func (f *flight) completeBody() {
+	if f.lateBody != nil {
+		f.completed.Do(func() { f.outgoing.body = f.lateBody() })
+	}
+}
+
+func (f *flight) post(ctx context.Context, n *node) reply {
+	if ctx.Err() != nil {
+		return reply{node: n, broken: unanswered(n, nil, false)}
+	}
+	header := f.client.header()
+	for _, trace := range f.outgoing.trace {
+		header.Set(trace[0], trace[1])
+	}
 	// A request that has got no connection was certainly not executed. If net/http asks for a second one, it has written
 	// nothing to the first.
 	var isConnected atomic.Bool
@@ -61,20 +130,30 @@ func (f *flight) try(callCtx context.Context, n *node) reply {
 		GotConn: func(httptrace.GotConnInfo) { isConnected.Store(true) },
 	})
 	asked := f.client.clock.now()
-	status, text, err := f.client.exchange(traced, n, http.MethodPost, "/v1/"+f.request.Route(), f.header, f.body)
+	status, text, err := f.client.exchange(traced, n, http.MethodPost, "/v1/"+f.outgoing.route, header, f.outgoing.body.Inline())
 	if err == nil {
 		return reply{node: n, asked: asked, status: status, text: text}
 	}
-	failure := &Error{Code: ErrUnreachable, Detail: err.Error(), Outcome: NotDone, isTLSFault: isTLSFault(err)}
+	isTLSFault := isTLSFault(err)
 	if ctx.Err() != nil {
-		failure.Detail = "no answer from " + n.url
-	} else {
-		failure.causes = []error{err}
+		err = nil
 	}
-	if isConnected.Load() && !failure.isTLSFault {
+	failure := unanswered(n, err, isConnected.Load() && !isTLSFault)
+	failure.isTLSFault = isTLSFault
+	return reply{node: n, broken: failure}
+}
+
+// unanswered returns the failure of a try without an answer. The cause is nil if the client has given up.
+func unanswered(n *node, cause error, isSent bool) *Error {
+	failure := &Error{Code: ErrUnreachable, Detail: "no answer from " + n.url, Outcome: NotDone}
+	if cause != nil {
+		failure.Detail += ": " + cause.Error()
+		failure.causes = []error{cause}
+	}
+	if isSent {
 		failure.Outcome = Unknown
 	}
-	return reply{node: n, broken: failure, isCancelled: callCtx.Err() == context.Canceled}
+	return failure
 }
 
 // read decodes a reply into the answer. Only a node can refuse: a proxy that restarts may answer with any status.
@@ -87,7 +166,11 @@ func (r reply) read(route string, answer any) *Error {
 			return nil
 		}
 	} else if failure := r.decodeFailure(); failure != nil {
-		return failure
+		if _, isOwnRoute := routes[route]; isOwnRoute || r.status != http.StatusNotFound || failure.Code != "UnknownCommand" {
+			return failure
+		}
+		// This is how a stream says that the route of [Client.Do] does not exist.
+		r.text = []byte(noSuchPath)
 	}
 	return r.foreignError(route)
 }
@@ -98,11 +181,19 @@ func (r reply) decodeAnswer(route string, answer any) bool {
 	if member != "" && !bytes.Contains(r.text, []byte(`"`+member+`"`)) {
 		return false
 	}
-	if answer == nil && json.Valid(r.text) {
-		return true
+	switch answer := answer.(type) {
+	case nil:
+		return json.Valid(r.text)
+	case answerWithPayloads:
+		return json.Unmarshal(r.text, answer) == nil && fillPayloads(answer, r.data)
+	case usersAnswer:
+		return newDecoder(r.text).Decode(answer.pointer) == nil
 	}
-	return newDecoder(r.text).Decode(answer) == nil
+	return json.Unmarshal(r.text, answer) == nil
 }
+
+// A usersAnswer is an answer of [Client.Do], which may have numbers in interfaces.
+type usersAnswer struct{ pointer any }
 
 // decodeFailure returns nil unless the text is a node's error.
 func (r reply) decodeFailure() *Error {
@@ -110,14 +201,7 @@ func (r reply) decodeFailure() *Error {
 	if err := json.Unmarshal(r.text, &failure); err != nil || failure.Code == "" || failure.Outcome == "" {
 		return nil
 	}
-	// A newer node may have outcomes that this client does not know.
-	if failure.Outcome != Refused && failure.Outcome != NotDone {
-		failure.Outcome = Unknown
-	}
-	if needsLevel(&failure) {
-		failure.Detail += "; " + upgradeAdvice
-	}
-	return &failure
+	return failure.normalized()
 }
 
 // foreignError returns the error for the answer of a proxy or another program.
@@ -151,20 +235,28 @@ func (c *Client) header() http.Header {
 	return header
 }
 
-func (c *Client) exchange(ctx context.Context, n *node, method, path string, header http.Header, body []byte) (status int, text []byte, err error) {
+// request notes that the node has answered. The caller closes the body of the response.
+func (c *Client) request(ctx context.Context, n *node, method, path string, header http.Header, body []byte) (*http.Response, error) {
 	request, err := http.NewRequestWithContext(ctx, method, n.url+path, bytes.NewReader(body))
 	if err != nil {
-		return 0, nil, err
+		return nil, err
 	}
 	request.Header = header
 	response, err := c.http.Do(request)
 	if err != nil {
+		return nil, err
+	}
+	n.heard.Store(present(c.clock.now()))
+	n.mayBeDown.Store(response.StatusCode >= http.StatusInternalServerError)
+	return response, nil
+}
+
+func (c *Client) exchange(ctx context.Context, n *node, method, path string, header http.Header, body []byte) (status int, text []byte, err error) {
+	response, err := c.request(ctx, n, method, path, header, body)
+	if err != nil {
 		return 0, nil, err
 	}
 	defer response.Body.Close()
-	heard := c.clock.now()
-	n.heard.Store(&heard)
-	n.mayBeDown.Store(response.StatusCode >= http.StatusInternalServerError)
 	text, err = io.ReadAll(io.LimitReader(response.Body, answerBytesMax))
 	return response.StatusCode, text, err
 }

@@ -15,6 +15,7 @@ import (
 	"math"
 	"reflect"
 	"regexp"
+	"slices"
 	"strconv"
 	"time"
 )
@@ -29,12 +30,17 @@ const (
 var zonedTime = regexp.MustCompile(`(Z|[+-]\d\d:\d\d)\[[^\]"]+\]"`)
 
 // encode returns the JSON of a user's value.
-func encode(value any) ([]byte, error) {
-	text, err := marshal(value)
+func encode(value any) ([]byte, error) { return appendEncoded(nil, value) }
+
+func appendEncoded(start []byte, value any) ([]byte, error) {
+	text, err := appendMarshalled(start, value)
 	if err != nil {
 		return nil, err
 	}
-	return withExponents(text, reflect.ValueOf(value)), nil
+	if added := text[len(start):]; hasLongNumber(added) {
+		return slices.Concat(start, withExponents(added, reflect.ValueOf(value))), nil
+	}
+	return text, nil
 }
 
 // decode reads the JSON of a result, a step or a signal. No data is the zero value.
@@ -119,19 +125,23 @@ func withExponents(text []byte, value reflect.Value) []byte {
 
 // hasLongNumber tells whether a text has enough digits in a row for an integer that is not safe.
 func hasLongNumber(text []byte) bool {
-	digits := 0
-	for _, c := range text {
-		if c < '0' || c > '9' {
-			digits = 0
-			continue
+	// A run of digits that is long enough includes one of these positions, so most bytes need no look.
+	for at := safeIntegerDigits - 1; at < len(text); at += safeIntegerDigits {
+		start, end := at, at
+		for end < len(text) && isDigit(text[end]) {
+			end++
 		}
-		digits++
-		if digits == safeIntegerDigits {
+		for end > at && start > 0 && isDigit(text[start-1]) {
+			start--
+		}
+		if end-start >= safeIntegerDigits {
 			return true
 		}
 	}
 	return false
 }
+
+func isDigit(c byte) bool { return c >= '0' && c <= '9' }
 
 // nameOfKey returns the name that encoding/json gives to a key of a map.
 func nameOfKey(key reflect.Value) string {

@@ -56,3 +56,15 @@ func TestATimeOfPythonMayNameItsZone(t *testing.T) {
 	b.equal(must(read[time.Time](`"args":["2026-02-03T11:00:00+00:00[UTC]"]`)).UTC(), noon)
 	b.has(errorOf(read[time.Time](`"args":["2026-13-03T11:00:00Z[UTC]"]`)).Error(), "does not fit")
 }
+
+func TestALongNumberIsFoundAtAnyPosition(t *testing.T) {
+	b := setUp(t)
+	for before := range 2 * safeIntegerDigits {
+		for digits := range 2 * safeIntegerDigits {
+			for _, after := range []string{"", ",1", strings.Repeat(",", 20)} {
+				text := strings.Repeat(",", before) + strings.Repeat("1", digits) + after
+				b.equal(hasLongNumber([]byte(text)), digits >= safeIntegerDigits)
+			}
+		}
+	}
+}

@@ -24,14 +24,53 @@ type rawRequest struct {
 
 func (r rawRequest) Route() string { return r.route }
 
-func marshalRequest(request wire.Request) ([]byte, error) {
+func encodeRequest(request wire.Request) (wire.Body, error) {
 	if raw, ok := request.(rawRequest); ok {
-		return marshal(raw.body)
+		text, err := marshal(raw.body)
+		return wire.Verbatim(text), err
 	}
-	if err := checkUTF8(reflect.ValueOf(request)); err != nil {
-		return nil, err
+	return wire.Encode(request), checkUTF8(reflect.ValueOf(request))
+}
+
+// A payload is a body or a value in an answer. Its bytes are nil if the answer has none.
+type payload struct {
+	bytes []byte
+	// raw has the start and the length of bytes that are in the data of a frame.
+	raw *[2]int
+}
+
+// An answerWithPayloads gets those raw on a stream. Any other answer gets them inside its JSON.
+type answerWithPayloads interface{ eachPayload(visit func(*payload)) }
+
+func (p *payload) UnmarshalJSON(text []byte) error {
+	var forms struct {
+		Raw    *[2]int
+		Text   string
+		Base64 []byte
 	}
-	return marshal(request)
+	err := json.Unmarshal(text, &forms)
+	// A node gives one of the forms. An empty value is not nil, which would mean no value.
+	p.bytes = append(append([]byte{}, forms.Text...), forms.Base64...)
+	p.raw = forms.Raw
+	return err
+}
+
+// fillPayloads gives the raw payloads their bytes, and returns false if those are not in the data.
+func fillPayloads(answer answerWithPayloads, data []byte) bool {
+	isComplete := true
+	answer.eachPayload(func(p *payload) {
+		if p.raw == nil {
+			return
+		}
+		start, length := p.raw[0], p.raw[1]
+		if start < 0 || length < 0 || length > len(data)-start {
+			isComplete = false
+			return
+		}
+		// Without room behind it, an append cannot overwrite the next payload.
+		*p = payload{bytes: data[start : start+length : start+length]}
+	})
+	return isComplete
 }
 
 // checkUTF8 refuses a struct with a name or a key that is not UTF-8. In JSON, different ones would become the same.
@@ -56,15 +95,17 @@ func checkUTF8(object reflect.Value) error {
 // present is for an optional field of a request that is sent even with its zero value.
 func present[T any](value T) *T { return &value }
 
-// marshal leaves <, > and & as they are, because people read and search the bodies of jobs.
-func marshal(value any) ([]byte, error) {
-	var text bytes.Buffer
-	encoder := json.NewEncoder(&text)
+func marshal(value any) ([]byte, error) { return appendMarshalled(nil, value) }
+
+// appendMarshalled leaves <, > and & as they are, because people read and search the bodies of jobs.
+func appendMarshalled(start []byte, value any) ([]byte, error) {
+	text := bytes.NewBuffer(start)
+	encoder := json.NewEncoder(text)
 	encoder.SetEscapeHTML(false)
 	if err := encoder.Encode(value); err != nil {
 		return nil, invalid("the value has no form in JSON: %v", err)
 	}
-	return bytes.TrimSpace(text.Bytes()), nil
+	return bytes.TrimSuffix(text.Bytes(), []byte("\n")), nil
 }
 
 // newDecoder reads a number into an interface as a json.Number, because a float64 would round one beyond 2^53.

@@ -29,7 +29,7 @@ var verbsByArea = map[string]string{
 	"topic":    "declare publish-batch subscribe unsubscribe show list delete",
 	"schedule": "put show delete",
 	"lock":     "acquire renew hold-at-least release explain",
-	"cache":    "get put add delete delete-prefix fill watch watch-keys",
+	"cache":    "get put put-batch add delete delete-prefix fill watch watch-keys",
 }
 
 // sharedParts are embedded in each struct that has all their fields, so that one function can fill them for all.

@@ -22,6 +22,12 @@ type BackOff struct {
 	Linear      *LinearBackOff      `json:"linear,omitzero"`
 }
 
+type BatchJob struct {
+	Message
+	KeepMs int64   `json:"keep_ms,omitzero"`
+	Unique *Unique `json:"unique,omitzero"`
+}
+
 type CacheAdd struct {
 	By         int64         `json:"by"`
 	IfDelivery *QueueReceipt `json:"if_delivery,omitzero"`
@@ -85,6 +91,14 @@ type CachePut struct {
 }
 
 func (CachePut) Route() string { return "cache/put" }
+
+type CachePutBatch struct {
+	Atomic    bool      `json:"atomic,omitzero"`
+	Entries   []PutStep `json:"entries"`
+	Evictable bool      `json:"evictable,omitzero"`
+}
+
+func (CachePutBatch) Route() string { return "cache/put-batch" }
 
 type CacheWatch struct {
 	Encoding string `json:"encoding,omitzero"`
@@ -247,6 +261,17 @@ type PlaceInJoin struct {
 	ID    uint64 `json:"id"`
 	Place int    `json:"place"`
 	Queue string `json:"queue"`
+}
+
+type PutStep struct {
+	ContentType string     `json:"content_type,omitzero"`
+	Fill        string     `json:"fill,omitzero"`
+	IfExists    bool       `json:"if_exists,omitzero"`
+	IfToken     *LockToken `json:"if_token,omitzero"`
+	IfVersion   string     `json:"if_version,omitzero"`
+	Key         string     `json:"key"`
+	TTLMs       int64      `json:"ttl_ms,omitzero"`
+	Value       Data       `json:"value"`
 }
 
 type QueueAck struct {
@@ -458,10 +483,11 @@ func (QueueSend) Route() string { return "queue/send" }
 
 type QueueSendBatch struct {
 	Atomic     bool          `json:"atomic,omitzero"`
+	DedupID    string        `json:"dedup_id,omitzero"`
 	IfDeclared bool          `json:"if_declared,omitzero"`
 	IfDelivery *QueueReceipt `json:"if_delivery,omitzero"`
 	IfToken    *LockToken    `json:"if_token,omitzero"`
-	Messages   []Message     `json:"messages"`
+	Messages   []BatchJob    `json:"messages"`
 	Queue      string        `json:"queue"`
 }
 

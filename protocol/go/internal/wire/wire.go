@@ -1,11 +1,9 @@
-// Package wire has the requests of the REST API that the client sends. internal/generate writes requests.go, and this
-// file has what the OpenAPI description cannot express.
+// Package wire has the requests of the REST API that the client sends, and writes them. internal/generate writes
+// requests.go, and this file has what the OpenAPI description cannot express.
 package wire
 
 import (
 	"encoding/base64"
-	"encoding/json"
-	"fmt"
 	"unicode/utf8"
 )
 
@@ -15,34 +13,26 @@ type Request interface {
 	Route() string
 }
 
-// Data is a body or a value. Its JSON is {"text": ...} or {"base64": ...}.
+// Data is a body or a value. Its JSON is {"text": ...} or {"base64": ...}, unless it travels raw on a stream.
 type Data []byte
 
-// MarshalJSON writes text as text, unless its escapes would make it longer than Base64.
-func (d Data) MarshalJSON() ([]byte, error) {
-	size, isText := d.Measure()
-	form := make([]byte, 0, size)
-	if !isText {
-		form = append(form, `{"base64":"`...)
-		form = base64.StdEncoding.AppendEncode(form, d)
-		return append(form, `"}`...), nil
+func (d Data) MarshalJSON() ([]byte, error) { return d.appendJSON(nil), nil }
+
+// appendJSON writes text as text, unless its escapes would make it longer than Base64.
+func (d Data) appendJSON(text []byte) []byte {
+	if d.isShorterAsText() {
+		text = append(text, `{"text":`...)
+		return append(appendQuoted(text, d), '}')
 	}
-	form = append(form, `{"text":"`...)
-	for _, c := range d {
-		switch {
-		case c == '"' || c == '\\':
-			form = append(form, '\\', c)
-		case c < ' ':
-			form = fmt.Appendf(form, `\u%04x`, c)
-		default:
-			form = append(form, c)
-		}
-	}
-	return append(form, `"}`...), nil
+	text = append(text, `{"base64":"`...)
+	text = base64.StdEncoding.AppendEncode(text, d)
+	return append(text, `"}`...)
 }
 
-// Measure returns the bytes of the data in a request, and which form it has there.
-func (d Data) Measure() (size int, isText bool) {
+// JSONBytesMax is the most that the data takes in a request.
+func (d Data) JSONBytesMax() int { return len(`{"base64":""}`) + base64.StdEncoding.EncodedLen(len(d)) }
+
+func (d Data) isShorterAsText() bool {
 	textSize := len(`{"text":""}`) + len(d)
 	for _, c := range d {
 		switch {
@@ -52,21 +42,32 @@ func (d Data) Measure() (size int, isText bool) {
 			textSize += len(`u0000`)
 		}
 	}
-	base64Size := len(`{"base64":""}`) + base64.StdEncoding.EncodedLen(len(d))
-	if textSize <= base64Size && utf8.Valid(d) {
-		return textSize, true
-	}
-	return base64Size, false
+	return textSize <= d.JSONBytesMax() && utf8.Valid(d)
 }
 
-func (d *Data) UnmarshalJSON(text []byte) error {
-	var forms struct {
-		Text   string
-		Base64 []byte
+// The four routes of the client-side cache exist only on a stream.
+type (
+	CacheGetCopy struct {
+		Encoding string `json:"encoding,omitzero"`
+		Key      string `json:"key"`
 	}
-	err := json.Unmarshal(text, &forms)
-	// A node gives one of the two forms. An empty value is not nil, which would mean no value.
-	*d = append(Data{}, forms.Text...)
-	*d = append(*d, forms.Base64...)
-	return err
-}
+	CacheKeepCopies struct {
+		Group  int    `json:"group"`
+		Number uint64 `json:"number"`
+	}
+	CacheDropCopies struct {
+		Group  int    `json:"group"`
+		Notice uint64 `json:"notice"`
+	}
+	CacheReportCopies struct {
+		Group   int      `json:"group"`
+		Keys    []string `json:"keys"`
+		Found   uint64   `json:"found"`
+		Missing uint64   `json:"missing"`
+	}
+)
+
+func (CacheGetCopy) Route() string      { return "cache/get-copy" }
+func (CacheKeepCopies) Route() string   { return "cache/keep-copies" }
+func (CacheDropCopies) Route() string   { return "cache/drop-copies" }
+func (CacheReportCopies) Route() string { return "cache/report-copies" }
