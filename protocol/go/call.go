@@ -370,4 +370,3 @@ func (f *flight) noteSuccess(r reply) {
 		*f.asked = r.asked
 	}
 }
-

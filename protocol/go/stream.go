@@ -298,4 +298,3 @@ func (s *stream) closeLocked(cause error) {
 		go s.connection.Close()
 	}
 }
-
