@@ -113,11 +113,23 @@ class Driver:
 
     async def ask(self, do: str, **fields: Any) -> Any:
         """The value of a command, or its `error` and `detail`."""
+        (value,) = await self.ask_together([{"do": do, **fields}])
+        return value
+
+    async def ask_together(self, commands: list[dict[str, Any]]) -> list[Any]:
+        return [await self.value_of(answer, command["do"]) for command, answer in zip(commands, self.begin(commands))]
+
+    def begin(self, commands: list[dict[str, Any]]) -> list[asyncio.Future[Any]]:
+        """The commands go in one write, so that the driver begins them at once. Returns their answers, for `value_of`."""
         assert self._process.stdin
-        number = next(self._command_numbers)
-        answer = self._answers[number] = asyncio.get_running_loop().create_future()
-        self._process.stdin.write(json.dumps({"n": number, "do": do, **fields}).encode() + b"\n")
-        await self._unless_ended(answer, f"an answer to {do}")
+        numbered = {next(self._command_numbers): command for command in commands}
+        answers = {number: asyncio.get_running_loop().create_future() for number in numbered}
+        self._answers |= answers
+        self._process.stdin.write("".join(json.dumps({"n": number, **command}) + "\n" for number, command in numbered.items()).encode())
+        return list(answers.values())
+
+    async def value_of(self, answer: asyncio.Future[Any], verb: str) -> Any:
+        await self._unless_ended(answer, f"an answer to {verb}")
         said = answer.result()
         return said if "error" in said else said.get("ok")
 

@@ -69,7 +69,7 @@ class Cluster:
         self.first = self.hosts[0]
         """The node that drivers ask first, and that faults hit."""
         self._port_offset = PROXIED if is_proxied else 0
-        self._program = Path(program or shutil.which(os.environ.get("TRINE_BIN", "trine")) or "trine").absolute()
+        self.program = Path(program or shutil.which(os.environ.get("TRINE_BIN", "trine")) or "trine").absolute()
         self._tls: ssl.SSLContext | None = None
         self._headers: dict[str, str] = {}
         self._processes: dict[str, subprocess.Popen[bytes]] = {}
@@ -92,7 +92,7 @@ class Cluster:
         """Each identity of `GRANTS` has a certificate."""
         nodes = [["node", name, "--host", host] for host, name in self.names.items()]
         for arguments in [["authority"], *nodes, *(["client", name] for name in GRANTS)]:
-            subprocess.run([self._program, "cert", *arguments], cwd=self.folder, check=True, capture_output=True)
+            subprocess.run([self.program, "cert", *arguments], cwd=self.folder, check=True, capture_output=True)
         self._flags += ["--tls-peer", "demand", "--tls-client", "demand", "--tls-http", "demand"]
         self._tls = ssl.create_default_context(cafile=self.folder / "admin.pem")
         self._tls.load_cert_chain(self.folder / "admin.pem")
@@ -112,7 +112,7 @@ class Cluster:
         if self._fault_library:
             environment |= {"LD_PRELOAD": str(self._fault_library), "HANG_IF": f"{name}.stalled", "ISOLATE_IF": f"{name}.isolated"}
         with open(self.folder / f"{name}.log", "ab") as log:
-            command = [str(self._program), "serve", *own, *self._flags, "--until-stdin-closes"]
+            command = [str(self.program), "serve", *own, *self._flags, "--until-stdin-closes"]
             self._processes[host] = subprocess.Popen(command, cwd=self.folder, env=environment, stdin=subprocess.PIPE, stdout=log, stderr=log)
         self._down.discard(host)
 
@@ -140,6 +140,19 @@ class Cluster:
         assert self._fault_library, "only fragile nodes can be stalled"
         self._down.add(host)
         (self.folder / f"{self.names[host]}.stalled").touch()
+
+    def heal(self, host: str) -> None:
+        """Ends a freeze or an isolation."""
+        self._processes[host].send_signal(signal.SIGCONT)
+        (self.folder / f"{self.names[host]}.isolated").unlink(missing_ok=True)
+        self._down.discard(host)
+
+    async def restart(self, host: str) -> None:
+        """As in a deploy."""
+        self.terminate(host)
+        with self._processes.pop(host) as process:
+            await asyncio.to_thread(process.wait, PATIENCE_S)
+        self.start(host)
 
     def close(self) -> None:
         for host in list(self._processes):

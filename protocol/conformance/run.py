@@ -24,7 +24,7 @@ sys.path.append(str(Path(__file__).absolute().parents[1] / "python/src"))
 from balancers import balancer
 from drivers import BUILDS, ROOT, Driver, Launcher, build, drivers, run_in_temporary_folder
 from nodes import Cluster, body_of, cluster, until
-from proxy import Proxy, proxy
+from proxy import HTTP_ONLY, Proxy, proxy
 from script import Line, Scenario, check_contract, matches, read
 from trine.placement import Ring
 from vectors import all_pass
@@ -75,7 +75,7 @@ class Play:
     async def perform(self, text: str) -> None:
         """Performs `[until] ACTION [=> PATTERN] [-> VARIABLE]`, or starts `ACTION & VARIABLE` in the background."""
         line = Line(text, self._variables)
-        if line.takes("except") or line.takes("unless"):
+        while line.takes("except") or line.takes("unless"):
             language, _reason = line.word(), line.word()
             if language == self._variables["language"] or not line.words:
                 return
@@ -111,13 +111,17 @@ class Play:
                 return driver.exit_code()
             if verb == "logs":
                 return asyncio.to_thread(driver.log.read_text, errors="replace")
-            defaults = {"queue": self._queue} if verb in QUEUE_VERBS else {}
-            return driver.ask(verb, **(defaults | line.fields()))
+            if verb == "together":
+                return driver.ask_together([self._with_queue(command) for command in line.value()])
+            return driver.ask(**self._with_queue({"do": verb, **line.fields()}))
         if first in ("client", "worker"):
             return self._start(first, line.word(), **line.fields())
         if first == "count":
             return self._count(line.value(is_pattern=True))
-        return self._runner_verb(first, None if first == "now" else line.value())
+        return self._runner_verb(first, None if first in ("now", "reads") else line.value())
+
+    def _with_queue(self, command: dict[str, Any]) -> dict[str, Any]:
+        return {"queue": self._queue} | command if command["do"] in QUEUE_VERBS else command
 
     async def _route(self, route: str, request: dict[str, Any]) -> Any:
         """Asks a node directly, after expanding the short forms for the queue, the body and the job."""
@@ -179,6 +183,10 @@ class Play:
                 leader = await self._nodes.leader()
                 followers = [host for host in self._nodes.hosts if host != leader]
                 self._nodes.first = leader if what == "leader" else followers[0]
+            case "behind", "streams" | "http-only":
+                prefix = HTTP_ONLY if what == "http-only" else ""
+                urls = self._nodes.environment()["TRINE_URLS"].split(",")
+                self._balancer_environment["TRINE_URLS"] = ",".join(url + prefix for url in urls)
             case "behind", _:
                 self._balancer_environment["TRINE_URLS"] = await self._stack.enter_async_context(balancer(what, self._nodes))
             case "kill" | "freeze" | "terminate" | "isolate" | "stall", "node":
@@ -194,6 +202,12 @@ class Play:
                     getattr(self._nodes, verb)(host)
             case "lose", _:
                 self._proxy.to_lose.append((what, self._queue))
+            case "cut", "reader":
+                assert self._proxy.cut(self._queue), "no connection has read a key of this scenario"
+            case "reads", _:
+                count = self._proxy.reads.get(self._queue, 0)
+                self._proxy.reads[self._queue] = 0
+                return count
             case "keep", "requests":
                 self._proxy.kept.append(self._queue)
             case "shift", "tokens":

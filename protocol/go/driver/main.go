@@ -25,8 +25,9 @@ type order struct {
 	Traceparent, Lock, Gate, Text, Label string
 	Arg, Value                           json.RawMessage
 	Job                                  trine.JobRef
+	Plan                                 plan
 	Acts, Catch, Branches                []order
-	Ms, Until, Attempts                  int
+	Ms, Until, Attempts, Times           int
 	Cut, Typed, Rethrow                  bool
 	DelayMs                              int           `json:"delay_ms"`
 	LeaseMs                              int           `json:"lease_ms"`
@@ -140,17 +141,24 @@ func execute(ctx context.Context, o order) (any, error) {
 		lock, _ := locks.Load(o.Lock)
 		return nil, lock.(*trine.Lock).Release(ctx)
 	case "get":
-		entry, err := client.Cache.Get(ctx, o.Key)
-		if !entry.Exists() {
-			return nil, err
+		return shown(client.Cache.Get(ctx, o.Key))
+	case "near":
+		for range o.Times - 1 {
+			if _, err := client.Near.Get(ctx, o.Key); err != nil {
+				return nil, err
+			}
 		}
-		return object{"value": json.RawMessage(entry.Value), "version": entry.Version}, err
+		return shown(client.Near.Get(ctx, o.Key))
+	case "poll":
+		return poll(ctx, o)
 	case "put":
 		opts := trine.WriteOpts{IfVersion: o.IfVersion, IfAbsent: o.IfAbsent}
 		if lock, ok := locks.Load(o.Lock); ok {
 			opts.If = lock.(*trine.Lock)
 		}
 		return client.Cache.Put(ctx, o.Key, o.Value, &opts)
+	case "load":
+		return runLoad(ctx, o.Plan, o.Gate)
 	case "fill":
 		value, err := client.Cache.GetOrFill(ctx, o.Key, nil, func(ctx context.Context) ([]byte, error) {
 			say(object{"event": "filling"})
@@ -159,6 +167,27 @@ func execute(ctx context.Context, o order) (any, error) {
 		return json.RawMessage(value), err
 	}
 	return nil, fmt.Errorf("no command %q", o.Do)
+}
+
+func shown(entry trine.Entry, err error) (any, error) {
+	if !entry.Exists() {
+		return nil, err
+	}
+	return object{"value": json.RawMessage(entry.Value), "version": entry.Version}, err
+}
+
+func poll(ctx context.Context, o order) (any, error) {
+	hits := client.Near.Stats().Hits
+	for hasHit := false; !isOpen(o.Gate); time.Sleep(millis(1)) {
+		if _, err := client.Near.Get(ctx, o.Key); err != nil {
+			return nil, err
+		}
+		if !hasHit && client.Near.Stats().Hits > hits {
+			hasHit = true
+			say(object{"event": "hit"})
+		}
+	}
+	return shown(client.Near.Get(ctx, o.Key))
 }
 
 func hold(ctx context.Context, o order) (any, error) {

@@ -233,8 +233,22 @@ class Client:
         await holding
 
     async def get(self, key: str) -> Fields | None:
-        got = await t.cache.read(key)
-        return None if got.value is None else {"value": json.loads(got.value), "version": ".".join(map(str, got.version))}
+        return shown(await t.cache.read(key))
+
+    async def near(self, key: str, times: int = 1) -> Fields | None:
+        for _ in range(times - 1):
+            await t.near.get(key)
+        return shown(await t.near.read(key))
+
+    async def poll(self, key: str, gate: str) -> Fields | None:
+        hits, has_hit = t.near.stats.hits, False
+        while not os.path.exists(gate):
+            await t.near.get(key)
+            if not has_hit and t.near.stats.hits > hits:
+                has_hit = True
+                say(event="hit")
+            await asyncio.sleep(0.001)
+        return shown(await t.near.read(key))
 
     async def put(self, key: str, value: Any, if_version: str = "", if_absent: bool = False, lock: str = "") -> str:
         only_if: Any = wire.Version(*map(int, if_version.split("."))) if if_version else "Absent" if if_absent else "Anything"
@@ -249,6 +263,10 @@ class Client:
             return json.dumps(value)
 
         return json.loads(await t.cache.get_or_fill(key, make))
+
+
+def shown(got: wire.Got) -> Fields | None:
+    return None if got.value is None else {"value": json.loads(got.value), "version": ".".join(map(str, got.version))}
 
 
 def sent_of(queue: str, job: Fields) -> trine.Sent:

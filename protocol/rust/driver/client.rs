@@ -1,7 +1,7 @@
 //! `driver client`: runs the commands of the standard input.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -9,7 +9,8 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
-use trine_protocol::cache::{OnlyIf, Put, Version};
+use trine_protocol::cache::{Got, OnlyIf, Put, Version};
+use trine_protocol::client::near::NearCache;
 use trine_protocol::lock::IfToken;
 use trine_protocol::operations::ask;
 use trine_protocol::placement::{partition, partition_name};
@@ -18,6 +19,7 @@ use trine_worker::{Client, JobRef, JobState, SendOptions};
 use crate::{Error, opened, say, tasks};
 
 const FILL_LEASE_MS: u32 = 30_000;
+const NEAR_BYTES_MAX: usize = 1024 * 1024;
 
 #[derive(Deserialize)]
 struct Line {
@@ -36,6 +38,8 @@ enum Command {
     Lock { lock: String, lease_ms: u64 },
     Unlock { lock: String },
     Get { key: String },
+    Near { key: String, times: Option<u32> },
+    Poll { key: String, gate: PathBuf },
     Put(Write),
     Fill { key: String, value: Value, gate: PathBuf },
 }
@@ -81,13 +85,15 @@ struct Holder {
 
 struct Driver {
     client: Client,
+    near: NearCache,
     holders: Mutex<BTreeMap<String, Holder>>,
     /// The last grant of each lock.
     grants: Mutex<BTreeMap<String, IfToken>>,
 }
 
 pub(crate) async fn serve(client: Client) -> Result<(), Error> {
-    let driver = Arc::new(Driver { client, holders: Mutex::default(), grants: Mutex::default() });
+    let near = client.near_cache(NEAR_BYTES_MAX);
+    let driver = Arc::new(Driver { client, near, holders: Mutex::default(), grants: Mutex::default() });
     let reading = tokio::task::spawn_blocking(move || {
         for line in std::io::stdin().lines() {
             let Line { n, command } = serde_json::from_str(&line?)?;
@@ -113,6 +119,11 @@ fn code_of(error: &Error) -> &'static str {
     }
 }
 
+fn shown(got: &Got) -> Result<Value, Error> {
+    let value = got.value.as_deref().map(serde_json::from_slice::<Value>).transpose()?;
+    Ok(value.map(|value| json!({"value": value, "version": got.version.to_string()})).into())
+}
+
 impl Driver {
     async fn execute(&self, command: Command) -> Result<Value, Error> {
         let client = &self.client;
@@ -129,11 +140,14 @@ impl Driver {
                 drop(holder.release);
                 holder.released.await??.into()
             }
-            Command::Get { key } => {
-                let got = client.get(key).await?;
-                let value = got.value.map(|json| serde_json::from_slice::<Value>(&json)).transpose()?;
-                value.map(|value| json!({"value": value, "version": got.version.to_string()})).into()
+            Command::Get { key } => shown(&client.get(key).await?)?,
+            Command::Near { key, times } => {
+                for _ in 1..times.unwrap_or(1) {
+                    self.near.get(&key).await?;
+                }
+                shown(&self.near.get(&key).await?)?
             }
+            Command::Poll { key, gate } => self.poll(&key, &gate).await?,
             Command::Put(write) => self.put(write).await?,
             Command::Fill { key, value, gate } => {
                 let filling = client.get_or_fill(&key, FILL_LEASE_MS).await?;
@@ -183,6 +197,20 @@ impl Driver {
         });
         self.holders.lock().unwrap().insert(lock, Holder { release, released });
         Ok(token.to_string().into())
+    }
+
+    async fn poll(&self, key: &str, gate: &Path) -> Result<Value, Error> {
+        let hits = self.near.stats().hits;
+        let mut has_hit = false;
+        while !gate.exists() {
+            self.near.get(key).await?;
+            if !has_hit && self.near.stats().hits > hits {
+                has_hit = true;
+                say(&json!({"event": "hit"}));
+            }
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+        shown(&self.near.get(key).await?)
     }
 
     async fn put(&self, write: Write) -> Result<Value, Error> {

@@ -7,6 +7,7 @@ import { existsSync } from "node:fs";
 import { createInterface } from "node:readline";
 import { setTimeout as sleep } from "node:timers/promises";
 import { JobError, Snooze, TimeoutError, Trine, UnrecoverableError } from "trine";
+import { load } from "./load.mjs";
 
 const HOUR_MS = 3_600_000;
 const DEADLINE_MS = Number(process.env.DRIVER_DEADLINE_MS ?? 60_000);
@@ -73,6 +74,20 @@ const COMMANDS = {
     return grants.get(lock).ended;
   },
   get: ({ key }) => trine.cache.entry(key),
+  async near({ key, times = 1 }) {
+    for (let read = 1; read < times; read++) await trine.near.get(key);
+    return trine.near.entry(key);
+  },
+  async poll({ key, gate }) {
+    const { hits } = trine.near.stats;
+    for (let hasHit = false; !existsSync(gate); await sleep(1)) {
+      await trine.near.get(key);
+      if (hasHit || trine.near.stats.hits === hits) continue;
+      hasHit = true;
+      say({ event: "hit" });
+    }
+    return trine.near.entry(key);
+  },
   put({ key, value, if_version, if_absent, lock }) {
     const ifToken = lock && { lock, token: grants.get(lock).token };
     return trine.cache.set(key, value, given({ ifVersion: if_absent ? null : if_version, ifToken }));
@@ -83,6 +98,7 @@ const COMMANDS = {
       await opened(gate);
       return value;
     }),
+  load: ({ plan, gate }) => load(trine, plan, opened(gate)),
 };
 
 async function client() {

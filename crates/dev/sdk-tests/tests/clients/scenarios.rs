@@ -6,6 +6,10 @@ use trine_testkit::{process, python};
 
 /// Runs a program, and checks that it succeeds and that each language has taken part.
 fn passes(program: &str, arguments: &[&str]) {
+    passes_in(&["go", "python", "rust", "typescript"], program, arguments);
+}
+
+fn passes_in(languages: &[&str], program: &str, arguments: &[&str]) {
     let sandbox = Sandbox::busy(trine());
     let ended = process::command_with_default_signals(python::with(&["msgpack"]))
         .arg("-B")
@@ -18,7 +22,7 @@ fn passes(program: &str, arguments: &[&str]) {
     let printed = format!("{}{}", String::from_utf8_lossy(&ended.stdout), String::from_utf8_lossy(&ended.stderr));
     println!("{printed}");
     assert!(ended.status.success(), "{program} has failed");
-    for language in ["go", "python", "rust", "typescript"] {
+    for &language in languages {
         assert!(printed.split(|c: char| !c.is_alphabetic()).any(|word| word == language), "nothing of {language}");
     }
 }
@@ -52,6 +56,12 @@ fn jobs_cross_languages_while_nodes_and_workers_die() {
 #[ignore = "long: 20,000 jobs under 54 faults"]
 fn twenty_thousand_jobs_cross_languages_while_nodes_and_workers_die() {
     passes("trial.py", &[]);
+}
+
+#[test]
+#[ignore = "slow: each fault once, which takes a minute"]
+fn concurrent_callers_lose_no_send_and_read_nothing_stale() {
+    passes_in(&["go", "typescript"], "load.py", &[]);
 }
 
 #[test]
