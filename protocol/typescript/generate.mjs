@@ -13,7 +13,7 @@ const ROUTES = {
   topic: "declare publish-batch subscribe unsubscribe show list delete",
   schedule: "put show run pause resume delete",
   lock: "acquire renew hold-at-least release explain",
-  cache: "get put add delete delete-prefix fill watch-keys",
+  cache: "get put put-batch add delete delete-prefix fill watch-keys",
 };
 /** The integers that may need all 64 bits. */
 const WIDE = ["id", "ids", "token", "replaced", "replaced_by", "by", "sum"];

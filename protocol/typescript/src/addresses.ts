@@ -9,13 +9,14 @@ import { urlToHttpOptions } from "node:url";
 import { after, left, type Moment, moment, now } from "./clock.js";
 import { afterReading, giveUpAfter } from "./exchange.js";
 import type { Connection } from "./http.js";
+import { Lanes } from "./lanes.js";
 import { clearTimeout, patience, setImmediate } from "./timers.js";
 
-const TICK_MS = 200;
+export const TICK_MS = 200;
 /** The silence between two probes. */
 const PROBE_TICKS = 3;
 /** After so many ticks, the other nodes are probed too. If one answers first, although asked later, the network is not to blame. */
-const COMPARE_TICKS = 8;
+export const COMPARE_TICKS = 8;
 /** Ends the requests even if no other node answers, because a new connection may fare better. */
 const SILENT_TICKS = 30;
 const PROBE_MS = 4_000;
@@ -24,7 +25,11 @@ const FRESH_MS = 500;
 /** How long a search waits for one node before it also probes the next. */
 const HEAD_START_MS = 100;
 /** Below the 75 s after which a node closes a connection. */
-const IDLE_MS = 30_000;
+export const IDLE_MS = 30_000;
+
+export function silentTicksMax(): number {
+  return Math.max(SILENT_TICKS, patience.ms / TICK_MS);
+}
 
 /** A proxy answers with 5xx for a node that is down. */
 export function showsRunningNode(response: http.IncomingMessage): boolean {
@@ -35,6 +40,7 @@ export function showsRunningNode(response: http.IncomingMessage): boolean {
 export class Address {
   /** `node` once a node has answered here, and until then `wrong` if another program has. */
   seems?: "node" | "wrong";
+  readonly lanes: Lanes = new Lanes(this);
   readonly #module: typeof http | typeof https;
   readonly #agent: http.Agent;
   readonly #headers: http.OutgoingHttpHeaders;
@@ -71,14 +77,17 @@ export class Address {
 
   open(method: string, path: string): http.ClientRequest {
     // The agent's own timeout is a timer, which does not run while the process is blocked or frozen.
-    if (left(after(this.#used, IDLE_MS)) <= 0) this.closeIdle();
+    if (left(after(this.#used, IDLE_MS)) <= 0) this.#closeIdleSockets();
     this.#used = moment();
     const request = this.#module.request({ ...this.#optionsFor(path), method });
-    request.on("response", (response) => {
-      this.#heard = showsRunningNode(response) ? moment() : undefined;
-      this.#silence = undefined;
-    });
+    request.on("response", (response) => this.noteAnswer(showsRunningNode(response) ? moment() : undefined));
     return request;
+  }
+
+  /** `heard` is the present, if the answer shows that a node runs. */
+  noteAnswer(heard: Moment | undefined): void {
+    this.#heard = heard;
+    this.#silence = undefined;
   }
 
   #optionsFor(path: string): http.RequestOptions {
@@ -90,6 +99,11 @@ export class Address {
   }
 
   closeIdle(): void {
+    this.lanes.closeIdle();
+    this.#closeIdleSockets();
+  }
+
+  #closeIdleSockets(): void {
     for (const socket of Object.values(this.#agent.freeSockets).flat()) socket?.destroy();
   }
 
@@ -141,7 +155,7 @@ export class Address {
   #tick(): void {
     this.#silence ??= { ticks: 0, isAlone: false };
     const silence = this.#silence;
-    if (silence.isAlone || silence.ticks >= Math.max(SILENT_TICKS, patience.ms / TICK_MS)) {
+    if (silence.isAlone || silence.ticks >= silentTicksMax()) {
       for (const onSilent of this.#outstanding) onSilent();
       this.#outstanding.clear();
     }

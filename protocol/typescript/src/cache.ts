@@ -2,13 +2,15 @@
 
 import { backOff, pause } from "./call.js";
 import { checkOptions, ms, warnOnce } from "./check.js";
-import { after, left, type Moment, moment } from "./clock.js";
+import { after, left, moment } from "./clock.js";
 import { checkSafeguards, type KeyConditions, keyConditions } from "./conditions.js";
 import { GUARDS, type Guards, guards } from "./context.js";
 import { hasCode, type TrineError } from "./errors.js";
+import { endFillLease } from "./give-back.js";
 import type { Abortable, Answer, Nodes } from "./http.js";
 import { decode, encode } from "./json.js";
 import { Outage } from "./outage.js";
+import { Puts } from "./puts.js";
 
 /** Behind a balancer, only the end of a wait shows that it has gone to a frozen node. */
 const POLL_MS = 5_000;
@@ -90,10 +92,12 @@ function putRequest(key: string, value: unknown, options: SetOptions) {
 /** A write whose answer is lost throws with the outcome `unknown`: a repetition could undo a later write, or count twice. */
 export class Cache {
   readonly #outage: Outage;
+  readonly #puts: Puts;
 
   /** @internal */
   constructor(private readonly nodes: Nodes) {
     this.#outage = new Outage(nodes);
+    this.#puts = new Puts(nodes);
   }
 
   // An overload without options lets a method be the callback of `map`, which passes an index in their place.
@@ -115,9 +119,7 @@ export class Cache {
   /** Returns the new version. To compute the new value from the old one, use `update`. */
   async set(key: string, value: unknown, options: SetOptions = {}): Promise<string> {
     checkOptions(options, "cache.set", [...CONDITIONS, "ttl", "keepTtl", "evictable"]);
-    const request = putRequest(key, value, options);
-    const { version } = await this.nodes.call("cache/put", request, { once: true, signal: options.signal });
-    return version;
+    return this.#puts.put(putRequest(key, value, options), options.signal);
   }
 
   /**
@@ -155,6 +157,7 @@ export class Cache {
 
   async delete(key: string, options: DeleteOptions = {}): Promise<void> {
     checkOptions(options, "cache.delete", CONDITIONS);
+    this.#puts.flush();
     await this.nodes.call("cache/delete", { key, ...conditions(options) }, { once: true, signal: options.signal });
   }
 
@@ -164,6 +167,7 @@ export class Cache {
    */
   async deletePrefix(prefix: string, options: Abortable = {}): Promise<number> {
     checkOptions(options, "cache.deletePrefix", ["signal"]);
+    this.#puts.flush();
     const { deleted } = await this.nodes.call("cache/delete-prefix", { prefix }, { once: true, signal: options.signal });
     if (!deleted && prefix.endsWith("*")) {
       warnOnce("TRINE_LITERAL_PREFIX", `trine: no key has the prefix '${prefix}', in which * is no wildcard`);
@@ -177,6 +181,7 @@ export class Cache {
   async add(key: string, by: number | bigint = 1, options: AddOptions = {}): Promise<number | bigint> {
     checkOptions(options, "cache.add", [...WRITE_OPTIONS, "ttl"]);
     const request = { key, by, ttl_ms: ms(options.ttl), ...writeOptions(options) };
+    this.#puts.flush();
     const { sum } = await this.nodes.call("cache/add", request, { once: true, signal: options.signal });
     return typeof by === "bigint" ? BigInt(sum) : Number(sum);
   }
@@ -197,6 +202,7 @@ export class Cache {
     if (!fill) return decode(encode(await compute()));
 
     const until = after(moment(), lease);
+    const passOn = () => endFillLease(this.nodes, key, Math.min(left(until), PASS_ON_MS));
     try {
       const value = encode(await compute());
       const request = { key, value, fill, ttl_ms: ms(options.ttl), evictable: options.evictable };
@@ -204,11 +210,11 @@ export class Cache {
         // After a write or a deletion of the key, the value is still right for this caller, who asked before.
         if (hasCode(error, "StaleFill")) return;
         if (!this.#outage.explains(error, key)) throw error;
-        if (!this.#outage.isKnown()) await endFillLease(this.nodes, key, until);
+        if (!this.#outage.isKnown()) await passOn();
       });
       return decode(value);
     } catch (error) {
-      await endFillLease(this.nodes, key, until);
+      await passOn();
       throw error;
     }
   }
@@ -253,13 +259,4 @@ export class Cache {
       } while (!answer.changed);
     }
   }
-}
-
-/**
- * A deletion ends a fill lease, so that the others need not wait for it to expire. Another client may have written the key since the fill
- * began, and the condition keeps the deletion from removing that value.
- */
-async function endFillLease(nodes: Nodes, key: string, until: Moment): Promise<void> {
-  const deadline = Math.min(left(until), PASS_ON_MS);
-  if (deadline > 0) await nodes.call("cache/delete", { key, if_exists: false }, { once: true, deadline }).catch(() => {});
 }

@@ -1,17 +1,18 @@
 // One call: asks one node after the other while that is safe, until one answers or refuses, or the deadline or the signal ends it.
 //
-// `begin` sets the deadline, and `#enter` waits for one of the client's slots (`slots.ts`). `#try` then sends one request (`exchange.ts`). The
+// `run` sets the deadline, and `#enter` waits for one of the client's slots (`slots.ts`). `#try` then sends one request (`exchange.ts`). The
 // next try starts after `#fail`, or, if the route allows two at a time, when one is slow. Answers, timers and the signal race to end the
 // call, and `#end` lets only the first of them count.
 
 import type { Address } from "./addresses.js";
+import { Body } from "./body.js";
 import { TIMER_MS_MAX } from "./check.js";
 import { moment } from "./clock.js";
 import { TrineError } from "./errors.js";
-import { afterReading, type Exchange, errorOf, post, read } from "./exchange.js";
+import { afterReading, Exchange, errorOf, type Reply, read } from "./exchange.js";
+import { giveBack } from "./give-back.js";
 import type { CallOptions, Nodes } from "./http.js";
-import { stringifyRequest } from "./json.js";
-import { ROUTES, type Traits } from "./routes.js";
+import { type Traits, traitsOf } from "./routes.js";
 import type { Slots, Turn } from "./slots.js";
 import { type Clock, queueMicrotask, realClock } from "./timers.js";
 import type { Routes } from "./wire.js";
@@ -38,8 +39,6 @@ const FAILOVER_MS = 4_000;
 export const AWAY_MS = 2_000;
 const FAILOVER_PAUSE_MS = 100;
 const PAUSE_MS_MAX = 1_000;
-/** The limit of a node. It hangs up on a larger request, which looks like an outage without end. */
-const REQUEST_BYTES_MAX = (3 << 20) + (64 << 10);
 /** After these errors, another node may serve the request right now. The others ask the client to slow down. */
 const OF_NODE = new Set([
   "Unreachable",
@@ -105,17 +104,29 @@ export function backOff(doublings: number, maxMs: number): number {
   return (pauseMs * (1 + Math.random())) / 2;
 }
 
+/** How far a call has come. Another call can go on from there. */
+export interface Progress {
+  /** The deadline counts from here. */
+  began: number;
+  mayBeDone: boolean;
+  /** The try that has been answered, or else the last one. */
+  exchange?: Exchange;
+  /** The failure of that try, if it is still to be dealt with. */
+  error?: TrineError;
+}
+
 export class Call<A> {
   /** The deadline counts from here. */
   #began = 0;
   readonly #clock: Clock;
   readonly #traits: Traits;
   readonly #slots: Slots;
-  /** Is empty until the first try if the call has `onFirstTry`. */
-  #body = "";
+  /** Is absent until the first try if the call has `compose`. */
+  #body?: Body;
   readonly #waitMs: number;
   readonly #limitMs: number;
   readonly #exchanges = new Set<Exchange>();
+  #lastExchange?: Exchange;
   readonly #start = () => void this.#try().catch((error) => this.#throw(error));
   /** Where the next try starts its search for a node. */
   #next?: Address;
@@ -134,42 +145,68 @@ export class Call<A> {
   #isOver = false;
   /** Is set while the call has a slot, or a position in the line for one. */
   #turn?: Turn;
+  #resolve?: (answer: A) => void;
+  #reject?: (error: unknown) => void;
 
   constructor(
     private readonly nodes: Nodes,
     private readonly route: keyof Routes,
     private readonly request: object,
     private readonly options: CallOptions<A>,
-    private readonly resolve: (answer: A) => void,
-    private readonly reject: (error: unknown) => void,
   ) {
     this.#clock = nodes.clock;
-    this.#traits = ROUTES[route] ?? {};
+    this.#traits = traitsOf(route);
     this.#slots = nodes.slots[this.#traits.newWork ?? "other"];
     this.#waitMs = (request as { wait_ms?: number }).wait_ms ?? 0;
     const deadline = options.deadline ?? nodes.connection.deadline;
     this.#limitMs = Math.max(Math.ceil(deadline + this.#waitMs), 1);
   }
 
-  #encode(): void {
-    this.#body = stringifyRequest(this.request);
-    const bytes = Buffer.byteLength(this.#body);
-    if (bytes > REQUEST_BYTES_MAX) {
-      throw new TrineError("TooLarge", "refused", `the request has ${bytes} bytes, and the limit is ${REQUEST_BYTES_MAX}`);
+  get progress(): Progress {
+    return { began: this.#began, mayBeDone: this.#mayBeDone, exchange: this.#lastExchange };
+  }
+
+  run(): Promise<A> {
+    return new Promise((resolve, reject) => {
+      this.#resolve = resolve;
+      this.#reject = reject;
+      const { signal, compose, resumes } = this.options;
+      if (!compose) this.#currentBody();
+      signal?.throwIfAborted();
+      if (signal) this.#unlisten = listen(signal, () => this.abort(signal.reason));
+      // Nothing can be sent while the caller's code runs on, such as a loop that makes a million calls, so that time does not count.
+      queueMicrotask(() => {
+        if (this.#isOver) return;
+        this.#countFrom(resumes?.began ?? this.#clock.now());
+        if (resumes) this.#resume(resumes);
+        else this.#enter();
+      });
+    });
+  }
+
+  #resume({ mayBeDone, exchange, error }: Progress): void {
+    this.#mayBeDone = mayBeDone;
+    this.#lastExchange = exchange;
+    if (!exchange || !error) {
+      this.#enter();
+      return;
+    }
+    this.#tries++;
+    try {
+      this.#fail(exchange.address, error);
+    } catch (finalError) {
+      this.#throw(finalError);
     }
   }
 
-  begin(): void {
-    const { signal, onFirstTry } = this.options;
-    if (!onFirstTry) this.#encode();
-    signal?.throwIfAborted();
-    if (signal) this.#unlisten = listen(signal, () => this.#abort(signal.reason));
-    // Nothing can be sent while the caller's code runs on, such as a loop that makes a million calls, so that time does not count.
-    queueMicrotask(() => {
-      if (this.#isOver) return;
-      this.#countFrom(this.#clock.now());
-      this.#enter();
-    });
+  #encode(request: object): Body {
+    return new Body(request, { isVerbatim: this.options.isVerbatim, asksRaw: this.#traits.hasPayloads });
+  }
+
+  #currentBody(): Body {
+    const request = this.options.compose?.() ?? this.request;
+    if (this.#body?.request !== request) this.#body = this.#encode(request);
+    return this.#body;
   }
 
   #setTimer(ms: number, call: () => void): NodeJS.Timeout {
@@ -193,7 +230,7 @@ export class Call<A> {
    */
   #postponeDeadline(): boolean {
     const { servedAt } = this.#slots;
-    const mayPostpone = this.#tries === 0 && this.options.deadline === undefined && servedAt > this.#began;
+    const mayPostpone = this.#tries === 0 && !this.#mayBeDone && this.options.deadline === undefined && servedAt > this.#began;
     if (mayPostpone) this.#countFrom(servedAt);
     return mayPostpone;
   }
@@ -207,7 +244,7 @@ export class Call<A> {
     }
     const { queue, topic } = this.request as { queue?: string; topic?: string };
     const subject = this.#traits.newWork === "send" ? (queue ?? topic ?? "") : "";
-    this.#turn = { start: this.#start, isRepeated: this.#tries > 0, subject };
+    this.#turn = { start: this.#start, isRepeated: this.#lastExchange !== undefined, subject, slots: this.options.slots ?? 1 };
     this.#slots.enter(this.#turn);
   }
 
@@ -227,10 +264,8 @@ export class Call<A> {
     if (this.#clock.now() >= this.#began + this.#limitMs) return;
     const { nodes, options } = this;
     options.onTry?.(this.#lastError);
-    if (!this.#body) {
-      options.onFirstTry?.();
-      this.#encode();
-    }
+    // A request that cannot be encoded fails before any search for a node.
+    this.#currentBody();
     const isRepeated = this.#tries > 0;
     this.#tries++;
     const mayOverlap = this.#traits.mayOverlap && !options.once;
@@ -240,8 +275,7 @@ export class Call<A> {
 
     let address = this.#next ?? nodes.current;
     const wantsOtherNode = isRepeated && (!this.#lastError || OF_NODE.has(this.#lastError.code));
-    // A balancer of TCP chooses another node only for a new connection.
-    if (wantsOtherNode && nodes.addresses.length === 1) address.closeIdle();
+    if (wantsOtherNode) this.#leaveConnections();
     // A probe costs a round trip, but a request to a frozen node costs seconds and leaves an unknown outcome.
     const needsSearch = isRepeated || !mayOverlap || nodes.isUnsure;
     if (needsSearch && !address.isFresh) address = await address.findRunning(shareMs);
@@ -256,16 +290,17 @@ export class Call<A> {
       this.#tryAfter(waitMs + Math.max(overlapMs, OVERLAP_MS_MIN));
     }
     try {
-      const [status, text] = await exchange.answered;
-      const answer = read(address, this.route, status, text, this.#traits.member) as A;
+      const answer = read(exchange, await exchange.answered) as A;
       const failure = options.failure?.(answer);
       if (failure) throw errorOf(failure);
       if (this.#turn) this.#slots.servedAt = this.#clock.now();
+      this.#exchanges.delete(exchange);
       const isFirstEnd = this.#end();
       if (!isFirstEnd) return;
+      this.#lastExchange = exchange;
       if (needsSearch) nodes.stayAt(address);
       options.onAnswer?.(asked);
-      this.resolve(answer);
+      this.#resolve?.(answer);
     } catch (error) {
       this.#exchanges.delete(exchange);
       options.signal?.throwIfAborted();
@@ -274,13 +309,31 @@ export class Call<A> {
     }
   }
 
+  /** A single address may be a balancer, which chooses another node only for a new connection. */
+  #leaveConnections(): void {
+    if (this.nodes.addresses.length > 1) return;
+    this.#lastExchange?.carrier?.retire?.();
+    this.nodes.current.closeIdle();
+  }
+
   /** Sends the request with what is left of its wait. */
   #post(address: Address, waitMs: number): Exchange {
-    const body = waitMs === this.#waitMs ? this.#body : stringifyRequest({ ...this.request, wait_ms: waitMs });
+    const shortened = waitMs === this.#waitMs ? undefined : this.#encode({ ...this.request, wait_ms: waitMs });
     const jitterMs = Math.round(Math.random() * ANSWER_JITTER_MS);
-    const exchange = post(address, this.route, body, waitMs + ANSWER_MS + jitterMs);
+    const exchange = new Exchange(address, this.route, () => shortened ?? this.#currentBody(), waitMs + ANSWER_MS + jitterMs);
+    if (this.#traits.wins) exchange.onLateAnswer = (reply) => this.#giveBack(exchange, reply);
+    address.lanes.carry(exchange);
     this.#exchanges.add(exchange);
+    this.#lastExchange = exchange;
     return exchange;
+  }
+
+  #giveBack(exchange: Exchange, reply: Reply): void {
+    try {
+      giveBack(this.nodes, this.route, this.request, read(exchange, reply));
+    } catch {
+      // The usual answer is the error of a cancelled call.
+    }
   }
 
   /** A wait never shrinks to 0, which would make it another kind of request. */
@@ -350,7 +403,8 @@ export class Call<A> {
   }
 
   #findSent(): Exchange | undefined {
-    return [...this.#exchanges].find(({ isSent }) => isSent);
+    for (const exchange of this.#exchanges) if (exchange.isSent) return exchange;
+    return undefined;
   }
 
   #expire(): void {
@@ -358,19 +412,23 @@ export class Call<A> {
     const sent = this.#findSent();
     const [oldest] = this.#exchanges;
     // A caller whose deadlines are short would otherwise never leave a silent node.
-    if (oldest) this.nodes.moveFrom(oldest.address);
+    if (oldest) {
+      this.nodes.moveFrom(oldest.address);
+      this.#leaveConnections();
+    }
     const what = sent ? `${sent.address.url} has not answered` : "the request could not be sent";
     const late = new TrineError(sent ? "NoAnswer" : "Unreachable", "not_done", `${what} within the deadline of ${this.#limitMs} ms`);
     this.#throw(this.#finalError(this.#lastError ?? late));
   }
 
-  #abort(reason: unknown): void {
+  abort(reason: unknown): void {
     const sent = this.#findSent();
     // The signal may be a timeout that is too short for any other sign of a silent node.
     if (this.#exchanges.size) this.nodes.isUnsure = true;
+    if (sent && (reason as Error | undefined)?.name === "TimeoutError") this.#leaveConnections();
     if (sent && this.#traits.wins) {
       // The node may have granted a lock or a job just before the abort. If nobody read that answer, it would be stuck for its lease.
-      sent.hangUp();
+      sent.carrier?.hangUp(sent);
       this.#retryTimer = this.#setTimer(LINGER_MS, () => this.#throw(reason));
     } else {
       this.#throw(reason);
@@ -379,13 +437,14 @@ export class Call<A> {
 
   #throw(error: unknown): void {
     const isFirstEnd = this.#end();
-    if (isFirstEnd) this.reject(error);
+    if (isFirstEnd) this.#reject?.(error);
   }
 
   /** Returns false if the call had ended before. */
   #end(): boolean {
     if (this.#isOver) return false;
     this.#isOver = true;
+    this.#mayBeDone ||= this.#findSent() !== undefined;
     this.#clock.clearTimeout(this.#retryTimer);
     this.#clock.clearTimeout(this.#deadlineTimer);
     this.#unlisten?.();

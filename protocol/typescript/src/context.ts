@@ -9,6 +9,7 @@ import { Snooze } from "./errors.js";
 import type { Nodes, Request } from "./http.js";
 import type { Job } from "./job.js";
 import type { ResultWaits } from "./results.js";
+import type { Sender } from "./send.js";
 import type { LockToken, QueueReceipt } from "./wire.js";
 
 /** Connects a tracer, such as OpenTelemetry. */
@@ -41,6 +42,7 @@ export interface Context {
   nodes: Nodes;
   tracing: Tracing;
   dedupIds: DedupIds;
+  sender: Sender;
   resultWaits: ResultWaits;
   /** Starts the background thread unless it runs. */
   thread(): BackgroundThread;

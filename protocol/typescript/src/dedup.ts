@@ -3,7 +3,7 @@
 // A group remembers a limited number of ids. So each id tells the node the lowest number of its stream that may still be repeated, and the
 // node forgets those below. It also refuses a late copy of them, so an id must never be sent after its send has been closed.
 
-import { randomBytes } from "node:crypto";
+import { randomBytes, randomUUID } from "node:crypto";
 import { after, left, type Moment, moment } from "./clock.js";
 import { Line } from "./line.js";
 import { setTimeout } from "./timers.js";
@@ -22,7 +22,8 @@ interface Stream {
 
 /** The ids of one request. `close` says that no further try will be sent. */
 export interface OpenIds {
-  next(): string;
+  /** The first id can also stand for those of a whole batch. */
+  at(index: number): string;
   close(): void;
 }
 
@@ -38,7 +39,7 @@ export class DedupIds {
   readonly #streams = new Map<string, Stream>();
   #isSweepDue = false;
 
-  /** Reserves up to `count` ids for a request that is about to be sent. */
+  /** Reserves `count` ids for a request that is about to be sent. */
   open(queue: string, count: number): OpenIds {
     const stream = this.#streamOf(queue);
     const first = stream.nextNumber;
@@ -46,10 +47,10 @@ export class DedupIds {
     stream.open.add(first);
     stream.expires = undefined;
     const floor = hex(stream.open.first ?? first, 12);
-    const nonce = randomBytes(4).toString("hex");
-    let number = first;
+    // Node.js takes the randomness for this from a pool, which is much faster than `randomBytes`.
+    const nonce = randomUUID().slice(0, 8);
     return {
-      next: () => `trine:seq:${stream.name}:${hex(number++, 12)}:${floor}:${nonce}`,
+      at: (index) => `trine:seq:${stream.name}:${hex(first + index, 12)}:${floor}:${nonce}`,
       close: () => this.#close(stream, first),
     };
   }

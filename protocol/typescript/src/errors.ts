@@ -77,7 +77,7 @@ export const UPGRADE_ADVICE = "upgrade the nodes first, then run `trine cluster 
 
 /** The error for a node that lacks a route or a field. */
 export function tooOld(sign: string): TrineError {
-  const detail = `${sign}, and this package needs Trine 0.5.0 at feature level 6; ${UPGRADE_ADVICE}`;
+  const detail = `${sign}, and this package needs Trine 0.6.0, at feature level 6 or higher; ${UPGRADE_ADVICE}`;
   return new TrineError("UnknownCommand", "refused", detail, "needs_level");
 }
 

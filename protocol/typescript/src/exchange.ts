@@ -1,18 +1,21 @@
 // One request to one address, and the meaning of its answer: a success, a refusal, a request that was certainly not executed, or one that may
-// have been. `call.ts` decides what follows.
+// have been. A stream (`stream.ts`) or an HTTP request (`post.ts`) carries it, and `call.ts` decides what follows.
 
 import type { Address } from "./addresses.js";
+import { type Body, readPayloads } from "./body.js";
+import { now } from "./clock.js";
 import { needsLevel, TrineError, tooOld, UPGRADE_ADVICE } from "./errors.js";
 import { parse } from "./json.js";
-import { ROUTES } from "./routes.js";
-import { clearTimeout, patience, realClock, setImmediate } from "./timers.js";
+import { ROUTES, traitsOf } from "./routes.js";
+import { patience, realClock, setImmediate } from "./timers.js";
 import type { Failure } from "./wire.js";
 
-const CONNECT_MS = 3_000;
 /** A proxy may answer with these after it has passed the request on. With any other 3xx or 4xx, it has not. */
 const INTERRUPTED = [408, 499];
 /** A node's answer to an unknown path. It has no code, and other servers say the same, so it refuses only a path that may be wrong. */
 const NO_SUCH_PATH = '{"detail":"Not Found"}';
+/** How a node before 0.6.0 refuses a batch of sends. */
+const LACKS_BATCH_FIELD = /^\/(dedup_id|messages\/\d+\/(keep_ms|unique)) is unknown/;
 
 /** After a blocked event loop, timers fire before the answers are read that have come meanwhile. This one lets them be read. */
 export function afterReading(ms: number, call: () => void, clock = realClock): NodeJS.Timeout {
@@ -24,60 +27,78 @@ export function giveUpAfter(ms: number, giveUp: () => void): NodeJS.Timeout {
   return afterReading(Math.max(ms, patience.ms), giveUp);
 }
 
-export interface Exchange {
-  address: Address;
-  isSent: boolean;
-  answered: Promise<[status: number, text: string]>;
-  giveUp(why: string): void;
-  /** Tells the node that nobody waits any more, and still reads an answer that is under way. */
-  hangUp(): void;
+export interface Reply {
+  status: number;
+  text: string;
+  /** The payloads of an answer on a stream. */
+  data?: Buffer;
 }
 
-export function post(address: Address, route: string, body: string, limitMs: number): Exchange {
-  const request = address.open("POST", `/v1/${route}`);
-  let isOver = false;
-  const giveUp = (why: string) => {
-    if (!isOver) request.destroy(new Error(why));
-  };
-  const timers = [giveUpAfter(limitMs, () => giveUp(`no answer in ${limitMs} ms`))];
-  const unwatch = address.watch(() => giveUp("the node is silent"));
+export interface Carrier {
+  /** Does not send the exchange, or tells the node that nobody waits for it any more. */
+  cancel(exchange: Exchange): void;
+  /** Tells the node the same, and still reads an answer that is under way. */
+  hangUp(exchange: Exchange): void;
+  /** Later exchanges take another connection. */
+  retire?(): void;
+}
 
-  // The request counts as sent once it has a connection. Until then, a failure certainly has no effect.
-  const markSent = () => {
-    exchange.isSent = true;
-  };
-  request.on("socket", (socket) => {
-    if (request.reusedSocket || !socket.connecting) {
-      markSent();
-      return;
-    }
-    const connectTimer = giveUpAfter(CONNECT_MS, () => {
-      if (socket.connecting) giveUp("no connection");
-    });
-    timers.push(connectTimer);
-    socket.once(address.url.startsWith("https:") ? "secureConnect" : "connect", markSent);
-  });
+export class Exchange {
+  readonly answered: Promise<Reply>;
+  /** When to give up, by the real clock. */
+  readonly limitAt: number;
+  body: Body;
+  carrier?: Carrier;
+  /** Its id on a stream. */
+  id = 0;
+  /** Until the request is handed to an open connection, a failure certainly has no effect. */
+  isSent = false;
+  isOver = false;
+  /** Gets an answer that a stream brings after `giveUp`. */
+  onLateAnswer?: (reply: Reply) => void;
+  #resolve!: (reply: Reply) => void;
+  #reject!: (error: unknown) => void;
 
-  const answered = new Promise<[number, string]>((resolve, reject) => {
-    const fail = (error: NodeJS.ErrnoException) => reject(broken(address.url, error, exchange.isSent));
-    request.on("error", fail);
-    request.end(body);
-    request.on("response", (response) => {
-      let text = "";
-      response.setEncoding("utf8");
-      response.on("error", fail);
-      response.on("data", (chunk) => {
-        text += chunk;
-      });
-      response.on("end", () => resolve([response.statusCode ?? 0, text]));
+  constructor(
+    readonly address: Address,
+    readonly route: string,
+    private readonly currentBody: () => Body,
+    readonly limitMs: number,
+  ) {
+    this.body = currentBody();
+    this.limitAt = now() + Math.max(limitMs, patience.ms);
+    this.answered = new Promise((resolve, reject) => {
+      this.#resolve = resolve;
+      this.#reject = reject;
     });
-  }).finally(() => {
-    isOver = true;
-    for (const timer of timers) clearTimeout(timer);
-    unwatch();
-  });
-  const exchange: Exchange = { address, isSent: false, answered, giveUp, hangUp: () => request.socket?.end() };
-  return exchange;
+  }
+
+  /** The body to write now. A batch may have lost members while it has waited for its connection. */
+  takeBody(): Body {
+    this.body = this.currentBody();
+    return this.body;
+  }
+
+  resolve(reply: Reply): void {
+    this.isOver = true;
+    this.#resolve(reply);
+  }
+
+  reject(error: unknown): void {
+    this.isOver = true;
+    this.#reject(error);
+  }
+
+  /** The connection has failed. */
+  fail(error: Error): void {
+    if (!this.isOver) this.reject(broken(this.address.url, error, this.isSent));
+  }
+
+  giveUp(why: string): void {
+    if (this.isOver) return;
+    this.fail(new Error(why));
+    this.carrier?.cancel(this);
+  }
 }
 
 /** The error of a request whose connection has failed. */
@@ -96,8 +117,9 @@ export function errorOf({ code, outcome, detail, hint, retry_after_ms }: Failure
   return new TrineError(code, knownOutcome, advised, hint, retry_after_ms);
 }
 
-/** Returns a node's answer, which has `member`, or throws. Only a node can refuse: a proxy that restarts may answer with any status. */
-export function read(address: Address, route: string, status: number, text: string, member?: string): unknown {
+/** Returns a node's answer, or throws. Only a node can refuse: a proxy that restarts may answer with any status. */
+export function read({ address, route, body }: Exchange, { status, text, data }: Reply): unknown {
+  const { member, isNew } = traitsOf(route);
   let answer: Partial<Failure> | undefined;
   try {
     answer = parse(text) as Partial<Failure>;
@@ -107,19 +129,21 @@ export function read(address: Address, route: string, status: number, text: stri
   const isSuccess = status === 200 && answer && typeof answer === "object" && (!member || member in answer);
   const isFailure = typeof answer?.code === "string" && typeof answer.outcome === "string";
   if (isSuccess || isFailure) address.seems = "node";
+  if (isSuccess && data && body.asksRaw) readPayloads(answer as object, data);
   if (isSuccess) return answer;
+  if (route === "queue/send-batch" && LACKS_BATCH_FIELD.test(answer?.detail ?? ""))
+    throw tooOld(`${address.url} lacks a field of ${route}`);
   if (isFailure) throw errorOf(answer as Failure);
 
   const detail = `${address.url}/v1/${route} answers ${status}: ${answer?.detail ?? text.slice(0, 200)}`;
-  const traits = ROUTES[route as keyof typeof ROUTES];
-  const mayBeWrongPath = !traits || address.url.endsWith("/v1");
+  const mayBeWrongPath = !(route in ROUTES) || address.url.endsWith("/v1");
   if (mayBeWrongPath && text.trim() === NO_SUCH_PATH) {
     throw new TrineError("UnknownCommand", "refused", `${detail}; check the route, and give the address without /v1`);
   }
-  if (traits?.isNew && text.trim() === NO_SUCH_PATH) throw tooOld(`${address.url} lacks /v1/${route}`);
+  if (isNew && text.trim() === NO_SUCH_PATH) throw tooOld(`${address.url} lacks /v1/${route}`);
   if (status === 413) throw new TrineError("TooLarge", "refused", `${detail}; raise the proxy's limit on request bodies`);
   if (status >= 500 || INTERRUPTED.includes(status)) throw new TrineError("NoAnswer", "unknown", detail);
   address.seems ??= "wrong";
-  const advice = `${detail}; check that this is the HTTP address of a node of Trine 0.5.0 or newer`;
+  const advice = `${detail}; check that this is the HTTP address of a node of Trine 0.6.0 or newer`;
   throw status < 300 ? new TrineError("NoAnswer", "unknown", advice) : new TrineError("Unreachable", "not_done", advice);
 }

@@ -2,7 +2,7 @@
 // `call.ts` runs each call.
 
 import { Address } from "./addresses.js";
-import { Call } from "./call.js";
+import { Call, type Progress } from "./call.js";
 import type { Moment } from "./clock.js";
 import type { TrineError } from "./errors.js";
 import { Slots } from "./slots.js";
@@ -34,8 +34,14 @@ export interface CallOptions<A> extends Abortable {
   deadline?: number;
   /** Shortens the time after which a try without an answer is joined by another. */
   overlapMs?: number;
-  /** Completes the request when it is about to be sent, after any wait for a slot. */
-  onFirstTry?: () => void;
+  /** Gives the request each time that it is about to be sent, so after any wait for a slot. The same object is encoded only once. */
+  compose?: () => object;
+  /** The slots that the call takes; by default one. */
+  slots?: number;
+  /** The call goes on with work that has begun elsewhere, such as in a batch. */
+  resumes?: Progress;
+  /** As in `BodyOptions`. */
+  isVerbatim?: boolean;
   /** Is called before each try, with the last error. */
   onTry?: (error?: TrineError) => void;
   /** Gets the errors that a failover no longer explains. */
@@ -73,7 +79,7 @@ export class Nodes {
   }
 
   call<R extends keyof Routes>(route: R, request: Request<R>, options: CallOptions<Answer<R>> = {}): Promise<Answer<R>> {
-    return new Promise((resolve, reject) => new Call(this, route, request, options, resolve, reject).begin());
+    return new Call(this, route, request, options).run();
   }
 
   stayAt(address: Address): void {

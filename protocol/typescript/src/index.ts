@@ -8,6 +8,7 @@ export type { Abortable } from "./http.js";
 export type { Job } from "./job.js";
 export type { Gap, Listener, TopicMessage } from "./listener.js";
 export type { LockOptions, Tried } from "./lock.js";
+export type { Near, NearStats } from "./near.js";
 export type { Backoff, JobOptions } from "./options.js";
 export type { SqlConnection } from "./outbox.js";
 export type { FailedJob, FailedOptions, JobCounts, Queue } from "./queue.js";

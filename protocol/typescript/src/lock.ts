@@ -67,8 +67,8 @@ interface Wait {
   until: number;
   /** The end of the whole call, which gives a slow cluster time to answer. */
   end: number;
-  /** Aborts when the call no longer waits. */
-  over: AbortSignal;
+  /** Aborts when the call no longer waits. Few waits need it, and it costs as much as a request. */
+  over?: AbortController;
   /** The last request, if the node keeps its position in line. */
   inLine?: Request<"lock/acquire">;
 }
@@ -86,8 +86,7 @@ export async function withLock<T>(context: Context, lock: string, holder: Holder
   for (;;) {
     const thread = context.thread();
     const releaseThread = thread.retain();
-    const waiting = new AbortController();
-    const wait: Wait = { until, end, over: waiting.signal };
+    const wait: Wait = { until, end };
     let grant: Grant;
     try {
       // The start of the thread must not take a part of the lease.
@@ -98,7 +97,7 @@ export async function withLock<T>(context: Context, lock: string, holder: Holder
       if (hasGivenUp && wait.inLine) await leaveLine(context.nodes, wait.inLine);
       throw error;
     } finally {
-      waiting.abort();
+      wait.over?.abort();
       releaseThread();
     }
     const ended = await hold(context, grant, holder, options);
@@ -131,7 +130,7 @@ function newHolderName(): string {
 
 /** Asks for the lock until it is granted, or the wait is over. */
 async function acquire({ nodes, unreleased }: Context, lock: string, wait: Wait, options: LockOptions): Promise<Grant> {
-  const { until, end, over } = wait;
+  const { until, end } = wait;
   const { lease: lease_ms = 10_000, signal, shared, permits, note } = options;
   const mode = shared ? ("shared" as const) : undefined;
   const waitMsMax = nodes.addresses.length === 1 ? BALANCED_WAIT_MS_MAX : WAIT_MS_MAX;
@@ -204,7 +203,8 @@ async function acquire({ nodes, unreleased }: Context, lock: string, wait: Wait,
       if (error.code === "LockTimeout") continue;
       if (error.code === "Deadlock") {
         // An earlier try under this name is still in line, and nobody would read its grant.
-        sweep(nodes, lock, client, over).catch(() => {});
+        wait.over ??= new AbortController();
+        sweep(nodes, lock, client, wait.over.signal).catch(() => {});
         client = newHolderName();
       }
       await sleep(PAUSE_MS);

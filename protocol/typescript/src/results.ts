@@ -1,4 +1,4 @@
-// Waits for the ends of jobs on a bounded number of connections.
+// Waits for the ends of jobs with a bounded number of requests.
 //
 // The first few waits each have a request of their own, which is answered as soon as the job ends. All others share a few pollers. A poller
 // takes up to 256 waits of one partition, asks `queue/ended` about them, and puts the unfinished ones back at the end of the line, so that

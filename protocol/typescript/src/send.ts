@@ -1,22 +1,23 @@
 // Sends encoded jobs, one at a time or in batches. Each has a deduplication id, its own or one from `dedup.ts`, so any request here is safe
 // to repeat.
+//
+// Ids are made up at the first try. One that stayed open through a long wait for a slot would keep the node from forgetting later ones.
 
-import { type Context, type Guards, guards } from "./context.js";
-import type { OpenIds } from "./dedup.js";
+import { type Batchable, Batcher, batchesOf, type Item } from "./batcher.js";
+import type { Progress } from "./call.js";
+import { type Guards, guards } from "./context.js";
+import type { DedupIds, OpenIds } from "./dedup.js";
 import { hasCode } from "./errors.js";
-import type { Abortable } from "./http.js";
+import type { Abortable, Nodes } from "./http.js";
 import { stringifyRequest } from "./json.js";
 import type { JobOptions } from "./options.js";
 import { idText } from "./refs.js";
 import type * as wire from "./wire.js";
 
-const BATCH_MAX = 256;
-/** The size of a batch on the wire. By default, nginx refuses a request of more than 1 MiB. */
-const BATCH_BYTES_MAX = 512 << 10;
-/** More than a batch needs around its messages, apart from the name of its queue. */
-const BATCH_FRAME_BYTES = 64;
-/** More than a message needs for a made-up id and the names of its fields. */
-const MESSAGE_FRAME_BYTES = 128;
+/** More than a message needs for a made-up id, `keep_ms` and the names of its fields. */
+const MESSAGE_FRAME_BYTES = 160;
+/** JSON may need so many bytes for a character. */
+const ESCAPE_BYTES_MAX = 6;
 
 export interface SendOptions extends JobOptions, Guards, Abortable {
   /** A second job with this id is not stored within the queue's window. By default the client makes one up, which makes retries safe. */
@@ -30,10 +31,12 @@ export interface Sent {
   duplicate: boolean;
 }
 
-/** The options of a job, and the fields that they give its message. The jobs of `sendMany` may share this object. */
+/** The options of a job, and the fields that they give its message. Many jobs may share this object. */
 export interface Settings {
   options: SendOptions;
   fields: Omit<wire.Message, "body"> & { unique?: wire.Unique };
+  /** The size of the fields, once a send has needed that. */
+  bytes?: number;
 }
 
 /** An encoded job. It is small, because `sendMany` may hold millions. */
@@ -42,6 +45,43 @@ export interface Prepared {
   settings: Settings;
   /** The program's own id. */
   dedupId?: string;
+}
+
+/** Where the jobs of a task go. */
+export interface Target {
+  queue: string;
+  /**
+   * With this, a partition that is named may refuse a deduplication id that belongs to another one. A send may then go without it: the
+   * worker stores the result anyway, because it knows the task's `keep`.
+   */
+  keepMs?: number;
+}
+
+interface Send extends Item {
+  target: Target;
+  job: Prepared;
+  /** The ids of its request, once that is about to be sent, and its position among them. */
+  ids?: OpenIds;
+  index: number;
+}
+
+function sendOf(target: Target, job: Prepared): Send {
+  const { text, settings, dedupId = "" } = job;
+  const { signal, ifToken, ifDelivery } = settings.options;
+  settings.bytes ??= Buffer.byteLength(stringifyRequest(settings.fields));
+  const bytes = MESSAGE_FRAME_BYTES + settings.bytes + Buffer.byteLength(text) + ESCAPE_BYTES_MAX * String(dedupId).length;
+  // The guards of a batch could not follow its messages into other partitions.
+  const kind = ifToken || ifDelivery ? undefined : "unguarded";
+  return { kind, bytes, signal, target, job, ids: undefined, index: 0 };
+}
+
+/** One call sends each batch of `sendMany`, so its jobs also need the same signal. */
+function* sendsOfMany(target: Target, jobs: Prepared[]): Generator<Send> {
+  for (const job of jobs) {
+    const send = sendOf(target, job);
+    if (send.kind && send.signal) send.kind = send.signal;
+    yield send;
+  }
 }
 
 function sent(answer: wire.Sent, { settings, dedupId }: Prepared): Sent {
@@ -61,111 +101,118 @@ function partitionWithGuard(target: string, { ifDelivery }: Guards): number {
   return Number(number ?? 0);
 }
 
-function wireBytes(value: unknown): number {
-  return Buffer.byteLength(JSON.stringify(value));
-}
-
-/** The jobs from `start` on that can share a request. There are none if the first needs a send of its own. */
-function nextBatch(queue: string, jobs: Prepared[], start: number): Prepared[] {
-  const batch: Prepared[] = [];
-  const signal = jobs[start]?.settings.options.signal;
-  let bytes = BATCH_FRAME_BYTES + wireBytes(queue);
-  let settingsBytes = 0;
-  for (const job of jobs.slice(start, start + BATCH_MAX)) {
-    const { options, fields } = job.settings;
-    if (job.settings !== batch.at(-1)?.settings) settingsBytes = Buffer.byteLength(stringifyRequest(fields));
-    bytes += MESSAGE_FRAME_BYTES + settingsBytes + wireBytes(job.text) + wireBytes(job.dedupId ?? "");
-    // A batch has no unique keys, and its guards could not follow its messages into other partitions.
-    const needsOwnSend = options.unique !== undefined || options.ifToken || options.ifDelivery;
-    if (bytes > BATCH_BYTES_MAX || needsOwnSend || options.signal !== signal) break;
-    batch.push(job);
-  }
-  return batch;
-}
-
 function firstFailure({ results }: wire.SentBatch): wire.Failure | undefined {
   return results.find((result) => result.error)?.error;
 }
 
-function messageOf({ text, settings, dedupId }: Prepared): wire.Message {
-  return { body: { text }, dedup_id: dedupId, ...settings.fields };
+function messageOf({ job, target }: Send, madeUpId?: string) {
+  return { body: { text: job.text }, dedup_id: job.dedupId ?? madeUpId, keep_ms: target.keepMs, ...job.settings.fields };
 }
 
-/**
- * Makes up the missing ids of messages at their first try. An id that stayed open through a long wait for a slot would keep the node from
- * forgetting later ones (see `dedup.ts`).
- */
-export async function withIds<T>(
-  context: Context,
-  queue: string,
-  messages: wire.Message[],
-  send: (onFirstTry: () => void) => Promise<T>,
-): Promise<T> {
-  let ids: OpenIds | undefined;
-  try {
-    return await send(() => {
-      for (const message of messages) {
-        if (message.dedup_id !== undefined) continue;
-        ids ??= context.dedupIds.open(queue, messages.length);
-        message.dedup_id = ids.next();
-      }
-    });
-  } finally {
-    ids?.close();
-  }
-}
+/** The sends of one client. */
+export class Sender implements Batchable<Send, wire.SendResult, Sent> {
+  readonly route = "queue/send-batch";
+  readonly #batcher: Batcher<Send, wire.SendResult, Sent>;
 
-export class Sender {
   constructor(
-    private readonly context: Context,
-    private readonly queue: string,
-    private readonly keepMs: number | undefined,
-  ) {}
-
-  send(job: Prepared): Promise<Sent> {
-    const request = { queue: this.queue, ...messageOf(job), keep_ms: this.keepMs, ...guards(job.settings.options) };
-    return withIds(this.context, this.queue, [request], (onFirstTry) => this.#sendRequest(job, request, onFirstTry));
+    private readonly nodes: Nodes,
+    private readonly dedupIds: DedupIds,
+  ) {
+    this.#batcher = new Batcher(nodes, this);
   }
 
-  async sendMany(jobs: Prepared[]): Promise<Sent[]> {
+  send(target: Target, job: Prepared): Promise<Sent> {
+    return this.#batcher.add(sendOf(target, job), target.queue);
+  }
+
+  /** Each batch waits for the answer to the one before, which a repetition would otherwise put behind it. */
+  async sendMany({ queue, keepMs }: Target, jobs: Prepared[]): Promise<Sent[]> {
+    // The sends that began earlier go first.
+    this.#batcher.flush();
+    const target = { queue, keepMs: queue.includes("#") ? undefined : keepMs };
     const stored: Sent[] = [];
-    for (;;) {
-      const first = jobs[stored.length];
-      if (!first) return stored;
-      const batch = nextBatch(this.queue, jobs, stored.length);
-      if (batch.length === 0) {
-        stored.push(await this.send(first));
-        continue;
-      }
-      const request = { queue: this.queue, messages: batch.map(messageOf) };
-      const { signal } = first.settings.options;
-      const { results } = await withIds(this.context, this.queue, request.messages, (onFirstTry) =>
-        this.context.nodes.call("queue/send-batch", request, { failure: firstFailure, signal, onFirstTry }),
+    for (const batch of batchesOf(this.nodes, sendsOfMany(target, jobs), (send) => send)) {
+      stored.push(...(batch.length === 1 ? [await this.sendAlone(batch[0] as Send)] : await this.#sendAll(batch)));
+    }
+    return stored;
+  }
+
+  /** Unlike a batch of separate calls, this one fails as a whole if any of its jobs does. */
+  async #sendAll(sends: Send[]): Promise<Sent[]> {
+    const { target, signal } = sends[0] as Send;
+    let request: object | undefined;
+    const compose = () => {
+      request ??= this.compose(sends);
+      return request;
+    };
+    try {
+      const { results } = await this.nodes.call(
+        this.route,
+        { queue: target.queue, messages: [] },
+        { failure: firstFailure, signal, compose },
       );
-      for (const [index, job] of batch.entries()) stored.push(sent(results[index]?.sent as wire.Sent, job));
+      return sends.map((send, index) => this.resultOf(results[index] as wire.SendResult, send));
+    } finally {
+      this.close(sends);
     }
   }
 
-  async #sendRequest(job: Prepared, request: wire.SendRequest, onFirstTry: () => void): Promise<Sent> {
-    const { nodes } = this.context;
-    const { options } = job.settings;
-    const { signal } = options;
+  compose(sends: Send[]): wire.SendBatchRequest {
+    const { target, ids: earlierIds } = sends[0] as Send;
+    const { queue } = target;
+    // Some jobs have left the batch, so the positions of the others no longer tell their ids.
+    if (earlierIds) return { queue, messages: sends.map((send) => messageOf(send, earlierIds.at(send.index))) };
+    const ids = this.#openIds(sends);
+    return { queue, dedup_id: ids?.at(0), messages: sends.map((send) => messageOf(send)) };
+  }
+
+  resultOf(result: wire.SendResult, { job }: Send): Sent {
+    return sent(result.sent as wire.Sent, job);
+  }
+
+  close(sends: Send[]): void {
+    sends.find(({ ids }) => ids)?.ids?.close();
+  }
+
+  /** A job that comes from a batch keeps the id that it had there. */
+  async sendAlone(send: Send, resumes?: Progress): Promise<Sent> {
+    const hadIds = send.ids !== undefined;
+    const request = { queue: send.target.queue, ...messageOf(send), ...guards(send.job.settings.options) };
+    const compose = () => {
+      request.dedup_id ??= (send.ids ?? this.#openIds([send]))?.at(send.index);
+      return request;
+    };
     try {
-      const answer = await nodes.call("queue/send", request, { signal, onFirstTry });
-      return sent(answer, job);
+      return sent(await this.nodes.call("queue/send", request, { signal: send.signal, compose, resumes }), send.job);
     } catch (error) {
-      const isPartitionRandom = (options.key ?? options.unique ?? job.dedupId) === undefined;
-      if (!hasCode(error, "NotColocated") || !isPartitionRandom) throw error;
-      // The made-up id has chosen a partition outside the group of the guard, so name one.
-      const partition = partitionWithGuard(this.queue, options);
-      // With `keep_ms`, this partition may refuse a deduplication id that belongs to another one. The worker stores the result anyway,
-      // because it knows the task's `keep`.
-      const routed = { ...request, queue: `${this.queue}#${partition}`, keep_ms: undefined, if_declared: true };
-      const answer = await nodes.call("queue/send", routed, { signal }).catch((routedError) => {
-        // If no partition helps, the first error is the one that names the caller's queue.
-        throw hasCode(routedError, "NoSuchQueue", "NotColocated") ? error : routedError;
-      });
-      return sent({ ...answer, partition }, job);
+      return await this.#sendToPartitionOfGuard(send, request, error);
+    } finally {
+      if (!hadIds) send.ids?.close();
     }
+  }
+
+  /** Opens none if each job has an id of its own. */
+  #openIds(sends: Send[]): OpenIds | undefined {
+    const { queue } = (sends[0] as Send).target;
+    const ids = sends.some(({ job }) => job.dedupId === undefined) ? this.dedupIds.open(queue, sends.length) : undefined;
+    for (const [index, send] of sends.entries()) {
+      send.ids = ids;
+      send.index = index;
+    }
+    return ids;
+  }
+
+  /** Goes on after an error if the made-up id has chosen a partition outside the group of the guard. Throws any other. */
+  async #sendToPartitionOfGuard({ target, job, signal }: Send, request: wire.SendRequest, error: unknown): Promise<Sent> {
+    const { options } = job.settings;
+    const isPartitionRandom = (options.key ?? options.unique ?? job.dedupId) === undefined;
+    if (!hasCode(error, "NotColocated") || !isPartitionRandom) throw error;
+    const partition = partitionWithGuard(target.queue, options);
+    const routed = { ...request, queue: `${target.queue}#${partition}`, keep_ms: undefined, if_declared: true };
+    const answer = await this.nodes.call("queue/send", routed, { signal }).catch((routedError) => {
+      // If no partition helps, the first error is the one that names the caller's queue.
+      throw hasCode(routedError, "NoSuchQueue", "NotColocated") ? error : routedError;
+    });
+    return sent({ ...answer, partition }, job);
   }
 }

@@ -3,8 +3,8 @@
 import { FairLine } from "./line.js";
 import { queueMicrotask } from "./timers.js";
 
-/** Calls at a time, apart from waits. More take turns, so that a burst does not run out of sockets. */
-const CALLS_MAX = 128;
+/** Limits the calls at a time, apart from waits. More take turns, so that a burst neither swamps a node nor runs out of sockets. */
+const SLOTS_MAX = 128;
 
 /** A call's claim to a slot. */
 export interface Turn {
@@ -12,6 +12,8 @@ export interface Turn {
   isRepeated: boolean;
   /** The queue or topic of a send, and otherwise empty. Subjects take turns, so that a flood to one does not hold up the others. */
   subject: string;
+  /** A batch takes several slots. It starts as soon as one is free. */
+  slots: number;
   start(): void;
 }
 
@@ -27,15 +29,15 @@ export class Slots {
   readonly #repeatedCalls = new FairLine<Turn>();
   /** The two lines take turns, so that neither starves. */
   #prefersRepeated = true;
-  #running = 0;
+  #taken = 0;
 
   /** Calls `start` once a slot is free. */
   enter(turn: Turn): void {
-    if (this.#running === CALLS_MAX) {
+    if (this.#taken >= SLOTS_MAX) {
       this.#lineOf(turn).add(turn);
       return;
     }
-    this.#running++;
+    this.#taken += turn.slots;
     turn.start();
   }
 
@@ -43,16 +45,17 @@ export class Slots {
   leave(turn: Turn): void {
     const wasInLine = this.#lineOf(turn).delete(turn);
     if (wasInLine) return;
+    this.#taken -= turn.slots;
     const repeated = this.#repeatedCalls;
     const fresh = this.#newCalls;
-    const next = this.#prefersRepeated ? (repeated.shift() ?? fresh.shift()) : (fresh.shift() ?? repeated.shift());
-    if (!next) {
-      this.#running--;
-      return;
+    while (this.#taken < SLOTS_MAX) {
+      const next = this.#prefersRepeated ? (repeated.shift() ?? fresh.shift()) : (fresh.shift() ?? repeated.shift());
+      if (!next) return;
+      this.#taken += next.slots;
+      this.#prefersRepeated = !next.isRepeated;
+      // The next call starts later: if one signal ends many calls, those in line must not be sent in between.
+      queueMicrotask(next.start);
     }
-    // The slot passes to the next call. That starts later: if one signal ends many calls, those in line must not be sent in between.
-    this.#prefersRepeated = !next.isRepeated;
-    queueMicrotask(next.start);
   }
 
   #lineOf({ isRepeated }: Turn): FairLine<Turn> {

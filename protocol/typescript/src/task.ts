@@ -23,8 +23,8 @@ import { insertJobs, insertSignal, type SqlConnection } from "./outbox.js";
 import { type JobRef, which } from "./refs.js";
 import { isUnfinished } from "./results.js";
 import { sourceFor } from "./schedules.js";
-import { type Prepared, Sender, type SendOptions, type Sent, type Settings } from "./send.js";
-import { traced } from "./trace.js";
+import type { Prepared, SendOptions, Sent, Settings, Target } from "./send.js";
+import { mayHaveTrace, traced } from "./trace.js";
 import type * as wire from "./wire.js";
 
 /** Behind a balancer, only the end of a wait shows that it has gone to a frozen node. */
@@ -90,11 +90,18 @@ export interface JobStatus<Result> {
   traceback?: string;
 }
 
+/** Options may also be getters of a class, which are not among an object's keys. */
+function isEmpty(options: object): boolean {
+  return Object.getPrototypeOf(options) === Object.prototype && Object.keys(options).length === 0;
+}
+
 export class Task<Data = void, Result = void> {
   readonly queue: string;
   /** @internal */
   handler?: Handler<Data, Result>;
-  readonly #sender: Sender;
+  readonly #target: Target;
+  /** Those of a send without options and without a trace. */
+  readonly #plainSettings: Settings;
   readonly #knownFields?: readonly string[];
 
   /** @internal */
@@ -109,10 +116,10 @@ export class Task<Data = void, Result = void> {
     checkInteger("timeout", options.timeout, 1, TIMER_MS_MAX - 10_000);
     checkInteger("keep", options.keep, 1);
     // This throws for a wrong number of attempts or back-off.
-    retries(options);
+    this.#plainSettings = { options: {}, fields: retries(options) };
     checkFields(options.fields);
     this.queue = options.queue ?? "tasks";
-    this.#sender = new Sender(context, this.queue, options.keep);
+    this.#target = { queue: this.queue, keepMs: options.keep };
     this.#knownFields = options.fields && [...options.fields, ...(options.params ?? [])];
   }
 
@@ -128,7 +135,7 @@ export class Task<Data = void, Result = void> {
    * If your program defines `BigInt.prototype.toJSON`, that applies to your own data, but not to the client's ids and tokens.
    */
   async send(data: Data, options: SendOptions = {}): Promise<Sent> {
-    return this.#inSpan(() => this.#sender.send(this.#prepare(data, options, SEND_OPTIONS)));
+    return this.#inSpan(() => this.context.sender.send(this.#target, this.#prepare(data, options, SEND_OPTIONS)));
   }
 
   /**
@@ -138,7 +145,7 @@ export class Task<Data = void, Result = void> {
    * missing.
    */
   async sendMany(items: Iterable<Data>, options: SendOptions | ((data: Data) => SendOptions) = {}): Promise<Sent[]> {
-    return this.#inSpan(() => this.#sender.sendMany(this.#prepareMany(items, options, SEND_OPTIONS)));
+    return this.#inSpan(() => this.context.sender.sendMany(this.#target, this.#prepareMany(items, options, SEND_OPTIONS)));
   }
 
   /**
@@ -168,7 +175,7 @@ export class Task<Data = void, Result = void> {
   /**
    * Waits for what the handler returns, by default for 30 s. Throws a `JobError` if the job ends otherwise. The task needs `keep`.
    *
-   * Waits for results do not take turns with other calls, and use at most 24 connections however many there are. The first 16 each have
+   * Waits for results do not take turns with other calls, and make at most 24 requests at a time however many there are. The first 16 each have
    * their own, and return at once. The others share the rest, and may return about a second after their job has ended.
    */
   async result(job: JobRef, options: { timeout?: number; signal?: AbortSignal } = {}): Promise<Result> {
@@ -295,6 +302,7 @@ export class Task<Data = void, Result = void> {
   #settings(options: SendOptions, allowed: readonly string[]): Settings {
     checkOptions(options, "send", allowed);
     checkSafeguards(options);
+    if (isEmpty(options) && !mayHaveTrace(this.context)) return this.#plainSettings;
     // The copy keeps later changes of the caller out of a request that waits for a slot.
     const own = options.headers && { ...options.headers };
     const fields = this.#message(options);

@@ -34,7 +34,7 @@ export class TestNode {
   }
 
   /** A new client of this node. It ignores the `TRINE_*` variables, which may be meant for another cluster. */
-  client(options: Pick<TrineOptions, "deadline" | "tracing"> = {}): Trine {
+  client(options: Pick<TrineOptions, "deadline" | "nearBytes" | "tracing"> = {}): Trine {
     return new Trine({ ...options, urls: this.url, token: "", tls: "" });
   }
 

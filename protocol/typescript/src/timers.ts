@@ -5,6 +5,16 @@ import { now } from "./clock.js";
 
 export const { setTimeout, clearTimeout, setImmediate } = timers;
 export const { queueMicrotask } = globalThis;
+const { nextTick } = process;
+
+/**
+ * Calls a function once the calls of this turn have been made. An idle client waits only for the code and the promises that run now. A
+ * busy one also waits for the other callbacks that are ready, such as those of a web server's requests.
+ */
+export function atEndOfTurn(isBusy: boolean, call: () => void): void {
+  if (isBusy) setImmediate(call);
+  else nextTick(call);
+}
 
 /**
  * The time of a client's deadlines and of its workers' drains. The tests of this package inject one that they can move. Leases and the

@@ -4,11 +4,12 @@ import { inspect } from "node:util";
 import { checkOptions, ms } from "./check.js";
 import { checkSafeguards } from "./conditions.js";
 import { type Context, inSpan } from "./context.js";
+import type { OpenIds } from "./dedup.js";
 import type { Abortable, Nodes } from "./http.js";
 import { encode } from "./json.js";
 import { Listener, subscribe } from "./listener.js";
 import { type JobOptions, MESSAGE_OPTIONS, message } from "./options.js";
-import { type Sent, withIds } from "./send.js";
+import type { Sent } from "./send.js";
 import type { Task } from "./task.js";
 import { traced } from "./trace.js";
 import type * as wire from "./wire.js";
@@ -184,9 +185,17 @@ export class Topic<Data = unknown> {
     }
     // With a made-up id, a message can be a duplicate only of a try whose answer was lost.
     const hasOwnId = messages.map(({ dedup_id }) => dedup_id !== undefined);
-    const { results } = await withIds(this.context, this.name, messages, (onFirstTry) =>
-      this.context.nodes.call("topic/publish-batch", { topic: this.name, messages }, { signal, onFirstTry }),
-    );
+    const request = { topic: this.name, messages };
+    let ids: OpenIds | undefined;
+    const compose = () => {
+      for (const [index, routed] of messages.entries()) {
+        if (routed.dedup_id !== undefined) continue;
+        ids ??= this.context.dedupIds.open(this.name, messages.length);
+        routed.dedup_id = ids.at(index);
+      }
+      return request;
+    };
+    const { results } = await this.context.nodes.call("topic/publish-batch", request, { signal, compose }).finally(() => ids?.close());
     return results.map(({ id, duplicate, subscriptions }, index) => ({
       id: String(id),
       duplicate: duplicate && hasOwnId[index] === true,

@@ -25,9 +25,13 @@ export interface Room {
   bytesMax?: number;
 }
 
+export function mayHaveTrace({ tracing }: Context): boolean {
+  return tracing.inject !== undefined || scope.getStore()?.headers.traceparent !== undefined;
+}
+
 /** Adds as much of the current trace as fits, unless the headers have a trace of their own. */
 export function traced(context: Context, own?: Headers, room: Room = {}): Headers | undefined {
-  if (own?.traceparent) return own;
+  if (own?.traceparent || !mayHaveTrace(context)) return own;
   const trace = currentTrace(context);
   if (trace.length === 0) return own;
 

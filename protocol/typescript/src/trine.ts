@@ -10,8 +10,10 @@ import type { Context, Tracing } from "./context.js";
 import { DedupIds } from "./dedup.js";
 import { type Abortable, type Answer, type Connection, Nodes, type Request } from "./http.js";
 import { type Holder, type LockOptions, type Tried, tryWithLock, withLock } from "./lock.js";
+import { Near } from "./near.js";
 import { Queue } from "./queue.js";
 import { ResultWaits } from "./results.js";
+import { Sender } from "./send.js";
 import { type FieldOptions, type Handler, Task, type TaskOptions } from "./task.js";
 import type { Clock } from "./timers.js";
 import { listTopics, Topic, type TopicSummary } from "./topic.js";
@@ -21,6 +23,7 @@ import { Worker, type WorkerOptions } from "./worker.js";
 const URLS = "http://127.0.0.1:8000,http://127.0.0.1:8001,http://127.0.0.1:8002";
 /** A repeated send has to arrive within the 5 minutes for which a queue remembers its id by default. */
 const DEADLINE_MS_MAX = 240_000;
+const NEAR_BYTES = 64 << 20;
 
 /**
  * The routes for which `request` has types. This list cannot grow: for any other route, programs pass any object and cast the answer,
@@ -43,15 +46,18 @@ export interface TrineOptions {
   /**
    * The time limit of a call, with all its tries; by default 30,000 ms.
    *
-   * A client runs up to 128 calls of each kind at a time: sends, cache writes, acquires and receives that do not wait, and other calls. The
-   * rest wait for a turn, which goes to the queues of sends in rotation. That wait counts towards `deadline` only from the cluster's last
-   * answer to a call of the same kind, so a large `Promise.all` succeeds however long it takes, and fails within the deadline in an outage.
+   * A client runs up to 128 calls of each kind at a time: sends, cache writes, acquires and receives that do not wait, and other calls.
+   * Sends or writes that share a request count as one call for every 16. The rest wait for a turn, which goes to the queues of sends in
+   * rotation. That wait counts towards `deadline` only from the cluster's last answer to a call of the same kind, so a large `Promise.all`
+   * succeeds however long it takes, and fails within the deadline in an outage.
    * For a fixed limit, pass `signal: AbortSignal.timeout(ms)`. A call that pauses before a retry gives up its turn meanwhile, and then goes
    * ahead of most new calls. In `sendMany`, each batch has a deadline of its own. A worker ignores the deadline and retries for as long as
    * the cluster is down, with an `error` event once it has failed for 4 seconds. `withLock` retries for its whole `wait`. If no node
    * answers, `withLock` and `result` give up at most 3.5 seconds after their `wait` or `timeout`, or at the deadline if that option is 0.
    */
   deadline?: number;
+  /** The most memory for the copies of `near`; by default 64 MiB. With 0, each read goes to a node. */
+  nearBytes?: number;
   tracing?: Tracing;
 }
 
@@ -99,6 +105,8 @@ function connection(options: TrineOptions): Connection {
 /** A client connects at its first request. An idle one does not keep the process alive. */
 export class Trine {
   readonly cache: Cache;
+  /** The client-side cache, for keys that are read much more often than they are written. */
+  readonly near: Near;
   readonly #context: Context;
   readonly #tasks = new Map<string, Task<unknown, unknown>>();
 
@@ -106,22 +114,26 @@ export class Trine {
   /** @internal */
   constructor(options: TrineOptions, clock: Clock);
   constructor(options: TrineOptions = {}, clock?: Clock) {
-    checkOptions(options, "Trine", ["urls", "token", "tls", "deadline", "tracing"]);
+    checkOptions(options, "Trine", ["urls", "token", "tls", "deadline", "nearBytes", "tracing"]);
+    checkInteger("nearBytes", options.nearBytes, 0);
     const nodes = new Nodes(connection(options), clock);
     let running: BackgroundThread | undefined;
     const thread = () => {
       if (!running || running.hasEnded) running = new BackgroundThread(nodes.connection);
       return running;
     };
+    const dedupIds = new DedupIds();
     this.#context = {
       nodes,
       tracing: options.tracing ?? {},
-      dedupIds: new DedupIds(),
+      dedupIds,
+      sender: new Sender(nodes, dedupIds),
       resultWaits: new ResultWaits(nodes),
       thread,
       unreleased: new Set(),
     };
     this.cache = new Cache(nodes);
+    this.near = new Near(nodes, options.nearBytes ?? NEAR_BYTES);
   }
 
   /** Defines a task. Without a handler, this program only sends it. */
@@ -187,6 +199,6 @@ export class Trine {
   request<R extends string>(route: Exclude<R, TypedRoute>, request: object, options?: Abortable): Promise<unknown>;
   async request(route: string, request: object, options?: Abortable): Promise<unknown> {
     checkRawConditions(request);
-    return this.#context.nodes.call(route as keyof Routes, request as never, { once: true, signal: options?.signal });
+    return this.#context.nodes.call(route as keyof Routes, request as never, { once: true, isVerbatim: true, signal: options?.signal });
   }
 }

@@ -56,6 +56,7 @@ export interface Routes {
   "lock/explain": { request: LockRequest; answer: LockExplained };
   "cache/get": { request: GetRequest; answer: Got };
   "cache/put": { request: PutRequest; answer: Written };
+  "cache/put-batch": { request: PutBatchRequest; answer: WrittenBatch };
   "cache/add": { request: AddRequest; answer: Added };
   "cache/delete": { request: DeleteRequest; answer: Written };
   "cache/delete-prefix": { request: DeletePrefixRequest; answer: DeletedPrefix };
@@ -78,6 +79,7 @@ export type AnnounceWorkerRequest = { instance: string; name: string; version: s
 export type AnnouncedJob = { queue: string; id: number | bigint; task?: string; for_ms?: number };
 export type Attempt = { end: string; reason?: string; consumer?: string; ended_ms: number };
 export type BackOff = { fixed_ms?: number; linear?: LinearBackOff; exponential?: ExponentialBackOff };
+export type BatchJob = { body: Data; headers?: Record<string, string>; priority?: number; key?: string; tenant?: string; delay_ms?: number; at_ms?: number; ttl_ms?: number; dedup_id?: string; max_deliveries?: number; back_off?: BackOff; unique?: Unique; keep_ms?: number };
 export type CacheReads = { found: number; missing: number };
 export type CallStep = { queue: string; body: Data; headers?: Record<string, string>; priority?: number; key?: string; tenant?: string; delay_ms?: number; at_ms?: number; ttl_ms?: number; dedup_id?: string; max_deliveries?: number; back_off?: BackOff };
 export type CatchUp = "one" | "skip";
@@ -172,8 +174,10 @@ export type ProgressSaved = { id: number | bigint };
 export type PublishBatchRequest = { topic: string; messages: RoutedMessage[] };
 export type Published = { id: number | bigint; duplicate: boolean; subscriptions?: number };
 export type PublishedBatch = { results: Published[] };
+export type PutBatchRequest = { entries: PutStep[]; atomic?: boolean; evictable?: boolean };
 export type PutRequest = { key: string; value: Data; ttl_ms?: number; content_type?: string; fill?: string; if_exists?: boolean; if_version?: string; if_token?: LockToken; if_delivery?: QueueReceipt; through?: boolean; write_back?: boolean; keep_ttl?: boolean; evictable?: boolean };
 export type PutScheduleRequest = { schedule: string; queue: string; cron?: string; zone?: string; every_ms?: number; source?: string; message: Message; catch_up?: CatchUp; skip_if_unfinished?: boolean; keep_ms?: number; start_ms?: number; end_ms?: number; jitter_ms?: number };
+export type PutStep = { key: string; value: Data; ttl_ms?: number; content_type?: string; fill?: string; if_exists?: boolean; if_version?: string; if_token?: LockToken };
 export type QueueReceipt = { queue: string; receipt: string };
 export type QueueRequest = { queue: string };
 export type QueueShown = { queue: string; kind: string; declared: boolean; flow: string; ready: number; held_by_key: number; delayed: number; retrying: number; in_flight: number; dead: number; bytes: number; oldest_ready_ms: number; waiting: number; sent: number; delivered: number; acknowledged: number; failed: number; died: number; failing?: Failing; looping?: Looping; paused_ms?: number; feeds: Feed[]; more_feeds: boolean; policy?: ShownPolicy; limits?: ShownLimits; profile?: Profile };
@@ -199,7 +203,7 @@ export type ScheduledMessage = { body: ShownData; headers: Record<string, string
 export type SearchPage = { messages: FoundMessage[]; examined: number; total: number; as_of: string; next?: string };
 export type SearchPageRequest = { queue: string; state?: SearchState; ids?: (number | bigint)[]; unique?: string; task?: string; key?: string; tenant?: string; text?: string; cause?: string; steps?: StepFilter; after?: string; count_max?: number; encoding?: Encoding };
 export type SearchState = "ready" | "delayed" | "scheduled" | "retrying" | "in_flight" | "dead";
-export type SendBatchRequest = { queue: string; messages: Message[]; atomic?: boolean; if_token?: LockToken; if_delivery?: QueueReceipt; if_declared?: boolean };
+export type SendBatchRequest = { queue: string; messages: BatchJob[]; dedup_id?: string; atomic?: boolean; if_token?: LockToken; if_delivery?: QueueReceipt; if_declared?: boolean };
 export type SendRequest = { queue: string; body: Data; headers?: Record<string, string>; priority?: number; key?: string; tenant?: string; delay_ms?: number; at_ms?: number; ttl_ms?: number; dedup_id?: string; max_deliveries?: number; back_off?: BackOff; unique?: Unique; keep_ms?: number; join?: Join; member?: PlaceInJoin; if_token?: LockToken; if_delivery?: QueueReceipt; if_declared?: boolean };
 export type SendResult = { sent?: Sent; error?: Failure };
 export type Sent = { id: number | bigint; duplicate: boolean; partition?: number; running?: boolean; replaced?: number | bigint };
@@ -250,4 +254,6 @@ export type Waiter = { client: string; identity?: string; mode?: string; permits
 export type WatchKeysRequest = { prefix: string; seen?: string; wait_ms?: number };
 export type WhichJob = { id?: number | bigint; unique?: string };
 export type WorkerAnnounced = { listed_ms: number };
+export type WriteResult = { version?: string; error?: Failure };
 export type Written = { version: string };
+export type WrittenBatch = { failed: number; results: WriteResult[] };

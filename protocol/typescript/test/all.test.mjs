@@ -2,6 +2,7 @@
 
 import { after } from "node:test";
 import "./installed.mjs";
+import "./batches.mjs";
 import "./cache.mjs";
 import "./client.mjs";
 import "./deploys.mjs";
@@ -15,12 +16,15 @@ import "./guest.mjs";
 import "./history.mjs";
 import "./jobs.mjs";
 import "./level.mjs";
+import "./near.mjs";
 import "./outages.mjs";
 import "./permissions.mjs";
 import "./step-failures.mjs";
 import "./steps.mjs";
+import "./streams.mjs";
 import "./topics.mjs";
 import "./traces.mjs";
+import "./values.mjs";
 import "./worker.mjs";
 
 // An idle client must not keep a process alive.

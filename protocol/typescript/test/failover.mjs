@@ -15,7 +15,7 @@ const turnAway = (code) => ({ code, outcome: "not_done", detail: "ask another", 
 const failing = (route, ...faults) => standIn((path) => path === `/v1/${route}` && faults.shift());
 
 // This program has a clock of its own, so that its deadline does not depend on the machine. The loop that makes the calls takes twice the
-// deadline, and each answer a thousandth of it. A timer fires even if it was cleared, like one that is cleared too late.
+// deadline, and each answer a ten-thousandth of it. A timer fires even if it was cleared, like one that is cleared too late.
 const BURST = `const timers = require("node:timers");
 const deadline = 240_000;
 const due = new Set();
@@ -31,7 +31,7 @@ const pass = (ms) => {
   time += ms;
   for (const each of due) if (each.at <= time && due.delete(each)) each.call();
 };
-const sends = Array.from({ length: 1_500 }, (_, n) => note.send(n).then(() => pass(deadline / 1_000)));
+const sends = Array.from({ length: 15_000 }, (_, n) => note.send(n).then(() => pass(deadline / 10_000)));
 pass(2 * deadline);
 Promise.allSettled(sends).then((ends) => console.log(ends.filter(({ reason }) => reason).length, "failed")).then(() => process.exit());`;
 
@@ -183,7 +183,7 @@ describe("a client in an outage", { concurrency: true, timeout: 3 * PATIENCE_MS 
     const clock = testClock();
     const { cache } = fixture(t, { urls, deadline: PATIENCE_MS, clock }).trine;
     const repeated = cache.delete("a").catch(() => {});
-    const burst = Promise.allSettled(Array.from({ length: 600 }, () => cache.set("a", 1)));
+    const burst = Promise.allSettled(Array.from({ length: 600 }, () => cache.add("a")));
     await until(() => arrivals.length > 128);
     // This ends the pause before the repetition.
     clock.advance(100);

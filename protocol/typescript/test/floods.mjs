@@ -5,7 +5,7 @@ import { describe, test } from "node:test";
 import { stoppedClock } from "./clock.cjs";
 import { fixture, LONG_LEASE, PATIENCE_MS, recorder, standIn, until } from "./setup.mjs";
 
-const NEW_WORK = ["/v1/queue/send", "/v1/cache/put", "/v1/lock/acquire"];
+const NEW_WORK = ["/v1/queue/send", "/v1/queue/send-batch", "/v1/cache/put", "/v1/cache/put-batch", "/v1/lock/acquire"];
 /** The calls of one kind that a client runs at a time. */
 const SLOTS = 128;
 

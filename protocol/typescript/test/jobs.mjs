@@ -36,16 +36,17 @@ describe("jobs", { concurrency: true, timeout: 3 * PATIENCE_MS }, () => {
     const note = fixture(t, { urls: proxy.url, deadline: PATIENCE_MS }).task("note");
     await note.sendMany(Array(600).keys());
     for (const { body } of proxy.to("queue/send-batch")) {
-      const { number, floor } = readId(body.messages[0].dedup_id);
+      const { number, floor } = readId(body.dedup_id);
       assert.equal(floor, number);
     }
-    // The sends that wait for a slot are aborted, and so must use up no number.
+    // The sends that are aborted before they are sent must use up no number.
     const stop = new AbortController();
     const sends = Array.from({ length: 300 }, (_, n) => note.send(n, { signal: n < 128 ? undefined : stop.signal }));
     const last = note.send("last");
     stop.abort();
     await Promise.allSettled([...sends, last]);
-    const numbers = proxy.to("queue/send").map(({ body }) => readId(body.dedup_id).number);
+    const lastBatches = proxy.to("queue/send-batch").filter(({ body }) => [128, 1].includes(body.messages.length));
+    const numbers = lastBatches.map(({ body }) => readId(body.dedup_id).number);
     assert.equal(Math.max(...numbers) - Math.min(...numbers), 128);
   });
 

@@ -113,9 +113,13 @@ createRequire(import.meta.url)(internalPath("timers.js")).patience.ms = PATIENCE
 export const BE_PATIENT = `require(${JSON.stringify(internalPath("timers.js"))}).patience.ms = ${PATIENCE_MS};`;
 export const { url } = await ephemeral();
 
-/** The address of a proxy for the node. `fault` may resolve to a node's failure, a status of the proxy's own, "hang up" or "silence". */
+/**
+ * The address of a proxy for the node, which passes no upgrades on. `fault` may resolve to a node's failure, a status of the proxy's own,
+ * "hang up" or "silence".
+ */
 export async function standIn(fault) {
   const server = createServer(async (asked, answer) => {
+    if (asked.url === "/v1/stream") return answer.writeHead(404).end();
     const failure = await fault(asked.url, asked);
     if (failure === "silence") return undefined;
     if (failure === "hang up") return answer.destroy();
@@ -132,14 +136,14 @@ export async function standIn(fault) {
 }
 
 /**
- * A proxy that notes each request, and lets it run on when its client has left, as HAProxy does. `fault` may resolve to a status of the
+ * A proxy that notes each request, passes no upgrades on, and lets a request run on when its client has left, as HAProxy does. `fault` may resolve to a status of the
  * proxy's own, which comes with the body of a node's answer to an unknown path, or to an object as the answer.
  */
 export async function recorder(fault = () => undefined) {
   const seen = [];
   const proxy = { seen, open: new Set(), mostOpen: 0, to: (route) => seen.filter((noted) => noted.route === route) };
   const server = createServer(async (asked, answer) => {
-    if (asked.url === "/healthz") return answer.end();
+    if (asked.method === "GET") return answer.end();
     const bytes = await buffer(asked).catch(() => undefined);
     if (!bytes) return undefined;
     const noted = { route: asked.url.slice("/v1/".length), bytes: bytes.length, body: JSON.parse(bytes) };

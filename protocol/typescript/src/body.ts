@@ -1,0 +1,83 @@
+// An encoded request. On a stream, its payloads follow the JSON as plain bytes, and so do those of the answer. The rest of the package
+// sees each payload as `{ text }`, whichever way it has travelled.
+
+import { isUtf8 } from "node:buffer";
+import { TrineError } from "./errors.js";
+import { stringifyRequest } from "./json.js";
+
+/** The limit of a node. It hangs up on a larger HTTP request, which looks like an outage without end. */
+const REQUEST_BYTES_MAX = (3 << 20) + (64 << 10);
+/** The members of a request that may be a payload. */
+const PAYLOAD_NAMES = new Set<string | number>(["body", "value", "result", "progress"]);
+/** No string can contain this, because its quotes would be escaped. */
+const RAW_PAYLOAD = /\{"raw":\[\d+,\d+\]\}/g;
+const RAW_ENCODING = ',"encoding":"raw"}';
+
+export interface BodyOptions {
+  /** The program has written the request, so its payloads stay in the form that it has chosen. */
+  isVerbatim?: boolean;
+  /** The route takes `encoding`, and the answer may have payloads. */
+  asksRaw?: boolean;
+}
+
+function checkSize(bytes: number): void {
+  if (bytes <= REQUEST_BYTES_MAX) return;
+  throw new TrineError("TooLarge", "refused", `the request has ${bytes} bytes, and the limit is ${REQUEST_BYTES_MAX}`);
+}
+
+export class Body {
+  /** The JSON for a stream, which names each payload by its position among the bytes of all `payloads`. */
+  readonly json: string;
+  readonly payloads: string[] = [];
+  /** The size of the JSON and the payloads. */
+  readonly bytes: number;
+  readonly asksRaw: boolean;
+
+  constructor(
+    readonly request: object,
+    { isVerbatim = false, asksRaw = false }: BodyOptions,
+  ) {
+    let payloadBytes = 0;
+    const takeOutPayload = (name: string | number, { text }: { text?: unknown }) => {
+      if (typeof text !== "string" || !PAYLOAD_NAMES.has(name)) return undefined;
+      const start = payloadBytes;
+      payloadBytes += Buffer.byteLength(text);
+      this.payloads.push(text);
+      return { raw: [start, payloadBytes - start] };
+    };
+    const json = stringifyRequest(request, isVerbatim ? undefined : takeOutPayload);
+    this.asksRaw = asksRaw && !isVerbatim;
+    this.json = this.asksRaw ? json.slice(0, -1) + RAW_ENCODING : json;
+    this.bytes = Buffer.byteLength(this.json) + payloadBytes;
+    checkSize(this.bytes);
+  }
+
+  /** The body of an ordinary HTTP request. */
+  forHttp(): string {
+    const json = this.asksRaw ? `${this.json.slice(0, -RAW_ENCODING.length)}}` : this.json;
+    if (this.payloads.length === 0) return json;
+    let index = 0;
+    const text = json.replace(RAW_PAYLOAD, () => JSON.stringify({ text: this.payloads[index++] }));
+    checkSize(Buffer.byteLength(text));
+    return text;
+  }
+}
+
+/** Gives each payload of an answer, in place, the form that it has over HTTP. */
+export function readPayloads(answer: object, data: Buffer): void {
+  const members = answer as Record<string, unknown>;
+  for (const name in members) {
+    const member = members[name];
+    if (typeof member !== "object" || member === null) continue;
+    const { raw } = member as { raw?: unknown };
+    if (Array.isArray(raw)) members[name] = payloadAt(data, raw[0], raw[0] + raw[1]);
+    else readPayloads(member, data);
+  }
+}
+
+function payloadAt(data: Buffer, start: number, end: number): { text: string } | { base64: string } {
+  const text = data.toString("utf8", start, end);
+  // Bytes that are not UTF-8 turn into the replacement character, but a valid text may have that too.
+  const isText = !text.includes("\ufffd") || isUtf8(data.subarray(start, end));
+  return isText ? { text } : { base64: data.toString("base64", start, end) };
+}
