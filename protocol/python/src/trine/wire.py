@@ -2534,12 +2534,14 @@ class ShowJob(NamedTuple):
     wait_ms: Waits this many milliseconds, 0 to WAIT_MS_MAX, until the job is dead or has left its queue. A request that
         is waiting at that moment learns the end even without Submit.keep_ms.
     as_consumer: The client is the job's consumer, so it needs the permission queue:take instead of queue:look.
+    with_result: Asks for JobShown.result. It has no effect for a unique key.
     """
 
     queue: str
     job: WhichJob
     wait_ms: int = 0
     as_consumer: bool = False
+    with_result: bool = False
 
     def answer(self, raw: object) -> JobShown:
         """Reads the answer to this command."""
@@ -2634,6 +2636,8 @@ class JobShown(NamedTuple):
         without a move.
     moves: Its other ids if it has moved. Then max_deliveries is present too.
     run: If the job has terms or steps. Then moves is present too.
+    result: With ShowJob.with_result: the result of a job that is done. Absent if the node could not read one, or the
+        client may not. Then the job's record tells which.
     """
 
     id: int
@@ -2646,6 +2650,7 @@ class JobShown(NamedTuple):
     max_deliveries: int | None = None
     moves: JobMoves | None = None
     run: JobRun | None = None
+    result: bytes | None = None
 
 
 class CancelJob(NamedTuple):
@@ -3133,6 +3138,9 @@ class EnqueueBatch(NamedTuple):
     if_token: The lock grant that must be active, if any.
     if_delivery: As in Transact.if_delivery.
     if_queue: The condition on the queue, if any.
+    dedup_id: An id of the form trine:seq:..., which makes the batch safe to repeat. Each message without a
+        deduplication id counts as having this one, with its position added to the number. Not with atomic. Needs
+        feature level 7.
     """
 
     queue: str
@@ -3141,6 +3149,7 @@ class EnqueueBatch(NamedTuple):
     if_token: IfToken | None = None
     if_delivery: QueueReceipt | None = None
     if_queue: IfQueue | None = None
+    dedup_id: str = ""
 
     def answer(self, raw: object) -> EnqueuedBatch:
         """Reads the answer to this command."""
@@ -6378,12 +6387,14 @@ class WriteKey(NamedTuple):
     keep_ttl: The new value ends when the old one would have: it keeps the time to live or the lock grant, and stays
         evictable if the old one was. Only for a Put without ttl_ms.
     if_delivery: The delivery that must still be acknowledgeable, as in Transact.
+    if_exists: Adds only to a key that exists; otherwise ConditionFailed. Only for an Add.
     """
 
     write: CacheWrite
     write_back: bool = False
     keep_ttl: bool = False
     if_delivery: QueueReceipt | None = None
+    if_exists: bool = False
 
     def answer(self, raw: object) -> KeyWritten:
         """Reads the answer to this command."""
@@ -6711,13 +6722,13 @@ READERS[Join] = struct(Join, integer, case, case, integer)
 READERS[Member] = struct(Member, text, integer, integer)
 READERS[Submit] = struct(Submit, READERS[Enqueue], listed(READERS[Header]), optional(READERS[QueueReceipt]), optional(READERS[Unique]), integer, optional(READERS[Join]), optional(READERS[Member]))
 READERS[Submitted] = struct(Submitted, integer, boolean, boolean, integer)
-READERS[ShowJob] = struct(ShowJob, text, case, integer, boolean)
+READERS[ShowJob] = struct(ShowJob, text, case, integer, boolean, boolean)
 READERS[JoinLine] = struct(JoinLine, integer, integer, integer, integer, integer)
 READERS[JobPlace] = struct(JobPlace, text, integer)
 READERS[JobMoves] = struct(JobMoves, optional(READERS[JobPlace]), listed(READERS[JobPlace]))
 READERS[StepLine] = struct(StepLine, text, case, case, text, integer, integer, optional(READERS[JobPlace]), text)
 READERS[JobRun] = struct(JobRun, optional(READERS[DeliveryTerms]), listed(READERS[StepLine]))
-READERS[JobShown] = struct(JobShown, integer, case, text, optional(READERS[PeekedMessage]), text, integer, optional(READERS[JoinLine]), optional(integer), optional(READERS[JobMoves]), optional(READERS[JobRun]))
+READERS[JobShown] = struct(JobShown, integer, case, text, optional(READERS[PeekedMessage]), text, integer, optional(READERS[JoinLine]), optional(integer), optional(READERS[JobMoves]), optional(READERS[JobRun]), optional(data))
 READERS[CancelJob] = struct(CancelJob, text, case)
 READERS[JobCancelled] = struct(JobCancelled, integer, case)
 READERS[RunJob] = struct(RunJob, text, case)
@@ -6748,7 +6759,7 @@ READERS[ListSchedules] = struct(ListSchedules, integer, text, text, text, text)
 READERS[Schedules] = struct(Schedules, listed(READERS[ScheduleLine]), boolean)
 READERS[BatchJob] = struct(BatchJob, optional(READERS[Unique]), integer, optional(READERS[Join]), optional(READERS[Member]))
 READERS[BatchMessage] = struct(BatchMessage, data, listed(READERS[Header]), optional(READERS[EnqueueOptions]), optional(READERS[BatchJob]))
-READERS[EnqueueBatch] = struct(EnqueueBatch, text, listed(READERS[BatchMessage]), boolean, optional(READERS[IfToken]), optional(READERS[QueueReceipt]), optional(case))
+READERS[EnqueueBatch] = struct(EnqueueBatch, text, listed(READERS[BatchMessage]), boolean, optional(READERS[IfToken]), optional(READERS[QueueReceipt]), optional(case), text)
 READERS[MatchedMessage] = struct(MatchedMessage, integer, READERS[Submitted])
 READERS[RefusedMessages] = struct(RefusedMessages, integer, integer, READERS[Error])
 READERS[EnqueuedBatch] = struct(EnqueuedBatch, integer, listed(READERS[MatchedMessage]), listed(READERS[RefusedMessages]), optional(READERS[Durability]))
@@ -6956,7 +6967,7 @@ READERS[SetTtl] = struct(SetTtl, text, integer, optional(READERS[Version]), opti
 READERS[PutEphemeral] = struct(PutEphemeral, text, data, READERS[IfToken], case, text)
 READERS[WatchKey] = struct(WatchKey, text, optional(READERS[Version]), integer)
 READERS[KeyWatched] = struct(KeyWatched, optional(READERS[Got]))
-READERS[WriteKey] = struct(WriteKey, case, boolean, boolean, optional(READERS[QueueReceipt]))
+READERS[WriteKey] = struct(WriteKey, case, boolean, boolean, optional(READERS[QueueReceipt]), boolean)
 READERS[KeyWritten] = struct(KeyWritten, READERS[Version], optional(integer))
 READERS[ListOwnersAway] = struct(ListOwnersAway, integer, boolean)
 READERS[OwnerAway] = struct(OwnerAway, text, integer, listed(text))
