@@ -97,20 +97,31 @@ class Django(OnNodes):
                 self.assertEqual(self.cache.incr("n"), number + 1)
                 self.assertIn((await self.t.call(wire.GetTtl(f"{self.tag}:1:n"))).ttl_ms, ttls_ms)
 
-    async def test_an_increment_does_not_revive_a_key_that_has_just_gone(self) -> None:
+    async def test_an_increment_takes_one_request_and_makes_no_key(self) -> None:
         self.cache.set("n", 0)
-        name, call = f"{self.tag}:1:n", self.cache._t.call
+        with intercepted(self.cache._t, wire.Get, wire.WriteKey, wire.WriteKeys) as requests:
+            self.assertEqual((self.cache.incr("n", 7), requests.call_count), (7, 1))
+            with self.assertRaises(ValueError):
+                self.cache.incr("missing")
+        self.assertNotIn(wire.WriteKeys, [type(made.args[0]) for made in requests.call_args_list])
+        self.assertIsNone(await self.t.cache.get(f"{self.tag}:1:missing"))
 
-        async def too_late(request: Any) -> Any:
-            if isinstance(request, wire.Add):
-                await call(wire.Delete(name))
-            return await call(request)
+    async def test_an_orphan_of_an_earlier_version_counts_as_absent(self) -> None:
+        for key in "abc":
+            await self.t.cache.add(f"{self.tag}:1:{key}")
+        self.assertEqual((self.cache.get("a"), self.cache.get_many("abc"), self.cache.add("a", 5), self.cache.get("a")), (None, {}, True, 5))
+        with self.assertRaises(ValueError):
+            self.cache.incr("b")
+        self.assertEqual(self.cache.incr("c", 3, ignore_key_check=True), 3)
+        self.assertEqual(self.other.get_many("abc"), {"a": 5, "c": 3})
 
-        with patch.object(self.cache._t, "call", too_late), self.assertRaises(ValueError):
-            self.cache.incr("n")
-        self.assertIsNone(await self.t.cache.get(name))
-        await self.t.cache.add(name)  # what a process leaves that dies before it has cleaned up
-        self.assertEqual((self.cache.get("n"), self.cache.add("n", 5), self.cache.get("n")), (None, True, 5))
+    async def test_a_counter_that_leaves_its_range_becomes_a_pickle(self) -> None:
+        for sign in (1, -1):
+            self.cache.set("n", sign * COUNTER_MAX)
+            self.assertEqual(self.cache.incr("n", sign), sign * (COUNTER_MAX + 1))
+            self.assertEqual(pickle.loads(await self.t.cache.get(f"{self.tag}:1:n") or b""), sign * (COUNTER_MAX + 1))
+            self.cache.set("n", 0)
+            self.assertEqual([self.cache.incr("n", sign * COUNTER_MAX) for _ in range(9)][-1], sign * 9 * COUNTER_MAX)
 
     async def test_clear_takes_long_keys_and_leaves_those_of_others(self) -> None:
         await self.t.cache.set(f"other{self.tag}", "x")
@@ -153,7 +164,8 @@ class Django(OnNodes):
         batches = [request for request in requests if isinstance(request, wire.WriteKeys)]
         self.assertEqual([(len(batch.writes), batch.evictable) for batch in batches], [(3, True), (1, True), (1, False)])
         # An addition removes the mark.
-        self.assertEqual([request[:2] for request in requests if isinstance(request, wire.Add)], [(f"{self.tag}:1:n", 0)])
+        additions = [request.write for request in requests if isinstance(request, wire.WriteKey)]
+        self.assertEqual(additions, [{"Add": wire.Add(f"{self.tag}:1:{key}", by, through=True)} for key, by in (("n", 0), ("share", 1))])
         self.assertEqual(self.other.get("n"), 1)
 
     async def test_sessions_and_added_keys_are_evicted_last(self) -> None:

@@ -8,9 +8,9 @@ A full cache may evict the values, except counters: after an addition or a `touc
 
 Code that uses Django's cache knows nothing of jobs and locks, so their loss stops no write here. It also expects a dead cache to fail fast.
 
-Values are pickled, except for integers, which the cluster adds to. Its addition makes a missing key, without expiry, where Django requires
-an error. So an integer is stored with `BIAS` on top: a number without it is an orphan, made by an `incr` whose key had just gone, and counts
-as absent. `large` has the forms of a value above the cluster's size limit.
+Values are pickled, except for integers, which the cluster adds to. An integer is stored with `BIAS` on top. A number without it is an
+orphan, which counts as absent: an `incr` of version 0.5.0 or earlier could leave one if its key had just gone.
+`large` has the forms of a value above the cluster's size limit.
 """
 
 from __future__ import annotations
@@ -61,6 +61,8 @@ A = TypeVar("A")
 BIAS = 2**62
 # Larger integers are pickled, so that a sum neither overflows nor looks like an orphan.
 COUNTER_MAX = 2**59
+# `incr` adds at most this much without a look at the counter. A million such steps beyond `COUNTER_MAX` still do no harm.
+BLIND_STEP_MAX = 2**40
 # Django makes a backend for each thread, and under ASGI for each request. Those with the same settings share connections and copies.
 _CLIENTS: dict[str, Trine] = {}
 _LARGE: dict[tuple[Trine, str], LargeValues] = {}
@@ -266,23 +268,17 @@ class TrineCache(BaseCache):  # type: ignore[misc]
         """
         name = self._name(key, version)
         with self._tolerating("incr"):
-            for got in self._attempts(name):
-                stored = self._whole(name, got.value)
-                if stored is None or (value := _load(stored)) is MISS:
-                    if not ignore_key_check:
-                        raise ValueError(f"Key '{key}' not found")
-                    if self._write_if("Absent" if got.value is None else got.version, name, _dump(delta), evictable=False):
-                        return delta
-                    continue
-                total = value + delta
-                if stored.isdigit() and _is_counter(delta) and _is_counter(total):
-                    if (total := self._add(name, delta)) is not None:
-                        return total
-                else:
-                    new_value = _dump(total)
-                    timeout = self._wait(partial(self._time_left, name))
-                    if self._write_if(got.version, name, new_value, timeout, evictable=False):
-                        return total
+            is_small_step = type(delta) is int and abs(delta) <= BLIND_STEP_MAX
+            total = self._add(name, delta) if is_small_step else None
+            if total is None:
+                total = self._read_and_add(name, delta, creates=ignore_key_check)
+            elif not _is_counter(total):
+                # The sum is stored, and only has to become a pickle. If that fails, the next addition tries again.
+                with suppress(TrineError):
+                    self._read_and_add(name, 0, creates=False)
+            if total is MISS:
+                raise ValueError(f"Key '{key}' not found")
+            return total
         return None
 
     def incr_version(self, key: str, delta: int = 1, version: int | None = None) -> int:
@@ -545,14 +541,36 @@ class TrineCache(BaseCache):  # type: ignore[misc]
             time.sleep(backoff.next())
 
     def _add(self, name: str, delta: int) -> int | None:
-        """The sum, or None if the counter has just gone or been replaced by something else."""
-        with suppress(NotANumber):
-            added = self._wait(lambda: self._t.call(wire.Add(name, delta, through=True)))
-            if added.sum > BIAS // 2:
+        """The sum, or None if the key is missing or has no counter."""
+        request = wire.WriteKey({"Add": wire.Add(name, delta, through=True)}, if_exists=True)
+        with suppress(ConditionFailed, NotANumber):
+            added = self._wait(lambda: self._t.call(request))
+            if added.sum and added.sum > BIAS // 2:
                 return added.sum - BIAS
-            # The key expired or was deleted after it was read, so the addition has made an orphan. This deletes it.
+            # It is an orphan, which further additions could make look like a counter.
             self._write_if(added.version, name, None)
         return None
+
+    def _read_and_add(self, name: str, delta: Any, *, creates: bool) -> Any:
+        """Adds to a number of any kind, and returns the sum. `MISS` if the key is missing, unless it `creates` that."""
+        for got in self._attempts(name):
+            stored = self._whole(name, got.value)
+            if stored is None or (value := _load(stored)) is MISS:
+                if not creates:
+                    break
+                if self._write_if("Absent" if got.value is None else got.version, name, _dump(delta), evictable=False):
+                    return delta
+                continue
+            total = value + delta
+            if stored.isdigit() and _is_counter(delta) and _is_counter(total):
+                if (total := self._add(name, delta)) is not None:
+                    return total
+            else:
+                new_value = _dump(total)
+                timeout = self._wait(partial(self._time_left, name))
+                if self._write_if(got.version, name, new_value, timeout, evictable=False):
+                    return total
+        return MISS
 
     async def _time_left(self, name: str) -> float | None:
         """The timeout with which a write keeps the expiry of a key. `keep_ttl` would also keep a counter evictable."""
