@@ -8,16 +8,15 @@ listing is used only while the stamp is what it was before that listing, so no b
 from __future__ import annotations
 
 import secrets
-from contextlib import suppress
-from functools import cache, partial
+from functools import cache
 from typing import NamedTuple
 
 from .. import wire
+from .._reporting.permissions import permitted
 from .._runtime.clock import lease_time
 from ..app import Trine
 from ..cache import repeated
 from ..errors import Forbidden
-from ..jobs.forbidden import if_permitted
 from ..placement import Ring
 
 # A listing is used for this long at most. That lets the stamp expire, and finds the member of a process that has died in the middle of `add`.
@@ -42,6 +41,8 @@ class Members:
         # It is outside that prefix, so that `flush` leaves it. See `add` for why it must not vanish early.
         self._stamp_key = f"{topic}.{{members}}.stamp"
         self._listing = _Listing(None, 0.0, None)
+        # Without that permission, each broadcast lists its group. None until the first one has asked.
+        self._may_copy_stamp: bool | None = None
 
     async def add(self, group: str, channel: str) -> None:
         await self._set(self._key(group, channel), b"", self._expiry_s)
@@ -65,16 +66,22 @@ class Members:
         return [key.removeprefix(start) for key in keys]
 
     async def _may_have_any(self, group: str) -> bool:
-        with suppress(Forbidden):  # A layer that may not read the stamp lists the group for each broadcast.
+        if self._may_copy_stamp is None:
+            self._may_copy_stamp = bool(await permitted(self._t.caller, "cache:read,copy", [self._stamp_key]))
+        if not self._may_copy_stamp:
+            return True
+        try:
             groups = (await self._current_listing()).groups
-            return groups is None or group in groups
-        return True
+        except Forbidden:  # The access file has changed.
+            self._may_copy_stamp = False
+            return True
+        return groups is None or group in groups
 
     async def _current_listing(self) -> _Listing:
         reader, key = self._t.near.reader, self._stamp_key
         # The listing's time counts from before the stamp is read, and is checked after that.
         begun = lease_time()
-        stamp = reader.hit(key) or await if_permitted(self._t.caller, (key, "read"), partial(reader.fetch, key))
+        stamp = reader.hit(key) or await reader.fetch(key)
         if stamp.value != self._listing.stamp or lease_time() >= self._listing.until:
             keys, more = await self._list(self._prefix, "")
             groups = frozenset(key.removeprefix(self._prefix).partition("/")[0] for key in keys)

@@ -15,7 +15,6 @@ from .. import wire
 from .._client.call import is_of_endpoint, may_be_of_another_node
 from .._client.codec import unpack
 from .._client.connection import Connection, Failure
-from .._client.probes import IS_PROBING, as_probe
 from .._client.routes import Backoff, Endpoint, Routes
 from .._runtime.background import detached
 from .._runtime.clock import lease_time
@@ -46,10 +45,9 @@ class Link:
         """Requests a value to keep. None if there is no usable answer."""
         if key in self._forbidden:
             return None
-        header = as_probe(wire.RequestHeader()) if IS_PROBING.get() else wire.RequestHeader()
         fetch, answer = self.cache.ask(key), None
         try:
-            answer = await self.connection.request(header, wire.GetCopy(key, self._holder_id), within_s)
+            answer = await self.connection.request(wire.RequestHeader(), wire.GetCopy(key, self._holder_id), within_s)
         except Failure as failure:
             if may_be_of_another_node(failure):
                 await self._routes.check_others(self.endpoint, within_s / 2)
