@@ -17,7 +17,7 @@ from trine._client.connection import Connection
 from trine.values import Calls
 from trine.worker import Worker, intake
 
-from .cluster import OnNodes, eventually, intercepted, until
+from .cluster import OnNodes, eventually, intercepted, taken, until
 from .test_verbs import HOUR, WithWorker
 
 
@@ -72,6 +72,14 @@ class Overhead(WithWorker):
             await lone.send_many([(True,)] * 8)
             await until(lambda: len(running) == 8)
             self.assertIn(6, [made.args[0].count_max for made in dequeues.call_args_list])
+
+    async def test_a_wait_gets_the_result_with_its_answer(self) -> None:
+        sent = await self.queue.send("a", keep=60)
+        with intercepted(self.t, wire.ShowJob, wire.Get) as requests:
+            waiting = asyncio.create_task(self.queue.result(sent))
+            await (await taken(self.queue)).ack(result=[1])
+            self.assertEqual([await waiting, await self.queue.result(sent, timeout=0)], [[1], [1]])
+        self.assertEqual({type(made.args[0]) for made in requests.call_args_list}, {wire.ShowJob})
 
     async def test_a_job_is_freed_without_the_garbage_collector(self) -> None:
         jobs: list[weakref.ref[trine.Job]] = []

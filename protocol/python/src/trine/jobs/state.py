@@ -12,6 +12,7 @@ import math
 import time
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Any, NamedTuple, TypeAlias, TypeVar
 
 from .. import wire
@@ -92,28 +93,37 @@ class JobStatus(NamedTuple):
     steps: Sequence[wire.StepLine] = ()
 
 
-async def show(caller: Caller, queue: str, which: wire.WhichJob, wait_s: float = 0, *, as_consumer: bool = False) -> wire.JobShown:
+async def show(
+    caller: Caller, queue: str, which: wire.WhichJob, wait_s: float = 0, *, as_consumer: bool = False, with_result: bool = False
+) -> wire.JobShown:
     """The state of a job, asked with the permission `queue:look`, or else with `queue:take`. `as_consumer` tries only the latter."""
-    request = wire.ShowJob(queue, which, ms(wait_s), as_consumer)
+    request = wire.ShowJob(queue, which, ms(wait_s), as_consumer, with_result)
     if not as_consumer:
         with suppress(Forbidden):
             return await if_permitted(caller, (queue, "look"), lambda: caller.call(request, wait_s))
     return await if_permitted(caller, (queue, "take"), lambda: caller.call(request._replace(as_consumer=True), wait_s), is_probe=False)
 
 
-async def await_end(caller: Caller, queue: str, job_id: int, until: float, *, as_consumer: bool = False) -> wire.JobShown:
+async def result_of(caller: Caller, queue: str, shown: wire.JobShown) -> bytes | None:
+    """The result that has come with the state, or else that in the job's record. Only reading the record reports a missing permission."""
+    return shown.result if shown.result is not None else await Record(caller, queue, shown.id).read(RESULT)
+
+
+async def await_end(
+    caller: Caller, queue: str, job_id: int, until: float, *, as_consumer: bool = False, with_result: bool = False
+) -> wire.JobShown:
     """The state of a job once it has ended, or at that instant of `time.monotonic`."""
+    ask = partial(show, caller, queue, {"Id": job_id}, as_consumer=as_consumer, with_result=with_result)
     backoff = Backoff()
     while (left_s := until - time.monotonic()) > 0:
         try:
             # The request may also wait for room in its connection.
-            asking = show(caller, queue, {"Id": job_id}, min(left_s, SLICE_S), as_consumer=as_consumer)
-            shown = await within(asking, left_s if left_s < math.inf else None)
+            shown = await within(ask(min(left_s, SLICE_S)), left_s if left_s < math.inf else None)
             if shown.state not in UNFINISHED:
                 return shown
         except (StillWaiting, asyncio.TimeoutError):
             await asyncio.sleep(min(backoff.next(), max(0, until - time.monotonic())))
-    return await show(caller, queue, {"Id": job_id}, as_consumer=as_consumer)
+    return await ask()
 
 
 async def await_cancel(caller: Caller, queue: str, job_id: int) -> bool:
@@ -167,8 +177,8 @@ class One:
                     return name
         return None
 
-    async def show(self) -> tuple[str, wire.JobShown]:
-        queue, shown = await self._find(lambda queue, which: show(self._caller, queue, which), is_found=lambda shown: shown.id)
+    async def show(self, *, with_result: bool = False) -> tuple[str, wire.JobShown]:
+        queue, shown = await self._find(partial(show, self._caller, with_result=with_result), is_found=lambda shown: shown.id)
         return await self._follow_moves(queue, shown)
 
     async def _follow_moves(self, queue: str, shown: wire.JobShown) -> tuple[str, wire.JobShown]:
@@ -259,14 +269,14 @@ class One:
             raise UnknownJob(f"no job of '{self._queue}' holds the unique key '{self._which}'")
         try:
             with probing():
-                shown = await await_end(self._caller, record.queue, record.job_id, until)
+                shown = await await_end(self._caller, record.queue, record.job_id, until, with_result=True)
         except (Forbidden, QueuePartitioned):
             return await record.poll(until)
         # A job that has moved back has another id, and maybe another partition.
         queue, shown = await self._follow_moves(record.queue, shown)
         if queue != record.queue:
-            shown = await await_end(self._caller, queue, shown.id, until)
-        if (value := await Record(self._caller, queue, shown.id).read(RESULT)) is not None:
+            shown = await await_end(self._caller, queue, shown.id, until, with_result=True)
+        if (value := await result_of(self._caller, queue, shown)) is not None:
             return json.loads(value)
         raise no_result(queue, shown)
 

@@ -15,9 +15,9 @@ from ...errors import QueueDraining, QueueFull
 from ...placement import partition
 from ..joins import CALLER_HEADER, Prepared
 from ..partitions import Partitions
-from ..record import RESULT, Dead, Record
+from ..record import Dead, Record
 from ..sending import send
-from ..state import UNFINISHED, NoResult, One, no_result
+from ..state import UNFINISHED, NoResult, One, no_result, result_of
 from .history import Key, StoredSteps
 
 # So long a send may wait for room in another queue.
@@ -44,21 +44,20 @@ async def take_call(history: StoredSteps, name: str, called: Prepared) -> wire.S
         known = await history.take(name, "Calling")
     if not known.job:
         return await _send(history, known, called)
-    queue, shown = await One(caller, known.job.queue, known.job.id).show()
+    queue, shown = await One(caller, known.job.queue, known.job.id).show(with_result=True)
     if shown.state == "Dead" and known.state == "Failed":
         return known
     if shown.state in UNFINISHED:
         return await history.take(name, {"Call": wire.JobPlace(queue, shown.id)})
     if shown.state == "Removed" and shown.moves and shown.moves.to:
         return await history.take(name, {"Call": shown.moves.to})
-    record = Record(caller, queue, shown.id)
-    result = await record.read(RESULT)
+    result = await result_of(caller, queue, shown)
     if result is None:
         why = no_result(queue, shown).args[0]
         line = await history.take(name, {"CallFailed": why} if shown.state == "Dead" else {"CallLost": why})
         return await _send(history, line, called) if line.unique else line
     line = await history.take(name, {"Called": result.decode()})
-    caller.spawn(record.remove())
+    caller.spawn(Record(caller, queue, shown.id).remove())
     return line
 
 
