@@ -13,6 +13,7 @@ package trine
 import (
 	"container/list"
 	"math"
+	"strings"
 	"sync"
 	"time"
 
@@ -129,8 +130,9 @@ func (s *copyStore) beginFetch(key string) (_ *fetch, isNew bool) {
 	if s.isClosed || s.forbidden[key] || len(s.fetches) >= copyFetchesMax {
 		return nil, false
 	}
-	f := &fetch{key: key, done: make(chan struct{})}
-	s.fetches[key] = f
+	// The key may be a part of a large text, which a copy must not keep alive.
+	f := &fetch{key: strings.Clone(key), done: make(chan struct{})}
+	s.fetches[f.key] = f
 	return f, true
 }
 

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"net/http"
-	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -19,8 +18,6 @@ type flood struct {
 	clock   *stoppedClock
 	calls   sync.WaitGroup
 }
-
-var unjoinable = strings.Repeat("x", joinedBytesMax)
 
 func setUpFlood(t *testing.T, route string) *flood {
 	f := &flood{bench: setUp(t), arrived: make(chan fields, 1000), pass: make(chan struct{})}
@@ -61,10 +58,17 @@ func (f *flood) fill(count int, call func(context.Context) error) {
 	}
 }
 
-// send is too large to share a request.
+// send has a guard, so it shares no request. A node would refuse it.
 func (f *flood) send(queue, key string) func(context.Context) error {
 	return func(ctx context.Context) error {
-		return errorOf(Task[string, int]{Name: "task", Queue: f.name + queue}.Send(ctx, f.Client, unjoinable, &SendOpts{Key: key}))
+		opts := &SendOpts{Key: key, If: &Lock{Name: f.name, Token: 1}}
+		return errorOf(Task[int, int]{Name: "task", Queue: f.name + queue}.Send(ctx, f.Client, 0, opts))
+	}
+}
+
+func (f *flood) plainSend(queue string) func(context.Context) error {
+	return func(ctx context.Context) error {
+		return errorOf(Task[int, int]{Name: "task", Queue: f.name + queue}.Send(ctx, f.Client, 0, nil))
 	}
 }
 
@@ -101,13 +105,11 @@ func TestAFloodOfSendsHoldsUpOnlySendsToItsQueue(t *testing.T) {
 	f := setUpFlood(t, "queue/send")
 	f.fill(laneSlotsMax, f.send("busy", ""))
 	f.staysInClient(f.send("busy", ""))
-	f.staysInClient(func(ctx context.Context) error {
-		return errorOf(Task[int, int]{Name: "small", Queue: f.name + "busy"}.Send(ctx, f.Client, 0, nil))
-	})
+	f.staysInClient(f.plainSend("busy"))
 	f.staysInClient(func(ctx context.Context) error {
 		return f.Do(ctx, "queue/send", fields{"queue": f.name + "busy", "body": "text"}, nil)
 	})
-	f.ok(f.send("quiet", "")(f.ctx))
+	f.ok(f.plainSend("quiet")(f.ctx))
 	f.ok(f.put(f.ctx))
 	f.ok(f.tryLock(f.ctx))
 	must(f.Cache.Get(f.ctx, f.name))
@@ -172,8 +174,9 @@ func TestASendHoldsNoSlotWhileItPauses(t *testing.T) {
 		http.Error(w, `{"code": "Overloaded", "outcome": "not_done", "retry_after_ms": 60000}`, http.StatusServiceUnavailable)
 	}, "queue/send")
 	stopClock(&client.clock)
+	alone := &SendOpts{If: &Lock{Name: b.name, Token: 1}}
 	for range cap(refused) {
-		go func() { _, _ = Task[string, int]{Name: "task", Queue: b.name}.Send(b.ctx, client, unjoinable, nil) }()
+		go func() { _, _ = Task[int, int]{Name: "task", Queue: b.name}.Send(b.ctx, client, 0, alone) }()
 	}
 	for range cap(refused) {
 		next(b, refused)
@@ -185,7 +188,7 @@ func TestALockIsReleasedWhileWritesWaitForTheirAnswers(t *testing.T) {
 	lock := must(f.Lock(f.ctx, f.name, &LockOpts{Lease: time.Hour}))
 	f.fill(laneSlotsMax, f.put)
 	f.staysInClient(f.put)
-	f.ok(f.send("quiet", "")(f.ctx))
+	f.ok(f.plainSend("quiet")(f.ctx))
 	f.ok(lock.Release(f.ctx))
 }
 

@@ -8,7 +8,6 @@ import (
 	"bytes"
 	"context"
 	"encoding/json"
-	"errors"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -62,7 +61,7 @@ func (n Near) Get(ctx context.Context, key string) (Entry, error) {
 	} else {
 		n.misses.Add(1)
 		began := time.Now()
-		if entry, isFound = n.fetchOrShare(ctx, key); !isFound {
+		if entry, isFound = n.getCopy(ctx, key); !isFound {
 			answer, err := n.client.Cache.ask(ctx, call{request: wire.CacheGet{Key: key}, earlier: &earlierTry{began: began}})
 			return answer.entry(), err
 		}
@@ -88,44 +87,57 @@ func (n *near) read(key string) (Entry, bool) {
 	return s.copies.read(key, &n.client.clock)
 }
 
-// fetchOrShare gets a key from the node. Concurrent misses of one key need two requests at most.
-func (n *near) fetchOrShare(caller context.Context, key string) (Entry, bool) {
+// getCopy asks the node of the copies for a key, and gives that node up if it fails.
+func (n *near) getCopy(caller context.Context, key string) (Entry, bool) {
 	c := n.client
 	if c.config.NearBytes < 0 || !utf8.ValidString(key) || len(key) > largeCallBytes || caller.Err() != nil {
 		return Entry{}, false
 	}
 	// The rest of the time is for an ordinary read at another node.
-	patience := min(c.fetchTime, c.config.Timeout/3)
-	ctx, cancel := context.WithTimeout(caller, shareOfDeadline(caller, patience))
+	limit := min(c.fetchTime, c.config.Timeout/3)
+	ctx, cancel := context.WithTimeout(caller, shareOfDeadline(caller, limit))
 	defer cancel()
 	began := time.Now()
-	s := n.openStream(ctx)
-	for isSecond := false; s != nil; isSecond = true {
+	call := n.enterLane()
+	if call == nil {
+		return Entry{}, false
+	}
+	// The call only keeps the stream from closing while it opens.
+	isOpen := call.awaitOpened(ctx)
+	call.leave()
+	var entry *Entry
+	hasNodeFailed := !isOpen
+	if isOpen {
+		entry, hasNodeFailed = n.fetchOrShare(ctx, call.stream, key)
+	}
+	// A caller with less time than the limit says nothing against the node.
+	if hasNodeFailed && (ctx.Err() == nil || time.Since(began) >= limit*9/10) {
+		n.failedAt.Store(present(c.clock.now()))
+		call.stream.retire()
+	}
+	return orZero(entry), entry != nil
+}
+
+// fetchOrShare returns nil if it gets no entry. Concurrent misses of one key need two requests at most.
+func (n *near) fetchOrShare(ctx context.Context, s *stream, key string) (_ *Entry, hasNodeFailed bool) {
+	for isSecond := false; ; isSecond = true {
 		f, isNew := s.copies.beginFetch(key)
-		if f == nil {
-			break
-		}
 		if isNew {
 			failure := n.fetch(ctx, s, f)
-			// A caller with little time says nothing against the node.
-			isTheNodesFault := ctx.Err() == nil || time.Since(began) >= patience*9/10
-			if failure != nil && failure.isOfNode() && isTheNodesFault {
-				n.leave(s)
-			}
+			return f.entry, failure != nil && failure.isOfNode()
 		}
-		if !f.await(ctx) {
-			break
+		if f == nil || !f.await(ctx) {
+			return nil, false
 		}
 		// The first fetch of another caller may have been answered before a write that this read has to see. Only its
 		// copy will do, for which the lease vouches. A second one has begun after this read.
-		if isNew || isSecond {
-			return *f.entry, true
+		if isSecond {
+			return f.entry, false
 		}
-		if entry, isFound := s.copies.read(key, &c.clock); isFound {
-			return entry, true
+		if entry, isFound := s.copies.read(key, &n.client.clock); isFound {
+			return &entry, false
 		}
 	}
-	return Entry{}, false
 }
 
 // await tells whether the fetch has brought an entry in time.
@@ -138,23 +150,7 @@ func (f *fetch) await(ctx context.Context) bool {
 	}
 }
 
-// openStream returns nil if there is none in time. Changing nodes loses all copies, so a stream stays until it fails.
-func (n *near) openStream(ctx context.Context) *stream {
-	call := n.enterLane()
-	if call == nil {
-		return nil
-	}
-	// The call only keeps the stream from closing while it opens.
-	defer call.leave()
-	if !call.awaitOpened(ctx) {
-		if !errors.Is(ctx.Err(), context.Canceled) {
-			n.leave(call.stream)
-		}
-		return nil
-	}
-	return call.stream
-}
-
+// enterLane returns nil if there is no stream. Changing nodes loses all copies, so a stream stays until it fails.
 func (n *near) enterLane() *streamCall {
 	c := n.client
 	n.choosing.Lock()
@@ -174,12 +170,6 @@ func (n *near) enterLane() *streamCall {
 		go n.keepCopies(call.stream)
 	}
 	return call
-}
-
-// leave gives up a stream whose node has failed.
-func (n *near) leave(s *stream) {
-	n.failedAt.Store(present(n.client.clock.now()))
-	s.retire()
 }
 
 func (n *near) fetch(ctx context.Context, s *stream, f *fetch) *Error {

@@ -173,3 +173,16 @@ func TestWithoutCopiesEachReadGoesToANode(t *testing.T) {
 		b.is(errorOf(b.Near.Get(b.ctx, key)), ErrInvalidArgument)
 	}
 }
+
+func TestCopiesComeFromAnotherNodeWhenTheirsHasFailed(t *testing.T) {
+	b := setUp(t)
+	var isFrozen atomic.Bool
+	_, tap := b.tapped(func(tappedFrame) bool { return !isFrozen.Load() })
+	reader := b.connect(Config{URLs: []string{tap.url, nodeURL}})
+	reader.fetchTime = overlapTimeMax
+	b.awaitHit(reader, b.name)
+	isFrozen.Store(true)
+	b.put("new")
+	b.equal(b.nearValue(reader, b.name), "new")
+	b.awaitHit(reader, b.name)
+}

@@ -163,7 +163,8 @@ func (c *Client) giveBack(request *outgoing, r reply) {
 		go ask(wire.LockRelease{Lock: asked.Lock, Also: asked.Also, Client: asked.Client, Token: won.Token})
 	}
 	if won.Status == "yours" {
-		go c.Cache.passFillOn(context.Background(), asked.Key, time.Second)
+		// As in passFillOn, a deletion ends the fill lease.
+		go ask(wire.CacheDelete{Key: asked.Key, IfExists: present(false)})
 	}
 	for _, message := range won.Messages {
 		// A snooze uses no attempt.

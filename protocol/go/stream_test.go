@@ -135,12 +135,11 @@ func TestASilentStreamIsClosedAlthoughItsAddressAnswers(t *testing.T) {
 		return client.do(b.ctx, call{request: wire.CacheGet{Key: b.name}, wait: time.Hour}, nil)
 	})
 	b.until("the read has ended", func() bool {
-		if pings.Load() < silentTicks/probeTicks-1 || clock.isWaiting("watch") {
-			clock.advance(watchTick)
-		}
+		clock.advance(watchTick)
 		return len(read) > 0
 	})
 	b.ok(<-read)
+	b.until("a ping has arrived", func() bool { return pings.Load() > 0 })
 }
 
 func TestARetryTakesANewConnectionAndTheOtherCallsGoOn(t *testing.T) {
