@@ -28,7 +28,8 @@ from turns import Contender, Turn
 from commands import Command
 
 BASELINE_PORT_OFFSET = 10
-WARM_UP_SHARE = 0.5
+# A side warms up for so many turns. V8 compiles a function only after many calls, so it gets longer for an operation that is new to it.
+WARM_UP_TURNS, V8_WARM_UP_TURNS = 0.5, 3
 
 
 class Bench:
@@ -38,6 +39,7 @@ class Bench:
         self._options = options
         self._numbers = itertools.count()
         self._drivers: dict[tuple[str, str], Driver] = {}
+        self._compiled_by_v8: set[tuple[str, str]] = set()
         self.has_failed = False
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="interfaces-")))
         self._redis = Redis(Place(folder, plain_environment()), options.port_offset)
@@ -77,6 +79,13 @@ class Bench:
         stack.callback(client.close)
         return Contender(side, client, server)
 
+    def _warm_up_seconds(self, role: str, side: Side) -> float:
+        turns = WARM_UP_TURNS
+        if side.driver == "ts" and (role, side.op) not in self._compiled_by_v8:
+            self._compiled_by_v8.add((role, side.op))
+            turns = V8_WARM_UP_TURNS
+        return float(turns * self._options.seconds)
+
     @contextmanager
     def _reporting(self, row: Row, role: str, turns: dict[str, list[Turn]]) -> Iterator[None]:
         """Drops the turns of a side that cannot be measured. That is no failure in a baseline, which may be older than the row."""
@@ -95,7 +104,7 @@ class Bench:
             for role, side in sides.items():
                 with self._reporting(row, role, turns):
                     contenders[role] = self._open(role, side, stack)
-                    contenders[role].take_turn(self._options.seconds * WARM_UP_SHARE)
+                    contenders[role].take_turn(self._warm_up_seconds(role, side))
                     turns[role] = []
             # This build is in the middle, so that it is next to both others.
             order = ["baseline", "own", "peer"]
