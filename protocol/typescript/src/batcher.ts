@@ -8,6 +8,7 @@
 // - A member that has an error in the answer goes on alone, with the progress of the batch.
 // - A node may turn the whole batch away because of one member. All of them then go on alone, and each gets its own outcome.
 
+import type { Body } from "./body.js";
 import { Call, listen, type Progress } from "./call.js";
 import { hasCode, needsLevel, TrineError } from "./errors.js";
 import { errorOf } from "./exchange.js";
@@ -36,7 +37,7 @@ export interface Batchable<I extends Item, Entry, Result> {
   /** As in `CallOptions`. */
   once?: boolean;
   /** Is called when the batch is about to be sent, and again with the remaining items if some have left. */
-  compose(items: I[]): object;
+  compose(items: I[]): Body;
   resultOf(entry: Entry, item: I): Result;
   sendAlone(item: I, progress?: Progress): Promise<Result>;
   /** No item of a batch will be sent again. */
@@ -122,9 +123,9 @@ class Batch<I extends Item, Entry, Result> {
   /** Those whose signals have not aborted. */
   readonly #staying: Set<Member<I, Result>>;
   /** The request for the staying members, once it is composed. */
-  #request?: object;
+  #request?: Body;
   /** Two tries that overlap may have different members. */
-  readonly #membersOf = new Map<object | undefined, Member<I, Result>[]>();
+  readonly #membersOf = new Map<Body | undefined, Member<I, Result>[]>();
 
   constructor(
     private readonly nodes: Nodes,
@@ -174,7 +175,7 @@ class Batch<I extends Item, Entry, Result> {
     return unlisten;
   }
 
-  #compose(): object {
+  #compose(): Body {
     if (this.#request) return this.#request;
     const members = [...this.#staying];
     this.#request = this.batchable.compose(members.map(({ item }) => item));
@@ -185,7 +186,7 @@ class Batch<I extends Item, Entry, Result> {
   /** Returns the calls of the members that go on alone. */
   #settle(results: (Entry & { error?: Failure })[], progress: Progress): Promise<Result>[] {
     const alone: Promise<Result>[] = [];
-    const members = this.#membersOf.get(progress.exchange?.body.request) ?? [];
+    const members = this.#membersOf.get(progress.exchange?.body) ?? [];
     if (results.length !== members.length) {
       throw new TrineError("NoAnswer", "unknown", `the answer has ${results.length} results for a batch of ${members.length}`);
     }

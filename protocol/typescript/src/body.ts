@@ -25,30 +25,45 @@ function checkSize(bytes: number): void {
   throw new TrineError("TooLarge", "refused", `the request has ${bytes} bytes, and the limit is ${REQUEST_BYTES_MAX}`);
 }
 
+/** The payloads of a request, in their order. */
+export class Payloads {
+  readonly texts: string[] = [];
+  bytes = 0;
+
+  /** Returns the position of the text among the bytes of all. */
+  add(text: string, bytes: number): number {
+    this.texts.push(text);
+    this.bytes += bytes;
+    return this.bytes - bytes;
+  }
+}
+
+export function encodeRequest(request: object, { isVerbatim = false, asksRaw = false }: BodyOptions = {}): Body {
+  const payloads = new Payloads();
+  if (isVerbatim) return new Body(stringifyRequest(request), payloads);
+  const json = stringifyRequest(request, (name, { text }) => {
+    if (typeof text !== "string" || !PAYLOAD_NAMES.has(name)) return undefined;
+    const bytes = Buffer.byteLength(text);
+    return { raw: [payloads.add(text, bytes), bytes] };
+  });
+  return new Body(json, payloads, asksRaw);
+}
+
 export class Body {
-  /** The JSON for a stream, which names each payload by its position among the bytes of all `payloads`. */
+  /** The JSON for a stream, in which each payload is `{"raw":[START,LENGTH]}`. */
   readonly json: string;
-  readonly payloads: string[] = [];
+  readonly payloads: string[];
   /** The size of the JSON and the payloads. */
   readonly bytes: number;
-  readonly asksRaw: boolean;
 
   constructor(
-    readonly request: object,
-    { isVerbatim = false, asksRaw = false }: BodyOptions,
+    json: string,
+    payloads: Payloads,
+    readonly asksRaw = false,
   ) {
-    let payloadBytes = 0;
-    const takeOutPayload = (name: string | number, { text }: { text?: unknown }) => {
-      if (typeof text !== "string" || !PAYLOAD_NAMES.has(name)) return undefined;
-      const start = payloadBytes;
-      payloadBytes += Buffer.byteLength(text);
-      this.payloads.push(text);
-      return { raw: [start, payloadBytes - start] };
-    };
-    const json = stringifyRequest(request, isVerbatim ? undefined : takeOutPayload);
-    this.asksRaw = asksRaw && !isVerbatim;
-    this.json = this.asksRaw ? json.slice(0, -1) + RAW_ENCODING : json;
-    this.bytes = Buffer.byteLength(this.json) + payloadBytes;
+    this.json = asksRaw ? json.slice(0, -1) + RAW_ENCODING : json;
+    this.payloads = payloads.texts;
+    this.bytes = Buffer.byteLength(this.json) + payloads.bytes;
     checkSize(this.bytes);
   }
 

@@ -74,19 +74,21 @@ export interface FillOptions extends Keeping {
 
 const WRITE_OPTIONS = [...GUARDS, "through", "writeBack", "signal"];
 const CONDITIONS = [...WRITE_OPTIONS, "ifVersion", "ifExists"];
+const SET_OPTIONS = [...CONDITIONS, "ttl", "keepTtl", "evictable"];
 
 function writeOptions(options: WriteMode & Guards) {
   checkSafeguards(options);
   return { ...guards(options), through: options.through, write_back: options.writeBack };
 }
 
-function conditions(options: DeleteOptions) {
-  return { ...writeOptions(options), ...keyConditions(options) };
-}
-
-function putRequest(key: string, value: unknown, options: SetOptions) {
-  const { ttl, keepTtl, evictable } = options;
-  return { key, value: encode(value), ttl_ms: ms(ttl), keep_ttl: keepTtl, evictable, ...conditions(options) };
+/** The object is spelled out, because spreading its parts would take longer than all the rest of a write. */
+function putRequest(key: string, data: unknown, options: SetOptions) {
+  const value = encode(data);
+  checkSafeguards(options);
+  const { ttl, keepTtl: keep_ttl, evictable, through, writeBack: write_back } = options;
+  const { if_token, if_delivery } = guards(options);
+  const { if_version, if_exists } = keyConditions(options);
+  return { key, value, ttl_ms: ms(ttl), keep_ttl, evictable, through, write_back, if_token, if_delivery, if_version, if_exists };
 }
 
 /** A write whose answer is lost throws with the outcome `unknown`: a repetition could undo a later write, or count twice. */
@@ -118,7 +120,7 @@ export class Cache {
 
   /** Returns the new version. To compute the new value from the old one, use `update`. */
   async set(key: string, value: unknown, options: SetOptions = {}): Promise<string> {
-    checkOptions(options, "cache.set", [...CONDITIONS, "ttl", "keepTtl", "evictable"]);
+    checkOptions(options, "cache.set", SET_OPTIONS);
     return this.#puts.put(putRequest(key, value, options), options.signal);
   }
 
@@ -158,7 +160,11 @@ export class Cache {
   async delete(key: string, options: DeleteOptions = {}): Promise<void> {
     checkOptions(options, "cache.delete", CONDITIONS);
     this.#puts.flush();
-    await this.nodes.call("cache/delete", { key, ...conditions(options) }, { once: true, signal: options.signal });
+    await this.nodes.call(
+      "cache/delete",
+      { key, ...writeOptions(options), ...keyConditions(options) },
+      { once: true, signal: options.signal },
+    );
   }
 
   /**

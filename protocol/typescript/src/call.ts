@@ -5,7 +5,7 @@
 // call, and `#end` lets only the first of them count.
 
 import type { Address } from "./addresses.js";
-import { Body } from "./body.js";
+import { type Body, encodeRequest } from "./body.js";
 import { TIMER_MS_MAX } from "./check.js";
 import { moment } from "./clock.js";
 import { TrineError } from "./errors.js";
@@ -121,7 +121,7 @@ export class Call<A> {
   readonly #clock: Clock;
   readonly #traits: Traits;
   readonly #slots: Slots;
-  /** Is absent until the first try if the call has `compose`. */
+  /** Is absent if the call has `compose`. */
   #body?: Body;
   readonly #waitMs: number;
   readonly #limitMs: number;
@@ -171,7 +171,7 @@ export class Call<A> {
       this.#resolve = resolve;
       this.#reject = reject;
       const { signal, compose, resumes } = this.options;
-      if (!compose) this.#currentBody();
+      if (!compose) this.#body = this.#encode(this.request);
       signal?.throwIfAborted();
       if (signal) this.#unlisten = listen(signal, () => this.abort(signal.reason));
       // Nothing can be sent while the caller's code runs on, such as a loop that makes a million calls, so that time does not count.
@@ -200,13 +200,11 @@ export class Call<A> {
   }
 
   #encode(request: object): Body {
-    return new Body(request, { isVerbatim: this.options.isVerbatim, asksRaw: this.#traits.hasPayloads });
+    return encodeRequest(request, { isVerbatim: this.options.isVerbatim, asksRaw: this.#traits.hasPayloads });
   }
 
   #currentBody(): Body {
-    const request = this.options.compose?.() ?? this.request;
-    if (this.#body?.request !== request) this.#body = this.#encode(request);
-    return this.#body;
+    return this.#body ?? (this.options.compose?.() as Body);
   }
 
   #setTimer(ms: number, call: () => void): NodeJS.Timeout {

@@ -2,6 +2,7 @@
 // `call.ts` runs each call.
 
 import { Address } from "./addresses.js";
+import type { Body } from "./body.js";
 import { Call, type Progress } from "./call.js";
 import type { Moment } from "./clock.js";
 import type { TrineError } from "./errors.js";
@@ -34,8 +35,8 @@ export interface CallOptions<A> extends Abortable {
   deadline?: number;
   /** Shortens the time after which a try without an answer is joined by another. */
   overlapMs?: number;
-  /** Gives the request each time that it is about to be sent, so after any wait for a slot. The same object is encoded only once. */
-  compose?: () => object;
+  /** Gives the body to send in place of the request. It is called after any wait for a slot, and again before each write. */
+  compose?: () => Body;
   /** The slots that the call takes; by default one. */
   slots?: number;
   /** The call goes on with work that has begun elsewhere, such as in a batch. */

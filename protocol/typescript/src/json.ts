@@ -182,7 +182,7 @@ function subject(name: string | number): string {
 }
 
 /** A program may give `BigInt` a `toJSON`. That applies to its own data, but the ids and tokens of a request have to stay numbers. */
-export function stringifyRequest(request: object, substitute?: Substitute): string {
+export function stringifyRequest(request: object | string, substitute?: Substitute): string {
   return new Writer(true, substitute).write(request);
 }
 

@@ -4,7 +4,7 @@
 // No request is repeated here. An ordinary read follows a fetch that has failed, and a lease that is not renewed expires.
 
 import type { Address } from "./addresses.js";
-import { Body } from "./body.js";
+import { encodeRequest } from "./body.js";
 import { isOfNode } from "./call.js";
 import { moment } from "./clock.js";
 import { Copies, type GivenLease, type Lease } from "./copies.js";
@@ -113,7 +113,7 @@ export class Link {
   async #call(route: string, request: object): Promise<Answer> {
     if (!this.#stream.hasRoom()) throw new Error("the stream takes no further call");
     const { clock, connection } = this.nodes;
-    const body = new Body(request, { asksRaw: route === "cache/get-copy" });
+    const body = encodeRequest(request, { asksRaw: route === "cache/get-copy" });
     const limitMs = Math.min(Math.max(ANSWER_MS_MAX, patience.ms), Math.ceil(connection.deadline / 3));
     const exchange = new Exchange(this.address, route, () => body, limitMs);
     const timer = afterReading(limitMs, () => exchange.giveUp(`no answer in ${limitMs} ms`), clock);

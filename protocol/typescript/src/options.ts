@@ -67,17 +67,30 @@ export function attemptsOf({ attempts, maxAttempts }: Retries): number | undefin
   return attempts ?? maxAttempts;
 }
 
-export function retries(options: Retries): { max_deliveries?: number; back_off?: wire.BackOff } {
-  const attempts = attemptsOf(options);
-  const { backoff } = options;
+/** `defaults` are those of a task. */
+export function retries(options: Retries, defaults: Retries = {}): { max_deliveries?: number; back_off?: wire.BackOff } {
+  const attempts = attemptsOf(options) ?? attemptsOf(defaults);
+  const backoff = options.backoff ?? defaults.backoff;
   checkInteger("attempts", attempts, 1, 2 ** 32 - 1);
   return { max_deliveries: attempts, back_off: backoff === undefined ? undefined : backOff(backoff) };
 }
 
-export function message(options: JobOptions): Omit<wire.Message, "body"> & { unique?: wire.Unique } {
+export function message(options: JobOptions, defaults?: Retries): Omit<wire.Message, "body"> & { unique?: wire.Unique } {
   const { priority, key, tenant, headers, delay, at, ttl } = options;
-  const times = { delay_ms: ms(delay), at_ms: unixMs("at", at), ttl_ms: ms(ttl) };
-  return { priority, key, tenant, headers, ...times, ...retries(options), unique: unique(options.unique) };
+  // Spreading these two into the object would take longer than all the rest of a send.
+  const { max_deliveries, back_off } = retries(options, defaults);
+  return {
+    priority,
+    key,
+    tenant,
+    headers,
+    delay_ms: ms(delay),
+    at_ms: unixMs("at", at),
+    ttl_ms: ms(ttl),
+    max_deliveries,
+    back_off,
+    unique: unique(options.unique),
+  };
 }
 
 function unique(given: JobOptions["unique"]): wire.Unique | undefined {

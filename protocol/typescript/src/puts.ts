@@ -1,6 +1,7 @@
 // The writes of `cache.set`. Those without a condition that begin together share a request: see `batcher.ts`.
 
 import { type Batchable, Batcher, type Item } from "./batcher.js";
+import { type Body, encodeRequest } from "./body.js";
 import type { Progress } from "./call.js";
 import type { Nodes } from "./http.js";
 import type * as wire from "./wire.js";
@@ -41,9 +42,9 @@ export class Puts implements Batchable<Put, wire.WriteResult, string> {
     this.#batcher.flush();
   }
 
-  compose(puts: Put[]): wire.PutBatchRequest {
+  compose(puts: Put[]): Body {
     const entries = puts.map(({ request: { key, value, ttl_ms } }) => ({ key, value, ttl_ms }));
-    return { entries, evictable: puts[0]?.request.evictable };
+    return encodeRequest({ entries, evictable: puts[0]?.request.evictable } satisfies wire.PutBatchRequest);
   }
 
   resultOf({ version }: wire.WriteResult): string {

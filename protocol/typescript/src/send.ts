@@ -4,6 +4,7 @@
 // Ids are made up at the first try. One that stayed open through a long wait for a slot would keep the node from forgetting later ones.
 
 import { type Batchable, Batcher, batchesOf, type Item } from "./batcher.js";
+import { Body, encodeRequest, Payloads } from "./body.js";
 import type { Progress } from "./call.js";
 import { type Guards, guards } from "./context.js";
 import type { DedupIds, OpenIds } from "./dedup.js";
@@ -12,6 +13,7 @@ import type { Abortable, Nodes } from "./http.js";
 import { stringifyRequest } from "./json.js";
 import type { JobOptions } from "./options.js";
 import { idText } from "./refs.js";
+import { setImmediate } from "./timers.js";
 import type * as wire from "./wire.js";
 
 /** More than a message needs for a made-up id, `keep_ms` and the names of its fields. */
@@ -35,8 +37,8 @@ export interface Sent {
 export interface Settings {
   options: SendOptions;
   fields: Omit<wire.Message, "body"> & { unique?: wire.Unique };
-  /** The size of the fields, once a send has needed that. */
-  bytes?: number;
+  /** The JSON of the fields as further members of an object, and its size, once a send has needed that. */
+  written?: { members: string; bytes: number };
 }
 
 /** An encoded job. It is small, because `sendMany` may hold millions. */
@@ -60,19 +62,34 @@ export interface Target {
 interface Send extends Item {
   target: Target;
   job: Prepared;
+  textBytes: number;
   /** The ids of its request, once that is about to be sent, and its position among them. */
   ids?: OpenIds;
   index: number;
 }
 
+/** The JSON of a batch's messages, without the brackets of their list. */
+interface WrittenMessages {
+  json: string;
+  payloads: Payloads;
+}
+
+function writtenFields(settings: Settings): NonNullable<Settings["written"]> {
+  if (settings.written) return settings.written;
+  const json = stringifyRequest(settings.fields);
+  const members = json === "{}" ? "" : `,${json.slice(1, -1)}`;
+  settings.written = { members, bytes: Buffer.byteLength(members) };
+  return settings.written;
+}
+
 function sendOf(target: Target, job: Prepared): Send {
   const { text, settings, dedupId = "" } = job;
   const { signal, ifToken, ifDelivery } = settings.options;
-  settings.bytes ??= Buffer.byteLength(stringifyRequest(settings.fields));
-  const bytes = MESSAGE_FRAME_BYTES + settings.bytes + Buffer.byteLength(text) + ESCAPE_BYTES_MAX * String(dedupId).length;
+  const textBytes = Buffer.byteLength(text);
+  const bytes = MESSAGE_FRAME_BYTES + writtenFields(settings).bytes + textBytes + ESCAPE_BYTES_MAX * String(dedupId).length;
   // The guards of a batch could not follow its messages into other partitions.
   const kind = ifToken || ifDelivery ? undefined : "unguarded";
-  return { kind, bytes, signal, target, job, ids: undefined, index: 0 };
+  return { kind, bytes, signal, target, job, textBytes, ids: undefined, index: 0 };
 }
 
 /** One call sends each batch of `sendMany`, so its jobs also need the same signal. */
@@ -105,8 +122,19 @@ function firstFailure({ results }: wire.SentBatch): wire.Failure | undefined {
   return results.find((result) => result.error)?.error;
 }
 
-function messageOf({ job, target }: Send, madeUpId?: string) {
-  return { body: { text: job.text }, dedup_id: job.dedupId ?? madeUpId, keep_ms: target.keepMs, ...job.settings.fields };
+/**
+ * Most messages of a batch share their fields, so this takes a fraction of the time of `encodeRequest`. A message that has a made-up id
+ * already gets it spelled out: others have left its batch, so its position no longer tells.
+ */
+function writeMessages(sends: Send[]): WrittenMessages {
+  const payloads = new Payloads();
+  const messages = sends.map(({ job, target, textBytes, ids, index }) => {
+    const dedupId = job.dedupId ?? ids?.at(index);
+    const id = dedupId === undefined ? "" : `,"dedup_id":${stringifyRequest(dedupId)}`;
+    const keep = target.keepMs === undefined ? "" : `,"keep_ms":${target.keepMs}`;
+    return `{"body":{"raw":[${payloads.add(job.text, textBytes)},${textBytes}]}${id}${keep}${writtenFields(job.settings).members}}`;
+  });
+  return { json: messages.join(), payloads };
 }
 
 /** The sends of one client. */
@@ -127,23 +155,35 @@ export class Sender implements Batchable<Send, wire.SendResult, Sent> {
 
   /** Each batch waits for the answer to the one before, which a repetition would otherwise put behind it. */
   async sendMany({ queue, keepMs }: Target, jobs: Prepared[]): Promise<Sent[]> {
+    // This throws before anything is sent if an option has no JSON.
+    for (const { settings } of jobs) writtenFields(settings);
     // The sends that began earlier go first.
     this.#batcher.flush();
     const target = { queue, keepMs: queue.includes("#") ? undefined : keepMs };
     const stored: Sent[] = [];
-    for (const batch of batchesOf(this.nodes, sendsOfMany(target, jobs), (send) => send)) {
-      stored.push(...(batch.length === 1 ? [await this.sendAlone(batch[0] as Send)] : await this.#sendAll(batch)));
+    const batches = batchesOf(this.nodes, sendsOfMany(target, jobs), (send) => send);
+    const writeNext = () => {
+      const sends: Send[] | undefined = batches.next().value;
+      return sends && { sends, messages: writeMessages(sends) };
+    };
+    for (let batch = writeNext(); batch; ) {
+      // The next batch is written while the nodes work on this one.
+      const [answers, next] = await Promise.all([this.#sendAll(batch.sends, batch.messages), new Promise(setImmediate).then(writeNext)]);
+      stored.push(...answers);
+      batch = next;
     }
     return stored;
   }
 
   /** Unlike a batch of separate calls, this one fails as a whole if any of its jobs does. */
-  async #sendAll(sends: Send[]): Promise<Sent[]> {
-    const { target, signal } = sends[0] as Send;
-    let request: object | undefined;
+  async #sendAll(sends: Send[], messages: WrittenMessages): Promise<Sent[]> {
+    const first = sends[0] as Send;
+    if (sends.length === 1) return [await this.sendAlone(first)];
+    const { target, signal } = first;
+    let body: Body | undefined;
     const compose = () => {
-      request ??= this.compose(sends);
-      return request;
+      body ??= this.compose(sends, messages);
+      return body;
     };
     try {
       const { results } = await this.nodes.call(
@@ -157,13 +197,11 @@ export class Sender implements Batchable<Send, wire.SendResult, Sent> {
     }
   }
 
-  compose(sends: Send[]): wire.SendBatchRequest {
+  compose(sends: Send[], { json, payloads } = writeMessages(sends)): Body {
     const { target, ids: earlierIds } = sends[0] as Send;
-    const { queue } = target;
-    // Some jobs have left the batch, so the positions of the others no longer tell their ids.
-    if (earlierIds) return { queue, messages: sends.map((send) => messageOf(send, earlierIds.at(send.index))) };
-    const ids = this.#openIds(sends);
-    return { queue, dedup_id: ids?.at(0), messages: sends.map((send) => messageOf(send)) };
+    const ids = earlierIds ? undefined : this.#openIds(sends);
+    const head = stringifyRequest({ queue: target.queue, dedup_id: ids?.at(0) } satisfies Omit<wire.SendBatchRequest, "messages">);
+    return new Body(`${head.slice(0, -1)},"messages":[${json}]}`, payloads);
   }
 
   resultOf(result: wire.SendResult, { job }: Send): Sent {
@@ -177,13 +215,24 @@ export class Sender implements Batchable<Send, wire.SendResult, Sent> {
   /** A job that comes from a batch keeps the id that it had there. */
   async sendAlone(send: Send, resumes?: Progress): Promise<Sent> {
     const hadIds = send.ids !== undefined;
-    const request = { queue: send.target.queue, ...messageOf(send), ...guards(send.job.settings.options) };
+    const { target, job } = send;
+    const { fields, options } = job.settings;
+    const request = {
+      queue: target.queue,
+      body: { text: job.text },
+      dedup_id: job.dedupId,
+      keep_ms: target.keepMs,
+      ...fields,
+      ...guards(options),
+    };
+    let body: Body | undefined;
     const compose = () => {
       request.dedup_id ??= (send.ids ?? this.#openIds([send]))?.at(send.index);
-      return request;
+      body ??= encodeRequest(request);
+      return body;
     };
     try {
-      return sent(await this.nodes.call("queue/send", request, { signal: send.signal, compose, resumes }), send.job);
+      return sent(await this.nodes.call("queue/send", request, { signal: send.signal, compose, resumes }), job);
     } catch (error) {
       return await this.#sendToPartitionOfGuard(send, request, error);
     } finally {

@@ -9,16 +9,7 @@ import { checkFields, type FieldOf, unknownFields } from "./fields.js";
 import type { Abortable } from "./http.js";
 import type { Job } from "./job.js";
 import { decode, encode, stringify } from "./json.js";
-import {
-  attemptsOf,
-  JOB_OPTIONS,
-  type JobOptions,
-  MESSAGE_OPTIONS,
-  type MessageOptions,
-  message,
-  type Retries,
-  retries,
-} from "./options.js";
+import { JOB_OPTIONS, type JobOptions, MESSAGE_OPTIONS, type MessageOptions, message, type Retries, retries } from "./options.js";
 import { insertJobs, insertSignal, type SqlConnection } from "./outbox.js";
 import { type JobRef, which } from "./refs.js";
 import { isUnfinished } from "./results.js";
@@ -32,6 +23,7 @@ const RESULT_WAIT_MS = 5_000;
 const TASK_OPTIONS = ["queue", "timeout", "keep", "params", "fields", "ignoreUnknownFields", "attempts", "maxAttempts", "backoff"];
 const OUTBOX_OPTIONS = [...JOB_OPTIONS, "dedupId"];
 const SEND_OPTIONS = [...OUTBOX_OPTIONS, ...GUARDS, "signal"];
+const NO_OPTIONS = {};
 const SCHEDULE_OPTIONS = ["cron", "timezone", "every", "start", "end", "jitter", "skipIfUnfinished", "catchUp"];
 
 export type Handler<Data, Result> = (job: Job<Data>) => Result | Promise<Result>;
@@ -90,11 +82,6 @@ export interface JobStatus<Result> {
   traceback?: string;
 }
 
-/** Options may also be getters of a class, which are not among an object's keys. */
-function isEmpty(options: object): boolean {
-  return Object.getPrototypeOf(options) === Object.prototype && Object.keys(options).length === 0;
-}
-
 export class Task<Data = void, Result = void> {
   readonly queue: string;
   /** @internal */
@@ -134,8 +121,13 @@ export class Task<Data = void, Result = void> {
    * When this resolves, a majority of the nodes has the job on disk.
    * If your program defines `BigInt.prototype.toJSON`, that applies to your own data, but not to the client's ids and tokens.
    */
-  async send(data: Data, options: SendOptions = {}): Promise<Sent> {
-    return this.#inSpan(() => this.context.sender.send(this.#target, this.#prepare(data, options, SEND_OPTIONS)));
+  send(data: Data, options: SendOptions = NO_OPTIONS): Promise<Sent> {
+    // An async function would add a promise and two turns of the microtask queue to each send of a burst.
+    try {
+      return this.#inSpan(() => this.context.sender.send(this.#target, this.#prepare(data, options, SEND_OPTIONS)));
+    } catch (error) {
+      return Promise.reject(error);
+    }
   }
 
   /**
@@ -144,7 +136,7 @@ export class Task<Data = void, Result = void> {
    * To make it safe to retry, give it a `dedupId`. It appends each job's index to that id, so a second call stores only the jobs that are
    * missing.
    */
-  async sendMany(items: Iterable<Data>, options: SendOptions | ((data: Data) => SendOptions) = {}): Promise<Sent[]> {
+  async sendMany(items: Iterable<Data>, options: SendOptions | ((data: Data) => SendOptions) = NO_OPTIONS): Promise<Sent[]> {
     return this.#inSpan(() => this.context.sender.sendMany(this.#target, this.#prepareMany(items, options, SEND_OPTIONS)));
   }
 
@@ -257,7 +249,7 @@ export class Task<Data = void, Result = void> {
 
   /** @internal */
   pack(data: Data, options: JobOptions) {
-    return { body: { text: this.#encode(data) }, ...this.#message(options) };
+    return { body: { text: this.#encode(data) }, ...message(options, this.options) };
   }
 
   /** @internal */
@@ -278,8 +270,8 @@ export class Task<Data = void, Result = void> {
     return args.length ? { extra: firstNamed } : { data: kwargs };
   }
 
-  #inSpan<T>(send: () => Promise<T>): T | Promise<T> {
-    return inSpan(this.context, { task: this.name, queue: this.queue }, send);
+  #inSpan<T>(send: () => Promise<T>): Promise<T> {
+    return Promise.resolve(inSpan(this.context, { task: this.name, queue: this.queue }, send));
   }
 
   #encode(data: Data): string {
@@ -294,20 +286,15 @@ export class Task<Data = void, Result = void> {
     return stringify({ task: this.name, args, kwargs });
   }
 
-  #message(options: JobOptions) {
-    const attempts = attemptsOf(options) ?? attemptsOf(this.options);
-    return message({ ...options, attempts, backoff: options.backoff ?? this.options.backoff });
-  }
-
   #settings(options: SendOptions, allowed: readonly string[]): Settings {
+    if (options === NO_OPTIONS && !mayHaveTrace(this.context)) return this.#plainSettings;
     checkOptions(options, "send", allowed);
     checkSafeguards(options);
-    if (isEmpty(options) && !mayHaveTrace(this.context)) return this.#plainSettings;
     // The copy keeps later changes of the caller out of a request that waits for a slot.
     const own = options.headers && { ...options.headers };
-    const fields = this.#message(options);
-    const headers = traced(this.context, own, { forNode: fields.unique?.again });
-    return { options: { ...options }, fields: { ...fields, headers } };
+    const fields = message(options, this.options);
+    fields.headers = traced(this.context, own, { forNode: fields.unique?.again });
+    return { options: { ...options }, fields };
   }
 
   #prepare(data: Data, options: SendOptions, allowed: readonly string[]): Prepared {

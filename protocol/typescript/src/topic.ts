@@ -1,6 +1,7 @@
 // A topic, which copies each message to its subscribed queues.
 
 import { inspect } from "node:util";
+import { type Body, encodeRequest } from "./body.js";
 import { checkOptions, ms } from "./check.js";
 import { checkSafeguards } from "./conditions.js";
 import { type Context, inSpan } from "./context.js";
@@ -187,13 +188,16 @@ export class Topic<Data = unknown> {
     const hasOwnId = messages.map(({ dedup_id }) => dedup_id !== undefined);
     const request = { topic: this.name, messages };
     let ids: OpenIds | undefined;
+    let body: Body | undefined;
     const compose = () => {
+      if (body) return body;
       for (const [index, routed] of messages.entries()) {
         if (routed.dedup_id !== undefined) continue;
         ids ??= this.context.dedupIds.open(this.name, messages.length);
         routed.dedup_id = ids.at(index);
       }
-      return request;
+      body = encodeRequest(request);
+      return body;
     };
     const { results } = await this.context.nodes.call("topic/publish-batch", request, { signal, compose }).finally(() => ids?.close());
     return results.map(({ id, duplicate, subscriptions }, index) => ({
