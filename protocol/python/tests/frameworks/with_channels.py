@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import subprocess
 import sys
+import threading
 import time
 from contextlib import AbstractContextManager, suppress
 from typing import Any
@@ -15,8 +16,10 @@ from channels.exceptions import ChannelFull, MessageTooLarge  # type: ignore[imp
 from django.core.exceptions import ImproperlyConfigured  # type: ignore[import-untyped]
 
 from trine import errors, wire
+from trine._runtime.portal import PORTAL
 from trine._runtime.within import within
 from trine.channels import ForeignChannel, TrineChannelLayer
+from trine.channels.together import together
 
 from ..cluster import ADDRESSES, OnNodes, intercepted, needs_nodes, until
 
@@ -88,22 +91,54 @@ class Contract(WithLayers):
             await self.other.group_send("room", 2)
             self.assertEqual(await self.unread(self.web, channel), [1])
 
-    async def test_a_broadcast_lists_named_members_only_after_one_was_added(self) -> None:
-        channel = await member(self.web)
-        with patch("trine.channels.members.LISTING_S", 600), intercepted(self.web._t, wire.ListKeys, wire.ShowQueue) as looks:
-            for group in ("room", "hall", "room"):
-                await self.web.group_send(group, group)
-            self.assertEqual((await received(self.web, channel, 2), looks.call_count), (["room"] * 2, 1))
-            for group in ("hall", "yard"):
-                await self.other.group_add(group, "thumbnails")
-                await self.web.group_send(group, group)
-        self.assertEqual(await self.unread(self.web, "thumbnails"), ["hall", "yard"])
+    async def broadcast_at_once(self, *groups: str) -> None:
+        """Sends each group its name. In the layer's own event loop, all these calls begin in the same turn."""
+        await PORTAL.run(lambda: together(*(self.web.group_send(group, group) for group in groups)))
+
+    async def test_concurrent_broadcasts_share_a_listing(self) -> None:
+        for group in ("room", "hall", "yard"):
+            await self.other.group_add(group, f"of-{group}")
+        with intercepted(self.web._t, wire.ListKeys) as listings:
+            await self.broadcast_at_once("room", "hall", "room", "empty")
+        self.assertEqual(listings.call_count, 1)
+        self.assertEqual([await self.unread(self.web, f"of-{group}") for group in ("room", "hall", "yard")], [["room"] * 2, ["hall"], []])
+
+    async def test_a_broadcast_uses_no_listing_from_before_it_began(self) -> None:
+        call, is_listed, may_answer = self.web._t.caller.call, threading.Event(), threading.Event()
+
+        async def slow(request: Any, *args: Any, **kwargs: Any) -> Any:
+            answer = await call(request, *args, **kwargs)
+            if isinstance(request, wire.ListKeys) and not is_listed.is_set():
+                is_listed.set()
+                await until(may_answer.is_set)
+            return answer
+
+        with patch.object(self.web._t.caller, "call", slow):
+            early = asyncio.create_task(self.web.group_send("room", "early"))
+            await until(is_listed.is_set)
+            await self.other.group_add("room", "thumbnails")
+            await self.web.group_send("room", "late")
+            may_answer.set()
+            await early
+        self.assertEqual(await self.unread(self.web, "thumbnails"), ["late"])
 
     async def test_a_named_member_is_found_beyond_the_first_page_of_memberships(self) -> None:
         await self.t.cache.set_many({f"{self.topic.name}.{{members}}/hall-{number}/thumbnails": b"" for number in range(wire.KEYS_MAX)}, ttl=600)
         await self.other.group_add("room", "thumbnails")
-        await self.web.group_send("room", 1)
-        self.assertEqual(await self.unread(self.web, "thumbnails"), [1])
+        with intercepted(self.web._t, wire.ListKeys) as listings:
+            for _ in range(2):
+                await self.broadcast_at_once("room", "yard")
+        self.assertEqual(await self.unread(self.web, "thumbnails"), ["room"] * 2)
+        self.assertEqual(listings.call_count, 1 + 2 + 2, "all memberships are tried only once")
+
+    async def test_each_named_member_gets_the_broadcasts_in_order(self) -> None:
+        channels = [f"worker-{number}" for number in range(5)]
+        for channel in channels:
+            await self.other.group_add("room", channel)
+        with patch("trine.channels.named.SENDS_MAX", 2):
+            for number in range(3):
+                await self.web.group_send("room", number)
+        self.assertEqual([await self.unread(self.web, channel) for channel in channels], [[0, 1, 2]] * 5)
 
     async def test_many_groups_need_one_subscription(self) -> None:
         channels = await asyncio.gather(*(member(self.web, f"user-{number}") for number in range(100)))
@@ -160,8 +195,7 @@ class Contract(WithLayers):
 
     async def test_the_messages_and_groups_of_a_named_channel_expire_in_the_cluster(self) -> None:
         layer = self.layer(expiry=0.05, group_expiry=0.05)
-        with patch("trine.channels.members.LISTING_S", 0.025):
-            await layer.group_add("room", "thumbnails")
+        await layer.group_add("room", "thumbnails")
         await layer.send("thumbnails", "old")
 
         async def expiry() -> None:
@@ -229,11 +263,9 @@ class Faults(WithLayers):
         call, lost = self.web._t.caller.call, set[str]()
 
         async def lossy(request: Any, *args: Any, **kwargs: Any) -> Any:
-            dequeue = request.dequeue if isinstance(request, wire.Receive) else request
-            if isinstance(dequeue, wire.Dequeue) and dequeue.queue not in lost:
-                brief = dequeue._replace(visibility_ms=400)
-                if (await call(brief if dequeue is request else request._replace(dequeue=brief), *args, **kwargs)).deliveries:
-                    lost.add(dequeue.queue)
+            if isinstance(request, wire.Dequeue) and request.queue not in lost:
+                if (await call(request._replace(visibility_ms=400), *args, **kwargs)).deliveries:
+                    lost.add(request.queue)
                 raise errors.OutcomeUnknown("the node has died")
             return await call(request, *args, **kwargs)
 
@@ -245,6 +277,12 @@ class Faults(WithLayers):
                 await until(lambda: len(lost) == 2)
             self.assertEqual(await receiving, [[0, 1, 2]] * 2)
             self.assertEqual([await self.unread(self.web, channel) for channel in channels], [[], []])
+
+    async def test_a_failed_broadcast_leaves_no_send_under_way(self) -> None:
+        await self.other.group_add("room", "thumbnails")
+        with intercepted(self.web._t, wire.Publish, side_effect=errors.NoLeader("no majority")), self.assertRaises(errors.NoLeader):
+            await self.web.group_send("room", 1)
+        self.assertEqual(await self.unread(self.web, "thumbnails"), [1])
 
     async def test_a_consumer_joins_and_leaves_during_an_outage(self) -> None:
         async def without_majority(*_: object) -> None:

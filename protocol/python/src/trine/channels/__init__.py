@@ -38,6 +38,7 @@ from ..errors import TrineError
 from .mailboxes import Limits, Mailboxes
 from .named import NamedChannels
 from .router import Router, owner_of
+from .together import together
 
 __all__ = ["ForeignChannel", "TrineChannelLayer"]
 
@@ -138,7 +139,7 @@ class TrineChannelLayer(BaseChannelLayer):  # type: ignore[misc]
         """Sends to each channel of the group that is not full."""
         self.require_valid_group_name(group)
         here, body = self._here, self._body(message)
-        await self._run(lambda: asyncio.gather(here.router.group_send(group, body), here.named.group_send(group, body)))
+        await self._run(lambda: together(here.router.group_send(group, body), here.named.group_send(group, body)))
 
     async def flush(self) -> None:
         """Drops the messages and groups of all processes with this prefix."""

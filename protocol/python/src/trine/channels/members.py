@@ -1,35 +1,24 @@
 """Which named channels are in which group. No process owns such a channel, so each membership is a key in the cache.
 
-Most groups have no named channel, and a broadcast should not need a request to learn that. So a process lists all memberships once, and
-remembers the groups that have any. Each `add` also rewrites one further key, the *stamp*, which is read through the client-side cache. A
-listing is used only while the stamp is what it was before that listing, so no broadcast misses a member that was added before it began.
+Each broadcast needs a listing of its group. Those that begin together share one, which is requested after all of them have begun. So no
+broadcast misses a member that was added before it.
 """
 
 from __future__ import annotations
 
-import secrets
+import asyncio
 from functools import cache
-from typing import NamedTuple
 
 from .. import wire
-from .._reporting.permissions import permitted
-from .._runtime.clock import lease_time
 from ..app import Trine
 from ..cache import repeated
-from ..errors import Forbidden
 from ..placement import Ring
+from .together import together
 
-# A listing is used for this long at most. That lets the stamp expire, and finds the member of a process that has died in the middle of `add`.
-LISTING_S = 5.0
+# A request costs about as much as this many further keys in an answer.
+KEYS_PER_REQUEST = 50
 
 _ring = cache(Ring)
-
-
-class _Listing(NamedTuple):
-    stamp: bytes | None
-    until: float
-    # The groups that had members; None if the memberships were too many for one answer.
-    groups: frozenset[str] | None
 
 
 class Members:
@@ -38,17 +27,15 @@ class Members:
         self._expiry_s = expiry_s
         # The tag `{members}` puts these keys into one Raft group, so one request lists them.
         self._prefix = f"{topic}.{{members}}/"
-        # It is outside that prefix, so that `flush` leaves it. See `add` for why it must not vanish early.
-        self._stamp_key = f"{topic}.{{members}}.stamp"
-        self._listing = _Listing(None, 0.0, None)
-        # Without that permission, each broadcast lists its group. None until the first one has asked.
-        self._may_copy_stamp: bool | None = None
+        # The newest listing, and its groups until it begins.
+        self._listing: asyncio.Task[dict[str, list[str]]] | None = None
+        self._wanted: set[str] = set()
+        # How many keys the last answer about all groups had.
+        self._last_count = 0
 
     async def add(self, group: str, channel: str) -> None:
-        await self._set(self._key(group, channel), b"", self._expiry_s)
-        # A process may have listed the groups while there was no stamp. If this one expired during the use of that listing, the process
-        # would see no change.
-        await self._set(self._stamp_key, secrets.token_bytes(16), max(self._expiry_s, 2 * LISTING_S))
+        key = self._key(group, channel)
+        await repeated(lambda: self._t.cache.set(key, b"", ttl=self._expiry_s), self._t.caller.deadline_s)
 
     async def discard(self, group: str, channel: str) -> None:
         await repeated(lambda: self._t.cache.delete_many([self._key(group, channel)]), self._t.caller.deadline_s)
@@ -58,42 +45,39 @@ class Members:
 
     async def of(self, group: str) -> list[str]:
         """The named channels of a group."""
-        start = self._key(group, "")
-        keys, more = list[str](), await self._may_have_any(group)
+        if not (self._listing and self._wanted):
+            self._listing = asyncio.create_task(self._list_wanted())
+        self._wanted.add(group)
+        return (await asyncio.shield(self._listing)).get(group, [])
+
+    async def _list_wanted(self) -> dict[str, list[str]]:
+        groups, self._wanted = self._wanted, set()
+        members: dict[str, list[str]] = {}
+        for key in await self._keys_covering(groups):
+            group, _, channel = key.removeprefix(self._prefix).partition("/")
+            members.setdefault(group, []).append(channel)
+        return members
+
+    async def _keys_covering(self, groups: set[str]) -> list[str]:
+        """The keys of these groups, and maybe of others. Most sites have few named members, so one request for all of them is cheapest."""
+        if len(groups) > 1 and self._last_count < len(groups) * KEYS_PER_REQUEST:
+            keys, more = await self._page(self._prefix, "")
+            self._last_count = len(keys)
+            if not more:
+                return list(keys)
+        listings = await together(*map(self._keys_of, groups))
+        return [key for keys in listings for key in keys]
+
+    async def _keys_of(self, group: str) -> list[str]:
+        keys, more = list[str](), True
         while more:
-            page, more = await self._list(start, keys[-1] if keys else "")
+            page, more = await self._page(self._key(group, ""), keys[-1] if keys else "")
             keys += page
-        return [key.removeprefix(start) for key in keys]
+        return keys
 
-    async def _may_have_any(self, group: str) -> bool:
-        if self._may_copy_stamp is None:
-            self._may_copy_stamp = bool(await permitted(self._t.caller, "cache:read,copy", [self._stamp_key]))
-        if not self._may_copy_stamp:
-            return True
-        try:
-            groups = (await self._current_listing()).groups
-        except Forbidden:  # The access file has changed.
-            self._may_copy_stamp = False
-            return True
-        return groups is None or group in groups
-
-    async def _current_listing(self) -> _Listing:
-        reader, key = self._t.near.reader, self._stamp_key
-        # The listing's time counts from before the stamp is read, and is checked after that.
-        begun = lease_time()
-        stamp = reader.hit(key) or await reader.fetch(key)
-        if stamp.value != self._listing.stamp or lease_time() >= self._listing.until:
-            keys, more = await self._list(self._prefix, "")
-            groups = frozenset(key.removeprefix(self._prefix).partition("/")[0] for key in keys)
-            self._listing = _Listing(stamp.value, begun + LISTING_S, None if more else groups)
-        return self._listing
-
-    async def _list(self, start: str, after: str) -> wire.Keys:
+    async def _page(self, start: str, after: str) -> wire.Keys:
         raft_group = _ring(await self._t.caller.groups()).group("key", self._prefix)
         return await self._t.call(wire.ListKeys(raft_group, start, after))
-
-    async def _set(self, key: str, value: bytes, ttl_s: float) -> None:
-        await repeated(lambda: self._t.cache.set(key, value, ttl=ttl_s), self._t.caller.deadline_s)
 
     def _key(self, group: str, channel: str) -> str:
         return f"{self._prefix}{group}/{channel}"

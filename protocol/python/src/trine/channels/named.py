@@ -18,7 +18,13 @@ from ..jobs.claim import give_back
 from ..listener import POLL_S
 from .mailboxes import Mailboxes, log_full
 from .members import Members
-from .ordered import ORDERING_KEY, VISIBILITY_MS
+from .ordered import VISIBILITY_MS
+from .together import together
+
+# Keeps a message from overtaking one whose delivery was lost.
+ORDERING_KEY = "channel"
+# A broadcast sends to this many channels at a time, so that those of a large group do not use up their deadlines in a line.
+SENDS_MAX = 64
 
 
 class NamedChannels:
@@ -59,7 +65,10 @@ class NamedChannels:
         await self._members.discard(group, channel)
 
     async def group_send(self, group: str, body: bytes) -> None:
-        sent = [await self.send(channel, body) for channel in await self._members.of(group)]
+        channels = await self._members.of(group)
+        sent: list[bool] = []
+        for start in range(0, len(channels), SENDS_MAX):
+            sent += await together(*(self.send(channel, body) for channel in channels[start : start + SENDS_MAX]))
         log_full(group, sent.count(False), len(sent))
 
     async def flush(self) -> None:

@@ -23,7 +23,7 @@ from ..app import Trine
 from ..errors import NoSuchQueue, NotDone, TrineError, Unknown
 from ..listener import Gap, Listener
 from .mailboxes import LOG, Mailboxes
-from .ordered import ORDERING_KEY, OrderedListener
+from .ordered import OrderedListener
 
 TO_ALL = "all"
 RESUBSCRIBE_S = 1.0
@@ -133,7 +133,7 @@ class Router:
     async def _store(self, event: Event) -> None:
         routing_key = f"process.{owner_of(event.channel)}" if event.channel else TO_ALL
         ttl = self._mailboxes.limits.expiry_s if event.kind in ("send", "broadcast") else 0
-        publish = partial(self._topic.publish, msgpack.packb(event), routing_key=routing_key, key=ORDERING_KEY, ttl=ttl)
+        publish = partial(self._topic.publish, msgpack.packb(event), routing_key=routing_key, ttl=ttl)
         try:
             await publish()
         except NoSuchQueue:
