@@ -1,11 +1,11 @@
 package trine
 
-// This file decides when and where a request is sent again. A call consists of tries, each of which is one request to
-// one node (try.go). The next try starts when one has failed (failures.go), or, if the route allows two at a time, when
-// one is slow. The first success or refusal ends the call. A try of new work needs a slot first (slots.go).
+// This file decides when and where a request is sent. A call consists of tries, each of which is one request to one node
+// (try.go). The next try starts when one has failed (failures.go), or, if the route allows two at a time, when one is
+// slow. The first success or refusal ends the call. A try of new work needs a slot first (slots.go).
 //
 // Most calls are answered at once by the current node, on a stream that is open. They run on the caller's goroutine,
-// without a context of their own. Only a call that fails or takes longer gets those.
+// without a context of their own. Only a call that fails or takes longer gets a context, and a goroutine for each try.
 
 import (
 	"cmp"

@@ -155,6 +155,19 @@ func TestASendThatIsCancelledBeforeItsBatchLeavesIsNeverSent(t *testing.T) {
 	b.equal(b.waiting(), 1)
 }
 
+func TestASendThatHasWaitedUntilShortlyBeforeItsDeadlineIsLeftOut(t *testing.T) {
+	b := setUp(t)
+	release, ended := b.gatherSends(b.sending(b.ctx, nil), b.sending(b.ctx, nil))
+	b.sends.mutex.Lock()
+	late := b.sends.lines[b.name].open.members[0]
+	late.began, late.deadline = time.Now().Add(-time.Minute), time.Now().Add(answerReserve/2)
+	b.sends.mutex.Unlock()
+	release()
+	err := next(b, ended[0])
+	b.is(err, ErrTooManyInFlight)
+	b.equal([]any{hasOutcome(err, NotDone), next(b, ended[1]), b.waiting()}, []any{true, nil, 1})
+}
+
 func TestASendThatIsCancelledInFlightLeavesTheOthersTheirAnswer(t *testing.T) {
 	b := setUp(t)
 	var held <-chan tappedFrame
@@ -237,6 +250,10 @@ func TestEachSendOfABurstGetsTheIDOfItsOwnJob(t *testing.T) {
 		wanted[next(b, id)] = string(must(pack("task", i)))
 	}
 	b.equal(b.waiting(), sends)
+	b.sends.mutex.Lock()
+	lines := len(b.sends.lines)
+	b.sends.mutex.Unlock()
+	b.equal(lines, 0)
 	stored := map[uint64]string{}
 	for len(stored) < sends {
 		var answer batchAnswer

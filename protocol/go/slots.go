@@ -19,7 +19,7 @@ import (
 )
 
 const (
-	// laneSlotsMax bounds the sends to one queue or topic, the cache writes, and the takes.
+	// laneSlotsMax bounds the requests with sends to one queue or topic, the cache writes, and the takes.
 	laneSlotsMax = 128
 	// slotsMax bounds all sends. It is higher, so that one queue without a leader cannot hold up the others.
 	slotsMax = 192
