@@ -155,12 +155,11 @@ func TestASendThatIsCancelledBeforeItsBatchLeavesIsNeverSent(t *testing.T) {
 	b.equal(b.waiting(), 1)
 }
 
-func TestASendThatHasWaitedUntilShortlyBeforeItsDeadlineIsLeftOut(t *testing.T) {
+func TestASendThatHasWaitedTooLongIsLeftOutOfItsBatch(t *testing.T) {
 	b := setUp(t)
 	release, ended := b.gatherSends(b.sending(b.ctx, nil), b.sending(b.ctx, nil))
 	b.sends.mutex.Lock()
-	late := b.sends.lines[b.name].open.members[0]
-	late.began, late.deadline = time.Now().Add(-time.Minute), time.Now().Add(answerReserve/2)
+	b.sends.lines[b.name].open.members[0].deadline = time.Now()
 	b.sends.mutex.Unlock()
 	release()
 	err := next(b, ended[0])
