@@ -52,13 +52,11 @@ export class Lanes {
   }
 
   #streamIn(lane: Lane): Stream | undefined {
-    if (this.upgrades === "refused") {
-      // No call waits for this upgrade, because a proxy may never answer it.
-      if (now() >= this.#askAgainAt) this.#open(lane, { isAwaited: false });
-      return undefined;
-    }
-    for (const stream of this.#streams[lane]) if (stream.hasRoom()) return stream;
-    return this.#open(lane, { isAwaited: true });
+    const isRefused = this.upgrades === "refused";
+    // After a refusal, no call waits for an upgrade, because a proxy may never answer it. The streams that are open stay in use.
+    if (isRefused && now() >= this.#askAgainAt) this.#open(lane, { isAwaited: false });
+    for (const stream of this.#streams[lane]) if (stream.hasRoom() && (stream.isOpen || !isRefused)) return stream;
+    return isRefused ? undefined : this.#open(lane, { isAwaited: true });
   }
 
   #open(lane: Lane, options: { isAwaited: boolean }): Stream {

@@ -65,6 +65,10 @@ export class Stream implements Carrier {
     });
   }
 
+  get isOpen(): boolean {
+    return this.#socket !== undefined;
+  }
+
   /** The exchanges that the node may have to answer. */
   get load(): number {
     return this.#unsent.size + this.#sent.size;

@@ -50,6 +50,15 @@ describe("a stream", { concurrency: true, timeout: PATIENCE_MS }, () => {
     });
   }
 
+  test("stays in use while its node has no room for another", async (t) => {
+    const faults = [undefined, 503];
+    const { proxy, trine, queue } = await relayed(t, { onUpgrade: () => faults.shift() });
+    await trine.cache.add(queue);
+    await trine.cache.get(queue);
+    await trine.cache.add(queue);
+    assert.deepEqual(proxy.requests, ["/v1/cache/get"]);
+  });
+
   test("does not send a call that is aborted during the upgrade, and calls one that expires there not done", async (t) => {
     const upgraded = gate();
     const { proxy, clock, trine, queue } = await relayed(t, { onUpgrade: () => upgraded });
