@@ -27,13 +27,13 @@ from proxy import Proxy, proxy
 from verdict import Event, judge, read_history, wrong_sends
 
 LANGUAGES = ["go", "typescript"]
-PROCESSES = 4
 KEYS = 16
 QUEUE = "load"
 POLICY = {"visibility_ms": 2000, "max_deliveries": 1000, "back_off": {"fixed_ms": 50}}
 PLAN = {"queue": QUEUE, "senders": 32, "keys": KEYS, "locks": 3, "pause_ms": 100, "read_pause_ms": 10, "lease_ms": 1000}
-# Some faults outlast the deadline of a call, so that calls also end as unknown or not done.
-DEADLINE_MS = 3000
+# By slot. Half of the processes outlast a failover, and the calls of the others then end as unknown or not done.
+DEADLINES_MS = [5000, 5000, 700, 700]
+PROCESSES = len(DEADLINES_MS)
 FAULT_S = (0.5, 4.0)
 CALM_S = 1.5
 LOST_ANSWERS = 4
@@ -56,7 +56,7 @@ class Load:
         """A process that takes over a slot writes the same keys, and asks the same node first."""
         number, language = next(self._numbers), self._languages[slot % len(self._languages)]
         self._nodes.first = self._nodes.hosts[slot % len(self._nodes.hosts)]
-        environment = self._nodes.environment() | {"DRIVER_DEADLINE_MS": str(DEADLINE_MS)}
+        environment = self._nodes.environment() | {"DRIVER_DEADLINE_MS": str(DEADLINES_MS[slot])}
         driver = await self._launcher.start(language, f"{number}-{language}", environment, "client")
         # Two neighbouring slots write the same keys, so that a write which is repeated would undo the other's.
         written_keys = list(range(slot // 2, KEYS, PROCESSES // 2))
