@@ -196,6 +196,8 @@ fn a_wait_holds_up_no_other_call_and_ends_with_a_cancel_or_its_stream() {
     (0..=1_024).for_each(|id| stream.begin(id, "cache/watch", &watch, b""));
     let refused = stream.next();
     assert_eq!((refused.id, &refused.json["code"]), (1_024, &json!("Overloaded")));
+    stream.begin(2_000, "lock/release", &json!({ "lock": "x", "client": "a", "token": token }), b"");
+    assert_eq!(stream.next().json["was_held"], false, "work that has begun goes on");
 }
 
 #[test]
@@ -272,6 +274,7 @@ fn a_stream_has_the_permissions_of_its_token_and_ends_with_them() {
 
     change(access_file("old", r#""cache:read *""#));
     assert_eq!(with_copies.next().kind, CLOSING);
+    with_copies.ok("queue/send", &json!({ "queue": "other", "body": { "text": "it has crossed the frame" } }));
     assert!(with_copies.has_closed());
     plain.ok("cache/get", &json!({ "key": "k" }));
 

@@ -22,8 +22,8 @@ impl Memory {
 
     /// The memory of one of many requests on a connection.
     #[must_use]
-    pub(crate) fn without_free_bytes(self) -> Self {
-        Self { free_bytes: 0, ..self }
+    pub(crate) fn with_free_bytes(self, free_bytes: usize) -> Self {
+        Self { free_bytes, ..self }
     }
 
     /// Also counts against the memory of one identity.

@@ -45,7 +45,8 @@ impl Call {
 
     /// Whether it renews, acknowledges or releases something.
     pub(super) fn continues_work(&self) -> bool {
-        CONTINUING_WORK.contains(&self.route.path)
+        let keeps_or_drops_copies = matches!(self.route.path, "/v1/cache/keep-copies" | "/v1/cache/drop-copies");
+        keeps_or_drops_copies || CONTINUING_WORK.contains(&self.route.path)
     }
 
     /// The answer, and what it brings to the client.

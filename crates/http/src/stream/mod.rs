@@ -13,7 +13,7 @@
 //! - Each call gets exactly one answer, unless the connection closes first.
 //! - Deliveries, grants and fill leases go back if their answer is not written.
 //! - A call counts against the request memory from its first byte. The bytes that are free for each HTTP request are free
-//!   only for a call that is alone, or for one of the first few that continue work.
+//!   only for a call that is alone. A few calls that continue work get a part of them.
 //! - No call is executed once the node knows that the stream's credentials are revoked.
 
 mod call;
@@ -55,8 +55,10 @@ const PROTOCOL: &str = "trine-calls";
 
 /// Unanswered calls of one stream; a further one gets `Overloaded`.
 const CALLS_MAX: usize = 1_024;
-/// Calls of one stream that may continue work while the request memory is used up.
+/// Calls of one stream that may continue work beyond that limit, and while the request memory is used up.
 const FREE_CALLS_MAX: usize = 128;
+/// The memory that each of those gets in any case.
+const FREE_CALL_BYTES: usize = 4 * 1024;
 /// The node reads no frames while so many bytes wait for room in the socket. Errors take no request memory.
 const UNWRITTEN_BYTES_MAX: usize = 64 * 1024;
 
@@ -192,10 +194,10 @@ impl<'a> Stream<'a> {
     /// When the connection closes if nothing else happens.
     fn end(&mut self, may_read: bool) -> Instant {
         let options = self.service.options();
-        let is_idle = self.unanswered.is_empty() && self.outgoing.is_empty();
+        let end_of_frame = self.incoming.due(may_read, Duration::from_millis(options.body_ms_max));
+        let is_idle = self.unanswered.is_empty() && self.outgoing.is_empty() && end_of_frame.is_none();
         let rests_since = if is_idle { self.used } else { Instant::now() };
         let end_of_rest = rests_since + Duration::from_millis(options.keep_alive_ms);
-        let end_of_frame = self.incoming.due(may_read, Duration::from_millis(options.body_ms_max));
         // Calls may cross the frame `closing`, so an idle stream lingers.
         let end_of_closing = self.closing.map(|(since, latest)| if is_idle { since + LINGER } else { latest });
         end_of_frame.into_iter().chain(end_of_closing).fold(end_of_rest, Instant::min)
@@ -225,7 +227,8 @@ impl<'a> Stream<'a> {
         if let Some(refusal) = &self.refusal {
             return Err(refusal.clone().into());
         }
-        if self.unanswered.len() >= CALLS_MAX {
+        let is_free = self.free_calls < FREE_CALLS_MAX && call.continues_work();
+        if self.unanswered.len() >= CALLS_MAX && !is_free {
             metrics::node().refuse(Refused::TooManyInFlight);
             let why = format!("{CALLS_MAX} calls of this stream are unanswered: wait for some, or open another");
             return Err(Error::new(ErrorCode::Overloaded, why).into());
@@ -235,8 +238,11 @@ impl<'a> Stream<'a> {
             let why = "another connection has the id of this stream's copies: open a new stream";
             self.pushes = Some(pushes.ok_or_else(|| Error::new(ErrorCode::Overloaded, why))?);
         }
-        let is_free = self.unanswered.is_empty() || (self.free_calls < FREE_CALLS_MAX && call.continues_work());
-        let memory = if is_free { self.service.memory() } else { self.service.memory().without_free_bytes() };
+        let memory = match (self.unanswered.is_empty(), is_free) {
+            (true, _) => self.service.memory(),
+            (false, true) => self.service.memory().with_free_bytes(FREE_CALL_BYTES),
+            (false, false) => self.service.memory().with_free_bytes(0),
+        };
         let (cancel, registration) = AbortHandle::new_pair();
         let answer = Abortable::new(call.answer(self.service, memory), registration);
         self.calls.push(Box::pin(answer.map(move |answer| (id, answer.ok()))));
@@ -297,7 +303,10 @@ impl<'a> Stream<'a> {
     /// Looks at the access rules. A call that waits ends by itself if they no longer allow it.
     fn review(&mut self) {
         if let Err(error) = self.service.gateway().review(self.pushes.is_some()) {
-            self.refusal = Some(error);
+            // A client that has only lost a permission for its copies may still make its other calls.
+            if error.code == ErrorCode::Unauthenticated {
+                self.refusal = Some(error);
+            }
             self.close_within(LAST_ANSWER_MAX);
         }
     }
