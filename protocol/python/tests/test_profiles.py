@@ -53,6 +53,10 @@ class Calls(unittest.IsolatedAsyncioTestCase):
     def test_a_burial_states_its_level_so_that_no_node_ignores_it_and_removes_the_messages(self) -> None:
         self.assertEqual(level_of(wire.ChangeMessages("q", (), None, bury=True)), 6)
 
+    def test_an_addition_to_an_existing_key_states_its_level_so_that_no_node_makes_the_key(self) -> None:
+        addition = wire.WriteKey({"Add": wire.Add("n", 1)})
+        self.assertEqual((level_of(addition), level_of(addition._replace(if_exists=True))), (0, 7))
+
 
 class Profiles(WithWorker):
     async def test_a_worker_retries_the_message_and_hands_it_off(self) -> None:

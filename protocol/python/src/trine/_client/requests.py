@@ -19,6 +19,8 @@ from .specs import SPECS, Path
 AGAIN_HEADER = "trine:again"
 # The commands with a field or a case that has a higher feature level than the command itself.
 WITH_LATER_FIELDS = {wire.Amend, wire.ChangeMessages, wire.DeclareTopic, wire.EnqueueBatch, wire.Submit, wire.UpdateSteps}
+# A node that reads this level knows `WriteKey.if_exists`. Its cluster may still be at a lower one.
+IF_EXISTS_LEVEL = 7
 # A busy node lets these wait for their turn: the commands that can only send, and the writes of keys.
 NEW_WORK = {kind for kind, spec in SPECS.items() if spec.sends_to and not spec.other_steps}
 NEW_WORK |= {wire.Put, wire.Delete, wire.Add, wire.AddExpiring, wire.SetTtl, wire.PutEphemeral, wire.WriteKey, wire.WriteKeys, wire.MultiPut}
@@ -107,6 +109,8 @@ def wait_ms_of(request: Any) -> int:
 
 def level_of(request: object) -> int:
     """The feature level that a request has to state, or 0. That keeps a node from skipping a field or a case that it does not know."""
+    if type(request) is wire.WriteKey and request.if_exists:
+        return IF_EXISTS_LEVEL
     if type(request) not in WITH_LATER_FIELDS:
         return 0
     cases = [case for setting in _at(request, ("settings", "*")) if isinstance(setting, Mapping) for case in setting]
