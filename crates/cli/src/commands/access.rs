@@ -17,6 +17,7 @@ use crate::terminal::client::ClientArgs;
 use crate::terminal::{Exit, Failure, layout, output, print, print_error, print_json, print_prose, shown};
 
 #[derive(Debug, Subcommand)]
+#[command(defer = true)]
 pub(super) enum AccessCommand {
     /// Checks an access file, as a node does before it takes it.
     Check {

@@ -11,6 +11,7 @@ use crate::terminal::client::ClientArgs;
 use crate::terminal::{Exit, Failure};
 
 #[derive(Debug, Subcommand)]
+#[command(defer = true)]
 pub(super) enum ClusterCommand {
     /// Shows the state of every node and group; the same as `trine status`.
     Status(StatusArgs),

@@ -3,6 +3,10 @@
 //! `trine` without a subcommand is `trine up`. A file here reads flags, calls the cluster and prints the answer.
 //! Whole programs are in `admin`, and what all subcommands share is in `terminal`.
 //!
+//! Building the arguments of all commands would take longer than running one, so the groups of commands have `defer`.
+//! clap then lets the doc comment of an `Args` struct replace the description of its command. That is why those structs
+//! have plain comments.
+//!
 //! # Caveats
 //! - Each invocation opens its own connection, and a session if it writes: a script that loops is slower than a program
 //!   that stays connected.
@@ -138,7 +142,10 @@ pub fn main(server: &dyn Server) -> ExitCode {
     // To clap, a width of 0 is no limit.
     let columns = output::help_columns().unwrap_or(0);
     let mut command = settings::without_empty_lists(Arguments::command()).term_width(columns);
-    let tidied = variables::tidied(&command, &|name| std::env::var(name).ok());
+    let read = |name: &str| std::env::var(name).ok();
+    // `trine config check` reads the variables of `trine serve`, so those of the named command are not enough.
+    let mut tidied = variables::tidied(&command, &read);
+    tidied.extend(variables::tidied(&named(&command, &arguments), &read));
     if !tidied.is_empty() {
         // Returns only on failure. clap then reports the invalid variable.
         drop(execute_again(&tidied.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect::<Vec<_>>()));
@@ -191,6 +198,18 @@ pub fn main(server: &dyn Server) -> ExitCode {
     finish(outcome)
 }
 
+/// The subcommand that these words name, with its arguments built.
+fn named(root: &clap::Command, words: &[OsString]) -> clap::Command {
+    let mut command = root;
+    for word in words.iter().skip(1) {
+        let Some(subcommand) = command.find_subcommand(word) else { break };
+        command = subcommand;
+    }
+    let mut command = command.clone();
+    command.build();
+    command
+}
+
 fn usage(error: &clap::Error) -> ExitCode {
     // For clap, help and version are errors too, but ones that go to standard output.
     output::print_usage(error);
@@ -220,6 +239,25 @@ mod tests {
     #[test]
     fn the_command_line_is_well_formed() {
         Arguments::command().debug_assert();
+    }
+
+    #[test]
+    fn a_command_keeps_its_description_when_its_arguments_are_built() {
+        let mut commands = vec![Arguments::command()];
+        while let Some(mut command) = commands.pop() {
+            commands.extend(command.get_subcommands().cloned());
+            let described = |command: &clap::Command| (command.get_about().cloned(), command.get_long_about().cloned());
+            let listed = described(&command);
+            command.build();
+            assert_eq!(described(&command), listed, "give the structs of `{command}` plain comments");
+        }
+    }
+
+    #[test]
+    fn the_variables_of_a_deferred_command_are_tidied() {
+        let command = named(&Arguments::command(), &["trine", "queue", "send", "ls"].map(OsString::from));
+        let tidied = variables::tidied(&command, &|name| (name == "TRINE_ENDPOINTS").then(|| "a:1, b:2".to_owned()));
+        assert_eq!((command.get_name(), tidied["TRINE_ENDPOINTS"].as_str()), ("push", "a:1,b:2"));
     }
 
     #[test]

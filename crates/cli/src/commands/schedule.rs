@@ -24,6 +24,7 @@ use crate::terminal::output::is_for_people;
 use crate::terminal::{Exit, Failure, layout, print, print_error};
 
 #[derive(Debug, Subcommand)]
+#[command(defer = true)]
 pub(super) enum ScheduleCommand {
     /// Creates a schedule, replaces it, or moves it to another queue. Prints its next fire time.
     Put(Box<PutArgs>),
@@ -47,7 +48,7 @@ pub(super) enum ScheduleCommand {
     Rm(Named),
 }
 
-/// Names one schedule.
+// Names one schedule.
 #[derive(Debug, Args)]
 pub(super) struct Named {
     name: String,
@@ -60,7 +61,7 @@ pub(super) struct Named {
 
 const CATCH_UP: &[(&str, CatchUp)] = &[("one", CatchUp::One), ("skip", CatchUp::Skip)];
 
-/// A schedule.
+// A schedule.
 #[derive(Debug, Args)]
 pub(super) struct PutArgs {
     name: String,

@@ -38,6 +38,7 @@ const LISTEN_VISIBILITY_MS: u32 = 10_000;
 const OUTAGE_PAUSE: Duration = Duration::from_millis(250);
 
 #[derive(Debug, Subcommand)]
+#[command(defer = true)]
 pub(super) enum TopicCommand {
     /// Creates a topic, unless it exists. Topics and queues share their names.
     Declare {

@@ -28,7 +28,7 @@ const ENDPOINTS_DEFAULT: &str = "127.0.0.1:4101,127.0.0.1:4102,127.0.0.1:4103";
 /// How long a connection may take before the command checks whether anything listens, and the timeout of that check.
 const PROBE: Duration = Duration::from_millis(200);
 
-/// Arguments of every client subcommand.
+// Arguments of every client subcommand.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct ClientArgs {
     /// Client addresses of the nodes, as HOST:PORT; cache commands use the first that is healthy.

@@ -55,7 +55,8 @@ mod tests {
 
     #[test]
     fn variables_are_read_as_people_write_them() {
-        let command = crate::commands::Arguments::command();
+        let mut command = crate::commands::Arguments::command();
+        command.build();
         let tidy =
             |name: &str, value: &str| tidied(&command, &|asked| (asked == name).then(|| value.to_owned())).remove(name);
         for (name, written, read) in [

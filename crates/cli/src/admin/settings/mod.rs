@@ -33,16 +33,19 @@ fn commands() -> [Command; 2] {
     [ServeArgs::augment_args(Command::new("serve")), UpArgs::augment_args(Command::new("up"))].map(without_empty_lists)
 }
 
+fn takes_settings(command: &str) -> bool {
+    matches!(command, "serve" | "up")
+}
+
 /// Lets `trine`, `trine serve` and `trine up` ignore the empty variable of a list. clap would read one empty item.
 pub(crate) fn without_empty_lists(command: Command) -> Command {
     let is_empty_list = |argument: &Arg| {
         let value = argument.get_env().and_then(std::env::var_os);
         argument.get_value_delimiter().is_some() && value.is_some_and(|value| value.is_empty())
     };
-    let takes_settings = |command: &Command| matches!(command.get_name(), "serve" | "up");
-    command
-        .mut_args(|argument| if is_empty_list(&argument) { argument.env(None) } else { argument })
-        .mut_subcommands(|command| if takes_settings(&command) { without_empty_lists(command) } else { command })
+    command.mut_args(|argument| if is_empty_list(&argument) { argument.env(None) } else { argument }).mut_subcommands(
+        |command| if takes_settings(command.get_name()) { without_empty_lists(command) } else { command },
+    )
 }
 
 /// The flags that `--help` lists.
@@ -151,7 +154,10 @@ fn listed(command: &Command, words: &[OsString]) -> Vec<OsString> {
 pub(crate) fn with_file(mut words: Vec<OsString>) -> Result<Vec<OsString>, String> {
     let only_asks = words.iter().any(|word| ["--help", "-h", "--version", "-V"].iter().any(|flag| word == flag));
     let name = words.get(1).filter(|word| !word.as_bytes().starts_with(b"-")).map_or("up".as_ref(), |word| &**word);
-    let Some(command) = commands().into_iter().find(|it| name == it.get_name() && !only_asks) else { return Ok(words) };
+    if only_asks || !name.to_str().is_some_and(takes_settings) {
+        return Ok(words);
+    }
+    let command = commands().into_iter().find(|it| name == it.get_name()).expect("it takes settings");
     let path = flag(&words, "config").map(OsStr::to_owned).or_else(|| variable("TRINE_CONFIG".as_ref()));
     if let Some(path) = path.filter(|path| !path.is_empty()) {
         words.extend(added(&command, &words, &SettingsFile::read(Path::new(&path))?)?);

@@ -15,6 +15,7 @@ use crate::terminal::client::{ClientArgs, with_text};
 use crate::terminal::{Exit, Failure, no_reader, shown};
 
 #[derive(Debug, Subcommand)]
+#[command(defer = true)]
 pub(in crate::commands) enum LifetimeCommand {
     /// Prints the milliseconds until a key expires, `never` or `ephemeral`; exit code 3 if the key does not exist.
     Ttl {

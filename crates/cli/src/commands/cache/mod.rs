@@ -26,6 +26,7 @@ use crate::terminal::client::{ClientArgs, merged, value_or_input, with_text};
 use crate::terminal::{Exit, Failure, shown};
 
 #[derive(Debug, Subcommand)]
+#[command(defer = true)]
 pub(super) enum CacheCommand {
     /// Prints the value of a key; exit code 3 if the key does not exist.
     Get {

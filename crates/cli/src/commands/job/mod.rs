@@ -25,6 +25,7 @@ use crate::terminal::{Exit, Failure, layout, print_error};
 const SWITCH: [(&str, bool); 2] = [("on", true), ("off", false)];
 
 #[derive(Debug, Subcommand)]
+#[command(defer = true)]
 pub(super) enum JobCommand {
     /// Finds waiting, running and finished jobs in all queues; exit code 3 if it finds none.
     Search(Box<search::SearchArgs>),

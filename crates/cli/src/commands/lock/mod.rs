@@ -34,6 +34,7 @@ use crate::terminal::{Exit, Failure, shown};
 use holder::Holder;
 
 #[derive(Debug, Subcommand)]
+#[command(defer = true)]
 pub(super) enum LockCommand {
     /// Acquires a lock and prints its fencing token; exit code 4 if another client holds it.
     Acquire {
@@ -178,7 +179,7 @@ impl Lease {
     }
 }
 
-/// How to acquire a lock.
+// How to acquire a lock.
 #[derive(Debug, Args)]
 pub(super) struct Ask {
     /// Milliseconds to wait for the lock, or `forever`; by default, do not wait.

@@ -129,7 +129,7 @@ fn reasons() -> [(&'static str, DeadReason); 4] {
     all.map(|reason| (super::queries::reason_name(reason), reason))
 }
 
-/// Which dead messages to redrive, and how fast. An empty text is refused, because an unset variable would select all.
+// Which dead messages to redrive, and how fast. An empty text is refused, because an unset variable would select all.
 #[derive(Debug, Args)]
 pub(crate) struct RedriveArgs {
     queue: String,

@@ -12,6 +12,7 @@ use crate::terminal::human::span;
 use crate::terminal::{Exit, Failure, layout};
 
 #[derive(Debug, Subcommand)]
+#[command(defer = true)]
 pub(in crate::commands) enum HistoryCommand {
     /// Shows the last jobs that have died or left a queue, newest first, and figures for each task.
     Finished {

@@ -25,6 +25,7 @@ use crate::terminal::output::{is_for_people, shown_body};
 use crate::terminal::{Exit, Failure, human, layout, print, print_data};
 
 #[derive(Debug, Subcommand)]
+#[command(defer = true)]
 pub(crate) enum JobCommand {
     /// Shows whether a job is waiting, delayed, running or dead, or how it has ended; exit code 3 if it is gone.
     State(JobArgs),
@@ -136,7 +137,7 @@ impl Id {
     }
 }
 
-/// Names one job.
+// Names one job.
 #[derive(Debug, Args)]
 pub(crate) struct JobArgs {
     queue: String,
@@ -167,7 +168,7 @@ impl JobArgs {
     }
 }
 
-/// What makes a message a job.
+// What makes a message a job.
 #[derive(Debug, Args)]
 pub(crate) struct JobOptions {
     /// Send nothing while a job with this key is unfinished, and print the id of that job.
@@ -219,7 +220,7 @@ pub(crate) fn sent_json(Sent { queue, partition, submitted, reached }: &Sent) ->
 const ON_DEAD: &[(&str, OnDead)] = &[("fail", OnDead::Fail), ("count", OnDead::Count), ("wait", OnDead::Wait)];
 const ON_CANCELLED: &[(&str, OnCancelled)] = &[("fail", OnCancelled::Fail), ("count", OnCancelled::Count)];
 
-/// A join and its members.
+// A join and its members.
 #[derive(Debug, Args)]
 pub(crate) struct JoinArgs {
     queue: String,

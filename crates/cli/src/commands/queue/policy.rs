@@ -18,7 +18,7 @@ fn settings_of(shown: QueueShown) -> (Policy, QueueLimits) {
     (*shown.policy.unwrap_or_default(), shown.limits.unwrap_or_default())
 }
 
-/// A queue, and its whole policy.
+// A queue, and its whole policy.
 #[derive(Debug, Args)]
 #[command(mut_arg("weight", |weights| weights.requires("fair")))]
 pub(crate) struct DeclareArgs {
@@ -67,7 +67,7 @@ impl DeclareArgs {
     }
 }
 
-/// A queue, and the settings to change.
+// A queue, and the settings to change.
 #[derive(Debug, Args)]
 #[command(
     mut_group("settings", |settings| settings.required(true)),

@@ -13,7 +13,7 @@ use crate::commands::delivery::{header, headers_json};
 use crate::terminal::client::ClientArgs;
 use crate::terminal::{Exit, Failure, print_error};
 
-/// The changes of a profile that a command line names.
+// The changes of a profile that a command line names.
 #[derive(Debug, Args)]
 pub(super) struct ProfileSettings {
     /// Move dead messages to this declared queue.
@@ -73,7 +73,7 @@ fn given(text: &str) -> Option<&str> {
     Some(text).filter(|text| !text.is_empty())
 }
 
-/// A move to start or to cancel.
+// A move to start or to cancel.
 #[derive(Debug, Args)]
 pub(crate) struct MoveArgs {
     queue: String,

@@ -40,6 +40,7 @@ const WARNING_MS: u64 = 1_000;
 const STEP_FILTERS: [(&str, StepFilter); 2] = [("begun", StepFilter::Begun), ("waiting", StepFilter::Waiting)];
 
 #[derive(Debug, Subcommand)]
+#[command(defer = true)]
 pub(in crate::commands) enum SearchCommand {
     /// Finds the messages that meet all criteria, newest first; exit code 3 if it finds none.
     Search {
@@ -91,7 +92,7 @@ pub(in crate::commands) enum SearchCommand {
     },
 }
 
-/// A queue, and criteria for its messages. An empty text is refused, because an unset variable would select all.
+// A queue, and criteria for its messages. An empty text is refused, because an unset variable would select all.
 #[derive(Debug, Args)]
 pub(in crate::commands) struct Chosen {
     queue: String,
