@@ -21,6 +21,7 @@ use trine_testkit::process;
 
 use crate::support::fake::Fake;
 
+mod bulk;
 mod deletions;
 mod generated;
 mod holders;
@@ -42,6 +43,7 @@ const NOTHING: i32 = 3;
 const REFUSED: i32 = 4;
 const NOT_DONE: i32 = 5;
 const UNKNOWN: i32 = 6;
+const INCOMPLETE: i32 = 7;
 
 struct Node {
     fake: Fake,

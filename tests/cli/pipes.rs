@@ -30,7 +30,8 @@ impl Node {
         self.fake.change(|world| {
             for request in &world.asked {
                 match request {
-                    Request::Ack(_) => counts[0] += 1,
+                    Request::AckBatch(ack) => counts[0] += ack.receipts.len(),
+                    Request::AckAndDequeue(step) => counts[0] += step.ack.receipts.len(),
                     Request::Nack(_) => counts[1] += 1,
                     Request::GiveBack(back) => counts[2] += back.receipts.len(),
                     _ => {}

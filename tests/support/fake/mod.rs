@@ -319,6 +319,10 @@ impl World {
             }
             Request::GiveBack(_) => Response::GiveBack(GivenBack::default()),
             Request::AckMany(_) => Response::AckMany(AckedMany { refused: Vec::new() }),
+            Request::AckBatch(ack) => {
+                self.in_flight.retain(|(queue, one)| *queue != ack.queue || !ack.receipts.contains(&one.receipt()));
+                Response::AckBatch(AckedBatch::default())
+            }
             Request::AckAndDequeue(step) => {
                 let deliveries = self.take(&step.dequeue, index);
                 Response::AckAndDequeue(AckedAndDequeued { acked: AckedBatch::default(), deliveries })

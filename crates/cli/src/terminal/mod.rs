@@ -9,8 +9,10 @@
 pub(crate) mod client;
 pub(crate) mod human;
 pub(crate) mod layout;
+pub(crate) mod lines;
 pub(crate) mod output;
 pub(crate) mod prompt;
+pub(crate) mod reader;
 pub mod signals;
 pub(crate) mod variables;
 

@@ -7,16 +7,24 @@
 //! signals need no forwarding.
 
 use std::io;
+use std::task::Poll;
+use std::time::Duration;
 
-use rustix::process::{Pid, Signal};
+use futures_util::FutureExt;
+use rustix::process::{Pid, Signal, getpid};
 use signal_hook::iterator::SignalsInfo;
 use signal_hook::iterator::exfiltrator::WithOrigin;
+use signal_hook::low_level::emulate_default_handler;
 use signal_hook::low_level::siginfo::Cause;
 use tokio::signal::unix::{self, SignalKind, signal};
 use tokio::sync::mpsc;
 use trine_platform::is_ignored;
+use trine_telemetry::log_lines;
 
-use super::Failure;
+use super::{Failure, print_error};
+
+/// After a signal, the time that work gets to end by itself.
+const GRACE: Duration = Duration::from_millis(100);
 
 /// Handles a signal from now on.
 pub fn listen(kind: SignalKind) -> Result<unix::Signal, Failure> {
@@ -61,6 +69,76 @@ impl StopSignals {
             _ = terminate.recv() => {}
             _ = hangup => {}
         }
+    }
+}
+
+/// Holds back the signals that end a process, so that a command can put its work in order first.
+#[derive(Debug)]
+pub(crate) struct Interruption {
+    listeners: Vec<(Signal, unix::Signal)>,
+    received: Option<Signal>,
+}
+
+impl Interruption {
+    /// Handles SIGINT, SIGTERM and SIGHUP from now on, except those that this process was started to ignore.
+    pub(crate) fn listen() -> Result<Self, Failure> {
+        let heard = [Signal::INT, Signal::TERM, Signal::HUP].into_iter().filter(|signal| !is_ignored(*signal));
+        let listeners = heard.map(|signal| Ok((signal, listen(SignalKind::from_raw(signal.as_raw()))?)));
+        Ok(Self { listeners: listeners.collect::<Result<_, Failure>>()?, received: None })
+    }
+
+    /// Waits for a signal, unless one has come already.
+    pub(crate) async fn wait(&mut self) -> Failure {
+        std::future::poll_fn(|context| {
+            for (signal, listener) in &mut self.listeners {
+                if listener.poll_recv(context).is_ready() {
+                    self.received.get_or_insert(*signal);
+                }
+            }
+            self.received.map_or(Poll::Pending, |_| Poll::Ready(Failure::failed("stopped by a signal")))
+        })
+        .await
+    }
+
+    /// Fails if a signal has come.
+    pub(crate) fn check(&mut self) -> Result<(), Failure> {
+        self.wait().now_or_never().map_or(Ok(()), Err)
+    }
+
+    /// Runs work until a signal comes.
+    pub(crate) async fn unless<T>(&mut self, work: impl Future<Output = T>) -> Result<T, Failure> {
+        tokio::select! {
+            biased;
+            interrupted = self.wait() => Err(interrupted),
+            done = work => Ok(done),
+        }
+    }
+
+    /// Runs work until shortly after a signal.
+    pub(crate) async fn with_grace<T>(&mut self, work: impl Future<Output = T>) -> Result<T, Failure> {
+        let mut work = std::pin::pin!(work);
+        match self.unless(&mut work).await {
+            Err(interrupted) => tokio::time::timeout(GRACE, work).await.map_err(|_| interrupted),
+            done => done,
+        }
+    }
+
+    /// If a signal has come, prints the failure and lets that signal end the process, which tells a shell to stop its
+    /// script too. Otherwise returns the failure.
+    pub(crate) fn pass_on(&self, failure: Failure) -> Failure {
+        if let Some(signal) = self.received.filter(|_| getpid() != Pid::INIT) {
+            print_error(&failure.line);
+            log_lines::flush();
+            end_by(signal.as_raw());
+        }
+        failure
+    }
+}
+
+/// Terminates this process by the signal. The first process of a container is immune, and continues.
+pub(crate) fn end_by(signal: i32) {
+    if getpid() != Pid::INIT {
+        drop(emulate_default_handler(signal));
     }
 }
 

@@ -23,12 +23,11 @@ use std::process::{Child, Command, ExitStatus};
 
 use rustix::process::{Pid, Signal, getpid, kill_process};
 use rustix::termios::{tcgetpgrp, tcsetpgrp};
-use signal_hook::low_level::emulate_default_handler;
 use trine_platform::family;
 use trine_platform::program;
 
 use super::keeper;
-use crate::terminal::signals::{Received, Sender, Senders};
+use crate::terminal::signals::{Received, Sender, Senders, end_by};
 use crate::terminal::{Exit, Failure, print_error};
 
 /// Starts the keeper with the arguments of this process, and exits as the keeper does.
@@ -71,13 +70,6 @@ fn kill_all() {
             return;
         }
         std::thread::yield_now();
-    }
-}
-
-/// Terminates this process by the signal. The first process of a container is immune, and continues.
-fn end_by(signal: i32) {
-    if getpid() != Pid::INIT {
-        drop(emulate_default_handler(signal));
     }
 }
 

@@ -2,10 +2,11 @@
 //!
 //! Each command is an adapter of [`trine_protocol::operations`]: it parses arguments and prints the result.
 //!
-//! The arguments are here. Commands for messages and deliveries are in `messages`, `declare` and `set` in `policy`,
-//! attributes and moves in `profile`, other commands that change a whole queue in `admin`, those on one job in `jobs`, those with criteria in `search`, the past in `history`, and other commands that only read in
-//! `queries`, with their forms for a terminal in `screen`. Receipts look the same as in REST, so a message that was received here can be acknowledged there, and the
-//! other way round.
+//! The arguments are here. `push` is in `messages` and `push_lines`, `pull` in `pull`, `declare` and `set` in `policy`,
+//! attributes and moves in `profile`, other commands that change a whole queue in `admin`, those on one job in `jobs`,
+//! those with criteria in `search`, the past in `history`, and other commands that only read in `queries`, with their
+//! forms for a terminal in `screen`. Receipts look the same as in REST, so a message that was received here can be
+//! acknowledged there, and the other way round.
 
 mod admin;
 mod flags;
@@ -14,11 +15,14 @@ pub(super) mod jobs;
 mod messages;
 mod policy;
 mod profile;
+mod pull;
+mod push_lines;
 mod queries;
 mod screen;
 mod search;
 mod settings;
 
+use bytes::Bytes;
 use clap::Subcommand;
 use serde_json::json;
 use trine_protocol::limits::{BATCH_MAX, PRIORITY_MAX, TTL_MS_MAX, WAIT_MS_MAX};
@@ -31,7 +35,7 @@ use trine_text::duration;
 
 use super::delivery::{self, IfDelivery};
 use crate::terminal::client::{ClientArgs, one_of, value_or_input};
-use crate::terminal::{Exit, Failure};
+use crate::terminal::{Exit, Failure, lines};
 pub(super) use history::ago;
 pub(super) use jobs::{sent_id, sent_json};
 use messages::read_receipt;
@@ -41,17 +45,21 @@ use search::Chosen;
 const PEEK_WITHIN_MS: u64 = 10_000;
 
 #[derive(Debug, Subcommand)]
+#[command(defer = true)]
 pub(super) enum QueueCommand {
-    /// Sends a message to a queue and prints the id of the message.
+    /// Sends a message to a queue and prints its id, or sends each line of a file.
     #[command(visible_alias = "send")]
     Push(Box<PushArgs>),
     /// Receives messages and prints the receipt and the text of each; exit code 3 if none is ready.
     #[command(visible_alias = "receive")]
     Pull {
         queue: String,
-        /// Most messages to receive.
-        #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=i64::from(BATCH_MAX)))]
-        count: u32,
+        /// Most messages to receive. More than 256 need --ack.
+        #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..))]
+        count: u64,
+        /// Receive messages until none is ready, or with --wait until none has come for that long. Needs --ack.
+        #[arg(long, conflicts_with = "count")]
+        all: bool,
         #[command(flatten)]
         visibility: Visibility,
         /// Milliseconds to wait if no message is ready.
@@ -63,8 +71,8 @@ pub(super) enum QueueCommand {
         /// Name of this consumer, which `explain` and `peek` show. Give each process its own.
         #[arg(long, default_value = "")]
         consumer: String,
-        /// Acknowledge each message after printing it, and print no receipts. Unread messages, as in `| head -n 1`,
-        /// go back to the queue.
+        /// Acknowledge each message once it is read, and print no receipts. Unread messages, as in `| head -n 1`, go
+        /// back to the queue.
         #[arg(long)]
         ack: bool,
         #[command(flatten)]
@@ -236,8 +244,15 @@ pub(super) enum QueueCommand {
 #[derive(Debug, clap::Args)]
 pub(super) struct PushArgs {
     queue: String,
-    /// The message; by default, or if it is `-` and something is piped in, all of standard input.
+    /// The message; by default, or if it is `-` and something is piped in, all of standard input. With --lines, the
+    /// file to read instead of standard input.
     message: Option<String>,
+    /// Send each line that is not blank as a message, in order, and print how many were sent.
+    #[arg(long, conflicts_with_all = ["unique", "replace", "again", "latest"])]
+    lines: bool,
+    /// Begin with the line of this number, to resume after a failure.
+    #[arg(long, value_name = "NUMBER", requires = "lines", value_parser = clap::value_parser!(u64).range(1..))]
+    from_line: Option<u64>,
     /// Send only if this grant of a lock is still valid.
     #[arg(long, value_name = "LOCK:TOKEN", value_parser = super::lock::if_token)]
     if_token: Option<IfToken>,
@@ -251,7 +266,8 @@ pub(super) struct PushArgs {
     headers: Vec<Header>,
     #[command(flatten)]
     options: PushOptions,
-    /// Deduplication id; a second message with the same id is dropped.
+    /// Deduplication id; a second message with the same id is dropped. With --lines, each line gets an id of its own
+    /// from this one, its number and its text.
     #[arg(long, value_parser = clap::builder::NonEmptyStringValueParser::new())]
     dedup_id: Option<String>,
     #[command(flatten)]
@@ -260,7 +276,22 @@ pub(super) struct PushArgs {
     client: ClientArgs,
 }
 
-/// How long a delivery is hidden from other consumers.
+impl PushArgs {
+    async fn run(self) -> Result<Exit, Failure> {
+        let Self { queue, message, if_token, if_declared, headers, client, .. } = self;
+        let options = self.options.to_wire(self.dedup_id.unwrap_or_default());
+        let job = self.job.job(Enqueue { queue, body: Bytes::new(), if_token, options }, headers);
+        let mut job = Submit { if_delivery: self.if_delivery.if_delivery, ..job };
+        if self.lines {
+            let input = lines::open(message.as_deref())?;
+            return push_lines::run(job, if_declared, input, self.from_line.unwrap_or(1), &client).await;
+        }
+        job.enqueue.body = value_or_input(message)?;
+        messages::push(job, if_declared, &client).await
+    }
+}
+
+// How long a delivery is hidden from other consumers.
 #[derive(Debug, clap::Args)]
 pub(super) struct Visibility {
     /// Milliseconds before a message that is not acknowledged is delivered again [default: 30000, unless the queue has
@@ -279,7 +310,7 @@ impl Visibility {
     }
 }
 
-/// Optional properties of a message.
+// Optional properties of a message.
 #[derive(Clone, Debug, clap::Args)]
 pub(super) struct PushOptions {
     /// Priority; messages with a higher one are delivered first.
@@ -328,18 +359,11 @@ fn message_state(state: SearchState) -> Option<MessageState> {
 impl QueueCommand {
     pub(super) async fn run(self) -> Result<Exit, Failure> {
         match self {
-            Self::Push(push) => {
-                let PushArgs { queue, if_token, headers, .. } = *push;
-                let (body, options) =
-                    (value_or_input(push.message)?, push.options.to_wire(push.dedup_id.unwrap_or_default()));
-                let job = push.job.job(Enqueue { queue, body, if_token, options }, headers);
-                let job = Submit { if_delivery: push.if_delivery.if_delivery, ..job };
-                messages::push(job, push.if_declared, &push.client).await
-            }
-            Self::Pull { queue, count, visibility, wait_ms, wait, consumer, ack, client } => {
+            Self::Push(push) => push.run().await,
+            Self::Pull { queue, count, all, visibility, wait_ms, wait, consumer, ack, client } => {
                 let (visibility_ms, wait_ms) = (visibility.ms(), wait.unwrap_or(wait_ms));
-                let dequeue = Dequeue { queue, visibility_ms, count_max: count, wait_ms, consumer, holds_back_from: 0 };
-                messages::pull(dequeue, ack, &client).await
+                let dequeue = Dequeue { queue, visibility_ms, wait_ms, consumer, ..Dequeue::default() };
+                pull::run(dequeue, (!all).then_some(count), ack, &client).await
             }
             Self::Nack { queue, receipt, delay_ms, delay, reason, reject, client } => {
                 let QueueReceipt { queue, receipt } = read_receipt(&queue, &receipt)?;
