@@ -58,6 +58,9 @@ async fn the_shape_survives_and_the_doctor_misses_only_copies_that_were_meant() 
     assert_eq!(copies(sandbox), None);
     stop(one);
 
+    // A restore that runs out of space leaves nothing in the way of the next one.
+    run(sandbox, "trap '' XFSZ; ulimit -f 64; trine restore one.bak --data-dir four --nodes 4", 1, "File too large");
+    assert!(!sandbox.folder().join("four").exists());
     assert_eq!(shape("trine restore one.bak --data-dir four --nodes 4 --replicas 2"), json!([4, 2, 1]));
     run(sandbox, "trine recover --accept-loss --data-dir four; trine backup four.bak --data-dir four", 0, "");
     assert_eq!(shape("trine restore four.bak --data-dir again"), json!([4, 2, 3]));

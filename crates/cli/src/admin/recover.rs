@@ -102,9 +102,7 @@ pub(crate) async fn run(args: RecoverArgs) -> Result<Exit, Failure> {
     let plan = recovery.plan().clone();
     let restore = restore_of(&checked, &plan, None)?;
     let RecoveryPlan { old_roster, roster, nodes, .. } = &plan;
-    for (node, data) in nodes {
-        restore.node(*node, roster, |claim, bootstrap| recovery.restore(data, claim, bootstrap))?;
-    }
+    restore.nodes(nodes, roster, |data, claim, bootstrap| recovery.restore(data, claim, bootstrap))?;
     restore.warn(old_roster, nodes.len(), roster.replicas);
     let (cluster_id, groups, dir) = (restore.successor.cluster_id, checked.backup.header.groups, path.display());
     let next = match (&cluster, nodes.as_slice()) {

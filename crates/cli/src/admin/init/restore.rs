@@ -1,17 +1,14 @@
 //! Restores a backup into the nodes' folders, so that the key that decrypts it stays on the operator's machine.
 
-use std::fs;
 use std::path::Path;
 
 use trine_runtime::clock;
 use trine_settings::{Member, roster_of};
-use trine_storage::Restoring;
 use trine_storage::backup::Wishes;
 
 use super::{BACKUP_KEY, Folder, Plan};
 use crate::admin::backup::{Source, check, refuse_break};
-use crate::admin::cert::failed;
-use crate::admin::restore::{Restore, new_restore_id, replicas_of, warn_of_gaps};
+use crate::admin::restore::{NewDirectories, Restore, new_restore_id, replicas_of, warn_of_gaps};
 use crate::terminal::Failure;
 
 /// Writes `data` in each node's folder, and makes the plan that of the restored cluster.
@@ -34,16 +31,11 @@ pub(super) fn run(folder: &Folder, plan: &mut Plan, backup: &Path) -> Result<(),
     let wishes = Wishes { id: Some(new_restore_id().map_err(Failure::failed)?), above_token: None };
     let restore = Restore::new(&checked, &old, wishes, Some(clock::wall_ms()))?;
     let roster = roster_of(&members, replicas_of(&old));
-    let restored = members.iter().try_for_each(|member| {
-        let data = data_of(member);
-        fs::create_dir_all(&data).map_err(failed(&data.display().to_string()))?;
-        restore.node(member.name, &roster, |claim, bootstrap| Restoring::begin(&data, claim, bootstrap))
-    });
-    if restored.is_err() {
-        // A part of the data would block the next attempt, and every deployment.
-        members.iter().for_each(|member| drop(fs::remove_dir_all(data_of(member))));
-        return restored;
-    }
+    let nodes = Vec::from_iter(members.iter().map(|member| (member.name, data_of(member))));
+    // A part of the data would block the next attempt, and every deployment.
+    let mut directories = NewDirectories::default();
+    restore.nodes(&nodes, &roster, |data, claim, bootstrap| directories.begin(data, claim, bootstrap))?;
+    directories.keep();
     restore.warn(&old, members.len(), roster.replicas);
     warn_of_gaps(&checked);
     plan.groups = checked.backup.header.groups;

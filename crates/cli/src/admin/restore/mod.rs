@@ -7,7 +7,8 @@
 //! # Invariants
 //! - The whole file is verified before anything is written. The restore then reads it a second time and checks that the
 //!   digest is the same.
-//! - A directory that is not empty is left as it is. If a restore was interrupted, no node starts from its directory.
+//! - A directory that is not empty is left as it is. A restore that fails or gets a signal removes what it has written.
+//!   If it is killed, no node starts from its directory.
 //! - The new cluster has the replicas of the old one, and for `trine up` its number of nodes, unless a flag says
 //!   otherwise.
 //! - Each restore makes another cluster, also from the same file ([`Successor`]): it rejects nodes of the old one, and
@@ -18,6 +19,8 @@
 //!   earlier versions rely on this.
 //! - As at a first start, nodes that were restored with different members or replicas do not form a cluster.
 
+mod directories;
+mod nodes;
 mod rehearse;
 
 use std::path::PathBuf;
@@ -25,20 +28,20 @@ use std::path::PathBuf;
 use clap::Args;
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
-use trine_primitives::ids::{GroupId, NodeId};
+use trine_primitives::ids::NodeId;
 use trine_primitives::level;
 use trine_replica::Roster;
-use trine_replica::start::Bootstrap;
 use trine_runtime::clock;
 use trine_settings::{Member, REPLICAS_DEFAULT, roster_of};
-use trine_storage::backup::{self, Missing, RestoreId, Successor, Wishes};
-use trine_storage::{Claim, Restoring, StorageError};
+use trine_storage::backup::{Missing, RestoreId, Successor, Wishes};
 
 use super::backup::{Checked, Source, check, object, refuse_break, stale, text};
 use super::keep_from_others;
 use super::owner::{self, Owner};
 use super::up::{self, NODES_MAX};
+use crate::terminal::signals::Interruption;
 use crate::terminal::{Exit, Failure, print_answer, print_error};
+pub(crate) use directories::NewDirectories;
 
 #[derive(Debug, Args)]
 pub(crate) struct RestoreArgs {
@@ -107,10 +110,20 @@ pub(crate) async fn run(args: RestoreArgs) -> Result<Exit, Failure> {
         let (text, object) = rehearse::run(checked).await?;
         return print_answer(args.json, &text, &object);
     }
-    restore(&args, &checked)
+    let (mut interruption, stop) = (Interruption::listen()?, CancellationToken::new());
+    let stopped = stop.clone();
+    let mut restoring = tokio::task::spawn_blocking(move || restore(&args, &checked, stopped));
+    let outcome = match interruption.unless(&mut restoring).await {
+        Ok(outcome) => outcome,
+        Err(interrupted) => {
+            stop.cancel();
+            restoring.await.map(|outcome| outcome.map_err(|_| interruption.pass_on(interrupted)))
+        }
+    };
+    outcome.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
 }
 
-fn restore(args: &RestoreArgs, checked: &Checked) -> Result<Exit, Failure> {
+fn restore(args: &RestoreArgs, checked: &Checked, stop: CancellationToken) -> Result<Exit, Failure> {
     let backup = &checked.backup;
     let id = match args.restore_id {
         // No other node needs the id.
@@ -119,20 +132,25 @@ fn restore(args: &RestoreArgs, checked: &Checked) -> Result<Exit, Failure> {
     };
     let old = checked.roster().cloned().unwrap_or_default();
     let restore = Restore::new(checked, &old, Wishes { id, above_token: args.above_token }, Some(clock::wall_ms()))?;
+    let restore = Restore { stop, ..restore };
     let (cluster_id, generation) = (restore.successor.cluster_id, restore.successor.history.restores);
     let replicas = args.replicas.unwrap_or_else(|| replicas_of(&old));
     let voters = Some(old.voters()).filter(|voters| *voters > 0).unwrap_or(REPLICAS_DEFAULT as usize);
     let nodes = args.nodes.unwrap_or(voters.min(NODES_MAX.into()) as u8);
     // When dropped, hands the new files over to the owner of the directory.
     let _owner = Owner::of(&args.data_dir);
+    let mut directories = NewDirectories::default();
+    let mut fill = |nodes: &[(NodeId, PathBuf)], members: &[Member]| {
+        let roster = roster_of(members, replicas);
+        restore.nodes(nodes, &roster, |path, claim, bootstrap| directories.begin(path, claim, bootstrap))
+    };
     let begin = match args.node {
         Some(node) => {
             let names: Vec<NodeId> = args.members.iter().map(|member| member.name).collect();
             if !names.contains(&node) {
                 return Err(Failure::usage(format!("--node {node} is not one of the members")));
             }
-            let roster = roster_of(&args.members, replicas);
-            restore.node(node, &roster, |claim, bootstrap| Restoring::begin(&args.data_dir, claim, bootstrap))?;
+            fill(&[(node, args.data_dir.clone())], &args.members)?;
             let others = id.filter(|_| args.members.len() > 1);
             let others = others.map_or(String::new(), |id| format!("restore the other nodes with --restore-id {id}\n"));
             format!(
@@ -143,16 +161,14 @@ fn restore(args: &RestoreArgs, checked: &Checked) -> Result<Exit, Failure> {
             up::may_restore(&args.data_dir)?;
             let members = up::members(&args.data_dir, nodes);
             let all: Vec<Member> = members.iter().map(|(member, _)| member.clone()).collect();
-            let roster = roster_of(&all, replicas);
-            for (member, directory) in &members {
-                restore.node(member.name, &roster, |claim, bootstrap| Restoring::begin(directory, claim, bootstrap))?;
-            }
+            fill(&Vec::from_iter(members.into_iter().map(|(member, data)| (member.name, data))), &all)?;
             up::mark_restored(&args.data_dir, cluster_id, nodes, backup.header.groups)?;
             let dir = args.data_dir.display();
             let groups = backup.header.groups;
             format!("start it with `trine up --data-dir {dir} --nodes {nodes} --groups {groups}`")
         }
     };
+    directories.keep();
     let nodes = if args.node.is_some() { args.members.len() } else { nodes.into() };
     restore.warn(&old, nodes, replicas);
     owner::advise(&args.data_dir);
@@ -235,40 +251,5 @@ impl<'a> Restore<'a> {
                 "the feature level rises from {from} to {to}: every node needs Trine {version} or later"
             ));
         }
-    }
-
-    /// Fills the data directory of one node, which `begin` opens.
-    pub(crate) fn node(
-        &self,
-        node: NodeId,
-        roster: &Roster,
-        begin: impl FnOnce(&Claim, &Bootstrap) -> Result<Restoring, StorageError>,
-    ) -> Result<(), Failure> {
-        let Checked { source, backup, surveys } = self.checked;
-        let (successor, groups) = (&self.successor, backup.header.groups);
-        let bootstrap =
-            Bootstrap::restored(Roster { history: successor.history.clone(), ..roster.clone() }, clock::wall_ms());
-        // Whether this node votes in a group; `false` leaves the learners out.
-        let votes = |group: u32| roster.placement(GroupId(group), false).iter().any(|replica| replica.node == node);
-        let claim = Claim { node, cluster: Some(successor.cluster_id), groups, joins: false };
-        let mut restoring = begin(&claim, &bootstrap)?;
-        let again = backup::verify(source.read()?, |group, changes| {
-            if self.stop.is_cancelled() {
-                return Err("the restore was stopped".to_owned());
-            }
-            let found = backup.groups.get(group as usize).zip(surveys.get(group as usize));
-            let Some((end, survey)) = found.filter(|_| votes(group)) else { return Ok(()) };
-            let cleansed = changes.into_iter().filter_map(|change| survey.cleanse(change).transpose());
-            let cleansed = cleansed.collect::<Result<Vec<_>, _>>().map_err(|bad| bad.to_string())?;
-            restoring.put(GroupId(group), &successor.meta(end), cleansed).map_err(|error| error.to_string())
-        });
-        let again = again.map_err(|damage| Failure::failed(format!("{}: {damage}", source.path.display())))?;
-        if again.digest != backup.digest {
-            return Err(Failure::failed(format!("{} changed while it was read", source.path.display())));
-        }
-        for end in backup.groups.iter().filter(|end| votes(end.group)) {
-            restoring.put(GroupId(end.group), &successor.meta(end), successor.records(end.group, &bootstrap.roster))?;
-        }
-        Ok(restoring.finish()?)
     }
 }

@@ -84,8 +84,8 @@ async fn rehearse(checked: Checked, stop: &CancellationToken) -> Result<Counts, 
         // No client sees a token of the copy, so the clock does not matter.
         let old = checked.roster().cloned().unwrap_or_default();
         let restore = Restore { stop: stopped, ..Restore::new(&checked, &old, Wishes::default(), None)? };
-        restore
-            .node(member.name, &roster_of(&[member], 1), |claim, bootstrap| Restoring::begin(&data, claim, bootstrap))
+        let (nodes, roster) = ([(member.name, data)], roster_of(&[member], 1));
+        restore.nodes(&nodes, &roster, |data, claim, bootstrap| Restoring::begin(data, claim, bootstrap))
     });
     restoring.await.map_err(failed)??;
     let patience = START_MAX + Duration::from_micros(clock::mono_us() - begun_us);
