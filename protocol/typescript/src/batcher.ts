@@ -85,6 +85,8 @@ export class Batcher<I extends Item, Entry, Result> {
 
   add(item: I, queue = ""): Promise<Result> {
     return new Promise((resolve, reject) => {
+      // This also throws for something that is no signal, which would otherwise break the batch of the others.
+      item.signal?.throwIfAborted();
       if (this.#waiting.size === 0) atEndOfTurn(this.#requestsInFlight > 0, () => this.flush());
       const members = this.#waiting.get(queue);
       if (members) members.push({ item, resolve, reject });
@@ -200,8 +202,8 @@ class Batch<I extends Item, Entry, Result> {
 
   /** Returns the calls of the members that go on alone. */
   #fail(error: unknown, progress: Progress): Promise<Result>[] {
-    const { clock, connection } = this.nodes;
-    const mayRepeat = clock.now() < progress.began + connection.deadline && !(this.batchable.once && progress.mayBeDone);
+    // The deadline is left to each member's own call, which also knows whether its outcome is certain.
+    const mayRepeat = !(this.batchable.once && progress.mayBeDone);
     const concernsAll = isUnanswered(error) || (error instanceof TrineError && needsLevel(error));
     if (mayRepeat && !concernsAll) return Array.from(this.#staying, (member) => this.#goOnAlone(member, progress));
     for (const { reject } of this.#staying) reject(error);

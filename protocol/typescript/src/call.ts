@@ -57,6 +57,11 @@ export function isOfNode({ code }: TrineError): boolean {
   return OF_NODE.has(code);
 }
 
+/** No repetition of the request would help, or none soon. */
+function endsCall({ code, outcome }: TrineError): boolean {
+  return outcome === "refused" || code === "QueueFull";
+}
+
 /**
  * The errors of calls that have failed because a node or a leader was away, each with the addresses of its client. The loss of a lock that
  * was not renewed in time is here too. It has no addresses unless a renewal has found them away.
@@ -163,7 +168,9 @@ export class Call<A> {
   }
 
   get progress(): Progress {
-    return { began: this.#began, mayBeDone: this.#mayBeDone, exchange: this.#lastExchange };
+    // A refusal is about this request, and says nothing about the one that goes on from here.
+    const error = this.#lastError && !endsCall(this.#lastError) ? this.#lastError : undefined;
+    return { began: this.#began, mayBeDone: this.#mayBeDone, exchange: this.#lastExchange, error };
   }
 
   run(): Promise<A> {
@@ -358,7 +365,7 @@ export class Call<A> {
     if (isOfNode(error) && error.code !== "DeadlineExceeded" && !mayHaveWrongCertificates) this.#hasMetOutage = true;
     this.#tlsFaults = mayHaveWrongCertificates ? this.#tlsFaults + 1 : 0;
 
-    const isFinal = error.outcome === "refused" || error.code === "QueueFull" || this.#tlsFaults >= nodes.addresses.length;
+    const isFinal = endsCall(error) || this.#tlsFaults >= nodes.addresses.length;
     if (isFinal) {
       // A refusal is an answer too.
       if (this.#turn) this.#slots.servedAt = this.#clock.now();

@@ -14,13 +14,18 @@ const outcomes = async (calls) =>
 async function relayed(t, hooks) {
   const proxy = await relay(hooks);
   const direct = fixture(t, { clock: stoppedClock() });
-  const own = fixture(t, { urls: proxy.url, clock: stoppedClock() });
+  const clock = stoppedClock();
+  const own = fixture(t, { urls: proxy.url, clock });
+  /** The deadline passes while the event loop is blocked, so the next answer is read before any timer fires. */
+  const blockPastDeadline = () => {
+    clock.now = () => PATIENCE_MS;
+  };
   async function receive() {
     const { messages } = await direct.trine.request("queue/receive", { queue: own.queue, count_max: 256, encoding: "json" });
     return messages;
   }
   const stored = async () => (await receive()).map(({ body }) => body.json.args[0]);
-  return { proxy, ...own, direct: direct.trine, note: own.task("note"), receive, stored };
+  return { proxy, clock, ...own, direct: direct.trine, note: own.task("note"), receive, stored, blockPastDeadline };
 }
 
 /** Loses the answer to the first batch, which the node has executed. */
@@ -74,6 +79,39 @@ describe("sends that begin together", { concurrency: true, timeout: PATIENCE_MS 
     ];
     assert.deepEqual(await outcomes(sends), ["InvalidArgument refused", undefined, "TypeError undefined", undefined, "TooLarge refused"]);
     assert.deepEqual(await stored(), [1, 3]);
+  });
+
+  test("do not share a refusal that is read after the deadline", async (t) => {
+    const { note, stored, blockPastDeadline } = await relayed(t, { toClient: () => blockPastDeadline() });
+    assert.deepEqual(await outcomes([note.send(0, { priority: 99 }), note.send(1)]), ["InvalidArgument refused", undefined]);
+    assert.deepEqual(await stored(), [1]);
+  });
+
+  test("do not share a signal that is none", async (t) => {
+    const { note, stored } = await relayed(t);
+    const sends = [note.send(0), note.send(1, { signal: new AbortController() }), note.send(2)];
+    assert.deepEqual(await outcomes(sends), [undefined, "TypeError undefined", undefined]);
+    assert.deepEqual(await stored(), [0, 2]);
+  });
+
+  test("stay unknown after a lost answer if an outage lasts until the deadline", async (t) => {
+    const toNode = () => proxy.calls.length > 1 && (blockPastDeadline() ?? NO_LEADER);
+    const { proxy, note, blockPastDeadline } = await relayed(t, { toNode, toClient: losingFirstAnswer() });
+    assert.deepEqual(await outcomes([note.send(0), note.send(1)]), Array(2).fill("NoLeader unknown"));
+  });
+
+  test("keep their deadline when they go on alone in an outage, while another queue is served", async (t) => {
+    const hasFailed = gate();
+    const toNode = ({ kind, body }) => kind === KIND.call && body.queue === queue && (hasFailed.open() ?? NO_LEADER);
+    const { proxy, clock, trine, queue, note } = await relayed(t, { toNode });
+    const ended = outcomes([note.send(0), note.send(1)]);
+    await hasFailed;
+    clock.now = () => 1_000;
+    await trine.task("other", { queue: `${queue}other` }).send();
+    clock.now = () => 10_000;
+    await until(() => proxy.to("queue/send").length > 2);
+    clock.now = () => PATIENCE_MS - 1;
+    assert.deepEqual(await ended, Array(2).fill("NoLeader not_done"));
   });
 
   test("are stored as far as the queue has room", async (t) => {
