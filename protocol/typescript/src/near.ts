@@ -128,6 +128,8 @@ export class Near {
   }
 
   async #fetch(key: string): Promise<Got | undefined> {
+    // An object with `toJSON`, such as a URL, reaches the node as a string. A notice names that string, and would miss the copy.
+    if (typeof key !== "string") return undefined;
     if (!this.#link?.mayFetch(key)) await this.#openIfDue();
     return this.#link?.mayFetch(key) ? this.#link.fetch(key) : undefined;
   }

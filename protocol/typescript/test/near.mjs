@@ -55,6 +55,15 @@ describe("the client-side cache", { concurrency: true, timeout: PATIENCE_MS }, (
     assert.deepEqual(await hit(trine.near, key), JSON.parse(text));
   });
 
+  test("sees the writes of a key that is given as an object with `toJSON`", async (t) => {
+    const { trine, queue } = fixture(t);
+    const key = new URL(`trine:${queue}`);
+    for (const value of [1, 2, 3]) {
+      await trine.cache.set(key, value);
+      assert.equal(await trine.near.get(key), value);
+    }
+  });
+
   test("lets a write through a loop of reads", async (t) => {
     const { trine, queue: key } = fixture(t);
     await hit(trine.near, key);
