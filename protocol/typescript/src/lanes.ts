@@ -55,7 +55,10 @@ export class Lanes {
     const isRefused = this.upgrades === "refused";
     // After a refusal, no call waits for an upgrade, because a proxy may never answer it. The streams that are open stay in use.
     if (isRefused && now() >= this.#askAgainAt) this.#open(lane, { isAwaited: false });
-    for (const stream of this.#streams[lane]) if (stream.hasRoom() && (stream.isOpen || !isRefused)) return stream;
+    for (const stream of this.#streams[lane]) {
+      const mayWaitForUpgrade = !isRefused && stream.isAwaited;
+      if (stream.hasRoom() && (stream.isOpen || mayWaitForUpgrade)) return stream;
+    }
     return isRefused ? undefined : this.#open(lane, { isAwaited: true });
   }
 

@@ -33,6 +33,8 @@ export interface StreamOwner {
 }
 
 export class Stream implements Carrier {
+  /** Unless an exchange has asked for the stream, its upgrade does not keep the process alive. */
+  readonly isAwaited: boolean;
   #socket?: Socket;
   readonly #abandonUpgrade: () => void;
   readonly #reader = new FrameReader();
@@ -53,12 +55,12 @@ export class Stream implements Carrier {
   /** Is set while the stream ticks. */
   #unwatch?: () => void;
 
-  /** Unless the stream `isAwaited` by an exchange, its upgrade does not keep the process alive. */
   constructor(
     private readonly address: Address,
     private readonly owner: StreamOwner,
     { isAwaited = true } = {},
   ) {
+    this.isAwaited = isAwaited;
     this.#abandonUpgrade = upgrade(address, isAwaited, {
       onStream: (socket, head) => this.#onOpen(socket, head),
       onNoStream: (why) => this.#onNoStream(why),

@@ -50,6 +50,15 @@ describe("a stream", { concurrency: true, timeout: PATIENCE_MS }, () => {
     });
   }
 
+  test("takes no call during an upgrade that keeps no process alive", async (t) => {
+    const faults = [502, gate()];
+    const { proxy, trine, queue } = await relayed(t, { onUpgrade: () => faults.shift() });
+    await trine.cache.set(queue, 1);
+    await until(async () => (await trine.cache.get(queue)) && proxy.upgrades > 1);
+    await until(async () => (await trine.cache.set(queue, 1)) && proxy.calls.length > 0);
+    assert.equal(await trine.cache.get(queue), 1);
+  });
+
   test("stays in use while its node has no room for another", async (t) => {
     const faults = [undefined, 503];
     const { proxy, trine, queue } = await relayed(t, { onUpgrade: () => faults.shift() });
