@@ -73,6 +73,31 @@ class Overhead(WithWorker):
             await until(lambda: len(running) == 8)
             self.assertIn(6, [made.args[0].count_max for made in dequeues.call_args_list])
 
+    async def test_lone_jobs_do_not_keep_a_worker_from_finding_added_partitions(self) -> None:
+        @self.t.task(queue=self.queue.name, name="lone")
+        async def lone() -> None: ...
+
+        async def run_in(partition: int, count: int) -> None:
+            sender = self.new().queue(f"{self.queue.name}#{partition}")
+            await sender.send(lone.definition.pack((), {}))
+            await self.outcomes(worker, count)
+
+        async def is_idle() -> bool:
+            return not worker.pool.held and await self.has_waiter(f"{self.queue.name}#0")
+
+        await self.queue.declare(partitions=2)
+        # A steady trickle of jobs never lets a round end.
+        with mock.patch.object(intake, "ROUND_S", HOUR):
+            worker = self.work(concurrency=8)
+            for count in (1, 2):
+                await eventually(is_idle)
+                await run_in(0, count)
+            await eventually(is_idle)
+            await self.new().queue(self.queue.name).declare(partitions=3)
+            await run_in(0, 3)
+            await run_in(2, 4)
+        self.assertEqual(await self.queue.size(), 0)
+
     async def test_a_wait_gets_the_result_with_its_answer(self) -> None:
         sent = await self.queue.send("a", keep=60)
         with intercepted(self.t, wire.ShowJob, wire.Get) as requests:

@@ -16,7 +16,7 @@ The worker has `concurrency` slots, one for each running job. Each of its queues
   attempt if none is free soon.
 
 A job is *lone* if a long poll brings it while the worker has no other. If the queue's last such job had none behind it, the queue goes back
-to its long poll without a request in between, which would again find nothing.
+to its long poll without a request in between, which would again find nothing. A queue with partitions makes that request all the same.
 
 A queue with a rate limit cannot catch up on the time that it spends waiting for a slot, so it has two privileges:
 
@@ -302,6 +302,9 @@ class Intake:
         """Whether the queue's last job was lone, and the next one probably is too. Each lone job counts once."""
         was_lone, source.has_lone_job = source.has_lone_job, False
         if not was_lone or not source.lone_jobs_left or self._has_turn_to_lose(source):
+            return False
+        # While jobs keep ending the long polls, only the request finds partitions that were added.
+        if source.partitions.count > 1:
             return False
         source.lone_jobs_left -= 1
         return True
