@@ -155,6 +155,20 @@ class Written(unittest.TestCase):
         for cls in (Item, Named, Empty, Fee, Line, Page, Point):
             self.assertTrue(only_stores(cls), cls)
 
+    def test_a_constructor_that_is_replaced_gets_the_fields_by_name(self) -> None:
+        def by_name(self: object, second: int, first: int) -> None:
+            vars(self).update(first=first, second=second)
+
+        for was_read_before in (False, True):
+            cls = dataclasses.make_dataclass("Replaced", [("first", int), ("second", int)])
+            value, kind = cls(1, 2), Kind(cls)
+            stored = write(value, kind, "it")
+            if was_read_before:
+                load(stored, kind)
+            with mock.patch.object(cls, "__init__", by_name):
+                self.assertEqual(load(stored, kind), value)
+            self.assertEqual(load(stored, kind), value)
+
     def test_a_refusal_names_the_part_that_would_change(self) -> None:
         with self.assertRaisesRegex(TypeError, r": OwnInit\(cents=2\) would arrive as OwnInit\(cents=3\)$"):
             sent(Page([None] * 100 + [OwnInit(1)]), Page[list[OwnInit | None]])

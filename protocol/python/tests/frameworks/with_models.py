@@ -136,6 +136,17 @@ class WrittenModels(unittest.TestCase):
             with self.subTest(value), self.assertRaisesRegex(TypeError, "would arrive as"):
                 sent(value, type(value))
 
+    def test_a_model_that_a_reader_cannot_make_is_refused(self) -> None:
+        class Interned(BaseModel):
+            cents: int
+
+            def __new__(cls, cents: int) -> Any:
+                return super().__new__(cls)
+
+        for value in (Interned(cents=1), Box[Interned](it=Interned(cents=1))):
+            with self.subTest(value), self.assertRaisesRegex(TypeError, "cannot be sent"):
+                sent(value, type(value))
+
     def test_a_model_that_is_not_read_back_arrives_as_it_was(self) -> None:
         trusted = 0
         for seed in range(500):

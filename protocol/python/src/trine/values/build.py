@@ -33,6 +33,15 @@ def as_it_is(plain: Any) -> Any:
     return plain
 
 
+def _call(variables: dict[str, str], positional: tuple[str, ...]) -> str:
+    """The source that calls `cls` with a variable for each parameter."""
+    arguments = [variables[parameter] for parameter in positional]
+    keywords = [f"{parameter!r}: {variable}" for parameter, variable in variables.items() if parameter not in positional]
+    if keywords:
+        arguments.append("**{" + ", ".join(keywords) + "}")
+    return f"cls({', '.join(arguments)})"
+
+
 class Builders:
     """strict: JSON with other fields or another length than the class has raises `Mismatch`. The parts are read with `readers`."""
 
@@ -84,7 +93,7 @@ class Builders:
         part1 = plain["count"]
         if type(part0) not in as_is_part0: part0 = readers_part0[type(part0)](part0)
         if type(part1) not in as_is_part1: part1 = readers_part1[type(part1)](part1)
-        return cls(part0, part1)
+        return cls(part0, part1) if cls.__init__ is init else cls(sku=part0, count=part1)
         """
         record = record_of(cls) or {}
         constants = {"cls": cls, "set_field": object.__setattr__, "with_other_fields": partial(self._with_other_fields, cls, option)}
@@ -101,10 +110,9 @@ class Builders:
             constants |= {f"as_is_{part}": kind.as_is, f"readers_{part}": self._readers(kind, self._strict)}
             body.append(f"if type({part}) not in as_is_{part}: {part} = readers_{part}[type({part})]({part})")
         by_name = {parameter: parts[name] for name, parameter in record.items() if parameter}
-        arguments = [by_name.pop(parameter) for parameter in positional_parameters(cls)]
-        if by_name:
-            arguments.append("**{" + ", ".join(f"{parameter!r}: {part}" for parameter, part in by_name.items()) + "}")
-        body.append(f"value = cls({', '.join(arguments)})")
+        # The program may replace the constructor later, and that one may take its arguments only by name.
+        constants["init"] = cls.__init__
+        body.append(f"value = {_call(by_name, positional_parameters(cls))} if cls.__init__ is init else {_call(by_name, ())}")
         # A field without a parameter is set afterwards, even if the class is frozen.
         body += [f"set_field(value, {name!r}, {parts[name]})" for name, parameter in record.items() if parameter is None]
         return function_of("plain", [*body, "return value"], constants)

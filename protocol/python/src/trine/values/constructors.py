@@ -1,6 +1,8 @@
 """Finds the classes whose constructor only stores its arguments, so that an object made from the fields of another is the same.
 
 Whatever is not recognized counts as a constructor that may do anything. That costs time, but never lets a changed value pass.
+
+A class is examined once. If the program replaces one of its methods later, a writer still trusts it.
 """
 
 from __future__ import annotations
@@ -33,8 +35,8 @@ def only_stores(cls: Any) -> bool:
 
 
 def positional_parameters(cls: Any) -> tuple[str, ...]:
-    """The parameters of a record's constructor that are safe to pass by position, which is faster."""
-    if not only_stores(cls):
+    """The parameters of a record's present `__init__` that are safe to pass by position, which is faster."""
+    if not (only_stores(cls) and _has_generated_init(cls)):
         return ()
     code = cls.__init__.__code__
     parameters: tuple[str, ...] = code.co_varnames[1 : code.co_argcount]

@@ -143,6 +143,7 @@ class _Compiler:
     def _model(self, schema: Schema, depth: int) -> list[str]:
         for option, setting in schema.get("config", {}).items():
             _require(option in _HARMLESS_CONFIG or (option, setting) in _HARMLESS_SETTINGS)
+        _require(schema["cls"].__new__ is object.__new__)  # A reader calls it, although the schema does not say so.
         fields = _understood(schema["schema"], "model-fields")["fields"]
         _require(_is_each_name_read_as_written(fields))
         # Extra fields count as given, even in a model that usually has none.
