@@ -20,6 +20,7 @@ from . import wire
 from ._cache.batches import KeyWrite, write_all, write_each
 from ._cache.ephemeral import CHECK_S, EphemeralKey, on_purpose, own_grant, under_own_grant
 from ._cache.fill import FillLease
+from ._cache.reads import read_each
 from ._cache.uncommitted_rows import coroutine_sees_uncommitted_rows, sees_uncommitted_rows
 from ._client.client import Caller
 from ._client.routes import Backoff
@@ -73,16 +74,8 @@ class Cache:
 
     async def get_many(self, keys: Iterable[str]) -> dict[str, bytes]:
         """The values of the keys that exist."""
-        found: dict[str, bytes] = {}
         keys = list(keys)
-        for start in range(0, len(keys), wire.MULTI_MAX):
-            part = keys[start : start + wire.MULTI_MAX]
-            for key, result in zip(part, (await self._caller.call(wire.MultiGet(part))).results):
-                # Alone, a key has more time, and more space in its answer.
-                value = result["Ok"].value if "Ok" in result else await self.get(key)
-                if value is not None:
-                    found[key] = value
-        return found
+        return {key: got.value for key, got in zip(keys, await read_each(self._caller, keys)) if got.value is not None}
 
     async def set(
         self,
