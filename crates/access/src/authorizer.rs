@@ -197,6 +197,20 @@ impl Client {
         }
     }
 
+    fn uncount_used_fills(&self, request: &Request) {
+        let uncount = |put: &Put| {
+            if put.fill != 0 {
+                self.uncount_fill(&put.key);
+            }
+        };
+        match request {
+            Request::Put(put) => uncount(put),
+            Request::MultiPut(multi) => multi.puts.iter().for_each(uncount),
+            Request::WriteKeys(keys) => keys.writes.iter().filter_map(KeyWrite::put).for_each(uncount),
+            _ => {}
+        }
+    }
+
     async fn call<G: Gateway>(
         &self,
         gateway: &G,
@@ -254,17 +268,7 @@ impl Client {
             }
             return Ok(response);
         }
-        let uncount = |put: &Put| {
-            if put.fill != 0 {
-                self.uncount_fill(&put.key);
-            }
-        };
-        match &request {
-            Request::Put(put) => uncount(put),
-            Request::MultiPut(multi) => multi.puts.iter().for_each(uncount),
-            Request::WriteKeys(keys) => keys.writes.iter().filter_map(KeyWrite::put).for_each(uncount),
-            _ => {}
-        }
+        self.uncount_used_fills(&request);
         let Some(mut changes) = changes else { return gateway.call(request, options).await };
         let asked = request.clone();
         let mut called = pin!(gateway.call(request, options));

@@ -36,7 +36,8 @@ pub struct WriteKey {
     /// The delivery that must still be acknowledgeable, as in [`crate::queue::Transact`].
     #[serde(default)]
     pub if_delivery: Option<QueueReceipt>,
-    /// Adds only to a key that exists; otherwise `ConditionFailed`. Only for an [`Add`].
+    /// Adds only to a key that exists; otherwise `ConditionFailed`. Only for an [`Add`]. A node before 0.6.0
+    /// would skip this field, so state level 7 in the header of such a request.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub if_exists: bool,
     /// A put that writes through leaves its line in M. Only a node's own route `/cache/write` sets this, so it is not

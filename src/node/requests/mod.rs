@@ -530,10 +530,7 @@ impl Gateway for NodeGateway {
             Request::ExplainQueue(explain) if losses::queue_to_include(&explain).is_some() => {
                 Call::ExplainPartition(Box::new(explain))
             }
-            Request::ShowJob(show @ ShowJob { job: WhichJob::Id(_), with_result: true, .. }) => {
-                let queue = show.queue.clone();
-                Call::JobWithResult(queue, self.router.submit(ShowJob { with_result: false, ..show }.into(), &options))
-            }
+            Request::ShowJob(show) if results::is_asked_for(&show) => self.router.show_with_result(show, &options),
             Request::CancelJob(_) | Request::Signal(_) | Request::ShowJob(ShowJob { job: WhichJob::Unique(_), .. }) => {
                 Call::Job(Box::new(request.clone()), self.router.submit(request, &options))
             }
@@ -562,13 +559,8 @@ impl Gateway for NodeGateway {
                 Call::Reads(reads) => Box::pin(router.join_reads(*reads, &options)).await,
                 Call::Writes(writes, answer) => answer(Box::pin(writes.join(&router)).await),
                 Call::AllNodes(call) => call.await,
-                Call::Job(request, submitted) => {
-                    let result = router.answer(submitted, options.deadline).await;
-                    Box::pin(router.follow_job(*request, result, options)).await
-                }
-                Call::JobWithResult(queue, submitted) => {
-                    Box::pin(router.show_with_result(queue, submitted, options)).await
-                }
+                Call::Job(request, submitted) => Box::pin(router.follow_job(*request, submitted, options)).await,
+                Call::JobWithResult(queue, shown) => Box::pin(router.add_result(queue, shown, options)).await,
                 Call::ExplainPartition(explain) => Box::pin(router.explain_queue(*explain, options)).await,
                 Call::CheckTarget(request) => Box::pin(router.check_target_and_execute(*request, options)).await,
                 Call::Declare(change) => Box::pin(Arc::clone(&router).declare(*change, options)).await,

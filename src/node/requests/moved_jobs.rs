@@ -19,7 +19,7 @@ use trine_protocol::queue::{JobPlace, JobState, ReadTransfer, ShowJob, WhichJob}
 use trine_protocol::{Error, ErrorCode, Request, Response};
 use trine_queue::transfers::{Located, locate, located};
 
-use super::Router;
+use super::{Router, Submitted};
 
 /// The moves of one job that a node follows.
 const MOVES_MAX: usize = 32;
@@ -50,13 +50,14 @@ fn may_have_moved(error: &Error) -> bool {
 }
 
 impl Router {
-    /// Takes the result of a request, and follows its job if that has moved.
+    /// Waits for the result of a request, and follows its job if that has moved.
     pub(super) async fn follow_job(
         &self,
         mut request: Request,
-        mut result: Result<Response, Error>,
+        submitted: Submitted,
         options: CallOptions,
     ) -> Result<Response, Error> {
+        let mut result = self.answer(submitted, options.deadline).await;
         if let Request::ShowJob(show) = request {
             return self.check_shown(show, result?, CallOptions::within(options.deadline)).await;
         }

@@ -277,7 +277,7 @@ async fn store_and_receive(
         let mut queue = dequeue.queue.clone();
         let receipt = read_receipt(text, &mut queue);
         ids.push(receipt.id);
-        requests.push(ack_with_result(&ring, QueueReceipt { queue, receipt }, result, acks.if_token.clone()).into());
+        requests.push(ack_with_result(ring, QueueReceipt { queue, receipt }, result, acks.if_token.clone()).into());
     }
 
     let queue = Queue::new(dequeue.queue.as_str());

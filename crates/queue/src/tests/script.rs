@@ -192,7 +192,13 @@ fn describe_refused(refused: &[RefusedMessages]) -> String {
     refused.iter().map(|run| format!("\n  {:?}: {}", run.place..run.place + run.count, run.error)).collect()
 }
 
-fn parse_batch(queue: &str, messages: &str, atomic: bool, when: &str) -> Result<EnqueueBatch, Box<dyn Error>> {
+fn parse_batch(
+    queue: &str,
+    messages: &str,
+    atomic: bool,
+    when: &str,
+    dedup_id: &str,
+) -> Result<EnqueueBatch, Box<dyn Error>> {
     let message = |text: &str| {
         let mut words = text.split_whitespace();
         let body = expand(words.next().unwrap_or_default());
@@ -200,7 +206,12 @@ fn parse_batch(queue: &str, messages: &str, atomic: bool, when: &str) -> Result<
         job_steps::submit(queue, &body, Words(words.collect())).map(BatchMessage::from)
     };
     let messages = messages.split(',').map(message).collect::<Result<Vec<_>, _>>()?;
-    Ok(EnqueueBatch { atomic, if_queue: condition(when)?, ..EnqueueBatch::new(queue, messages) })
+    Ok(EnqueueBatch {
+        atomic,
+        if_queue: condition(when)?,
+        dedup_id: dedup_id.into(),
+        ..EnqueueBatch::new(queue, messages)
+    })
 }
 
 fn state_name(state: MessageState) -> &'static str {
@@ -358,10 +369,9 @@ impl Runner {
             Step::AckMany { queue, receipts: which } => {
                 Command::AckMany(AckMany { queue: expand(queue), receipts: receipts(which)?, if_token: None })
             }
-            Step::Batch { queue, messages, atomic, when, dedup } => Command::EnqueueBatch(EnqueueBatch {
-                dedup_id: dedup.clone(),
-                ..parse_batch(queue, messages, *atomic, when)?
-            }),
+            Step::Batch { queue, messages, atomic, when, dedup } => {
+                Command::EnqueueBatch(parse_batch(queue, messages, *atomic, when, dedup)?)
+            }
             Step::AckBatch { queue, receipts: which, atomic, in_time, then, from } => {
                 let (receipts, atomic, in_time) = (receipts(which)?, *atomic, *in_time);
                 let ack = AckBatch { queue: queue.clone(), receipts, atomic, in_time, if_token: None };

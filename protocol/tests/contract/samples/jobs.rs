@@ -122,6 +122,7 @@ pub(super) fn requests() -> Vec<(&'static str, Request)> {
         ("submit, a join", Submit { join, ..job() }.into()),
         ("submit, a member", Submit { member, ..job() }.into()),
         ("show job", ShowJob { wait_ms: 20_000, as_consumer: true, ..ShowJob::new(mail(), 41) }.into()),
+        ("show job with its result", ShowJob { with_result: true, ..ShowJob::new(mail(), 41) }.into()),
         ("cancel job", CancelJob { queue: mail(), job: key }.into()),
         ("submit fenced", SubmitFenced::new(job(), fence.clone()).into()),
         ("take step", TakeStep::new(mail(), RECEIPT, "charge", StepAction::Run("true".into())).into()),
@@ -185,11 +186,13 @@ answers! {
     let members = vec![MemberLine { place: 2, queue: mail(), id: 44, state: JobState::Done }];
     let schedule = ScheduleShown { line: Box::new(line()), definition: definition(), upcoming_ms: vec![1_800_086_400_000] };
     let ended = ScheduleLine { next_ms: 0, runs: Runs { ended: true, ..Runs::default() }, window: Some(window()), ..line() };
+    let done = JobShown { id: 41, state: JobState::Done, result: Some("42".into()), ..JobShown::default() };
     let further = vec![FurtherCause { kind: "Rate".into(), sentence: "it waits".into(), ends_in_ms: 80 }];
     let explained = ExplainedQueue { summary: "it waits".into(), causes: Vec::new(), further };
     [
         ("answer to submit", Response::Submit(Submitted { id: 44, duplicate: false, running: false, replaced: 41 })),
         ("answer to show job", Response::ShowJob(shown)),
+        ("answer to show job, with a result", Response::ShowJob(done)),
         ("answer to cancel job", Response::CancelJob(JobCancelled { id: 41, was: JobState::Running })),
         ("answer to submit fenced", Response::SubmitFenced(FencedSubmitted::default())),
         ("answer to take step", Response::TakeStep(steps)),

@@ -16,6 +16,7 @@ const BOUNDS: &[(&str, &[&str])] = &[
     ("crates/gateway/src/pushes.rs", &["CONNECTIONS_MAX", "PUSHES_MAX"]),
     ("crates/telemetry/src/log_lines.rs", &["WAITING_BYTES_MAX"]),
     ("crates/http/src/sqs/queue.rs", &["KNOWN_QUEUES_MAX"]),
+    ("crates/http/src/stream/", &["CALLS_MAX", "UNWRITTEN_BYTES_MAX"]),
     ("crates/http/src/http/unknown.rs", &["NAMES_MAX"]),
     ("src/node/background/backup/", &["BACKUPS_MAX", "CHANGED_BYTES_MAX"]),
     ("src/node/requests/workers.rs", &["ANNOUNCED_BYTES_MAX"]),
