@@ -65,6 +65,8 @@ impl Drop for NewDirectories {
 
 impl NewDirectory {
     fn remove(&self) -> io::Result<()> {
+        // A node that was complete has no marker any more. A full disk must not keep its files from being removed.
+        drop(fs::write(self.path.join(MARKER), ""));
         empty(&self.path, &self.folders)?;
         // Only an empty folder is removed, so this fails if somebody else has put a file there.
         self.path.ancestors().take(self.parts_created).for_each(|part| drop(fs::remove_dir(part)));

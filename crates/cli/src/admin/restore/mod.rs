@@ -7,8 +7,8 @@
 //! # Invariants
 //! - The whole file is verified before anything is written. The restore then reads it a second time and checks that the
 //!   digest is the same.
-//! - A directory that is not empty is left as it is. A restore that fails or gets a signal removes what it has written.
-//!   If it is killed, no node starts from its directory.
+//! - A directory that is not empty is left as it is. A restore that fails removes what it has written, and so does
+//!   this command after a signal. If it is killed, no node starts from its directory.
 //! - The new cluster has the replicas of the old one, and for `trine up` its number of nodes, unless a flag says
 //!   otherwise.
 //! - Each restore makes another cluster, also from the same file ([`Successor`]): it rejects nodes of the old one, and

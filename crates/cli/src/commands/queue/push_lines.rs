@@ -71,7 +71,7 @@ struct Push {
     template: BatchMessage,
     is_json: bool,
     interruption: Interruption,
-    /// Lines of a batch. It shrinks if the queue refuses batches.
+    /// Lines of a batch. It shrinks if the queue can never take so many.
     lines_max: usize,
     tally: Tally,
 }
@@ -109,12 +109,15 @@ impl Push {
     }
 
     /// A queue may refuse a batch whose lines it takes singly: if it is small or nearly full, or if the lines belong to
-    /// several partitions. They then go one by one, and later batches are smaller.
+    /// several partitions. They then go one by one.
     async fn send_or_split(&mut self, lines: &[Line]) -> Result<(), Failure> {
         use ErrorCode::{NotColocated, QueueFull, TooLarge};
         match self.send(lines).await? {
             Err(error) if lines.len() > 1 && matches!(error.code, QueueFull | TooLarge | NotColocated) => {
-                self.lines_max = self.lines_max.div_ceil(2);
+                // A full queue may have room again for the next batch.
+                if error.code != QueueFull {
+                    self.lines_max = self.lines_max.div_ceil(2);
+                }
                 for line in lines.chunks(1) {
                     self.send(line).await??;
                 }
