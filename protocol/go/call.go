@@ -95,7 +95,6 @@ type flight struct {
 	call
 	client     *Client
 	outgoing   outgoing
-	completed  sync.Once
 	streamLane streamLane
 	replies    chan reply
 	// lastStream is that of the latest try that had one.
@@ -145,6 +144,13 @@ func (c *Client) do(ctx context.Context, call call, answer any) error {
 	}
 	f.slots, f.lane = c.newWork.slotsFor(call.request, &f.outgoing.body)
 	f.streamLane = f.chooseLane()
+	if f.lateBody != nil {
+		var once sync.Once
+		f.outgoing.complete = func() bool {
+			once.Do(func() { f.outgoing.body = f.lateBody() })
+			return ctx.Err() == nil
+		}
+	}
 
 	// This runs last, when the tries that are still under way have been cancelled.
 	defer f.releaseSlots(0)
@@ -191,11 +197,8 @@ func (f *flight) sendAtOnce(ctx context.Context, now instant) *streamCall {
 	if call == nil {
 		return nil
 	}
-	if call.stream.isOpened() {
-		f.completeBody()
-		if (f.lateBody == nil || ctx.Err() == nil) && call.trySend(&f.outgoing, now, false) {
-			return call
-		}
+	if call.stream.isOpened() && call.trySend(&f.outgoing, now, false) {
+		return call
 	}
 	call.leave()
 	return nil

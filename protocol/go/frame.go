@@ -44,6 +44,8 @@ type outgoing struct {
 	// trace has the names and values of the trace's headers.
 	trace [][2]string
 	body  wire.Body
+	// complete is set if the body is made only when it can be written. It tells whether that is still wanted.
+	complete func() bool
 	// asksForRaw is set if the answer can take raw payloads.
 	asksForRaw bool
 }

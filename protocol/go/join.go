@@ -4,7 +4,10 @@ package trine
 //
 // A call goes alone, and at once, if no other of its line is in flight. Otherwise it joins the line's open batch. A
 // goroutine sends that as soon as the callers that are ready have had their turn, and takes whoever has joined by the
-// time that it has a connection.
+// time that it can be written. No batch waits for a timer, or for the answer to another.
+//
+// Callers that have got their answers together are likely to call again. With an idle processor, the next batch would
+// leave with only the first of them. So it waits until all of them run again.
 //
 // A batch stands only for the first try of its calls. It is never repeated after a failure: each call that it has not
 // served goes on alone, under its own context and rules. So no batch stores a message after its caller was told that
@@ -28,10 +31,6 @@ const (
 	batchBytesMax = 512 << 10
 	// joinedBytesMax is the largest call that joins. A larger one gains nothing, and would hold up the others.
 	joinedBytesMax = 32 << 10
-	// While a line has busyRequests in flight, its open batch grows until one of them ends, or for busyWait at most.
-	// With idle processors, batches would otherwise leave as fast as they open, with one or two calls each.
-	busyRequests = 4
-	busyWait     = 2 * time.Millisecond
 )
 
 // A joiner has the batches of one route. T is what a call adds to a batch.
@@ -50,7 +49,9 @@ type line[T any] struct {
 	name string
 	// requests counts the calls that have gone alone, and the batches, including the open one.
 	requests int
-	open     *batch[T]
+	// waking counts those of the batches that are done, and have a member that has yet to notice.
+	waking int
+	open   *batch[T]
 }
 
 // The joiner's mutex guards a batch until done is closed.
@@ -65,7 +66,7 @@ type batch[T any] struct {
 	cancel context.CancelFunc
 	// overlapAfter is the shortest that a member wants.
 	overlapAfter time.Duration
-	// mayLeave ends the wait of a busy line.
+	// mayLeave ends the wait for the members of earlier batches.
 	mayLeave chan struct{}
 	// hasSlot is set once the batch no longer waits behind other requests.
 	hasSlot atomic.Bool
@@ -128,7 +129,7 @@ func (j *joiner[T]) enter(ctx context.Context, name string, item T, bytes int) *
 	return m
 }
 
-// lineOf needs the mutex, as do the two methods after it.
+// lineOf needs the mutex, as do the three methods after it.
 func (j *joiner[T]) lineOf(name string) *line[T] {
 	if j.lines == nil {
 		j.lines = map[string]*line[T]{}
@@ -155,27 +156,30 @@ func (j *joiner[T]) openBatch(l *line[T]) {
 		mayLeave:     make(chan struct{}, 1),
 		done:         make(chan struct{}),
 	}
-	go j.run(ctx, l, l.open, l.requests > busyRequests)
+	go j.run(ctx, l, l.open, l.waking > 0)
 }
 
 func (j *joiner[T]) endRequest(l *line[T]) {
 	l.requests--
 	if l.requests == 0 {
 		delete(j.lines, l.name)
-	} else if l.open != nil && l.requests <= busyRequests {
-		wake(l.open.mayLeave)
 	}
 }
 
+func (j *joiner[T]) endWaking(l *line[T]) {
+	l.waking--
+	if l.waking == 0 && l.open != nil {
+		wake(l.open.mayLeave)
+	}
+	j.endRequest(l)
+}
+
 // run sends a batch, and wakes its members.
-func (j *joiner[T]) run(ctx context.Context, l *line[T], b *batch[T], isBusy bool) {
+func (j *joiner[T]) run(ctx context.Context, l *line[T], b *batch[T], areOthersWaking bool) {
 	growStack()
 	defer b.cancel()
-	if isBusy {
-		select {
-		case <-b.mayLeave:
-		case <-j.client.clock.after(busyWait):
-		}
+	if areOthersWaking {
+		<-b.mayLeave
 	}
 	runtime.Gosched()
 
@@ -199,7 +203,10 @@ func (j *joiner[T]) run(ctx context.Context, l *line[T], b *batch[T], isBusy boo
 	}
 	b.cancel()
 	close(b.done)
-	j.endRequest(l)
+	l.waking++
+	if b.waiting == 0 {
+		j.endWaking(l)
+	}
 	b.release()
 }
 
@@ -257,9 +264,9 @@ func (m *joinedCall[T]) await(ctx context.Context) (served *batchResult, earlier
 	select {
 	case <-b.done:
 	case <-ctx.Done():
-		if m.giveUp() {
-			return nil, earlier, m.noteGivingUp(ctx, earlier)
-		}
+	}
+	if isDone := m.stopWaiting(); !isDone {
+		return nil, earlier, m.noteGivingUp(ctx, earlier)
 	}
 	switch {
 	case m.isTooLate:
@@ -283,19 +290,20 @@ func (m *joinedCall[T]) await(ctx context.Context) (served *batchResult, earlier
 	return nil, earlier, nil
 }
 
-// giveUp returns false if the batch has ended meanwhile.
-func (m *joinedCall[T]) giveUp() bool {
+// stopWaiting tells whether the batch has ended. If not, the call gives up.
+func (m *joinedCall[T]) stopWaiting() (isDone bool) {
 	m.joiner.mutex.Lock()
 	defer m.joiner.mutex.Unlock()
 	b := m.batch
-	if b.isDone() {
-		return false
-	}
+	isDone = b.isDone()
 	m.isGone = true
-	if b.waiting--; b.waiting == 0 {
+	b.waiting--
+	if b.waiting == 0 && isDone {
+		m.joiner.endWaking(m.line)
+	} else if b.waiting == 0 {
 		b.cancel()
 	}
-	return true
+	return isDone
 }
 
 // noteGivingUp returns the error of a call that was still in line. Any other gets its error from its own flight.

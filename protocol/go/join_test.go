@@ -184,6 +184,50 @@ func TestASendThatIsCancelledInFlightLeavesTheOthersTheirAnswer(t *testing.T) {
 	b.ok(next(b, ended[1]))
 }
 
+func TestAPutThatIsCancelledWhileItsBatchWaitsForRoomCannotUndoALaterOne(t *testing.T) {
+	b := setUp(t)
+	b.put("first")
+	s := b.nodes[0].lanes.streams[laneNewWork]
+	// As in a flood, another call is waiting for room.
+	s.turn <- struct{}{}
+	ctx, cancel := context.WithCancel(b.ctx)
+	early := func() error { return errorOf(b.Cache.Put(ctx, b.name, make([]byte, 2*smallCallBytes), nil)) }
+	release, ended := gather(b, &b.puts, &b.newWork.writes, "", early, b.putting(b.name+"b", nil))
+	release()
+	b.until("the batch has entered the stream", func() bool {
+		s.mutex.Lock()
+		defer s.mutex.Unlock()
+		return len(s.calls) > 0
+	})
+	cancel()
+	err := next(b, ended[0])
+	must(b.Cache.Put(b.ctx, b.name, []byte("later"), &WriteOpts{KeepTTL: true}))
+	<-s.turn
+	b.ok(next(b, ended[1]))
+	b.equal([]any{b.value(b.name) == "later", hasOutcome(err, NotDone)}, []any{true, true})
+}
+
+func TestABatchWaitsNeitherForSlowRequestsNorForATimer(t *testing.T) {
+	b := setUp(t)
+	const slowSends = 10
+	held := make(chan tappedFrame, slowSends)
+	var answers atomic.Int64
+	b.Client, _ = b.tapped(func(f tappedFrame) bool {
+		isSlow := f.kind == frameAnswer && answers.Add(1) <= slowSends
+		if isSlow {
+			held <- f
+		}
+		return !isSlow
+	})
+	// No timer fires.
+	b.clock.after = func(time.Duration) <-chan time.Time { return nil }
+	for range slowSends {
+		inBackground(b.sending(b.ctx, nil))
+		next(b, held)
+	}
+	b.ok(b.sending(b.ctx, nil)())
+}
+
 func TestASlowBatchIsOverlappedAndStoredOnce(t *testing.T) {
 	b := setUp(t)
 	var held <-chan tappedFrame

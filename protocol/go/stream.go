@@ -21,8 +21,8 @@ import (
 const (
 	// streamCallsMax is a little below the 1,024 unanswered calls that a node accepts.
 	streamCallsMax = 1000
-	// Once unwrittenBytesMax wait for the writer, further calls wait for room. Those up to smallCallBytes never wait:
-	// streamCallsMax bounds them.
+	// Once unwrittenBytesMax wait for the writer, further calls wait for room. A single one of up to smallCallBytes never
+	// waits: streamCallsMax bounds those.
 	unwrittenBytesMax = 512 << 10
 	smallCallBytes    = 1 << 10
 	// A call above largeCallBytes would hold up those behind it.
@@ -147,13 +147,24 @@ func (s *stream) ask(request *outgoing) *streamCall {
 	return call
 }
 
-// trySend returns false if the call would have to wait. Otherwise the call is sent, or has its reply.
+// trySend returns false if the call would have to wait, or is no longer wanted. Otherwise it is sent, or has its reply.
 func (call *streamCall) trySend(request *outgoing, now instant, hasTurn bool) bool {
 	s := call.stream
 	s.mutex.Lock()
 	defer s.mutex.Unlock()
 	isNext := hasTurn || len(s.turn) == 0
-	hasRoom := request.body.RawBytes() <= smallCallBytes || (isNext && len(s.unwritten) < unwrittenBytesMax)
+	isSmall := request.complete == nil && request.body.RawBytes() <= smallCallBytes
+	hasRoom := isSmall || (isNext && len(s.unwritten) < unwrittenBytesMax)
+	// A batch takes its calls only now. If it waited for room after that, it could write a put whose caller has given up
+	// meanwhile, and undo the next put of that caller.
+	if request.complete != nil && hasRoom && !s.isClosed && !s.isClosing {
+		s.mutex.Unlock()
+		isWanted := request.complete()
+		s.mutex.Lock()
+		if !isWanted {
+			return false
+		}
+	}
 	switch {
 	case s.isClosed:
 	case s.isClosing:

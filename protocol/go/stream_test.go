@@ -35,6 +35,17 @@ func TestAFrameThatIsCutOrImpossibleIsAnError(t *testing.T) {
 	b.equal(outside.decodeAnswer("cache/get", &cacheAnswer{}), false)
 }
 
+func TestASmallPayloadDoesNotKeepItsFrameAlive(t *testing.T) {
+	b := setUp(t)
+	r := reply{text: []byte(`{"messages": [{"body": {"raw": [0, 1]}}, {"body": {"raw": [1, 0]}}, {"body": {"raw": [1, 5]}}]}`), data: []byte("slarge")}
+	var answer batchAnswer
+	b.equal(r.decodeAnswer("queue/receive", &answer), true)
+	copy(r.data, "SLARGE")
+	var bodies [][]byte
+	answer.eachPayload(func(p *payload) { bodies = append(bodies, p.bytes) })
+	b.equal(bodies, [][]byte{[]byte("s"), {}, []byte("LARGE")})
+}
+
 func TestPayloadsTravelRawAndLeasesHaveAStreamOfTheirOwn(t *testing.T) {
 	b := setUp(t)
 	frames := make(chan tappedFrame, 100)

@@ -82,9 +82,6 @@ func (f *flight) send(ctx context.Context, n *node) (*streamCall, reply) {
 		}
 		call = nil
 	}
-	if watchedCtx.Err() == nil {
-		f.completeBody()
-	}
 	if call == nil {
 		return nil, f.post(watchedCtx, n)
 	}
@@ -108,14 +105,8 @@ func (f *flight) enterLane(n *node, now instant) *streamCall {
 	return call
 }
 
-func (f *flight) completeBody() {
-	if f.lateBody != nil {
-		f.completed.Do(func() { f.outgoing.body = f.lateBody() })
-	}
-}
-
 func (f *flight) post(ctx context.Context, n *node) reply {
-	if ctx.Err() != nil {
+	if ctx.Err() != nil || (f.outgoing.complete != nil && !f.outgoing.complete()) {
 		return reply{node: n, broken: unanswered(n, nil, false)}
 	}
 	header := f.client.header()

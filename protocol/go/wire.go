@@ -69,6 +69,10 @@ func fillPayloads(answer answerWithPayloads, data []byte) bool {
 		}
 		// Without room behind it, an append cannot overwrite the next payload.
 		*p = payload{bytes: data[start : start+length : start+length]}
+		// A job may run for hours, and must not keep the bodies alive that came with it.
+		if length < len(data)/2 {
+			p.bytes = append([]byte{}, p.bytes...)
+		}
 	})
 	return isComplete
 }
