@@ -29,12 +29,28 @@ function checkSize(bytes: number): void {
 export class Payloads {
   readonly texts: string[] = [];
   bytes = 0;
+  #encoded?: Buffer;
 
   /** Returns the position of the text among the bytes of all. */
   add(text: string, bytes: number): number {
     this.texts.push(text);
     this.bytes += bytes;
     return this.bytes - bytes;
+  }
+
+  /** Does the work of `write` in advance. Call it after the last `add`. */
+  encode(): void {
+    const encoded = Buffer.allocUnsafe(this.bytes);
+    this.write(encoded, 0);
+    this.#encoded = encoded;
+  }
+
+  /** Returns the number of bytes. */
+  write(buffer: Buffer, start: number): number {
+    if (this.#encoded) return this.#encoded.copy(buffer as Uint8Array, start);
+    let end = start;
+    for (const text of this.texts) end += buffer.write(text, end);
+    return end - start;
   }
 }
 
@@ -52,17 +68,15 @@ export function encodeRequest(request: object, { isVerbatim = false, asksRaw = f
 export class Body {
   /** The JSON for a stream, in which each payload is `{"raw":[START,LENGTH]}`. */
   readonly json: string;
-  readonly payloads: string[];
   /** The size of the JSON and the payloads. */
   readonly bytes: number;
 
   constructor(
     json: string,
-    payloads: Payloads,
+    readonly payloads: Payloads,
     readonly asksRaw = false,
   ) {
     this.json = asksRaw ? json.slice(0, -1) + RAW_ENCODING : json;
-    this.payloads = payloads.texts;
     this.bytes = Buffer.byteLength(this.json) + payloads.bytes;
     checkSize(this.bytes);
   }
@@ -70,9 +84,10 @@ export class Body {
   /** The body of an ordinary HTTP request. */
   forHttp(): string {
     const json = this.asksRaw ? `${this.json.slice(0, -RAW_ENCODING.length)}}` : this.json;
-    if (this.payloads.length === 0) return json;
+    const { texts } = this.payloads;
+    if (texts.length === 0) return json;
     let index = 0;
-    const text = json.replace(RAW_PAYLOAD, () => JSON.stringify({ text: this.payloads[index++] }));
+    const text = json.replace(RAW_PAYLOAD, () => JSON.stringify({ text: texts[index++] }));
     checkSize(Buffer.byteLength(text));
     return text;
   }

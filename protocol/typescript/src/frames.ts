@@ -40,7 +40,7 @@ export function writeFrames(frames: Outgoing[]): Uint8Array {
     end += FIELDS_BYTES;
     const textBytes = body ? buffer.write(route + body.json, end) : 0;
     end += textBytes;
-    for (const payload of body?.payloads ?? []) end += buffer.write(payload, end);
+    end += body?.payloads.write(buffer, end) ?? 0;
     buffer.writeUInt32BE(end - start - LENGTH_BYTES, start + AT.length);
     buffer.writeUInt8(kind, start + AT.kind);
     buffer.writeUInt32BE(id, start + AT.id);

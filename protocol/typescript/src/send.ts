@@ -160,25 +160,34 @@ export class Sender implements Batchable<Send, wire.SendResult, Sent> {
     // The sends that began earlier go first.
     this.#batcher.flush();
     const target = { queue, keepMs: queue.includes("#") ? undefined : keepMs };
-    const stored: Sent[] = [];
     const batches = batchesOf(this.nodes, sendsOfMany(target, jobs), (send) => send);
     const writeNext = () => {
       const sends: Send[] | undefined = batches.next().value;
       return sends && { sends, messages: writeMessages(sends) };
     };
+    const stored: Sent[] = [];
+    let convertAnswers = (): Sent[] => [];
+    // While the nodes work on one batch, this finishes the one before and prepares the next.
+    const useWait = () => {
+      stored.push(...convertAnswers());
+      const next = writeNext();
+      next?.messages.payloads.encode();
+      return next;
+    };
     for (let batch = writeNext(); batch; ) {
-      // The next batch is written while the nodes work on this one.
-      const [answers, next] = await Promise.all([this.#sendAll(batch.sends, batch.messages), new Promise(setImmediate).then(writeNext)]);
-      stored.push(...answers);
-      batch = next;
+      [convertAnswers, batch] = await Promise.all([this.#sendAll(batch.sends, batch.messages), new Promise(setImmediate).then(useWait)]);
     }
+    stored.push(...convertAnswers());
     return stored;
   }
 
-  /** Unlike a batch of separate calls, this one fails as a whole if any of its jobs does. */
-  async #sendAll(sends: Send[], messages: WrittenMessages): Promise<Sent[]> {
+  /** Returns a function that gives the results. Unlike a batch of separate calls, this one fails as a whole if any of its jobs does. */
+  async #sendAll(sends: Send[], messages: WrittenMessages): Promise<() => Sent[]> {
     const first = sends[0] as Send;
-    if (sends.length === 1) return [await this.sendAlone(first)];
+    if (sends.length === 1) {
+      const result = await this.sendAlone(first);
+      return () => [result];
+    }
     const { target, signal } = first;
     let body: Body | undefined;
     const compose = () => {
@@ -191,7 +200,7 @@ export class Sender implements Batchable<Send, wire.SendResult, Sent> {
         { queue: target.queue, messages: [] },
         { failure: firstFailure, signal, compose },
       );
-      return sends.map((send, index) => this.resultOf(results[index] as wire.SendResult, send));
+      return () => sends.map((send, index) => this.resultOf(results[index] as wire.SendResult, send));
     } finally {
       this.close(sends);
     }

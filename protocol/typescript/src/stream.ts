@@ -18,6 +18,8 @@ import { type NoStream, upgrade } from "./upgrade.js";
 const CALLS_MAX = 1_000;
 /** Further exchanges wait unsent, where they cost no buffer and can still be withdrawn. */
 const UNWRITTEN_BYTES_MAX = 1 << 20;
+/** A frame of this size gains nothing by sharing a write. It goes at once, so the node works on it while the next is composed. */
+const OWN_WRITE_BYTES_MIN = 32 << 10;
 /** The pong comes before the address would be probed. */
 const PING_TICKS = 2;
 
@@ -86,7 +88,8 @@ export class Stream implements Carrier {
     exchange.carrier = this;
     this.#unsent.add(exchange);
     this.#socket?.ref();
-    this.#writeSoon();
+    if (exchange.body.bytes >= OWN_WRITE_BYTES_MIN) this.#write();
+    else this.#writeSoon();
     if (this.#unwatch) return;
     this.#unwatch = this.address.watch(() => this.close(new Error("the node is silent")));
     this.#setTimer(TICK_MS, () => this.#tick());

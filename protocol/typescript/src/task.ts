@@ -86,6 +86,8 @@ export class Task<Data = void, Result = void> {
   readonly queue: string;
   /** @internal */
   handler?: Handler<Data, Result>;
+  /** The JSON with which each job begins. */
+  readonly #beforeArgs: string;
   readonly #target: Target;
   /** Those of a send without options and without a trace. */
   readonly #plainSettings: Settings;
@@ -106,6 +108,7 @@ export class Task<Data = void, Result = void> {
     this.#plainSettings = { options: {}, fields: retries(options) };
     checkFields(options.fields);
     this.queue = options.queue ?? "tasks";
+    this.#beforeArgs = `{"task":${stringify(name)},"args":`;
     this.#target = { queue: this.queue, keepMs: options.keep };
     this.#knownFields = options.fields && [...options.fields, ...(options.params ?? [])];
   }
@@ -281,9 +284,9 @@ export class Task<Data = void, Result = void> {
     const [unknown] = ignoreUnknownFields ? [] : this.unknownFields(data);
     if (unknown !== undefined) throw new TypeError(`the task '${this.name}' has no field '${unknown}': add it to its option 'fields'`);
     // With `params`, the data is the arguments by name. Otherwise it is the only argument, if there is any.
-    const args = params || data === undefined ? [] : [data];
-    const kwargs = params ? data : {};
-    return stringify({ task: this.name, args, kwargs });
+    if (params) return stringify({ task: this.name, args: [], kwargs: data });
+    const args = stringify(data === undefined ? [] : [data]);
+    return `${this.#beforeArgs}${args},"kwargs":{}}`;
   }
 
   #settings(options: SendOptions, allowed: readonly string[]): Settings {
