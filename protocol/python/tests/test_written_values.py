@@ -136,6 +136,16 @@ class Written(unittest.TestCase):
             with self.subTest(text):
                 self.assertEqual(sent(value, hint).decode(), text)
 
+    def test_a_long_text_has_the_bytes_that_json_gives(self) -> None:
+        for filler in ("x", "é", "漢", "🙂", '"'):
+            for odd in ("", '\\"\n\r\t\\n', *map(chr, range(0x30)), "\\", "\x7f", "\u2028"):
+                text = f"{odd}{filler * 5000}{odd}"
+                self.assertEqual(sent(text, str), json.dumps(text, ensure_ascii=False).encode(), (filler, odd))
+
+    def test_a_list_of_integers_has_the_bytes_that_json_gives(self) -> None:
+        for numbers in ([], [0], [-1, 2**70, 7], [1, True]):
+            self.assertEqual(sent(numbers, list[int]), json.dumps(numbers, separators=(",", ":")).encode())
+
     def test_a_message_stays_the_same(self) -> None:
         def function(item: Named, *more: int, day: date) -> None: ...
 
@@ -177,7 +187,7 @@ class Written(unittest.TestCase):
         samples: list[tuple[object, Any]] = [(float("nan"), float), (float("-inf"), float), (10**5000, int), ("\udcff", str)]
         for part, hint in samples:
             places = [(Page(part), GenericAlias(Page, hint)), ([None, part], GenericAlias(list, hint)), ({"a": (part,)}, Any)]
-            for value, outer in places:
+            for value, outer in [*places, ([part], GenericAlias(list, hint))]:
                 with self.subTest(outer), self.assertRaises(ValueError):
                     sent(value, outer)
 

@@ -18,7 +18,7 @@ from .connection import Connection, Failure, Request
 from .requests import group_of
 from .routes import Endpoint
 from .session import Session
-from .sockets import Silent, Sockets, Unavailable
+from .sockets import REQUEST_BYTES_MAX, Silent, Sockets, Unavailable
 from .specs import SPECS
 
 if TYPE_CHECKING:
@@ -70,6 +70,10 @@ def send(client: Client, request: Request[Any]) -> Any:
     """Returns the answer, or raises the error of the call. After `Unavailable`, nothing was sent."""
     # A send with a cache write has no session, and goes to the chosen node.
     if not SPECS[type(request)].sends_to or getattr(request, "write", None):
+        raise Unavailable
+    # A socket refuses a large message too, but only after it has copied that into a frame.
+    message = getattr(request, "enqueue", request)
+    if len(getattr(message, "body", b"")) > REQUEST_BYTES_MAX:
         raise Unavailable
     way = way_of(client, request)
     for_lock_waits = False  # Acquires that wait have a separate session in each group.

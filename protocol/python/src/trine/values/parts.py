@@ -7,11 +7,12 @@ checked. An `Option` is one class that an annotation admits, with its type argum
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
+from operator import countOf
 from typing import Any
 
 from .compiled import Table, attribute, function_of
 from .hints import ANY, ANYTHING, Kind, Option
-from .text import TAG, BadNumber, Writer, is_json, quote, text_of
+from .text import TAG, BadNumber, Writer, is_json, quote, text_of, text_of_integers
 
 WritersOf = Callable[[Kind], Table[Writer]]
 
@@ -61,8 +62,11 @@ def collection_writer(cls: type, option: Option, writers_of: WritersOf) -> Write
     kind = option.arg(0)
     writers, as_is = writers_of(kind), kind.as_is
     takes_json = cls is list and kind.sole is ANYTHING
+    takes_only_integers = int in as_is and as_is.isdisjoint((str, float))
 
     def write(items: Any) -> str:
+        if takes_only_integers and countOf(map(type, items), int) == len(items):
+            return text_of_integers(tuple(items))
         if takes_json and is_json(items):
             return text_of(items)
         if as_is and as_is.issuperset(map(type, items)):

@@ -55,8 +55,9 @@ _HARMLESS_CONFIG = {"title", "from_attributes", "populate_by_name", "validate_by
 _HARMLESS_SETTINGS = [("validate_by_alias", True), ("extra_fields_behavior", "ignore"), ("extra_fields_behavior", "forbid")]
 _SCALARS = {
     "bool": "type({0}) is bool",
-    "int": "type({0}) is int and {0}.bit_length() <= 64",
-    "float": "type({0}) is float and (1e-4 <= {0} < 1e16 or {0} == 0.0 or -1e16 < {0} <= -1e-4)",
+    # CPython has a fast comparison for the numbers below 2**30.
+    "int": "type({0}) is int and (0 <= {0} and {0} < 10**9 or {0}.bit_length() <= 64)",
+    "float": "type({0}) is float and (1e-4 <= {0} and {0} < 1e16 or {0} == 0.0 or -1e16 < {0} <= -1e-4)",
     "str": "type({0}) is str",
     "uuid": "type({0}) is UUID",
     "decimal": "type({0}) is Decimal and {0}.is_finite()",
@@ -146,9 +147,7 @@ class _Compiler:
         _require(schema["cls"].__new__ is object.__new__)  # A reader calls it, although the schema does not say so.
         fields = _understood(schema["schema"], "model-fields")["fields"]
         _require(_is_each_name_read_as_written(fields))
-        # Extra fields count as given, even in a model that usually has none.
-        has_no_extra = f"value.__pydantic_fields_set__ {'<=' if self._allows_unset else '=='} {self._constant(set(fields))}"
-        body = [_unless(f"type(value) is {self._constant(schema['cls'])} and {has_no_extra}")]
+        body = [_unless(f"type(value) is {self._constant(schema['cls'])} and {self._has_no_extra(fields)}")]
         body += ["fields = value.__dict__", _unless(f"len(fields) == {len(fields)}")]
         for name, field in fields.items():
             inner, is_default = _understood(field, "model-field")["schema"], "False"
@@ -158,6 +157,15 @@ class _Compiler:
             if self._allows_unset:  # A field that was never set is not written, so it arrives as its default.
                 body.append(_unless(f"{is_default} or {name!r} in value.__pydantic_fields_set__"))
         return body
+
+    def _has_no_extra(self, fields: Mapping[str, Schema]) -> str:
+        """Extra fields count as given, even in a model that usually has none."""
+        given = "value.__pydantic_fields_set__"
+        if self._allows_unset:
+            return f"{given} <= {self._constant(set(fields))}"
+        # If no field has a default, each was given. It is then enough to count them, which is faster.
+        are_required = all(field["schema"]["type"] != "default" for field in fields.values())
+        return f"len({given}) == {len(fields)}" if are_required else f"{given} == {self._constant(set(fields))}"
 
     def _is_default(self, schema: Schema) -> str:
         default, factory = schema.get("default", ...), schema.get("default_factory")

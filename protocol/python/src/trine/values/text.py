@@ -26,6 +26,28 @@ class Written(bytes):
 
 quote: Callable[[str], str] = encode_basestring
 
+# From this length on, it is faster to search a string for each character that needs an escape than to look at each of its own.
+_LONG_CHARS_MIN = 4096
+_SAMPLE_CHARS = 256
+# With more escapes in the sample, replacing them is slower than `quote`.
+_SAMPLE_ESCAPES_MAX = 16
+# The backslash comes first, because the other escapes add more of it.
+_USUAL_ESCAPES = {char: quote(char)[1:-1] for char in '\\"\n\r\t'}
+_RARE_CONTROLS = [char for char in map(chr, range(32)) if char not in _USUAL_ESCAPES]
+
+
+def _quote_any_length(text: str) -> str:
+    """The same as `quote`, and several times faster for a long string with few escapes."""
+    if len(text) < _LONG_CHARS_MIN:
+        return quote(text)
+    sample_escapes = len(quote(text[:_SAMPLE_CHARS])) - len('""') - _SAMPLE_CHARS
+    if sample_escapes > _SAMPLE_ESCAPES_MAX or any(map(text.__contains__, _RARE_CONTROLS)):
+        return quote(text)
+    for char, escape in _USUAL_ESCAPES.items():
+        if char in text:
+            text = text.replace(char, escape)
+    return f'"{text}"'
+
 
 def _encoder(*, is_strict: bool) -> Callable[[Any, Any], Iterable[str]]:
     """A function that gives the pieces of a value's JSON. Its second argument is 0."""
@@ -47,6 +69,15 @@ def text_of(plain: object) -> str:
         raise BadNumber(*error.args) from None
 
 
+def text_of_integers(numbers: tuple[int, ...]) -> str:
+    """The same as `text_of`, but faster, because it makes no string for each number."""
+    template = ("%d," * len(numbers))[:-1]
+    try:
+        return f"[{template}]" % numbers
+    except ValueError as error:
+        raise BadNumber(*error.args) from None
+
+
 def unparsed(plain: object) -> str:
     """Any parsed JSON as ASCII again, even if it has NaN or a lone surrogate."""
     return "".join(_pieces(plain, 0))
@@ -62,7 +93,7 @@ SCALAR_WRITERS: dict[type, Writer] = {
     bool: lambda value: "true" if value else "false",
     int: lambda value: f"{value}" if -(10**19) < value < 10**19 else text_of(value),
     float: lambda value: f"{value}" if isfinite(value) else text_of(value),
-    str: quote,
+    str: _quote_any_length,
 }
 
 
