@@ -29,7 +29,7 @@ import sys
 import tempfile
 import time
 from collections import defaultdict
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
@@ -38,7 +38,6 @@ import psycopg
 
 import trine.outbox
 import trine.sync
-from bench import with_spread
 from tests.outbox.postgres import Postgres
 from tests.own_nodes import OwnNodes
 
@@ -116,6 +115,12 @@ def turn(system: str, postgres: Postgres, endpoints: str, starts: Path, asked: a
         finally:
             worker.terminate()
     return {"sends/s": count / asked.seconds, "jobs/s": count / until_last_s, **figures}
+
+
+def with_spread(figures: Sequence[float]) -> str:
+    median = statistics.median(figures)
+    distance = max(abs(figure - median) for figure in figures)
+    return f"{median:,.1f} ±{distance / median:.0%}"
 
 
 def main() -> int:
