@@ -2,13 +2,13 @@
 
 use bytes::Bytes;
 use serde::Deserialize;
-use serde_json::value::RawValue;
+use serde::de::IgnoredAny;
 use trine_protocol::limits::UNIQUE_KEY_BYTES_MAX;
 use trine_protocol::queue::JobTask;
 
 use crate::celery::Headers;
 use crate::readable::{cut, readable, text_of};
-use crate::recognise::task_of;
+use crate::recognise::{Key, task_of};
 
 /// What a body says. A text is empty if it says nothing of that.
 #[derive(Debug, Default)]
@@ -41,17 +41,31 @@ pub fn describe(body: &[u8], with_arguments: bool) -> Description {
 
 /// The arguments of one of Trine's tasks.
 fn arguments_of_call(body: &[u8]) -> Option<String> {
-    #[derive(Deserialize)]
-    struct Call<'a> {
-        #[serde(borrow)]
-        args: Option<&'a RawValue>,
-        #[serde(borrow)]
-        kwargs: Option<&'a RawValue>,
+    let (mut args, mut kwargs) = (None, None);
+    let mut rest = std::str::from_utf8(body).ok()?.trim_ascii().strip_prefix('{')?;
+    while !rest.is_empty() {
+        let (Key(name), _) = take_value(&mut rest, &[':'])?;
+        let (IgnoredAny, value) = take_value(&mut rest, &[',', '}'])?;
+        let value = Some(value).filter(|value| *value != "null");
+        match &*name {
+            "args" => args = value,
+            "kwargs" => kwargs = value,
+            _ => {}
+        }
     }
-    let Call { args, kwargs } = serde_json::from_slice(body).ok()?;
     args.or(kwargs)?;
-    let [positional, named] = [args, kwargs].map(|part| part.map_or("", RawValue::get));
+    let [positional, named] = [args, kwargs].map(Option::unwrap_or_default);
     Some(readable(&listed(positional.strip_circumfix('[', ']').unwrap_or(positional), named)))
+}
+
+/// Removes a value of JSON from `rest`, and one of the `marks` after it. Also returns its text, for which `RawValue`
+/// would read it twice.
+fn take_value<'a, T: Deserialize<'a>>(rest: &mut &'a str, marks: &[char]) -> Option<(T, &'a str)> {
+    let mut values = serde_json::Deserializer::from_str(rest).into_iter();
+    let value = values.next()?.ok()?;
+    let (text, after) = rest.split_at(values.byte_offset());
+    *rest = after.trim_ascii_start().strip_prefix(marks)?;
+    Some((value, text.trim_ascii_start()))
 }
 
 /// `TYPE: MESSAGE` of a step's failure, which workers store as JSON.
@@ -92,6 +106,18 @@ mod tests {
             let body = format!("{{\"task\":\"pay\",\"headers\":{{{headers}}}}}\n[[\"secret\"]]");
             let shown = describe(body.as_bytes(), true);
             assert_eq!((&*shown.task_id, &*shown.arguments), (id, arguments));
+        }
+    }
+
+    #[test]
+    fn a_call_shows_its_arguments_as_they_were_written_and_a_broken_one_its_body() {
+        for (body, shown) in [
+            (r#" { "task" : "t" , "args" : [1, "}"] , "kwargs":{"a": 1.50}, "n": 7 } "#, r#"1, "}", {"a": 1.50}"#),
+            (r#"{"kwargs":{"a":null},"args":null,"task":"t"}"#, r#"{"a":null}"#),
+            (r#"{"task":"t","args":[1]"#, r#"{"task":"t","args":[1]"#),
+            (r#"{"task":"t","args":[1]} x"#, r#"{"task":"t","args":[1]} x"#),
+        ] {
+            assert_eq!(describe(body.as_bytes(), true).arguments, shown);
         }
     }
 

@@ -2,8 +2,9 @@
 
 use std::borrow::Cow;
 use std::fmt;
+use std::sync::LazyLock;
 
-use memchr::memmem;
+use memchr::memmem::Finder;
 use serde::de::{IgnoredAny, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer as _};
 use trine_protocol::limits::TASK_BYTES_MAX;
@@ -21,12 +22,14 @@ pub fn task_of(body: &[u8]) -> Option<JobTask> {
 }
 
 fn task_of_object(body: &[u8]) -> Option<JobTask> {
+    static TASK: LazyLock<Finder<'_>> = LazyLock::new(|| Finder::new(b"\"task\""));
+    static ARGUMENTS: LazyLock<Finder<'_>> = LazyLock::new(|| Finder::new(b"args\""));
     // Most other objects lack the word, and a search for it is many times as fast as parsing them.
-    let mut mentions = memmem::find_iter(body, b"\"task\"");
+    let mut mentions = TASK.find_iter(body);
     mentions.next()?;
     let mut members = Members {
         has_payload: celery::first_line(body).is_some(),
-        may_tell_more: memmem::find(body, b"args\"").is_some() || mentions.next().is_some(),
+        may_tell_more: ARGUMENTS.find(body).is_some() || mentions.next().is_some(),
         ..Members::default()
     };
     // The visitor stops as soon as it knows the task, which the parser reports as an error.
@@ -54,7 +57,7 @@ struct Members {
 
 /// The name of a member, which is copied only if it has escapes.
 #[derive(Deserialize)]
-struct Key<'a>(#[serde(borrow)] Cow<'a, str>);
+pub(crate) struct Key<'a>(#[serde(borrow)] pub(crate) Cow<'a, str>);
 
 impl<'de> Visitor<'de> for &mut Members {
     type Value = ();

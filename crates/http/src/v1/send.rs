@@ -35,7 +35,11 @@ const IF_DECLARED: Form = FLAG.about("Only if the queue is declared; otherwise `
 const HEADERS: Form =
     plain(Kind::Map { names: &nonempty(HEADERS_BYTES_MAX).kind, of: &text(HEADERS_BYTES_MAX).kind, max: HEADERS_MAX });
 const OPTIONS_IF_ANY: Asked<Option<Box<EnqueueOptions>>> = Asked::new(OPTIONS.kind, |input, options| {
-    *options = Some(OPTIONS.parse(input)).filter(|given| *given != EnqueueOptions::default()).map(Box::new);
+    let Kind::Object(shape) = OPTIONS.kind else { unreachable!("the options are members of an object") };
+    // Most messages have none, and reading and comparing them all would be a good part of a batch's time.
+    if input.parts().iter().any(|(name, _)| shape.find(name).is_some()) {
+        *options = Some(OPTIONS.parse(input)).filter(|given| *given != EnqueueOptions::default()).map(Box::new);
+    }
 });
 
 words! {

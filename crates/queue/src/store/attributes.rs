@@ -128,6 +128,11 @@ impl Attributes {
         let due = first_due(options, time, now);
         let expiry = (options.ttl_ms > 0).then(|| time.deadline_after(now, options.ttl_ms));
         let has_deadline = due.is_some() || expiry.is_some();
+        let has_names = !options.key.is_empty() || !options.tenant.is_empty();
+        let has_retries = options.max_deliveries > 0 || options.back_off.is_some();
+        if !has_deadline && !has_names && !has_retries && options.priority == 0 {
+            return None;
+        }
         let details = Details {
             key: options.key.to_owned(),
             expires_ms: expiry.map(|expiry| expiry.ms),
@@ -143,7 +148,7 @@ impl Attributes {
             ..Self::default()
         };
         attributes.set_due(due);
-        (attributes != Self::default()).then_some(attributes)
+        Some(attributes)
     }
 
     pub(crate) fn details(&self) -> &Details {

@@ -6387,7 +6387,8 @@ class WriteKey(NamedTuple):
     keep_ttl: The new value ends when the old one would have: it keeps the time to live or the lock grant, and stays
         evictable if the old one was. Only for a Put without ttl_ms.
     if_delivery: The delivery that must still be acknowledgeable, as in Transact.
-    if_exists: Adds only to a key that exists; otherwise ConditionFailed. Only for an Add.
+    if_exists: Adds only to a key that exists; otherwise ConditionFailed. Only for an Add. A node before 0.6.0 would
+        skip this field, so state level 7 in the header of such a request.
     """
 
     write: CacheWrite
