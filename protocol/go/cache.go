@@ -200,6 +200,9 @@ func (c Cache) putJoined(ctx context.Context, request wire.CachePut) (Version, e
 	return answer.Version, err
 }
 
+// A batch writes a key once in each commit, while a node combines the single writes of a key.
+func haveSameKey(a, b *wire.PutStep) bool { return a.Key == b.Key }
+
 // joinedPuts is the request of a batch of concurrent puts.
 func joinedPuts(line string, puts []*wire.PutStep) (wire.Request, idRun) {
 	batch := wire.CachePutBatch{Entries: make([]wire.PutStep, len(puts)), Evictable: line == evictableLine}

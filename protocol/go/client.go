@@ -131,7 +131,7 @@ func NewClient(config Config) (*Client, error) {
 	c.Cache = Cache{c}
 	c.Near = Near{&near{client: c}}
 	c.sends.client, c.sends.request = c, c.joinedSends
-	c.puts.client, c.puts.request = c, joinedPuts
+	c.puts.client, c.puts.request, c.puts.conflict = c, joinedPuts, haveSameKey
 	c.results = newResultWaits(c)
 	for _, address := range config.URLs {
 		address = strings.TrimRight(strings.TrimSpace(address), "/")

@@ -17,6 +17,7 @@ import (
 	"context"
 	"errors"
 	"runtime"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -38,6 +39,8 @@ type joiner[T any] struct {
 	client *Client
 	// request returns the request for some items. Without any, that has only the route and the queue.
 	request func(line string, items []T) (wire.Request, idRun)
+	// conflict tells whether two items must not share a batch. It may be nil.
+	conflict func(a, b T) bool
 
 	mutex sync.Mutex
 	// lines has those with a request in flight.
@@ -112,7 +115,7 @@ func (j *joiner[T]) enter(ctx context.Context, name string, item T, bytes int) *
 	defer j.mutex.Unlock()
 	m.line = j.lineOf(name)
 	l := m.line
-	if l.requests == 0 || !mayJoin {
+	if l.requests == 0 || !mayJoin || j.conflictsWithOpenBatch(l, item) {
 		l.requests++
 		return m
 	}
@@ -129,7 +132,7 @@ func (j *joiner[T]) enter(ctx context.Context, name string, item T, bytes int) *
 	return m
 }
 
-// lineOf needs the mutex, as do the three methods after it.
+// lineOf needs the mutex, as do the four methods after it.
 func (j *joiner[T]) lineOf(name string) *line[T] {
 	if j.lines == nil {
 		j.lines = map[string]*line[T]{}
@@ -140,6 +143,13 @@ func (j *joiner[T]) lineOf(name string) *line[T] {
 		j.lines[name] = l
 	}
 	return l
+}
+
+func (j *joiner[T]) conflictsWithOpenBatch(l *line[T], item T) bool {
+	if j.conflict == nil || l.open == nil {
+		return false
+	}
+	return slices.ContainsFunc(l.open.members, func(m *joinedCall[T]) bool { return j.conflict(m.item, item) })
 }
 
 func (j *joiner[T]) openBatch(l *line[T]) {

@@ -260,14 +260,29 @@ func TestConcurrentPutsShareARequestAndABadOneFailsAlone(t *testing.T) {
 	b.equal([]any{hasOutcome(errs[0], Refused), errs[1]}, []any{true, nil})
 }
 
+func TestAPutStaysOutOfABatchThatHasItsKey(t *testing.T) {
+	b := setUp(t)
+	release, ended := gather(b, &b.puts, &b.newWork.writes, "", b.putting(b.name, nil))
+	for key, wantsBatch := range map[string]bool{b.name: false, b.name + "b": true} {
+		call := b.puts.enter(b.ctx, "", &wire.PutStep{Key: key}, 0)
+		b.equal(call.batch != nil, wantsBatch)
+		if wantsBatch {
+			call.stopWaiting()
+		}
+		call.end()
+	}
+	release()
+	b.equal(next(b, ended[0]), nil)
+}
+
 func TestThePutsOfABatchAreRepeatedOnlyIfItWasNotDone(t *testing.T) {
 	b := setUp(t)
 	b.Client = b.losingAnswerOf("cache/put-batch")
-	for _, err := range b.putTogether(b.putting(b.name, nil), b.putting(b.name, nil)) {
+	for _, err := range b.putTogether(b.putting(b.name, nil), b.putting(b.name+"b", nil)) {
 		b.equal(hasOutcome(err, Unknown), true)
 	}
 	b.Client = b.refusing(func(w http.ResponseWriter) { turnAway(w, "NoLeader") }, "cache/put-batch")
-	b.equal(b.putTogether(b.putting(b.name, nil), b.putting(b.name, nil)), make([]error, 2))
+	b.equal(b.putTogether(b.putting(b.name, nil), b.putting(b.name+"b", nil)), make([]error, 2))
 }
 
 func TestANodeWithoutIDsForBatchesAsksForItsUpgrade(t *testing.T) {

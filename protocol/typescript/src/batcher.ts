@@ -36,6 +36,8 @@ export interface Batchable<I extends Item, Entry, Result> {
   route: "queue/send-batch" | "cache/put-batch";
   /** As in `CallOptions`. */
   once?: boolean;
+  /** Takes the kind from those items of a turn that must go alone because of others. */
+  separate?(items: I[]): void;
   /** Is called when the batch is about to be sent, and again with the remaining items if some have left. */
   compose(items: I[]): Body;
   resultOf(entry: Entry, item: I): Result;
@@ -100,6 +102,7 @@ export class Batcher<I extends Item, Entry, Result> {
     const waiting = this.#waiting;
     this.#waiting = new Map();
     for (const [queue, members] of waiting) {
+      this.batchable.separate?.(members.map(({ item }) => item));
       for (const batch of batchesOf(this.nodes, members, ({ item }) => item)) {
         const ended = batch.length === 1 ? this.#sendAlone(batch) : new Batch(this.nodes, this.batchable, batch).send(queue);
         this.#requestsInFlight++;

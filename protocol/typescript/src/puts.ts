@@ -42,6 +42,17 @@ export class Puts implements Batchable<Put, wire.WriteResult, string> {
     this.#batcher.flush();
   }
 
+  /** A batch writes a key once in each commit. A node combines the single writes of a key, and keeps their order. */
+  separate(puts: Put[]): void {
+    const firstOfKey = new Map<string, Put>();
+    for (const put of puts) {
+      const key = String(put.request.key);
+      const first = firstOfKey.get(key);
+      if (first) first.kind = put.kind = undefined;
+      else firstOfKey.set(key, put);
+    }
+  }
+
   compose(puts: Put[]): Body {
     const entries = puts.map(({ request: { key, value, ttl_ms } }) => ({ key, value, ttl_ms }));
     return encodeRequest({ entries, evictable: puts[0]?.request.evictable } satisfies wire.PutBatchRequest);

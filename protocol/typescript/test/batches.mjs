@@ -205,12 +205,22 @@ describe("sends that begin together", { concurrency: true, timeout: PATIENCE_MS 
 });
 
 describe("writes that begin together", { concurrency: true, timeout: PATIENCE_MS }, () => {
-  test("share a request unless they have a condition, and keep their order and options", async (t) => {
+  test("go alone and in their order if they have the same key, because a batch would need a commit for each", async (t) => {
+    const { proxy, trine, queue: key } = await relayed(t);
+    const keys = [`${key}a`, `${key}b`, ...range(20).map(() => key)];
+    const versions = await Promise.all(keys.map((each, index) => trine.cache.set(each, index)));
+    assert.deepEqual(
+      proxy.to("cache/put-batch").map(({ body }) => body.entries.length),
+      [2],
+    );
+    assert.deepEqual(await trine.cache.entry(key), { value: 21, version: versions[21] });
+  });
+
+  test("share a request unless they have a condition, and keep their options", async (t) => {
     const { proxy, trine, direct, queue: key } = await relayed(t);
     const { cache } = trine;
     const writes = [
       cache.set(key, 1),
-      cache.set(key, 2),
       cache.set(`${key}t`, 3, { ttl: 600_000 }),
       cache.set(`${key}c`, 4, { ifExists: false }),
     ];
@@ -219,7 +229,7 @@ describe("writes that begin together", { concurrency: true, timeout: PATIENCE_MS
       proxy.calls.map(({ route }) => route),
       ["cache/put-batch", "cache/put"],
     );
-    assert.deepEqual(await cache.entry(key), { value: 2, version: versions[1] });
+    assert.deepEqual(await cache.entry(key), { value: 1, version: versions[0] });
     assert((await direct.request("cache/ttl", { key: `${key}t` })).ttl_ms > 0);
 
     await Promise.all([true, true, false, false].map((evictable, n) => cache.set(`${key}${n}`, n, { evictable })));
