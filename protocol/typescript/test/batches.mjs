@@ -219,11 +219,7 @@ describe("writes that begin together", { concurrency: true, timeout: PATIENCE_MS
   test("share a request unless they have a condition, and keep their options", async (t) => {
     const { proxy, trine, direct, queue: key } = await relayed(t);
     const { cache } = trine;
-    const writes = [
-      cache.set(key, 1),
-      cache.set(`${key}t`, 3, { ttl: 600_000 }),
-      cache.set(`${key}c`, 4, { ifExists: false }),
-    ];
+    const writes = [cache.set(key, 1), cache.set(`${key}t`, 3, { ttl: 600_000 }), cache.set(`${key}c`, 4, { ifExists: false })];
     const versions = await Promise.all(writes);
     assert.deepEqual(
       proxy.calls.map(({ route }) => route),
@@ -248,7 +244,7 @@ describe("writes that begin together", { concurrency: true, timeout: PATIENCE_MS
 
   test("are not repeated after a lost answer", async (t) => {
     const { proxy, trine, queue: key } = await relayed(t, { toClient: losingFirstAnswer() });
-    assert.deepEqual(await outcomes([trine.cache.set(key, 1), trine.cache.set(key, 2)]), Array(2).fill("NoAnswer unknown"));
+    assert.deepEqual(await outcomes([trine.cache.set(key, 1), trine.cache.set(`${key}b`, 2)]), Array(2).fill("NoAnswer unknown"));
     assert.equal(proxy.calls.length, 1);
   });
 
