@@ -68,6 +68,8 @@ type call struct {
 	endsAtFailure bool
 	onStart       func()
 	lateBody      func() wire.Body
+	// batchSlots is the number of slots that the batch needs at its present size.
+	batchSlots *atomic.Int64
 }
 
 // An earlierTry is what has become of a call in a batch, or in the client-side cache.
@@ -103,9 +105,10 @@ type flight struct {
 	// deadline is a real time, and zero for a call that retries for ever.
 	deadline time.Time
 	// slots is nil unless the request is new work.
-	slots     *slots
-	lane      string
-	slotsHeld int
+	slots       *slots
+	lane        string
+	slotsPerTry int
+	slotsHeld   int
 
 	// next is where the next try starts its search for a node.
 	next *node
@@ -186,11 +189,8 @@ func (f *flight) sendAtOnce(ctx context.Context, now instant) *streamCall {
 	if hasFailed || hasLittleTime || !isNodeFit || ctx.Err() != nil {
 		return nil
 	}
-	if f.slots != nil {
-		if !f.slots.tryTake(f.lane) {
-			return nil
-		}
-		f.slotsHeld++
+	if f.slots != nil && !f.tryTakeFirstSlot() {
+		return nil
 	}
 	f.noteStart()
 	call := f.enterLane(n, now)
@@ -362,6 +362,7 @@ func (f *flight) leaveConnection() {
 		return
 	}
 	f.client.http.CloseIdleConnections()
+	f.connections().CloseIdleConnections()
 	if s := f.lastStream.Load(); s != nil {
 		s.retire()
 	}

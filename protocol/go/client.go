@@ -70,10 +70,11 @@ type Client struct {
 	// Near reads keys from copies in this process.
 	Near Near
 
-	config Config
-	clock  clock
-	http   *http.Client
-	nodes  []*node
+	config    Config
+	clock     clock
+	http      *http.Client
+	leaseHTTP *http.Client
+	nodes     []*node
 	// These limits decide when a node counts as frozen, which makes the outcome of a write unknown. A node on a loaded
 	// machine exceeds them, so the tests of this package raise them. Those in protocol/conformance do not.
 	answerTime, probeTime, outageTime, fetchTime time.Duration
@@ -123,7 +124,7 @@ func NewClient(config Config) (*Client, error) {
 	config.Timeout = cmp.Or(config.Timeout, 30*time.Second)
 	config.Logger = cmp.Or(config.Logger, slog.Default())
 
-	c := &Client{config: config, clock: realClock, http: newHTTP(config.TLS)}
+	c := &Client{config: config, clock: realClock, http: newHTTP(config.TLS), leaseHTTP: newHTTP(config.TLS)}
 	c.answerTime, c.probeTime, c.silentTicks = answerTime, probeTime, silentTicks
 	c.outageTime = min(outageTime, config.Timeout)
 	c.dedup.clock = &c.clock
@@ -176,6 +177,7 @@ func newHTTP(config *tls.Config) *http.Client {
 // Close closes the idle connections, and drops the copies of [Client.Near]. Calls that are under way go on.
 func (c *Client) Close() {
 	c.http.CloseIdleConnections()
+	c.leaseHTTP.CloseIdleConnections()
 	for _, n := range c.nodes {
 		n.lanes.retireAll()
 	}

@@ -208,3 +208,56 @@ func TestASendEndsAtOnceIfThePauseOutlastsItsDeadline(t *testing.T) {
 	b.equal(hasOutcome(err, NotDone), true)
 	b.equal(errors.Is(err, context.DeadlineExceeded), false)
 }
+
+func TestAFloodOfBatchesHasFewSendsInFlight(t *testing.T) {
+	f := setUpFlood(t, "queue/send-batch")
+	const batchesInFlight = laneSlotsMax * membersPerSlot / batchMax
+	release, _ := f.gatherSends()
+	for range (batchesInFlight + 1) * batchMax {
+		f.begin(f.plainSend(""))
+	}
+	f.until("all batches are full and in line", func() bool {
+		f.sends.mutex.Lock()
+		defer f.sends.mutex.Unlock()
+		return f.sendsInLine() == batchesInFlight+1 && len(f.sends.lines[f.name].open.members) == batchMax
+	})
+	release()
+	for range batchesInFlight {
+		next(f.bench, f.arrived)
+	}
+	f.equal(f.sendsInLine(), 1)
+	close(f.pass)
+	f.calls.Wait()
+	f.equal([]int{f.waiting(), f.newWork.sends.held}, []int{(batchesInFlight + 1) * batchMax, 0})
+}
+
+func TestALargeWriteTakesSeveralSlots(t *testing.T) {
+	f := setUpFlood(t, "cache/put")
+	const slotsEach = 4
+	value := make([]byte, slotsEach*bytesPerSlot-1024)
+	f.fill(laneSlotsMax/slotsEach, func(ctx context.Context) error { return errorOf(f.Cache.Put(ctx, f.name, value, nil)) })
+	f.staysInClient(f.put)
+}
+
+func TestAFloodWithoutStreamsLeavesALockItsConnection(t *testing.T) {
+	b := setUp(t)
+	connections := make(chan string, 10)
+	client := b.through(func(w http.ResponseWriter, r *http.Request, node http.Handler) {
+		switch r.URL.Path {
+		case "/v1/lock/acquire", "/v1/lock/renew":
+			connections <- r.RemoteAddr
+		case "/v1/queue/send":
+			connections <- r.RemoteAddr
+			<-b.ctx.Done()
+			return
+		}
+		node.ServeHTTP(w, r)
+	})
+	stopClock(&client.clock)
+	lock := must(client.Lock(b.ctx, b.name, &LockOpts{Lease: time.Hour}))
+	ofLock := next(b, connections)
+	inBackground(func() error { return errorOf(Task[int, int]{Name: "task", Queue: b.name}.Send(b.ctx, client, 0, nil)) })
+	next(b, connections)
+	lock.lease.renew(b.ctx)
+	b.equal(next(b, connections), ofLock)
+}

@@ -4,7 +4,7 @@ package trine
 //
 // A call goes alone, and at once, if no other of its line is in flight. Otherwise it joins the line's open batch. A
 // goroutine sends that as soon as the callers that are ready have had their turn, and takes whoever has joined by the
-// time that it can be written. No batch waits for a timer, or for the answer to another.
+// time that it has its slots. No batch waits for a timer, or for the answer to another.
 //
 // Callers that have got their answers together are likely to call again. With an idle processor, the next batch would
 // leave with only the first of them. So it waits until all of them run again.
@@ -71,6 +71,8 @@ type batch[T any] struct {
 	overlapAfter time.Duration
 	// mayLeave ends the wait for the members of earlier batches.
 	mayLeave chan struct{}
+	// slotsWanted grows with the members.
+	slotsWanted atomic.Int64
 	// hasSlot is set once the batch no longer waits behind other requests.
 	hasSlot atomic.Bool
 	done    chan struct{}
@@ -125,6 +127,7 @@ func (j *joiner[T]) enter(ctx context.Context, name string, item T, bytes int) *
 	b := l.open
 	b.members = append(b.members, m)
 	b.bytes += bytes
+	b.slotsWanted.Store(int64(slotsForSize(len(b.members), b.bytes)))
 	b.waiting++
 	b.users++
 	b.overlapAfter = max(min(b.overlapAfter, overlapAfter), overlapTimeMin)
@@ -194,8 +197,9 @@ func (j *joiner[T]) run(ctx context.Context, l *line[T], b *batch[T], areOthersW
 	runtime.Gosched()
 
 	empty, _ := j.request(l.name, nil)
-	joined := call{request: empty, endsAtFailure: true, onStart: func() { b.hasSlot.Store(true) }}
-	joined.lateBody = func() wire.Body { return j.seal(l, b) }
+	joined := call{request: empty, endsAtFailure: true, batchSlots: &b.slotsWanted}
+	joined.onStart = func() { j.closeBatch(l, b) }
+	joined.lateBody = func() wire.Body { return j.seal(l.name, b) }
 	j.mutex.Lock()
 	joined.overlapAfter = b.overlapAfter
 	j.mutex.Unlock()
@@ -220,13 +224,20 @@ func (j *joiner[T]) run(ctx context.Context, l *line[T], b *batch[T], areOthersW
 	b.release()
 }
 
-// seal closes a batch to further calls, and returns its request.
-func (j *joiner[T]) seal(l *line[T], b *batch[T]) wire.Body {
-	now := time.Now()
+// closeBatch keeps further calls out of a batch that has got its slots.
+func (j *joiner[T]) closeBatch(l *line[T], b *batch[T]) {
 	j.mutex.Lock()
+	defer j.mutex.Unlock()
+	b.hasSlot.Store(true)
 	if l.open == b {
 		l.open = nil
 	}
+}
+
+// seal returns the request for the members that still want it.
+func (j *joiner[T]) seal(name string, b *batch[T]) wire.Body {
+	now := time.Now()
+	j.mutex.Lock()
 	items := make([]T, 0, len(b.members))
 	// A try that overlaps another may get here after the batch has ended.
 	if !b.isDone() {
@@ -238,7 +249,7 @@ func (j *joiner[T]) seal(l *line[T], b *batch[T]) wire.Body {
 			}
 		}
 	}
-	request, ids := j.request(l.name, items)
+	request, ids := j.request(name, items)
 	b.ids = ids
 	if len(items) == 0 {
 		b.cancel()

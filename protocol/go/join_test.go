@@ -15,9 +15,7 @@ import (
 
 // gather starts calls that all join one batch, in their order. The batch is sent once the returned function has run.
 func gather[T any](b *bench, j *joiner[T], s *slots, line string, calls ...func() error) (release func(), ended []<-chan error) {
-	for range laneSlotsMax {
-		b.equal(s.tryTake(line), true)
-	}
+	b.equal(s.tryTake(line, laneSlotsMax), true)
 	var nothing T
 	company := j.enter(b.ctx, line, nothing, 0)
 	for i, call := range calls {
@@ -31,9 +29,7 @@ func gather[T any](b *bench, j *joiner[T], s *slots, line string, calls ...func(
 	}
 	return func() {
 		company.end()
-		for range laneSlotsMax {
-			s.release(line)
-		}
+		s.release(line, laneSlotsMax)
 	}, ended
 }
 

@@ -152,7 +152,7 @@ func (c *Client) upgrade(n *node) (io.ReadWriteCloser, time.Duration) {
 	header := c.header()
 	header.Set("Connection", "upgrade")
 	header.Set("Upgrade", "trine-calls")
-	response, err := c.request(ctx, n, http.MethodGet, "/v1/stream", header, nil)
+	response, err := c.request(ctx, c.http, n, http.MethodGet, "/v1/stream", header, nil)
 	if err != nil {
 		return nil, failedUpgradePause
 	}

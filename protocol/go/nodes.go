@@ -71,7 +71,7 @@ func (c *Client) probe(n *node) *probe {
 	n.lastProbe = p
 	go func() {
 		defer cancel()
-		status, _, err := c.exchange(ctx, n, http.MethodGet, "/healthz", c.header(), nil)
+		status, _, err := c.exchange(ctx, c.http, n, http.MethodGet, "/healthz", c.header(), nil)
 		p.isAnswered.Store(err == nil && status < http.StatusInternalServerError)
 	}()
 	return p

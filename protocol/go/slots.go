@@ -4,8 +4,8 @@ package trine
 // takes its memory meanwhile, and a connection if there is no stream. Without a bound, a flood would use up what a node
 // allows one address, and the client's renewals would get nothing.
 //
-// Each try of new work holds a slot, be it a single call or a batch, and a call holds none while it pauses. Sends, cache
-// writes and takes have separate slots. All other requests need none.
+// Each try of new work holds a slot, and a call holds none while it pauses. A large request or batch holds several, and
+// starts as soon as one is free. Sends, cache writes and takes have separate slots. All other requests need none.
 
 import (
 	"cmp"
@@ -23,6 +23,10 @@ const (
 	laneSlotsMax = 128
 	// slotsMax bounds all sends. It is higher, so that one queue without a leader cannot hold up the others.
 	slotsMax = 192
+	// A request takes a slot for so many joined calls, or bytes. Go has no priorities, so a renewal waits for the processor
+	// behind all the callers that answers have woken, and all the requests that are being encoded.
+	membersPerSlot = 16
+	bytesPerSlot   = 128 << 10
 	// idleConnectionsMax keeps a connection open for each slot of the three kinds, and 128 for other requests.
 	idleConnectionsMax = slotsMax + 2*laneSlotsMax + 128
 	// answerReserve is the time before its deadline at which a call leaves the line. In a lasting flood, each call
@@ -90,32 +94,41 @@ type slots struct {
 type lane struct {
 	name string
 	held int
-	// line has a channel for each call that waits, which is closed when the call gets its slot.
+	// line has a *claim for each call that waits.
 	line list.List
 	// turn is the lane's element of slots.turns, or nil.
 	turn *list.Element
 }
 
-// tryTake takes a slot if one is free.
-func (s *slots) tryTake(name string) bool {
+// A claim is a call that waits for slots.
+type claim struct {
+	// wanted is asked only when the call has its turn, because a batch grows while it waits.
+	wanted func() int
+	// granted receives the number of slots that the call has got.
+	granted chan int
+}
+
+// tryTake takes some slots if one is free.
+func (s *slots) tryTake(name string, count int) bool {
 	s.mutex.Lock()
 	defer s.mutex.Unlock()
 	l := s.laneOf(name)
 	isFree := s.held < slotsMax && l.held < laneSlotsMax
 	if isFree {
-		s.held++
-		l.held++
+		s.held += count
+		l.held += count
 	}
 	s.update(l)
 	return isFree
 }
 
-// take waits for a slot, and returns false if the context ends first. A repeated call has waited once, and goes first.
-func (s *slots) take(ctx context.Context, name string, isRepeated bool) bool {
-	granted := make(chan struct{})
+// take waits for slots, and returns their number, or 0 if the context ends first. A repeated call has waited once, and
+// goes first.
+func (s *slots) take(ctx context.Context, name string, wanted func() int, isRepeated bool) (count int) {
+	granted := make(chan int, 1)
 	s.mutex.Lock()
 	l := s.laneOf(name)
-	position := l.line.PushBack(granted)
+	position := l.line.PushBack(&claim{wanted, granted})
 	if isRepeated {
 		l.line.MoveToFront(position)
 	}
@@ -124,49 +137,50 @@ func (s *slots) take(ctx context.Context, name string, isRepeated bool) bool {
 	s.mutex.Unlock()
 
 	select {
-	case <-granted:
+	case count = <-granted:
 		if ctx.Err() == nil {
-			return true
+			return count
 		}
 	case <-ctx.Done():
 	}
 	s.mutex.Lock()
 	defer s.mutex.Unlock()
 	select {
-	case <-granted:
-		s.free(l)
+	case count = <-granted:
 	default:
+		// This does nothing if the claim has left the line.
 		l.line.Remove(position)
-		s.update(l)
 	}
-	return false
+	s.free(l, count)
+	return 0
 }
 
-func (s *slots) release(name string) {
+func (s *slots) release(name string, count int) {
 	s.mutex.Lock()
 	defer s.mutex.Unlock()
-	s.free(s.lanes[name])
+	s.free(s.lanes[name], count)
 }
 
-// free passes a slot on. It needs the mutex, as do the three methods after it.
-func (s *slots) free(l *lane) {
-	s.held--
-	l.held--
+// free passes slots on. It needs the mutex, as do the three methods after it.
+func (s *slots) free(l *lane, count int) {
+	s.held -= count
+	l.held -= count
 	s.update(l)
 	s.grant()
 }
 
-// grant gives a free slot to the lane whose turn it is, which then goes to the back.
+// grant gives free slots to the lane whose turn it is, which then goes to the back.
 func (s *slots) grant() {
-	if s.held == slotsMax || s.turns.Len() == 0 {
-		return
+	for s.held < slotsMax && s.turns.Len() > 0 {
+		s.turns.MoveToBack(s.turns.Front())
+		l := s.turns.Back().Value.(*lane)
+		first := l.line.Remove(l.line.Front()).(*claim)
+		count := first.wanted()
+		s.held += count
+		l.held += count
+		first.granted <- count
+		s.update(l)
 	}
-	s.turns.MoveToBack(s.turns.Front())
-	l := s.turns.Back().Value.(*lane)
-	s.held++
-	l.held++
-	close(l.line.Remove(l.line.Front()).(chan struct{}))
-	s.update(l)
 }
 
 // update brings turns and lanes up to date after a change to a lane.
@@ -193,23 +207,45 @@ func (s *slots) laneOf(name string) *lane {
 	return s.lanes[name]
 }
 
+// slotsForSize returns the number of slots for a request with so many joined calls and bytes.
+func slotsForSize(members, bytes int) int {
+	return 1 + max((members-1)/membersPerSlot, (bytes-1)/bytesPerSlot)
+}
+
+// slotsWanted is for the first try.
+func (f *flight) slotsWanted() int {
+	if f.batchSlots != nil {
+		return int(f.batchSlots.Load())
+	}
+	return slotsForSize(1, f.outgoing.body.RawBytes())
+}
+
+// tryTakeFirstSlot returns false if the call would have to wait.
+func (f *flight) tryTakeFirstSlot() bool {
+	f.slotsPerTry = f.slotsWanted()
+	isTaken := f.slots.tryTake(f.lane, f.slotsPerTry)
+	if isTaken {
+		f.slotsHeld += f.slotsPerTry
+	}
+	return isTaken
+}
+
 // takeFirstSlot returns an error if the time of the call runs out before it can be sent.
 func (f *flight) takeFirstSlot(ctx context.Context) *Error {
-	if f.slots == nil || f.slotsHeld > 0 || ctx.Err() != nil {
+	if f.slots == nil || f.slotsHeld > 0 || ctx.Err() != nil || f.tryTakeFirstSlot() {
 		return nil
 	}
-	if !f.slots.tryTake(f.lane) {
-		inTime := ctx
-		if deadline, ok := ctx.Deadline(); ok {
-			var cancel context.CancelFunc
-			inTime, cancel = context.WithDeadline(ctx, deadline.Add(-shareOfDeadline(ctx, answerReserve)))
-			defer cancel()
-		}
-		if !f.slots.take(inTime, f.lane, false) {
-			return waitedTooLong(contextError(inTime))
-		}
+	inTime := ctx
+	if deadline, ok := ctx.Deadline(); ok {
+		var cancel context.CancelFunc
+		inTime, cancel = context.WithDeadline(ctx, deadline.Add(-shareOfDeadline(ctx, answerReserve)))
+		defer cancel()
 	}
-	f.slotsHeld++
+	count := f.slots.take(inTime, f.lane, f.slotsWanted, false)
+	if count == 0 {
+		return waitedTooLong(contextError(inTime))
+	}
+	f.slotsPerTry, f.slotsHeld = count, count
 	return nil
 }
 
@@ -223,16 +259,22 @@ func (f *flight) takeAnotherSlot(ctx context.Context) bool {
 	if f.slots == nil {
 		return true
 	}
-	isTaken := f.slots.tryTake(f.lane) || (f.underWay == 0 && f.slots.take(ctx, f.lane, true))
+	if f.slotsPerTry == 0 {
+		// The first try was that of a batch.
+		f.slotsPerTry = f.slotsWanted()
+	}
+	wanted := func() int { return f.slotsPerTry }
+	isTaken := f.slots.tryTake(f.lane, f.slotsPerTry) || (f.underWay == 0 && f.slots.take(ctx, f.lane, wanted, true) > 0)
 	if isTaken {
-		f.slotsHeld++
+		f.slotsHeld += f.slotsPerTry
 	}
 	return isTaken
 }
 
-// releaseSlots keeps only so many slots.
-func (f *flight) releaseSlots(kept int) {
-	for ; f.slotsHeld > kept; f.slotsHeld-- {
-		f.slots.release(f.lane)
+// releaseSlots keeps only the slots of so many tries.
+func (f *flight) releaseSlots(tries int) {
+	if spare := f.slotsHeld - tries*f.slotsPerTry; spare > 0 {
+		f.slotsHeld -= spare
+		f.slots.release(f.lane, spare)
 	}
 }

@@ -250,8 +250,9 @@ func TestCallsWaitForRoomWhileANodeReadsNothing(t *testing.T) {
 	})
 	ctx, cancel := context.WithCancel(b.ctx)
 	defer cancel()
-	const puts = 64
-	value := bytes.Repeat([]byte("x"), 1<<20)
+	// Each put takes one slot, so all of them reach the stream.
+	const puts = laneSlotsMax
+	value := bytes.Repeat([]byte("x"), bytesPerSlot-1024)
 	ended := make(chan error, puts)
 	for range puts {
 		go func() { ended <- errorOf(client.Cache.Put(ctx, b.name, value, nil)) }()

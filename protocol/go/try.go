@@ -105,6 +105,15 @@ func (f *flight) enterLane(n *node, now instant) *streamCall {
 	return call
 }
 
+// connections returns the pool for an HTTP request. Leases have their own, because a flood takes every idle connection,
+// and opening one takes seconds in a process that is busy. An acquire leaves a connection there for the first renewal.
+func (f *flight) connections() *http.Client {
+	if f.streamLane == laneLeases {
+		return f.client.leaseHTTP
+	}
+	return f.client.http
+}
+
 func (f *flight) post(ctx context.Context, n *node) reply {
 	if ctx.Err() != nil || (f.outgoing.complete != nil && !f.outgoing.complete()) {
 		return reply{node: n, broken: unanswered(n, nil, false)}
@@ -121,7 +130,7 @@ func (f *flight) post(ctx context.Context, n *node) reply {
 		GotConn: func(httptrace.GotConnInfo) { isConnected.Store(true) },
 	})
 	asked := f.client.clock.now()
-	status, text, err := f.client.exchange(traced, n, http.MethodPost, "/v1/"+f.outgoing.route, header, f.outgoing.body.Inline())
+	status, text, err := f.client.exchange(traced, f.connections(), n, http.MethodPost, "/v1/"+f.outgoing.route, header, f.outgoing.body.Inline())
 	if err == nil {
 		return reply{node: n, asked: asked, status: status, text: text}
 	}
@@ -227,13 +236,13 @@ func (c *Client) header() http.Header {
 }
 
 // request notes that the node has answered. The caller closes the body of the response.
-func (c *Client) request(ctx context.Context, n *node, method, path string, header http.Header, body []byte) (*http.Response, error) {
+func (c *Client) request(ctx context.Context, via *http.Client, n *node, method, path string, header http.Header, body []byte) (*http.Response, error) {
 	request, err := http.NewRequestWithContext(ctx, method, n.url+path, bytes.NewReader(body))
 	if err != nil {
 		return nil, err
 	}
 	request.Header = header
-	response, err := c.http.Do(request)
+	response, err := via.Do(request)
 	if err != nil {
 		return nil, err
 	}
@@ -242,8 +251,8 @@ func (c *Client) request(ctx context.Context, n *node, method, path string, head
 	return response, nil
 }
 
-func (c *Client) exchange(ctx context.Context, n *node, method, path string, header http.Header, body []byte) (status int, text []byte, err error) {
-	response, err := c.request(ctx, n, method, path, header, body)
+func (c *Client) exchange(ctx context.Context, via *http.Client, n *node, method, path string, header http.Header, body []byte) (status int, text []byte, err error) {
+	response, err := c.request(ctx, via, n, method, path, header, body)
 	if err != nil {
 		return 0, nil, err
 	}
