@@ -2,11 +2,9 @@
 
 use std::collections::VecDeque;
 use std::io::{self, IoSlice};
-use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use tokio::time::Instant;
 use trine_gateway::request_memory::FREE_BYTES;
 use trine_replica::claim::Won;
 
@@ -74,12 +72,12 @@ pub(super) struct Incoming {
     /// The bytes of a refused frame that are still to come.
     skipped_bytes: usize,
     /// Since when the node has waited for the rest of a frame.
-    incomplete_since: Option<Instant>,
+    incomplete_since_us: Option<u64>,
 }
 
 impl Incoming {
     pub(super) fn new(first_bytes: &[u8], memory: Memory) -> Self {
-        Self { buffer: first_bytes.into(), memory, skipped_bytes: 0, incomplete_since: None }
+        Self { buffer: first_bytes.into(), memory, skipped_bytes: 0, incomplete_since_us: None }
     }
 
     /// The next frame with its body, or with the reason why that is skipped.
@@ -91,7 +89,7 @@ impl Incoming {
             let arrived = self.skipped_bytes.min(self.buffer.len());
             self.buffer.advance(arrived);
             self.skipped_bytes -= arrived;
-            self.incomplete_since.take_if(|_| self.skipped_bytes == 0);
+            self.incomplete_since_us.take_if(|_| self.skipped_bytes == 0);
         }
         let Some(header) = self.buffer.get(..HEADER_BYTES) else { return Ok(None) };
         let header = Header::read(header)?;
@@ -116,7 +114,7 @@ impl Incoming {
             self.buffer = self.buffer[..].into();
             drop(self.memory.hold(0));
         }
-        self.incomplete_since = None;
+        self.incomplete_since_us = None;
         Ok(Some((header, body)))
     }
 
@@ -140,13 +138,13 @@ impl Incoming {
         Ok(socket.read_buf(&mut self.buffer).await? > 0)
     }
 
-    /// When a frame that has begun to arrive must be complete. Only the time in which the node reads counts.
-    pub(super) fn due(&mut self, is_read: bool, limit: Duration) -> Option<Instant> {
+    /// Since when the node has waited for a frame that has begun to arrive. Only the time in which it reads counts.
+    pub(super) fn waits_since_us(&mut self, is_read: bool, now_us: u64) -> Option<u64> {
         if !is_read || (self.buffer.is_empty() && self.skipped_bytes == 0) {
-            self.incomplete_since = None;
+            self.incomplete_since_us = None;
             return None;
         }
-        Some(*self.incomplete_since.get_or_insert_with(Instant::now) + limit)
+        Some(*self.incomplete_since_us.get_or_insert(now_us))
     }
 }
 

@@ -33,12 +33,13 @@ use hyper::header::{CONNECTION, HeaderValue, UPGRADE};
 use hyper::http::request::Parts;
 use hyper::{Method, StatusCode, Version};
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::time::{Instant, sleep_until};
+use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use trine_gateway::Pushes;
 use trine_gateway::connection_slots::Busy;
 use trine_protocol::{Error, ErrorCode, Push};
 use trine_replica::claim::Won;
+use trine_runtime::clock;
 use trine_telemetry::metrics::{self, Refused};
 
 use crate::http::connection::{LAST_ANSWER_MAX, LINGER};
@@ -100,17 +101,23 @@ pub(crate) async fn serve<S: AsyncRead + AsyncWrite + Send>(
     let evicted = arrival.slot.evicted();
     let (mut is_stopping, mut is_evicted) = (pin!(stop.cancelled().fuse()), pin!(evicted.cancelled().fuse()));
     let (mut displaced, mut withdrawn) = (pin!(arrival.displaced().fuse()), pin!(arrival.withdrawn().fuse()));
-    let mut timer = pin!(sleep_until(Instant::now()));
+    let mut timer = pin!(sleep(Duration::ZERO));
+    let mut timer_due_us = u64::MAX;
     loop {
         stream.take_frames()?;
         while let Some(Some(answer)) = stream.calls.next().now_or_never() {
             stream.put_answer(answer)?;
         }
         let may_read = stream.outgoing.bytes() < UNWRITTEN_BYTES_MAX;
-        // Most turns postpone the end, so the timer is only brought forward here.
-        let end = stream.end(may_read);
-        if end < timer.deadline() {
-            timer.as_mut().reset(end);
+        let now_us = clock::mono_us();
+        let end_us = stream.end_us(may_read, now_us);
+        if end_us <= now_us {
+            return Ok(());
+        }
+        // Most turns postpone the end, so a running timer is only brought forward.
+        if end_us < timer_due_us || timer.is_elapsed() {
+            timer.set(sleep(Duration::from_micros(end_us - now_us)));
+            timer_due_us = end_us;
         }
         tokio::select! {
             biased;
@@ -119,10 +126,7 @@ pub(crate) async fn serve<S: AsyncRead + AsyncWrite + Send>(
             error = &mut displaced => stream.refuse_all(Error::new(ErrorCode::TooManyConnections, error.message)),
             () = &mut is_evicted => stream.close_within(LAST_ANSWER_MAX),
             () = &mut is_stopping => stream.close_within(Duration::from_millis(service.options().drain_ms_max)),
-            () = &mut timer => match stream.end(may_read) {
-                end if end > Instant::now() => timer.as_mut().reset(end),
-                _ => return Ok(()),
-            },
+            () = &mut timer => {}
             Some(push) = next_push(&mut stream.pushes), if may_read => stream.put_notice(&push),
             written = stream.outgoing.write(&mut writer), if !stream.outgoing.is_empty() => written?,
             Some(answer) = stream.calls.next() => stream.put_answer(answer)?,
@@ -163,10 +167,10 @@ struct Stream<'a> {
     /// The notices about the client's copies, once it has asked for one.
     pushes: Option<Pushes>,
     /// When the stream has last had a frame or an answer.
-    used: Instant,
+    used_us: u64,
     has_sent_closing: bool,
     /// When the node has decided to close the stream, and the latest time for that.
-    closing: Option<(Instant, Instant)>,
+    closing_us: Option<(u64, u64)>,
     /// The answer to all further calls.
     refusal: Option<Error>,
 }
@@ -184,28 +188,29 @@ impl<'a> Stream<'a> {
             free_calls: 0,
             busy: None,
             pushes: None,
-            used: Instant::now(),
+            used_us: clock::mono_us(),
             has_sent_closing: false,
-            closing: None,
+            closing_us: None,
             refusal: None,
         }
     }
 
     /// When the connection closes if nothing else happens.
-    fn end(&mut self, may_read: bool) -> Instant {
+    fn end_us(&mut self, may_read: bool, now_us: u64) -> u64 {
         let options = self.service.options();
-        let end_of_frame = self.incoming.due(may_read, Duration::from_millis(options.body_ms_max));
+        let frame_since_us = self.incoming.waits_since_us(may_read, now_us);
+        let end_of_frame = frame_since_us.map(|since_us| since_us + options.body_ms_max * 1_000);
         let is_idle = self.unanswered.is_empty() && self.outgoing.is_empty() && end_of_frame.is_none();
-        let rests_since = if is_idle { self.used } else { Instant::now() };
-        let end_of_rest = rests_since + Duration::from_millis(options.keep_alive_ms);
+        let end_of_rest = if is_idle { self.used_us } else { now_us } + options.keep_alive_ms * 1_000;
         // Calls may cross the frame `closing`, so an idle stream lingers.
-        let end_of_closing = self.closing.map(|(since, latest)| if is_idle { since + LINGER } else { latest });
-        end_of_frame.into_iter().chain(end_of_closing).fold(end_of_rest, Instant::min)
+        let end_of_closing =
+            self.closing_us.map(|(since, latest)| if is_idle { since + LINGER.as_micros() as u64 } else { latest });
+        end_of_frame.into_iter().chain(end_of_closing).fold(end_of_rest, u64::min)
     }
 
     fn take_frames(&mut self) -> io::Result<()> {
         while let Some((header, body)) = self.incoming.take()? {
-            self.used = Instant::now();
+            self.used_us = clock::mono_us();
             match header.kind {
                 frame::CALL if self.unanswered.contains_key(&header.id) => {
                     return Err(io::Error::new(io::ErrorKind::InvalidData, "two unanswered calls have the same id"));
@@ -258,7 +263,7 @@ impl<'a> Stream<'a> {
         let call = self.unanswered.remove(&id).expect("each call in flight is listed");
         self.free_calls -= usize::from(call.is_free);
         self.busy.take_if(|_| self.unanswered.is_empty());
-        self.used = Instant::now();
+        self.used_us = clock::mono_us();
         let (reply, won) = answer.unwrap_or_else(|| (self.cancelled(), None));
         let would_be_lost = won.is_some() && self.watch.has_closed();
         self.put_reply(id, reply, won);
@@ -295,9 +300,9 @@ impl<'a> Stream<'a> {
 
     fn close_within(&mut self, limit: Duration) {
         self.send_closing();
-        let now = Instant::now();
-        let (_, latest) = self.closing.get_or_insert((now, now + limit));
-        *latest = (now + limit).min(*latest);
+        let now_us = clock::mono_us();
+        let (_, latest_us) = self.closing_us.get_or_insert((now_us, u64::MAX));
+        *latest_us = (now_us + limit.as_micros() as u64).min(*latest_us);
     }
 
     /// Looks at the access rules. A call that waits ends by itself if they no longer allow it.
