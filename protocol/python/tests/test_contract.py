@@ -25,10 +25,11 @@ def as_sent(value: Any) -> Any:
     others = (wire.JobShown, wire.ScheduleLine, wire.Runs, wire.QueueLimits, wire.MoveTask, wire.Delivery, wire.JobSent)
     with_steps = (wire.MessageFilter, wire.FoundMessage, wire.DeliveryTerms)
     with_history = (wire.SearchMessages, wire.JobBrief)
+    with_a_flag = (wire.ShowJob, wire.WriteKey)
     if isinstance(value, wire.DeclareTopic) and value.refuse_unrouted is None:
         return (value.topic,)
-    if isinstance(value, (*growing, *others, *requests, *with_steps, *with_history)):
-        counts = {wire.QueueLine: 2, wire.QueueShown: 2, wire.DeleteQueue: 3, wire.JobShown: 3, wire.ScheduleLine: 2}
+    if isinstance(value, (*growing, *others, *requests, *with_steps, *with_history, *with_a_flag)):
+        counts = {wire.QueueLine: 2, wire.QueueShown: 2, wire.DeleteQueue: 3, wire.JobShown: 4, wire.ScheduleLine: 2, wire.EnqueueBatch: 2}
         for _ in range(counts.get(type(value), 1)):
             value = value if value[-1] else value[:-1]
     return tuple.__new__(type(value), map(as_sent, value)) if isinstance(value, tuple) else value
