@@ -164,6 +164,8 @@ export async function recorder(fault = () => undefined) {
     });
     return passed.end(bytes);
   });
+  // A request that a test never answers must not keep the tests waiting.
+  server.on("connection", (socket) => socket.unref());
   await once(server.listen(0, "127.0.0.1").unref(), "listening");
   return Object.assign(proxy, { url: `http://127.0.0.1:${server.address().port}` });
 }
