@@ -241,6 +241,8 @@ describe("a client", { concurrency: TESTS_AT_ONCE, timeout: 3 * PATIENCE_MS }, (
   test("tells a holder that is cut off from the cluster", async (t) => {
     const node = await ephemeral();
     const { trine } = fixture(t, { urls: node.url });
+    // The tests' patience lets the client probe a frozen node for minutes. Once its backlog is full, those connects keep the process alive.
+    t.after(() => node.child.kill("SIGKILL"));
     const cutOff = (_, signal) => node.child.kill("SIGSTOP") && once(signal, "abort");
     await assert.rejects(trine.withLock("a", cutOff, { lease: 2_000 }), /is lost: no node has renewed it/);
   });
